@@ -258,7 +258,9 @@ impl State {
         self.list_version.0 += skipped;
         self.tables.skip_versions(skipped);
         self.clients.skip_ids(skipped);
-        self.moves.skip_ids();
+        if self.version >= ProtocolVersion::V13 {
+            self.moves.skip_ids();
+        }
         if !mutants::RESCUE_REUSES_SERVER_IDS.is_planted() {
             self.servers.skip_ids();
         }

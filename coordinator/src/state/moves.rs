@@ -76,12 +76,9 @@ impl Moves {
         self.abort("one of its tables was dropped", has_it);
     }
 
-    /// Skips the ids that lost coordinators may have issued. No master has heard of a move that this
-    /// state lacks, so a state without moves stays as it is.
+    /// Skips the ids that lost coordinators may have issued.
     pub(super) fn skip_ids(&mut self) {
-        if self.last > MoveId(0) {
-            self.last.0 += u64::from(SKIPPED_IDS);
-        }
+        self.last.0 += u64::from(SKIPPED_IDS);
     }
 }
 
