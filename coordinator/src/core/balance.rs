@@ -64,7 +64,7 @@ pub(super) fn next_move(masters: &[MasterLoad], balances: bool) -> Option<Wanted
         return Some(wanted(source, if takes_all { u64::MAX } else { part }));
     }
     let source = staying().max_by_key(|one| excess(one))?;
-    let is_uneven = excess(source) > slack(source) || lack(target) > slack(target);
+    let is_uneven = staying().any(|one| excess(one).max(lack(one)) > slack(one));
     let bytes = excess(source).min(lack(target));
     (balances && is_uneven && bytes > 0).then(|| wanted(source, bytes))
 }
