@@ -5,6 +5,8 @@
 //!    flight, and for a disk that is slower than measured.
 //! 2. Each budget is judged by the unwritten bytes and by the age of the oldest of them. So a wrong
 //!    rate only delays the verdict.
+//! 3. A burst raises the battery's budget only by its own bytes. Caches and throttles let a disk write
+//!    much faster for a moment than for the time of a battery.
 
 use std::time::Duration;
 
@@ -69,6 +71,8 @@ pub(super) struct Pace {
     pub(super) options: DiskOptions,
     /// The bytes and microseconds of the measured syncs, faded.
     measured: (u64, u64),
+    /// The bytes of the syncs that took the last `battery`, faded by their time.
+    sustained: f64,
     /// The bytes that the disk writes within `sync_every`, and within `battery`.
     in_interval: u64,
     pub(super) in_battery: u64,
@@ -81,6 +85,7 @@ impl Pace {
         let mut pace = Self {
             options,
             measured: (0, 0),
+            sustained: FIRST_RATE as f64 * options.battery.as_secs_f64(),
             in_interval: 0,
             in_battery: 0,
             reached: None,
@@ -108,6 +113,9 @@ impl Pace {
             add(all_bytes, bytes.max(MEASURED_FROM)),
             add(all_us, us.max(1)),
         );
+        let part = took.div_duration_f64(self.options.battery);
+        let new = bytes.max(MEASURED_FROM) as f64 / part.max(1.0);
+        self.sustained = self.sustained * (1.0 - part.min(1.0)) + new;
         self.set_budgets();
     }
 
@@ -115,7 +123,7 @@ impl Pace {
         let within = |time: Duration| (self.rate() as f64 * time.as_secs_f64()) as u64;
         (self.in_interval, self.in_battery) = (
             within(self.options.sync_every),
-            within(self.options.battery),
+            within(self.options.battery).min(self.sustained as u64),
         );
     }
 
@@ -154,4 +162,21 @@ impl Pace {
         let lately = self.reached.filter(|(_, at)| now.since(*at) < LIMIT_SHOWN);
         lately.map(|(limit, _)| limit)
     }
+}
+
+#[cfg(test)]
+#[test]
+fn the_budget_of_the_battery_follows_what_lasts_and_not_a_burst() {
+    const MIB: u64 = 1 << 20;
+    let mut pace = Pace::new(DiskOptions {
+        battery: Duration::from_secs(2),
+        ..DiskOptions::default()
+    });
+    let mut budget_after = |syncs: u32, ms: u64| {
+        (0..syncs).for_each(|_| pace.measure(MIB, Duration::from_millis(ms)));
+        pace.in_battery / MIB
+    };
+    assert_eq!(budget_after(4, 5), 19);
+    assert!((390..=400).contains(&budget_after(2_000, 5)));
+    assert_eq!(budget_after(50, 125), 16);
 }
