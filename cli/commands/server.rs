@@ -63,8 +63,7 @@ pub(crate) struct ServerArgs {
     /// Memory of the master, for its log and index
     #[arg(long, default_value = "256MiB")]
     memory: Size,
-    /// Allocate all of --memory and a quarter of the frames in advance, not when they are first
-    /// written
+    /// Allocate all of --memory and a quarter of the frames at the start, and give none back
     #[arg(long)]
     prefault: bool,
     /// Run only a backup

@@ -27,7 +27,7 @@ pub struct UpArgs {
     /// Memory of each master
     #[arg(long, default_value = "256MiB")]
     pub memory: Size,
-    /// Allocate all of --memory and a quarter of the frames at the start, not at their first use
+    /// Allocate all of --memory and a quarter of the frames at the start, and give none back
     #[arg(long)]
     pub prefault: bool,
     /// The first coordinator's port; servers listen from ten above it up. 0: any free ports

@@ -379,7 +379,7 @@ impl RecoveryMaster {
         };
         for active in self.active.extract_if(.., is_over) {
             let TryId { master, attempt } = active.order.id();
-            tracing::info!(%master, attempt, "the coordinator cancelled a recovery attempt");
+            tracing::info!(%master, attempt, "the coordinators have ended a recovery attempt");
             store.end_replay(active.replay);
         }
     }

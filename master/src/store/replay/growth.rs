@@ -8,7 +8,6 @@ use parking_lot::MutexGuard;
 
 use super::{Replay, ReplayError};
 use crate::store::Store;
-use crate::store::entries::Entries;
 
 /// Buckets split under one hold of the writer's lock.
 const SPLITS: usize = 256;
@@ -43,7 +42,7 @@ impl Replay {
             return Ok(IndexGrowth::Waits);
         }
         let before = store.index().bytes();
-        let entries = Entries::new(store.hasher(), store.memory(), &guard);
+        let entries = store.entries(&guard);
         let is_open = writer.index.grow_for(self.expected, SPLITS, &entries);
         writer.report_corruption();
         let grown = store.index().bytes().saturating_sub(before);

@@ -171,11 +171,8 @@ impl Writer {
         let placed = place(self);
         let grown = self.index.index().bytes() - index;
         let ends = unused.map_or(0, |before| self.unused_ends().saturating_sub(before));
+        self.spend_beside(id, grown);
         if let Some(known) = self.replays.known_mut(id) {
-            // Charge the index's growth to the reservation.
-            let grown = known.promised.beside.min(grown);
-            known.promised.beside -= grown;
-            self.account.promised.beside -= grown;
             let ends = known.promised.ends.min(ends);
             known.promised.ends -= ends;
             self.account.promised.ends -= ends;
