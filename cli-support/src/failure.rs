@@ -203,6 +203,8 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let kind = match error {
             Error::Config(_) | Error::EmptyKey | Error::InvalidTableName => FailureKind::Usage,
+            Error::NotOrdered | Error::InvalidIndex(_) => FailureKind::Usage,
+            Error::IndexNotFound => FailureKind::NoTable,
             Error::KeyFile(_) => FailureKind::Credentials,
             Error::Rejected { .. } | Error::BelowRemoval { .. } => FailureKind::Rejected,
             Error::Unavailable { .. } | Error::ClusterReplaced => FailureKind::Unavailable,
@@ -216,7 +218,7 @@ impl From<Error> for Failure {
             Error::NeedsUpgrade { .. } => FailureKind::NeedsUpgrade,
             Error::NotACounter => FailureKind::NotACounter,
             Error::Overflow => FailureKind::Overflow,
-            Error::OutOfMemory => FailureKind::OutOfMemory,
+            Error::OutOfMemory | Error::NoRoomForIndex => FailureKind::OutOfMemory,
             Error::NotEnoughBackups => FailureKind::NotEnoughBackups,
             _ => FailureKind::Other,
         };

@@ -11,6 +11,8 @@ pub struct Counters {
     pub redirects: u64,
     /// A connection broke before the answer came.
     pub resends: u64,
+    /// A try of a transaction ended in a conflict.
+    pub conflicts: u64,
 }
 
 impl std::ops::Add for Counters {
@@ -21,6 +23,7 @@ impl std::ops::Add for Counters {
             retries: self.retries + other.retries,
             redirects: self.redirects + other.redirects,
             resends: self.resends + other.resends,
+            conflicts: self.conflicts + other.conflicts,
         }
     }
 }

@@ -1,7 +1,10 @@
 //! The errors of the client.
 
 use ramkeep_wire::Version;
-use ramkeep_wire::limits::{MAX_KEY, MAX_RESTORED_VERSION, MAX_TABLE_NAME, MAX_VALUE};
+use ramkeep_wire::limits::{
+    MAX_KEY, MAX_RESTORED_VERSION, MAX_TABLE_NAME, MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS,
+    MAX_VALUE,
+};
 
 /// Why an operation has no result.
 ///
@@ -135,6 +138,33 @@ pub enum Error {
         /// The highest version that the key's master has seen removed from the table.
         removed: Version,
     },
+    /// A key of the transaction has changed since it was read, or another transaction has it; nothing
+    /// was changed.
+    #[error("the transaction conflicts with another change; nothing was changed, so run it again")]
+    Conflict,
+    /// The transaction is over a limit; nothing was locked or changed.
+    #[error(
+        "the transaction has {keys} keys and {bytes} bytes, and may have {MAX_TRANSACTION_KEYS} keys \
+         and {MAX_TRANSACTION_BYTES} bytes; nothing was changed"
+    )]
+    TransactionTooLarge {
+        /// The keys that it reads or changes.
+        keys: usize,
+        /// The bytes of those keys, and of the values that it writes.
+        bytes: usize,
+    },
+    /// A range of keys needs an ordered table.
+    #[error("the table is not ordered; `ramkeep table create NAME --ordered` orders it")]
+    NotOrdered,
+    /// The table has no index of this name.
+    #[error("no such index; `ramkeep index list` shows the indexes")]
+    IndexNotFound,
+    /// The name or the field of an index is invalid, the name is taken, or a value to find is too long.
+    #[error("{0}")]
+    InvalidIndex(String),
+    /// A master has no memory to sort its objects. It does that as soon as it has.
+    #[error("a master has no memory for the index; remove objects, add servers, or drop an index")]
+    NoRoomForIndex,
 }
 
 fn describe(version: &Option<Version>) -> String {
@@ -156,6 +186,7 @@ impl Error {
                 | Self::OutOfMemory
                 | Self::QuotaExceeded
                 | Self::NotEnoughBackups
+                | Self::Conflict
         )
     }
 }

@@ -38,6 +38,9 @@
 //! again takes effect exactly once (RIFL, Lee et al., SOSP 2015). An [`Error`] says whether the
 //! operation may have been applied.
 //!
+//! `Client::transact` reads and changes any keys in one transaction. `Table::range` reads an ordered
+//! table in the order of its keys, and `Table::find` reads by a field of the values.
+//!
 //! `Client::from_env` connects with the `RAMKEEP_*` variables that the command line reads. Programs
 //! without an async runtime use the module `blocking`. For a program's own tests, the crate
 //! `ramkeep-testkit` starts a cluster in one line.
@@ -60,6 +63,8 @@
 
 mod counters;
 mod error;
+#[doc(hidden)]
+pub mod internal;
 pub mod limits;
 #[doc(hidden)]
 pub mod mutants;
@@ -81,5 +86,8 @@ pub use ramkeep_wire::access::{AccessChange, Rights, Scope};
 pub use ramkeep_wire::coordinator::{ClusterStatus, MappedTable};
 pub use ramkeep_wire::{TableId, Version};
 #[cfg(feature = "shell")]
-pub use shell::{Builder, Client, Scan, Table, TableInfo, blocking};
+pub use shell::{
+    Bounds, Builder, Client, IndexInfo, Range, RangePosition, Scan, Table, TableInfo, Transaction,
+    blocking,
+};
 pub use types::{NewObject, NewValue, Object, Operation, Outcome, Page, Reject};

@@ -5,7 +5,7 @@ use std::time::Duration;
 pub(crate) use ramkeep_control::backoff;
 use ramkeep_control::limits::MAX_ASKS;
 use ramkeep_wire::data::{ITEM_HEADER_LEN, REQUEST_HEADER_LEN};
-pub use ramkeep_wire::limits::MAX_COORDINATORS;
+pub use ramkeep_wire::limits::{MAX_COORDINATORS, MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS};
 use ramkeep_wire::limits::{MAX_IN_FLIGHT_ITEMS, MAX_KEY, MAX_PAYLOAD, MAX_VALUE};
 
 /// Operations begun and not finished; further callers wait.
@@ -33,6 +33,13 @@ pub(crate) const NOT_SERVED_LAST: Duration = Duration::from_millis(32);
 /// The longest wait after `RetryLater`. The server usually waits for its cleaner, which frees a
 /// segment every few milliseconds.
 pub(crate) const BUSY_LAST: Duration = Duration::from_millis(8);
+/// A read of a transaction that is among so many first in line for its key asks again at once. A lock
+/// mostly lasts for one round trip, and a timer takes a millisecond.
+pub(crate) const FIRST_IN_LINE: u64 = 3;
+/// It does that so many times at most.
+pub(crate) const MAX_SPINS: u32 = 24;
+/// Otherwise it waits this long for each that is ahead of it.
+pub(crate) const TURN_TAKES: Duration = Duration::from_micros(100);
 /// The longest pause of an update after a conflict.
 #[cfg(feature = "shell")]
 pub(crate) const CONFLICT_LAST: Duration = Duration::from_millis(100);

@@ -5,4 +5,8 @@ planted::mutants! {
     RETRY_AS_ANOTHER_CALL = "retry-as-another-call",
     /// Client: sends an operation that the cluster's version does not allow yet.
     IGNORE_CLUSTER_VERSION = "ignore-cluster-version",
+    /// Client: believes the reads of a transaction that changes nothing.
+    SKIP_VALIDATION = "skip-validation",
+    /// Client: drops the commit records of a transaction while some of its keys may still be locked.
+    FORGET_BEFORE_DURABLE = "forget-before-durable",
 }

@@ -11,6 +11,7 @@ use ramkeep_wire::limits::{MAX_KEY, MAX_RESTORED_VERSION, MAX_VALUE, MIN_KEY};
 use ramkeep_wire::{RpcId, TableId, Version};
 
 use crate::error::Error;
+use crate::internal::EncodedOperation;
 use crate::position::ScanPosition;
 use crate::types::{NewObject, NewValue, Object, Operation, Outcome, Page, Reject};
 
@@ -80,6 +81,8 @@ pub enum AnyOperation<'a> {
         /// What to write.
         object: RestoredObject<'a>,
     },
+    #[doc(hidden)]
+    Internal(&'a EncodedOperation),
 }
 
 impl<'a> From<Operation<'a>> for AnyOperation<'a> {
@@ -179,6 +182,7 @@ fn derived<'a>(operation: AnyOperation<'a>, buffer: &'a mut [u8; 8]) -> Item<'a>
     };
     match operation {
         AnyOperation::Basic(operation) => basic(operation, buffer),
+        AnyOperation::Internal(encoded) => encoded.item(),
         AnyOperation::ReadLater { table, key, .. } => basic(Operation::Read { table, key }, buffer),
         AnyOperation::IncrementFor {
             table,
@@ -286,6 +290,8 @@ pub(crate) fn feature_of(op: Op) -> &'static str {
         Op::WriteKeepingTtl => "a write that keeps the time to live",
         Op::Touch => "a read that renews the time to live",
         Op::Restore => "a write that keeps its version",
+        Op::Watch | Op::Prepare | Op::Decide => "a transaction",
+        Op::Range => "a range",
         Op::Read | Op::Write | Op::Remove | Op::Scan | Op::Expire => "this operation",
     }
 }
@@ -300,6 +306,9 @@ pub(crate) fn result_of(
 ) -> Result<Result<Outcome, Error>, &'static str> {
     match item.status {
         Status::Stale => Err("the server reports an unfinished mutation as finished"),
+        Status::Ok | Status::Rejected if op == Op::Prepare && item.version == Version(0) => {
+            Ok(Err(Error::Conflict))
+        }
         Status::Ok | Status::Absent => outcome_of(op, item, read_page).map(Ok),
         Status::Rejected => Ok(Err(Error::Rejected {
             version: some(item.version),
@@ -315,6 +324,8 @@ pub(crate) fn result_of(
         Status::BelowRemoval => Ok(Err(Error::BelowRemoval {
             removed: item.version,
         })),
+        Status::NoIndex => Ok(Err(Error::IndexNotFound)),
+        Status::NoRoomForIndex => Ok(Err(Error::NoRoomForIndex)),
         Status::Invalid => Ok(Err(Error::Protocol(
             "the server rejects the operation as invalid".to_owned(),
         ))),
@@ -333,19 +344,26 @@ fn outcome_of(
 ) -> Result<Outcome, &'static str> {
     let (is_absent, version) = (item.status == Status::Absent, some(item.version));
     Ok(match op {
-        Op::Read | Op::Touch if is_absent => Outcome::Read(None),
-        Op::Read | Op::Touch if item.value.len() > MAX_VALUE => {
+        Op::Read | Op::Touch | Op::Watch if item.value.len() > MAX_VALUE => {
             return Err("a value over its limit");
         }
-        Op::Read | Op::Touch => {
+        Op::Read | Op::Touch | Op::Watch if !is_absent => {
             let value = Bytes::copy_from_slice(item.value);
             Outcome::Read(Some(Object::checked(value, item.version, item.attributes)?))
         }
+        Op::Read | Op::Touch => Outcome::Read(None),
+        Op::Watch | Op::Range => Outcome::Read(Some(Object {
+            value: Bytes::copy_from_slice(item.value),
+            version: Version(0),
+            ttl: None,
+            is_counter: false,
+        })),
+        Op::Decide => Outcome::Removed(None),
         Op::Remove => Outcome::Removed(version.filter(|_| !is_absent)),
         Op::Expire if is_absent => Outcome::TtlSet(None),
         Op::Expire => Outcome::TtlSet(Some(version.ok_or("an object without a version")?)),
         _ if is_absent => return Err("status Absent for a write, increment or scan"),
-        Op::Write | Op::WriteKeepingTtl | Op::Restore => {
+        Op::Write | Op::WriteKeepingTtl | Op::Restore | Op::Prepare => {
             Outcome::Written(version.ok_or("a write without a version")?)
         }
         Op::Increment => {

@@ -14,6 +14,7 @@
 use ramkeep_wire::access::{AccessChange, Holder};
 use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::coordinator::{AcceptedLoss, Enlist, Once, Refused, Settings};
+use ramkeep_wire::indexes::SortedBy;
 use ramkeep_wire::moves::Balancing;
 use ramkeep_wire::order::{LogEnd, RecoveredTablet, TabletGrant};
 use ramkeep_wire::{
@@ -284,6 +285,17 @@ pub enum Command {
         /// Where the owner's log stood when it merged them.
         at: LogPosition,
     },
+    /// Makes an index, or drops one.
+    SetIndex {
+        /// The table.
+        table: TableId,
+        /// The index's name.
+        name: String,
+        /// What it sorts by; `None` drops it.
+        sorted_by: Option<SortedBy>,
+        /// The requesting client.
+        by: Principal,
+    },
 }
 
 impl Command {
@@ -303,6 +315,7 @@ impl Command {
             | Self::SetBalancing(_)
             | Self::BalanceByDefault
             | Self::Balanced
+            | Self::SetIndex { .. }
             | Self::MergeTablets { .. } => ProtocolVersion::V13,
             _ => ProtocolVersion::V12,
         }

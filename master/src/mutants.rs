@@ -210,4 +210,34 @@ planted::mutants! {
     MERGE_STALE = "merge-stale",
     /// Master: a head that must close for a drain needs one more free segment than an append.
     HEAD_WAITS_FOR_SURVIVOR = "head-waits-for-survivor",
+    /// Master: reads a key that is locked for a change.
+    READ_IGNORES_LOCK = "read-ignores-lock",
+    /// Master: a mutation outside of transactions changes a locked key.
+    WRITE_IGNORES_LOCK = "write-ignores-lock",
+    /// Master: scans and ranges pass keys that are locked for a change.
+    SCAN_IGNORES_LOCKS = "scan-ignores-locks",
+    /// Master: a locked key expires.
+    LOCKED_KEY_EXPIRES = "locked-key-expires",
+    /// Master: checks the keys that a transaction has only read, and does not lock them.
+    READS_TAKE_NO_LOCK = "reads-take-no-lock",
+    /// Master: calls a participant gone, and lets its prepare run later.
+    GONE_WITHOUT_VETO = "gone-without-veto",
+    /// Master: forgets at once that a participant has committed.
+    COMMIT_LEAVES_NO_RECORD = "commit-leaves-no-record",
+    /// Master: a miss stays valid although the key came and went.
+    MISS_FORGETS_REMOVALS = "miss-forgets-removals",
+    /// Master: a commit needs room beside its lock.
+    COMMIT_NEEDS_ROOM = "commit-needs-room",
+    /// Master: drops a table that has locks.
+    DROP_IGNORES_LOCKS = "drop-ignores-locks",
+    /// Master: keeps no reservations, so an old transaction can starve.
+    RESERVE_NOTHING = "reserve-nothing",
+    /// Master: a sorted index does not follow an overwrite or a removal.
+    INDEX_KEEPS_OLD_VALUE = "index-keeps-old-value",
+    /// Master: a page of a range has objects of hashes that it does not cover.
+    RANGE_SHOWS_UNOWNED = "range-shows-unowned",
+    /// Master: shows a page of a range before the log is durable.
+    RANGE_BEFORE_DURABLE = "range-before-durable",
+    /// Master: answers a range from an index that is still being built.
+    RANGE_OF_UNBUILT = "range-of-unbuilt",
 }

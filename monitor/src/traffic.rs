@@ -88,6 +88,10 @@ pub fn operation_name(code: u8) -> &'static str {
         Some(Op::WriteKeepingTtl) => "write_keeping_ttl",
         Some(Op::Touch) => "touch",
         Some(Op::Restore) => "restore",
+        Some(Op::Watch) => "watch",
+        Some(Op::Prepare) => "prepare",
+        Some(Op::Decide) => "decide",
+        Some(Op::Range) => "range",
         None => "unknown",
     }
 }
@@ -112,6 +116,8 @@ pub fn status_name(code: u8) -> &'static str {
         Some(Status::Crowded) => "crowded",
         Some(Status::QuotaExceeded) => "quota_exceeded",
         Some(Status::BelowRemoval) => "below_removal",
+        Some(Status::NoIndex) => "no_index",
+        Some(Status::NoRoomForIndex) => "no_room_for_index",
         None => "unknown",
     }
 }

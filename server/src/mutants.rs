@@ -11,4 +11,6 @@ planted::mutants! {
     FORGET_LOST_FETCH = "forget-lost-fetch",
     /// Server: it goes on after it was declared crashed.
     OUTLIVE_THE_DECISION = "outlive-the-decision",
+    /// Server: decides a transaction by votes that are not durable yet.
+    BELIEVE_EARLY_VOTES = "believe-early-votes",
 }

@@ -128,6 +128,10 @@ kinds! {
     InspectRequest = 52 by OPERATORS,
     /// Its answer.
     InspectResponse = 53 by SERVERS,
+    /// From a master with old locks: a list of [`crate::transaction::Participant`].
+    VoteRequest = 54 by SERVERS,
+    /// Its answer: [`crate::transaction::Votes`].
+    VoteResponse = 55 by SERVERS,
 }
 
 impl Kind {
@@ -143,6 +147,8 @@ impl Kind {
             | Self::PullReply
             | Self::InspectRequest
             | Self::InspectResponse
+            | Self::VoteRequest
+            | Self::VoteResponse
             | Self::StopRequest
             | Self::StopResponse => ProtocolVersion::V13,
             _ => ProtocolVersion::V12,
@@ -165,6 +171,7 @@ impl Kind {
             Self::SnapshotResponse => Some(Self::SnapshotRequest),
             Self::PullReply => Some(Self::Pull),
             Self::InspectResponse => Some(Self::InspectRequest),
+            Self::VoteResponse => Some(Self::VoteRequest),
             Self::StopResponse => Some(Self::StopRequest),
             _ => None,
         }

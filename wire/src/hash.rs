@@ -23,6 +23,13 @@ impl fmt::Debug for KeyHash {
 }
 
 impl KeyHash {
+    /// The hash in the first eight bytes; 0 if there are fewer.
+    #[must_use]
+    #[cold]
+    pub fn in_front_of(bytes: &[u8]) -> Self {
+        Self(u64::from_le_bytes(*bytes.first_chunk().unwrap_or(&[0; 8])))
+    }
+
     /// Where a key of this hash stands in an index, and in a scan.
     #[must_use]
     #[inline]
@@ -114,10 +121,13 @@ impl KeyHasher {
         }
     }
 
-    /// The hash of `key` in `table`.
+    /// The hash of `key` in `table`. A key of a shadow begins with its hash.
     #[must_use]
     #[inline]
     pub fn hash(&self, table: TableId, key: &[u8]) -> KeyHash {
+        if table.is_shadow() {
+            return KeyHash::in_front_of(key);
+        }
         let polynomial = match key.len() {
             0..=SHORT => self.end(key, self.k3, self.k4),
             _ => self.long(key),

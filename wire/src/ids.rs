@@ -58,6 +58,32 @@ id!(
     /// A move of tablets, issued by the coordinator and never reused.
     MoveId(u64), "move-");
 
+impl TableId {
+    /// No table has this id, or a higher one. They name the shadows.
+    pub const END: Self = Self(1 << 31);
+
+    /// The table of this table's locks and commit records. Clients cannot reach it.
+    #[must_use]
+    #[inline]
+    pub fn shadow(self) -> Self {
+        Self(self.0 | Self::END.0)
+    }
+
+    /// Whether it is the shadow of a table.
+    #[must_use]
+    #[inline]
+    pub fn is_shadow(self) -> bool {
+        self >= Self::END
+    }
+
+    /// The table whose shadow this is, or else itself.
+    #[must_use]
+    #[inline]
+    pub fn base(self) -> Self {
+        Self(self.0 & !Self::END.0)
+    }
+}
+
 impl Version {
     /// The next version. Saturates at the maximum, which only a malicious master can reach.
     #[must_use]

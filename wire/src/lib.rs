@@ -23,6 +23,7 @@ pub mod extract;
 pub mod hash;
 pub mod hello;
 pub mod ids;
+pub mod indexes;
 pub mod inspect;
 pub mod lease;
 pub mod limits;
@@ -37,6 +38,7 @@ pub mod segment;
 pub mod snapshot;
 pub mod stop;
 pub mod time;
+pub mod transaction;
 pub mod tries;
 mod version;
 

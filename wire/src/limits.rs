@@ -56,6 +56,24 @@ pub const MAX_UNHANDLED_AT_WORST: usize = MAX_UNHANDLED + (64 << 20);
 pub const MAX_SCAN_PAGE: usize = 256 << 10;
 /// Ranges of hashes that one scan may ask for.
 pub const MAX_SCAN_RANGES: usize = 64;
+/// Objects in one page of a range. The master makes a page under its writer's lock.
+pub const MAX_RANGE_PAGE: usize = 256;
+/// Keys that one transaction reads or changes.
+pub const MAX_TRANSACTION_KEYS: usize = 4_096;
+/// Bytes of those keys and of the values that it writes.
+pub const MAX_TRANSACTION_BYTES: usize = 4 << 20;
+/// The longest time for which a transaction can reserve a key.
+pub const MAX_RESERVATION: Duration = Duration::from_millis(500);
+/// Indexes of a cluster. An ordered table counts as one.
+pub const MAX_INDEXES: usize = 1_024;
+/// Those of one table.
+pub const MAX_INDEXES_PER_TABLE: usize = 8;
+/// Longest name of an index, in bytes.
+pub const MAX_INDEX_NAME: usize = 64;
+/// Longest name of an indexed field, in bytes.
+pub const MAX_FIELD_NAME: usize = 128;
+/// An index sorts texts by so many bytes. A bound of a range must be shorter.
+pub const MAX_INDEXED_TEXT: usize = 1_024;
 /// Bytes of a segment in one replication message.
 pub const MAX_REPLICATE_BYTES: usize = MAX_GROUP;
 /// Replication messages in flight to one backup for one segment.
@@ -163,6 +181,8 @@ pub fn segment_size_for(memory: u64) -> u32 {
 
 const _: () = assert!(PROBE_PATIENCE.as_millis() < PROBE_INTERVAL.as_millis());
 const _: () = assert!(MAX_GROUP + (64 << 10) < LEAST_SEGMENT_SIZE);
+const _: () = assert!(crate::transaction::MAX_LOCK + 1_024 <= MAX_GROUP);
+const _: () = assert!(MAX_INDEXES * (MAX_INDEX_NAME + MAX_FIELD_NAME + 16) < MAX_PAYLOAD / 5);
 const _: () = assert!(MAX_REPLICATE_BYTES + 256 <= MAX_PAYLOAD);
 const _: () = assert!(MAX_SEGMENTS_PER_LOG * 48 < SEGMENT_SIZE / 2);
 const _: () = assert!(MAX_INVENTORY * 128 < MAX_PAYLOAD);

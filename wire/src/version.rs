@@ -11,8 +11,8 @@ pub struct ProtocolVersion(pub u16);
 impl ProtocolVersion {
     /// The first version that later ones work with.
     pub const V12: Self = Self(12);
-    /// Adds the cluster version, process reports, restore writes, and operations that set, keep or
-    /// renew a time to live.
+    /// Adds the cluster version, process reports, restore writes, transactions, sorted indexes, and
+    /// operations that set, keep or renew a time to live.
     pub const V13: Self = Self(13);
 
     /// The oldest version that this build speaks.

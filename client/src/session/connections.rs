@@ -189,7 +189,7 @@ impl<L: Clone> ClientSession<L> {
         if self.is_wanted(target, number) {
             self.replace_state(target, ConnectionState::Closed);
             self.handle_broken(now, target, reason);
-            self.end_event();
+            self.end_event(now);
         }
     }
 
@@ -242,7 +242,7 @@ impl<L: Clone> ClientSession<L> {
                 }
             }
         }
-        self.end_event();
+        self.end_event(now);
     }
 
     /// The next connection that the driver must close.
@@ -254,7 +254,7 @@ impl<L: Clone> ClientSession<L> {
     pub(super) fn give_up(&mut self, now: Micros, target: Target, reason: &str) {
         self.close_connection(target);
         self.handle_broken(now, target, reason);
-        self.end_event();
+        self.end_event(now);
     }
 
     /// A connection broke or could not be made. Its unanswered operations are sent again.
@@ -282,7 +282,8 @@ impl<L: Clone> ClientSession<L> {
     }
 
     /// Follows every envelope, tick and broken connection.
-    pub(super) fn end_event(&mut self) {
+    pub(super) fn end_event(&mut self, now: Micros) {
+        self.advance_commits(now);
         // Even an answer that finishes nothing may free the slot of a cancelled operation.
         self.wake_room();
         while let Some(peer) = self.conversation.pop_closing() {

@@ -9,7 +9,7 @@ use ramkeep_control::{Sequencing, Unanswered, is_mutation};
 use ramkeep_wire::coordinator::{Answer, Refused, Request};
 use ramkeep_wire::{ClientId, Micros, envelope, postcards};
 
-use super::{CallId, ClientSession, NotStarted, OpId, Target};
+use super::{CallId, ClientSession, LATE, NotStarted, OpId, Target};
 use crate::error::Error;
 use crate::limits::MAX_CONTROL;
 use crate::types::Outcome;
@@ -203,21 +203,23 @@ impl<L: Clone> ClientSession<L> {
         }
     }
 
-    fn complete_request(&mut self, op: OpId, result: Result<Outcome, Error>) {
+    pub(super) fn complete_request(&mut self, op: OpId, result: Result<Outcome, Error>) {
+        let Some(call) = self.requests.remove(&op) else {
+            return;
+        };
         let result = result.map_err(|error| match &self.cut_off {
-            Some(cut_off) if error.is_safe_to_repeat() => cut_off.clone(),
+            Some(cut_off) if matches!(error, LATE | Error::Unavailable { .. }) => cut_off.clone(),
             _ => error,
         });
         self.results.insert(op, result);
-        if let Some(call) = self.requests.remove(&op) {
-            self.calls.finish(call, &mut self.wakes);
-        }
+        self.calls.finish(call, &mut self.wakes);
     }
 
     fn handle_lease_answer(&mut self, now: Micros, answer: Option<Answer>) {
         let why = match answer {
             Some(Answer::ClientLease { lease, lease_us }) => {
                 self.lease.opened(now, lease, lease_us);
+                self.bind_commits();
                 return self.resume_with_lease(now);
             }
             // The lease is renewed.
@@ -252,6 +254,8 @@ fn refusal(refused: Refused) -> Error {
         Refused::TableName => Error::InvalidTableName,
         Refused::Denied { .. } | Refused::Role(_) => Error::Denied,
         Refused::Limit(limit) => Error::LimitReached(limit),
+        Refused::NoSuchIndex => Error::IndexNotFound,
+        Refused::Index(why) => Error::InvalidIndex(why),
         other => Error::Protocol(format!("the coordinator refused: {other}")),
     }
 }
@@ -264,6 +268,8 @@ fn fits(request: &Request, answer: Answer) -> Result<Outcome, Error> {
             | (Request::DropTable { .. }, Answer::Dropped)
             | (Request::ChangeAccess { .. }, Answer::Rights(_))
             | (Request::Servers { .. }, Answer::Servers(_))
+            | (Request::SetIndex { .. }, Answer::Noted)
+            | (Request::Indexes, Answer::Indexes(_))
             | (Request::Status, Answer::Status(_))
             | (Request::ReplaceCoordinator { .. }, Answer::Noted)
     );

@@ -3,6 +3,7 @@
 use ramkeep_wire::data::{self, Item};
 use ramkeep_wire::{Micros, RpcId};
 
+use super::commits::EndedStep;
 use super::coordinators::AnswerOwner;
 use super::slots::{Awaited, OperationPhase};
 use super::{CallId, ClientSession, LATE, OpId};
@@ -128,6 +129,14 @@ impl<L: Clone> ClientSession<L> {
         };
         if slot.rpc != RpcId(0) {
             self.rpcs.finish(slot.rpc);
+        }
+        if let Some(of) = slot.step {
+            self.ended_steps.push_back(EndedStep {
+                of,
+                is_uncertain: slot.uncertain,
+                result,
+            });
+            return self.slots.abandon(op);
         }
         self.calls.finish(slot.call, &mut self.wakes);
         self.slots.finish(op, result);

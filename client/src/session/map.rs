@@ -152,6 +152,11 @@ impl<L: Clone> ClientSession<L> {
         &self.routes.tables
     }
 
+    /// The tablets of a table; none if the map does not route it.
+    pub(crate) fn tablets(&self, table: TableId) -> &[Tablet] {
+        self.routes.table(table).map_or(&[], |one| &one.tablets)
+    }
+
     /// How keys are hashed, by the map.
     #[must_use]
     pub fn key_hasher(&self) -> &KeyHasher {

@@ -29,6 +29,7 @@
 //! 6. A cancelled call keeps only the slots for which a server still owes an answer.
 
 mod calls;
+mod commits;
 mod connections;
 mod coordinators;
 mod gate;
@@ -56,6 +57,7 @@ use ramkeep_wire::{Micros, ServerId};
 
 pub use self::calls::CallId;
 use self::calls::OpenCalls;
+use self::commits::{EndedStep, OpenCommit};
 use self::connections::ConnectionState;
 pub use self::connections::{Connect, OpenConnection, Target};
 use self::coordinators::{AnswerOwner, MapRefreshes};
@@ -87,7 +89,10 @@ pub struct ClientSession<L> {
 
     calls: OpenCalls,
     slots: Slots,
-    /// The callers' unanswered requests to the coordinators.
+    commits: BTreeMap<OpId, OpenCommit>,
+    /// The operations of commits that have ended during this event.
+    ended_steps: VecDeque<EndedStep>,
+    /// The callers' unanswered requests to the coordinators, and their commits.
     requests: BTreeMap<OpId, CallId>,
     last_request: u64,
     /// The results that no slot holds.
@@ -135,6 +140,8 @@ impl<L: Clone> ClientSession<L> {
             rpcs: RpcIds::default(),
             calls: OpenCalls::default(),
             slots: Slots::default(),
+            commits: BTreeMap::new(),
+            ended_steps: VecDeque::new(),
             requests: BTreeMap::new(),
             last_request: 0,
             results: BTreeMap::new(),
@@ -163,5 +170,10 @@ impl<L: Clone> ClientSession<L> {
     #[must_use]
     pub fn counters(&self) -> Counters {
         self.counters
+    }
+
+    #[cfg(feature = "shell")]
+    pub(crate) fn count_conflict(&mut self) {
+        self.counters.conflicts += 1;
     }
 }

@@ -1,17 +1,17 @@
 //! Takes the envelopes of servers and coordinators.
 
 use ramkeep_wire::bytes::Reader;
-use ramkeep_wire::data::{ResponseItem, Status};
+use ramkeep_wire::data::{Op, ResponseItem, Status};
 use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::{ClientLease, Micros, ServerId, postcards};
 
 use super::slots::{Awaited, OpId, OperationPhase};
 use super::{ClientSession, Target};
 use crate::error::Error;
-use crate::limits::{BUSY_LAST, MAP_PATIENCE, backoff};
+use crate::limits::{BUSY_LAST, FIRST_IN_LINE, MAP_PATIENCE, MAX_SPINS, TURN_TAKES, backoff};
 use crate::operations::result_of;
 
-const MAYBE: Error = Error::Timeout {
+pub(super) const MAYBE: Error = Error::Timeout {
     maybe_applied: true,
 };
 
@@ -32,7 +32,7 @@ impl<L: Clone> ClientSession<L> {
         }
         let taken = self.take_envelope(now, from, envelope);
         match &taken {
-            Ok(()) => self.end_event(),
+            Ok(()) => self.end_event(now),
             Err(what) => self.give_up(now, from, what),
         }
         taken
@@ -110,6 +110,9 @@ impl<L: Clone> ClientSession<L> {
             return Ok(());
         }
         match item.status {
+            Status::RetryLater if slot.op == Op::Watch && item.version.0 > 0 => {
+                self.wait_in_line(now, op, item.version.0);
+            }
             Status::RetryLater => {
                 self.counters.retries += 1;
                 slot.attempts += 1;
@@ -140,6 +143,21 @@ impl<L: Clone> ClientSession<L> {
         Ok(())
     }
 
+    /// A read of a transaction has this place among those that wait for its key.
+    fn wait_in_line(&mut self, now: Micros, op: OpId, place: u64) {
+        let Some(slot) = self.slots.get_mut(op) else {
+            return;
+        };
+        self.counters.retries += 1;
+        slot.attempts += u32::from(place <= FIRST_IN_LINE);
+        let pause = match place {
+            ..=FIRST_IN_LINE if slot.attempts <= MAX_SPINS => return self.dispatch(now, op),
+            ..=FIRST_IN_LINE => backoff(1 + slot.attempts / (2 * MAX_SPINS)),
+            _ => TURN_TAKES.saturating_mul(u32::try_from(place).unwrap_or(u32::MAX)),
+        };
+        self.wait(op, Awaited::Time, now + pause.min(BUSY_LAST));
+    }
+
     /// The lease under which an operation was sent has ended. It goes out again under the next one,
     /// unless an earlier try of it may have been applied.
     #[cold]
@@ -153,6 +171,10 @@ impl<L: Clone> ClientSession<L> {
         }
         if slot.uncertain {
             return self.complete(op, Err(MAYBE));
+        }
+        // The other prepares of its commit have that lease.
+        if slot.step.is_some() {
+            return self.complete(op, Err(Error::Conflict));
         }
         slot.lease = ClientLease::NONE;
         self.counters.retries += 1;

@@ -5,6 +5,7 @@ use ramkeep_wire::limits::MAX_PAYLOAD;
 
 use super::ClientSession;
 use super::slots::OperationPhase;
+use crate::internal::Prepares;
 use crate::limits::{MAX_CONTROL, MAX_PENDING, MAX_PENDING_BYTES};
 use crate::operations::AnyOperation;
 
@@ -42,6 +43,16 @@ impl Room {
             slots: 1,
             bytes: (data::item_len(&item) + rpc_ids * size_of::<u64>()).min(MAX_PAYLOAD),
             rpc_ids,
+            requests: 0,
+        }
+    }
+
+    /// What a commit takes.
+    pub(crate) fn of_commit(prepares: &Prepares) -> Self {
+        Self {
+            slots: prepares.keys.len(),
+            bytes: prepares.bytes(),
+            rpc_ids: prepares.keys.len(),
             requests: 0,
         }
     }

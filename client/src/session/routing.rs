@@ -21,7 +21,7 @@ impl<L: Clone> ClientSession<L> {
     pub(super) fn routing_hash(&self, item: &Item<'_>, scan: Option<&ScanPosition>) -> KeyHash {
         match scan {
             Some(position) => position.hash(),
-            None => self.routes.hasher().hash(item.table, item.key),
+            None => item.hash(self.routes.hasher()),
         }
     }
 

@@ -95,6 +95,8 @@ pub(super) struct OperationSlot {
     pub(super) hash: KeyHash,
     /// Where a scan goes on.
     pub(super) scan: Option<Box<ScanPosition>>,
+    /// The commit that it belongs to instead of a call, and its key's place there.
+    pub(super) step: Option<(OpId, u16)>,
     pub(super) rpc: RpcId,
     /// The lease of the first send, which retries reuse. `NONE` before the first send.
     pub(super) lease: ClientLease,
@@ -149,6 +151,7 @@ impl Slots {
         slot.table = item.table;
         slot.hash = hash;
         slot.scan = scan.cloned().map(Box::new);
+        slot.step = None;
         slot.rpc = item.rpc;
         slot.lease = ClientLease::NONE;
         slot.uncertain = false;
@@ -181,6 +184,7 @@ impl Slots {
             table: TableId(0),
             hash: KeyHash(0),
             scan: None,
+            step: None,
             rpc: RpcId(0),
             lease: ClientLease::NONE,
             uncertain: false,
@@ -221,7 +225,7 @@ impl Slots {
     pub(super) fn hash_again(&mut self, hasher: &KeyHasher) {
         for slot in self.slots.iter_mut().filter(|slot| slot.op != Op::Scan) {
             if let Ok(item) = Item::read(&mut Reader(&slot.item)) {
-                slot.hash = hasher.hash(item.table, item.key);
+                slot.hash = item.hash(hasher);
             }
         }
     }

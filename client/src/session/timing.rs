@@ -31,7 +31,7 @@ impl<L: Clone> ClientSession<L> {
         if let Some(request) = self.lease.due(now) {
             self.ask_about_lease(request);
         }
-        self.end_event();
+        self.end_event(now);
     }
 
     /// Fails the operations past their deadline, and retries those whose wait is over.

@@ -16,6 +16,7 @@
 //! Each method does what the async method of that name does, with the same errors and deadline.
 //! A background thread connects, renews the client lease and watches deadlines.
 
+use std::convert::identity;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,7 +25,9 @@ use ramkeep_wire::coordinator::{ClusterStatus, MappedTable};
 use ramkeep_wire::{TableId, Version};
 
 use super::park::block_on;
-use super::{Builder, Client, Scan, Table, TableInfo};
+use super::{
+    Bounds, Builder, Client, IndexInfo, Range, RangePosition, Scan, Table, TableInfo, Transaction,
+};
 use crate::counters::Counters;
 use crate::error::Error;
 use crate::operations::RestoredObject;
@@ -75,6 +78,30 @@ impl BlockingClient {
     /// Waits for [`Client::create_table`].
     pub fn create_table(&self, name: &str) -> Result<BlockingTable, Error> {
         block_on(self.0.create_table(name)).map(BlockingTable)
+    }
+
+    /// Waits for [`Client::create_ordered_table`].
+    pub fn create_ordered_table(&self, name: &str) -> Result<BlockingTable, Error> {
+        block_on(self.0.create_ordered_table(name)).map(BlockingTable)
+    }
+
+    /// As [`Client::transact`].
+    pub fn transact<T, E: From<Error>>(
+        &self,
+        mut body: impl FnMut(&mut BlockingTransaction) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let mut transaction = self.transaction();
+        loop {
+            let result = body(&mut transaction);
+            if block_on(transaction.0.settle(result.is_ok()))? {
+                return result;
+            }
+        }
+    }
+
+    /// As [`Client::transaction`].
+    pub fn transaction(&self) -> BlockingTransaction {
+        BlockingTransaction(self.0.transaction())
     }
 
     /// Waits for [`Client::table`].
@@ -150,6 +177,11 @@ impl BlockingTable {
         fn multi_restore(items: &[(impl AsRef<[u8]>, RestoredObject<'_>)])
             -> Vec<Result<Version, Error>>;
         fn multi_remove(keys: &[impl AsRef<[u8]>]) -> Vec<Result<Option<Version>, Error>>;
+        fn create_index(name: &str, field: &str) -> Result<(), Error>;
+        fn create_numeric_index(name: &str, field: &str) -> Result<(), Error>;
+        fn drop_index(name: &str) -> Result<(), Error>;
+        fn indexes() -> Result<Vec<IndexInfo>, Error>;
+        fn is_ordered() -> Result<bool, Error>;
     }
 
     /// Waits for [`Table::update`].
@@ -169,6 +201,26 @@ impl BlockingTable {
     /// [`Table::sample`] as an iterator.
     pub fn sample(&self, key: impl AsRef<[u8]>) -> BlockingScan {
         BlockingScan(self.0.sample(key))
+    }
+
+    /// [`Table::range`] as an iterator.
+    pub fn range(&self, bounds: impl Bounds) -> BlockingRange {
+        BlockingRange(self.0.range(bounds))
+    }
+
+    /// [`Table::prefix`] as an iterator.
+    pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> BlockingRange {
+        BlockingRange(self.0.prefix(prefix))
+    }
+
+    /// [`Table::find`] as an iterator.
+    pub fn find(&self, index: &str, value: impl AsRef<[u8]>) -> BlockingRange {
+        BlockingRange(self.0.find(index, value))
+    }
+
+    /// [`Table::find_range`] as an iterator.
+    pub fn find_range(&self, index: &str, bounds: impl Bounds) -> BlockingRange {
+        BlockingRange(self.0.find_range(index, bounds))
     }
 }
 
@@ -206,5 +258,77 @@ mod tests {
             let is_there = |end| include_str!("blocking.rs").contains(&format!("fn {name}{end}"));
             assert!(is_there('(') || is_there('<'), "{name}");
         }
+    }
+}
+
+/// A [`Range`] as an iterator. After an error it tries the same page again, so a loop that skips
+/// errors may never end.
+#[derive(Debug)]
+#[must_use = "iterators do nothing unless consumed"]
+pub struct BlockingRange(Range);
+
+impl BlockingRange {
+    /// As [`Range::reverse`].
+    pub fn reverse(self) -> Self {
+        Self(self.0.reverse())
+    }
+
+    /// As [`Range::limit`].
+    pub fn limit(self, objects: u64) -> Self {
+        Self(self.0.limit(objects))
+    }
+
+    /// As [`Range::after`].
+    pub fn after(self, position: &RangePosition) -> Self {
+        Self(self.0.after(position))
+    }
+
+    /// As [`Range::position`]. An iterator's `position` is another method.
+    #[must_use]
+    pub fn last_position(&self) -> Option<RangePosition> {
+        self.0.position()
+    }
+}
+
+impl Iterator for BlockingRange {
+    type Item = Result<(Bytes, Object), Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        block_on(self.0.next())
+    }
+}
+
+/// Defines the methods of a blocking transaction that name a table.
+macro_rules! on_table {
+    ($($wait:ident fn $name:ident($($argument:ident: $type:ty),*) $(-> $result:ty)?;)*) => {$(
+        #[doc = concat!("As [`Transaction::", stringify!($name), "`].")]
+        pub fn $name(&mut self, table: &BlockingTable, $($argument: $type),*) $(-> $result)? {
+            $wait(self.0.$name(&table.0, $($argument),*))
+        }
+    )*};
+}
+
+/// A [`Transaction`] whose calls block.
+#[derive(Debug)]
+#[must_use = "a transaction changes nothing until it is committed"]
+pub struct BlockingTransaction(Transaction);
+
+impl BlockingTransaction {
+    on_table! {
+        block_on fn read(key: impl AsRef<[u8]>) -> Result<Option<Object>, Error>;
+        block_on fn multi_read(keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Object>>, Error>;
+        block_on fn increment(key: impl AsRef<[u8]>, delta: i64) -> Result<i64, Error>;
+        block_on fn expire(key: impl AsRef<[u8]>, ttl: Duration) -> Result<bool, Error>;
+        block_on fn persist(key: impl AsRef<[u8]>) -> Result<bool, Error>;
+        identity fn write(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>);
+        identity fn write_for(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration);
+        identity fn put(key: impl AsRef<[u8]>, object: NewObject<'_>);
+        identity fn put_keeping_ttl(key: impl AsRef<[u8]>, value: NewValue<'_>);
+        identity fn remove(key: impl AsRef<[u8]>);
+    }
+
+    /// Waits for [`Transaction::commit`].
+    pub fn commit(self) -> Result<(), Error> {
+        block_on(self.0.commit())
     }
 }

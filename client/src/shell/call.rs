@@ -14,6 +14,7 @@ use super::queue::Ticket;
 use super::shard::{Shard, ShardGuard, ShardState};
 use super::turn::Turn;
 use crate::error::Error;
+use crate::internal::Prepares;
 use crate::operations::AnyOperation;
 use crate::session::{CallId, LATE, NotStarted, OpId, Room};
 use crate::types::Outcome;
@@ -84,6 +85,7 @@ impl Admission {
 enum CallSubject<'a> {
     Data(AnyOperation<'a>),
     Control(&'a Request),
+    Commit(&'a Prepares),
 }
 
 impl CallSubject<'_> {
@@ -91,6 +93,7 @@ impl CallSubject<'_> {
         match self {
             Self::Data(operation) => Room::of(operation),
             Self::Control(_) => Room::REQUEST,
+            Self::Commit(prepares) => Room::of_commit(prepares),
         }
     }
 
@@ -104,14 +107,16 @@ impl CallSubject<'_> {
     ) -> Option<Result<(OpId, Turn), Error>> {
         let session = &mut state.session;
         let call = session.open(false);
-        let begun = match self {
-            _ if now >= deadline => Err(LATE.into()),
-            Self::Data(operation) => (session.begin_any(now, call, operation, deadline))
-                .map(|op| (op, Turn::sending(call))),
-            Self::Control(request) => {
-                (session.ask(call, request.clone(), deadline)).map(|op| (op, Turn::asleep(call)))
-            }
-        };
+        let begun =
+            match self {
+                _ if now >= deadline => Err(LATE.into()),
+                Self::Data(operation) => (session.begin_any(now, call, operation, deadline))
+                    .map(|op| (op, Turn::sending(call))),
+                Self::Commit(prepares) => (session.commit(now, call, prepares, deadline))
+                    .map(|op| (op, Turn::sending(call))),
+                Self::Control(request) => (session.ask(call, request.clone(), deadline))
+                    .map(|op| (op, Turn::asleep(call))),
+            };
         match begun.inspect_err(|_| session.close(call)) {
             Ok(running) => Some(Ok(running)),
             Err(NotStarted::Refused(error)) => Some(Err(error)),
@@ -190,6 +195,10 @@ impl Future for SingleCall<'_> {
         let result = state.session.take(*op);
         state.session.close(turn.call);
         this.running = None;
+        // The keys stay locked until the decisions arrive, and the caller may not come back soon.
+        if let CallSubject::Commit(_) = this.subject {
+            this.shard.pump(&mut state, clock::now());
+        }
         released(state, Poll::Ready(result))
     }
 }
@@ -213,6 +222,37 @@ fn span<'o>(first: impl Fn() -> AnyOperation<'o>, count: usize) -> Span {
         table = first().item(&mut [0; 8]).table.0,
         count
     )
+}
+
+/// Runs a commit.
+pub(super) async fn run_commit(
+    shard: &Shard,
+    prepares: &Prepares,
+    time: Duration,
+) -> Result<(), Error> {
+    let call = SingleCall::new(shard, CallSubject::Commit(prepares), time);
+    let span = debug_span!(target: "ramkeep_client", "commit", count = prepares.keys.len());
+    call.instrument(span).await.map(drop)
+}
+
+/// Fails unless the cluster has transactions and indexes. If that is not known, it asks the leader.
+pub(super) async fn require_transactions(
+    shard: &Shard,
+    feature: &'static str,
+    time: Duration,
+) -> Result<(), Error> {
+    let number = {
+        let mut state = shard.lock();
+        if state.session.has_transactions() {
+            return Ok(());
+        }
+        let number = state.session.refresh_map();
+        Shard::release(state);
+        number
+    };
+    wait_for_map(shard, number, time).await?;
+    let has = shard.lock().session.has_transactions();
+    has.then_some(()).ok_or(Error::NeedsUpgrade { feature })
 }
 
 /// Runs one request to the coordinators.

@@ -27,9 +27,11 @@ mod shard;
 mod shards;
 mod spin;
 mod table;
+mod transaction;
 mod turn;
 mod watchdog;
 
 pub use builder::Builder;
 pub use client::{Client, TableInfo};
-pub use table::{Scan, Table};
+pub use table::{Bounds, IndexInfo, Range, RangePosition, Scan, Table};
+pub use transaction::Transaction;

@@ -386,7 +386,14 @@ impl World {
                 self.objects.insert(at, (next, sum.to_vec()));
                 answer(item, Status::Ok, next, &sum, out);
             }
-            Op::Expire | Op::WriteKeepingTtl | Op::Touch | Op::Restore => {
+            Op::Expire
+            | Op::WriteKeepingTtl
+            | Op::Touch
+            | Op::Restore
+            | Op::Watch
+            | Op::Prepare
+            | Op::Decide
+            | Op::Range => {
                 answer(item, Status::Invalid, 0, b"", out);
             }
             Op::Scan => {

@@ -138,7 +138,10 @@ impl<O> OpenRequest<O> {
 pub fn is_mutation(request: &Request) -> bool {
     matches!(
         request,
-        Request::CreateTable { .. } | Request::DropTable { .. } | Request::ChangeAccess { .. }
+        Request::CreateTable { .. }
+            | Request::DropTable { .. }
+            | Request::ChangeAccess { .. }
+            | Request::SetIndex { .. }
     )
 }
 
@@ -168,6 +171,7 @@ fn is_question(request: &Request) -> bool {
             | Request::PowerLosses
             | Request::Domains
             | Request::Moves
+            | Request::Indexes
     )
 }
 
@@ -175,6 +179,7 @@ pub(super) fn once_of(request: &mut Request) -> Option<&mut Option<Once>> {
     match request {
         Request::CreateTable { once, .. }
         | Request::DropTable { once, .. }
+        | Request::SetIndex { once, .. }
         | Request::ChangeAccess { once, .. } => Some(once),
         _ => None,
     }

@@ -11,6 +11,7 @@ use ramkeep_rpc::Proved;
 use ramkeep_wire::TableId;
 use ramkeep_wire::access::{AccessChange, Scope};
 use ramkeep_wire::coordinator::{Answer, MAX_RENAMED, Refused, Request};
+use ramkeep_wire::indexes::SortedBy;
 
 use crate::state::State;
 
@@ -67,6 +68,9 @@ fn act(request: &Request, state: &State) -> Option<String> {
             let quota = bytes.map_or("none".to_owned(), |bytes| format!("{bytes} bytes"));
             format!("set the quota of {} to {quota}", named(*table, state))
         }
+        Request::SetIndex {
+            table, name, by, ..
+        } => index(name, by.as_ref(), &named(*table, state)),
         Request::DropTable { name, .. } => format!("drop table {name}"),
         Request::RenameTables(names) if names.is_empty() => "take or restore a snapshot".to_owned(),
         Request::RenameTables(names) => {
@@ -99,6 +103,7 @@ fn act(request: &Request, state: &State) -> Option<String> {
         Request::SetBalancing(false) => "turn balancing off".to_owned(),
         Request::Enlist(_)
         | Request::Moves
+        | Request::Indexes
         | Request::Heartbeat(_)
         | Request::RecordEpoch { .. }
         | Request::Suspect { .. }
@@ -133,5 +138,13 @@ fn named(id: TableId, state: &State) -> String {
     match state.table(id) {
         Some(known) => format!("table {}", known.table.name),
         None => format!("table {id}, which is gone"),
+    }
+}
+
+fn index(name: &str, by: Option<&SortedBy>, table: &str) -> String {
+    match by {
+        Some(SortedBy::Key) => format!("order {table}"),
+        Some(SortedBy::Field { name: field, .. }) => format!("index {table} by {field} as {name}"),
+        None => format!("drop index {name} of {table}"),
     }
 }

@@ -259,7 +259,10 @@ impl Coordinator {
                 let scope = Some(change.scope.clone());
                 self.wait(token, Wanted::Known(self.state.list_version(), scope));
             }
-            (Ok(Applied::Done), Command::Block { .. } | Command::SetQuota { .. }) => {
+            (
+                Ok(Applied::Done),
+                Command::Block { .. } | Command::SetQuota { .. } | Command::SetIndex { .. },
+            ) => {
                 self.wait(token, Wanted::Known(self.state.list_version(), None));
             }
             (Ok(Applied::Done), Command::RecordEpoch { .. }) => {

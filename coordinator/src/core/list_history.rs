@@ -10,6 +10,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use ramkeep_wire::access::Access;
 use ramkeep_wire::coordinator::{Domain, ListChanges, ServerEntry};
+use ramkeep_wire::indexes::Indexes;
 use ramkeep_wire::{ListVersion, ProtocolVersion, ServerId};
 
 use crate::limits::FORGOTTEN_KEPT;
@@ -28,6 +29,7 @@ pub(super) struct ListHistory {
     changed: BTreeMap<ListVersion, Vec<ServerId>>,
     forgotten: VecDeque<(ListVersion, ServerId)>,
     access: (ListVersion, Access),
+    indexes: (ListVersion, Indexes),
 }
 
 impl ListHistory {
@@ -56,6 +58,7 @@ impl ListHistory {
             access: (self.access.0 > since).then(|| self.access.1.clone()),
             draining: state.moves().draining().iter().copied().collect(),
             is_balancing: state.moves().is_balancing(),
+            indexes: (self.indexes.0 > since).then(|| self.indexes.1.clone()),
         })
     }
 
@@ -65,7 +68,10 @@ impl ListHistory {
             return;
         }
         if self.first == ListVersion(0) {
-            (self.first, self.access.0) = (version, version);
+            (self.first, self.access.0, self.indexes.0) = (version, version, version);
+        }
+        if self.indexes.1 != *state.indexes() {
+            self.indexes = (version, state.indexes().clone());
         }
         if self.access.1 != *state.access() {
             self.access = (version, state.access().clone());

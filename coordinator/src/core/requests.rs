@@ -5,6 +5,7 @@ use ramkeep_wire::coordinator::{
     Answer, CRASH_HOLD, ClusterStatus, CoordinatorReport, Domain, Enlist, GroupCounters, Heartbeat,
     Refused, Request, ServerReport, ServerState, Symptom,
 };
+use ramkeep_wire::indexes::check_index;
 use ramkeep_wire::limits::{MAX_PAYLOAD, MAX_REPLICAS, MAX_TRIES_HELD, is_table_name};
 use ramkeep_wire::moves::Balancing;
 use ramkeep_wire::{
@@ -85,6 +86,7 @@ impl Coordinator {
             Request::PowerLosses => self.reply(token, Answer::PowerLosses(self.power_losses())),
             Request::Domains => self.reply(token, Answer::Domains(self.state.domains())),
             Request::Moves => self.reply(token, Answer::Moves(self.moves_report())),
+            Request::Indexes => self.reply(token, Answer::Indexes(self.state.indexes().clone())),
             Request::HoldCrashes => {
                 if !mutants::IGNORE_CRASH_HOLD.is_planted() {
                     self.leader.holds_crashes_until = self.now + CRASH_HOLD;
@@ -115,6 +117,7 @@ impl Coordinator {
             | Request::ChangeAccess { .. }
             | Request::OpenClientLease { .. }
             | Request::SetQuota { .. }
+            | Request::SetIndex { .. }
             | Request::Block { .. } => self.propose_request(token, user, request),
         }
     }
@@ -161,6 +164,17 @@ impl Coordinator {
             }
             Request::Block { who, blocked } => Command::Block { who, blocked },
             Request::SetQuota { table, bytes } => Command::SetQuota { table, bytes },
+            Request::SetIndex {
+                table,
+                name,
+                by: sorted_by,
+                once,
+            } => Command::SetIndex {
+                table,
+                name,
+                sorted_by,
+                by: Principal { user, once },
+            },
             Request::RenameTables(names) => Command::RenameTables(names),
             Request::SetDomain { server, name } => Command::SetDomain { server, name },
             Request::BeginMove { ranges, from, to } => Command::BeginMove { ranges, from, to },
@@ -185,6 +199,9 @@ impl Coordinator {
     pub(super) fn create_table(&mut self, token: u64, name: String, by: Principal) {
         let known = self.state.tables().by_name(&name);
         match known.map(|record| (record.dropping.is_some(), record.table.table)) {
+            None if !self.state.tables().has_ids_left() => {
+                self.refuse(token, Refused::Limit("ids for tables".into()));
+            }
             None => {
                 let Principal { user, once } = by;
                 self.propose_request(token, user, Request::CreateTable { name, once });
@@ -439,6 +456,9 @@ fn fits(request: &Request) -> Result<(), Refused> {
         }
         Request::AcceptLoss(accepted) => check_loss(&accepted.loss),
         Request::ChangeAccess { change, .. } => check_change(change),
+        Request::SetIndex { name, by, .. } => {
+            check_index(name, by.as_ref()).map_err(Refused::Index)
+        }
         Request::RenameTables(names) => check_renames(names),
         Request::BeginMove { ranges, .. } => check_ranges(ranges),
         Request::SetDomain { name, .. } => Domain::check_name(name).map_err(Refused::Invalid),
@@ -498,6 +518,7 @@ impl Coordinator {
             }
             Request::CreateTable { once, .. }
             | Request::DropTable { once, .. }
+            | Request::SetIndex { once, .. }
             | Request::ChangeAccess { once, .. } => once.map(|once| once.lease),
             _ => None,
         };

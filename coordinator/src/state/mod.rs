@@ -11,6 +11,7 @@
 
 mod clients;
 mod domains;
+mod indexes;
 mod losses;
 mod merges;
 mod moves;
@@ -25,6 +26,7 @@ use std::time::Duration;
 use paxos::sessions::{Admission, Sessions};
 use ramkeep_wire::access::{Access, AccessChange, Holder, Rights};
 use ramkeep_wire::coordinator::{Refused, ServerList, Settings, TabletMap};
+use ramkeep_wire::indexes::Indexes;
 use ramkeep_wire::limits::MAX_NAME;
 use ramkeep_wire::{
     Ballot, ClientId, ClusterId, HashSeed, ListVersion, MapVersion, ProtocolVersion, Secrets,
@@ -83,6 +85,8 @@ pub struct State {
     domains: BTreeMap<ServerId, String>,
     #[serde(skip)]
     moves: Moves,
+    #[serde(skip)]
+    indexes: Indexes,
 }
 
 impl State {
@@ -175,6 +179,12 @@ impl State {
             Command::BalanceByDefault => Ok(self.balance_by_default()),
             Command::Balanced => Ok(self.balanced()),
             Command::MergeTablets { owner, tablets, at } => self.merge(*owner, tablets, *at),
+            Command::SetIndex {
+                table,
+                name,
+                sorted_by,
+                by,
+            } => self.set_index((*table, name), sorted_by.as_ref(), by),
         }
     }
 
@@ -280,7 +290,8 @@ impl State {
     fn map_changed(&mut self) {
         self.tables.version.0 += 1;
         let tables = &self.tables;
-        if self.access.retain(|table| tables.by_id(table).is_some()) {
+        let exists = |table| tables.by_id(table).is_some();
+        if self.access.retain(exists) | self.indexes.retain(|table, _| exists(table)) {
             self.list_changed();
         }
     }

@@ -95,6 +95,11 @@ pub struct Tables {
 }
 
 impl Tables {
+    /// Whether the tables that are proposed now stay below [`TableId::END`], also across rescues.
+    pub(crate) fn has_ids_left(&self) -> bool {
+        self.last < TableId::END.0 - 64 * super::SKIPPED_IDS
+    }
+
     /// The table with this id.
     #[must_use]
     pub fn by_id(&self, table: TableId) -> Option<&TableRecord> {

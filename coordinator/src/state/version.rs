@@ -5,9 +5,12 @@
 //! 2. No living server is older than the cluster version (SAFETY 40).
 //! 3. A snapshot at version 12 is the state in postcard, which begins with 0 or 1. Later ones begin
 //!    with their version, so a build can tell that it is too old before it reads on. The named
-//!    domains and the moves follow the state, if there are any.
+//!    domains, the moves and the indexes follow the state, if there are any.
+
+use std::collections::BTreeMap;
 
 use ramkeep_wire::coordinator::Refused;
+use ramkeep_wire::indexes::Indexes;
 use ramkeep_wire::postcards::{self, Malformed};
 use ramkeep_wire::{ListVersion, ProtocolVersion};
 
@@ -28,9 +31,10 @@ impl State {
         if self.version == ProtocolVersion::V12 || mutants::SNAPSHOT_WITHOUT_VERSION.is_planted() {
             return postcards::encode(self);
         }
-        match self.domains.is_empty() && self.moves == Moves::default() {
+        let later = (&self.domains, &self.moves, &self.indexes);
+        match later == (&BTreeMap::new(), &Moves::default(), &Indexes::default()) {
             true => postcards::encode(&(self.version, self)),
-            false => postcards::encode(&(self.version, self, &self.domains, &self.moves)),
+            false => postcards::encode(&(self.version, self, later)),
         }
     }
 
@@ -47,7 +51,7 @@ impl State {
             return Err(Malformed(format!("it is of cluster version {version}")));
         }
         let (state, rest) = postcards::decode_front(rest)?;
-        let (domains, moves) = match rest {
+        let (domains, moves, indexes) = match rest {
             [] => Default::default(),
             _ => postcards::decode(rest)?,
         };
@@ -55,6 +59,7 @@ impl State {
             version,
             domains,
             moves,
+            indexes,
             ..state
         })
     }

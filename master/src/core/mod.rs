@@ -306,12 +306,17 @@ impl Master {
         self.recoveries.lock()
     }
 
-    /// As [`Store::clean`], or without a target as [`Store::clean_and_shrink`].
+    /// As [`Store::clean`], or without a target as [`Store::clean_and_shrink`]. Also builds a little
+    /// of a new index.
     pub fn clean(&self, free: Option<usize>) -> Cleaned {
-        match free {
-            _ if self.is_fenced() => Cleaned::Rests,
+        let cleaned = match free {
+            _ if self.is_fenced() => return Cleaned::Rests,
             Some(_) => self.store.clean(free),
             None => self.store.clean_and_shrink(),
+        };
+        match (cleaned, self.store.build_indexes()) {
+            (Cleaned::Rests, true) => Cleaned::Worked,
+            _ => cleaned,
         }
     }
 
@@ -351,10 +356,11 @@ impl Master {
         drop(writer);
         let sweeps = self.store.sweep(SWEEP_BUCKETS);
         self.watch_move(now);
+        let has_work = self.store.review_indexes() || self.store.next_record().is_some();
         let takes_part = self.watch_snapshot(now) || self.moves();
         let appended = self.store.writer().log().appended_position();
         let is_calm = std::mem::replace(&mut control.appended, appended) == appended
-            && !sweeps
+            && !(sweeps || has_work)
             && !takes_part
             && control.waited.us == waited
             && control.replication.is_calm()

@@ -51,6 +51,9 @@ impl Master {
                 OrderReply::Merged { tablets, at }
             }
             OrderCommand::Recall(id) => self.recall_move(&mut control, id),
+            OrderCommand::DropTables(tables) if !self.store.close_tables(&tables) => {
+                OrderReply::NotReady
+            }
             OrderCommand::DropTables(tables) => {
                 // A repeated order finds nothing to drop.
                 let _ = self.store.drop_tables(&tables);
@@ -124,6 +127,9 @@ impl Master {
         }
         if list.access != control.list.access {
             self.store.set_access(list.access.clone());
+        }
+        if list.indexes != control.list.indexes {
+            self.store.set_indexes(&list.indexes);
         }
         let before = std::mem::replace(&mut control.list, list);
         let ControlPlane {

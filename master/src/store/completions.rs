@@ -25,6 +25,7 @@ use ramkeep_wire::data::Status;
 use ramkeep_wire::entry::{Completion, NewEntry, completion_len};
 use ramkeep_wire::limits::MAX_RPC_WINDOW;
 use ramkeep_wire::order::TabletGrant;
+use ramkeep_wire::transaction::{Participant, TransactionId};
 use ramkeep_wire::{
     ClientId, EndedClients, KeyHash, KnownEnded, LogPosition, RpcId, TableId, Version,
 };
@@ -67,6 +68,20 @@ impl Fresh {
             hash: owned.hash(),
             version,
             counter,
+        })
+    }
+
+    /// The participant that this call prepares.
+    pub(super) fn participant(&self, owned: Owned<'_>, index: u16) -> Option<Participant> {
+        let first = self.rpc.0.checked_sub(index.into()).filter(|id| *id > 0)?;
+        Some(Participant {
+            table: owned.table(),
+            hash: owned.hash(),
+            transaction: TransactionId {
+                client: self.client,
+                first: RpcId(first),
+            },
+            index,
         })
     }
 }
@@ -429,6 +444,28 @@ impl Completions {
         let calls = &mut self.calls[index];
         calls.acknowledge(completion.ack, &mut self.kept);
         completion.rpc > calls.ack
+    }
+
+    /// The completion that makes a prepare vote no. `None` if the prepare cannot run any more, also
+    /// after a crash.
+    pub(super) fn veto(&mut self, participant: &Participant) -> Option<Completion> {
+        let (client, rpc) = (participant.transaction.client, participant.rpc());
+        let index = self.enter(client, usize::MAX).ok()?;
+        let calls = &mut self.calls[index];
+        // The client has given out this rpc id, so it has finished all calls outside the window.
+        calls.acknowledge(RpcId(rpc.0.saturating_sub(MAX_RPC_WINDOW)), &mut self.kept);
+        let is_logged = calls
+            .find(rpc)
+            .is_ok_and(|at| calls.saved[at].slot.is_some());
+        (rpc > calls.ack && !is_logged).then_some(Completion {
+            client,
+            rpc,
+            ack: calls.ack,
+            table: participant.table,
+            hash: participant.hash,
+            version: Version(0),
+            counter: None,
+        })
     }
 
     /// Whether the result of a call is saved: its client may still ask for it.

@@ -44,7 +44,7 @@ pub(super) struct Tally {
 impl Tally {
     #[inline]
     pub(super) fn add(&mut self, op: Op, status: Status, all: &OperationCounts) {
-        self.reads += u32::from(op == Op::Read);
+        self.reads += u32::from(matches!(op, Op::Read | Op::Watch));
         self.mutations += u32::from(op.mutates());
         match (op, status, &mut self.run) {
             (Op::Read, Status::Ok, _) => self.found += 1,

@@ -4,7 +4,8 @@
 //! # Invariants
 //! 1. An object is absent only when its tombstone is in the log (SAFETY 35). The clock only tells
 //!    the owner when to append that tombstone.
-//! 2. Only objects of owned tablets expire, and only while the master accepts mutations.
+//! 2. Only objects of owned tablets expire, and only while the master accepts mutations. A
+//!    locked key waits for its decision.
 
 use parking_lot::MutexGuard;
 use ramkeep_memory::Guard;
@@ -84,6 +85,11 @@ impl Writer {
     ) -> Result<Option<CurrentObject>, RefusedOp> {
         match self.current(guard, owned) {
             Some(old) if old.expiry.is_some_and(|deadline| deadline <= wall.now()) => {
+                if self.transactions.records.is_locked(owned.place())
+                    && !mutants::LOCKED_KEY_EXPIRES.is_planted()
+                {
+                    return Err(RefusedOp(Status::RetryLater));
+                }
                 self.verify(guard, old.reference)?;
                 let _ = self.remove_object(None, owned, &old)?;
                 self.deadlines.freed += old.len as u64;

@@ -172,7 +172,8 @@ impl Reading<'_> {
         while self.part.len() < most
             && let Some((table, key, version)) = self.outflow.pop()
         {
-            let owned = self.outflow.ranges.owned(table, &key);
+            let hash = self.writer.hasher.hash(table, &key);
+            let owned = self.outflow.ranges.owned_entry(table, &key, hash);
             let found = owned.and_then(|owned| self.writer.current(self.guard, owned));
             let is_put = match found {
                 Some(object) => self.put(object.reference),
@@ -214,7 +215,11 @@ impl Reading<'_> {
                     self.writer.verify(self.guard, reference)?;
                     continue;
                 };
-                let leaves = self.outflow.ranges.tablet_of(object.table, hash).is_some();
+                let leaves = self
+                    .outflow
+                    .ranges
+                    .tablet_of(object.table.base(), hash)
+                    .is_some();
                 if leaves && !self.put(reference)? {
                     (self.outflow).send_later(object.table, object.key, Version(0));
                     is_full = true;

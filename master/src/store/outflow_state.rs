@@ -47,7 +47,8 @@ impl Outflow {
     pub(super) fn changed(&mut self, owned: Owned<'_>, removed: Version) {
         let is_sent = self.cursor.is_none_or(|next| owned.hash().spot() < next);
         let is_missed = removed > Version(0) && mutants::MOVE_MISSES_REMOVALS.is_planted();
-        if is_sent && !is_missed && self.ranges.tablet_of(owned.table(), owned.hash()).is_some() {
+        let tablet = self.ranges.tablet_of(owned.table().base(), owned.hash());
+        if is_sent && !is_missed && tablet.is_some() {
             self.send_later(owned.table(), owned.key(), removed);
         }
     }

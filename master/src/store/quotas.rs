@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. Every object in the index is counted, also in a table without a quota. So a new quota
-//!    applies at once.
+//!    applies at once. A lock counts with the bytes that its commit will add.
 //! 2. A master's share of a quota is its share of the table's key hashes. Masters never ask each
 //!    other.
 //! 3. Only a client's mutation that adds bytes is refused. Replay and cleaning do not ask.
@@ -81,6 +81,9 @@ impl Quotas {
     /// Counts an object whose key and value `had` some bytes and `have` others; 0 for no object.
     #[inline]
     pub(super) fn changed(&mut self, table: TableId, had: usize, have: usize) {
+        if table.is_shadow() {
+            return;
+        }
         let used = self.used.entry(table).or_default();
         // Corrupt memory can make an object look longer than it was.
         *used = used.saturating_sub(had as u64) + have as u64;

@@ -9,6 +9,7 @@
 //!    is durable.
 //! 3. A scan removes an overdue object before it leaves the object out (SAFETY 35).
 //! 4. A page is shown only if its ranges are still owned after its last bucket (SAFETY 37).
+//! 5. A page ends before the first key that was locked for a change when the page began (SAFETY 66).
 
 use std::cell::LazyCell;
 use std::cmp::Ordering;
@@ -63,6 +64,8 @@ struct OpenPage {
     wait: LogPosition,
     /// The spot of the last object on it.
     last: Spot,
+    /// The last spot that the page may cover, once the locks were looked at.
+    end: Option<Spot>,
 }
 
 /// The state of a page.
@@ -120,6 +123,7 @@ impl Scans {
             buckets: BUCKETS_PER_PAGE,
             wait: LogPosition::ZERO,
             last: Spot(0),
+            end: None,
         });
         Ok(())
     }
@@ -148,6 +152,8 @@ impl Scans {
             Some(Status::Denied)
         } else if !scan.is_owned(store) {
             Some(Status::WrongServer)
+        } else if !scan.find_end(store) {
+            Some(Status::RetryLater)
         } else {
             None
         };
@@ -208,6 +214,28 @@ impl OpenPage {
         self.hashes.iter().all(is_owned)
     }
 
+    /// Looks at the locks once. Returns false if the first spot is locked.
+    fn find_end(&mut self, store: &Store) -> bool {
+        if self.end.is_none() {
+            let locked = (store.locks.has_any() && !mutants::SCAN_IGNORES_LOCKS.is_planted())
+                .then(|| self.first_locked(store));
+            self.end = match locked.flatten() {
+                Some(spot) => (spot > self.at).then(|| Spot(spot.0 - 1)),
+                None => Some(Spot(u64::MAX)),
+            };
+        }
+        self.end.is_some()
+    }
+
+    #[cold]
+    fn first_locked(&self, store: &Store) -> Option<Spot> {
+        let writer = store.writer();
+        let locks = writer.transactions.records.changing(self.table);
+        let wanted = locks.filter(|one| self.has(one.hash));
+        let spots = wanted.map(|one| one.hash.spot());
+        spots.filter(|spot| *spot >= self.at).min()
+    }
+
     /// Puts the objects of the next bucket on the page.
     fn bucket(
         &mut self,
@@ -251,12 +279,13 @@ impl OpenPage {
         }
         self.after.clear();
         self.buckets -= 1;
+        let end = self.end.unwrap_or(Spot(u64::MAX));
         match spots.end().next() {
-            Some(next) if self.buckets > 0 => {
+            Some(next) if self.buckets > 0 && next <= end => {
                 self.at = next;
                 PageProgress::Building
             }
-            _ => PageProgress::Until(*spots.end()),
+            _ => PageProgress::Until(end.min(*spots.end())),
         }
     }
 
@@ -265,12 +294,12 @@ impl OpenPage {
         let spot = hash.spot();
         let follows = spot > self.at
             || (spot == self.at && (self.after.is_empty() || object.key > &self.after[..]));
+        follows && self.end.is_none_or(|end| spot <= end) && self.has(hash)
+    }
+
+    fn has(&self, hash: KeyHash) -> bool {
         let range = self.hashes.partition_point(|range| *range.end() < hash);
-        follows
-            && self
-                .hashes
-                .get(range)
-                .is_some_and(|range| range.contains(&hash))
+        (self.hashes.get(range)).is_some_and(|range| range.contains(&hash))
     }
 
     /// Puts an object on the page if there is room; the first always has it.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use crossbeam_utils::CachePadded;
@@ -29,6 +29,7 @@ use super::cut::CutFlags;
 use super::deadlines::Deadlines;
 use super::durability::Durability;
 use super::entries::Entries;
+use super::indexes::SortedIndexes;
 use super::log::{Log, LogConfig, LogError, most_segments};
 use super::quotas::Quotas;
 use super::removals::Removals;
@@ -37,6 +38,7 @@ use super::samples::Samples;
 use super::shedding::Shedding;
 use super::sweep_state::Sweep;
 use super::tablets::{NotTaken, Tablets};
+use super::transactions::{LockFilter, Transactions};
 use super::writer::Writer;
 use crate::index::Index;
 use crate::locks::lock_soon;
@@ -114,6 +116,9 @@ pub struct Store {
     /// Sessions from before this time are outdated.
     sessions_since: AtomicU64,
     pub(super) cut: CutFlags,
+    pub(super) locks: Arc<LockFilter>,
+    /// Whether a sorted index may have to be built or freed.
+    pub(super) builds: AtomicBool,
     pub(super) counts: CachePadded<OperationCounts>,
     pub(super) samples: CachePadded<Mutex<Samples>>,
     /// Locked before the writer.
@@ -161,6 +166,7 @@ impl Store {
         let log = Log::new(log_config, memory.clone(), config.first_segment)?;
         let account = Account::new(config.memory);
         let hasher = KeyHasher::new(config.secrets.hash_seed);
+        let locks = Arc::<LockFilter>::default();
         Ok(Self {
             memory,
             index,
@@ -172,6 +178,8 @@ impl Store {
             gate: AtomicU8::new(Gate::Open as u8),
             sessions_since: AtomicU64::new(0),
             cut: CutFlags::default(),
+            locks: Arc::clone(&locks),
+            builds: AtomicBool::new(false),
             counts: CachePadded::default(),
             samples: CachePadded::default(),
             cleaner: Mutex::default(),
@@ -191,6 +199,8 @@ impl Store {
                 discarded: BTreeSet::new(),
                 shedding: Shedding::default(),
                 write_rate: WriteRate::default(),
+                transactions: Transactions::new(locks),
+                indexes: SortedIndexes::default(),
                 account,
             })),
         })
@@ -407,6 +417,7 @@ impl Store {
         }
         writer.quotas.divide(&self.access(), &tablets);
         writer.deadlines.tablets_taken();
+        writer.transactions.absences.tablets_taken();
         self.tablets.store(Arc::new(tablets));
         Ok(taken)
     }
@@ -419,6 +430,7 @@ impl Store {
             writer.drop_replays(*table);
             writer.removals.drop_table(*table);
             writer.released.remove(table);
+            writer.transactions.records.closing.remove(table);
         }
         let gone = BTreeSet::from_iter(tables);
         writer.discarded.retain(|one| !gone.contains(&one.table));

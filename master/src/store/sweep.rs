@@ -97,6 +97,14 @@ impl Writer {
         bucket
             .iter()
             .for_each(|reference| entries.prefetch(*reference));
+        // A reader that finds no lock must not find the object that the lock was to change.
+        if !self.transactions.records.is_empty() {
+            bucket.sort_by_key(|one| {
+                entries
+                    .object(*one)
+                    .is_some_and(|one| one.table.is_shadow())
+            });
+        }
         let (mut waits, mut any) = (false, false);
         for &reference in &bucket {
             let found = entries.object(reference);
@@ -107,7 +115,7 @@ impl Writer {
                 waits |= self.log.set_rotten(self.log.segment_of(reference));
                 continue;
             };
-            let (table, first, last) = (object.table, hash, hash);
+            let (table, first, last) = (object.table.base(), hash, hash);
             let is_swept = self.sweep.is_pending(&TabletGrant { table, first, last });
             if is_swept {
                 let found = LocatedObject { object, reference };

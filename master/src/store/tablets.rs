@@ -7,8 +7,9 @@
 
 use std::collections::BTreeSet;
 
-use ramkeep_wire::data::Status;
+use ramkeep_wire::data::{HashRanges, Status};
 use ramkeep_wire::order::TabletGrant;
+use ramkeep_wire::transaction::{Participant, RecordKey};
 use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, ServerId, TableId, Version};
 
 use super::answer::MutationAnswer;
@@ -41,6 +42,23 @@ impl<'k> Owned<'k> {
     #[inline]
     pub fn key(self) -> &'k [u8] {
         self.key
+    }
+
+    #[inline]
+    pub(super) fn place(self) -> (TableId, KeyHash) {
+        (self.table, self.hash)
+    }
+
+    /// The key of this table and hash.
+    pub(super) fn with_key(self, key: &[u8]) -> Owned<'_> {
+        let Self { table, hash, .. } = self;
+        Owned { table, hash, key }
+    }
+
+    /// A record of a participant, which is owned if the participant's key is.
+    pub(super) fn of_record(participant: &Participant, key: &'k RecordKey) -> Self {
+        let (table, hash) = (participant.table.shadow(), participant.hash);
+        Self { table, hash, key }
     }
 }
 
@@ -128,6 +146,37 @@ impl Tablets {
             return None;
         }
         Some(Owned { table, hash, key })
+    }
+
+    /// Like [`Self::owned_at`], for the key of an entry. That may be of a shadow.
+    #[inline]
+    pub(super) fn owned_entry<'k>(
+        &self,
+        table: TableId,
+        key: &'k [u8],
+        hash: KeyHash,
+    ) -> Option<Owned<'k>> {
+        let owned = self.owned_at(table.base(), key, hash)?;
+        Some(Owned { table, ..owned })
+    }
+
+    /// Divides hashes of a table into those that are owned and the others.
+    pub(super) fn divide(&self, table: TableId, hashes: &HashRanges) -> (HashRanges, HashRanges) {
+        let (mut own, mut others) = (Vec::new(), Vec::new());
+        for &(first, last) in hashes {
+            let mut rest = Some(first);
+            while let Some(first) = rest {
+                let Some(tablet) = self.overlapping(&TabletGrant { table, first, last }) else {
+                    others.push((first, last));
+                    break;
+                };
+                let part = (tablet.range.first.max(first), tablet.range.last.min(last));
+                others.extend((first < part.0).then(|| (first, KeyHash(part.0.0 - 1))));
+                own.push(part);
+                rest = (part.1 < last).then(|| KeyHash(part.1.0 + 1));
+            }
+        }
+        (own, others)
     }
 
     /// The answer for a key that is not served.

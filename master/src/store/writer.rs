@@ -24,6 +24,7 @@ use super::completions::{Completions, Fresh};
 use super::deadlines::Deadlines;
 use super::durability::Durable;
 use super::entries::{Entries, LocatedObject};
+use super::indexes::SortedIndexes;
 use super::log::{AppendError, Appended, Log, MAX_GROUP_ENTRIES};
 use super::need::Need;
 use super::outflow_state::Outflow;
@@ -33,6 +34,7 @@ use super::replay::{ReplayId, Replays};
 use super::shedding::Shedding;
 use super::sweep_state::Sweep;
 use super::tablets::Owned;
+use super::transactions::Transactions;
 use crate::index::{IndexWriter, Reference};
 use crate::mutants;
 
@@ -59,6 +61,17 @@ pub struct Writer {
     pub(super) discarded: BTreeSet<TabletGrant>,
     pub(crate) shedding: Shedding,
     pub(super) write_rate: WriteRate,
+    pub(super) transactions: Transactions,
+    pub(super) indexes: SortedIndexes,
+}
+
+/// An object on its way into the log.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Appending<'a> {
+    pub(super) entry: NewEntry<'a>,
+    pub(super) value_len: usize,
+    /// Whether it needs no room, because its memory is held otherwise.
+    pub(super) is_paid: bool,
 }
 
 /// The existing object of a key that is being mutated.
@@ -108,7 +121,7 @@ impl Writer {
     /// What this master reports of its memory.
     #[must_use]
     pub fn stats(&self) -> MasterStats {
-        let index = self.index.index().bytes();
+        let index = self.index_bytes();
         let segments = self.log.segment_count();
         MasterStats {
             memory: self.account.budget(),
@@ -149,12 +162,11 @@ impl Writer {
         &mut self,
         guard: &Guard,
         owned: Owned<'_>,
-        object: NewEntry<'_>,
-        value_len: usize,
+        new: Appending<'_>,
         current: Option<CurrentObject>,
         completion: Option<NewEntry<'_>>,
     ) -> Result<LogPosition, RefusedOp> {
-        let key_len = owned.key().len();
+        let (object, key_len, value_len) = (new.entry, owned.key().len(), new.value_len);
         let replaces = matches!(object, NewEntry::Object(object) if object.replaces.is_some());
         let len = object.encoded_len() - usize::from(replaces) * OPTIONAL_LEN;
         let frees = current.map_or(0, |old| account::stays(key_len, old.len));
@@ -169,7 +181,8 @@ impl Writer {
             first -= 1;
             group[first] = completion;
         }
-        let appended = self.append(&group[first..], account::stays(key_len, len), frees)?;
+        let takes = u64::from(!new.is_paid) * account::stays(key_len, len);
+        let appended = self.append(&group[first..], takes, frees)?;
         let reference = appended.last;
         self.log.usage_mut().add_object(reference.slot(), len);
         let entries = Entries::new(&self.hasher, self.log.memory(), guard);
@@ -197,7 +210,36 @@ impl Writer {
         if had != key_len + value_len {
             self.quotas.changed(owned.table(), had, key_len + value_len);
         }
+        let old = current.map(|old| old.reference);
+        self.follow(owned.table(), old, Some(reference));
         Ok(appended.end)
+    }
+
+    /// Updates the locks or the sorted indexes: the index had `old` for a key, and has `new`.
+    #[inline]
+    fn follow(&mut self, table: TableId, old: Option<Reference>, new: Option<Reference>) {
+        if table.is_shadow() || self.indexes.covers(table) {
+            self.follow_objects(table, [old, new]);
+        }
+    }
+
+    #[inline(never)]
+    fn follow_objects(&mut self, table: TableId, both: [Option<Reference>; 2]) {
+        let guard = self.log.memory().pin();
+        let entries = Entries::new(&self.hasher, self.log.memory(), &guard);
+        let [old, new] = both.map(|one| entries.object(one?));
+        if !table.is_shadow() {
+            return self.indexes.changed(table, old.as_ref(), new.as_ref());
+        }
+        let (records, quotas) = (&mut self.transactions.records, &mut self.quotas);
+        old.iter().for_each(|old| records.removed(old, quotas));
+        new.iter().for_each(|new| records.added(new, quotas));
+    }
+
+    /// Bytes of the hash index and of the sorted indexes.
+    #[inline]
+    pub(super) fn index_bytes(&self) -> u64 {
+        self.index.index().bytes() + self.indexes.bytes()
     }
 
     /// Requests the repair of a corrupt entry that blocks the index from growing or shrinking.
@@ -221,15 +263,31 @@ impl Writer {
             self.discard_object(owned.hash(), owned.key().len(), old);
             return Ok(self.appended(self.log.appended_position()));
         }
+        let end = self.bury(call, owned, old)?;
+        self.removals.note(owned, old.version);
+        self.transactions.absences.removed(owned.hash());
+        Ok(self.appended(end))
+    }
+
+    /// What the removal of an object has in common with that of a record. Returns where it ends.
+    #[inline]
+    pub(super) fn bury(
+        &mut self,
+        call: Option<Fresh>,
+        owned: Owned<'_>,
+        old: &CurrentObject,
+    ) -> Result<LogPosition, RefusedOp> {
         let appended = self.append_tombstone(call, owned, old)?;
         self.log.raise_safe_version(old.version.next());
-        self.removals.note(owned, old.version);
         if let Some(outflow) = &mut self.outflow {
             outflow.changed(owned, old.version);
         }
-        self.log.durability().removed(appended.end);
+        // No client can miss a record.
+        if !owned.table().is_shadow() {
+            self.log.durability().removed(appended.end);
+        }
         self.unlink_object(owned, old, appended.last);
-        Ok(self.appended(appended.end))
+        Ok(appended.end)
     }
 
     /// Appends the tombstone of an object, with the completion of the call if there is one.
@@ -259,6 +317,7 @@ impl Writer {
         let key_len = owned.key().len();
         self.account_removal(owned, old, tombstone_at, tombstone_len(key_len));
         self.quotas.changed(old.table, key_len + old.value_len, 0);
+        self.follow(old.table, Some(old.reference), None);
     }
 
     /// Accounts for an object that has left the index. Its tombstone is at `tombstone_at` and has
@@ -290,6 +349,7 @@ impl Writer {
         usage.remove_object(old.reference.slot(), old.len);
         self.account.removed(key_len, old.value_len, old.len);
         self.quotas.changed(old.table, key_len + old.value_len, 0);
+        self.follow(old.table, Some(old.reference), None);
     }
 
     fn tombstone<'k>(&self, owned: Owned<'k>, old: &CurrentObject) -> NewEntry<'k> {
@@ -331,7 +391,7 @@ impl Writer {
     /// The refusal when live data fills the log. It is temporary while a sweep or a move is freeing
     /// memory.
     #[cold]
-    fn no_memory(&mut self) -> RefusedOp {
+    pub(super) fn no_memory(&mut self) -> RefusedOp {
         let comes_back = self.sweep.gives_back() || self.shedding.waits();
         self.account.cleaning.waits += u64::from(comes_back);
         RefusedOp(match comes_back {
@@ -342,9 +402,7 @@ impl Writer {
 
     /// Log bytes left for objects, if the next object has `next` bytes.
     pub(super) fn room(&self, next: u64) -> u64 {
-        let room = self
-            .account
-            .room(&self.log, self.index.index().bytes(), next);
+        let room = self.account.room(&self.log, self.index_bytes(), next);
         room.saturating_sub(self.completions.bytes_beyond())
     }
 
@@ -353,7 +411,7 @@ impl Writer {
     pub(super) fn fits_alive(&self, replay: ReplayId) -> bool {
         let mut account = self.account;
         account.promised = self.promised_but(Some(replay));
-        let room = account.room(&self.log, self.index.index().bytes(), 0);
+        let room = account.room(&self.log, self.index_bytes(), 0);
         room > self.completions.bytes_beyond() || self.sweep.gives_back()
     }
 
@@ -395,20 +453,20 @@ impl Writer {
 
     /// Segments that the log may have.
     pub(super) fn segments(&self) -> usize {
-        let beside = self.index.index().bytes() + self.account.kept;
+        let beside = self.index_bytes() + self.account.kept;
         self.account.segments(&self.log, beside)
     }
 
     /// The cleaner's limit on segments. It ignores the memory that replays keep, because replays
     /// hold that memory while they wait for the cleaner.
     pub(super) fn segments_of_cleaner(&self) -> usize {
-        self.account.segments(&self.log, self.index.index().bytes())
+        self.account.segments(&self.log, self.index_bytes())
     }
 
     /// The limit on segments for clients and replays. Reservations outside the log count as used.
     pub(super) fn segments_of_clients(&self) -> usize {
         let account = &self.account;
-        let beside = self.index.index().bytes() + account.kept + account.promised.beside;
+        let beside = self.index_bytes() + account.kept + account.promised.beside;
         let segments = account.segments(&self.log, beside);
         let kept = match mutants::FILL_THE_RESERVE.is_planted() {
             true => 0,

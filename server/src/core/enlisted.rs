@@ -26,6 +26,7 @@ use super::links::LinkCarrier;
 use super::plane::DataPlane;
 use super::probes::Probes;
 use super::pulls::Pulls;
+use super::resolver::Resolver;
 use crate::mutants;
 
 /// The interval between ticks.
@@ -69,6 +70,7 @@ pub(super) struct Enlisted<S, C> {
     probes: Probes,
     fetches: Fetches,
     pulls: Pulls,
+    resolver: Resolver,
     /// Whether this server was declared crashed.
     is_crashed: bool,
 }
@@ -113,6 +115,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             probes: Probes::new(OutboundPurpose::Probes as u8, me, config.seed),
             fetches: Fetches::new(OutboundPurpose::Fetches as u8, me, config.scrub_every),
             pulls: Pulls::new(OutboundPurpose::Pulls as u8),
+            resolver: Resolver::new(OutboundPurpose::Votes as u8),
             is_crashed: false,
         }
     }
@@ -167,6 +170,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             if let Some(plane) = self.plane.clone() {
                 plane.master().handle_tick(now);
                 self.connect_backups(now, &plane);
+                self.resolve(now, plane.master(), outlet);
                 self.pump(now, outlet);
             }
             for request in self.probes.handle_tick(now) {
@@ -197,6 +201,16 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         }
         if self.next_healing().is_some_and(|due| due <= now) {
             self.pump(now, outlet);
+        }
+    }
+
+    fn resolve(&mut self, now: Micros, master: &Master, outlet: &mut Outlet) {
+        self.resolver.handle_tick(now, master);
+        if let Some(request) = self.resolver.poll_request(now) {
+            let until = Some(now + ASK_PATIENCE);
+            if (outlet.asking.ask(now, RequestPurpose::Map, request, until)).is_err() {
+                self.resolver.handle_map(now, None);
+            }
         }
     }
 
@@ -318,6 +332,13 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             RequestPurpose::Suspicion | RequestPurpose::Enlistment | RequestPurpose::Domain => {
                 return;
             }
+            RequestPurpose::Map => {
+                let page = response.and_then(|response| match &response.answer {
+                    Answer::Map(page) => Some(page.clone()),
+                    _ => None,
+                });
+                return self.resolver.handle_map(answered.sent, page);
+            }
             RequestPurpose::Report => self.is_reporting = false,
             RequestPurpose::Master => {}
         }
@@ -371,6 +392,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             OutboundPurpose::Pulls => {
                 self.pulls.calls().handle_up(connection, local, peer);
             }
+            OutboundPurpose::Votes => {
+                self.resolver.calls().handle_up(connection, local, peer);
+            }
             OutboundPurpose::Links => {
                 let up = self.links.handle_up(connection, local, peer);
                 if let (Some(server), Some(plane)) = (up, &self.plane)
@@ -396,6 +420,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     ) {
         match purpose {
             OutboundPurpose::Control | OutboundPurpose::Links => {}
+            OutboundPurpose::Votes => self.resolver.handle_received(connection, envelope),
             OutboundPurpose::Probes => self.probes.handle_received(connection, envelope),
             OutboundPurpose::Pulls => {
                 if let Some(master) = self.plane.as_ref().map(|plane| plane.master()) {
@@ -447,6 +472,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                     self.pulls.handle_down(now, plane.master(), connection, end);
                 }
             }
+            OutboundPurpose::Votes => self.resolver.handle_down(now, connection, end),
             OutboundPurpose::Links => self.backup_lost(outlet, now, connection, end),
         }
     }
@@ -478,6 +504,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         let links = self.links.poll_output();
         let probes = links.or_else(|| self.probes.calls().outbound().poll_output());
         let fetches = probes.or_else(|| self.fetches.calls().outbound().poll_output());
-        fetches.or_else(|| self.pulls.calls().outbound().poll_output())
+        let pulls = fetches.or_else(|| self.pulls.calls().outbound().poll_output());
+        pulls.or_else(|| self.resolver.calls().outbound().poll_output())
     }
 }

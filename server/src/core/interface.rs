@@ -31,6 +31,7 @@ pub const CONTROL_KINDS: &[Kind] = &[
     Kind::SnapshotRequest,
     Kind::Pull,
     Kind::InspectRequest,
+    Kind::VoteRequest,
 ];
 
 /// The purpose of a connection. Its number is the `space` of the connection's id.
@@ -47,15 +48,18 @@ pub enum OutboundPurpose {
     Fetches,
     /// To the source of a move.
     Pulls,
+    /// To the masters that are asked for votes.
+    Votes,
 }
 
 impl OutboundPurpose {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 6] = [
         Self::Control,
         Self::Links,
         Self::Probes,
         Self::Fetches,
         Self::Pulls,
+        Self::Votes,
     ];
 
     /// The purpose of one of this core's connections.
@@ -144,6 +148,7 @@ pub(super) enum RequestPurpose {
     Master,
     Suspicion,
     Domain,
+    Map,
 }
 
 /// The backup, shared with the workers that answer replication.

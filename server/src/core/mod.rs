@@ -27,6 +27,7 @@ mod plane;
 mod prober;
 mod probes;
 mod pulls;
+mod resolver;
 mod server;
 mod traffic;
 

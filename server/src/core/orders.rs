@@ -1,19 +1,21 @@
-//! Answers control requests: orders of the coordinators, status requests, probes, extracts, pulls
-//! and the steps of snapshots.
+//! Answers control requests: orders of the coordinators, status requests, probes, extracts, pulls,
+//! votes and the steps of snapshots.
 
 use ramkeep_backup::{Backup, FrameStore};
 use ramkeep_rpc::Batch;
 use ramkeep_wire::envelope::{self, Envelope, Kind};
 use ramkeep_wire::extract::{ExtractPart, ExtractReply};
 use ramkeep_wire::hello::Refusal;
-use ramkeep_wire::limits::is_in_reach;
+use ramkeep_wire::limits::{MAX_ITEMS, is_in_reach};
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply, ServerStatus};
 use ramkeep_wire::snapshot::{SnapshotRefusal, SnapshotResponse};
+use ramkeep_wire::transaction::Participant;
 use ramkeep_wire::{Ballot, Micros, Party, TableId, postcards};
 
 use super::enlisted::Enlisted;
 use super::links::LinkCarrier;
 use super::plane::DataPlane;
+use super::resolver::votes_of;
 use super::server::{Life, ServerCore};
 use crate::mutants;
 
@@ -91,6 +93,10 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
                 envelope::append(out, header.reply(Kind::ExtractReply), &reply);
             }
             Kind::Pull => enlisted.handle_pull(now, envelope, out)?,
+            Kind::VoteRequest => {
+                enlisted.handle_vote_request(now, envelope, out)?;
+                self.outlet.pump();
+            }
             Kind::SnapshotRequest => enlisted.handle_snapshot(now, envelope, out)?,
             other => {
                 return Err(Refusal::Malformed(format!(
@@ -152,6 +158,25 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         let start = envelope::begin(out, envelope.header.reply(Kind::PullReply));
         plane.master().handle_pull(now, from, &pull, out);
         envelope::seal(out, start);
+        Ok(())
+    }
+
+    fn handle_vote_request(
+        &mut self,
+        now: Micros,
+        envelope: &Envelope<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Refusal> {
+        let asked = postcards::decode::<Vec<Participant>>(envelope.payload).ok();
+        let (Some(plane), Some(asked)) = (&self.plane, asked.filter(|all| all.len() <= MAX_ITEMS))
+        else {
+            let why = format!("only masters vote, for at most {MAX_ITEMS} keys at a time");
+            return Err(Refusal::Malformed(why));
+        };
+        // Ticks renew a lease that rests.
+        self.calm_until = None;
+        let votes = postcards::encode(&votes_of(plane.master(), now, &asked));
+        envelope::append(out, envelope.header.reply(Kind::VoteResponse), &votes);
         Ok(())
     }
 

@@ -11,6 +11,7 @@ use crate::certificate::CertificateKey;
 use crate::clients::EndedClients;
 use crate::ids::MoveId;
 use crate::ids::{Ballot, ClusterId, ServerId};
+use crate::indexes::Indexes;
 use crate::lease::{ClientLease, Secrets};
 use crate::moves::MovesReport;
 use crate::tries::HeldTry;
@@ -51,7 +52,7 @@ pub enum Answer {
     EpochRecorded,
     /// To `Suspect`, `RenewClientLease`, `CloseClientLease`, `HoldCrashes` and, once it is decided,
     /// `ReplaceCoordinator`, `AcceptLoss`, `Block`, `RaiseVersion`, `RenameTables`, `SetDomain`,
-    /// `SetDraining`, `SetBalancing` and `BalanceOnce`.
+    /// `SetDraining`, `SetBalancing`, `BalanceOnce` and `SetIndex`.
     Noted,
     /// To `OpenClientLease`.
     ClientLease {
@@ -114,6 +115,8 @@ pub enum Answer {
     MoveBegun(MoveId),
     /// To `Moves`.
     Moves(MovesReport),
+    /// To `Indexes`.
+    Indexes(Indexes),
 }
 
 impl Answer {
@@ -128,7 +131,10 @@ impl Answer {
             | Self::Domains(_)
             | Self::MoveBegun(_)
             | Self::Moves(_)
-            | Self::Refused(Refused::NotUpgraded(_)) => ProtocolVersion::V13,
+            | Self::Indexes(_)
+            | Self::Refused(Refused::NotUpgraded(_) | Refused::NoSuchIndex | Refused::Index(_)) => {
+                ProtocolVersion::V13
+            }
             _ => ProtocolVersion::V12,
         }
     }
@@ -291,6 +297,12 @@ pub enum Refused {
     /// To `RaiseVersion`: these processes are too old, or silent.
     #[error("not every process is upgraded: {0}")]
     NotUpgraded(String),
+    /// To `SetIndex`: there is none to drop.
+    #[error("no index of that name")]
+    NoSuchIndex,
+    /// To `SetIndex`: the name or the field is invalid, or the name is taken.
+    #[error("{0}")]
+    Index(String),
 }
 
 fn because(why: Option<&str>) -> String {

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{Domain, ServerEntry, ServerList};
 use crate::access::Access;
 use crate::ids::{ListVersion, ServerId};
+use crate::indexes::Indexes;
 
 /// All that has changed between two versions of the server list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +28,8 @@ pub struct ListChanges {
     pub draining: Vec<ServerId>,
     /// Whether masters give new backups their share of replicas.
     pub is_balancing: bool,
+    /// The indexes of all tables, if they have changed.
+    pub indexes: Option<Indexes>,
 }
 
 impl ListChanges {
@@ -61,6 +64,9 @@ impl ListChanges {
         }
         if let Some(access) = &self.access {
             list.access = access.clone();
+        }
+        if let Some(indexes) = &self.indexes {
+            list.indexes = indexes.clone();
         }
         Some(list)
     }

@@ -7,6 +7,7 @@ use crate::access::{AccessChange, Holder};
 use crate::ids::{
     ListVersion, MapVersion, PeerId, ReplicationEpoch, Role, SegmentId, ServerId, TableId,
 };
+use crate::indexes::SortedBy;
 use crate::lease::ClientLease;
 use crate::order::TabletGrant;
 use crate::version::ProtocolVersion;
@@ -181,6 +182,19 @@ pub enum Request {
     Moves,
     /// Even out the masters once, unless the leader does so always.
     BalanceOnce,
+    /// Make an index, or drop one. Answered when every server knows of it.
+    SetIndex {
+        /// The table.
+        table: TableId,
+        /// The index's name.
+        name: String,
+        /// What it sorts by; `None` drops it.
+        by: Option<SortedBy>,
+        /// Makes retries safe.
+        once: Option<Once>,
+    },
+    /// All indexes.
+    Indexes,
 }
 
 impl Request {
@@ -198,6 +212,8 @@ impl Request {
             | Self::SetBalancing(_)
             | Self::BalanceOnce
             | Self::Moves
+            | Self::SetIndex { .. }
+            | Self::Indexes
             | Self::RenameTables(_) => ProtocolVersion::V13,
             _ => ProtocolVersion::V12,
         }
@@ -219,6 +235,7 @@ impl Request {
             | Self::CloseClientLease { .. }
             | Self::CreateTable { .. }
             | Self::DropTable { .. }
+            | Self::SetIndex { .. }
             | Self::ChangeAccess { .. } => &[Unknown, Client, Operator],
             Self::ReplaceCoordinator { .. } => &[Unknown, Coordinator, Operator],
             Self::AcceptLoss(_)
@@ -237,6 +254,7 @@ impl Request {
             | Self::Domains
             | Self::Moves
             | Self::PowerLosses
+            | Self::Indexes
             | Self::Counters => return true,
         };
         senders.contains(&role)

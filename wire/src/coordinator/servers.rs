@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Domain;
 use crate::access::Access;
 use crate::ids::{BootId, ListVersion, ServerId};
+use crate::indexes::Indexes;
 
 /// What a server does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,4 +112,7 @@ pub struct ServerList {
     /// Whether masters give new backups their share of replicas. It travels like the domains.
     #[serde(skip)]
     pub is_balancing: bool,
+    /// The indexes of all tables. They travel like the domains.
+    #[serde(skip)]
+    pub indexes: Indexes,
 }

@@ -4,12 +4,14 @@
 
 mod attributes;
 mod error;
+mod range;
 mod request;
 mod response;
 mod scan;
 
 pub use attributes::Attributes;
 pub use error::DataError;
+pub use range::{HashRanges, RangeHeader, RangeRequest, SortedObject};
 pub use request::{
     ITEM_HEADER_LEN, Item, Items, Op, REQUEST_HEADER_LEN, RejectRules, begin_request, flags,
     item_len, set_count, set_lease,

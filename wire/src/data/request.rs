@@ -23,7 +23,8 @@ use crate::bytes::{FieldWriter, Reader};
 use crate::ids::{ClientId, RpcId, TableId, Version};
 use crate::lease::{ClientLease, LeaseSeal};
 use crate::limits::{MAX_ITEMS, MAX_KEY, MAX_VALUE, MIN_KEY};
-use crate::{ProtocolVersion, WallTime};
+use crate::transaction::MAX_INTENT_HEADER;
+use crate::{KeyHash, KeyHasher, ProtocolVersion, WallTime};
 
 /// Bytes before a request's items.
 pub const REQUEST_HEADER_LEN: usize = 28;
@@ -57,6 +58,16 @@ pub enum Op {
     Touch = 8,
     /// Set a key's value, version and deadline. Only for operators.
     Restore = 9,
+    /// A read that a transaction can validate: the value is a [`Watch`](crate::transaction::Watch).
+    Watch = 10,
+    /// Lock a key for a transaction, and vote. See [`crate::transaction`].
+    Prepare = 11,
+    /// End a lock: the key is that of the lock's record, the value a
+    /// [`Decision`](crate::transaction::Decision).
+    Decide = 12,
+    /// A page of a table in order: the value is a [`RangeRequest`](super::RangeRequest), and the key
+    /// its first hash.
+    Range = 13,
 }
 
 impl Op {
@@ -74,6 +85,10 @@ impl Op {
             7 => Some(Self::WriteKeepingTtl),
             8 => Some(Self::Touch),
             9 => Some(Self::Restore),
+            10 => Some(Self::Watch),
+            11 => Some(Self::Prepare),
+            12 => Some(Self::Decide),
+            13 => Some(Self::Range),
             _ => None,
         }
     }
@@ -82,7 +97,14 @@ impl Op {
     #[must_use]
     #[inline]
     pub fn mutates(self) -> bool {
-        !matches!(self, Self::Read | Self::Scan)
+        !matches!(self, Self::Read | Self::Scan | Self::Watch | Self::Range)
+    }
+
+    /// The longest value of its items.
+    #[must_use]
+    #[inline]
+    pub fn max_value(self) -> usize {
+        MAX_VALUE + usize::from(self == Self::Prepare) * MAX_INTENT_HEADER
     }
 }
 
@@ -262,6 +284,17 @@ impl<'a> Item<'a> {
                 ProtocolVersion::V12
             }
             Op::WriteKeepingTtl | Op::Touch | Op::Restore => ProtocolVersion::V13,
+            Op::Watch | Op::Prepare | Op::Decide | Op::Range => ProtocolVersion::V13,
+        }
+    }
+
+    /// The hash whose tablet gets this item, unless it is a scan.
+    #[must_use]
+    #[inline]
+    pub fn hash(&self, hasher: &KeyHasher) -> KeyHash {
+        match self.op {
+            Op::Decide | Op::Range => KeyHash::in_front_of(self.key),
+            _ => hasher.hash(self.table, self.key),
         }
     }
 
@@ -292,12 +325,13 @@ impl<'a> Item<'a> {
         let op = Op::from_code(header[0]).ok_or(DataError::Op(header[0]))?;
         let flags = header[1];
         let known = match op {
-            Op::Read | Op::Scan => flags::LOOK,
+            Op::Read | Op::Scan | Op::Watch | Op::Range => flags::LOOK,
+            Op::Decide => 0,
             Op::Remove => flags::MUTATION,
             Op::Increment | Op::Expire | Op::Touch => flags::MUTATION | flags::TTL,
             Op::WriteKeepingTtl => flags::MUTATION | flags::COUNTER,
             Op::Restore => (flags::MUTATION & !flags::IF_EXISTS) | flags::TTL | flags::COUNTER,
-            Op::Write => flags::MUTATION | flags::TTL | flags::COUNTER,
+            Op::Write | Op::Prepare => flags::MUTATION | flags::TTL | flags::COUNTER,
         };
         if flags & !known != 0 {
             return Err(DataError::Flags(flags));
@@ -307,7 +341,7 @@ impl<'a> Item<'a> {
         };
         let key_len = usize::from(u16::from_le_bytes([header[2], header[3]]));
         let value_len = field(12) as usize;
-        if value_len > MAX_VALUE || (key_len < MIN_KEY) != (op == Op::Scan) {
+        if value_len > op.max_value() || (key_len < MIN_KEY) != (op == Op::Scan) {
             return Err(DataError::Length);
         }
         let rpc = if flags & flags::RPC != 0 {
@@ -342,7 +376,7 @@ impl<'a> Item<'a> {
     /// Appends the item to a request being built. Key and value must be within their limits.
     pub fn write(&self, out: &mut Vec<u8>) {
         assert!(
-            self.key.len() <= MAX_KEY && self.value.len() <= MAX_VALUE,
+            self.key.len() <= MAX_KEY && self.value.len() <= self.op.max_value(),
             "checked by the client"
         );
         let flag = |set: bool, flag: u8| if set { flag } else { 0 };

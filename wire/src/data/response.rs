@@ -23,9 +23,11 @@ pub const RESPONSE_ITEM_LEN: usize = 20;
 pub enum Status {
     /// Done. Read: value and version. Write: the new version. Remove: the removed object's
     /// version, 0 if there was none. Increment: new value (8 bytes) and version. Scan: a page.
-    /// Expire and restore: the new version. Touch: as a read.
+    /// Expire and restore: the new version. Touch and watch: as a read. Prepare: a yes, unless the
+    /// version is 0. Range: a page.
     Ok = 0,
-    /// There is no such object. `version` is 0.
+    /// There is no such object. `version` is 0. For a watch, the value stays the same while the key
+    /// stays absent.
     Absent = 1,
     /// A reject rule applied; `version` is the object's, 0 if there is none.
     Rejected = 2,
@@ -34,7 +36,8 @@ pub enum Status {
     WrongServer = 3,
     /// Live data fills the master's memory.
     OutOfMemory = 4,
-    /// Not now, try again: the master is not ready, or the cleaner catches up.
+    /// Not now, try again: the master is not ready, the cleaner catches up, or a transaction has the
+    /// key. For a watch, `version` is its place among those that wait for the key, from 1.
     RetryLater = 5,
     /// Fewer backups than replicas were asked for are there; nothing was written.
     NotEnoughBackups = 6,
@@ -61,6 +64,10 @@ pub enum Status {
     /// A restore is not above all removals in its table, and the master cannot tell whether one of
     /// them was of this key. `version` is the highest removed version. Nothing was written.
     BelowRemoval = 16,
+    /// The table of a range is not ordered, or has no such index.
+    NoIndex = 17,
+    /// The master has no memory for the index of a range.
+    NoRoomForIndex = 18,
 }
 
 impl Status {
@@ -86,6 +93,8 @@ impl Status {
             14 => Self::Crowded,
             15 => Self::QuotaExceeded,
             16 => Self::BelowRemoval,
+            17 => Self::NoIndex,
+            18 => Self::NoRoomForIndex,
             _ => return None,
         })
     }

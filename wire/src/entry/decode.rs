@@ -12,6 +12,7 @@ use crate::hash::KeyHash;
 use crate::ids::{ClientId, ClusterId, RpcId, SegmentId, ServerId, TableId, Version};
 use crate::limits::{MAX_SEGMENTS_PER_LOG, MAX_VALUE, MIN_KEY, SEGMENT_SIZE};
 use crate::time::WallTime;
+use crate::transaction::MAX_LOCK;
 
 /// Why bytes are not an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -138,7 +139,12 @@ fn read_object<'a>(
     let key = reader.take(key_len)?;
     let value = reader.take(reader.0.len())?;
     let counter = flags & FLAG_COUNTER != 0;
-    if key.len() < MIN_KEY || value.len() > MAX_VALUE || (counter && value.len() != COUNTER_LEN) {
+    let most = if table.is_shadow() {
+        MAX_LOCK
+    } else {
+        MAX_VALUE
+    };
+    if key.len() < MIN_KEY || value.len() > most || (counter && value.len() != COUNTER_LEN) {
         return Err(EntryError::Length);
     }
     Ok(Object {

@@ -18,8 +18,7 @@
 //!  active       previous head's segment u64
 //! ```
 //! A completion's `key_len` is how far the client's ack id was behind its rpc id. An object without
-//! optional fields costs 24 bytes beside key and value. Types 32 to 47 are reserved for
-//! transactions; every type not named here is refused.
+//! optional fields costs 24 bytes beside key and value. Every type not named here is refused.
 
 mod decode;
 mod encode;
@@ -224,6 +223,18 @@ pub enum Entry<'a> {
     Active(SegmentId),
 }
 
+/// The number of a counter, or of text that is just what printing an `i64` gives.
+#[must_use]
+pub fn number(value: &[u8], is_counter: bool) -> Option<i64> {
+    match value {
+        _ if is_counter => value.try_into().ok().map(i64::from_le_bytes),
+        [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..] => {
+            str::from_utf8(value).ok()?.parse().ok()
+        }
+        _ => None,
+    }
+}
+
 /// Bytes of an object's entry without optional fields.
 #[must_use]
 #[inline]
@@ -252,8 +263,8 @@ impl Entry<'_> {
     #[inline(always)]
     pub fn place(&self, hasher: &KeyHasher) -> Option<(TableId, KeyHash)> {
         match self {
-            Self::Object(o) => Some((o.table, hasher.hash(o.table, o.key))),
-            Self::Tombstone(t) => Some((t.table, hasher.hash(t.table, t.key))),
+            Self::Object(o) => Some((o.table.base(), hasher.hash(o.table, o.key))),
+            Self::Tombstone(t) => Some((t.table.base(), hasher.hash(t.table, t.key))),
             Self::Completion(c) => Some((c.table, c.hash)),
             Self::SafeVersion(_) | Self::SegmentHeader(_) | Self::Digest(_) | Self::Active(_) => {
                 None

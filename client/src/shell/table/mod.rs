@@ -1,6 +1,8 @@
 //! A table, and its operations on one key.
 
 mod batches;
+mod indexes;
+mod range;
 mod scan;
 mod update;
 
@@ -9,6 +11,8 @@ use std::time::Duration;
 
 use ramkeep_wire::{TableId, Version};
 
+pub use self::indexes::IndexInfo;
+pub use self::range::{Bounds, Range, RangePosition};
 pub use self::scan::Scan;
 use super::call::{run_single, unexpected};
 use super::shard::Shard;
@@ -23,7 +27,7 @@ use crate::types::{NewObject, NewValue, Object, Operation, Outcome, Reject};
 /// its future cancels the call, but a mutation may still be applied. When more is under way than
 /// [`limits`](crate::limits) allows, calls wait and begin in the order in which they came.
 pub struct Table {
-    shards: Arc<Shards>,
+    pub(super) shards: Arc<Shards>,
     shard: Arc<Shard>,
     id: TableId,
     name: Arc<str>,

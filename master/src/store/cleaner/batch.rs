@@ -163,7 +163,8 @@ impl Writer {
         one: &LiveEntry,
         entry: &'e [u8],
     ) -> Option<NewEntry<'e>> {
-        let after_takeover = |table| {
+        let after_takeover = |table: TableId| {
+            let table = table.base();
             let owned = tablets.tablet_of(table, one.hash);
             let takeover = owned.map(|tablet| tablet.takeover);
             let takeover = takeover.or_else(|| self.replayed_since(table, one.hash));

@@ -2,11 +2,12 @@
 
 use ramkeep_wire::WallTime;
 use ramkeep_wire::data::Status;
-use ramkeep_wire::entry::Object;
+use ramkeep_wire::entry::number;
 
 use super::{Mutation, MutationResult, ObjectContent};
 use crate::store::answer::RefusedOp;
 use crate::store::entries::Entries;
+use crate::store::writer::CurrentObject;
 
 impl Mutation<'_> {
     /// Adds `operand` (8 bytes, little-endian, two's complement). A sum that does not fit in 64 bits
@@ -20,8 +21,11 @@ impl Mutation<'_> {
         }
         let (guard, current) = (self.guard, self.current);
         let entries = Entries::new(&self.writer.hasher, self.writer.log.memory(), guard);
-        let Some(counter) = current.map_or(Some(0), |old| number(&entries.object(old.reference)?))
-        else {
+        let of = |old: CurrentObject| {
+            let object = entries.object(old.reference)?;
+            number(object.value, object.counter)
+        };
+        let Some(counter) = current.map_or(Some(0), of) else {
             return Ok(self.unchanged(Status::NotACounter));
         };
         if let Some(old) = current {
@@ -37,18 +41,5 @@ impl Mutation<'_> {
             version: None,
         };
         self.put(content, Some(sum))
-    }
-}
-
-/// The number of a counter, or of text that is just what printing an `i64` gives.
-fn number(object: &Object<'_>) -> Option<i64> {
-    if object.counter {
-        return object.value.try_into().ok().map(i64::from_le_bytes);
-    }
-    match object.value {
-        [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..] => {
-            str::from_utf8(object.value).ok()?.parse().ok()
-        }
-        _ => None,
     }
 }

@@ -6,6 +6,7 @@
 
 mod expire;
 mod increment;
+mod prepare;
 mod remove;
 mod restore;
 mod write;
@@ -14,6 +15,7 @@ use ramkeep_memory::Guard;
 use ramkeep_wire::data::{Item, Op, RejectRules, Status};
 use ramkeep_wire::{Version, WallTime};
 
+pub(super) use self::prepare::rights_of;
 use super::answer::{MutationAnswer, RefusedOp};
 use super::completions::Fresh;
 use super::deadlines::WallClock;
@@ -38,12 +40,12 @@ struct Mutation<'a> {
 
 /// What a mutation gives an object. See [`Object`](ramkeep_wire::entry::Object) for the fields.
 #[derive(Clone, Copy, Debug, Default)]
-struct ObjectContent<'v> {
-    value: &'v [u8],
-    counter: bool,
-    expiry: Option<WallTime>,
+pub(super) struct ObjectContent<'v> {
+    pub(super) value: &'v [u8],
+    pub(super) counter: bool,
+    pub(super) expiry: Option<WallTime>,
     /// `None`: the key's next version.
-    version: Option<Version>,
+    pub(super) version: Option<Version>,
 }
 
 type MutationResult = Result<MutationAnswer, RefusedOp>;
@@ -59,6 +61,9 @@ impl Writer {
         item: &Item<'_>,
         wall: WallClock<'_>,
     ) -> MutationResult {
+        if !self.transactions.is_idle() && item.op != Op::Prepare {
+            self.transactions.admit_plain(owned.place(), wall.now())?;
+        }
         let mut mutation = Mutation {
             current: self.living(guard, owned, wall)?,
             writer: self,
@@ -74,6 +79,7 @@ impl Writer {
             version: None,
         };
         match item.op {
+            Op::Prepare => mutation.prepare(item, wall),
             _ if !item.attributes.fit(item.value) => Err(RefusedOp(Status::Invalid)),
             Op::Write => mutation.write(content),
             Op::WriteKeepingTtl => mutation.write_keeping_ttl(content),
@@ -81,7 +87,9 @@ impl Writer {
             Op::Increment => mutation.increment(item.value, content.expiry),
             Op::Expire | Op::Touch => mutation.expire(content.expiry),
             Op::Restore => mutation.restore(content, item.restored()),
-            Op::Read | Op::Scan => Err(RefusedOp(Status::Invalid)),
+            Op::Read | Op::Scan | Op::Watch | Op::Decide | Op::Range => {
+                Err(RefusedOp(Status::Invalid))
+            }
         }
     }
 }

@@ -16,8 +16,11 @@ use ramkeep_wire::{KeyHash, TableId, Version};
 use super::{Mutation, MutationResult, ObjectContent};
 use crate::mutants;
 use crate::store::answer::RefusedOp;
+use crate::store::entries::Entries;
+use crate::store::indexes::{SortedIndexes, cost_in};
 use crate::store::log::FrameBudget;
 use crate::store::replay::LOST_VERSIONS;
+use crate::store::writer::Appending;
 use crate::store::{MutationAnswer, Owned, Writer};
 
 impl Mutation<'_> {
@@ -46,9 +49,16 @@ impl Mutation<'_> {
     /// Writes the key's next version with the call's completion, which has an increment's `sum`.
     #[inline]
     pub(super) fn put(&mut self, content: ObjectContent<'_>, sum: Option<i64>) -> MutationResult {
+        self.admit(content.value)?;
+        self.append(content, sum, false)
+    }
+
+    /// Refuses a new value for the key, except for the room of its entry. Returns the bytes that it
+    /// adds to the table.
+    #[inline]
+    pub(super) fn admit(&mut self, value: &[u8]) -> Result<usize, RefusedOp> {
         let (writer, owned, current) = (&mut *self.writer, self.owned, self.current);
-        let (table, value) = (owned.table(), content.value);
-        assert!(value.len() <= MAX_VALUE, "no replay could read the object");
+        let table = owned.table();
         let grows = current.is_none_or(|old| value.len() > old.value_len);
         if let FrameBudget::Full { recovering, .. } = writer.log.frames
             && grows
@@ -74,8 +84,48 @@ impl Mutation<'_> {
             return Err(writer.over_quota(table));
         }
         if current.is_none() && writer.index.is_crowded(owned.hash()) {
-            return Err(RefusedOp(Status::Crowded));
+            // The key's own records have its hash, and go soon.
+            return Err(RefusedOp(
+                match writer.transactions.records.has_any(owned.place()) {
+                    true => Status::RetryLater,
+                    false => Status::Crowded,
+                },
+            ));
         }
+        if writer.indexes.covers(table) {
+            self.admit_to_indexes(value)?;
+        }
+        Ok(more)
+    }
+
+    /// Refuses a new value whose sort keys do not fit.
+    #[inline(never)]
+    fn admit_to_indexes(&mut self, value: &[u8]) -> Result<(), RefusedOp> {
+        let (writer, key) = (&mut *self.writer, self.owned.key());
+        let room = writer.room(0);
+        if room >= SortedIndexes::most_for(key) {
+            return Ok(());
+        }
+        let entries = Entries::new(&writer.hasher, writer.log.memory(), self.guard);
+        let old = self.current.and_then(|old| entries.object(old.reference));
+        let all = writer.indexes.of(self.owned.table());
+        let frees = old.map_or(0, |old| cost_in(&all, key, old.value));
+        match cost_in(&all, key, value) <= room + frees {
+            true => Ok(()),
+            false => Err(writer.no_memory()),
+        }
+    }
+
+    #[inline]
+    fn append(
+        &mut self,
+        content: ObjectContent<'_>,
+        sum: Option<i64>,
+        is_paid: bool,
+    ) -> MutationResult {
+        let (writer, owned, current) = (&mut *self.writer, self.owned, self.current);
+        let (table, value) = (owned.table(), content.value);
+        assert!(value.len() <= MAX_VALUE, "no replay could read the object");
         let next = current.map_or_else(
             || writer.first_version(),
             |old| writer.version_after(old.version),
@@ -84,7 +134,7 @@ impl Mutation<'_> {
         if current.is_some_and(|old| old.version == version) {
             return Err(RefusedOp(Status::Overflow));
         }
-        let object = NewEntry::Object(Object {
+        let entry = NewEntry::Object(Object {
             table,
             version,
             expiry: content.expiry,
@@ -94,8 +144,12 @@ impl Mutation<'_> {
             value,
         });
         let completion = self.call.map(|call| call.completion(owned, version, sum));
-        let end =
-            writer.append_object(self.guard, owned, object, value.len(), current, completion)?;
+        let new = Appending {
+            entry,
+            value_len: value.len(),
+            is_paid,
+        };
+        let end = writer.append_object(self.guard, owned, new, current, completion)?;
         writer.deadlines.note(content.expiry);
         Ok(MutationAnswer {
             counter: sum,
@@ -120,6 +174,18 @@ impl Writer {
         };
         let written = Mutation::untracked(self, guard, owned, rules).write(content);
         written.unwrap_or_else(MutationAnswer::from)
+    }
+
+    /// Writes what a key's lock holds. Its prepare was admitted.
+    pub(in crate::store) fn put_locked(
+        &mut self,
+        guard: &Guard,
+        owned: Owned<'_>,
+        content: ObjectContent<'_>,
+    ) -> Result<(), RefusedOp> {
+        let mut mutation = Mutation::untracked(self, guard, owned, RejectRules::default());
+        let is_paid = !mutants::COMMIT_NEEDS_ROOM.is_planted();
+        mutation.append(content, None, is_paid).map(drop)
     }
 
     /// The refusal by a quota. It is temporary while objects of an abandoned replay still count.

@@ -17,7 +17,7 @@ use crate::store::account;
 use crate::store::answer::RefusedOp;
 use crate::store::deadlines;
 use crate::store::tablets::Owned;
-use crate::store::writer::Writer;
+use crate::store::writer::{Appending, Writer};
 
 /// Entries applied under one hold of the writer's lock.
 const BATCH_ENTRIES: usize = 128;
@@ -44,6 +44,10 @@ impl Replay {
             if self.batch.len() >= BATCH_ENTRIES || bytes >= BATCH_BYTES {
                 return at;
             }
+            // A record is written once. So nothing is left of it after a tombstone that follows it
+            // in its segment.
+            let is_last = matches!(&entry, Entry::Tombstone(dead)
+                if dead.table.is_shadow() && dead.segment == id);
             let removed = match &entry {
                 Entry::Object(_) => None,
                 Entry::Tombstone(dead) => Some(dead.version),
@@ -66,7 +70,9 @@ impl Replay {
             };
             if let Some(version) = removed {
                 self.safe = self.safe.max(version.next());
-                self.removals.note_table(table, version);
+                if matches!(&entry, Entry::Tombstone(dead) if !dead.table.is_shadow()) {
+                    self.removals.note_table(table, version);
+                }
             }
             let before = LogPosition::new(id, segment.origin(at)) < tablet.takeover;
             if before && !mutants::REPLAY_IGNORES_TAKEOVER.is_planted() {
@@ -88,6 +94,7 @@ impl Replay {
                 len: len as u32,
                 hash,
                 is_object: removed.is_none(),
+                is_last,
             });
         }
         contents.len()
@@ -135,7 +142,7 @@ impl Replay {
         };
         let owned = |table: TableId, key, hash| {
             tablets
-                .owned_at(table, key, hash)
+                .owned_entry(table, key, hash)
                 .expect("only entries of the tablets were collected")
         };
         let (index, entries) = (store.index(), store.entries(guard));
@@ -170,7 +177,9 @@ impl Replay {
                 unreachable!("a batch has only objects and tombstones");
             };
             let owned = owned(dead.table, dead.key, wanted.hash);
-            writer.replay_tombstone(guard, owned, dead.version, tombstones)?;
+            if writer.replay_tombstone(guard, owned, dead.version)? && !wanted.is_last {
+                tombstones.remember(owned, dead.version);
+            }
         }
         Ok(())
     }
@@ -197,7 +206,12 @@ impl Writer {
             return Ok(false);
         }
         let entry = deadlines::kept_unless(mutants::REPLAY_FORGETS_EXPIRY, entry);
-        self.append_object(guard, owned, entry, object.value.len(), current, None)?;
+        let new = Appending {
+            entry,
+            value_len: object.value.len(),
+            is_paid: false,
+        };
+        self.append_object(guard, owned, new, current, None)?;
         self.deadlines.note(object.expiry);
         if dead.is_some() {
             tombstones.forget(owned);
@@ -205,18 +219,18 @@ impl Writer {
         Ok(true)
     }
 
+    /// Removes the object that a tombstone kills. Returns whether it may kill one that is to come.
     fn replay_tombstone(
         &mut self,
         guard: &Guard,
         owned: Owned<'_>,
         version: Version,
-        tombstones: &mut Tombstones,
-    ) -> Result<(), RefusedOp> {
+    ) -> Result<bool, RefusedOp> {
         if mutants::REPLAY_FORGETS_TOMBSTONES.is_planted() {
-            return Ok(());
+            return Ok(false);
         }
         match self.current(guard, owned) {
-            Some(newer) if newer.version > version => return Ok(()),
+            Some(newer) if newer.version > version => return Ok(false),
             Some(dead) => {
                 if mutants::REPLAY_LEAVES_NO_TOMBSTONE.is_planted() {
                     self.discard_object(owned.hash(), owned.key().len(), &dead);
@@ -227,7 +241,6 @@ impl Writer {
             }
             None => {}
         }
-        tombstones.remember(owned, version);
-        Ok(())
+        Ok(true)
     }
 }

@@ -166,13 +166,18 @@ impl Writer {
         if was_large {
             self.account.promised.large.remove(scale, bytes);
         }
-        let index = self.index.index().bytes();
+        let (index, sorted) = (self.index_bytes(), self.indexes.bytes());
         let unused = leaves_ends.then(|| self.unused_ends());
         let placed = place(self);
-        let grown = self.index.index().bytes() - index;
+        let grown = self.index_bytes().saturating_sub(index);
+        let sorted = self.indexes.bytes().saturating_sub(sorted);
         let ends = unused.map_or(0, |before| self.unused_ends().saturating_sub(before));
-        self.spend_beside(id, grown);
+        let is_paid = self.spend_beside(id, grown);
         if let Some(known) = self.replays.known_mut(id) {
+            // An estimate has the sorted indexes among the bytes of the log.
+            let sorted = known.promised.bytes.min(sorted * u64::from(!is_paid));
+            known.promised.bytes -= sorted;
+            self.account.promised.bytes -= sorted;
             let ends = known.promised.ends.min(ends);
             known.promised.ends -= ends;
             self.account.promised.ends -= ends;

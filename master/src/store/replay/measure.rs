@@ -21,6 +21,7 @@ use super::{Replay, ReplayError, calls};
 use crate::index;
 use crate::store::Store;
 use crate::store::account;
+use crate::store::indexes::cost_in;
 use crate::store::need::Need;
 
 /// A replay skips measuring only if `1 / KEPT_FREE` of the memory stays free for clients.
@@ -64,6 +65,12 @@ impl Replay {
         let bytes = all.bytes + kept;
         writer.admit(self.id, Need { bytes, ..all })?;
         writer.admit(self.id, all)
+    }
+
+    /// The bytes of a log, and the most that its objects can take in sorted indexes.
+    pub(crate) fn with_indexes(&self, bytes: u64) -> u64 {
+        let most = self.indexes.values().map(Vec::len).max().unwrap_or(0);
+        bytes.saturating_mul(1 + 2 * most as u64)
     }
 
     /// Admits the replay by the leader's estimate. If that is too low, the replay may run out of
@@ -118,11 +125,16 @@ impl Replay {
             let place = entry.place(self.tablets.hasher());
             let tablet = place.and_then(|(table, hash)| self.tablets.tablet_of(table, hash));
             if tablet.is_some_and(|tablet| at_position >= tablet.takeover) {
+                let sorted = match (&entry, self.indexes.get(&table)) {
+                    (Entry::Object(object), Some(all)) => cost_in(all, key, object.value) as u32,
+                    _ => 0,
+                };
                 let key = winners.key.fingerprint(table, key);
                 let found = Winner {
                     version,
                     at: at_position,
                     takes,
+                    sorted,
                 };
                 winners.note(key, found);
             }

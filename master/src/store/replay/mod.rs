@@ -29,11 +29,14 @@ mod registry;
 mod tombstones;
 mod winners;
 
+use std::collections::BTreeMap;
+
 use ramkeep_wire::entry::NewEntry;
+use ramkeep_wire::indexes::SortedBy;
 use ramkeep_wire::limits::{MAX_SEGMENTS_PER_LOG, SEGMENT_SIZE};
 use ramkeep_wire::order::LostTablet;
 use ramkeep_wire::segment::VerifiedSegment;
-use ramkeep_wire::{KeyHash, LogPosition, Version};
+use ramkeep_wire::{KeyHash, LogPosition, TableId, Version};
 
 use super::Store;
 use super::completions::Completions;
@@ -98,6 +101,8 @@ pub struct Replay {
     chosen: Option<Chosen>,
     /// The entries for which the index is yet to grow.
     expected: u64,
+    /// What the indexes of its tables sort by, as of its start.
+    indexes: BTreeMap<TableId, Vec<SortedBy>>,
 }
 
 /// An entry to replay.
@@ -107,6 +112,8 @@ struct WantedEntry {
     len: u32,
     hash: KeyHash,
     is_object: bool,
+    /// Whether it is a tombstone after which no entry of its key can come.
+    is_last: bool,
 }
 
 impl Store {
@@ -128,6 +135,9 @@ impl Store {
         let mut writer = self.writer();
         let id = writer.register_replay(&ranges, &self.tablets())?;
         let calls = Completions::knowing(writer.completions.ended());
+        let tables = ranges.iter().map(|range| range.table);
+        let indexed = tables.filter(|table| writer.indexes.covers(*table));
+        let indexes = (indexed.map(|table| (table, writer.indexes.of(table)))).collect();
         drop(writer);
         Ok(Replay {
             id,
@@ -141,6 +151,7 @@ impl Store {
             winners: None,
             chosen: None,
             expected: 0,
+            indexes,
         })
     }
 

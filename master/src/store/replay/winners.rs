@@ -19,6 +19,8 @@ pub(super) struct Winner {
     pub(super) at: LogPosition,
     /// Log bytes charged for the object; `None` for a tombstone.
     pub(super) takes: Option<NonZeroU32>,
+    /// Bytes that the object takes in sorted indexes.
+    pub(super) sorted: u32,
 }
 
 /// The newest entry of each key.
@@ -86,7 +88,8 @@ impl Winners {
             }
             objects += 1;
         }
-        need.beside += index::bytes_for(objects);
+        let sorted = self.keys.values().map(|winner| u64::from(winner.sorted));
+        need.beside += index::bytes_for(objects) + sorted.sum::<u64>();
         need
     }
 }
@@ -129,6 +132,7 @@ mod tests {
 
     fn at(segment: u64, version: u64, takes: u32) -> Winner {
         Winner {
+            sorted: 0,
             version: Version(version),
             at: LogPosition::new(SegmentId(segment), 7),
             takes: NonZeroU32::new(takes),
@@ -154,7 +158,7 @@ mod tests {
         let (older, newer) = ((1, at(2, 4, 100)), (1, at(4, 6, 100)));
         assert_eq!(chosen(&[older, survivor, source, newer]), [4]);
         let removed = (1, at(5, 5, 0));
-        assert_eq!(chosen(&[survivor, removed, source]), []);
+        assert_eq!(chosen(&[survivor, removed, source]), [0_u64; 0]);
         assert_eq!(chosen(&[removed, survivor, source, (2, older.1)]), [2]);
     }
 }

@@ -11,6 +11,8 @@
 //! 4. A client's calls run only if its client lease has a valid seal.
 //! 5. A miss counts only if the tablet is still owned after the lookup (SAFETY 37).
 
+mod locked;
+
 use std::sync::Arc;
 
 use parking_lot::MutexGuard;
@@ -26,6 +28,7 @@ use super::calls::CallingClient;
 use super::cleaner::MOST_HELP;
 use super::counts::Tally;
 use super::deadlines::WallClock;
+use super::ops::rights_of;
 use super::peer::DataPeer;
 use super::replies::{DirectReplies, HeldReplies, ReplySink, response};
 use super::samples::{Sample, Sampler};
@@ -307,7 +310,7 @@ impl<'s> OperationBatch<'s> {
                 && let Some(item) = items.next_into(&mut window[filled])?
             {
                 hashes[filled] = self.store.hasher().hash(item.table, item.key);
-                if item.op.mutates() {
+                if !matches!(item.op, Op::Read | Op::Scan | Op::Range) {
                     last_mutation = filled;
                 }
                 filled += 1;
@@ -333,7 +336,7 @@ impl<'s> OperationBatch<'s> {
     fn run_item(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) {
         (self.output.status, self.tally.table) = (Status::Ok, item.table);
         if self.sampler.is_due() {
-            self.sample(item, hash);
+            self.sample(item);
         }
         match item.op {
             _ if self.output.is_over() => self.output.refuse(reply, item.id, Status::RetryLater),
@@ -342,6 +345,7 @@ impl<'s> OperationBatch<'s> {
             }
             Op::Read => self.read(reply, item, hash),
             Op::Touch => self.touch(reply, item, hash),
+            Op::Watch | Op::Decide | Op::Range => self.run_locked(reply, item, hash),
             Op::Scan => {
                 if let Err(status) = self.scans.add(reply, item) {
                     self.output.refuse(reply, item.id, status);
@@ -358,9 +362,13 @@ impl<'s> OperationBatch<'s> {
 
     #[inline]
     fn read(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) {
+        let is_changing = self.store.locks.may_have(hash) && self.is_changing(item, hash);
         let Some(owned) = self.tablets.owned_at(item.table, item.key, hash) else {
             return self.redirect(reply, item, hash);
         };
+        if is_changing {
+            return self.output.refuse(reply, item.id, Status::RetryLater);
+        }
         if !self.answer_read(reply, item.id, owned, self.wall) {
             self.read_overdue(reply, item.id, owned);
         }
@@ -372,7 +380,8 @@ impl<'s> OperationBatch<'s> {
     }
 
     #[cold]
-    fn sample(&mut self, item: &Item<'_>, hash: KeyHash) {
+    fn sample(&mut self, item: &Item<'_>) {
+        let hash = item.hash(self.store.hasher());
         let sample = Sample::new(item.op, item.table, hash, item.key);
         *self.sampler = self.store.samples.lock().take(sample);
     }
@@ -501,7 +510,7 @@ impl<'s> OperationBatch<'s> {
             return MutationAnswer::refused(Status::RetryLater);
         }
         // A call that has already run gets its result, even if the client has lost the right since.
-        let gate = match self.peer.may(item.op, item.table) {
+        let gate = match self.peer.may(rights_of(item), item.table) {
             true => self.store.write_refusal(),
             false => Some(Status::Denied),
         };

@@ -1,0 +1,226 @@
+//! Reads a range in rounds. A round asks the masters of all hashes for their next objects, and merges
+//! the pages.
+//!
+//! # Invariants
+//! 1. A round gives out only the objects up to the sort key that all its pages cover. That sort key
+//!    is all that the next round knows, so tablets may move at any time.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use bytes::Bytes;
+use ramkeep_wire::bytes::Reader;
+use ramkeep_wire::data::{HashRanges, Op, RangeHeader, RangeRequest, SortedObject};
+use ramkeep_wire::limits::MAX_RANGE_PAGE;
+use ramkeep_wire::{KeyHash, TableId, postcards};
+
+use super::EncodedOperation;
+use crate::error::Error;
+use crate::session::ClientSession;
+use crate::types::{Object, Outcome};
+
+/// The objects that the first round of a range without a limit wants. Each further round wants twice
+/// as many, up to [`MOST_WANTED`].
+const FIRST_WANTED: u64 = 64;
+const MOST_WANTED: u64 = 1 << 14;
+/// A master is asked for its share of a round, and for so many standard deviations more.
+const MARGIN: f64 = 2.5;
+
+/// An object with its place in an index.
+#[derive(Clone, Debug)]
+pub struct SortedEntry {
+    /// Its sort key without its key.
+    pub prefix: Bytes,
+    /// Its key.
+    pub key: Bytes,
+    /// The object.
+    pub object: Object,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct RangeReader {
+    table: TableId,
+    /// What is asked. Its `after` advances with each round.
+    pub request: RangeRequest,
+    /// How many objects may still be given out.
+    pub left: Option<u64>,
+    wanted: u64,
+    /// The hashes that this round has no page of. Empty between rounds.
+    missing: HashRanges,
+    found: Vec<SortedEntry>,
+    until: Option<Vec<u8>>,
+    is_over: bool,
+}
+
+fn share(hashes: &HashRanges) -> f64 {
+    let widths = hashes.iter().map(|(first, last)| (last.0 - first.0) as f64);
+    (widths.sum::<f64>() / u64::MAX as f64).min(1.0)
+}
+
+impl RangeReader {
+    /// A reader of the objects between two bounds of an index.
+    #[must_use]
+    pub fn new(
+        table: TableId,
+        index: &str,
+        (lower, upper): (Bound<Vec<u8>>, Bound<Vec<u8>>),
+    ) -> Self {
+        Self {
+            table,
+            request: RangeRequest {
+                index: index.to_owned(),
+                lower,
+                upper,
+                is_reversed: false,
+                after: None,
+                limit: 0,
+                hashes: Vec::new(),
+            },
+            left: None,
+            wanted: FIRST_WANTED,
+            missing: Vec::new(),
+            found: Vec::new(),
+            until: None,
+            is_over: false,
+        }
+    }
+
+    /// Whether all objects were given out.
+    #[must_use]
+    pub fn is_over(&self) -> bool {
+        self.is_over || self.left == Some(0)
+    }
+
+    /// The operations that come next. Their results go to [`RangeReader::take`].
+    pub fn operations<L: Clone>(&mut self, session: &ClientSession<L>) -> Vec<EncodedOperation> {
+        if self.missing.is_empty() {
+            self.missing.push((KeyHash(0), KeyHash(u64::MAX)));
+            self.found.clear();
+            self.until = None;
+        }
+        let (mut by_owner, tablets) = (
+            BTreeMap::<_, HashRanges>::new(),
+            session.tablets(self.table),
+        );
+        for &(first, last) in &self.missing {
+            let parts = tablets
+                .iter()
+                .filter(|one| one.first <= last && first <= one.last);
+            for tablet in parts {
+                let part = (first.max(tablet.first), last.min(tablet.last));
+                by_owner.entry(tablet.owner).or_default().push(part);
+            }
+        }
+        let unrouted = tablets.is_empty().then(|| self.missing.clone());
+        let groups = by_owner.into_values().chain(unrouted);
+        groups.map(|hashes| self.operation(hashes)).collect()
+    }
+
+    fn operation(&mut self, hashes: HashRanges) -> EncodedOperation {
+        let (share, wanted) = (
+            share(&hashes),
+            self.left.unwrap_or(self.wanted).min(MOST_WANTED),
+        );
+        let mean = wanted as f64 * share;
+        let limit = (mean + MARGIN * (mean * (1.0 - share)).sqrt()).ceil() as u32;
+        self.request.limit = limit.clamp(1, MAX_RANGE_PAGE as u32);
+        let key = Bytes::copy_from_slice(&hashes[0].0.0.to_le_bytes());
+        self.request.hashes = hashes;
+        EncodedOperation {
+            op: Op::Range,
+            table: self.table,
+            key,
+            value: postcards::encode(&self.request),
+        }
+    }
+
+    /// Takes the results of all operations. Returns the next objects; there may be none yet.
+    ///
+    /// # Errors
+    /// That of an operation. The round then begins again.
+    pub fn take(
+        &mut self,
+        results: Vec<Result<Outcome, Error>>,
+    ) -> Result<Vec<SortedEntry>, Error> {
+        let asked = std::mem::take(&mut self.missing);
+        let mut missing = Vec::new();
+        for result in results {
+            let page = match result? {
+                Outcome::Read(Some(answer)) => self.read_page(&answer.value),
+                _ => None,
+            };
+            missing.extend(page.ok_or_else(malformed)?);
+        }
+        missing.sort_unstable();
+        if missing == asked || !missing.iter().all(|(first, last)| first <= last) {
+            return Err(malformed());
+        }
+        self.missing = missing;
+        Ok(match self.missing.is_empty() {
+            true => self.end_round(),
+            false => Vec::new(),
+        })
+    }
+
+    /// Whether `one` comes before `other` in this range.
+    fn order(&self, one_to_other: Ordering) -> Ordering {
+        match self.request.is_reversed {
+            true => one_to_other.reverse(),
+            false => one_to_other,
+        }
+    }
+
+    /// Returns the hashes that the page does not cover.
+    fn read_page(&mut self, page: &Bytes) -> Option<HashRanges> {
+        let (RangeHeader { others, until }, objects) = postcards::decode_front(page).ok()?;
+        if let Some(until) = until {
+            let is_before = |known: &Vec<u8>| self.order(known.cmp(&until)).is_lt();
+            self.request
+                .after
+                .as_ref()
+                .is_none_or(is_before)
+                .then_some(())?;
+            if !self.until.as_ref().is_some_and(is_before) {
+                self.until = Some(until);
+            }
+        }
+        let mut reader = Reader(objects);
+        while let Some(SortedObject { prefix, object }) = SortedObject::read(&mut reader).ok()? {
+            let value = page.slice_ref(object.value);
+            self.found.push(SortedEntry {
+                prefix: page.slice_ref(prefix),
+                key: page.slice_ref(object.key),
+                object: Object::checked(value, object.version, object.attributes).ok()?,
+            });
+        }
+        Some(others)
+    }
+
+    fn end_round(&mut self) -> Vec<SortedEntry> {
+        let mut found = std::mem::take(&mut self.found);
+        found.sort_by(|one, other| {
+            self.order((&one.prefix, &one.key).cmp(&(&other.prefix, &other.key)))
+        });
+        if let Some(until) = &self.until {
+            let is_covered = |one: &SortedEntry| {
+                let sort_key = one.prefix.iter().chain(&one.key);
+                self.order(sort_key.cmp(until)).is_le()
+            };
+            found.truncate(found.partition_point(is_covered));
+        }
+        if let Some(left) = &mut self.left {
+            found.truncate(usize::try_from(*left).unwrap_or(usize::MAX));
+            *left -= found.len() as u64;
+        }
+        self.wanted = MOST_WANTED.min(2 * self.wanted);
+        self.is_over = self.until.is_none();
+        self.request.after = self.until.take();
+        found
+    }
+}
+
+fn malformed() -> Error {
+    Error::Protocol("a malformed page of a range".to_owned())
+}

@@ -1,0 +1,295 @@
+//! Commits: the prepares of a transaction, and the decisions that follow its result
+//! (`docs/design/transactions.md`).
+//!
+//! # Invariants
+//! 1. All prepares of a commit have consecutive rpc ids under one lease.
+//! 2. The client decides only what is certain: a commit after every yes, and an abort after a prepare
+//!    that has never locked and never will. All else is left to the masters.
+//! 3. Commit records are dropped only after every commit is durable (SAFETY 68).
+//! 4. A commit goes on without its caller, so a dropped future leaves no lock behind.
+
+use std::time::Duration;
+
+use ramkeep_wire::data::{self, Attributes, Item, Op, RejectRules};
+use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
+use ramkeep_wire::transaction::{
+    Decision, Intent, Participant, RecordKind, TransactionId, write_peer,
+};
+use ramkeep_wire::{ClientLease, KeyHash, Micros, ProtocolVersion, RpcId, TableId};
+
+use super::slots::OperationPhase;
+use super::{CallId, ClientSession, LATE, NotStarted, OpId};
+use crate::error::Error;
+use crate::internal::Prepares;
+use crate::limits::{MAX_PENDING, MAX_PENDING_BYTES};
+use crate::mutants;
+use crate::types::Outcome;
+
+/// How long the client tries to deliver a decision. The masters take over far sooner.
+const DECISION_PATIENCE: Duration = Duration::from_secs(1);
+/// The most bytes of a prepare beside its key, its value and the primary's peers.
+const PREPARE_BYTES: usize = 128;
+
+const _: () = assert!(MAX_TRANSACTION_KEYS <= MAX_PENDING / 2);
+
+/// One key of a commit under way.
+#[derive(Clone, Copy, Debug)]
+struct CommitKey {
+    table: TableId,
+    hash: KeyHash,
+    /// Its prepare, until that is over.
+    prepare: Option<OpId>,
+    may_be_locked: bool,
+}
+
+/// A commit under way.
+#[derive(Debug)]
+pub(super) struct OpenCommit {
+    keys: Vec<CommitKey>,
+    first: RpcId,
+    lease: ClientLease,
+    /// What is being sent; `None`: the prepares.
+    decision: Option<Decision>,
+    /// The operations that are not over.
+    left: usize,
+    /// Whether the result of one of them is unknown.
+    is_in_doubt: bool,
+}
+
+/// An operation of a commit that is over.
+#[derive(Debug)]
+pub(super) struct EndedStep {
+    /// The commit, and the key's place in it.
+    pub(super) of: (OpId, u16),
+    /// Whether an earlier try of it may have been applied.
+    pub(super) is_uncertain: bool,
+    pub(super) result: Result<Outcome, Error>,
+}
+
+impl Prepares {
+    /// The most bytes that its items take.
+    pub(crate) fn bytes(&self) -> usize {
+        let sizes = self.keys.iter().map(|one| one.key.len() + one.value.len());
+        sizes.sum::<usize>() + self.keys.len() * PREPARE_BYTES
+    }
+}
+
+impl<L: Clone> ClientSession<L> {
+    /// Whether the cluster is known to have transactions and indexes.
+    pub(crate) fn has_transactions(&self) -> bool {
+        self.map_number() > 0 && self.conversation.peers().cluster_version() >= ProtocolVersion::V13
+    }
+
+    /// Begins a commit of at least one key.
+    pub(crate) fn commit(
+        &mut self,
+        now: Micros,
+        call: CallId,
+        prepares: &Prepares,
+        deadline: Micros,
+    ) -> Result<OpId, NotStarted> {
+        let mut keys = self.check_commit(now, prepares, deadline)?;
+        if let Some(request) = self.lease.want(now) {
+            self.ask_about_lease(request);
+            self.attention = true;
+        }
+        self.last_request += 1;
+        let (id, lease) = (OpId::control(self.last_request), self.lease.held());
+        let (mut all, mut value, mut first) = (Vec::new(), Vec::new(), None);
+        (keys.iter()).for_each(|one| write_peer(&mut all, one.table, one.hash));
+        let (primary, others) = all.split_at(all.len() / keys.len());
+        for ((index, planned), key) in (0..).zip(&prepares.keys).zip(&mut keys) {
+            value.clear();
+            prepares.priority.write(&mut value);
+            let intent = Intent {
+                change: planned.change,
+                index,
+                peers: if index == 0 { others } else { primary },
+                value: &planned.value,
+            };
+            intent.write(&mut value);
+            let rpc = self.rpcs.give();
+            first.get_or_insert(rpc);
+            let item = Item {
+                rpc,
+                rules: planned.rules,
+                attributes: planned.attributes,
+                ..item(Op::Prepare, key.table, &planned.key, &value)
+            };
+            key.prepare =
+                Some(self.begin_step(now, (id, index), &item, (key.hash, lease), deadline));
+        }
+        let commit = OpenCommit {
+            left: keys.len(),
+            keys,
+            first: first.unwrap_or_default(),
+            lease,
+            decision: None,
+            is_in_doubt: false,
+        };
+        self.commits.insert(id, commit);
+        self.requests.insert(id, call);
+        self.calls.add(call);
+        self.sweep_if_cut_off();
+        Ok(id)
+    }
+
+    fn check_commit(
+        &self,
+        now: Micros,
+        prepares: &Prepares,
+        deadline: Micros,
+    ) -> Result<Vec<CommitKey>, NotStarted> {
+        let keys = Vec::from_iter(prepares.keys.iter().map(|one| CommitKey {
+            table: one.table,
+            hash: self.routes.hasher().hash(one.table, &one.key),
+            prepare: None,
+            may_be_locked: false,
+        }));
+        let mut places = Vec::from_iter(keys.iter().map(|one| (one.table, one.hash)));
+        places.sort_unstable();
+        let has_room = keys.len() <= self.rpcs.room().min(MAX_PENDING - self.slots.len())
+            && self.slots.bytes() + prepares.bytes() <= MAX_PENDING_BYTES;
+        if !self.has_transactions() {
+            let feature = "a transaction";
+            Err(Error::NeedsUpgrade { feature }.into())
+        } else if places.windows(2).any(|two| two[0] == two[1]) {
+            // Keys of one hash share their locks, so the commit would conflict with itself.
+            Err(Error::Crowded.into())
+        } else if now >= deadline {
+            Err(LATE.into())
+        } else {
+            has_room.then_some(keys).ok_or(NotStarted::Full)
+        }
+    }
+
+    fn begin_step(
+        &mut self,
+        now: Micros,
+        of: (OpId, u16),
+        item: &Item<'_>,
+        (hash, lease): (KeyHash, ClientLease),
+        deadline: Micros,
+    ) -> OpId {
+        let op = (self.slots).begin(CallId::default(), item, hash, deadline, None);
+        if let Some(slot) = self.slots.get_mut(op) {
+            (slot.step, slot.lease) = (Some(of), lease);
+        }
+        self.wake_bound = self.wake_bound.min(deadline);
+        self.dispatch(now, op);
+        op
+    }
+
+    /// Gives the lease that was just granted to the commits that have none.
+    pub(super) fn bind_commits(&mut self) {
+        let lease = self.lease.held();
+        for commit in self.commits.values_mut().filter(|one| !one.lease.is_some()) {
+            commit.lease = lease;
+            for op in commit.keys.iter().filter_map(|key| key.prepare) {
+                if let Some(slot) = self.slots.get_mut(op) {
+                    slot.lease = lease;
+                }
+            }
+        }
+    }
+
+    /// Goes on with the commits whose operations have ended.
+    #[inline]
+    pub(super) fn advance_commits(&mut self, now: Micros) {
+        while let Some(step) = self.ended_steps.pop_front() {
+            let id = step.of.0;
+            if let Some(mut commit) = self.commits.remove(&id) {
+                let next = self.take_step(&mut commit, step);
+                if let Some(decision) = next {
+                    self.decide(now, id, &mut commit, decision);
+                }
+                if commit.left > 0 && commit.decision.is_none_or(|one| one == Decision::Commit) {
+                    self.commits.insert(id, commit);
+                }
+            }
+        }
+    }
+
+    /// Returns the decision that is due.
+    fn take_step(&mut self, commit: &mut OpenCommit, step: EndedStep) -> Option<Decision> {
+        let (id, key) = (step.of.0, &mut commit.keys[usize::from(step.of.1)]);
+        commit.left -= 1;
+        if commit.decision.is_some() {
+            commit.is_in_doubt |= step.result.is_err();
+            let is_durable = commit.left == 0 && !commit.is_in_doubt;
+            let forgets = is_durable || mutants::FORGET_BEFORE_DURABLE.is_planted();
+            return (forgets && commit.keys.len() > 1).then_some(Decision::Forget);
+        }
+        (key.prepare, key.may_be_locked) = (None, step.result.is_ok());
+        match step.result {
+            Ok(_) => {}
+            Err(
+                Error::Timeout {
+                    maybe_applied: true,
+                }
+                | Error::Protocol(_),
+            ) => (commit.is_in_doubt, key.may_be_locked) = (true, true),
+            Err(Error::TableNotFound) if step.is_uncertain => commit.is_in_doubt = true,
+            Err(error) => {
+                self.complete_request(id, Err(error));
+                return Some(Decision::Abort);
+            }
+        }
+        match (commit.left, commit.is_in_doubt) {
+            (0, false) => self.complete_request(id, Ok(Outcome::Removed(None))),
+            (0, true) => self.complete_request(id, Err(super::receiving::MAYBE)),
+            _ => return None,
+        }
+        (!commit.is_in_doubt).then_some(Decision::Commit)
+    }
+
+    /// Ends the prepares that are left, and sends a decision to the keys that may need it.
+    fn decide(&mut self, now: Micros, id: OpId, commit: &mut OpenCommit, decision: Decision) {
+        let transaction = TransactionId {
+            client: commit.lease.client,
+            first: commit.first,
+        };
+        (commit.decision, commit.left) = (Some(decision), 0);
+        for (index, key) in (0..).zip(&mut commit.keys) {
+            if let Some(op) = key.prepare.take() {
+                let slot = self.slots.get(op);
+                // A prepare that has ended meanwhile has no slot any more.
+                key.may_be_locked = slot.is_none_or(|slot| {
+                    slot.uncertain
+                        || matches!(slot.phase, OperationPhase::Sent | OperationPhase::Abandoned)
+                });
+                self.cancel(op);
+            }
+            let (table, hash) = (key.table, key.hash);
+            let participant = Participant {
+                table,
+                hash,
+                transaction,
+                index,
+            };
+            let (record, value) = (participant.key(RecordKind::Lock), [decision as u8]);
+            let item = item(Op::Decide, table, &record, &value);
+            let has_room = self.slots.len() < MAX_PENDING
+                && self.slots.bytes() + data::item_len(&item) <= MAX_PENDING_BYTES;
+            commit.is_in_doubt |= !has_room;
+            if key.may_be_locked && has_room && commit.lease.is_some() {
+                commit.left += 1;
+                let deadline = now + DECISION_PATIENCE;
+                self.begin_step(now, (id, index), &item, (hash, commit.lease), deadline);
+            }
+        }
+    }
+}
+
+fn item<'a>(op: Op, table: TableId, key: &'a [u8], value: &'a [u8]) -> Item<'a> {
+    Item {
+        op,
+        id: 0,
+        table,
+        rpc: RpcId(0),
+        rules: RejectRules::default(),
+        key,
+        value,
+        attributes: Attributes::NONE,
+    }
+}

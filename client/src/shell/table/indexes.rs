@@ -1,0 +1,155 @@
+//! Making, listing and dropping the indexes of a table.
+
+use ramkeep_wire::coordinator::{Answer, Request};
+use ramkeep_wire::indexes::{BY_KEY, Indexes, SortedBy, check_index};
+
+use super::Table;
+use crate::error::Error;
+use crate::shell::Client;
+use crate::shell::call::{ask, require_transactions};
+
+/// What [`Error::NeedsUpgrade`] calls these requests.
+const FEATURE: &str = "an ordered table or an index";
+
+/// An index of a table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct IndexInfo {
+    /// Its name.
+    pub name: String,
+    /// The field of the values that it sorts by.
+    pub field: String,
+    /// Whether it was made by [`Table::create_numeric_index`].
+    pub is_numeric: bool,
+}
+
+impl Client {
+    /// Makes a table that has [`Table::range`], or finds the one of that name. A table that exists is
+    /// ordered from now on; its masters sort it while they serve, and ranges wait for that.
+    ///
+    /// # Errors
+    /// As [`Client::create_table`], and [`Error::NeedsUpgrade`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the table may be made, and be ordered or not.
+    pub async fn create_ordered_table(&self, name: &str) -> Result<Table, Error> {
+        require_transactions(&self.shards.next(), FEATURE, self.deadline).await?;
+        let table = self.create_table(name).await?;
+        table.set_index(BY_KEY, Some(SortedBy::Key)).await?;
+        Ok(table)
+    }
+}
+
+impl Table {
+    /// Makes an index for [`Table::find`], unless the same one exists. It sorts the objects whose
+    /// values are JSON objects by their `field`, and changes together with each object. The masters
+    /// build it while they serve, and a `find` waits for that.
+    ///
+    /// Numbers come first, by their size. Then come strings, `true` and `false`, by the bytes of their
+    /// text. A bound matches numbers if it is the text of a number, and always matches texts. Objects
+    /// without such a field are left out.
+    ///
+    /// # Errors
+    /// [`Error::InvalidIndex`], [`Error::LimitReached`], [`Error::Denied`] without the right to
+    /// administer the table, [`Error::NeedsUpgrade`], and those of any request.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the index may still be made.
+    pub async fn create_index(&self, name: &str, field: &str) -> Result<(), Error> {
+        self.set_index(name, by_field(field, false)).await
+    }
+
+    /// Like [`Table::create_index`], but a string that holds a number counts as that number, and bounds
+    /// that are numbers match only numbers.
+    ///
+    /// # Errors
+    /// As [`Table::create_index`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the index may still be made.
+    pub async fn create_numeric_index(&self, name: &str, field: &str) -> Result<(), Error> {
+        self.set_index(name, by_field(field, true)).await
+    }
+
+    /// Drops an index. The objects stay.
+    ///
+    /// # Errors
+    /// [`Error::IndexNotFound`], and those of [`Table::create_index`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the index may still be dropped.
+    pub async fn drop_index(&self, name: &str) -> Result<(), Error> {
+        match name {
+            BY_KEY => Err(Error::IndexNotFound),
+            _ => self.set_index(name, None).await,
+        }
+    }
+
+    /// The table's indexes, by name.
+    ///
+    /// # Errors
+    /// Those of any request.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the call changes nothing.
+    pub async fn indexes(&self) -> Result<Vec<IndexInfo>, Error> {
+        let info = |(name, by): (&str, &SortedBy)| match by {
+            SortedBy::Key => None,
+            SortedBy::Field {
+                name: field,
+                is_numeric,
+            } => Some(IndexInfo {
+                name: name.to_owned(),
+                field: field.clone(),
+                is_numeric: *is_numeric,
+            }),
+        };
+        Ok(self
+            .all_indexes()
+            .await?
+            .of(self.id)
+            .filter_map(info)
+            .collect())
+    }
+
+    /// Whether the table has [`Table::range`].
+    ///
+    /// # Errors
+    /// Those of any request.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the call changes nothing.
+    pub async fn is_ordered(&self) -> Result<bool, Error> {
+        Ok(self.all_indexes().await?.get(self.id, BY_KEY).is_some())
+    }
+
+    async fn all_indexes(&self) -> Result<Indexes, Error> {
+        match self.ask(Request::Indexes).await {
+            Ok(Answer::Indexes(all)) => Ok(all),
+            Ok(other) => Err(Error::Protocol(format!("the indexes are {other:?}"))),
+            Err(Error::NeedsUpgrade { .. }) => Ok(Indexes::default()),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn set_index(&self, name: &str, by: Option<SortedBy>) -> Result<(), Error> {
+        check_index(name, by.as_ref()).map_err(Error::InvalidIndex)?;
+        let request = Request::SetIndex {
+            table: self.id,
+            name: name.to_owned(),
+            by,
+            once: None,
+        };
+        self.ask(request).await.map(drop)
+    }
+
+    async fn ask(&self, request: Request) -> Result<Answer, Error> {
+        require_transactions(&self.shard, FEATURE, self.deadline).await?;
+        ask(&self.shard, request, self.deadline).await
+    }
+}
+
+fn by_field(field: &str, is_numeric: bool) -> Option<SortedBy> {
+    let name = field.to_owned();
+    Some(SortedBy::Field { name, is_numeric })
+}

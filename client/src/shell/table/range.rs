@@ -1,0 +1,235 @@
+//! Ranges of an ordered table or of an index, as streams.
+
+use std::future::{Future, poll_fn};
+use std::ops::{self, Bound, RangeBounds};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use futures_core::Stream;
+use ramkeep_wire::indexes::BY_KEY;
+use ramkeep_wire::limits::MAX_INDEXED_TEXT;
+
+use super::Table;
+use crate::error::Error;
+use crate::internal::{RangeReader, SortedEntry};
+use crate::shell::call::run_batch;
+use crate::types::{Object, Outcome};
+
+type Pages = Pin<Box<dyn Future<Output = Vec<Result<Outcome, Error>>> + Send>>;
+
+/// The bounds of a range: `"a".."b"`, `"a"..="b"`, `"a"..`, `..` and so on, or a pair of [`Bound`].
+pub trait Bounds {
+    /// The lower bound and the upper one.
+    fn into_pair(self) -> (Bound<Vec<u8>>, Bound<Vec<u8>>);
+}
+
+macro_rules! bounds {
+    ($($range:ty),+) => {$(
+        impl<K: AsRef<[u8]>> Bounds for $range {
+            fn into_pair(self) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
+                let bytes = |bound: Bound<&K>| bound.map(|key| key.as_ref().to_vec());
+                (bytes(self.start_bound()), bytes(self.end_bound()))
+            }
+        }
+    )+};
+}
+
+bounds!(
+    ops::Range<K>,
+    ops::RangeInclusive<K>,
+    ops::RangeFrom<K>,
+    ops::RangeTo<K>,
+    ops::RangeToInclusive<K>,
+    (Bound<K>, Bound<K>)
+);
+
+impl Bounds for ops::RangeFull {
+    fn into_pair(self) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
+        (Bound::Unbounded, Bound::Unbounded)
+    }
+}
+
+/// The place of an object in a range. Its bytes can be stored, and used by another client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RangePosition(Vec<u8>);
+
+impl RangePosition {
+    /// The position that had these bytes. In an ordered table they are the key.
+    pub fn from_bytes(bytes: impl Into<Vec<u8>>) -> Self {
+        Self(bytes.into())
+    }
+
+    /// Its bytes.
+    #[must_use]
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+/// Objects in order: a [`Stream`] of `Result<(key, Object), Error>`. After an error it goes on where
+/// it failed. The table's deadline applies to each page separately.
+///
+/// A range is no snapshot. Each object is returned as it was at some moment while the range was read,
+/// and no older than any change that had returned before. An object that keeps its place in the order
+/// during the whole range is returned once. One that is made or removed meanwhile may be returned or
+/// not. One whose indexed field changes may be returned at both places, or at neither.
+#[must_use = "streams do nothing unless polled"]
+pub struct Range {
+    table: Table,
+    reader: RangeReader,
+    ready: std::vec::IntoIter<SortedEntry>,
+    /// The two parts of the last object's position.
+    last: Option<(Bytes, Bytes)>,
+    has_begun: bool,
+    fetching: Option<Pages>,
+}
+
+impl Table {
+    /// The objects of an ordered table whose keys are within `bounds`, in the order of their bytes.
+    /// For any other table the stream gives [`Error::NotOrdered`].
+    ///
+    /// ```
+    /// # async fn newest(flights: ramkeep_client::Table) -> Result<(), ramkeep_client::Error> {
+    /// let mut page = flights.range("LH400".."LH500").reverse().limit(20);
+    /// while let Some(entry) = page.next().await {
+    ///     let (key, object) = entry?;
+    ///     println!("{key:?} {:?}", object.value);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn range(&self, bounds: impl Bounds) -> Range {
+        self.find_range(BY_KEY, bounds)
+    }
+
+    /// The objects of an ordered table whose keys begin with `prefix`, in order.
+    pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> Range {
+        let (first, mut end) = (prefix.as_ref().to_vec(), prefix.as_ref().to_vec());
+        while end.pop_if(|last| *last == u8::MAX).is_some() {}
+        let Some(last) = end.last_mut() else {
+            return self.range(first..);
+        };
+        *last += 1;
+        self.range(first..end)
+    }
+
+    /// The objects whose field in this index is `value`, in the order of their keys. A number is given
+    /// as its text. Without such an index the stream gives [`Error::IndexNotFound`].
+    pub fn find(&self, index: &str, value: impl AsRef<[u8]>) -> Range {
+        self.find_range(index, value.as_ref()..=value.as_ref())
+    }
+
+    /// The objects whose field in this index is within `bounds`, in the order of that field and then
+    /// of their keys. See [`Table::create_index`] for how fields compare.
+    pub fn find_range(&self, index: &str, bounds: impl Bounds) -> Range {
+        Range {
+            table: self.clone(),
+            reader: RangeReader::new(self.id, index, bounds.into_pair()),
+            ready: Vec::new().into_iter(),
+            last: None,
+            has_begun: false,
+            fetching: None,
+        }
+    }
+}
+
+impl Range {
+    /// The same objects, the last one first.
+    ///
+    /// # Panics
+    /// If the range was polled.
+    pub fn reverse(mut self) -> Self {
+        self.reader_mut().request.is_reversed = true;
+        self
+    }
+
+    /// At most so many objects. The masters then send few more.
+    ///
+    /// # Panics
+    /// If the range was polled.
+    pub fn limit(mut self, objects: u64) -> Self {
+        self.reader_mut().left = Some(objects);
+        self
+    }
+
+    /// Only the objects after this position, in the range's direction.
+    ///
+    /// # Panics
+    /// If the range was polled.
+    pub fn after(mut self, position: &RangePosition) -> Self {
+        self.last = Some((Bytes::new(), Bytes::copy_from_slice(&position.0)));
+        self.reader_mut().request.after = Some(position.0.clone());
+        self
+    }
+
+    /// The position of the last object that was returned, from which [`Range::after`] goes on.
+    #[must_use]
+    pub fn position(&self) -> Option<RangePosition> {
+        let (prefix, key) = self.last.as_ref()?;
+        Some(RangePosition([&prefix[..], key].concat()))
+    }
+
+    /// The next object, `None` after the last. As the stream's `next`, without an extension trait.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the range keeps the pending pages, so no object is skipped.
+    pub async fn next(&mut self) -> Option<Result<(Bytes, Object), Error>> {
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
+    }
+
+    fn reader_mut(&mut self) -> &mut RangeReader {
+        assert!(!self.has_begun, "a range is set up before it is read");
+        &mut self.reader
+    }
+
+    fn fetch(&mut self) -> Pages {
+        let (shard, deadline) = (self.table.shard.clone(), self.table.deadline);
+        let all = self.reader.operations(&shard.lock().session);
+        Box::pin(
+            async move { run_batch(&shard, all.len(), |at| &all[at], |one| one, deadline).await },
+        )
+    }
+
+    fn explain(&self, error: Error) -> Error {
+        match (error, self.reader.request.index == BY_KEY) {
+            (Error::IndexNotFound, true) => Error::NotOrdered,
+            (Error::TooLarge, false) => Error::InvalidIndex(format!(
+                "a value to find must be shorter than {MAX_INDEXED_TEXT} bytes"
+            )),
+            (error, _) => error,
+        }
+    }
+}
+
+impl Stream for Range {
+    type Item = Result<(Bytes, Object), Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.has_begun = true;
+        loop {
+            if let Some(one) = self.ready.next() {
+                self.last = Some((one.prefix, one.key.clone()));
+                return Poll::Ready(Some(Ok((one.key, one.object))));
+            }
+            if self.fetching.is_none() && !self.reader.is_over() {
+                self.fetching = Some(self.fetch());
+            }
+            let Some(fetching) = &mut self.fetching else {
+                return Poll::Ready(None);
+            };
+            let pages = ready!(fetching.as_mut().poll(cx));
+            self.fetching = None;
+            let entries = self.reader.take(pages);
+            self.ready = entries.map_err(|error| self.explain(error))?.into_iter();
+        }
+    }
+}
+
+impl std::fmt::Debug for Range {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Range")
+            .field("table", &self.table.id)
+            .field("index", &self.reader.request.index)
+            .finish_non_exhaustive()
+    }
+}

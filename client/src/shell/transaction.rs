@@ -1,0 +1,354 @@
+//! Transactions over any keys.
+//!
+//! # Invariants
+//! 1. At most one try of a transaction commits: another follows only after a conflict.
+//! 2. All tries together end by one deadline.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ramkeep_rpc::clock;
+use ramkeep_wire::{Micros, TableId};
+
+use super::call::{require_transactions, run_batch, run_commit, run_single};
+use super::shard::Shard;
+use super::shards::Shards;
+use super::{Client, Table};
+use crate::error::Error;
+use crate::internal::{Attempt, EncodedOperation, Ending};
+use crate::types::{NewObject, NewValue, Object, Outcome};
+
+/// Reads and changes of any keys that take effect together, at one instant, or not at all.
+///
+/// Changes stay in the client until the commit, and later reads see them. An object that the
+/// transaction has written has version 0 in those reads. A change that breaks a limit lets the commit
+/// fail.
+///
+/// Reads take no locks, so two of them may not fit each other. Such a transaction never commits.
+#[must_use = "a transaction changes nothing until it is committed"]
+pub struct Transaction {
+    shards: Arc<Shards>,
+    shard: Arc<Shard>,
+    attempt: Attempt,
+    deadline: Micros,
+    /// The error of the last read that failed.
+    failed: Option<Error>,
+}
+
+impl std::fmt::Debug for Transaction {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Transaction").finish_non_exhaustive()
+    }
+}
+
+impl Client {
+    /// Runs `body` as a transaction, and again after each conflict. Returns what its last run
+    /// returned. Transactions are strictly serializable, among each other and with all other
+    /// operations on keys.
+    ///
+    /// If `body` returns an error, nothing is changed. The error is returned only if all that `body`
+    /// has read was there at one instant; otherwise `body` runs again. So `body` should have no other
+    /// effects, and should not panic or loop on values that do not fit each other.
+    ///
+    /// Each run gets a clone of `body`, so it cannot change the variables that it captures. Return what
+    /// you need.
+    ///
+    /// The client's deadline covers all runs. Under contention the oldest transaction goes first.
+    ///
+    /// ```
+    /// # use ramkeep_client::{Client, Error};
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Error> {
+    /// # let cluster = ramkeep_testkit::Cluster::start().await?;
+    /// # let client = Client::connect(cluster.coordinators()).await?;
+    /// let accounts = client.create_table("accounts").await?;
+    /// let balance = client.transact(async |tx| {
+    ///     tx.increment(&accounts, "ada", -10).await?;
+    ///     tx.increment(&accounts, "bob", 10).await
+    /// }).await?;
+    /// assert_eq!(balance, 10);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Those of `body`, and of [`Transaction::commit`] except [`Error::Conflict`].
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the transaction may still commit, wholly and once.
+    pub async fn transact<T, E: From<Error>>(
+        &self,
+        // With `AsyncFnMut` the compiler cannot prove that the future is `Send`.
+        body: impl AsyncFnOnce(&mut Transaction) -> Result<T, E> + Clone,
+    ) -> Result<T, E> {
+        let mut transaction = self.transaction();
+        loop {
+            let result = body.clone()(&mut transaction).await;
+            if transaction.settle(result.is_ok()).await? {
+                return result;
+            }
+        }
+    }
+
+    /// Begins a transaction that the caller commits, and repeats if it wants. Dropping it changes
+    /// nothing. The client's deadline counts from now. [`Client::transact`] suits most programs better.
+    pub fn transaction(&self) -> Transaction {
+        let now = clock::now();
+        Transaction {
+            shards: self.shards.clone(),
+            shard: self.shards.next(),
+            attempt: Attempt::new(now),
+            deadline: now + self.deadline,
+            failed: None,
+        }
+    }
+}
+
+impl Transaction {
+    /// The object of a key; `None` if there is none.
+    ///
+    /// # Errors
+    /// As [`Table::read`], and [`Error::NeedsUpgrade`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the call changes nothing.
+    pub async fn read(
+        &mut self,
+        table: &Table,
+        key: impl AsRef<[u8]>,
+    ) -> Result<Option<Object>, Error> {
+        let table = self.id_of(table)?;
+        loop {
+            let fetch = match self.attempt.read(clock::now(), table, key.as_ref())? {
+                Ok(known) => return Ok(known),
+                Err(fetch) => fetch,
+            };
+            let result = run_single(&self.shard, (&fetch).into(), self.left()).await;
+            self.fetched(&fetch, result)?;
+        }
+    }
+
+    /// Reads many keys in one round trip. The results are in the order of the keys.
+    ///
+    /// # Errors
+    /// The first error of any read.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the call changes nothing.
+    pub async fn multi_read<K: AsRef<[u8]>>(
+        &mut self,
+        table: &Table,
+        keys: &[K],
+    ) -> Result<Vec<Option<Object>>, Error> {
+        let table = self.id_of(table)?;
+        loop {
+            let (now, mut known, mut fetches) = (clock::now(), Vec::new(), Vec::new());
+            for key in keys {
+                match self.attempt.read(now, table, key.as_ref())? {
+                    Ok(object) => known.push(object),
+                    Err(fetch) => fetches.push(fetch),
+                }
+            }
+            if fetches.is_empty() {
+                return Ok(known);
+            }
+            for (fetch, result) in fetches.iter().zip(self.run(&fetches).await) {
+                self.fetched(fetch, result)?;
+            }
+        }
+    }
+
+    /// Sets a key's value. The new object is plain bytes and does not expire.
+    pub fn write(&mut self, table: &Table, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+        let (value, ttl) = (NewValue::Bytes(value.as_ref()), None);
+        self.put(table, key, NewObject { value, ttl });
+    }
+
+    /// Sets a key's value for the time `ttl`, which counts from the commit.
+    pub fn write_for(
+        &mut self,
+        table: &Table,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) {
+        let (value, ttl) = (NewValue::Bytes(value.as_ref()), Some(ttl));
+        self.put(table, key, NewObject { value, ttl });
+    }
+
+    /// Sets a key's value, kind and time to live.
+    pub fn put(&mut self, table: &Table, key: impl AsRef<[u8]>, object: NewObject<'_>) {
+        self.change(table, |attempt, id| {
+            attempt.put(id, key.as_ref(), Some(object));
+        });
+    }
+
+    /// Sets a key's value and kind, and keeps its time to live.
+    pub fn put_keeping_ttl(&mut self, table: &Table, key: impl AsRef<[u8]>, value: NewValue<'_>) {
+        self.change(table, |attempt, id| {
+            attempt.put_keeping_ttl(id, key.as_ref(), value);
+        });
+    }
+
+    /// Removes a key's object, if it has one.
+    pub fn remove(&mut self, table: &Table, key: impl AsRef<[u8]>) {
+        self.change(table, |attempt, id| attempt.put(id, key.as_ref(), None));
+    }
+
+    /// Reads a counter, adds to it, and returns the sum. The rules are those of [`Table::increment`].
+    ///
+    /// # Errors
+    /// As [`Transaction::read`], and [`Error::NotACounter`] and [`Error::Overflow`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the transaction changes only when the call returns.
+    pub async fn increment(
+        &mut self,
+        table: &Table,
+        key: impl AsRef<[u8]>,
+        delta: i64,
+    ) -> Result<i64, Error> {
+        let old = self.read(table, key.as_ref()).await?;
+        let number = |old: Object| ramkeep_wire::entry::number(&old.value, old.is_counter);
+        let old = old.map_or(Some(0), number).ok_or(Error::NotACounter)?;
+        let sum = old.checked_add(delta).ok_or(Error::Overflow)?;
+        self.put_keeping_ttl(table, key, NewValue::Counter(sum));
+        Ok(sum)
+    }
+
+    /// Reads an object, and lets it expire after `ttl`. Returns whether there is one.
+    ///
+    /// # Errors
+    /// As [`Transaction::read`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the transaction changes only when the call returns.
+    pub async fn expire(
+        &mut self,
+        table: &Table,
+        key: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<bool, Error> {
+        self.set_ttl(table, key.as_ref(), Some(ttl)).await
+    }
+
+    /// Reads an object, and keeps it from expiring. Returns whether there is one.
+    ///
+    /// # Errors
+    /// As [`Transaction::read`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the transaction changes only when the call returns.
+    pub async fn persist(&mut self, table: &Table, key: impl AsRef<[u8]>) -> Result<bool, Error> {
+        self.set_ttl(table, key.as_ref(), None).await
+    }
+
+    /// Makes all changes durable, if nothing that was read has changed. Without changes it only checks
+    /// that.
+    ///
+    /// # Errors
+    /// [`Error::Conflict`], [`Error::TransactionTooLarge`], [`Error::NeedsUpgrade`], and those of
+    /// [`Table::write`]. After `Timeout { maybe_applied: true }` all changes are made, or none. After
+    /// any other error none is.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the transaction may still commit, wholly and once.
+    pub async fn commit(mut self) -> Result<(), Error> {
+        self.end().await
+    }
+
+    /// Ends a try, with or without its changes. Returns false if the next try has begun.
+    pub(super) async fn settle(&mut self, commits: bool) -> Result<bool, Error> {
+        if !commits {
+            self.attempt.discard_changes();
+        }
+        match (self.end().await, self.failed.take()) {
+            (Ok(()), _) => return Ok(true),
+            (Err(Error::Conflict), _) if !self.left().is_zero() => {}
+            (Err(Error::Conflict), _) => return Err(crate::session::LATE),
+            // The read has waited for the cause, and names it.
+            (Err(_), Some(cause)) if !commits => return Err(cause),
+            (Err(error), _) => return Err(error),
+        }
+        let draw = || getrandom::u64().unwrap_or_else(|_| clock::now().0);
+        let fetches = self.attempt.repeat(clock::now(), draw);
+        for (fetch, result) in fetches.iter().zip(self.run(&fetches).await) {
+            // The next try may not need the key. If it does, its own read reports the error.
+            let _ = self.attempt.fetched(fetch, result);
+        }
+        Ok(false)
+    }
+
+    async fn end(&mut self) -> Result<(), Error> {
+        let ended = match self.attempt.ending(clock::now())? {
+            Ending::Validate(checks) => {
+                let mut results = checks.iter().zip(self.run(&checks).await);
+                results.try_for_each(|(check, result)| self.attempt.validate(check, result))
+            }
+            Ending::Commit(prepares) => {
+                require_transactions(&self.shard, "a transaction", self.left()).await?;
+                run_commit(&self.shard, &prepares, self.left()).await
+            }
+        };
+        if ended == Err(Error::Conflict) {
+            self.shard.lock().session.count_conflict();
+        }
+        ended
+    }
+
+    async fn set_ttl(
+        &mut self,
+        table: &Table,
+        key: &[u8],
+        ttl: Option<Duration>,
+    ) -> Result<bool, Error> {
+        let old = self.read(table, key).await?;
+        if let Some(old) = &old {
+            self.put(table, key, NewObject { ttl, ..old.into() });
+        }
+        Ok(old.is_some())
+    }
+
+    fn change(&mut self, table: &Table, change: impl FnOnce(&mut Attempt, TableId)) {
+        match self.id_of(table) {
+            Ok(id) => change(&mut self.attempt, id),
+            Err(error) => self.attempt.refuse(error),
+        }
+    }
+
+    /// A table's id, which means nothing in another cluster.
+    fn id_of(&self, table: &Table) -> Result<TableId, Error> {
+        let cluster = |shards: &Shards| shards.all[0].identity.cluster();
+        match Arc::ptr_eq(&self.shards, &table.shards)
+            || cluster(&self.shards) == cluster(&table.shards)
+        {
+            true => Ok(table.id()),
+            false => Err(Error::Config(format!(
+                "table {} is of another cluster than the transaction",
+                table.name()
+            ))),
+        }
+    }
+
+    fn fetched(
+        &mut self,
+        fetch: &EncodedOperation,
+        result: Result<Outcome, Error>,
+    ) -> Result<(), Error> {
+        let fetched = self.attempt.fetched(fetch, result);
+        fetched.inspect_err(|error| self.failed = Some(error.clone()))
+    }
+
+    async fn run(&self, all: &[EncodedOperation]) -> Vec<Result<Outcome, Error>> {
+        run_batch(
+            &self.shard,
+            all.len(),
+            |at| &all[at],
+            |one| one,
+            self.left(),
+        )
+        .await
+    }
+
+    fn left(&self) -> Duration {
+        self.deadline.since(clock::now())
+    }
+}

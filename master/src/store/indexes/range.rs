@@ -1,0 +1,249 @@
+//! A page of a range: the next objects of this master in the order of an index.
+//!
+//! # Invariants
+//! 1. A page is made under one hold of the writer's lock, and shown when the log is durable up to
+//!    that moment. So it also waits for the changes that took objects out of it (SAFETY 73).
+//! 2. It has only objects of hashes that are served here, and names all others.
+//! 3. It ends before the first object that a lock is about to change, add or remove (SAFETY 66).
+
+use std::borrow::Cow;
+use std::ops::Bound::{Excluded, Included};
+
+use ramkeep_memory::Guard;
+use ramkeep_wire::data::{
+    HashRanges, Item, RangeHeader, RangeRequest, ScanObject, SortedObject, Status,
+};
+use ramkeep_wire::indexes::SortedBy;
+use ramkeep_wire::limits::{
+    MAX_INDEXED_TEXT, MAX_RANGE_PAGE, MAX_SCAN_PAGE, MAX_TABLETS_PER_TABLE,
+};
+use ramkeep_wire::transaction::{Change, Lock, RecordKind};
+use ramkeep_wire::{KeyHash, TableId, postcards};
+
+use super::sort_key::{Interval, intervals, sort_key, split};
+use super::{BuildState, SortedIndex};
+use crate::mutants;
+use crate::store::answer::RefusedOp;
+use crate::store::{Store, Tablets, WallClock, Writer};
+
+/// Sort keys that are looked at for one page. During a move most of them can be another master's.
+const MAX_VISITED: usize = 16 * MAX_RANGE_PAGE;
+/// Objects whose memory is fetched together.
+const WINDOW: usize = 32;
+
+const BUSY: RefusedOp = RefusedOp(Status::RetryLater);
+
+/// The sort keys of a page, copied from the index.
+#[derive(Debug, Default)]
+struct Candidates {
+    bytes: Vec<u8>,
+    ends: Vec<usize>,
+    hashes: Vec<KeyHash>,
+    /// The last sort key that was looked at, unless the range has no more.
+    until: Option<Vec<u8>>,
+}
+
+impl Candidates {
+    fn sort_key(&self, at: usize) -> &[u8] {
+        &self.bytes[at.checked_sub(1).map_or(0, |before| self.ends[before])..self.ends[at]]
+    }
+}
+
+/// What all steps of making a page look at.
+struct PageContext<'a> {
+    store: &'a Store,
+    guard: &'a Guard,
+    table: TableId,
+    request: &'a RangeRequest,
+    own: &'a HashRanges,
+}
+
+impl PageContext<'_> {
+    fn owns(&self, hash: KeyHash) -> bool {
+        let next = self.own.get(self.own.partition_point(|one| one.1 < hash));
+        next.is_some_and(|one| one.0 <= hash) || mutants::RANGE_SHOWS_UNOWNED.is_planted()
+    }
+}
+
+fn parse(item: &Item<'_>) -> Result<RangeRequest, RefusedOp> {
+    let is_valid = |request: &RangeRequest| {
+        let hashes = &request.hashes;
+        (1..=2 * MAX_TABLETS_PER_TABLE).contains(&hashes.len())
+            && hashes.iter().all(|(first, last)| first <= last)
+            && hashes.is_sorted_by(|one, next| one.1 < next.0)
+    };
+    let request = postcards::decode(item.value).ok().filter(is_valid);
+    request.ok_or(RefusedOp(Status::Invalid))
+}
+
+impl Writer {
+    /// The page that a range item asks for.
+    pub(in crate::store) fn range(
+        &mut self,
+        (store, guard): (&Store, &Guard),
+        tablets: &Tablets,
+        item: &Item<'_>,
+        wall: WallClock<'_>,
+    ) -> Result<Vec<u8>, RefusedOp> {
+        let (table, request) = (item.table, &parse(item)?);
+        let (own, others) = &tablets.divide(table, &request.hashes);
+        if own.first().is_none_or(|one| one.0 != request.hashes[0].0) {
+            return Err(RefusedOp(Status::WrongServer));
+        }
+        if own.iter().any(|one| tablets.is_frozen(table, one.0, one.1)) {
+            return Err(BUSY);
+        }
+        let context = PageContext {
+            store,
+            guard,
+            table,
+            request,
+            own,
+        };
+        let index = self.usable_index(table, request)?;
+        let (by, mut candidates) = (index.by.clone(), self.candidates(&context, index)?);
+        let mut objects = Vec::new();
+        let done = self.add_objects(&context, (&by, &candidates), wall, &mut objects);
+        if done < candidates.ends.len() {
+            let last = done.checked_sub(1).ok_or(BUSY)?;
+            candidates.until = Some(candidates.sort_key(last).to_vec());
+        }
+        let (others, until) = (others.clone(), candidates.until);
+        Ok([postcards::encode(&RangeHeader { others, until }), objects].concat())
+    }
+
+    fn usable_index(
+        &self,
+        table: TableId,
+        request: &RangeRequest,
+    ) -> Result<&SortedIndex, RefusedOp> {
+        let mut all = self.indexes.tables.get(&table).into_iter().flatten();
+        let index = all.find(|index| index.name == request.index);
+        let index = index.ok_or(RefusedOp(Status::NoIndex))?;
+        let is_long = [&request.lower, &request.upper].into_iter().any(
+            |bound| matches!(bound, Included(text) | Excluded(text) if text.len() >= MAX_INDEXED_TEXT),
+        );
+        match index.state {
+            _ if is_long && index.by != SortedBy::Key => Err(RefusedOp(Status::TooLarge)),
+            BuildState::Walking(_) if !mutants::RANGE_OF_UNBUILT.is_planted() => Err(BUSY),
+            BuildState::NoRoom(_) => Err(RefusedOp(Status::NoRoomForIndex)),
+            BuildState::Walking(_) | BuildState::Built => Ok(index),
+        }
+    }
+
+    /// The first sort key of the range that a lock is about to add.
+    fn first_coming<'g>(
+        &self,
+        context: &PageContext<'g>,
+        by: &SortedBy,
+        wanted: &[Interval],
+    ) -> Option<Cow<'g, [u8]>> {
+        let locks = self.transactions.records.changing(context.table);
+        let coming = locks
+            .filter(|one| context.owns(one.hash))
+            .filter_map(|one| {
+                let found = context.store.record(context.guard, one, RecordKind::Lock)?;
+                let lock = Lock::read(found.object.value)?;
+                sort_key(by, lock.key, lock.intent.value)
+                    .filter(|_| lock.intent.change != Change::Remove)
+            });
+        let coming = coming.filter(|one| wanted.iter().any(|interval| interval.contains(one)));
+        match context.request.is_reversed {
+            _ if mutants::SCAN_IGNORES_LOCKS.is_planted() => None,
+            true => coming.max(),
+            false => coming.min(),
+        }
+    }
+
+    fn candidates(
+        &self,
+        context: &PageContext<'_>,
+        index: &SortedIndex,
+    ) -> Result<Candidates, RefusedOp> {
+        let RangeRequest { is_reversed, .. } = *context.request;
+        let limit = (context.request.limit as usize).clamp(1, MAX_RANGE_PAGE);
+        let wanted = intervals(&index.by, context.request);
+        let coming = self.first_coming(context, &index.by, &wanted);
+        let (mut found, mut visited, mut last) = (Candidates::default(), 0, Vec::new());
+        let mut visit = |sort_key: &[u8]| {
+            let is_blocked = coming.as_deref().is_some_and(|coming| match is_reversed {
+                true => sort_key <= coming,
+                false => sort_key >= coming,
+            });
+            let is_full = found.ends.len() == limit || found.bytes.len() >= MAX_SCAN_PAGE;
+            if is_blocked || is_full || visited == MAX_VISITED {
+                return false;
+            }
+            visited += 1;
+            sort_key.clone_into(&mut last);
+            let hash = self
+                .hasher
+                .hash(context.table, split(&index.by, sort_key).1);
+            if context.owns(hash) {
+                found.bytes.extend_from_slice(sort_key);
+                found.ends.push(found.bytes.len());
+                found.hashes.push(hash);
+            }
+            true
+        };
+        let visit_all = |one: &Interval| {
+            (index.set).visit((&one.first, one.end.as_deref()), is_reversed, &mut visit)
+        };
+        if !wanted.iter().all(visit_all) || coming.is_some() {
+            found.until = Some((visited > 0).then_some(last).ok_or(BUSY)?);
+        }
+        Ok(found)
+    }
+
+    /// Appends the objects of the candidates. Returns how many of them it has dealt with.
+    fn add_objects(
+        &mut self,
+        context: &PageContext<'_>,
+        (by, candidates): (&SortedBy, &Candidates),
+        wall: WallClock<'_>,
+        page: &mut Vec<u8>,
+    ) -> usize {
+        let PageContext { store, guard, .. } = *context;
+        let (entries, tablets) = (store.entries(guard), store.tablets());
+        for (at, &hash) in candidates.hashes.iter().enumerate() {
+            if at % WINDOW == 0 {
+                let (next, mut likely) = (&candidates.hashes[at..], [None; WINDOW]);
+                entries.locate(store.index(), &next[..next.len().min(WINDOW)], &mut likely);
+            }
+            let (prefix, key) = split(by, candidates.sort_key(at));
+            let owned = tablets.owned_entry(context.table, key, hash);
+            let is_changing = self.transactions.records.is_changing((context.table, hash));
+            if is_changing && !mutants::SCAN_IGNORES_LOCKS.is_planted() {
+                return at;
+            }
+            let found = owned.and_then(|owned| Some((owned, entries.find(store.index(), owned)?)));
+            // Corrupt memory can leave a sort key behind.
+            let Some((owned, object)) =
+                found
+                    .map(|(owned, found)| (owned, found.object))
+                    .filter(|(_, one)| {
+                        sort_key(by, key, one.value).as_deref() == Some(candidates.sort_key(at))
+                    })
+            else {
+                continue;
+            };
+            if !page.is_empty() && page.len() + prefix.len() + object.entry_len() > MAX_SCAN_PAGE {
+                return at;
+            }
+            let Some(attributes) = wall.attributes(&object) else {
+                match self.expire_for_reader(store, guard, owned, wall) {
+                    Ok(()) => continue,
+                    Err(_) => return at,
+                }
+            };
+            let object = ScanObject {
+                version: object.version,
+                key,
+                value: object.value,
+                attributes,
+            };
+            SortedObject { prefix, object }.write(page);
+        }
+        candidates.hashes.len()
+    }
+}

@@ -1,0 +1,227 @@
+//! Sort keys: byte strings whose order is that of an index. A sort key is a prefix and the object's
+//! key.
+//!
+//! ```text
+//!  the index of the keys  no prefix
+//!  a number               1 | the nearest f64, made sortable | what an integer has beyond that, i16
+//!  a text                 2 | its first bytes, with 0 as 0 255 | 0 0
+//! ```
+
+use std::borrow::Cow;
+use std::fmt;
+use std::ops::Bound::{self, Excluded, Included, Unbounded};
+
+use ramkeep_wire::data::RangeRequest;
+use ramkeep_wire::indexes::SortedBy;
+use ramkeep_wire::limits::MAX_INDEXED_TEXT;
+use serde::Deserialize;
+use serde::de::{Deserializer, MapAccess, Visitor};
+use serde_json::value::RawValue;
+
+const NUMBER: u8 = 1;
+const TEXT: u8 = 2;
+const NUMBER_LEN: usize = 11;
+/// The longest prefix.
+pub(super) const MAX_PREFIX: usize = 3 + 2 * MAX_INDEXED_TEXT;
+
+/// The sort keys from `first` on, and below `end`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Interval {
+    pub(super) first: Vec<u8>,
+    pub(super) end: Option<Vec<u8>>,
+}
+
+/// A JSON string, which is copied only if it has escapes.
+#[derive(Deserialize)]
+struct JsonText<'a>(#[serde(borrow)] Cow<'a, str>);
+
+/// Finds the last field of this name in a JSON object.
+struct FieldFinder<'n>(&'n str);
+
+impl<'de> Visitor<'de> for FieldFinder<'_> {
+    type Value = Option<&'de RawValue>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Self::Value, M::Error> {
+        let mut found = None;
+        while let Some((JsonText(name), value)) = map.next_entry()? {
+            if name == self.0 {
+                found = Some(value);
+            }
+        }
+        Ok(found)
+    }
+}
+
+fn number(text: &[u8]) -> Option<Vec<u8>> {
+    let text = str::from_utf8(text).ok()?;
+    // The sum makes 0 of -0.
+    let near = text.parse::<f64>().ok().filter(|one| one.is_finite())? + 0.0;
+    let beyond = text.parse::<i128>().map_or(0, |exact| exact - near as i128);
+    let beyond = beyond.clamp(i16::MIN.into(), i16::MAX.into()) as i16;
+    let bits = near.to_bits() ^ if near < 0.0 { u64::MAX } else { 1 << 63 };
+    let beyond = beyond.cast_unsigned() ^ 1 << 15;
+    Some([&[NUMBER][..], &bits.to_be_bytes(), &beyond.to_be_bytes()].concat())
+}
+
+fn text(bytes: &[u8]) -> Vec<u8> {
+    let mut prefix = vec![TEXT];
+    for &byte in bytes.iter().take(MAX_INDEXED_TEXT) {
+        prefix.push(byte);
+        prefix.extend((byte == 0).then_some(u8::MAX));
+    }
+    prefix.extend([0, 0]);
+    prefix
+}
+
+/// The sort key of an object; `None` if the index leaves the object out.
+pub(super) fn sort_key<'k>(by: &SortedBy, key: &'k [u8], value: &[u8]) -> Option<Cow<'k, [u8]>> {
+    let SortedBy::Field { name, is_numeric } = by else {
+        return Some(Cow::Borrowed(key));
+    };
+    let mut json = serde_json::Deserializer::from_slice(value);
+    let field = json.deserialize_map(FieldFinder(name)).ok()??.get();
+    json.end().ok()?;
+    let mut sort_key = match field.as_bytes().first()? {
+        b'"' => {
+            let JsonText(string) = serde_json::from_str(field).ok()?;
+            let as_number = is_numeric.then(|| number(string.as_bytes())).flatten();
+            as_number.unwrap_or_else(|| text(string.as_bytes()))
+        }
+        b't' | b'f' => text(field.as_bytes()),
+        _ => number(field.as_bytes())?,
+    };
+    sort_key.extend_from_slice(key);
+    Some(Cow::Owned(sort_key))
+}
+
+/// The prefix and the key of a sort key.
+pub(super) fn split<'k>(by: &SortedBy, sort_key: &'k [u8]) -> (&'k [u8], &'k [u8]) {
+    let len = match (by, sort_key) {
+        (SortedBy::Key, _) => 0,
+        (_, [NUMBER, ..]) => NUMBER_LEN,
+        _ => 2 + sort_key.windows(2).take_while(|two| two != &[0, 0]).count(),
+    };
+    sort_key.split_at(len)
+}
+
+/// The first string above all that begin with `prefix`, which is not all 255.
+fn above_all(mut prefix: Vec<u8>) -> Vec<u8> {
+    while prefix.pop_if(|last| *last == u8::MAX).is_some() {}
+    *prefix.last_mut().expect("a prefix begins with its kind") += 1;
+    prefix
+}
+
+/// The first string above `string`.
+fn above(string: &[u8]) -> Vec<u8> {
+    [string, &[0]].concat()
+}
+
+/// The sort keys of one kind between the bounds. `None` if a bound is not of that kind.
+fn of_kind(
+    request: &RangeRequest,
+    kind: u8,
+    prefix: impl Fn(&[u8]) -> Option<Vec<u8>>,
+) -> Option<Interval> {
+    Some(Interval {
+        first: match &request.lower {
+            Included(bound) => prefix(bound)?,
+            Excluded(bound) => above_all(prefix(bound)?),
+            Unbounded => vec![kind],
+        },
+        end: Some(match &request.upper {
+            Included(bound) => above_all(prefix(bound)?),
+            Excluded(bound) => prefix(bound)?,
+            Unbounded => vec![kind + 1],
+        }),
+    })
+}
+
+fn of_keys(lower: &Bound<Vec<u8>>, upper: &Bound<Vec<u8>>) -> Interval {
+    Interval {
+        first: match lower {
+            Included(key) => key.clone(),
+            Excluded(key) => above(key),
+            Unbounded => Vec::new(),
+        },
+        end: match upper {
+            Included(key) => Some(above(key)),
+            Excluded(key) => Some(key.clone()),
+            Unbounded => None,
+        },
+    }
+}
+
+/// The sort keys that a request has yet to get, in its order.
+pub(super) fn intervals(by: &SortedBy, request: &RangeRequest) -> Vec<Interval> {
+    let mut all = match by {
+        SortedBy::Key => vec![of_keys(&request.lower, &request.upper)],
+        SortedBy::Field { is_numeric, .. } => {
+            let numbers = of_kind(request, NUMBER, number);
+            let is_bounded = (&request.lower, &request.upper) != (&Unbounded, &Unbounded);
+            let wants_texts = !(*is_numeric && is_bounded && numbers.is_some());
+            let texts = of_kind(request, TEXT, |bound| Some(text(bound)));
+            Vec::from_iter(numbers.into_iter().chain(texts.filter(|_| wants_texts)))
+        }
+    };
+    for one in &mut all {
+        match &request.after {
+            Some(after) if !request.is_reversed => one.first = above(after).max(one.first.clone()),
+            Some(after) if one.end.as_ref().is_none_or(|end| after < end) => {
+                one.end = Some(after.clone());
+            }
+            _ => {}
+        }
+    }
+    if request.is_reversed {
+        all.reverse();
+    }
+    all
+}
+
+impl Interval {
+    pub(super) fn contains(&self, sort_key: &[u8]) -> bool {
+        *self.first <= *sort_key && self.end.as_deref().is_none_or(|end| sort_key < end)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(field: &str, is_numeric: bool) -> Option<Vec<u8>> {
+        let name = "f".to_owned();
+        let value = format!(r#"{{"a":{{"f":1}},"\u0066": {field} ,"z":[]}}"#);
+        let by = SortedBy::Field { name, is_numeric };
+        let sort_key = sort_key(&by, b"\0key", value.as_bytes())?;
+        assert_eq!(split(&by, &sort_key).1, b"\0key");
+        Some(sort_key.into_owned())
+    }
+
+    #[test]
+    fn numbers_come_by_size_and_then_texts_by_their_bytes() {
+        let numbers = "-1e9 -2 -0.5 0 1e-3 9 10 9007199254740992 9007199254740993 1e30";
+        let texts = r#""" "\u0000" "\u0000a" "10" "9" "a" "a\u0000" "ab" false true "é""#;
+        let fields = numbers.split(' ').chain(texts.split(' '));
+        let keys = Vec::from_iter(fields.map(|field| of(field, false).expect(field)));
+        assert!(keys.is_sorted_by(|one, next| one < next));
+        assert_eq!(of("-0.0", false), of("0", false));
+        assert_eq!(of(r#""10.0""#, true), of("10", false));
+        assert_eq!(of(r#""nan""#, true), of(r#""nan""#, false));
+    }
+
+    #[test]
+    fn what_has_no_such_number_or_text_is_left_out() {
+        for field in ["null", "[1]", "{}", "1} {", "1e999"] {
+            assert_eq!(of(field, true), None, "{field}");
+        }
+        let (name, is_numeric) = ("f".to_owned(), false);
+        let by = SortedBy::Field { name, is_numeric };
+        for value in [&b"[1]"[..], b"{}", b"\xff", b""] {
+            assert_eq!(sort_key(&by, b"k", value), None);
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! The operations that look at locks or sorted indexes. They hold the writer's lock, although most of
+//! them change no object.
+
+use ramkeep_wire::KeyHash;
+use ramkeep_wire::data::{Attributes, Item, Op, ResponseItem, Status};
+use ramkeep_wire::envelope::Header;
+use ramkeep_wire::transaction::{Decision, Participant, Watch};
+
+use super::OperationBatch;
+use crate::mutants;
+use crate::store::answer::RefusedOp;
+use crate::store::durability::Durable;
+use crate::store::replies::response;
+use crate::store::transactions::Watched;
+
+impl OperationBatch<'_> {
+    /// Whether a key that the filter does not rule out is locked for a change.
+    #[cold]
+    pub(super) fn is_changing(&mut self, item: &Item<'_>, hash: KeyHash) -> bool {
+        self.lock();
+        let writer = self.writer.as_ref().expect("just locked");
+        writer.transactions.records.is_changing((item.table, hash))
+            && !mutants::READ_IGNORES_LOCK.is_planted()
+    }
+
+    /// Runs a watch, a decide or a range.
+    #[inline(never)]
+    pub(super) fn run_locked(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) {
+        self.lock();
+        let ran = match item.op {
+            _ if !self.peer.may(item.op, item.table) => Err(RefusedOp(Status::Denied)),
+            Op::Watch => self.watch(reply, item, hash),
+            Op::Decide => self.decide(reply, item),
+            _ => self.range(reply, item),
+        };
+        if let Err(RefusedOp(status)) = ran {
+            self.output.refuse(reply, item.id, status);
+        }
+    }
+
+    fn watch(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) -> Result<(), RefusedOp> {
+        let watch = Watch::read(item.value).ok_or(RefusedOp(Status::Invalid))?;
+        let writer = self.writer.as_mut().expect("it is locked");
+        let watched = match self.tablets.owned_at(item.table, item.key, hash) {
+            Some(owned) => writer.watch((self.store, &self.guard), owned, watch, self.wall),
+            None => Err(self.tablets.refusal(item.table, hash)),
+        };
+        match &watched {
+            Ok((Watched::Object(object, attributes), shown)) => {
+                let (value, attributes) = match watch.validates {
+                    true => (&[][..], Attributes::NONE),
+                    false => (object.value, *attributes),
+                };
+                let found = ResponseItem {
+                    version: object.version,
+                    attributes,
+                    ..response(item.id, Status::Ok, value)
+                };
+                self.output.put(*shown, false, reply, &found);
+            }
+            Ok((Watched::Absent(token), shown)) => {
+                let absent = response(item.id, Status::Absent, token);
+                self.output.put(*shown, false, reply, &absent);
+            }
+            &Err(refusal) => self.answer_mutation(reply, item.id, &refusal),
+        }
+        Ok(())
+    }
+
+    /// Only the client of a transaction decides it. The answer says that the decision is durable,
+    /// whoever has applied it.
+    fn decide(&mut self, reply: &Header, item: &Item<'_>) -> Result<(), RefusedOp> {
+        let named = Participant::of_key(item.table, item.key).zip(Decision::read(item.value));
+        let ((participant, _), decision) = named.ok_or(RefusedOp(Status::Invalid))?;
+        if participant.transaction.client != self.caller.client {
+            return Err(RefusedOp(Status::Denied));
+        }
+        let writer = self.writer.as_mut().expect("it is locked");
+        writer.decide((self.store, &self.guard), &participant, decision)?;
+        let shown = match decision {
+            Decision::Commit => writer.appended(writer.log.appended_position()),
+            // Nothing follows from these answers, and they need not hold up the next.
+            Decision::Abort | Decision::Forget => Ok(Durable::of_nothing()),
+        };
+        (self.output).put(shown, false, reply, &response(item.id, Status::Ok, &[]));
+        Ok(())
+    }
+
+    fn range(&mut self, reply: &Header, item: &Item<'_>) -> Result<(), RefusedOp> {
+        let writer = self.writer.as_mut().expect("it is locked");
+        let page = writer.range((self.store, &self.guard), &self.tablets, item, self.wall)?;
+        let end = writer.log.appended_position();
+        let shown = match mutants::RANGE_BEFORE_DURABLE.is_planted() {
+            true => Ok(Durable::of_nothing()),
+            false => self.store.durability().reached(end).ok_or(end),
+        };
+        (self.output).put(shown, false, reply, &response(item.id, Status::Ok, &page));
+        Ok(())
+    }
+}

@@ -1,0 +1,67 @@
+//! A master's part in transactions (`docs/design/transactions.md`). The prepare is in `ops/`.
+//!
+//! # Invariants
+//! 1. A key stays locked from its yes until its decision is applied. Nothing else changes a locked
+//!    key, and nothing reads a key that is locked for a change (SAFETY 66).
+//! 2. Locks and commit records are objects in the log. [`Records`] only follows the index.
+
+mod decide;
+mod records;
+mod reservations;
+mod votes;
+mod watch;
+
+use std::sync::Arc;
+
+use ramkeep_memory::Guard;
+use ramkeep_wire::transaction::{Participant, RecordKind};
+use ramkeep_wire::{KeyHash, TableId};
+
+pub(super) use records::{LockFilter, Records};
+pub(super) use reservations::Reservations;
+pub use votes::OpenRecord;
+pub(super) use watch::{Absences, Watched};
+
+use super::entries::{Entries, LocatedObject};
+use super::tablets::Owned;
+
+/// A key, as far as locks tell keys apart.
+pub(super) type KeyPlace = (TableId, KeyHash);
+
+/// What the writer knows of transactions.
+#[derive(Debug)]
+pub(super) struct Transactions {
+    pub(super) records: Records,
+    pub(super) reservations: Reservations,
+    pub(super) absences: Absences,
+}
+
+impl Transactions {
+    pub(super) fn new(filter: Arc<LockFilter>) -> Self {
+        Self {
+            records: Records::new(filter),
+            reservations: Reservations::default(),
+            absences: Absences::default(),
+        }
+    }
+
+    /// Whether no key is locked or reserved.
+    #[inline]
+    pub(super) fn is_idle(&self) -> bool {
+        self.records.is_empty() && self.reservations.is_empty()
+    }
+}
+
+impl super::Store {
+    /// A record of a participant.
+    pub(super) fn record<'g>(
+        &'g self,
+        guard: &'g Guard,
+        participant: &Participant,
+        kind: RecordKind,
+    ) -> Option<LocatedObject<'g>> {
+        let key = participant.key(kind);
+        let entries: Entries<'g> = self.entries(guard);
+        entries.find(self.index(), Owned::of_record(participant, &key))
+    }
+}

@@ -1,0 +1,178 @@
+//! Sorted indexes on one master, and the pages of their ranges.
+
+use std::ops::Bound::Unbounded;
+
+use ramkeep_master::store::Store;
+use ramkeep_wire::bytes::Reader;
+use ramkeep_wire::data::{Op, RangeHeader, RangeRequest, SortedObject, Status};
+use ramkeep_wire::indexes::{Indexes, SortedBy};
+use ramkeep_wire::transaction::{Change, Decision};
+use ramkeep_wire::{KeyHash, KeyHasher, postcards};
+
+use crate::durable::make_durable;
+use crate::support::{Connection, TABLE, ask, store};
+use crate::transactions::{decide, locks, plain};
+
+fn index(store: &Store, exists: bool) {
+    let (mut all, name, is_numeric) = (Indexes::default(), "n".to_owned(), false);
+    if exists {
+        (all.add(TABLE, "by n", SortedBy::Field { name, is_numeric })).unwrap();
+    }
+    store.set_indexes(&all);
+}
+
+fn build(store: &Store) {
+    for _ in 0..20 {
+        make_durable(store);
+        while store.review_indexes() && store.build_indexes() {}
+    }
+}
+
+fn value(n: u32) -> Vec<u8> {
+    format!(r#"{{"n":{n}}}"#).into_bytes()
+}
+
+/// A store whose keys a, b and c have the numbers 3, 2 and 1.
+fn filled() -> Store {
+    let store = store(true, 4_096, 8);
+    for (key, n) in [(b"a", 3), (b"b", 2), (b"c", 1)] {
+        plain(&store, Op::Write, key, &value(n));
+    }
+    store
+}
+
+fn indexed() -> Store {
+    let store = filled();
+    index(&store, true);
+    build(&store);
+    store
+}
+
+fn request(last: KeyHash) -> Vec<u8> {
+    postcards::encode(&RangeRequest {
+        index: "by n".to_owned(),
+        lower: Unbounded,
+        upper: Unbounded,
+        is_reversed: false,
+        after: None,
+        limit: 100,
+        hashes: vec![(KeyHash(0), last)],
+    })
+}
+
+/// The keys of the first page of the hashes up to `last`, and whether it is the only page.
+fn page_of(store: &Store, last: KeyHash) -> Result<(String, bool), Status> {
+    let reply = plain(store, Op::Range, &[0; 8], &request(last));
+    (reply.status == Status::Ok)
+        .then_some(())
+        .ok_or(reply.status)?;
+    let (RangeHeader { until, .. }, objects) = postcards::decode_front(&reply.value).unwrap();
+    let (mut reader, mut keys) = (Reader(objects), String::new());
+    while let Some(one) = SortedObject::read(&mut reader).unwrap() {
+        keys += &String::from_utf8_lossy(one.object.key);
+    }
+    Ok((keys, until.is_none()))
+}
+
+fn page(store: &Store) -> Result<(String, bool), Status> {
+    page_of(store, KeyHash(u64::MAX))
+}
+
+#[test]
+fn an_index_answers_when_it_is_built_and_follows_every_change() {
+    let store = filled();
+    assert_eq!(page(&store), Err(Status::NoIndex));
+    let unindexed = store.stats().index;
+    index(&store, true);
+    plain(&store, Op::Write, b"d", &value(4));
+    assert_eq!(page(&store), Err(Status::RetryLater));
+    build(&store);
+    assert_eq!(page(&store), Ok(("cbad".into(), true)));
+    assert!(store.stats().index > unindexed);
+    plain(&store, Op::Write, b"c", &value(10));
+    plain(&store, Op::Write, b"d", b"no JSON");
+    plain(&store, Op::Remove, b"b", b"");
+    assert_eq!(page(&store), Ok(("ac".into(), true)));
+    index(&store, false);
+    build(&store);
+    assert_eq!(
+        (page(&store), store.stats().index),
+        (Err(Status::NoIndex), unindexed)
+    );
+}
+
+#[test]
+fn a_page_ends_before_what_a_lock_is_about_to_add_change_or_remove() {
+    let store = indexed();
+    for (client, (key, change, new, before, after)) in (1..).zip([
+        (b"bb", Change::Write, value(2), "cb", "cbbba"),
+        (b"bb", Change::Write, value(9), "cb", "cbabb"),
+        (b"bb", Change::Remove, Vec::new(), "cba", "cba"),
+    ]) {
+        assert!(locks(&store, client, key, change, &new));
+        assert_eq!(page(&store), Ok((before.into(), false)));
+        decide(&store, client, key, Decision::Commit);
+        assert_eq!(page(&store), Ok((after.into(), true)));
+    }
+}
+
+#[test]
+fn a_page_has_only_the_hashes_that_it_covers() {
+    let hash = |key: &&str| KeyHasher::default().hash(TABLE, key.as_bytes());
+    let lowest = ["a", "b", "c"].into_iter().min_by_key(hash).unwrap();
+    assert_eq!(
+        page_of(&indexed(), hash(&lowest)),
+        Ok((lowest.into(), true))
+    );
+}
+
+#[test]
+fn a_page_waits_for_the_change_that_took_an_object_out_of_it() {
+    let (store, mut reader) = (indexed(), Connection::default());
+    assert_eq!(Connection::default().write(&store, b"a", b"no JSON"), None);
+    let request = request(KeyHash(u64::MAX));
+    assert_eq!(
+        reader.try_call(&store, ask(Op::Range, &[0; 8], &request)),
+        None
+    );
+    make_durable(&store);
+    reader.release(&store);
+    assert_eq!(reader.replies()[&0].status, Status::Ok);
+}
+
+#[test]
+fn an_index_that_does_not_fit_leaves_nothing_behind_and_is_built_when_there_is_room() {
+    let store = store(true, 16 << 10, 16);
+    let settled = |op, key: u32| loop {
+        match plain(&store, op, format!("{key:0100}").as_bytes(), &value(key)).status {
+            Status::RetryLater => make_durable(&store),
+            status => break status,
+        }
+    };
+    let full = (0..)
+        .find(|key| settled(Op::Write, *key) != Status::Ok)
+        .unwrap();
+    (0..full / 10).for_each(|key| assert_eq!(settled(Op::Remove, key), Status::Ok));
+    let unindexed = store.stats().index;
+    index(&store, true);
+    build(&store);
+    assert_eq!(
+        (page(&store), store.stats().index),
+        (Err(Status::NoRoomForIndex), unindexed)
+    );
+    (full / 10..full - 10).for_each(|key| assert_eq!(settled(Op::Remove, key), Status::Ok));
+    build(&store);
+    assert_eq!(page(&store).unwrap().0.len(), 10 * 100);
+    let fits = (0..)
+        .find(|key| settled(Op::Write, *key) != Status::Ok)
+        .unwrap();
+    assert!(fits < full * 2 / 3, "{fits} of {full}");
+}
+
+planted::caught! {
+    ramkeep_master::mutants::INDEX_KEEPS_OLD_VALUE => an_index_answers_when_it_is_built_and_follows_every_change,
+    ramkeep_master::mutants::RANGE_OF_UNBUILT => an_index_answers_when_it_is_built_and_follows_every_change,
+    ramkeep_master::mutants::SCAN_IGNORES_LOCKS => a_page_ends_before_what_a_lock_is_about_to_add_change_or_remove,
+    ramkeep_master::mutants::RANGE_SHOWS_UNOWNED => a_page_has_only_the_hashes_that_it_covers,
+    ramkeep_master::mutants::RANGE_BEFORE_DURABLE => a_page_waits_for_the_change_that_took_an_object_out_of_it,
+}

@@ -1,0 +1,291 @@
+//! Locks, votes and decisions on one master.
+
+use std::time::Duration;
+
+use ramkeep_master::store::Store;
+use ramkeep_wire::access::Access;
+use ramkeep_wire::data::{Op, Status};
+use ramkeep_wire::transaction::{
+    Change, Decision, Intent, Participant, Priority, RecordKind, TransactionId, Vote, Watch,
+    write_peer,
+};
+use ramkeep_wire::{ClientId, KeyHash, KeyHasher, RpcId, TableId, Version, WallTime};
+
+use crate::calls::{call_of, recovered};
+use crate::cleaning::clean;
+use crate::durable::make_durable;
+use crate::expiry::call;
+use crate::scan::everything;
+use crate::support::{Connection, Reply, TABLE, ask, store};
+
+/// The primary of the first transaction of a client.
+pub(crate) fn participant(client: u64, key: &[u8]) -> Participant {
+    Participant {
+        table: TABLE,
+        hash: KeyHasher::default().hash(TABLE, key),
+        transaction: TransactionId {
+            client: ClientId(client),
+            first: RpcId(1),
+        },
+        index: 0,
+    }
+}
+
+/// Prepares it, with one peer in another table.
+fn prepare(store: &Store, client: u64, key: &[u8], change: Change, value: &[u8]) -> Reply {
+    let (mut item, mut peers) = (Vec::new(), Vec::new());
+    write_peer(&mut peers, TableId(2), KeyHash(7));
+    Priority::default().write(&mut item);
+    let intent = Intent {
+        change,
+        index: 0,
+        peers: &peers,
+        value,
+    };
+    intent.write(&mut item);
+    call_of(ClientId(client), store, 0, 1, ask(Op::Prepare, key, &item))
+}
+
+/// Whether that prepare votes yes.
+pub(crate) fn locks(store: &Store, client: u64, key: &[u8], change: Change, value: &[u8]) -> bool {
+    let reply = prepare(store, client, key, change, value);
+    reply.status == Status::Ok && reply.version != Version(0)
+}
+
+pub(crate) fn decide(store: &Store, client: u64, key: &[u8], decision: Decision) {
+    assert!((0..100).any(|_| {
+        make_durable(store);
+        store.decide(&participant(client, key), decision)
+    }));
+}
+
+fn vote(store: &Store, client: u64, key: &[u8]) -> Option<Vote> {
+    store.votes(&[participant(client, key)]).votes[0]
+}
+
+pub(crate) fn plain(store: &Store, op: Op, key: &[u8], value: &[u8]) -> Reply {
+    call(store, &mut Connection::default(), ask(op, key, value))
+}
+
+fn watch(store: &Store, key: &[u8], ticket: u64, age: u64) -> Reply {
+    let (age, hold) = (Duration::from_millis(age), Duration::from_millis(100));
+    let (priority, validates, mut item) = (Priority { ticket, age }, false, Vec::new());
+    let watch = Watch {
+        priority,
+        hold,
+        validates,
+    };
+    watch.write(&mut item);
+    let mut client = Connection {
+        wall: WallTime(10_000_000),
+        ..Connection::default()
+    };
+    call(store, &mut client, ask(Op::Watch, key, &item))
+}
+
+fn filled() -> Store {
+    let store = store(true, 4_096, 8);
+    assert_eq!(plain(&store, Op::Write, b"k", b"old").status, Status::Ok);
+    store
+}
+
+#[test]
+fn a_key_that_is_locked_for_a_change_is_not_read_scanned_or_changed() {
+    let store = filled();
+    assert!(locks(&store, 1, b"k", Change::Write, b"new"));
+    for op in [Op::Read, Op::Write, Op::Remove, Op::Touch] {
+        assert_eq!(plain(&store, op, b"k", b"").status, Status::RetryLater);
+    }
+    assert_eq!(watch(&store, b"k", 0, 0).status, Status::RetryLater);
+    let mut scanner = Connection::default();
+    scanner.send(&store, &[ask(Op::Scan, b"", &everything())]);
+    scanner.release(&store);
+    assert_eq!(
+        scanner.replies()[&0].value.len(),
+        8,
+        "a page without objects"
+    );
+    assert!(!locks(&store, 2, b"k", Change::Read, b""));
+    decide(&store, 1, b"k", Decision::Commit);
+    assert_eq!(
+        plain(&store, Op::Read, b"k", b""),
+        Reply::new(Status::Ok, 2, b"new")
+    );
+}
+
+#[test]
+fn readers_share_a_lock_that_keeps_writers_out() {
+    let store = filled();
+    assert!(locks(&store, 1, b"k", Change::Read, b"") && locks(&store, 2, b"k", Change::Read, b""));
+    assert_eq!(plain(&store, Op::Read, b"k", b"").value, b"old");
+    assert!(!locks(&store, 3, b"k", Change::Remove, b""));
+    decide(&store, 1, b"k", Decision::Abort);
+    assert_eq!(
+        plain(&store, Op::Write, b"k", b"").status,
+        Status::RetryLater
+    );
+    decide(&store, 2, b"k", Decision::Commit);
+    assert_eq!(plain(&store, Op::Write, b"k", b"").version, Version(2));
+}
+
+#[test]
+fn a_locked_key_does_not_expire() {
+    let (store, mut client) = (filled(), Connection::default());
+    client.gives.ttl = Some(Duration::from_secs(1));
+    call(&store, &mut client, ask(Op::Write, b"k", b"short"));
+    assert!(locks(&store, 1, b"k", Change::Read, b""));
+    client.wall = WallTime(2_000_000);
+    assert_eq!(
+        call(&store, &mut client, ask(Op::Read, b"k", b"")).status,
+        Status::RetryLater
+    );
+    decide(&store, 1, b"k", Decision::Commit);
+    assert_eq!(
+        call(&store, &mut client, ask(Op::Read, b"k", b"")).status,
+        Status::Absent
+    );
+}
+
+#[test]
+fn a_participant_that_was_called_gone_never_locks_also_after_a_crash() {
+    let store = filled();
+    assert_eq!(vote(&store, 1, b"k"), Some(Vote::Gone));
+    make_durable(&store);
+    for store in [&recovered(&store), &store] {
+        assert!(!locks(store, 1, b"k", Change::Write, b"late"));
+        assert_eq!(store.next_record(), None);
+    }
+}
+
+#[test]
+fn locks_and_commit_records_outlive_cleaning_and_crashes_and_a_commit_applies_once() {
+    let store = filled();
+    assert!(locks(&store, 1, b"k", Change::Write, b"new"));
+    for _ in 0..400 {
+        plain(&store, Op::Write, b"other", &[0; 200]);
+    }
+    clean(&store, 8);
+    make_durable(&store);
+    let store = recovered(&store);
+    assert_eq!(vote(&store, 1, b"k"), Some(Vote::Locked));
+    assert!(
+        locks(&store, 1, b"k", Change::Write, b"new"),
+        "the saved vote"
+    );
+    decide(&store, 1, b"k", Decision::Commit);
+    assert_eq!(plain(&store, Op::Write, b"k", b"later").status, Status::Ok);
+    let store = recovered(&store);
+    assert_eq!(vote(&store, 1, b"k"), Some(Vote::Committed));
+    assert_eq!(
+        store.records_before(u64::MAX),
+        [(participant(1, b"k"), RecordKind::Commit)]
+    );
+    for decision in [
+        Decision::Commit,
+        Decision::Abort,
+        Decision::Forget,
+        Decision::Commit,
+    ] {
+        decide(&store, 1, b"k", decision);
+        assert_eq!(plain(&store, Op::Read, b"k", b"").value, b"later");
+    }
+    assert_eq!(
+        (store.next_record(), recovered(&store).next_record()),
+        (None, None)
+    );
+}
+
+#[test]
+fn the_token_of_a_miss_changes_when_the_key_has_come_and_gone() {
+    let store = filled();
+    let miss = watch(&store, b"none", 0, 0);
+    assert_eq!(
+        (miss.status, &watch(&store, b"none", 0, 0)),
+        (Status::Absent, &miss)
+    );
+    plain(&store, Op::Write, b"none", b"v");
+    plain(&store, Op::Remove, b"none", b"");
+    assert_ne!(watch(&store, b"none", 0, 0), miss);
+}
+
+#[test]
+fn a_commit_is_not_refused_when_memory_has_filled_since_its_prepare() {
+    let store = filled();
+    assert!(locks(&store, 1, b"large", Change::Write, &[1; 1_000]));
+    let write = |key: &u32| loop {
+        match plain(&store, Op::Write, &key.to_le_bytes(), &[0; 20]).status {
+            Status::RetryLater => make_durable(&store),
+            status => break status,
+        }
+    };
+    assert!((0..10_000).any(|key| write(&key) == Status::OutOfMemory));
+    assert_eq!(
+        prepare(&store, 2, b"more", Change::Write, &[1; 999]).status,
+        Status::OutOfMemory
+    );
+    decide(&store, 1, b"large", Decision::Commit);
+    assert_eq!(plain(&store, Op::Read, b"large", b"").value, [1; 1_000]);
+}
+
+#[test]
+fn a_lock_holds_its_share_of_the_quota() {
+    let (store, mut access) = (filled(), Access::default());
+    access.set_quota(TABLE, Some(100)).unwrap();
+    store.set_access(access);
+    assert!(locks(&store, 1, b"a", Change::Write, &[0; 60]));
+    assert_eq!(
+        prepare(&store, 2, b"b", Change::Write, &[0; 60]).status,
+        Status::QuotaExceeded
+    );
+    decide(&store, 1, b"a", Decision::Abort);
+    assert!(locks(&store, 3, b"b", Change::Write, &[0; 60]));
+    decide(&store, 3, b"b", Decision::Commit);
+    assert_eq!(
+        plain(&store, Op::Write, b"c", &[0; 35]).status,
+        Status::QuotaExceeded
+    );
+    assert_eq!(plain(&store, Op::Write, b"c", &[0; 34]).status, Status::Ok);
+}
+
+#[test]
+fn a_table_is_dropped_only_without_records_and_takes_no_new_lock_meanwhile() {
+    let store = filled();
+    assert!(locks(&store, 1, b"k", Change::Remove, b""));
+    assert!(!store.close_tables(&[TABLE]));
+    assert!(!locks(&store, 2, b"other", Change::Write, b""));
+    decide(&store, 1, b"k", Decision::Commit);
+    assert!(!store.close_tables(&[TABLE]));
+    decide(&store, 1, b"k", Decision::Forget);
+    assert!(store.close_tables(&[TABLE]));
+}
+
+#[test]
+fn the_oldest_that_wants_a_key_goes_first() {
+    let store = filled();
+    assert_eq!(watch(&store, b"k", 1, 5).status, Status::Ok);
+    assert_eq!(
+        watch(&store, b"k", 2, 1),
+        Reply::new(Status::RetryLater, 2, b"")
+    );
+    assert_eq!(watch(&store, b"k", 3, 9).status, Status::Ok);
+    assert_eq!(watch(&store, b"k", 2, 1).version, Version(3));
+    assert_eq!(
+        watch(&store, b"k", 0, 0).status,
+        Status::Ok,
+        "a first try does not wait"
+    );
+}
+
+planted::caught! {
+    ramkeep_master::mutants::READ_IGNORES_LOCK => a_key_that_is_locked_for_a_change_is_not_read_scanned_or_changed,
+    ramkeep_master::mutants::SCAN_IGNORES_LOCKS => a_key_that_is_locked_for_a_change_is_not_read_scanned_or_changed,
+    ramkeep_master::mutants::WRITE_IGNORES_LOCK => readers_share_a_lock_that_keeps_writers_out,
+    ramkeep_master::mutants::READS_TAKE_NO_LOCK => readers_share_a_lock_that_keeps_writers_out,
+    ramkeep_master::mutants::LOCKED_KEY_EXPIRES => a_locked_key_does_not_expire,
+    ramkeep_master::mutants::GONE_WITHOUT_VETO => a_participant_that_was_called_gone_never_locks_also_after_a_crash,
+    ramkeep_master::mutants::COMMIT_LEAVES_NO_RECORD => locks_and_commit_records_outlive_cleaning_and_crashes_and_a_commit_applies_once,
+    ramkeep_master::mutants::MISS_FORGETS_REMOVALS => the_token_of_a_miss_changes_when_the_key_has_come_and_gone,
+    ramkeep_master::mutants::COMMIT_NEEDS_ROOM => a_commit_is_not_refused_when_memory_has_filled_since_its_prepare,
+    ramkeep_master::mutants::DROP_IGNORES_LOCKS => a_table_is_dropped_only_without_records_and_takes_no_new_lock_meanwhile,
+    ramkeep_master::mutants::RESERVE_NOTHING => the_oldest_that_wants_a_key_goes_first,
+}

@@ -1,0 +1,313 @@
+//! Ends the transactions that their clients have left. It asks the peers of each old lock or commit
+//! record for their votes, and decides for that record alone (`docs/design/transactions.md`).
+//!
+//! # Invariants
+//! 1. A vote counts only once a later answer of its master says that it is durable. The master
+//!    says so only under its lease, so it had not been replaced when it voted (SAFETY 67).
+//! 2. A table counts as dropped only by a map that was asked for after the record was found.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ramkeep_master::core::Master;
+use ramkeep_master::store::MasterLease;
+use ramkeep_rpc::outbound::{CallRules, Calls, OutboundEnd, OutboundId, OutboundRules};
+use ramkeep_wire::coordinator::{MappedTable, Request, TabletMap, TabletState};
+use ramkeep_wire::envelope::{Envelope, Kind};
+use ramkeep_wire::limits::MAX_ITEMS;
+use ramkeep_wire::transaction::{Decision, Participant, RecordKind, Vote, Votes};
+use ramkeep_wire::{LogPosition, MapVersion, Micros, Party, ServerId, postcards};
+
+use crate::mutants;
+
+/// A record is old after one to two of these. A living client ends its own far sooner.
+const PATIENCE: Duration = Duration::from_millis(150);
+/// The log tells of records that have waited so long, and again after each such time.
+const TELL_AFTER: Duration = Duration::from_secs(5);
+/// The least time between two requests for the map.
+const MAP_PAUSE: Duration = Duration::from_millis(20);
+
+const OUTBOUND: OutboundRules = OutboundRules {
+    rest: Duration::from_millis(20),
+    max_waiting: 1,
+};
+const CALLS: CallRules = CallRules {
+    patience: Duration::from_millis(250),
+    max_in_flight: 1,
+};
+
+type RecordId = (Participant, RecordKind);
+/// A record, and the place of one of its peers.
+type Question = (RecordId, usize);
+
+/// An old record.
+#[derive(Debug)]
+struct OldRecord {
+    peers: Vec<(Participant, Option<Vote>)>,
+    found: Micros,
+}
+
+/// The votes of a master that it has not confirmed yet.
+#[derive(Debug)]
+struct EarlyVotes {
+    at: LogPosition,
+    votes: Vec<(Question, Vote)>,
+}
+
+/// The tablet map, as far as it was needed.
+#[derive(Debug, Default)]
+struct KnownMap {
+    version: MapVersion,
+    tables: Vec<MappedTable>,
+    /// It has all that was decided before this time.
+    as_of: Micros,
+    is_wanted: bool,
+    is_asked: bool,
+    next_request: Micros,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct Resolver {
+    calls: Calls<ServerId, Vec<Question>>,
+    /// The servers that there is a connection to, and whether each owes an answer.
+    asked: BTreeMap<ServerId, bool>,
+    early: BTreeMap<ServerId, EarlyVotes>,
+    records: BTreeMap<RecordId, OldRecord>,
+    /// When the next number was noted, and that number.
+    noted: Option<(Micros, u64)>,
+    told: Micros,
+    map: KnownMap,
+}
+
+/// The votes of this master. Without its lease it confirms none.
+pub(super) fn votes_of(master: &Master, now: Micros, of: &[Participant]) -> Votes {
+    let mut votes = master.store().votes(of);
+    if master.lease(now) != MasterLease::Held {
+        votes.durable = LogPosition::ZERO;
+    }
+    votes
+}
+
+impl OldRecord {
+    /// What the votes say of a record. Forgets those that must be asked for again.
+    fn decision(&mut self, (own, kind): RecordId) -> Option<Decision> {
+        let has = |vote| self.peers.iter().any(|(_, known)| *known == vote);
+        let is_primary_lock = kind == RecordKind::Lock && own.index == 0;
+        let decision = match kind {
+            RecordKind::Lock if has(Some(Vote::Committed)) => Some(Decision::Commit),
+            RecordKind::Lock if has(Some(Vote::Gone)) => Some(Decision::Abort),
+            _ if has(None) => None,
+            RecordKind::Lock => is_primary_lock.then_some(Decision::Commit),
+            RecordKind::Commit => (!has(Some(Vote::Locked))).then_some(Decision::Forget),
+        };
+        if decision.is_none() && !is_primary_lock {
+            for (_, vote) in &mut self.peers {
+                vote.take_if(|vote| *vote == Vote::Locked);
+            }
+        }
+        decision
+    }
+}
+
+impl KnownMap {
+    /// The master of a participant, if it has one now. `None` if the map lacks the table.
+    fn owner(&self, of: &Participant) -> Option<Option<ServerId>> {
+        let at = self.tables.binary_search_by_key(&of.table, |one| one.table);
+        let tablets = &self.tables[at.ok()?].tablets;
+        let tablet = tablets.get(tablets.partition_point(|one| one.last < of.hash));
+        let serves = |state| matches!(state, TabletState::Normal | TabletState::Dropping);
+        Some(tablet.filter(|one| serves(one.state)).map(|one| one.owner))
+    }
+}
+
+impl Resolver {
+    pub(super) fn new(id_space: u8) -> Self {
+        Self {
+            calls: Calls::new(id_space, OUTBOUND, CALLS),
+            asked: BTreeMap::new(),
+            early: BTreeMap::new(),
+            records: BTreeMap::new(),
+            noted: None,
+            told: Micros(0),
+            map: KnownMap::default(),
+        }
+    }
+
+    pub(super) fn calls(&mut self) -> &mut Calls<ServerId, Vec<Question>> {
+        &mut self.calls
+    }
+
+    /// Decides what it can, and asks for the votes that are missing. The master needs a pump
+    /// afterwards.
+    pub(super) fn handle_tick(&mut self, now: Micros, master: &Master) {
+        self.find_old(now, master);
+        for (server, _) in self.calls.handle_tick(now) {
+            self.disconnect(server);
+        }
+        if self.records.is_empty() {
+            let all = Vec::from_iter(self.asked.keys().copied());
+            all.into_iter().for_each(|server| self.disconnect(server));
+            return self.early.clear();
+        }
+        for (server, questions) in self.questions() {
+            self.ask(now, master, server, questions);
+        }
+        self.records.retain(|id, record| {
+            let decision = record.decision(*id);
+            !decision.is_some_and(|decision| master.store().decide(&id.0, decision))
+        });
+        self.tell(now);
+    }
+
+    fn find_old(&mut self, now: Micros, master: &Master) {
+        let store = master.store();
+        let Some(next) = store.next_record() else {
+            self.noted = None;
+            return self.records.clear();
+        };
+        let (since, number) = *self.noted.get_or_insert((now, next));
+        if now.since(since) < PATIENCE {
+            return;
+        }
+        self.noted = Some((now, next));
+        let old = BTreeSet::from_iter(store.records_before(number));
+        self.records.retain(|id, _| old.contains(id));
+        for id in old {
+            if !self.records.contains_key(&id)
+                && let Some(record) = store.open_record(id.0, id.1)
+            {
+                let peers = record.peers.into_iter().map(|one| (one, None)).collect();
+                self.records.insert(id, OldRecord { peers, found: now });
+            }
+        }
+    }
+
+    /// What to ask each master. One that has votes to confirm is asked nothing else.
+    fn questions(&mut self) -> BTreeMap<ServerId, Vec<Question>> {
+        let mut all = BTreeMap::<_, Vec<_>>::new();
+        for (id, record) in &mut self.records {
+            let peers = record.peers.iter_mut().enumerate();
+            for (at, (peer, vote)) in peers.filter(|(_, (_, vote))| vote.is_none()) {
+                match self.map.owner(peer) {
+                    Some(Some(owner)) => all.entry(owner).or_default().push((*id, at)),
+                    None if self.map.as_of > record.found => *vote = Some(Vote::Gone),
+                    Some(None) | None => self.map.is_wanted = true,
+                }
+            }
+        }
+        self.early.retain(|server, _| all.contains_key(server));
+        all.extend(self.early.keys().map(|server| (*server, Vec::new())));
+        all
+    }
+
+    fn ask(&mut self, now: Micros, master: &Master, server: ServerId, mut all: Vec<Question>) {
+        all.truncate(MAX_ITEMS);
+        let peers = Vec::from_iter(all.iter().map(|(id, at)| self.records[id].peers[*at].0));
+        if server == master.me() {
+            return self.take_votes(server, all, votes_of(master, now, &peers));
+        }
+        if self.asked.insert(server, true) == Some(true) {
+            return;
+        }
+        let (addresses, party) = (master.addresses_of(server), Party::server(server));
+        let (kind, payload) = (Kind::VoteRequest, postcards::encode(&peers));
+        let called = (self.calls).call(now, &server, &addresses, party, kind, &payload, all);
+        if called.is_err() {
+            self.failed(server);
+        }
+    }
+
+    fn take_votes(&mut self, server: ServerId, questions: Vec<Question>, answer: Votes) {
+        self.map.is_wanted |= answer.votes.contains(&None);
+        let votes = questions.into_iter().zip(answer.votes);
+        let votes = votes.filter_map(|(question, vote)| Some((question, vote?)));
+        let (at, votes) = (answer.at, Vec::from_iter(votes));
+        let is_believed = mutants::BELIEVE_EARLY_VOTES.is_planted();
+        let early = match self.early.remove(&server) {
+            None if is_believed => EarlyVotes { at, votes },
+            Some(early) if early.at <= answer.durable => early,
+            early => {
+                // A master that is cut off from its backups may have been replaced.
+                self.map.is_wanted |= early.is_some();
+                self.early
+                    .insert(server, early.unwrap_or(EarlyVotes { at, votes }));
+                return;
+            }
+        };
+        for ((id, at), vote) in early.votes {
+            if let Some(record) = self.records.get_mut(&id) {
+                record.peers[at].1 = Some(vote);
+            }
+        }
+    }
+
+    fn failed(&mut self, server: ServerId) {
+        self.asked.insert(server, false);
+        self.map.is_wanted = true;
+    }
+
+    fn disconnect(&mut self, server: ServerId) {
+        self.calls.forget(&server);
+        self.asked.remove(&server);
+        self.map.is_wanted = true;
+    }
+
+    fn tell(&mut self, now: Micros) {
+        let is_late = |(_, record): &(_, &OldRecord)| now.since(record.found) >= TELL_AFTER;
+        if now.since(self.told) >= TELL_AFTER
+            && let Some(((own, _), record)) = self.records.iter().find(is_late)
+            && let Some((peer, _)) = record.peers.iter().find(|(_, vote)| vote.is_none())
+        {
+            self.told = now;
+            tracing::warn!(
+                table = %own.table,
+                waits_for_table = %peer.table,
+                waits_for_server = self.map.owner(peer).flatten().map(|server| server.0),
+                records = self.records.len(),
+                "keys stay locked until all tablets of their transactions are served; see `ramkeep status`"
+            );
+        }
+    }
+
+    pub(super) fn handle_received(&mut self, connection: OutboundId, envelope: &Envelope<'_>) {
+        let Some((server, questions)) = self.calls.handle_received(connection, envelope) else {
+            return;
+        };
+        self.asked.insert(server, false);
+        match postcards::decode(envelope.payload) {
+            Ok(votes) => self.take_votes(server, questions, votes),
+            Err(_) => self.failed(server),
+        }
+    }
+
+    pub(super) fn handle_down(&mut self, now: Micros, connection: OutboundId, end: &OutboundEnd) {
+        if let Some(ended) = self.calls.handle_down(now, connection, end) {
+            self.failed(ended.key);
+        }
+    }
+
+    /// The request for the map, if one is due. [`Resolver::handle_map`] must follow.
+    pub(super) fn poll_request(&mut self, now: Micros) -> Option<Request> {
+        let map = &mut self.map;
+        if !map.is_wanted || map.is_asked || now < map.next_request || self.records.is_empty() {
+            return None;
+        }
+        (map.is_wanted, map.is_asked, map.next_request) = (false, true, now + MAP_PAUSE);
+        Some(Request::Map { known: map.version })
+    }
+
+    /// Takes the answer to a request that was made at `asked`; `None` if there is none.
+    pub(super) fn handle_map(&mut self, asked: Micros, answer: Option<Option<TabletMap>>) {
+        let map = &mut self.map;
+        map.is_asked = false;
+        match &answer {
+            None | Some(Some(TabletMap { more: true, .. })) => map.is_wanted = true,
+            Some(_) => map.as_of = asked,
+        }
+        if let Some(page) = answer.flatten().filter(|page| page.version >= map.version) {
+            map.version = page.version;
+            page.apply_to(&mut map.tables);
+        }
+    }
+}

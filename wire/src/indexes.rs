@@ -1,0 +1,91 @@
+//! The definitions of sorted indexes. The coordinators decide them, and every master knows all.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::TableId;
+use crate::limits::{
+    MAX_FIELD_NAME, MAX_INDEX_NAME, MAX_INDEXES, MAX_INDEXES_PER_TABLE, is_table_name,
+};
+
+/// The name of the index that makes a table ordered.
+pub const BY_KEY: &str = "";
+
+/// What an index sorts objects by.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SortedBy {
+    /// Their keys.
+    Key,
+    /// A field of their values, which are JSON objects.
+    Field {
+        /// The field's name.
+        name: String,
+        /// Whether a string that holds a number counts as that number.
+        is_numeric: bool,
+    },
+}
+
+/// Refuses a name or a definition that no index can have.
+///
+/// # Errors
+/// The reason, for people.
+pub fn check_index(name: &str, by: Option<&SortedBy>) -> Result<(), String> {
+    let fits = |text: &str, most| is_table_name(text) && text.len() <= most;
+    match by {
+        Some(SortedBy::Key) | None if name == BY_KEY => Ok(()),
+        Some(SortedBy::Key) => Err("the index of the keys has no name".to_owned()),
+        _ if !fits(name, MAX_INDEX_NAME) => Err(format!(
+            "an index's name has 1 to {MAX_INDEX_NAME} bytes, and no control characters"
+        )),
+        Some(SortedBy::Field { name, .. }) if !fits(name, MAX_FIELD_NAME) => Err(format!(
+            "an indexed field's name has 1 to {MAX_FIELD_NAME} bytes, and no control characters"
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// All indexes of a cluster, by table and name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Indexes(BTreeMap<(TableId, String), SortedBy>);
+
+impl Indexes {
+    /// The definition of one index.
+    #[must_use]
+    pub fn get(&self, table: TableId, name: &str) -> Option<&SortedBy> {
+        self.0.get(&(table, name.to_owned()))
+    }
+
+    /// All, by table and name.
+    pub fn iter(&self) -> impl Iterator<Item = (TableId, &str, &SortedBy)> {
+        (self.0.iter()).map(|((table, name), by)| (*table, name.as_str(), by))
+    }
+
+    /// Those of one table, by name.
+    pub fn of(&self, table: TableId) -> impl Iterator<Item = (&str, &SortedBy)> {
+        let own = self.iter().filter(move |one| one.0 == table);
+        own.map(|(_, name, by)| (name, by))
+    }
+
+    /// Adds an index.
+    ///
+    /// # Errors
+    /// The limit that is reached; nothing has changed then.
+    pub fn add(&mut self, table: TableId, name: &str, by: SortedBy) -> Result<(), String> {
+        if self.0.len() >= MAX_INDEXES {
+            return Err(format!("{MAX_INDEXES} indexes and ordered tables"));
+        }
+        if self.of(table).count() >= MAX_INDEXES_PER_TABLE {
+            return Err(format!("{MAX_INDEXES_PER_TABLE} indexes of one table"));
+        }
+        self.0.insert((table, name.to_owned()), by);
+        Ok(())
+    }
+
+    /// Keeps the indexes for which `stays` holds. Returns whether there were others.
+    pub fn retain(&mut self, stays: impl Fn(TableId, &str) -> bool) -> bool {
+        let before = self.0.len();
+        self.0.retain(|(table, name), _| stays(*table, name));
+        self.0.len() < before
+    }
+}

@@ -1,0 +1,336 @@
+//! Transactions: what clients ask, what masters log, and what they ask each other
+//! (`docs/design/transactions.md`).
+//!
+//! A lock and a commit record are objects of the table's [shadow](TableId::shadow). They have the
+//! hash of the key that they are about, so they are cleaned, replayed and moved like its object.
+//! ```text
+//!  record key  hash u64 | kind u8 | client u64 | first rpc u64 | index u16
+//!  lock        seen u64 | deadline u64 | growth u32 | counter u8 | key_len u16 | key | intent
+//!  commit      the peers of its lock
+//!  intent      change u8 | index u16 | peers u16 | peers * (table u32 | hash u64) | value
+//!  priority    ticket u64 | age in microseconds u32
+//!  prepare     priority | intent
+//!  watch       priority | hold in microseconds u32 | validates u8
+//! ```
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::bytes::Reader;
+use crate::limits::{MAX_KEY, MAX_TRANSACTION_KEYS, MAX_VALUE};
+use crate::{ClientId, KeyHash, LogPosition, RpcId, TableId, Version, WallTime};
+
+const PARTICIPANT_LEN: usize = 12;
+/// The most that a prepare or a lock has beside the key and the new value.
+pub const MAX_INTENT_HEADER: usize = 64 + MAX_TRANSACTION_KEYS * PARTICIPANT_LEN;
+/// The longest value of a lock.
+pub const MAX_LOCK: usize = MAX_INTENT_HEADER + MAX_KEY + MAX_VALUE;
+
+/// One commit. The prepare of its participant `n` has the rpc id `first + n`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct TransactionId {
+    /// The client.
+    pub client: ClientId,
+    /// The rpc id of the first prepare.
+    pub first: RpcId,
+}
+
+/// A key of a transaction, as far as it takes to find its master.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Participant {
+    /// The key's table.
+    pub table: TableId,
+    /// The key's hash.
+    pub hash: KeyHash,
+    /// The transaction.
+    pub transaction: TransactionId,
+    /// The key's place in the transaction. 0 is the primary.
+    pub index: u16,
+}
+
+impl Participant {
+    /// The rpc id of its prepare.
+    #[must_use]
+    pub fn rpc(&self) -> RpcId {
+        RpcId(self.transaction.first.0.saturating_add(self.index.into()))
+    }
+
+    /// The key of one of its records.
+    #[must_use]
+    pub fn key(&self, kind: RecordKind) -> RecordKey {
+        let mut key = [0; 27];
+        key[..8].copy_from_slice(&self.hash.0.to_le_bytes());
+        key[8] = kind as u8;
+        key[9..17].copy_from_slice(&self.transaction.client.0.to_le_bytes());
+        key[17..25].copy_from_slice(&self.transaction.first.0.to_le_bytes());
+        key[25..].copy_from_slice(&self.index.to_le_bytes());
+        key
+    }
+
+    /// The participant and the kind of the record with this key. `table` may be the shadow.
+    #[must_use]
+    pub fn of_key(table: TableId, key: &[u8]) -> Option<(Self, RecordKind)> {
+        let mut reader = Reader(key);
+        let hash = KeyHash(reader.u64().ok()?);
+        let kind = match reader.u8().ok()? {
+            1 => RecordKind::Lock,
+            2 => RecordKind::Commit,
+            _ => return None,
+        };
+        let participant = Self {
+            table: table.base(),
+            hash,
+            transaction: TransactionId {
+                client: ClientId(reader.u64().ok()?),
+                first: RpcId(reader.u64().ok()?),
+            },
+            index: reader.u16().ok()?,
+        };
+        reader.is_empty().then_some((participant, kind))
+    }
+
+    /// The participants in `peers`: all others for the primary, and else the primary.
+    pub fn peers(self, peers: &[u8]) -> impl Iterator<Item = Self> {
+        let places = (u16::from(self.index == 0)..).zip(peers.chunks_exact(PARTICIPANT_LEN));
+        places.filter_map(move |(index, peer)| {
+            let mut reader = Reader(peer);
+            let (table, hash) = (TableId(reader.u32().ok()?), KeyHash(reader.u64().ok()?));
+            Some(Self {
+                table,
+                hash,
+                index,
+                ..self
+            })
+        })
+    }
+}
+
+/// Appends one peer to the peers of an [`Intent`].
+pub fn write_peer(peers: &mut Vec<u8>, table: TableId, hash: KeyHash) {
+    peers.extend_from_slice(&table.0.to_le_bytes());
+    peers.extend_from_slice(&hash.0.to_le_bytes());
+}
+
+/// The key of a record.
+pub type RecordKey = [u8; 27];
+
+/// What a master keeps of a participant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(u8)]
+pub enum RecordKind {
+    /// It has voted yes, and waits for the decision.
+    Lock = 1,
+    /// It has committed, and a peer may still ask.
+    Commit = 2,
+}
+
+/// What a transaction does to a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Change {
+    /// Nothing. Several transactions may hold such a lock.
+    Read = 0,
+    /// Sets value and deadline.
+    Write = 1,
+    /// Sets the value.
+    WriteKeepingTtl = 2,
+    /// Removes the object.
+    Remove = 3,
+}
+
+/// What a prepare asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Intent<'a> {
+    /// The change.
+    pub change: Change,
+    /// See [`Participant::index`].
+    pub index: u16,
+    /// See [`Participant::peers`].
+    pub peers: &'a [u8],
+    /// The new value.
+    pub value: &'a [u8],
+}
+
+impl<'a> Intent<'a> {
+    /// Appends it.
+    pub fn write(&self, out: &mut Vec<u8>) {
+        out.push(self.change as u8);
+        out.extend_from_slice(&self.index.to_le_bytes());
+        out.extend_from_slice(&((self.peers.len() / PARTICIPANT_LEN) as u16).to_le_bytes());
+        out.extend_from_slice(self.peers);
+        out.extend_from_slice(self.value);
+    }
+
+    /// Reads one that takes all of `reader`.
+    #[must_use]
+    pub fn read(mut reader: Reader<'a>) -> Option<Self> {
+        use Change::{Read, Remove, Write, WriteKeepingTtl};
+        let change = *[Read, Write, WriteKeepingTtl, Remove].get(usize::from(reader.u8().ok()?))?;
+        let (index, count) = (reader.u16().ok()?, usize::from(reader.u16().ok()?));
+        let peers = reader.take(count * PARTICIPANT_LEN).ok()?;
+        let fits = count.max(index.into()) < MAX_TRANSACTION_KEYS
+            && (index == 0 || count == 1)
+            && reader.0.len() <= MAX_VALUE * usize::from(matches!(change, Write | WriteKeepingTtl));
+        fits.then_some(Self {
+            change,
+            index,
+            peers,
+            value: reader.0,
+        })
+    }
+}
+
+/// The value of a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lock<'a> {
+    /// The version of the key's object when it was locked; 0 if there was none.
+    pub seen: Version,
+    /// The deadline of the new object.
+    pub expiry: Option<WallTime>,
+    /// The bytes that it holds of the table's quota.
+    pub growth: u32,
+    /// Whether the new value is a counter.
+    pub counter: bool,
+    /// The locked key.
+    pub key: &'a [u8],
+    /// What a commit does.
+    pub intent: Intent<'a>,
+}
+
+impl<'a> Lock<'a> {
+    /// Appends it.
+    pub fn write(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.seen.0.to_le_bytes());
+        out.extend_from_slice(&self.expiry.map_or(0, |at| at.0.max(1)).to_le_bytes());
+        out.extend_from_slice(&self.growth.to_le_bytes());
+        out.push(self.counter.into());
+        out.extend_from_slice(&(self.key.len() as u16).to_le_bytes());
+        out.extend_from_slice(self.key);
+        self.intent.write(out);
+    }
+
+    /// Reads one.
+    #[must_use]
+    pub fn read(value: &'a [u8]) -> Option<Self> {
+        let mut reader = Reader(value);
+        let (seen, deadline) = (Version(reader.u64().ok()?), reader.u64().ok()?);
+        let (growth, counter) = (reader.u32().ok()?, reader.u8().ok()? != 0);
+        let key_len = reader.u16().ok()?;
+        let lock = Self {
+            seen,
+            expiry: (deadline != 0).then_some(WallTime(deadline)),
+            growth,
+            counter,
+            key: reader.take(key_len.into()).ok()?,
+            intent: Intent::read(reader)?,
+        };
+        let fits = key_len > 0 && (!counter || lock.intent.value.len() == size_of::<i64>());
+        fits.then_some(lock)
+    }
+}
+
+/// A transaction's place among those that want the same keys. The oldest goes first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Priority {
+    /// Random, and the same in all tries. 0: the transaction has reserved nothing.
+    pub ticket: u64,
+    /// The time since its first try began.
+    pub age: Duration,
+}
+
+fn write_micros(out: &mut Vec<u8>, time: Duration) {
+    let micros = u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
+    out.extend_from_slice(&micros.to_le_bytes());
+}
+
+impl Priority {
+    /// Appends it.
+    pub fn write(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.ticket.to_le_bytes());
+        write_micros(out, self.age);
+    }
+
+    /// Reads one.
+    pub fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        Some(Self {
+            ticket: reader.u64().ok()?,
+            age: Duration::from_micros(reader.u32().ok()?.into()),
+        })
+    }
+}
+
+/// The value of a watch: a read that a transaction can validate.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Watch {
+    /// With a ticket, the read waits for its turn and reserves the key.
+    pub priority: Priority,
+    /// For how long it reserves the key.
+    pub hold: Duration,
+    /// The answer has no value, and the reservation ends.
+    pub validates: bool,
+}
+
+impl Watch {
+    /// Appends it.
+    pub fn write(&self, out: &mut Vec<u8>) {
+        self.priority.write(out);
+        write_micros(out, self.hold);
+        out.push(self.validates.into());
+    }
+
+    /// Reads one.
+    #[must_use]
+    pub fn read(value: &[u8]) -> Option<Self> {
+        let mut reader = Reader(value);
+        let watch = Self {
+            priority: Priority::read(&mut reader)?,
+            hold: Duration::from_micros(reader.u32().ok()?.into()),
+            validates: reader.u8().ok()? != 0,
+        };
+        reader.is_empty().then_some(watch)
+    }
+}
+
+/// The value of a decide.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Decision {
+    /// All have voted yes: apply the change, and unlock.
+    Commit = 1,
+    /// One has voted no: unlock.
+    Abort = 2,
+    /// No peer is locked: drop the commit record.
+    Forget = 3,
+}
+
+impl Decision {
+    /// Reads one.
+    #[must_use]
+    pub fn read(value: &[u8]) -> Option<Self> {
+        let all = [Self::Commit, Self::Abort, Self::Forget];
+        all.into_iter().find(|one| value == [*one as u8])
+    }
+}
+
+/// What a master knows of a participant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Vote {
+    /// It has voted yes, and knows no decision.
+    Locked,
+    /// It has committed.
+    Committed,
+    /// It has no record, and will never be locked.
+    Gone,
+}
+
+/// The answer to a list of participants, which one master sends to another.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Votes {
+    /// In the order of the list. `None`: ask again, perhaps another master.
+    pub votes: Vec<Option<Vote>>,
+    /// The votes count once this master's log is durable up to here.
+    pub at: LogPosition,
+    /// The log is durable up to here.
+    pub durable: LogPosition,
+}
