@@ -11,4 +11,6 @@ planted::mutants! {
     READER_IGNORES_TAKEOVER = "reader-ignores-takeover",
     /// Snapshot: the reader skips tombstones.
     READER_IGNORES_TOMBSTONES = "reader-ignores-tombstones",
+    /// Snapshot: the reader leaves out the changes of keys that are still locked.
+    READER_IGNORES_LOCKS = "reader-ignores-locks",
 }

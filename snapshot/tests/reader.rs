@@ -91,6 +91,7 @@ fn survey(tablets: &[Tablet], segments: &[Segment], wanted: TableId) -> Survey {
             tablets: tablets.to_vec(),
         }],
         access: Access::default(),
+        indexes: Default::default(),
         masters: vec![master.clone()],
     };
     Survey::new(&cut, &master, |table| table == wanted)

@@ -16,7 +16,7 @@ use ramkeep_wire::{Version, WallTime};
 use super::manifest::{Manifest, SavedSegment};
 use super::segments::read_segment;
 use super::{Error, FILES_AT_ONCE, Place, Progress, blocking};
-use crate::take::{LiveObjects, ReadError, Survey};
+use crate::take::{LiveObjects, MasterCut, ReadError, Survey, settle};
 
 /// Bytes of keys and values after which a batch is full.
 const BATCH_BYTES: usize = 1 << 20;
@@ -64,6 +64,8 @@ pub struct Contents<'a> {
     place: &'a Place,
     /// The segments that have any, each with the result for its log.
     segments: Vec<(&'a SavedSegment, Arc<LiveObjects>)>,
+    /// The objects of transactions that were under way.
+    committed: Vec<Batch>,
     usage: Usage,
     safe_version: Version,
 }
@@ -83,16 +85,23 @@ impl<'a> Contents<'a> {
         let files = BTreeMap::from_iter(manifest.segments().map(|one| (one.name(), one)));
         let survey = |log| (log, Survey::new(&cut, log, |id| tables.contains(&id.0)));
         let mut surveys = Vec::from_iter(cut.masters.iter().map(survey));
-        surveys.retain(|(_, survey)| survey.has_tablets());
-        let names = surveys.iter().flat_map(|(log, _)| &log.segments);
-        let (mut done, total) = (0, names.map(|name| u64::from(name.length)).sum());
-        let mut contents = Self {
-            place,
-            segments: Vec::new(),
-            usage: Usage::default(),
-            safe_version: Version(1),
+        surveys.sort_by_key(|(_, survey)| !survey.has_tablets());
+        let bytes = |log: &MasterCut| {
+            log.segments
+                .iter()
+                .map(|name| u64::from(name.length))
+                .sum::<u64>()
         };
+        let wanted = surveys.iter().filter(|(_, survey)| survey.has_tablets());
+        let (mut done, mut total) = (0, wanted.map(|(log, _)| bytes(log)).sum());
+        let mut logs = Vec::new();
         for (log, mut survey) in surveys {
+            if !survey.has_tablets() {
+                if !logs.iter().any(LiveObjects::is_unsettled) {
+                    break;
+                }
+                total += bytes(log);
+            }
             let segments = stream::iter(&log.segments).map(|name| files[name]);
             let read = |file| async move { (file, read_segment(place, file).await) };
             let mut segments = segments.map(read).buffered(FILES_AT_ONCE);
@@ -104,13 +113,25 @@ impl<'a> Contents<'a> {
                 progress(done, total);
             }
             let live = blocking(move || survey.finish()).await;
-            let live = Arc::new(live.map_err(|why| Error::damaged(place, why))?);
+            logs.push(live.map_err(|why| Error::damaged(place, why))?);
+        }
+        settle(&mut logs);
+        let mut contents = Self {
+            place,
+            segments: Vec::new(),
+            committed: Vec::new(),
+            usage: Usage::default(),
+            safe_version: Version(1),
+        };
+        for live in logs.into_iter().map(Arc::new) {
             contents.usage.objects += live.count();
             contents.usage.bytes += live.bytes();
             contents.usage.log_bytes += live.log_bytes();
             contents.safe_version = contents.safe_version.max(live.safe_version());
             let segments = live.segments().map(|name| (files[name], live.clone()));
             contents.segments.extend(segments);
+            let committed = batches(Bytes::copy_from_slice, live.committed().collect());
+            contents.committed.extend(committed);
         }
         Ok(contents)
     }
@@ -132,12 +153,18 @@ impl<'a> Contents<'a> {
         let place = self.place;
         let read = move |(file, live): (&'a SavedSegment, Arc<LiveObjects>)| async move {
             let (name, bytes) = (file.name(), read_segment(place, file).await?);
-            let read = blocking(move || Ok(batches(&bytes, live.read(&name, &bytes)?)));
+            let read = blocking(move || {
+                Ok(batches(
+                    |part| bytes.slice_ref(part),
+                    live.read(&name, &bytes)?,
+                ))
+            });
             let batches = read.await.map_err(|why| unreadable(place, file, why))?;
             Ok::<_, Error>(stream::iter(batches).map(Ok))
         };
         let segments = stream::iter(self.segments.iter().cloned()).map(read);
-        segments.buffered(SEGMENTS_AHEAD).try_flatten()
+        let committed = stream::iter(self.committed.clone()).map(Ok);
+        (segments.buffered(SEGMENTS_AHEAD).try_flatten()).chain(committed)
     }
 }
 
@@ -146,15 +173,15 @@ fn unreadable(place: &Place, segment: &SavedSegment, why: ReadError) -> Error {
     Error::damaged(file, format_args!("is not a segment: {why}"))
 }
 
-/// Groups the objects of `segment` by table.
-fn batches(segment: &Bytes, mut objects: Vec<Object<'_>>) -> Vec<Batch> {
+/// Groups objects by table. `keep` makes their keys and values last.
+fn batches(keep: impl Fn(&[u8]) -> Bytes, mut objects: Vec<Object<'_>>) -> Vec<Batch> {
     objects.sort_by_key(|object| object.table);
     let (mut batches, mut bytes) = (Vec::<Batch>::new(), 0);
     for object in objects {
         let table = object.table.0;
         let saved = SavedObject {
-            key: segment.slice_ref(object.key),
-            value: segment.slice_ref(object.value),
+            key: keep(object.key),
+            value: keep(object.value),
             version: object.version,
             expiry: object.expiry,
             counter: object.counter,

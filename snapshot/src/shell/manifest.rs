@@ -11,6 +11,7 @@ use std::time::SystemTime;
 
 use ramkeep_wire::access::{Access, Holder, Rights};
 use ramkeep_wire::coordinator::{MappedTable, Tablet, TabletState};
+use ramkeep_wire::indexes::{BY_KEY, Indexes, SortedBy};
 use ramkeep_wire::limits::SEGMENT_SIZE;
 use ramkeep_wire::{ClusterId, HashSeed, KeyHash, LogPosition, SegmentId, ServerId, TableId};
 use serde::{Deserialize, Serialize};
@@ -66,7 +67,40 @@ pub struct SavedTable {
     pub quota: Option<u64>,
     /// The grants on this table alone.
     pub grants: Vec<Grant>,
+    /// Whether it is ordered.
+    #[serde(default)]
+    pub ordered: bool,
+    /// Its indexes.
+    #[serde(default)]
+    pub indexes: Vec<SavedIndex>,
     tablets: Vec<SavedTablet>,
+}
+
+/// An index of a table.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedIndex {
+    /// Its name.
+    pub name: String,
+    /// The field that it sorts by.
+    pub field: String,
+    /// Whether a string that holds a number counts as that number.
+    pub numeric: bool,
+}
+
+impl SavedIndex {
+    fn of((name, by): (&str, &SortedBy)) -> Option<Self> {
+        match by {
+            SortedBy::Key => None,
+            SortedBy::Field {
+                name: field,
+                is_numeric,
+            } => Some(Self {
+                name: name.to_owned(),
+                field: field.clone(),
+                numeric: *is_numeric,
+            }),
+        }
+    }
 }
 
 /// A range of hashes, and the part of a log that has its objects.
@@ -131,6 +165,12 @@ impl Manifest {
             name: table.name.clone(),
             quota: cut.access.quota(table.table),
             grants: grants.remove(&Some(table.table)).unwrap_or_default(),
+            ordered: cut.indexes.get(table.table, BY_KEY).is_some(),
+            indexes: cut
+                .indexes
+                .of(table.table)
+                .filter_map(SavedIndex::of)
+                .collect(),
             tablets: table.tablets.iter().map(tablet).collect(),
         };
         let log = |log: &MasterCut| SavedLog {
@@ -150,7 +190,7 @@ impl Manifest {
         }
     }
 
-    /// The cut, as far as the reader of its objects needs it: without rights and quotas.
+    /// The cut, as far as the reader of its objects needs it: without rights, quotas and indexes.
     pub(super) fn cut(&self) -> Cut {
         let table = |table: &SavedTable| MappedTable {
             table: TableId(table.id),
@@ -173,6 +213,7 @@ impl Manifest {
             hash_seed: HashSeed(self.hash_seed.0),
             tables: self.tables.iter().map(table).collect(),
             access: Access::default(),
+            indexes: Indexes::default(),
             masters: self.logs.iter().map(log).collect(),
         }
     }
@@ -300,6 +341,7 @@ mod tests {
             hash_seed: HashSeed([2; 16]),
             tables: Vec::new(),
             access: Access::default(),
+            indexes: Indexes::default(),
             masters: vec![MasterCut {
                 master: ServerId(1),
                 segments: vec![name],

@@ -18,7 +18,7 @@ pub use contents::{Batch, Contents, SavedObject, Usage};
 pub use draft::{Draft, ShareCheck};
 pub use error::Error;
 pub use layout::{Label, RunId, Work, parse_name};
-pub use manifest::{Grant, Hex, Manifest, SavedLog, SavedTable};
+pub use manifest::{Grant, Hex, Manifest, SavedIndex, SavedLog, SavedTable};
 pub use place::Place;
 pub use prune::{Pruned, Selection, prune};
 pub use taking::{Taken, TakingEvent, take};

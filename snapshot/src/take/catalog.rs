@@ -89,6 +89,14 @@ impl Catalog {
                     (self.identity).know_servers(names.map(|one| (one.server, one.name.clone())));
                     self.list = list;
                 }
+                if self.cluster_version() < Request::Indexes.since() {
+                    return Some(Ok(()));
+                }
+                self.ask(now, Request::Indexes);
+                None
+            }
+            Answer::Indexes(indexes) => {
+                self.list.indexes = indexes;
                 Some(Ok(()))
             }
             Answer::Refused(why) => {
@@ -134,6 +142,7 @@ impl Catalog {
             hash_seed: self.hash_seed,
             tables: self.tables.clone(),
             access: self.list.access.clone(),
+            indexes: self.list.indexes.clone(),
             masters,
         }
     }

@@ -2,6 +2,7 @@
 
 use ramkeep_wire::access::Access;
 use ramkeep_wire::coordinator::MappedTable;
+use ramkeep_wire::indexes::Indexes;
 use ramkeep_wire::snapshot::LogId;
 use ramkeep_wire::{ClusterId, HashSeed, SegmentId, ServerId};
 
@@ -16,6 +17,8 @@ pub struct Cut {
     pub tables: Vec<MappedTable>,
     /// Rights, quotas and blocked names.
     pub access: Access,
+    /// The indexes of the tables.
+    pub indexes: Indexes,
     /// The owners of the tablets, by id.
     pub masters: Vec<MasterCut>,
 }

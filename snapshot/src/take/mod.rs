@@ -11,6 +11,7 @@ mod error;
 mod masters;
 mod options;
 mod reader;
+mod settling;
 mod taker;
 
 pub use cut::{Cut, MasterCut, SegmentName};
@@ -18,4 +19,5 @@ pub use error::{Obstacle, TakeError};
 pub use options::{TakeOptions, TakeOutput, TakeReport};
 pub use ramkeep_wire::snapshot::LogId;
 pub use reader::{LiveObjects, ReadError, Survey, check_segment};
+pub use settling::settle;
 pub use taker::Taker;

@@ -12,9 +12,11 @@ use ramkeep_wire::coordinator::Tablet;
 use ramkeep_wire::entry::{self, Entry, Object};
 use ramkeep_wire::limits::SEGMENT_SIZE;
 use ramkeep_wire::segment::{SegmentError, entries};
+use ramkeep_wire::transaction::{Participant, RecordKind};
 use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, SegmentId, ServerId, TableId, Version};
 
 use super::cut::{Cut, MasterCut, SegmentName};
+use super::settling::SavedRecord;
 use crate::mutants;
 
 /// Why segments cannot be read.
@@ -93,13 +95,40 @@ struct NewestEntry {
     has_deadline: bool,
 }
 
+/// The version and the value of a record. A tombstone has no value.
+type NewestRecord = (Version, Option<Vec<u8>>);
+
+/// A live object in a segment.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LocatedEntry {
+    pub(super) version: Version,
+    segment: SegmentName,
+    offset: u32,
+    /// See [`sizes`].
+    sizes: [u64; 2],
+}
+
+/// The bytes of an object's key and value, and those that a master's account charges for it.
+fn sizes(key_len: usize, value_len: usize, has_deadline: bool) -> [u64; 2] {
+    let entry_len =
+        entry::object_len(key_len, value_len) + usize::from(has_deadline) * entry::OPTIONAL_LEN;
+    [
+        key_len + value_len,
+        entry_len.max(entry::tombstone_len(key_len)),
+    ]
+    .map(|bytes| bytes as u64)
+}
+
 /// The first pass: sees every segment of one master once, in any order.
 #[derive(Debug)]
 pub struct Survey {
     master: ServerId,
     hasher: KeyHasher,
-    /// The wanted tablets, by table and hash.
+    /// The master's tablets, by table and hash.
     tablets: Vec<Tablet>,
+    wanted: BTreeSet<TableId>,
+    /// The locks and commit records of all tables.
+    records: BTreeMap<(Participant, RecordKind), NewestRecord>,
     left: BTreeSet<SegmentName>,
     seen: BTreeMap<SegmentId, SegmentName>,
     /// The hash comes first, so that few comparisons read a key.
@@ -112,13 +141,17 @@ impl Survey {
     #[must_use]
     pub fn new(cut: &Cut, master: &MasterCut, wanted: impl Fn(TableId) -> bool) -> Self {
         let all = cut.tables.iter().flat_map(|table| &table.tablets);
-        let own = all.filter(|tablet| tablet.owner == master.master && wanted(tablet.table));
+        let own = all.filter(|tablet| tablet.owner == master.master);
         let mut tablets: Vec<Tablet> = own.copied().collect();
         tablets.sort_by_key(|tablet| (tablet.table, tablet.first));
         Self {
             master: master.master,
             hasher: KeyHasher::new(cut.hash_seed),
+            wanted: (tablets.iter().map(|one| one.table))
+                .filter(|table| wanted(*table))
+                .collect(),
             tablets,
+            records: BTreeMap::new(),
             left: master.segments.iter().copied().collect(),
             seen: BTreeMap::new(),
             keys: BTreeMap::new(),
@@ -126,10 +159,11 @@ impl Survey {
         }
     }
 
-    /// Whether the master has a tablet of a wanted table. If not, its segments need not be read.
+    /// Whether the master has a tablet of a wanted table. If not, its segments are needed only to settle
+    /// the transactions of others.
     #[must_use]
     pub fn has_tablets(&self) -> bool {
-        !self.tablets.is_empty()
+        !self.wanted.is_empty()
     }
 
     /// Reads one segment.
@@ -165,10 +199,19 @@ impl Survey {
         let above = Version(version.0.saturating_add(1));
         self.safe_version = self.safe_version.max(above);
         let hash = self.hasher.hash(table, key);
-        let Some(tablet) = self.tablet_of(table, hash) else {
+        let Some(tablet) = self.tablet_of(table.base(), hash) else {
             return;
         };
         if position < tablet.takeover && !mutants::READER_IGNORES_TAKEOVER.is_planted() {
+            return;
+        }
+        if let Some(id) = Participant::of_key(table, key).filter(|_| table.is_shadow()) {
+            let known = self.records.entry(id).or_default();
+            if version > known.0 || (version == known.0 && object.is_none()) {
+                *known = (version, object.map(|one| one.value.to_vec()));
+            }
+        }
+        if !self.wanted.contains(&table) {
             return;
         }
         let found = NewestEntry {
@@ -197,25 +240,55 @@ impl Survey {
         if let Some(missing) = self.left.first() {
             return Err(ReadError::Missing(missing.segment));
         }
-        let mut offsets: BTreeMap<SegmentName, Vec<u32>> = BTreeMap::new();
-        let (mut bytes, mut log_bytes) = (0, 0);
-        for ((.., key), newest) in self.keys {
-            let Some(at) = newest.at else { continue };
-            let value_len = newest.value_len as usize;
-            let deadline = usize::from(newest.has_deadline) * entry::OPTIONAL_LEN;
-            let entry_len = entry::object_len(key.len(), value_len) + deadline;
-            bytes += (key.len() + value_len) as u64;
-            log_bytes += entry_len.max(entry::tombstone_len(key.len())) as u64;
-            let name = self.seen[&at.segment()];
-            offsets.entry(name).or_default().push(at.offset());
-        }
-        offsets.values_mut().for_each(|some| some.sort_unstable());
-        Ok(LiveObjects {
-            offsets,
-            bytes,
-            log_bytes,
+        let mut live = LiveObjects {
+            offsets: BTreeMap::new(),
+            sizes: [0; 2],
             safe_version: self.safe_version,
+            records: self
+                .records
+                .iter()
+                .filter_map(|one| self.saved(one))
+                .collect(),
+            committed: Vec::new(),
+        };
+        for ((.., key), newest) in &self.keys {
+            if let Some(object) = self.located(key, newest) {
+                live.sizes = [0, 1].map(|at| live.sizes[at] + object.sizes[at]);
+                let offsets = live.offsets.entry(object.segment).or_default();
+                offsets.push(object.offset);
+            }
+        }
+        (live.offsets.values_mut()).for_each(|some| some.sort_unstable());
+        Ok(live)
+    }
+
+    fn located(&self, key: &[u8], newest: &NewestEntry) -> Option<LocatedEntry> {
+        newest.at.map(|at| LocatedEntry {
+            version: newest.version,
+            segment: self.seen[&at.segment()],
+            offset: at.offset(),
+            sizes: sizes(key.len(), newest.value_len as usize, newest.has_deadline),
         })
+    }
+
+    fn saved(
+        &self,
+        (&(participant, kind), (version, value)): (&(Participant, RecordKind), &NewestRecord),
+    ) -> Option<SavedRecord> {
+        let mut record = SavedRecord {
+            participant,
+            kind,
+            version: *version,
+            value: value.clone()?,
+            is_wanted: self.wanted.contains(&participant.table),
+            object: None,
+        };
+        record.object = record.lock().and_then(|lock| {
+            let newest =
+                (self.keys).get(&(participant.hash, participant.table, lock.key.into()))?;
+            self.located(lock.key, newest)
+        });
+        Some(record)
     }
 }
 
@@ -223,9 +296,13 @@ impl Survey {
 #[derive(Clone, Debug)]
 pub struct LiveObjects {
     offsets: BTreeMap<SegmentName, Vec<u32>>,
-    bytes: u64,
-    log_bytes: u64,
+    /// The sums of [`sizes`].
+    sizes: [u64; 2],
     safe_version: Version,
+    /// Until they are settled.
+    pub(super) records: Vec<SavedRecord>,
+    /// The locks whose commits write an object.
+    committed: Vec<SavedRecord>,
 }
 
 impl LiveObjects {
@@ -237,19 +314,39 @@ impl LiveObjects {
     /// The number of live objects.
     #[must_use]
     pub fn count(&self) -> u64 {
-        self.offsets.values().map(|some| some.len() as u64).sum()
+        (self.offsets.values().map(Vec::len).sum::<usize>() + self.committed.len()) as u64
+    }
+
+    /// The objects that are in no segment, because [`settle`](super::settle) has committed them.
+    pub fn committed(&self) -> impl Iterator<Item = Object<'_>> {
+        self.committed.iter().filter_map(SavedRecord::written)
+    }
+
+    /// Applies the change of a lock.
+    pub(super) fn commit(&mut self, lock: SavedRecord) {
+        if let Some(old) = lock.object {
+            self.sizes = [0, 1].map(|at| self.sizes[at] - old.sizes[at]);
+            let offsets = self.offsets.entry(old.segment).or_default();
+            offsets.retain(|offset| *offset != old.offset);
+        }
+        if let Some(new) = lock.written() {
+            let more = sizes(new.key.len(), new.value.len(), new.expiry.is_some());
+            self.sizes = [0, 1].map(|at| self.sizes[at] + more[at]);
+            self.safe_version = self.safe_version.max(new.version.next());
+            self.committed.push(lock);
+        }
     }
 
     /// Bytes of their keys and values.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.bytes
+        self.sizes[0]
     }
 
     /// Bytes that a master's account charges for them.
     #[must_use]
     pub fn log_bytes(&self) -> u64 {
-        self.log_bytes
+        self.sizes[1]
     }
 
     /// A version above all that the master had used, also for removed objects and other tables.
