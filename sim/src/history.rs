@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use ramkeep_wire::data::RejectRules;
 use ramkeep_wire::{TableId, Version};
 
+use crate::check::serial::Tries;
 use crate::lifetimes::Lifetime;
 
 /// The request of an operation.
@@ -203,6 +204,8 @@ pub struct History {
     operations: Vec<Vec<RecordedOp>>,
     /// The objects that expire, by the number in their key. They are not among the other keys.
     pub lifetimes: Vec<Lifetime>,
+    /// What tellers did. Their keys are not among the others either.
+    pub tries: Tries,
 }
 
 impl History {

@@ -50,6 +50,9 @@ struct Arguments {
     /// In each seed an operator moves tablets, adds and drains servers, and balances.
     #[arg(long)]
     moves: bool,
+    /// In each seed clients run transactions, ranges and lookups in indexes.
+    #[arg(long)]
+    transactions: bool,
     /// In each seed frames are on disks, and the power fails.
     #[arg(long, conflicts_with_all = ["crash_at", "liar", "mixed"])]
     power: bool,
@@ -196,6 +199,7 @@ fn options(arguments: &Arguments, seed: u64) -> Options {
         liar: arguments.liar,
         mixed: arguments.mixed,
         snapshots: arguments.snapshots,
+        transactions: arguments.transactions,
         moves: arguments.moves,
         power: arguments.power,
         lines: lines(arguments),
@@ -220,6 +224,8 @@ struct Totals {
     snapshots: (usize, usize),
     moves: (usize, usize),
     joins: usize,
+    /// See [`RunReport::tries`].
+    tries: [u64; 3],
     power: PowerCounts,
     faults: BTreeMap<Fault, u32>,
     virtual_seconds: f64,
@@ -246,6 +252,7 @@ impl Totals {
         self.raised += u64::from(report.raised == Some(true));
         self.moves = (self.moves.0 + report.moves.0, self.moves.1 + report.moves.1);
         self.joins += report.joins;
+        self.tries = [0, 1, 2].map(|at| self.tries[at] + report.tries[at]);
         self.snapshots.0 += report.snapshots.0;
         self.snapshots.1 += report.snapshots.1;
         self.power.add(&report.power);
@@ -314,6 +321,8 @@ impl Totals {
         );
         let (checked, failed) = self.snapshots;
         println!("{checked} snapshots were completed and checked; {failed} failed with a reason");
+        let [committed, aborted, unknown] = self.tries;
+        println!("transactions: {committed} committed, {aborted} aborted, {unknown} left in doubt");
         println!("faults: {:?}", self.faults);
         let power = &self.power;
         if !power.stops.is_empty() {

@@ -16,6 +16,7 @@ fn play(seed: u64, point: CrashPoint) -> RunReport {
         moves: false,
         mixed: false,
         snapshots: false,
+        transactions: false,
         power: false,
         lines: Lines::No,
     })

@@ -25,7 +25,11 @@ use crate::elsewhere::ELSEWHERE;
 const SEEDS: u64 = 300;
 
 fn play(seed: u64, mutant: Option<Mutant>) -> RunReport {
-    run(Options {
+    run(options(seed, mutant))
+}
+
+fn options(seed: u64, mutant: Option<Mutant>) -> Options {
+    Options {
         seed,
         mutant,
         crash_at: None,
@@ -33,9 +37,10 @@ fn play(seed: u64, mutant: Option<Mutant>) -> RunReport {
         moves: false,
         mixed: false,
         snapshots: false,
+        transactions: false,
         power: false,
         lines: Lines::No,
-    })
+    }
 }
 
 /// The first seed below `end` that finds the fault.
@@ -85,7 +90,9 @@ fn every_planted_fault_is_caught() {
     ]
     .concat();
     let has_own = |mutant: &&Mutant| own.iter().any(|(one, _)| one == *mutant);
-    let here = (all.iter()).filter(|mutant| !is_elsewhere(mutant) && !has_own(mutant));
+    let needs_tellers = |mutant: &&Mutant| OF_TRANSACTIONS.iter().any(|(one, _)| one == *mutant);
+    let here =
+        (all.iter()).filter(|one| !is_elsewhere(one) && !has_own(one) && !needs_tellers(one));
     // A fault is planted in one thread.
     let left = Mutex::new(here);
     let take = || left.lock().ok()?.next();
@@ -490,6 +497,37 @@ fn seeds_catch_the_faults_of_expiry() {
     ] {
         let finds = |seed: &u64| play(*seed, Some(mutant)).findings.concat().contains(words);
         let seed = (0..SEEDS).find(finds);
+        println!("{}: seed {seed:?}", mutant.0);
+        assert!(seed.is_some(), "{mutant:?} is not caught");
+    }
+}
+
+/// Faults that need tellers, each with the seed at which the search begins.
+const OF_TRANSACTIONS: &[(Mutant, u64)] = &[
+    (master::READ_IGNORES_LOCK, 0),
+    (master::WRITE_IGNORES_LOCK, 0),
+    (master::SCAN_IGNORES_LOCKS, 0),
+    (master::READS_TAKE_NO_LOCK, 0),
+    (master::GONE_WITHOUT_VETO, 0),
+    (master::COMMIT_LEAVES_NO_RECORD, 0),
+    (server::BELIEVE_EARLY_VOTES, 0),
+    (ramkeep_client::mutants::SKIP_VALIDATION, 0),
+    (ramkeep_client::mutants::FORGET_BEFORE_DURABLE, 0),
+    (snapshot::READER_IGNORES_LOCKS, 0),
+];
+
+#[test]
+fn seeds_catch_the_faults_of_transactions() {
+    for &(mutant, first) in OF_TRANSACTIONS {
+        let finds = |seed: &u64| {
+            let options = Options {
+                transactions: true,
+                snapshots: mutant == snapshot::READER_IGNORES_LOCKS,
+                ..options(*seed, Some(mutant))
+            };
+            run(options).findings.concat().contains("transactions: ")
+        };
+        let seed = (first..first + SEEDS).find(finds);
         println!("{}: seed {seed:?}", mutant.0);
         assert!(seed.is_some(), "{mutant:?} is not caught");
     }

@@ -19,6 +19,7 @@ fn options(seed: u64, lines: Lines) -> Options {
         moves: false,
         mixed: false,
         snapshots: false,
+        transactions: false,
         power: false,
         lines,
     }

@@ -7,12 +7,13 @@
 use std::collections::BTreeMap;
 
 use ramkeep_client::Object;
-use ramkeep_snapshot::take::{Cut, ReadError, SegmentName, Survey};
+use ramkeep_snapshot::take::{Cut, ReadError, SegmentName, Survey, settle};
 use ramkeep_wire::{Micros, TableId, WallTime};
 
 use crate::context::Context;
 use crate::history::{History, Observed, TableKey};
 use crate::lifetimes::{Sighting, number_of};
+use crate::workload::bank::{self, Account, Business};
 
 /// The client number of a snapshot's reads.
 const OPERATOR: u32 = u32::MAX;
@@ -55,6 +56,17 @@ impl CutInstant {
             return Err(format!("it has {tables:?} instead of {:?}", self.tables));
         }
         let mut objects = self.objects(cut, store).map_err(|why| why.to_string())?;
+        let of_bank = objects.extract_if(.., |(_, name), _| bank::key_of(name).is_some());
+        let of_bank = BTreeMap::from_iter(of_bank.map(|((_, name), (object, _))| (name, object)));
+        let account = |key| {
+            (
+                key,
+                Account::of(&mut history.tries, key, of_bank.get(&bank::name(key))),
+            )
+        };
+        let read = Vec::from_iter(Business::Audit.keys().into_iter().map(account));
+        bank::audit(&mut history.tries, self.stamps.0, &read);
+        (history.tries).record_reads(self.stamps, bank::dependencies(&read));
         let lives = history.lifetimes.iter_mut();
         for life in lives.filter(|life| tables.contains(&life.table)) {
             let found = objects.remove(&(life.table, life.key.clone()));
@@ -90,24 +102,29 @@ impl CutInstant {
         store: &BTreeMap<SegmentName, Vec<u8>>,
     ) -> Result<BTreeMap<TableKey, (Object, bool)>, ReadError> {
         let bytes = |name: &SegmentName| store.get(name).ok_or(ReadError::Missing(name.segment));
-        let mut objects = BTreeMap::new();
+        let (mut objects, mut logs) = (BTreeMap::new(), Vec::new());
         for master in &cut.masters {
             let mut survey = Survey::new(cut, master, |_| true);
             for name in &master.segments {
                 survey.read(name, bytes(name)?)?;
             }
-            let live = survey.finish()?;
+            logs.push(survey.finish()?);
+        }
+        settle(&mut logs);
+        for live in &logs {
+            let mut all = Vec::from_iter(live.committed());
             for name in live.segments() {
-                for one in live.read(name, bytes(name)?)? {
-                    let ttl = one.expiry.map(|deadline| self.wall.until(deadline));
-                    let object = Object {
-                        value: one.value.to_vec().into(),
-                        version: one.version,
-                        ttl: ttl.flatten(),
-                        is_counter: one.counter,
-                    };
-                    objects.insert((one.table, one.key.to_vec()), (object, ttl == Some(None)));
-                }
+                all.extend(live.read(name, bytes(name)?)?);
+            }
+            for one in all {
+                let ttl = one.expiry.map(|deadline| self.wall.until(deadline));
+                let object = Object {
+                    value: one.value.to_vec().into(),
+                    version: one.version,
+                    ttl: ttl.flatten(),
+                    is_counter: one.counter,
+                };
+                objects.insert((one.table, one.key.to_vec()), (object, ttl == Some(None)));
             }
         }
         Ok(objects)

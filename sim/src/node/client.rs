@@ -12,6 +12,7 @@ use crate::connections::{ConnectionEvent, Connections};
 use crate::context::{Context, delivered};
 use crate::network::NetEvent;
 use crate::workload::client::ClientBooks;
+use crate::workload::teller::Teller;
 
 /// A client process.
 #[derive(Debug)]
@@ -22,6 +23,8 @@ pub struct ClientNode {
     connections: Connections,
     /// The workload and its results.
     pub books: ClientBooks,
+    /// Its transactions, on its first session.
+    pub teller: Option<Teller>,
 }
 
 impl ClientNode {
@@ -41,6 +44,7 @@ impl ClientNode {
             outbound: BTreeMap::new(),
             connections: Connections::new(identity, &[]),
             books,
+            teller: None,
         }
     }
 
@@ -58,7 +62,12 @@ impl ClientNode {
 
     pub(super) fn next_timeout(&self) -> Option<Micros> {
         let sessions = self.sessions.iter().filter_map(ClientSession::next_timeout);
-        let others = [self.books.next_timeout(), self.connections.next_timeout()];
+        let teller = self.teller.as_ref().and_then(Teller::next_timeout);
+        let others = [
+            self.books.next_timeout(),
+            teller,
+            self.connections.next_timeout(),
+        ];
         sessions.chain(others.into_iter().flatten()).min()
     }
 
@@ -120,6 +129,7 @@ impl ClientNode {
         while self.books.act(context, &mut self.sessions) {
             self.pump(context);
         }
+        while (self.teller.as_mut()).is_some_and(|one| one.act(context, &mut self.sessions[0])) {}
         self.pump(context);
     }
 

@@ -8,6 +8,7 @@ use ramkeep_wire::{ProtocolVersion, TableId};
 use crate::history::Invocation;
 use crate::rng::Rng;
 use crate::workload::client::ClientConfig;
+use crate::workload::teller::Teller;
 use crate::workload::{ClientStep, Mix, Workload};
 use crate::world::World;
 
@@ -34,6 +35,8 @@ pub(super) struct RunClients {
     more: Rng,
     /// A stream for releases, and the percentage of clients that have the oldest.
     old: (Rng, u64),
+    /// The stream for tellers, if clients have them.
+    pub(super) tellers: Option<Rng>,
 }
 
 impl RunClients {
@@ -62,6 +65,7 @@ impl RunClients {
             patient,
             tables: *more.choose(&[1, 1, 2, 5]),
             more,
+            tellers: None,
             old: (rng.fork(12), if mixed { 40 } else { 0 }),
             rng,
         }
@@ -93,7 +97,18 @@ impl RunClients {
 
     fn start_one(&mut self, world: &mut World, steps: u64) -> usize {
         let (config, workload) = self.one(world, steps);
-        world.add_client(config, workload)
+        let machine = world.add_client(config, workload);
+        self.add_teller(world, machine, steps / 2);
+        machine
+    }
+
+    fn add_teller(&mut self, world: &mut World, machine: usize, jobs: u64) {
+        if let Some(rng) = &self.tellers
+            && world.machines[machine].release >= ProtocolVersion::V13
+        {
+            let new = Teller::new(rng.fork(self.next.into()), jobs);
+            world.with_teller(machine, |teller| *teller = Some(new));
+        }
     }
 
     fn one(&mut self, world: &mut World, steps: u64) -> (ClientConfig, Workload) {
@@ -160,6 +175,7 @@ impl RunClients {
                 let (config, workload) = self.one(world, steps);
                 let closes_lease = !self.rng.percent(DIE);
                 world.replace_client(machine, closes_lease, config, workload);
+                self.add_teller(world, machine, 5 * steps);
             }
         }
         self.rng.micros(self.every / 2..self.every * 2)

@@ -10,6 +10,7 @@ mod quiet;
 mod room;
 mod setup;
 mod snapshots;
+mod transactions;
 
 use self::clients::RunClients;
 use self::moves::RunMoves;
@@ -55,6 +56,8 @@ pub struct Options {
     pub snapshots: bool,
     /// An operator moves tablets, whatever the seed says.
     pub moves: bool,
+    /// Clients run transactions, whatever the seed says.
+    pub transactions: bool,
     /// Frames are on disks and the power fails, instead of the seed's other faults.
     pub power: bool,
     /// How much of the trace is kept as text.
@@ -106,6 +109,8 @@ pub struct RunReport {
     pub moves: (usize, usize),
     /// Servers that were added while tablets moved.
     pub joins: usize,
+    /// The tries of transactions with changes: committed, aborted, and with an unknown outcome.
+    pub tries: [u64; 3],
     /// What happened to the power.
     pub power: PowerCounts,
     /// The last lines of the trace, if kept.
@@ -281,6 +286,7 @@ impl Run {
         }
         self.judge_group();
         self.judge_snapshots();
+        self.judge_transactions();
         self.count_moves();
         self.report.too_full = self.too_full();
         if !self.report.gave_up {

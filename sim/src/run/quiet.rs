@@ -46,6 +46,7 @@ impl Run {
             }
             self.read_since = Some(self.world.history.tick());
             self.read_everything();
+            self.begin_last_audit();
             self.take_last_snapshot();
         } else if now > self.quiet_since + PATIENCE && self.read_since.is_none() {
             self.stop_workloads();
@@ -99,6 +100,7 @@ impl Run {
     /// With a tablet down for good, every operation on it takes its whole deadline.
     pub(super) fn stop_workloads(&mut self) {
         for machine in self.clients.clone() {
+            self.world.instruct_teller(machine, &[]);
             let process = self.world.machines[machine].process;
             let _ = process.and_then(|process| {
                 self.world.with(process, |node, _| {
@@ -134,6 +136,7 @@ impl Run {
         lacking.extend(self.group_lacks());
         lacking.extend(self.snapshots_lack());
         lacking.extend(self.moves_lack());
+        lacking.extend(self.transactions_lack());
         let Some(coordinator) = inspect::recorded(&self.world) else {
             return vec!["the coordinators have decided nothing".into()];
         };

@@ -93,6 +93,7 @@ impl Run {
         if kind == Some(PowerKind::Sudden) {
             people.expect_losses();
         }
+        people.tellers = super::transactions::draw(options);
         let clients = people.start_all(&mut world);
         let admins = add_admins(&mut rng, &mut world);
         let deep = rng.percent(25);

@@ -1,11 +1,13 @@
 //! Client workloads: a few contended keys, many private keys, and values that identify their write.
 
 mod asked;
+pub mod bank;
 pub mod client;
 mod convert;
 mod expiring;
 mod scan;
 pub mod tables;
+pub mod teller;
 
 use std::time::Duration;
 

@@ -12,8 +12,10 @@ use crate::context::Context;
 use crate::network::ProcessId;
 use crate::node::{CoordinatorNode, ServerNode, SimNode};
 use crate::workload::ClientStep;
+use crate::workload::bank::Business;
 use crate::workload::client::ClientBooks;
 use crate::workload::tables::TableBooks;
+use crate::workload::teller::Teller;
 
 impl World {
     /// The process on a machine.
@@ -84,6 +86,38 @@ impl World {
         match self.node(machine)? {
             SimNode::Client(node) => Some(&node.books),
             _ => None,
+        }
+    }
+
+    /// The teller of the client on a machine.
+    #[must_use]
+    pub fn teller(&self, machine: usize) -> Option<&Teller> {
+        match self.node(machine)? {
+            SimNode::Client(node) => node.teller.as_ref(),
+            _ => None,
+        }
+    }
+
+    /// Gives the client on a machine a teller, or changes its teller, and lets it act.
+    pub(crate) fn with_teller(&mut self, machine: usize, change: impl FnOnce(&mut Option<Teller>)) {
+        if let Some(process) = self.machines[machine].process {
+            self.with(process, |node, context| {
+                if let SimNode::Client(node) = node {
+                    change(&mut node.teller);
+                    node.poke(context);
+                }
+            });
+        }
+    }
+
+    /// Replaces the jobs of the teller on a machine, if it has one.
+    pub(crate) fn instruct_teller(&mut self, machine: usize, scripted: &[Business]) {
+        if self.teller(machine).is_some() {
+            self.with_teller(machine, |teller| {
+                teller
+                    .iter_mut()
+                    .for_each(|one| one.only(scripted.to_vec()));
+            });
         }
     }
 

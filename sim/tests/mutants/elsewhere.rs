@@ -5,6 +5,33 @@ use super::{Mutant, backup, control, coordinator, master, rpc, server, snapshot}
 /// Faults that whole runs don't show, with where they are caught instead.
 pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     (
+        master::LOCKED_KEY_EXPIRES,
+        "master/tests/store/transactions.rs: tellers give no times to live",
+    ),
+    (
+        master::MISS_FORGETS_REMOVALS,
+        "master/tests/store/transactions.rs",
+    ),
+    (
+        master::COMMIT_NEEDS_ROOM,
+        "master/tests/store/transactions.rs",
+    ),
+    (
+        master::DROP_IGNORES_LOCKS,
+        "master/tests/store/transactions.rs: tellers drop no tables",
+    ),
+    (
+        master::RESERVE_NOTHING,
+        "master/tests/store/transactions.rs: no result depends on them",
+    ),
+    (
+        master::INDEX_KEEPS_OLD_VALUE,
+        "master/tests/store/ranges.rs",
+    ),
+    (master::RANGE_SHOWS_UNOWNED, "master/tests/store/ranges.rs"),
+    (master::RANGE_BEFORE_DURABLE, "master/tests/store/ranges.rs"),
+    (master::RANGE_OF_UNBUILT, "master/tests/store/ranges.rs"),
+    (
         coordinator::MERGE_LATE,
         "coordinator/tests/apply/merges.rs: two moves seldom overtake one answer",
     ),

@@ -1,0 +1,88 @@
+//! The transactions of a run: clients have tellers, and the last audit must succeed.
+
+use ramkeep_coordinator::state::State;
+use ramkeep_wire::ProtocolVersion;
+
+use super::{Options, Run};
+use crate::check::serial::TryOutcome;
+use crate::inspect;
+use crate::rng::Rng;
+use crate::workload::bank::Business;
+use crate::world::World;
+
+/// Seeds below this one have tellers only on request. Tests and planted faults rely on their runs.
+const FIRST_SEED: u64 = 500;
+/// The share of the other seeds that have tellers.
+const PERCENT: u64 = 40;
+
+/// The stream from which a run draws its tellers, if it has any.
+pub(super) fn draw(options: Options) -> Option<Rng> {
+    let mut rng = Rng::new(options.seed).fork(95);
+    let is_drawn = rng.percent(PERCENT) && options.seed >= FIRST_SEED;
+    (is_drawn || options.transactions).then_some(rng)
+}
+
+/// Whether a living master has a lock or a commit record.
+fn has_records(world: &World, state: &State) -> bool {
+    let masters = inspect::living_masters(world, state).into_iter();
+    let mut masters = masters.filter_map(|(machine, _)| world.master(machine));
+    masters.any(|master| master.store().next_record().is_some())
+}
+
+impl Run {
+    /// What tellers and masters have yet to end. Locks may stay while a tablet is down.
+    pub(super) fn transactions_lack(&self) -> Option<String> {
+        let mut tellers = self
+            .clients
+            .iter()
+            .filter_map(|one| self.world.teller(*one));
+        if tellers.any(|teller| !teller.is_idle()) {
+            return Some("a teller has not ended".to_owned());
+        }
+        let state = inspect::recorded(&self.world)?;
+        let are_left = self.unserved(&state).is_empty() && has_records(&self.world, &state);
+        are_left.then(|| "a master has locks or commit records".to_owned())
+    }
+
+    /// Whether the first client can read the whole bank.
+    fn may_audit(&self) -> bool {
+        let state = inspect::recorded(&self.world);
+        state.is_some_and(|state| self.unserved(&state).is_empty())
+            && self.world.cluster_version() >= ProtocolVersion::V13
+    }
+
+    pub(super) fn begin_last_audit(&mut self) {
+        if self.may_audit() {
+            (self.world).instruct_teller(self.clients[0], &[Business::Audit]);
+        }
+    }
+
+    pub(super) fn judge_transactions(&mut self) {
+        let tries = &self.world.history.tries;
+        let changes = tries.all.iter().filter(|one| !one.writes.is_empty());
+        for one in changes {
+            match one.outcome {
+                TryOutcome::Committed(_) => self.report.tries[0] += 1,
+                TryOutcome::Aborted => self.report.tries[1] += 1,
+                TryOutcome::Unknown => self.report.tries[2] += 1,
+            }
+        }
+        // An accepted loss can tear a transaction.
+        let state = inspect::recorded(&self.world);
+        if self.report.gave_up || state.is_some_and(|state| state.losses().iter().next().is_some())
+        {
+            return;
+        }
+        let failure = self
+            .world
+            .teller(self.clients[0])
+            .and_then(|one| one.failure.clone());
+        if let Err(why) = tries.check() {
+            self.find(&format!("transactions: {why}"));
+        } else if let Some(error) =
+            failure.filter(|_| self.report.findings.is_empty() && self.may_audit())
+        {
+            self.find(&format!("the last audit failed: {error}"));
+        }
+    }
+}

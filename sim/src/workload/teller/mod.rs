@@ -1,0 +1,301 @@
+//! A teller: the part of a client that works on the bank, one job at a time.
+
+mod looking;
+mod transacting;
+
+use std::time::Duration;
+
+use ramkeep_client::internal::Attempt;
+use ramkeep_client::session::{CallId, ClientSession, NotStarted, OpId};
+use ramkeep_client::{AnyOperation, Error, Outcome};
+use ramkeep_wire::coordinator::{Answer, Request};
+use ramkeep_wire::indexes::{BY_KEY, SortedBy};
+use ramkeep_wire::{Micros, TableId};
+
+use self::looking::{Listing, Swap};
+use self::transacting::Transacting;
+use super::bank::{ACCOUNTS, Business, TABLES};
+use crate::context::Context;
+use crate::rng::Rng;
+
+/// The deadline of a job.
+const DEADLINE: Duration = Duration::from_secs(3);
+/// The pause between two questions whether the cluster has transactions.
+const UPGRADE_POLL: Duration = Duration::from_millis(300);
+/// The index that every object is in at one place, and the one that comes and goes.
+const BY_KIND: &str = "kind";
+const BY_BALANCE: &str = "balance";
+
+type OpResult = Result<Outcome, Error>;
+
+/// What a teller does.
+#[derive(Debug)]
+enum Job {
+    /// The request with this number, of those that make the tables and their lasting indexes.
+    Setup(usize),
+    /// Makes or drops the index of the balances.
+    Index(bool),
+    Transact(Box<Transacting>),
+    Swap(Swap),
+    List(Box<Listing>),
+}
+
+/// How a step of a job ends.
+enum JobStep {
+    /// Its operations have begun.
+    Waits,
+    Done,
+}
+
+/// What a job works with.
+struct Desk<'a, 'c, L> {
+    context: &'a mut Context<'c>,
+    session: &'a mut ClientSession<L>,
+    tables: &'a [TableId],
+    call: CallId,
+    deadline: Micros,
+    begun: Vec<Result<OpId, NotStarted>>,
+}
+
+impl<L: Clone> Desk<'_, '_, L> {
+    fn table(&self, key: u64) -> TableId {
+        self.tables[key as usize % 2]
+    }
+
+    fn begin<'o>(&mut self, operation: impl Into<AnyOperation<'o>>) -> JobStep {
+        let (now, call) = (self.context.now, self.call);
+        (self.begun).push(
+            self.session
+                .begin_any(now, call, operation.into(), self.deadline),
+        );
+        JobStep::Waits
+    }
+
+    fn ask(&mut self, request: Request) -> JobStep {
+        (self.begun).push(self.session.ask(self.call, request, self.deadline));
+        JobStep::Waits
+    }
+
+    fn set_index(&mut self, name: &str, by: Option<SortedBy>) -> JobStep {
+        self.ask(Request::SetIndex {
+            table: self.tables[0],
+            name: name.to_owned(),
+            by,
+            once: None,
+        })
+    }
+}
+
+fn by_field(name: &str) -> SortedBy {
+    let (name, is_numeric) = (name.to_owned(), false);
+    SortedBy::Field { name, is_numeric }
+}
+
+#[derive(Debug)]
+struct RunningJob {
+    job: Job,
+    call: CallId,
+    deadline: Micros,
+    begun: Vec<Result<OpId, NotStarted>>,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct Teller {
+    rng: Rng,
+    /// Random jobs that are left.
+    jobs: u64,
+    /// The longest pause between two, in microseconds.
+    think: u64,
+    /// Transactions that come before them.
+    scripted: Vec<Business>,
+    tables: Vec<TableId>,
+    /// The requests of the setup that are done.
+    set_up: usize,
+    running: Option<RunningJob>,
+    next_job: Micros,
+    is_allowed: bool,
+    /// The error of the last job.
+    pub failure: Option<Error>,
+}
+
+impl Teller {
+    const SETUP: usize = TABLES.len() + 2;
+
+    /// A teller with so many random jobs.
+    #[must_use]
+    pub fn new(mut rng: Rng, jobs: u64) -> Self {
+        Self {
+            think: *rng.choose(&[200, 5_000, 40_000]),
+            rng,
+            jobs,
+            scripted: Vec::new(),
+            tables: Vec::new(),
+            set_up: 0,
+            running: None,
+            next_job: Micros(0),
+            is_allowed: false,
+            failure: None,
+        }
+    }
+
+    /// Replaces all jobs that have not begun.
+    pub fn only(&mut self, scripted: impl IntoIterator<Item = Business>) {
+        (self.jobs, self.scripted) = (0, scripted.into_iter().collect());
+        self.next_job = Micros(0);
+    }
+
+    fn has_work(&self) -> bool {
+        self.jobs > 0 || !self.scripted.is_empty()
+    }
+
+    /// Whether it has nothing to do, or waits for an upgrade.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.running.is_none() && !(self.has_work() && self.is_allowed)
+    }
+
+    /// When [`Teller::act`] is due.
+    #[must_use]
+    pub fn next_timeout(&self) -> Option<Micros> {
+        (self.running.is_none() && self.has_work()).then_some(self.next_job)
+    }
+
+    /// Goes on with its job, or begins the next. Returns whether it did.
+    pub fn act<L: Clone>(
+        &mut self,
+        context: &mut Context<'_>,
+        session: &mut ClientSession<L>,
+    ) -> bool {
+        let now = context.now;
+        let (mut job, deadline, results) =
+            match self.running.take_if(|one| session.is_over(one.call)) {
+                Some(over) => {
+                    let take = |begun| match begun {
+                        Ok(op) => session.take(op),
+                        Err(NotStarted::Refused(error)) => Err(error),
+                        Err(NotStarted::Full) => unreachable!("a teller has few operations"),
+                    };
+                    let results = over.begun.into_iter().map(take).collect();
+                    session.close(over.call);
+                    (over.job, over.deadline, results)
+                }
+                None if self.next_timeout().is_none_or(|at| at > now) => return false,
+                None => match self.draw(context, session) {
+                    Some(job) => (job, now + DEADLINE, Vec::new()),
+                    None => return true,
+                },
+            };
+        let (call, tables) = (session.open(true), self.tables.clone());
+        let mut desk = Desk {
+            context,
+            session,
+            tables: &tables,
+            call,
+            deadline,
+            begun: Vec::new(),
+        };
+        match self.step(&mut desk, &mut job, results) {
+            Ok(JobStep::Waits) => {
+                self.running = Some(RunningJob {
+                    job,
+                    call,
+                    deadline,
+                    begun: desk.begun,
+                });
+            }
+            ended => {
+                session.close(call);
+                self.end(context, &job, ended.err());
+            }
+        }
+        true
+    }
+
+    fn draw<L: Clone>(
+        &mut self,
+        context: &mut Context<'_>,
+        session: &mut ClientSession<L>,
+    ) -> Option<Job> {
+        self.is_allowed = Attempt::is_allowed(session);
+        if !self.is_allowed {
+            session.refresh_map();
+            self.next_job = context.now + UPGRADE_POLL;
+            return None;
+        }
+        if self.set_up < Self::SETUP {
+            return Some(Job::Setup(self.set_up));
+        }
+        let (rng, scripted) = (&mut self.rng, self.scripted.pop());
+        self.jobs -= u64::from(scripted.is_none());
+        Some(match rng.below(0..20) {
+            0 if scripted.is_none() => Job::Index(rng.percent(70)),
+            1..=3 if scripted.is_none() => Job::Swap(Swap::new(context, rng.below(0..ACCOUNTS))),
+            4..=6 if scripted.is_none() => {
+                Job::List(Box::new(Listing::draw(context, rng, &self.tables)))
+            }
+            _ => {
+                let business = scripted.unwrap_or_else(|| Business::draw(rng));
+                Job::Transact(Box::new(Transacting::new(
+                    context,
+                    business,
+                    rng.percent(50),
+                )))
+            }
+        })
+    }
+
+    /// `results` is empty at the first step.
+    fn step<L: Clone>(
+        &mut self,
+        desk: &mut Desk<'_, '_, L>,
+        job: &mut Job,
+        mut results: Vec<OpResult>,
+    ) -> Result<JobStep, Error> {
+        match job {
+            Job::Transact(job) => job.step(desk, results),
+            Job::Swap(job) => job.step(desk, results.pop()),
+            Job::List(job) => job.step(desk, results),
+            Job::Setup(_) | Job::Index(_) if !results.is_empty() => {
+                if let Outcome::Answer(answer) = results.remove(0)?
+                    && let Answer::Table(table) = *answer
+                {
+                    self.tables.push(table.table);
+                }
+                self.set_up += usize::from(matches!(job, Job::Setup(_)));
+                Ok(JobStep::Done)
+            }
+            Job::Index(exists) => {
+                Ok(desk.set_index(BY_BALANCE, exists.then(|| by_field(BY_BALANCE))))
+            }
+            Job::Setup(number) => Ok(match (TABLES.get(*number), *number == TABLES.len()) {
+                (Some(&name), _) => desk.ask(Request::CreateTable {
+                    name: name.to_owned(),
+                    once: None,
+                }),
+                (None, true) => desk.set_index(BY_KEY, Some(SortedBy::Key)),
+                (None, false) => desk.set_index(BY_KIND, Some(by_field(BY_KIND))),
+            }),
+        }
+    }
+
+    fn end(&mut self, context: &mut Context<'_>, job: &Job, failure: Option<Error>) {
+        context.say(format_args!("teller ends {job:?}: {failure:?}"));
+        let is_expected = match &failure {
+            None | Some(Error::Timeout { .. } | Error::NoRoomForIndex) => true,
+            Some(Error::IndexNotFound) => match job {
+                Job::List(listing) => listing.index == Some(BY_BALANCE),
+                _ => matches!(job, Job::Index(false)),
+            },
+            Some(error) => {
+                error.is_safe_to_repeat() || matches!(job, Job::Setup(_) | Job::Index(_))
+            }
+        };
+        if !is_expected {
+            (context.history.tries.wrongs)
+                .push(format!("a teller was told {failure:?} for {job:?}"));
+        }
+        self.next_job = context.now + self.rng.micros(1..self.think);
+        self.failure = failure;
+    }
+}
