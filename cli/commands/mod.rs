@@ -5,6 +5,7 @@ mod cert;
 mod config;
 mod coordinator;
 mod doctor;
+mod index;
 mod inspect;
 mod load;
 mod manual;
@@ -35,13 +36,14 @@ use self::cert::CertArgs;
 use self::config::ConfigArgs;
 use self::coordinator::CoordinatorArgs;
 use self::doctor::DoctorArgs;
+use self::index::IndexArgs;
 use self::inspect::{HotArgs, InspectArgs};
 use self::load::LoadArgs;
 use self::manual::{CompletionsArgs, ManPagesArgs};
 use self::moves::{BalanceArgs, DrainArgs, MoveArgs, UndrainArgs};
 use self::objects::ObjectCommand;
 use self::recovery::RecoveryArgs;
-use self::scan::{ExportArgs, ScanArgs};
+use self::scan::{ExportArgs, FindArgs, ScanArgs};
 use self::server::ServerArgs;
 use self::shutdown::ShutdownArgs;
 use self::snapshot::SnapshotArgs;
@@ -129,6 +131,9 @@ pub(crate) enum CliCommand {
     /// Make, drop or list tables
     #[command(subcommand)]
     Table(TableArgs),
+    /// Make, drop or list the indexes of tables
+    #[command(subcommand)]
+    Index(IndexArgs),
     /// Give clients rights on tables
     Grant(ChangeArgs),
     /// Take rights on tables away from clients
@@ -137,8 +142,10 @@ pub(crate) enum CliCommand {
     User(UserArgs),
     #[command(flatten)]
     Object(ObjectCommand),
-    /// Show every object of a table
+    /// Show every object of a table, or a range of an ordered one
     Scan(ScanArgs),
+    /// Show the objects with a value, or a range of values, in an indexed field
+    Find(FindArgs),
     /// Load a file's rows into a table
     Load(LoadArgs),
     /// Write a table as JSON lines that `load` takes back
@@ -196,6 +203,8 @@ impl CliCommand {
             Self::User(args) => block_on(args.run(output)),
             Self::Object(command) => block_on(command.run(output)),
             Self::Scan(args) => block_on(scan::scan(&args, output)),
+            Self::Find(args) => block_on(scan::find(&args, output)),
+            Self::Index(args) => block_on(args.run(output)),
             Self::Load(args) => block_on(args.run(output)),
             Self::Export(args) => block_on(scan::export(&args, output)),
             Self::Snapshot(args) => snapshot::run(&args, output),

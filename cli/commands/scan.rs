@@ -1,7 +1,8 @@
-//! `ramkeep scan` and `export`: every object of a table, once.
+//! `ramkeep scan`, `find` and `export`: the objects of a table, all or a range of them.
 
 use std::ffi::OsString;
 use std::io::{self, BufWriter, Write};
+use std::ops::Bound;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -11,7 +12,7 @@ use ramkeep_cli_support::connect::operation_failed;
 use ramkeep_cli_support::output::{StandardOutput, json_text, object_json, shown, value_text};
 use ramkeep_cli_support::save::PartialFile;
 use ramkeep_cli_support::{ConnectArgs, Failure, Printer};
-use ramkeep_client::{Object, Table};
+use ramkeep_client::{Error, Object, Range, Scan, Table};
 use serde_json::json;
 
 /// Arguments of `scan`.
@@ -27,12 +28,50 @@ pub(crate) struct ScanArgs {
 
 #[derive(Clone, Debug, Default, Args)]
 struct ScanFilter {
-    /// Only keys that begin with this; the whole table is still read
+    /// Only keys that begin with this; all of a table that is not ordered is still read
     #[arg(long)]
     prefix: Option<OsString>,
-    /// Stop after this many objects; they come in no particular order
+    #[command(flatten)]
+    range: RangeFlags,
+}
+
+#[derive(Clone, Debug, Default, Args)]
+struct RangeFlags {
+    /// Begin at this key of an ordered table, or at this value of an index
+    #[arg(long, allow_hyphen_values = true, env = "RAMKEEP_RANGE_FROM")]
+    from: Option<OsString>,
+    /// End before this key or value
+    #[arg(long, allow_hyphen_values = true, env = "RAMKEEP_RANGE_TO")]
+    to: Option<OsString>,
+    /// Show the highest first
+    #[arg(long)]
+    reverse: bool,
+    /// Stop after this many objects
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
+}
+
+/// Arguments of `find`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct FindArgs {
+    /// The table's name
+    table: String,
+    /// The index's name
+    index: String,
+    /// The field's value [default: any]
+    #[arg(allow_negative_numbers = true, conflicts_with_all = ["from", "to"])]
+    value: Option<OsString>,
+    #[command(flatten)]
+    range: RangeFlags,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+/// The objects that a command shows.
+enum Objects {
+    /// Those of a scan that have this prefix, and at most so many.
+    Unordered(Box<Scan>, Vec<u8>, Option<u64>),
+    Ordered(Box<Range>),
 }
 
 /// Arguments of `export`.
@@ -50,7 +89,56 @@ pub(crate) struct ExportArgs {
 /// Prints objects: `key<TAB>value` a line, or as JSON.
 pub(crate) async fn scan(args: &ScanArgs, output: Printer) -> Result<(), Failure> {
     let table = args.connect.table(&args.table).await?;
-    print(&table, &args.filter, output).await
+    let ScanFilter { prefix, range } = &args.filter;
+    let prefix = prefix.as_deref().unwrap_or_default().as_bytes();
+    let needs_order = range.from.is_some() || range.to.is_some() || range.reverse;
+    let is_ordered = needs_order
+        || args
+            .connect
+            .explain(&args.table, table.is_ordered().await)
+            .await?;
+    let objects = match is_ordered {
+        true => range.apply(table.range(range.within(prefix))),
+        false => Objects::Unordered(Box::new(table.scan()), prefix.to_vec(), range.limit),
+    };
+    print(&table, objects, output).await
+}
+
+/// Prints objects as `scan` does, in the order of an index.
+pub(crate) async fn find(args: &FindArgs, output: Printer) -> Result<(), Failure> {
+    let table = args.connect.table(&args.table).await?;
+    let found = match &args.value {
+        _ if args.index.is_empty() => return Err(Error::IndexNotFound.into()),
+        Some(value) => table.find(&args.index, value.as_bytes()),
+        None => table.find_range(&args.index, args.range.within(b"")),
+    };
+    print(&table, args.range.apply(found), output).await
+}
+
+impl RangeFlags {
+    /// The bounds, narrowed to what begins with `prefix`.
+    fn within(&self, prefix: &[u8]) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
+        let bytes = |bound: &Option<OsString>| bound.as_ref().map(|one| one.as_bytes().to_vec());
+        let first = bytes(&self.from).max((!prefix.is_empty()).then(|| prefix.to_vec()));
+        let above = prefix.iter().rposition(|byte| *byte < u8::MAX);
+        let above = above.map(|at| [&prefix[..at], &[prefix[at] + 1]].concat());
+        let end = bytes(&self.to).into_iter().chain(above).min();
+        (
+            first.map_or(Bound::Unbounded, Bound::Included),
+            end.map_or(Bound::Unbounded, Bound::Excluded),
+        )
+    }
+
+    fn apply(&self, range: Range) -> Objects {
+        let range = if self.reverse { range.reverse() } else { range };
+        Objects::Ordered(Box::new(self.limit.into_iter().fold(range, Range::limit)))
+    }
+}
+
+impl Objects {
+    fn all(table: &Table) -> Self {
+        Self::Unordered(Box::new(table.scan()), Vec::new(), None)
+    }
 }
 
 /// Writes every object as a line of JSON that `load` takes back.
@@ -58,14 +146,14 @@ pub(crate) async fn export(args: &ExportArgs, output: Printer) -> Result<(), Fai
     let (name, file) = (&args.table, args.file.display().to_string());
     let table = args.connect.table(name).await?;
     if file == "-" {
-        return print(&table, &ScanFilter::default(), Printer::new(true)).await;
+        return print(&table, Objects::all(&table), Printer::new(true)).await;
     }
     let objects = save(&table, &args.file).await?;
     let json = json!({ "table": name, "file": file, "objects": objects });
     Ok(output.line(format!("{objects} objects of {name} into {file}"), &json)?)
 }
 
-async fn print(table: &Table, filter: &ScanFilter, output: Printer) -> Result<(), Failure> {
+async fn print(table: &Table, objects: Objects, output: Printer) -> Result<(), Failure> {
     let mut out = BufWriter::new(StandardOutput::lock());
     let write = |key: &[u8], object: &Object| {
         if output.is_json() {
@@ -74,7 +162,7 @@ async fn print(table: &Table, filter: &ScanFilter, output: Printer) -> Result<()
         let line = [&shown(key)[..], b"\t", &shown(&value_text(object)), b"\n"].concat();
         Ok(out.write_all(&line)?)
     };
-    each(table, filter, write).await?;
+    each(table, objects, write).await?;
     Ok(out.flush()?)
 }
 
@@ -94,7 +182,7 @@ async fn save(table: &Table, path: &Path) -> Result<u64, Failure> {
         bar.inc(1);
         write_json(&mut out, key, object).map_err(cannot)
     };
-    let objects = each(table, &ScanFilter::default(), write).await?;
+    let objects = each(table, Objects::all(table), write).await?;
     out.into_inner()
         .map_err(|error| cannot(error.into_error()))?;
     partial.finish().map_err(cannot)?;
@@ -105,22 +193,27 @@ fn write_json(out: &mut impl Write, key: &[u8], object: &Object) -> io::Result<(
     writeln!(out, "{}", json_text(&object_json(key, object)))
 }
 
-/// Calls `visit` with the objects that pass the filter, and returns their number.
+/// Calls `visit` with the objects, and returns their number.
 async fn each(
     table: &Table,
-    filter: &ScanFilter,
+    mut objects: Objects,
     mut visit: impl FnMut(&[u8], &Object) -> Result<(), Failure>,
 ) -> Result<u64, Failure> {
-    let prefix = filter.prefix.as_deref().unwrap_or_default().as_bytes();
-    let (mut objects, mut count) = (table.scan(), 0);
-    while Some(count) != filter.limit
-        && let Some(next) = objects.next().await
-    {
-        let (key, object) = next.map_err(|error| operation_failed(table.name(), &error))?;
-        if key.starts_with(prefix) {
-            visit(&key, &object)?;
-            count += 1;
+    let mut count = 0;
+    loop {
+        let (next, prefix) = match &mut objects {
+            Objects::Unordered(.., limit) if *limit == Some(count) => return Ok(count),
+            Objects::Unordered(scan, prefix, _) => (scan.next().await, &prefix[..]),
+            Objects::Ordered(range) => (range.next().await, &[][..]),
+        };
+        match next
+            .transpose()
+            .map_err(|error| operation_failed(table.name(), &error))?
+        {
+            Some((key, object)) if key.starts_with(prefix) => visit(&key, &object)?,
+            Some(_) => continue,
+            None => return Ok(count),
         }
+        count += 1;
     }
-    Ok(count)
 }

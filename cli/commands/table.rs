@@ -7,14 +7,18 @@ use ramkeep_cli_support::{Columns, ConnectArgs, Failure, FailureKind, Printer};
 use ramkeep_client::{Error, TableInfo};
 use serde_json::{Value, json};
 
+use super::index::until_built;
 use super::quota::QuotaArgs;
 
 /// What to do with tables.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum TableArgs {
     /// Make a table, unless it exists
-    Create(TableNameArgs),
+    Create(CreateTableArgs),
     /// Drop a table and all its objects
+    ///
+    /// Waits for the transactions that have its keys locked. If one of its servers is down, a
+    /// transaction that was committing may be lost in other tables, or stay there in part.
     Drop(TableNameArgs),
     /// Show all tables
     List(ConnectArgs),
@@ -34,28 +38,48 @@ pub(crate) struct TableNameArgs {
     connect: ConnectArgs,
 }
 
+/// Arguments of `table create`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct CreateTableArgs {
+    #[command(flatten)]
+    named: TableNameArgs,
+    /// Keep its keys in order, for ranges; also orders a table that exists
+    #[arg(long)]
+    ordered: bool,
+}
+
 /// Runs the subcommand.
 pub(crate) async fn run(args: &TableArgs, output: Printer) -> Result<(), Failure> {
     match args {
-        TableArgs::Create(named) => create(named, output).await,
+        TableArgs::Create(args) => create(args, output).await,
         TableArgs::Drop(named) => drop_table(named, output).await,
         TableArgs::List(connect) => show(connect, output).await,
         TableArgs::Quota(quota) => quota.run(output).await,
     }
 }
 
-async fn create(named: &TableNameArgs, output: Printer) -> Result<(), Failure> {
-    let TableNameArgs { name, connect } = named;
+async fn create(args: &CreateTableArgs, output: Printer) -> Result<(), Failure> {
+    let TableNameArgs { name, connect } = &args.named;
     let client = connect.client().await?;
     let before = match client.table(name).await {
         Err(Error::TableNotFound) => None,
         found => Some(explained(connect, name, found).await?.id()),
     };
-    let table = explained(connect, name, client.create_table(name).await).await?;
+    let table = match args.ordered {
+        true => client.create_ordered_table(name).await,
+        false => client.create_table(name).await,
+    };
+    let table = explained(connect, name, table).await?;
+    if args.ordered {
+        let stays = "the table is ordered, and has ranges as soon as all masters have sorted it";
+        let built = until_built(|| table.range(..)).await;
+        built.map_err(|error| operation_failed(name, &error).because(stays))?;
+    }
     let created = before != Some(table.id());
-    let text = match created {
-        true => format!("table {name} is created"),
-        false => format!("table {name} exists already"),
+    let text = match (created, args.ordered) {
+        (true, _) => format!("table {name} is created"),
+        (false, true) => format!("table {name} exists already, and is ordered"),
+        (false, false) => format!("table {name} exists already"),
     };
     let json = json!({ "id": table.id().0, "name": name, "created": created });
     Ok(output.line(text, &json)?)

@@ -27,13 +27,14 @@ pub(crate) enum RecoveryArgs {
     /// the exact command that gives it up. A command that names only a part is refused. --dead
     /// names the servers whose frames have not come back. Make sure first that none of them runs
     /// and that their frames cannot be restored. A server that still runs could keep acknowledging
-    /// writes that are then lost.
+    /// writes that are then lost. A transaction may lose only some of its changes.
     AcceptLoss(AcceptLoss),
     /// Give up the latest writes that a power failure cut off, for all servers
     ///
     /// Start all servers first, because one that comes later may hold more. For each server this
     /// prints from when on its writes may be lost. It gives up nothing else, and ends when no
-    /// recovery waits for it. Then it names the recoveries that are stuck for other reasons.
+    /// recovery waits for it. Then it names the recoveries that are stuck for other reasons. A
+    /// transaction of that time may lose only some of its changes.
     AcceptPowerLoss(ConnectArgs),
 }
 
@@ -65,6 +66,12 @@ pub(crate) async fn run(args: &RecoveryArgs, output: Printer) -> Result<(), Fail
         RecoveryArgs::AcceptLoss(accept) => accept.run(output).await,
         RecoveryArgs::AcceptPowerLoss(connect) => power::accept_all(connect, output).await,
     }
+}
+
+fn warn_of_tearing(output: Printer) {
+    let text = "a transaction whose changes were on several servers may have lost only some of them; \
+                check what your programs keep consistent, or restore a snapshot";
+    output.warn("torn_transactions", text);
 }
 
 fn position(text: &str) -> Result<LogPosition, &'static str> {
@@ -136,6 +143,7 @@ impl AcceptLoss {
         }
         let what = describe(&accepted.loss);
         let text = format!("{what} of server {}'s log is given up", self.server);
+        warn_of_tearing(output);
         Ok(output.line(text, &accepted_json(&accepted))?)
     }
 }

@@ -107,6 +107,9 @@ fn report(accepted: &[PowerLoss], status: &ClusterStatus, output: Printer) -> Re
         let (master, why) = (one.master, &one.phase);
         text += &format!("\nthe recovery of server {master} is still stuck: {why}");
     }
+    if !accepted.is_empty() {
+        super::warn_of_tearing(output);
+    }
     let stuck: Vec<_> = stuck.into_iter().map(recovery).collect();
     let json = json!({ "accepted": power_losses(accepted), "stuck": stuck });
     Ok(output.line(text, &json)?)

@@ -7,6 +7,7 @@
 //!    its name.
 
 mod disks;
+mod indexes;
 mod objects;
 mod rights;
 mod room;
@@ -109,6 +110,7 @@ impl RestoreArgs {
                 false => rights::compare_for_cluster(&target, &manifest).await?,
             }
             let tables = staging.create().await?;
+            indexes::restore(&target, &tables).await?;
             let written = objects::write(&target, &contents, &tables).await?;
             objects::reserve_versions(&target, &tables, contents.safe_version()).await?;
             rights::restore_for_tables(&target, &tables).await?;

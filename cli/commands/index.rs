@@ -1,0 +1,230 @@
+//! `ramkeep index`: make, list and drop the indexes of a table.
+
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+use indicatif::{ProgressBar, ProgressFinish};
+use ramkeep_cli_support::connect::operation_failed;
+use ramkeep_cli_support::{Columns, ConnectArgs, CoordinatorClient, Failure, Printer};
+use ramkeep_client::{Error, Range, Table};
+use ramkeep_wire::coordinator::{Answer, Request};
+use ramkeep_wire::indexes::{BY_KEY, Indexes, SortedBy};
+use serde_json::{Value, json};
+
+/// Objects that are looked at to warn of a field that will not sort as expected.
+const SAMPLED: usize = 200;
+
+/// What to do with indexes.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum IndexArgs {
+    /// Index a field of a table's values, which are JSON objects, for `find`
+    ///
+    /// The table serves meanwhile, and the command waits until the index is built. Numbers sort by
+    /// their size, and texts by their bytes. Objects without the field are left out.
+    Create(CreateIndexArgs),
+    /// Show the indexes and the ordered tables
+    List(ListIndexesArgs),
+    /// Drop an index; the objects stay
+    Drop(IndexNameArgs),
+}
+
+/// Arguments that name an index.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct IndexNameArgs {
+    /// The table's name
+    table: String,
+    /// The index's name
+    name: String,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+/// Arguments of `index create`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct CreateIndexArgs {
+    #[command(flatten)]
+    index: IndexNameArgs,
+    /// The field, or the column of a loaded file [default: the index's name]
+    #[arg(long)]
+    field: Option<String>,
+    /// Take a text that is a number for that number, as a column of a CSV file needs it
+    #[arg(long)]
+    numeric: bool,
+}
+
+/// Arguments of `index list`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ListIndexesArgs {
+    /// Only those of this table
+    table: Option<String>,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+impl IndexArgs {
+    /// Runs the subcommand.
+    pub(crate) async fn run(&self, output: Printer) -> Result<(), Failure> {
+        match self {
+            Self::Create(args) => args.run(output).await,
+            Self::List(args) => args.run(output).await,
+            Self::Drop(IndexNameArgs {
+                table,
+                name,
+                connect,
+            }) => {
+                let dropped = connect.table(table).await?.drop_index(name).await;
+                connect.explain(table, dropped).await?;
+                let json = json!({ "table": table, "name": name, "dropped": true });
+                Ok(output.line(format!("index {name} of table {table} is dropped"), &json)?)
+            }
+        }
+    }
+}
+
+/// Waits until all masters have built an index. `probe` gives a range of it.
+pub(super) async fn until_built(probe: impl Fn() -> Range) -> Result<(), Error> {
+    let bar = ProgressBar::new_spinner().with_message("the masters sort their objects");
+    let bar = bar.with_finish(ProgressFinish::AndClear);
+    bar.enable_steady_tick(Duration::from_millis(200));
+    loop {
+        match probe().limit(1).next().await {
+            Some(Err(Error::Timeout { .. })) => {}
+            Some(Err(error)) => return Err(error),
+            Some(Ok(_)) | None => return Ok(()),
+        }
+    }
+}
+
+impl CreateIndexArgs {
+    async fn run(&self, output: Printer) -> Result<(), Failure> {
+        let IndexNameArgs { name, connect, .. } = &self.index;
+        let (table, began) = (connect.table(&self.index.table).await?, Instant::now());
+        let (field, of) = (self.field.as_ref().unwrap_or(name), table.name());
+        let before = connect.explain(of, table.indexes().await).await?;
+        let is_new = before.iter().all(|one| one.name != *name);
+        let made = match self.numeric {
+            true => table.create_numeric_index(name, field).await,
+            false => table.create_index(name, field).await,
+        };
+        connect.explain(of, made).await?;
+        match until_built(|| table.find_range(name, ..)).await {
+            Err(error @ Error::NoRoomForIndex) if is_new => {
+                connect.explain(of, table.drop_index(name).await).await?;
+                return Err(Failure::from(error).because("the new index is dropped"));
+            }
+            built => built.map_err(|error| {
+                operation_failed(of, &error).because("the index is made, and its build goes on")
+            })?,
+        }
+        if let Some((kind, text)) = self.doubt(&table, field).await {
+            output.warn(kind, &text);
+        }
+        let text = match is_new {
+            true => format!("index {name} of table {of} is created"),
+            false => format!("index {name} of table {of} exists already"),
+        };
+        let json = json!({
+            "table": of,
+            "name": name,
+            "field": field,
+            "numeric": self.numeric,
+            "created": is_new,
+            "seconds": began.elapsed().as_secs_f64(),
+        });
+        Ok(output.line(text, &json)?)
+    }
+
+    /// A warning if some of the table's objects suggest that the index is not what was meant.
+    async fn doubt(&self, table: &Table, field: &str) -> Option<(&'static str, String)> {
+        let (mut scan, mut values) = (table.scan(), Vec::new());
+        while values.len() < SAMPLED
+            && let Some(Ok((_, object))) = scan.next().await
+        {
+            values.push(serde_json::from_slice(&object.value).unwrap_or(Value::Null));
+        }
+        let fields = Vec::from_iter(values.iter().filter_map(|one| one.get(field)));
+        let filled = || fields.iter().filter(|one| one.as_str() != Some(""));
+        let is_number = |one: &&Value| one.as_str().is_some_and(|text| text.parse::<f64>().is_ok());
+        if fields.is_empty() {
+            let names = values
+                .first()?
+                .as_object()
+                .map(|all| Vec::from_iter(all.keys().cloned()));
+            let has = names.map_or("is no JSON object".to_owned(), |all| {
+                format!("has {}", all.join(", "))
+            });
+            let text = format!(
+                "none of {} objects has the field {field}; the first {has}",
+                values.len()
+            );
+            Some(("field_missing", text))
+        } else if !self.numeric && filled().next().is_some() && filled().all(is_number) {
+            let text = format!(
+                "the field {field} holds numbers as text, so 1000 comes before 200; for ranges of \
+                 numbers, drop the index and create it with --numeric"
+            );
+            Some(("numbers_as_text", text))
+        } else {
+            None
+        }
+    }
+}
+
+/// All indexes of a cluster. One of version 12 has none.
+pub(super) async fn all_indexes(coordinators: &CoordinatorClient) -> Result<Indexes, Failure> {
+    if coordinators.cluster_version() < Request::Indexes.since() {
+        return Ok(Indexes::default());
+    }
+    match coordinators.ask(&Request::Indexes).await?.answer {
+        Answer::Indexes(all) => Ok(all),
+        other => Err(Failure::unexpected(&other)),
+    }
+}
+
+impl ListIndexesArgs {
+    async fn run(&self, output: Printer) -> Result<(), Failure> {
+        let only = match &self.table {
+            Some(name) => Some(self.connect.table(name).await?.id()),
+            None => None,
+        };
+        let coordinators = CoordinatorClient::of(&self.connect)?;
+        let (tables, all) = (
+            coordinators.tables().await?,
+            all_indexes(&coordinators).await?,
+        );
+        let mut columns = Columns::new(["table", "index", "sorted by"]);
+        let (mut indexes, mut ordered) = (Vec::new(), Vec::new());
+        for table in tables
+            .iter()
+            .filter(|one| only.is_none_or(|id| id == one.table))
+        {
+            for (name, by) in all.of(table.table) {
+                let by = match by {
+                    SortedBy::Key => {
+                        ordered.push(&table.name);
+                        "the keys".to_owned()
+                    }
+                    SortedBy::Field {
+                        name: field,
+                        is_numeric,
+                    } => {
+                        let of = &table.name;
+                        indexes.push(json!({ "table": of, "name": name, "field": field, "numeric": is_numeric }));
+                        format!(
+                            "field {field}{}",
+                            if *is_numeric { ", numeric" } else { "" }
+                        )
+                    }
+                };
+                let name = if name == BY_KEY { "-" } else { name };
+                columns.row([table.name.clone(), name.to_owned(), by]);
+            }
+        }
+        let text = match indexes.len() + ordered.len() {
+            0 => "no indexes".to_owned(),
+            _ => columns.to_string(),
+        };
+        let json = json!({ "indexes": indexes, "ordered_tables": ordered });
+        Ok(output.line(text.trim_end(), &json)?)
+    }
+}

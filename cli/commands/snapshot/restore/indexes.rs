@@ -1,0 +1,23 @@
+//! Restores the indexes. They are made while their tables are empty, so the objects fill them, and a
+//! cluster that is too small for them refuses the restore.
+
+use super::Target;
+use super::staging::Staged;
+use ramkeep_cli_support::Failure;
+
+pub(super) async fn restore(target: &Target<'_>, tables: &[Staged<'_>]) -> Result<(), Failure> {
+    for Staged { wanted, table } in tables {
+        if wanted.saved.ordered {
+            let ordered = target.client.create_ordered_table(table.name()).await;
+            target.explain(wanted.name, ordered).await?;
+        }
+        for index in &wanted.saved.indexes {
+            let made = match index.numeric {
+                true => table.create_numeric_index(&index.name, &index.field).await,
+                false => table.create_index(&index.name, &index.field).await,
+            };
+            target.explain(wanted.name, made).await?;
+        }
+    }
+    Ok(())
+}
