@@ -141,7 +141,7 @@ impl BenchArgs {
     }
 
     /// Finds the table, or makes and fills it.
-    async fn prepare(&self) -> Result<BenchPlan, Failure> {
+    async fn prepare(&self, output: Printer) -> Result<BenchPlan, Failure> {
         let client = self.connect.client().await?;
         let table = match self.no_fill {
             true => client.table(&self.table).await,
@@ -154,12 +154,25 @@ impl BenchArgs {
             )),
             error => error.into(),
         })?;
+        let mut workload = self.workload;
+        if workload.has_ranges() {
+            match client.create_ordered_table(&self.table).await {
+                Err(why @ (Error::NeedsUpgrade { .. } | Error::Denied)) => {
+                    let text = format!(
+                        "scans stand in for ranges, because the table is not ordered: {why}"
+                    );
+                    output.warn("not_ordered", &text);
+                    workload = workload.without_ranges();
+                }
+                ordered => drop(ordered?),
+            }
+        }
         let plan = BenchPlan {
             coordinators: self.connect.addresses(),
             identity: self.connect.credentials.identity()?,
             table: table.id(),
             deadline: self.connect.deadline,
-            workload: self.workload,
+            workload,
             keys: self.keys,
             value_size: self.value_size,
             clients: self.clients,
@@ -190,7 +203,12 @@ impl BenchArgs {
             self.connect.coordinators = Some(cluster.addresses.clone());
         }
         let duration = Duration::from_secs(self.seconds);
-        let run = BenchRun::start(self.prepare().await?, self.warm_up, duration).await?;
+        let run = BenchRun::start(
+            self.prepare(Printer::new(global.json)).await?,
+            self.warm_up,
+            duration,
+        )
+        .await?;
         let cores = busy_cores(&run.measured, cluster.as_ref()).await;
         let report = BenchReport {
             workload: self.workload.name,

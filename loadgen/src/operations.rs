@@ -1,14 +1,17 @@
 //! The operations of one client: chooses them, gives them to its session, and checks the results.
 
 use std::collections::VecDeque;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use ramkeep_client::internal::RangeReader;
 use ramkeep_client::session::{CallId, ClientSession, NotStarted, OpId};
 use ramkeep_client::{Error, Operation, Outcome, Reject, ScanPosition};
 use ramkeep_rpc::Link;
 use ramkeep_wire::Micros;
+use ramkeep_wire::indexes::BY_KEY;
 
 use crate::driver::micros;
 use crate::keys::{KeyChooser, Random, key_text};
@@ -56,6 +59,8 @@ enum BenchRequest {
     Write(u64),
     /// From this position, with so many objects still wanted.
     Page(Box<(ScanPosition, usize)>),
+    /// With the operations of its round, except the last.
+    Range(Box<(RangeReader, Vec<OpId>)>),
 }
 
 /// The operations that one client has under way.
@@ -104,16 +109,21 @@ impl ClientOperations {
             if !session.is_over(self.running[at].0) {
                 continue;
             }
-            let (call, id, op) = self.running.swap_remove(at);
-            match session
-                .take(id)
-                .and_then(|outcome| self.after(&op, outcome))
-            {
-                Ok(Some(request)) => self
-                    .waiting
-                    .push_back((StartedOp { request, ..op }, deadline)),
-                Ok(None) if op.intended < schedule.measured.start => {}
-                Ok(None) => {
+            let (call, id, mut op) = self.running.swap_remove(at);
+            let last = session.take(id);
+            let goes_on = match &mut op.request {
+                BenchRequest::Range(range) => {
+                    let others = range.1.drain(..).map(|id| session.take(id));
+                    let taken = range.0.take(others.chain([last]).collect());
+                    taken.map(|_| !range.0.is_over())
+                }
+                _ => (last.and_then(|outcome| self.after(&op, outcome)))
+                    .map(|next| next.map(|next| op.request = next).is_some()),
+            };
+            match goes_on {
+                Ok(true) => self.waiting.push_back((op, deadline)),
+                Ok(false) if op.intended < schedule.measured.start => {}
+                Ok(false) => {
                     measured.done(op.action, now - op.intended, now > schedule.measured.end);
                 }
                 Err(error) => measured.failed(&error),
@@ -125,7 +135,7 @@ impl ClientOperations {
         }
         let ends = (micros(now), micros(deadline));
         while self.running.len() < self.shared.plan.depth {
-            let (op, until) = match self.waiting.pop_front() {
+            let (mut op, until) = match self.waiting.pop_front() {
                 Some(waiting) => waiting,
                 None => match schedule.start(now) {
                     Some(intended) => (self.choose(session, intended), deadline),
@@ -133,7 +143,7 @@ impl ClientOperations {
                 },
             };
             let call = session.open(false);
-            let refusal = match self.begin(session, call, &op.request, ends) {
+            let refusal = match self.begin(session, call, &mut op.request, ends) {
                 Ok(id) => {
                     self.running.push((call, id, op));
                     continue;
@@ -159,6 +169,12 @@ impl ClientOperations {
             BenchOp::Read | BenchOp::ReadModifyWrite => BenchRequest::Read(key),
             BenchOp::Update => BenchRequest::Write(key),
             BenchOp::Insert => BenchRequest::Write(newest.fetch_add(1, Relaxed) + 1),
+            BenchOp::Range => {
+                let bounds = (Bound::Included(key_text(key).to_vec()), Bound::Unbounded);
+                let mut reader = RangeReader::new(plan.table, BY_KEY, bounds);
+                reader.left = Some(1 + self.random.below(MAX_SCAN));
+                BenchRequest::Range(Box::new((reader, Vec::new())))
+            }
             BenchOp::Scan => {
                 let hash = session.key_hasher().hash(plan.table, &key_text(key));
                 let wanted = 1 + self.random.below(MAX_SCAN) as usize;
@@ -177,7 +193,7 @@ impl ClientOperations {
         &self,
         session: &mut ClientSession<Link>,
         call: CallId,
-        request: &BenchRequest,
+        request: &mut BenchRequest,
         (now, deadline): (Micros, Micros),
     ) -> Result<OpId, NotStarted> {
         let table = self.shared.plan.table;
@@ -196,6 +212,9 @@ impl ClientOperations {
                 table,
                 from: &page.0,
             },
+            BenchRequest::Range(range) => {
+                return begin_round(session, call, range, (now, deadline));
+            }
         };
         session.begin(now, call, operation, deadline)
     }
@@ -224,4 +243,23 @@ impl ClientOperations {
             _ => Ok(None),
         }
     }
+}
+
+/// Begins all operations of a range's round, or none. Returns the last.
+fn begin_round(
+    session: &mut ClientSession<Link>,
+    call: CallId,
+    (reader, begun): &mut (RangeReader, Vec<OpId>),
+    (now, deadline): (Micros, Micros),
+) -> Result<OpId, NotStarted> {
+    for operation in &reader.operations(session) {
+        match session.begin_any(now, call, operation.into(), deadline) {
+            Ok(op) => begun.push(op),
+            Err(refusal) => {
+                begun.drain(..).for_each(|op| session.cancel(op));
+                return Err(refusal);
+            }
+        }
+    }
+    Ok(begun.pop().expect("a round asks at least one master"))
 }

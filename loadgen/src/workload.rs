@@ -13,7 +13,9 @@ pub(crate) enum BenchOp {
     Update,
     /// Write a new key.
     Insert,
-    /// A page of objects from a key's hash on.
+    /// Some objects from a key on, in order.
+    Range,
+    /// Some objects from a key's hash on. It stands in for a range if the table cannot be ordered.
     Scan,
     /// Read a key, then write it.
     ReadModifyWrite,
@@ -28,7 +30,7 @@ impl BenchOp {
         match self {
             Self::Read => 0,
             Self::Update | Self::Insert => 1,
-            Self::Scan => 2,
+            Self::Range | Self::Scan => 2,
             Self::ReadModifyWrite => 3,
         }
     }
@@ -58,14 +60,14 @@ const fn mix(
 }
 
 const WORKLOADS: [OperationMix; 10] = {
-    use BenchOp::{Insert, Read, ReadModifyWrite, Scan, Update};
+    use BenchOp::{Insert, Range, Read, ReadModifyWrite, Update};
     use Distribution::{Latest, Uniform, Zipfian};
     [
         mix("a", Zipfian, (Read, 50), (Update, 50)),
         mix("b", Zipfian, (Read, 95), (Update, 5)),
         mix("c", Zipfian, (Read, 100), (Update, 0)),
         mix("d", Latest, (Read, 95), (Insert, 5)),
-        mix("e", Zipfian, (Scan, 95), (Insert, 5)),
+        mix("e", Zipfian, (Range, 95), (Insert, 5)),
         mix("f", Zipfian, (Read, 50), (ReadModifyWrite, 50)),
         mix("read", Uniform, (Read, 100), (Update, 0)),
         mix("write", Uniform, (Read, 0), (Update, 100)),
@@ -75,6 +77,16 @@ const WORKLOADS: [OperationMix; 10] = {
 };
 
 impl OperationMix {
+    pub(crate) fn has_ranges(&self) -> bool {
+        self.shares[0].0 == BenchOp::Range
+    }
+
+    /// The same mix for a table that is not ordered.
+    pub(crate) fn without_ranges(mut self) -> Self {
+        self.shares[0].0 = BenchOp::Scan;
+        self
+    }
+
     /// The next operation's kind.
     pub(crate) fn next(&self, random: &mut Random) -> BenchOp {
         let [(first, share), (second, _)] = self.shares;
