@@ -23,8 +23,8 @@ use clap::Subcommand;
 use ramkeep_cli_support::{Failure, FailureKind, Global, Printer, runtime};
 
 use crate::drills::{
-    all, churn, clients, cold, coordinator, corrupt, crash, cut, disk, expiry, load, outage, pause,
-    power, rejoin, rolling, scale, upgrade,
+    all, bank, churn, clients, cold, coordinator, corrupt, crash, cut, disk, expiry, load, outage,
+    pause, power, rejoin, rolling, scale, upgrade,
 };
 use crate::harness::report::Report;
 use crate::harness::testbed::Round;
@@ -67,6 +67,11 @@ pub enum DrillArgs {
     Rolling(rolling::RollingArgs),
     /// Add servers and remove others, and check that the masters become even while clients go on
     Scale(scale::ScaleArgs),
+    /// Transfer amounts by transactions while servers and clients are killed and tablets move
+    Bank(bank::BankArgs),
+    /// A client process of `drill bank`
+    #[command(hide = true)]
+    Teller(bank::teller::TellerArgs),
     /// Run the crash, corrupt and cold drills several times, and print one table
     All(all::AllArgs),
 }
@@ -138,6 +143,8 @@ impl DrillArgs {
             Self::Upgrade(args) => args.run(round).await,
             Self::Rolling(args) => args.run(round).await,
             Self::Scale(args) => args.run(round).await,
+            Self::Bank(args) => args.run(round).await,
+            Self::Teller(args) => args.run().await.map(|()| Report::new("teller")),
             Self::All(args) => args.run(round).await,
         }
     }

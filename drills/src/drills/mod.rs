@@ -1,6 +1,7 @@
 //! The drills: one module for each subcommand of `ramkeep drill`.
 
 pub(crate) mod all;
+pub(crate) mod bank;
 pub(crate) mod churn;
 pub(crate) mod clients;
 pub(crate) mod cold;
