@@ -1,0 +1,150 @@
+//! Transactions with two copies: the time of a commit beside that of a write, and transfers a second
+//! beside redis with `WATCH`, `MULTI` and `WAIT 2`.
+#![forbid(unsafe_code)]
+
+mod transfers;
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use clap::{Parser, value_parser};
+use ramkeep_benches::cluster::BenchCluster;
+use ramkeep_benches::process::Cores;
+use ramkeep_benches::{BenchResult, end, median, print_head, redis, short};
+use ramkeep_client::{Client, Table};
+
+use crate::transfers::Bank;
+
+/// Operations of each kind in a round of latencies.
+const TIMED: usize = 4_000;
+/// Before each of them, so that the decisions of the commit before it are out of the way.
+const REST: Duration = Duration::from_micros(200);
+const VALUE: [u8; 100] = [b'.'; 100];
+
+/// Measures commits and transfers. Needs redis-server on PATH.
+#[derive(Debug, Parser)]
+struct TransactionArgs {
+    /// How all of Ramkeep's processes talk: tcp, as redis does, or shm
+    #[arg(long, default_value = "tcp")]
+    transport: String,
+    /// Servers
+    #[arg(long, default_value_t = 4)]
+    servers: u32,
+    /// Rounds, in which the stores take turns; the tables show medians over them
+    #[arg(long, default_value_t = 5, value_parser = value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// Milliseconds of each turn of transfers
+    #[arg(long, default_value_t = 1_000)]
+    millis: u64,
+}
+
+fn main() -> ExitCode {
+    end("transactions", run(&TransactionArgs::parse()))
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn run(args: &TransactionArgs) -> BenchResult<()> {
+    let (
+        cores,
+        TransactionArgs {
+            transport, servers, ..
+        },
+    ) = (Cores::choose(false)?, args);
+    let flags = format!("--replicas 2 --prefault --servers {servers} --transport {transport}");
+    let cluster = BenchCluster::start(cores, &flags)?;
+    let builder = Client::builder().coordinators(&cluster.coordinators);
+    let client = builder.transport(transport.parse()?).connect().await?;
+    let table = client.create_table("accounts").await?;
+    latencies(&client, &table, args.rounds).await?;
+    let (address, _processes) = redis::start(cores, 2)?;
+    let banks = [Bank::Ramkeep(client, table), Bank::Redis(address)];
+    print_head(&[
+        "transfers a second",
+        "Ramkeep",
+        "redis",
+        "ratio",
+        "fewest of a task over the mean",
+    ]);
+    for (accounts, tasks) in [(100_000, 1), (100_000, 50), (100_000, 500), (2, 50)] {
+        let mut rounds = [Vec::new(), Vec::new()];
+        for _ in 0..args.rounds {
+            for (bank, rounds) in banks.iter().zip(&mut rounds) {
+                rounds.push(
+                    bank.measure(accounts, tasks, Duration::from_millis(args.millis))
+                        .await?,
+                );
+            }
+        }
+        let [own, other] = rounds
+            .each_ref()
+            .map(|all| median(all.iter().map(|one| one.rate)));
+        let [fair, theirs] = rounds
+            .each_ref()
+            .map(|all| median(all.iter().map(|one| one.fairness)));
+        let (ratio, own, other) = (own / other, short(own), short(other));
+        println!(
+            "| {accounts} accounts, {tasks} tasks | {own} | {other} | {ratio:.2} | {fair:.2}, redis {theirs:.2} |"
+        );
+    }
+    Ok(())
+}
+
+/// Pairs of keys whose masters differ.
+async fn pairs(client: &Client, table: &Table) -> BenchResult<Vec<[String; 2]>> {
+    let (map, hasher) = (client.tablet_map().await?, client.key_hasher());
+    let tablets = &map
+        .iter()
+        .find(|one| one.table == table.id())
+        .ok_or("no table")?
+        .tablets;
+    let owner = |key: &String| {
+        let hash = hasher.hash(table.id(), key.as_bytes());
+        tablets
+            .iter()
+            .find(|one| hash <= one.last)
+            .map(|one| one.owner)
+    };
+    let all = (0..).map(|number| [0, 1].map(|at| format!("pair{:016}", 2 * number + at)));
+    Ok(all
+        .filter(|[one, other]| owner(one) != owner(other))
+        .take(TIMED)
+        .collect())
+}
+
+async fn latencies(client: &Client, table: &Table, rounds: u32) -> BenchResult<()> {
+    let pairs = pairs(client, table).await?;
+    print_head(&["median, us", "one write", "commit of two keys", "ratio"]);
+    for (title, rest) in [
+        ("after a rest", REST),
+        ("one after the other", Duration::ZERO),
+    ] {
+        let mut medians = [Vec::new(), Vec::new()];
+        for commits in (0..rounds).flat_map(|_| [false, true]) {
+            let mut times = Vec::new();
+            for pair in &pairs {
+                let rested = Instant::now() + rest;
+                while Instant::now() < rested {
+                    table.read("rest").await?;
+                }
+                let began = Instant::now();
+                if commits {
+                    let mut transaction = client.transaction();
+                    pair.iter()
+                        .for_each(|key| transaction.write(table, key, VALUE));
+                    transaction.commit().await?;
+                } else {
+                    table.write(&pair[0], VALUE).await?;
+                }
+                times.push(began.elapsed().as_secs_f64() * 1e6);
+            }
+            medians[usize::from(commits)].push(median(times));
+        }
+        let [write, commit] = medians.map(median);
+        println!(
+            "| {title} | {write:.1} | {commit:.1} | {:.2} |",
+            commit / write
+        );
+    }
+    println!();
+    Ok(())
+}
