@@ -10,6 +10,12 @@ async fn main() -> Result<(), Error> {
     let swap = Reject::unless_version(version);
     flights.write_with("LH400", "delayed", swap).await?;
     println!("{:?}", flights.read("LH400").await?);
+
+    let rebook = client.transact(async |tx| {
+        tx.increment(&flights, "seats/LH400", 1).await?;
+        tx.increment(&flights, "seats/LH404", -1).await
+    });
+    rebook.await?; // both or neither
     Ok(())
 }
 

@@ -26,6 +26,8 @@ async fn with_a_runtime() -> Result<(), Error> {
     conditions(&flights).await?;
     times_to_live(&flights).await?;
     batches(&client.create_table("batches").await?).await?;
+    transactions(&client).await?;
+    ranges(&client).await?;
     deadlines(&flights).await
 }
 
@@ -76,6 +78,44 @@ async fn batches(flights: &Table) -> Result<(), Error> {
 
     let found = flights.multi_read(&["LH2", "none"]).await?;
     assert!(matches!(&found[..], [Some(second), None] if second.value == "b"));
+    Ok(())
+}
+
+async fn transactions(client: &Client) -> Result<(), Error> {
+    let accounts = client.create_table("accounts").await?;
+    accounts.increment("ada", 100).await?;
+    let transfer = client.transact(async |tx| {
+        let ada = tx.read(&accounts, "ada").await?;
+        if ada.and_then(|ada| ada.counter()) < Some(30) {
+            return Ok(false);
+        }
+        tx.increment(&accounts, "ada", -30).await?;
+        tx.increment(&accounts, "bob", 30).await?;
+        Ok::<_, Error>(true)
+    });
+    let is_paid = transfer.await?;
+
+    assert!(is_paid);
+    assert_eq!(accounts.increment("bob", 0).await?, 30);
+    Ok(())
+}
+
+async fn ranges(client: &Client) -> Result<(), Error> {
+    let events = client.create_ordered_table("events").await?;
+    events.write("2026-05-01/a", r#"{"gate":"A26"}"#).await?;
+    let mut newest = events.prefix("2026-05").reverse().limit(20);
+    while let Some(entry) = newest.next().await {
+        let (key, object) = entry?;
+        println!("{key:?} {:?}", object.value);
+    }
+    let position = newest.position(); // for `after`, on the next page
+
+    assert_eq!(position.unwrap().as_bytes(), b"2026-05-01/a");
+    events.create_index("by_gate", "gate").await?;
+    let at_the_gate = events.find("by_gate", "A26").next().await;
+    let in_the_hall = events.find_range("by_gate", "A".."B").next().await;
+
+    assert_eq!(at_the_gate.unwrap()?.0, in_the_hall.unwrap()?.0);
     Ok(())
 }
 

@@ -164,3 +164,91 @@ fn plain_names<L: Clone>(session: &mut ClientSession<L>) {
     let _: bool = ClientSession::has_connect_requests(session);
     let _: Option<CallId> = ClientSession::choose_poller(session);
 }
+
+async fn transactions(client: &Client, table: &Table, ttl: Duration) -> Result<(), Error> {
+    use ramkeep_client::{NewObject, Transaction};
+    let value = NewValue::Counter(1);
+    let mut tx: Transaction = Client::transaction(client);
+    let _: Option<Object> = send(Transaction::read(&mut tx, table, "k")).await?;
+    let _: Vec<Option<Object>> = send(Transaction::multi_read(&mut tx, table, &["k"])).await?;
+    let _: i64 = send(Transaction::increment(&mut tx, table, "k", -1)).await?;
+    let _: bool = send(Transaction::expire(&mut tx, table, "k", ttl)).await?;
+    let _: bool = send(Transaction::persist(&mut tx, table, "k")).await?;
+    let () = Transaction::write(&mut tx, table, "k", "v");
+    let () = Transaction::write_for(&mut tx, table, "k", "v", ttl);
+    let () = Transaction::put(&mut tx, table, "k", NewObject { value, ttl: None });
+    let () = Transaction::put_keeping_ttl(&mut tx, table, "k", value);
+    let () = Transaction::remove(&mut tx, table, "k");
+    shared(&tx);
+    let () = send(Transaction::commit(tx)).await?;
+    let (keys, bytes) = (limits::MAX_TRANSACTION_KEYS, limits::MAX_TRANSACTION_BYTES);
+    let _ = [Error::Conflict, Error::TransactionTooLarge { keys, bytes }];
+    let _: u64 = client.counters().conflicts;
+    send(Client::transact(client, async |tx| {
+        tx.read(table, "k").await.map(drop)
+    }))
+    .await
+}
+
+fn blocking_transactions(client: &BlockingClient, table: &BlockingTable) -> Result<(), Error> {
+    use ramkeep_client::NewObject;
+    use ramkeep_client::blocking::BlockingTransaction;
+    let (value, ttl) = (NewValue::Counter(1), Duration::ZERO);
+    let mut tx: BlockingTransaction = BlockingClient::transaction(client);
+    let _: Option<Object> = BlockingTransaction::read(&mut tx, table, "k")?;
+    let _: Vec<Option<Object>> = BlockingTransaction::multi_read(&mut tx, table, &["k"])?;
+    let _: i64 = BlockingTransaction::increment(&mut tx, table, "k", -1)?;
+    let _: bool = BlockingTransaction::expire(&mut tx, table, "k", ttl)?;
+    let _: bool = BlockingTransaction::persist(&mut tx, table, "k")?;
+    let () = BlockingTransaction::write(&mut tx, table, "k", "v");
+    let () = BlockingTransaction::write_for(&mut tx, table, "k", "v", ttl);
+    let () = BlockingTransaction::put(&mut tx, table, "k", NewObject { value, ttl: None });
+    let () = BlockingTransaction::put_keeping_ttl(&mut tx, table, "k", value);
+    let () = BlockingTransaction::remove(&mut tx, table, "k");
+    let () = BlockingTransaction::commit(tx)?;
+    BlockingClient::transact(client, |tx| tx.read(table, "k").map(drop))
+}
+
+async fn ranges(client: &Client, bounds: impl ramkeep_client::Bounds) -> Result<(), Error> {
+    use ramkeep_client::{IndexInfo, Range, RangePosition};
+    let table: Table = send(Client::create_ordered_table(client, "t")).await?;
+    let () = send(Table::create_index(&table, "i", "f")).await?;
+    let () = send(Table::create_numeric_index(&table, "i", "f")).await?;
+    let () = send(Table::drop_index(&table, "i")).await?;
+    let _: bool = send(Table::is_ordered(&table)).await?;
+    let all: Vec<IndexInfo> = send(Table::indexes(&table)).await?;
+    let _: (&String, &String, bool) = (&all[0].name, &all[0].field, all[0].is_numeric);
+    let _: [Range; 2] = [Table::prefix(&table, "k"), Table::find(&table, "i", "v")];
+    let _: [Range; 2] = [Table::find_range(&table, "i", "a"..="b"), table.range(..)];
+    let position: RangePosition = RangePosition::from_bytes("k");
+    let range = Range::reverse(Table::range(&table, bounds.into_pair()));
+    let mut range = Range::after(Range::limit(range, 1_u64), &position);
+    let _: Option<Result<(_, Object), Error>> = send(Range::next(&mut range)).await;
+    let _: Option<&[u8]> = Range::position(&range)
+        .as_ref()
+        .map(RangePosition::as_bytes);
+    let _ = [
+        Error::NotOrdered,
+        Error::IndexNotFound,
+        Error::NoRoomForIndex,
+    ];
+    Err(Error::InvalidIndex(String::new()))
+}
+
+fn blocking_ranges(client: &BlockingClient) -> Result<bool, Error> {
+    use ramkeep_client::blocking::BlockingRange;
+    use ramkeep_client::{IndexInfo, RangePosition};
+    let table: BlockingTable = BlockingClient::create_ordered_table(client, "t")?;
+    let () = BlockingTable::create_index(&table, "i", "f")?;
+    let () = BlockingTable::create_numeric_index(&table, "i", "f")?;
+    let () = BlockingTable::drop_index(&table, "i")?;
+    let _: Vec<IndexInfo> = BlockingTable::indexes(&table)?;
+    let _: BlockingRange = BlockingTable::prefix(&table, "k");
+    let _: BlockingRange = BlockingTable::find(&table, "i", "v");
+    let _: BlockingRange = BlockingTable::find_range(&table, "i", "a"..);
+    let range = BlockingRange::reverse(BlockingTable::range(&table, .."k"));
+    let position: Option<RangePosition> = BlockingRange::last_position(&range);
+    let range = BlockingRange::after(BlockingRange::limit(range, 1_u64), &position.unwrap());
+    let _: Vec<Result<(_, Object), Error>> = range.collect();
+    BlockingTable::is_ordered(&table)
+}

@@ -33,10 +33,11 @@ fn items_of(source: &str) -> Vec<String> {
     for line in source.lines() {
         let (inner, is_top) = (line.trim_start(), !line.starts_with(' '));
         let words = inner.split(' ');
-        let mut words = words.filter(|word| !["async", "const", "static", "fn"].contains(word));
+        let skipped = ["async", "const", "static", "fn", "block_on", "identity"];
+        let mut words = words.filter(|word| !skipped.contains(word));
         match (words.next(), words.next()) {
             (Some("}"), None) => (is_enum, is_in_macro) = (is_enum && !is_top, false),
-            (Some("blocking!"), _) => is_in_macro = true,
+            (Some("blocking!" | "on_table!"), _) => is_in_macro = true,
             _ if line.starts_with("impl") => {
                 owner = first_word(line.trim_end_matches(" {").rsplit(' ').next().unwrap());
             }
@@ -51,7 +52,7 @@ fn items_of(source: &str) -> Vec<String> {
                 items.push(first_word(name).to_owned());
             }
             (Some("pub"), Some(name)) => items.push(format!("{owner}::{}", first_word(name))),
-            (Some(name), _) if is_in_macro && inner.starts_with("fn ") => {
+            (Some(name), _) if is_in_macro && inner.contains("fn ") => {
                 items.push(format!("{owner}::{}", first_word(name)));
             }
             (Some(name), _)
@@ -71,6 +72,8 @@ fn items_below(directory: &Path) -> BTreeSet<String> {
     let paths = fs::read_dir(directory)
         .unwrap()
         .map(|one| one.unwrap().path());
+    // That module is hidden, and promises nothing.
+    let paths = paths.filter(|path| !path.ends_with("internal"));
     let items = paths.flat_map(|path| match path.is_dir() {
         true => Vec::from_iter(items_below(&path)),
         false => items_of(&fs::read_to_string(path).unwrap()),
@@ -105,7 +108,7 @@ fn every_public_item_is_in_a_program() {
     ] {
         assert!(items.contains(one_of_each_kind), "{items:?}");
     }
-    items.retain(|item| !is_named(item));
+    items.retain(|item| !is_named(item) && item != "AnyOperation::Internal");
     assert!(
         items.is_empty(),
         "use these in tests/interface/added.rs, written like this: {items:?}"

@@ -36,6 +36,12 @@ const HEALTHY: &str = "
     rm: t k
     load: rows.jsonl --table t
     scan: t
+    table create: t --ordered
+    put: t row {\"f\":\"x\"}
+    index create: t f
+    index list:
+    find: t f x
+    index drop: t f
     export: t exported.jsonl
     completions: bash
     man-pages: man

@@ -349,3 +349,21 @@ fn an_upgrade_drill_says_what_is_wrong_with_its_old_binary() {
         run(&["drill", "upgrade", "--from", from]).assert_failed(2, words);
     }
 }
+
+#[test]
+fn transfers_keep_their_total_through_kills_of_servers_and_clients_and_through_moves() {
+    let report = drill(&[
+        "bank",
+        "--transfers",
+        "300",
+        "--kills",
+        "2",
+        "--accounts",
+        "20",
+    ]);
+    assert_none(
+        &report,
+        &["wrong_totals", "lost_transfers", "miscounted_transfers"],
+    );
+    assert_some(&report, &["transfers", "audits", "conflicts"]);
+}

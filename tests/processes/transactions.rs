@@ -1,0 +1,159 @@
+//! Transactions of the async and the blocking client.
+
+use std::time::Duration;
+
+use ramkeep_client::limits::{MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS};
+use ramkeep_client::{Client, Error, Object, Table};
+use ramkeep_testkit::Cluster;
+use tokio::task::JoinSet;
+
+const HOUR: Duration = Duration::from_secs(3_600);
+/// A deadline that an overloaded machine keeps.
+const PATIENT: Duration = Duration::from_secs(60);
+
+async fn start() -> (Cluster, Client, Table) {
+    let cluster = Cluster::start().await.unwrap();
+    let client = cluster.client().with_deadline(PATIENT);
+    let table = client.create_table("t").await.unwrap();
+    (cluster, client, table)
+}
+
+fn number(object: &Option<Object>) -> i64 {
+    object.as_ref().and_then(Object::counter).unwrap_or(0)
+}
+
+#[test]
+fn a_transaction_reads_its_own_changes_and_commits_them_in_all_tables() -> Result<(), Error> {
+    let cluster = Cluster::start_blocking()?;
+    let client = cluster.blocking_client().with_deadline(PATIENT);
+    let (one, other) = (client.create_table("one")?, client.create_table("other")?);
+    one.write_for("n", "41", HOUR)?;
+    one.write("gone", "v")?;
+    other.write_for("kept", "v", HOUR)?;
+    let mut tx = client.transaction();
+    assert_eq!(tx.increment(&one, "n", 1)?, 42);
+    tx.remove(&one, "gone");
+    tx.write(&other, "new", "text");
+    assert!(tx.expire(&other, "new", HOUR)? && tx.persist(&other, "kept")?);
+    assert!(!tx.expire(&one, "gone", HOUR)?);
+    assert_eq!(tx.increment(&other, "new", 1), Err(Error::NotACounter));
+    assert!(tx.read(&one, "n")?.unwrap().ttl.is_some());
+    assert_eq!(other.read("new")?, None);
+    tx.commit()?;
+    cluster.crash_server_blocking()?;
+    let n = one.read("n")?.unwrap();
+    assert_eq!(
+        (n.counter(), n.ttl.is_some(), one.read("gone")?),
+        (Some(42), true, None)
+    );
+    let [new, kept] = ["new", "kept"].map(|key| other.read(key).unwrap().unwrap());
+    assert!(new.value == "text" && new.ttl.is_some() && kept.ttl.is_none());
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_error_of_the_closure_is_returned_only_for_a_state_that_existed() -> Result<(), Error> {
+    let (_cluster, client, table) = start().await;
+    let runs = std::cell::Cell::new(0);
+    let ended = client.transact(async |tx| {
+        runs.set(runs.get() + 1);
+        let a = tx.read(&table, "a").await?;
+        if runs.get() == 1 {
+            table.increment("a", 1).await?;
+            table.increment("b", 1).await?;
+        }
+        tx.write(&table, "c", "never");
+        match number(&a) == number(&tx.read(&table, "b").await?) {
+            true => Err::<(), _>(Error::Overflow),
+            false => Err(Error::NotACounter),
+        }
+    });
+    assert_eq!(ended.await, Err(Error::Overflow));
+    assert_eq!(
+        (
+            runs.get(),
+            client.counters().conflicts,
+            table.read("c").await?
+        ),
+        (2, 1, None)
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_transaction_at_its_limits_commits_and_one_beyond_them_changes_nothing() {
+    let (_cluster, client, table) = start().await;
+    let commit = async |keys: usize, bytes: usize| {
+        let mut tx = client.transaction();
+        (0..keys as u32).for_each(|key| tx.write(&table, key.to_le_bytes(), vec![1; bytes - 4]));
+        tx.commit().await
+    };
+    for (keys, each) in [
+        (MAX_TRANSACTION_KEYS + 1, 4),
+        (4, MAX_TRANSACTION_BYTES / 4 + 1),
+    ] {
+        let bytes = keys * each;
+        assert_eq!(
+            commit(keys, each).await,
+            Err(Error::TransactionTooLarge { keys, bytes })
+        );
+    }
+    assert_eq!(commit(2, 2 << 20).await, Err(Error::TooLarge));
+    assert!(table.scan().next().await.is_none());
+    assert_eq!(commit(4, MAX_TRANSACTION_BYTES / 4).await, Ok(()));
+    let last = (MAX_TRANSACTION_KEYS as u32 - 1).to_le_bytes();
+    let all = client.transact(async |tx| {
+        (0..MAX_TRANSACTION_KEYS as u32).for_each(|key| tx.write(&table, key.to_le_bytes(), "v"));
+        Ok::<_, Error>(())
+    });
+    assert_eq!(all.await, Ok(()));
+    assert!(table.read(last).await.unwrap().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn on_two_hot_keys_every_task_gets_through_and_all_changes_count_once() -> Result<(), Error> {
+    let (cluster, client, table) = start().await;
+    let mut tasks = JoinSet::new();
+    for task in 0..16 {
+        let (client, table) = (client.clone(), table.clone());
+        tasks.spawn(async move {
+            for _ in 0..20 {
+                if task == 0 {
+                    table.increment("a", 0).await?;
+                    continue;
+                }
+                let sum = client.transact(async |tx| {
+                    let a = tx.increment(&table, "a", 1).await?;
+                    Ok::<_, Error>(a + tx.increment(&table, "b", -1).await?)
+                });
+                assert_eq!(sum.await?, 0);
+            }
+            Ok::<_, Error>(())
+        });
+    }
+    cluster.crash_server().await?;
+    tasks
+        .join_all()
+        .await
+        .into_iter()
+        .collect::<Result<(), _>>()?;
+    assert_eq!(number(&table.read("a").await?), 15 * 20);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_dropped_table_or_one_of_another_cluster_fails_the_whole_commit() -> Result<(), Error> {
+    let ((_cluster, client, table), (_other, _, foreign)) = (start().await, start().await);
+    let dropped = client.create_table("dropped").await?;
+    client.drop_table("dropped").await?;
+    let commit = async |other| {
+        let mut tx = client.transaction();
+        tx.write(&table, "k", "v");
+        tx.write(other, "k", "v");
+        tx.commit().await
+    };
+    assert_eq!(commit(&dropped).await, Err(Error::TableNotFound));
+    assert!(matches!(commit(&foreign).await, Err(Error::Config(_))));
+    assert_eq!(table.read("k").await?, None);
+    Ok(())
+}
