@@ -233,7 +233,7 @@ impl<'a> Lock<'a> {
 /// A transaction's place among those that want the same keys. The oldest goes first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Priority {
-    /// Random, and the same in all tries. 0: the transaction has reserved nothing.
+    /// See [`Priority::ticket`]. It is the same in all tries. 0: the transaction has reserved nothing.
     pub ticket: u64,
     /// The time since its first try began.
     pub age: Duration,
@@ -244,7 +244,22 @@ fn write_micros(out: &mut Vec<u8>, time: Duration) {
     out.extend_from_slice(&micros.to_le_bytes());
 }
 
+/// The random bits of a ticket.
+const TICKET_BITS: u32 = 12;
+
 impl Priority {
+    /// The ticket of a transaction that began at this time of its client's clock.
+    #[must_use]
+    pub fn ticket(began: WallTime, random: u64) -> u64 {
+        (began.0 << TICKET_BITS | random >> (64 - TICKET_BITS)).max(1)
+    }
+
+    /// The time in its ticket.
+    #[must_use]
+    pub fn began(&self) -> Option<WallTime> {
+        (self.ticket != 0).then_some(WallTime(self.ticket >> TICKET_BITS))
+    }
+
     /// Appends it.
     pub fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.ticket.to_le_bytes());

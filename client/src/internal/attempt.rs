@@ -15,7 +15,7 @@ use ramkeep_wire::limits::{
     MAX_KEY, MAX_RESERVATION, MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS, MAX_VALUE,
 };
 use ramkeep_wire::transaction::{Change, Priority, Watch};
-use ramkeep_wire::{Micros, TableId, Version};
+use ramkeep_wire::{Micros, TableId, Version, WallTime};
 
 use super::EncodedOperation;
 use crate::error::Error;
@@ -315,8 +315,12 @@ impl Attempt {
     }
 
     /// Begins the next try after a conflict. The returned operations come first, and their results go
-    /// to [`Attempt::fetched`]. They may fail. `draw` gives a random number.
-    pub fn repeat(&mut self, now: Micros, draw: impl FnOnce() -> u64) -> Vec<EncodedOperation> {
+    /// to [`Attempt::fetched`]. They may fail. `draw` gives the wall clock and a random number.
+    pub fn repeat(
+        &mut self,
+        now: Micros,
+        draw: impl FnOnce() -> (WallTime, u64),
+    ) -> Vec<EncodedOperation> {
         let keys = std::mem::take(&mut self.keys);
         let took = now.since(std::mem::replace(&mut self.began.1, now));
         (self.conflicts, self.refused) = (self.conflicts + 1, None);
@@ -325,7 +329,9 @@ impl Attempt {
         }
         self.hold = (2 * took).clamp(LEAST_HOLD, MAX_RESERVATION);
         if self.ticket == 0 {
-            self.ticket = draw().max(1);
+            let ((wall, random), age) = (draw(), now.since(self.began.0));
+            let began = WallTime(wall.0.saturating_sub(age.as_micros() as u64));
+            self.ticket = Priority::ticket(began, random);
         }
         let used = keys.iter().filter(|(_, one)| one.is_used());
         used.map(|(place, _)| self.watch(now, place, false))

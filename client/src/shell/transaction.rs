@@ -268,7 +268,7 @@ impl Transaction {
             (Err(_), Some(cause)) if !commits => return Err(cause),
             (Err(error), _) => return Err(error),
         }
-        let draw = || getrandom::u64().unwrap_or_else(|_| clock::now().0);
+        let draw = || (clock::wall(), getrandom::u64().unwrap_or(0));
         let fetches = self.attempt.repeat(clock::now(), draw);
         for (fetch, result) in fetches.iter().zip(self.run(&fetches).await) {
             // The next try may not need the key. If it does, its own read reports the error.

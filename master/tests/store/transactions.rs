@@ -67,9 +67,14 @@ pub(crate) fn plain(store: &Store, op: Op, key: &[u8], value: &[u8]) -> Reply {
     call(store, &mut Connection::default(), ask(op, key, value))
 }
 
-fn watch(store: &Store, key: &[u8], ticket: u64, age: u64) -> Reply {
-    let (age, hold) = (Duration::from_millis(age), Duration::from_millis(100));
-    let (priority, validates, mut item) = (Priority { ticket, age }, false, Vec::new());
+fn watch(store: &Store, key: &[u8]) -> Reply {
+    reserve(store, key, Priority::default())
+}
+
+const NOW: WallTime = WallTime(10_000_000);
+
+fn reserve(store: &Store, key: &[u8], priority: Priority) -> Reply {
+    let (hold, validates, mut item) = (Duration::from_millis(100), false, Vec::new());
     let watch = Watch {
         priority,
         hold,
@@ -77,7 +82,7 @@ fn watch(store: &Store, key: &[u8], ticket: u64, age: u64) -> Reply {
     };
     watch.write(&mut item);
     let mut client = Connection {
-        wall: WallTime(10_000_000),
+        wall: NOW,
         ..Connection::default()
     };
     call(store, &mut client, ask(Op::Watch, key, &item))
@@ -96,7 +101,7 @@ fn a_key_that_is_locked_for_a_change_is_not_read_scanned_or_changed() {
     for op in [Op::Read, Op::Write, Op::Remove, Op::Touch] {
         assert_eq!(plain(&store, op, b"k", b"").status, Status::RetryLater);
     }
-    assert_eq!(watch(&store, b"k", 0, 0).status, Status::RetryLater);
+    assert_eq!(watch(&store, b"k").status, Status::RetryLater);
     let mut scanner = Connection::default();
     scanner.send(&store, &[ask(Op::Scan, b"", &everything())]);
     scanner.release(&store);
@@ -198,14 +203,14 @@ fn locks_and_commit_records_outlive_cleaning_and_crashes_and_a_commit_applies_on
 #[test]
 fn the_token_of_a_miss_changes_when_the_key_has_come_and_gone() {
     let store = filled();
-    let miss = watch(&store, b"none", 0, 0);
+    let miss = watch(&store, b"none");
     assert_eq!(
-        (miss.status, &watch(&store, b"none", 0, 0)),
+        (miss.status, &watch(&store, b"none")),
         (Status::Absent, &miss)
     );
     plain(&store, Op::Write, b"none", b"v");
     plain(&store, Op::Remove, b"none", b"");
-    assert_ne!(watch(&store, b"none", 0, 0), miss);
+    assert_ne!(watch(&store, b"none"), miss);
 }
 
 #[test]
@@ -260,17 +265,21 @@ fn a_table_is_dropped_only_without_records_and_takes_no_new_lock_meanwhile() {
 }
 
 #[test]
-fn the_oldest_that_wants_a_key_goes_first() {
+fn the_oldest_that_wants_a_key_goes_first_by_its_clients_clock_unless_that_is_far_off() {
     let store = filled();
-    assert_eq!(watch(&store, b"k", 1, 5).status, Status::Ok);
+    let place = |claimed: u64, age| {
+        let ticket = Priority::ticket(WallTime(NOW.0 - 1_000 * claimed), 0);
+        let age = Duration::from_millis(age);
+        let reply = reserve(&store, b"k", Priority { ticket, age });
+        (reply.status == Status::RetryLater).then_some(reply.version.0)
+    };
+    assert_eq!(place(5, 5), None);
+    assert_eq!(place(4, 6), Some(2));
+    assert_eq!(place(9, 1), None);
+    assert_eq!(place(3_001, 1), Some(4));
+    assert_eq!(place(4, 6), Some(3));
     assert_eq!(
-        watch(&store, b"k", 2, 1),
-        Reply::new(Status::RetryLater, 2, b"")
-    );
-    assert_eq!(watch(&store, b"k", 3, 9).status, Status::Ok);
-    assert_eq!(watch(&store, b"k", 2, 1).version, Version(3));
-    assert_eq!(
-        watch(&store, b"k", 0, 0).status,
+        watch(&store, b"k").status,
         Status::Ok,
         "a first try does not wait"
     );
@@ -287,5 +296,5 @@ planted::caught! {
     ramkeep_master::mutants::MISS_FORGETS_REMOVALS => the_token_of_a_miss_changes_when_the_key_has_come_and_gone,
     ramkeep_master::mutants::COMMIT_NEEDS_ROOM => a_commit_is_not_refused_when_memory_has_filled_since_its_prepare,
     ramkeep_master::mutants::DROP_IGNORES_LOCKS => a_table_is_dropped_only_without_records_and_takes_no_new_lock_meanwhile,
-    ramkeep_master::mutants::RESERVE_NOTHING => the_oldest_that_wants_a_key_goes_first,
+    ramkeep_master::mutants::RESERVE_NOTHING => the_oldest_that_wants_a_key_goes_first_by_its_clients_clock_unless_that_is_far_off,
 }

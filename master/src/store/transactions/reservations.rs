@@ -21,6 +21,8 @@ const MAX_RESERVATIONS: usize = 1 << 16;
 /// A transaction counts as at most this old when it first asks for a key. So a client that lies
 /// delays others by no more.
 const MAX_AGE: Duration = Duration::from_secs(5);
+/// A client's clock is corrected by multiples of so many microseconds.
+const SKEW_STEP: i128 = 100_000;
 /// The ticket that all mutations outside of transactions share.
 const PLAIN: u64 = 0;
 /// Their reservation outlasts the pause after which a client sends one again.
@@ -36,6 +38,17 @@ struct Reservation {
 /// Whether a time lies ahead, and the clock has not jumped back since it was set.
 fn is_ahead(until: WallTime, now: WallTime) -> bool {
     now < until && until <= now + MAX_RESERVATION
+}
+
+/// When a transaction began, by this master's clock. All masters should find the same order, or two
+/// transactions wait for each other until a reservation ends. So the client's time counts, unless it
+/// is far off.
+fn began(of: Priority, now: WallTime) -> WallTime {
+    let by_age = now.0.saturating_sub(of.age.min(MAX_AGE).as_micros() as u64);
+    let skew = of
+        .began()
+        .map_or(0, |claimed| i128::from(claimed.0) - i128::from(by_age));
+    WallTime(by_age.saturating_add_signed((skew % SKEW_STEP) as i64))
 }
 
 /// See the module.
@@ -61,9 +74,8 @@ impl Reservations {
         let all = self.by_ticket.range((place, 0)..=(place, u64::MAX));
         let all = all.filter(|(_, one)| is_ahead(one.until, now));
         let all = all.map(|((_, ticket), one)| (one.since, *ticket));
-        let began = WallTime(now.0.saturating_sub(of.age.min(MAX_AGE).as_micros() as u64));
         let own = all.clone().find(|(_, ticket)| *ticket == of.ticket);
-        let own = own.unwrap_or((began, of.ticket));
+        let own = own.unwrap_or((began(of, now), of.ticket));
         (own.0, all.filter(|other| *other < own).count())
     }
 
@@ -91,7 +103,7 @@ impl Reservations {
     ) -> bool {
         // One that has reserved nothing is not a plain mutation either.
         if priority.ticket == PLAIN {
-            priority.ticket = u64::MAX;
+            priority.ticket = Priority::ticket(began(priority, now), u64::MAX);
         }
         let is_first = self.rank(place, priority, now).1 == 0;
         if is_first {

@@ -84,7 +84,9 @@ impl Transacting {
             }
             Err(Error::Conflict) if now < desk.deadline => {
                 self.number = begin_try(desk.context);
-                let reserving = self.attempt.repeat(now, || desk.context.rng.bits());
+                let reserving = self
+                    .attempt
+                    .repeat(now, || (desk.context.wall(), desk.context.rng.bits()));
                 Ok(self.begin(desk, TryStage::Reserving, reserving))
             }
             ended => ended.map(|()| JobStep::Done),
