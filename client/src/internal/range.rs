@@ -200,8 +200,10 @@ impl RangeReader {
 
     fn end_round(&mut self) -> Vec<SortedEntry> {
         let mut found = std::mem::take(&mut self.found);
-        found.sort_by(|one, other| {
-            self.order((&one.prefix, &one.key).cmp(&(&other.prefix, &other.key)))
+        // Comparing empty slices can cost far more than comparing short ones.
+        found.sort_by(|one, other| match one.prefix.is_empty() {
+            true => self.order(one.key.cmp(&other.key)),
+            false => self.order((&one.prefix, &one.key).cmp(&(&other.prefix, &other.key))),
         });
         if let Some(until) = &self.until {
             let is_covered = |one: &SortedEntry| {

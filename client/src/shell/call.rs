@@ -194,11 +194,11 @@ impl Future for SingleCall<'_> {
         let mut state = ready!(this.shard.poll_call(state, turn, begun, cx));
         let result = state.session.take(*op);
         state.session.close(turn.call);
-        this.running = None;
         // The keys stay locked until the decisions arrive, and the caller may not come back soon.
         if let CallSubject::Commit(_) = this.subject {
-            this.shard.pump(&mut state, clock::now());
+            this.shard.send_after(&mut state, *turn);
         }
+        this.running = None;
         released(state, Poll::Ready(result))
     }
 }

@@ -112,6 +112,14 @@ impl Shard {
         Poll::Pending
     }
 
+    /// Sends what the answers of a call have caused. A lone call does so itself, as it has received them.
+    pub(super) fn send_after(&self, state: &mut ShardGuard<'_>, turn: Turn) {
+        match turn.stage {
+            TurnStage::Asleep => state.wake_driver(),
+            _ => self.pump(state, clock::now()),
+        }
+    }
+
     /// Whether this thread polls for answers, rather than sleep.
     pub(super) fn polls(&self, now: Micros) -> bool {
         match self.mode {
