@@ -157,3 +157,37 @@ async fn a_dropped_table_or_one_of_another_cluster_fails_the_whole_commit() -> R
     assert_eq!(table.read("k").await?, None);
     Ok(())
 }
+
+#[tokio::test]
+async fn a_drop_beside_transactions_ends_and_tears_none_in_other_tables() -> Result<(), Error> {
+    let (_cluster, client, table) = start().await;
+    for _ in 0..4 {
+        let (dropped, mut tasks) = (client.create_table("dropped").await?, JoinSet::new());
+        for task in 0..4_u8 {
+            let (client, tables) = (client.clone(), [dropped.clone(), table.clone()]);
+            tasks.spawn(async move {
+                let transfer = async |tx: &mut ramkeep_client::Transaction| {
+                    tx.write(&tables[0], [task, 0], "v");
+                    tx.write(&tables[0], [task, 1], "v");
+                    tx.increment(&tables[1], [task, 0], 1).await?;
+                    tx.increment(&tables[1], [task, 1], -1).await
+                };
+                while client.transact(transfer).await.is_ok() {}
+            });
+        }
+        while dropped.read([3, 1]).await?.is_none() {}
+        client.drop_table("dropped").await?;
+        tasks.join_all().await;
+    }
+    let keys = Vec::from_iter((0..8_u8).map(|at| [at / 2, at % 2]));
+    assert_eq!(
+        table
+            .multi_read(&keys)
+            .await?
+            .iter()
+            .map(number)
+            .sum::<i64>(),
+        0
+    );
+    Ok(())
+}

@@ -69,6 +69,13 @@ fn samples() -> Samples {
     all.add::<ramkeep_wire::moves::PullReply>("PullReply");
     all.add::<ramkeep_wire::moves::Recalled>("Recalled");
     all.add::<ramkeep_wire::moves::Balancing>("Balancing");
+    all.add::<ramkeep_wire::indexes::SortedBy>("SortedBy");
+    all.add::<ramkeep_wire::transaction::Participant>("Participant");
+    all.add::<ramkeep_wire::transaction::Vote>("Vote");
+    all.add::<ramkeep_wire::transaction::Votes>("Votes");
+    all.add::<ramkeep_wire::data::RangeRequest>("RangeRequest");
+    all.add::<ramkeep_wire::data::RangeHeader>("RangeHeader");
+    all.add::<std::ops::Bound<Vec<u8>>>("Bound");
     all.add::<paxos::Envelope>("paxos::Envelope");
     all.add::<paxos::Body>("paxos::Body");
     all.add::<paxos::Entry>("paxos::Entry");

@@ -337,12 +337,14 @@ pub enum Vote {
     Committed,
     /// It has no record, and will never be locked.
     Gone,
+    /// This master does not serve it.
+    Elsewhere,
 }
 
 /// The answer to a list of participants, which one master sends to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Votes {
-    /// In the order of the list. `None`: ask again, perhaps another master.
+    /// In the order of the list. `None`: ask again.
     pub votes: Vec<Option<Vote>>,
     /// The votes count once this master's log is durable up to here.
     pub at: LogPosition,

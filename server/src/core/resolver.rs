@@ -5,6 +5,8 @@
 //! 1. A vote counts only once a later answer of its master says that it is durable. The master
 //!    says so only under its lease, so it had not been replaced when it voted (SAFETY 67).
 //! 2. A table counts as dropped only by a map that was asked for after the record was found.
+//! 3. A tablet that is being dropped has no records once its master has let it go, or is dead. The
+//!    drop waits for this master, so this master cannot wait for the drop (SAFETY 71).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,7 +14,7 @@ use std::time::Duration;
 use ramkeep_master::core::Master;
 use ramkeep_master::store::MasterLease;
 use ramkeep_rpc::outbound::{CallRules, Calls, OutboundEnd, OutboundId, OutboundRules};
-use ramkeep_wire::coordinator::{MappedTable, Request, TabletMap, TabletState};
+use ramkeep_wire::coordinator::{MappedTable, Request, Tablet, TabletMap, TabletState};
 use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::limits::MAX_ITEMS;
 use ramkeep_wire::transaction::{Decision, Participant, RecordKind, Vote, Votes};
@@ -37,8 +39,16 @@ const CALLS: CallRules = CallRules {
 };
 
 type RecordId = (Participant, RecordKind);
-/// A record, and the place of one of its peers.
-type Question = (RecordId, usize);
+
+/// The question for the vote of a record's peer.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Question {
+    record: RecordId,
+    /// The peer's place.
+    at: usize,
+    /// Whether the peer's tablet was being dropped when it was asked.
+    is_dropping: bool,
+}
 
 /// An old record.
 #[derive(Debug)]
@@ -111,13 +121,12 @@ impl OldRecord {
 }
 
 impl KnownMap {
-    /// The master of a participant, if it has one now. `None` if the map lacks the table.
-    fn owner(&self, of: &Participant) -> Option<Option<ServerId>> {
+    /// The tablet of a participant, if a master may have it now. `None` if the map lacks the table.
+    fn tablet(&self, of: &Participant) -> Option<Option<&Tablet>> {
         let at = self.tables.binary_search_by_key(&of.table, |one| one.table);
         let tablets = &self.tables[at.ok()?].tablets;
         let tablet = tablets.get(tablets.partition_point(|one| one.last < of.hash));
-        let serves = |state| matches!(state, TabletState::Normal | TabletState::Dropping);
-        Some(tablet.filter(|one| serves(one.state)).map(|one| one.owner))
+        Some(tablet.filter(|one| matches!(one.state, TabletState::Normal | TabletState::Dropping)))
     }
 }
 
@@ -150,7 +159,7 @@ impl Resolver {
             all.into_iter().for_each(|server| self.disconnect(server));
             return self.early.clear();
         }
-        for (server, questions) in self.questions() {
+        for (server, questions) in self.questions(master) {
             self.ask(now, master, server, questions);
         }
         self.records.retain(|id, record| {
@@ -184,13 +193,25 @@ impl Resolver {
     }
 
     /// What to ask each master. One that has votes to confirm is asked nothing else.
-    fn questions(&mut self) -> BTreeMap<ServerId, Vec<Question>> {
+    fn questions(&mut self, master: &Master) -> BTreeMap<ServerId, Vec<Question>> {
         let mut all = BTreeMap::<_, Vec<_>>::new();
         for (id, record) in &mut self.records {
             let peers = record.peers.iter_mut().enumerate();
             for (at, (peer, vote)) in peers.filter(|(_, (_, vote))| vote.is_none()) {
-                match self.map.owner(peer) {
-                    Some(Some(owner)) => all.entry(owner).or_default().push((*id, at)),
+                let tablet = self.map.tablet(peer);
+                let is_dropping = tablet
+                    .flatten()
+                    .is_some_and(|one| one.state == TabletState::Dropping);
+                let question = Question {
+                    record: *id,
+                    at,
+                    is_dropping,
+                };
+                match tablet {
+                    Some(Some(one)) if is_dropping && master.addresses_of(one.owner).is_empty() => {
+                        *vote = Some(Vote::Gone)
+                    }
+                    Some(Some(one)) => all.entry(one.owner).or_default().push(question),
                     None if self.map.as_of > record.found => *vote = Some(Vote::Gone),
                     Some(None) | None => self.map.is_wanted = true,
                 }
@@ -203,7 +224,10 @@ impl Resolver {
 
     fn ask(&mut self, now: Micros, master: &Master, server: ServerId, mut all: Vec<Question>) {
         all.truncate(MAX_ITEMS);
-        let peers = Vec::from_iter(all.iter().map(|(id, at)| self.records[id].peers[*at].0));
+        let peers = Vec::from_iter(
+            all.iter()
+                .map(|one| self.records[&one.record].peers[one.at].0),
+        );
         if server == master.me() {
             return self.take_votes(server, all, votes_of(master, now, &peers));
         }
@@ -219,9 +243,15 @@ impl Resolver {
     }
 
     fn take_votes(&mut self, server: ServerId, questions: Vec<Question>, answer: Votes) {
-        self.map.is_wanted |= answer.votes.contains(&None);
+        self.map.is_wanted |= answer
+            .votes
+            .iter()
+            .any(|vote| matches!(vote, None | Some(Vote::Elsewhere)));
         let votes = questions.into_iter().zip(answer.votes);
-        let votes = votes.filter_map(|(question, vote)| Some((question, vote?)));
+        let votes = votes.filter_map(|(question, vote)| match vote? {
+            Vote::Elsewhere => question.is_dropping.then_some((question, Vote::Gone)),
+            vote => Some((question, vote)),
+        });
         let (at, votes) = (answer.at, Vec::from_iter(votes));
         let is_believed = mutants::BELIEVE_EARLY_VOTES.is_planted();
         let early = match self.early.remove(&server) {
@@ -235,9 +265,9 @@ impl Resolver {
                 return;
             }
         };
-        for ((id, at), vote) in early.votes {
-            if let Some(record) = self.records.get_mut(&id) {
-                record.peers[at].1 = Some(vote);
+        for (question, vote) in early.votes {
+            if let Some(record) = self.records.get_mut(&question.record) {
+                record.peers[question.at].1 = Some(vote);
             }
         }
     }
@@ -263,7 +293,7 @@ impl Resolver {
             tracing::warn!(
                 table = %own.table,
                 waits_for_table = %peer.table,
-                waits_for_server = self.map.owner(peer).flatten().map(|server| server.0),
+                waits_for_server = self.map.tablet(peer).flatten().map(|one| one.owner.0),
                 records = self.records.len(),
                 "keys stay locked until all tablets of their transactions are served; see `ramkeep status`"
             );
@@ -309,5 +339,63 @@ impl Resolver {
             map.version = page.version;
             page.apply_to(&mut map.tables);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ramkeep_wire::transaction::TransactionId;
+    use ramkeep_wire::{KeyHash, TableId};
+
+    use super::*;
+
+    /// What becomes of a lock whose primary's master gives these answers: a vote, whether its tablet
+    /// is being dropped, and how far the master's log is durable. Each vote is at position 9.
+    fn decision(answers: &[(Vote, bool, u64)]) -> Option<Decision> {
+        let participant = |index| Participant {
+            table: TableId(1),
+            hash: KeyHash(0),
+            transaction: TransactionId::default(),
+            index,
+        };
+        let (mut resolver, record) = (Resolver::new(0), (participant(1), RecordKind::Lock));
+        let (peers, found) = (vec![(participant(0), None)], Micros(0));
+        resolver.records.insert(record, OldRecord { peers, found });
+        for &(vote, is_dropping, durable) in answers {
+            let (votes, at, durable) = (vec![Some(vote)], LogPosition(9), LogPosition(durable));
+            let question = Question {
+                record,
+                at: 0,
+                is_dropping,
+            };
+            resolver.take_votes(ServerId(1), vec![question], Votes { votes, at, durable });
+        }
+        resolver.records.get_mut(&record)?.decision(record)
+    }
+
+    #[test]
+    fn a_vote_counts_when_a_later_answer_says_that_it_is_durable() {
+        let gone = |durable| (Vote::Gone, false, durable);
+        assert_eq!(decision(&[gone(9)]), None);
+        assert_eq!(decision(&[gone(9), gone(8)]), None);
+        assert_eq!(decision(&[gone(8), gone(9)]), Some(Decision::Abort));
+        assert_eq!(
+            decision(&[(Vote::Committed, false, 9); 2]),
+            Some(Decision::Commit)
+        );
+        assert_eq!(decision(&[(Vote::Locked, false, 9); 2]), None);
+    }
+
+    #[test]
+    fn a_key_that_its_master_does_not_serve_is_gone_only_if_it_is_being_dropped() {
+        assert_eq!(decision(&[(Vote::Elsewhere, false, 9); 2]), None);
+        assert_eq!(
+            decision(&[(Vote::Elsewhere, true, 9); 2]),
+            Some(Decision::Abort)
+        );
+    }
+
+    planted::caught! {
+        mutants::BELIEVE_EARLY_VOTES => a_vote_counts_when_a_later_answer_says_that_it_is_durable,
     }
 }

@@ -61,9 +61,9 @@ impl Store {
     pub fn votes(&self, participants: &[Participant]) -> Votes {
         let mut writer = self.writer();
         let (tablets, may_append) = (self.tablets(), self.write_refusal().is_none());
-        let vote = |one: &Participant| {
-            tablets.owned_at(one.table, &[], one.hash)?;
-            writer.vote(one, may_append)
+        let vote = |one: &Participant| match tablets.owned_at(one.table, &[], one.hash) {
+            Some(_) => writer.vote(one, may_append),
+            None => Some(Vote::Elsewhere),
         };
         Votes {
             votes: participants.iter().map(vote).collect(),
