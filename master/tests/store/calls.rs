@@ -62,10 +62,15 @@ pub(crate) fn recovered(store: &Store) -> Store {
 }
 
 fn recovered_knowing(store: &Store, ended: &[EndedClients]) -> Store {
-    let target = empty(200);
+    let (target, mut master) = (empty(200), MASTER);
+    each_entry(store, LogPosition(u64::MAX), |_, entry| {
+        if let Entry::SegmentHeader(header) = entry {
+            master = header.master;
+        }
+    });
     ended.iter().for_each(|page| target.clients_ended(page));
     let all = [lost(whole(TABLE), LogPosition::ZERO)];
-    let finished = recover(&target, &all, &log_of(store, MASTER));
+    let finished = recover(&target, &all, &log_of(store, master));
     let taken = RecoveredTablet {
         range: whole(TABLE),
         takeover: finished.takeover,

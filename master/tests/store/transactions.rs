@@ -9,14 +9,13 @@ use ramkeep_wire::transaction::{
     Change, Decision, Intent, Participant, Priority, RecordKind, TransactionId, Vote, Watch,
     write_peer,
 };
-use ramkeep_wire::{ClientId, KeyHash, KeyHasher, RpcId, TableId, Version, WallTime};
+use ramkeep_wire::{ClientId, KeyHash, KeyHasher, RpcId, SegmentId, TableId, Version, WallTime};
 
 use crate::calls::{call_of, recovered};
-use crate::cleaning::clean;
 use crate::durable::make_durable;
 use crate::expiry::call;
 use crate::scan::everything;
-use crate::support::{Connection, Reply, TABLE, ask, store};
+use crate::support::{Connection, Reply, TABLE, ask, segments, store};
 
 /// The primary of the first transaction of a client.
 pub(crate) fn participant(client: u64, key: &[u8]) -> Participant {
@@ -104,7 +103,7 @@ fn a_key_that_is_locked_for_a_change_is_not_read_scanned_or_changed() {
     assert_eq!(watch(&store, b"k").status, Status::RetryLater);
     let mut scanner = Connection::default();
     scanner.send(&store, &[ask(Op::Scan, b"", &everything())]);
-    scanner.release(&store);
+    (0..100).for_each(|_| scanner.release(&store));
     assert_eq!(
         scanner.replies()[&0].value.len(),
         8,
@@ -169,8 +168,7 @@ fn locks_and_commit_records_outlive_cleaning_and_crashes_and_a_commit_applies_on
     for _ in 0..400 {
         plain(&store, Op::Write, b"other", &[0; 200]);
     }
-    clean(&store, 8);
-    make_durable(&store);
+    assert!(segments(&store)[0] > SegmentId(1), "the lock was copied");
     let store = recovered(&store);
     assert_eq!(vote(&store, 1, b"k"), Some(Vote::Locked));
     assert!(
@@ -283,6 +281,28 @@ fn the_oldest_that_wants_a_key_goes_first_by_its_clients_clock_unless_that_is_fa
         Status::Ok,
         "a first try does not wait"
     );
+}
+
+#[test]
+fn a_plain_write_that_comes_again_late_is_still_before_younger_transactions() {
+    let (store, mut writer) = (filled(), Connection::default());
+    assert!(locks(&store, 1, b"k", Change::Write, b"new"));
+    let mut write = |wall| {
+        writer.wall = wall;
+        call(&store, &mut writer, ask(Op::Write, b"k", b"")).status
+    };
+    assert_eq!(write(WallTime(NOW.0 - 50_000)), Status::RetryLater);
+    decide(&store, 1, b"k", Decision::Commit);
+    let (ticket, age) = (
+        Priority::ticket(WallTime(NOW.0 - 9_000), 0),
+        Duration::from_millis(9),
+    );
+    assert_eq!(
+        reserve(&store, b"k", Priority { ticket, age }).status,
+        Status::RetryLater
+    );
+    assert_eq!(write(NOW), Status::Ok);
+    assert_eq!(write(WallTime(NOW.0 + 11_000)), Status::RetryLater);
 }
 
 planted::caught! {

@@ -25,8 +25,10 @@ const MAX_AGE: Duration = Duration::from_secs(5);
 const SKEW_STEP: i128 = 100_000;
 /// The ticket that all mutations outside of transactions share.
 const PLAIN: u64 = 0;
-/// Their reservation outlasts the pause after which a client sends one again.
-const PLAIN_HOLD: Duration = Duration::from_millis(10);
+/// They don't tell their age, so their reservation must outlast the time until one is sent again.
+const PLAIN_HOLD: Duration = Duration::from_millis(200);
+/// Once the first of them has run, the others have as long as it has waited, and at most this time.
+const PLAIN_TURN: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy, Debug)]
 struct Reservation {
@@ -131,7 +133,10 @@ impl Transactions {
             reservations.reserve(place, (plain, PLAIN_HOLD), now);
             return Err(RefusedOp(Status::RetryLater));
         }
-        reservations.end(place, PLAIN);
+        if let Some(own) = reservations.by_ticket.get_mut(&(place, PLAIN)) {
+            let waited = own.since.until(now).unwrap_or_default();
+            own.until = own.until.min(now + waited.min(PLAIN_TURN));
+        }
         Ok(())
     }
 }
