@@ -81,6 +81,11 @@ impl IndexArgs {
     }
 }
 
+/// Whether an index takes this text for a number.
+pub(super) fn is_number(text: &str) -> bool {
+    text.parse().is_ok_and(f64::is_finite)
+}
+
 /// Waits until all masters have built an index. `probe` gives a range of it.
 pub(super) async fn until_built(probe: impl Fn() -> Range) -> Result<(), Error> {
     let bar = ProgressBar::new_spinner().with_message("the masters sort their objects");
@@ -143,8 +148,11 @@ impl CreateIndexArgs {
             values.push(serde_json::from_slice(&object.value).unwrap_or(Value::Null));
         }
         let fields = Vec::from_iter(values.iter().filter_map(|one| one.get(field)));
-        let filled = || fields.iter().filter(|one| one.as_str() != Some(""));
-        let is_number = |one: &&Value| one.as_str().is_some_and(|text| text.parse::<f64>().is_ok());
+        let texts = fields.iter().filter_map(|one| one.as_str());
+        let texts = Vec::from_iter(texts.filter(|text| !text.is_empty()));
+        let other = texts.iter().find(|text| !is_number(text));
+        // Such as a postal code.
+        let is_code = |text: &&str| matches!(text.as_bytes(), [b'0', b'0'..=b'9', ..]);
         if fields.is_empty() {
             let names = values
                 .first()?
@@ -158,7 +166,13 @@ impl CreateIndexArgs {
                 values.len()
             );
             Some(("field_missing", text))
-        } else if !self.numeric && filled().next().is_some() && filled().all(is_number) {
+        } else if self.numeric {
+            let text = format!(
+                "the field {field} has {:?}, which is no number and is in no range of numbers",
+                other?
+            );
+            Some(("not_a_number", text))
+        } else if !texts.is_empty() && other.is_none() && !texts.iter().any(is_code) {
             let text = format!(
                 "the field {field} holds numbers as text, so 1000 comes before 200; for ranges of \
                  numbers, drop the index and create it with --numeric"

@@ -15,6 +15,8 @@ use ramkeep_cli_support::{ConnectArgs, Failure, Printer};
 use ramkeep_client::{Error, Object, Range, Scan, Table};
 use serde_json::json;
 
+use super::index::is_number;
+
 /// Arguments of `scan`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ScanArgs {
@@ -107,6 +109,25 @@ pub(crate) async fn scan(args: &ScanArgs, output: Printer) -> Result<(), Failure
 /// Prints objects as `scan` does, in the order of an index.
 pub(crate) async fn find(args: &FindArgs, output: Printer) -> Result<(), Failure> {
     let table = args.connect.table(&args.table).await?;
+    let bounds = args.range.from.iter().chain(&args.range.to);
+    if let Some(text) = bounds
+        .map(|one| one.to_string_lossy())
+        .find(|text| !is_number(text))
+    {
+        let all = args
+            .connect
+            .explain(&args.table, table.indexes().await)
+            .await?;
+        if all
+            .iter()
+            .any(|one| one.name == args.index && one.is_numeric)
+        {
+            output.warn(
+                "not_a_number",
+                &format!("{text:?} is no number, so only the fields that are none are searched"),
+            );
+        }
+    }
     let found = match &args.value {
         _ if args.index.is_empty() => return Err(Error::IndexNotFound.into()),
         Some(value) => table.find(&args.index, value.as_bytes()),

@@ -80,6 +80,11 @@ fn a_loaded_file_is_found_by_its_columns_also_after_a_move_and_a_restore() {
     keys("index drop z latitude");
     keys("index create z latitude --numeric");
     assert!(
+        run("find z latitude --from 5,5")
+            .stderr()
+            .contains("is no number")
+    );
+    assert!(
         run("index create z typo")
             .stderr()
             .contains("has the field typo")

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  the index of the keys  no prefix
-//!  a number               1 | the nearest f64, made sortable | what an integer has beyond that, i16
+//!  a number               1 | the nearest f64, made sortable | what an integer has beyond that
 //!  a text                 2 | its first bytes, with 0 as 0 255 | 0 0
 //! ```
 
@@ -20,7 +20,6 @@ use serde_json::value::RawValue;
 
 const NUMBER: u8 = 1;
 const TEXT: u8 = 2;
-const NUMBER_LEN: usize = 11;
 /// The longest prefix.
 pub(super) const MAX_PREFIX: usize = 3 + 2 * MAX_INDEXED_TEXT;
 
@@ -61,10 +60,22 @@ fn number(text: &[u8]) -> Option<Vec<u8>> {
     // The sum makes 0 of -0.
     let near = text.parse::<f64>().ok().filter(|one| one.is_finite())? + 0.0;
     let beyond = text.parse::<i128>().map_or(0, |exact| exact - near as i128);
-    let beyond = beyond.clamp(i16::MIN.into(), i16::MAX.into()) as i16;
-    let bits = near.to_bits() ^ if near < 0.0 { u64::MAX } else { 1 << 63 };
-    let beyond = beyond.cast_unsigned() ^ 1 << 15;
-    Some([&[NUMBER][..], &bits.to_be_bytes(), &beyond.to_be_bytes()].concat())
+    let bits = sortable(near);
+    let len = beyond_len(bits);
+    let beyond = beyond.wrapping_add(1 << (8 * len - 1)).to_be_bytes();
+    Some([&[NUMBER][..], &bits.to_be_bytes(), &beyond[16 - len..]].concat())
+}
+
+fn sortable(number: f64) -> u64 {
+    number.to_bits() ^ if number < 0.0 { u64::MAX } else { 1 << 63 }
+}
+
+/// The bytes for what an integer has beyond its nearest f64, which has these sortable bits.
+fn beyond_len(bits: u64) -> usize {
+    match (sortable(-1e20)..=sortable(1e20)).contains(&bits) {
+        true => 2,
+        false => 10,
+    }
 }
 
 fn text(bytes: &[u8]) -> Vec<u8> {
@@ -102,7 +113,9 @@ pub(super) fn sort_key<'k>(by: &SortedBy, key: &'k [u8], value: &[u8]) -> Option
 pub(super) fn split<'k>(by: &SortedBy, sort_key: &'k [u8]) -> (&'k [u8], &'k [u8]) {
     let len = match (by, sort_key) {
         (SortedBy::Key, _) => 0,
-        (_, [NUMBER, ..]) => NUMBER_LEN,
+        (_, [NUMBER, rest @ ..]) => {
+            9 + beyond_len(u64::from_be_bytes(*rest.first_chunk().unwrap_or(&[0; 8])))
+        }
         _ => 2 + sort_key.windows(2).take_while(|two| two != &[0, 0]).count(),
     };
     sort_key.split_at(len)
@@ -203,7 +216,8 @@ mod tests {
 
     #[test]
     fn numbers_come_by_size_and_then_texts_by_their_bytes() {
-        let numbers = "-1e9 -2 -0.5 0 1e-3 9 10 9007199254740992 9007199254740993 1e30";
+        let numbers = "-1e9 -2 -0.5 0 1e-3 9 10 9007199254740992 9007199254740993 \
+            8901260123456789012345 8901260123456789012346 8901260123456789099999 1e30";
         let texts = r#""" "\u0000" "\u0000a" "10" "9" "a" "a\u0000" "ab" false true "é""#;
         let fields = numbers.split(' ').chain(texts.split(' '));
         let keys = Vec::from_iter(fields.map(|field| of(field, false).expect(field)));
