@@ -504,15 +504,13 @@ fn seeds_catch_the_faults_of_expiry() {
 
 /// Faults that need tellers, each with the seed at which the search begins.
 const OF_TRANSACTIONS: &[(Mutant, u64)] = &[
-    (master::READ_IGNORES_LOCK, 0),
+    (master::READ_IGNORES_LOCK, 2),
     (master::WRITE_IGNORES_LOCK, 0),
     (master::SCAN_IGNORES_LOCKS, 0),
-    (master::READS_TAKE_NO_LOCK, 0),
-    (master::GONE_WITHOUT_VETO, 0),
-    (master::COMMIT_LEAVES_NO_RECORD, 0),
-    (server::BELIEVE_EARLY_VOTES, 0),
+    (master::READS_TAKE_NO_LOCK, 7),
+    (master::GONE_WITHOUT_VETO, 29),
+    (master::COMMIT_LEAVES_NO_RECORD, 34),
     (ramkeep_client::mutants::SKIP_VALIDATION, 0),
-    (ramkeep_client::mutants::FORGET_BEFORE_DURABLE, 0),
     (snapshot::READER_IGNORES_LOCKS, 0),
 ];
 

@@ -66,6 +66,16 @@ pub(super) struct EndedStep {
     pub(super) result: Result<Outcome, Error>,
 }
 
+impl OpenCommit {
+    /// Takes the result of a commit's decision for one key. Returns the decision that is due.
+    fn take_receipt(&mut self, is_durable: bool) -> Option<Decision> {
+        self.is_in_doubt |= !is_durable;
+        let are_durable = self.left == 0 && !self.is_in_doubt;
+        let forgets = are_durable || mutants::FORGET_BEFORE_DURABLE.is_planted();
+        (forgets && self.keys.len() > 1).then_some(Decision::Forget)
+    }
+}
+
 impl Prepares {
     /// The most bytes that its items take.
     pub(crate) fn bytes(&self) -> usize {
@@ -215,10 +225,7 @@ impl<L: Clone> ClientSession<L> {
         let (id, key) = (step.of.0, &mut commit.keys[usize::from(step.of.1)]);
         commit.left -= 1;
         if commit.decision.is_some() {
-            commit.is_in_doubt |= step.result.is_err();
-            let is_durable = commit.left == 0 && !commit.is_in_doubt;
-            let forgets = is_durable || mutants::FORGET_BEFORE_DURABLE.is_planted();
-            return (forgets && commit.keys.len() > 1).then_some(Decision::Forget);
+            return commit.take_receipt(step.result.is_ok());
         }
         (key.prepare, key.may_be_locked) = (None, step.result.is_ok());
         match step.result {
@@ -291,5 +298,43 @@ fn item<'a>(op: Op, table: TableId, key: &'a [u8], value: &'a [u8]) -> Item<'a> 
         key,
         value,
         attributes: Attributes::NONE,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commit_records_are_dropped_only_when_every_key_has_the_decision_durably() {
+        let decisions = |receipts: [bool; 2]| {
+            let (table, hash, prepare, may_be_locked) = (TableId(1), KeyHash(0), None, true);
+            let mut commit = OpenCommit {
+                keys: vec![
+                    CommitKey {
+                        table,
+                        hash,
+                        prepare,
+                        may_be_locked
+                    };
+                    2
+                ],
+                first: RpcId(1),
+                lease: ClientLease::NONE,
+                decision: Some(Decision::Commit),
+                left: 2,
+                is_in_doubt: false,
+            };
+            receipts.map(|is_durable| {
+                commit.left -= 1;
+                commit.take_receipt(is_durable)
+            })
+        };
+        assert_eq!(decisions([true, true]), [None, Some(Decision::Forget)]);
+        assert_eq!(decisions([false, true]), [None, None]);
+    }
+
+    planted::caught! {
+        mutants::FORGET_BEFORE_DURABLE => commit_records_are_dropped_only_when_every_key_has_the_decision_durably,
     }
 }

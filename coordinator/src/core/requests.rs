@@ -124,15 +124,8 @@ impl Coordinator {
 
     /// Proposes the command for a request. `user` is set if the sender's rights must be checked.
     pub(super) fn propose_request(&mut self, token: u64, user: Option<String>, request: Request) {
-        if let Err(why) = fits(&request) {
+        if let Err(why) = self.may_propose(&request) {
             return self.refuse(token, why);
-        }
-        if request.since() > self.state.cluster_version() {
-            let why = "the cluster version is too low for that; see `ramkeep upgrade`";
-            return self.refuse(token, Refused::Invalid(why.into()));
-        }
-        if !self.consensus.has_room() || self.backlog.is_full() {
-            return self.refuse(token, Refused::Limit("commands under way".into()));
         }
         let command = match request {
             Request::Enlist(request) => self.enlistment(request),
@@ -194,6 +187,18 @@ impl Coordinator {
             _ => return self.refuse(token, Refused::Invalid("this needs no command".into())),
         };
         self.propose(&command, Origin::Request(token));
+    }
+
+    fn may_propose(&self, request: &Request) -> Result<(), Refused> {
+        fits(request)?;
+        if request.since() > self.state.cluster_version() {
+            let why = "the cluster version is too low for that; see `ramkeep upgrade`";
+            return Err(Refused::Invalid(why.into()));
+        }
+        match self.consensus.has_room() && !self.backlog.is_full() {
+            true => Ok(()),
+            false => Err(Refused::Limit("commands under way".into())),
+        }
     }
 
     pub(super) fn create_table(&mut self, token: u64, name: String, by: Principal) {

@@ -129,9 +129,7 @@ impl State {
             Command::ServerReady { server } => self.server_ready(*server),
             Command::CreateTable { name, by } => self.create_table_once(name, by),
             Command::TabletsTaken { owner, taken } => self.tablets_taken(*owner, taken),
-            Command::DropTable { name, by } => {
-                self.run_once(by, true, |state| state.drop_table(name, by))
-            }
+            Command::DropTable { name, by } => self.drop_table_once(name, by),
             Command::TableDropped { table, owner } => self.tables_dropped(*owner, &[*table]),
             Command::RecordEpoch {
                 master,
@@ -160,13 +158,9 @@ impl State {
             } => self.partition_recovered(*master, *attempt, *by, taken),
             Command::AcceptLoss(accepted) => self.accept_loss(accepted),
             Command::GiveUpPlan { master, end } => self.replace_plan(*master, end),
-            Command::GiveBackPartition { master, attempt } => {
-                self.give_back_partition(*master, *attempt)
-            }
+            &Command::GiveBackPartition { master, attempt } => self.give_back(master, attempt),
             Command::TablesDropped { owner, tables } => self.tables_dropped(*owner, tables),
-            Command::ChangeAccess { change, by } => {
-                self.run_once(by, true, |state| state.change_access(change, by))
-            }
+            Command::ChangeAccess { change, by } => self.change_access_once(change, by),
             Command::Block { who, blocked } => self.block(who, *blocked),
             Command::SetQuota { table, bytes } => self.set_quota(*table, *bytes),
             Command::RenameTables(names) => self.rename_tables(names),
@@ -285,6 +279,14 @@ impl State {
 
     fn list_changed(&mut self) {
         self.list_version.0 += 1;
+    }
+
+    fn drop_table_once(&mut self, name: &str, by: &Principal) -> CommandOutcome {
+        self.run_once(by, true, |state| state.drop_table(name, by))
+    }
+
+    fn change_access_once(&mut self, change: &AccessChange, by: &Principal) -> CommandOutcome {
+        self.run_once(by, true, |state| state.change_access(change, by))
     }
 
     fn map_changed(&mut self) {

@@ -297,7 +297,7 @@ impl State {
     }
 
     /// A partition's tablets are down again, to be planned anew.
-    pub(super) fn give_back_partition(&mut self, master: ServerId, attempt: u32) -> CommandOutcome {
+    pub(super) fn give_back(&mut self, master: ServerId, attempt: u32) -> CommandOutcome {
         let record = self.recoveries.by_master.get_mut(&master);
         let parts = &mut record.ok_or(Refused::Unknown)?.partitions;
         let Some(at) = parts.iter().position(|part| part.attempt == attempt) else {

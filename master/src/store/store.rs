@@ -127,6 +127,19 @@ pub struct Store {
     writer: CachePadded<Mutex<Writer>>,
 }
 
+/// The segments that a log with this memory can have.
+fn slots_for(memory: u64, segment_size: u64) -> u32 {
+    let (wanted, most) = (memory / segment_size, most_segments(segment_size as usize));
+    if wanted > most as u64 {
+        tracing::warn!(
+            memory,
+            used = most as u64 * segment_size,
+            "the log cannot use all memory; create the cluster with a larger --segment-size"
+        );
+    }
+    wanted.min(most as u64) as u32
+}
+
 impl Store {
     /// An empty store that owns nothing.
     ///
@@ -134,18 +147,7 @@ impl Store {
     /// If the budget is too small, or the system has no address space for it.
     pub fn new(config: StoreConfig) -> Result<Self, StoreError> {
         let segment_size = u64::from(config.segment_size.clamp(1, SEGMENT_SIZE as u32));
-        let (wanted, most) = (
-            config.memory / segment_size,
-            most_segments(segment_size as usize),
-        );
-        if wanted > most as u64 {
-            tracing::warn!(
-                memory = config.memory,
-                used = most as u64 * segment_size,
-                "the log cannot use all memory; create the cluster with a larger --segment-size"
-            );
-        }
-        let slots = wanted.min(most as u64) as u32;
+        let slots = slots_for(config.memory, segment_size);
         let buckets = config.memory / INDEX_SHARE / size_of::<ramkeep_memory::CacheLine>() as u64;
         let (index, index_writer) = Index::new(usize::try_from(buckets).unwrap_or(usize::MAX))?;
         let least = index.bytes() + LEAST_SEGMENTS as u64 * segment_size;

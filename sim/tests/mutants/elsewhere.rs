@@ -5,6 +5,14 @@ use super::{Mutant, backup, control, coordinator, master, rpc, server, snapshot}
 /// Faults that whole runs don't show, with where they are caught instead.
 pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     (
+        ramkeep_client::mutants::FORGET_BEFORE_DURABLE,
+        "client/src/session/commits.rs: a client seldom dies between two decisions",
+    ),
+    (
+        server::BELIEVE_EARLY_VOTES,
+        "server/src/core/resolver.rs: a master seldom dies between its vote and the next append",
+    ),
+    (
         master::LOCKED_KEY_EXPIRES,
         "master/tests/store/transactions.rs: tellers give no times to live",
     ),
