@@ -209,7 +209,7 @@ impl Resolver {
                 };
                 match tablet {
                     Some(Some(one)) if is_dropping && master.addresses_of(one.owner).is_empty() => {
-                        *vote = Some(Vote::Gone)
+                        *vote = Some(Vote::Gone);
                     }
                     Some(Some(one)) => all.entry(one.owner).or_default().push(question),
                     None if self.map.as_of > record.found => *vote = Some(Vote::Gone),
