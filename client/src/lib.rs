@@ -79,7 +79,7 @@ mod shell;
 pub use counters::Counters;
 pub use error::Error;
 pub use operations::{AnyOperation, RestoredObject};
-pub use position::ScanPosition;
+pub use position::{RangePosition, ScanPosition};
 #[cfg(feature = "shell")]
 pub use ramkeep_rpc::{PollMode, Transport};
 pub use ramkeep_wire::access::{AccessChange, Rights, Scope};
@@ -87,7 +87,6 @@ pub use ramkeep_wire::coordinator::{ClusterStatus, MappedTable};
 pub use ramkeep_wire::{TableId, Version};
 #[cfg(feature = "shell")]
 pub use shell::{
-    Bounds, Builder, Client, IndexInfo, Range, RangePosition, Scan, Table, TableInfo, Transaction,
-    blocking,
+    Bounds, Builder, Client, IndexInfo, Range, Scan, Table, TableInfo, Transaction, blocking,
 };
 pub use types::{NewObject, NewValue, Object, Operation, Outcome, Page, Reject};

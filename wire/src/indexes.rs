@@ -45,6 +45,13 @@ pub fn check_index(name: &str, by: Option<&SortedBy>) -> Result<(), String> {
     }
 }
 
+/// The first string above all that begin with `prefix`. `None` if no byte of it is below 255.
+#[must_use]
+pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
+    let at = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
+    Some([&prefix[..at], &[prefix[at] + 1]].concat())
+}
+
 /// All indexes of a cluster, by table and name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Indexes(BTreeMap<(TableId, String), SortedBy>);

@@ -25,12 +25,11 @@ use ramkeep_wire::coordinator::{ClusterStatus, MappedTable};
 use ramkeep_wire::{TableId, Version};
 
 use super::park::block_on;
-use super::{
-    Bounds, Builder, Client, IndexInfo, Range, RangePosition, Scan, Table, TableInfo, Transaction,
-};
+use super::{Bounds, Builder, Client, IndexInfo, Range, Scan, Table, TableInfo, Transaction};
 use crate::counters::Counters;
 use crate::error::Error;
 use crate::operations::RestoredObject;
+use crate::position::RangePosition;
 use crate::types::{NewObject, NewValue, Object, Reject};
 
 /// Defines methods that wait for the async methods of the same names.
@@ -238,29 +237,6 @@ impl Iterator for BlockingScan {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use std::fs;
-
-    #[test]
-    fn every_method_of_a_table_has_a_blocking_form() {
-        let files = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/shell/table")).unwrap();
-        let source: String = files
-            .map(|file| fs::read_to_string(file.unwrap().path()).unwrap())
-            .collect();
-        let name = |line| match str::split_once(line, " fn ")? {
-            ("    pub" | "    pub async", rest) => rest.split(['(', '<']).next(),
-            _ => None,
-        };
-        let names: Vec<&str> = source.lines().filter_map(name).collect();
-        assert!(names.contains(&"read") && names.contains(&"multi_read"));
-        for name in names {
-            let is_there = |end| include_str!("blocking.rs").contains(&format!("fn {name}{end}"));
-            assert!(is_there('(') || is_there('<'), "{name}");
-        }
-    }
-}
-
 /// A [`Range`] as an iterator. After an error it tries the same page again, so a loop that skips
 /// errors may never end.
 #[derive(Debug)]
@@ -330,5 +306,34 @@ impl BlockingTransaction {
     /// Waits for [`Transaction::commit`].
     pub fn commit(self) -> Result<(), Error> {
         block_on(self.0.commit())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    #[test]
+    fn every_method_of_a_table_has_a_blocking_form() {
+        let files = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/shell/table")).unwrap();
+        let source: String = files
+            .map(|file| fs::read_to_string(file.unwrap().path()).unwrap())
+            .collect();
+        let name = |line| match str::split_once(line, " fn ")? {
+            ("    pub" | "    pub async", rest) => rest.split(['(', '<']).next(),
+            _ => None,
+        };
+        let names: Vec<&str> = source.lines().filter_map(name).collect();
+        assert!(names.contains(&"read") && names.contains(&"multi_read"));
+        for name in names {
+            // An iterator has a `position` of its own.
+            let name = if name == "position" {
+                "last_position"
+            } else {
+                name
+            };
+            let is_there = |end| include_str!("blocking.rs").contains(&format!("fn {name}{end}"));
+            assert!(is_there('(') || is_there('<'), "{name}");
+        }
     }
 }

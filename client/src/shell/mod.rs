@@ -33,5 +33,5 @@ mod watchdog;
 
 pub use builder::Builder;
 pub use client::{Client, TableInfo};
-pub use table::{Bounds, IndexInfo, Range, RangePosition, Scan, Table};
+pub use table::{Bounds, IndexInfo, Range, Scan, Table};
 pub use transaction::Transaction;

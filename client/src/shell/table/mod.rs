@@ -12,7 +12,7 @@ use std::time::Duration;
 use ramkeep_wire::{TableId, Version};
 
 pub use self::indexes::IndexInfo;
-pub use self::range::{Bounds, Range, RangePosition};
+pub use self::range::{Bounds, Range};
 pub use self::scan::Scan;
 use super::call::{run_single, unexpected};
 use super::shard::Shard;

@@ -7,12 +7,13 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_core::Stream;
-use ramkeep_wire::indexes::BY_KEY;
+use ramkeep_wire::indexes::{BY_KEY, prefix_end};
 use ramkeep_wire::limits::MAX_INDEXED_TEXT;
 
 use super::Table;
 use crate::error::Error;
 use crate::internal::{RangeReader, SortedEntry};
+use crate::position::RangePosition;
 use crate::shell::call::run_batch;
 use crate::types::{Object, Outcome};
 
@@ -47,23 +48,6 @@ bounds!(
 impl Bounds for ops::RangeFull {
     fn into_pair(self) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
         (Bound::Unbounded, Bound::Unbounded)
-    }
-}
-
-/// The place of an object in a range. Its bytes can be stored, and used by another client.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RangePosition(Vec<u8>);
-
-impl RangePosition {
-    /// The position that had these bytes. In an ordered table they are the key.
-    pub fn from_bytes(bytes: impl Into<Vec<u8>>) -> Self {
-        Self(bytes.into())
-    }
-
-    /// Its bytes.
-    #[must_use]
-    pub fn as_bytes(&self) -> &[u8] {
-        &self.0
     }
 }
 
@@ -104,13 +88,11 @@ impl Table {
 
     /// The objects of an ordered table whose keys begin with `prefix`, in order.
     pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> Range {
-        let (first, mut end) = (prefix.as_ref().to_vec(), prefix.as_ref().to_vec());
-        while end.pop_if(|last| *last == u8::MAX).is_some() {}
-        let Some(last) = end.last_mut() else {
-            return self.range(first..);
-        };
-        *last += 1;
-        self.range(first..end)
+        let first = prefix.as_ref().to_vec();
+        match prefix_end(&first) {
+            Some(end) => self.range(first..end),
+            None => self.range(first..),
+        }
     }
 
     /// The objects whose field in this index is `value`, in the order of their keys. A number is given
@@ -157,8 +139,8 @@ impl Range {
     /// # Panics
     /// If the range was polled.
     pub fn after(mut self, position: &RangePosition) -> Self {
-        self.last = Some((Bytes::new(), Bytes::copy_from_slice(&position.0)));
-        self.reader_mut().request.after = Some(position.0.clone());
+        self.last = Some((Bytes::new(), Bytes::copy_from_slice(position.as_bytes())));
+        self.reader_mut().request.after = Some(position.as_bytes().to_vec());
         self
     }
 
@@ -166,7 +148,7 @@ impl Range {
     #[must_use]
     pub fn position(&self) -> Option<RangePosition> {
         let (prefix, key) = self.last.as_ref()?;
-        Some(RangePosition([&prefix[..], key].concat()))
+        Some(RangePosition::from_bytes([&prefix[..], key].concat()))
     }
 
     /// The next object, `None` after the last. As the stream's `next`, without an extension trait.
