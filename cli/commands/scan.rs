@@ -13,6 +13,7 @@ use ramkeep_cli_support::output::{StandardOutput, json_text, object_json, shown,
 use ramkeep_cli_support::save::PartialFile;
 use ramkeep_cli_support::{ConnectArgs, Failure, Printer};
 use ramkeep_client::{Error, Object, Range, Scan, Table};
+use ramkeep_wire::indexes::prefix_end;
 use serde_json::json;
 
 use super::index::is_number;
@@ -141,8 +142,7 @@ impl RangeFlags {
     fn within(&self, prefix: &[u8]) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
         let bytes = |bound: &Option<OsString>| bound.as_ref().map(|one| one.as_bytes().to_vec());
         let first = bytes(&self.from).max((!prefix.is_empty()).then(|| prefix.to_vec()));
-        let above = prefix.iter().rposition(|byte| *byte < u8::MAX);
-        let above = above.map(|at| [&prefix[..at], &[prefix[at] + 1]].concat());
+        let above = prefix_end(prefix);
         let end = bytes(&self.to).into_iter().chain(above).min();
         (
             first.map_or(Bound::Unbounded, Bound::Included),

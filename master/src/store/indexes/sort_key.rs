@@ -12,7 +12,7 @@ use std::fmt;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
 use ramkeep_wire::data::RangeRequest;
-use ramkeep_wire::indexes::SortedBy;
+use ramkeep_wire::indexes::{SortedBy, prefix_end};
 use ramkeep_wire::limits::MAX_INDEXED_TEXT;
 use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
@@ -121,13 +121,6 @@ pub(super) fn split<'k>(by: &SortedBy, sort_key: &'k [u8]) -> (&'k [u8], &'k [u8
     sort_key.split_at(len)
 }
 
-/// The first string above all that begin with `prefix`, which is not all 255.
-fn above_all(mut prefix: Vec<u8>) -> Vec<u8> {
-    while prefix.pop_if(|last| *last == u8::MAX).is_some() {}
-    *prefix.last_mut().expect("a prefix begins with its kind") += 1;
-    prefix
-}
-
 /// The first string above `string`.
 fn above(string: &[u8]) -> Vec<u8> {
     [string, &[0]].concat()
@@ -139,6 +132,7 @@ fn of_kind(
     kind: u8,
     prefix: impl Fn(&[u8]) -> Option<Vec<u8>>,
 ) -> Option<Interval> {
+    let above_all = |prefix: Vec<u8>| prefix_end(&prefix).expect("a prefix begins with its kind");
     Some(Interval {
         first: match &request.lower {
             Included(bound) => prefix(bound)?,
