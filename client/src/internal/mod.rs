@@ -5,8 +5,8 @@ mod attempt;
 mod range;
 
 use bytes::Bytes;
-use ramkeep_wire::TableId;
 use ramkeep_wire::data::{Attributes, Item, Op, RejectRules};
+use ramkeep_wire::{RpcId, TableId};
 
 pub use self::attempt::{Attempt, Ending, Prepares};
 pub use self::range::{RangeReader, SortedEntry};
@@ -24,16 +24,21 @@ pub struct EncodedOperation {
 
 impl EncodedOperation {
     pub(crate) fn item(&self) -> Item<'_> {
-        Item {
-            op: self.op,
-            id: 0,
-            table: self.table,
-            rpc: ramkeep_wire::RpcId(0),
-            rules: RejectRules::default(),
-            key: &self.key,
-            value: &self.value,
-            attributes: Attributes::NONE,
-        }
+        bare_item(self.op, self.table, &self.key, &self.value)
+    }
+}
+
+/// An item without an id, rules or attributes.
+pub(crate) fn bare_item<'a>(op: Op, table: TableId, key: &'a [u8], value: &'a [u8]) -> Item<'a> {
+    Item {
+        op,
+        id: 0,
+        table,
+        rpc: RpcId(0),
+        rules: RejectRules::default(),
+        key,
+        value,
+        attributes: Attributes::NONE,
     }
 }
 

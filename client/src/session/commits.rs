@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use ramkeep_wire::data::{self, Attributes, Item, Op, RejectRules};
+use ramkeep_wire::data::{self, Item, Op};
 use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 use ramkeep_wire::transaction::{
     Decision, Intent, Participant, RecordKind, TransactionId, write_peer,
@@ -20,7 +20,7 @@ use ramkeep_wire::{ClientLease, KeyHash, Micros, ProtocolVersion, RpcId, TableId
 use super::slots::OperationPhase;
 use super::{CallId, ClientSession, LATE, NotStarted, OpId};
 use crate::error::Error;
-use crate::internal::Prepares;
+use crate::internal::{Prepares, bare_item};
 use crate::limits::{MAX_PENDING, MAX_PENDING_BYTES};
 use crate::mutants;
 use crate::types::Outcome;
@@ -124,7 +124,7 @@ impl<L: Clone> ClientSession<L> {
                 rpc,
                 rules: planned.rules,
                 attributes: planned.attributes,
-                ..item(Op::Prepare, key.table, &planned.key, &value)
+                ..bare_item(Op::Prepare, key.table, &planned.key, &value)
             };
             key.prepare =
                 Some(self.begin_step(now, (id, index), &item, (key.hash, lease), deadline));
@@ -275,7 +275,7 @@ impl<L: Clone> ClientSession<L> {
                 index,
             };
             let (record, value) = (participant.key(RecordKind::Lock), [decision as u8]);
-            let item = item(Op::Decide, table, &record, &value);
+            let item = bare_item(Op::Decide, table, &record, &value);
             let has_room = self.slots.len() < MAX_PENDING
                 && self.slots.bytes() + data::item_len(&item) <= MAX_PENDING_BYTES;
             commit.is_in_doubt |= !has_room;
@@ -285,19 +285,6 @@ impl<L: Clone> ClientSession<L> {
                 self.begin_step(now, (id, index), &item, (hash, commit.lease), deadline);
             }
         }
-    }
-}
-
-fn item<'a>(op: Op, table: TableId, key: &'a [u8], value: &'a [u8]) -> Item<'a> {
-    Item {
-        op,
-        id: 0,
-        table,
-        rpc: RpcId(0),
-        rules: RejectRules::default(),
-        key,
-        value,
-        attributes: Attributes::NONE,
     }
 }
 
