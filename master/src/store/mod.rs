@@ -60,5 +60,4 @@ pub use session::{DataSession, OperationBatch};
 pub(crate) use shedding::Shedding;
 pub use store::{Gate, Store, StoreConfig, StoreError};
 pub use tablets::{NotTaken, Overlap, Owned, OwnedTablet, Tablets};
-pub use transactions::OpenRecord;
 pub use writer::Writer;

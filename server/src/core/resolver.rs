@@ -184,9 +184,9 @@ impl Resolver {
         self.records.retain(|id, _| old.contains(id));
         for id in old {
             if !self.records.contains_key(&id)
-                && let Some(record) = store.open_record(id.0, id.1)
+                && let Some(peers) = store.peers_of(id.0, id.1)
             {
-                let peers = record.peers.into_iter().map(|one| (one, None)).collect();
+                let peers = peers.into_iter().map(|one| (one, None)).collect();
                 self.records.insert(id, OldRecord { peers, found: now });
             }
         }

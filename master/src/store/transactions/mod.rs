@@ -19,7 +19,6 @@ use ramkeep_wire::{KeyHash, TableId};
 
 pub(super) use records::{LockFilter, Records};
 pub(super) use reservations::Reservations;
-pub use votes::OpenRecord;
 pub(super) use watch::{Absences, Watched};
 
 use super::entries::{Entries, LocatedObject};

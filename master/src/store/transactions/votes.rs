@@ -11,17 +11,6 @@ use ramkeep_wire::transaction::{Lock, Participant, RecordKind, Vote, Votes};
 use crate::mutants;
 use crate::store::{Store, Writer};
 
-/// A lock or a commit record, and the peers that tell what becomes of it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OpenRecord {
-    /// Whose it is.
-    pub participant: Participant,
-    /// What it is.
-    pub kind: RecordKind,
-    /// See [`Participant::peers`].
-    pub peers: Vec<Participant>,
-}
-
 impl Store {
     /// The number of the next record. `None` if there is no lock and no commit record.
     #[must_use]
@@ -39,9 +28,10 @@ impl Store {
             .collect()
     }
 
-    /// One record, unless it has ended or waits for a repair.
+    /// The [peers](Participant::peers) that tell what becomes of a record, unless it has ended or
+    /// waits for a repair.
     #[must_use]
-    pub fn open_record(&self, participant: Participant, kind: RecordKind) -> Option<OpenRecord> {
+    pub fn peers_of(&self, participant: Participant, kind: RecordKind) -> Option<Vec<Participant>> {
         let guard = self.pin();
         let found = self.record(&guard, &participant, kind)?;
         self.writer().verify(&guard, found.reference).ok()?;
@@ -49,11 +39,7 @@ impl Store {
             RecordKind::Lock => Lock::read(found.object.value)?.intent.peers,
             RecordKind::Commit => found.object.value,
         };
-        Some(OpenRecord {
-            participant,
-            kind,
-            peers: participant.peers(peers).collect(),
-        })
+        Some(participant.peers(peers).collect())
     }
 
     /// The votes of participants. They count only if the master lease is held afterwards.
