@@ -205,7 +205,9 @@ impl Survey {
         if position < tablet.takeover && !mutants::READER_IGNORES_TAKEOVER.is_planted() {
             return;
         }
-        if let Some(id) = Participant::of_key(table, key).filter(|_| table.is_shadow()) {
+        if table.is_shadow()
+            && let Some(id) = Participant::of_key(table, key)
+        {
             let known = self.records.entry(id).or_default();
             if version > known.0 || (version == known.0 && object.is_none()) {
                 *known = (version, object.map(|one| one.value.to_vec()));
