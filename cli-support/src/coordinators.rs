@@ -8,6 +8,7 @@ use ramkeep_rpc::{Address, Identity};
 use ramkeep_wire::coordinator::{
     Answer, ClusterStatus, Domain, MappedTable, PowerLoss, Refused, Request, Response,
 };
+use ramkeep_wire::indexes::Indexes;
 use ramkeep_wire::moves::MovesReport;
 use ramkeep_wire::{MapVersion, ProtocolVersion, ServerId};
 
@@ -90,6 +91,17 @@ impl CoordinatorClient {
         }
         match self.ask(&Request::Domains).await?.answer {
             Answer::Domains(domains) => Ok(Some(domains)),
+            other => Err(Failure::unexpected(&other)),
+        }
+    }
+
+    /// All indexes. A cluster of version 12 has none.
+    pub async fn indexes(&self) -> Result<Indexes, Failure> {
+        if self.cluster_version() < Request::Indexes.since() {
+            return Ok(Indexes::default());
+        }
+        match self.ask(&Request::Indexes).await?.answer {
+            Answer::Indexes(all) => Ok(all),
             other => Err(Failure::unexpected(&other)),
         }
     }

@@ -7,8 +7,7 @@ use indicatif::{ProgressBar, ProgressFinish};
 use ramkeep_cli_support::connect::operation_failed;
 use ramkeep_cli_support::{Columns, ConnectArgs, CoordinatorClient, Failure, Printer};
 use ramkeep_client::{Error, Range, Table};
-use ramkeep_wire::coordinator::{Answer, Request};
-use ramkeep_wire::indexes::{BY_KEY, Indexes, SortedBy};
+use ramkeep_wire::indexes::{BY_KEY, SortedBy};
 use serde_json::{Value, json};
 
 /// Objects that are looked at to warn of a field that will not sort as expected.
@@ -184,17 +183,6 @@ impl CreateIndexArgs {
     }
 }
 
-/// All indexes of a cluster. One of version 12 has none.
-pub(super) async fn all_indexes(coordinators: &CoordinatorClient) -> Result<Indexes, Failure> {
-    if coordinators.cluster_version() < Request::Indexes.since() {
-        return Ok(Indexes::default());
-    }
-    match coordinators.ask(&Request::Indexes).await?.answer {
-        Answer::Indexes(all) => Ok(all),
-        other => Err(Failure::unexpected(&other)),
-    }
-}
-
 impl ListIndexesArgs {
     async fn run(&self, output: Printer) -> Result<(), Failure> {
         let only = match &self.table {
@@ -202,10 +190,7 @@ impl ListIndexesArgs {
             None => None,
         };
         let coordinators = CoordinatorClient::of(&self.connect)?;
-        let (tables, all) = (
-            coordinators.tables().await?,
-            all_indexes(&coordinators).await?,
-        );
+        let (tables, all) = (coordinators.tables().await?, coordinators.indexes().await?);
         let mut columns = Columns::new(["table", "index", "sorted by"]);
         let (mut indexes, mut ordered) = (Vec::new(), Vec::new());
         for table in tables
