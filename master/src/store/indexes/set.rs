@@ -144,17 +144,18 @@ impl SortedSet {
         }
     }
 
-    /// Joins a small leaf to the one before it, if they fit.
+    /// Joins a small leaf to the one before it, if they fit. An empty set keeps no leaf.
     fn merge(&mut self, bound: &[u8], len: usize) {
         let mut below = self.leaves.range::<[u8], _>((Unbounded, Excluded(bound)));
-        match below.next_back() {
-            Some((first, leaf)) if len == 0 || leaf.len() + len <= MAX_LEAF => {
-                let first = first.clone();
-                let both = [self.take(&first), self.take(bound)].concat();
-                self.put(first, both);
-            }
-            None if len == 0 && self.leaves.len() == 1 => drop(self.take(bound)),
-            _ => {}
+        if let Some((first, leaf)) = below.next_back()
+            && (len == 0 || leaf.len() + len <= MAX_LEAF)
+        {
+            let first = first.clone();
+            let both = [self.take(&first), self.take(bound)].concat();
+            self.put(first, both);
+        }
+        if self.leaves.len() == 1 && self.leaves.values().all(Vec::is_empty) {
+            self.take(&[]);
         }
     }
 
@@ -235,6 +236,19 @@ mod tests {
             model.iter().rev().for_each(|string| set.remove(string));
             prop_assert_eq!(set.bytes(), 0);
         }
+    }
+
+    #[test]
+    fn a_set_whose_first_leaf_empties_first_takes_no_memory_in_the_end() {
+        let (mut set, strings) = (SortedSet::default(), [[1; MAX_LEAF], [2; MAX_LEAF]]);
+        for string in &strings {
+            set.insert(string);
+        }
+        assert_eq!(set.leaves.len(), 2);
+        for string in &strings {
+            set.remove(string);
+        }
+        assert_eq!(set.bytes(), 0);
     }
 
     #[test]
