@@ -144,6 +144,8 @@ planted::mutants! {
     FREE_ONLY_ONCE = "free-only-once",
     /// Cleaner: the log grows although backups run short of frames.
     GROW_WITHOUT_FRAMES = "grow-without-frames",
+    /// Master: a later survivor takes the last frames, which an earlier one waits for.
+    SURVIVORS_OUT_OF_TURN = "survivors-out-of-turn",
     /// Cleaner: relocates from corrupt memory instead of the backup's copy.
     RELOCATE_ROT = "relocate-rot",
     /// Master: reports that it is ready before its first head is open on its backups.

@@ -8,15 +8,18 @@
 //!    as long as the answer took, so healing slows down on a loaded machine.
 //! 3. A backup that does not answer holds up others for [`STALLED`] at most, and gets no further
 //!    copy.
+//! 4. While frames are few, survivors get them in the order of their ids. Sources leave in that
+//!    order, so later survivors would use up the reserve and free nothing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ramkeep_wire::{Micros, ServerId};
+use ramkeep_wire::{Micros, SegmentId, ServerId};
 
 use super::replica::Replica;
 use super::segment::Replicated;
 use super::{COPY_TRIES, MAX_COPIES, MAX_PACED, Replication};
+use crate::mutants;
 
 /// Other copies do not wait longer for an answer.
 const STALLED: Duration = Duration::from_millis(500);
@@ -65,6 +68,19 @@ impl Replication {
                 room -= 1;
             }
         }
+    }
+
+    /// Whether a survivor must leave the last frames to an earlier one (invariant 4).
+    pub(super) fn waits_for_earlier_survivor(&self, id: SegmentId) -> bool {
+        let is_open = |id: &SegmentId| {
+            let segment = self.segments.get(id);
+            segment.is_some_and(|one| one.young && !one.closed_on_all(self.config.replicas))
+        };
+        let unfinished = self.active.iter().chain(self.lacking.iter());
+        self.runs_short_of_frames()
+            && is_open(&id)
+            && unfinished.filter(|other| **other < id).any(is_open)
+            && !mutants::SURVIVORS_OUT_OF_TURN.is_planted()
     }
 
     /// Whether a message of a paced copy may be sent.

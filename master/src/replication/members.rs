@@ -291,7 +291,7 @@ impl Replication {
     pub(super) fn place(&mut self, now: Micros, id: SegmentId) {
         let k = self.config.replicas;
         let lacks = |segment: &Replicated| segment.replicas.len() < k;
-        if !self.segments.get(&id).is_some_and(lacks) {
+        if !self.segments.get(&id).is_some_and(lacks) || self.waits_for_earlier_survivor(id) {
             return;
         }
         let stalled = self.stalled(now);

@@ -158,6 +158,10 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         master::KEEP_NO_NEW_SURVIVORS,
         "master/src/replication/tests",
     ),
+    (
+        master::SURVIVORS_OUT_OF_TURN,
+        "master/src/replication/tests: one seed in thousands runs so short of frames",
+    ),
     (master::FREE_ONLY_ONCE, "master/src/replication/tests"),
     (
         master::RELOCATE_ROT,

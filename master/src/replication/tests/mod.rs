@@ -188,7 +188,37 @@ fn a_backup_that_was_away_keeps_survivors_that_are_not_safe_yet() {
     assert_eq!(world.held(survivor).count(), 2);
 }
 
+#[test]
+fn the_last_frame_goes_to_the_earliest_survivor() {
+    let mut world = World::new(1, 1);
+    fill(&mut world, 2);
+    let (sealed, backup) = (world.log.segments[&SegmentId(1)].1, ServerId(1));
+    world.log.segments.remove(&SegmentId(1));
+    world.log.gone.push(SegmentId(1));
+    world.settle();
+    let others = (100..).map(SegmentId).take(FRAMES - 2).collect();
+    world.backups.get_mut(&backup).unwrap().inherited = others;
+    world.replication.backups.set_few_frames(backup, true);
+    for id in [SegmentId(0), SegmentId(1)] {
+        world.log.segments.insert(id, (5_000, sealed, None, 0));
+        world.log.survivors.push(id);
+    }
+    world.pump();
+    // A frame comes free just after the first survivor was refused.
+    world.deliver(backup);
+    (world.backups.get_mut(&backup).unwrap().inherited).pop_first();
+    for _ in 0..20 {
+        (0..8).for_each(|_| world.deliver(backup));
+        (0..8).for_each(|_| world.acknowledge(backup));
+        world.replication.backups.set_few_frames(backup, true);
+        world.now = Micros(world.now.0 + 600);
+        world.pump();
+    }
+    assert_eq!(world.log.safe, [SegmentId(0)]);
+}
+
 planted::caught! {
+    crate::mutants::SURVIVORS_OUT_OF_TURN => the_last_frame_goes_to_the_earliest_survivor,
     crate::mutants::SURVIVOR_IS_HEAD => a_survivor_is_safe_once_all_its_backups_have_closed_it,
     crate::mutants::KEEP_NO_NEW_SURVIVORS => a_backup_that_was_away_keeps_survivors_that_are_not_safe_yet,
     crate::mutants::FREE_ONLY_ONCE => segments_that_have_left_the_log_are_freed_whatever_is_lost,
