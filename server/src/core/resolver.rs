@@ -287,9 +287,15 @@ impl Resolver {
         let is_late = |(_, record): &(_, &OldRecord)| now.since(record.found) >= TELL_AFTER;
         if now.since(self.told) >= TELL_AFTER
             && let Some(((own, _), record)) = self.records.iter().find(is_late)
-            && let Some((peer, _)) = record.peers.iter().find(|(_, vote)| vote.is_none())
         {
             self.told = now;
+            let Some((peer, _)) = record.peers.iter().find(|(_, vote)| vote.is_none()) else {
+                return tracing::warn!(
+                    table = %own.table,
+                    records = self.records.len(),
+                    "keys stay locked until this master's log takes writes; see `ramkeep status`"
+                );
+            };
             tracing::warn!(
                 table = %own.table,
                 waits_for_table = %peer.table,
