@@ -109,6 +109,13 @@ impl<'a> Shares<'a> {
         one.stats.live.saturating_sub(self.share(one))
     }
 
+    /// Whether all are near their shares, however far apart in time their reports may be. A move that
+    /// has just ended changes two masters, which looks like such a skew.
+    pub(super) fn are_near(&self) -> bool {
+        self.staying()
+            .all(|one| self.excess(one).max(self.lack(one)) <= 2 * self.slack(one))
+    }
+
     /// The largest move that leaves both masters well within their slack.
     pub(super) fn keeping_even(&self, source: &MasterFill, target: &MasterFill) -> WantedMove {
         let gives = (self.excess(source) + self.slack(source)).saturating_sub(self.lack(source));
@@ -251,6 +258,17 @@ pub(super) mod tests {
         };
         assert_eq!(next([10 << 20, 10 << 20]), None);
         assert_eq!(next([0, 10 << 20]).map(|one| one.bytes), Some(5 << 20));
+    }
+
+    #[test]
+    fn a_move_that_has_just_ended_does_not_make_masters_look_near() {
+        let fills = [(0, 60 << 20), (1, 40 << 20), (2, 0)].map(|(id, live)| MasterFill {
+            change: if id < 2 { 40 << 20 } else { 0 },
+            ..master(id, GIB, live)
+        });
+        assert_eq!(shares(&fills).next_move(true), Ok(None));
+        assert!(!shares(&fills).are_near());
+        assert!(shares(&[master(0, GIB, 100 << 20), master(1, GIB, 104 << 20)]).are_near());
     }
 
     #[test]

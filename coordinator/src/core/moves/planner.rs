@@ -287,6 +287,7 @@ impl Coordinator {
         };
         let failure = || planner.failure.as_ref().map(|one| one.why.clone());
         let is_free = decided.open().next().is_none();
+        let are_near = fills.as_ref().is_ok_and(|all| self.shares(all).are_near());
         let obstacle = match next(decided.is_balancing()) {
             _ if !self.wants_moves() || !is_free => None,
             Err(why) => Some(why),
@@ -302,7 +303,7 @@ impl Coordinator {
             moves,
             draining: decided.draining().iter().copied().collect(),
             balancing: decided.balancing().unwrap_or(default),
-            is_even: is_free && next(true) == Ok(None),
+            is_even: is_free && are_near && next(true) == Ok(None),
             rates: planner
                 .traffic
                 .rates(self.now, self.heartbeat_interval() * COUNT_HEARTBEATS),
