@@ -88,7 +88,12 @@ pub struct Attempt {
     hold: Duration,
     /// Why a change was not taken.
     refused: Option<Error>,
+    checks_every_read: bool,
 }
+
+/// The state of a key. A later one is equal only if the key has not changed, and has not come and gone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stamp(TableId, Version, Vec<u8>);
 
 impl Prepares {
     /// Begins the commit as an operation of `call`. It fails with [`Error::Conflict`] if a key has
@@ -167,6 +172,7 @@ impl Attempt {
             ticket: 0,
             hold: LEAST_HOLD,
             refused: None,
+            checks_every_read: false,
         }
     }
 
@@ -216,6 +222,19 @@ impl Attempt {
         let (seen, place) = (answer(result)?, (operation.table, operation.key.clone()));
         self.keys.entry(place).or_default().seen.get_or_insert(seen);
         Ok(())
+    }
+
+    /// The stamp of a key that was read.
+    #[must_use]
+    pub fn stamp(&self, table: TableId, key: &[u8]) -> Option<Stamp> {
+        let seen = self.keys.get(&checked(table, key).ok()?)?.read()?;
+        let token = (seen.version == Version(0)).then(|| seen.value.to_vec());
+        Some(Stamp(table, seen.version, token.unwrap_or_default()))
+    }
+
+    /// Lets the end check even a single read, because the caller has read more on the strength of it.
+    pub fn check_every_read(&mut self) {
+        self.checks_every_read = true;
     }
 
     /// Sets a key's object; `None` removes it.
@@ -292,7 +311,8 @@ impl Attempt {
             return Ok(Ending::Commit(Prepares { priority, keys }));
         }
         // One read is consistent by itself. A validation also ends a reservation.
-        let is_needed = self.ticket != 0 || (keys > 1 && !mutants::SKIP_VALIDATION.is_planted());
+        let are_many = keys > 1 || self.checks_every_read;
+        let is_needed = self.ticket != 0 || (are_many && !mutants::SKIP_VALIDATION.is_planted());
         let checked = used.filter(|_| is_needed);
         let watches = checked.map(|(place, _)| self.watch(now, place, true));
         Ok(Ending::Validate(watches.collect()))

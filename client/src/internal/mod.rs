@@ -8,9 +8,11 @@ use bytes::Bytes;
 use ramkeep_wire::data::{Attributes, Item, Op, RejectRules};
 use ramkeep_wire::{RpcId, TableId};
 
-pub use self::attempt::{Attempt, Ending, Prepares};
+pub use self::attempt::{Attempt, Ending, Prepares, Stamp};
 pub use self::range::{RangeReader, SortedEntry};
 use crate::operations::AnyOperation;
+#[cfg(feature = "shell")]
+pub use crate::shell::internal::{ScanStep, check_every_read, run_all, scan_step, stamp};
 
 /// An item that the client has encoded for itself. Its outcome is a read's, with the bytes of the
 /// answer as the value. A version of 0 says that there is no object.

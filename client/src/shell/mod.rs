@@ -20,6 +20,7 @@ mod call;
 mod client;
 mod driver;
 mod environment;
+pub(crate) mod internal;
 mod park;
 mod queue;
 mod restored;

@@ -29,7 +29,7 @@ use crate::types::{NewObject, NewValue, Object, Outcome};
 pub struct Transaction {
     shards: Arc<Shards>,
     shard: Arc<Shard>,
-    attempt: Attempt,
+    pub(super) attempt: Attempt,
     deadline: Micros,
     /// The error of the last read that failed.
     failed: Option<Error>,

@@ -28,10 +28,10 @@ use crate::types::{NewObject, NewValue, Object, Operation, Outcome, Reject};
 /// [`limits`](crate::limits) allows, calls wait and begin in the order in which they came.
 pub struct Table {
     pub(super) shards: Arc<Shards>,
-    shard: Arc<Shard>,
+    pub(super) shard: Arc<Shard>,
     id: TableId,
     name: Arc<str>,
-    deadline: Duration,
+    pub(super) deadline: Duration,
 }
 
 impl Clone for Table {
