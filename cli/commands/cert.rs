@@ -1,12 +1,13 @@
 //! `ramkeep cert`: makes a cluster's certificate authorities and issues certificates.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use ramkeep_cli_support::authority::{CLIENTS_KEY_FILE, Issuer, StagedFiles, make_authority};
 use ramkeep_cli_support::{Failure, Printer};
-use ramkeep_rpc::tls::KEY_FILE;
+use ramkeep_rpc::tls::{KEY_FILE, RESERVED_DOMAIN};
 use ramkeep_wire::Role;
 use ramkeep_wire::limits::MAX_NAME;
 use serde_json::json;
@@ -25,6 +26,34 @@ pub(crate) enum CertArgs {
     Client(MakeArgs),
     /// Make a certificate for a person who runs the cluster
     Operator(MakeArgs),
+    /// Make a certificate for a front for Redis clients. It is that of an operator
+    Resp(FrontCertArgs),
+}
+
+/// Flags of `cert resp`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct FrontCertArgs {
+    #[command(flatten)]
+    make: MakeArgs,
+    /// The names and IP addresses by which Redis clients reach the front
+    #[arg(long, required = true, value_name = "NAMES", value_delimiter = ',', value_parser = host)]
+    hosts: Vec<String>,
+}
+
+fn host(text: &str) -> Result<String, String> {
+    let name = text.to_ascii_lowercase();
+    let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"-_*".contains(&byte);
+    let is_name = name
+        .split('.')
+        .all(|label| !label.is_empty() && label.bytes().all(fits));
+    // A wildcard could cover the names that say who a holder is.
+    let is_reserved = name.ends_with(RESERVED_DOMAIN) || name.ends_with("*.internal");
+    match text.parse::<IpAddr>().is_ok() || (is_name && !is_reserved) {
+        true => Ok(name),
+        false => Err(format!(
+            "expected an IP address, or a host's name without a port and outside {RESERVED_DOMAIN}"
+        )),
+    }
 }
 
 /// Flags of `cert init`.
@@ -67,19 +96,24 @@ pub(crate) fn name(text: &str) -> Result<String, String> {
 
 /// Makes what is asked for.
 pub(crate) fn run(args: &CertArgs, output: Printer) -> Result<(), Failure> {
+    let hosts = match args {
+        CertArgs::Resp(args) => args.hosts.clone(),
+        _ => Vec::new(),
+    };
     let (role, args) = match args {
         CertArgs::Init(args) => return args.run(output),
         CertArgs::Coordinator(args) => (Role::Coordinator, args),
         CertArgs::Server(args) => (Role::Server, args),
         CertArgs::Client(args) => (Role::Client, args),
         CertArgs::Operator(args) => (Role::Operator, args),
+        CertArgs::Resp(args) => (Role::Operator, &args.make),
     };
     if args.out.is_some() && args.names.len() > 1 {
         return Err(Failure::usage(
             "--out holds one certificate: give one name, or leave out --out",
         ));
     }
-    args.run(role, output)
+    args.run(role, hosts, output)
 }
 
 impl InitArgs {
@@ -96,8 +130,9 @@ impl InitArgs {
 
 impl MakeArgs {
     /// Prepares all certificates before it puts any in place.
-    fn run(&self, role: Role, output: Printer) -> Result<(), Failure> {
-        let (issuer, days) = (Issuer::read(&self.authority, role)?, self.days);
+    fn run(&self, role: Role, hosts: Vec<String>, output: Printer) -> Result<(), Failure> {
+        let (mut issuer, days) = (Issuer::read(&self.authority, role)?, self.days);
+        issuer.hosts = hosts;
         let directory = |name: &str| self.out.clone().unwrap_or_else(|| name.into());
         let mut seen = BTreeSet::new();
         let names: Vec<_> = self

@@ -45,7 +45,11 @@ pub fn certify(
     days: u32,
     directory: &Path,
 ) -> Result<(), Failure> {
-    let issuer = Issuer::read(by, role)?;
+    let mut issuer = Issuer::read(by, role)?;
+    if role == Role::Operator {
+        // A front on this machine serves with it.
+        issuer.hosts = ["localhost", "127.0.0.1"].map(str::to_owned).into();
+    }
     issuer.stage(name, days, directory)?.commit()
 }
 
@@ -57,6 +61,8 @@ pub struct Issuer {
     members: String,
     /// The text of [`CLIENTS_FILE`]. Without that file, one authority signs for all roles.
     clients: Option<String>,
+    /// The hosts that its certificates are for.
+    pub hosts: Vec<String>,
 }
 
 impl Issuer {
@@ -79,6 +85,7 @@ impl Issuer {
             role,
             members,
             clients,
+            hosts: Vec::new(),
         })
     }
 
@@ -91,7 +98,9 @@ impl Issuer {
         let key = key
             .map_or_else(PrivateKey::generate, Ok)
             .map_err(Failure::new)?;
-        let certificate = self.authority.certify(&key, self.role, name, days);
+        let certificate = self
+            .authority
+            .certify(&key, self.role, (name, &self.hosts), days);
         // In this order a process can use the directory after each file.
         let mut files = vec![(AUTHORITY_FILE, self.members.clone())];
         files.extend(self.clients.clone().map(|clients| (CLIENTS_FILE, clients)));

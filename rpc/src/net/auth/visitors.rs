@@ -3,12 +3,14 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use ramkeep_wire::Role;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 
 use super::same_user;
 use super::tls::{Credentials, proved_by};
 use crate::protocol::identity::Identity;
+use crate::protocol::proved::Proved;
 
 impl Identity {
     /// Whether a TCP connection needs no certificate: this process is insecure, or the other end is
@@ -26,6 +28,26 @@ impl Identity {
     /// The TLS that demands a certificate of the cluster. `None` without credentials.
     pub async fn accepting_tls(&self) -> Option<Arc<ServerConfig>> {
         Some(self.credentials()?.accepting().await)
+    }
+
+    /// Whether this process has the certificate of an operator.
+    #[must_use]
+    pub fn is_operator(&self) -> bool {
+        let proves = self.credentials().and_then(Credentials::proves);
+        matches!(
+            proves,
+            Some(Proved::Certified {
+                role: Role::Operator,
+                ..
+            })
+        )
+    }
+
+    /// The TLS that also accepts a peer without a certificate, who must then log in. `None` unless this
+    /// process is an operator: no other can know the rights of its peers.
+    pub async fn accepting_tls_of_operator(&self) -> Option<Arc<ServerConfig>> {
+        let own = self.credentials().filter(|_| self.is_operator())?;
+        Some(own.accepting_anybody().await)
     }
 
     /// Whether a certificate that TLS has verified names a role, and is not blocked.

@@ -35,6 +35,8 @@ pub(super) struct Configs {
     /// Of the certificate, then of its authorities. Empty with a shared key.
     pub(super) expiries: Arc<[CertificateExpiry]>,
     pub(super) accepting: Arc<ServerConfig>,
+    /// Also accepts a peer without a certificate.
+    pub(super) accepting_anybody: Arc<ServerConfig>,
     pub(super) connecting: Arc<ClientConfig>,
 }
 
@@ -118,10 +120,18 @@ impl Configs {
         check_expiry(&connectors, certified.cert.as_slice())?;
         let listeners = ListenerVerifier::new(&members, &clients, &provider, seen)?;
         let certified = Arc::new(SingleCertAndKey::from(certified));
-        let mut accepting = ServerConfig::builder_with_provider(provider.clone())
-            .with_protocol_versions(&[&TLS13])?
-            .with_client_cert_verifier(Arc::new(connectors))
-            .with_cert_resolver(certified.clone());
+        let accepting = |connectors: ConnectorVerifier| {
+            let mut config = ServerConfig::builder_with_provider(provider.clone())
+                .with_protocol_versions(&[&TLS13])?
+                .with_client_cert_verifier(Arc::new(connectors))
+                .with_cert_resolver(certified.clone());
+            config.session_storage = Arc::new(NoServerSessionStorage {});
+            config.send_tls13_tickets = 0;
+            Ok::<_, rustls::Error>(Arc::new(config))
+        };
+        let mut lenient = ConnectorVerifier::new(&members, &clients, &provider)?;
+        lenient.is_mandatory = false;
+        let (accepting, accepting_anybody) = (accepting(connectors)?, accepting(lenient)?);
         let mut connecting = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
@@ -129,12 +139,11 @@ impl Configs {
             .with_client_cert_resolver(certified);
         // No resumption: all servers share one TLS name, but not their sessions.
         connecting.resumption = Resumption::disabled();
-        accepting.session_storage = Arc::new(NoServerSessionStorage {});
-        accepting.send_tls13_tickets = 0;
         Ok(Self {
             proves,
             expiries: Arc::default(),
-            accepting: Arc::new(accepting),
+            accepting,
+            accepting_anybody,
             connecting: Arc::new(connecting),
         })
     }

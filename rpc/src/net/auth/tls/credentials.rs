@@ -163,6 +163,10 @@ impl Credentials {
         self.configs().await.accepting
     }
 
+    pub(crate) async fn accepting_anybody(&self) -> Arc<rustls::ServerConfig> {
+        self.configs().await.accepting_anybody
+    }
+
     pub(crate) async fn accept(&self) -> Result<rustls::Connection, rustls::Error> {
         ServerConnection::new(self.accepting().await).map(Into::into)
     }

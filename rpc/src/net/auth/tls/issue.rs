@@ -150,7 +150,8 @@ impl Authority {
         Ok(Self { key, certificate })
     }
 
-    /// A certificate for the holder of `key`, valid for so many days from now.
+    /// A certificate for the holder of `key`, valid for so many days from now. It is also that of
+    /// these `hosts`, for clients that check a name or an address.
     ///
     /// # Errors
     /// When `name` is no DNS label, or the key fails to sign.
@@ -158,10 +159,10 @@ impl Authority {
         &self,
         key: &PrivateKey,
         role: Role,
-        name: &str,
+        (name, hosts): (&str, &[String]),
         days: u32,
     ) -> Result<String, IssueError> {
-        let mut params = CertificateParams::new(names(role, name))?;
+        let mut params = CertificateParams::new([&names(role, name), hosts].concat())?;
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];

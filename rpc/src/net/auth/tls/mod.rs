@@ -21,8 +21,7 @@ pub use self::credentials::{
 };
 pub use self::expiry::CertificateExpiry;
 pub(crate) use self::explain::explain;
-pub use self::names::names;
-pub(crate) use self::names::proved_by;
+pub use self::names::{RESERVED_DOMAIN, names, proved_by};
 use crate::net::transport::socket::{Socket, Transferred};
 use crate::protocol::proved::Proved;
 

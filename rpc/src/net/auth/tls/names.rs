@@ -5,6 +5,8 @@ use rustls::pki_types::CertificateDer;
 
 use crate::protocol::proved::Proved;
 
+/// All names that say who a holder is end so.
+pub const RESERVED_DOMAIN: &str = "ramkeep.internal";
 /// In the certificate of every process that may accept connections.
 pub(super) const MEMBER: &str = "member.ramkeep.internal";
 /// In the certificate that is derived from the shared key.
@@ -33,7 +35,8 @@ pub fn names(role: Role, name: &str) -> Vec<String> {
 }
 
 /// The identity that a certificate names. Does not verify the certificate.
-pub(crate) fn proved_by(certificate: &CertificateDer<'_>) -> Option<Proved> {
+#[must_use]
+pub fn proved_by(certificate: &CertificateDer<'_>) -> Option<Proved> {
     let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
     let mut names = certificate.valid_dns_names();
     names.find_map(|name| {

@@ -46,6 +46,8 @@ pub(super) fn authorities(
 /// Verifies the certificate of a connecting peer.
 #[derive(Debug)]
 pub(super) struct ConnectorVerifier {
+    /// Whether a peer must show a certificate.
+    pub(super) is_mandatory: bool,
     members: Arc<dyn ClientCertVerifier>,
     clients: Arc<dyn ClientCertVerifier>,
 }
@@ -60,6 +62,7 @@ impl ConnectorVerifier {
             WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build()
         };
         Ok(Self {
+            is_mandatory: true,
             members: by(members)?,
             clients: by(clients)?,
         })
@@ -67,6 +70,10 @@ impl ConnectorVerifier {
 }
 
 impl ClientCertVerifier for ConnectorVerifier {
+    fn client_auth_mandatory(&self) -> bool {
+        self.is_mandatory
+    }
+
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         // A peer has only one certificate, so it needs no hint.
         &[]
