@@ -9,6 +9,7 @@ pub mod dashboard;
 pub mod disks;
 pub mod domains;
 pub mod figures;
+mod front;
 pub mod json;
 mod process;
 pub mod prometheus;
@@ -17,5 +18,6 @@ pub mod traffic;
 pub mod verdict;
 mod view;
 
+pub use front::FrontReport;
 pub use process::Process;
 pub use view::ClusterView;

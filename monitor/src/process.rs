@@ -6,10 +6,10 @@ use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::disk::DiskReport;
 use ramkeep_wire::report::{ProcessReport, TrafficReport};
 
-/// A coordinator or a server.
+/// A coordinator, a server or a front.
 #[derive(Clone, Debug)]
 pub struct Process {
-    /// `coordinator` or `server`.
+    /// `coordinator`, `server` or `resp`.
     pub role: &'static str,
     /// The id among the processes of its role.
     pub id: u64,

@@ -9,12 +9,12 @@ use std::fmt;
 
 use ramkeep_wire::moves::{Balancing, MovesReport};
 use ramkeep_wire::order::ServerStatus;
-use ramkeep_wire::report::{GroupReport, TrafficReport};
+use ramkeep_wire::report::{GroupReport, Latencies, TrafficReport};
 use ramkeep_wire::{ServerId, TableId};
 
 use super::registry::{Labels, Metrics, label};
 use crate::traffic::{operation_name, status_name};
-use crate::{ClusterView, Process};
+use crate::{ClusterView, FrontReport, Process};
 
 /// The type of what this module writes.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -58,6 +58,53 @@ pub fn coordinator(
             group.client_leases,
         );
         view.moves.iter().for_each(|moves| metrics.moves(moves));
+    }
+    metrics.text()
+}
+
+/// The metrics of a front for Redis clients.
+pub fn front(process: &Process, report: &FrontReport) -> Result<String, fmt::Error> {
+    let mut metrics = Metrics::of_process();
+    metrics.own(process);
+    let commands = BTreeMap::from_iter(&report.commands).into_iter();
+    metrics
+        .counter("resp_commands", "Commands by their names")
+        .set(commands.map(|(name, count)| (label("command", name), *count)));
+    metrics
+        .counter("resp_errors", "Errors by their first words")
+        .set((report.errors.iter()).map(|(code, count)| (label("code", code), *count)));
+    let (buckets, sum_us) = (report.durations.into(), report.duration_us);
+    let all = vec![(label("role", &process.role), Latencies { buckets, sum_us })];
+    metrics.histograms(
+        "resp_command_duration",
+        "From a command's turn to its reply",
+        all,
+    );
+    metrics.single(
+        "resp_connections",
+        "Open connections of Redis clients",
+        report.connections,
+    );
+    for (name, help, count) in [
+        (
+            "resp_connections_opened",
+            "Connections that Redis clients have opened",
+            report.connections_opened,
+        ),
+        (
+            "resp_refused",
+            "Connections and logins that were refused",
+            report.refused,
+        ),
+        (
+            "resp_collections_freed",
+            "Large collections whose parts this front has removed",
+            report.collected,
+        ),
+    ] {
+        metrics
+            .counter(name, help)
+            .set([(label("role", &process.role), count)]);
     }
     metrics.text()
 }
