@@ -23,6 +23,7 @@ use crate::process::trace;
 use crate::settings::Layers;
 
 fn main() -> ExitCode {
+    process::abort_on_panic();
     process::set_name();
     let layers = Layers::read(Cli::command(), std::env::args_os().collect());
     let (cli, layers) = match layers.and_then(|layers| Ok((layers.parse::<Cli>()?, layers))) {

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Folders of crates with a pure core, as far as there are such crates.
-const CORES: [&str; 9] = [
+const CORES: [&str; 10] = [
     "wire",
     "paxos",
     "master",
@@ -18,6 +18,7 @@ const CORES: [&str; 9] = [
     "control",
     "server",
     "snapshot",
+    "resp",
 ];
 /// The folder of `rpc` in which the same holds.
 const PURE_FOLDER: &str = "rpc/src/protocol/";

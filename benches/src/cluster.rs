@@ -1,5 +1,6 @@
 //! A Ramkeep cluster of real processes, as `ramkeep up` starts it.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -72,6 +73,29 @@ impl BenchCluster {
     pub fn pids(&self, role: &str) -> Vec<u32> {
         let of_role = self.processes.iter().filter(|one| one.role.name() == role);
         of_role.map(|one| one.pid).collect()
+    }
+
+    /// Starts one more process for this cluster, on a free port.
+    pub fn start_beside(
+        &self,
+        cores: Cores,
+        command: &str,
+    ) -> BenchResult<(Supervised, Announcement)> {
+        let coordinators = self.coordinators.join(",");
+        let arguments =
+            format!("{command} --json --listen 127.0.0.1:0 --coordinators {coordinators}");
+        let process = spawn(cores, &self.program, &arguments)?;
+        let announcement = Announcement::parse(&process.line()?);
+        Ok((
+            process,
+            announcement.ok_or("a process has not announced itself")?,
+        ))
+    }
+
+    /// Where the front of `--resp` listens.
+    pub fn front(&self) -> BenchResult<SocketAddr> {
+        let found = self.processes.iter().find(|one| one.role.name() == "resp");
+        Ok(found.ok_or("the cluster has no front")?.address.parse()?)
     }
 
     /// The process id of the server with this id.

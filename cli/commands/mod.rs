@@ -14,6 +14,7 @@ mod objects;
 mod quota;
 mod recovery;
 mod rescue;
+mod resp;
 mod scan;
 mod server;
 mod shutdown;
@@ -43,6 +44,7 @@ use self::manual::{CompletionsArgs, ManPagesArgs};
 use self::moves::{BalanceArgs, DrainArgs, MoveArgs, UndrainArgs};
 use self::objects::ObjectCommand;
 use self::recovery::RecoveryArgs;
+use self::resp::RespArgs;
 use self::scan::{ExportArgs, FindArgs, ScanArgs};
 use self::server::ServerArgs;
 use self::shutdown::ShutdownArgs;
@@ -81,6 +83,8 @@ pub(crate) enum CliCommand {
     Coordinator(CoordinatorArgs),
     /// Run one server: a master and a backup, or one of them
     Server(ServerArgs),
+    /// Run a front for Redis clients, or copy the data of a Redis
+    Resp(RespArgs),
     /// Stop the whole cluster, so that it can start again on rebooted machines
     ///
     /// Every server seals its replicas and exits, and then every coordinator exits. No recovery
@@ -172,6 +176,7 @@ impl CliCommand {
     pub(crate) fn serves(&self) -> bool {
         match self {
             Self::Coordinator(args) => args.serves(),
+            Self::Resp(args) => args.serves(),
             other => matches!(other, Self::Up(_) | Self::Server(_)),
         }
     }
@@ -183,6 +188,7 @@ impl CliCommand {
             Self::Up(args) => up::run(&args, global),
             Self::Coordinator(args) => coordinator::run(&args, output),
             Self::Server(args) => server::run(&args, output),
+            Self::Resp(args) => args.run(output),
             Self::Shutdown(args) => block_on(shutdown::run(&args, output)),
             Self::Cert(args) => cert::run(&args, output),
             Self::Status(args) => block_on(status::run(&args, output)),

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use ramkeep_cli_support::cluster::plan::plan_cluster;
+use ramkeep_cli_support::cluster::plan::{plan_cluster, plan_front};
 use ramkeep_cli_support::{Failure, Global, Printer, StopSignals, UpArgs, runtime};
 use ramkeep_cluster::{Cluster, ClusterEvent, ClusterPlan};
 use rustix::process::Signal;
 use serde_json::json;
 
+use super::resp::REDIS_PORT;
 use crate::process;
 
 /// How long the other coordinators may take to end when `ramkeep shutdown` has stopped one.
@@ -23,6 +24,10 @@ pub(crate) fn run(args: &UpArgs, global: &Global) -> Result<(), Failure> {
     }
     let output = Printer::new(global.json);
     let mut plan = plan_cluster(args, global, &[])?;
+    if args.resp || args.resp_port.is_some() {
+        let usual = if args.port == 0 { 0 } else { REDIS_PORT };
+        plan_front(args, global, args.resp_port.unwrap_or(usual), &mut plan)?;
+    }
     for coordinator in &mut plan.coordinators {
         coordinator.flag("--http", "127.0.0.1:0");
     }

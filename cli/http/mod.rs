@@ -1,7 +1,8 @@
-//! What a server or coordinator serves over HTTP, and the flags for that.
+//! What a process serves over HTTP, and the flags for that.
 
 mod coordinator;
 mod dashboard;
+mod front;
 mod leader;
 mod server;
 
@@ -14,6 +15,7 @@ use ramkeep_rpc::{Address, Identity, ProcessHealth};
 use ramkeep_web::{Admission, Page, Site};
 
 pub(crate) use self::coordinator::CoordinatorSite;
+pub(crate) use self::front::FrontSite;
 pub(crate) use self::leader::{Leader, view};
 pub(crate) use self::server::ServerSite;
 use crate::process::data_watch::LOST_FILES;
@@ -33,7 +35,8 @@ pub(crate) struct HttpArgs {
     http_host: Vec<String>,
 }
 
-fn tcp(text: &str) -> Result<(String, u16), String> {
+/// Parses `HOST:PORT`.
+pub(crate) fn tcp(text: &str) -> Result<(String, u16), String> {
     match text.parse::<Address>().map_err(|error| error.to_string())? {
         Address::Tcp { host, port } => Ok((host, port)),
         Address::Unix(_) => Err("write HOST:PORT".to_owned()),

@@ -40,6 +40,15 @@ pub(crate) fn die_with(parent: i32, signal: Signal) -> Result<(), Failure> {
     }
 }
 
+/// Lets a panic on any thread end the process at once. No thread may go on beside a broken invariant.
+pub(crate) fn abort_on_panic() {
+    let tell = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        tell(panic);
+        std::process::abort();
+    }));
+}
+
 /// Disables core dumps of this process and its children, because dumps contain data and keys.
 pub(crate) fn disable_core_dumps() {
     // A limit of 0 is ignored when dumps are piped to a program. A limit of 1 disables these too.

@@ -26,6 +26,8 @@ pub struct ClusterPlan {
     pub coordinators: Vec<Planned>,
     /// Servers, then backups.
     pub servers: Vec<Planned>,
+    /// Fronts for Redis clients, which start when the cluster is in service.
+    pub fronts: Vec<Planned>,
     /// Makes the identity with which the parent connects to the coordinators.
     pub identity: Box<dyn Fn() -> Result<Identity, ClusterError>>,
     /// Holds the directories of the processes.
@@ -38,6 +40,8 @@ pub struct Cluster {
     pub coordinators: Vec<ChildProcess>,
     /// Servers, then backups.
     pub servers: Vec<ChildProcess>,
+    /// Fronts for Redis clients.
+    pub fronts: Vec<ChildProcess>,
     /// The addresses of the coordinators.
     pub addresses: Vec<String>,
     /// Ids of the servers that were killed.
@@ -60,13 +64,14 @@ impl Cluster {
         let mut cluster = Self {
             coordinators: Vec::new(),
             servers: Vec::new(),
+            fronts: Vec::new(),
             addresses: Vec::new(),
             gone: BTreeSet::new(),
             identity: plan.identity,
             directs: OpenDirects::default(),
             _directory: plan.directory,
         };
-        let started = cluster.start_all(plan.coordinators, plan.servers, tell);
+        let started = cluster.start_all([plan.coordinators, plan.servers, plan.fronts], tell);
         if let Err(failure) = started.await {
             cluster.stop().await;
             return Err(failure);
@@ -77,8 +82,7 @@ impl Cluster {
     /// Starts one process after the other, so that ids have the same order as ports.
     async fn start_all(
         &mut self,
-        coordinators: Vec<Planned>,
-        servers: Vec<Planned>,
+        [coordinators, servers, fronts]: [Vec<Planned>; 3],
         mut tell: impl FnMut(&ClusterEvent),
     ) -> Result<(), ClusterError> {
         for planned in coordinators {
@@ -90,7 +94,14 @@ impl Cluster {
         for planned in servers {
             tell(&ClusterEvent::Process(self.add_server(planned).await?));
         }
-        self.until_ready().await
+        self.until_ready().await?;
+        for mut planned in fronts {
+            planned.flag("--coordinators", self.addresses.join(","));
+            let member = ChildProcess::start(planned).await?;
+            tell(&ClusterEvent::Process(member.announcement.clone()));
+            self.fronts.push(member);
+        }
+        Ok(())
     }
 
     /// Starts one more server, and waits until it announces itself.
@@ -154,7 +165,7 @@ impl Cluster {
         }
     }
 
-    /// Waits for the next event of a process. Returns `None` when all processes have ended.
+    /// Waits for the next event of a process. Returns `None` when all but the fronts have ended.
     pub async fn next_event(&mut self) -> Option<ClusterEvent> {
         let members = self.coordinators.iter_mut().chain(&mut self.servers);
         let running = members.filter(|member| !member.is_down());
@@ -162,6 +173,8 @@ impl Cluster {
         if events.is_empty() {
             return None;
         }
+        let fronts = self.fronts.iter_mut().filter(|member| !member.is_down());
+        events.extend(fronts.map(|member| Box::pin(member.next())));
         poll_fn(|context| {
             let mut polled = events.iter_mut().map(|next| next.as_mut().poll(context));
             polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
@@ -170,8 +183,8 @@ impl Cluster {
         .into()
     }
 
-    /// Stops all processes and waits for them. The coordinators stop first, so that they do not
-    /// treat a stopping server as crashed.
+    /// Stops all processes and waits for them. The coordinators stop before the servers, so that they
+    /// do not treat a stopping server as crashed.
     pub async fn stop(self) {
         if let Err(failure) = self.stop_checked().await {
             tracing::debug!(%failure);
@@ -181,7 +194,7 @@ impl Cluster {
     /// As [`Self::stop`]. Fails if a process that ran did not stop well, as after a failed seal.
     pub async fn stop_checked(self) -> Result<(), ClusterError> {
         let mut ends = Vec::new();
-        for members in [self.coordinators, self.servers] {
+        for members in [self.fronts, self.coordinators, self.servers] {
             let stopping: JoinSet<_> = members.into_iter().map(ChildProcess::stop).collect();
             ends.extend(stopping.join_all().await);
         }

@@ -44,6 +44,8 @@ pub enum ProcessRole {
     Server,
     /// Holds replicas only.
     Backup,
+    /// A front for Redis clients.
+    Resp,
 }
 
 impl ProcessRole {
@@ -53,6 +55,7 @@ impl ProcessRole {
             Self::Coordinator => "coordinator",
             Self::Server => "server",
             Self::Backup => "backup",
+            Self::Resp => "resp",
         }
     }
 }

@@ -152,7 +152,7 @@ thread_local! {
     static SEED: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Prints the seed on a panic, because a build that aborts makes no report.
+/// Prints the seed on a panic, which ends the run without a report.
 fn name_the_seed_of_a_panic() {
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

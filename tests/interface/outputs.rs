@@ -211,6 +211,17 @@ impl Reader {
         }
     }
 
+    fn read_password(&mut self) {
+        let secret = self.directory.path().join("secret");
+        fs::write(&secret, "open sesame").unwrap();
+        let mut command = self.command("resp password ada --passwords passwords --json");
+        let output = command.stdin(fs::File::open(secret).unwrap()).output();
+        self.note(
+            "resp password",
+            str::from_utf8(&output.unwrap().stdout).unwrap(),
+        );
+    }
+
     fn read_failures(&mut self) {
         let mut get = self.command("get t none --json");
         let failed = get.env("RAMKEEP_NO_SUCH_FLAG", "1").output().unwrap();
@@ -248,6 +259,9 @@ fn json_fields_and_metrics_are_as_listed() {
     for role in ["coordinator", "server", "client", "operator"] {
         reader.read(&format!("cert {role}"), role);
     }
+
+    reader.read("cert resp", "front --hosts localhost");
+    reader.read_password();
 
     let (mut up, servers) = reader.start();
     for (command, arguments) in HEALTHY.lines().filter_map(|line| line.split_once(':')) {

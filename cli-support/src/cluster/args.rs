@@ -81,6 +81,12 @@ pub struct UpArgs {
     /// 256MiB or million objects, as far as the machines have cores]
     #[arg(long, value_name = "SIZE")]
     pub partition_size: Option<Size>,
+    /// Also start a front for Redis clients
+    #[arg(long, env = "RAMKEEP_UP_RESP")]
+    pub resp: bool,
+    /// The port of that front [default: 6379; any free one with --port 0]
+    #[arg(long, value_name = "PORT")]
+    pub resp_port: Option<u16>,
     /// Stop when the process with this pid ends
     #[arg(long, hide = true)]
     pub parent: Option<i32>,

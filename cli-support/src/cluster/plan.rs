@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. A coordinator gets just the port that was asked for, or nothing starts.
-//! 2. Every process has a directory of its own.
+//! 2. Every coordinator and server has a directory of its own.
 //! 3. The backups together have frames for every copy of every master's memory, with room to spare
 //!    for copies that are unevenly spread.
 //! 4. A flag that the previous release lacks is passed only on request: `drill upgrade` starts that
@@ -10,7 +10,7 @@
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use humantime::format_duration;
@@ -119,9 +119,30 @@ pub fn plan_cluster(
     Ok(ClusterPlan {
         coordinators,
         servers,
+        fronts: Vec::new(),
         identity: Box::new(move || own.identity().map_err(ClusterError::new)),
         directory: root,
     })
+}
+
+/// Plans a front for Redis clients on a port of loopback.
+pub fn plan_front(
+    args: &UpArgs,
+    global: &Global,
+    port: u16,
+    plan: &mut ClusterPlan,
+) -> Result<(), Failure> {
+    if port != 0 {
+        machine::await_port((Ipv4Addr::LOCALHOST, port).into()).map_err(|error| {
+            Failure::new(format_args!("cannot listen on port {port}: {error}; stop the Redis there, or choose another with --resp-port"))
+        })?;
+    }
+    let name = format!("resp-{}", plan.fronts.len() + 1);
+    let mut one = planned(args, global, Role::Operator, &name, None, &plan.directory)?;
+    one.flag("--listen", format!("{}:{port}", Ipv4Addr::LOCALHOST))
+        .flag("--transport", args.transport.to_string());
+    plan.fronts.push(one);
+    Ok(())
 }
 
 /// Adds the flags that all servers and backups share.
@@ -178,7 +199,7 @@ fn check_none_is_left_out(args: &UpArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A process with its directory, and with the flags that coordinators and servers share.
+/// A process with its directory, and with the flags that all roles share. An operator is a front.
 fn planned(
     args: &UpArgs,
     global: &Global,
@@ -189,19 +210,23 @@ fn planned(
 ) -> Result<Planned, Failure> {
     let command = match role {
         Role::Coordinator => "coordinator",
+        Role::Operator => "resp",
         _ => "server",
     };
     let mut one = Planned {
         program: None,
         arguments: vec![command.into(), "--json".into()],
-        directory: root.directory(name)?,
+        directory: PathBuf::new(),
         namespace,
         longest_seal: Duration::ZERO,
     };
     let credentials = credentials(args, role, name, root)?;
-    one.flag("--data", one.directory.clone())
-        .flag("--segment-size", segment_size(args).to_string())
-        .switch("--text-errors", !global.json)
+    if role != Role::Operator {
+        one.directory = root.directory(name)?;
+        one.flag("--data", one.directory.clone())
+            .flag("--segment-size", segment_size(args).to_string());
+    }
+    one.switch("--text-errors", !global.json)
         .switch("--verbose", global.verbose)
         .switch("--log-format=json", global.log_format == LogFormat::Json)
         .optional("--trace", global.trace.as_ref())

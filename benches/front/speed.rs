@@ -1,0 +1,257 @@
+//! Rates of commands. The load sends prepared bytes and counts lines, so it takes little of the machine.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use clap::{Args, value_parser};
+use futures_util::future::try_join_all;
+use ramkeep_benches::cluster::BenchCluster;
+use ramkeep_benches::process::{Cores, connect};
+use ramkeep_benches::resp::Connection;
+use ramkeep_benches::{BenchResult, has_words, median, print_head, redis, short};
+use ramkeep_cluster::blocking::Supervised;
+use ramkeep_cluster::cpu_time;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+const KEYS: usize = 100_000;
+/// Different pipelines that a connection sends in turn.
+const PIPELINES: usize = 128;
+
+/// A name, a command, the lines of its reply, the connections and their depth. `KEY` is drawn, and
+/// `VALUE` has 100 bytes. A pipeline of writes ends with `WAIT 2 0`.
+type FrontLoad = (&'static str, &'static str, usize, usize, usize);
+
+const LOADS: [FrontLoad; 10] = [
+    ("get_c1_d1", "GET KEY", 2, 1, 1),
+    ("get_c1_d100", "GET KEY", 2, 1, 100),
+    ("get_c50_d1", "GET KEY", 2, 50, 1),
+    ("get_c50_d16", "GET KEY", 2, 50, 16),
+    ("set_c1_d1", "SET KEY VALUE", 1, 1, 1),
+    ("set_c1_d100", "SET KEY VALUE", 1, 1, 100),
+    ("set_c50_d16", "SET KEY VALUE", 1, 50, 16),
+    ("hot_incr_c50_d1", "INCR counter", 1, 50, 1),
+    ("hot_incr_c50_d16", "INCR counter", 1, 50, 16),
+    ("hot_rpush_c50_d1", "RPUSH list x", 1, 50, 1),
+];
+
+/// Flags of `speed`.
+#[derive(Debug, Args)]
+pub(crate) struct SpeedArgs {
+    /// Rounds, in which the stores take turns; the table shows medians over them
+    #[arg(long, default_value_t = 5, value_parser = value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// Milliseconds of each turn
+    #[arg(long, default_value_t = 500)]
+    millis: u64,
+    /// Only the loads with these words in their names
+    #[arg(long, value_delimiter = ',')]
+    test: Vec<String>,
+    /// Further flags of `up`
+    #[arg(long, default_value = "--servers 4", allow_hyphen_values = true)]
+    up: String,
+}
+
+fn encode(command: &str, key: usize, out: &mut Vec<u8>) {
+    let command = command
+        .replace("KEY", &format!("user:profile{key:08x}"))
+        .replace("VALUE", &".".repeat(100));
+    out.extend(format!("*{}\r\n", command.split(' ').count()).bytes());
+    command
+        .split(' ')
+        .for_each(|word| out.extend(format!("${}\r\n{word}\r\n", word.len()).bytes()));
+}
+
+/// Sends a pipeline, and waits for so many lines. No error and no absent value is among them.
+async fn exchange(
+    stream: &mut TcpStream,
+    (pipeline, lines): (&[u8], usize),
+    buffer: &mut [u8],
+) -> BenchResult<()> {
+    stream.write_all(pipeline).await?;
+    let mut seen = 0;
+    while seen < lines {
+        let read = stream.read(buffer).await?;
+        let bytes = &buffer[..read];
+        if bytes.is_empty() || bytes.contains(&b'-') {
+            return Err(format!("unexpected reply {:?}", String::from_utf8_lossy(bytes)).into());
+        }
+        seen += bytes
+            .iter()
+            .map(|byte| usize::from(*byte == b'\n'))
+            .sum::<usize>();
+    }
+    Ok(())
+}
+
+async fn open(address: SocketAddr) -> BenchResult<TcpStream> {
+    let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+/// Commands a second, and the microseconds of CPU time of these processes for each.
+async fn measure(
+    (address, pids): &(SocketAddr, Vec<u32>),
+    load: FrontLoad,
+    time: Duration,
+) -> BenchResult<[f64; 2]> {
+    let ((_, command, lines, connections, depth), waits) = (load, !load.1.starts_with("GET"));
+    let pipeline = |number: usize| {
+        let mut out = Vec::new();
+        (0..depth).for_each(|at| encode(command, (number * depth + at) * 7_919 % KEYS, &mut out));
+        waits.then(|| encode("WAIT 2 0", 0, &mut out));
+        out
+    };
+    let mut tasks = Vec::new();
+    for first in (0..connections).map(|at| at * PIPELINES) {
+        tasks.push((
+            open(*address).await?,
+            Vec::from_iter((first..first + PIPELINES).map(pipeline)),
+        ));
+    }
+    let (began, cpu) = (Instant::now(), cpu_time(pids)?);
+    let tasks = tasks.into_iter().map(|(mut stream, pipelines)| {
+        tokio::spawn(async move {
+            let (mut buffer, mut done) = (vec![0; 16 << 10], 0);
+            for pipeline in pipelines
+                .iter()
+                .cycle()
+                .take_while(|_| began.elapsed() < time)
+            {
+                exchange(
+                    &mut stream,
+                    (pipeline, depth * lines + usize::from(waits)),
+                    &mut buffer,
+                )
+                .await?;
+                done += depth;
+            }
+            BenchResult::Ok(done)
+        })
+    });
+    let done = try_join_all(tasks)
+        .await?
+        .into_iter()
+        .sum::<BenchResult<usize>>()? as f64;
+    Ok([
+        done / began.elapsed().as_secs_f64(),
+        (cpu_time(pids)? - cpu).as_secs_f64() * 1e6 / done,
+    ])
+}
+
+/// Runs a command for each number below `count`, in pipelines.
+async fn fill(address: SocketAddr, command: &str, count: usize) -> BenchResult<()> {
+    let (mut stream, mut buffer) = (open(address).await?, vec![0; 16 << 10]);
+    for first in (0..count).step_by(200) {
+        let (keys, mut pipeline) = (first..count.min(first + 200), Vec::new());
+        keys.clone().for_each(|key| {
+            encode(
+                &command.replace("SCORE", &key.to_string()),
+                key,
+                &mut pipeline,
+            );
+        });
+        exchange(&mut stream, (&pipeline, keys.len()), &mut buffer).await?;
+    }
+    Ok(())
+}
+
+pub(crate) async fn beside_redis(args: &SpeedArgs) -> BenchResult<()> {
+    let cores = Cores::choose(false)?;
+    let cluster = BenchCluster::start(cores, &format!("--resp --prefault {}", args.up))?;
+    let (primary, processes) = redis::start(cores, 2)?;
+    let (unordered, announced) = cluster.start_beside(cores, "resp --unordered-pipelines")?;
+    let with_servers = |fronts| [cluster.pids("server"), fronts].concat();
+    let stores = [
+        (cluster.front()?, with_servers(cluster.pids("resp"))),
+        (
+            announced.address.parse()?,
+            with_servers(vec![unordered.pid()]),
+        ),
+        (primary, processes.iter().map(Supervised::pid).collect()),
+    ];
+    for (address, _) in &stores {
+        fill(*address, "SET KEY VALUE", KEYS).await?;
+    }
+    print_head(&[
+        "op/s (CPU us)",
+        "Ramkeep",
+        "unordered",
+        "redis",
+        "ratios",
+        "of CPU",
+    ]);
+    let is_chosen = |load: &FrontLoad| {
+        args.test.is_empty() || args.test.iter().any(|words| has_words(load.0, words))
+    };
+    for load in LOADS.into_iter().filter(is_chosen) {
+        let mut rounds = stores.each_ref().map(|_| Vec::new());
+        for _ in 0..args.rounds {
+            for (store, rounds) in stores.iter().zip(&mut rounds) {
+                rounds.push(measure(store, load, Duration::from_millis(args.millis)).await?);
+            }
+        }
+        let all = rounds.map(|all| [0, 1].map(|at| median(all.iter().map(|one| one[at]))));
+        let cells = all.map(|[rate, cpu]| format!("{} ({cpu:.2})", short(rate)));
+        let ratios = [0, 1].map(|at| {
+            format!(
+                "{:.2}, {:.2}",
+                all[0][at] / all[2][at],
+                all[1][at] / all[2][at]
+            )
+        });
+        println!(
+            "| {} | {} | {} |",
+            load.0,
+            cells.join(" | "),
+            ratios.join(" | ")
+        );
+    }
+    Ok(())
+}
+
+pub(crate) async fn of_sizes() -> BenchResult<()> {
+    const SIZES: [usize; 3] = [10, 1_000, 1_000_000];
+    const TIMED: usize = 2_000;
+    let cluster = BenchCluster::start(Cores::choose(false)?, "--resp --prefault")?;
+    let connection = Connection::over(connect(cluster.front()?)?)?;
+    print_head(&["median, us", "10 elements", "1,000", "1,000,000", "ratio"]);
+    for [add, remove] in [
+        ["HSET # KEY 1", "HDEL # KEY"],
+        ["RPUSH # KEY", "LPOP #"],
+        ["SADD # KEY", "SREM # KEY"],
+        ["ZADD # SCORE KEY", "ZREM # KEY"],
+    ] {
+        let name = |size: usize| format!("{}{size}", &add[..4]);
+        for size in SIZES {
+            fill(cluster.front()?, &add.replace('#', &name(size)), size).await?;
+        }
+        let mut times = SIZES.map(|_| Vec::new());
+        for number in 0..TIMED {
+            for (size, times) in SIZES.into_iter().zip(&mut times) {
+                for command in [add, remove] {
+                    let command = command
+                        .replace('#', &name(size))
+                        .replace("SCORE", &(number * 499 % size).to_string());
+                    let began = Instant::now();
+                    connection
+                        .ask(&command.replace("KEY", &format!("user:further{number:08x}")))
+                        .await?
+                        .bytes()?;
+                    times.push(began.elapsed().as_secs_f64() * 1e6);
+                }
+            }
+        }
+        let ([few, some, many], names) = (
+            times.map(median),
+            [add, remove].map(|one| one.split(' ').next().unwrap_or(one)),
+        );
+        println!(
+            "| {} | {few:.0} | {some:.0} | {many:.0} | {:.2} |",
+            names.join(", "),
+            many / few
+        );
+    }
+    Ok(())
+}

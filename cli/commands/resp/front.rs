@@ -1,0 +1,260 @@
+//! Runs a front: its start, what it follows, and its stop.
+
+use std::net::TcpListener;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use parking_lot::Mutex;
+use ramkeep_cli_support::{
+    ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer, Size, StopSignals, machine,
+    units,
+};
+use ramkeep_client::Client;
+use ramkeep_cluster::{Announcement, ProcessRole};
+use ramkeep_resp::shell::{Front, FrontSettings, ScriptLimits};
+use ramkeep_rpc::Identity;
+use ramkeep_wire::access::Access;
+use ramkeep_wire::coordinator::{Answer, Request};
+use ramkeep_wire::{ListVersion, ProtocolVersion};
+use rustix::process::Signal;
+use tokio::task::{spawn_blocking, spawn_local};
+use tokio::time::{sleep, timeout};
+
+use super::password;
+use crate::commands::access::access;
+use crate::http::{FrontSite, HttpArgs, tcp};
+use crate::process::{self, systemd};
+
+/// How often a front asks for the rights, and reads its passwords.
+const FOLLOW_EVERY: Duration = Duration::from_millis(500);
+/// Connections that the kernel holds until the front accepts them.
+const BACKLOG: i32 = 4_096;
+
+/// Flags of `resp`.
+#[derive(Clone, Debug, Args)]
+pub(super) struct FrontArgs {
+    /// Where Redis clients connect. Other users and machines need TLS, and the front a --certificate
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6379", value_parser = tcp, env = "RAMKEEP_RESP_LISTEN")]
+    listen: (String, u16),
+    /// File of `ramkeep resp password`, for clients that log in with AUTH. A change needs no restart
+    #[arg(long, value_name = "FILE")]
+    passwords: Option<PathBuf>,
+    /// Let a pipeline's GET, SET, INCR and DEL of different keys take effect in any order, as in Redis
+    /// Cluster. That is faster, and suits a cache
+    #[arg(long)]
+    unordered_pipelines: bool,
+    /// How long a script may compute
+    #[arg(long, default_value = "1s", value_parser = units::duration)]
+    script_time: Duration,
+    /// The memory that a script may take
+    #[arg(long, default_value = "64MiB")]
+    script_memory: Size,
+    #[command(flatten)]
+    http: HttpArgs,
+    /// Exit when the process with this id exits
+    #[arg(long, hide = true)]
+    parent: Option<i32>,
+}
+
+/// Keeps a front's rights as the cluster's, and says what keeps it from serving.
+struct Follower {
+    coordinators: CoordinatorClient,
+    known: ListVersion,
+    lack: Arc<Mutex<Option<String>>>,
+}
+
+impl Follower {
+    fn tell(&self, lack: Option<String>) {
+        if std::mem::replace(&mut *self.lack.lock(), lack.clone()).is_some() == lack.is_some() {
+            return;
+        }
+        systemd::status(lack.as_deref().unwrap_or("serving"));
+        match lack {
+            Some(why) => tracing::warn!(why, "the front is not ready"),
+            None => tracing::info!("the front is ready"),
+        }
+    }
+
+    /// The rights, if they may have changed.
+    async fn rights(&mut self) -> Result<Option<Access>, Failure> {
+        let known = self.known;
+        match self
+            .coordinators
+            .ask(&Request::Servers { known })
+            .await?
+            .answer
+        {
+            Answer::Servers(list) => Ok(list.map(|list| {
+                self.known = list.version;
+                list.access
+            })),
+            other => Err(Failure::unexpected(&other)),
+        }
+    }
+
+    /// Waits for the cluster, whose machines may boot much later. Returns its copies of each write too.
+    async fn reach(&mut self, connect: &ConnectArgs) -> Result<(Client, Access, u8), Failure> {
+        loop {
+            let reached = async {
+                let (client, status) = (connect.client().await?, self.coordinators.status().await?);
+                Ok((
+                    client,
+                    access(&self.coordinators).await?,
+                    status.settings.replicas,
+                ))
+            };
+            match reached.await {
+                Err(Failure::Failed(kind, why)) if kind != FailureKind::Credentials => {
+                    tracing::warn!(why, "the front waits for its cluster");
+                    *self.lack.lock() = Some(why);
+                }
+                reached => return reached,
+            }
+            sleep(FOLLOW_EVERY).await;
+        }
+    }
+
+    async fn follow(mut self, front: Rc<Front>) {
+        loop {
+            let rights = self
+                .rights()
+                .await
+                .map(|access| access.map(|access| front.follow_rights(access)));
+            let is_old = self.coordinators.cluster_version() < ProtocolVersion::V13;
+            match rights {
+                Ok(_) if is_old => self.tell(Some(
+                    "the cluster has no transactions until `ramkeep upgrade finish`".to_owned(),
+                )),
+                Ok(_) => self.tell(None),
+                // Commands go on without the coordinators, so the front stays ready.
+                Err(why) => tracing::warn!(%why, "the front cannot learn of changed rights"),
+            }
+            sleep(FOLLOW_EVERY).await;
+        }
+    }
+}
+
+async fn follow_passwords(file: PathBuf, front: Rc<Front>) {
+    let mut told = None;
+    loop {
+        sleep(FOLLOW_EVERY).await;
+        let path = file.clone();
+        let read =
+            spawn_blocking(move || password::read(&path).map_err(|why| why.to_string())).await;
+        let failed = read
+            .unwrap_or_else(|error| Err(error.to_string()))
+            .map(|all| front.follow_passwords(all))
+            .err();
+        if let Some(why) = failed.as_ref().filter(|_| failed != told) {
+            tracing::warn!(
+                why,
+                "cannot read the passwords; keeping those that were read last"
+            );
+        }
+        told = failed;
+    }
+}
+
+impl FrontArgs {
+    fn bind(&self, identity: &Identity) -> Result<tokio::net::TcpListener, Failure> {
+        let (host, port) = &self.listen;
+        let failed = |error| {
+            Failure::new(format_args!(
+                "cannot listen on --listen {host}:{port}: {error}"
+            ))
+        };
+        let bind = || TcpListener::bind((host.trim_matches(['[', ']']), *port));
+        let listener = machine::once_released(bind, machine::is_taken).map_err(failed)?;
+        rustix::net::listen(&listener, BACKLOG).map_err(|error| failed(error.into()))?;
+        listener.set_nonblocking(true).map_err(failed)?;
+        if identity.is_insecure() {
+            tracing::warn!("--insecure: everybody who reaches the front may do everything");
+        } else if !identity.is_operator()
+            && !listener.local_addr().map_err(failed)?.ip().is_loopback()
+        {
+            tracing::warn!(
+                "no other machine gets in, because the front has no --certificate from `ramkeep cert resp`"
+            );
+        }
+        tokio::net::TcpListener::from_std(listener).map_err(failed)
+    }
+
+    fn settings(&self, replicas: u8, site: &FrontSite) -> FrontSettings {
+        let scripts = ScriptLimits {
+            time: self.script_time,
+            memory: self.script_memory.0 as usize,
+        };
+        FrontSettings {
+            replicas,
+            batches_pipelines: self.unordered_pipelines,
+            scripts,
+            report: site.report.clone(),
+        }
+    }
+
+    pub(super) async fn run(&self, connect: &ConnectArgs, output: Printer) -> Result<(), Failure> {
+        if let Some(parent) = self.parent {
+            process::die_with(parent, Signal::KILL)?;
+        }
+        let (identity, mut signals) = (
+            connect.credentials.watched_identity()?,
+            StopSignals::listen()?,
+        );
+        if self.passwords.is_some() && !identity.is_operator() {
+            return Err(Failure::usage(
+                "--passwords needs TLS: give the front a --certificate from `ramkeep cert resp`",
+            ));
+        }
+        let passwords = self.passwords.as_deref().map(password::read).transpose()?;
+        process::reserve_files_for_listeners(3);
+        let lack = Arc::new(Mutex::new(Some("the front starts".to_owned())));
+        let site = FrontSite {
+            identity: identity.clone(),
+            report: Arc::default(),
+            lack: lack.clone(),
+        };
+        let listener = self.bind(&identity)?;
+        let (port, served) = (self.http.bind(&identity)?, site.clone());
+        let http = port.map(|port| port.serve(|| served)).transpose()?;
+        systemd::ready("waiting for the cluster");
+        let mut follower = Follower {
+            coordinators: CoordinatorClient::of(connect)?,
+            known: ListVersion(0),
+            lack: lack.clone(),
+        };
+        let (client, rights, replicas) = tokio::select! {
+            reached = follower.reach(connect) => reached?,
+            () = signals.recv() => return Ok(()),
+        };
+        let front = Front::new(client, self.settings(replicas, &site));
+        front.follow_rights(rights);
+        if let Some((file, passwords)) = self.passwords.clone().zip(passwords) {
+            front.follow_passwords(passwords);
+            spawn_local(follow_passwords(file, front.clone()));
+        }
+        let address = listener.local_addr()?.to_string();
+        let announcement = Announcement {
+            role: ProcessRole::Resp,
+            id: 0,
+            pid: std::process::id(),
+            address,
+            http,
+        };
+        // The front keeps running when standard output is closed.
+        let _ = output.line(announcement.text(), &announcement.json());
+        let tasks = [
+            spawn_local(follower.follow(front.clone())),
+            spawn_local(front.clone().serve(listener, identity)),
+        ];
+        signals.recv().await;
+        tasks.iter().for_each(tokio::task::JoinHandle::abort);
+        *lack.lock() = Some("the front stops".to_owned());
+        if timeout(connect.deadline, front.drain()).await.is_err() {
+            tracing::warn!("commands have not ended in time; they may still take effect");
+        }
+        Ok(())
+    }
+}

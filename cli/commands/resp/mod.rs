@@ -1,0 +1,55 @@
+//! `ramkeep resp`: the front for Redis clients, its passwords, and the copy of a Redis.
+
+mod copy;
+mod front;
+mod password;
+
+use clap::{Args, Subcommand};
+use ramkeep_cli_support::runtime::block_on;
+use ramkeep_cli_support::{ConnectArgs, Failure, Printer};
+use tokio::task::LocalSet;
+
+use self::copy::CopyArgs;
+use self::front::FrontArgs;
+use self::password::PasswordArgs;
+
+/// Where Redis clients look, unless they are told otherwise.
+pub(super) const REDIS_PORT: u16 = 6379;
+
+/// `resp`: run a front, or prepare for one.
+#[derive(Clone, Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(crate) struct RespArgs {
+    #[command(subcommand)]
+    action: Option<RespSubcommand>,
+    #[command(flatten)]
+    front: FrontArgs,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum RespSubcommand {
+    /// Copy the keys of a running Redis or Valkey into the cluster
+    ///
+    /// It only reads there. Each key is copied as it is when its turn comes, so stop the writers first.
+    /// Exits with 5 if a key could not be copied; the others are copied even so.
+    Copy(CopyArgs),
+    /// Set a user's password, which is read from standard input, in the file of --passwords
+    Password(PasswordArgs),
+}
+
+impl RespArgs {
+    /// Whether the command runs a front.
+    pub(crate) fn serves(&self) -> bool {
+        self.action.is_none()
+    }
+
+    pub(crate) fn run(&self, output: Printer) -> Result<(), Failure> {
+        match &self.action {
+            None => block_on(LocalSet::new().run_until(self.front.run(&self.connect, output))),
+            Some(RespSubcommand::Copy(args)) => block_on(args.run(output)),
+            Some(RespSubcommand::Password(args)) => args.run(output),
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Commands on keys of any type, and on whole databases.
+
+use bytes::Bytes;
+use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
+
+use super::Args;
+use super::args::SYNTAX;
+use super::members::{ScanOptions, scan_reply};
+use crate::data::{Collection, KeyListing, KeyType, Keyspace, Ran, StoredValue, each};
+use crate::limits::DATABASES;
+use crate::protocol::Reply;
+use crate::protocol::numbers::integer;
+
+const SAME_OBJECT: &str = "source and destination objects are the same";
+/// Redis calls a string of up to so many bytes embedded.
+const EMBEDDED: usize = 44;
+
+pub(super) fn del(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+    let mut removed = 0_u64;
+    for key in args.rest {
+        if keyspace.get(key)?.is_some() {
+            keyspace.set(key, None)?;
+            removed += 1;
+        }
+    }
+    Ok(removed.into())
+}
+
+pub(super) fn exists(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+    Ok(keyspace.get_all(args.rest)?.iter().flatten().count().into())
+}
+
+pub(super) fn kind(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let name = keyspace
+        .get(args.word()?)?
+        .map_or("none", |object| object.kind().name());
+    Ok(Reply::Status(name.into()))
+}
+
+pub(super) fn rename(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let (from, to, overwrites) = (args.word()?, args.word()?, args.name == "rename");
+    let object = keyspace.get(from)?.ok_or("no such key")?;
+    let is_done = from != to && (overwrites || keyspace.get(to)?.is_none());
+    if is_done {
+        match object.kind() {
+            KeyType::String => keyspace.set(to, Some(object))?,
+            kind => {
+                let mut collection = Collection::open(keyspace, from, kind)?;
+                collection.rename(to);
+                collection.save(keyspace)?;
+            }
+        }
+        keyspace.set(from, None)?;
+    }
+    Ok(if overwrites {
+        Reply::OK
+    } else {
+        is_done.into()
+    })
+}
+
+/// Returns whether it has copied.
+fn copy_to(
+    keyspace: &mut Keyspace,
+    from: &Bytes,
+    (db, to): (u8, &Bytes),
+    replaces: bool,
+) -> Ran<bool> {
+    if (db, to) == (keyspace.db, from) {
+        return Err(SAME_OBJECT.into());
+    }
+    let is_free = replaces || keyspace.within(db, |keyspace| keyspace.get(to))?.is_none();
+    let Some(object) = keyspace.get(from)?.filter(|_| is_free) else {
+        return Ok(false);
+    };
+    match object.kind() {
+        KeyType::String => keyspace.within(db, |keyspace| keyspace.set(to, Some(object)))?,
+        kind => Collection::open(keyspace, from, kind)?.copy_to(keyspace, db, to)?,
+    }
+    Ok(true)
+}
+
+pub(super) fn copy(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let (from, to, mut db, mut replaces) = (args.word()?, args.word()?, keyspace.db, false);
+    while let Some(option) = args.option() {
+        match option.as_str() {
+            "db" => db = args.db()?,
+            "replace" => replaces = true,
+            _ => return Err(SYNTAX.into()),
+        }
+    }
+    Ok(copy_to(keyspace, from, (db, to), replaces)?.into())
+}
+
+pub(super) fn move_key(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let (key, db) = (args.word()?, args.db()?);
+    let is_moved = copy_to(keyspace, key, (db, key), false)?;
+    if is_moved {
+        keyspace.set(key, None)?;
+    }
+    Ok(is_moved.into())
+}
+
+/// Only `OBJECT ENCODING`, with the names that Redis has for small and large values.
+pub(super) fn object(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    if !args.takes("encoding") || args.rest.len() != 1 {
+        return Err("Ramkeep supports only OBJECT ENCODING key".into());
+    }
+    let key = args.word()?;
+    let Some(kind) = keyspace.get(key)?.as_ref().map(StoredValue::kind) else {
+        return Ok(Reply::Null);
+    };
+    let name = match kind {
+        KeyType::String => match keyspace.string(key)?.0.unwrap_or_default() {
+            text if integer(&text).is_some() => "int",
+            text if text.len() <= EMBEDDED => "embstr",
+            _ => "raw",
+        },
+        _ if Collection::open(keyspace, key, kind)?.is_packed() => "listpack",
+        KeyType::List => "quicklist",
+        KeyType::SortedSet => "skiplist",
+        _ => "hashtable",
+    };
+    Ok(name.into())
+}
+
+fn whole(db: u8) -> KeyListing {
+    KeyListing {
+        db,
+        enough: u64::MAX,
+        ..KeyListing::default()
+    }
+}
+
+pub(super) fn keys(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let pattern = Some(args.word()?.clone());
+    let mut keys = keyspace
+        .listing(KeyListing {
+            pattern,
+            ..whole(keyspace.db)
+        })?
+        .keys;
+    keys.sort_unstable();
+    Ok(Reply::list(keys))
+}
+
+pub(super) fn dbsize(keyspace: &mut Keyspace, _: Args<'_>) -> Ran {
+    Ok(keyspace
+        .listing(KeyListing {
+            counts: true,
+            ..whole(keyspace.db)
+        })?
+        .count
+        .into())
+}
+
+pub(super) fn scan(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+    let ScanOptions {
+        cursor,
+        pattern,
+        kind,
+        ..
+    } = ScanOptions::read(args)?;
+    let found = keyspace.listing(KeyListing {
+        db: keyspace.db,
+        cursor,
+        pattern,
+        kind,
+        ..KeyListing::default()
+    })?;
+    Ok(scan_reply(found.cursor, found.keys))
+}
+
+pub(super) fn randomkey(keyspace: &mut Keyspace, _: Args<'_>) -> Ran {
+    let start = keyspace.random.u64(..1 << KeyListing::CURSOR_BITS);
+    for cursor in [start, 0] {
+        let found = keyspace.listing(KeyListing {
+            cursor,
+            enough: 1,
+            ..whole(keyspace.db)
+        })?;
+        if let Some(key) = keyspace.random.choice(found.keys) {
+            return Ok(key.into());
+        }
+    }
+    Ok(Reply::Null)
+}
+
+/// `FLUSHDB` and `FLUSHALL`. With more keys than a transaction may have, its commit fails.
+pub(super) fn flush(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let _ = args.takes("sync") || args.takes("async");
+    args.end()?;
+    let all = (0..DATABASES).filter(|db| *db == keyspace.db || args.name == "flushall");
+    let found = each(Vec::from_iter(all), |db| {
+        Ok((
+            db,
+            keyspace
+                .listing(KeyListing {
+                    enough: MAX_TRANSACTION_KEYS as u64 + 1,
+                    ..whole(db)
+                })?
+                .keys,
+        ))
+    })?;
+    for (db, keys) in found {
+        keyspace.within(db, |keyspace| {
+            keys.iter().try_for_each(|key| keyspace.set(key, None))
+        })?;
+    }
+    Ok(Reply::OK)
+}

@@ -1,0 +1,83 @@
+//! `LCS`: the longest common subsequence of two strings.
+
+use super::Args;
+use super::args::SYNTAX;
+use crate::data::{KeyType, Keyspace, Ran};
+use crate::limits::MAX_LCS_CELLS;
+use crate::protocol::Reply;
+
+/// The places of its bytes in both strings, the last first.
+fn common(one: &[u8], other: &[u8]) -> Ran<Vec<[usize; 2]>> {
+    let width = other.len() + 1;
+    if (one.len() + 1) * width > MAX_LCS_CELLS {
+        return Err(
+            format!("the product of the lengths for LCS is at most {MAX_LCS_CELLS}").into(),
+        );
+    }
+    let mut lengths = vec![0_u32; (one.len() + 1) * width];
+    for (row, mine) in (1..).zip(one) {
+        for (at, theirs) in (row * width + 1..).zip(other) {
+            lengths[at] = match mine == theirs {
+                true => lengths[at - width - 1] + 1,
+                false => lengths[at - width].max(lengths[at - 1]),
+            };
+        }
+    }
+    let (mut row, mut column, mut places) = (one.len(), other.len(), Vec::new());
+    while row > 0 && column > 0 {
+        let at = row * width + column;
+        if one[row - 1] == other[column - 1] {
+            (row, column) = (row - 1, column - 1);
+            places.push([row, column]);
+        } else if lengths[at - width] > lengths[at - 1] {
+            row -= 1;
+        } else {
+            column -= 1;
+        }
+    }
+    Ok(places)
+}
+
+pub(super) fn lcs(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let mut string = || {
+        let text = keyspace
+            .get(args.word()?)?
+            .map(|object| object.contents(KeyType::String));
+        Ran::Ok(
+            text.transpose()
+                .map_err(|_| "The specified keys must contain string values")?
+                .unwrap_or_default(),
+        )
+    };
+    let (one, other) = (string()?, string()?);
+    let (mut counts, mut locates, mut has_lengths, mut shortest) = (false, false, false, 0);
+    while let Some(option) = args.option() {
+        match option.as_str() {
+            "len" => counts = true,
+            "idx" => locates = true,
+            "withmatchlen" => has_lengths = true,
+            "minmatchlen" => shortest = args.integer()?,
+            _ => return Err(SYNTAX.into()),
+        }
+    }
+    let places = common(&one, &other)?;
+    let runs = places.chunk_by(|later, earlier| *later == earlier.map(|at| at + 1));
+    let runs = runs.filter(|run| run.len() as i64 >= shortest).map(|run| {
+        let ends = [0, 1].map(|side| Reply::list([run[run.len() - 1][side], run[0][side]]));
+        Reply::list(
+            ends.into_iter()
+                .chain(has_lengths.then(|| run.len().into())),
+        )
+    });
+    match (counts, locates) {
+        (true, true) => Err("If you want both the length and indexes, please just use IDX.".into()),
+        (true, false) => Ok(places.len().into()),
+        (false, true) => Ok(Reply::fields([
+            ("matches", Reply::list(runs)),
+            ("len", places.len().into()),
+        ])),
+        (false, false) => Ok(Reply::Bulk(
+            places.iter().rev().map(|[at, _]| one[*at]).collect(),
+        )),
+    }
+}

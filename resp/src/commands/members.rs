@@ -1,0 +1,193 @@
+//! What hashes, sets and sorted sets share: scans, and random members.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::Args;
+use super::args::SYNTAX;
+use super::sorted_sets::score_of;
+use crate::data::{Collection, Entry, KeyType, Keyspace, Ran, each, matches};
+use crate::limits::{MAX_MADE_REPLY, WORD_BYTES};
+use crate::protocol::Reply;
+use crate::protocol::numbers::{float_text, integer};
+
+/// The members of a step, unless the client says.
+const USUAL_COUNT: u64 = 10;
+
+/// The arguments of a scan after its key.
+pub(super) struct ScanOptions {
+    pub(super) cursor: u64,
+    count: u64,
+    pub(super) pattern: Option<Bytes>,
+    pub(super) kind: Option<Bytes>,
+}
+
+impl ScanOptions {
+    pub(super) fn read(mut args: Args<'_>) -> Ran<Self> {
+        let cursor = str::from_utf8(args.word()?)
+            .ok()
+            .and_then(|text| text.parse().ok());
+        let mut options = Self {
+            cursor: cursor.ok_or("invalid cursor")?,
+            count: USUAL_COUNT,
+            pattern: None,
+            kind: None,
+        };
+        while let Some(option) = args.option() {
+            match option.as_str() {
+                "match" => options.pattern = Some(args.word()?.clone()),
+                "count" => {
+                    options.count = u64::try_from(args.integer()?)
+                        .ok()
+                        .filter(|count| *count > 0)
+                        .ok_or(SYNTAX)?;
+                }
+                "type" if args.name == "scan" => options.kind = Some(args.word()?.clone()),
+                _ => return Err(SYNTAX.into()),
+            }
+        }
+        Ok(options)
+    }
+}
+
+pub(super) fn scan_reply(cursor: u64, found: impl IntoIterator<Item = Bytes>) -> Reply {
+    Reply::list([cursor.to_string().into(), Reply::list(found)])
+}
+
+/// The type on which a command works, by the first letter of its name.
+fn kind_of(args: &Args<'_>) -> KeyType {
+    match args.name.as_bytes() {
+        [b'h', ..] => KeyType::Hash,
+        [b's', ..] => KeyType::Set,
+        [b'z', ..] => KeyType::SortedSet,
+        _ => KeyType::List,
+    }
+}
+
+/// The collection of the next argument, of the type that the command's name says.
+pub(super) fn open(keyspace: &mut Keyspace, args: &mut Args<'_>) -> Ran<Collection> {
+    Collection::open(keyspace, args.word()?, kind_of(args))
+}
+
+/// Puts members in the order that Redis gives a small collection.
+pub(super) fn in_order(kind: KeyType, mut members: Vec<Entry>) -> Vec<Entry> {
+    members.sort_by_cached_key(|one| match kind {
+        KeyType::Hash => (
+            Some(Collection::unnumbered(one.value.clone()).0 as i64),
+            Bytes::new(),
+            Bytes::new(),
+        ),
+        _ => (
+            integer(&one.key).filter(|_| kind == KeyType::Set),
+            one.value.clone(),
+            one.key.clone(),
+        ),
+    });
+    members
+}
+
+/// `HLEN`, `LLEN`, `SCARD` and `ZCARD`.
+pub(super) fn len(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    Ok(open(keyspace, &mut args)?.len().into())
+}
+
+/// `HEXISTS` and `SISMEMBER`.
+pub(super) fn has(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    Ok(open(keyspace, &mut args)?
+        .get(keyspace, args.word()?)?
+        .is_some()
+        .into())
+}
+
+/// `HDEL` and `SREM`.
+pub(super) fn remove(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let mut collection = open(keyspace, &mut args)?;
+    let removed = collection.remove_all(keyspace, args.rest)?;
+    collection.save(keyspace).map(|()| removed.into())
+}
+
+pub(super) fn scan(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let (kind, mut collection) = (kind_of(&args), open(keyspace, &mut args)?);
+    let options = ScanOptions::read(args)?;
+    let (mut found, next) = collection.scan(keyspace, options.cursor, options.count)?;
+    found.retain(|one| {
+        options
+            .pattern
+            .as_ref()
+            .is_none_or(|pattern| matches(pattern, &one.key))
+    });
+    let words = in_order(kind, found)
+        .into_iter()
+        .flat_map(|Entry { key, value }| {
+            let value = match kind {
+                KeyType::Hash => Some(Collection::unnumbered(value).1),
+                KeyType::SortedSet => Some(float_text(score_of(&value)).into()),
+                _ => None,
+            };
+            [Some(key), value]
+        });
+    Ok(scan_reply(next, words.flatten()))
+}
+
+/// So many different members, or with a negative count so many draws.
+pub(super) fn sample(
+    keyspace: &mut Keyspace,
+    collection: &mut Collection,
+    count: i64,
+) -> Ran<Vec<Entry>> {
+    let (len, wanted, random) = (collection.len(), count.unsigned_abs(), &mut keyspace.random);
+    let too_large =
+        || format!("value is out of range: such a reply has at most {MAX_MADE_REPLY} bytes").into();
+    let ranks = if len == 0 || (count >= 0 && wanted >= len) {
+        return collection.members(keyspace, 0..len);
+    } else if wanted > (MAX_MADE_REPLY / WORD_BYTES) as u64 {
+        return Err(too_large());
+    } else if count < 0 {
+        Vec::from_iter((0..wanted).map(|_| random.u64(..len)))
+    } else {
+        // Floyd's algorithm.
+        let mut chosen = BTreeSet::new();
+        for last in len - wanted..len {
+            let _ = chosen.insert(random.u64(..=last)) || chosen.insert(last);
+        }
+        let mut ranks = Vec::from_iter(chosen);
+        random.shuffle(&mut ranks);
+        ranks
+    };
+    let found = each(ranks, |rank| collection.members(keyspace, rank..rank + 1))?.concat();
+    let bytes = found
+        .iter()
+        .map(|one| one.key.len() + one.value.len())
+        .sum::<usize>();
+    (bytes <= MAX_MADE_REPLY)
+        .then_some(found)
+        .ok_or_else(too_large)
+}
+
+/// `HRANDFIELD`, `SRANDMEMBER` and `ZRANDMEMBER`.
+pub(super) fn random(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let (kind, key) = (kind_of(&args), args.word()?);
+    let count = (!args.rest.is_empty())
+        .then(|| args.integer())
+        .transpose()?;
+    let has_values = match kind {
+        KeyType::Hash => args.takes("withvalues"),
+        _ => kind == KeyType::SortedSet && args.takes("withscores"),
+    };
+    args.end()?;
+    let mut collection = Collection::open(keyspace, key, kind)?;
+    let mut found = sample(keyspace, &mut collection, count.unwrap_or(1))?;
+    if count.is_some_and(|count| count >= collection.len() as i64) {
+        found = in_order(kind, found);
+    }
+    let pair = |Entry { key, value }| match kind {
+        KeyType::Hash => (key.into(), Collection::unnumbered(value).1.into()),
+        _ => (key.into(), score_of(&value).into()),
+    };
+    Ok(match (count, has_values) {
+        (None, _) => found.pop().map(|one| one.key).into(),
+        (_, false) => Reply::list(found.into_iter().map(|one| one.key)),
+        (_, true) => Reply::Pairs(found.into_iter().map(pair).collect()),
+    })
+}

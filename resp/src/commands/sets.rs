@@ -1,0 +1,201 @@
+//! Sets.
+
+use bytes::Bytes;
+
+use super::Args;
+use super::members::{in_order, open, sample};
+use crate::data::{Collection, Entry, KeyType, Keyspace, Ran, each};
+use crate::protocol::Reply;
+
+/// The values of a member, by the places of their sources.
+type Values = Vec<(usize, Bytes)>;
+
+/// How collections are combined.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Combination {
+    Union,
+    Intersection,
+    Difference,
+}
+
+impl Combination {
+    pub(super) fn of_command(name: &str) -> Self {
+        match &name[1..2] {
+            "u" => Self::Union,
+            "i" => Self::Intersection,
+            _ => Self::Difference,
+        }
+    }
+
+    /// The members of the result, each with its values in the sources that have it, by their places. An
+    /// intersection reads only the smallest source wholly, and a difference only the first.
+    pub(super) fn apply(
+        self,
+        keyspace: &mut Keyspace,
+        sources: &mut [Collection],
+    ) -> Ran<Vec<(Bytes, Values)>> {
+        if self == Self::Union {
+            let mut all = std::collections::BTreeMap::<_, Vec<_>>::new();
+            for (at, members) in each(sources, |one| one.members(keyspace, 0..u64::MAX))?
+                .into_iter()
+                .enumerate()
+            {
+                members
+                    .into_iter()
+                    .for_each(|one| all.entry(one.key).or_default().push((at, one.value)));
+            }
+            return Ok(all.into_iter().collect());
+        }
+        let is_intersection = self == Self::Intersection;
+        let first = (0..sources.len())
+            .min_by_key(|at| sources[*at].len())
+            .filter(|_| is_intersection)
+            .unwrap_or(0);
+        let members = sources[first].members(keyspace, 0..u64::MAX)?;
+        let found = each(sources, |one| {
+            one.get_all(keyspace, members.iter().map(|member| &member.key))
+        })?;
+        let values = |member: usize| {
+            Vec::from_iter(
+                (0..)
+                    .zip(&found)
+                    .filter_map(|(at, all)| Some((at, all[member].clone()?))),
+            )
+        };
+        let all = (0..)
+            .zip(members)
+            .map(|(at, member)| (member.key, values(at)));
+        Ok(all
+            .filter(|(_, values)| values.len() == if is_intersection { found.len() } else { 1 })
+            .collect())
+    }
+}
+
+fn add_all<'m>(
+    keyspace: &mut Keyspace,
+    set: &mut Collection,
+    members: impl Iterator<Item = &'m Bytes> + Clone,
+) -> Ran<()> {
+    for (member, known) in members.clone().zip(set.get_all(keyspace, members)?) {
+        if known.is_none() {
+            set.set(keyspace, member, Some(Bytes::new()))?;
+        }
+    }
+    Ok(())
+}
+
+fn reply(members: Vec<Entry>) -> Reply {
+    Reply::Set(
+        in_order(KeyType::Set, members)
+            .into_iter()
+            .map(|one| one.key.into())
+            .collect(),
+    )
+}
+
+pub(super) fn sadd(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let mut set = open(keyspace, &mut args)?;
+    let before = set.len();
+    add_all(keyspace, &mut set, args.rest.iter())?;
+    let added = set.len() - before;
+    set.save(keyspace).map(|()| added.into())
+}
+
+pub(super) fn smismember(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let found = open(keyspace, &mut args)?.get_all(keyspace, args.rest)?;
+    Ok(Reply::list(found.iter().map(Option::is_some)))
+}
+
+pub(super) fn smembers(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    open(keyspace, &mut args)?
+        .members(keyspace, 0..u64::MAX)
+        .map(reply)
+}
+
+pub(super) fn spop(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    Args {
+        rest: args.rest.get(2..).unwrap_or_default(),
+        ..args
+    }
+    .end()?;
+    let (key, count) = (args.word()?, args.last_count()?);
+    let mut set = Collection::open(keyspace, key, KeyType::Set)?;
+    let mut taken = sample(keyspace, &mut set, count.unwrap_or(1) as i64)?;
+    if taken.len() as u64 == set.len() {
+        set.clear();
+    }
+    set.remove_all(
+        keyspace,
+        &Vec::from_iter(taken.iter().map(|one| one.key.clone())),
+    )?;
+    set.save(keyspace)?;
+    Ok(if count.is_some() {
+        reply(taken)
+    } else {
+        taken.pop().map(|one| one.key).into()
+    })
+}
+
+pub(super) fn smove(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let (from, to, member) = (args.word()?, args.word()?, args.rest);
+    let mut source = Collection::open(keyspace, from, KeyType::Set)?;
+    if source.len() == 0 {
+        return Ok(false.into());
+    }
+    let mut target = Collection::open(keyspace, to, KeyType::Set)?;
+    let is_there = source.get(keyspace, &member[0])?.is_some();
+    if is_there && from != to {
+        add_all(keyspace, &mut target, member.iter())?;
+        source.remove_all(keyspace, member)?;
+        source.save(keyspace)?;
+        target.save(keyspace)?;
+    }
+    Ok(is_there.into())
+}
+
+fn combined(keyspace: &mut Keyspace, name: &str, keys: &[Bytes]) -> Ran<Vec<Entry>> {
+    let mut sources = each(keys, |key| Collection::open(keyspace, key, KeyType::Set))?;
+    let all = Combination::of_command(name).apply(keyspace, &mut sources)?;
+    Ok(all
+        .into_iter()
+        .map(|(key, _)| Entry {
+            key,
+            value: Bytes::new(),
+        })
+        .collect())
+}
+
+pub(super) fn combine(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+    combined(keyspace, args.name, args.rest).map(reply)
+}
+
+pub(super) fn store(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let mut target = Collection::new(args.word()?, KeyType::Set);
+    let members = combined(keyspace, args.name, args.rest)?;
+    add_all(keyspace, &mut target, members.iter().map(|one| &one.key))?;
+    target.save(keyspace).map(|()| members.len().into())
+}
+
+/// The `LIMIT` that may end `SINTERCARD` and `ZINTERCARD`.
+pub(super) fn limit(mut args: Args<'_>) -> Ran<usize> {
+    let mut limit = 0;
+    while args.takes("limit") {
+        limit = args.at_least(0, "LIMIT can't be negative")?;
+    }
+    args.end().map(|()| {
+        if limit == 0 {
+            usize::MAX
+        } else {
+            limit as usize
+        }
+    })
+}
+
+pub(super) fn sintercard(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let count = args.at_least(1, "numkeys should be greater than 0")?;
+    let (keys, limit) = (
+        args.words(count, "Number of keys can't be greater than number of args")?,
+        limit(args)?,
+    );
+    Ok(combined(keyspace, args.name, keys)?.len().min(limit).into())
+}

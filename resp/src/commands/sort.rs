@@ -1,0 +1,117 @@
+//! `SORT` and `SORT_RO`.
+
+use bytes::Bytes;
+
+use super::Args;
+use super::args::SYNTAX;
+use super::lists::entries;
+use super::members::in_order;
+use super::sorted_sets::between;
+use crate::data::{Collection, KeyType, Keyspace, Ran, each};
+use crate::protocol::Reply;
+use crate::protocol::numbers::float;
+
+/// The string, or with `->` the field, that a pattern names for an element.
+fn look_up(keyspace: &mut Keyspace, pattern: &[u8], element: &Bytes) -> Ran<Option<Bytes>> {
+    let Some(star) = pattern.iter().position(|byte| *byte == b'*') else {
+        return Ok((pattern == b"#").then(|| element.clone()));
+    };
+    let arrow =
+        (star..pattern.len().saturating_sub(2)).find(|at| pattern[*at..].starts_with(b"->"));
+    let key = Bytes::from(
+        [
+            &pattern[..star],
+            element,
+            &pattern[star + 1..arrow.unwrap_or(pattern.len())],
+        ]
+        .concat(),
+    );
+    Ok(match (keyspace.get(&key)?, arrow) {
+        (Some(object), None) => object.contents(KeyType::String).ok(),
+        (Some(object), Some(arrow)) if object.kind() == KeyType::Hash => {
+            let stored = Collection::open(keyspace, &key, KeyType::Hash)?
+                .get(keyspace, &pattern[arrow + 2..])?;
+            stored.map(|stored| Collection::unnumbered(stored).1)
+        }
+        _ => None,
+    })
+}
+
+fn elements(keyspace: &mut Keyspace, key: &Bytes) -> Ran<Vec<Bytes>> {
+    let kind = keyspace.get(key)?.map(|object| object.kind());
+    let kind = kind
+        .filter(|kind| matches!(kind, KeyType::Set | KeyType::SortedSet))
+        .unwrap_or(KeyType::List);
+    let (mut source, all) = (Collection::open(keyspace, key, kind)?, 0..u64::MAX);
+    Ok(match kind {
+        KeyType::Set => in_order(kind, source.members(keyspace, all)?)
+            .into_iter()
+            .map(|one| one.key)
+            .collect(),
+        KeyType::SortedSet => between(keyspace, &mut source, all)?
+            .into_iter()
+            .map(|(member, _)| member)
+            .collect(),
+        _ => source
+            .range(keyspace, all)?
+            .into_iter()
+            .map(|one| one.value)
+            .collect(),
+    })
+}
+
+fn sorted(keyspace: &mut Keyspace, all: Vec<Bytes>, by: &[u8], is_text: bool) -> Ran<Vec<Bytes>> {
+    let mut all = each(all, |element| {
+        let weight = look_up(keyspace, by, &element)?;
+        let number = weight
+            .as_ref()
+            .filter(|text| !is_text && !text.is_empty())
+            .map_or(Some(0.0), |text| float(text));
+        let number = number.ok_or("One or more scores can't be converted into double")?;
+        Ok((number + 0.0, (weight.filter(|_| is_text), element)))
+    })?;
+    all.sort_by(|one, other| one.0.total_cmp(&other.0).then_with(|| one.1.cmp(&other.1)));
+    Ok(all.into_iter().map(|(_, (_, element))| element).collect())
+}
+
+pub(super) fn sort(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let (key, mut by, mut gets, mut target) = (args.word()?, None, Vec::new(), None);
+    let (mut is_text, mut is_reversed, mut offset, mut count) = (false, false, 0, -1);
+    while let Some(option) = args.option() {
+        match option.as_str() {
+            "asc" | "desc" => is_reversed = option == "desc",
+            "alpha" => is_text = true,
+            "limit" if args.rest.len() >= 2 => {
+                (offset, count) = (args.integer()?.max(0), args.integer()?);
+            }
+            "by" => by = Some(&args.word()?[..]),
+            "get" => gets.push(&args.word()?[..]),
+            "store" if args.name == "sort" => target = Some(args.word()?),
+            _ => return Err(SYNTAX.into()),
+        }
+    }
+    let mut all = elements(keyspace, key)?;
+    if by.is_none_or(|by| by.contains(&b'*')) {
+        all = sorted(keyspace, all, by.unwrap_or(b"#"), is_text)?;
+    }
+    if is_reversed {
+        all.reverse();
+    }
+    if gets.is_empty() {
+        gets.push(b"#");
+    }
+    let chosen = all.iter().skip(offset as usize).take(count as usize);
+    let wanted = chosen.flat_map(|element| gets.iter().map(move |pattern| (pattern, element)));
+    let found = each(wanted, |(pattern, element)| {
+        look_up(keyspace, pattern, element)
+    })?;
+    let Some(target) = target else {
+        return Ok(Reply::list(found));
+    };
+    let (mut list, found) = (
+        Collection::new(target, KeyType::List),
+        Vec::from_iter(found.into_iter().map(Option::unwrap_or_default)),
+    );
+    list.splice(keyspace, 0..0, entries(&found))?;
+    list.save(keyspace).map(|()| found.len().into())
+}

@@ -1,0 +1,89 @@
+//! Sorted sets: unions, intersections and differences.
+
+use bytes::Bytes;
+
+use super::{fill, reply, score_of, sortable};
+use crate::commands::Args;
+use crate::commands::args::SYNTAX;
+use crate::commands::sets::{Combination, limit};
+use crate::data::{Collection, KeyType, Keyspace, Ran, each};
+use crate::protocol::numbers::float;
+
+/// The sources that a request names. Plain sets count too.
+fn sources(keyspace: &mut Keyspace, args: &mut Args<'_>) -> Ran<Vec<Collection>> {
+    let count = u64::try_from(args.integer()?)
+        .ok()
+        .filter(|count| *count > 0);
+    let count = count
+        .ok_or_else(|| format!("at least 1 input key is needed for '{}' command", args.name))?;
+    each(args.words(count, SYNTAX)?, |key| {
+        let is_set = keyspace
+            .get(key)?
+            .is_some_and(|object| object.kind() == KeyType::Set);
+        Collection::open(
+            keyspace,
+            key,
+            if is_set {
+                KeyType::Set
+            } else {
+                KeyType::SortedSet
+            },
+        )
+    })
+}
+
+pub(in crate::commands) fn zintercard(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let (mut sources, limit) = (sources(keyspace, &mut args)?, limit(args)?);
+    Ok(Combination::Intersection
+        .apply(keyspace, &mut sources)?
+        .len()
+        .min(limit)
+        .into())
+}
+
+fn or_zero(score: f64) -> f64 {
+    if score.is_nan() { 0.0 } else { score + 0.0 }
+}
+
+pub(in crate::commands) fn combine(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let target = args
+        .name
+        .ends_with("store")
+        .then(|| args.word())
+        .transpose()?;
+    let (combination, mut sources) = (
+        Combination::of_command(args.name),
+        sources(keyspace, &mut args)?,
+    );
+    let sum = |one, other| or_zero(one + other);
+    let (mut weights, mut aggregate, mut has_scores) =
+        (vec![1.0; sources.len()], sum as fn(f64, f64) -> f64, false);
+    while let Some(option) = args.option() {
+        match (option.as_str(), combination != Combination::Difference) {
+            ("withscores", _) if target.is_none() => has_scores = true,
+            ("weights", true) => {
+                let weight = |word: &Bytes| Ok(float(word).ok_or("weight value is not a float")?);
+                weights = each(args.words(sources.len() as u64, SYNTAX)?, weight)?;
+            }
+            ("aggregate", true) if args.takes("sum") => aggregate = sum,
+            ("aggregate", true) if args.takes("min") => aggregate = f64::min,
+            ("aggregate", true) if args.takes("max") => aggregate = f64::max,
+            _ => return Err(SYNTAX.into()),
+        }
+    }
+    let mut all = Vec::from_iter(combination.apply(keyspace, &mut sources)?.into_iter().map(
+        |(member, values)| {
+            let scores = values
+                .iter()
+                .map(|(at, value)| or_zero(weights[*at] * score_of(value)));
+            (member, scores.reduce(aggregate).unwrap_or(0.0))
+        },
+    ));
+    all.sort_unstable_by(|one, other| {
+        (sortable(one.1), &one.0).cmp(&(sortable(other.1), &other.0))
+    });
+    match target {
+        Some(target) => fill(keyspace, Collection::new(target, KeyType::SortedSet), &all),
+        None => Ok(reply(all, has_scores)),
+    }
+}

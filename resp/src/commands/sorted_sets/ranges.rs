@@ -1,0 +1,199 @@
+//! Sorted sets: ranges by rank, by score and by name.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::{between, fill, rank_of, remove_all, reply, sortable};
+use crate::commands::Args;
+use crate::commands::args::{NOT_AN_INTEGER, SYNTAX, ranks};
+use crate::data::{Collection, KeyType, Keyspace, Ran, each};
+use crate::protocol::numbers::{float, integer};
+
+/// What the bounds of a range are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum By {
+    Rank,
+    Score,
+    Name,
+}
+
+/// A range without its upper end.
+enum MemberInterval {
+    Ranks([i64; 2]),
+    /// Sortable scores.
+    Scores([u64; 2]),
+    /// `None` is above all names.
+    Names([Option<Vec<u8>>; 2]),
+}
+
+impl By {
+    fn of_command(name: &str) -> Self {
+        match name {
+            _ if name.contains("lex") => Self::Name,
+            _ if name.contains("score") || name == "zcount" => Self::Score,
+            _ => Self::Rank,
+        }
+    }
+
+    fn interval(self, [min, max]: [&Bytes; 2]) -> Ran<MemberInterval> {
+        let rank = |text: &[u8]| integer(text).ok_or(NOT_AN_INTEGER);
+        let score = |text: &[u8], is_max: bool| {
+            let open = text.strip_prefix(b"(");
+            let score = float(open.unwrap_or(text)).ok_or("min or max is not a float");
+            score.map(|score| sortable(score) + u64::from(open.is_some() != is_max))
+        };
+        let name = |text: &[u8], is_max: bool| match text {
+            b"-" => Ok(Some(Vec::new())),
+            b"+" => Ok(None),
+            [edge @ (b'(' | b'['), name @ ..] if (*edge == b'(') == is_max => {
+                Ok(Some(name.to_vec()))
+            }
+            [b'(' | b'[', name @ ..] => Ok(Some([name, &[0]].concat())),
+            _ => Err("min or max not valid string range item"),
+        };
+        Ok(match self {
+            Self::Rank => MemberInterval::Ranks([rank(min)?, rank(max)?]),
+            Self::Score => MemberInterval::Scores([score(min, false)?, score(max, true)?]),
+            Self::Name => MemberInterval::Names([name(min, false)?, name(max, true)?]),
+        })
+    }
+}
+
+/// The members below a name. As in Redis, the order by score is taken to be that by name.
+fn rank_of_name(keyspace: &mut Keyspace, set: &mut Collection, name: &[u8]) -> Ran<u64> {
+    let mut open = 0..set.len();
+    let ends = each([0, open.end.saturating_sub(1)], |rank| {
+        between(keyspace, set, rank..rank + 1)
+    })?;
+    if let [(_, lowest), (_, highest)] = ends.concat()[..]
+        && lowest == highest
+    {
+        return rank_of(keyspace, set, sortable(lowest), name);
+    }
+    while !open.is_empty() {
+        let middle = open.start.midpoint(open.end);
+        match between(keyspace, set, middle..middle + 1)?.pop() {
+            Some((member, _)) if member < name => open.start = middle + 1,
+            _ => open.end = middle,
+        }
+    }
+    Ok(open.start)
+}
+
+impl MemberInterval {
+    /// The ranks of its members.
+    fn find(&self, keyspace: &mut Keyspace, set: &mut Collection) -> Ran<Range<u64>> {
+        let len = set.len();
+        let ends = match self {
+            Self::Ranks([start, stop]) => return Ok(ranks(*start, *stop, len)),
+            Self::Scores(scores) => each(scores, |score| rank_of(keyspace, set, *score, b""))?,
+            Self::Names(names) => each(names, |name| {
+                name.as_ref()
+                    .map_or(Ok(len), |name| rank_of_name(keyspace, set, name))
+            })?,
+        };
+        let end = ends[1].min(len);
+        Ok(ends[0].min(end)..end)
+    }
+}
+
+/// The set and the range that a command's three arguments name.
+fn named(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran<(Collection, Range<u64>)> {
+    let (key, interval) = (
+        args.word()?,
+        By::of_command(args.name).interval([args.word()?, args.word()?])?,
+    );
+    let mut set = Collection::open(keyspace, key, KeyType::SortedSet)?;
+    interval.find(keyspace, &mut set).map(|ranks| (set, ranks))
+}
+
+/// Also `ZLEXCOUNT`.
+pub(in crate::commands) fn zcount(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+    named(keyspace, args).map(|(_, ranks)| (ranks.end - ranks.start).into())
+}
+
+pub(in crate::commands) fn zremrange(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+    let (mut set, ranks) = named(keyspace, args)?;
+    let (len, count) = (set.len(), ranks.end - ranks.start);
+    if count > len / 2 {
+        let kept = each([0..ranks.start, ranks.end..len], |ranks| {
+            between(keyspace, &mut set, ranks)
+        })?;
+        set.clear();
+        fill(keyspace, set, &kept.concat())?;
+    } else {
+        let members = between(keyspace, &mut set, ranks)?;
+        remove_all(keyspace, &mut set, members.iter().map(|(member, _)| member))?;
+        set.save(keyspace)?;
+    }
+    Ok(count.into())
+}
+
+/// `ZRANGE`, its older forms, and `ZRANGESTORE`.
+pub(in crate::commands) fn zrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let target = (args.name == "zrangestore")
+        .then(|| args.word())
+        .transpose()?;
+    let (key, mut bounds) = (args.word()?, [args.word()?, args.word()?]);
+    let is_general = matches!(args.name, "zrange" | "zrangestore");
+    let (mut by, mut is_reversed) = (By::of_command(args.name), args.name.starts_with("zrev"));
+    let (mut has_scores, mut offset, mut count) = (false, 0, -1);
+    while let Some(option) = args.option() {
+        match option.as_str() {
+            "withscores" if target.is_none() => has_scores = true,
+            "limit" if args.rest.len() >= 2 => (offset, count) = (args.integer()?, args.integer()?),
+            "rev" if is_general && !is_reversed => is_reversed = true,
+            "byscore" if is_general && by == By::Rank => by = By::Score,
+            "bylex" if is_general && by == By::Rank => by = By::Name,
+            _ => return Err(SYNTAX.into()),
+        }
+    }
+    match by {
+        By::Rank if count != -1 => {
+            return Err(
+                "syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX"
+                    .into(),
+            );
+        }
+        By::Name if has_scores => {
+            return Err("syntax error, WITHSCORES not supported in combination with BYLEX".into());
+        }
+        By::Rank => offset = 0,
+        _ if is_reversed => bounds.reverse(),
+        _ => {}
+    }
+    let (interval, mut set) = (
+        by.interval(bounds)?,
+        Collection::open(keyspace, key, KeyType::SortedSet)?,
+    );
+    let (len, mut all) = (set.len(), interval.find(keyspace, &mut set)?);
+    let mirrored = |ranks: Range<u64>| {
+        if is_reversed {
+            len - ranks.end..len - ranks.start
+        } else {
+            ranks
+        }
+    };
+    if by != By::Rank {
+        all = mirrored(all);
+    }
+    // Negative numbers become huge: such an offset leaves nothing, and such a count takes all.
+    let first = all.start.saturating_add(offset as u64).min(all.end);
+    let mut found = between(
+        keyspace,
+        &mut set,
+        mirrored(first..first.saturating_add(count as u64).min(all.end)),
+    )?;
+    if is_reversed {
+        found.reverse();
+    }
+    match target {
+        Some(target) => fill(
+            keyspace,
+            Collection::new(target, KeyType::SortedSet),
+            &found,
+        ),
+        None => Ok(reply(found, has_scores)),
+    }
+}

@@ -1,0 +1,264 @@
+//! Strings and counters.
+
+use bytes::Bytes;
+
+use super::Args;
+use super::args::{NOT_A_FLOAT, NOT_AN_INTEGER, SYNTAX};
+use super::expiry::{TimeUnit, invalid_time};
+use crate::data::{KeyType, Keyspace, Ran, StoredValue};
+use crate::protocol::Reply;
+use crate::protocol::numbers::{float, float_sum, integer};
+
+/// The options of `SET` and `GETEX`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SetOptions {
+    /// Whether the key must exist, or must not.
+    pub needs_key: Option<bool>,
+    /// The new deadline, in milliseconds since 1970.
+    pub expires: Option<i64>,
+    /// Whether the reply is the old value.
+    pub gets: bool,
+    /// `KEEPTTL`, or `PERSIST` of `GETEX`.
+    pub has_no_time: bool,
+}
+
+fn deadline(args: &mut Args<'_>, unit: TimeUnit, now: i64) -> Ran<i64> {
+    let time = Some(args.integer()?).filter(|time| *time > 0);
+    time.and_then(|time| unit.deadline(time, now))
+        .ok_or_else(|| invalid_time(args))
+}
+
+impl SetOptions {
+    /// Reads them.
+    ///
+    /// # Errors
+    /// If they do not fit each other, or a time is invalid.
+    pub fn read(mut args: Args<'_>, now: i64) -> Ran<Self> {
+        let (mut options, mut time, is_set) = (Self::default(), None, args.name == "set");
+        while let Some(option) = args.option() {
+            match (option.as_str(), TimeUnit::of_option(&option)) {
+                ("nx", _) if is_set && options.needs_key != Some(true) => {
+                    options.needs_key = Some(false);
+                }
+                ("xx", _) if is_set && options.needs_key != Some(false) => {
+                    options.needs_key = Some(true);
+                }
+                ("get", _) if is_set => options.gets = true,
+                ("keepttl", _) if is_set && time.is_none() => options.has_no_time = true,
+                ("persist", _) if !is_set && time.is_none() => options.has_no_time = true,
+                (_, Some(unit))
+                    if !options.has_no_time && time.is_none_or(|(known, _)| known == unit) =>
+                {
+                    time = Some((unit, args));
+                    args.word()?;
+                }
+                _ => return Err(SYNTAX.into()),
+            }
+        }
+        options.expires = time
+            .map(|(unit, mut args)| deadline(&mut args, unit, now))
+            .transpose()?;
+        Ok(options)
+    }
+}
+
+pub(super) fn get(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    Ok(keyspace.string(args.word()?)?.0.into())
+}
+
+pub(super) fn set(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let (key, value) = (args.word()?, args.word()?);
+    let options = SetOptions::read(args, keyspace.now)?;
+    let looks = options.gets || options.has_no_time || options.needs_key.is_some();
+    let old = if looks { keyspace.get(key)? } else { None };
+    let is_done = options
+        .needs_key
+        .is_none_or(|needs_key| needs_key == old.is_some());
+    let reply = match options.gets {
+        true => keyspace.string(key)?.0.into(),
+        false => is_done.then_some(Reply::OK).into(),
+    };
+    if is_done {
+        let kept = old
+            .and_then(|old| old.expires)
+            .filter(|_| options.has_no_time);
+        keyspace.set_string(key, value, options.expires.or(kept))?;
+    }
+    Ok(reply)
+}
+
+/// Takes the time of `SETEX` or `PSETEX`.
+///
+/// # Errors
+/// If it is invalid.
+pub fn setex_deadline(args: &mut Args<'_>, now: i64) -> Ran<i64> {
+    deadline(args, TimeUnit::of_command(args.name), now)
+}
+
+pub(super) fn setex(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let (key, expires) = (args.word()?, setex_deadline(&mut args, keyspace.now)?);
+    keyspace
+        .set_string(key, args.word()?, Some(expires))
+        .map(|()| Reply::OK)
+}
+
+/// Also `GETDEL`.
+pub(super) fn getset(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let key = args.word()?;
+    let (old, _) = keyspace.string(key)?;
+    match args.rest.first() {
+        Some(value) => keyspace.set_string(key, value, None)?,
+        None if old.is_some() => keyspace.set(key, None)?,
+        None => {}
+    }
+    Ok(old.into())
+}
+
+pub(super) fn getex(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let key = args.word()?;
+    let options = SetOptions::read(args, keyspace.now);
+    // Redis looks at the key after the options, and before their time.
+    if options.as_ref().is_err_and(|error| *error == SYNTAX.into())
+        || keyspace.string(key)?.0.is_some()
+    {
+        let SetOptions {
+            expires,
+            has_no_time,
+            ..
+        } = options?;
+        let (old, changes) = (
+            keyspace.get(key)?.unwrap_or_default(),
+            has_no_time || expires.is_some(),
+        );
+        if changes && old.expires != expires {
+            keyspace.set(
+                key,
+                Some(StoredValue {
+                    expires,
+                    ..old.clone()
+                }),
+            )?;
+        }
+        return Ok(old.contents(KeyType::String)?.into());
+    }
+    Ok(Reply::Null)
+}
+
+pub(super) fn mget(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+    let all = keyspace.get_all(args.rest)?.into_iter();
+    Ok(Reply::list(
+        all.map(|object| object?.contents(KeyType::String).ok()),
+    ))
+}
+
+pub(super) fn mset(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+    for [key, value] in args.pairs()? {
+        keyspace.set_string(key, value, None)?;
+    }
+    Ok(Reply::OK)
+}
+
+/// Also `SETNX`.
+pub(super) fn msetnx(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+    let old = keyspace.get_all(args.pairs()?.iter().map(|[key, _]| key))?;
+    match old.iter().all(Option::is_none) {
+        true => mset(keyspace, args).map(|_| true.into()),
+        false => Ok(false.into()),
+    }
+}
+
+pub(super) fn append(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let key = args.word()?;
+    let (old, expires) = keyspace.string(key)?;
+    let new = Bytes::from([&old.unwrap_or_default()[..], args.word()?].concat());
+    keyspace
+        .set_string(key, &new, expires)
+        .map(|()| new.len().into())
+}
+
+pub(super) fn strlen(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    Ok(keyspace
+        .string(args.word()?)?
+        .0
+        .unwrap_or_default()
+        .len()
+        .into())
+}
+
+pub(super) fn getrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let (key, start, stop) = (args.word()?, args.integer()?, args.integer()?);
+    let text = keyspace.string(key)?.0.unwrap_or_default();
+    let len = text.len() as i64;
+    let place = |at: i64| if at < 0 { (at + len).max(0) } else { at };
+    let (first, last) = (place(start), place(stop).min(len - 1));
+    Ok(match first > last || (start < 0 && stop < start) {
+        true => "".into(),
+        false => text.slice(first as usize..=last as usize).into(),
+    })
+}
+
+pub(super) fn setrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let (key, offset, patch) = (args.word()?, args.integer()?, args.word()?);
+    let offset = usize::try_from(offset).map_err(|_| "offset is out of range")?;
+    let (old, expires) = keyspace.string(key)?;
+    let mut text = Vec::from(old.unwrap_or_default());
+    if !patch.is_empty() {
+        let end = offset + patch.len();
+        StoredValue::check_length(end)?;
+        text.resize(text.len().max(end), 0);
+        text[offset..end].copy_from_slice(patch);
+        keyspace.set_string(key, &text.clone().into(), expires)?;
+    }
+    Ok(text.len().into())
+}
+
+/// The key of `INCR`, `DECR`, `INCRBY` or `DECRBY`, and what it adds.
+///
+/// # Errors
+/// If that is no integer.
+pub fn increment_of(mut args: Args<'_>) -> Ran<(&Bytes, i64)> {
+    let key = args.word()?;
+    let amount = if args.rest.is_empty() {
+        1
+    } else {
+        args.integer()?
+    };
+    match args.name.starts_with("decr") {
+        true => Ok((key, amount.checked_neg().ok_or("decrement would overflow")?)),
+        false => Ok((key, amount)),
+    }
+}
+
+pub(super) fn sum(one: i64, other: i64) -> Ran<i64> {
+    Ok(one
+        .checked_add(other)
+        .ok_or("increment or decrement would overflow")?)
+}
+
+pub(super) fn finite_sum(one: &[u8], other: &[u8]) -> Ran<Bytes> {
+    Ok(float_sum(one, other)
+        .ok_or("increment would produce NaN or Infinity")?
+        .into())
+}
+
+pub(super) fn incr(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+    let (key, amount) = increment_of(args)?;
+    let (old, expires) = keyspace.string(key)?;
+    let new = sum(
+        old.map_or(Some(0), |old| integer(&old))
+            .ok_or(NOT_AN_INTEGER)?,
+        amount,
+    )?;
+    keyspace
+        .set(key, Some(StoredValue::counter(new, expires)))
+        .map(|()| new.into())
+}
+
+pub(super) fn incrbyfloat(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let key = args.word()?;
+    let (old, expires) = keyspace.string(key)?;
+    let (old, amount) = (old.unwrap_or_else(|| "0".into()), args.word()?);
+    float(&old).and(float(amount)).ok_or(NOT_A_FLOAT)?;
+    let new = finite_sum(&old, amount)?;
+    keyspace.set_string(key, &new, expires).map(|()| new.into())
+}

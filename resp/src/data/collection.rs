@@ -1,0 +1,339 @@
+//! A hash, list, set or sorted set, while a command works on it.
+//!
+//! # Invariants
+//! 1. Every change writes the collection's own object. So a transaction needs to check only that one.
+//! 2. Part 0 of a collection names its present key and a bound of its parts' numbers, and the registry
+//!    lists it. So its key can be removed, overwritten or expire at no cost, and a collector finds the
+//!    parts.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use ramkeep_wire::checksum::crc32c;
+
+use super::format::{read_number, write_number};
+use super::tree::{Tree, damaged};
+use super::{Entry, KeyType, Keyspace, REGISTRY, Ran, StoredValue, each, object_key, part_key};
+use crate::limits::{MAX_ELEMENT, MAX_MEMBER};
+
+/// Bytes of the checksum before a member. Its first bit is 0.
+const SPOT_LEN: usize = 4;
+/// The fewest numbers of parts that are registered.
+const FIRST_BOUND: u32 = 16;
+
+/// Part 0 of a large collection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Registration {
+    /// The id in the keys of its parts.
+    pub id: u64,
+    /// No part has a higher number.
+    pub bound: u32,
+    /// The key of the collection's object.
+    pub key: Bytes,
+}
+
+impl Registration {
+    /// The database and the id in a key of the registry.
+    #[must_use]
+    pub fn listed_as(key: &[u8]) -> Option<(u8, u64)> {
+        let (db, id) = key.split_first().filter(|(db, _)| **db < REGISTRY)?;
+        Some((*db, u64::from_be_bytes(id.try_into().ok()?)))
+    }
+
+    /// Reads the part.
+    #[must_use]
+    pub fn read(id: u64, value: &Bytes) -> Option<Self> {
+        let bound = u32::from_be_bytes(*value.first_chunk()?);
+        (value.len() > 4).then(|| Self {
+            id,
+            bound,
+            key: value.slice(4..),
+        })
+    }
+
+    /// Whether the object of its key may still need the parts.
+    #[must_use]
+    pub fn is_used_by(&self, object: &StoredValue) -> bool {
+        match object.kind() {
+            KeyType::String => false,
+            KeyType::Unknown => true,
+            kind => Collection::of(&self.key, kind, Some(object))
+                .ok()
+                .is_none_or(|one| one.tree.id == self.id),
+        }
+    }
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct Collection {
+    key: Bytes,
+    kind: KeyType,
+    expires: Option<i64>,
+    /// The fields that a hash has ever got. It remembers their order by that.
+    added: u64,
+    tree: Tree,
+    /// The id and the bound that its part 0 has for this key.
+    registered: (u64, u32),
+    is_changed: bool,
+}
+
+/// The spot of a member: sets and hashes are sorted by it, and a scan's cursor is one.
+fn spot(member: &[u8]) -> u32 {
+    crc32c(member) >> 1
+}
+
+fn bound(tree: &Tree) -> u32 {
+    tree.parts
+        .max(FIRST_BOUND)
+        .checked_next_power_of_two()
+        .unwrap_or(u32::MAX)
+}
+
+impl Collection {
+    /// An empty one, which takes the place of whatever the key has.
+    pub(crate) fn new(key: &Bytes, kind: KeyType) -> Self {
+        Self {
+            key: key.clone(),
+            kind,
+            expires: None,
+            added: 0,
+            tree: Tree::default(),
+            registered: (0, 0),
+            is_changed: true,
+        }
+    }
+
+    /// That of a key; an empty one if the key has nothing.
+    pub(crate) fn open(keyspace: &mut Keyspace, key: &Bytes, kind: KeyType) -> Ran<Self> {
+        Self::of(key, kind, keyspace.get(key)?.as_ref())
+    }
+
+    fn of(key: &Bytes, kind: KeyType, object: Option<&StoredValue>) -> Ran<Self> {
+        let mut opened = Self {
+            is_changed: false,
+            ..Self::new(key, kind)
+        };
+        if let Some(object) = object {
+            let mut contents = object.contents(kind)?;
+            (opened.expires, opened.added) = (
+                object.expires,
+                read_number(&mut contents).ok_or_else(damaged)?,
+            );
+            opened.tree = Tree::read(contents).ok_or_else(damaged)?;
+            opened.registered = (opened.tree.id, bound(&opened.tree));
+        }
+        Ok(opened)
+    }
+
+    /// Writes it if it has changed. An empty one is removed.
+    pub(crate) fn save(mut self, keyspace: &mut Keyspace) -> Ran<()> {
+        if !self.is_changed {
+            return Ok(());
+        }
+        let mut value = StoredValue::header(self.kind);
+        write_number(&mut value, self.added);
+        self.tree.write(keyspace, &mut value);
+        if self.tree.id != 0 && self.registered != (self.tree.id, bound(&self.tree)) {
+            let key = [&[keyspace.db][..], &self.tree.id.to_be_bytes()].concat();
+            let value = [
+                &bound(&self.tree).to_be_bytes()[..],
+                &object_key(&self.key)?,
+            ]
+            .concat();
+            keyspace.set_part((keyspace.db, part_key(self.tree.id, 0)), Some(value));
+            keyspace.set_part((REGISTRY, key.into()), Some(Vec::new()));
+        }
+        let object = StoredValue {
+            value: value.into(),
+            is_counter: false,
+            expires: self.expires,
+        };
+        keyspace.set(&self.key, (self.len() > 0).then_some(object))
+    }
+
+    /// Gives it another key in its database.
+    pub(crate) fn rename(&mut self, key: &Bytes) {
+        (self.key, self.registered, self.is_changed) = (key.clone(), (0, 0), true);
+    }
+
+    /// Puts the same elements under a key of the database `db`.
+    pub(crate) fn copy_to(&mut self, keyspace: &mut Keyspace, db: u8, key: &Bytes) -> Ran<()> {
+        let all = self.range(keyspace, 0..u64::MAX)?;
+        let mut copy = Self {
+            expires: self.expires,
+            added: self.added,
+            ..Self::new(key, self.kind)
+        };
+        keyspace.within(db, |keyspace| {
+            copy.tree.splice(keyspace, 0..0, all)?;
+            copy.save(keyspace)
+        })
+    }
+
+    /// Removes all elements without reading them.
+    pub(crate) fn clear(&mut self) {
+        (self.tree, self.is_changed) = (Tree::default(), self.is_changed || self.len() > 0);
+    }
+
+    /// Its elements. A sorted set has two entries for each.
+    pub(crate) fn len(&self) -> u64 {
+        self.tree.len() >> u8::from(self.kind == KeyType::SortedSet)
+    }
+
+    /// Whether all of it is in its own object.
+    pub(crate) fn is_packed(&self) -> bool {
+        self.tree.id == 0
+    }
+
+    /// The entries with these ranks.
+    pub(crate) fn range(&mut self, keyspace: &mut Keyspace, ranks: Range<u64>) -> Ran<Vec<Entry>> {
+        self.tree.range(keyspace, ranks)
+    }
+
+    /// The number of entries below a key, and that key's value.
+    pub(crate) fn rank(
+        &mut self,
+        keyspace: &mut Keyspace,
+        key: &[u8],
+    ) -> Ran<(u64, Option<Bytes>)> {
+        self.tree.rank(keyspace, key)
+    }
+
+    /// Replaces the entries with these ranks, and returns them.
+    pub(crate) fn splice(
+        &mut self,
+        keyspace: &mut Keyspace,
+        ranks: Range<u64>,
+        new: Vec<Entry>,
+    ) -> Ran<Vec<Entry>> {
+        if new.iter().any(|entry| entry.value.len() > MAX_ELEMENT) {
+            return Err(
+                format!("an element of a list or a hash has at most {MAX_ELEMENT} bytes").into(),
+            );
+        }
+        if ranks.is_empty() && new.is_empty() {
+            return Ok(new);
+        }
+        self.is_changed = true;
+        self.tree.splice(keyspace, ranks, new)
+    }
+
+    /// Sets or removes the entry of a key. Returns its old value.
+    pub(crate) fn set_entry(
+        &mut self,
+        keyspace: &mut Keyspace,
+        key: Vec<u8>,
+        value: Option<Bytes>,
+    ) -> Ran<Option<Bytes>> {
+        let (at, old) = self.rank(keyspace, &key)?;
+        let new = Vec::from_iter(value.map(|value| Entry {
+            key: key.into(),
+            value,
+        }));
+        self.splice(keyspace, at..at + u64::from(old.is_some()), new)?;
+        Ok(old)
+    }
+
+    /// The value of a member.
+    pub(crate) fn get(&mut self, keyspace: &mut Keyspace, member: &[u8]) -> Ran<Option<Bytes>> {
+        Ok(self
+            .rank(
+                keyspace,
+                &[&spot(member).to_be_bytes()[..], member].concat(),
+            )?
+            .1)
+    }
+
+    /// The values of members. A command asks for all before it changes the first.
+    pub(crate) fn get_all<'m>(
+        &mut self,
+        keyspace: &mut Keyspace,
+        members: impl IntoIterator<Item = &'m Bytes>,
+    ) -> Ran<Vec<Option<Bytes>>> {
+        each(members, |member| self.get(keyspace, member))
+    }
+
+    /// Sets or removes a member. Returns its old value.
+    pub(crate) fn set(
+        &mut self,
+        keyspace: &mut Keyspace,
+        member: &[u8],
+        value: Option<Bytes>,
+    ) -> Ran<Option<Bytes>> {
+        if member.len() > MAX_MEMBER && value.is_some() {
+            return Err(format!("a field or a member has at most {MAX_MEMBER} bytes").into());
+        }
+        self.set_entry(
+            keyspace,
+            [&spot(member).to_be_bytes()[..], member].concat(),
+            value,
+        )
+    }
+
+    /// Removes members. Returns how many there were.
+    pub(crate) fn remove_all(&mut self, keyspace: &mut Keyspace, members: &[Bytes]) -> Ran<u64> {
+        let before = self.len();
+        self.get_all(keyspace, members)?;
+        for member in members {
+            self.set(keyspace, member, None)?;
+        }
+        Ok(before.saturating_sub(self.len()))
+    }
+
+    /// The members with these ranks, as the keys of entries.
+    pub(crate) fn members(
+        &mut self,
+        keyspace: &mut Keyspace,
+        ranks: Range<u64>,
+    ) -> Ran<Vec<Entry>> {
+        let mut found = self.range(keyspace, ranks.start..ranks.end.min(self.len()))?;
+        for entry in &mut found {
+            entry.key = entry.key.slice(SPOT_LEN.min(entry.key.len())..);
+        }
+        Ok(found)
+    }
+
+    /// About `count` members from a cursor on, and the next cursor. That is 0 at the end.
+    pub(crate) fn scan(
+        &mut self,
+        keyspace: &mut Keyspace,
+        cursor: u64,
+        count: u64,
+    ) -> Ran<(Vec<Entry>, u64)> {
+        let rank_of = |one: &mut Self, keyspace: &mut Keyspace, spot: u64| {
+            Ran::Ok(
+                one.rank(keyspace, &(spot.min(1 << 31) as u32).to_be_bytes())?
+                    .0,
+            )
+        };
+        let first = rank_of(self, keyspace, cursor)?;
+        let count = if self.is_packed() { u64::MAX } else { count };
+        let last = self
+            .members(keyspace, first..first.saturating_add(count))?
+            .pop();
+        let next = last.map_or(u64::MAX, |last| u64::from(spot(&last.key)) + 1);
+        let end = rank_of(self, keyspace, next)?;
+        Ok((
+            self.members(keyspace, first..end)?,
+            if end < self.len() { next } else { 0 },
+        ))
+    }
+
+    /// The value under which a hash keeps a field. `old` is the one that the field has.
+    pub(crate) fn numbered(&mut self, old: Option<&Bytes>, value: &[u8]) -> Bytes {
+        self.added += u64::from(old.is_none());
+        let mut stored = Vec::with_capacity(value.len() + 3);
+        write_number(
+            &mut stored,
+            old.map_or(self.added, |old| Self::unnumbered(old.clone()).0),
+        );
+        stored.extend_from_slice(value);
+        stored.into()
+    }
+
+    /// A field's place in its hash, and its value.
+    pub(crate) fn unnumbered(mut stored: Bytes) -> (u64, Bytes) {
+        (read_number(&mut stored).unwrap_or(0), stored)
+    }
+}

@@ -1,0 +1,217 @@
+//! The keys and values of objects (`docs/format.md`).
+//!
+//! # Invariants
+//! 1. A key or a string is stored as it is, unless it begins with [`MARK`]. Then it is escaped, so no
+//!    Redis client can imitate a collection or name one of its parts.
+
+use bytes::{Buf, Bytes};
+use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE};
+
+use super::{Ran, Stop};
+
+/// Begins the keys and values that are not a client's own bytes. No UTF-8 text has its first byte.
+const MARK: &[u8] = b"\xffRKRESP1";
+/// After the mark: a client's bytes follow.
+const ESCAPED: u8 = 0;
+/// After the mark of a key: a collection's id and a part's number follow.
+const PART: u8 = 1;
+
+/// The type of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum KeyType {
+    /// Bytes, or a counter.
+    String = ESCAPED,
+    /// Fields and their values.
+    Hash = 1,
+    /// Elements in order.
+    List = 2,
+    /// Members.
+    Set = 3,
+    /// Members with scores.
+    SortedSet = 4,
+    /// What a later release has written.
+    Unknown = u8::MAX,
+}
+
+impl KeyType {
+    /// As `TYPE` prints it.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        let names = ["string", "hash", "list", "set", "zset"];
+        names.get(self as usize).unwrap_or(&"unknown")
+    }
+}
+
+/// An object.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StoredValue {
+    /// Its value.
+    pub value: Bytes,
+    /// Whether that is an `i64`.
+    pub is_counter: bool,
+    /// Its deadline, in milliseconds since 1970.
+    pub expires: Option<i64>,
+}
+
+fn escaped(bytes: &Bytes) -> Bytes {
+    [MARK, &[ESCAPED], bytes].concat().into()
+}
+
+/// The key of the object for a client's key.
+///
+/// # Errors
+/// If it is too long.
+pub fn object_key(key: &Bytes) -> Ran<Bytes> {
+    let key = if key.is_empty() || key.starts_with(MARK) {
+        escaped(key)
+    } else {
+        key.clone()
+    };
+    (key.len() <= MAX_KEY)
+        .then_some(key)
+        .ok_or_else(|| format!("a key has at most {MAX_KEY} bytes").into())
+}
+
+/// The client's key for an object; `None` for a part of a collection.
+#[must_use]
+pub fn client_key(key: &Bytes) -> Option<Bytes> {
+    match key.strip_prefix(MARK) {
+        Some([ESCAPED, ..]) => Some(key.slice(MARK.len() + 1..)),
+        Some(_) => None,
+        None => Some(key.clone()),
+    }
+}
+
+/// The key of a part of a large collection.
+#[must_use]
+pub fn part_key(collection: u64, part: u32) -> Bytes {
+    [
+        MARK,
+        &[PART],
+        &collection.to_be_bytes(),
+        &part.to_be_bytes(),
+    ]
+    .concat()
+    .into()
+}
+
+/// Whether a part is the node with this stamp.
+#[must_use]
+pub fn has_stamp(part: &[u8], stamp: u64) -> bool {
+    part.starts_with(&stamp.to_be_bytes())
+}
+
+impl StoredValue {
+    /// A string.
+    ///
+    /// # Errors
+    /// If it is too long.
+    pub fn string(text: &Bytes, expires: Option<i64>) -> Ran<Self> {
+        let value = if text.starts_with(MARK) {
+            escaped(text)
+        } else {
+            text.clone()
+        };
+        Self::check_length(value.len())?;
+        Ok(Self {
+            value,
+            is_counter: false,
+            expires,
+        })
+    }
+
+    /// Refuses the length of a string that no object can hold.
+    ///
+    /// # Errors
+    /// The limit.
+    pub fn check_length(len: usize) -> Ran<()> {
+        (len <= MAX_VALUE).then_some(()).ok_or_else(|| {
+            format!("string exceeds maximum allowed size ({MAX_VALUE} bytes)").into()
+        })
+    }
+
+    /// A counter, which reads as its decimal text.
+    #[must_use]
+    pub fn counter(number: i64, expires: Option<i64>) -> Self {
+        Self {
+            value: Bytes::copy_from_slice(&number.to_le_bytes()),
+            is_counter: true,
+            expires,
+        }
+    }
+
+    /// The front of a collection's value.
+    pub(super) fn header(kind: KeyType) -> Vec<u8> {
+        [MARK, &[kind as u8]].concat()
+    }
+
+    /// Its type.
+    #[must_use]
+    pub fn kind(&self) -> KeyType {
+        let all = [
+            KeyType::String,
+            KeyType::Hash,
+            KeyType::List,
+            KeyType::Set,
+            KeyType::SortedSet,
+        ];
+        match self.value.strip_prefix(MARK) {
+            Some([code, ..]) => *all.get(usize::from(*code)).unwrap_or(&KeyType::Unknown),
+            _ => KeyType::String,
+        }
+    }
+
+    /// A string's bytes, or what follows a collection's kind.
+    ///
+    /// # Errors
+    /// If the object has another type.
+    pub fn contents(&self, kind: KeyType) -> Ran<Bytes> {
+        if self.kind() != kind {
+            return Err(Stop::Error(
+                "WRONGTYPE Operation against a key holding the wrong kind of value".to_owned(),
+            ));
+        }
+        Ok(
+            match (self.value.first_chunk(), self.value.strip_prefix(MARK)) {
+                (Some(number), _) if self.is_counter => {
+                    i64::from_le_bytes(*number).to_string().into()
+                }
+                (_, Some([_, ..])) => self.value.slice(MARK.len() + 1..),
+                _ => self.value.clone(),
+            },
+        )
+    }
+}
+
+/// Appends a varint.
+pub(super) fn write_number(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+pub(super) fn read_number(input: &mut impl Buf) -> Option<u64> {
+    let mut number = 0;
+    for shift in (0..64).step_by(7) {
+        let byte = input.try_get_u8().ok()?;
+        number |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some(number);
+        }
+    }
+    None
+}
+
+/// Appends bytes after their length.
+pub(super) fn write_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    write_number(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
+
+pub(super) fn read_bytes(input: &mut Bytes) -> Option<Bytes> {
+    let len = read_number(input).filter(|len| *len <= input.len() as u64)?;
+    Some(input.split_to(len as usize))
+}

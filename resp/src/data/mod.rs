@@ -1,0 +1,56 @@
+//! How Redis keys and values are kept in objects.
+
+mod collection;
+mod format;
+mod glob;
+mod keyspace;
+mod tree;
+
+pub use collection::{Collection, Registration};
+pub use format::{KeyType, StoredValue, client_key, has_stamp, object_key, part_key};
+pub use glob::matches;
+pub use keyspace::{
+    Changes, KeyListing, Keyspace, ListedKeys, Needs, ObjectChange, Place, REGISTRY,
+};
+pub use tree::Entry;
+
+use crate::protocol::Reply;
+
+/// Why a command has no reply.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Stop {
+    /// The keyspace lacks objects. The command runs again when it has them.
+    Missing,
+    /// The text of an error reply.
+    Error(String),
+}
+
+/// The result of a command, or of one of its steps.
+pub type Ran<T = Reply> = Result<T, Stop>;
+
+/// A text stands for an `ERR`.
+impl From<&str> for Stop {
+    fn from(cause: &str) -> Self {
+        Self::Error(format!("ERR {cause}"))
+    }
+}
+
+impl From<String> for Stop {
+    fn from(cause: String) -> Self {
+        cause.as_str().into()
+    }
+}
+
+/// Runs `step` for all items, also after one has missed objects. So one round trip fetches what all of
+/// them need. A step must change nothing.
+///
+/// # Errors
+/// That of the first step that fails.
+pub fn each<I, T>(
+    items: impl IntoIterator<Item = I>,
+    step: impl FnMut(I) -> Ran<T>,
+) -> Ran<Vec<T>> {
+    Vec::from_iter(items.into_iter().map(step))
+        .into_iter()
+        .collect()
+}

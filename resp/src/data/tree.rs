@@ -1,0 +1,415 @@
+//! A B-tree whose nodes count their entries, so that an entry is found by its key or by its rank. The
+//! root is in the collection's object, and each other node is a part.
+//!
+//! # Invariants
+//! 1. An inner entry has the first key of its child, the child's number, count and stamp. No child is
+//!    empty.
+//! 2. Each write of a node draws a new stamp. So nodes with the stamps that their parents name are those
+//!    of their root's time. Another stamp is an error and no panic: the transaction then has a conflict.
+//! 3. The numbers of removed parts are used again, so the highest follows the size of the collection.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use bytes::{Buf, Bytes};
+
+use super::format::{read_bytes, read_number, write_bytes, write_number};
+use super::{Keyspace, Ran, Stop, each, part_key};
+
+/// A larger node is split, as far as it has entries for that.
+const NODE_BYTES: usize = 2_048;
+/// An entry counts so many bytes more, because each command takes its nodes apart.
+const ENTRY_BYTES: usize = 24;
+/// Free numbers in the root. More go into a chain of parts.
+const MAX_FREE: usize = 64;
+
+/// An element of a collection.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Entry {
+    /// What it is sorted by. Empty in a list.
+    pub key: Bytes,
+    /// The rest.
+    pub value: Bytes,
+}
+
+#[derive(Debug, Default)]
+struct TreeNode {
+    /// 0 for the root.
+    stamp: u64,
+    /// 0 for a leaf.
+    level: u64,
+    entries: Vec<Entry>,
+}
+
+/// What a parent says of a child.
+#[derive(Clone, Copy, Debug)]
+struct Child {
+    stamp: u64,
+    number: u32,
+    level: u64,
+    count: u64,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Tree {
+    /// In the keys of its parts. 0 while it has none.
+    pub(super) id: u64,
+    /// The highest number that a part has had.
+    pub(super) parts: u32,
+    free: Vec<u32>,
+    /// The part with more free numbers, or 0.
+    more_free: u32,
+    root: TreeNode,
+    nodes: BTreeMap<u32, TreeNode>,
+    changed: BTreeSet<u32>,
+}
+
+pub(super) fn damaged() -> Stop {
+    "the collection is damaged; remove its key, or restore a snapshot".into()
+}
+
+impl Entry {
+    fn size(&self) -> usize {
+        self.key.len() + self.value.len() + ENTRY_BYTES
+    }
+}
+
+impl TreeNode {
+    fn read(mut bytes: Bytes) -> Option<Self> {
+        let (level, mut entries) = (
+            read_number(&mut bytes).filter(|level| *level < 64)?,
+            Vec::new(),
+        );
+        while !bytes.is_empty() {
+            entries.push(Entry {
+                key: read_bytes(&mut bytes)?,
+                value: read_bytes(&mut bytes)?,
+            });
+        }
+        let is_child = |entry: &Entry| entry.value.len() == 20 && entry.value[4..7] == [0; 3];
+        (level == 0 || (!entries.is_empty() && entries.iter().all(is_child))).then_some(Self {
+            stamp: 0,
+            level,
+            entries,
+        })
+    }
+
+    fn write(&self, out: &mut Vec<u8>) {
+        write_number(out, self.level);
+        for entry in &self.entries {
+            write_bytes(out, &entry.key);
+            write_bytes(out, &entry.value);
+        }
+    }
+
+    fn child(&self, at: usize) -> Child {
+        // Each value of an inner node has these 20 bytes.
+        let mut value = &self.entries[at].value[..];
+        let (number, count, stamp) = (value.get_u32(), value.get_u64(), value.get_u64());
+        Child {
+            stamp,
+            number,
+            level: self.level - 1,
+            count,
+        }
+    }
+
+    /// The elements below its first `entries`.
+    fn count_before(&self, entries: usize) -> u64 {
+        match self.level {
+            0 => entries as u64,
+            _ => (0..entries).map(|at| self.child(at).count).sum(),
+        }
+    }
+
+    fn count(&self) -> u64 {
+        self.count_before(self.entries.len())
+    }
+
+    /// Divides it into nodes of about equal size.
+    fn split(self) -> Vec<Self> {
+        let (level, size) = (
+            self.level,
+            self.entries.iter().map(Entry::size).sum::<usize>(),
+        );
+        let (target, fewest) = (
+            size.div_ceil(size.div_ceil(NODE_BYTES).max(1)),
+            1 + usize::from(level > 0),
+        );
+        let (mut pieces, mut bytes) = (Vec::<Self>::new(), 0);
+        for entry in self.entries {
+            let is_full = bytes >= target || bytes + entry.size() > NODE_BYTES;
+            if pieces
+                .last()
+                .is_none_or(|last| is_full && last.entries.len() >= fewest)
+            {
+                pieces.push(Self {
+                    stamp: 0,
+                    level,
+                    entries: Vec::new(),
+                });
+                bytes = 0;
+            }
+            bytes += entry.size();
+            pieces.last_mut().expect("there is one").entries.push(entry);
+        }
+        pieces
+    }
+}
+
+fn read_free(bytes: &mut Bytes) -> Option<(u32, Vec<u32>)> {
+    let mut number = || u32::try_from(read_number(bytes)?).ok();
+    let (next, count) = (number()?, number()?);
+    Some((next, (0..count).map(|_| number()).collect::<Option<_>>()?))
+}
+
+impl Tree {
+    pub(super) fn read(mut bytes: Bytes) -> Option<Self> {
+        let mut tree = Self {
+            id: read_number(&mut bytes)?,
+            ..Self::default()
+        };
+        if tree.id != 0 {
+            tree.parts = read_number(&mut bytes)?.try_into().ok()?;
+            (tree.more_free, tree.free) = read_free(&mut bytes)?;
+        }
+        tree.root = TreeNode::read(bytes)?;
+        Some(tree)
+    }
+
+    fn write_free(&self, out: &mut Vec<u8>) {
+        for number in [self.more_free, self.free.len() as u32]
+            .iter()
+            .chain(&self.free)
+        {
+            write_number(out, (*number).into());
+        }
+    }
+
+    /// Appends the root, and writes the parts that have changed.
+    pub(super) fn write(&mut self, keyspace: &mut Keyspace, out: &mut Vec<u8>) {
+        if self.root.level == 0 {
+            // Whatever parts are left, the collector removes.
+            self.id = 0;
+        }
+        write_number(out, self.id);
+        if self.id != 0 {
+            write_number(out, self.parts.into());
+            self.write_free(out);
+            for number in &self.changed {
+                let mut value = Vec::from(self.nodes[number].stamp.to_be_bytes());
+                self.nodes[number].write(&mut value);
+                self.set_part(keyspace, *number, Some(value));
+            }
+        }
+        self.root.write(out);
+    }
+
+    fn set_part(&self, keyspace: &mut Keyspace, number: u32, value: Option<Vec<u8>>) {
+        keyspace.set_part((keyspace.db, part_key(self.id, number)), value);
+    }
+
+    fn part(&self, keyspace: &mut Keyspace, number: u32, stamp: Option<u64>) -> Ran<Bytes> {
+        (keyspace.part((keyspace.db, part_key(self.id, number)), stamp)?).ok_or_else(damaged)
+    }
+
+    pub(super) fn len(&self) -> u64 {
+        self.root.count()
+    }
+
+    fn load(&mut self, keyspace: &mut Keyspace, child: Child) -> Ran<()> {
+        if !self.nodes.contains_key(&child.number) {
+            let mut part = self.part(keyspace, child.number, Some(child.stamp))?;
+            let stamp = part.try_get_u64().map_err(|_| damaged())?;
+            let node = TreeNode::read(part).ok_or_else(damaged)?;
+            self.nodes.insert(child.number, TreeNode { stamp, ..node });
+        }
+        let node = &self.nodes[&child.number];
+        ((node.stamp, node.level) == (child.stamp, child.level)
+            && node.count() == child.count
+            && child.count > 0)
+            .then_some(())
+            .ok_or_else(damaged)
+    }
+
+    /// A loaded node; `None` is the root.
+    fn node(&self, number: Option<u32>) -> &TreeNode {
+        number.map_or(&self.root, |number| &self.nodes[&number])
+    }
+
+    /// The number of entries below `key`, and the value of `key`.
+    pub(super) fn rank(
+        &mut self,
+        keyspace: &mut Keyspace,
+        key: &[u8],
+    ) -> Ran<(u64, Option<Bytes>)> {
+        let (mut number, mut before) = (None, 0);
+        loop {
+            let node = self.node(number);
+            if node.level == 0 {
+                let at = node.entries.partition_point(|entry| *entry.key < *key);
+                let found = node.entries.get(at).filter(|entry| entry.key == key);
+                return Ok((before + at as u64, found.map(|entry| entry.value.clone())));
+            }
+            let at = node
+                .entries
+                .partition_point(|entry| *entry.key <= *key)
+                .saturating_sub(1);
+            let child = node.child(at);
+            (number, before) = (Some(child.number), before + node.count_before(at));
+            self.load(keyspace, child)?;
+        }
+    }
+
+    /// The entries with these ranks, as far as there are such.
+    pub(super) fn range(&mut self, keyspace: &mut Keyspace, ranks: Range<u64>) -> Ran<Vec<Entry>> {
+        // The nodes of one level, each with its first rank.
+        let mut level = vec![(None, 0)];
+        for _ in 0..self.root.level {
+            let mut children = Vec::new();
+            for (number, mut first) in level {
+                let node = self.node(number);
+                for child in (0..node.entries.len()).map(|at| node.child(at)) {
+                    let is_wanted = first.max(ranks.start) < ranks.end.min(first + child.count);
+                    children.extend(is_wanted.then_some((child, first)));
+                    first += child.count;
+                }
+            }
+            level = each(children, |(child, first)| {
+                self.load(keyspace, child)
+                    .map(|()| (Some(child.number), first))
+            })?;
+        }
+        let all = level
+            .into_iter()
+            .flat_map(|(number, first)| (first..).zip(&self.node(number).entries));
+        Ok(all
+            .filter(|(rank, _)| ranks.contains(rank))
+            .map(|(_, entry)| entry.clone())
+            .collect())
+    }
+
+    /// Puts `new` in the place of the entries with these ranks, and returns those. After an error the
+    /// tree must not be used.
+    pub(super) fn splice(
+        &mut self,
+        keyspace: &mut Keyspace,
+        ranks: Range<u64>,
+        mut new: Vec<Entry>,
+    ) -> Ran<Vec<Entry>> {
+        let old = self.range(keyspace, ranks.clone())?;
+        if ranks.start > self.len() {
+            return Err(damaged());
+        }
+        let mut root = std::mem::take(&mut self.root);
+        self.splice_below(
+            keyspace,
+            &mut root,
+            (ranks.start, old.len() as u64),
+            &mut new,
+        )?;
+        loop {
+            let level = root.level;
+            let mut pieces = root.split();
+            if pieces.len() > 1 {
+                root = TreeNode {
+                    stamp: 0,
+                    level: level + 1,
+                    entries: self.store(keyspace, pieces)?,
+                };
+                continue;
+            }
+            root = pieces.pop().unwrap_or_default();
+            if root.level == 0 || root.entries.len() > 1 {
+                self.root = root;
+                return Ok(old);
+            }
+            root = self.take(keyspace, root.child(0))?;
+        }
+    }
+
+    fn splice_below(
+        &mut self,
+        keyspace: &mut Keyspace,
+        node: &mut TreeNode,
+        (mut start, mut left): (u64, u64),
+        new: &mut Vec<Entry>,
+    ) -> Ran<()> {
+        if node.level == 0 {
+            node.entries
+                .splice(start as usize..(start + left) as usize, new.drain(..));
+            return Ok(());
+        }
+        let mut at = 0;
+        while at + 1 < node.entries.len() && node.child(at).count <= start {
+            (start, at) = (start - node.child(at).count, at + 1);
+        }
+        loop {
+            let here = left.min(node.child(at).count - start);
+            let mut child = self.take(keyspace, node.child(at))?;
+            self.splice_below(keyspace, &mut child, (start, here), new)?;
+            let entries = self.store(keyspace, child.split())?;
+            let stored = entries.len();
+            node.entries.splice(at..=at, entries);
+            (at, start, left) = (at + stored, 0, left - here);
+            if left == 0 {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Removes a part, and frees its number.
+    fn take(&mut self, keyspace: &mut Keyspace, child: Child) -> Ran<TreeNode> {
+        self.load(keyspace, child)?;
+        self.changed.remove(&child.number);
+        let mut chain = None;
+        if self.free.len() < MAX_FREE {
+            self.free.push(child.number);
+        } else {
+            self.write_free(chain.insert(Vec::new()));
+            (self.more_free, self.free) = (child.number, Vec::new());
+        }
+        self.set_part(keyspace, child.number, chain);
+        self.nodes.remove(&child.number).ok_or_else(damaged)
+    }
+
+    /// Makes parts of these nodes. Returns their entries for the parent.
+    fn store(&mut self, keyspace: &mut Keyspace, nodes: Vec<TreeNode>) -> Ran<Vec<Entry>> {
+        let mut entries = Vec::new();
+        for mut node in nodes {
+            let number = self.unused_number(keyspace)?;
+            node.stamp = keyspace.random.u64(..);
+            let value = [
+                &number.to_be_bytes()[..],
+                &node.count().to_be_bytes(),
+                &node.stamp.to_be_bytes(),
+            ]
+            .concat();
+            entries.push(Entry {
+                key: node.entries[0].key.clone(),
+                value: value.into(),
+            });
+            self.nodes.insert(number, node);
+            self.changed.insert(number);
+        }
+        Ok(entries)
+    }
+
+    fn unused_number(&mut self, keyspace: &mut Keyspace) -> Ran<u32> {
+        if self.id == 0 {
+            self.id = keyspace.random.u64(1..);
+        }
+        if let Some(number) = self.free.pop() {
+            return Ok(number);
+        }
+        let number = self.more_free;
+        if number == 0 {
+            self.parts = self.parts.checked_add(1).ok_or_else(damaged)?;
+            return Ok(self.parts);
+        }
+        (self.more_free, self.free) =
+            read_free(&mut self.part(keyspace, number, None)?).ok_or_else(damaged)?;
+        Ok(number)
+    }
+}

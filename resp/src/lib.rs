@@ -1,0 +1,14 @@
+//! The front for Redis clients: a stateless layer on the client crate (`docs/design/redis.md`).
+//!
+//! This crate is internal to Ramkeep: any release may change it.
+//!
+//! `protocol` reads requests and writes replies. `commands` are functions on a `data::Keyspace`, which
+//! holds what a transaction has read and will write. `shell` has the sockets, the cluster and Lua.
+#![forbid(unsafe_code)]
+
+pub mod commands;
+pub mod data;
+pub mod limits;
+pub mod protocol;
+#[cfg(feature = "shell")]
+pub mod shell;

@@ -1,0 +1,46 @@
+//! The limits of the front. `docs/redis.md` lists them.
+
+use std::time::Duration;
+
+/// Databases. Number n is the table `db<n>`.
+pub const DATABASES: u8 = 16;
+/// Bytes of one request, and of all commands of a `MULTI`. Each word counts [`WORD_BYTES`] more.
+pub const MAX_REQUEST: usize = 32 << 20;
+/// The same before a client has logged in.
+pub const MAX_FIRST_REQUEST: usize = 4 << 10;
+/// The memory that a word takes beside its bytes.
+pub const WORD_BYTES: usize = 32;
+/// Bytes of an inline command, or of a line with a length.
+pub const MAX_LINE: usize = 64 << 10;
+/// Bytes of a field or a member.
+pub const MAX_MEMBER: usize = 64 << 10;
+/// Bytes of a field's value, or of an element of a list.
+pub const MAX_ELEMENT: usize = 900 << 10;
+/// Bytes of a reply whose size the request chooses, and of a value that a script gives out.
+pub const MAX_MADE_REPLY: usize = 64 << 20;
+/// Levels of a reply, and of a value that a script encodes or decodes.
+pub const MAX_DEPTH: usize = 100;
+/// Cells of the table that `LCS` fills.
+pub const MAX_LCS_CELLS: usize = 1 << 24;
+/// Bytes of unread replies, above which a connection's requests wait.
+pub const MAX_UNREAD: usize = 64 << 20;
+/// Such a connection is closed if its client reads nothing for this time.
+pub const UNREAD_PATIENCE: Duration = Duration::from_secs(5);
+/// Connections of a front.
+pub const MAX_CONNECTIONS: usize = 10_000;
+/// The time in which a client from outside must have logged in.
+pub const LOGIN_PATIENCE: Duration = Duration::from_secs(10);
+/// Keys that a connection watches. They count among the keys of its transaction.
+pub const MAX_WATCHED: usize = ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
+/// Bytes that one transaction holds of what it has read, and bytes of a reply.
+pub const MAX_READ: usize = 512 << 20;
+/// Bytes of a script's text.
+pub const MAX_SCRIPT: usize = 1 << 20;
+/// Scripts that run at a time. Further ones wait.
+pub const MAX_RUNNING_SCRIPTS: usize = 16;
+/// Bytes of compiled scripts that a front keeps. Beyond that it forgets them all.
+pub const MAX_CACHED_SCRIPTS: usize = 32 << 20;
+/// The same for the nodes of large collections.
+pub const MAX_CACHED_PARTS: usize = 64 << 20;
+/// Commands of pipelines and of other connections that share one transaction.
+pub const MAX_GROUP: usize = 256;

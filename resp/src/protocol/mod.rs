@@ -1,0 +1,8 @@
+//! RESP2, RESP3 and inline commands.
+
+pub mod numbers;
+mod reply;
+mod request;
+
+pub use reply::{Protocol, Reply};
+pub use request::{Request, RequestParser, write_request};

@@ -1,0 +1,97 @@
+//! Numbers as Redis reads and prints them.
+
+/// Decimals of `INCRBYFLOAT`.
+const DECIMALS: usize = 17;
+
+/// The integer of which `text` is the shortest form.
+#[must_use]
+pub fn integer(text: &[u8]) -> Option<i64> {
+    ramkeep_wire::entry::number(text, false)
+}
+
+/// A float. It is infinite only if the text says so.
+#[must_use]
+pub fn float(text: &[u8]) -> Option<f64> {
+    let number = str::from_utf8(text).ok()?.parse::<f64>().ok()?;
+    let is_out_of_range = number.is_infinite() && text.iter().any(u8::is_ascii_digit);
+    (!number.is_nan() && !is_out_of_range).then_some(number)
+}
+
+/// The shortest text that gives this float.
+#[must_use]
+pub fn float_text(number: f64) -> String {
+    if !number.is_finite() || number == 0.0 || (1e-4..1e17).contains(&number.abs()) {
+        return number.to_string().to_lowercase();
+    }
+    with_exponent(&format!("{number:e}"))
+}
+
+/// A float with at most so many significant digits, as `%g` prints it in C.
+#[must_use]
+pub fn rounded_text(number: f64, digits: usize) -> String {
+    let rounded = format!("{number:.*e}", digits - 1)
+        .parse()
+        .unwrap_or(number);
+    match rounded.is_finite() && rounded.abs() >= 10_f64.powi(digits as i32) {
+        true => with_exponent(&format!("{rounded:e}")),
+        false => float_text(rounded),
+    }
+}
+
+/// Gives the exponent a sign and two digits.
+fn with_exponent(text: &str) -> String {
+    let (digits, exponent) = text.split_once('e').unwrap_or((text, "0"));
+    format!("{digits}e{:+03}", exponent.parse::<i32>().unwrap_or(0))
+}
+
+/// The sum of two floats for `INCRBYFLOAT`; `None` if it is not finite. Decimals of up to 21 digits before
+/// their point add up exactly, as short ones do in the `long double` of Redis.
+#[must_use]
+pub fn float_sum(one: &[u8], other: &[u8]) -> Option<String> {
+    let scaled = |text: &[u8]| {
+        let text = match str::from_utf8(text).ok()? {
+            text if text.contains(['e', 'E']) => float(text.as_bytes())?.to_string(),
+            text => text.to_owned(),
+        };
+        let (whole, part) = text.split_once('.').unwrap_or((&text, ""));
+        format!("{whole}{part:0<DECIMALS$.DECIMALS$}")
+            .parse::<i128>()
+            .ok()
+    };
+    let Some(sum) = scaled(one)
+        .zip(scaled(other))
+        .and_then(|(one, other)| one.checked_add(other))
+    else {
+        let sum = float(one)? + float(other)?;
+        return sum.is_finite().then(|| sum.to_string());
+    };
+    let (unit, sign) = (10_u128.pow(DECIMALS as u32), if sum < 0 { "-" } else { "" });
+    let (whole, part) = (sum.unsigned_abs() / unit, sum.unsigned_abs() % unit);
+    let text = format!("{sign}{whole}.{part:0DECIMALS$}");
+    Some(text.trim_end_matches('0').trim_end_matches('.').to_owned())
+}
+
+#[cfg(test)]
+#[test]
+fn floats_are_printed_and_added_as_in_redis() {
+    let texts = [0.1, -3.0, 1e17, 1.5e-7, f64::NEG_INFINITY].map(float_text);
+    assert_eq!(texts, ["0.1", "-3", "1e+17", "1.5e-07", "-inf"]);
+    assert_eq!(
+        [1.0 / 3.0, 1e15].map(|one| rounded_text(one, 14)),
+        ["0.33333333333333", "1e+15"]
+    );
+    let sums = [
+        ("0.1", ".2"),
+        ("5e3", "-5000"),
+        ("-1", "+0.25"),
+        ("9223372036854775807", "4"),
+        ("1e308", "1e308"),
+    ];
+    let sums =
+        sums.map(|(one, other)| float_sum(one.as_bytes(), other.as_bytes()).unwrap_or_default());
+    assert_eq!(sums, ["0.3", "0", "-0.75", "9223372036854775811", ""]);
+    assert_eq!(
+        [&b"1e999"[..], b"nan", b" 1", b"+inf"].map(float),
+        [None, None, None, Some(f64::INFINITY)]
+    );
+}

@@ -1,0 +1,203 @@
+//! Requests: flat arrays of strings, or lines of words.
+//!
+//! # Invariants
+//! 1. A request that is too large is refused by the lengths that it announces, before its bytes come.
+
+use bytes::{Buf, Bytes, BytesMut};
+
+use super::numbers::integer;
+use super::{Protocol, Reply};
+use crate::limits::{MAX_LINE, WORD_BYTES};
+
+/// A command's name and its arguments. It is never empty.
+pub type Request = Vec<Bytes>;
+
+/// Reads requests from bytes as they come.
+#[derive(Debug, Default)]
+pub struct RequestParser {
+    words: Request,
+    /// The words that the request still lacks.
+    missing: usize,
+    /// What it takes so far.
+    bytes: usize,
+}
+
+/// Appends a request.
+pub fn write_request(request: &[Bytes], out: &mut Vec<u8>) {
+    Reply::list(request.iter().cloned()).write(Protocol::Resp2, out);
+}
+
+/// The first line without its end, and its whole length. `None` until it is complete.
+pub(super) fn line(input: &[u8]) -> Result<Option<(&[u8], usize)>, String> {
+    match input.iter().take(MAX_LINE).position(|byte| *byte == b'\n') {
+        Some(end) => Ok(Some((
+            input[..end].strip_suffix(b"\r").unwrap_or(&input[..end]),
+            end + 1,
+        ))),
+        None if input.len() < MAX_LINE => Ok(None),
+        None => Err(match input[0] {
+            b'*' => "too big mbulk count string",
+            b'$' => "too big bulk count string",
+            _ => "too big inline request",
+        }
+        .to_owned()),
+    }
+}
+
+impl RequestParser {
+    /// Takes the next request from `input`, if it is complete. It may take `most` bytes.
+    ///
+    /// # Errors
+    /// What is wrong. The connection cannot go on.
+    pub fn next(&mut self, input: &mut BytesMut, most: usize) -> Result<Option<Request>, String> {
+        while let Some((text, len)) = line(input)? {
+            if self.missing == 0 {
+                match text.strip_prefix(b"*") {
+                    Some(count) => self.begin(count, most)?,
+                    None => self.words = inline(text).ok_or("unbalanced quotes in request")?,
+                }
+                input.advance(len);
+            } else {
+                let size = self.word_size(text, most)?;
+                if input.len() < len + size + 2 {
+                    input.reserve(len + size + 2 - input.len());
+                    break;
+                }
+                let mut word = input.split_to(len + size + 2).freeze();
+                word.truncate(len + size);
+                word.advance(len);
+                self.words.push(word);
+                (self.missing, self.bytes) = (self.missing - 1, self.bytes + size);
+            }
+            if self.missing == 0 && !self.words.is_empty() {
+                return Ok(Some(std::mem::take(&mut self.words)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn begin(&mut self, count: &[u8], most: usize) -> Result<(), String> {
+        let count = integer(count).ok_or("invalid multibulk length")?.max(0) as usize;
+        if count > most / WORD_BYTES {
+            return Err(format!(
+                "invalid multibulk length: a request has at most {} words",
+                most / WORD_BYTES
+            ));
+        }
+        (self.missing, self.bytes) = (count, count * WORD_BYTES);
+        self.words.reserve(count.min(64));
+        Ok(())
+    }
+
+    fn word_size(&self, text: &[u8], most: usize) -> Result<usize, String> {
+        let Some(size) = text.strip_prefix(b"$") else {
+            return Err(format!(
+                "expected '$', got '{}'",
+                text[..text.len().min(1)].escape_ascii()
+            ));
+        };
+        match integer(size).map(usize::try_from) {
+            Some(Ok(size)) if size <= most.saturating_sub(self.bytes) => Ok(size),
+            Some(Ok(_)) => Err(format!(
+                "invalid bulk length: a request has at most {most} bytes"
+            )),
+            _ => Err("invalid bulk length".to_owned()),
+        }
+    }
+}
+
+/// The words of a line, which may be in quotes.
+fn inline(mut rest: &[u8]) -> Option<Request> {
+    let mut words = Vec::new();
+    while let text @ [_, ..] = rest.trim_ascii_start() {
+        let plain = text
+            .iter()
+            .take_while(|byte| !b" \t\r\"'".contains(byte))
+            .count();
+        let mut word = text[..plain].to_vec();
+        rest = match &text[plain..] {
+            [quote @ (b'"' | b'\''), inside @ ..] => quoted(*quote, inside, &mut word)?,
+            after => after,
+        };
+        words.push(word.into());
+    }
+    Some(words)
+}
+
+/// Appends the text up to the closing quote. Returns what follows that.
+fn quoted<'a>(quote: u8, mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
+    let digit = |byte: &u8| char::from(*byte).to_digit(16).map(|digit| digit as u8);
+    loop {
+        let (byte, len) = match (quote, rest) {
+            (b'"', [b'\\', b'x', high, low, ..]) if digit(high).and(digit(low)).is_some() => {
+                (digit(high)? << 4 | digit(low)?, 4)
+            }
+            (b'"', [b'\\', escaped, ..]) => {
+                let at = b"nrtba".iter().position(|letter| letter == escaped);
+                (at.map_or(*escaped, |at| b"\n\r\t\x08\x07"[at]), 2)
+            }
+            (b'\'', [b'\\', b'\'', ..]) => (b'\'', 2),
+            (_, [end, after @ ..]) if *end == quote => {
+                return after
+                    .first()
+                    .is_none_or(u8::is_ascii_whitespace)
+                    .then_some(after);
+            }
+            _ => (*rest.first()?, 1),
+        };
+        word.push(byte);
+        rest = &rest[len..];
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(input: &[u8], piece: usize) -> Result<Vec<Request>, String> {
+        let (mut parser, mut buffer, mut all) =
+            (RequestParser::default(), BytesMut::new(), Vec::new());
+        for piece in input.chunks(piece) {
+            buffer.extend_from_slice(piece);
+            while let Some(request) = parser.next(&mut buffer, 1_000)? {
+                all.push(request);
+            }
+        }
+        Ok(all)
+    }
+
+    #[test]
+    fn requests_are_the_same_however_their_bytes_are_cut() {
+        let input =
+            b"*2\r\n$3\r\nGET\r\n$4\r\na\r\nb\r\n\r\n*0\r\n*-1\r\n set \"\\x41\\n\" 'it\\'s' ''\n";
+        for piece in 1..input.len() {
+            assert_eq!(
+                parse(input, piece),
+                Ok(vec![
+                    vec!["GET".into(), "a\r\nb".into()],
+                    ["set", "A\n", "it's", ""].map(Bytes::from).to_vec()
+                ])
+            );
+        }
+    }
+
+    #[test]
+    fn what_is_nested_malformed_or_too_large_is_refused_before_its_bytes_come() {
+        for (input, why) in [
+            (&b"*1\r\n*1\r\n"[..], "expected '$', got '*'"),
+            (
+                b"*1\r\n$1000\r\n",
+                "invalid bulk length: a request has at most 1000 bytes",
+            ),
+            (b"*1\r\n$-1\r\n", "invalid bulk length"),
+            (
+                b"*32\r\n",
+                "invalid multibulk length: a request has at most 31 words",
+            ),
+            (b"get \"a\"b\n", "unbalanced quotes in request"),
+            (&[b'a'; MAX_LINE], "too big inline request"),
+        ] {
+            assert_eq!(parse(input, 4_096), Err(why.to_owned()));
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Removes the parts of large collections whose keys were removed, overwritten or have expired.
+//!
+//! # Invariants
+//! 1. Parts go only when a transaction has found that their key does not use them. No key uses them
+//!    again, because ids are random.
+//! 2. Part 0 and the entry in the registry go last, so any front can go on after a crash.
+//! 3. An entry bears the mark of its table. A load fills another table, and may bring the parts before
+//!    their key. So an entry with another mark removes nothing; it gets this table's when its key is there.
+
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use ramkeep_client::internal::scan_step;
+use ramkeep_client::{Error, Object, Table, Transaction};
+
+use super::Front;
+use super::databases::stored;
+use crate::data::{KeyListing, REGISTRY, Registration, part_key};
+
+/// The least pause between two passes through the registry.
+const PAUSE: Duration = Duration::from_secs(1);
+/// After each page of the registry, the collector rests so many times as long as it has looked.
+const REST: u32 = 20;
+/// Objects that are read or removed in one round trip.
+const AT_ONCE: usize = 128;
+/// How long an entry with another mark waits for its key.
+const FOREIGN_LASTS: Duration = Duration::from_secs(7 * 24 * 3_600);
+
+/// An entry of the registry, with the id of its collection.
+type RegistryEntry = (u64, Bytes, Object);
+
+/// Tells this table from those of the same name in other clusters, or at other times.
+pub(super) fn mark(front: &Front, table: &Table) -> [u8; 8] {
+    front
+        .client
+        .key_hasher()
+        .hash(table.id(), b"mark")
+        .0
+        .to_le_bytes()
+}
+
+pub(super) async fn run(front: Rc<Front>) {
+    let mut last_error = None;
+    loop {
+        tokio::time::sleep(PAUSE).await;
+        let error = pass(&front).await.err();
+        match &error {
+            Some(Error::TableNotFound) => front.databases.forget(),
+            Some(new) if error != last_error => {
+                tracing::warn!(error = %new, "the memory of removed collections is not freed for the moment");
+            }
+            _ => {}
+        }
+        last_error = error;
+    }
+}
+
+async fn pass(front: &Front) -> Result<(), Error> {
+    let Some(registry) = front.databases.existing(REGISTRY).await? else {
+        return Ok(());
+    };
+    let mut next = Some(0);
+    while let Some(cursor) = next {
+        let entries;
+        (entries, next) = scan_step(&registry, cursor, KeyListing::CURSOR_BITS).await?;
+        let entries = entries.into_iter().filter_map(|(key, entry)| {
+            let (db, id) = Registration::listed_as(&key)?;
+            Some((db, (id, key, entry)))
+        });
+        let mut entries = Vec::from_iter(entries);
+        entries.sort_by_key(|(db, _)| *db);
+        for some in entries
+            .chunk_by(|one, other| one.0 == other.0)
+            .flat_map(|of_db| of_db.chunks(AT_ONCE))
+        {
+            let listed = Vec::from_iter(some.iter().map(|(_, one)| one));
+            match front.databases.existing(some[0].0).await? {
+                Some(table) => look_at(front, &registry, &table, &listed).await?,
+                None => {
+                    for (_, key, entry) in listed {
+                        let_expire(&registry, key, entry).await?;
+                    }
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn let_expire(registry: &Table, key: &Bytes, entry: &Object) -> Result<(), Error> {
+    if entry.ttl.is_none() {
+        registry.expire(key, FOREIGN_LASTS).await?;
+    }
+    Ok(())
+}
+
+fn is_in_use(own: Option<&Registration>, object: Option<Object>) -> bool {
+    own.zip(object)
+        .is_some_and(|(own, object)| own.is_used_by(&stored(object, 0)))
+}
+
+async fn look_at(
+    front: &Front,
+    registry: &Table,
+    table: &Table,
+    listed: &[&RegistryEntry],
+) -> Result<(), Error> {
+    let (began, mark) = (Instant::now(), mark(front, table));
+    let firsts = Vec::from_iter(listed.iter().map(|(id, ..)| part_key(*id, 0)));
+    let parts = listed.iter().zip(table.multi_read(&firsts).await?);
+    let owners =
+        Vec::from_iter(parts.map(|((id, ..), part)| Registration::read(*id, &part?.value)));
+    let keys = Vec::from_iter(
+        owners
+            .iter()
+            .zip(&firsts)
+            .map(|(own, first)| own.as_ref().map_or(first, |own| &own.key)),
+    );
+    let (objects, took) = (table.multi_read(&keys).await?, began.elapsed());
+    for (((id, key, entry), own), object) in listed.iter().zip(&owners).zip(objects) {
+        match (entry.value == mark[..], is_in_use(own.as_ref(), object)) {
+            (true, true) => {}
+            (true, false) if collect(front, table, *id).await? => _ = registry.remove(key).await?,
+            (true, false) => {}
+            (false, true) => _ = registry.write(key, mark).await?,
+            (false, false) => let_expire(registry, key, entry).await?,
+        }
+    }
+    tokio::time::sleep(took * REST).await;
+    Ok(())
+}
+
+/// Removes the parts of a collection, unless its key uses them. Returns whether they are gone.
+async fn collect(front: &Front, table: &Table, id: u64) -> Result<bool, Error> {
+    let unused = async |transaction: &mut Transaction| {
+        let part = transaction.read(table, part_key(id, 0)).await?;
+        let Some(own) = part.and_then(|part| Registration::read(id, &part.value)) else {
+            return Ok::<_, Error>(Some(0));
+        };
+        let object = transaction.read(table, &own.key).await?;
+        Ok((!is_in_use(Some(&own), object)).then_some(own.bound))
+    };
+    let Some(bound) = front.client.transact(unused).await? else {
+        return Ok(false);
+    };
+    for first in (1..=bound).step_by(AT_ONCE) {
+        let keys = Vec::from_iter(
+            (first..=bound)
+                .take(AT_ONCE)
+                .map(|number| part_key(id, number)),
+        );
+        table
+            .multi_remove(&keys)
+            .await
+            .into_iter()
+            .try_for_each(|one| one.map(drop))?;
+    }
+    table.remove(part_key(id, 0)).await?;
+    front.settings.report.lock().collected += 1;
+    Ok(true)
+}

@@ -1,0 +1,303 @@
+//! Copies the keys of a running Redis into the cluster. It only reads there.
+//!
+//! # Invariants
+//! 1. A key appears whole, with its time to live. A collection is built under a key that expires, and
+//!    gets its name at the end. So a copy that fails leaves nothing behind for long.
+
+mod reading;
+mod source;
+
+use bytes::Bytes;
+
+use self::reading::{AT_ONCE, CopyCommands, Found, words};
+pub use self::source::RedisSource;
+use self::source::{RedisLink, request};
+use super::Front;
+use super::fault::CommandFault;
+use super::logins::User;
+use super::transaction::{AtomicJob, Step};
+use crate::commands;
+use crate::limits::DATABASES;
+use crate::protocol::{Reply, Request};
+
+/// A command that fills a collection takes no further element once it has so many bytes.
+const PIECE_BYTES: usize = 512 << 10;
+/// The seconds for which a collection under construction outlives its last change.
+const UNFINISHED_LASTS: &str = "60";
+
+/// What has become of a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Copied {
+    /// It is in the cluster.
+    Done,
+    /// The cluster has such a key, which stays.
+    Kept,
+    /// It is not in the cluster, for this reason.
+    Failed(String),
+}
+
+/// The replies to the commands of a job, or the first error among them.
+type Replies = Result<Vec<Reply>, String>;
+
+struct Copier<'a> {
+    front: &'a Front,
+    link: RedisLink,
+    db: u8,
+    replaces: bool,
+    /// Begins the keys of collections under construction.
+    scratch: String,
+    tell: &'a mut dyn FnMut(u8, &[u8], Copied),
+}
+
+/// The jobs that add elements to a collection under construction. Each first asks whether it is there.
+fn filling(kind: &CopyCommands, scratch: &Bytes, mut elements: Vec<Bytes>) -> Vec<Vec<Request>> {
+    let (mut all, mut bytes) = (Vec::<Request>::new(), PIECE_BYTES);
+    for element in elements.chunks_exact_mut(kind.width) {
+        if kind.add == "ZADD" {
+            element.reverse();
+        }
+        if bytes >= PIECE_BYTES {
+            all.push(request(kind.add, [scratch]));
+            bytes = 0;
+        }
+        // An element may change a few parts, whatever its size.
+        bytes += element
+            .iter()
+            .map(Bytes::len)
+            .sum::<usize>()
+            .max(PIECE_BYTES / AT_ONCE / 2);
+        all.last_mut()
+            .expect("there is one")
+            .extend_from_slice(element);
+    }
+    let job = |add| {
+        vec![
+            request("EXISTS", [scratch]),
+            add,
+            request("EXPIRE", [scratch, &UNFINISHED_LASTS.into()]),
+        ]
+    };
+    all.into_iter().map(job).collect()
+}
+
+impl Front {
+    /// Copies the databases of a Redis, and tells of each key. A key may be told twice if Redis shrinks
+    /// meanwhile. Unless it `replaces`, keys that the cluster has stay as they are.
+    ///
+    /// # Errors
+    /// If Redis or the cluster cannot go on. The keys that were told are as told.
+    pub async fn copy(
+        &self,
+        source: &RedisSource,
+        replaces: bool,
+        tell: &mut dyn FnMut(u8, &[u8], Copied),
+    ) -> Result<(), String> {
+        let mut link = source.connect().await?;
+        let info = words(link.ask(request("INFO", [])).await?)?.concat();
+        let info = String::from_utf8_lossy(&info);
+        if info.contains("ramkeep_version:") {
+            return Err(
+                "the source is a front of Ramkeep; take a snapshot of its cluster".to_owned(),
+            );
+        } else if info.contains("cluster_enabled:1") {
+            tracing::warn!("the source is one node of a Redis Cluster: copy each of its masters");
+        }
+        let listed = info.lines().filter_map(|line| {
+            line.strip_prefix("db")?
+                .split_once(":keys=")?
+                .0
+                .parse::<u32>()
+                .ok()
+        });
+        let all =
+            Vec::from_iter(listed.filter(|db| source.db.is_none_or(|only| *db == u32::from(only))));
+        if let Some(db) = all.iter().find(|db| **db >= u32::from(DATABASES)) {
+            return Err(format!(
+                "Redis has keys in database {db}, and Ramkeep has {DATABASES} databases; name one in the URL"
+            ));
+        }
+        let mut copier = Copier {
+            front: self,
+            link,
+            db: 0,
+            replaces,
+            scratch: String::new(),
+            tell,
+        };
+        for db in all {
+            // A node of a cluster has only database 0, and may refuse to select it.
+            if db != 0 {
+                copier
+                    .link
+                    .ask(request(&format!("SELECT {db}"), []))
+                    .await?;
+            }
+            let mut next = Some(0);
+            while let Some(cursor) = next {
+                let keys;
+                (keys, next) = copier.link.page(request("SCAN", []), cursor).await?;
+                (copier.db, copier.scratch) =
+                    (db as u8, format!("ramkeep-copy:{:016x}", fastrand::u64(..)));
+                copier.copy_keys(keys).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Copier<'_> {
+    /// Runs jobs. Fails if the cluster takes none.
+    async fn run(&self, all: Vec<Vec<Request>>) -> Result<Vec<Replies>, String> {
+        let step = |request: Request| Step {
+            command: commands::named(&request[0]).expect("the copy uses known commands"),
+            request,
+        };
+        let job = |requests: Vec<Request>| AtomicJob {
+            db: self.db,
+            steps: requests.into_iter().map(step).collect(),
+            watched: Vec::new(),
+        };
+        let results = self
+            .front
+            .run(&User::Trusted, &Vec::from_iter(all.into_iter().map(job)))
+            .await;
+        let error = |reply: &Reply| match reply {
+            Reply::Error(why) => Some(why.trim_start_matches("ERR ").to_owned()),
+            _ => None,
+        };
+        let replies = results.into_iter().map(|result| match result {
+            Ok(done) => {
+                let (replies, _) = done.unwrap_or_default();
+                Ok(replies.iter().find_map(error).map_or(Ok(replies), Err))
+            }
+            Err(CommandFault::Cluster(error)) => Err(error.to_string()),
+            Err(CommandFault::Refused(why)) => Ok(Err(why)),
+        });
+        replies.collect()
+    }
+
+    async fn copy_keys(&mut self, mut keys: Vec<Bytes>) -> Result<(), String> {
+        keys.sort_unstable();
+        keys.dedup();
+        if !self.replaces {
+            let mut known = self
+                .run(
+                    keys.iter()
+                        .map(|key| vec![request("EXISTS", [key])])
+                        .collect(),
+                )
+                .await?
+                .into_iter();
+            for key in keys.extract_if(.., |_| known.next() == Some(Ok(vec![Reply::Integer(1)]))) {
+                (self.tell)(self.db, &key, Copied::Kept);
+            }
+        }
+        let found = self
+            .link
+            .look_at(keys, |key, why| {
+                (self.tell)(self.db, key, Copied::Failed(why));
+            })
+            .await?;
+        let scratches = Vec::from_iter(
+            (0..found.len()).map(|at| Bytes::from(format!("{}:{at}", self.scratch))),
+        );
+        let (mut jobs, mut owners, mut failures) =
+            (Vec::new(), Vec::new(), vec![None; found.len()]);
+        // The large ones are first, so the small ones do not expire meanwhile.
+        for (at, (one, scratch)) in found.iter().zip(&scratches).enumerate() {
+            match (one.kind, &one.whole) {
+                (Some(kind), Some(whole)) => jobs.extend(filling(kind, scratch, whole.clone())),
+                (Some(kind), None) => {
+                    let failure = self.fill_in_pieces(&one.key, kind, scratch).await?;
+                    self.finish(&[(one, scratch, failure)]).await?;
+                }
+                (None, _) => {}
+            }
+            owners.resize(jobs.len(), at);
+        }
+        for (at, replies) in owners.into_iter().zip(self.run(jobs).await?) {
+            failures[at] = failures[at].take().or(replies.err());
+        }
+        let all = found
+            .iter()
+            .zip(&scratches)
+            .zip(failures)
+            .map(|((one, scratch), failure)| (one, scratch, failure));
+        self.finish(&Vec::from_iter(all.filter(|(one, ..)| one.whole.is_some())))
+            .await
+    }
+
+    /// Returns why it has failed, if it has.
+    async fn fill_in_pieces(
+        &mut self,
+        key: &Bytes,
+        kind: &CopyCommands,
+        scratch: &Bytes,
+    ) -> Result<Option<String>, String> {
+        let (mut next, mut has_begun) = (Some(0), false);
+        while let Some(from) = next {
+            let elements;
+            (elements, next) = self.link.piece(key, kind, from).await?;
+            for replies in self.run(filling(kind, scratch, elements)).await? {
+                match replies {
+                    Ok(replies) if replies[0] == has_begun.into() => has_begun = true,
+                    Ok(_) => {
+                        return Ok(Some(format!(
+                            "its copy has stood still for {UNFINISHED_LASTS} s"
+                        )));
+                    }
+                    Err(why) => return Ok(Some(why)),
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Sets strings, gives collections their names, and tells of them.
+    async fn finish(&mut self, all: &[(&Found, &Bytes, Option<String>)]) -> Result<(), String> {
+        let job = |(one, scratch, failure): &(&Found, &Bytes, Option<String>)| {
+            let (deadline, clean) = (
+                one.expires.map(|at| Bytes::from(at.to_string())),
+                request("DEL", [*scratch]),
+            );
+            if failure.is_some() {
+                return vec![clean];
+            } else if one.kind.is_none() {
+                let mut set = request(
+                    "SET",
+                    [&one.key].into_iter().chain(one.whole.iter().flatten()),
+                );
+                set.extend((!self.replaces).then(|| "NX".into()));
+                set.extend(deadline.into_iter().flat_map(|at| ["PXAT".into(), at]));
+                return vec![set];
+            }
+            let timed = deadline.map_or_else(
+                || request("PERSIST", [*scratch]),
+                |at| request("PEXPIREAT", [*scratch, &at]),
+            );
+            vec![
+                timed,
+                request(
+                    if self.replaces { "RENAME" } else { "RENAMENX" },
+                    [*scratch, &one.key],
+                ),
+                clean,
+            ]
+        };
+        for ((one, _, failure), replies) in all
+            .iter()
+            .zip(self.run(all.iter().map(job).collect()).await?)
+        {
+            let copied = match failure.clone().map_or(replies, Err).as_deref() {
+                Ok([Reply::Null] | [_, Reply::Integer(0), _]) => Copied::Kept,
+                Ok(_) => Copied::Done,
+                Err(why) if why == "no such key" => {
+                    Copied::Failed("it has expired or gone during its copy".to_owned())
+                }
+                Err(why) => Copied::Failed(why.clone()),
+            };
+            (self.tell)(self.db, &one.key, copied);
+        }
+        Ok(())
+    }
+}

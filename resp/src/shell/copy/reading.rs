@@ -1,0 +1,167 @@
+//! Reads keys and their values from Redis.
+
+use bytes::Bytes;
+
+use super::source::{RedisLink, request};
+use crate::protocol::{Reply, Request};
+use crate::shell::wall_micros;
+
+/// Keys that are asked for at once, and elements of a collection.
+pub(super) const AT_ONCE: usize = 128;
+
+/// How a type of collection is copied.
+#[derive(Debug)]
+pub(super) struct CopyCommands {
+    name: &'static str,
+    count: &'static str,
+    /// The command that reads all of it, and what follows the key.
+    whole: (&'static str, &'static [&'static str]),
+    /// The command that scans it. A list has none.
+    scan: Option<&'static str>,
+    pub(super) add: &'static str,
+    /// The words of an element.
+    pub(super) width: usize,
+}
+
+#[rustfmt::skip]
+const TYPES: [CopyCommands; 4] = [
+    CopyCommands { name: "list", count: "LLEN", whole: ("LRANGE", &["0", "-1"]), scan: None, add: "RPUSH", width: 1 },
+    CopyCommands { name: "set", count: "SCARD", whole: ("SMEMBERS", &[]), scan: Some("SSCAN"), add: "SADD", width: 1 },
+    CopyCommands { name: "hash", count: "HLEN", whole: ("HGETALL", &[]), scan: Some("HSCAN"), add: "HSET", width: 2 },
+    CopyCommands { name: "zset", count: "ZCARD", whole: ("ZRANGE", &["0", "-1", "WITHSCORES"]), scan: Some("ZSCAN"), add: "ZADD", width: 2 },
+];
+
+/// A key of the source.
+#[derive(Debug)]
+pub(super) struct Found {
+    pub(super) key: Bytes,
+    /// `None` for a string.
+    pub(super) kind: Option<&'static CopyCommands>,
+    /// Its deadline, in milliseconds since 1970.
+    pub(super) expires: Option<i64>,
+    /// Its words, unless it is a large collection.
+    pub(super) whole: Option<Vec<Bytes>>,
+}
+
+pub(super) fn words(reply: Reply) -> Result<Vec<Bytes>, String> {
+    match reply {
+        Reply::Bulk(word) => Ok(vec![word]),
+        Reply::Null => Ok(Vec::new()),
+        Reply::Array(items) => Ok(items
+            .into_iter()
+            .map(words)
+            .collect::<Result<Vec<_>, _>>()?
+            .concat()),
+        Reply::Error(why) => Err(format!("Redis refuses to read it: {why}")),
+        other => Err(format!("Redis has answered with {other:?}")),
+    }
+}
+
+impl Found {
+    fn read_whole(&self) -> Request {
+        let (name, rest) = self.kind.map_or(("GET", &[][..]), |kind| kind.whole);
+        let mut read = request(name, [&self.key]);
+        read.extend(rest.iter().map(|word| Bytes::from(*word)));
+        read
+    }
+}
+
+impl RedisLink {
+    /// A page of `SCAN` or its kin, and the next cursor. `scan` is the request up to the cursor.
+    pub(super) async fn page(
+        &mut self,
+        mut scan: Request,
+        cursor: u64,
+    ) -> Result<(Vec<Bytes>, Option<u64>), String> {
+        scan.extend(request(&format!("{cursor} COUNT {AT_ONCE}"), []));
+        let mut all = words(self.ask(scan).await?)?.into_iter();
+        let next = all
+            .next()
+            .and_then(|word| str::from_utf8(&word).ok()?.parse().ok());
+        Ok((
+            all.collect(),
+            Some(next.ok_or("Redis has answered a scan without a cursor")?)
+                .filter(|next| *next != 0),
+        ))
+    }
+
+    /// A piece of a large collection, and where the next begins.
+    pub(super) async fn piece(
+        &mut self,
+        key: &Bytes,
+        kind: &CopyCommands,
+        from: u64,
+    ) -> Result<(Vec<Bytes>, Option<u64>), String> {
+        if let Some(scan) = kind.scan {
+            return self.page(request(scan, [key]), from).await;
+        }
+        let end = from + AT_ONCE as u64;
+        let ranks = [from, end - 1].map(|rank| Bytes::from(rank.to_string()));
+        let all = words(
+            self.ask(request("LRANGE", [key].into_iter().chain(&ranks)))
+                .await?,
+        )?;
+        let next = (all.len() == AT_ONCE).then_some(end);
+        Ok((all, next))
+    }
+
+    /// Those of these keys that are still there. `fail` gets those that cannot be copied.
+    pub(super) async fn look_at(
+        &mut self,
+        keys: Vec<Bytes>,
+        mut fail: impl FnMut(&[u8], String),
+    ) -> Result<Vec<Found>, String> {
+        let questions = Vec::from_iter(
+            keys.iter()
+                .flat_map(|key| [request("TYPE", [key]), request("PTTL", [key])]),
+        );
+        let (now, answers, mut found) = (
+            wall_micros() / 1_000,
+            self.pipeline(&questions).await?,
+            Vec::new(),
+        );
+        for (key, answers) in keys.into_iter().zip(answers.chunks(2)) {
+            match answers {
+                [Reply::Status(name), Reply::Integer(ttl)] if name == "none" || *ttl == -2 => {}
+                [Reply::Status(name), Reply::Integer(ttl)] => match TYPES
+                    .iter()
+                    .find(|kind| kind.name == name)
+                {
+                    None if name != "string" => fail(&key, format!("Ramkeep has no type {name}")),
+                    kind => found.push(Found {
+                        key,
+                        kind,
+                        expires: (*ttl >= 0).then(|| now.saturating_add(*ttl)),
+                        whole: None,
+                    }),
+                },
+                [Reply::Error(why), _] | [_, Reply::Error(why)] => {
+                    fail(&key, format!("Redis refuses to read it: {why}"));
+                }
+                other => return Err(format!("Redis has answered TYPE and PTTL with {other:?}")),
+            }
+        }
+        let count = |one: &Found| request(one.kind.map_or("EXISTS", |kind| kind.count), [&one.key]);
+        let counts = self
+            .pipeline(&Vec::from_iter(found.iter().map(count)))
+            .await?;
+        let mut are_large = counts
+            .iter()
+            .map(|count| matches!(count, Reply::Integer(count) if *count > AT_ONCE as i64));
+        let mut all = Vec::from_iter(found.extract_if(.., |_| are_large.next() == Some(true)));
+        let replies = self
+            .pipeline(&Vec::from_iter(found.iter().map(Found::read_whole)))
+            .await?;
+        for (one, reply) in found.into_iter().zip(replies) {
+            match words(reply) {
+                Ok(whole) if whole.is_empty() => {}
+                Ok(whole) => all.push(Found {
+                    whole: Some(whole),
+                    ..one
+                }),
+                Err(why) => fail(&one.key, why),
+            }
+        }
+        Ok(all)
+    }
+}

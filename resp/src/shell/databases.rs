@@ -1,0 +1,162 @@
+//! The tables behind the databases, the rights on them, and how objects go in and out.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use foldhash::HashMap;
+use ramkeep_client::{Client, Error, NewObject, NewValue, Object, Table, TableId};
+use ramkeep_wire::access::{Access, Holder, Permissions, Rights};
+
+use super::fault::CommandFault;
+use super::logins::User;
+use super::wall_micros;
+use crate::data::{REGISTRY, StoredValue};
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct Databases {
+    client: Client,
+    tables: RefCell<[Option<Rc<Table>>; REGISTRY as usize + 1]>,
+    access: RefCell<Option<Access>>,
+    /// What `access` gives each name that has asked. `None`: it is blocked.
+    permissions: RefCell<HashMap<Rc<str>, Option<Permissions>>>,
+}
+
+fn table_name(db: u8) -> String {
+    match db {
+        REGISTRY => "resp-collections".to_owned(),
+        db => format!("db{db}"),
+    }
+}
+
+/// An object that was asked for at this time of the wall clock, in microseconds.
+pub(super) fn stored(object: Object, asked: i64) -> StoredValue {
+    let deadline =
+        |ttl: Duration| ((ttl.as_micros() as i128 + i128::from(asked) + 500) / 1_000) as i64;
+    StoredValue {
+        value: object.value,
+        is_counter: object.is_counter,
+        expires: object.ttl.map(deadline),
+    }
+}
+
+/// What to write now.
+pub(super) fn new_object(object: &StoredValue) -> NewObject<'_> {
+    let left = |at: i64| {
+        at.saturating_mul(1_000)
+            .saturating_sub(wall_micros())
+            .max(1) as u64
+    };
+    let value = match object.value.first_chunk() {
+        Some(number) if object.is_counter => NewValue::Counter(i64::from_le_bytes(*number)),
+        _ => NewValue::Bytes(&object.value),
+    };
+    NewObject {
+        value,
+        ttl: object.expires.map(|at| Duration::from_micros(left(at))),
+    }
+}
+
+impl Databases {
+    pub(super) fn new(client: Client) -> Self {
+        Self {
+            client,
+            tables: RefCell::default(),
+            access: RefCell::default(),
+            permissions: RefCell::default(),
+        }
+    }
+
+    pub(super) fn follow(&self, access: Access) {
+        self.access.replace(Some(access));
+        self.permissions.borrow_mut().clear();
+    }
+
+    /// Forgets the tables, because one was dropped.
+    pub(super) fn forget(&self) {
+        self.tables.take();
+    }
+
+    fn known(&self, db: u8) -> Option<Rc<Table>> {
+        self.tables.borrow()[usize::from(db)].clone()
+    }
+
+    fn keep(&self, db: u8, table: Table) -> Rc<Table> {
+        self.tables.borrow_mut()[usize::from(db)]
+            .insert(Rc::new(table))
+            .clone()
+    }
+
+    /// The table of a database, if there is one.
+    pub(super) async fn existing(&self, db: u8) -> Result<Option<Rc<Table>>, Error> {
+        if let Some(table) = self.known(db) {
+            return Ok(Some(table));
+        }
+        match self.client.table(&table_name(db)).await {
+            Err(Error::TableNotFound) => Ok(None),
+            table => Ok(Some(self.keep(db, table?))),
+        }
+    }
+
+    /// The table of a database on which `user` has these rights. It is made if there is none.
+    pub(super) async fn open(
+        &self,
+        user: &User,
+        db: u8,
+        wanted: Rights,
+    ) -> Result<Rc<Table>, CommandFault> {
+        let table = match self.known(db) {
+            None => Box::pin(self.existing(db)).await?,
+            known => known,
+        };
+        self.check(user, (db, table.as_ref().map(|table| table.id())), wanted)?;
+        match table {
+            Some(table) => Ok(table),
+            None => Ok(self.keep(
+                db,
+                Box::pin(self.client.create_table(&table_name(db))).await?,
+            )),
+        }
+    }
+
+    /// Whether the cluster refuses this name.
+    pub(super) fn is_blocked(&self, name: &str) -> bool {
+        let holder = Holder::User(name.to_owned());
+        self.access
+            .borrow()
+            .as_ref()
+            .is_none_or(|access| access.blocked().contains(&holder))
+    }
+
+    fn check(
+        &self,
+        user: &User,
+        (db, table): (u8, Option<TableId>),
+        wanted: Rights,
+    ) -> Result<(), CommandFault> {
+        let (name, is_operator) = match user {
+            User::Trusted => return Ok(()),
+            User::Operator(name) => (name, true),
+            User::Client(name) => (name, false),
+        };
+        let mut all = self.permissions.borrow_mut();
+        let own = all.entry(name.clone()).or_insert_with(|| {
+            let access = self.access.borrow();
+            access
+                .as_ref()
+                .filter(|_| !self.is_blocked(name))
+                .map(|access| access.permissions(name))
+        });
+        match own {
+            Some(own) if is_operator || own.on(table).has(wanted) => Ok(()),
+            Some(_) => Err(CommandFault::Refused(format!(
+                "NOPERM User {name} has no permissions to {wanted} table {}; see `ramkeep user {name}`",
+                table_name(db)
+            ))),
+            None => Err(CommandFault::Refused(format!(
+                "NOPERM User {name} is blocked"
+            ))),
+        }
+    }
+}

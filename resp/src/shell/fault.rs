@@ -1,0 +1,86 @@
+//! Why a command has not run, and the error that its client gets.
+
+use ramkeep_client::Error;
+
+use crate::data::Stop;
+use crate::protocol::Reply;
+
+/// A failure of a whole transaction, or of a native operation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum CommandFault {
+    Cluster(Error),
+    /// The text of the error. Nothing was changed.
+    Refused(String),
+}
+
+impl From<Error> for CommandFault {
+    fn from(error: Error) -> Self {
+        Self::Cluster(error)
+    }
+}
+
+impl CommandFault {
+    /// Whether nothing was changed, and one command of a group may be the cause.
+    pub(super) fn may_be_of_one(&self) -> bool {
+        use Error::{
+            Crowded, Denied, NeedsUpgrade, OutOfMemory, Overflow, QuotaExceeded,
+            TransactionTooLarge,
+        };
+        matches!(
+            self,
+            Self::Refused(_)
+                | Self::Cluster(
+                    Crowded
+                        | Denied
+                        | NeedsUpgrade { .. }
+                        | OutOfMemory
+                        | Overflow
+                        | QuotaExceeded
+                        | TransactionTooLarge { .. }
+                )
+        )
+    }
+
+    pub(super) fn text(&self) -> String {
+        let error = match self {
+            Self::Refused(text) => return text.clone(),
+            Self::Cluster(error) => error,
+        };
+        match error {
+            Error::OutOfMemory | Error::QuotaExceeded => format!("OOM {error}"),
+            Error::NotEnoughBackups => format!("NOREPLICAS {error}"),
+            Error::Denied => {
+                "NOPERM the front's own certificate lacks the right; see `ramkeep user`".to_owned()
+            }
+            Error::ClusterReplaced => {
+                "ERR another cluster has replaced the front's; start the front again".to_owned()
+            }
+            _ if error.is_safe_to_repeat() => format!("TRYAGAIN {error}"),
+            _ => format!("ERR {error}"),
+        }
+    }
+}
+
+impl From<CommandFault> for Reply {
+    fn from(fault: CommandFault) -> Self {
+        Self::Error(fault.text())
+    }
+}
+
+impl From<Stop> for Reply {
+    fn from(stop: Stop) -> Self {
+        Self::Error(match stop {
+            Stop::Error(text) => text,
+            Stop::Missing => "ERR the command lacks its keys; this is a bug of Ramkeep".to_owned(),
+        })
+    }
+}
+
+impl From<Stop> for CommandFault {
+    fn from(stop: Stop) -> Self {
+        match stop {
+            Stop::Error(text) => Self::Refused(text),
+            Stop::Missing => Self::Cluster(Error::Protocol("a command lacks its keys".to_owned())),
+        }
+    }
+}

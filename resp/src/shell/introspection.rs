@@ -1,0 +1,301 @@
+//! What clients ask about their connection and the server: `CLIENT`, `COMMAND`, `CONFIG` and `INFO`.
+
+use bytes::Bytes;
+
+use super::logins::User;
+use super::session::RespSession;
+use crate::commands::{self, Args, Command, KeyEffect, Keys, shown, wrong_arity};
+use crate::data::{Ran, Stop, matches};
+use crate::limits::{DATABASES, MAX_CONNECTIONS, MAX_REQUEST};
+use crate::protocol::{Protocol, Reply};
+
+/// The release of Redis whose commands the front has. Clients choose their commands by it.
+pub(super) const REDIS_VERSION: &str = "7.0.0";
+/// Bytes of a connection's name.
+const MAX_NAME: usize = 1_024;
+
+pub(super) fn checked_name(name: &[u8]) -> Ran<String> {
+    match name.iter().all(u8::is_ascii_graphic) {
+        _ if name.len() > MAX_NAME => {
+            Err(format!("a client's name has at most {MAX_NAME} bytes").into())
+        }
+        true => Ok(String::from_utf8_lossy(name).into_owned()),
+        false => Err("Client names cannot contain spaces, newlines or special characters.".into()),
+    }
+}
+
+/// The error for a subcommand that is not among the `known`, or has a wrong number of arguments.
+pub(super) fn wrong_subcommand(name: &str, subcommand: &str, known: &str) -> Stop {
+    match known
+        .split(' ')
+        .any(|one| one.eq_ignore_ascii_case(subcommand))
+    {
+        true => wrong_arity(&format!("{name}|{subcommand}")),
+        false => format!(
+            "unknown subcommand '{subcommand}'. Ramkeep's {} has only: {known}",
+            name.to_uppercase()
+        )
+        .into(),
+    }
+}
+
+fn describe(command: &Command) -> Reply {
+    let (first, last, step): (i64, i64, i64) = match command.keys {
+        Keys::Until(last, step) => (1, last.into(), step.into()),
+        Keys::Counted(2) => (1, 1, 1),
+        _ => (0, 0, 0),
+    };
+    let flags = [
+        (command.effect != KeyEffect::Reads).then_some("write"),
+        (command.effect == KeyEffect::Reads && command.keys != Keys::None).then_some("readonly"),
+        matches!(command.keys, Keys::Counted(_) | Keys::OfScript).then_some("movablekeys"),
+    ];
+    let flags = Reply::Set(
+        flags
+            .into_iter()
+            .flatten()
+            .map(|flag| Reply::Status(flag.into()))
+            .collect(),
+    );
+    let known = [
+        command.name.into(),
+        i64::from(command.arity).into(),
+        flags,
+        first.into(),
+        last.into(),
+        step.into(),
+    ];
+    // Categories, tips, key specifications and subcommands.
+    Reply::list(
+        known
+            .into_iter()
+            .chain(std::iter::repeat_n(Reply::Set(Vec::new()), 4)),
+    )
+}
+
+fn command(mut args: Args<'_>) -> Ran {
+    let subcommand = args.option().unwrap_or_else(|| "info".to_owned());
+    Ok(match (subcommand.as_str(), args.rest) {
+        ("info", []) => Reply::list(commands::all().map(describe)),
+        ("info", names) => {
+            Reply::list(names.iter().map(|name| commands::named(name).map(describe)))
+        }
+        ("count", []) => commands::all().count().into(),
+        ("list", []) => Reply::list(commands::all().map(|one| one.name)),
+        ("docs", _) => Reply::Map(Vec::new()),
+        ("getkeys", request @ [_, ..]) => {
+            let command =
+                commands::of(request).map_err(|_| "Invalid arguments specified for command")?;
+            let keys = Some(Vec::from_iter(command.keys_of(request).cloned()))
+                .filter(|keys| !keys.is_empty());
+            Reply::list(keys.ok_or("The command has no key arguments")?)
+        }
+        _ => {
+            return Err(wrong_subcommand(
+                args.name,
+                &subcommand,
+                "COUNT DOCS GETKEYS INFO LIST",
+            ));
+        }
+    })
+}
+
+/// Whether a setting only tunes how Redis lays a value out, which no reply shows.
+fn is_of_layout(name: &Bytes) -> bool {
+    let name = name.to_ascii_lowercase();
+    [
+        "hash-max-",
+        "list-max-",
+        "set-max-",
+        "zset-max-",
+        "list-compress-",
+    ]
+    .iter()
+    .any(|front| name.starts_with(front.as_bytes()))
+}
+
+fn config(mut args: Args<'_>) -> Ran {
+    let subcommand = args.option().unwrap_or_default();
+    let settings = [
+        ("appendonly", "no".to_owned()),
+        ("databases", DATABASES.to_string()),
+        ("maxclients", MAX_CONNECTIONS.to_string()),
+        ("maxmemory", "0".to_owned()),
+        ("maxmemory-policy", "noeviction".to_owned()),
+        ("notify-keyspace-events", String::new()),
+        ("proto-max-bulk-len", MAX_REQUEST.to_string()),
+        ("save", String::new()),
+        ("timeout", "0".to_owned()),
+    ];
+    match (subcommand.as_str(), args.rest) {
+        ("get", patterns @ [_, ..]) => {
+            let is_wanted = |name: &str| {
+                patterns
+                    .iter()
+                    .any(|one| matches(&one.to_ascii_lowercase(), name.as_bytes()))
+            };
+            Ok(Reply::fields(
+                settings
+                    .into_iter()
+                    .filter(|(name, _)| is_wanted(name))
+                    .map(|(name, value)| (name, value.into())),
+            ))
+        }
+        ("set", pairs @ [_, _, ..]) if pairs.len() % 2 == 0 => {
+            let holds = |pair: &[Bytes]| {
+                settings.iter().any(|(name, value)| {
+                    pair[0].eq_ignore_ascii_case(name.as_bytes()) && pair[1] == *value
+                })
+            };
+            match pairs
+                .chunks(2)
+                .find(|pair| !is_of_layout(&pair[0]) && !holds(pair))
+            {
+                Some(pair) => Err(format!(
+                    "CONFIG SET failed: Ramkeep cannot change '{}'",
+                    shown(&pair[0])
+                )
+                .into()),
+                None => Ok(Reply::OK),
+            }
+        }
+        ("resetstat", []) => Ok(Reply::OK),
+        _ => Err(wrong_subcommand(
+            args.name,
+            &subcommand,
+            "GET RESETSTAT SET",
+        )),
+    }
+}
+
+impl RespSession<'_> {
+    pub(super) fn introspect(&mut self, mut args: Args<'_>) -> Ran {
+        match args.name {
+            "client" => self.client(args),
+            "command" => command(args),
+            "config" => config(args),
+            "info" => Ok(self.info(args.rest)),
+            "wait" => {
+                let (_, time) = (
+                    args.integer()?,
+                    args.integer()
+                        .map_err(|_| "timeout is not an integer or out of range")?,
+                );
+                (time >= 0)
+                    .then(|| i64::from(self.front.settings.replicas).into())
+                    .ok_or("timeout is negative".into())
+            }
+            // There are none to remove.
+            "function" => (args.takes("flush").then_some(Reply::OK))
+                .ok_or("Ramkeep does not support functions; use EVAL".into()),
+            _ => Ok(Reply::OK),
+        }
+    }
+
+    fn client(&mut self, mut args: Args<'_>) -> Ran {
+        let subcommand = args.option().unwrap_or_default();
+        match (subcommand.as_str(), args.rest) {
+            ("id", []) => return Ok(self.id.into()),
+            ("getname", []) => {
+                return Ok(Some(self.names[0].clone())
+                    .filter(|name| !name.is_empty())
+                    .into());
+            }
+            ("info", []) => return Ok(Reply::Text(self.client_info())),
+            ("setname", [name]) => self.names[0] = checked_name(name)?,
+            ("setinfo", [_, value]) => match args.option().as_deref() {
+                Some("lib-name") => self.names[1] = checked_name(value)?,
+                Some("lib-ver") => self.names[2] = checked_name(value)?,
+                _ => return Err("Unrecognized option".into()),
+            },
+            ("no-evict" | "no-touch", [_]) => {}
+            _ => {
+                return Err(wrong_subcommand(
+                    args.name,
+                    &subcommand,
+                    "GETNAME ID INFO NO-EVICT NO-TOUCH SETINFO SETNAME",
+                ));
+            }
+        }
+        Ok(Reply::OK)
+    }
+
+    fn client_info(&self) -> String {
+        let Self {
+            id,
+            ends: [theirs, ours],
+            names: [name, library, version],
+            db,
+            ..
+        } = self;
+        let user = match &self.user {
+            Some(User::Client(name) | User::Operator(name)) => name,
+            _ => "default",
+        };
+        let resp = if self.protocol == Protocol::Resp3 {
+            3
+        } else {
+            2
+        };
+        format!(
+            "id={id} addr={theirs} laddr={ours} name={name} db={db} user={user} resp={resp} lib-name={library} lib-ver={version}\n"
+        )
+    }
+
+    fn info(&self, wanted: &[Bytes]) -> Reply {
+        let report = self.front.settings.report.lock();
+        let (version, pid, port) = (
+            env!("CARGO_PKG_VERSION"),
+            std::process::id(),
+            self.ends[1].port(),
+        );
+        let (uptime, commands) = (
+            self.front.started.elapsed().as_secs(),
+            report.commands.values().sum::<u64>(),
+        );
+        let sections = [
+            (
+                "Server",
+                format!(
+                    "redis_version:{REDIS_VERSION} ramkeep_version:{version} redis_mode:standalone os:Linux arch_bits:64 \
+                 process_id:{pid} tcp_port:{port} uptime_in_seconds:{uptime}"
+                ),
+            ),
+            (
+                "Clients",
+                format!(
+                    "connected_clients:{} maxclients:{MAX_CONNECTIONS} blocked_clients:0",
+                    report.connections
+                ),
+            ),
+            (
+                "Memory",
+                "maxmemory:0 maxmemory_policy:noeviction".to_owned(),
+            ),
+            ("Persistence", "loading:0 aof_enabled:0".to_owned()),
+            (
+                "Stats",
+                format!(
+                    "total_connections_received:{} total_commands_processed:{commands}",
+                    report.connections_opened
+                ),
+            ),
+            ("Replication", "role:master connected_slaves:0".to_owned()),
+            ("Cluster", "cluster_enabled:0".to_owned()),
+        ];
+        let is_named = |name: &str| {
+            wanted
+                .iter()
+                .any(|word| word.eq_ignore_ascii_case(name.as_bytes()))
+        };
+        let wants_all =
+            wanted.is_empty() || ["all", "default", "everything"].into_iter().any(is_named);
+        let shown = sections
+            .iter()
+            .filter(|(name, _)| wants_all || is_named(name));
+        let texts = Vec::from_iter(
+            shown.map(|(name, fields)| format!("# {name}\r\n{}\r\n", fields.replace(' ', "\r\n"))),
+        );
+        Reply::Text(texts.join("\r\n"))
+    }
+}

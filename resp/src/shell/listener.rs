@@ -1,0 +1,131 @@
+//! Accepts connections, and finds out who is at their other end.
+
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ramkeep_rpc::tls::FIRST_BYTE;
+use ramkeep_rpc::{Identity, Proved};
+use ramkeep_wire::Role;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{Instant, timeout_at};
+use tokio_rustls::TlsAcceptor;
+
+use super::Front;
+use super::connection::RespConnection;
+use super::logins::User;
+use super::session::RespSession;
+use crate::limits::{LOGIN_PATIENCE, MAX_CONNECTIONS};
+
+/// The pause after an accept that has failed, as for lack of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// After so long a silence, the kernel asks whether the client's machine is still there.
+const PROBE_AFTER: Duration = Duration::from_secs(60);
+const STRANGER: &str = "DENIED this front admits its own user on its own machine (not with --encrypt). All \
+    others need TLS, with a certificate or a password; see docs/redis.md";
+
+pub(super) async fn accept(front: Rc<Front>, listener: TcpListener, identity: Identity) {
+    loop {
+        let (stream, from) = match listener.accept().await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::debug!(%error, "cannot accept a connection");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
+            }
+        };
+        let (front, identity) = (front.clone(), identity.clone());
+        tokio::task::spawn_local(async move {
+            let (id, open) = {
+                let mut report = front.settings.report.lock();
+                (report.connections_opened, report.connections) =
+                    (report.connections_opened + 1, report.connections + 1);
+                (report.connections_opened, report.connections)
+            };
+            let visited = match open > MAX_CONNECTIONS as u64 {
+                true => refuse(&front, stream, "ERR max number of clients reached").await,
+                false => visit(&front, stream, &identity, id).await,
+            };
+            if let Err(error) = visited {
+                tracing::debug!(%from, %error, "a connection has failed");
+            }
+            front.settings.report.lock().connections -= 1;
+        });
+    }
+}
+
+async fn refuse(front: &Front, stream: TcpStream, why: &str) -> io::Result<()> {
+    front.settings.report.lock().refused += 1;
+    RespConnection::new(stream).close_with(why.to_owned()).await
+}
+
+async fn visit(
+    front: &Rc<Front>,
+    stream: TcpStream,
+    identity: &Identity,
+    id: u64,
+) -> io::Result<()> {
+    let (ends, deadline) = (
+        [stream.peer_addr()?, stream.local_addr()?],
+        Instant::now() + LOGIN_PATIENCE,
+    );
+    stream.set_nodelay(true)?;
+    let probes = TcpKeepalive::new()
+        .with_time(PROBE_AFTER)
+        .with_interval(PROBE_AFTER / 3);
+    SockRef::from(&stream).set_tcp_keepalive(&probes.with_retries(3))?;
+    let (is_trusted, mut first) = (identity.admits_plainly(ends[0], ends[1]), [0]);
+    match is_trusted {
+        true => stream.peek(&mut first).await?,
+        false => timeout_at(deadline, stream.peek(&mut first)).await??,
+    };
+    if first != [FIRST_BYTE] {
+        return match is_trusted {
+            true => {
+                RespConnection::new(stream)
+                    .converse(
+                        RespSession::new(front, id, ends, Some(User::Trusted)),
+                        deadline,
+                    )
+                    .await
+            }
+            false => refuse(front, stream, STRANGER).await,
+        };
+    }
+    let Some(config) = identity.accepting_tls_of_operator().await else {
+        front.logins.warn(
+            ends[0],
+            "TLS needs a front with --certificate, from `ramkeep cert resp`",
+        );
+        return refuse(front, stream, STRANGER).await;
+    };
+    let shaken = timeout_at(deadline, TlsAcceptor::from(config).accept(stream)).await?;
+    let stream = shaken.inspect_err(|error| {
+        front.settings.report.lock().refused += 1;
+        front
+            .logins
+            .warn(ends[0], &format!("TLS has failed: {error}"));
+    })?;
+    let certificate = stream
+        .get_ref()
+        .1
+        .peer_certificates()
+        .and_then(<[_]>::first);
+    let user = match certificate.and_then(ramkeep_rpc::tls::proved_by) {
+        Some(Proved::Certified {
+            role: Role::Client,
+            name,
+        }) => Some(User::Client(name.into())),
+        Some(Proved::Certified {
+            role: Role::Operator,
+            name,
+        }) => Some(User::Operator(name.into())),
+        _ => None,
+    };
+    // TLS makes the future large, and most connections have none.
+    Box::pin(
+        RespConnection::new(stream).converse(RespSession::new(front, id, ends, user), deadline),
+    )
+    .await
+}

@@ -1,0 +1,171 @@
+//! Who a client is: `AUTH` and `HELLO`.
+
+use std::cell::{Cell, RefCell};
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use foldhash::HashSet;
+use tokio::sync::Mutex;
+
+use super::introspection::{REDIS_VERSION, checked_name};
+use super::passwords::Passwords;
+use super::session::RespSession;
+use crate::commands::{Args, shown};
+use crate::data::{Ran, Stop};
+use crate::protocol::numbers::integer;
+use crate::protocol::{Protocol, Reply};
+
+/// The least time between two warnings of refused clients.
+const WARN_EVERY: Duration = Duration::from_secs(10);
+/// The user of `AUTH` without a name.
+const DEFAULT_USER: &[u8] = b"default";
+
+/// Whose rights a connection has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum User {
+    /// The front's own.
+    Trusted,
+    Operator(Rc<str>),
+    Client(Rc<str>),
+}
+
+/// The passwords of a front.
+#[derive(Debug, Default)]
+pub(super) struct Logins {
+    passwords: RefCell<Option<Arc<Passwords>>>,
+    /// Digests of the logins that were right. The slow hash runs once for each.
+    proven: RefCell<HashSet<[u8; 32]>>,
+    /// One slow hash runs at a time, so guesses take one core at most.
+    hashing: Mutex<()>,
+    warned: Cell<Option<Instant>>,
+}
+
+impl Logins {
+    pub(super) fn follow(&self, passwords: Passwords) {
+        if self.passwords.borrow().as_deref() != Some(&passwords) {
+            self.passwords.replace(Some(Arc::new(passwords)));
+            self.proven.take();
+        }
+    }
+
+    pub(super) fn warn(&self, from: SocketAddr, why: &str) {
+        if self
+            .warned
+            .get()
+            .is_none_or(|last| last.elapsed() >= WARN_EVERY)
+        {
+            self.warned.set(Some(Instant::now()));
+            tracing::warn!(%from, why, "a client is refused");
+        }
+    }
+
+    async fn verify(&self, passwords: Arc<Passwords>, name: &str, password: &[u8]) -> bool {
+        let digest = passwords.digest(name, password);
+        let is_proven = || self.proven.borrow().contains(&digest);
+        if is_proven() {
+            return true;
+        }
+        let (_turn, name, password) = (
+            self.hashing.lock().await,
+            name.to_owned(),
+            password.to_vec(),
+        );
+        let hash = move || passwords.verify(&name, &password);
+        let is_right = is_proven() || tokio::task::spawn_blocking(hash).await.unwrap_or(false);
+        self.proven.borrow_mut().extend(is_right.then_some(digest));
+        is_right
+    }
+}
+
+impl RespSession<'_> {
+    pub(super) async fn auth(&mut self, args: Args<'_>) -> Ran<()> {
+        match args.rest {
+            [_] if self.user.is_some() && self.front.logins.passwords.borrow().is_none() => Err(
+                "AUTH <password> called without any password configured for the default user. Are you sure your \
+                 configuration is correct?"
+                    .into(),
+            ),
+            [password] => self.log_in(DEFAULT_USER, password).await,
+            [name, password] => self.log_in(name, password).await,
+            _ => Err("syntax error".into()),
+        }
+    }
+
+    async fn log_in(&mut self, name: &[u8], password: &[u8]) -> Ran<()> {
+        let (logins, text) = (&self.front.logins, shown(name).to_ascii_lowercase());
+        let passwords = logins.passwords.borrow().clone();
+        let Some(passwords) = passwords else {
+            // As Redis does when no password is set.
+            return (self.user.is_some() && name == DEFAULT_USER)
+                .then_some(())
+                .ok_or_else(|| self.wrong_password());
+        };
+        if !logins.verify(passwords, &text, password).await
+            || self.front.databases.is_blocked(&text)
+        {
+            return Err(self.wrong_password());
+        }
+        self.user = Some(User::Client(text.into()));
+        Ok(())
+    }
+
+    fn wrong_password(&self) -> Stop {
+        self.front.settings.report.lock().refused += 1;
+        self.front
+            .logins
+            .warn(self.ends[0], "its name or its password is wrong");
+        Stop::Error("WRONGPASS invalid username-password pair or user is disabled.".to_owned())
+    }
+
+    pub(super) async fn hello(&mut self, mut args: Args<'_>) -> Ran {
+        let protocol = match args.word().map(|word| integer(word)) {
+            Err(_) => self.protocol,
+            Ok(Some(2)) => Protocol::Resp2,
+            Ok(Some(3)) => Protocol::Resp3,
+            Ok(Some(_)) => {
+                return Err(Stop::Error(
+                    "NOPROTO unsupported protocol version".to_owned(),
+                ));
+            }
+            Ok(None) => return Err("Protocol version is not an integer or out of range".into()),
+        };
+        let (mut login, mut name) = (None, None);
+        while let Some(option) = args.rest.first() {
+            match args.option().as_deref() {
+                Some("auth") if args.rest.len() >= 2 => login = Some((args.word()?, args.word()?)),
+                Some("setname") if !args.rest.is_empty() => {
+                    name = Some(checked_name(args.word()?)?);
+                }
+                _ => return Err(format!("Syntax error in HELLO option '{}'", shown(option)).into()),
+            }
+        }
+        if let Some((name, password)) = login {
+            self.log_in(name, password).await?;
+        }
+        if self.user.is_none() {
+            return Err(Stop::Error(
+                "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH <user> \
+                 <pass> option can be used to authenticate the client and select the RESP protocol version at the same time"
+                    .to_owned(),
+            ));
+        }
+        self.protocol = protocol;
+        if let Some(name) = name {
+            self.names[0] = name;
+        }
+        Ok(Reply::fields([
+            ("server", "redis".into()),
+            ("version", REDIS_VERSION.into()),
+            (
+                "proto",
+                Reply::Integer(if protocol == Protocol::Resp3 { 3 } else { 2 }),
+            ),
+            ("id", self.id.into()),
+            ("mode", "standalone".into()),
+            ("role", "master".into()),
+            ("modules", Reply::Array(Vec::new())),
+        ]))
+    }
+}

@@ -1,0 +1,117 @@
+//! The front's sockets, its use of the cluster, and Lua. All of it runs on one thread, in a `LocalSet`.
+
+mod collector;
+mod connection;
+pub mod copy;
+mod databases;
+mod fault;
+mod introspection;
+mod listener;
+mod logins;
+mod native;
+mod parts;
+pub mod passwords;
+mod queues;
+mod scripts;
+mod session;
+mod transaction;
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use ramkeep_client::Client;
+use ramkeep_monitor::FrontReport;
+use ramkeep_rpc::Identity;
+use ramkeep_wire::access::Access;
+
+use self::databases::Databases;
+use self::logins::Logins;
+use self::parts::PartCache;
+use self::passwords::Passwords;
+use self::queues::Queues;
+pub use self::scripts::ScriptLimits;
+use self::scripts::Scripts;
+
+/// How often a front that stops looks whether its commands have ended.
+const DRAIN_STEP: Duration = Duration::from_millis(5);
+
+/// What a front is made with.
+#[derive(Clone, Debug, Default)]
+pub struct FrontSettings {
+    /// The copies that the cluster keeps of each write. `WAIT` answers with them.
+    pub replicas: u8,
+    /// Whether the commands of a pipeline on different strings may take effect in any order.
+    pub batches_pipelines: bool,
+    /// See there.
+    pub scripts: ScriptLimits,
+    /// Where it counts.
+    pub report: Arc<Mutex<FrontReport>>,
+}
+
+/// A front. It keeps nothing that another front lacks, except caches.
+#[derive(Debug)]
+pub struct Front {
+    client: Client,
+    settings: FrontSettings,
+    databases: Databases,
+    logins: Logins,
+    parts: PartCache,
+    queues: Queues,
+    scripts: Scripts,
+    started: Instant,
+    /// Connections that have a request to answer.
+    busy: Cell<usize>,
+    is_stopping: Cell<bool>,
+}
+
+impl Front {
+    /// One that gives no client a right until [`Front::follow_rights`] is called.
+    #[must_use]
+    pub fn new(client: Client, settings: FrontSettings) -> Rc<Self> {
+        Rc::new(Self {
+            databases: Databases::new(client.clone()),
+            logins: Logins::default(),
+            parts: PartCache::default(),
+            queues: Queues::default(),
+            scripts: Scripts::new(settings.scripts),
+            started: Instant::now(),
+            busy: Cell::new(0),
+            is_stopping: Cell::new(false),
+            client,
+            settings,
+        })
+    }
+
+    /// Accepts connections for good, from those whom `identity` admits, and removes the parts of
+    /// collections that are gone.
+    pub async fn serve(self: Rc<Self>, listener: tokio::net::TcpListener, identity: Identity) {
+        tokio::task::spawn_local(collector::run(self.clone()));
+        listener::accept(self, listener, identity).await;
+    }
+
+    /// Takes the cluster's present rights and blocked names.
+    pub fn follow_rights(&self, access: Access) {
+        self.databases.follow(access);
+    }
+
+    /// Takes the passwords for further logins.
+    pub fn follow_passwords(&self, passwords: Passwords) {
+        self.logins.follow(passwords);
+    }
+
+    /// Begins no further command, and waits until those that run are answered.
+    pub async fn drain(&self) {
+        self.is_stopping.set(true);
+        while self.busy.get() > 0 {
+            tokio::time::sleep(DRAIN_STEP).await;
+        }
+    }
+}
+
+/// The wall clock, in microseconds since 1970.
+fn wall_micros() -> i64 {
+    ramkeep_rpc::clock::wall().0 as i64
+}

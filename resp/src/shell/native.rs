@@ -1,0 +1,136 @@
+//! Commands on one string that are one operation of the cluster.
+
+use bytes::Bytes;
+use ramkeep_client::internal::run_all;
+use ramkeep_client::{Error, Operation, Outcome, Reject, TableId};
+use ramkeep_wire::access::Rights;
+
+use super::databases::{new_object, stored};
+use super::fault::CommandFault;
+use super::logins::User;
+use super::{Front, wall_micros};
+use crate::commands::{Args, Command, SetOptions, increment_of, setex_deadline};
+use crate::data::{KeyType, StoredValue, object_key};
+use crate::protocol::Reply;
+
+/// What to do with an object.
+#[derive(Debug)]
+enum NativeAction {
+    Get,
+    Set(StoredValue, Reject),
+    Add(i64),
+    Remove,
+}
+
+/// An object's key, and what to do.
+#[derive(Debug)]
+pub(super) struct Native(Bytes, NativeAction);
+
+impl Native {
+    /// `None` for all other commands, and for wrong arguments.
+    pub(super) fn of(command: &Command, request: &[Bytes]) -> Option<Self> {
+        let mut args = Args::new(command, request);
+        let (whole, key) = (args, object_key(args.word().ok()?).ok()?);
+        let action = match args.name {
+            "get" => NativeAction::Get,
+            "del" | "unlink" if args.rest.is_empty() => NativeAction::Remove,
+            "incr" | "decr" | "incrby" | "decrby" => NativeAction::Add(increment_of(whole).ok()?.1),
+            "setex" | "psetex" => {
+                let expires = setex_deadline(&mut args, wall_micros() / 1_000).ok()?;
+                NativeAction::Set(
+                    StoredValue::string(args.word().ok()?, Some(expires)).ok()?,
+                    Reject::never(),
+                )
+            }
+            "set" => {
+                let (value, now) = (args.word().ok()?, wall_micros() / 1_000);
+                let options = SetOptions::read(args, now).ok()?;
+                if options.gets
+                    || options.has_no_time
+                    || options.expires.is_some_and(|at| at <= now)
+                {
+                    return None;
+                }
+                let reject = match options.needs_key {
+                    None => Reject::never(),
+                    Some(true) => Reject::absent(),
+                    Some(false) => Reject::exists(),
+                };
+                NativeAction::Set(StoredValue::string(value, options.expires).ok()?, reject)
+            }
+            _ => return None,
+        };
+        Some(Self(key, action))
+    }
+
+    /// The key of its object.
+    pub(super) fn key(&self) -> &Bytes {
+        &self.0
+    }
+
+    fn rights(&self) -> Rights {
+        match self.1 {
+            NativeAction::Get => Rights::READ,
+            NativeAction::Set(..) | NativeAction::Remove => Rights::WRITE,
+            NativeAction::Add(_) => Rights::READ.with(Rights::WRITE),
+        }
+    }
+
+    fn operation(&self, table: TableId) -> Operation<'_> {
+        let key = &self.0[..];
+        match self.1 {
+            NativeAction::Get => Operation::Read { table, key },
+            NativeAction::Set(ref object, reject) => Operation::Put {
+                table,
+                key,
+                object: new_object(object),
+                reject,
+            },
+            NativeAction::Add(delta) => Operation::Increment { table, key, delta },
+            NativeAction::Remove => Operation::Remove {
+                table,
+                key,
+                reject: Reject::never(),
+            },
+        }
+    }
+}
+
+fn reply(result: Result<Outcome, Error>) -> Option<Reply> {
+    Some(match result {
+        Ok(Outcome::Read(None)) | Err(Error::Rejected { .. }) => Reply::Null,
+        Ok(Outcome::Read(Some(object))) => stored(object, 0)
+            .contents(KeyType::String)
+            .map_or_else(Reply::from, Reply::from),
+        Ok(Outcome::Incremented { value, .. }) => value.into(),
+        Ok(Outcome::Removed(version)) => version.is_some().into(),
+        Ok(_) => Reply::OK,
+        Err(Error::NotACounter | Error::Overflow | Error::TableNotFound) => return None,
+        Err(error) => CommandFault::from(error).into(),
+    })
+}
+
+impl Front {
+    /// Runs operations all at once. One without a reply has changed nothing, and a transaction must find
+    /// its answer.
+    pub(super) async fn run_natively(
+        &self,
+        user: &User,
+        db: u8,
+        all: &[Native],
+    ) -> Vec<Option<Reply>> {
+        let rights = all
+            .iter()
+            .map(Native::rights)
+            .fold(Rights::NONE, Rights::with);
+        match self.databases.open(user, db, rights).await {
+            Ok(table) => run_all(&table, all.len(), |at| all[at].operation(table.id()))
+                .await
+                .into_iter()
+                .map(reply)
+                .collect(),
+            Err(fault) if fault.may_be_of_one() && all.len() > 1 => vec![None; all.len()],
+            Err(fault) => vec![Some(fault.into()); all.len()],
+        }
+    }
+}

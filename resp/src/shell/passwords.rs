@@ -1,0 +1,118 @@
+//! The file of passwords. A line is `NAME:pbkdf2-sha256:ROUNDS:SALT:HASH`, with the last two in base64.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::num::NonZeroU32;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use ring::pbkdf2::{self, PBKDF2_HMAC_SHA256};
+
+const SCHEME: &str = "pbkdf2-sha256";
+/// What OWASP advises for this scheme.
+const ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).expect("is not 0");
+
+#[derive(Clone, PartialEq, Eq)]
+struct Hashed {
+    rounds: NonZeroU32,
+    salt: [u8; 16],
+    hash: [u8; 32],
+}
+
+/// What an unknown name is compared with, so that it takes as long as a known one.
+const NOBODY: Hashed = Hashed {
+    rounds: ROUNDS,
+    salt: [0; 16],
+    hash: [0; 32],
+};
+
+/// The hashed passwords, by the names of their users. It is displayed as the text of its file.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Passwords(BTreeMap<String, Hashed>);
+
+fn read_line(line: &str) -> Option<(String, Hashed)> {
+    let [name, SCHEME, rounds, salt, hash] = line.split(':').collect::<Vec<_>>()[..] else {
+        return None;
+    };
+    let bytes = |text| BASE64_STANDARD.decode(text).ok();
+    let hashed = Hashed {
+        rounds: rounds.parse().ok()?,
+        salt: bytes(salt)?.try_into().ok()?,
+        hash: bytes(hash)?.try_into().ok()?,
+    };
+    (!name.is_empty()).then(|| (name.to_ascii_lowercase(), hashed))
+}
+
+impl Passwords {
+    /// Reads the text of a file.
+    ///
+    /// # Errors
+    /// Names the first line that is wrong.
+    pub fn read(text: &str) -> Result<Self, String> {
+        let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
+        let all = lines
+            .filter(|(_, line)| !line.is_empty())
+            .map(|(number, line)| {
+                read_line(line)
+                    .ok_or_else(|| format!("line {number} is not one of `ramkeep resp password`"))
+            });
+        all.collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Gives a user a password, or a new one.
+    ///
+    /// # Errors
+    /// If the system has no random bytes.
+    pub fn set(&mut self, name: &str, password: &[u8]) -> Result<(), String> {
+        let mut new = NOBODY;
+        getrandom::fill(&mut new.salt).map_err(|error| error.to_string())?;
+        pbkdf2::derive(
+            PBKDF2_HMAC_SHA256,
+            new.rounds,
+            &new.salt,
+            password,
+            &mut new.hash,
+        );
+        self.0.insert(name.to_owned(), new);
+        Ok(())
+    }
+
+    /// Returns whether the user had a password.
+    pub fn remove(&mut self, name: &str) -> bool {
+        self.0.remove(name).is_some()
+    }
+
+    /// Takes about a tenth of a second.
+    pub(super) fn verify(&self, name: &str, password: &[u8]) -> bool {
+        let Hashed { rounds, salt, hash } = self.0.get(name).unwrap_or(&NOBODY);
+        pbkdf2::verify(PBKDF2_HMAC_SHA256, *rounds, salt, password, hash).is_ok()
+            && self.0.contains_key(name)
+    }
+
+    /// A quick digest of a login. It is another one after the password has changed.
+    pub(super) fn digest(&self, name: &str, password: &[u8]) -> [u8; 32] {
+        let mut hasher = blake3::Hasher::new_keyed(&self.0.get(name).unwrap_or(&NOBODY).hash);
+        hasher
+            .update(&name.len().to_le_bytes())
+            .update(name.as_bytes())
+            .update(password);
+        hasher.finalize().into()
+    }
+}
+
+impl fmt::Display for Passwords {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0
+            .iter()
+            .try_for_each(|(name, Hashed { rounds, salt, hash })| {
+                let (salt, hash) = (BASE64_STANDARD.encode(salt), BASE64_STANDARD.encode(hash));
+                writeln!(f, "{name}:{SCHEME}:{rounds}:{salt}:{hash}")
+            })
+    }
+}
+
+impl fmt::Debug for Passwords {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.0.keys()).finish()
+    }
+}

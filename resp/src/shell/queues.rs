@@ -1,0 +1,100 @@
+//! Lets the jobs of a front that begin with the same key wait for each other, and share a transaction.
+//! So a hot list does not conflict with itself.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::collections::hash_map::Entry;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use foldhash::HashMap;
+use tokio::sync::oneshot;
+
+use super::Front;
+use super::fault::CommandFault;
+use super::logins::User;
+use super::transaction::{AtomicJob, Done};
+use crate::data::Place;
+use crate::limits::MAX_GROUP;
+
+type Results = Vec<Result<Done, CommandFault>>;
+
+/// The jobs of one connection.
+#[derive(Debug)]
+struct WaitingJobs {
+    user: User,
+    jobs: Vec<AtomicJob>,
+    results: oneshot::Sender<Results>,
+}
+
+/// For each key that a transaction has now, those who wait for it.
+#[derive(Debug, Default)]
+pub(super) struct Queues(RefCell<HashMap<Place, VecDeque<WaitingJobs>>>);
+
+fn first_key(jobs: &[AtomicJob]) -> Option<Place> {
+    jobs.iter().find_map(|job| {
+        let key = job
+            .steps_in_db()
+            .find_map(|step| step.command.keys_of(&step.request).next())?;
+        Some((job.db, Bytes::copy_from_slice(key)))
+    })
+}
+
+impl Queues {
+    /// Those who come next, if they are of one user. Ends the queue if nobody waits.
+    fn next_group(&self, place: &Place) -> Vec<WaitingJobs> {
+        let (mut all, mut group, mut count) = (self.0.borrow_mut(), Vec::<WaitingJobs>::new(), 0);
+        while let Some(next) = all.get_mut(place).and_then(|queue| {
+            queue.pop_front_if(|next| {
+                group.first().is_none_or(|first| {
+                    first.user == next.user && count + next.jobs.len() <= MAX_GROUP
+                })
+            })
+        }) {
+            count += next.jobs.len();
+            group.push(next);
+        }
+        if group.is_empty() {
+            all.remove(place);
+        }
+        group
+    }
+}
+
+impl Front {
+    /// Runs jobs in their order, when it is their turn.
+    pub(super) async fn submit(self: &Rc<Self>, user: &User, jobs: Vec<AtomicJob>) -> Results {
+        let Some(place) = first_key(&jobs) else {
+            return self.run(user, &jobs).await;
+        };
+        let (results, ended) = oneshot::channel();
+        let waiting = WaitingJobs {
+            user: user.clone(),
+            jobs,
+            results,
+        };
+        match self.queues.0.borrow_mut().entry(place) {
+            Entry::Occupied(mut queue) => queue.get_mut().push_back(waiting),
+            Entry::Vacant(free) => {
+                tokio::task::spawn_local(self.clone().work_off(free.key().clone()));
+                free.insert([waiting].into());
+            }
+        }
+        ended.await.expect("a queue answers all who wait in it")
+    }
+
+    async fn work_off(self: Rc<Self>, place: Place) {
+        loop {
+            let mut group = self.queues.next_group(&place);
+            let Some(user) = group.first().map(|first| first.user.clone()) else {
+                return;
+            };
+            let counts = Vec::from_iter(group.iter().map(|one| one.jobs.len()));
+            let jobs = Vec::from_iter(group.iter_mut().flat_map(|one| one.jobs.drain(..)));
+            let mut results = self.run(&user, &jobs).await.into_iter();
+            for (one, count) in group.into_iter().zip(counts) {
+                drop(one.results.send(results.by_ref().take(count).collect()));
+            }
+        }
+    }
+}

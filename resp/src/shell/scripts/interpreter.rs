@@ -1,0 +1,248 @@
+//! A sandboxed interpreter: Luau, which is Lua 5.1 that can be interrupted anywhere, also in a pattern.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use mlua::chunk::{ChunkMode, Compiler};
+use mlua::{
+    Function, IntoLuaMulti, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Thread, Value,
+    VmState,
+};
+
+use super::{json, message_pack, sha1_hex, values};
+use crate::data::{Ran, Stop};
+use crate::protocol::{Protocol, Reply, Request};
+
+/// An interpreter that has more garbage than this after a script is not used again.
+const KEPT_BYTES: usize = 4 << 20;
+/// What Luau raises at its limit of memory.
+const NO_MEMORY: &str = "not enough memory";
+
+/// Why a script has not returned.
+#[derive(Debug)]
+pub(super) enum ScriptError {
+    /// The text of an error reply, and its line in the script.
+    Raised(String, i64),
+    Time,
+    Memory,
+}
+
+/// Where a script has stopped.
+#[derive(Debug)]
+pub(super) enum ScriptProgress {
+    Calls(Ran<Request>),
+    /// Its turn is over.
+    Pauses,
+    Returns(Reply),
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct Interpreter {
+    lua: Lua,
+    /// Of `library.lua`.
+    run: Function,
+    /// When the running script must pause, and when it must end.
+    times: Rc<Cell<Option<(Instant, Instant)>>>,
+    /// What the running script has chosen with `redis.setresp`.
+    protocol: Rc<Cell<Protocol>>,
+}
+
+/// A script that has begun.
+pub(super) struct ScriptRun<'i> {
+    interpreter: &'i Interpreter,
+    thread: Thread,
+    script: Option<Function>,
+}
+
+impl From<mlua::Error> for ScriptError {
+    fn from(error: mlua::Error) -> Self {
+        match message(&error) {
+            text if text == NO_MEMORY => Self::Memory,
+            text => Self::Raised(format!("ERR {text}"), 0),
+        }
+    }
+}
+
+fn message(error: &mlua::Error) -> String {
+    match error {
+        mlua::Error::MemoryError(_) => NO_MEMORY.to_owned(),
+        mlua::Error::CallbackError { cause, .. } => message(cause),
+        mlua::Error::RuntimeError(text) | mlua::Error::SyntaxError { message: text, .. } => {
+            text.clone()
+        }
+        other => other.to_string(),
+    }
+}
+
+pub(super) fn compile(text: &[u8]) -> Ran<Vec<u8>> {
+    let compiled = Compiler::new()
+        .set_mutable_globals(["KEYS", "ARGV"])
+        .compile(text);
+    compiled.map_err(|error| {
+        format!(
+            "Error compiling script (new function): user_script:{}",
+            message(&error)
+        )
+        .into()
+    })
+}
+
+/// A function for `library.lua`. It returns whether it has succeeded, and then its results or its error.
+fn helper(
+    lua: &Lua,
+    work: impl Fn(&Lua, MultiValue) -> mlua::Result<MultiValue> + 'static,
+) -> mlua::Result<Function> {
+    lua.create_function(move |lua, arguments| match work(lua, arguments) {
+        Ok(results) => (true, results).into_lua_multi(lua),
+        Err(error) => (false, message(&error)).into_lua_multi(lua),
+    })
+}
+
+impl Interpreter {
+    pub(super) fn new(memory: usize) -> mlua::Result<Self> {
+        let libraries = StdLib::TABLE
+            | StdLib::STRING
+            | StdLib::MATH
+            | StdLib::BIT
+            | StdLib::COROUTINE
+            | StdLib::DEBUG;
+        let lua = Lua::new_with(libraries, LuaOptions::new())?;
+        let (times, protocol) = (
+            Rc::new(Cell::new(None)),
+            Rc::new(Cell::new(Protocol::Resp2)),
+        );
+        let (limits, chosen) = (times.clone(), protocol.clone());
+        let choose = move |_: &Lua, is_resp3| {
+            chosen.set(if is_resp3 {
+                Protocol::Resp3
+            } else {
+                Protocol::Resp2
+            });
+            Ok(())
+        };
+        let helpers = (
+            Value::NULL,
+            lua.create_function(choose)?,
+            lua.create_function(|_, text: LuaString| Ok(sha1_hex(&text.as_bytes())))?,
+            [helper(&lua, json::encode)?, helper(&lua, json::decode)?],
+            [
+                helper(&lua, message_pack::pack)?,
+                helper(&lua, message_pack::unpack)?,
+            ],
+        );
+        let run = lua
+            .load(include_str!("library.lua"))
+            .set_name("=library")
+            .call(helpers)?;
+        lua.set_interrupt(move |_| match (limits.get(), Instant::now()) {
+            (Some((_, end)), now) if now >= end => {
+                Err(mlua::Error::runtime("the script's time is over"))
+            }
+            (Some((turn, _)), now) if now >= turn => Ok(VmState::Yield),
+            _ => Ok(VmState::Continue),
+        });
+        lua.set_memory_limit(lua.used_memory() + memory)?;
+        Ok(Self {
+            lua,
+            run,
+            times,
+            protocol,
+        })
+    }
+
+    fn set_arguments(&self, all: [Option<Table>; 2]) -> mlua::Result<()> {
+        let globals = self.lua.globals();
+        globals.set_readonly(false);
+        let set = ["KEYS", "ARGV"]
+            .into_iter()
+            .zip(all)
+            .try_for_each(|(name, table)| globals.raw_set(name, table));
+        globals.set_readonly(true);
+        set
+    }
+
+    pub(super) fn begin(
+        &self,
+        bytecode: &[u8],
+        [keys, others]: [&[Bytes]; 2],
+    ) -> Result<ScriptRun<'_>, ScriptError> {
+        let table = |words: &[Bytes]| {
+            self.lua
+                .create_sequence_from(words.iter().map(LuaString::wrap))
+                .map(Some)
+        };
+        self.set_arguments([table(keys)?, table(others)?])?;
+        self.protocol.set(Protocol::Resp2);
+        let script = self
+            .lua
+            .load(bytecode)
+            .set_name("=user_script")
+            .set_mode(ChunkMode::Binary)
+            .into_function()?;
+        Ok(ScriptRun {
+            interpreter: self,
+            thread: self.lua.create_thread(self.run.clone())?,
+            script: Some(script),
+        })
+    }
+
+    /// Itself, if it is fit for another script.
+    pub(super) fn cleared(self) -> Option<Self> {
+        (self.set_arguments([None, None]).is_ok() && self.lua.used_memory() < KEPT_BYTES)
+            .then_some(self)
+    }
+}
+
+impl ScriptRun<'_> {
+    /// Goes on, with the reply to the last call. The script pauses at `turn`, and fails at `end`.
+    pub(super) fn resume(
+        &mut self,
+        reply: Option<Reply>,
+        turn: Instant,
+        end: Instant,
+    ) -> Result<ScriptProgress, ScriptError> {
+        let Interpreter {
+            lua,
+            times,
+            protocol,
+            ..
+        } = self.interpreter;
+        let argument = match (self.script.take(), reply) {
+            (Some(script), _) => Some(Value::Function(script)),
+            (_, Some(reply)) => Some(values::to_lua(lua, reply, protocol.get())?),
+            (None, None) => None,
+        };
+        times.set(Some((turn, end)));
+        let stopped = self
+            .thread
+            .resume::<MultiValue>(MultiValue::from_iter(argument));
+        times.set(None);
+        if Instant::now() >= end {
+            return Err(ScriptError::Time);
+        }
+        if self.thread.is_resumable() {
+            return Ok(match stopped?.front() {
+                Some(Value::Table(words)) => ScriptProgress::Calls(values::request(words)),
+                _ => ScriptProgress::Pauses,
+            });
+        }
+        match lua.unpack_multi::<(bool, Value, Option<i64>)>(stopped?)? {
+            (true, value, _) => Ok(ScriptProgress::Returns(
+                values::reply(&value, protocol.get()).unwrap_or_else(|stop: Stop| stop.into()),
+            )),
+            (false, text, line) => Err(
+                match text
+                    .as_string()
+                    .map(LuaString::to_string_lossy)
+                    .unwrap_or_default()
+                {
+                    text if text.ends_with(NO_MEMORY) => ScriptError::Memory,
+                    text => ScriptError::Raised(text, line.unwrap_or(0)),
+                },
+            ),
+        }
+    }
+}

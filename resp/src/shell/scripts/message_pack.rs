@@ -1,0 +1,101 @@
+//! `cmsgpack.pack` and `cmsgpack.unpack`.
+
+use mlua::{Error, IntoLuaMulti, Lua, MultiValue, Result, Value};
+use rmp::encode;
+use rmpv::ValueRef;
+
+use super::json::text_to_decode;
+use super::values::{ValueBudget, as_array, number};
+use crate::limits::MAX_DEPTH;
+
+pub(super) fn pack(lua: &Lua, arguments: MultiValue) -> Result<MultiValue> {
+    if arguments.is_empty() {
+        return Err(Error::runtime("MessagePack pack needs input."));
+    }
+    let (mut out, mut budget) = (Vec::new(), ValueBudget::new());
+    arguments
+        .into_iter()
+        .try_for_each(|value| write(&value, &mut out, &mut budget, 0))?;
+    lua.create_string(out)?.into_lua_multi(lua)
+}
+
+fn write(value: &Value, out: &mut Vec<u8>, budget: &mut ValueBudget, depth: usize) -> Result<()> {
+    budget.spend(value, depth)?;
+    match (value, number(value)) {
+        (_, Some(number)) if number as i64 as f64 == number => {
+            _ = encode::write_sint(out, number as i64).map_err(Error::runtime)?;
+        }
+        (_, Some(number)) if f64::from(number as f32) == number => {
+            encode::write_f32(out, number as f32).map_err(Error::runtime)?;
+        }
+        (_, Some(number)) => encode::write_f64(out, number).map_err(Error::runtime)?,
+        (Value::Boolean(is_so), _) => encode::write_bool(out, *is_so).map_err(Error::runtime)?,
+        (Value::String(text), _) => {
+            encode::write_str_len(out, text.as_bytes().len() as u32).map_err(Error::runtime)?;
+            out.extend_from_slice(&text.as_bytes());
+        }
+        (Value::Table(table), _) => match as_array(table)? {
+            Some((len, count)) if len == count => {
+                encode::write_array_len(out, len as u32).map_err(Error::runtime)?;
+                (1..=len).try_for_each(|at| write(&table.raw_get(at)?, out, budget, depth + 1))?;
+            }
+            _ => {
+                encode::write_map_len(out, table.pairs::<Value, Value>().count() as u32)
+                    .map_err(Error::runtime)?;
+                table.for_each(|name: Value, value: Value| {
+                    [name, value]
+                        .iter()
+                        .try_for_each(|one| write(one, out, budget, depth + 1))
+                })?;
+            }
+        },
+        _ => encode::write_nil(out).map_err(Error::runtime)?,
+    }
+    Ok(())
+}
+
+pub(super) fn unpack(lua: &Lua, arguments: MultiValue) -> Result<MultiValue> {
+    /// Results of one call, as `unpack` of Lua 5.1 allows.
+    const MAX_RESULTS: usize = 8_000;
+    let text = text_to_decode(lua, arguments)?;
+    let (bytes, mut all) = (text.as_bytes(), MultiValue::new());
+    let mut rest = &bytes[..];
+    while !rest.is_empty() && all.len() < MAX_RESULTS {
+        // The library counts two steps for each level.
+        let read = rmpv::decode::read_value_ref_with_max_depth(&mut rest, 2 * MAX_DEPTH + 4);
+        all.push_back(to_lua(
+            lua,
+            &read.map_err(|_| Error::runtime("Missing bytes in input."))?,
+        )?);
+    }
+    rest.is_empty()
+        .then_some(all)
+        .ok_or_else(|| Error::runtime("too many values to unpack"))
+}
+
+fn to_lua(lua: &Lua, packed: &ValueRef<'_>) -> Result<Value> {
+    Ok(match packed {
+        ValueRef::Nil => Value::Nil,
+        ValueRef::Boolean(is_so) => Value::Boolean(*is_so),
+        ValueRef::Integer(number) => Value::Number(number.as_f64().unwrap_or(f64::NAN)),
+        ValueRef::F32(number) => Value::Number((*number).into()),
+        ValueRef::F64(number) => Value::Number(*number),
+        ValueRef::String(text) => Value::String(lua.create_string(text.as_bytes())?),
+        ValueRef::Binary(bytes) => Value::String(lua.create_string(bytes)?),
+        ValueRef::Array(items) => {
+            let table = lua.create_table_with_capacity(items.len(), 0)?;
+            (1_usize..)
+                .zip(items)
+                .try_for_each(|(at, item)| table.raw_set(at, to_lua(lua, item)?))?;
+            Value::Table(table)
+        }
+        ValueRef::Map(pairs) => {
+            let table = lua.create_table_with_capacity(0, pairs.len())?;
+            pairs.iter().try_for_each(|(name, value)| {
+                table.raw_set(to_lua(lua, name)?, to_lua(lua, value)?)
+            })?;
+            Value::Table(table)
+        }
+        ValueRef::Ext(..) => return Err(Error::runtime("Bad data format in input.")),
+    })
+}

@@ -1,0 +1,173 @@
+//! Replies as values of Lua and back, by the rules of Redis.
+
+use bytes::Bytes;
+use mlua::{IntoLua, Lua, Table, Value};
+
+use crate::data::{Ran, Stop};
+use crate::limits::{MAX_DEPTH, MAX_MADE_REPLY, WORD_BYTES};
+use crate::protocol::numbers::float_text;
+use crate::protocol::{Protocol, Reply, Request};
+
+/// What a value may still take when it leaves Lua. Tables can hold themselves, or one string many times.
+#[derive(Debug)]
+pub(super) struct ValueBudget(usize);
+
+impl ValueBudget {
+    pub(super) fn new() -> Self {
+        Self(MAX_MADE_REPLY)
+    }
+
+    /// Pays for a value, without those in it, below so many tables.
+    pub(super) fn spend(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
+        let bytes = WORD_BYTES + value.as_string().map_or(0, |text| text.as_bytes().len());
+        self.0 = (self.0.checked_sub(bytes).filter(|_| depth <= MAX_DEPTH)).ok_or_else(|| {
+            mlua::Error::runtime(format!(
+                "a value of a script has at most {MAX_DEPTH} levels and {MAX_MADE_REPLY} bytes"
+            ))
+        })?;
+        Ok(())
+    }
+}
+
+/// The number of a value that is one.
+pub(super) fn number(value: &Value) -> Option<f64> {
+    value
+        .as_number()
+        .or_else(|| value.as_integer().map(|whole| whole as f64))
+}
+
+pub(super) fn to_lua(lua: &Lua, reply: Reply, protocol: Protocol) -> mlua::Result<Value> {
+    let is_resp3 = protocol == Protocol::Resp3;
+    let each = |item| to_lua(lua, item, protocol);
+    let wrapped =
+        |name: &str, value: Value| lua.create_table_from([(name, value)]).map(Value::Table);
+    let filled = |pairs: &mut dyn Iterator<Item = (Reply, Reply)>| {
+        let table = lua.create_table()?;
+        for (name, value) in pairs {
+            table.raw_set(each(name)?, each(value)?)?;
+        }
+        mlua::Result::Ok(Value::Table(table))
+    };
+    match reply {
+        Reply::Status(text) => wrapped("ok", text.into_lua(lua)?),
+        Reply::Error(text) => wrapped("err", text.into_lua(lua)?),
+        Reply::Integer(number) => Ok(Value::Number(number as f64)),
+        Reply::Bulk(bytes) => lua.create_string(&bytes).map(Value::String),
+        Reply::Text(text) => text.into_lua(lua),
+        Reply::Double(number) if is_resp3 => wrapped("double", Value::Number(number)),
+        Reply::Double(number) => float_text(number).into_lua(lua),
+        Reply::Boolean(is_so) => Ok(Value::Boolean(is_so)),
+        Reply::Null | Reply::NullArray => Ok(if is_resp3 {
+            Value::Nil
+        } else {
+            Value::Boolean(false)
+        }),
+        Reply::Map(pairs) if is_resp3 => wrapped("map", filled(&mut pairs.into_iter())?),
+        Reply::Set(items) if is_resp3 => wrapped(
+            "set",
+            filled(&mut items.into_iter().map(|item| (item, Reply::Boolean(true))))?,
+        ),
+        Reply::Pairs(pairs) if is_resp3 => each(Reply::list(
+            pairs
+                .into_iter()
+                .map(|pair| Reply::list(<[_; 2]>::from(pair))),
+        )),
+        Reply::Map(pairs) | Reply::Pairs(pairs) => {
+            each(Reply::list(pairs.into_iter().flat_map(<[_; 2]>::from)))
+        }
+        Reply::Array(items) | Reply::Set(items) => {
+            let table = lua.create_table_with_capacity(items.len(), 0)?;
+            for (at, item) in (1_usize..).zip(items) {
+                table.raw_set(at, each(item)?)?;
+            }
+            Ok(Value::Table(table))
+        }
+    }
+}
+
+fn stop(error: mlua::Error) -> Stop {
+    match error {
+        mlua::Error::RuntimeError(text) => text.into(),
+        other => other.to_string().into(),
+    }
+}
+
+/// The arguments of `redis.call`, from `table.pack`.
+pub(super) fn request(words: &Table) -> Ran<Request> {
+    let (count, mut budget) = (
+        words.raw_get::<usize>("n").map_err(stop)?,
+        ValueBudget::new(),
+    );
+    let word = |at: usize| {
+        let value = words.raw_get::<Value>(at).map_err(stop)?;
+        budget.spend(&value, 0).map_err(stop)?;
+        let text = value
+            .as_string()
+            .map(|text| Bytes::copy_from_slice(&text.as_bytes()));
+        let word = text.or_else(|| number(&value).map(|number| float_text(number).into()));
+        Ok(word.ok_or("Lua redis lib command arguments must be strings or integers")?)
+    };
+    (1..=count).map(word).collect()
+}
+
+/// What a script has returned.
+pub(super) fn reply(value: &Value, protocol: Protocol) -> Ran {
+    reply_below(value, protocol, &mut ValueBudget::new(), 0).map_err(stop)
+}
+
+fn reply_below(
+    value: &Value,
+    protocol: Protocol,
+    budget: &mut ValueBudget,
+    depth: usize,
+) -> mlua::Result<Reply> {
+    budget.spend(value, depth)?;
+    let table = match value {
+        Value::Table(table) => table,
+        Value::String(text) => return Ok(Bytes::copy_from_slice(&text.as_bytes()).into()),
+        Value::Boolean(is_so) if protocol == Protocol::Resp3 => return Ok(Reply::Boolean(*is_so)),
+        Value::Boolean(true) => return Ok(Reply::Integer(1)),
+        other => return Ok(number(other).map(|number| number as i64).into()),
+    };
+    for name in ["err", "ok", "double", "map", "set"] {
+        let field = table.raw_get::<Value>(name)?;
+        if !field.is_nil() {
+            budget.spend(&field, depth)?;
+        }
+        match (name, &field, number(&field)) {
+            ("err", Value::String(text), _) => return Ok(Reply::Error(text.to_string_lossy())),
+            ("ok", Value::String(text), _) => {
+                return Ok(Reply::Status(text.to_string_lossy().into()));
+            }
+            ("double", _, Some(number)) => return Ok(number.into()),
+            ("map" | "set", Value::Table(inner), _) => {
+                let mut below = |value| reply_below(&value, protocol, budget, depth + 1);
+                let pairs = inner
+                    .pairs()
+                    .map(|pair| pair.and_then(|(name, value)| Ok((below(name)?, below(value)?))));
+                let pairs = pairs.collect::<mlua::Result<Vec<_>>>()?;
+                return Ok(match name {
+                    "map" => Reply::Map(pairs),
+                    _ => Reply::Set(pairs.into_iter().map(|(member, _)| member).collect()),
+                });
+            }
+            _ => {}
+        }
+    }
+    let items = table
+        .sequence_values()
+        .map(|item| reply_below(&item?, protocol, budget, depth + 1));
+    items.collect::<mlua::Result<_>>().map(Reply::Array)
+}
+
+/// The length of a table whose keys are all positive integers, and how many keys it has.
+pub(super) fn as_array(table: &Table) -> mlua::Result<Option<(usize, usize)>> {
+    let (mut last, mut count) = (0, 0);
+    for pair in table.pairs::<Value, Value>() {
+        match number(&pair?.0).filter(|key| *key >= 1.0 && key.fract() == 0.0) {
+            Some(key) => (last, count) = (last.max(key as usize), count + 1),
+            None => return Ok(None),
+        }
+    }
+    Ok(Some((last, count)))
+}

@@ -1,0 +1,133 @@
+//! Collections on a map of objects: their bytes, their cost, and their parts against a model.
+
+// A test fails by panicking, in its helpers too.
+#![allow(clippy::unwrap_used)]
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use proptest::prelude::*;
+use ramkeep_resp::commands;
+use ramkeep_resp::data::{Keyspace, ObjectChange, Place, Stop, StoredValue};
+use ramkeep_resp::protocol::Reply;
+
+#[derive(Default)]
+struct Objects {
+    all: BTreeMap<Place, StoredValue>,
+    commands: u64,
+    /// The round trips and the changed bytes of the last command.
+    cost: (usize, usize),
+}
+
+impl Objects {
+    fn run(&mut self, command: &str) -> Reply {
+        let request = Vec::from_iter(command.split(' ').map(|word| Bytes::from(word.to_owned())));
+        (self.commands, self.cost) = (self.commands + 1, (0, 0));
+        let mut keyspace = Keyspace::new(0, 0, self.commands);
+        let reply = loop {
+            match commands::of(&request).unwrap().run(&mut keyspace, &request) {
+                Err(Stop::Missing) => self.cost.0 += 1,
+                ran => break ran.unwrap(),
+            }
+            let needs = std::mem::take(&mut keyspace.needs);
+            for place in needs.keys.into_iter().chain(needs.parts.into_keys()) {
+                keyspace.supply(place.clone(), self.all.get(&place).cloned());
+            }
+        };
+        for (place, change) in keyspace.changes() {
+            match change {
+                ObjectChange::Remove => drop(self.all.remove(place)),
+                ObjectChange::Put(object) | ObjectChange::PutKeepingTtl(object) => {
+                    self.cost.1 += object.value.len();
+                    self.all.insert(place.clone(), object.clone());
+                }
+            }
+        }
+        reply
+    }
+}
+
+/// Objects of a release must be read by every later one, so these bytes never change.
+#[test]
+fn objects_have_the_bytes_of_the_format() {
+    let (mut objects, long) = (Objects::default(), "x".repeat(1_500));
+    for command in [
+        "HSET h f v",
+        "RPUSH l a b",
+        "SADD s m",
+        "ZADD z 1.5 m",
+        &format!("RPUSH large {long} {long}"),
+    ] {
+        objects.run(command);
+    }
+    let line = |((db, key), object): (&Place, &StoredValue)| {
+        format!(
+            "{db} {} {}\n",
+            key.escape_ascii(),
+            object.value.escape_ascii()
+        )
+    };
+    let text = String::from_iter(objects.all.iter().map(line)).replace(&long, "...");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/objects.txt");
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        std::fs::write(path, &text).unwrap();
+    }
+    assert_eq!(text, std::fs::read_to_string(path).unwrap());
+}
+
+#[test]
+fn a_change_among_many_elements_reads_and_writes_a_few_nodes() {
+    let mut objects = Objects::default();
+    for [add, remove] in [
+        ["HSET h # v", "HDEL h #"],
+        ["RPUSH l #", "LPOP l"],
+        ["SADD s #", "SREM s #"],
+        ["ZADD z # #", "ZREM z #"],
+    ] {
+        let (command, element) = add.split_at(add.find(" #").unwrap());
+        for first in (0..20_000).step_by(1_000) {
+            let elements = (first..first + 1_000).map(|at| element.replace('#', &at.to_string()));
+            objects.run(&format!("{command}{}", String::from_iter(elements)));
+        }
+        for command in [add.replace('#', "77777"), remove.replace('#', "4321")] {
+            objects.run(&command);
+            let (trips, bytes) = objects.cost;
+            assert!(
+                (2..=8).contains(&trips) && bytes < 10 << 10,
+                "{command}: {:?}",
+                objects.cost
+            );
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    #[test]
+    fn a_list_holds_what_a_queue_holds(
+        steps in prop::collection::vec((0..6_u8, 1..150_usize, 0..1_000_usize), 1..50),
+    ) {
+        let (mut objects, mut model, mut made) = (Objects::default(), VecDeque::<String>::new(), 0);
+        for (kind, count, size) in steps {
+            let new = Vec::from_iter((made..made + count).map(|at| format!("{at:0size$}")));
+            let (len, at) = (model.len(), size % model.len().max(1));
+            made += count;
+            objects.run(&match kind {
+                0 | 1 => format!("RPUSH l {}", new.join(" ")),
+                2 => format!("LPOP l {count}"),
+                3 => format!("LTRIM l 0 {at}"),
+                4 if len > 0 => format!("LINSERT l BEFORE {} {}", model[at], new[0]),
+                _ => format!("LREM l 1 {}", model.get(at).map_or("", String::as_str)),
+            });
+            match kind {
+                0 | 1 => model.extend(new),
+                2 => drop(model.drain(..count.min(len))),
+                3 => model.truncate(at + 1),
+                4 if len > 0 => model.insert(at, new[0].clone()),
+                _ => drop(model.remove(at)),
+            }
+            prop_assert_eq!(objects.run("LRANGE l 0 -1"), Reply::list(model.iter().cloned()));
+        }
+    }
+}
