@@ -35,6 +35,7 @@ run_steps() {
         fi
     done
     need cc gcc
+    need c++ g++
     for name in "$@"; do
         printf '\n== %s\n' "$name"
         began=$SECONDS
