@@ -89,6 +89,11 @@ fn a_change_among_many_elements_reads_and_writes_a_few_nodes() {
             let elements = (first..first + 1_000).map(|at| element.replace('#', &at.to_string()));
             objects.run(&format!("{command}{}", String::from_iter(elements)));
         }
+        assert!(
+            objects.cost.0 <= 8,
+            "a thousand at once: {:?}",
+            objects.cost
+        );
         for command in [add.replace('#', "77777"), remove.replace('#', "4321")] {
             objects.run(&command);
             let (trips, bytes) = objects.cost;

@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use crate::help::COMMANDS;
 use crate::page;
 
-const PAGES: [&str; 9] = [
+const PAGES: [&str; 10] = [
     "cli",
     "configuration",
     "deployment",
     "installing",
     "monitoring",
     "operating",
+    "redis",
     "security",
     "sizing",
     "upgrading",

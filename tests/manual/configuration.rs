@@ -5,11 +5,12 @@ use crate::help::{COMMANDS, bracketed};
 use crate::page;
 
 /// Each section with a table of flags, and a command that has them.
-const SECTIONS: [(&str, &str); 5] = [
+const SECTIONS: [(&str, &str); 6] = [
     ("Every command", ""),
     ("Connecting", "get"),
     ("`server`", "server"),
     ("`coordinator`", "coordinator"),
+    ("`resp`", "resp"),
     ("`up`", "up"),
 ];
 
@@ -34,9 +35,9 @@ fn variables_and_defaults_are_those_of_the_help() {
 }
 
 #[test]
-fn no_flag_of_a_server_or_coordinator_is_missing() {
+fn no_flag_of_a_process_is_missing() {
     let text = page::read("configuration");
-    for command in ["server", "coordinator"] {
+    for command in ["server", "coordinator", "resp"] {
         let headings = ["Every command", "Connecting", &format!("`{command}`")];
         let rows = headings.iter().flat_map(|heading| settings(&text, heading));
         let listed: Vec<&str> = rows.map(|[flag, ..]| flag).chain(["--help"]).collect();

@@ -2,7 +2,9 @@
 
 use std::thread;
 
-use crate::harness::await_that;
+use serde_json::Value;
+
+use crate::harness::{Cluster, await_that};
 use crate::support::{Connection, cluster, connect, front, objects};
 
 fn fill(redis: &mut Connection, command: &str, words: impl Fn(usize) -> String) {
@@ -13,6 +15,13 @@ fn fill(redis: &mut Connection, command: &str, words: impl Fn(usize) -> String) 
         ));
         assert!(reply.starts_with(':'), "{reply}");
     }
+}
+
+/// The entries of the registry.
+fn listed(cluster: &Cluster) -> Vec<Value> {
+    let exported = cluster.run(&["export", "resp-collections"]).stdout();
+    let entries = exported.lines().filter(|line| !line.contains("swept-"));
+    entries.map(|line| line.parse().unwrap()).collect()
 }
 
 fn element(at: usize) -> String {
@@ -39,7 +48,7 @@ fn the_parts_of_a_collection_go_however_its_key_goes() {
     cluster.of_role("resp")[0].kill();
     let other = front(&cluster, &[]);
     await_that("the parts are gone", || {
-        objects(&cluster, "db0") == of_kept + 2 && objects(&cluster, "resp-collections") == 1
+        objects(&cluster, "db0") == of_kept + 2 && listed(&cluster).len() == 1
     });
     let all = connect(&other.member.address)
         .call(&["LRANGE", "renamed", "0", "-1"])
@@ -70,10 +79,9 @@ fn parts_that_a_load_brings_before_their_key_stay() {
     cluster.json(&["table", "drop", "db0"]);
     load(&parts);
     let expires = || {
-        cluster
-            .run(&["export", "resp-collections"])
-            .stdout()
-            .contains("\"ttl_ms\"")
+        listed(&cluster)
+            .iter()
+            .any(|entry| entry["ttl_ms"].is_u64())
     };
     await_that("the collector has looked", expires);
     load(&header);
@@ -119,4 +127,26 @@ fn a_reader_never_sees_parts_of_different_times() {
             looks += 1;
         }
     });
+}
+
+#[test]
+fn a_database_that_is_restored_alone_loses_its_parts_too() {
+    let ((cluster, address), place) = (cluster(), tempfile::tempdir().unwrap());
+    let (mut redis, place) = (connect(&address), place.path().to_str().unwrap());
+    fill(&mut redis, "RPUSH list", element);
+    cluster.json(&["snapshot", "create", place]);
+    cluster.json(&[
+        "snapshot", "restore", place, "--table", "db0", "--as", "db5",
+    ]);
+    assert_eq!(redis.ask("SELECT 5; LLEN list"), "+OK; :2000");
+    let is_marked = |entry: &&Value| entry["value"] != "";
+    await_that("the copy is listed", || {
+        listed(&cluster).iter().filter(is_marked).count() == 2
+    });
+    redis.ask("DEL list");
+    await_that("its parts are gone", || objects(&cluster, "db5") == 0);
+    assert_eq!(
+        redis.ask("SELECT 0; LINDEX list 1000"),
+        format!("+OK;{}", element(1_000))
+    );
 }

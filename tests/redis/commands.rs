@@ -175,7 +175,7 @@ fn a_scan_brings_each_key_once_and_a_flush_removes_more_than_a_transaction_can()
         [scan(""), scan("MATCH key4?"), scan("TYPE set")],
         [5_001, 10, 1]
     );
-    redis.refuses("MULTI; FLUSHDB; SET a 1; EXEC", "may have 4096 keys");
+    redis.refuses("MULTI; FLUSHDB; SET a 1; EXEC", "may use 4096 keys");
     assert_eq!(
         redis.ask("DBSIZE; FLUSHALL; DBSIZE; RANDOMKEY"),
         ":5001; +OK; :0; nil"

@@ -80,6 +80,35 @@ fn a_client_may_send_a_long_pipeline_before_it_reads_but_not_leave_replies_unrea
     await_that("the deaf one is cut off", || are_open(1));
 }
 
+#[test]
+fn large_replies_end_a_shared_transaction_and_too_large_ones_fail_theirs() {
+    let (_cluster, address) = cluster();
+    let (mut one, mut two) = (connect(&address), connect(&address));
+    one.call(&["SET", "large", &"v".repeat(1 << 20)]);
+    let pair = [encode(&["GET", "large"]), encode(&["INCR", "count"])].concat();
+    one.send(&pair.repeat(20));
+    two.send(&pair.repeat(20));
+    let mut counts = Vec::new();
+    for redis in [&mut one, &mut two] {
+        let replies = Vec::from_iter((0..40).map(|_| redis.receive().unwrap().1));
+        assert!(replies.iter().step_by(2).all(|one| one.len() == 1 << 20));
+        counts.extend(
+            replies[1..]
+                .iter()
+                .step_by(2)
+                .map(|one| one.parse::<u32>().unwrap()),
+        );
+        assert!(counts[counts.len() - 20..].is_sorted());
+    }
+    counts.sort_unstable();
+    assert_eq!(counts, Vec::from_iter(1..=40));
+    one.refuses(
+        &format!("MULTI; INCR count; {}EXEC", "GET large; ".repeat(600)),
+        "answers at most 536870912 bytes",
+    );
+    assert_eq!(one.ask("GET count"), "40");
+}
+
 fn page(address: &str, path: &str) -> String {
     let (mut stream, mut page) = (dial(address), String::new());
     write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();

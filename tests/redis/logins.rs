@@ -256,9 +256,7 @@ fn a_redis_client_has_the_rights_of_its_name_in_every_kind_of_command() {
     await_that("bob is blocked", || {
         bob.ask("GET a").ends_with("is blocked")
     });
-    assert!(
-        bob.call(&["AUTH", "bob", "open sesame"])
-            .1
-            .starts_with("WRONGPASS")
-    );
+    assert_eq!(bob.receive(), None);
+    let again = guarded.connect(None).call(&["AUTH", "bob", "open sesame"]);
+    assert!(again.1.starts_with("WRONGPASS"));
 }

@@ -69,6 +69,11 @@ fn a_script_reaches_neither_the_system_nor_later_scripts() {
         let reply = redis.eval(&format!("return {name}"));
         assert!(reply.contains(&format!("nonexistent global variable '{name}'")), "{reply}");
     }
+    let draws = [(); 2].map(|()| {
+        redis.eval("math.randomseed(7)");
+        redis.eval("return math.random(1e9)")
+    });
+    assert_ne!(draws[0], draws[1]);
     for script in [
         "left = 1",
         "redis.call = nil",
@@ -121,6 +126,10 @@ fn a_script_that_is_too_deep_or_calls_what_it_may_not_gets_an_error() {
         (
             "return string.find(string.rep('a', 1e5), string.rep('a?', 1e5))",
             "too complex",
+        ),
+        (
+            "for at = 1, 1e9 do redis.call('MGET', at, -at) end",
+            "may use 4096 keys",
         ),
         (&"(".repeat(100_000), "Error compiling script"),
         (

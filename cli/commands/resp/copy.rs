@@ -109,7 +109,7 @@ impl CopyArgs {
         let ([copied, kept, failed], seconds) = (counts, began.elapsed().as_secs_f64());
         ended.map_err(|why| {
             Failure::new(why).because(format_args!(
-                "{copied} keys are copied, and the same command goes on"
+                "{copied} keys were copied; mend that, and run the copy again"
             ))
         })?;
         let text = format!(

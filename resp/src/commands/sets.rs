@@ -170,10 +170,14 @@ pub(super) fn combine(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
 }
 
 pub(super) fn store(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let mut target = Collection::new(args.word()?, KeyType::Set);
+    let target = Collection::new(args.word()?, KeyType::Set);
     let members = combined(keyspace, args.name, args.rest)?;
-    add_all(keyspace, &mut target, members.iter().map(|one| &one.key))?;
-    target.save(keyspace).map(|()| members.len().into())
+    let entries = members
+        .iter()
+        .map(|one| Collection::entry(&one.key, Bytes::new()));
+    target
+        .fill(keyspace, entries.collect())
+        .map(|()| members.len().into())
 }
 
 /// The `LIMIT` that may end `SINTERCARD` and `ZINTERCARD`.

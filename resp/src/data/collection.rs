@@ -33,6 +33,12 @@ pub struct Registration {
 }
 
 impl Registration {
+    /// The key under which the registry lists a collection.
+    #[must_use]
+    pub fn listing(db: u8, id: u64) -> Bytes {
+        [&[db][..], &id.to_be_bytes()].concat().into()
+    }
+
     /// The database and the id in a key of the registry.
     #[must_use]
     pub fn listed_as(key: &[u8]) -> Option<(u8, u64)> {
@@ -135,14 +141,14 @@ impl Collection {
         write_number(&mut value, self.added);
         self.tree.write(keyspace, &mut value);
         if self.tree.id != 0 && self.registered != (self.tree.id, bound(&self.tree)) {
-            let key = [&[keyspace.db][..], &self.tree.id.to_be_bytes()].concat();
+            let key = Registration::listing(keyspace.db, self.tree.id);
             let value = [
                 &bound(&self.tree).to_be_bytes()[..],
                 &object_key(&self.key)?,
             ]
             .concat();
             keyspace.set_part((keyspace.db, part_key(self.tree.id, 0)), Some(value));
-            keyspace.set_part((REGISTRY, key.into()), Some(Vec::new()));
+            keyspace.set_part((REGISTRY, key), Some(Vec::new()));
         }
         let object = StoredValue {
             value: value.into(),
@@ -269,6 +275,21 @@ impl Collection {
             [&spot(member).to_be_bytes()[..], member].concat(),
             value,
         )
+    }
+
+    /// The entry of a member.
+    pub(crate) fn entry(member: &[u8], value: Bytes) -> Entry {
+        Entry {
+            key: [&spot(member).to_be_bytes()[..], member].concat().into(),
+            value,
+        }
+    }
+
+    /// Puts entries with different keys into an empty one, and saves it.
+    pub(crate) fn fill(mut self, keyspace: &mut Keyspace, mut entries: Vec<Entry>) -> Ran<()> {
+        entries.sort_unstable_by(|one, other| one.key.cmp(&other.key));
+        self.splice(keyspace, 0..0, entries)?;
+        self.save(keyspace)
     }
 
     /// Removes members. Returns how many there were.

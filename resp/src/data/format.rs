@@ -96,6 +96,16 @@ pub fn part_key(collection: u64, part: u32) -> Bytes {
     .into()
 }
 
+/// The id of the collection, if this is the key of its part 0.
+#[must_use]
+pub fn registered_id(key: &[u8]) -> Option<u64> {
+    let id = key
+        .strip_prefix(MARK)?
+        .strip_prefix(&[PART])?
+        .strip_suffix(&[0; 4])?;
+    Some(u64::from_be_bytes(id.try_into().ok()?))
+}
+
 /// Whether a part is the node with this stamp.
 #[must_use]
 pub fn has_stamp(part: &[u8], stamp: u64) -> bool {

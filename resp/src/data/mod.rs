@@ -7,7 +7,9 @@ mod keyspace;
 mod tree;
 
 pub use collection::{Collection, Registration};
-pub use format::{KeyType, StoredValue, client_key, has_stamp, object_key, part_key};
+pub use format::{
+    KeyType, StoredValue, client_key, has_stamp, object_key, part_key, registered_id,
+};
 pub use glob::matches;
 pub use keyspace::{
     Changes, KeyListing, Keyspace, ListedKeys, Needs, ObjectChange, Place, REGISTRY,

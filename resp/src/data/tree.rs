@@ -342,7 +342,8 @@ impl Tree {
             return Ok(());
         }
         let mut at = 0;
-        while at + 1 < node.entries.len() && node.child(at).count <= start {
+        // An insert between two children goes to the first, which a search for its key has read.
+        while at + 1 < node.entries.len() && node.child(at).count < start + left.min(1) {
             (start, at) = (start - node.child(at).count, at + 1);
         }
         loop {

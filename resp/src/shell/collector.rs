@@ -5,7 +5,8 @@
 //!    again, because ids are random.
 //! 2. Part 0 and the entry in the registry go last, so any front can go on after a crash.
 //! 3. An entry bears the mark of its table. A load fills another table, and may bring the parts before
-//!    their key. So an entry with another mark removes nothing; it gets this table's when its key is there.
+//!    their key. So an entry without that mark removes nothing until it has waited for [`GRACE`]. It gets
+//!    the mark when its key is there.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -21,10 +22,12 @@ use crate::data::{KeyListing, REGISTRY, Registration, part_key};
 /// The least pause between two passes through the registry.
 const PAUSE: Duration = Duration::from_secs(1);
 /// After each page of the registry, the collector rests so many times as long as it has looked.
-const REST: u32 = 20;
+pub(super) const REST: u32 = 20;
 /// Objects that are read or removed in one round trip.
 const AT_ONCE: usize = 128;
-/// How long an entry with another mark waits for its key.
+/// How long an entry without its table's mark waits for its key.
+const GRACE: Duration = Duration::from_secs(24 * 3_600);
+/// It gets this time to live when its wait begins.
 const FOREIGN_LASTS: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// An entry of the registry, with the id of its collection.
@@ -119,12 +122,13 @@ async fn look_at(
     );
     let (objects, took) = (table.multi_read(&keys).await?, began.elapsed());
     for (((id, key, entry), own), object) in listed.iter().zip(&owners).zip(objects) {
-        match (entry.value == mark[..], is_in_use(own.as_ref(), object)) {
+        let has_waited = entry.ttl.is_some_and(|ttl| ttl + GRACE < FOREIGN_LASTS);
+        match (is_in_use(own.as_ref(), object), entry.value == mark[..]) {
             (true, true) => {}
-            (true, false) if collect(front, table, *id).await? => _ = registry.remove(key).await?,
-            (true, false) => {}
-            (false, true) => _ = registry.write(key, mark).await?,
-            (false, false) => let_expire(registry, key, entry).await?,
+            (true, false) => _ = registry.write(key, mark).await?,
+            (false, false) if !has_waited => let_expire(registry, key, entry).await?,
+            (false, _) if collect(front, table, *id).await? => _ = registry.remove(key).await?,
+            (false, _) => {}
         }
     }
     tokio::time::sleep(took * REST).await;

@@ -78,7 +78,8 @@ impl Databases {
         self.tables.take();
     }
 
-    fn known(&self, db: u8) -> Option<Rc<Table>> {
+    /// The table of a database, if this front has used it.
+    pub(super) fn known(&self, db: u8) -> Option<Rc<Table>> {
         self.tables.borrow()[usize::from(db)].clone()
     }
 
@@ -118,6 +119,11 @@ impl Databases {
                 Box::pin(self.client.create_table(&table_name(db))).await?,
             )),
         }
+    }
+
+    /// Whether the cluster refuses the name of this user.
+    pub(super) fn blocks(&self, user: &User) -> bool {
+        self.check(user, (0, None), Rights::NONE).is_err()
     }
 
     /// Whether the cluster refuses this name.

@@ -1,6 +1,7 @@
 //! Why a command has not run, and the error that its client gets.
 
 use ramkeep_client::Error;
+use ramkeep_wire::limits::{MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS};
 
 use crate::data::Stop;
 use crate::protocol::Reply;
@@ -49,6 +50,10 @@ impl CommandFault {
         match error {
             Error::OutOfMemory | Error::QuotaExceeded => format!("OOM {error}"),
             Error::NotEnoughBackups => format!("NOREPLICAS {error}"),
+            Error::TransactionTooLarge { .. } => format!(
+                "ERR a command, a MULTI or a script may use {MAX_TRANSACTION_KEYS} keys and parts of collections, and write \
+                 {MAX_TRANSACTION_BYTES} bytes; nothing was changed, so do it in smaller steps"
+            ),
             Error::Denied => {
                 "NOPERM the front's own certificate lacks the right; see `ramkeep user`".to_owned()
             }

@@ -14,6 +14,7 @@ pub mod passwords;
 mod queues;
 mod scripts;
 mod session;
+mod sweeper;
 mod transaction;
 
 use std::cell::Cell;
@@ -89,6 +90,7 @@ impl Front {
     /// collections that are gone.
     pub async fn serve(self: Rc<Self>, listener: tokio::net::TcpListener, identity: Identity) {
         tokio::task::spawn_local(collector::run(self.clone()));
+        tokio::task::spawn_local(sweeper::run(self.clone()));
         listener::accept(self, listener, identity).await;
     }
 

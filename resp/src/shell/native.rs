@@ -68,11 +68,12 @@ impl Native {
         &self.0
     }
 
+    /// The same as its command needs in a transaction.
     fn rights(&self) -> Rights {
         match self.1 {
             NativeAction::Get => Rights::READ,
-            NativeAction::Set(..) | NativeAction::Remove => Rights::WRITE,
-            NativeAction::Add(_) => Rights::READ.with(Rights::WRITE),
+            NativeAction::Set(_, reject) if reject == Reject::never() => Rights::WRITE,
+            _ => Rights::READ.with(Rights::WRITE),
         }
     }
 

@@ -17,7 +17,8 @@ use super::transaction::{AtomicJob, Done};
 use crate::data::Place;
 use crate::limits::MAX_GROUP;
 
-type Results = Vec<Result<Done, CommandFault>>;
+/// The results of the first jobs, at least one, and the jobs that have not run.
+pub(super) type Results = (Vec<Result<Done, CommandFault>>, Vec<AtomicJob>);
 
 /// The jobs of one connection.
 #[derive(Debug)]
@@ -63,9 +64,11 @@ impl Queues {
 
 impl Front {
     /// Runs jobs in their order, when it is their turn.
-    pub(super) async fn submit(self: &Rc<Self>, user: &User, jobs: Vec<AtomicJob>) -> Results {
+    pub(super) async fn submit(self: &Rc<Self>, user: &User, mut jobs: Vec<AtomicJob>) -> Results {
         let Some(place) = first_key(&jobs) else {
-            return self.run(user, &jobs).await;
+            let results = self.run(user, &jobs).await;
+            let rest = jobs.split_off(results.len());
+            return (results, rest);
         };
         let (results, ended) = oneshot::channel();
         let waiting = WaitingJobs {
@@ -90,10 +93,24 @@ impl Front {
                 return;
             };
             let counts = Vec::from_iter(group.iter().map(|one| one.jobs.len()));
-            let jobs = Vec::from_iter(group.iter_mut().flat_map(|one| one.jobs.drain(..)));
-            let mut results = self.run(&user, &jobs).await.into_iter();
-            for (one, count) in group.into_iter().zip(counts) {
-                drop(one.results.send(results.by_ref().take(count).collect()));
+            let mut jobs = Vec::from_iter(group.iter_mut().flat_map(|one| one.jobs.drain(..)));
+            let mut results = self.run(&user, &jobs).await;
+            // From the last, so that those who have not run keep their places.
+            for (mut one, count) in group.into_iter().zip(counts).rev() {
+                let first = jobs.len() - count;
+                one.jobs = jobs.split_off(first);
+                if results.len() <= first {
+                    self.queues
+                        .0
+                        .borrow_mut()
+                        .entry(place.clone())
+                        .or_default()
+                        .push_front(one);
+                    continue;
+                }
+                let own = results.split_off(first);
+                let rest = one.jobs.split_off(own.len());
+                drop(one.results.send((own, rest)));
             }
         }
     }

@@ -13,10 +13,10 @@ use bytes::Bytes;
 use foldhash::{HashSet, HashSetExt};
 
 use super::Front;
-use super::fault::CommandFault;
 use super::logins::User;
 use super::native::Native;
-use super::transaction::{AtomicJob, Done, Step, Watched};
+use super::queues::Results;
+use super::transaction::{AtomicJob, Step, Watched};
 use crate::commands::{self, Args, Command, Keys, Runner};
 use crate::data::{Ran, Stop};
 use crate::limits::{MAX_GROUP, MAX_REQUEST, MAX_WATCHED};
@@ -119,6 +119,10 @@ impl<'f> RespSession<'f> {
         );
         let reply = match (&self.user, &mut self.queued) {
             (None, _) if !is_first => Reply::Error("NOAUTH Authentication required.".to_owned()),
+            (Some(user), _) if !is_first && self.front.databases.blocks(user) => {
+                self.is_closing = true;
+                Reply::Error("NOPERM this user is blocked".to_owned())
+            }
             (_, Some(queued))
                 if !matches!(
                     name,
@@ -166,7 +170,7 @@ impl<'f> RespSession<'f> {
         self.reply("unknown", &stop.into(), to);
     }
 
-    async fn submit(&self, jobs: Vec<AtomicJob>) -> Vec<Result<Done, CommandFault>> {
+    async fn submit(&self, jobs: Vec<AtomicJob>) -> Results {
         let user = self.user.as_ref().expect("only logins run without a user");
         self.front.submit(user, jobs).await
     }
@@ -233,7 +237,11 @@ impl<'f> RespSession<'f> {
             }
         }
         let names = Vec::from_iter(jobs.iter().map(|job| job.steps[0].command.name));
-        for (name, result) in names.into_iter().zip(self.submit(jobs).await) {
+        let (results, rest) = self.submit(jobs).await;
+        for step in rest.into_iter().rev().flat_map(|job| job.steps) {
+            requests.push_front(step.request);
+        }
+        for (name, result) in names.into_iter().zip(results) {
             let reply = result.map(|done| {
                 let replies;
                 (replies, self.db) = done?;
@@ -318,11 +326,7 @@ impl<'f> RespSession<'f> {
             steps,
             watched,
         };
-        let done = self
-            .submit(vec![job])
-            .await
-            .pop()
-            .expect("each job has a result");
+        let done = self.submit(vec![job]).await.0.remove(0);
         let Some((mut replies, db)) = done.map_err(|fault| Stop::Error(fault.text()))? else {
             return Ok(Reply::NullArray);
         };

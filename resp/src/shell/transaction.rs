@@ -10,6 +10,7 @@ use bytes::Bytes;
 use ramkeep_client::internal::{Stamp, check_every_read, scan_step, stamp};
 use ramkeep_client::{Error, Table, Transaction};
 use ramkeep_wire::access::Rights;
+use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 
 use super::databases::{new_object, stored};
 use super::fault::CommandFault;
@@ -25,6 +26,9 @@ use crate::protocol::{Reply, Request};
 
 /// Objects that are read in one round trip. [`MAX_READ`] is checked after each.
 const READ_AT_ONCE: usize = 256;
+
+/// A transaction takes no further job once its replies have so many bytes.
+const GROUP_REPLIES: usize = 4 << 20;
 
 /// A request whose number of arguments fits its command.
 #[derive(Clone, Debug)]
@@ -82,10 +86,14 @@ pub(super) struct Try<'a> {
     pub(super) keyspace: Keyspace,
     /// How long it has waited for the cluster.
     pub(super) waited: Duration,
+    /// The keys that it has read, and the bytes of its replies.
+    keys: usize,
+    replied: usize,
 }
 
 impl Front {
     /// Runs jobs in their order. They share a transaction unless one of them makes that fail.
+    /// Once their replies are large, the rest does not run, and has no results.
     pub(super) async fn run(
         &self,
         user: &User,
@@ -111,7 +119,14 @@ impl Front {
         }
         let (first, second) = jobs.split_at(jobs.len() / 2);
         let mut all = Box::pin(self.run(user, first)).await;
-        all.extend(Box::pin(self.run(user, second)).await);
+        let replies = all
+            .iter()
+            .flatten()
+            .flatten()
+            .flat_map(|(replies, _)| replies);
+        if all.len() == first.len() && replies.map(Reply::size).sum::<usize>() <= GROUP_REPLIES {
+            all.extend(Box::pin(self.run(user, second)).await);
+        }
         all
     }
 
@@ -199,7 +214,7 @@ impl Front {
 
 fn too_much() -> CommandFault {
     CommandFault::Refused(format!(
-        "ERR a command reads at most {MAX_READ} bytes; take its result in pieces"
+        "ERR a command or a MULTI reads and answers at most {MAX_READ} bytes; nothing was changed, so take it in pieces"
     ))
 }
 
@@ -218,6 +233,8 @@ impl<'a> Try<'a> {
             transaction,
             keyspace,
             waited: Duration::ZERO,
+            keys: 0,
+            replied: 0,
         })
     }
 
@@ -236,6 +253,9 @@ impl<'a> Try<'a> {
         let mut all = Vec::with_capacity(jobs.len());
         for job in jobs {
             all.push(self.job(job).await?);
+            if self.replied > GROUP_REPLIES {
+                break;
+            }
         }
         self.write().await.map(|()| all)
     }
@@ -249,12 +269,17 @@ impl<'a> Try<'a> {
         self.keyspace.db = job.db;
         let mut replies = Vec::with_capacity(job.steps.len());
         for Step { command, request } in &job.steps {
-            replies.push(match command.runner {
+            let reply = match command.runner {
                 Runner::Data(_) => self.command(command, request).await?,
                 Runner::Script => Box::pin(self.script(command, request)).await?,
                 // The connection answers these after the commit.
                 Runner::Session => Reply::Null,
-            });
+            };
+            self.replied += reply.size();
+            if self.replied > MAX_READ {
+                return Err(too_much());
+            }
+            replies.push(reply);
         }
         Ok(Some((replies, self.keyspace.db)))
     }
@@ -268,9 +293,6 @@ impl<'a> Try<'a> {
         loop {
             match command.run(&mut self.keyspace, request) {
                 Err(Stop::Missing) => self.fetch().await?,
-                Ok(reply) if command.effect == KeyEffect::Reads && reply.size() > MAX_READ => {
-                    return Ok(too_much().into());
-                }
                 ran => return Ok(ran.unwrap_or_else(Reply::from)),
             }
         }
@@ -289,6 +311,11 @@ impl<'a> Try<'a> {
     /// Gives the keyspace what it has missed.
     async fn fetch(&mut self) -> Result<(), CommandFault> {
         let (needs, began) = (std::mem::take(&mut self.keyspace.needs), Instant::now());
+        self.keys += needs.keys.len();
+        if self.keys > MAX_TRANSACTION_KEYS {
+            let (keys, bytes) = (self.keys, self.keyspace.bytes().1);
+            return Err(Error::TransactionTooLarge { keys, bytes }.into());
+        }
         let mut parts = Vec::new();
         for (place, stamp) in needs.parts {
             match stamp.and_then(|stamp| self.front.parts.get(&place, stamp)) {

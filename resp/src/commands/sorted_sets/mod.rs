@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::Args;
 use super::args::SYNTAX;
 use super::members::open;
-use crate::data::{Collection, KeyType, Keyspace, Ran, each};
+use crate::data::{Collection, Entry, KeyType, Keyspace, Ran, each};
 use crate::protocol::Reply;
 
 /// The first byte of the entries by score. It is above that of every member.
@@ -131,11 +131,16 @@ fn remove_all<'m>(
 }
 
 /// Fills an empty set, and saves it. Returns its size.
-fn fill(keyspace: &mut Keyspace, mut set: Collection, members: &[Scored]) -> Ran {
-    for (member, score) in members {
-        set_score(keyspace, &mut set, member, Some(*score))?;
-    }
-    set.save(keyspace).map(|()| members.len().into())
+fn fill(keyspace: &mut Keyspace, set: Collection, members: &[Scored]) -> Ran {
+    let both = members.iter().flat_map(|(member, score)| {
+        let (key, value) = (by_score(sortable(*score), member).into(), Bytes::new());
+        [
+            Collection::entry(member, sortable(*score).to_be_bytes().to_vec().into()),
+            Entry { key, value },
+        ]
+    });
+    set.fill(keyspace, both.collect())
+        .map(|()| members.len().into())
 }
 
 fn reply(members: Vec<Scored>, has_scores: bool) -> Reply {

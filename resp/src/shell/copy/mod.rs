@@ -146,7 +146,7 @@ impl Front {
 }
 
 impl Copier<'_> {
-    /// Runs jobs. Fails if the cluster takes none.
+    /// Runs jobs. All run, because their replies are short. Fails if the cluster takes none.
     async fn run(&self, all: Vec<Vec<Request>>) -> Result<Vec<Replies>, String> {
         let step = |request: Request| Step {
             command: commands::named(&request[0]).expect("the copy uses known commands"),

@@ -211,14 +211,12 @@ impl ScriptRun<'_> {
             ..
         } = self.interpreter;
         let argument = match (self.script.take(), reply) {
-            (Some(script), _) => Some(Value::Function(script)),
-            (_, Some(reply)) => Some(values::to_lua(lua, reply, protocol.get())?),
-            (None, None) => None,
+            (Some(script), _) => (script, fastrand::i32(..)).into_lua_multi(lua)?,
+            (_, Some(reply)) => values::to_lua(lua, reply, protocol.get())?.into_lua_multi(lua)?,
+            (None, None) => MultiValue::new(),
         };
         times.set(Some((turn, end)));
-        let stopped = self
-            .thread
-            .resume::<MultiValue>(MultiValue::from_iter(argument));
+        let stopped = self.thread.resume::<MultiValue>(argument);
         times.set(None);
         if Instant::now() >= end {
             return Err(ScriptError::Time);

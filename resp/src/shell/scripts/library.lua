@@ -57,6 +57,8 @@ function redis.setresp(version)
     choose_resp3(version == 3)
 end
 
+math.mod = math.fmod
+string.gfind = string.gmatch
 cjson = { null = null, encode = raising(json[1]), decode = raising(json[2]) }
 cmsgpack = { pack = raising(pack[1]), unpack = raising(pack[2]) }
 
@@ -129,7 +131,8 @@ local function describe(failure)
     return { type(text) == "string" and text or "ERR " .. tostring(failure), info(level, "l") }
 end
 
-return function(script)
+return function(script, seed)
+    math.randomseed(seed)
     local ok, result = xpcall(script, describe)
     if ok or type(result) ~= "table" then
         return ok, result
