@@ -120,7 +120,9 @@ async fn look_at(
             .zip(&firsts)
             .map(|(own, first)| own.as_ref().map_or(first, |own| &own.key)),
     );
-    let (objects, took) = (table.multi_read(&keys).await?, began.elapsed());
+    // The reads of a transaction find the gaps between the locks of a hot key sooner.
+    let objects = front.client.transaction().multi_read(table, &keys).await?;
+    let took = began.elapsed();
     for (((id, key, entry), own), object) in listed.iter().zip(&owners).zip(objects) {
         let has_waited = entry.ttl.is_some_and(|ttl| ttl + GRACE < FOREIGN_LASTS);
         match (is_in_use(own.as_ref(), object), entry.value == mark[..]) {

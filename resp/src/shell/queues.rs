@@ -42,6 +42,12 @@ fn first_key(jobs: &[AtomicJob]) -> Option<Place> {
 }
 
 impl Queues {
+    /// Whether transactions of this front have a key. A plain operation would seldom find it unlocked.
+    pub(super) fn has(&self, db: u8, key: &Bytes) -> bool {
+        let all = self.0.borrow();
+        !all.is_empty() && all.contains_key(&(db, key.clone()))
+    }
+
     /// Those who come next, if they are of one user. Ends the queue if nobody waits.
     fn next_group(&self, place: &Place) -> Vec<WaitingJobs> {
         let (mut all, mut group, mut count) = (self.0.borrow_mut(), Vec::<WaitingJobs>::new(), 0);

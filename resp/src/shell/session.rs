@@ -182,9 +182,9 @@ impl<'f> RespSession<'f> {
         requests: &mut VecDeque<Request>,
         (began, out): (Instant, &mut Vec<u8>),
     ) {
-        let mut batch = Vec::from_iter(
-            Native::of(first.command, &first.request).map(|one| (first.command, one)),
-        );
+        let native = Native::of(first.command, &first.request);
+        let native = native.filter(|one| !self.front.queues.has(self.db, one.key()));
+        let mut batch = Vec::from_iter(native.map(|one| (first.command, one)));
         if self.front.settings.batches_pipelines {
             extend_batch(&mut batch, requests);
         }
