@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -15,6 +16,8 @@ use crate::stores::KilledStore;
 const COUNTERS: u64 = 64;
 const ACCOUNTS: u64 = 32;
 const CLIENTS: usize = 48;
+/// How often a client of Valkey asks a sentinel for the primary.
+const FOLLOW_EVERY: Duration = Duration::from_millis(250);
 
 /// Flags of `kills`.
 #[derive(Debug, Args)]
@@ -122,27 +125,42 @@ async fn pop(connection: &Connection, answers: &RefCell<Answers>) -> BenchResult
         .is_some())
 }
 
-async fn open(store: &KilledStore, client: usize) -> BenchResult<Connection> {
-    Connection::over(std::net::TcpStream::connect(store.address(client).await?)?)
+fn open(address: SocketAddr) -> BenchResult<Connection> {
+    Connection::over(std::net::TcpStream::connect(address)?)
+}
+
+/// Sends commands until one fails, the store has another address, or the drill is over.
+async fn converse(
+    store: &KilledStore,
+    client: usize,
+    answers: &RefCell<Answers>,
+    answered: &mut Instant,
+) -> BenchResult<()> {
+    let address = store.address(client).await?;
+    let connection = open(address)?;
+    while !answers.borrow().is_over && store.address(client).await? == address {
+        let began = Instant::now();
+        while began.elapsed() < FOLLOW_EVERY {
+            let result = step(&connection, client, answers).await;
+            let mut answers = answers.borrow_mut();
+            result.inspect_err(|_| answers.failed += 1)?;
+            answers.longest_pause = answers
+                .longest_pause
+                .max(std::mem::replace(answered, Instant::now()).elapsed());
+        }
+    }
+    Ok(())
 }
 
 async fn work(store: &KilledStore, client: usize, answers: &RefCell<Answers>) {
     let mut answered = Instant::now();
     while !answers.borrow().is_over {
-        if let Ok(connection) = open(store, client).await {
-            while !answers.borrow().is_over {
-                let result = step(&connection, client, answers).await;
-                let mut answers = answers.borrow_mut();
-                if result.is_err() {
-                    answers.failed += 1;
-                    break;
-                }
-                answers.longest_pause = answers
-                    .longest_pause
-                    .max(std::mem::replace(&mut answered, Instant::now()).elapsed());
-            }
+        if converse(store, client, answers, &mut answered)
+            .await
+            .is_err()
+        {
+            tokio::time::sleep(FOLLOW_EVERY).await;
         }
-        tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
@@ -167,7 +185,7 @@ async fn drill(name: &str, store: &KilledStore, args: &KillArgs) -> BenchResult<
         join_all((0..CLIENTS).map(|client| work(store, client, &answers)))
     )
     .0?;
-    let connection = open(store, 0).await?;
+    let connection = open(store.address(0).await?)?;
     while pop(&connection, &answers).await? {}
     let (counted, total) = (
         sum(&connection, "counter", COUNTERS).await?,

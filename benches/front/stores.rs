@@ -13,12 +13,13 @@ use ramkeep_benches::resp::Connection;
 use ramkeep_cluster::Announcement;
 use ramkeep_cluster::blocking::Supervised;
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
 use tempfile::TempDir;
 
 /// How long a store may take to become whole.
 const PATIENCE: Duration = Duration::from_secs(90);
-/// Ramkeep gives a silent server up after this time too.
-const DOWN_AFTER_MS: u32 = 800;
+/// With less than two of their pings, sentinels also give up a primary that they have just promoted.
+const DOWN_AFTER_MS: u32 = 2_000;
 
 /// A store with two copies of each write.
 pub(crate) struct KilledStore {
@@ -107,7 +108,7 @@ impl KilledStore {
                 .path()
                 .join(format!("{}.conf", address.port()));
             let settings = format!(
-                "bind 127.0.0.1\nport {}\nsentinel monitor store 127.0.0.1 {} 2\nsentinel failover-timeout store 3000\n\
+                "bind 127.0.0.1\nport {}\nsentinel monitor store 127.0.0.1 {} 2\nsentinel failover-timeout store 10000\n\
                  sentinel down-after-milliseconds store {DOWN_AFTER_MS}\n",
                 address.port(),
                 ports[0]
@@ -177,10 +178,10 @@ impl KilledStore {
             };
             let status = cluster.run("status")?;
             let servers = status["servers"].as_array().ok_or("no servers")?;
-            Ok(servers.len() == 4
-                && servers
-                    .iter()
-                    .all(|one| one["state"] == "up" && one["master"]["under_replicated"] == 0))
+            let living = Vec::from_iter(servers.iter().filter(|one| one["recovered"] != true));
+            let is_well =
+                |one: &&Value| one["state"] == "up" && one["memory"]["under_replicated"] == 0;
+            Ok(living.len() == 4 && living.iter().all(is_well))
         };
         until("the store to be whole", is_whole).await
     }
