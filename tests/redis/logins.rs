@@ -260,3 +260,18 @@ fn a_redis_client_has_the_rights_of_its_name_in_every_kind_of_command() {
     let again = guarded.connect(None).call(&["AUTH", "bob", "open sesame"]);
     assert!(again.1.starts_with("WRONGPASS"));
 }
+
+#[test]
+fn a_redis_client_has_its_rights_on_a_table_that_has_replaced_its_database() {
+    let guarded = Guarded::start();
+    let (mut ada, cluster) = (guarded.connect(Some(Path::new("ada"))), &guarded.cluster);
+    assert_eq!(ada.ask("SET a 1"), "+OK");
+    cluster.json(&["revoke", "all", "--everyone", "--all-tables"]);
+    await_that("the right has ended", || {
+        ada.ask("GET a").starts_with("-NOPERM")
+    });
+    cluster.json(&["table", "drop", "db0"]);
+    cluster.json(&["table", "create", "db0"]);
+    cluster.json(&["grant", "read", "--user", "ada", "--table", "db0"]);
+    await_that("the new right has begun", || ada.ask("GET a") == "nil");
+}

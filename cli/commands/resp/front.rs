@@ -68,7 +68,7 @@ struct Follower {
 
 impl Follower {
     fn tell(&self, lack: Option<String>) {
-        if std::mem::replace(&mut *self.lack.lock(), lack.clone()).is_some() == lack.is_some() {
+        if std::mem::replace(&mut *self.lack.lock(), lack.clone()) == lack {
             return;
         }
         systemd::status(lack.as_deref().unwrap_or("serving"));

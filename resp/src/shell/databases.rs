@@ -69,8 +69,12 @@ impl Databases {
     }
 
     pub(super) fn follow(&self, access: Access) {
-        self.access.replace(Some(access));
-        self.permissions.borrow_mut().clear();
+        if self.access.borrow().as_ref() != Some(&access) {
+            self.access.replace(Some(access));
+            self.permissions.borrow_mut().clear();
+            // The grants may be on new tables of the same names, and a refused command never finds out.
+            self.forget();
+        }
     }
 
     /// Forgets the tables, because one was dropped.
