@@ -22,8 +22,8 @@ const PASSWORD_VARIABLE: &str = "REDISCLI_AUTH";
 /// Arguments of `resp copy`.
 #[derive(Clone, Debug, Args)]
 pub(super) struct CopyArgs {
-    /// The source, as redis://[USER[:PASSWORD]@]HOST[:PORT][/DB], or rediss:// for TLS. Without DB, all
-    /// databases. The password may also be in the variable REDISCLI_AUTH
+    /// The source, as `redis://[USER[:PASSWORD]@]HOST[:PORT][/DB]`, or `rediss://` for TLS. Without DB,
+    /// all databases. The password may also be in the variable REDISCLI_AUTH
     url: String,
     /// Replace the keys that the cluster has already, instead of keeping them
     #[arg(long)]
