@@ -89,6 +89,11 @@ fn spot(member: &[u8]) -> u32 {
     crc32c(member) >> 1
 }
 
+/// The key of a member's entry: its spot, then the member.
+fn member_key(member: &[u8]) -> Vec<u8> {
+    [&spot(member).to_be_bytes()[..], member].concat()
+}
+
 fn bound(tree: &Tree) -> u32 {
     tree.parts
         .max(FIRST_BOUND)
@@ -243,12 +248,7 @@ impl Collection {
 
     /// The value of a member.
     pub(crate) fn get(&mut self, keyspace: &mut Keyspace, member: &[u8]) -> Ran<Option<Bytes>> {
-        Ok(self
-            .rank(
-                keyspace,
-                &[&spot(member).to_be_bytes()[..], member].concat(),
-            )?
-            .1)
+        Ok(self.rank(keyspace, &member_key(member))?.1)
     }
 
     /// The values of members. A command asks for all before it changes the first.
@@ -270,17 +270,13 @@ impl Collection {
         if member.len() > MAX_MEMBER && value.is_some() {
             return Err(format!("a field or a member has at most {MAX_MEMBER} bytes").into());
         }
-        self.set_entry(
-            keyspace,
-            [&spot(member).to_be_bytes()[..], member].concat(),
-            value,
-        )
+        self.set_entry(keyspace, member_key(member), value)
     }
 
     /// The entry of a member.
     pub(crate) fn entry(member: &[u8], value: Bytes) -> Entry {
         Entry {
-            key: [&spot(member).to_be_bytes()[..], member].concat().into(),
+            key: member_key(member).into(),
             value,
         }
     }
