@@ -14,11 +14,14 @@ impl ProtocolVersion {
     /// Adds the cluster version, process reports, restore writes, transactions, sorted indexes, and
     /// operations that set, keep or renew a time to live.
     pub const V13: Self = Self(13);
+    /// Adds what keeps transactions and collections whole through power failures, restores and
+    /// full memory.
+    pub const V14: Self = Self(14);
 
     /// The oldest version that this build speaks.
     pub const OLDEST: Self = Self::V12;
     /// The newest version that this build speaks.
-    pub const NEWEST: Self = Self::V13;
+    pub const NEWEST: Self = Self::V14;
 
     /// The version that the header of a hello or welcome names in its correlation.
     #[must_use]
