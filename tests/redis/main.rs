@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod applications;
+mod client;
 mod collections;
 mod commands;
 mod connections;
