@@ -1,4 +1,4 @@
-//! Every public item of the client and the testkit is named by `frozen.rs` or `added.rs`.
+//! Every public item of the client and the testkit is named by a `frozen*.rs` or `added.rs`.
 //!
 //! The sources are read line by line, as rustfmt lays them out. The lint `unreachable_pub` makes
 //! sure that what says `pub` is public.
@@ -7,7 +7,11 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-const PROGRAMS: [&str; 2] = [include_str!("frozen.rs"), include_str!("added.rs")];
+const PROGRAMS: [&str; 3] = [
+    include_str!("frozen.rs"),
+    include_str!("frozen_0_1_1.rs"),
+    include_str!("added.rs"),
+];
 
 fn is_in_word(one: char) -> bool {
     one.is_alphanumeric() || one == '_'

@@ -1,4 +1,4 @@
-//! What is released keeps working: the programs in `frozen.rs` and `added.rs`, and the names in
+//! What is released keeps working: the programs in `frozen*.rs` and `added.rs`, and the names in
 //! `names.txt`. CONTRIBUTING.md says how they grow.
 
 // A test fails by panicking, in its helpers too.
@@ -10,6 +10,9 @@ mod added;
 #[allow(warnings, clippy::all, clippy::pedantic)]
 #[rustfmt::skip]
 mod frozen;
+#[allow(warnings, clippy::all, clippy::pedantic)]
+#[rustfmt::skip]
+mod frozen_0_1_1;
 mod help;
 mod items;
 mod names;
@@ -46,7 +49,7 @@ async fn the_programs_of_users_still_work() -> Result<(), Error> {
     let listed = [cluster.coordinators(), cluster.coordinators()]
         .concat()
         .join(",");
-    added::access(&Client::connect([listed]).await?).await
+    frozen_0_1_1::access(&Client::connect([listed]).await?).await
 }
 
 /// The traits and types of other crates that programs rely on. This needs only to compile.
