@@ -69,20 +69,17 @@ impl ScanPosition {
     }
 
     /// The position of all objects from a spot on.
-    #[cfg(feature = "shell")]
     pub(crate) fn at(spot: Spot) -> Self {
         Self::sample(KeyHash(0), spot)
     }
 
     /// The same position, with the group that is furthest behind as the next.
-    #[cfg(feature = "shell")]
     pub(crate) fn lowest_first(mut self) -> Self {
         self.groups.sort_by_key(|group| std::cmp::Reverse(group.at));
         self
     }
 
     /// Where the next page begins.
-    #[cfg(feature = "shell")]
     pub(crate) fn spot(&self) -> Spot {
         self.next().at
     }

@@ -3,10 +3,12 @@
 //! This crate is internal to Ramkeep: any release may change it.
 //!
 //! `protocol` reads requests and writes replies. `commands` are functions on a `data::Keyspace`, which
-//! holds what a transaction has read and will write. `shell` has the sockets, the cluster and Lua.
+//! holds what a transaction has read and will write. `core` runs them as transactions of the cluster.
+//! `shell` has the sockets, the clock and Lua.
 #![forbid(unsafe_code)]
 
 pub mod commands;
+pub mod core;
 pub mod data;
 pub mod limits;
 pub mod protocol;

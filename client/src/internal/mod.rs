@@ -3,6 +3,7 @@
 
 mod attempt;
 mod range;
+mod scan;
 
 use bytes::Bytes;
 use ramkeep_wire::data::{Attributes, Item, Op, RejectRules};
@@ -10,9 +11,10 @@ use ramkeep_wire::{RpcId, TableId};
 
 pub use self::attempt::{Attempt, Ending, Prepares, Stamp};
 pub use self::range::{RangeReader, SortedEntry};
+pub use self::scan::{ScanStep, scan_step};
 use crate::operations::AnyOperation;
 #[cfg(feature = "shell")]
-pub use crate::shell::internal::{ScanStep, check_every_read, run_all, scan_step, stamp};
+pub use crate::shell::internal::{check_every_read, run_all, stamp};
 
 /// An item that the client has encoded for itself. Its outcome is a read's, with the bytes of the
 /// answer as the value. A version of 0 says that there is no object.

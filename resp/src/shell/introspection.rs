@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use super::logins::User;
 use super::session::RespSession;
 use crate::commands::{self, Args, Command, KeyEffect, Keys, shown, wrong_arity};
+use crate::core::User;
 use crate::data::{Ran, Stop, matches};
 use crate::limits::{DATABASES, MAX_CONNECTIONS, MAX_REQUEST};
 use crate::protocol::{Protocol, Reply};

@@ -14,8 +14,8 @@ use tokio_rustls::TlsAcceptor;
 
 use super::Front;
 use super::connection::RespConnection;
-use super::logins::User;
 use super::session::RespSession;
+use crate::core::User;
 use crate::limits::{LOGIN_PATIENCE, MAX_CONNECTIONS};
 
 /// The pause after an accept that has failed, as for lack of file descriptors.

@@ -2,7 +2,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,6 +12,7 @@ use super::introspection::{REDIS_VERSION, checked_name};
 use super::passwords::Passwords;
 use super::session::RespSession;
 use crate::commands::{Args, shown};
+use crate::core::User;
 use crate::data::{Ran, Stop};
 use crate::protocol::numbers::integer;
 use crate::protocol::{Protocol, Reply};
@@ -21,15 +21,6 @@ use crate::protocol::{Protocol, Reply};
 const WARN_EVERY: Duration = Duration::from_secs(10);
 /// The user of `AUTH` without a name.
 const DEFAULT_USER: &[u8] = b"default";
-
-/// Whose rights a connection has.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum User {
-    /// The front's own.
-    Trusted,
-    Operator(Rc<str>),
-    Client(Rc<str>),
-}
 
 /// The passwords of a front.
 #[derive(Debug, Default)]
@@ -103,7 +94,7 @@ impl RespSession<'_> {
                 .ok_or_else(|| self.wrong_password());
         };
         if !logins.verify(passwords, &text, password).await
-            || self.front.databases.is_blocked(&text)
+            || self.front.core.databases.is_blocked(&text)
         {
             return Err(self.wrong_password());
         }

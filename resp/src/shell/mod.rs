@@ -1,21 +1,14 @@
-//! The front's sockets, its use of the cluster, and Lua. All of it runs on one thread, in a `LocalSet`.
+//! The front's sockets, its client of the cluster, and Lua. All of it runs on one thread, in a `LocalSet`.
 
-mod collector;
 mod connection;
 pub mod copy;
-mod databases;
-mod fault;
+mod host;
 mod introspection;
 mod listener;
 mod logins;
-mod native;
-mod parts;
 pub mod passwords;
-mod queues;
 mod scripts;
 mod session;
-mod sweeper;
-mod transaction;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -28,13 +21,12 @@ use ramkeep_monitor::FrontReport;
 use ramkeep_rpc::Identity;
 use ramkeep_wire::access::Access;
 
-use self::databases::Databases;
+pub use self::host::ClientHost;
 use self::logins::Logins;
-use self::parts::PartCache;
 use self::passwords::Passwords;
-use self::queues::Queues;
 pub use self::scripts::ScriptLimits;
-use self::scripts::Scripts;
+use crate::core::FrontCore;
+use crate::protocol::Reply;
 
 /// How often a front that stops looks whether its commands have ended.
 const DRAIN_STEP: Duration = Duration::from_millis(5);
@@ -55,13 +47,10 @@ pub struct FrontSettings {
 /// A front. It keeps nothing that another front lacks, except caches.
 #[derive(Debug)]
 pub struct Front {
-    client: Client,
+    /// Its logic.
+    pub core: Rc<FrontCore<ClientHost>>,
     settings: FrontSettings,
-    databases: Databases,
     logins: Logins,
-    parts: PartCache,
-    queues: Queues,
-    scripts: Scripts,
     started: Instant,
     /// Connections that have a request to answer.
     busy: Cell<usize>,
@@ -73,15 +62,11 @@ impl Front {
     #[must_use]
     pub fn new(client: Client, settings: FrontSettings) -> Rc<Self> {
         Rc::new(Self {
-            databases: Databases::new(client.clone()),
+            core: FrontCore::new(ClientHost::new(client, &settings)),
             logins: Logins::default(),
-            parts: PartCache::default(),
-            queues: Queues::default(),
-            scripts: Scripts::new(settings.scripts),
             started: Instant::now(),
             busy: Cell::new(0),
             is_stopping: Cell::new(false),
-            client,
             settings,
         })
     }
@@ -89,14 +74,13 @@ impl Front {
     /// Accepts connections for good, from those whom `identity` admits, and removes the parts of
     /// collections that are gone.
     pub async fn serve(self: Rc<Self>, listener: tokio::net::TcpListener, identity: Identity) {
-        tokio::task::spawn_local(collector::run(self.clone()));
-        tokio::task::spawn_local(sweeper::run(self.clone()));
+        self.core.begin_collecting();
         listener::accept(self, listener, identity).await;
     }
 
     /// Takes the cluster's present rights and blocked names.
     pub fn follow_rights(&self, access: Access) {
-        self.databases.follow(access);
+        self.core.databases.follow(access);
     }
 
     /// Takes the passwords for further logins.
@@ -111,9 +95,16 @@ impl Front {
             tokio::time::sleep(DRAIN_STEP).await;
         }
     }
-}
 
-/// The wall clock, in microseconds since 1970.
-fn wall_micros() -> i64 {
-    ramkeep_rpc::clock::wall().0 as i64
+    /// Counts a reply in the metrics.
+    fn count(&self, name: &'static str, reply: &Reply, began: Instant) {
+        let error = match reply {
+            Reply::Error(text) => Some(&text[..]),
+            _ => None,
+        };
+        self.settings
+            .report
+            .lock()
+            .count(name, error, began.elapsed());
+    }
 }

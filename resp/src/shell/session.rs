@@ -1,8 +1,4 @@
-//! The state of a connection, and the order in which its commands run.
-//!
-//! # Invariants
-//! 1. A command begins after the one before it has taken effect, or shares a transaction with it. So no
-//!    client sees the commands of a pipeline out of order, unless the front was told to batch them.
+//! The state of a connection, and the commands that change it.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -10,22 +6,13 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use foldhash::{HashSet, HashSetExt};
 
 use super::Front;
-use super::logins::User;
-use super::native::Native;
-use super::queues::Results;
-use super::transaction::{AtomicJob, Step, Watched};
-use crate::commands::{self, Args, Command, Keys, Runner};
+use crate::commands::{Args, Runner};
+use crate::core::{AtomicJob, Pipeline, Results, Step, User, Watched};
 use crate::data::{Ran, Stop};
-use crate::limits::{MAX_GROUP, MAX_REQUEST, MAX_WATCHED};
+use crate::limits::{MAX_REQUEST, MAX_WATCHED};
 use crate::protocol::{Protocol, Reply, Request};
-
-/// From so many commands on, a pipeline is faster as one transaction than one command after the other.
-const LONG_PIPELINE: usize = 4;
-/// A pipeline's transaction takes no further command once it has so many bytes.
-const GROUP_BYTES: usize = 256 << 10;
 
 /// What has followed `MULTI`.
 #[derive(Debug, Default)]
@@ -52,33 +39,6 @@ pub(super) struct RespSession<'f> {
     pub(super) is_closing: bool,
     queued: Option<Queued>,
     watched: Vec<Watched>,
-}
-
-/// Whether a command may share a transaction with its neighbours in a pipeline.
-fn shares(step: &Step) -> bool {
-    step.command.keys != Keys::None && !matches!(step.command.runner, Runner::Session)
-}
-
-/// Adds the operations of the next requests, as long as each has a key of its own.
-fn extend_batch(batch: &mut Vec<(&'static Command, Native)>, requests: &VecDeque<Request>) {
-    let Some((_, first)) = batch.first().filter(|_| !requests.is_empty()) else {
-        return;
-    };
-    let mut keys = HashSet::with_capacity(requests.len() + 1);
-    keys.insert(first.key().clone());
-    batch.extend(requests.iter().map_while(|request| {
-        let command = commands::of(request).ok()?;
-        let native = Native::of(command, request)?;
-        keys.insert(native.key().clone())
-            .then_some((command, native))
-    }));
-}
-
-fn step_of(request: Request) -> Result<Step, (Stop, Request)> {
-    match commands::of(&request) {
-        Ok(command) => Ok(Step { command, request }),
-        Err(stop) => Err((stop, request)),
-    }
 }
 
 impl<'f> RespSession<'f> {
@@ -109,7 +69,7 @@ impl<'f> RespSession<'f> {
             return;
         };
         let began = Instant::now();
-        let step = match step_of(request) {
+        let step = match Step::of(request) {
             Ok(step) => step,
             Err((stop, request)) => return self.refuse(stop, &request, (began, out)),
         };
@@ -119,7 +79,7 @@ impl<'f> RespSession<'f> {
         );
         let reply = match (&self.user, &mut self.queued) {
             (None, _) if !is_first => Reply::Error("NOAUTH Authentication required.".to_owned()),
-            (Some(user), _) if !is_first && self.front.databases.blocks(user) => {
+            (Some(user), _) if !is_first && self.front.core.databases.blocks(user) => {
                 self.is_closing = true;
                 Reply::Error("NOPERM this user is blocked".to_owned())
             }
@@ -142,15 +102,7 @@ impl<'f> RespSession<'f> {
     }
 
     fn reply(&self, name: &'static str, reply: &Reply, (began, out): (Instant, &mut Vec<u8>)) {
-        let error = match reply {
-            Reply::Error(text) => Some(&text[..]),
-            _ => None,
-        };
-        self.front
-            .settings
-            .report
-            .lock()
-            .count(name, error, began.elapsed());
+        self.front.count(name, reply, began);
         reply.write(self.protocol, out);
     }
 
@@ -172,7 +124,7 @@ impl<'f> RespSession<'f> {
 
     async fn submit(&self, jobs: Vec<AtomicJob>) -> Results {
         let user = self.user.as_ref().expect("only logins run without a user");
-        self.front.submit(user, jobs).await
+        self.front.core.submit(user, jobs).await
     }
 
     /// Runs a command on data, with those behind it where that is faster.
@@ -182,77 +134,19 @@ impl<'f> RespSession<'f> {
         requests: &mut VecDeque<Request>,
         (began, out): (Instant, &mut Vec<u8>),
     ) {
-        let native = Native::of(first.command, &first.request);
-        let native = native.filter(|one| !self.front.queues.has(self.db, one.key()));
-        let mut batch = Vec::from_iter(native.map(|one| (first.command, one)));
-        if self.front.settings.batches_pipelines {
-            extend_batch(&mut batch, requests);
-        }
-        if batch.is_empty() || (batch.len() == 1 && requests.len() + 1 >= LONG_PIPELINE) {
-            return Box::pin(self.run_together(first, requests, (began, out))).await;
-        }
-        let (commands, batch): (Vec<&'static Command>, Vec<_>) = batch.into_iter().unzip();
-        let user = self.user.as_ref().expect("only logins run without a user");
-        let replies = self.front.run_natively(user, self.db, &batch).await;
-        let requests = [first.request]
-            .into_iter()
-            .chain(requests.drain(..batch.len() - 1));
-        for ((command, request), reply) in commands.into_iter().zip(requests).zip(replies) {
-            match reply {
-                Some(reply) => self.reply(command.name, &reply, (began, out)),
-                None => {
-                    Box::pin(self.run_together(
-                        Step { command, request },
-                        &mut VecDeque::new(),
-                        (began, out),
-                    ))
-                    .await;
-                }
-            }
-        }
-    }
-
-    /// Runs a command and those behind it as one transaction.
-    async fn run_together(
-        &mut self,
-        first: Step,
-        requests: &mut VecDeque<Request>,
-        (began, out): (Instant, &mut Vec<u8>),
-    ) {
-        let (is_shared, mut bytes) = (shares(&first), first.size());
-        let mut jobs = vec![AtomicJob::of(self.db, first)];
-        while is_shared && bytes < GROUP_BYTES && jobs.len() < MAX_GROUP {
-            let Some(next) = requests.pop_front() else {
-                break;
-            };
-            match step_of(next) {
-                Ok(step) if shares(&step) => {
-                    bytes += step.size();
-                    jobs.push(AtomicJob::of(self.db, step));
-                }
-                Ok(Step { request, .. }) | Err((_, request)) => {
-                    requests.push_front(request);
-                    break;
-                }
-            }
-        }
-        let names = Vec::from_iter(jobs.iter().map(|job| job.steps[0].command.name));
-        let (results, rest) = self.submit(jobs).await;
-        for step in rest.into_iter().rev().flat_map(|job| job.steps) {
-            requests.push_front(step.request);
-        }
-        for (name, result) in names.into_iter().zip(results) {
-            let reply = result.map(|done| {
-                let replies;
-                (replies, self.db) = done?;
-                replies.into_iter().next()
-            });
-            self.reply(
-                name,
-                &reply.map_or_else(Reply::from, Reply::from),
-                (began, out),
-            );
-        }
+        let front = self.front;
+        let protocol = self.protocol;
+        let mut pipeline = Pipeline {
+            front: &front.core,
+            user: self.user.as_ref().expect("only logins run without a user"),
+            db: &mut self.db,
+            is_unordered: front.settings.batches_pipelines,
+            answer: |name, reply: Reply| {
+                front.count(name, &reply, began);
+                reply.write(protocol, out);
+            },
+        };
+        pipeline.run(first, requests).await;
     }
 
     /// Runs a command of the connection.
@@ -278,7 +172,7 @@ impl<'f> RespSession<'f> {
             }
             "auth" => self.auth(args).await?,
             "hello" => return self.hello(args).await,
-            "script" => return self.front.scripts.command(args),
+            "script" => return self.front.core.host.scripts.command(args),
             _ => return self.introspect(args),
         }
         Ok(Reply::OK)
@@ -289,7 +183,7 @@ impl<'f> RespSession<'f> {
             return Err(format!("a connection watches at most {MAX_WATCHED} keys").into());
         }
         let user = self.user.as_ref().expect("only logins run without a user");
-        let watched = self.front.watch(user, self.db, keys).await;
+        let watched = self.front.core.watch(user, self.db, keys).await;
         for (place, stamp) in watched.map_err(|fault| Stop::Error(fault.text()))? {
             if self.watched.iter().all(|(known, _)| *known != place) {
                 self.watched.push((place, stamp));

@@ -13,10 +13,8 @@ use self::reading::{AT_ONCE, CopyCommands, Found, words};
 pub use self::source::RedisSource;
 use self::source::{RedisLink, request};
 use super::Front;
-use super::fault::CommandFault;
-use super::logins::User;
-use super::transaction::{AtomicJob, Step};
 use crate::commands;
+use crate::core::{AtomicJob, CommandFault, Step, User};
 use crate::limits::DATABASES;
 use crate::protocol::{Reply, Request};
 
@@ -159,6 +157,7 @@ impl Copier<'_> {
         };
         let results = self
             .front
+            .core
             .run(&User::Trusted, &Vec::from_iter(all.into_iter().map(job)))
             .await;
         let error = |reply: &Reply| match reply {

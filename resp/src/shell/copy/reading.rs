@@ -4,7 +4,6 @@ use bytes::Bytes;
 
 use super::source::{RedisLink, request};
 use crate::protocol::{Reply, Request};
-use crate::shell::wall_micros;
 
 /// Keys that are asked for at once, and elements of a collection.
 pub(super) const AT_ONCE: usize = 128;
@@ -116,7 +115,7 @@ impl RedisLink {
                 .flat_map(|key| [request("TYPE", [key]), request("PTTL", [key])]),
         );
         let (now, answers, mut found) = (
-            wall_micros() / 1_000,
+            ramkeep_rpc::clock::wall().0 as i64 / 1_000,
             self.pipeline(&questions).await?,
             Vec::new(),
         );

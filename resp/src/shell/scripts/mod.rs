@@ -20,10 +20,10 @@ use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use tokio::sync::Semaphore;
 
 use self::interpreter::{Interpreter, ScriptError, ScriptProgress};
-use super::fault::CommandFault;
+use super::ClientHost;
 use super::introspection::wrong_subcommand;
-use super::transaction::Try;
 use crate::commands::{self, Args, Command, KeyEffect};
+use crate::core::{CommandFault, Try};
 use crate::data::{Ran, Stop};
 use crate::limits::{MAX_CACHED_SCRIPTS, MAX_RUNNING_SCRIPTS, MAX_SCRIPT};
 use crate::protocol::{Reply, Request};
@@ -186,14 +186,14 @@ fn called(request: &Request, may_write: bool) -> Ran<&'static Command> {
     }
 }
 
-impl Try<'_> {
+impl Try<'_, ClientHost> {
     /// Runs `EVAL` or one of its kin.
     pub(super) async fn script(
         &mut self,
         command: &Command,
         request: &[Bytes],
     ) -> Result<Reply, CommandFault> {
-        let scripts = &self.front.scripts;
+        let scripts = &self.front.host.scripts;
         let (script, arguments) = match scripts.named(Args::new(command, request)) {
             Ok(named) => named,
             Err(stop) => return Ok(stop.into()),
@@ -233,7 +233,7 @@ impl Try<'_> {
         (script, may_write): (&Script, bool),
         arguments: [&[Bytes]; 2],
     ) -> Result<Result<Reply, ScriptError>, CommandFault> {
-        let (limits, changed) = (self.front.scripts.limits, self.keyspace.bytes().1);
+        let (limits, changed) = (self.front.host.scripts.limits, self.keyspace.bytes().1);
         let (began, waited, mut turn) = (Instant::now(), self.waited, Instant::now() + TURN);
         let mut run = match interpreter.begin(&script.bytecode, arguments) {
             Ok(run) => run,

@@ -1,14 +1,12 @@
 //! Commands on one string that are one operation of the cluster.
 
 use bytes::Bytes;
-use ramkeep_client::internal::run_all;
 use ramkeep_client::{Error, Operation, Outcome, Reject, TableId};
 use ramkeep_wire::access::Rights;
 
 use super::databases::{new_object, stored};
-use super::fault::CommandFault;
-use super::logins::User;
-use super::{Front, wall_micros};
+use super::host::wall_micros;
+use super::{CommandFault, FrontCore, FrontHost, User};
 use crate::commands::{Args, Command, SetOptions, increment_of, setex_deadline};
 use crate::data::{KeyType, StoredValue, object_key};
 use crate::protocol::Reply;
@@ -28,7 +26,7 @@ pub(super) struct Native(Bytes, NativeAction);
 
 impl Native {
     /// `None` for all other commands, and for wrong arguments.
-    pub(super) fn of(command: &Command, request: &[Bytes]) -> Option<Self> {
+    pub(super) fn of(host: &impl FrontHost, command: &Command, request: &[Bytes]) -> Option<Self> {
         let mut args = Args::new(command, request);
         let (whole, key) = (args, object_key(args.word().ok()?).ok()?);
         let action = match args.name {
@@ -36,14 +34,14 @@ impl Native {
             "del" | "unlink" if args.rest.is_empty() => NativeAction::Remove,
             "incr" | "decr" | "incrby" | "decrby" => NativeAction::Add(increment_of(whole).ok()?.1),
             "setex" | "psetex" => {
-                let expires = setex_deadline(&mut args, wall_micros() / 1_000).ok()?;
+                let expires = setex_deadline(&mut args, wall_micros(host) / 1_000).ok()?;
                 NativeAction::Set(
                     StoredValue::string(args.word().ok()?, Some(expires)).ok()?,
                     Reject::never(),
                 )
             }
             "set" => {
-                let (value, now) = (args.word().ok()?, wall_micros() / 1_000);
+                let (value, now) = (args.word().ok()?, wall_micros(host) / 1_000);
                 let options = SetOptions::read(args, now).ok()?;
                 if options.gets
                     || options.has_no_time
@@ -77,14 +75,14 @@ impl Native {
         }
     }
 
-    fn operation(&self, table: TableId) -> Operation<'_> {
+    fn operation(&self, host: &impl FrontHost, table: TableId) -> Operation<'_> {
         let key = &self.0[..];
         match self.1 {
             NativeAction::Get => Operation::Read { table, key },
             NativeAction::Set(ref object, reject) => Operation::Put {
                 table,
                 key,
-                object: new_object(object),
+                object: new_object(host, object),
                 reject,
             },
             NativeAction::Add(delta) => Operation::Increment { table, key, delta },
@@ -111,7 +109,7 @@ fn reply(result: Result<Outcome, Error>) -> Option<Reply> {
     })
 }
 
-impl Front {
+impl<H: FrontHost> FrontCore<H> {
     /// Runs operations all at once. One without a reply has changed nothing, and a transaction must find
     /// its answer.
     pub(super) async fn run_natively(
@@ -125,7 +123,8 @@ impl Front {
             .map(Native::rights)
             .fold(Rights::NONE, Rights::with);
         match self.databases.open(user, db, rights).await {
-            Ok(table) => run_all(&table, all.len(), |at| all[at].operation(table.id()))
+            Ok(table) => table
+                .run_all(all.len(), |at| all[at].operation(&*self.host, table.id))
                 .await
                 .into_iter()
                 .map(reply)

@@ -9,15 +9,14 @@
 //!    the mark when its key is there.
 
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
-use ramkeep_client::internal::scan_step;
-use ramkeep_client::{Error, Object, Table, Transaction};
+use ramkeep_client::{Error, Object, Reject};
 
-use super::Front;
 use super::databases::stored;
-use crate::data::{KeyListing, REGISTRY, Registration, part_key};
+use super::{FrontCore, FrontHost, HostTable, HostTransaction};
+use crate::data::{REGISTRY, Registration, part_key};
 
 /// The least pause between two passes through the registry.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -34,19 +33,19 @@ const FOREIGN_LASTS: Duration = Duration::from_secs(7 * 24 * 3_600);
 type RegistryEntry = (u64, Bytes, Object);
 
 /// Tells this table from those of the same name in other clusters, or at other times.
-pub(super) fn mark(front: &Front, table: &Table) -> [u8; 8] {
+pub(super) fn mark<H: FrontHost>(front: &FrontCore<H>, table: &HostTable<H>) -> [u8; 8] {
     front
-        .client
+        .host
         .key_hasher()
-        .hash(table.id(), b"mark")
+        .hash(table.id, b"mark")
         .0
         .to_le_bytes()
 }
 
-pub(super) async fn run(front: Rc<Front>) {
+pub(super) async fn run<H: FrontHost>(front: Rc<FrontCore<H>>) {
     let mut last_error = None;
     loop {
-        tokio::time::sleep(PAUSE).await;
+        front.host.sleep(PAUSE).await;
         let error = pass(&front).await.err();
         match &error {
             Some(Error::TableNotFound) => front.databases.forget(),
@@ -59,14 +58,14 @@ pub(super) async fn run(front: Rc<Front>) {
     }
 }
 
-async fn pass(front: &Front) -> Result<(), Error> {
+async fn pass<H: FrontHost>(front: &FrontCore<H>) -> Result<(), Error> {
     let Some(registry) = front.databases.existing(REGISTRY).await? else {
         return Ok(());
     };
     let mut next = Some(0);
     while let Some(cursor) = next {
         let entries;
-        (entries, next) = scan_step(&registry, cursor, KeyListing::CURSOR_BITS).await?;
+        (entries, next) = registry.scan_step(cursor).await?;
         let entries = entries.into_iter().filter_map(|(key, entry)| {
             let (db, id) = Registration::listed_as(&key)?;
             Some((db, (id, key, entry)))
@@ -91,7 +90,11 @@ async fn pass(front: &Front) -> Result<(), Error> {
     Ok(())
 }
 
-async fn let_expire(registry: &Table, key: &Bytes, entry: &Object) -> Result<(), Error> {
+async fn let_expire<H: FrontHost>(
+    registry: &HostTable<H>,
+    key: &Bytes,
+    entry: &Object,
+) -> Result<(), Error> {
     if entry.ttl.is_none() {
         registry.expire(key, FOREIGN_LASTS).await?;
     }
@@ -103,13 +106,14 @@ fn is_in_use(own: Option<&Registration>, object: Option<Object>) -> bool {
         .is_some_and(|(own, object)| own.is_used_by(&stored(object, 0)))
 }
 
-async fn look_at(
-    front: &Front,
-    registry: &Table,
-    table: &Table,
+async fn look_at<H: FrontHost>(
+    front: &FrontCore<H>,
+    registry: &HostTable<H>,
+    table: &HostTable<H>,
     listed: &[&RegistryEntry],
 ) -> Result<(), Error> {
-    let (began, mark) = (Instant::now(), mark(front, table));
+    let began = front.host.now();
+    let mark = mark(front, table);
     let firsts = Vec::from_iter(listed.iter().map(|(id, ..)| part_key(*id, 0)));
     let parts = listed.iter().zip(table.multi_read(&firsts).await?);
     let owners =
@@ -121,33 +125,43 @@ async fn look_at(
             .map(|(own, first)| own.as_ref().map_or(first, |own| &own.key)),
     );
     // The reads of a transaction find the gaps between the locks of a hot key sooner.
-    let objects = front.client.transaction().multi_read(table, &keys).await?;
-    let took = began.elapsed();
+    let objects = front
+        .host
+        .transaction()
+        .multi_read(&table.handle, &keys)
+        .await?;
+    let took = front.host.now().since(began);
     for (((id, key, entry), own), object) in listed.iter().zip(&owners).zip(objects) {
         let has_waited = entry.ttl.is_some_and(|ttl| ttl + GRACE < FOREIGN_LASTS);
         match (is_in_use(own.as_ref(), object), entry.value == mark[..]) {
             (true, true) => {}
-            (true, false) => _ = registry.write(key, mark).await?,
+            (true, false) => registry.write(key, &mark, Reject::never()).await?,
             (false, false) if !has_waited => let_expire(registry, key, entry).await?,
-            (false, _) if collect(front, table, *id).await? => _ = registry.remove(key).await?,
+            (false, _) if collect(front, table, *id).await? => {
+                registry.multi_remove(&[key]).await?;
+            }
             (false, _) => {}
         }
     }
-    tokio::time::sleep(took * REST).await;
+    front.host.sleep(took * REST).await;
     Ok(())
 }
 
 /// Removes the parts of a collection, unless its key uses them. Returns whether they are gone.
-async fn collect(front: &Front, table: &Table, id: u64) -> Result<bool, Error> {
-    let unused = async |transaction: &mut Transaction| {
-        let part = transaction.read(table, part_key(id, 0)).await?;
+async fn collect<H: FrontHost>(
+    front: &FrontCore<H>,
+    table: &HostTable<H>,
+    id: u64,
+) -> Result<bool, Error> {
+    let unused = async |transaction: &mut H::Transaction| {
+        let part = transaction.read(&table.handle, &part_key(id, 0)).await?;
         let Some(own) = part.and_then(|part| Registration::read(id, &part.value)) else {
             return Ok::<_, Error>(Some(0));
         };
-        let object = transaction.read(table, &own.key).await?;
+        let object = transaction.read(&table.handle, &own.key).await?;
         Ok((!is_in_use(Some(&own), object)).then_some(own.bound))
     };
-    let Some(bound) = front.client.transact(unused).await? else {
+    let Some(bound) = front.host.transact(unused).await? else {
         return Ok(false);
     };
     for first in (1..=bound).step_by(AT_ONCE) {
@@ -156,13 +170,9 @@ async fn collect(front: &Front, table: &Table, id: u64) -> Result<bool, Error> {
                 .take(AT_ONCE)
                 .map(|number| part_key(id, number)),
         );
-        table
-            .multi_remove(&keys)
-            .await
-            .into_iter()
-            .try_for_each(|one| one.map(drop))?;
+        table.multi_remove(&keys).await?;
     }
-    table.remove(part_key(id, 0)).await?;
-    front.settings.report.lock().collected += 1;
+    table.multi_remove(&[part_key(id, 0)]).await?;
+    front.host.count_collected();
     Ok(true)
 }

@@ -8,7 +8,8 @@ use crate::protocol::Reply;
 
 /// A failure of a whole transaction, or of a native operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum CommandFault {
+pub enum CommandFault {
+    /// The client has given up.
     Cluster(Error),
     /// The text of the error. Nothing was changed.
     Refused(String),
@@ -42,7 +43,8 @@ impl CommandFault {
         )
     }
 
-    pub(super) fn text(&self) -> String {
+    /// The text of the error reply.
+    pub fn text(&self) -> String {
         let error = match self {
             Self::Refused(text) => return text.clone(),
             Self::Cluster(error) => error,

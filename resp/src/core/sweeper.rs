@@ -6,17 +6,14 @@
 //!    when either is replaced, and no other front repeats it sooner.
 
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use ramkeep_client::internal::scan_step;
-use ramkeep_client::{Error, Reject, Table};
+use ramkeep_client::{Error, NewObject, NewValue, Operation, Reject};
 use ramkeep_wire::access::Rights;
 
-use super::Front;
 use super::collector::{REST, mark};
-use super::fault::CommandFault;
-use super::logins::User;
-use crate::data::{KeyListing, REGISTRY, Registration, registered_id};
+use super::{CommandFault, FrontCore, FrontHost, HostTable, User};
+use crate::data::{REGISTRY, Registration, registered_id};
 use crate::limits::DATABASES;
 
 /// The pause between two looks at the notes.
@@ -24,9 +21,9 @@ const PAUSE: Duration = Duration::from_secs(2);
 /// After so long, a table is swept again.
 const SWEEP_LASTS: Duration = Duration::from_secs(7 * 24 * 3_600);
 
-pub(super) async fn run(front: Rc<Front>) {
+pub(super) async fn run<H: FrontHost>(front: Rc<FrontCore<H>>) {
     loop {
-        tokio::time::sleep(PAUSE).await;
+        front.host.sleep(PAUSE).await;
         for db in 0..DATABASES {
             let Some(table) = front.databases.known(db) else {
                 continue;
@@ -40,7 +37,11 @@ pub(super) async fn run(front: Rc<Front>) {
     }
 }
 
-async fn sweep_if_due(front: &Front, db: u8, table: &Table) -> Result<(), CommandFault> {
+async fn sweep_if_due<H: FrontHost>(
+    front: &FrontCore<H>,
+    db: u8,
+    table: &HostTable<H>,
+) -> Result<(), CommandFault> {
     let registry = front
         .databases
         .open(&User::Trusted, REGISTRY, Rights::WRITE)
@@ -50,7 +51,7 @@ async fn sweep_if_due(front: &Front, db: u8, table: &Table) -> Result<(), Comman
         [mark(front, table), mark(front, &registry)].concat(),
     );
     if registry
-        .read(&note)
+        .read(note.as_bytes())
         .await?
         .is_some_and(|noted| noted.value == marks)
     {
@@ -58,25 +59,30 @@ async fn sweep_if_due(front: &Front, db: u8, table: &Table) -> Result<(), Comman
     }
     let mut next = Some(0);
     while let Some(cursor) = next {
-        let (began, objects);
-        (began, (objects, next)) = (
-            Instant::now(),
-            scan_step(table, cursor, KeyListing::CURSOR_BITS).await?,
-        );
+        let began = front.host.now();
+        let objects;
+        (objects, next) = table.scan_step(cursor).await?;
         for id in objects.iter().filter_map(|(key, _)| registered_id(key)) {
             // Without a mark, because its key may still be on its way.
             match registry
-                .write_with(Registration::listing(db, id), "", Reject::exists())
+                .write(&Registration::listing(db, id), b"", Reject::exists())
                 .await
             {
-                Ok(_) | Err(Error::Rejected { .. }) => {}
+                Ok(()) | Err(Error::Rejected { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
         }
-        tokio::time::sleep(began.elapsed() * REST).await;
+        front.host.sleep(front.host.now().since(began) * REST).await;
     }
-    Ok(registry
-        .write_for(&note, marks, SWEEP_LASTS)
-        .await
-        .map(drop)?)
+    let noting = Operation::Put {
+        table: registry.id,
+        key: note.as_bytes(),
+        object: NewObject {
+            value: NewValue::Bytes(&marks),
+            ttl: Some(SWEEP_LASTS),
+        },
+        reject: Reject::never(),
+    };
+    registry.run(noting).await?;
+    Ok(())
 }

@@ -5,19 +5,29 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use foldhash::HashMap;
-use ramkeep_client::{Client, Error, NewObject, NewValue, Object, Table, TableId};
+use ramkeep_client::{Error, NewObject, NewValue, Object, TableId};
 use ramkeep_wire::access::{Access, Holder, Permissions, Rights};
 
-use super::fault::CommandFault;
-use super::logins::User;
-use super::wall_micros;
+use super::host::wall_micros;
+use super::{CommandFault, FrontHost, HostTable};
 use crate::data::{REGISTRY, StoredValue};
+
+/// Whose rights a connection has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum User {
+    /// The front's own.
+    Trusted,
+    /// Those of an operator with this name.
+    Operator(Rc<str>),
+    /// Those that the cluster grants to this name.
+    Client(Rc<str>),
+}
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct Databases {
-    client: Client,
-    tables: RefCell<[Option<Rc<Table>>; REGISTRY as usize + 1]>,
+pub struct Databases<H: FrontHost> {
+    host: Rc<H>,
+    tables: RefCell<[Option<Rc<HostTable<H>>>; REGISTRY as usize + 1]>,
     access: RefCell<Option<Access>>,
     /// What `access` gives each name that has asked. `None`: it is blocked.
     permissions: RefCell<HashMap<Rc<str>, Option<Permissions>>>,
@@ -42,10 +52,10 @@ pub(super) fn stored(object: Object, asked: i64) -> StoredValue {
 }
 
 /// What to write now.
-pub(super) fn new_object(object: &StoredValue) -> NewObject<'_> {
+pub(super) fn new_object<'a>(host: &impl FrontHost, object: &'a StoredValue) -> NewObject<'a> {
     let left = |at: i64| {
         at.saturating_mul(1_000)
-            .saturating_sub(wall_micros())
+            .saturating_sub(wall_micros(host))
             .max(1) as u64
     };
     let value = match object.value.first_chunk() {
@@ -58,17 +68,18 @@ pub(super) fn new_object(object: &StoredValue) -> NewObject<'_> {
     }
 }
 
-impl Databases {
-    pub(super) fn new(client: Client) -> Self {
+impl<H: FrontHost> Databases<H> {
+    pub(super) fn new(host: Rc<H>) -> Self {
         Self {
-            client,
+            host,
             tables: RefCell::default(),
             access: RefCell::default(),
             permissions: RefCell::default(),
         }
     }
 
-    pub(super) fn follow(&self, access: Access) {
+    /// Takes the cluster's present rights and blocked names.
+    pub fn follow(&self, access: Access) {
         if self.access.borrow().as_ref() != Some(&access) {
             self.access.replace(Some(access));
             self.permissions.borrow_mut().clear();
@@ -82,23 +93,35 @@ impl Databases {
         self.tables.take();
     }
 
+    /// Runs `work`, and once more if it has met a table that was dropped. Another may have its name.
+    pub(super) async fn with_fresh_tables<T, F: Future<Output = Result<T, CommandFault>>>(
+        &self,
+        work: impl Fn() -> F,
+    ) -> Result<T, CommandFault> {
+        match work().await {
+            Err(CommandFault::Cluster(Error::TableNotFound)) => self.forget(),
+            done => return done,
+        }
+        work().await
+    }
+
     /// The table of a database, if this front has used it.
-    pub(super) fn known(&self, db: u8) -> Option<Rc<Table>> {
+    pub(super) fn known(&self, db: u8) -> Option<Rc<HostTable<H>>> {
         self.tables.borrow()[usize::from(db)].clone()
     }
 
-    fn keep(&self, db: u8, table: Table) -> Rc<Table> {
+    fn keep(&self, db: u8, table: HostTable<H>) -> Rc<HostTable<H>> {
         self.tables.borrow_mut()[usize::from(db)]
             .insert(Rc::new(table))
             .clone()
     }
 
     /// The table of a database, if there is one.
-    pub(super) async fn existing(&self, db: u8) -> Result<Option<Rc<Table>>, Error> {
+    pub(super) async fn existing(&self, db: u8) -> Result<Option<Rc<HostTable<H>>>, Error> {
         if let Some(table) = self.known(db) {
             return Ok(Some(table));
         }
-        match self.client.table(&table_name(db)).await {
+        match HostTable::open(&self.host, &table_name(db), false).await {
             Err(Error::TableNotFound) => Ok(None),
             table => Ok(Some(self.keep(db, table?))),
         }
@@ -110,28 +133,28 @@ impl Databases {
         user: &User,
         db: u8,
         wanted: Rights,
-    ) -> Result<Rc<Table>, CommandFault> {
+    ) -> Result<Rc<HostTable<H>>, CommandFault> {
         let table = match self.known(db) {
             None => Box::pin(self.existing(db)).await?,
             known => known,
         };
-        self.check(user, (db, table.as_ref().map(|table| table.id())), wanted)?;
+        self.check(user, (db, table.as_ref().map(|table| table.id)), wanted)?;
         match table {
             Some(table) => Ok(table),
             None => Ok(self.keep(
                 db,
-                Box::pin(self.client.create_table(&table_name(db))).await?,
+                Box::pin(HostTable::open(&self.host, &table_name(db), true)).await?,
             )),
         }
     }
 
     /// Whether the cluster refuses the name of this user.
-    pub(super) fn blocks(&self, user: &User) -> bool {
+    pub fn blocks(&self, user: &User) -> bool {
         self.check(user, (0, None), Rights::NONE).is_err()
     }
 
     /// Whether the cluster refuses this name.
-    pub(super) fn is_blocked(&self, name: &str) -> bool {
+    pub fn is_blocked(&self, name: &str) -> bool {
         let holder = Holder::User(name.to_owned());
         self.access
             .borrow()

@@ -8,17 +8,14 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use foldhash::HashMap;
-use tokio::sync::oneshot;
+use futures_channel::oneshot;
 
-use super::Front;
-use super::fault::CommandFault;
-use super::logins::User;
-use super::transaction::{AtomicJob, Done};
+use super::{AtomicJob, CommandFault, Done, FrontCore, FrontHost, User};
 use crate::data::Place;
 use crate::limits::MAX_GROUP;
 
 /// The results of the first jobs, at least one, and the jobs that have not run.
-pub(super) type Results = (Vec<Result<Done, CommandFault>>, Vec<AtomicJob>);
+pub type Results = (Vec<Result<Done, CommandFault>>, Vec<AtomicJob>);
 
 /// The jobs of one connection.
 #[derive(Debug)]
@@ -68,9 +65,9 @@ impl Queues {
     }
 }
 
-impl Front {
+impl<H: FrontHost> FrontCore<H> {
     /// Runs jobs in their order, when it is their turn.
-    pub(super) async fn submit(self: &Rc<Self>, user: &User, mut jobs: Vec<AtomicJob>) -> Results {
+    pub async fn submit(self: &Rc<Self>, user: &User, mut jobs: Vec<AtomicJob>) -> Results {
         let Some(place) = first_key(&jobs) else {
             let results = self.run(user, &jobs).await;
             let rest = jobs.split_off(results.len());
@@ -85,7 +82,7 @@ impl Front {
         match self.queues.0.borrow_mut().entry(place) {
             Entry::Occupied(mut queue) => queue.get_mut().push_back(waiting),
             Entry::Vacant(free) => {
-                tokio::task::spawn_local(self.clone().work_off(free.key().clone()));
+                self.host.spawn(self.clone().work_off(free.key().clone()));
                 free.insert([waiting].into());
             }
         }

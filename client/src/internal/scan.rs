@@ -1,0 +1,49 @@
+//! A scan whose position is a number, as the cursors of Redis are.
+
+use bytes::Bytes;
+use ramkeep_wire::{KeyHasher, Spot, TableId};
+
+use crate::error::Error;
+use crate::position::ScanPosition;
+use crate::types::{Object, Operation, Outcome};
+
+/// Objects with their keys, and the cursor of the next ones unless these are the last.
+pub type ScanStep = (Vec<(Bytes, Object)>, Option<u64>);
+
+/// A step of a scan whose position is a number of so many `bits`. The first is 0. It asks each master
+/// of the table, and keeps what all of them have covered.
+///
+/// # Errors
+/// That of an operation which it has given to `run`.
+pub async fn scan_step(
+    table: TableId,
+    cursor: u64,
+    bits: u32,
+    hasher: impl FnOnce() -> KeyHasher,
+    run: impl AsyncFn(Operation<'_>) -> Result<Outcome, Error>,
+) -> Result<ScanStep, Error> {
+    let shift = u64::BITS - bits;
+    let mut objects = Vec::new();
+    if cursor >> bits != 0 {
+        return Ok((objects, None));
+    }
+    let mut next = Some(ScanPosition::at(Spot(cursor << shift)));
+    while let Some(from) = next
+        .as_ref()
+        .filter(|from| from.spot().0 >> shift == cursor)
+    {
+        let operation = Operation::Scan { table, from };
+        let page = match run(operation).await? {
+            Outcome::Page(page) => *page,
+            other => return Err(Error::Protocol(format!("a scan got {other:?}"))),
+        };
+        objects.extend(page.objects);
+        next = page.next.map(ScanPosition::lowest_first);
+    }
+    let next = next.map(|from| from.spot().0 >> shift);
+    let hasher = hasher();
+    objects.retain(|(key, _)| {
+        next.is_none_or(|next| hasher.hash(table, key).spot().0 >> shift < next)
+    });
+    Ok((objects, next))
+}

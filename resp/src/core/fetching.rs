@@ -1,0 +1,124 @@
+//! How a try gets the keys, parts and listings that its commands have missed.
+//!
+//! # Invariants
+//! 1. Keys are read in the transaction, and parts beside it. A part that lacks the stamp which its parent
+//!    names may be of a later time than its key, so the try then checks even a single key.
+
+use ramkeep_client::Error;
+use ramkeep_wire::access::Rights;
+use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
+
+use super::databases::stored;
+use super::host::wall_micros;
+use super::tries::too_much;
+use super::{CommandFault, FrontHost, HostTable, HostTransaction, Try};
+use crate::data::{KeyListing, ListedKeys, Place, has_stamp};
+use crate::limits::MAX_READ;
+
+/// Objects that are read in one round trip. [`MAX_READ`] is checked after each.
+const READ_AT_ONCE: usize = 256;
+
+impl<H: FrontHost> Try<'_, H> {
+    /// Gives the keyspace what it has missed.
+    pub(super) async fn fetch(&mut self) -> Result<(), CommandFault> {
+        let needs = std::mem::take(&mut self.keyspace.needs);
+        let began = self.front.host.now();
+        self.keys += needs.keys.len();
+        if self.keys > MAX_TRANSACTION_KEYS {
+            let (keys, bytes) = (self.keys, self.keyspace.bytes().1);
+            return Err(Error::TransactionTooLarge { keys, bytes }.into());
+        }
+        let mut parts = Vec::new();
+        for (place, stamp) in needs.parts {
+            match stamp.and_then(|stamp| self.front.parts.get(&place, stamp)) {
+                Some(part) => self.keyspace.supply(place, Some(part)),
+                None => parts.push((place, stamp)),
+            }
+        }
+        self.read(
+            needs.keys.into_iter().map(|place| (place, None)).collect(),
+            true,
+        )
+        .await?;
+        self.read(parts, false).await?;
+        if let Some(listing) = needs.listing {
+            let found = match self.front.databases.existing(listing.db).await? {
+                Some(_) => {
+                    let table = self
+                        .front
+                        .databases
+                        .open(self.user, listing.db, Rights::READ)
+                        .await?;
+                    self.list(&table, &listing).await?
+                }
+                None => ListedKeys::default(),
+            };
+            self.keyspace.supply_listing(listing, found);
+        }
+        self.waited += self.front.host.now().since(began);
+        Ok(())
+    }
+
+    /// Reads keys in the transaction, or else parts beside it.
+    async fn read(
+        &mut self,
+        places: Vec<(Place, Option<u64>)>,
+        are_keys: bool,
+    ) -> Result<(), CommandFault> {
+        let of_each_db = places.chunk_by(|((one, _), _), ((other, _), _)| one == other);
+        for some in of_each_db.flat_map(|of_db| of_db.chunks(READ_AT_ONCE)) {
+            let ((db, _), _) = some[0];
+            let table = self
+                .front
+                .databases
+                .open(self.user, db, Rights::READ)
+                .await?;
+            let keys = Vec::from_iter(some.iter().map(|((_, key), _)| key));
+            let asked = wall_micros(&*self.front.host);
+            let objects = match are_keys {
+                true => self.transaction.multi_read(&table.handle, &keys).await?,
+                false => table.multi_read(&keys).await?,
+            };
+            for ((place, stamp), object) in some.iter().zip(objects) {
+                match (&object, stamp) {
+                    (Some(part), Some(stamp)) if has_stamp(&part.value, *stamp) => {
+                        self.front.parts.keep(place, &part.value);
+                    }
+                    // It may be of a later time than its key.
+                    _ if !are_keys => self.transaction.check_every_read(),
+                    _ => {}
+                }
+                self.keyspace
+                    .supply(place.clone(), object.map(|object| stored(object, asked)));
+            }
+            if self.keyspace.bytes().0 > MAX_READ {
+                return Err(too_much());
+            }
+        }
+        Ok(())
+    }
+
+    async fn list(
+        &self,
+        table: &HostTable<H>,
+        listing: &KeyListing,
+    ) -> Result<ListedKeys, CommandFault> {
+        let mut found = ListedKeys {
+            cursor: listing.cursor,
+            ..ListedKeys::default()
+        };
+        loop {
+            let (objects, next) = table.scan_step(found.cursor).await?;
+            for (key, object) in objects {
+                self.keyspace
+                    .list(listing, &key, &stored(object, 0), &mut found);
+            }
+            found.cursor = next.unwrap_or(0);
+            if found.bytes > MAX_READ {
+                return Err(too_much());
+            } else if next.is_none() || found.count >= listing.enough {
+                return Ok(found);
+            }
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! What the core needs of the world. The shell gives it with a `Client` and tokio, and the simulator
+//! with a `ClientSession` and a seed.
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ramkeep_client::internal::Stamp;
+use ramkeep_client::{Error, NewObject, NewValue, Object, Operation, Outcome};
+use ramkeep_wire::{KeyHasher, Micros, TableId, WallTime};
+
+use super::{CommandFault, Try};
+use crate::commands::Command;
+use crate::protocol::Reply;
+
+/// Time, entropy, tasks and the cluster. All futures run on one thread.
+#[expect(async_fn_in_trait, reason = "no future of a front is `Send`")]
+pub trait FrontHost: Debug + Sized + 'static {
+    /// What the host keeps of an open table.
+    type Table: Debug;
+    /// See there.
+    type Transaction: HostTransaction<Table = Self::Table>;
+
+    /// The monotonic clock.
+    fn now(&self) -> Micros;
+
+    /// The wall clock.
+    fn wall(&self) -> WallTime;
+
+    /// A number that no other front draws.
+    ///
+    /// # Errors
+    /// Why the system has none.
+    fn random(&self) -> Result<u64, String>;
+
+    /// Waits for so long.
+    async fn sleep(&self, time: Duration);
+
+    /// Runs a task beside the others, until it ends or the front does.
+    fn spawn(&self, task: impl Future<Output = ()> + 'static);
+
+    /// Opens a table. If it `creates`, it makes one that is missing.
+    ///
+    /// # Errors
+    /// Those of the client.
+    async fn open_table(&self, name: &str, creates: bool) -> Result<(TableId, Self::Table), Error>;
+
+    /// How the cluster hashes keys.
+    fn key_hasher(&self) -> KeyHasher;
+
+    /// Runs operations on a table at once. They take effect in any order, and the results are in theirs.
+    async fn run_all<'o>(
+        &self,
+        table: &Self::Table,
+        count: usize,
+        operation: impl Fn(usize) -> Operation<'o>,
+    ) -> Vec<Result<Outcome, Error>>;
+
+    /// Begins a transaction that only reads, and is never checked.
+    fn transaction(&self) -> Self::Transaction;
+
+    /// Runs `body` and commits, and again after each conflict, as `Client::transact` does.
+    ///
+    /// # Errors
+    /// Those of `body` and of the commit.
+    async fn transact<T, E: From<Error>>(
+        &self,
+        body: impl AsyncFnOnce(&mut Self::Transaction) -> Result<T, E> + Clone,
+    ) -> Result<T, E>;
+
+    /// Runs `EVAL` or one of its kin in a try.
+    ///
+    /// # Errors
+    /// If the whole try must fail.
+    async fn script(
+        one: &mut Try<'_, Self>,
+        command: &Command,
+        request: &[Bytes],
+    ) -> Result<Reply, CommandFault>;
+
+    /// Counts a collection whose parts were removed.
+    fn count_collected(&self);
+}
+
+/// A try of a transaction. The methods are those of the client's `Transaction`.
+#[expect(async_fn_in_trait, reason = "no future of a front is `Send`")]
+pub trait HostTransaction {
+    /// See [`FrontHost::Table`].
+    type Table;
+
+    /// Reads keys in one round trip.
+    ///
+    /// # Errors
+    /// The first error of any read.
+    async fn multi_read<K: AsRef<[u8]>>(
+        &mut self,
+        table: &Self::Table,
+        keys: &[K],
+    ) -> Result<Vec<Option<Object>>, Error>;
+
+    /// Reads a key.
+    ///
+    /// # Errors
+    /// That of the read.
+    async fn read(&mut self, table: &Self::Table, key: &[u8]) -> Result<Option<Object>, Error> {
+        Ok(self.multi_read(table, &[key]).await?.pop().flatten())
+    }
+
+    /// Reads a key that the try has not changed, and returns its stamp.
+    ///
+    /// # Errors
+    /// That of the read.
+    async fn stamp(&mut self, table: &Self::Table, key: &[u8]) -> Result<Stamp, Error>;
+
+    /// Sets a key's object. `None` removes it.
+    fn put(&mut self, table: &Self::Table, key: &[u8], object: Option<NewObject<'_>>);
+
+    /// Sets a key's value, and keeps its time to live.
+    fn put_keeping_ttl(&mut self, table: &Self::Table, key: &[u8], value: NewValue<'_>);
+
+    /// Lets the end check even a single read, because more was read on the strength of it.
+    fn check_every_read(&mut self);
+}
+
+/// The wall clock, in microseconds since 1970.
+pub(super) fn wall_micros(host: &impl FrontHost) -> i64 {
+    host.wall().0 as i64
+}

@@ -1,0 +1,63 @@
+//! The front's logic: how commands become operations and transactions of the cluster, and the work in the
+//! background. It is async, but has no runtime, clock or entropy of its own: a [`FrontHost`] gives them. So
+//! the simulator runs it as it ships.
+
+mod collector;
+mod databases;
+mod fault;
+mod fetching;
+mod flush;
+mod host;
+mod jobs;
+mod native;
+mod parts;
+mod pipeline;
+mod queues;
+mod sweeper;
+mod tables;
+mod transaction;
+mod tries;
+
+use std::rc::Rc;
+
+pub use self::databases::{Databases, User};
+pub use self::fault::CommandFault;
+pub use self::host::{FrontHost, HostTransaction};
+pub use self::jobs::{AtomicJob, Done, Step, Watched};
+use self::parts::PartCache;
+pub use self::pipeline::Pipeline;
+use self::queues::Queues;
+pub use self::queues::Results;
+pub use self::tables::HostTable;
+pub use self::tries::Try;
+
+/// A front without its connections. It keeps nothing that another front lacks, except caches.
+#[derive(Debug)]
+pub struct FrontCore<H: FrontHost> {
+    /// See there.
+    pub host: Rc<H>,
+    /// See there.
+    pub databases: Databases<H>,
+    parts: PartCache,
+    queues: Queues,
+}
+
+impl<H: FrontHost> FrontCore<H> {
+    /// One that gives no client a right until [`Databases::follow`] is called.
+    #[must_use]
+    pub fn new(host: H) -> Rc<Self> {
+        let host = Rc::new(host);
+        Rc::new(Self {
+            databases: Databases::new(host.clone()),
+            parts: PartCache::default(),
+            queues: Queues::default(),
+            host,
+        })
+    }
+
+    /// Begins to remove the parts of collections that are gone, for good.
+    pub fn begin_collecting(self: &Rc<Self>) {
+        self.host.spawn(collector::run(self.clone()));
+        self.host.spawn(sweeper::run(self.clone()));
+    }
+}

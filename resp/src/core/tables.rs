@@ -1,0 +1,109 @@
+//! An open table, and the plain operations that the core runs on it.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ramkeep_client::internal::{ScanStep, scan_step};
+use ramkeep_client::{Error, Object, Operation, Outcome, Reject};
+use ramkeep_wire::TableId;
+
+use super::FrontHost;
+use crate::data::KeyListing;
+
+/// See the module. The methods and their errors are those of the client's `Table`.
+#[derive(Debug)]
+pub struct HostTable<H: FrontHost> {
+    host: Rc<H>,
+    /// Its id.
+    pub id: TableId,
+    /// What the host and its transactions take.
+    pub handle: H::Table,
+}
+
+fn object_of(result: Result<Outcome, Error>) -> Result<Option<Object>, Error> {
+    match result? {
+        Outcome::Read(object) => Ok(object),
+        other => Err(Error::Protocol(format!("a read got {other:?}"))),
+    }
+}
+
+impl<H: FrontHost> HostTable<H> {
+    /// Opens a table. If it `creates`, it makes one that is missing.
+    pub async fn open(host: &Rc<H>, name: &str, creates: bool) -> Result<Self, Error> {
+        let (id, handle) = host.open_table(name, creates).await?;
+        let host = host.clone();
+        Ok(Self { host, id, handle })
+    }
+
+    /// See [`FrontHost::run_all`].
+    pub fn run_all<'o>(
+        &self,
+        count: usize,
+        operation: impl Fn(usize) -> Operation<'o>,
+    ) -> impl Future<Output = Vec<Result<Outcome, Error>>> {
+        self.host.run_all(&self.handle, count, operation)
+    }
+
+    /// Runs one operation.
+    pub async fn run(&self, operation: Operation<'_>) -> Result<Outcome, Error> {
+        self.run_all(1, |_| operation).await.remove(0)
+    }
+
+    /// The object of a key.
+    pub async fn read(&self, key: &[u8]) -> Result<Option<Object>, Error> {
+        let table = self.id;
+        object_of(self.run(Operation::Read { table, key }).await)
+    }
+
+    /// The objects of keys, each of a time of its own.
+    pub async fn multi_read<K: AsRef<[u8]>>(
+        &self,
+        keys: &[K],
+    ) -> Result<Vec<Option<Object>>, Error> {
+        let read = |at: usize| Operation::Read {
+            table: self.id,
+            key: keys[at].as_ref(),
+        };
+        let results = self.run_all(keys.len(), read).await;
+        results.into_iter().map(object_of).collect()
+    }
+
+    /// Sets a key's value, which does not expire.
+    pub async fn write(&self, key: &[u8], value: &[u8], reject: Reject) -> Result<(), Error> {
+        let write = Operation::Write {
+            table: self.id,
+            key,
+            value,
+            reject,
+        };
+        self.run(write).await.map(drop)
+    }
+
+    /// Lets a key's object expire after `ttl`.
+    pub async fn expire(&self, key: &[u8], ttl: Duration) -> Result<(), Error> {
+        let expire = Operation::Expire {
+            table: self.id,
+            key,
+            ttl: Some(ttl),
+        };
+        self.run(expire).await.map(drop)
+    }
+
+    /// Removes the objects of keys. After an error, any of them may be gone.
+    pub async fn multi_remove<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<(), Error> {
+        let remove = |at: usize| Operation::Remove {
+            table: self.id,
+            key: keys[at].as_ref(),
+            reject: Reject::never(),
+        };
+        let results = self.run_all(keys.len(), remove).await;
+        results.into_iter().try_for_each(|one| one.map(drop))
+    }
+
+    /// A step of a scan. The first cursor is 0.
+    pub async fn scan_step(&self, cursor: u64) -> Result<ScanStep, Error> {
+        let hasher = || self.host.key_hasher();
+        let run = async |operation: Operation<'_>| self.run(operation).await;
+        scan_step(self.id, cursor, KeyListing::CURSOR_BITS, hasher, run).await
+    }
+}

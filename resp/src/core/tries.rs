@@ -1,0 +1,174 @@
+//! One try of a transaction: it runs the commands on a keyspace, and hands the changes to the commit.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use ramkeep_client::internal::Stamp;
+use ramkeep_client::{NewObject, NewValue};
+use ramkeep_wire::access::Rights;
+
+use super::databases::new_object;
+use super::host::wall_micros;
+use super::{
+    AtomicJob, CommandFault, Done, FrontCore, FrontHost, HostTransaction, Step, User, collector,
+};
+use crate::commands::{Command, KeyEffect, Runner};
+use crate::data::{Keyspace, ObjectChange, Place, REGISTRY, Stop, client_key, object_key};
+use crate::limits::MAX_READ;
+use crate::protocol::Reply;
+
+/// A transaction takes no further job once its replies have so many bytes.
+pub(super) const GROUP_REPLIES: usize = 4 << 20;
+
+/// See the module.
+pub struct Try<'a, H: FrontHost> {
+    /// Its front.
+    pub front: &'a FrontCore<H>,
+    pub(super) user: &'a User,
+    pub(super) transaction: &'a mut H::Transaction,
+    /// What it has read, and will write.
+    pub keyspace: Keyspace,
+    /// How long it has waited for the cluster.
+    pub waited: Duration,
+    /// The keys that it has read.
+    pub(super) keys: usize,
+    /// The bytes of its replies.
+    replied: usize,
+}
+
+pub(super) fn too_much() -> CommandFault {
+    CommandFault::Refused(format!(
+        "ERR a command or a MULTI reads and answers at most {MAX_READ} bytes; nothing was changed, so take it in pieces"
+    ))
+}
+
+impl<'a, H: FrontHost> Try<'a, H> {
+    pub(super) fn new(
+        front: &'a FrontCore<H>,
+        user: &'a User,
+        transaction: &'a mut H::Transaction,
+    ) -> Result<Self, CommandFault> {
+        let seed = front
+            .host
+            .random()
+            .map_err(|error| CommandFault::Refused(format!("ERR no random numbers: {error}")))?;
+        let keyspace = Keyspace::new(0, wall_micros(&*front.host) / 1_000, seed);
+        Ok(Self {
+            front,
+            user,
+            transaction,
+            keyspace,
+            waited: Duration::ZERO,
+            keys: 0,
+            replied: 0,
+        })
+    }
+
+    pub(super) async fn run(mut self, jobs: &[AtomicJob]) -> Result<Vec<Done>, CommandFault> {
+        for job in jobs {
+            let reading = job
+                .steps_in_db()
+                .filter(|step| step.command.effect != KeyEffect::Replaces);
+            let keys = reading.flat_map(|step| step.command.keys_of(&step.request));
+            let places = keys.filter_map(|key| Some((job.db, object_key(key).ok()?)));
+            for place in places.chain(job.watched.iter().map(|(place, _)| place.clone())) {
+                self.keyspace.want(place);
+            }
+        }
+        self.fetch().await?;
+        let mut all = Vec::with_capacity(jobs.len());
+        for job in jobs {
+            all.push(self.job(job).await?);
+            if self.replied > GROUP_REPLIES {
+                break;
+            }
+        }
+        self.write().await.map(|()| all)
+    }
+
+    async fn job(&mut self, job: &AtomicJob) -> Result<Done, CommandFault> {
+        for (place, stamp) in &job.watched {
+            if self.keyspace.is_changed(place) || self.stamp(place).await? != *stamp {
+                return Ok(None);
+            }
+        }
+        self.keyspace.db = job.db;
+        let mut replies = Vec::with_capacity(job.steps.len());
+        for Step { command, request } in &job.steps {
+            let reply = match command.runner {
+                Runner::Data(_) => self.command(command, request).await?,
+                Runner::Script => Box::pin(H::script(self, command, request)).await?,
+                // The connection answers these after the commit.
+                Runner::Session => Reply::Null,
+            };
+            self.replied += reply.size();
+            if self.replied > MAX_READ {
+                return Err(too_much());
+            }
+            replies.push(reply);
+        }
+        Ok(Some((replies, self.keyspace.db)))
+    }
+
+    /// Runs a command on data.
+    pub async fn command(
+        &mut self,
+        command: &Command,
+        request: &[Bytes],
+    ) -> Result<Reply, CommandFault> {
+        loop {
+            match command.run(&mut self.keyspace, request) {
+                Err(Stop::Missing) => self.fetch().await?,
+                ran => return Ok(ran.unwrap_or_else(Reply::from)),
+            }
+        }
+    }
+
+    /// The stamp of a key that was fetched.
+    pub(super) async fn stamp(&mut self, (db, key): &Place) -> Result<Stamp, CommandFault> {
+        let table = self
+            .front
+            .databases
+            .open(self.user, *db, Rights::READ)
+            .await?;
+        Ok(self.transaction.stamp(&table.handle, key).await?)
+    }
+
+    /// Gives the changes to the transaction.
+    async fn write(&mut self) -> Result<(), CommandFault> {
+        let databases = &self.front.databases;
+        let host = &*self.front.host;
+        for (place @ (db, key), change) in self.keyspace.changes() {
+            if let (ObjectChange::Put(part), None) = (change, client_key(key)) {
+                self.front.parts.keep(place, &part.value);
+            }
+            let user = if *db == REGISTRY {
+                &User::Trusted
+            } else {
+                self.user
+            };
+            let table = databases.open(user, *db, Rights::WRITE).await?;
+            match change {
+                _ if *db == REGISTRY => {
+                    let listed = databases.open(user, key[0], Rights::WRITE).await?;
+                    let mark = collector::mark(self.front, &listed);
+                    let entry = NewObject {
+                        value: NewValue::Bytes(&mark),
+                        ttl: None,
+                    };
+                    self.transaction.put(&table.handle, key, Some(entry));
+                }
+                ObjectChange::Remove => self.transaction.put(&table.handle, key, None),
+                ObjectChange::Put(object) => {
+                    let object = new_object(host, object);
+                    self.transaction.put(&table.handle, key, Some(object));
+                }
+                ObjectChange::PutKeepingTtl(object) => {
+                    let value = new_object(host, object).value;
+                    self.transaction.put_keeping_ttl(&table.handle, key, value);
+                }
+            }
+        }
+        Ok(())
+    }
+}
