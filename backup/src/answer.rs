@@ -14,11 +14,11 @@ use ramkeep_wire::checksum::TailSum;
 use ramkeep_wire::envelope::{self, Envelope, Header, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::LARGE_VALUE;
-use ramkeep_wire::replicate::Replicate;
+use ramkeep_wire::replicate::{Replicate, flags};
 use ramkeep_wire::{Micros, Party, ServerId, postcards};
 
 use crate::core::Backup;
-use crate::held::BackupConnection;
+use crate::held::{AwaitedNotice, BackupConnection};
 use crate::mutants;
 use crate::store::FrameStore;
 
@@ -67,7 +67,18 @@ impl<S: FrameStore> Backup<S> {
         let message = Replicate::read(envelope.payload).map_err(|error| malformed(&error))?;
         let ack = self.handle_replicate(now, master, &message);
         let awaited = self.awaited_by(master, &ack);
-        connection.send((header.reply(Kind::ReplicateAck), ack), awaited, out);
+        let header = header.reply(Kind::ReplicateAck);
+        connection.send((header, ack), awaited, out);
+        let replica = (master, message.segment);
+        if ack.flags & flags::ON_DISK != 0
+            && let Some(batch) = self.unsynced_batch(replica)
+        {
+            connection.await_notice(AwaitedNotice {
+                batch,
+                replica,
+                header,
+            });
+        }
         Ok(())
     }
 

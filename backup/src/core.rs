@@ -325,14 +325,7 @@ impl<S: FrameStore> Backup<S> {
         master: ServerId,
         message: &Replicate<'_>,
     ) -> ReplicateAck {
-        let mut ack = ReplicateAck {
-            segment: message.segment,
-            epoch: ReplicationEpoch(0),
-            length: 0,
-            status: ReplicateStatus::Refused,
-            flags: 0,
-            lease_us: 0,
-        };
+        let mut ack = empty_ack(message.segment, ReplicateStatus::Refused);
         let name = (master, message.segment);
         let fenced = self.masters.is_fenced(master);
         if fenced && !mutants::HEAR_FENCED.is_planted() {
@@ -384,12 +377,26 @@ impl<S: FrameStore> Backup<S> {
         let (Some(replica), Some(disk)) = (self.replicas.get(&name), &mut self.disk) else {
             return ReplicateStatus::Unknown;
         };
-        ack.flags = flags::ON_DISK;
-        if let Some(synced) = disk.asked(replica.frame) {
-            (ack.epoch, ack.length) = (synced.epoch, synced.length);
-            ack.flags |= flags::COMPLETE | if synced.closed { flags::CLOSED } else { 0 };
-        }
+        disk.hurry(replica.frame);
+        describe_synced(disk.synced(replica.frame), ack);
         ReplicateStatus::Done
+    }
+
+    /// The notice of what the disk has of a replica. `None` if the replica was freed.
+    pub(crate) fn sync_notice(&self, name: ReplicaName) -> Option<ReplicateAck> {
+        let synced = self
+            .disk
+            .as_ref()?
+            .synced(self.replicas.get(&name)?.frame)?;
+        let mut notice = empty_ack(name.1, ReplicateStatus::Synced);
+        describe_synced(Some(synced), &mut notice);
+        Some(notice)
+    }
+
+    /// The batch that has the newest state of a replica, unless that is synced or never will be.
+    pub(crate) fn unsynced_batch(&self, name: ReplicaName) -> Option<u64> {
+        let disk = self.disk.as_deref().filter(|disk| !disk.has_failed())?;
+        disk.awaited(self.replicas.get(&name)?.frame)
     }
 
     /// The batch that must be synced before this acknowledgement may leave, if any. A failed disk
@@ -397,11 +404,8 @@ impl<S: FrameStore> Backup<S> {
     #[inline]
     pub(crate) fn awaited_by(&self, master: ServerId, ack: &ReplicateAck) -> Option<u64> {
         let holds = |disk: &&Disk| disk.holds_acks() && !mutants::ACK_BEFORE_SYNC.is_planted();
-        let disk = self.disk.as_deref().filter(holds)?;
-        if disk.has_failed() {
-            return None;
-        }
-        disk.awaited(self.replicas.get(&(master, ack.segment))?.frame)
+        self.disk.as_deref().filter(holds)?;
+        self.unsynced_batch((master, ack.segment))
     }
 
     /// Whether a message is valid, regardless of the replica's state.
@@ -509,6 +513,29 @@ impl<S: FrameStore> Backup<S> {
             self.supersede(name, inherited.frame, frame);
         }
         status
+    }
+}
+
+/// An acknowledgement that describes no replica.
+#[inline]
+fn empty_ack(segment: SegmentId, status: ReplicateStatus) -> ReplicateAck {
+    ReplicateAck {
+        segment,
+        epoch: ReplicationEpoch(0),
+        length: 0,
+        status,
+        flags: 0,
+        lease_us: 0,
+    }
+}
+
+/// Writes the state that the disk has into an acknowledgement.
+fn describe_synced(synced: Option<Certified>, ack: &mut ReplicateAck) {
+    ack.flags = flags::ON_DISK;
+    if let Some(synced) = synced {
+        ack.epoch = synced.epoch;
+        ack.length = synced.length;
+        ack.flags |= flags::COMPLETE | if synced.closed { flags::CLOSED } else { 0 };
     }
 }
 

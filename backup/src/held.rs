@@ -1,17 +1,20 @@
-//! The acknowledgements of one connection that wait for the disk, with `--sync-every 0`.
+//! What waits for the disk on one connection: the acknowledgements with `--sync-every 0`, and the
+//! notices that tell a master of the sync that it has asked for.
 //!
 //! # Invariants
 //! 1. An acknowledgement leaves only when the state that it describes is synced (SAFETY 45).
 //! 2. Acknowledgements leave in order. A master sends a bounded number of messages without an
 //!    answer, and the connection takes no more while [`MAX_HELD`] wait.
+//! 3. A replica waits for one notice in each batch under way.
 
 use std::collections::VecDeque;
 
+use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::disk::DiskState;
 use ramkeep_wire::envelope::{self, Header};
 use ramkeep_wire::replicate::{ReplicateAck, ReplicateStatus};
 
-use crate::core::Backup;
+use crate::core::{Backup, ReplicaName};
 use crate::store::FrameStore;
 
 /// The acknowledgements that one connection holds at most.
@@ -24,6 +27,17 @@ pub struct BackupConnection {
     pub(crate) number: u64,
     /// Each with the batch that it waits for.
     held: VecDeque<(u64, Header, ReplicateAck)>,
+    /// Whether the master understands notices. Otherwise it asks until the disk has caught up.
+    takes_notices: bool,
+    notices: Vec<AwaitedNotice>,
+}
+
+/// A notice that is sent when its batch is synced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct AwaitedNotice {
+    pub(crate) batch: u64,
+    pub(crate) replica: ReplicaName,
+    pub(crate) header: Header,
 }
 
 impl BackupConnection {
@@ -33,13 +47,24 @@ impl BackupConnection {
         Self {
             number,
             held: VecDeque::new(),
+            takes_notices: false,
+            notices: Vec::new(),
         }
     }
 
-    /// Whether acknowledgements wait. Call [`Self::release`] after each sync then.
+    /// The same connection, of a master that speaks this version.
+    #[must_use]
+    pub fn of_version(self, version: ProtocolVersion) -> Self {
+        Self {
+            takes_notices: version >= ProtocolVersion::V14,
+            ..self
+        }
+    }
+
+    /// Whether acknowledgements or notices wait. Call [`Self::release`] after each sync then.
     #[must_use]
     pub fn holds(&self) -> bool {
-        !self.held.is_empty()
+        !self.held.is_empty() || !self.notices.is_empty()
     }
 
     /// Whether the next envelope must wait for a release.
@@ -62,8 +87,17 @@ impl BackupConnection {
         }
     }
 
-    /// Appends the acknowledgements that are synced to `out`. If the disk has failed, all become
-    /// refusals.
+    /// Tells the master when a batch is synced, unless it does not understand that.
+    pub(crate) fn await_notice(&mut self, notice: AwaitedNotice) {
+        let is_same =
+            |one: &AwaitedNotice| one.batch == notice.batch && one.replica == notice.replica;
+        if self.takes_notices && !self.notices.iter().any(is_same) {
+            self.notices.push(notice);
+        }
+    }
+
+    /// Appends the acknowledgements and notices that are synced to `out`. If the disk has failed,
+    /// all acknowledgements become refusals, and the master learns of it by its next question.
     pub fn release<S: FrameStore>(&mut self, backup: &Backup<S>, out: &mut Vec<u8>) {
         let synced = backup.synced_batch();
         let is_due = |held: &mut (u64, _, _)| synced.is_none_or(|synced| held.0 <= synced);
@@ -73,6 +107,13 @@ impl BackupConnection {
                 ack.flags |= DiskState::Failed.to_flags();
             }
             envelope::append(out, header, &ack.to_bytes());
+        }
+        let is_due =
+            |notice: &mut AwaitedNotice| synced.is_none_or(|synced| notice.batch <= synced);
+        for notice in self.notices.extract_if(.., is_due) {
+            if let Some(ack) = backup.sync_notice(notice.replica) {
+                envelope::append(out, notice.header, &ack.to_bytes());
+            }
         }
     }
 }

@@ -174,6 +174,9 @@ pub enum ReplicateStatus {
     Fenced = 6,
     /// Over the segment's size, or bytes differ from those held.
     Refused = 7,
+    /// No answer to a message, but a notice: the disk has caught up with a question for it, and has
+    /// this much of the replica. Only a connection of version 14 carries it.
+    Synced = 8,
 }
 
 impl ReplicateStatus {
@@ -187,6 +190,7 @@ impl ReplicateStatus {
             5 => Self::NoFrame,
             6 => Self::Fenced,
             7 => Self::Refused,
+            8 => Self::Synced,
             _ => return None,
         })
     }

@@ -215,11 +215,15 @@ impl Disk {
         (!self.batches.is_synced(frame)).then(|| self.batches.frames[frame.index()].batch)
     }
 
-    /// A master waits for this frame: returns its state on the disk, and hurries the rest.
-    pub(crate) fn asked(&mut self, frame: FrameId) -> Option<Certified> {
+    /// A master waits for this frame, so its newest state is synced at once.
+    pub(crate) fn hurry(&mut self, frame: FrameId) {
         if !self.batches.is_synced(frame) {
             self.sync_by(AT_ONCE);
         }
+    }
+
+    /// The state of a frame's replica that is on the disk.
+    pub(crate) fn synced(&self, frame: FrameId) -> Option<Certified> {
         self.batches.frames[frame.index()].synced
     }
 

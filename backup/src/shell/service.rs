@@ -138,7 +138,7 @@ impl BackupService {
 impl Service for BackupService {
     fn open(&self, peer: &Peer, wake: Wake) -> Box<dyn Session> {
         Box::new(BackupSession {
-            connection: BackupConnection::new(peer.number),
+            connection: BackupConnection::new(peer.number).of_version(peer.version),
             wake,
             shared: Arc::clone(&self.shared),
         })
@@ -200,7 +200,7 @@ impl Session for BackupSession {
 }
 
 impl BackupSession {
-    /// Asks for a wake after the next sync, if acknowledgements are held. Call it under the core's
+    /// Asks for a wake after the next sync, if the connection waits for one. Call it under the core's
     /// lock, so that no sync ends unnoticed.
     fn wait_for_sync(&self) {
         if let Some(disk) = self
