@@ -226,6 +226,12 @@ planted::mutants! {
     GONE_WITHOUT_VETO = "gone-without-veto",
     /// Master: forgets at once that a participant has committed.
     COMMIT_LEAVES_NO_RECORD = "commit-leaves-no-record",
+    /// Master: votes yes for a key with peers while its lock is on no disk.
+    VOTE_BEFORE_SYNC = "vote-before-sync",
+    /// Master: tells the client of a commit that is on no disk, so the peers drop their records.
+    RECEIPT_BEFORE_SYNC = "receipt-before-sync",
+    /// Master: confirms to another master a vote that is on no disk.
+    CONFIRM_BEFORE_SYNC = "confirm-before-sync",
     /// Master: a miss stays valid although the key came and went.
     MISS_FORGETS_REMOVALS = "miss-forgets-removals",
     /// Master: a commit needs room beside its lock.

@@ -13,11 +13,12 @@ use ramkeep_wire::{Micros, SegmentId};
 
 use super::{ControlPlane, Master, Sink};
 use crate::locks::lock_soon;
-use crate::replication::ReplicationOutput;
-use crate::store::Writer;
+use crate::replication::{Replication, ReplicationOutput};
+use crate::store::{Log, Writer};
 
 impl Master {
-    /// Sends what is due to backups. Returns whether more has become durable: held replies may go.
+    /// Sends what is due to backups. Returns whether more has become durable or synced: held
+    /// replies may go.
     pub fn pump(&self, now: Micros, sink: &mut impl Sink) -> bool {
         if self.is_fenced() {
             return false;
@@ -26,7 +27,10 @@ impl Master {
         let mut writer = self.store.writer();
         let (replication, outputs) = (&mut control.replication, &mut control.outputs);
         let mut collect = |output| outputs.push((output, Slot(0)));
-        let moved = replication.pump(now, writer.log_mut(), &mut collect);
+        let moved = match replication.has_disks() {
+            false => replication.pump(now, writer.log_mut(), &mut collect),
+            true => pump_with_disks(now, replication, writer.log_mut(), &mut collect),
+        };
         writer.follow_frames(
             replication.runs_short_of_frames(),
             replication.frees_frames_soon(),
@@ -144,4 +148,22 @@ impl Master {
             }
         }
     }
+}
+
+/// Pumps, and serves the replies that wait for the backups' disks.
+fn pump_with_disks(
+    now: Micros,
+    replication: &mut Replication,
+    log: &mut Log,
+    send: &mut impl FnMut(ReplicationOutput),
+) -> bool {
+    // From here on, what becomes durable does not count as synced.
+    log.durability().meet_disks();
+    let moved = replication.pump(now, log, send);
+    let Some(awaited) = log.durability().awaited_sync() else {
+        return moved;
+    };
+    let is_more_synced = log.durability().set_synced(replication.synced_position());
+    replication.hurry_disks(now, awaited, send);
+    moved || is_more_synced
 }

@@ -18,6 +18,9 @@ impl Replication {
     /// Handles an acknowledgement from the current connection to `from`. The status `Fenced` counts
     /// as an ordinary refusal: only the coordinators can fence a master.
     pub fn handle_ack(&mut self, now: Micros, from: ServerId, ack: &ReplicateAck) {
+        if ack.status == ReplicateStatus::Synced {
+            return self.take_notice(from, ack);
+        }
         let has_few = ack.flags & flags::FEW_FRAMES != 0 || ack.status == ReplicateStatus::NoFrame;
         self.backups.set_few_frames(from, has_few);
         self.take_ack(now, from, ack);
@@ -27,6 +30,15 @@ impl Replication {
             if disk == DiskState::Failed {
                 self.leave_failed_disk(now, from);
             }
+        }
+    }
+
+    /// A notice answers no message, so it leaves the messages in flight as they are.
+    fn take_notice(&mut self, from: ServerId, notice: &ReplicateAck) {
+        let segment = self.segments.get_mut(&notice.segment);
+        let mut replicas = segment.into_iter().flat_map(|one| &mut one.replicas);
+        if let Some(replica) = replicas.find(|one| one.backup == from) {
+            replica.notified(notice);
         }
     }
 
@@ -48,6 +60,10 @@ impl Replication {
         }
         if ack.status == ReplicateStatus::Done && possible {
             replica.acknowledged(now, ack);
+            if ack.flags & flags::UNSYNCED != 0 {
+                replica.has_disk = true;
+                self.syncing.has_disks = true;
+            }
             if replica.synced.length == 0 && replica.is_unsynced() {
                 self.syncing.wake();
             }

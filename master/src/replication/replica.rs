@@ -97,6 +97,10 @@ pub struct Replica {
     pub overdue: u32,
     /// Whether a question for the disk is among the messages in flight.
     asks: bool,
+    /// The certified bytes that had been sent at the last question.
+    pub asked: u32,
+    /// Whether the backup has said that this replica is unsynced, which only one with a disk does.
+    pub has_disk: bool,
     /// Send times of the unacknowledged messages, oldest first.
     pub in_flight: VecDeque<Micros>,
     /// When the oldest of them was sent, or the last acknowledgement came.
@@ -115,6 +119,8 @@ impl Replica {
             synced: SyncedProgress::default(),
             overdue: 0,
             asks: false,
+            asked: 0,
+            has_disk: false,
             in_flight: VecDeque::new(),
             waiting_since: Micros(0),
         }
@@ -208,10 +214,7 @@ impl Replica {
     /// Notes a positive acknowledgement.
     pub fn acknowledged(&mut self, now: Micros, ack: &ReplicateAck) {
         self.waiting_since = now;
-        if ack.flags & (flags::COMPLETE | flags::UNSYNCED) == flags::COMPLETE {
-            self.synced.length = self.synced.length.max(ack.length);
-            self.synced.closed |= ack.flags & flags::CLOSED != 0;
-        }
+        self.note_synced(ack);
         if ack.flags & flags::ON_DISK != 0 {
             self.asks = false;
             return;
@@ -224,6 +227,23 @@ impl Replica {
             acked.epoch = acked.epoch.max(ack.epoch);
         }
         acked.closed |= ack.flags & flags::CLOSED != 0;
+    }
+
+    /// Notes a backup's notice of what its disk has. A notice that exceeds the acknowledgements
+    /// describes an abandoned replica of the same segment.
+    pub fn notified(&mut self, notice: &ReplicateAck) {
+        let is_closed = notice.flags & flags::CLOSED != 0;
+        if notice.length <= self.acked.certified && (self.acked.closed || !is_closed) {
+            self.note_synced(notice);
+        }
+    }
+
+    #[inline]
+    fn note_synced(&mut self, ack: &ReplicateAck) {
+        if ack.flags & (flags::COMPLETE | flags::UNSYNCED) == flags::COMPLETE {
+            self.synced.length = self.synced.length.max(ack.length);
+            self.synced.closed |= ack.flags & flags::CLOSED != 0;
+        }
     }
 
     /// Whether the backup has acknowledged more than it is known to have synced.
@@ -244,6 +264,7 @@ impl Replica {
         let may_ask = !self.asks || self.in_flight.is_empty();
         if may_ask {
             self.asks = true;
+            self.asked = self.sent.certified;
             self.waits_from(now);
         }
         may_ask

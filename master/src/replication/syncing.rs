@@ -48,6 +48,8 @@ pub(super) struct Syncing {
     position: LogPosition,
     /// Something waits until the log is synced this far.
     wanted: LogPosition,
+    /// Whether a backup has ever said that a replica is unsynced.
+    pub(super) has_disks: bool,
     /// Whether heads are held back (invariant 4).
     pub(super) is_late: bool,
     /// Whether the last look found something to wait for.
@@ -169,6 +171,41 @@ impl Replication {
             self.syncing.wake();
         }
         reaches
+    }
+
+    /// Whether the synced position can lag behind the durable one.
+    #[must_use]
+    #[inline]
+    pub fn has_disks(&self) -> bool {
+        self.syncing.has_disks
+    }
+
+    /// Replies wait until the log is synced up to `position`. Asks the backups right behind the
+    /// bytes, so that a sync costs no further round trip.
+    pub fn hurry_disks(
+        &mut self,
+        now: Micros,
+        position: LogPosition,
+        send: &mut impl FnMut(ReplicationOutput),
+    ) {
+        if self.reaches_disks(position) {
+            return;
+        }
+        for id in &self.active {
+            let head = self
+                .segments
+                .get_mut(id)
+                .filter(|one| !one.closed_everywhere);
+            for replica in head.into_iter().flat_map(|head| &mut head.replicas) {
+                let lacks = LogPosition::new(*id, replica.asked) < position;
+                let has_more = replica.has_disk && replica.asked < replica.sent.certified;
+                if lacks && has_more && replica.asks_for_disk(now) {
+                    let to = replica.backup;
+                    let message = question(*id, SegmentKind::Head, replica);
+                    send(ReplicationOutput::Replicate { to, message });
+                }
+            }
+        }
     }
 
     /// A segment is closed on all its backups, for the first time or after healing.

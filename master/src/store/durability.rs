@@ -6,6 +6,7 @@
 //! 2. The durable position is in a head (SAFETY 33); everything before it in the log is durable.
 //! 3. A [`Durable`] exists only for a position that was compared with what is durable and lay
 //!    within it. Bytes of a reply go out only with one.
+//! 4. The synced position is never above the durable one. While no backup has a disk, they are equal.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
@@ -53,7 +54,15 @@ pub struct Durability {
     position: CachePadded<AtomicU64>,
     /// Where the newest removal ends. A miss may be the effect of that removal (SAFETY 2).
     last_removal: CachePadded<AtomicU64>,
+    /// A [`LogPosition`]: the backups' disks have the log at least up to here. It follows them only
+    /// while something waits.
+    on_disks: AtomicU64,
+    /// A [`LogPosition`]: something waits until the log is synced up to here.
+    awaited: CachePadded<AtomicU64>,
 }
+
+/// The value of `on_disks` while no backup has a disk.
+const NO_DISKS: u64 = u64::MAX;
 
 impl Durability {
     pub(super) fn new(slots: usize) -> Self {
@@ -61,6 +70,8 @@ impl Durability {
             slots: (0..slots).map(|_| CachePadded::default()).collect(),
             position: CachePadded::new(AtomicU64::new(0)),
             last_removal: CachePadded::new(AtomicU64::new(0)),
+            on_disks: AtomicU64::new(NO_DISKS),
+            awaited: CachePadded::new(AtomicU64::new(0)),
         }
     }
 
@@ -76,6 +87,46 @@ impl Durability {
     #[inline]
     pub fn reached(&self, position: LogPosition) -> Option<Durable> {
         (position <= self.position()).then_some(Durable(()))
+    }
+
+    /// A power failure leaves the log complete at least up to here.
+    #[must_use]
+    #[inline]
+    pub fn synced_position(&self) -> LogPosition {
+        // The writer meets the disks before it advances the durable position, so that is read first.
+        let durable = self.position();
+        durable.min(LogPosition(self.on_disks.load(Ordering::Acquire)))
+    }
+
+    /// Whether the log is synced up to `position`.
+    #[inline]
+    pub(super) fn synced(&self, position: LogPosition) -> Option<Durable> {
+        (position <= self.synced_position()).then_some(Durable(()))
+    }
+
+    /// Lets the next pump ask the backups to sync up to `position`. The caller is the writer.
+    #[inline]
+    pub(super) fn await_sync(&self, position: LogPosition) {
+        self.awaited.store(position.0, Ordering::Relaxed);
+    }
+
+    /// The position that something waits for, unless the disks are known to have it.
+    #[must_use]
+    pub fn awaited_sync(&self) -> Option<LogPosition> {
+        let awaited = self.awaited.load(Ordering::Relaxed);
+        (awaited > self.on_disks.load(Ordering::Relaxed)).then_some(LogPosition(awaited))
+    }
+
+    /// A backup has a disk. What is durable so far has been on none, or is synced there.
+    pub fn meet_disks(&self) {
+        if self.on_disks.load(Ordering::Relaxed) == NO_DISKS {
+            self.on_disks.store(self.position().0, Ordering::Release);
+        }
+    }
+
+    /// The disks have the log up to `position`. Returns whether that is more than was known.
+    pub fn set_synced(&self, position: LogPosition) -> bool {
+        self.on_disks.fetch_max(position.0, Ordering::AcqRel) < position.0
     }
 
     /// Whether an entry that ends at `end` of the segment in `slot` is durable; if not, the
@@ -178,6 +229,21 @@ mod tests {
         durability.head_is_durable(Slot(1), 50);
         assert_eq!(durability.position(), LogPosition::new(SegmentId(7), 100));
         assert!(durability.entry(Slot(1), 100).is_ok());
+    }
+
+    #[test]
+    fn with_disks_a_durable_position_is_synced_only_when_they_say_so() {
+        let durability = head_with(100);
+        let at = |offset| LogPosition::new(SegmentId(7), offset);
+        assert!(durability.synced(at(100)).is_some());
+        durability.meet_disks();
+        durability.head_is_durable(Slot(1), 200);
+        durability.await_sync(at(200));
+        assert!(durability.synced(at(200)).is_none());
+        assert_eq!(durability.awaited_sync(), Some(at(200)));
+        assert!(durability.set_synced(at(300)));
+        assert_eq!(durability.synced_position(), at(200));
+        assert_eq!(durability.awaited_sync(), None);
     }
 
     #[test]

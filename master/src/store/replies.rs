@@ -161,9 +161,33 @@ pub(super) struct HeldReplies {
     count: usize,
     /// Whether the last run may grow. It ends with its batch, so later writes never delay it.
     is_running: bool,
+    /// Whether the replies wait until the log is synced, and not only durable.
+    awaits_disks: bool,
 }
 
 impl HeldReplies {
+    /// Replies that wait until the log is synced.
+    pub(super) fn for_disks() -> Self {
+        Self {
+            awaits_disks: true,
+            ..Self::default()
+        }
+    }
+
+    /// Later replies do not join the last run.
+    #[inline]
+    pub(super) fn end_run(&mut self) {
+        self.is_running = false;
+    }
+
+    #[inline]
+    fn reached(&self, durability: &Durability, position: LogPosition) -> Option<Durable> {
+        match self.awaits_disks {
+            false => durability.reached(position),
+            true => durability.synced(position),
+        }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.replies.is_empty()
     }
@@ -235,11 +259,11 @@ impl HeldReplies {
         }
     }
 
-    /// Whether the first reply waits for backups, so that none can go, whatever the lease says.
+    /// Whether no reply can go, whatever the lease says: there is none, or the first waits for backups.
     #[inline]
-    pub(super) fn waits_for_backups(&self, durability: &Durability) -> bool {
-        self.replies.front().is_some_and(|first| {
-            first.claim == ReplyClaim::Backed && durability.reached(first.position).is_none()
+    pub(super) fn has_none_ready(&self, durability: &Durability) -> bool {
+        self.replies.front().is_none_or(|first| {
+            first.claim == ReplyClaim::Backed && self.reached(durability, first.position).is_none()
         })
     }
 
@@ -262,7 +286,7 @@ impl HeldReplies {
                 self.replies.pop_front();
                 continue;
             }
-            let Some(durable) = durability.reached(first.position) else {
+            let Some(durable) = self.reached(durability, first.position) else {
                 break;
             };
             match &first.header {
@@ -307,7 +331,7 @@ pub(super) struct ReplySink<'s> {
 
 impl<'s> ReplySink<'s> {
     pub(super) fn new(out: &'s mut Vec<u8>, held: &'s mut HeldReplies, room: usize) -> Self {
-        held.is_running = false;
+        held.end_run();
         Self {
             replies: Replies::new(out),
             held,

@@ -24,5 +24,6 @@ mod scan;
 mod session;
 mod shrinking;
 mod support;
+mod syncing;
 mod tablets;
 mod transactions;

@@ -34,6 +34,8 @@ pub struct DataConnection<C> {
     /// The key whose bucket was prefetched.
     coming: Option<KeyHash>,
     batches: BatchTimer,
+    /// Measures the replies that wait for disks, which the others overtake.
+    syncing: BatchTimer,
 }
 
 impl<C> Drop for DataConnection<C> {
@@ -65,6 +67,7 @@ impl<C: LinkCarrier> DataConnection<C> {
             timer,
             registered: None,
             coming: None,
+            syncing: BatchTimer::new(Arc::clone(&batches.client)),
             batches,
         }
     }
@@ -111,6 +114,7 @@ impl<C: LinkCarrier> DataConnection<C> {
                 .direct()
                 .map(|to| |out: &mut _, value: &_| to.send(out, value));
             let held = session.held_replies();
+            let syncing = session.syncing_replies();
             let mut operations = session.begin(master.store(), wall, out);
             if let Some(send) = &send {
                 operations.send_directly(DirectReplies { lease, send });
@@ -129,7 +133,7 @@ impl<C: LinkCarrier> DataConnection<C> {
                 master.lease(ended)
             });
             let (ran, held) = (ended, session.held_replies() - held);
-            let timed = TimedBatch {
+            let mut timed = TimedBatch {
                 arrived,
                 ran,
                 reads,
@@ -137,6 +141,9 @@ impl<C: LinkCarrier> DataConnection<C> {
                 table,
                 held,
             };
+            if let Some(apart) = timed.split_off(session.syncing_replies() - syncing) {
+                self.syncing.add(&self.plane.meters, apart);
+            }
             self.batches.add(&self.plane.meters, timed);
             outcome.map_err(|error| Refusal::Malformed(error.to_string()))?;
         }
@@ -169,6 +176,7 @@ impl<C: LinkCarrier> DataConnection<C> {
         wall: WallClock<'_>,
     ) -> bool {
         let (held, now) = (self.session.held_replies(), Cell::new(Micros(0)));
+        let syncing = self.session.syncing_replies();
         let noting = || {
             now.set(clock());
             now.get()
@@ -176,6 +184,10 @@ impl<C: LinkCarrier> DataConnection<C> {
         let released = self.release_ready(out, &noting, wall);
         let left = held.saturating_sub(self.session.held_replies());
         self.batches.release(&self.plane.meters, now.get(), left);
+        if syncing > 0 {
+            let left = syncing - self.session.syncing_replies();
+            self.syncing.release(&self.plane.meters, now.get(), left);
+        }
         if self.session.take_scan_removals() {
             self.plane.pump(clock());
         }

@@ -83,6 +83,24 @@ pub(super) struct TimedBatch {
     pub(super) held: usize,
 }
 
+impl TimedBatch {
+    /// Takes out so many mutations whose replies are held apart from the others, if any.
+    #[inline]
+    pub(super) fn split_off(&mut self, held: usize) -> Option<Self> {
+        if held == 0 {
+            return None;
+        }
+        let mutations = self.mutations.min(u32::try_from(held).unwrap_or(u32::MAX));
+        self.mutations -= mutations;
+        Some(Self {
+            reads: 0,
+            mutations,
+            held,
+            ..*self
+        })
+    }
+}
+
 /// Measures the batches of one connection.
 #[derive(Debug)]
 pub(super) struct BatchTimer {

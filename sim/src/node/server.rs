@@ -77,8 +77,8 @@ pub struct ServerNode {
     connections: Connections,
     /// The connections of clients, each with its wake.
     clients: BTreeMap<ConnectionId, (DataConnection<OutboundCarrier>, Wake)>,
-    /// When each connection was accepted.
-    accepted: BTreeMap<ConnectionId, Micros>,
+    /// When each connection was accepted, and the version that it speaks.
+    accepted: BTreeMap<ConnectionId, (Micros, ProtocolVersion)>,
     /// The connections of the backup.
     copies: BTreeMap<ConnectionId, BackupConnection>,
     /// Set if the frames are on a disk.
@@ -285,7 +285,9 @@ impl ServerNode {
             }
             ConnectionEvent::Received { outbound, bytes } => self.receive(now, outbound, &bytes),
             ConnectionEvent::Down { outbound, end } => self.core.handle_down(now, outbound, &end),
-            ConnectionEvent::Accepted { inbound, .. } => _ = self.accepted.insert(inbound, now),
+            ConnectionEvent::Accepted {
+                inbound, version, ..
+            } => _ = self.accepted.insert(inbound, (now, version)),
             ConnectionEvent::Request { inbound, bytes } => self.request(context, inbound, &bytes),
             ConnectionEvent::Gone { inbound, .. } => self.gone(inbound),
         }
@@ -349,8 +351,8 @@ impl ServerNode {
             return Ok(());
         }
         let backup = self.core.backup().expect("nothing else is served");
-        let connection = self.copies.entry(inbound);
-        let connection = connection.or_insert_with(|| BackupConnection::new(inbound.0));
+        let open = || BackupConnection::new(inbound.0).of_version(self.accepted[&inbound].1);
+        let connection = self.copies.entry(inbound).or_insert_with(open);
         backup.lock().answer(now, connection, envelope, out, None)?;
         if let Some(liar) = &mut self.liar {
             *out = liar.answer(envelope, std::mem::take(out));
@@ -381,7 +383,7 @@ impl ServerNode {
             Entry::Vacant(new) => {
                 // The world reads the next timeout after each event, so the timer needs no wake.
                 let (wake, timer) = (Wake::new(), Wake::new());
-                let peer = (&Proved::Trusted, "", self.accepted[&inbound]);
+                let peer = (&Proved::Trusted, "", self.accepted[&inbound].0);
                 let client = self.core.open_data(peer, wake.clone(), timer)?;
                 new.insert((client, wake))
             }

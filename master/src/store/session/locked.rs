@@ -75,8 +75,13 @@ impl OperationBatch<'_> {
         if participant.transaction.client != self.caller.client {
             return Err(RefusedOp(Status::Denied));
         }
+        let needs_sync = decision == Decision::Commit && self.commit_needs_sync(&participant);
         let writer = self.writer.as_mut().expect("it is locked");
         writer.decide((self.store, &self.guard), &participant, decision)?;
+        if needs_sync {
+            self.answer_when_synced(reply, &response(item.id, Status::Ok, &[]), false);
+            return Ok(());
+        }
         let shown = match decision {
             Decision::Commit => writer.appended(writer.log.appended_position()),
             // Nothing follows from these answers, and they need not hold up the next.

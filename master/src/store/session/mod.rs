@@ -12,6 +12,7 @@
 //! 5. A miss counts only if the tablet is still owned after the lookup (SAFETY 37).
 
 mod locked;
+mod syncing;
 
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ use parking_lot::MutexGuard;
 use ramkeep_memory::Guard;
 use ramkeep_wire::data::{Attributes, DataError, Item, Items, Op, ResponseItem, Status};
 use ramkeep_wire::envelope::{Header, Kind};
-use ramkeep_wire::limits::{LARGE_VALUE, MAX_UNSENT};
+use ramkeep_wire::limits::{LARGE_VALUE, MAX_IN_FLIGHT_ITEMS, MAX_UNSENT};
 use ramkeep_wire::{ClientLease, KeyHash, Micros, TableId};
 
 use super::Store;
@@ -50,6 +51,8 @@ pub struct DataSession {
     /// The last client lease that was verified.
     lease: ClientLease,
     held: HeldReplies,
+    /// The replies to transactions that wait for the backups' disks. They hold up no others.
+    syncing: HeldReplies,
     scans: Scans,
     sampler: Sampler,
     /// See [`DataSession::set_room`].
@@ -75,6 +78,7 @@ pub struct OperationBatch<'s> {
     tally: Tally,
     lease: &'s mut ClientLease,
     output: ReplySink<'s>,
+    syncing: &'s mut HeldReplies,
     direct: Option<DirectReplies<'s>>,
     /// The sender of the current envelope.
     caller: CallingClient,
@@ -93,6 +97,7 @@ impl DataSession {
             peer: DataPeer::new(user),
             lease: ClientLease::NONE,
             held: HeldReplies::default(),
+            syncing: HeldReplies::for_disks(),
             scans: Scans::default(),
             sampler: Sampler::NEW,
             room: MAX_UNSENT,
@@ -127,6 +132,7 @@ impl DataSession {
         out: &'s mut Vec<u8>,
     ) -> OperationBatch<'s> {
         self.peer.refresh(store);
+        self.syncing.end_run();
         OperationBatch {
             store,
             wall,
@@ -146,6 +152,7 @@ impl DataSession {
             direct: None,
             caller: CallingClient::default(),
             output: ReplySink::new(out, &mut self.held, self.room),
+            syncing: &mut self.syncing,
         }
     }
 
@@ -158,7 +165,9 @@ impl DataSession {
         lease: impl Fn() -> MasterLease,
         out: &mut Vec<u8>,
     ) -> bool {
-        let must_wait = self.held.is_empty() || self.held.waits_for_backups(store.durability());
+        let durability = store.durability();
+        let must_wait =
+            self.held.has_none_ready(durability) && self.syncing.has_none_ready(durability);
         if must_wait && self.scans.is_empty() {
             return false;
         }
@@ -166,9 +175,11 @@ impl DataSession {
         let start = out.len();
         let mut output = ReplySink::new(out, &mut self.held, self.room);
         let judged = lease();
-        output
-            .held
-            .release(store.durability(), judged, &mut output.replies);
+        output.held.release(durability, judged, &mut output.replies);
+        if !self.syncing.is_empty() {
+            self.syncing
+                .release(durability, judged, &mut output.replies);
+        }
         output.replies.seal();
         if !self.scans.is_empty() && !output.is_over() {
             let scanned = output.replies.len();
@@ -193,7 +204,7 @@ impl DataSession {
     /// Whether replies wait: [`release`](Self::release) is to be called again.
     #[must_use]
     pub fn holds(&self) -> bool {
-        !self.held.is_empty() || !self.scans.is_empty()
+        !self.held.is_empty() || !self.syncing.is_empty() || !self.scans.is_empty()
     }
 
     /// Whether another [`release`](Self::release) would advance a scan, with `unsent` bytes in the
@@ -209,16 +220,22 @@ impl DataSession {
         self.held.count()
     }
 
+    /// How many replies to transactions wait until the log is synced.
+    #[must_use]
+    pub fn syncing_replies(&self) -> usize {
+        self.syncing.count()
+    }
+
     /// Bytes of the replies that wait.
     #[must_use]
     pub fn held(&self) -> usize {
-        self.held.len()
+        self.held.len() + self.syncing.len()
     }
 
     /// Whether so much waits that nothing more should be read from the connection.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.held.is_full(self.room)
+        self.held.is_full(self.room) || self.syncing.is_full(self.room)
     }
 }
 
@@ -280,7 +297,7 @@ impl<'s> OperationBatch<'s> {
     /// Whether so much waits that nothing more should be read from the connection.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.output.is_over()
+        self.output.is_over() || self.syncing.count() >= MAX_IN_FLIGHT_ITEMS
     }
 
     /// The bytes that this batch should clean (see [`Writer::owes_help`]). `None` unless it had a
@@ -345,6 +362,7 @@ impl<'s> OperationBatch<'s> {
             }
             Op::Read => self.read(reply, item, hash),
             Op::Touch => self.touch(reply, item, hash),
+            Op::Prepare => self.prepare(reply, item, hash),
             Op::Watch | Op::Decide | Op::Range => self.run_locked(reply, item, hash),
             Op::Scan => {
                 if let Err(status) = self.scans.add(reply, item) {

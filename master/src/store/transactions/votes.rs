@@ -42,7 +42,8 @@ impl Store {
         Some(participant.peers(peers).collect())
     }
 
-    /// The votes of participants. They count only if the master lease is held afterwards.
+    /// The votes of participants. They count only if the master lease is held afterwards, and once
+    /// they are synced (SAFETY 75).
     #[must_use]
     pub fn votes(&self, participants: &[Participant]) -> Votes {
         let mut writer = self.writer();
@@ -51,11 +52,14 @@ impl Store {
             Some(_) => writer.vote(one, may_append),
             None => Some(Vote::Elsewhere),
         };
-        Votes {
-            votes: participants.iter().map(vote).collect(),
-            at: writer.log.appended_position(),
-            durable: self.durability().position(),
-        }
+        let votes = participants.iter().map(vote).collect();
+        let at = writer.log.appended_position();
+        self.durability().await_sync(at);
+        let durable = match mutants::CONFIRM_BEFORE_SYNC.is_planted() {
+            true => self.durability().position(),
+            false => self.durability().synced_position(),
+        };
+        Votes { votes, at, durable }
     }
 
     /// Lets these tables take no new locks. Returns whether none of their records is left, so that

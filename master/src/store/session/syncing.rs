@@ -1,0 +1,71 @@
+//! The replies to transactions that wait for the backups' disks.
+//!
+//! A power failure cuts each log at a place of its own. A transaction of several keys stays whole
+//! because nobody acts on a step of it that a power failure can take back (SAFETY 75).
+//!
+//! # Invariants
+//! 1. The yes of a key that has peers leaves only when its lock is synced.
+//! 2. The receipt of its commit leaves only when the commit is synced, because the peers then drop
+//!    their commit records.
+
+use ramkeep_wire::data::{Item, ResponseItem, Status};
+use ramkeep_wire::envelope::Header;
+use ramkeep_wire::transaction::{Lock, Participant, RecordKind};
+use ramkeep_wire::{KeyHash, Version};
+
+use super::OperationBatch;
+use crate::mutants;
+use crate::store::ops::has_peers;
+use crate::store::replies::response;
+
+impl OperationBatch<'_> {
+    /// Runs a prepare, and answers with its vote.
+    #[inline(never)]
+    pub(super) fn prepare(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) {
+        let answer = self.mutate(item, hash);
+        let is_yes = answer.status == Status::Ok && answer.version > Version(0);
+        let waits = is_yes && has_peers(item) && !mutants::VOTE_BEFORE_SYNC.is_planted();
+        if !waits || !self.has_backups() {
+            return self.answer_mutation(reply, item.id, &answer);
+        }
+        let yes = ResponseItem {
+            version: answer.version,
+            ..response(item.id, Status::Ok, &[])
+        };
+        self.answer_when_synced(reply, &yes, answer.appended);
+    }
+
+    /// Whether the receipt of this participant's commit must wait for the disks. A participant
+    /// without a lock may have been committed by this master a moment ago.
+    pub(super) fn commit_needs_sync(&self, participant: &Participant) -> bool {
+        let is_alone = || {
+            let found = self
+                .store
+                .record(&self.guard, participant, RecordKind::Lock);
+            let lock = found.and_then(|found| Lock::read(found.object.value));
+            lock.is_some_and(|lock| lock.intent.peers.is_empty())
+        };
+        self.has_backups()
+            && !(participant.index == 0 && is_alone())
+            && !mutants::RECEIPT_BEFORE_SYNC.is_planted()
+    }
+
+    /// Holds a reply until all that was appended so far is synced.
+    pub(super) fn answer_when_synced(
+        &mut self,
+        reply: &Header,
+        item: &ResponseItem<'_>,
+        appended: bool,
+    ) {
+        let writer = self.writer.as_ref().expect("it is locked");
+        let position = writer.log.appended_position();
+        self.store.durability().await_sync(position);
+        self.output.status = item.status;
+        self.syncing.push(position, appended, reply, item);
+    }
+
+    fn has_backups(&self) -> bool {
+        let writer = self.writer.as_ref().expect("it is locked");
+        writer.log.is_replicated()
+    }
+}
