@@ -67,7 +67,41 @@ impl Default for Tries {
     }
 }
 
+impl RecordedTry {
+    /// The key and the writer that it read, if it changes that key and uses no other.
+    fn only_key(&self) -> Option<(u64, TryNumber)> {
+        match (&self.reads[..], &self.writes[..]) {
+            ([read], [(written, _)]) if read.0 == *written => Some(*read),
+            _ => None,
+        }
+    }
+}
+
 impl Tries {
+    /// The tries without the changes of a single key, which a power failure may take back. A read
+    /// of such a change counts as a read of the value that it replaced.
+    #[must_use]
+    pub fn without_single_changes(&self) -> Self {
+        let earlier = |mut read: (u64, TryNumber)| {
+            while let Some(before) = self.all[read.1].only_key() {
+                read = before;
+            }
+            read
+        };
+        let reduce = |one: &RecordedTry| RecordedTry {
+            outcome: match one.only_key() {
+                Some(_) => TryOutcome::Aborted,
+                None => one.outcome,
+            },
+            reads: one.reads.iter().copied().map(earlier).collect(),
+            ..one.clone()
+        };
+        Self {
+            all: self.all.iter().map(reduce).collect(),
+            wrongs: self.wrongs.clone(),
+        }
+    }
+
     /// Adds a try that has begun.
     pub fn begin(&mut self, invoked: u64) -> TryNumber {
         self.all.push(RecordedTry {
@@ -201,6 +235,10 @@ mod tests {
     type Script<'a> = (u64, TryOutcome, &'a [(u64, TryNumber)], &'a [u64]);
 
     fn judge(script: &[Script<'_>]) -> Result<(), String> {
+        played(script).check()
+    }
+
+    fn played(script: &[Script<'_>]) -> Tries {
         let mut tries = Tries::default();
         for &(invoked, outcome, reads, writes) in script {
             tries.all.push(RecordedTry {
@@ -210,7 +248,19 @@ mod tests {
                 writes: writes.iter().map(|key| (*key, Vec::new())).collect(),
             });
         }
-        tries.check()
+        tries
+    }
+
+    #[test]
+    fn a_power_failure_may_take_back_the_change_of_one_key_and_no_other() {
+        use TryOutcome::Committed;
+        let both: &[_] = &[(0, 0), (1, 0)];
+        let stale_read = (4, Committed(5), both, &[][..]);
+        let single = played(&[(1, Committed(3), &both[..1], &[0]), stale_read]);
+        assert!(single.check().is_err());
+        assert_eq!(single.without_single_changes().check(), Ok(()));
+        let transfer = played(&[(1, Committed(3), both, &[0, 1]), stale_read]);
+        assert!(transfer.without_single_changes().check().is_err());
     }
 
     #[test]

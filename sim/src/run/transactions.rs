@@ -67,17 +67,21 @@ impl Run {
                 TryOutcome::Unknown => self.report.tries[2] += 1,
             }
         }
-        // An accepted loss can tear a transaction.
         let state = inspect::recorded(&self.world);
-        if self.report.gave_up || state.is_some_and(|state| state.losses().iter().next().is_some())
-        {
+        let has_losses = state.is_some_and(|state| state.losses().iter().next().is_some());
+        // A power failure tears no transaction. Any other accepted loss can.
+        if self.report.gave_up || (has_losses && self.power.is_none()) {
             return;
         }
+        let verdict = match has_losses {
+            true => tries.without_single_changes().check(),
+            false => tries.check(),
+        };
         let failure = self
             .world
             .teller(self.clients[0])
             .and_then(|one| one.failure.clone());
-        if let Err(why) = tries.check() {
+        if let Err(why) = verdict {
             self.find(&format!("transactions: {why}"));
         } else if let Some(error) =
             failure.filter(|_| self.report.findings.is_empty() && self.may_audit())
