@@ -296,6 +296,8 @@ pub enum Command {
         /// The requesting client.
         by: Principal,
     },
+    /// Drops the tables that have these names, and promises the names to other tables.
+    ReplaceTables(Vec<(TableId, String)>),
 }
 
 impl Command {
@@ -317,6 +319,7 @@ impl Command {
             | Self::Balanced
             | Self::SetIndex { .. }
             | Self::MergeTablets { .. } => ProtocolVersion::V13,
+            Self::ReplaceTables(_) => ProtocolVersion::V14,
             _ => ProtocolVersion::V12,
         }
     }

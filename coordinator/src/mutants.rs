@@ -124,6 +124,8 @@ planted::mutants! {
     MERGE_LATE = "merge-late",
     /// Rescue: takes a move that was copying for one that has not ended.
     RESCUE_DOUBTS_NO_MOVE = "rescue-doubts-no-move",
+    /// Coordinator: a table gets its name while masters still serve the table that it replaces.
+    REPLACE_BEFORE_DROP = "replace-before-drop",
     /// Leader: tells both masters of a move's end at once.
     END_TO_BOTH_AT_ONCE = "end-to-both-at-once",
     /// Leader: lets a try go by an estimate although an earlier one has failed.

@@ -155,6 +155,7 @@ pub fn is_slow(request: &Request) -> bool {
                 | Request::AcceptLoss(_)
                 | Request::Block { .. }
                 | Request::SetQuota { .. }
+                | Request::ReplaceTables(_)
         )
         // The leader first checks whether the directory's previous server still runs.
         || matches!(request, Request::Enlist(enlist) if enlist.replaces.is_some())

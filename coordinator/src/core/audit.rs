@@ -73,10 +73,9 @@ fn act(request: &Request, state: &State) -> Option<String> {
         } => index(name, by.as_ref(), &named(*table, state)),
         Request::DropTable { name, .. } => format!("drop table {name}"),
         Request::RenameTables(names) if names.is_empty() => "take or restore a snapshot".to_owned(),
-        Request::RenameTables(names) => {
-            let each = names.iter().take(MAX_RENAMED);
-            let each = each.map(|(table, name)| format!("{} to {name}", named(*table, state)));
-            format!("rename {}", each.collect::<Vec<_>>().join(", "))
+        Request::RenameTables(names) => renames(names, state),
+        Request::ReplaceTables(names) => {
+            renames(names, state) + ", and drop the tables that have those names"
         }
         Request::AcceptLoss(accepted) => {
             let (master, loss) = (accepted.master, &accepted.loss);
@@ -132,6 +131,12 @@ fn access(change: &AccessChange, state: &State) -> String {
         .map_or("every client".to_owned(), |user| format!("client {user}"));
     let place = table.map_or("all tables".to_owned(), |id| named(id, state));
     format!("{verb} {} {to} {who} on {place}", change.rights)
+}
+
+fn renames(names: &[(TableId, String)], state: &State) -> String {
+    let each = names.iter().take(MAX_RENAMED);
+    let each = each.map(|(table, name)| format!("{} to {name}", named(*table, state)));
+    format!("rename {}", each.collect::<Vec<_>>().join(", "))
 }
 
 fn named(id: TableId, state: &State) -> String {

@@ -107,6 +107,7 @@ impl Coordinator {
             }
             Request::RecordEpoch { .. }
             | Request::RenameTables(_)
+            | Request::ReplaceTables(_)
             | Request::SetDomain { .. }
             | Request::BeginMove { .. }
             | Request::SetDraining { .. }
@@ -169,6 +170,7 @@ impl Coordinator {
                 by: Principal { user, once },
             },
             Request::RenameTables(names) => Command::RenameTables(names),
+            Request::ReplaceTables(names) => Command::ReplaceTables(names),
             Request::SetDomain { server, name } => Command::SetDomain { server, name },
             Request::BeginMove { ranges, from, to } => Command::BeginMove { ranges, from, to },
             Request::SetDraining { server, drains } => Command::SetDraining { server, drains },
@@ -464,7 +466,7 @@ fn fits(request: &Request) -> Result<(), Refused> {
         Request::SetIndex { name, by, .. } => {
             check_index(name, by.as_ref()).map_err(Refused::Index)
         }
-        Request::RenameTables(names) => check_renames(names),
+        Request::RenameTables(names) | Request::ReplaceTables(names) => check_renames(names),
         Request::BeginMove { ranges, .. } => check_ranges(ranges),
         Request::SetDomain { name, .. } => Domain::check_name(name).map_err(Refused::Invalid),
         Request::Block { who, .. } => check_name(who.name()),

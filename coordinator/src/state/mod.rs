@@ -16,6 +16,7 @@ mod losses;
 mod merges;
 mod moves;
 mod recoveries;
+mod replacing;
 mod servers;
 mod tables;
 mod version;
@@ -164,6 +165,7 @@ impl State {
             Command::Block { who, blocked } => self.block(who, *blocked),
             Command::SetQuota { table, bytes } => self.set_quota(*table, *bytes),
             Command::RenameTables(names) => self.rename_tables(names),
+            Command::ReplaceTables(names) => self.replace_tables(names),
             Command::SetDomain { server, name } => self.set_domain(*server, name),
             Command::BeginMove { ranges, from, to } => self.begin_move(ranges, *from, *to),
             Command::EndMove { id, outcome } => self.end_move(*id, outcome),

@@ -4,7 +4,7 @@
 //! 1. A table's tablets, in order, run from the first hash to the last without gap or overlap.
 //! 2. A name belongs to one table until that table is gone or renamed.
 //! 3. A table is gone when each of its owners has confirmed the drop or is fenced: before that,
-//!    one of them might still answer reads.
+//!    one of them might still answer reads. Tables that are replaced go together.
 //! 4. A tablet that was given to a master is never given to another without its log: the master
 //!    may have taken it and acknowledged writes although it could not say so.
 //! 5. A takeover that recovery set stays as long as its owner has the tablet: what was replayed
@@ -52,6 +52,11 @@ impl TableRecord {
         self.table.tablets.iter().any(is_lost)
     }
 
+    /// It is being dropped, and no owner serves it any more.
+    pub(super) fn is_released(&self) -> bool {
+        self.dropping.as_ref().is_some_and(BTreeSet::is_empty)
+    }
+
     fn map_bytes(&self) -> usize {
         TABLE_BYTES + self.table.name.len() + self.table.tablets.len() * TABLET_BYTES
     }
@@ -92,6 +97,9 @@ pub struct Tables {
     unsettled: BTreeSet<TableId>,
     /// The number of tablets by owner and state; never 0.
     counts: BTreeMap<(ServerId, TabletState), usize>,
+    /// The names that are promised, each with the table that gets it. See [`State::to_bytes`].
+    #[serde(skip)]
+    pub(super) successors: BTreeMap<String, TableId>,
 }
 
 impl Tables {
@@ -112,11 +120,17 @@ impl Tables {
         self.by_id.get(self.names.get(name)?)
     }
 
-    /// Whether a table of this name is being dropped.
+    /// Whether this name waits for a drop: its table is being dropped, or it is promised to a table.
     #[must_use]
     pub fn is_dropping(&self, name: &str) -> bool {
         let record = self.by_name(name);
-        record.is_some_and(|record| record.dropping.is_some())
+        record.is_some_and(|record| record.dropping.is_some()) || self.successors.contains_key(name)
+    }
+
+    /// The table with this id, unless it is being dropped.
+    pub(super) fn kept(&self, table: TableId) -> Result<&TableRecord, Refused> {
+        let record = self.by_id(table).filter(|one| one.dropping.is_none());
+        record.ok_or(Refused::NoSuchTable)
     }
 
     /// All, by id.
@@ -298,13 +312,37 @@ impl Tables {
         if !waiting.is_empty() {
             return false;
         }
+        if self.successors.contains_key(&record.table.name) {
+            return self.finish_replacing();
+        }
+        self.remove(table);
+        true
+    }
+
+    pub(super) fn remove(&mut self, table: TableId) {
         self.set_tablets(table, Vec::new());
         if let Some(gone) = self.by_id.remove(&table) {
             self.names.remove(&gone.table.name);
             self.by_change.remove(&gone.changed);
             self.removed = gone.changed;
         }
-        true
+    }
+
+    /// Gives tables names that are free, or that others of them give up.
+    pub(super) fn rename(&mut self, names: &[(TableId, String)]) {
+        let mut renamed = Vec::new();
+        for (table, name) in names {
+            let record = self.by_id.get_mut(table);
+            if let Some(record) = record.filter(|record| record.table.name != *name) {
+                self.names.remove(&record.table.name);
+                record.table.name.clone_from(name);
+                renamed.push((*table, name));
+            }
+        }
+        for (table, name) in renamed {
+            self.names.insert(name.clone(), table);
+            self.note_change(table);
+        }
     }
 }
 
@@ -351,6 +389,7 @@ impl State {
         if !is_table_name(name) {
             return Err(Refused::TableName);
         }
+        self.tables.check_not_promised(name)?;
         self.administers(by, None, "make tables")?;
         let owners = self.least_loaded_masters();
         if owners.is_empty() {
@@ -428,14 +467,21 @@ impl State {
         let found = self.tables.names.get(name).copied();
         let table = found.ok_or(Refused::NoSuchTable)?;
         self.administers(by, Some(table), "drop that table")?;
-        let Some(record) = self.tables.by_id.get_mut(&table) else {
-            return Err(Refused::NoSuchTable);
-        };
-        if record.dropping.is_some() {
-            return Ok(Applied::Table(table));
+        if !self.tables.is_dropping(name) {
+            self.tables.check_not_successor(table)?;
+            self.moves.drop_table(table)?;
+            self.begin_drop(table);
+            self.map_changed();
         }
+        Ok(Applied::Table(table))
+    }
+
+    /// Makes the owners of a table owe its drop. The caller has ended its moves.
+    pub(super) fn begin_drop(&mut self, table: TableId) {
+        let Some(record) = self.tables.by_id.get_mut(&table) else {
+            return;
+        };
         let waiting: BTreeSet<_> = record.table.tablets.iter().map(|one| one.owner).collect();
-        self.moves.drop_table(table)?;
         record.dropping = Some(waiting.clone());
         let dropping = |tablet: &mut Tablet| tablet.state = TabletState::Dropping;
         self.tables.edit([table].into(), dropping);
@@ -445,32 +491,21 @@ impl State {
             }
             self.settle_recovery(owner);
         }
-        self.map_changed();
-        Ok(Applied::Table(table))
     }
 
     pub(super) fn rename_tables(&mut self, names: &[(TableId, String)]) -> CommandOutcome {
         check_renames(names)?;
         let tables = &mut self.tables;
-        let mut changes = Vec::new();
         for (table, name) in names {
-            let record = tables.by_id(*table).filter(|one| one.dropping.is_none());
-            let old = &record.ok_or(Refused::NoSuchTable)?.table.name;
+            tables.kept(*table)?;
             let stays = |holder: &TableId| names.iter().all(|(renamed, _)| renamed != holder);
             if tables.names.get(name).is_some_and(stays) {
                 return Err(Refused::Invalid(format!("table {name} exists")));
             }
-            changes.extend((old != name).then(|| (*table, old.clone(), name)));
+            tables.check_not_successor(*table)?;
+            tables.check_not_promised(name)?;
         }
-        for (_, old, _) in &changes {
-            tables.names.remove(old);
-        }
-        for (table, _, name) in changes {
-            tables.names.insert(name.clone(), table);
-            let record = tables.by_id.entry(table);
-            record.and_modify(|record| record.table.name.clone_from(name));
-            tables.note_change(table);
-        }
+        tables.rename(names);
         Ok(Applied::Done)
     }
 

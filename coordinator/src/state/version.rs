@@ -5,7 +5,8 @@
 //! 2. No living server is older than the cluster version (SAFETY 40).
 //! 3. A snapshot at version 12 is the state in postcard, which begins with 0 or 1. Later ones begin
 //!    with their version, so a build can tell that it is too old before it reads on. The named
-//!    domains, the moves and the indexes follow the state, if there are any.
+//!    domains, the moves and the indexes follow the state, if there are any. The tables that wait
+//!    to replace others come last, if there are any.
 
 use std::collections::BTreeMap;
 
@@ -32,6 +33,9 @@ impl State {
             return postcards::encode(self);
         }
         let later = (&self.domains, &self.moves, &self.indexes);
+        if !self.tables.successors.is_empty() {
+            return postcards::encode(&(self.version, self, later, &self.tables.successors));
+        }
         match later == (&BTreeMap::new(), &Moves::default(), &Indexes::default()) {
             true => postcards::encode(&(self.version, self)),
             false => postcards::encode(&(self.version, self, later)),
@@ -50,11 +54,14 @@ impl State {
         if version > newest {
             return Err(Malformed(format!("it is of cluster version {version}")));
         }
-        let (state, rest) = postcards::decode_front(rest)?;
-        let (domains, moves, indexes) = match rest {
-            [] => Default::default(),
-            _ => postcards::decode(rest)?,
+        let (mut state, rest) = postcards::decode_front::<Self>(rest)?;
+        let ((domains, moves, indexes), rest) = match rest {
+            [] => (Default::default(), rest),
+            _ => postcards::decode_front(rest)?,
         };
+        if !rest.is_empty() {
+            state.tables.successors = postcards::decode(rest)?;
+        }
         Ok(Self {
             version,
             domains,

@@ -7,6 +7,7 @@ mod merges;
 mod properties;
 mod recoveries;
 mod renames;
+mod replacing;
 mod rights;
 mod tries;
 

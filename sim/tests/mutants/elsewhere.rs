@@ -9,6 +9,10 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         "client/src/session/commits.rs: a client seldom dies between two decisions",
     ),
     (
+        coordinator::REPLACE_BEFORE_DROP,
+        "coordinator/tests/apply/replacing.rs: seeds replace no tables",
+    ),
+    (
         server::BELIEVE_EARLY_VOTES,
         "server/src/core/resolver.rs: a master seldom dies between its vote and the next append",
     ),

@@ -63,7 +63,7 @@ pub enum Answer {
     },
     /// To `CreateTable`.
     Table(MappedTable),
-    /// To `DropTable`.
+    /// To `DropTable`, and to `ReplaceTables` if that has waited for a drop; otherwise it gets `Noted`.
     Dropped,
     /// To `Map`: `None` when the asker has the newest.
     Map(Option<TabletMap>),

@@ -12,7 +12,7 @@ use crate::lease::ClientLease;
 use crate::order::TabletGrant;
 use crate::version::ProtocolVersion;
 
-/// Tables that one request renames.
+/// Tables that one request renames or replaces.
 pub const MAX_RENAMED: usize = 512;
 
 /// Makes a request run once however often it is sent, by the results that are kept with the
@@ -195,6 +195,10 @@ pub enum Request {
     },
     /// All indexes.
     Indexes,
+    /// Give tables these names, and drop the tables that have them, all at once or not at all. The
+    /// names pass on when every owner of the old tables has confirmed the drop, and then the request
+    /// is answered. At most [`MAX_RENAMED`].
+    ReplaceTables(Vec<(TableId, String)>),
 }
 
 impl Request {
@@ -215,6 +219,7 @@ impl Request {
             | Self::SetIndex { .. }
             | Self::Indexes
             | Self::RenameTables(_) => ProtocolVersion::V13,
+            Self::ReplaceTables(_) => ProtocolVersion::V14,
             _ => ProtocolVersion::V12,
         }
     }
@@ -242,6 +247,7 @@ impl Request {
             | Self::Block { .. }
             | Self::SetQuota { .. }
             | Self::RenameTables(_)
+            | Self::ReplaceTables(_)
             | Self::BeginMove { .. }
             | Self::SetDraining { .. }
             | Self::SetBalancing(_)
