@@ -130,4 +130,6 @@ planted::mutants! {
     END_TO_BOTH_AT_ONCE = "end-to-both-at-once",
     /// Leader: lets a try go by an estimate although an earlier one has failed.
     ESTIMATE_AGAIN = "estimate-again",
+    /// Leader: keeps the slack of balancing as it is, however moves go to and fro.
+    SLACK_NEVER_WIDENS = "slack-never-widens",
 }

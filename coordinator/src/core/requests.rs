@@ -255,6 +255,7 @@ impl Coordinator {
             watch.heartbeat = Some(report);
             watch.version = Some(version);
             self.claim_is_refused(server);
+            self.note_fresh_report(server);
         }
         if ready {
             self.leader.reported.entry(server).or_default().ready = true;

@@ -4,7 +4,7 @@
 //! 1. A master's *share* is the same part of its capacity for all that stay. That leaves the most room
 //!    for a recovery.
 //! 2. A move brings a master that is uneven nearer to its share, and makes no other uneven. So no byte
-//!    goes back.
+//!    goes back, if sources give what they are asked for. `settling/` is for those that cannot.
 
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::MasterStats;
@@ -69,6 +69,8 @@ pub(super) struct Shares<'a> {
     live: u128,
     capacity: u128,
     least_slack: u64,
+    /// How often the slack is half as wide again.
+    widenings: u32,
     /// How far reports may be apart only because they are not of one instant.
     skew: u64,
 }
@@ -83,9 +85,14 @@ impl<'a> Shares<'a> {
             live: masters.iter().map(|one| u128::from(one.stats.live)).sum(),
             capacity: staying().map(|one| u128::from(one.capacity())).sum(),
             least_slack: EVEN_BY_BYTES.min(segment_size.into()),
+            widenings: 0,
             // A master that fills alone is uneven, and no skew.
             skew: changes.iter().rev().nth(1).copied().unwrap_or(0),
         }
+    }
+
+    pub(super) fn widened(self, widenings: u32) -> Self {
+        Self { widenings, ..self }
     }
 
     pub(super) fn staying(&self) -> impl Iterator<Item = &'a MasterFill> + use<'a> {
@@ -97,7 +104,11 @@ impl<'a> Shares<'a> {
     }
 
     /// How far a master may be from its share.
-    fn slack(&self, one: &MasterFill) -> u64 {
+    pub(super) fn slack(&self, one: &MasterFill) -> u64 {
+        (0..self.widenings).fold(self.usual_slack(one), |slack, _| slack + slack / 2)
+    }
+
+    fn usual_slack(&self, one: &MasterFill) -> u64 {
         self.least_slack.max(self.share(one) / EVEN_BY_SHARE)
     }
 
@@ -126,27 +137,33 @@ impl<'a> Shares<'a> {
     /// The next move. Unless `balances` is set, it only drains.
     ///
     /// # Errors
-    /// If the masters are uneven, and no move has room.
+    /// If a move is due, and no master can take it.
     pub(super) fn next_move(&self, balances: bool) -> Result<Option<WantedMove>, String> {
         match self
             .masters
             .iter()
             .find(|one| one.drains && one.has_tablets)
         {
-            Some(source) => Ok(self.drain(source)),
+            Some(source) => self.drain(source).map(Some),
             None if balances => self.even_out(),
             None => Ok(None),
         }
     }
 
-    fn drain(&self, source: &MasterFill) -> Option<WantedMove> {
-        let target = self
-            .staying()
-            .max_by_key(|one| (!one.has_failed, self.lack(one), one.stats.room))?;
-        let (lack, more) = (self.lack(target), self.slack(target) / 2);
+    fn drain(&self, source: &MasterFill) -> Result<WantedMove, String> {
+        let rank = |one: &&MasterFill| (!one.has_failed, self.lack(one), one.stats.room);
+        let Some(target) = self.staying().max_by_key(rank) else {
+            return Err(format!(
+                "no other master is ready for the tablets of server {0}: add a server, or run \
+                 `ramkeep undrain {0}`",
+                source.server
+            ));
+        };
+        let lack = self.lack(target);
+        let more = self.usual_slack(target) / 2;
         let takes_all = source.stats.live <= lack + more;
         let bytes = if takes_all { u64::MAX } else { lack.max(more) };
-        Some(WantedMove::new(source, target, bytes))
+        Ok(WantedMove::new(source, target, bytes))
     }
 
     fn even_out(&self) -> Result<Option<WantedMove>, String> {
@@ -164,7 +181,7 @@ impl<'a> Shares<'a> {
             return Ok(None);
         }
         // The others may not have swept a dropped table yet, and their bytes are no excess.
-        let empties = |one: &&MasterFill| one.shrinks && one.change > self.slack(one);
+        let empties = |one: &&MasterFill| one.shrinks && one.change > self.usual_slack(one);
         if let Some(one) = self.staying().find(empties) {
             return Err(format!("server {} is freeing memory", one.server));
         }
@@ -174,7 +191,7 @@ impl<'a> Shares<'a> {
         if source.stats.room < source.capacity() / NEARLY_FULL {
             bytes = bytes.min(source.capacity() / NEARLY_FULL);
         }
-        if target.fits() < bytes.min(self.slack(target) / 2) {
+        if target.fits() < bytes.min(self.usual_slack(target) / 2) {
             return Err("no master has room for a move: add a server".to_owned());
         }
         Ok(Some(WantedMove::new(
@@ -291,6 +308,16 @@ pub(super) mod tests {
                 .unwrap_err()
                 .contains("add a server")
         );
+    }
+
+    #[test]
+    fn a_drain_without_another_master_says_so() {
+        let alone = MasterFill {
+            drains: true,
+            ..master(7, GIB, GIB / 2)
+        };
+        let why = shares(&[alone]).next_move(false).unwrap_err();
+        assert!(why.contains("`ramkeep undrain 7`"), "{why}");
     }
 
     proptest! {

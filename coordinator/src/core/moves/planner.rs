@@ -16,6 +16,7 @@ use ramkeep_wire::{ListVersion, Micros, MoveId, ProtocolVersion, ServerId};
 use super::by_bytes::{MasterFill, Shares, WantedMove};
 use super::by_load::Traffic;
 use super::merging::MergeRound;
+use super::settling::Settling;
 use crate::command::{Command, CommandOutcome};
 use crate::core::{Coordinator, Origin};
 use crate::limits::{COUNT_HEARTBEATS, MOVE_AGAIN, MOVE_AGAIN_LAST, PLAN_HEARTBEATS};
@@ -32,6 +33,8 @@ pub(super) struct Planner {
     lagging: Option<String>,
     /// The live bytes of each master at the last look, unless a move has ended since.
     live: BTreeMap<ServerId, u64>,
+    /// The masters of the last move that have not reported since its end.
+    awaited: Vec<ServerId>,
     /// The move whose ranges were asked for.
     wanted: Option<WantedMove>,
     /// Whether the last move that was wanted is for load.
@@ -39,6 +42,7 @@ pub(super) struct Planner {
     cut: Cut,
     failure: Option<Failure>,
     traffic: Traffic,
+    settling: Settling,
     pub(super) merging: MergeRound,
 }
 
@@ -91,6 +95,8 @@ impl Coordinator {
     /// A move is closed, whoever has begun it.
     pub(super) fn move_closed(&mut self, id: MoveId) {
         let report = self.state.moves().reports().find(|one| one.what.id == id);
+        let masters = report.iter().flat_map(|one| [one.what.from, one.what.to]);
+        self.leader.moves.planner.awaited = masters.collect();
         match report.and_then(|one| one.why.clone()) {
             Some(why) => self.plan_failed(format!("move {id} was aborted: {why}")),
             None => self.leader.moves.planner.failure = None,
@@ -101,7 +107,14 @@ impl Coordinator {
         planner.live.clear();
     }
 
+    /// A server's heartbeat has come.
+    pub(in crate::core) fn note_fresh_report(&mut self, server: ServerId) {
+        let awaited = &mut self.leader.moves.planner.awaited;
+        awaited.retain(|one| *one != server);
+    }
+
     fn plan_failed(&mut self, why: String) {
+        self.leader.moves.planner.settling.cancel();
         let Planner { list, failure, .. } = &mut self.leader.moves.planner;
         let list = *list;
         let repeated = failure.as_ref().filter(|last| last.until.1 == list);
@@ -124,15 +137,22 @@ impl Coordinator {
             self.fills(),
             self.coordinator_without(self.leader.moves.planner.slot),
         );
+        let segment_size = self.segment_size();
         let planner = &mut self.leader.moves.planner;
         (planner.slot, planner.lagging) = (self.consensus.node().decided(), lagging);
         planner.list = self.state.list_version();
         let Ok(fills) = fills else { return };
+        if fills
+            .iter()
+            .any(|one| planner.awaited.contains(&one.server))
+        {
+            return;
+        }
         planner.live = fills
             .iter()
             .map(|one| (one.server, one.stats.live))
             .collect();
-        let shares = self.shares(&fills);
+        let shares = planner.settling.look(&fills, segment_size);
         match shares.next_move(self.state.moves().is_balancing()) {
             Ok(Some(wanted)) => self.ask_for_bytes(wanted),
             Ok(None) if self.state.moves().is_balancing() => self.tend_even_masters(&shares),
@@ -201,10 +221,12 @@ impl Coordinator {
     }
 
     fn shares<'a>(&self, fills: &'a [MasterFill]) -> Shares<'a> {
-        Shares::of(
-            fills,
-            self.state.settings().map_or(0, |all| all.segment_size),
-        )
+        let settling = &self.leader.moves.planner.settling;
+        settling.shares(fills, self.segment_size())
+    }
+
+    fn segment_size(&self) -> u32 {
+        self.state.settings().map_or(0, |all| all.segment_size)
     }
 
     /// The ready masters, or why they cannot be compared.
@@ -242,7 +264,7 @@ impl Coordinator {
     pub(in crate::core) fn offered(&mut self, server: ServerId, ranges: Vec<TabletGrant>) {
         let planner = &mut self.leader.moves.planner;
         let wanted = planner.wanted.take_if(|one| one.from == server);
-        let Some(WantedMove { from, to, .. }) = wanted else {
+        let Some(wanted @ WantedMove { from, to, .. }) = wanted else {
             return;
         };
         if crate::state::check_ranges(&ranges).is_err() {
@@ -256,6 +278,7 @@ impl Coordinator {
             };
             return self.plan_failed(format!("server {from} {lack}"));
         }
+        planner.settling.begin(wanted, planner.is_for_load);
         // The end of the move brings the next look forward.
         planner.next_look = self.now + MOVE_AGAIN;
         self.propose(
@@ -270,6 +293,7 @@ impl Coordinator {
         let was_split = std::mem::take(&mut planner.cut) == Cut::Anywhere;
         match outcome {
             Err(_) if is_limit && was_split && !planner.is_for_load => {
+                planner.settling.cancel();
                 (planner.cut, planner.next_look) = (Cut::BetweenTablets, self.now);
                 self.dirty = true;
             }
