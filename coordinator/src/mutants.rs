@@ -130,6 +130,8 @@ planted::mutants! {
     END_TO_BOTH_AT_ONCE = "end-to-both-at-once",
     /// Leader: lets a try go by an estimate although an earlier one has failed.
     ESTIMATE_AGAIN = "estimate-again",
+    /// Leader: counts the room of a draining server as room for a recovery.
+    DRAINING_IS_ROOM = "draining-is-room",
     /// Leader: keeps the slack of balancing as it is, however moves go to and fro.
     SLACK_NEVER_WIDENS = "slack-never-widens",
 }

@@ -137,10 +137,11 @@ impl RecoveryProgress {
         if known.is_some() && is_exact && free < takes {
             let why = format!(
                 "its tablets take {} of memory, and {} masters have room for {}: \
-                 another server is needed",
+                 another server is needed{}",
                 size(takes),
                 candidates.len(),
-                size(free)
+                size(free),
+                view.memory_advice(&view.state.takers())
             );
             return self.stop(view.now, master, why);
         }

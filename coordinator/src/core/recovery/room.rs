@@ -1,5 +1,9 @@
 //! The free memory and frames of living servers, and the cluster's shortages: now, or if a server
 //! died.
+//!
+//! # Invariants
+//! 1. Only room that a recovery would use counts. That of a draining server does not, unless too
+//!    few others are left (SAFETY 76).
 
 use std::cmp::Reverse;
 
@@ -7,6 +11,7 @@ use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{BackupStats, MasterStats, Shortage, ShortageKind};
 
 use super::view::RecoveryView;
+use crate::mutants;
 
 /// Room that is not known counts as this much.
 const PLENTY: u64 = 1 << 40;
@@ -38,7 +43,8 @@ fn placeable(free: &[u64], copies: u64) -> u64 {
     fits
 }
 
-/// Computes the size and the description of the shortage that a master's death would cause.
+/// Computes the size and the description of the shortage that a master's death would cause. The
+/// list has the masters that would recover it.
 type DeathImpact<'v> =
     fn(&RecoveryView<'v>, ServerId, MasterStats, &[ServerId]) -> Option<(u64, String)>;
 
@@ -56,26 +62,73 @@ impl<'v> RecoveryView<'v> {
         self.watches.get(&server)?.heartbeat.as_ref()?.backup
     }
 
-    /// The free frames of each living backup that is not in `except`.
-    fn free_frames_but(&self, except: &[ServerId]) -> Vec<u64> {
-        self.frames_but(except, |stats| stats.frames.saturating_sub(stats.used))
+    fn drains(&self, server: ServerId) -> bool {
+        self.state.moves().draining().contains(&server) && !mutants::DRAINING_IS_ROOM.is_planted()
     }
 
-    /// The frames that `of` counts for each living backup that is not in `except`.
-    fn frames_but(&self, except: &[ServerId], of: impl Fn(BackupStats) -> u32) -> Vec<u64> {
-        let others = self
-            .backups
-            .keys()
-            .filter(|server| !except.contains(server));
+    /// Those of `servers` that do not drain, if they are `enough`, or else all.
+    fn staying(&self, mut servers: Vec<ServerId>, enough: u64) -> Vec<ServerId> {
+        let stays = |server: &ServerId| !self.drains(*server);
+        if servers.iter().copied().filter(stays).count() as u64 >= enough {
+            servers.retain(stays);
+        }
+        servers
+    }
+
+    fn backups_but(&self, except: &[ServerId]) -> Vec<ServerId> {
+        let living = self.backups.keys().copied();
+        living.filter(|server| !except.contains(server)).collect()
+    }
+
+    /// The backups that one master uses. `except` has that master, and any that has died.
+    fn usable_backups(&self, except: &[ServerId]) -> Vec<ServerId> {
+        self.staying(self.backups_but(except), self.shape().1)
+    }
+
+    /// The backups that some master uses, without the `dead`.
+    fn shared_backups(&self, dead: &[ServerId]) -> Vec<ServerId> {
+        self.staying(self.backups_but(dead), self.shape().1 + 1)
+    }
+
+    /// The frames that `of` counts for each of `backups`.
+    fn frames_of(&self, backups: &[ServerId], of: impl Fn(BackupStats) -> u32) -> Vec<u64> {
         let frames = |server| self.backup_stats(server).map(|stats| u64::from(of(stats)));
-        others
-            .map(|server| frames(*server).unwrap_or(PLENTY))
-            .collect()
+        let each = backups.iter().map(|one| frames(*one).unwrap_or(PLENTY));
+        each.collect()
     }
 
-    /// Frames that are free, as far as is known.
+    fn free_frames_of(&self, backups: &[ServerId]) -> Vec<u64> {
+        self.frames_of(backups, |stats| stats.frames.saturating_sub(stats.used))
+    }
+
+    /// Frames that are free and usable, as far as is known.
     pub(super) fn free_frames(&self) -> u64 {
-        self.free_frames_but(&[]).iter().sum()
+        self.free_frames_of(&self.shared_backups(&[])).iter().sum()
+    }
+
+    /// The end of a text about too little room, if a draining server has room that is not `used`.
+    fn undrain_advice(&self, has_room: impl Fn(ServerId) -> bool, used: &[ServerId]) -> String {
+        let mut draining = self.state.moves().draining().iter();
+        let idle = draining.find(|one| has_room(**one) && !used.contains(one));
+        idle.map_or_else(String::new, |server| {
+            format!(
+                "; server {server} drains, so its room counts only after `ramkeep undrain {server}`"
+            )
+        })
+    }
+
+    /// That advice for memory.
+    pub(super) fn memory_advice(&self, used: &[ServerId]) -> String {
+        self.undrain_advice(|one| self.room(one).is_some_and(|room| room > 0), used)
+    }
+
+    /// That advice for frames.
+    fn frames_advice(&self, used: &[ServerId]) -> String {
+        let has_frames = |one| {
+            self.backup_stats(one)
+                .is_some_and(|all| all.used < all.frames)
+        };
+        self.undrain_advice(has_frames, used)
     }
 
     /// Bytes of a segment, and copies of each.
@@ -96,18 +149,23 @@ impl<'v> RecoveryView<'v> {
 
     /// Bytes that a master can still replicate to other backups.
     pub(super) fn placeable_bytes(&self, master: ServerId) -> u64 {
+        self.bytes_placeable_on(&self.usable_backups(&[master]))
+    }
+
+    fn bytes_placeable_on(&self, backups: &[ServerId]) -> u64 {
         let (segment, copies) = self.shape();
         match copies {
             0 => u64::MAX,
-            copies => placeable(&self.free_frames_but(&[master]), copies).saturating_mul(segment),
+            copies => placeable(&self.free_frames_of(backups), copies).saturating_mul(segment),
         }
     }
 
     /// The shortage of backups or frames that blocks a master's own log, if any.
     pub(super) fn lacks_backups(&self, by: ServerId) -> Option<Shortage> {
         let (_, copies) = self.shape();
+        let backups = self.usable_backups(&[by]);
         // Only replays may use the frames that are reserved for recoveries.
-        let others = self.frames_but(&[by], |stats| {
+        let others = self.frames_of(&backups, |stats| {
             stats.frames.saturating_sub(stats.used + stats.kept)
         });
         let with_frames = others.iter().filter(|free| **free > 0).count() as u64;
@@ -125,7 +183,8 @@ impl<'v> RecoveryView<'v> {
                  (frames reserved for recoveries do not count): start another server, or restart \
                  one with more --frames or with more free space in its --data directory"
             );
-            (ShortageKind::Frames, text)
+            let advice = self.frames_advice(&[&backups[..], &[by]].concat());
+            (ShortageKind::Frames, text + &advice)
         } else {
             return None;
         };
@@ -157,7 +216,7 @@ impl<'v> RecoveryView<'v> {
         ];
         for (kind, lacks) in kinds {
             let lacking = deaths.iter().filter_map(|(id, stats)| {
-                let (how_much, text) = lacks(self, *id, *stats, &masters)?;
+                let (how_much, text) = lacks(self, *id, *stats, &self.recovery_masters(*id))?;
                 Some((how_much, *id, text))
             });
             let lacking: Vec<_> = lacking.collect();
@@ -184,46 +243,48 @@ impl<'v> RecoveryView<'v> {
         all
     }
 
+    /// The masters among which the tablets of `dead` would be divided.
+    fn recovery_masters(&self, dead: ServerId) -> Vec<ServerId> {
+        let servers = self.state.servers().iter();
+        let ready = servers.filter(|(id, one)| *id != dead && one.is_ready_master());
+        self.staying(ready.map(|(id, _)| id).collect(), 1)
+    }
+
     /// The shortage of memory that this master's death would cause.
     fn memory_should_it_die(
         &self,
         master: ServerId,
         stats: MasterStats,
-        masters: &[ServerId],
+        others: &[ServerId],
     ) -> Option<(u64, String)> {
-        let recovery_masters = masters
-            .iter()
-            .filter(|recovery_master| **recovery_master != master);
-        let room: u64 = recovery_masters
-            .map(|recovery_master| self.room(*recovery_master).unwrap_or(PLENTY))
-            .sum();
-        let takes = stats.takes() + stats.takes() / 16;
-        (takes > room).then(|| {
-            let (lacking, takes, room) = (takes - room, size(takes), size(room));
-            let text =
-                format!("its data needs {takes} of memory, but the others have room for {room}");
-            (lacking, text + ": start another server")
-        })
+        let rooms = others.iter().map(|one| self.room(*one).unwrap_or(PLENTY));
+        let room: u64 = rooms.sum();
+        let takes = stats.takes() + stats.takes() / 16 + stats.unused;
+        let lacking = takes.checked_sub(room).filter(|lacking| *lacking > 0)?;
+        let text = format!(
+            "its data needs {} of memory, but the others have room for {}: start another server{}",
+            size(takes),
+            size(room),
+            self.memory_advice(&[others, &[master]].concat())
+        );
+        Some((lacking, text))
     }
 
-    /// The backups that a recovery master would have after this master's death.
-    fn backups_left(&self, master: ServerId, masters: &[ServerId]) -> u64 {
-        let recovery_masters = masters
-            .iter()
-            .filter(|recovery_master| **recovery_master != master);
-        let left = recovery_masters
-            .map(|recovery_master| self.free_frames_but(&[master, *recovery_master]).len() as u64);
-        left.max().unwrap_or(0)
+    /// The most backups that one of the `others` would have after this master's death.
+    fn backups_left(&self, master: ServerId, others: &[ServerId]) -> u64 {
+        let living = self.backups_but(&[master]).len();
+        let left = |one| living - usize::from(self.backups.contains_key(one));
+        others.iter().map(left).max().unwrap_or(0) as u64
     }
 
     fn backups_should_it_die(
         &self,
         master: ServerId,
         _: MasterStats,
-        masters: &[ServerId],
+        others: &[ServerId],
     ) -> Option<(u64, String)> {
         let (_, copies) = self.shape();
-        let left = self.backups_left(master, masters);
+        let left = self.backups_left(master, others);
         let lacking = copies.checked_sub(left).filter(|lacking| *lacking > 0)?;
         let text = format!(
             "the server that recovers its data needs {copies} other servers with backups, but \
@@ -232,26 +293,46 @@ impl<'v> RecoveryView<'v> {
         Some((lacking, text))
     }
 
+    /// Whether the `others` could copy so many bytes of a dead master. None is its own backup, and
+    /// none copies more than its memory takes. Too little memory is a shortage of its own.
+    fn could_copy(&self, dead: ServerId, bytes: u64, others: &[ServerId]) -> bool {
+        let room = |one: &ServerId| self.room(*one).unwrap_or(PLENTY);
+        let mut left = bytes.min(others.iter().map(room).sum());
+        others.iter().any(|one| {
+            let copied = self.bytes_placeable_on(&self.usable_backups(&[dead, *one]));
+            left = left.saturating_sub(room(one).min(copied));
+            left == 0
+        })
+    }
+
     fn frames_should_it_die(
         &self,
         master: ServerId,
         stats: MasterStats,
-        masters: &[ServerId],
+        others: &[ServerId],
     ) -> Option<(u64, String)> {
         let (segment, copies) = self.shape();
-        let free = self.free_frames_but(&[master]);
-        let segments = stats.live.div_ceil(segment) + 1;
+        if self.backups_left(master, others) < copies {
+            return None;
+        }
+        let backups = self.shared_backups(&[master]);
+        let free = self.free_frames_of(&backups);
+        let segments = (stats.live + stats.unused).div_ceil(segment) + 1;
         let held = self
             .backup_stats(master)
             .map_or(0, |stats| u64::from(stats.used));
         let needed = segments * copies + held;
-        let fits = placeable(&free, copies) >= segments && free.iter().sum::<u64>() >= needed;
-        if fits || self.backups_left(master, masters) < copies {
+        let lack = if placeable(&free, copies) < segments || free.iter().sum::<u64>() < needed {
+            format!("the other backups have only {free:?} free")
+        } else if !self.could_copy(master, segments * segment, others) {
+            "the servers with memory for it find too few on their backups".to_owned()
+        } else {
             return None;
-        }
+        };
+        let advice = self.frames_advice(&[&backups[..], &[master]].concat());
         let text = format!(
-            "its recovery needs {needed} frames, but the other backups have only {free:?} free: \
-             start another server, or restart one with more --frames"
+            "its recovery needs {needed} frames, but {lack}: start another server, or restart one \
+             with more --frames{advice}"
         );
         Some((needed, text))
     }
