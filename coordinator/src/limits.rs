@@ -120,6 +120,8 @@ pub const MOVE_AGAIN_LAST: Duration = Duration::from_secs(48);
 pub const MERGE_AGAIN: Duration = Duration::from_secs(60);
 /// Heartbeats between two counts of the masters' operations.
 pub const COUNT_HEARTBEATS: u32 = 10;
+/// Heartbeats between two counts of a master's copies, while nothing suggests a change.
+pub const COPIES_HEARTBEATS: u32 = 20;
 /// Heartbeats between two looks at the balance.
 pub const PLAN_HEARTBEATS: u32 = 2;
 /// Moves that are open at one time.

@@ -248,4 +248,6 @@ planted::mutants! {
     RANGE_BEFORE_DURABLE = "range-before-durable",
     /// Master: answers a range from an index that is still being built.
     RANGE_OF_UNBUILT = "range-of-unbuilt",
+    /// Master: counts each copy of a segment as one in another failure domain.
+    COUNT_COPIES_AS_DOMAINS = "count-copies-as-domains",
 }

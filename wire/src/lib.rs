@@ -14,6 +14,7 @@ pub mod certificate;
 pub mod checksum;
 pub mod clients;
 pub mod coordinator;
+pub mod copies;
 pub mod data;
 pub mod directory;
 pub mod disk;

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::certificate::{Certificate, CertificateKey};
 use crate::clients::EndedClients;
 use crate::coordinator::{BackupStats, ListChanges, MasterStats, ServerList};
+use crate::copies::CopyCount;
 use crate::hash::KeyHash;
 use crate::ids::{
     Ballot, ListVersion, LogPosition, MoveId, ReplicationEpoch, SegmentId, ServerId, TableId,
@@ -185,6 +186,8 @@ pub enum OrderCommand {
     Recall(MoveId),
     /// [`OrderCommand::Recover`] with the partition's size. The try then need not measure the log.
     RecoverEstimated(RecoveryOrder, Estimate),
+    /// Say where the copies of your log are. Nothing changes. In a cluster of version 14.
+    CountCopies,
 }
 
 /// An order.
@@ -264,6 +267,8 @@ pub enum OrderReply {
     },
     /// To `Recall`.
     Recalled(Recalled),
+    /// To `CountCopies`.
+    Copies(CopyCount),
 }
 
 /// What a crashed master last reported of its log: not more than a few hundred milliseconds before

@@ -171,6 +171,7 @@ fn is_question(request: &Request) -> bool {
             | Request::Counters
             | Request::PowerLosses
             | Request::Domains
+            | Request::Copies
             | Request::Moves
             | Request::Indexes
     )

@@ -115,6 +115,7 @@ fn act(request: &Request, state: &State) -> Option<String> {
         | Request::Status
         | Request::PowerLosses
         | Request::Domains
+        | Request::Copies
         | Request::SetDomain { .. }
         | Request::Counters => return None,
     })

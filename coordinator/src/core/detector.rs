@@ -14,6 +14,7 @@ use std::time::Duration;
 use ramkeep_wire::coordinator::{Heartbeat, SuspicionCounts};
 use ramkeep_wire::{ListVersion, Micros, ProtocolVersion};
 
+use super::copies::CopyWatch;
 use crate::limits::{
     CLOSED_CRASH_AFTER, GRACE_FADES, GRACE_PER_STALL, LEAST_GRACE, MIN_PROBES, MOST_GRACE,
     PROBE_CLOSED_EVERY, PROBE_EVERY, REPORT_SPACING,
@@ -53,6 +54,8 @@ pub(super) struct Liveness {
     pub(super) counts: SuspicionCounts,
     /// The last report.
     pub(super) heartbeat: Option<Heartbeat>,
+    /// Where its copies are.
+    pub(super) copies: CopyWatch,
     /// The newest version that it speaks, once it has reported.
     pub(super) version: Option<ProtocolVersion>,
     /// The newest server list that it is known to have.

@@ -45,6 +45,7 @@ impl Duty {
             | OrderCommand::Offer { .. }
             | OrderCommand::OfferHot { .. }
             | OrderCommand::Count
+            | OrderCommand::CountCopies
             | OrderCommand::Merge(_)
             | OrderCommand::Recall(_) => None,
             OrderCommand::TakeTablets(_) => Some(Self::Take),

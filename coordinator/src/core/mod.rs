@@ -16,6 +16,7 @@
 mod audit;
 mod backlog;
 mod claims;
+mod copies;
 mod damaged;
 mod decided;
 mod detector;

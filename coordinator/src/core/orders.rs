@@ -116,6 +116,9 @@ impl Coordinator {
                 self.offered(server, ranges);
             }
             (OrderCommand::Count, OrderReply::Counted(served)) => self.counted(server, served),
+            (OrderCommand::CountCopies, OrderReply::Copies(count)) => {
+                self.copies_counted(server, count);
+            }
             (OrderCommand::Merge(_), OrderReply::Merged { tablets, at }) => {
                 self.merged(server, tablets, at);
             }

@@ -85,6 +85,7 @@ impl Coordinator {
             Request::AcceptLoss(accepted) => self.accept_loss(token, accepted),
             Request::PowerLosses => self.reply(token, Answer::PowerLosses(self.power_losses())),
             Request::Domains => self.reply(token, Answer::Domains(self.state.domains())),
+            Request::Copies => self.reply(token, Answer::Copies(self.copies())),
             Request::Moves => self.reply(token, Answer::Moves(self.moves_report())),
             Request::Indexes => self.reply(token, Answer::Indexes(self.state.indexes().clone())),
             Request::HoldCrashes => {
@@ -256,6 +257,7 @@ impl Coordinator {
             watch.version = Some(version);
             self.claim_is_refused(server);
             self.note_fresh_report(server);
+            self.ask_for_copies(server);
         }
         if ready {
             self.leader.reported.entry(server).or_default().ready = true;

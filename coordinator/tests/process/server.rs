@@ -59,6 +59,7 @@ impl Session for Orders {
                 | OrderCommand::Offer { .. }
                 | OrderCommand::OfferHot { .. }
                 | OrderCommand::Count
+                | OrderCommand::CountCopies
                 | OrderCommand::Merge(_)
                 | OrderCommand::Recall(_) => OrderReply::NotReady,
             };

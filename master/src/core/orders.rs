@@ -44,6 +44,9 @@ impl Master {
             OrderCommand::Count => {
                 OrderReply::Counted(self.store.operations().map(|one| one.2).sum())
             }
+            OrderCommand::CountCopies => {
+                OrderReply::Copies(control.replication.count_copies(&control.list))
+            }
             OrderCommand::Merge(spans) => {
                 let (tablets, at) = self
                     .store

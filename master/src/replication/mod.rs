@@ -23,6 +23,7 @@
 
 mod acks;
 mod copyset;
+mod counting;
 mod damaged;
 mod healing;
 mod healing_state;

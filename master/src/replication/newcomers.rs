@@ -53,7 +53,7 @@ impl Replication {
         let is_busy = !self.lacking.is_empty() || self.is_recovering();
         match (!is_busy).then(|| self.next_for_a_newcomer(now)).flatten() {
             Some((id, from, to)) => {
-                self.lose(id, from);
+                self.relocate(id, from);
                 self.newcomers.copy = Some((id, to));
             }
             None => self.newcomers.next_look = now + LOOK_AGAIN,

@@ -18,6 +18,8 @@ const MAX_FREES: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct Orphans {
     left: BTreeMap<ServerId, BTreeSet<SegmentId>>,
+    /// The last of them that was complete when it was left, and its backup.
+    relocated: Option<(SegmentId, ServerId)>,
     /// Whether some replicas may have become ready to free.
     pub(super) due: bool,
 }
@@ -26,6 +28,18 @@ impl Orphans {
     /// A replica may have been left on a backup.
     pub(super) fn add(&mut self, server: ServerId, id: SegmentId) {
         self.left.entry(server).or_default().insert(id);
+        self.relocated.take_if(|one| *one == (id, server));
+    }
+
+    /// The replica that was just left on a backup is complete.
+    pub(super) fn relocates(&mut self, server: ServerId, id: SegmentId) {
+        self.relocated = Some((id, server));
+    }
+
+    /// The backup that still has a complete replica of a segment that is being relocated.
+    pub(super) fn relocated(&self, id: SegmentId) -> Option<ServerId> {
+        let (_, server) = self.relocated.filter(|(segment, _)| *segment == id)?;
+        self.left.get(&server)?.contains(&id).then_some(server)
     }
 
     pub(super) fn are_on(&self, server: ServerId) -> bool {

@@ -115,10 +115,19 @@ impl Replication {
                 if self.active.contains(&id) {
                     self.back_off(now);
                 }
-                self.lose(id, from);
+                self.relocate(id, from);
             }
             None if is_busy && self.is_healing() => {}
             None => self.spreading.next_look = now + LOOK_AGAIN,
+        }
+    }
+
+    /// Abandons a replica for one on a better backup. A closed one stays a copy until it is freed.
+    pub(super) fn relocate(&mut self, id: SegmentId, from: ServerId) {
+        let is_complete = self.is_closed_on(id, from);
+        self.lose(id, from);
+        if is_complete {
+            self.orphans.relocates(from, id);
         }
     }
 

@@ -240,6 +240,7 @@ fn without_a_master(command: &OrderCommand) -> OrderReply {
         | OrderCommand::Offer { .. }
         | OrderCommand::OfferHot { .. }
         | OrderCommand::Count
+        | OrderCommand::CountCopies
         | OrderCommand::Merge(_)
         | OrderCommand::Recall(_)
         | OrderCommand::ChangeServers(_) => OrderReply::NotReady,

@@ -9,6 +9,7 @@ use super::{
 use crate::access::Rights;
 use crate::certificate::CertificateKey;
 use crate::clients::EndedClients;
+use crate::copies::CopyCount;
 use crate::ids::MoveId;
 use crate::ids::{Ballot, ClusterId, ServerId};
 use crate::indexes::Indexes;
@@ -117,6 +118,8 @@ pub enum Answer {
     Moves(MovesReport),
     /// To `Indexes`.
     Indexes(Indexes),
+    /// To `Copies`: the living masters that have counted theirs, by id.
+    Copies(Vec<(ServerId, CopyCount)>),
 }
 
 impl Answer {
@@ -135,6 +138,7 @@ impl Answer {
             | Self::Refused(Refused::NotUpgraded(_) | Refused::NoSuchIndex | Refused::Index(_)) => {
                 ProtocolVersion::V13
             }
+            Self::Copies(_) => ProtocolVersion::V14,
             _ => ProtocolVersion::V12,
         }
     }

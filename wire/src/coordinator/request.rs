@@ -199,6 +199,8 @@ pub enum Request {
     /// names pass on when every owner of the old tables has confirmed the drop, and then the request
     /// is answered. At most [`MAX_RENAMED`].
     ReplaceTables(Vec<(TableId, String)>),
+    /// Where the masters' copies are.
+    Copies,
 }
 
 impl Request {
@@ -219,7 +221,7 @@ impl Request {
             | Self::SetIndex { .. }
             | Self::Indexes
             | Self::RenameTables(_) => ProtocolVersion::V13,
-            Self::ReplaceTables(_) => ProtocolVersion::V14,
+            Self::ReplaceTables(_) | Self::Copies => ProtocolVersion::V14,
             _ => ProtocolVersion::V12,
         }
     }
@@ -261,6 +263,7 @@ impl Request {
             | Self::Moves
             | Self::PowerLosses
             | Self::Indexes
+            | Self::Copies
             | Self::Counters => return true,
         };
         senders.contains(&role)

@@ -318,6 +318,7 @@ impl Coordinator {
             Ok(Some(_)) => planner.lagging.clone().or_else(failure),
             Ok(None) => failure().filter(|_| planner.traffic.has_hot_master()),
         };
+        let obstacles = Vec::from_iter(obstacle.into_iter().chain(self.drain_obstacle()));
         let default = if self.owes_default() {
             Balancing::On
         } else {
@@ -331,7 +332,7 @@ impl Coordinator {
             rates: planner
                 .traffic
                 .rates(self.now, self.heartbeat_interval() * COUNT_HEARTBEATS),
-            obstacle,
+            obstacle: (!obstacles.is_empty()).then(|| obstacles.join("; ")),
         }
     }
 }
