@@ -11,6 +11,7 @@ pub mod commands;
 pub mod core;
 pub mod data;
 pub mod limits;
+pub mod mutants;
 pub mod protocol;
 #[cfg(feature = "shell")]
 pub mod shell;

@@ -2,11 +2,12 @@
 //!
 //! # Invariants
 //! 1. Parts go only when a transaction has found that their key does not use them. No key uses them
-//!    again, because ids are random.
-//! 2. Part 0 and the entry in the registry go last, so any front can go on after a crash.
-//! 3. An entry bears the mark of its table. A load fills another table, and may bring the parts before
-//!    their key. So an entry without that mark removes nothing until it has waited for [`GRACE`]. It gets
-//!    the mark when its key is there.
+//!    again, because each collection that is made, loaded or repaired draws a new id.
+//! 2. That transaction commits with a lock on the key. So no power failure takes back the change that has
+//!    made the parts useless (SAFETY 81).
+//! 3. Part 0 and the entry in the registry go last, so any front can go on after a crash.
+//! 4. An entry bears the mark of its table. A load brings the parts before their key. So an entry without
+//!    that mark removes nothing until it has waited for [`GRACE`]. It gets the mark when its key is there.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -17,6 +18,7 @@ use ramkeep_client::{Error, Object, Reject};
 use super::databases::stored;
 use super::{FrontCore, FrontHost, HostTable, HostTransaction};
 use crate::data::{REGISTRY, Registration, part_key};
+use crate::mutants;
 
 /// The least pause between two passes through the registry.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -25,21 +27,23 @@ pub(super) const REST: u32 = 20;
 /// Objects that are read or removed in one round trip.
 const AT_ONCE: usize = 128;
 /// How long an entry without its table's mark waits for its key.
-const GRACE: Duration = Duration::from_secs(24 * 3_600);
+pub(super) const GRACE: Duration = Duration::from_secs(24 * 3_600);
 /// It gets this time to live when its wait begins.
-const FOREIGN_LASTS: Duration = Duration::from_secs(7 * 24 * 3_600);
+pub(super) const FOREIGN_LASTS: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// An entry of the registry, with the id of its collection.
 type RegistryEntry = (u64, Bytes, Object);
 
+/// What a transaction has found of the parts of a collection.
+enum CollectorVerdict {
+    InUse,
+    Unused(Registration),
+    Gone,
+}
+
 /// Tells this table from those of the same name in other clusters, or at other times.
-pub(super) fn mark<H: FrontHost>(front: &FrontCore<H>, table: &HostTable<H>) -> [u8; 8] {
-    front
-        .host
-        .key_hasher()
-        .hash(table.id, b"mark")
-        .0
-        .to_le_bytes()
+pub(super) fn mark<H: FrontHost>(host: &H, table: &HostTable<H>) -> [u8; 8] {
+    host.key_hasher().hash(table.id, b"mark").0.to_le_bytes()
 }
 
 pub(super) async fn run<H: FrontHost>(front: Rc<FrontCore<H>>) {
@@ -101,7 +105,7 @@ async fn let_expire<H: FrontHost>(
     Ok(())
 }
 
-fn is_in_use(own: Option<&Registration>, object: Option<Object>) -> bool {
+pub(super) fn is_in_use(own: Option<&Registration>, object: Option<Object>) -> bool {
     own.zip(object)
         .is_some_and(|(own, object)| own.is_used_by(&stored(object, 0)))
 }
@@ -113,7 +117,7 @@ async fn look_at<H: FrontHost>(
     listed: &[&RegistryEntry],
 ) -> Result<(), Error> {
     let began = front.host.now();
-    let mark = mark(front, table);
+    let mark = mark(&*front.host, table);
     let firsts = Vec::from_iter(listed.iter().map(|(id, ..)| part_key(*id, 0)));
     let parts = listed.iter().zip(table.multi_read(&firsts).await?);
     let owners =
@@ -137,7 +141,8 @@ async fn look_at<H: FrontHost>(
             (true, true) => {}
             (true, false) => registry.write(key, &mark, Reject::never()).await?,
             (false, false) if !has_waited => let_expire(registry, key, entry).await?,
-            (false, _) if collect(front, table, *id).await? => {
+            (false, _) if collect(&*front.host, table, *id).await? => {
+                front.host.count_collected();
                 registry.multi_remove(&[key]).await?;
             }
             (false, _) => {}
@@ -148,31 +153,60 @@ async fn look_at<H: FrontHost>(
 }
 
 /// Removes the parts of a collection, unless its key uses them. Returns whether they are gone.
-async fn collect<H: FrontHost>(
-    front: &FrontCore<H>,
+pub(super) async fn collect<H: FrontHost>(
+    host: &H,
     table: &HostTable<H>,
     id: u64,
 ) -> Result<bool, Error> {
-    let unused = async |transaction: &mut H::Transaction| {
+    let condemn = async |transaction: &mut H::Transaction| {
         let part = transaction.read(&table.handle, &part_key(id, 0)).await?;
         let Some(own) = part.and_then(|part| Registration::read(id, &part.value)) else {
-            return Ok::<_, Error>(Some(0));
+            return Ok::<_, Error>(CollectorVerdict::Gone);
         };
         let object = transaction.read(&table.handle, &own.key).await?;
-        Ok((!is_in_use(Some(&own), object)).then_some(own.bound))
+        if is_in_use(Some(&own), object) {
+            return Ok(CollectorVerdict::InUse);
+        }
+        // With a change the commit locks the key, and waits until the disks of its master have the lock.
+        if !mutants::COLLECT_UNSYNCED.is_planted() {
+            transaction.put(&table.handle, &part_key(id, 1), None);
+        }
+        Ok(CollectorVerdict::Unused(own))
     };
-    let Some(bound) = front.host.transact(unused).await? else {
-        return Ok(false);
-    };
-    for first in (1..=bound).step_by(AT_ONCE) {
-        let keys = Vec::from_iter(
-            (first..=bound)
-                .take(AT_ONCE)
-                .map(|number| part_key(id, number)),
-        );
-        table.multi_remove(&keys).await?;
+    match host.transact(condemn).await? {
+        CollectorVerdict::InUse => Ok(false),
+        CollectorVerdict::Gone => Ok(true),
+        CollectorVerdict::Unused(own) => remove_parts(host, table, &own).await.map(|()| true),
     }
-    table.multi_remove(&[part_key(id, 0)]).await?;
-    front.host.count_collected();
-    Ok(true)
+}
+
+/// Removes parts that no key can use again. A power failure takes back no commit of several keys, so it
+/// leaves no part without part 0.
+pub(super) async fn remove_parts<H: FrontHost>(
+    host: &H,
+    table: &HostTable<H>,
+    own: &Registration,
+) -> Result<(), Error> {
+    let bound = own.bound.max(1);
+    for first in (1..=bound).step_by(AT_ONCE) {
+        let is_last = bound - first < AT_ONCE as u32;
+        let numbers = (first..=bound).take(AT_ONCE).chain(is_last.then_some(0));
+        let keys = Vec::from_iter(numbers.map(|number| part_key(own.id, number)));
+        let remove = async |transaction: &mut H::Transaction| {
+            for key in &keys {
+                transaction.put(&table.handle, key, None);
+            }
+            Ok(())
+        };
+        match host.transact(remove).await {
+            // A full master may have no room for the locks, and needs the removals most.
+            Err(Error::OutOfMemory) => {
+                for some in keys.chunks(keys.len() - usize::from(is_last)) {
+                    table.multi_remove(some).await?;
+                }
+            }
+            removed => removed?,
+        }
+    }
+    Ok(())
 }

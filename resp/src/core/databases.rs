@@ -33,7 +33,7 @@ pub struct Databases<H: FrontHost> {
     permissions: RefCell<HashMap<Rc<str>, Option<Permissions>>>,
 }
 
-fn table_name(db: u8) -> String {
+pub(super) fn table_name(db: u8) -> String {
     match db {
         REGISTRY => "resp-collections".to_owned(),
         db => format!("db{db}"),

@@ -2,6 +2,7 @@
 //! background. It is async, but has no runtime, clock or entropy of its own: a [`FrontHost`] gives them. So
 //! the simulator runs it as it ships.
 
+pub mod collections;
 mod collector;
 mod databases;
 mod fault;

@@ -46,10 +46,8 @@ async fn sweep_if_due<H: FrontHost>(
         .databases
         .open(&User::Trusted, REGISTRY, Rights::WRITE)
         .await?;
-    let (note, marks) = (
-        format!("swept-{db}"),
-        [mark(front, table), mark(front, &registry)].concat(),
-    );
+    let note = format!("swept-{db}");
+    let marks = [mark(&*front.host, table), mark(&*front.host, &registry)].concat();
     if registry
         .read(note.as_bytes())
         .await?

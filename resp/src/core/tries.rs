@@ -151,7 +151,7 @@ impl<'a, H: FrontHost> Try<'a, H> {
             match change {
                 _ if *db == REGISTRY => {
                     let listed = databases.open(user, key[0], Rights::WRITE).await?;
-                    let mark = collector::mark(self.front, &listed);
+                    let mark = collector::mark(host, &listed);
                     let entry = NewObject {
                         value: NewValue::Bytes(&mark),
                         ttl: None,

@@ -17,7 +17,7 @@ use super::{Entry, KeyType, Keyspace, REGISTRY, Ran, StoredValue, each, object_k
 use crate::limits::{MAX_ELEMENT, MAX_MEMBER};
 
 /// Bytes of the checksum before a member. Its first bit is 0.
-const SPOT_LEN: usize = 4;
+pub(super) const SPOT_LEN: usize = 4;
 /// The fewest numbers of parts that are registered.
 const FIRST_BOUND: u32 = 16;
 
@@ -57,6 +57,12 @@ impl Registration {
         })
     }
 
+    /// The value of the part.
+    #[must_use]
+    pub fn value(&self) -> Vec<u8> {
+        [&self.bound.to_be_bytes()[..], &self.key].concat()
+    }
+
     /// Whether the object of its key may still need the parts.
     #[must_use]
     pub fn is_used_by(&self, object: &StoredValue) -> bool {
@@ -90,11 +96,11 @@ fn spot(member: &[u8]) -> u32 {
 }
 
 /// The key of a member's entry: its spot, then the member.
-fn member_key(member: &[u8]) -> Vec<u8> {
+pub(super) fn member_key(member: &[u8]) -> Vec<u8> {
     [&spot(member).to_be_bytes()[..], member].concat()
 }
 
-fn bound(tree: &Tree) -> u32 {
+pub(super) fn bound(tree: &Tree) -> u32 {
     tree.parts
         .max(FIRST_BOUND)
         .checked_next_power_of_two()
@@ -147,11 +153,12 @@ impl Collection {
         self.tree.write(keyspace, &mut value);
         if self.tree.id != 0 && self.registered != (self.tree.id, bound(&self.tree)) {
             let key = Registration::listing(keyspace.db, self.tree.id);
-            let value = [
-                &bound(&self.tree).to_be_bytes()[..],
-                &object_key(&self.key)?,
-            ]
-            .concat();
+            let registration = Registration {
+                id: self.tree.id,
+                bound: bound(&self.tree),
+                key: object_key(&self.key)?,
+            };
+            let value = registration.value();
             keyspace.set_part((keyspace.db, part_key(self.tree.id, 0)), Some(value));
             keyspace.set_part((REGISTRY, key), Some(Vec::new()));
         }

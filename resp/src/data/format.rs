@@ -15,6 +15,10 @@ const MARK: &[u8] = b"\xffRKRESP1";
 const ESCAPED: u8 = 0;
 /// After the mark of a key: a collection's id and a part's number follow.
 const PART: u8 = 1;
+/// The first byte of a sorted set's entries by score. It is above that of every member.
+pub(crate) const BY_SCORE: u8 = u8::MAX;
+/// Bytes of such an entry before its member.
+pub(crate) const SCORE_END: usize = 9;
 
 /// The type of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +39,22 @@ pub enum KeyType {
 }
 
 impl KeyType {
+    /// The type of an object with this value.
+    #[must_use]
+    pub fn of(value: &[u8]) -> Self {
+        let all = [
+            Self::String,
+            Self::Hash,
+            Self::List,
+            Self::Set,
+            Self::SortedSet,
+        ];
+        match value.strip_prefix(MARK) {
+            Some([code, ..]) => *all.get(usize::from(*code)).unwrap_or(&Self::Unknown),
+            _ => Self::String,
+        }
+    }
+
     /// As `TYPE` prints it.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -96,14 +116,20 @@ pub fn part_key(collection: u64, part: u32) -> Bytes {
     .into()
 }
 
+/// The id of the collection and the number of the part, if this is the key of one.
+#[must_use]
+pub fn part_of(key: &[u8]) -> Option<(u64, u32)> {
+    let rest = key.strip_prefix(MARK)?.strip_prefix(&[PART])?;
+    let (id, number) = rest.split_first_chunk()?;
+    let number = u32::from_be_bytes(number.try_into().ok()?);
+    Some((u64::from_be_bytes(*id), number))
+}
+
 /// The id of the collection, if this is the key of its part 0.
 #[must_use]
 pub fn registered_id(key: &[u8]) -> Option<u64> {
-    let id = key
-        .strip_prefix(MARK)?
-        .strip_prefix(&[PART])?
-        .strip_suffix(&[0; 4])?;
-    Some(u64::from_be_bytes(id.try_into().ok()?))
+    let (id, number) = part_of(key)?;
+    (number == 0).then_some(id)
 }
 
 /// Whether a part is the node with this stamp.
@@ -159,17 +185,7 @@ impl StoredValue {
     /// Its type.
     #[must_use]
     pub fn kind(&self) -> KeyType {
-        let all = [
-            KeyType::String,
-            KeyType::Hash,
-            KeyType::List,
-            KeyType::Set,
-            KeyType::SortedSet,
-        ];
-        match self.value.strip_prefix(MARK) {
-            Some([code, ..]) => *all.get(usize::from(*code)).unwrap_or(&KeyType::Unknown),
-            _ => KeyType::String,
-        }
+        KeyType::of(&self.value)
     }
 
     /// A string's bytes, or what follows a collection's kind.

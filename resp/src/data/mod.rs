@@ -2,18 +2,25 @@
 
 mod collection;
 mod format;
+mod gathering;
 mod glob;
 mod keyspace;
+mod root;
+mod salvage;
 mod tree;
 
 pub use collection::{Collection, Registration};
+pub(crate) use format::{BY_SCORE, SCORE_END};
 pub use format::{
-    KeyType, StoredValue, client_key, has_stamp, object_key, part_key, registered_id,
+    KeyType, StoredValue, client_key, has_stamp, object_key, part_key, part_of, registered_id,
 };
+pub use gathering::{FreeNumbers, GatheredParts};
 pub use glob::matches;
 pub use keyspace::{
     Changes, KeyListing, Keyspace, ListedKeys, Needs, ObjectChange, Place, REGISTRY,
 };
+pub use root::{BuiltCollection, CollectionContents, CollectionRoot};
+pub use salvage::{CollectionDamage, salvage};
 pub use tree::Entry;
 
 use crate::protocol::Reply;

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::{Buf, Bytes};
+use fastrand::Rng;
 
 use super::format::{read_bytes, read_number, write_bytes, write_number};
 use super::{Keyspace, Ran, Stop, each, part_key};
@@ -32,41 +33,41 @@ pub struct Entry {
     pub value: Bytes,
 }
 
-#[derive(Debug, Default)]
-struct TreeNode {
+#[derive(Clone, Debug, Default)]
+pub(super) struct TreeNode {
     /// 0 for the root.
     stamp: u64,
     /// 0 for a leaf.
-    level: u64,
-    entries: Vec<Entry>,
+    pub(super) level: u64,
+    pub(super) entries: Vec<Entry>,
 }
 
 /// What a parent says of a child.
-#[derive(Clone, Copy, Debug)]
-struct Child {
-    stamp: u64,
-    number: u32,
-    level: u64,
-    count: u64,
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Child {
+    pub(super) stamp: u64,
+    pub(super) number: u32,
+    pub(super) level: u64,
+    pub(super) count: u64,
 }
 
 /// See the module.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Tree {
     /// In the keys of its parts. 0 while it has none.
     pub(super) id: u64,
     /// The highest number that a part has had.
     pub(super) parts: u32,
-    free: Vec<u32>,
+    pub(super) free: Vec<u32>,
     /// The part with more free numbers, or 0.
-    more_free: u32,
-    root: TreeNode,
+    pub(super) more_free: u32,
+    pub(super) root: TreeNode,
     nodes: BTreeMap<u32, TreeNode>,
     changed: BTreeSet<u32>,
 }
 
 pub(super) fn damaged() -> Stop {
-    "the collection is damaged; remove its key, or restore a snapshot".into()
+    "the collection is damaged; `ramkeep resp check --repair` keeps what is readable".into()
 }
 
 impl Entry {
@@ -75,7 +76,74 @@ impl Entry {
     }
 }
 
+impl Child {
+    /// The value of its entry.
+    fn value(self) -> Bytes {
+        let number = self.number.to_be_bytes();
+        let fields = [
+            &number[..],
+            &self.count.to_be_bytes(),
+            &self.stamp.to_be_bytes(),
+        ];
+        fields.concat().into()
+    }
+}
+
 impl TreeNode {
+    /// The node in a part.
+    pub(super) fn of_part(mut part: Bytes) -> Option<Self> {
+        let stamp = part.try_get_u64().ok()?;
+        let node = Self::read(part)?;
+        Some(Self { stamp, ..node })
+    }
+
+    fn to_part(&self) -> Vec<u8> {
+        let mut value = Vec::from(self.stamp.to_be_bytes());
+        self.write(&mut value);
+        value
+    }
+
+    /// Whether it is the node that its parent names.
+    pub(super) fn is(&self, child: Child) -> bool {
+        self.stamp == child.stamp
+            && self.level == child.level
+            && self.count() == child.count
+            && child.count > 0
+    }
+
+    /// Its entry in its parent, if it is the part with this number.
+    fn entry(&self, number: u32) -> Entry {
+        let child = Child {
+            stamp: self.stamp,
+            number,
+            level: self.level,
+            count: self.count(),
+        };
+        Entry {
+            key: self.entries[0].key.clone(),
+            value: child.value(),
+        }
+    }
+
+    /// A leaf has none.
+    pub(super) fn children(&self) -> impl DoubleEndedIterator<Item = Child> {
+        let count = if self.level == 0 {
+            0
+        } else {
+            self.entries.len()
+        };
+        (0..count).map(|at| self.child(at))
+    }
+
+    /// Flips each bit of the stamps that it names.
+    pub(super) fn invert_stamps(&mut self) {
+        let children = Vec::from_iter(self.children());
+        for (entry, mut child) in self.entries.iter_mut().zip(children) {
+            child.stamp = !child.stamp;
+            entry.value = child.value();
+        }
+    }
+
     fn read(mut bytes: Bytes) -> Option<Self> {
         let (level, mut entries) = (
             read_number(&mut bytes).filter(|level| *level < 64)?,
@@ -158,13 +226,45 @@ impl TreeNode {
     }
 }
 
-fn read_free(bytes: &mut Bytes) -> Option<(u32, Vec<u32>)> {
+/// The part with the next free list, or 0, and the numbers of this one.
+pub(super) fn read_free(bytes: &mut Bytes) -> Option<(u32, Vec<u32>)> {
     let mut number = || u32::try_from(read_number(bytes)?).ok();
     let (next, count) = (number()?, number()?);
     Some((next, (0..count).map(|_| number()).collect::<Option<_>>()?))
 }
 
 impl Tree {
+    /// A tree of these entries with a new id, and the values of its parts from number 1 on.
+    pub(super) fn build(entries: Vec<Entry>, random: &mut Rng) -> (Self, Vec<Vec<u8>>) {
+        let mut parts = Vec::new();
+        let mut root = TreeNode {
+            entries,
+            ..TreeNode::default()
+        };
+        loop {
+            let level = root.level + 1;
+            let mut pieces = root.split();
+            if pieces.len() <= 1 {
+                let tree = Self {
+                    id: if parts.is_empty() { 0 } else { random.u64(1..) },
+                    parts: parts.len() as u32,
+                    root: pieces.pop().unwrap_or_default(),
+                    ..Self::default()
+                };
+                return (tree, parts);
+            }
+            root = TreeNode {
+                level,
+                ..TreeNode::default()
+            };
+            for mut node in pieces {
+                node.stamp = random.u64(..);
+                parts.push(node.to_part());
+                root.entries.push(node.entry(parts.len() as u32));
+            }
+        }
+    }
+
     pub(super) fn read(mut bytes: Bytes) -> Option<Self> {
         let mut tree = Self {
             id: read_number(&mut bytes)?,
@@ -193,15 +293,19 @@ impl Tree {
             // Whatever parts are left, the collector removes.
             self.id = 0;
         }
+        if self.id != 0 {
+            for number in &self.changed {
+                self.set_part(keyspace, *number, Some(self.nodes[number].to_part()));
+            }
+        }
+        self.write_root(out);
+    }
+
+    pub(super) fn write_root(&self, out: &mut Vec<u8>) {
         write_number(out, self.id);
         if self.id != 0 {
             write_number(out, self.parts.into());
             self.write_free(out);
-            for number in &self.changed {
-                let mut value = Vec::from(self.nodes[number].stamp.to_be_bytes());
-                self.nodes[number].write(&mut value);
-                self.set_part(keyspace, *number, Some(value));
-            }
         }
         self.root.write(out);
     }
@@ -220,17 +324,12 @@ impl Tree {
 
     fn load(&mut self, keyspace: &mut Keyspace, child: Child) -> Ran<()> {
         if !self.nodes.contains_key(&child.number) {
-            let mut part = self.part(keyspace, child.number, Some(child.stamp))?;
-            let stamp = part.try_get_u64().map_err(|_| damaged())?;
-            let node = TreeNode::read(part).ok_or_else(damaged)?;
-            self.nodes.insert(child.number, TreeNode { stamp, ..node });
+            let part = self.part(keyspace, child.number, Some(child.stamp))?;
+            let node = TreeNode::of_part(part).ok_or_else(damaged)?;
+            self.nodes.insert(child.number, node);
         }
         let node = &self.nodes[&child.number];
-        ((node.stamp, node.level) == (child.stamp, child.level)
-            && node.count() == child.count
-            && child.count > 0)
-            .then_some(())
-            .ok_or_else(damaged)
+        node.is(child).then_some(()).ok_or_else(damaged)
     }
 
     /// A loaded node; `None` is the root.
@@ -381,16 +480,7 @@ impl Tree {
         for mut node in nodes {
             let number = self.unused_number(keyspace)?;
             node.stamp = keyspace.random.u64(..);
-            let value = [
-                &number.to_be_bytes()[..],
-                &node.count().to_be_bytes(),
-                &node.stamp.to_be_bytes(),
-            ]
-            .concat();
-            entries.push(Entry {
-                key: node.entries[0].key.clone(),
-                value: value.into(),
-            });
+            entries.push(node.entry(number));
             self.nodes.insert(number, node);
             self.changed.insert(number);
         }

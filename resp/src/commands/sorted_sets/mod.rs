@@ -14,13 +14,8 @@ use bytes::Bytes;
 use super::Args;
 use super::args::SYNTAX;
 use super::members::open;
-use crate::data::{Collection, Entry, KeyType, Keyspace, Ran, each};
+use crate::data::{BY_SCORE, Collection, Entry, KeyType, Keyspace, Ran, SCORE_END, each};
 use crate::protocol::Reply;
-
-/// The first byte of the entries by score. It is above that of every member.
-const BY_SCORE: u8 = u8::MAX;
-/// Bytes of such an entry before its member.
-const SCORE_END: usize = 9;
 
 /// A member and its score.
 pub(super) type Scored = (Bytes, f64);

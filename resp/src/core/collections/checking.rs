@@ -1,0 +1,271 @@
+//! Finds damaged collections, and replaces each by what is readable of it.
+//!
+//! # Invariants
+//! 1. A repair changes no part. It writes a new collection, which the key takes only if it still has the
+//!    root that was salvaged. So no acknowledged change is lost (SAFETY 79).
+//! 2. If writers are in the way, the repair [inverts](CollectionRoot::inverted) the root first. That loses
+//!    nothing, also if the repair dies.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use ramkeep_client::{Error, NewValue, Object, Reject};
+
+use super::TableCollections;
+use super::reading::{KeyState, Reading, Scrutiny};
+use crate::core::collector::is_in_use;
+use crate::core::{FrontHost, HostTransaction};
+use crate::data::{
+    CollectionContents, CollectionDamage, CollectionRoot, KeyType, Registration, client_key,
+    part_key, part_of, salvage,
+};
+use crate::mutants;
+
+/// What a check has to say of a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CollectionFinding {
+    /// The key, as Redis clients name it.
+    pub key: Bytes,
+    /// See there.
+    pub state: CollectionState,
+}
+
+/// See [`CollectionFinding`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CollectionState {
+    /// Its collection is damaged.
+    Damaged(KeyType, CollectionDamage),
+    /// It has what was readable of its collection. If that is nothing, the key is removed.
+    Repaired(KeyType, CollectionDamage),
+    /// Its own object is of no form that a front writes, so nothing is known of its elements.
+    Unreadable(KeyType),
+    /// There are parts of a collection that it does not have. It was removed or lost, or is being loaded.
+    Gone,
+}
+
+/// Why a check has stopped.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CheckFailure {
+    /// The key of the collection that it was at.
+    pub key: Option<Bytes>,
+    /// The cause.
+    pub error: Error,
+}
+
+impl From<Error> for CheckFailure {
+    fn from(error: Error) -> Self {
+        Self { key: None, error }
+    }
+}
+
+impl<H: FrontHost> TableCollections<H> {
+    /// Looks at each collection, and tells of those that are not sound. Returns how many there are in all.
+    /// Unless it `repairs`, it changes nothing.
+    ///
+    /// # Errors
+    /// Those of the cluster. What was told holds.
+    pub async fn check(
+        &self,
+        repairs: bool,
+        tell: &mut dyn FnMut(CollectionFinding),
+    ) -> Result<u64, CheckFailure> {
+        let mut collections = 0;
+        let mut owned = BTreeSet::new();
+        let mut highest_parts = BTreeMap::<u64, u32>::new();
+        let mut next = Some(0);
+        while let Some(cursor) = next {
+            let objects;
+            (objects, next) = self.table.scan_step(cursor).await?;
+            for (key, object) in objects {
+                if let Some((id, number)) = part_of(&key) {
+                    let highest = highest_parts.entry(id).or_default();
+                    *highest = number.max(*highest);
+                }
+                let is_collection = KeyType::of(&object.value) != KeyType::String;
+                let Some(name) = client_key(&key).filter(|_| is_collection) else {
+                    continue;
+                };
+                collections += 1;
+                owned.extend(CollectionRoot::read_large(&object.value).map(|root| root.id()));
+                match self.check_key(&key, object, repairs).await {
+                    Ok(None) => {}
+                    Ok(Some(state)) => tell(CollectionFinding { key: name, state }),
+                    Err(error) => {
+                        let key = Some(name);
+                        return Err(CheckFailure { key, error });
+                    }
+                }
+            }
+        }
+        highest_parts.retain(|id, _| !owned.contains(id));
+        for (id, highest) in highest_parts {
+            match self.registration(id).await? {
+                Some(registration) => self.check_owner(&registration, tell).await?,
+                None if repairs => self.hand_to_collector(id, highest).await?,
+                None => {}
+            }
+        }
+        Ok(collections)
+    }
+
+    /// `None` if the key's collection is sound.
+    async fn check_key(
+        &self,
+        key: &Bytes,
+        object: Object,
+        repairs: bool,
+    ) -> Result<Option<CollectionState>, Error> {
+        if CollectionRoot::read(&object.value).is_none() {
+            let kind = KeyType::of(&object.value);
+            return Ok(Some(CollectionState::Unreadable(kind)));
+        }
+        let reading = Reading::default();
+        let state = self.read(key, object, &reading, Scrutiny::AllParts).await?;
+        let KeyState::Damaged(root) = state else {
+            return Ok(None);
+        };
+        let (contents, damage) = self.salvage(&root, &reading).await?;
+        let mut repaired = None;
+        if repairs {
+            repaired = match self.replace(key, &root, contents).await? {
+                true => Some(damage.clone()),
+                false => self.repair_inverted(key, &root, &reading).await?,
+            };
+        }
+        Ok(Some(match repaired {
+            Some(damage) => CollectionState::Repaired(root.kind, damage),
+            None => CollectionState::Damaged(root.kind, damage),
+        }))
+    }
+
+    /// Reads all parts that the collection has, also those of a later time than its root.
+    async fn salvage(
+        &self,
+        root: &CollectionRoot,
+        reading: &Reading,
+    ) -> Result<(CollectionContents, CollectionDamage), Error> {
+        let registered = self.registration(root.id()).await?.map(|one| one.bound);
+        let bound = root.bound().max(registered.unwrap_or(0));
+        self.fetch(1..=bound, reading).await?;
+        Ok(salvage(root, &reading.parts.borrow()))
+    }
+
+    /// Puts `contents` in the place of `root`. Returns false if the key has something else by then.
+    async fn replace(
+        &self,
+        key: &Bytes,
+        root: &CollectionRoot,
+        contents: CollectionContents,
+    ) -> Result<bool, Error> {
+        let is_replaced = match contents.is_empty() {
+            true => self.swap(key, root, None).await?,
+            false => {
+                let publish = async |value: &[u8]| self.swap(key, root, Some(value)).await;
+                self.store(key, contents, publish).await?
+            }
+        };
+        if is_replaced {
+            self.release(key, root).await;
+        }
+        Ok(is_replaced)
+    }
+
+    /// Sets or removes the key, if it has the root `old`. Its time to live stays.
+    async fn swap(
+        &self,
+        key: &[u8],
+        old: &CollectionRoot,
+        new: Option<&[u8]>,
+    ) -> Result<bool, Error> {
+        let table = &self.table.handle;
+        let old = old.value();
+        let swap = async |transaction: &mut H::Transaction| {
+            let found = transaction.read(table, key).await?;
+            let root = found.and_then(|found| CollectionRoot::read(&found.value));
+            let is_same = root.is_some_and(|root| root.value() == old);
+            if !is_same && !mutants::REPAIR_OVERWRITES.is_planted() {
+                return Ok(false);
+            }
+            match new {
+                Some(value) => transaction.put_keeping_ttl(table, key, NewValue::Bytes(value)),
+                None => transaction.put(table, key, None),
+            }
+            Ok(true)
+        };
+        self.host.transact(swap).await
+    }
+
+    /// Repairs a collection that writers change. `None` if its key has lost it meanwhile.
+    async fn repair_inverted(
+        &self,
+        key: &Bytes,
+        earlier: &CollectionRoot,
+        reading: &Reading,
+    ) -> Result<Option<CollectionDamage>, Error> {
+        let table = &self.table.handle;
+        let invert = async |transaction: &mut H::Transaction| {
+            let found = transaction.read(table, key).await?;
+            let root = found.and_then(|found| CollectionRoot::read_large(&found.value));
+            let root = root.filter(|root| root.id() == earlier.id());
+            let root = root.map(CollectionRoot::inverted);
+            if let Some(root) = &root {
+                transaction.put_keeping_ttl(table, key, NewValue::Bytes(&root.value()));
+            }
+            Ok::<_, Error>(root)
+        };
+        let Some(root) = self.host.transact(invert).await? else {
+            return Ok(None);
+        };
+        let repair = async {
+            let (contents, damage) = self.salvage(&root, reading).await?;
+            Ok(self.replace(key, &root, contents).await?.then_some(damage))
+        };
+        let repaired = repair.await;
+        if repaired.is_err() {
+            let upright = root.clone().inverted().value();
+            self.swap(key, &root, Some(&upright)).await?;
+        }
+        repaired
+    }
+
+    /// Tells of parts that the key in their part 0 does not use.
+    async fn check_owner(
+        &self,
+        registration: &Registration,
+        tell: &mut dyn FnMut(CollectionFinding),
+    ) -> Result<(), Error> {
+        let mut look = self.host.transaction();
+        let object = look.read(&self.table.handle, &registration.key).await?;
+        if !is_in_use(Some(registration), object)
+            && let Some(key) = client_key(&registration.key)
+        {
+            let state = CollectionState::Gone;
+            tell(CollectionFinding { key, state });
+        }
+        Ok(())
+    }
+
+    /// Lets the collectors find parts that have neither a key nor a part 0. The entry has no mark, because
+    /// a load may still bring both.
+    async fn hand_to_collector(&self, id: u64, highest: u32) -> Result<(), Error> {
+        let Some(entry) = self.entry(id).await? else {
+            return Ok(());
+        };
+        // It names itself, and so a key that holds no collection.
+        let registration = Registration {
+            id,
+            bound: highest,
+            key: part_key(id, 0),
+        };
+        let first = (registration.key.clone(), registration.value().into());
+        self.keep_parts(&[first]).await?;
+        match entry
+            .registry
+            .write(&entry.key, b"", Reject::exists())
+            .await
+        {
+            Err(Error::Rejected { .. }) => Ok(()),
+            listed => listed,
+        }
+    }
+}

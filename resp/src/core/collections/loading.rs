@@ -1,0 +1,123 @@
+//! Makes collections of the roots and parts in an export.
+//!
+//! # Invariants
+//! 1. A key goes in one write from what it had to the whole collection.
+//! 2. No part of the export is written under its old id over another. A key may use that one.
+
+use bytes::Bytes;
+use ramkeep_client::{Error, Object, Operation, Reject};
+
+use super::reading::{KeyState, Reading, Scrutiny};
+use super::{TableCollections, unless_denied};
+use crate::core::FrontHost;
+use crate::data::{CollectionContents, CollectionDamage, CollectionRoot, GatheredParts, salvage};
+
+/// A collection of an export, ready to be loaded.
+#[derive(Debug)]
+pub struct AssembledCollection {
+    key: Bytes,
+    contents: CollectionContents,
+    /// What it lacks, if the export has it torn. A load then stores what is readable.
+    pub damage: Option<CollectionDamage>,
+    /// Its root, if some of its parts were not in the export but in the table.
+    borrowed: Option<CollectionRoot>,
+}
+
+impl<H: FrontHost> TableCollections<H> {
+    /// Puts a root together with its parts. It looks in the table for those that the export lacks, because
+    /// an export may be loaded in pieces.
+    ///
+    /// # Errors
+    /// Those of a read.
+    pub async fn assemble(
+        &self,
+        key: Bytes,
+        root: CollectionRoot,
+        mut parts: GatheredParts,
+    ) -> Result<AssembledCollection, Error> {
+        let whole = |contents, borrowed| AssembledCollection {
+            key: key.clone(),
+            contents,
+            damage: None,
+            borrowed,
+        };
+        if let Some(contents) = parts.contents(&root) {
+            return Ok(whole(contents, None));
+        }
+        let reading = Reading::of(&root, parts.clone());
+        unless_denied(self.gather(&root, &reading).await)?;
+        if let Some(contents) = reading.parts.take().contents(&root) {
+            return Ok(whole(contents, Some(root)));
+        }
+        let (contents, damage) = salvage(&root, &parts);
+        Ok(AssembledCollection {
+            key,
+            contents,
+            damage: Some(damage),
+            borrowed: None,
+        })
+    }
+
+    /// Stores a collection that has elements. `publish` writes the value that it gets under the key, and
+    /// returns whether the key has taken it. So does this.
+    ///
+    /// # Errors
+    /// Those of `publish` and of a commit. The key then has what it had, or the whole collection.
+    ///
+    /// # Panics
+    /// If nothing of the collection is readable.
+    pub async fn load(
+        &self,
+        collection: AssembledCollection,
+        publish: impl AsyncFnOnce(&[u8]) -> Result<bool, Error>,
+    ) -> Result<bool, Error> {
+        assert!(!collection.contents.is_empty());
+        let key = &collection.key;
+        let old = unless_denied(self.table.read(key).await)?.flatten();
+        if !self.store(key, collection.contents, publish).await? {
+            return Ok(false);
+        }
+        let replaced = old.and_then(|old| CollectionRoot::read_large(&old.value));
+        for root in replaced.iter().chain(&collection.borrowed) {
+            self.release(key, root).await;
+        }
+        Ok(true)
+    }
+
+    /// Whether the collection's key has the same elements. `found` is its object.
+    ///
+    /// # Errors
+    /// Those of a transaction.
+    pub async fn holds(
+        &self,
+        collection: &AssembledCollection,
+        found: Object,
+    ) -> Result<bool, Error> {
+        let reading = Reading::default();
+        let state = self.read(&collection.key, found, &reading, Scrutiny::Elements);
+        let root = match state.await? {
+            KeyState::Whole(_, root) => Some(root),
+            KeyState::Other(object) => object.and_then(|one| CollectionRoot::read(&one.value)),
+            KeyState::Damaged(_) => None,
+        };
+        let contents = root.and_then(|root| reading.parts.take().contents(&root));
+        Ok(contents.as_ref() == Some(&collection.contents))
+    }
+
+    /// Stores parts whose root the export lacks, unless the table has them. A later load may bring it.
+    ///
+    /// # Errors
+    /// The first error of any write.
+    pub async fn keep_parts(&self, parts: &[(Bytes, Bytes)]) -> Result<(), Error> {
+        let write = |at: usize| Operation::Write {
+            table: self.table.id,
+            key: &parts[at].0,
+            value: &parts[at].1,
+            reject: Reject::exists(),
+        };
+        let results = self.table.run_all(parts.len(), write).await;
+        let mut errors = results.into_iter().filter_map(Result::err);
+        let failed = errors.find(|error| !matches!(error, Error::Rejected { .. }));
+        failed.map_or(Ok(()), Err)
+    }
+}

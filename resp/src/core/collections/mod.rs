@@ -1,0 +1,85 @@
+//! Works on large collections as wholes, beside running fronts: for `export`, `load` and `resp check`.
+
+mod checking;
+mod loading;
+mod reading;
+mod storing;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use ramkeep_client::Error;
+
+pub use self::checking::{CheckFailure, CollectionFinding, CollectionState};
+pub use self::loading::AssembledCollection;
+pub use self::reading::ExportedKey;
+use super::databases::table_name;
+use super::{FrontHost, HostTable};
+use crate::data::{REGISTRY, Registration, part_key};
+use crate::limits::DATABASES;
+
+/// The collections of one table. That need not be a database: a load may fill any table.
+#[derive(Debug)]
+pub struct TableCollections<H: FrontHost> {
+    host: Rc<H>,
+    table: HostTable<H>,
+    /// The database, if fronts use the table.
+    db: Option<u8>,
+    registry: RefCell<Option<Rc<HostTable<H>>>>,
+}
+
+/// The tables that fronts use for their databases.
+pub fn database_tables() -> impl Iterator<Item = String> {
+    (0..DATABASES).map(table_name)
+}
+
+/// Makes `None` of a missing right. The right to write one table is enough for a load.
+fn unless_denied<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(Error::Denied) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+impl<H: FrontHost> TableCollections<H> {
+    /// Opens a table.
+    ///
+    /// # Errors
+    /// Those of the client.
+    pub async fn open(host: &Rc<H>, name: &str) -> Result<Self, Error> {
+        Ok(Self {
+            host: host.clone(),
+            table: HostTable::open(host, name, false).await?,
+            db: (0..DATABASES).find(|db| table_name(*db) == name),
+            registry: RefCell::default(),
+        })
+    }
+
+    /// The entry of a collection. `None` if the table is no database, or the registry is closed to the
+    /// caller. A sweep then lists the collection.
+    async fn entry(&self, id: u64) -> Result<Option<RegistryEntry<H>>, Error> {
+        let Some(db) = self.db else {
+            return Ok(None);
+        };
+        if self.registry.borrow().is_none() {
+            let opened = HostTable::open(&self.host, &table_name(REGISTRY), true).await;
+            self.registry.replace(unless_denied(opened)?.map(Rc::new));
+        }
+        let key = Registration::listing(db, id);
+        let registry = self.registry.borrow().clone();
+        Ok(registry.map(|registry| RegistryEntry { registry, key }))
+    }
+
+    /// What part 0 of a collection says.
+    async fn registration(&self, id: u64) -> Result<Option<Registration>, Error> {
+        let part = self.table.read(&part_key(id, 0)).await?;
+        Ok(part.and_then(|part| Registration::read(id, &part.value)))
+    }
+}
+
+/// Where the registry lists a collection.
+struct RegistryEntry<H: FrontHost> {
+    registry: Rc<HostTable<H>>,
+    key: Bytes,
+}

@@ -1,0 +1,248 @@
+//! Reads a large collection as it was at one instant, while fronts change it.
+//!
+//! The first pass reads the whole tree. Each further one takes the newest root, and reads only the nodes
+//! that have changed. When the passes no longer get shorter, they run as the tries of a transaction, whose
+//! reservation holds the writers back for a moment.
+//!
+//! # Invariants
+//! 1. A collection is whole if the stamps say so, whether or not its root has changed since (SAFETY 77).
+//! 2. It is damaged only if a part did not fit between two reads that found its root unchanged.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use ramkeep_client::{Error, Object, Version};
+
+use super::TableCollections;
+use crate::core::{FrontHost, HostTransaction};
+use crate::data::{CollectionRoot, GatheredParts, part_key};
+use crate::mutants;
+
+/// Parts that are read in one round trip.
+const READ_AT_ONCE: usize = 256;
+
+/// What an export writes for a key.
+#[derive(Debug)]
+pub enum ExportedKey {
+    /// The parts of its collection, and then its own object. Nothing if the key has gone meanwhile.
+    Objects(Vec<(Bytes, Object)>),
+    /// Its collection is damaged.
+    Damaged,
+}
+
+/// What must be right in a collection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scrutiny {
+    /// Its tree.
+    Elements,
+    /// Also part 0 and the free lists, on which later changes rely.
+    AllParts,
+}
+
+/// What a key had at one instant.
+#[derive(Clone, Debug)]
+pub(super) enum KeyState {
+    /// No large collection.
+    Other(Option<Object>),
+    Whole(Object, CollectionRoot),
+    Damaged(CollectionRoot),
+}
+
+/// The parts that were read for a key.
+#[derive(Debug, Default)]
+pub(super) struct Reading {
+    /// The id of their collection.
+    id: Cell<u64>,
+    pub(super) parts: RefCell<GatheredParts>,
+    /// How many the last pass has read.
+    fetched: Cell<usize>,
+}
+
+impl Reading {
+    pub(super) fn of(root: &CollectionRoot, parts: GatheredParts) -> Self {
+        Self {
+            id: Cell::new(root.id()),
+            parts: RefCell::new(parts),
+            fetched: Cell::new(0),
+        }
+    }
+}
+
+fn part_object(value: Bytes, version: Version) -> Object {
+    Object {
+        value,
+        version,
+        ttl: None,
+        is_counter: false,
+    }
+}
+
+impl<H: FrontHost> TableCollections<H> {
+    /// The objects of a key as they were at one instant. `seen` is its object, as a scan has found it.
+    ///
+    /// # Errors
+    /// Those of a transaction. It misses its deadline if the collection changes faster than it is read.
+    pub async fn export(&self, key: &Bytes, seen: Object) -> Result<ExportedKey, Error> {
+        let reading = Reading::default();
+        let (mut object, root) = match self.read(key, seen, &reading, Scrutiny::Elements).await? {
+            KeyState::Whole(object, root) => (object, root),
+            KeyState::Damaged(_) => return Ok(ExportedKey::Damaged),
+            KeyState::Other(object) => {
+                let object = object.map(|object| (key.clone(), object));
+                return Ok(ExportedKey::Objects(Vec::from_iter(object)));
+            }
+        };
+        let Some(nodes) = reading.parts.borrow_mut().whole(&root) else {
+            return Ok(ExportedKey::Damaged);
+        };
+        let first = part_object(root.registration(key).value().into(), object.version);
+        let mut objects = vec![(part_key(root.id(), 0), first)];
+        for (number, value, version) in nodes {
+            let part = part_object(value, Version(version));
+            objects.push((part_key(root.id(), number), part));
+        }
+        object.value = root.without_free_parts().value();
+        objects.push((key.clone(), object));
+        Ok(ExportedKey::Objects(objects))
+    }
+
+    /// Finds the state of a key, and leaves the parts of its collection in `reading`.
+    pub(super) async fn read(
+        &self,
+        key: &Bytes,
+        seen: Object,
+        reading: &Reading,
+        scrutiny: Scrutiny,
+    ) -> Result<KeyState, Error> {
+        let mut object = Some(seen);
+        let mut fetched_before = usize::MAX;
+        loop {
+            let state = self.pass(key, object, reading, scrutiny).await?;
+            let is_damaged = matches!(state, KeyState::Damaged(_));
+            if !is_damaged || mutants::DAMAGE_UNCHECKED.is_planted() {
+                return Ok(state);
+            }
+            if reading.fetched.get() >= fetched_before / 2 {
+                return self.read_in_transaction(key, reading, scrutiny).await;
+            }
+            fetched_before = reading.fetched.get();
+            let mut look = self.host.transaction();
+            object = look.read(&self.table.handle, key).await?;
+        }
+    }
+
+    async fn read_in_transaction(
+        &self,
+        key: &Bytes,
+        reading: &Reading,
+        scrutiny: Scrutiny,
+    ) -> Result<KeyState, Error> {
+        let settled = RefCell::new(None::<KeyState>);
+        let body = async |transaction: &mut H::Transaction| {
+            // Also when the state is settled, because the check of this read ends the reservation.
+            let object = transaction.read(&self.table.handle, key).await?;
+            if let Some(state) = settled.borrow().clone() {
+                return Ok(state);
+            }
+            let state = self.pass(key, object, reading, scrutiny).await?;
+            match state {
+                KeyState::Damaged(_) => transaction.check_every_read(),
+                _ => *settled.borrow_mut() = Some(state.clone()),
+            }
+            Ok::<_, Error>(state)
+        };
+        let checked = self.host.transact(body).await;
+        checked.or_else(|error| settled.take().ok_or(error))
+    }
+
+    /// Reads what one root lacks. A collection also looks damaged if it changes meanwhile.
+    async fn pass(
+        &self,
+        key: &Bytes,
+        object: Option<Object>,
+        reading: &Reading,
+        scrutiny: Scrutiny,
+    ) -> Result<KeyState, Error> {
+        let value = object.as_ref().map(|object| &object.value);
+        let (object, root) = match (value.and_then(CollectionRoot::read_large), object) {
+            (Some(root), Some(object)) => (object, root),
+            (_, object) => return Ok(KeyState::Other(object)),
+        };
+        let is_right = self.gather(&root, reading).await?
+            && (scrutiny == Scrutiny::Elements || self.audit(key, &root, reading).await?);
+        Ok(match is_right {
+            true => KeyState::Whole(object, root),
+            false => KeyState::Damaged(root),
+        })
+    }
+
+    /// Reads each node that a root lacks, once. Returns whether none lacks then.
+    pub(super) async fn gather(
+        &self,
+        root: &CollectionRoot,
+        reading: &Reading,
+    ) -> Result<bool, Error> {
+        if reading.id.replace(root.id()) != root.id() {
+            reading.parts.take();
+        }
+        let mut asked = BTreeSet::new();
+        let mut wanted = Vec::new();
+        loop {
+            let lacking = reading.parts.borrow_mut().lacking(root);
+            let is_whole = lacking.is_empty();
+            wanted.extend(lacking);
+            wanted.retain(|number| asked.insert(*number));
+            if is_whole || wanted.is_empty() {
+                reading.fetched.set(asked.len());
+                return Ok(is_whole);
+            }
+            self.fetch(wanted.iter().copied(), reading).await?;
+            let parts = reading.parts.borrow();
+            let below = wanted.iter().flat_map(|one| parts.lacking_below(*one));
+            wanted = below.collect();
+        }
+    }
+
+    /// Reads parts, whatever their stamps.
+    pub(super) async fn fetch(
+        &self,
+        mut numbers: impl Iterator<Item = u32>,
+        reading: &Reading,
+    ) -> Result<(), Error> {
+        loop {
+            let some = Vec::from_iter(numbers.by_ref().take(READ_AT_ONCE));
+            if some.is_empty() {
+                return Ok(());
+            }
+            let keys = Vec::from_iter(some.iter().map(|one| part_key(reading.id.get(), *one)));
+            let objects = self.table.multi_read(&keys).await?;
+            let mut parts = reading.parts.borrow_mut();
+            for (number, object) in some.into_iter().zip(objects) {
+                // A copy, which holds no larger buffer.
+                let copied = |part: Object| (Bytes::copy_from_slice(&part.value), part.version.0);
+                parts.add(number, object.map(copied));
+            }
+        }
+    }
+
+    /// Whether part 0 and the free lists of a whole collection are right.
+    async fn audit(
+        &self,
+        key: &Bytes,
+        root: &CollectionRoot,
+        reading: &Reading,
+    ) -> Result<bool, Error> {
+        let Some(mut free) = reading.parts.borrow_mut().free_numbers(root) else {
+            return Ok(false);
+        };
+        while let Some(number) = free.next_part() {
+            let part = self.table.read(&part_key(root.id(), number)).await?;
+            if !part.is_some_and(|part| free.take_part(part.value)) {
+                return Ok(false);
+            }
+        }
+        let found = self.registration(root.id()).await?;
+        Ok(found.is_some_and(|found| found.key == key && found.bound >= root.highest_part()))
+    }
+}

@@ -1,0 +1,215 @@
+//! Writes a whole collection beside running fronts: first its parts under a new id, then its key.
+//!
+//! The parts have a *lease* meanwhile. It is an entry of the registry without a mark, of whose
+//! [`GRACE`] only [`LEASE`] is left. So the collectors leave the parts alone while they are written, and
+//! remove them soon if the writer dies.
+//!
+//! # Invariants
+//! 1. The key gets the collection only while the lease has held without a break (SAFETY 78).
+//! 2. Parts are written in commits of several keys, which no power failure takes back. So no root
+//!    outlives its parts.
+//! 3. Each of those commits has part 0, so no part is without it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use ramkeep_client::{Error, NewObject, NewValue, Operation, Reject};
+use ramkeep_wire::Micros;
+use ramkeep_wire::limits::{MAX_KEY, MAX_TRANSACTION_BYTES, MAX_VALUE};
+
+use super::{RegistryEntry, TableCollections, unless_denied};
+use crate::core::collector::{FOREIGN_LASTS, GRACE, collect, mark, remove_parts};
+use crate::core::{FrontHost, HostTransaction};
+use crate::data::{CollectionContents, CollectionRoot, Registration, part_key};
+use crate::mutants;
+
+/// How long parts outlive the last sign of their writer.
+const LEASE: Duration = Duration::from_secs(600);
+/// Parts in one commit.
+const COMMIT_PARTS: usize = 128;
+/// A commit takes no further part once it has so many bytes.
+const COMMIT_BYTES: usize = 256 << 10;
+
+const _: () = assert!(COMMIT_BYTES + 2 * MAX_VALUE + MAX_KEY < MAX_TRANSACTION_BYTES);
+
+/// Parts that no key has yet.
+struct Staged<H: FrontHost> {
+    registration: Registration,
+    entry: Option<RegistryEntry<H>>,
+    /// When the last renewal of the lease began.
+    renewed: Micros,
+}
+
+fn lasting(value: &[u8]) -> NewObject<'_> {
+    NewObject {
+        value: NewValue::Bytes(value),
+        ttl: None,
+    }
+}
+
+/// How many of these parts the next commit takes.
+fn commit_length(parts: &[(Bytes, Bytes)]) -> usize {
+    let mut bytes = 0;
+    let has_room = |(_, value): &&(Bytes, Bytes)| {
+        let is_full = bytes >= COMMIT_BYTES;
+        bytes += value.len();
+        !is_full
+    };
+    parts.iter().take(COMMIT_PARTS).take_while(has_room).count()
+}
+
+/// Whether a write that has failed so has certainly changed nothing.
+fn is_refusal(error: &Error) -> bool {
+    error.is_safe_to_repeat()
+        || matches!(
+            error,
+            Error::Denied | Error::InvalidVersion | Error::BelowRemoval { .. }
+        )
+}
+
+impl<H: FrontHost> TableCollections<H> {
+    /// Writes the parts, and calls `publish` with the value for the key. That returns whether the key has
+    /// taken it, and so does this. If it has not, the parts go again.
+    pub(super) async fn store(
+        &self,
+        key: &Bytes,
+        contents: CollectionContents,
+        publish: impl AsyncFnOnce(&[u8]) -> Result<bool, Error>,
+    ) -> Result<bool, Error> {
+        let built = contents.build(self.seed()?);
+        if built.parts.is_empty() {
+            return publish(&built.root.value()).await;
+        }
+        let mut staged = Staged {
+            registration: built.root.registration(key),
+            entry: self.entry(built.root.id()).await?,
+            renewed: self.host.now(),
+        };
+        if let Err(error) = self.write_parts(&mut staged, &built.parts).await {
+            self.discard(&staged).await;
+            return Err(error);
+        }
+        let published = publish(&built.root.value()).await;
+        match &published {
+            Ok(true) => self.confirm(&staged).await?,
+            // The key may have the parts. If it has not, their lease ends.
+            Err(error) if !is_refusal(error) => {}
+            _ => self.discard(&staged).await,
+        }
+        published
+    }
+
+    fn seed(&self) -> Result<u64, Error> {
+        let drawn = self.host.random();
+        drawn.map_err(|why| Error::Config(format!("no random numbers: {why}")))
+    }
+
+    /// Returns with at least half of the lease left.
+    async fn write_parts(
+        &self,
+        staged: &mut Staged<H>,
+        mut parts: &[(Bytes, Bytes)],
+    ) -> Result<(), Error> {
+        let first_key = part_key(staged.registration.id, 0);
+        let first = staged.registration.value();
+        self.renew(staged).await?;
+        while !parts.is_empty() {
+            let some;
+            (some, parts) = parts.split_at(commit_length(parts));
+            let write = async |transaction: &mut H::Transaction| {
+                transaction.put(&self.table.handle, &first_key, Some(lasting(&first)));
+                for (key, value) in some {
+                    transaction.put(&self.table.handle, key, Some(lasting(value)));
+                }
+                Ok::<_, Error>(())
+            };
+            self.host.transact(write).await?;
+            if self.host.now().since(staged.renewed) > LEASE / 10 {
+                self.renew(staged).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Begins or renews the lease. Fails if it may have had a break.
+    async fn renew(&self, staged: &mut Staged<H>) -> Result<(), Error> {
+        let began = self.host.now();
+        if let Some(RegistryEntry { registry, key }) = &staged.entry {
+            let lease = Operation::Put {
+                table: registry.id,
+                key,
+                object: NewObject {
+                    value: NewValue::Bytes(b""),
+                    ttl: Some(FOREIGN_LASTS - GRACE + LEASE),
+                },
+                reject: Reject::never(),
+            };
+            if unless_denied(registry.run(lease).await)?.is_none() {
+                staged.entry = None;
+            }
+        }
+        let is_late = self.host.now().since(staged.renewed) > LEASE / 2;
+        if is_late && !mutants::STORE_WITHOUT_LEASE.is_planted() {
+            let maybe_applied = false;
+            return Err(Error::Timeout { maybe_applied });
+        }
+        staged.renewed = began;
+        Ok(())
+    }
+
+    /// Ends the lease of parts that their key has got.
+    async fn confirm(&self, staged: &Staged<H>) -> Result<(), Error> {
+        if self.host.now().since(staged.renewed) >= LEASE {
+            let maybe_applied = true;
+            return Err(Error::Timeout { maybe_applied });
+        }
+        match &staged.entry {
+            Some(RegistryEntry { registry, key }) => {
+                let mark = mark(&*self.host, &self.table);
+                registry.write(key, &mark, Reject::never()).await
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Removes parts that no key has got. What it cannot remove, a collector does.
+    async fn discard(&self, staged: &Staged<H>) {
+        let removal = async {
+            remove_parts(&*self.host, &self.table, &staged.registration).await?;
+            match &staged.entry {
+                Some(entry) => entry.registry.multi_remove(&[&entry.key]).await,
+                None => Ok(()),
+            }
+        };
+        if let Err(error) = removal.await {
+            tracing::debug!(%error, "the parts of an unfinished collection stay");
+        }
+    }
+
+    /// Removes the parts of a collection that `key` has had, unless a key uses them. The table may have no
+    /// collector, and the next collection may need the memory.
+    pub(super) async fn release(&self, key: &Bytes, old: &CollectionRoot) {
+        let own = old.registration(key);
+        let removal = async {
+            // Part 0 of a damaged collection may be missing, or know too few parts.
+            let reject = match self.registration(own.id).await? {
+                None => Some(Reject::exists()),
+                Some(found) if found.key == key && found.bound < own.bound => Some(Reject::never()),
+                Some(_) => None,
+            };
+            if let Some(reject) = reject {
+                let first = part_key(own.id, 0);
+                self.table.write(&first, &own.value(), reject).await?;
+            }
+            if collect(&*self.host, &self.table, own.id).await?
+                && let Some(entry) = self.entry(own.id).await?
+            {
+                entry.registry.multi_remove(&[entry.key]).await?;
+            }
+            Ok::<_, Error>(())
+        };
+        if let Err(error) = removal.await {
+            tracing::debug!(%error, "the parts of a replaced collection stay");
+        }
+    }
+}

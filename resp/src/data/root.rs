@@ -1,0 +1,145 @@
+//! A collection apart from any transaction: the value of its key, its elements, and new objects for them.
+//!
+//! # Invariants
+//! 1. A collection that is built has an id and stamps of its own. So no collector has judged its parts,
+//!    no key shares them, and no cache has them.
+
+use bytes::Bytes;
+use fastrand::Rng;
+
+use super::collection::bound;
+use super::format::{read_number, write_number};
+use super::tree::Tree;
+use super::{Entry, KeyType, Registration, StoredValue, part_key};
+
+/// The value of a collection's key.
+#[derive(Clone, Debug)]
+pub struct CollectionRoot {
+    /// The collection's type.
+    pub kind: KeyType,
+    pub(super) added: u64,
+    pub(super) tree: Tree,
+}
+
+/// All that a client can see of a collection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CollectionContents {
+    pub(super) kind: KeyType,
+    /// The fields that a hash has ever got.
+    pub(super) added: u64,
+    /// In the order of the tree.
+    pub(super) entries: Vec<Entry>,
+}
+
+/// The objects of a new collection.
+#[derive(Debug)]
+pub struct BuiltCollection {
+    /// The value of its key.
+    pub root: CollectionRoot,
+    /// The keys and values of its parts, without part 0. A small collection has none.
+    pub parts: Vec<(Bytes, Bytes)>,
+}
+
+impl CollectionRoot {
+    /// `None` for a value that is no collection of a known type, or cannot be read.
+    #[must_use]
+    pub fn read(value: &Bytes) -> Option<Self> {
+        let kind = KeyType::of(value);
+        if matches!(kind, KeyType::String | KeyType::Unknown) {
+            return None;
+        }
+        let mut rest = value.slice(StoredValue::header(kind).len()..);
+        let added = read_number(&mut rest)?;
+        let tree = Tree::read(rest)?;
+        let has_children = tree.root.level > 0;
+        (has_children == (tree.id != 0)).then_some(Self { kind, added, tree })
+    }
+
+    /// The same, but `None` also for a collection without parts.
+    #[must_use]
+    pub fn read_large(value: &Bytes) -> Option<Self> {
+        Self::read(value).filter(|root| root.id() != 0)
+    }
+
+    /// Its bytes.
+    #[must_use]
+    pub fn value(&self) -> Bytes {
+        let mut value = StoredValue::header(self.kind);
+        write_number(&mut value, self.added);
+        self.tree.write_root(&mut value);
+        value.into()
+    }
+
+    /// The id in the keys of its parts.
+    #[must_use]
+    pub fn id(&self) -> u64 {
+        self.tree.id
+    }
+
+    /// The highest number that one of its parts has had.
+    #[must_use]
+    pub fn highest_part(&self) -> u32 {
+        self.tree.parts
+    }
+
+    /// The bound of those numbers that its part 0 has.
+    #[must_use]
+    pub fn bound(&self) -> u32 {
+        bound(&self.tree)
+    }
+
+    /// The number of its elements.
+    #[must_use]
+    pub fn elements(&self) -> u64 {
+        self.tree.len() >> u8::from(self.kind == KeyType::SortedSet)
+    }
+
+    /// What its part 0 says, if `key` is the key of its object.
+    #[must_use]
+    pub fn registration(&self, key: &Bytes) -> Registration {
+        Registration {
+            id: self.tree.id,
+            bound: self.bound(),
+            key: key.clone(),
+        }
+    }
+
+    /// The same collection without the free numbers that parts list. Those parts have no stamps, so
+    /// nothing shows whether they are of the root's time.
+    #[must_use]
+    pub fn without_free_parts(mut self) -> Self {
+        self.tree.more_free = 0;
+        self
+    }
+
+    /// The same root with the stamps of its children inverted. No command finds a part then, so none can
+    /// change the elements. The collector keeps the parts, and a second inversion gives the first root.
+    #[must_use]
+    pub fn inverted(mut self) -> Self {
+        self.tree.root.invert_stamps();
+        self
+    }
+}
+
+impl CollectionContents {
+    /// Whether it has no element. No key holds such a collection.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Makes objects of it. Nobody else may draw the same `seed`.
+    #[must_use]
+    pub fn build(self, seed: u64) -> BuiltCollection {
+        let (tree, parts) = Tree::build(self.entries, &mut Rng::with_seed(seed));
+        let keyed = |(number, value): (u32, Vec<u8>)| (part_key(tree.id, number), value.into());
+        BuiltCollection {
+            parts: (1..).zip(parts).map(keyed).collect(),
+            root: CollectionRoot {
+                kind: self.kind,
+                added: self.added,
+                tree,
+            },
+        }
+    }
+}
