@@ -7,6 +7,7 @@ use ramkeep_monitor::Process;
 use ramkeep_rpc::{Address, Caller, Identity, clock};
 use ramkeep_wire::coordinator::{ClusterStatus, ServerState};
 use ramkeep_wire::envelope::Kind;
+use ramkeep_wire::report::ProcessReport;
 use ramkeep_wire::{ClusterId, Party, WallTime, postcards};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -66,7 +67,7 @@ async fn learn(
     let (caller, question) = (Caller::new(link), postcards::encode(&with_machine));
     let asked = clock::wall();
     let answer = caller.call(Kind::ReportRequest, &question, patience).await;
-    process.report = postcards::decode(&answer.ok()?).ok();
+    process.report = ProcessReport::read(&answer.ok()?).ok();
     Some([asked, clock::wall()])
 }
 

@@ -39,6 +39,9 @@ pub const MAX_IN_FLIGHT_ITEMS: usize = 8_192;
 pub const MAX_RPC_WINDOW: u64 = (1 << 16) - 1;
 /// Clients named in one page when a coordinator tells which leases have ended.
 pub const MAX_CLIENTS_NAMED: usize = 1_024;
+/// The work after which a master lets go of its writer's lock, and a connection's turn ends. The unit
+/// is a byte that is parsed, copied or summed. The object that reaches the limit is still finished.
+pub const MAX_WORK: u64 = 1 << 20;
 /// Bytes of replies held or unsent on one connection, past which the server stops reading from it.
 pub const MAX_UNSENT: usize = 8 << 20;
 /// Bytes that all clients of a listener together may leave unread, before each of them may leave no

@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::coordinator::GroupCounters;
 use crate::disk::DiskReport;
 use crate::ids::{BootId, TableId};
+use crate::postcards::{self, Malformed};
+use crate::version::ProtocolVersion;
 
 /// The upper bounds of the buckets of [`Latencies`], in microseconds. One more bucket takes the rest.
 pub const LATENCY_BOUNDS_US: [u64; 20] = [
@@ -44,6 +46,18 @@ pub struct TrafficReport {
     pub lease_waits: u64,
     /// The largest tables here with their bytes of keys and values: at most [`MAX_REPORTED_TABLES`].
     pub tables: Vec<(TableId, u64)>,
+    /// Its sorted indexes. They follow the rest of the report: see [`ProcessReport::to_bytes`].
+    #[serde(skip)]
+    pub indexes: IndexReport,
+}
+
+/// The sorted indexes of a master.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IndexReport {
+    /// Their memory, which they give up for a recovery, a move or a restore.
+    pub bytes: u64,
+    /// The tables and names of those that wait for memory.
+    pub waiting: Vec<(TableId, String)>,
 }
 
 /// What a process needs of its machine, and what it gets.
@@ -84,6 +98,34 @@ pub struct ProcessReport {
     pub machine: Option<MachineReport>,
 }
 
+impl ProcessReport {
+    /// The payload for a peer of this version. From version 14 on, an [`IndexReport`] follows the
+    /// report unless it is empty.
+    #[must_use]
+    pub fn to_bytes(&self, peer: ProtocolVersion) -> Vec<u8> {
+        let mut bytes = postcards::encode(self);
+        if let Some(traffic) = &self.traffic
+            && traffic.indexes != IndexReport::default()
+            && peer >= ProtocolVersion::V14
+        {
+            bytes.extend(postcards::encode(&traffic.indexes));
+        }
+        bytes
+    }
+
+    /// Reads a payload of any version.
+    ///
+    /// # Errors
+    /// If it is malformed.
+    pub fn read(bytes: &[u8]) -> Result<Self, Malformed> {
+        let (mut report, rest) = postcards::decode_front::<Self>(bytes)?;
+        if !rest.is_empty() {
+            report.traffic.get_or_insert_default().indexes = postcards::decode(rest)?;
+        }
+        Ok(report)
+    }
+}
+
 /// A coordinator's part in its group. It stays in the process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupReport {
@@ -95,4 +137,25 @@ pub struct GroupReport {
     pub counters: GroupCounters,
     /// The client leases that are open.
     pub client_leases: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_peer_of_version_14_is_told_of_indexes() {
+        let mut report = ProcessReport::default();
+        report.traffic.get_or_insert_default();
+        let without = report.clone();
+        report.traffic.get_or_insert_default().indexes = IndexReport {
+            bytes: 7,
+            waiting: vec![(TableId(3), "by name".to_owned())],
+        };
+        let old = report.to_bytes(ProtocolVersion::V13);
+        assert_eq!(postcards::decode(&old), Ok(without.clone()));
+        assert_eq!(ProcessReport::read(&old), Ok(without));
+        let new = report.to_bytes(ProtocolVersion::V14);
+        assert_eq!(ProcessReport::read(&new), Ok(report));
+    }
 }

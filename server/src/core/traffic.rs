@@ -66,6 +66,7 @@ impl Meters {
             connections_opened,
             lease_waits: self.lease_waits.load(Relaxed),
             tables: store.largest_tables(MAX_REPORTED_TABLES),
+            indexes: store.index_report(),
         }
     }
 }

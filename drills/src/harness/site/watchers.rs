@@ -7,11 +7,11 @@ use ramkeep_cli_support::Failure;
 use ramkeep_cli_support::connect::link_to_server;
 use ramkeep_cluster::watch::{ASK_EVERY, PATIENCE};
 use ramkeep_rpc::Caller;
+use ramkeep_wire::Party;
 use ramkeep_wire::coordinator::{ClusterStatus, ServerState};
 use ramkeep_wire::disk::DiskReport;
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::report::ProcessReport;
-use ramkeep_wire::{Party, postcards};
 use tokio::sync::oneshot;
 
 use crate::harness::background::Background;
@@ -62,8 +62,8 @@ pub(crate) fn disks(access: &ClusterAccess) -> Background<Vec<DiskReport>> {
             for caller in &callers {
                 // A server that was killed does not answer.
                 let answer = caller.call(Kind::ReportRequest, &[], PATIENCE).await.ok();
-                let report = answer.and_then(|bytes| postcards::decode(&bytes).ok());
-                samples.extend(report.and_then(|report: ProcessReport| report.disk));
+                let report = answer.and_then(|bytes| ProcessReport::read(&bytes).ok());
+                samples.extend(report.and_then(|report| report.disk));
             }
             tokio::time::sleep(SAMPLE_EVERY).await;
         }

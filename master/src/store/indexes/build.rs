@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use parking_lot::MutexGuard;
 use ramkeep_memory::Guard;
 use ramkeep_wire::indexes::Indexes;
+use ramkeep_wire::report::IndexReport;
 use ramkeep_wire::{Spot, TableId};
 
 use super::sort_key::sort_key;
@@ -58,6 +59,19 @@ impl Store {
         let dropped = known.into_values().flatten().map(|index| index.set);
         writer.indexes.unused.extend(dropped);
         self.builds.store(true, Ordering::Release);
+    }
+
+    /// What this master reports of its sorted indexes.
+    #[must_use]
+    pub fn index_report(&self) -> IndexReport {
+        let indexes = &self.writer().indexes;
+        let mut waiting = Vec::new();
+        for (table, all) in &indexes.tables {
+            let lacking = (all.iter()).filter(|one| matches!(one.state, BuildState::NoRoom(_)));
+            waiting.extend(lacking.map(|index| (*table, index.name.clone())));
+        }
+        let bytes = indexes.bytes;
+        IndexReport { bytes, waiting }
     }
 
     /// Begins the builds again for which there is room. Returns whether any work is left.
