@@ -99,7 +99,7 @@ async fn list(connect: &ConnectArgs, output: Printer) -> Result<(), Failure> {
         0 => "no recoveries under way\n".to_owned(),
         _ => recoveries(&status).to_string(),
     };
-    text += &notes(&status, &cut);
+    text += &notes(&status, &cut, true);
     Ok(output.line(text.trim_end(), &json)?)
 }
 

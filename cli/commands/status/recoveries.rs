@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ramkeep_cli_support::{Columns, one_line};
 use ramkeep_monitor::recoveries::{ACCEPT_POWER_LOSS, accept_command, power_loss_text};
 use ramkeep_wire::LogPosition;
-use ramkeep_wire::coordinator::{ClusterStatus, Loss, PowerLoss};
+use ramkeep_wire::coordinator::{AcceptedLoss, ClusterStatus, Loss, PowerLoss, RecoveryReport};
 
 /// The recoveries under way.
 pub(crate) fn recoveries(status: &ClusterStatus) -> Columns<5> {
@@ -71,8 +71,24 @@ fn absent_note(status: &ClusterStatus) -> Option<String> {
     })
 }
 
-/// The losses that an operator can accept or has accepted. `cut` are those of a power failure.
-pub(crate) fn notes(status: &ClusterStatus, cut: &[PowerLoss]) -> String {
+/// The losses that were accepted. Unless `all` is set, those of recovered masters share one line.
+fn accepted_note(losses: &[AcceptedLoss], recoveries: &[RecoveryReport], all: bool) -> String {
+    let is_listed =
+        |loss: &&AcceptedLoss| all || recoveries.iter().any(|of| of.master == loss.master);
+    let (listed, past): (Vec<_>, Vec<_>) = losses.iter().partition(is_listed);
+    let lines = listed.into_iter().map(|accepted| {
+        let what = describe(&accepted.loss);
+        format!("Given up from server {}'s log: {what}\n", accepted.master)
+    });
+    let count = past.len();
+    let summary =
+        (count > 0).then(|| format!("Losses accepted earlier: {count} (--all lists them)\n"));
+    lines.chain(summary).collect()
+}
+
+/// The losses that an operator can accept or has accepted. `cut` are those of a power failure. `all`
+/// also lists the losses of masters that are recovered.
+pub(crate) fn notes(status: &ClusterStatus, cut: &[PowerLoss], all: bool) -> String {
     let others = status.recoveries.iter();
     let others = others.filter(|report| cut.iter().all(|one| one.accept.master != report.master));
     let missing = others.filter_map(|report| {
@@ -87,14 +103,52 @@ pub(crate) fn notes(status: &ClusterStatus, cut: &[PowerLoss]) -> String {
              for good: {command}\n"
         ))
     });
-    let lost = status.losses.iter().map(|accepted| {
-        let what = describe(&accepted.loss);
-        format!("Given up from server {}'s log: {what}\n", accepted.master)
-    });
     power_note(cut)
         .into_iter()
         .chain(absent_note(status))
         .chain(missing)
-        .chain(lost)
+        .chain([accepted_note(&status.losses, &status.recoveries, all)])
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use ramkeep_wire::ServerId;
+    use ramkeep_wire::coordinator::RecoveryMoments;
+
+    use super::*;
+
+    #[test]
+    fn losses_of_recovered_masters_share_one_line() {
+        let loss = Loss {
+            tail: Some(LogPosition::ZERO),
+            ..Loss::default()
+        };
+        let accepted = |id| AcceptedLoss {
+            master: ServerId(id),
+            loss: loss.clone(),
+        };
+        let losses = Vec::from_iter((1..=40).map(accepted));
+        let under_way = [RecoveryReport {
+            master: ServerId(40),
+            phase: String::new(),
+            stuck: false,
+            tablets: 1,
+            since_us: 0,
+            missing: None,
+            moments: RecoveryMoments::default(),
+        }];
+        let text = accepted_note(&losses, &under_way, false);
+        let lines = Vec::from_iter(text.lines());
+        assert!(
+            lines[0].starts_with("Given up from server 40's log"),
+            "{text}"
+        );
+        assert_eq!(
+            lines[1..],
+            ["Losses accepted earlier: 39 (--all lists them)"]
+        );
+        assert_eq!(accepted_note(&losses, &under_way, true).lines().count(), 40);
+        assert_eq!(accepted_note(&[], &under_way, false), "");
+    }
 }

@@ -80,7 +80,7 @@ pub(super) fn status(
     if !status.damaged.is_empty() {
         let _ = writeln!(text, "Replicas found damaged\n{}", damaged(&status.damaged));
     }
-    match notes(status, cut) {
+    match notes(status, cut, all) {
         notes if notes.is_empty() => {}
         notes => drop(writeln!(text, "{notes}")),
     }
