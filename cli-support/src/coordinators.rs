@@ -8,6 +8,7 @@ use ramkeep_rpc::{Address, Identity};
 use ramkeep_wire::coordinator::{
     Answer, ClusterStatus, Domain, MappedTable, PowerLoss, Refused, Request, Response,
 };
+use ramkeep_wire::copies::CopyCount;
 use ramkeep_wire::indexes::Indexes;
 use ramkeep_wire::moves::MovesReport;
 use ramkeep_wire::{MapVersion, ProtocolVersion, ServerId};
@@ -91,6 +92,17 @@ impl CoordinatorClient {
         }
         match self.ask(&Request::Domains).await?.answer {
             Answer::Domains(domains) => Ok(Some(domains)),
+            other => Err(Failure::unexpected(&other)),
+        }
+    }
+
+    /// Where the masters' copies are. They count them from cluster version 14 on.
+    pub async fn copies(&self) -> Result<Vec<(ServerId, CopyCount)>, Failure> {
+        if self.cluster_version() < Request::Copies.since() {
+            return Ok(Vec::new());
+        }
+        match self.ask(&Request::Copies).await?.answer {
+            Answer::Copies(copies) => Ok(copies),
             other => Err(Failure::unexpected(&other)),
         }
     }

@@ -33,10 +33,9 @@ pub(crate) async fn view(coordinators: &CoordinatorClient) -> Result<ClusterView
     let (domains, moves) = match coordinators.domains().await? {
         Some(each) => {
             let moves = coordinators.moves().await?;
-            (
-                Some(Domains::of(&status, &each, &moves.draining)),
-                Some(moves),
-            )
+            let copies = coordinators.copies().await?;
+            let domains = Domains::of(&status, &each, &moves.draining, &copies);
+            (Some(domains), Some(moves))
         }
         None => (None, None),
     };

@@ -4,50 +4,74 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{ClusterStatus, Domain, Roles};
+use ramkeep_wire::copies::CopyCount;
 use serde_json::{Value, json};
+
+use crate::promise::{Losses, Promise};
 
 /// The living servers by their domains.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Domains {
     /// The servers of each domain, by id.
     pub servers: BTreeMap<Domain, Vec<ServerId>>,
-    /// So many whole domains may be lost at once without losing data, when no segment lacks a copy.
-    pub losses_survived: usize,
+    /// The losses that the data survives.
+    pub promise: Promise,
 }
 
 impl Domains {
-    /// `domains` are those that the leader knows. Servers that drain count as no backups.
+    /// The arguments are the leader's answers to `Status`, `Domains`, `Moves` and `Copies`.
     pub fn of(
         status: &ClusterStatus,
         domains: &[(ServerId, Domain)],
         draining: &[ServerId],
+        copies: &[(ServerId, CopyCount)],
     ) -> Self {
         let entries = status.servers.iter().map(|one| &one.entry);
-        let mut roles: BTreeMap<_, _> = entries.map(|one| (one.server, one.roles)).collect();
-        for server in draining {
-            roles.entry(*server).and_modify(|one| one.backup = false);
-        }
-        let known = domains
-            .iter()
-            .filter_map(|(id, domain)| Some((*id, *roles.get(id)?, domain)));
-        Self::among(known, status.settings.replicas.into())
-    }
-
-    fn among<'a>(
-        all: impl Iterator<Item = (ServerId, Roles, &'a Domain)>,
-        replicas: usize,
-    ) -> Self {
-        let (mut masters, mut backups) = (BTreeSet::new(), BTreeSet::new());
+        let roles: BTreeMap<_, _> = entries.map(|one| (one.server, one.roles)).collect();
+        let known = || {
+            let each = domains.iter();
+            each.filter_map(|(id, domain)| Some((*id, *roles.get(id)?, domain)))
+        };
         let mut servers = BTreeMap::<_, Vec<_>>::new();
-        for (id, roles, domain) in all {
-            masters.extend(roles.master.then_some(domain));
-            backups.extend(roles.backup.then_some(domain));
+        for (id, _, domain) in known() {
             servers.entry(domain.clone()).or_default().push(id);
         }
-        let own = usize::from(!masters.is_disjoint(&backups));
-        Self {
-            servers,
-            losses_survived: replicas.min(backups.len() - own),
+        // A domain whose backups all drain is about to lose its copies.
+        let by_domain = known().map(|(id, roles, domain)| {
+            let backup = roles.backup && !draining.contains(&id);
+            (Roles { backup, ..roles }, domain)
+        });
+        let replicas = status.settings.replicas.into();
+        let possible = Losses {
+            servers: possible_losses(known().map(|(id, roles, _)| (roles, id)), replicas),
+            domains: possible_losses(by_domain, replicas),
+        };
+        let promise = Promise::of(status, possible, draining, copies);
+        Self { servers, promise }
+    }
+
+    /// The promise for people: a sentence without its full stop.
+    pub fn sentence(&self) -> String {
+        let Losses { servers, domains } = self.promise.survived;
+        let count = self.servers.len();
+        match (count, self.promise.possible.domains) {
+            _ if servers == 0 => "Data may not survive the loss of one more server".to_owned(),
+            (1, _) => format!(
+                "All servers are in one failure domain: data survives the loss of any {servers} of \
+                 them, but not of the domain"
+            ),
+            (_, 0) => format!(
+                "All backups are in one failure domain: data survives the loss of any {servers} of \
+                 the servers, but not of that domain"
+            ),
+            _ if domains == 0 => format!(
+                "Data survives the loss of any {servers} of the servers, but not of every failure \
+                 domain"
+            ),
+            _ => format!(
+                "Data survives the loss of any {domains} of the {count} failure domains, or of any \
+                 {servers} of the servers"
+            ),
         }
     }
 
@@ -56,9 +80,24 @@ impl Domains {
         let domain = |(name, servers): (&Domain, &Vec<ServerId>)| json!({ "name": name.to_string(), "servers": Vec::from_iter(servers.iter().map(|id| id.0)) });
         json!({
             "each": Vec::from_iter(self.servers.iter().map(domain)),
-            "losses_survived": self.losses_survived,
+            "losses_survived": self.promise.survived.domains,
+            "losses_possible": self.promise.possible.domains,
+            "server_losses_survived": self.promise.survived.servers,
         })
     }
+}
+
+/// How many places may be lost if each copy is in another one, as far as there are any. `all` has
+/// the roles and the place of each server.
+fn possible_losses<P: Ord + Copy>(all: impl Iterator<Item = (Roles, P)>, replicas: usize) -> usize {
+    let mut masters = BTreeSet::new();
+    let mut backups = BTreeSet::new();
+    for (roles, place) in all {
+        masters.extend(roles.master.then_some(place));
+        backups.extend(roles.backup.then_some(place));
+    }
+    let own = usize::from(!masters.is_disjoint(&backups));
+    replicas.min(backups.len() - own)
 }
 
 #[cfg(test)]
@@ -67,15 +106,14 @@ mod tests {
 
     /// Each letter is a server's domain. A capital is a master without a backup.
     fn survived(servers: &str, replicas: usize) -> usize {
-        let domains = servers
-            .chars()
-            .map(|one| Domain::Named(one.to_lowercase().to_string()));
-        let domains: Vec<_> = domains.collect();
-        let all = servers.chars().zip(&domains).map(|(one, domain)| {
-            let (master, backup) = (true, one.is_lowercase());
-            (ServerId(1), Roles { master, backup }, domain)
+        let all = servers.chars().map(|one| {
+            let roles = Roles {
+                master: true,
+                backup: one.is_lowercase(),
+            };
+            (roles, one.to_ascii_lowercase())
         });
-        Domains::among(all, replicas).losses_survived
+        possible_losses(all, replicas)
     }
 
     #[test]

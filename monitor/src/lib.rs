@@ -13,6 +13,7 @@ mod front;
 pub mod json;
 mod process;
 pub mod prometheus;
+pub mod promise;
 pub mod recoveries;
 pub mod traffic;
 pub mod verdict;

@@ -118,6 +118,11 @@ fn risks(view: &ClusterView, processes: &[Process]) -> Vec<String> {
     ] {
         risks.extend((count > 0).then(|| format!("{what}: {count}.")));
     }
+    if let Some(domains) = &view.domains
+        && let Some(why) = domains.promise.shortfall
+    {
+        risks.push(format!("{}, because {why}.", domains.sentence()));
+    }
     risks.extend(
         status
             .shortages
@@ -145,15 +150,9 @@ fn risks(view: &ClusterView, processes: &[Process]) -> Vec<String> {
 /// What a healthy cluster survives, and what not.
 fn limits(view: &ClusterView, processes: &[Process]) -> Vec<String> {
     let replicas = view.status.settings.replicas;
-    let servers = format!("It survives the loss of any {replicas} of its servers");
-    let domains = match view
-        .domains
-        .as_ref()
-        .map(|all| (all.losses_survived, all.servers.len()))
-    {
-        None => format!("{servers}."),
-        Some((0, _)) => format!("{servers}, but not of their one failure domain."),
-        Some((lost, all)) => format!("{servers}, or of {lost} of the {all} failure domains."),
+    let domains = match &view.domains {
+        Some(domains) => domains.sentence() + ".",
+        None => format!("Data survives the loss of any {replicas} of the servers."),
     };
     let disks = Vec::from_iter(processes.iter().filter_map(Process::disk));
     let reboot = match disks.iter().any(|disk: &&DiskReport| disk.is_in_memory) {

@@ -58,8 +58,10 @@ async fn a_whole_domain_of_three_is_lost_and_no_object() {
         let object = table.read(key.to_string()).await.unwrap().unwrap();
         assert_eq!(object.value[..], [7; 4_000]);
     }
-    let left = cluster.run(&["status"]).stdout();
-    assert!(left.contains("any 1 of the 2 failure domains"), "{left}");
+    await_that("the promise is that of the domains that are left", || {
+        let left = cluster.run(&["status"]).stdout();
+        left.contains("any 1 of the 2 failure domains")
+    });
 }
 
 #[test]

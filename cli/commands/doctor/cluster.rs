@@ -171,19 +171,26 @@ pub(super) fn disks(view: &ClusterView, processes: &[Process]) -> Vec<Finding> {
 
 pub(super) fn domains(view: &ClusterView) -> Vec<Finding> {
     let replicas = usize::from(view.status.settings.replicas);
-    let few = view
-        .domains
-        .as_ref()
-        .filter(|all| !all.servers.is_empty() && all.losses_survived < replicas);
-    Vec::from_iter(few.map(|all| {
-        let text = format!(
+    let Some(domains) = view.domains.as_ref().filter(|all| !all.servers.is_empty()) else {
+        return Vec::new();
+    };
+    let promise = domains.promise;
+    let few = (promise.possible.domains < replicas).then(|| {
+        format!(
             "the data survives the loss of {} failure domains, where its copies would allow \
              {replicas}: spread the servers over {} machines, or name what fails together with --domain",
-            all.losses_survived,
+            promise.survived.domains,
             replicas + 1
-        );
-        (Warning, text)
-    }))
+        )
+    });
+    let misplaced = promise.shortfall.map(|why| {
+        format!(
+            "the data survives the loss of {} servers or {} failure domains, because {why}",
+            promise.survived.servers, promise.survived.domains
+        )
+    });
+    let texts = few.into_iter().chain(misplaced);
+    texts.map(|text| (Warning, text)).collect()
 }
 
 pub(super) fn balance(view: &ClusterView) -> Vec<Finding> {

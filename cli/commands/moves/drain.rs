@@ -38,7 +38,8 @@ async fn warn_of_domains(
 ) -> Result<(), Failure> {
     let (status, each) = (coordinators.status().await?, coordinators.domains().await?);
     let survived = |draining: &[ServerId]| {
-        Domains::of(&status, each.as_deref().unwrap_or_default(), draining).losses_survived
+        let domains = Domains::of(&status, each.as_deref().unwrap_or_default(), draining, &[]);
+        domains.promise.possible.domains
     };
     let mut draining = coordinators.moves().await?.draining;
     let after = survived(&draining);

@@ -9,18 +9,13 @@ const MAX_SHOWN: usize = 16;
 /// A table if there are several domains, and what the data survives. Ends with an empty line.
 pub(super) fn text(domains: &Domains, replicas: u8, all: bool) -> String {
     let count = domains.servers.len();
-    let verdict = match (count, domains.losses_survived) {
-        _ if count == 0 || replicas == 0 => return String::new(),
-        (1, _) => format!(
-            "All servers are in one failure domain: data survives the loss of any {replicas} of \
-             them, but not of the domain"
-        ),
-        (_, 0) => format!(
-            "All backups are in one failure domain: data survives the loss of any {replicas} \
-             servers, but not of that domain"
-        ),
-        (_, some) => format!("Data survives the loss of any {some} of the {count} failure domains"),
-    };
+    if count == 0 || replicas == 0 {
+        return String::new();
+    }
+    let mut verdict = domains.sentence();
+    if let Some(why) = domains.promise.shortfall {
+        verdict += &format!("\nwarning: {why}");
+    }
     if count == 1 || (count > MAX_SHOWN && !all) {
         return format!("{verdict}\n\n");
     }

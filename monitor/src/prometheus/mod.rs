@@ -26,6 +26,7 @@ use crate::disks::{self, disk_state, limit_flag};
 use crate::domains::Domains;
 use crate::figures::frames_bound;
 use crate::json::{server_state, shortage_kind, tablet_state};
+use crate::promise::{Losses, Promise};
 use crate::recoveries::ACCEPT_POWER_LOSS;
 
 /// In the order of a server's and of a tablet's life.
@@ -147,12 +148,13 @@ impl Metrics {
         if let Some(domains) = domains {
             let help = "Failure domains with a living server";
             self.single("domains", help, domains.servers.len() as u64);
+        }
+        if let Some(promise) = domains.map(|all| all.promise).filter(Promise::is_known) {
+            let Losses { servers, domains } = promise.survived;
             let help = "Whole domains that may be lost at once";
-            self.single(
-                "domain_losses_survived",
-                help,
-                domains.losses_survived as u64,
-            );
+            self.single("domain_losses_survived", help, domains as u64);
+            let help = "Servers that may be lost at once";
+            self.single("server_losses_survived", help, servers as u64);
         }
     }
 
@@ -337,7 +339,7 @@ impl Metrics {
             .set(recovered.filter_map(|one| Some((of(one.master.0), one.moments.committed_us?))));
         self.single(
             "losses_accepted",
-            "Losses that operators have accepted",
+            "Accepted losses that the coordinators remember",
             status.losses.len() as u64,
         );
     }

@@ -1,0 +1,136 @@
+//! The losses that the data survives, by where its copies are.
+//!
+//! # Invariants
+//! 1. Nothing is promised for data whose copies nobody has counted (SAFETY 76).
+
+use std::fmt;
+
+use ramkeep_wire::ServerId;
+use ramkeep_wire::coordinator::{ClusterStatus, ServerReport, ServerState, TabletState};
+use ramkeep_wire::copies::CopyCount;
+
+/// How much may be lost at once, with its disks, without losing an acknowledged write.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Losses {
+    /// Any so many servers.
+    pub servers: usize,
+    /// Or any so many whole failure domains.
+    pub domains: usize,
+}
+
+/// Why the data survives less than its servers allow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shortfall {
+    /// This master has crashed, and is not recovered yet.
+    Recovery(ServerId),
+    /// This master has not told the leader of its copies.
+    Unreported(ServerId),
+    /// A segment of this master lacks a replica.
+    Replicas(ServerId),
+    /// Copies of a segment of this master share a failure domain.
+    SharedDomain(ServerId),
+}
+
+impl fmt::Display for Shortfall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Recovery(id) => write!(
+                f,
+                "the copies of server {id} are not counted until it is recovered"
+            ),
+            Self::Unreported(id) => write!(f, "server {id} has not reported its copies yet"),
+            Self::Replicas(id) => write!(
+                f,
+                "segments of server {id} lack a copy: if that stays, add servers"
+            ),
+            Self::SharedDomain(id) => write!(
+                f,
+                "copies of server {id} share a failure domain: if that stays, give the smallest \
+                 domain more servers or more --frames"
+            ),
+        }
+    }
+}
+
+/// What the data survives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Promise {
+    /// With the copies where they are.
+    pub survived: Losses,
+    /// With all copies in the best places that the servers have.
+    pub possible: Losses,
+    /// Why the two differ.
+    pub shortfall: Option<Shortfall>,
+}
+
+impl Promise {
+    /// `copies` are the masters' counts, by id. A cluster of version 13 has none.
+    pub(crate) fn of(
+        status: &ClusterStatus,
+        possible: Losses,
+        draining: &[ServerId],
+        copies: &[(ServerId, CopyCount)],
+    ) -> Self {
+        let mut promise = Self {
+            survived: possible,
+            possible,
+            shortfall: None,
+        };
+        let is_lost = |state| matches!(state, TabletState::Down | TabletState::Recovering);
+        if let Some(lost) = status.tablets.iter().find(|some| is_lost(some.state)) {
+            promise.limit(Losses::default(), Shortfall::Recovery(lost.owner));
+        }
+        // An empty master counts if it may get tablets at any moment.
+        let matters = |one: &&ServerReport| {
+            let id = one.entry.server;
+            one.entry.roles.master
+                && one.entry.state == ServerState::Up
+                && (!draining.contains(&id) || status.tablets.iter().any(|some| some.owner == id))
+        };
+        for master in status.servers.iter().filter(matters) {
+            let found = copies.binary_search_by_key(&master.entry.server, |(id, _)| *id);
+            match found {
+                Ok(at) => promise.limit_by_count(master.entry.server, copies[at].1),
+                Err(_) => promise.limit_by_heartbeat(master),
+            }
+        }
+        promise
+    }
+
+    fn limit_by_count(&mut self, master: ServerId, count: CopyCount) {
+        let most = Losses {
+            servers: count.backups.into(),
+            domains: count.domains.into(),
+        };
+        match most.servers < self.possible.servers {
+            true => self.limit(most, Shortfall::Replicas(master)),
+            false => self.limit(most, Shortfall::SharedDomain(master)),
+        }
+    }
+
+    /// A heartbeat only says whether all copies are in their best places.
+    fn limit_by_heartbeat(&mut self, master: &ServerReport) {
+        let id = master.entry.server;
+        match master.heartbeat.as_ref().and_then(|report| report.master) {
+            Some(stats) if stats.under_replicated == 0 => {}
+            Some(_) => self.limit(Losses::default(), Shortfall::Replicas(id)),
+            None => self.limit(Losses::default(), Shortfall::Unreported(id)),
+        }
+    }
+
+    fn limit(&mut self, most: Losses, why: Shortfall) {
+        let left = Losses {
+            servers: self.survived.servers.min(most.servers),
+            domains: self.survived.domains.min(most.domains),
+        };
+        if left != self.survived {
+            self.survived = left;
+            self.shortfall = Some(why);
+        }
+    }
+
+    /// Whether every master has reported.
+    pub fn is_known(&self) -> bool {
+        !matches!(self.shortfall, Some(Shortfall::Unreported(_)))
+    }
+}
