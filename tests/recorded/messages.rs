@@ -64,6 +64,7 @@ fn samples() -> Samples {
     all.add::<ramkeep_wire::stop::StopResponse>("StopResponse");
     all.add::<ramkeep_wire::stop::Storage>("Storage");
     all.add::<ramkeep_wire::coordinator::Domain>("Domain");
+    all.add::<ramkeep_wire::copies::DrainObstacle>("DrainObstacle");
     all.add::<ramkeep_wire::moves::MoveStage>("MoveStage");
     all.add::<ramkeep_wire::moves::Pull>("Pull");
     all.add::<ramkeep_wire::moves::PullReply>("PullReply");
