@@ -34,13 +34,37 @@ pub const LOGIN_PATIENCE: Duration = Duration::from_secs(10);
 pub const MAX_WATCHED: usize = ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 /// Bytes that one transaction holds of what it has read, and bytes of a reply.
 pub const MAX_READ: usize = 512 << 20;
+/// Bytes for the requests, running commands and replies of all connections, unless `--work-memory` says
+/// otherwise. One command, `MULTI` or script may take half.
+pub const DEFAULT_WORK_MEMORY: usize = 2 << 30;
+/// With less, the longest string could not be changed.
+pub const LEAST_WORK_MEMORY: usize = 16 << 20;
+/// A request, a command or a connection's replies may take so many bytes even if those are used up.
+pub const SMALL_CHARGE: usize = 64 << 10;
+/// Steps that a command may take without a pause, for each byte of memory that it may take.
+pub const STEPS_PER_BYTE: usize = 4;
+/// Bytes of changes that a transaction may hold before its commit, which takes far fewer.
+pub const MAX_PENDING_CHANGES: usize = 128 << 20;
+/// Steps that a pattern may take at once.
+pub const PATTERN_STEPS: usize = 1 << 23;
+/// It gets so many back for each byte of a text. So up to 60 characters may follow a `*` for any texts.
+pub const PATTERN_STEPS_PER_BYTE: usize = 64;
+/// Bytes by which `LMOVE` or `SMOVE` may grow a database, and still count as shrinking it.
+pub const MOVE_SLACK: usize = 1 << 10;
 /// Bytes of a script's text.
 pub const MAX_SCRIPT: usize = 1 << 20;
-/// Scripts that run at a time. Further ones wait.
-pub const MAX_RUNNING_SCRIPTS: usize = 16;
+/// Bytes of the interpreters that a front keeps for further scripts.
+pub const MAX_IDLE_INTERPRETERS: usize = 64 << 20;
 /// Bytes of compiled scripts that a front keeps. Beyond that it forgets them all.
 pub const MAX_CACHED_SCRIPTS: usize = 32 << 20;
 /// The same for the nodes of large collections.
 pub const MAX_CACHED_PARTS: usize = 64 << 20;
+/// `GET`s in one batch of an unordered pipeline. Their replies stay below [`MAX_UNREAD`].
+pub const MAX_BATCHED_READS: usize = 32;
+const _: () = assert!(MAX_BATCHED_READS * ramkeep_wire::limits::MAX_VALUE < MAX_UNREAD);
+/// A command that has computed for so long lets the other connections run.
+pub const TURN: Duration = Duration::from_millis(2);
+/// A command may run for so long although its client has closed its side of the connection.
+pub const PARTING_TIME: Duration = Duration::from_millis(500);
 /// Commands of pipelines and of other connections that share one transaction.
 pub const MAX_GROUP: usize = 256;

@@ -14,6 +14,8 @@ use ramkeep_cli_support::{
 };
 use ramkeep_client::Client;
 use ramkeep_cluster::{Announcement, ProcessRole};
+use ramkeep_resp::core::FrontLimits;
+use ramkeep_resp::limits::LEAST_WORK_MEMORY;
 use ramkeep_resp::shell::{Front, FrontSettings, ScriptLimits};
 use ramkeep_rpc::Identity;
 use ramkeep_wire::access::Access;
@@ -46,17 +48,31 @@ pub(super) struct FrontArgs {
     /// Cluster. That is faster, and suits a cache
     #[arg(long)]
     unordered_pipelines: bool,
-    /// How long a script may compute
+    /// How long a script may compute, in CPU time
     #[arg(long, default_value = "1s", value_parser = units::duration)]
     script_time: Duration,
     /// The memory that a script may take
     #[arg(long, default_value = "64MiB")]
     script_memory: Size,
+    /// The memory for the requests, running commands and replies of all clients. One command may take half
+    #[arg(long, default_value = "2GiB", value_parser = work_memory)]
+    work_memory: Size,
     #[command(flatten)]
     http: HttpArgs,
     /// Exit when the process with this id exits
     #[arg(long, hide = true)]
     parent: Option<i32>,
+}
+
+fn work_memory(text: &str) -> Result<Size, String> {
+    let size = text.parse::<Size>()?;
+    match size.0 >= LEAST_WORK_MEMORY as u64 {
+        true => Ok(size),
+        false => Err(format!(
+            "a front needs at least {}",
+            Size(LEAST_WORK_MEMORY as u64)
+        )),
+    }
 }
 
 /// Keeps a front's rights as the cluster's, and says what keeps it from serving.
@@ -182,7 +198,7 @@ impl FrontArgs {
         tokio::net::TcpListener::from_std(listener).map_err(failed)
     }
 
-    fn settings(&self, replicas: u8, site: &FrontSite) -> FrontSettings {
+    fn settings(&self, replicas: u8, deadline: Duration, site: &FrontSite) -> FrontSettings {
         let scripts = ScriptLimits {
             time: self.script_time,
             memory: self.script_memory.0 as usize,
@@ -191,6 +207,10 @@ impl FrontArgs {
             replicas,
             batches_pipelines: self.unordered_pipelines,
             scripts,
+            limits: FrontLimits {
+                deadline,
+                work_memory: self.work_memory.0 as usize,
+            },
             report: site.report.clone(),
         }
     }
@@ -229,7 +249,7 @@ impl FrontArgs {
             reached = follower.reach(connect) => reached?,
             () = signals.recv() => return Ok(()),
         };
-        let front = Front::new(client, self.settings(replicas, &site));
+        let front = Front::new(client, self.settings(replicas, connect.deadline, &site));
         front.follow_rights(rights);
         if let Some((file, passwords)) = self.passwords.clone().zip(passwords) {
             front.follow_passwords(passwords);

@@ -62,7 +62,7 @@ pub(super) fn hget(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 /// Also `HKEYS` and `HVALS`.
 pub(super) fn hgetall(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let all = open(keyspace, &mut args)?.members(keyspace, 0..u64::MAX)?;
-    let all = in_order(KeyType::Hash, all).into_iter();
+    let all = in_order(keyspace, KeyType::Hash, all)?.into_iter();
     Ok(match args.name {
         "hkeys" => Reply::list(all.map(|one| one.key)),
         "hvals" => Reply::list(all.map(|one| value(one.value))),

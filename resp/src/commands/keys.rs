@@ -6,7 +6,7 @@ use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 use super::Args;
 use super::args::SYNTAX;
 use super::members::{ScanOptions, scan_reply};
-use crate::data::{Collection, KeyListing, KeyType, Keyspace, Ran, StoredValue, each};
+use crate::data::{Collection, KeyListing, KeyType, Keyspace, Pattern, Ran, StoredValue, each};
 use crate::limits::DATABASES;
 use crate::protocol::Reply;
 use crate::protocol::numbers::integer;
@@ -133,7 +133,7 @@ fn whole(db: u8) -> KeyListing {
 }
 
 pub(super) fn keys(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let pattern = Some(args.word()?.clone());
+    let pattern = Some(Pattern::new(args.word()?).into());
     let mut keys = keyspace
         .listing(KeyListing {
             pattern,
@@ -164,7 +164,7 @@ pub(super) fn scan(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
     let found = keyspace.listing(KeyListing {
         db: keyspace.db,
         cursor,
-        pattern,
+        pattern: pattern.map(|text| Pattern::new(&text).into()),
         kind,
         ..KeyListing::default()
     })?;

@@ -7,13 +7,16 @@ use crate::limits::MAX_LCS_CELLS;
 use crate::protocol::Reply;
 
 /// The places of its bytes in both strings, the last first.
-fn common(one: &[u8], other: &[u8]) -> Ran<Vec<[usize; 2]>> {
+fn common(keyspace: &mut Keyspace, one: &[u8], other: &[u8]) -> Ran<Vec<[usize; 2]>> {
     let width = other.len() + 1;
     if (one.len() + 1) * width > MAX_LCS_CELLS {
         return Err(
             format!("the product of the lengths for LCS is at most {MAX_LCS_CELLS}").into(),
         );
     }
+    keyspace
+        .meter
+        .take((one.len() + 1) * width, size_of::<u32>())?;
     let mut lengths = vec![0_u32; (one.len() + 1) * width];
     for (row, mine) in (1..).zip(one) {
         for (at, theirs) in (row * width + 1..).zip(other) {
@@ -60,7 +63,7 @@ pub(super) fn lcs(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
             _ => return Err(SYNTAX.into()),
         }
     }
-    let places = common(&one, &other)?;
+    let places = common(keyspace, &one, &other)?;
     let runs = places.chunk_by(|later, earlier| *later == earlier.map(|at| at + 1));
     let runs = runs.filter(|run| run.len() as i64 >= shortest).map(|run| {
         let ends = [0, 1].map(|side| Reply::list([run[run.len() - 1][side], run[0][side]]));

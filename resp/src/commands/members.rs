@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::Args;
 use super::args::SYNTAX;
 use super::sorted_sets::score_of;
-use crate::data::{Collection, Entry, KeyType, Keyspace, Ran, each, matches};
+use crate::data::{Collection, Entry, KeyType, Keyspace, Pattern, PatternSteps, Ran, each};
 use crate::limits::{MAX_MADE_REPLY, WORD_BYTES};
 use crate::protocol::Reply;
 use crate::protocol::numbers::{float_text, integer};
@@ -71,7 +71,15 @@ pub(super) fn open(keyspace: &mut Keyspace, args: &mut Args<'_>) -> Ran<Collecti
 }
 
 /// Puts members in the order that Redis gives a small collection.
-pub(super) fn in_order(kind: KeyType, mut members: Vec<Entry>) -> Vec<Entry> {
+pub(super) fn in_order(
+    keyspace: &mut Keyspace,
+    kind: KeyType,
+    mut members: Vec<Entry>,
+) -> Ran<Vec<Entry>> {
+    let taken = keyspace.meter.taken();
+    keyspace
+        .meter
+        .take(members.len(), size_of::<(Option<i64>, Entry, usize)>())?;
     members.sort_by_cached_key(|one| match kind {
         KeyType::Hash => (
             Some(Collection::unnumbered(one.value.clone()).0 as i64),
@@ -84,7 +92,8 @@ pub(super) fn in_order(kind: KeyType, mut members: Vec<Entry>) -> Vec<Entry> {
             one.key.clone(),
         ),
     });
-    members
+    keyspace.meter.free_since(taken);
+    Ok(members)
 }
 
 /// `HLEN`, `LLEN`, `SCARD` and `ZCARD`.
@@ -107,17 +116,29 @@ pub(super) fn remove(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     collection.save(keyspace).map(|()| removed.into())
 }
 
+/// The members that fit a pattern.
+fn fitting(keyspace: &mut Keyspace, members: Vec<Entry>, pattern: &Pattern) -> Ran<Vec<Entry>> {
+    keyspace.meter.take(members.len(), size_of::<Entry>())?;
+    let mut steps = PatternSteps::default();
+    let mut found = Vec::new();
+    for member in members {
+        let spent = steps.spent();
+        if pattern.fits(&member.key, &mut steps)? {
+            found.push(member);
+        }
+        keyspace.meter.work(steps.spent() - spent)?;
+    }
+    Ok(found)
+}
+
 pub(super) fn scan(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let (kind, mut collection) = (kind_of(&args), open(keyspace, &mut args)?);
     let options = ScanOptions::read(args)?;
     let (mut found, next) = collection.scan(keyspace, options.cursor, options.count)?;
-    found.retain(|one| {
-        options
-            .pattern
-            .as_ref()
-            .is_none_or(|pattern| matches(pattern, &one.key))
-    });
-    let words = in_order(kind, found)
+    if let Some(pattern) = &options.pattern {
+        found = fitting(keyspace, found, &Pattern::new(pattern))?;
+    }
+    let words = in_order(keyspace, kind, found)?
         .into_iter()
         .flat_map(|Entry { key, value }| {
             let value = match kind {
@@ -136,7 +157,8 @@ pub(super) fn sample(
     collection: &mut Collection,
     count: i64,
 ) -> Ran<Vec<Entry>> {
-    let (len, wanted, random) = (collection.len(), count.unsigned_abs(), &mut keyspace.random);
+    let len = collection.len();
+    let wanted = count.unsigned_abs();
     let too_large =
         || format!("value is out of range: such a reply has at most {MAX_MADE_REPLY} bytes").into();
     let ranks = if len == 0 || (count >= 0 && wanted >= len) {
@@ -144,8 +166,11 @@ pub(super) fn sample(
     } else if wanted > (MAX_MADE_REPLY / WORD_BYTES) as u64 {
         return Err(too_large());
     } else if count < 0 {
-        Vec::from_iter((0..wanted).map(|_| random.u64(..len)))
+        keyspace.meter.take(wanted as usize, size_of::<u64>())?;
+        Vec::from_iter((0..wanted).map(|_| keyspace.random.u64(..len)))
     } else {
+        keyspace.meter.take(wanted as usize, 4 * size_of::<u64>())?;
+        let random = &mut keyspace.random;
         // Floyd's algorithm.
         let mut chosen = BTreeSet::new();
         for last in len - wanted..len {
@@ -155,7 +180,10 @@ pub(super) fn sample(
         random.shuffle(&mut ranks);
         ranks
     };
-    let found = each(ranks, |rank| collection.members(keyspace, rank..rank + 1))?.concat();
+    let found = each(ranks, |rank| {
+        let member = collection.members(keyspace, rank..rank + 1)?.pop();
+        Ok(member.unwrap_or_default())
+    })?;
     let bytes = found
         .iter()
         .map(|one| one.key.len() + one.value.len())
@@ -179,7 +207,7 @@ pub(super) fn random(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let mut collection = Collection::open(keyspace, key, kind)?;
     let mut found = sample(keyspace, &mut collection, count.unwrap_or(1))?;
     if count.is_some_and(|count| count >= collection.len() as i64) {
-        found = in_order(kind, found);
+        found = in_order(keyspace, kind, found)?;
     }
     let pair = |Entry { key, value }| match kind {
         KeyType::Hash => (key.into(), Collection::unnumbered(value).1.into()),

@@ -1,6 +1,7 @@
 //! The commands. Most are functions on a [`Keyspace`]; the shell runs the others.
 
 mod args;
+mod combining;
 mod expiry;
 mod hashes;
 mod keys;
@@ -23,12 +24,15 @@ pub use self::args::Args;
 pub use self::strings::{SetOptions, increment_of, setex_deadline};
 pub use self::table::{GROUPS, UNSUPPORTED};
 use crate::data::{Keyspace, Ran, Stop};
+use crate::limits::MOVE_SLACK;
 use crate::protocol::numbers::integer;
 
 /// No command has a longer name.
 const MAX_NAME: usize = 24;
 /// So many bytes of an unknown command are repeated in the error.
 const SHOWN: usize = 128;
+/// The memory that a command may take for each word of its request, beside a copy of that word.
+const SCRATCH_PER_WORD: usize = 160;
 
 /// What a command does with its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +43,10 @@ pub enum KeyEffect {
     Writes,
     /// It mostly changes them without a look.
     Replaces,
+    /// It only takes away. So it counts as shrinking, even if the nodes that it writes are longer.
+    Removes,
+    /// It takes an element from one key to another.
+    Moves,
 }
 
 /// Where a request has its keys.
@@ -174,7 +182,14 @@ impl Command {
         let Runner::Data(run) = self.runner else {
             return Err("This Redis command is not allowed from script".into());
         };
-        keyspace.atomically(|keyspace| {
+        let slack = match self.effect {
+            KeyEffect::Removes => Some(usize::MAX),
+            KeyEffect::Moves => Some(MOVE_SLACK),
+            _ => None,
+        };
+        keyspace.atomically(slack, |keyspace| {
+            let bytes = request.iter().map(|word| word.len() + SCRATCH_PER_WORD);
+            keyspace.meter.take(1, bytes.sum())?;
             if self.effect != KeyEffect::Replaces {
                 keyspace.get_all(self.keys_of(request))?;
             }

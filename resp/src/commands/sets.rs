@@ -3,73 +3,10 @@
 use bytes::Bytes;
 
 use super::Args;
+use super::combining::{Combination, Sources};
 use super::members::{in_order, open, sample};
-use crate::data::{Collection, Entry, KeyType, Keyspace, Ran, each};
+use crate::data::{Collection, Entry, KeyType, Keyspace, Ran};
 use crate::protocol::Reply;
-
-/// The values of a member, by the places of their sources.
-type Values = Vec<(usize, Bytes)>;
-
-/// How collections are combined.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Combination {
-    Union,
-    Intersection,
-    Difference,
-}
-
-impl Combination {
-    pub(super) fn of_command(name: &str) -> Self {
-        match &name[1..2] {
-            "u" => Self::Union,
-            "i" => Self::Intersection,
-            _ => Self::Difference,
-        }
-    }
-
-    /// The members of the result, each with its values in the sources that have it, by their places. An
-    /// intersection reads only the smallest source wholly, and a difference only the first.
-    pub(super) fn apply(
-        self,
-        keyspace: &mut Keyspace,
-        sources: &mut [Collection],
-    ) -> Ran<Vec<(Bytes, Values)>> {
-        if self == Self::Union {
-            let mut all = std::collections::BTreeMap::<_, Vec<_>>::new();
-            for (at, members) in each(sources, |one| one.members(keyspace, 0..u64::MAX))?
-                .into_iter()
-                .enumerate()
-            {
-                members
-                    .into_iter()
-                    .for_each(|one| all.entry(one.key).or_default().push((at, one.value)));
-            }
-            return Ok(all.into_iter().collect());
-        }
-        let is_intersection = self == Self::Intersection;
-        let first = (0..sources.len())
-            .min_by_key(|at| sources[*at].len())
-            .filter(|_| is_intersection)
-            .unwrap_or(0);
-        let members = sources[first].members(keyspace, 0..u64::MAX)?;
-        let found = each(sources, |one| {
-            one.get_all(keyspace, members.iter().map(|member| &member.key))
-        })?;
-        let values = |member: usize| {
-            Vec::from_iter(
-                (0..)
-                    .zip(&found)
-                    .filter_map(|(at, all)| Some((at, all[member].clone()?))),
-            )
-        };
-        let all = (0..)
-            .zip(members)
-            .map(|(at, member)| (member.key, values(at)));
-        Ok(all
-            .filter(|(_, values)| values.len() == if is_intersection { found.len() } else { 1 })
-            .collect())
-    }
-}
 
 fn add_all<'m>(
     keyspace: &mut Keyspace,
@@ -84,13 +21,9 @@ fn add_all<'m>(
     Ok(())
 }
 
-fn reply(members: Vec<Entry>) -> Reply {
-    Reply::Set(
-        in_order(KeyType::Set, members)
-            .into_iter()
-            .map(|one| one.key.into())
-            .collect(),
-    )
+fn reply(keyspace: &mut Keyspace, members: Vec<Entry>) -> Ran {
+    let members = in_order(keyspace, KeyType::Set, members)?.into_iter();
+    Ok(Reply::Set(members.map(|one| one.key.into()).collect()))
 }
 
 pub(super) fn sadd(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
@@ -107,9 +40,8 @@ pub(super) fn smismember(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 }
 
 pub(super) fn smembers(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    open(keyspace, &mut args)?
-        .members(keyspace, 0..u64::MAX)
-        .map(reply)
+    let members = open(keyspace, &mut args)?.members(keyspace, 0..u64::MAX)?;
+    reply(keyspace, members)
 }
 
 pub(super) fn spop(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
@@ -130,7 +62,7 @@ pub(super) fn spop(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     )?;
     set.save(keyspace)?;
     Ok(if count.is_some() {
-        reply(taken)
+        reply(keyspace, taken)?
     } else {
         taken.pop().map(|one| one.key).into()
     })
@@ -154,8 +86,11 @@ pub(super) fn smove(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 }
 
 fn combined(keyspace: &mut Keyspace, name: &str, keys: &[Bytes]) -> Ran<Vec<Entry>> {
-    let mut sources = each(keys, |key| Collection::open(keyspace, key, KeyType::Set))?;
-    let all = Combination::of_command(name).apply(keyspace, &mut sources)?;
+    let sources = Sources::open(keyspace, keys, |keyspace, key| {
+        Collection::open(keyspace, key, KeyType::Set)
+    })?;
+    let combination = Combination::of_command(name);
+    let all = combination.apply(keyspace, sources.without_repeats(), |_, _, _| 0.0)?;
     Ok(all
         .into_iter()
         .map(|(key, _)| Entry {
@@ -166,7 +101,8 @@ fn combined(keyspace: &mut Keyspace, name: &str, keys: &[Bytes]) -> Ran<Vec<Entr
 }
 
 pub(super) fn combine(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
-    combined(keyspace, args.name, args.rest).map(reply)
+    let members = combined(keyspace, args.name, args.rest)?;
+    reply(keyspace, members)
 }
 
 pub(super) fn store(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
@@ -176,7 +112,7 @@ pub(super) fn store(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
         .iter()
         .map(|one| Collection::entry(&one.key, Bytes::new()));
     target
-        .fill(keyspace, entries.collect())
+        .fill(keyspace, entries)
         .map(|()| members.len().into())
 }
 

@@ -11,30 +11,62 @@ use crate::data::{Collection, KeyType, Keyspace, Ran, each};
 use crate::protocol::Reply;
 use crate::protocol::numbers::float;
 
-/// The string, or with `->` the field, that a pattern names for an element.
-fn look_up(keyspace: &mut Keyspace, pattern: &[u8], element: &Bytes) -> Ran<Option<Bytes>> {
-    let Some(star) = pattern.iter().position(|byte| *byte == b'*') else {
-        return Ok((pattern == b"#").then(|| element.clone()));
-    };
-    let arrow =
-        (star..pattern.len().saturating_sub(2)).find(|at| pattern[*at..].starts_with(b"->"));
-    let key = Bytes::from(
-        [
-            &pattern[..star],
-            element,
-            &pattern[star + 1..arrow.unwrap_or(pattern.len())],
-        ]
-        .concat(),
-    );
-    Ok(match (keyspace.get(&key)?, arrow) {
-        (Some(object), None) => object.contents(KeyType::String).ok(),
-        (Some(object), Some(arrow)) if object.kind() == KeyType::Hash => {
-            let stored = Collection::open(keyspace, &key, KeyType::Hash)?
-                .get(keyspace, &pattern[arrow + 2..])?;
-            stored.map(|stored| Collection::unnumbered(stored).1)
+/// The memory of an element while it is sorted: with its weight, and once more in the sort.
+const SORTED_BYTES: usize = 2 * size_of::<(f64, Option<Bytes>, Bytes)>();
+/// The memory of what a `GET` has found: in a list, and in the reply.
+const FOUND_BYTES: usize = 3 * size_of::<Bytes>();
+
+/// What a pattern of `BY` or `GET` names for an element.
+#[derive(Clone, Copy, Debug)]
+enum SortPattern<'r> {
+    Nothing,
+    Element,
+    /// The string, or with `->` the field, of the key that has the element between these bytes.
+    Key {
+        before: &'r [u8],
+        after: &'r [u8],
+        field: Option<&'r [u8]>,
+    },
+}
+
+impl<'r> SortPattern<'r> {
+    fn new(pattern: &'r [u8]) -> Self {
+        let Some(star) = pattern.iter().position(|byte| *byte == b'*') else {
+            return match pattern {
+                b"#" => Self::Element,
+                _ => Self::Nothing,
+            };
+        };
+        let arrow =
+            (star..pattern.len().saturating_sub(2)).find(|at| pattern[*at..].starts_with(b"->"));
+        Self::Key {
+            before: &pattern[..star],
+            after: &pattern[star + 1..arrow.unwrap_or(pattern.len())],
+            field: arrow.map(|arrow| &pattern[arrow + 2..]),
         }
-        _ => None,
-    })
+    }
+
+    fn look_up(self, keyspace: &mut Keyspace, element: &Bytes) -> Ran<Option<Bytes>> {
+        let (key, field) = match self {
+            Self::Nothing => return Ok(None),
+            Self::Element => return Ok(Some(element.clone())),
+            Self::Key {
+                before,
+                after,
+                field,
+            } => (Bytes::from([before, element, after].concat()), field),
+        };
+        Ok(match (keyspace.get(&key)?, field) {
+            (Some(object), None) => object.contents(KeyType::String).ok(),
+            (Some(object), Some(field)) if object.kind() == KeyType::Hash => {
+                let taken = keyspace.meter.taken();
+                let stored = Collection::open(keyspace, &key, KeyType::Hash)?.get(keyspace, field);
+                keyspace.meter.free_since(taken);
+                stored?.map(|stored| Collection::unnumbered(stored).1)
+            }
+            _ => None,
+        })
+    }
 }
 
 fn elements(keyspace: &mut Keyspace, key: &Bytes) -> Ran<Vec<Bytes>> {
@@ -44,10 +76,11 @@ fn elements(keyspace: &mut Keyspace, key: &Bytes) -> Ran<Vec<Bytes>> {
         .unwrap_or(KeyType::List);
     let (mut source, all) = (Collection::open(keyspace, key, kind)?, 0..u64::MAX);
     Ok(match kind {
-        KeyType::Set => in_order(kind, source.members(keyspace, all)?)
-            .into_iter()
-            .map(|one| one.key)
-            .collect(),
+        KeyType::Set => {
+            let members = source.members(keyspace, all)?;
+            let members = in_order(keyspace, kind, members)?;
+            members.into_iter().map(|one| one.key).collect()
+        }
         KeyType::SortedSet => between(keyspace, &mut source, all)?
             .into_iter()
             .map(|(member, _)| member)
@@ -60,9 +93,16 @@ fn elements(keyspace: &mut Keyspace, key: &Bytes) -> Ran<Vec<Bytes>> {
     })
 }
 
-fn sorted(keyspace: &mut Keyspace, all: Vec<Bytes>, by: &[u8], is_text: bool) -> Ran<Vec<Bytes>> {
+fn sorted(
+    keyspace: &mut Keyspace,
+    all: Vec<Bytes>,
+    by: SortPattern<'_>,
+    is_text: bool,
+) -> Ran<Vec<Bytes>> {
+    keyspace.meter.take(all.len(), SORTED_BYTES)?;
     let mut all = each(all, |element| {
-        let weight = look_up(keyspace, by, &element)?;
+        let weight = by.look_up(keyspace, &element)?;
+        keyspace.meter.work(weight.as_ref().map_or(0, Bytes::len))?;
         let number = weight
             .as_ref()
             .filter(|text| !is_text && !text.is_empty())
@@ -84,26 +124,29 @@ pub(super) fn sort(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
             "limit" if args.rest.len() >= 2 => {
                 (offset, count) = (args.integer()?.max(0), args.integer()?);
             }
-            "by" => by = Some(&args.word()?[..]),
-            "get" => gets.push(&args.word()?[..]),
+            "by" => by = Some(SortPattern::new(args.word()?)),
+            "get" => gets.push(SortPattern::new(args.word()?)),
             "store" if args.name == "sort" => target = Some(args.word()?),
             _ => return Err(SYNTAX.into()),
         }
     }
     let mut all = elements(keyspace, key)?;
-    if by.is_none_or(|by| by.contains(&b'*')) {
-        all = sorted(keyspace, all, by.unwrap_or(b"#"), is_text)?;
+    if by.is_none_or(|by| matches!(by, SortPattern::Key { .. })) {
+        all = sorted(keyspace, all, by.unwrap_or(SortPattern::Element), is_text)?;
     }
     if is_reversed {
         all.reverse();
     }
     if gets.is_empty() {
-        gets.push(b"#");
+        gets.push(SortPattern::Element);
     }
     let chosen = all.iter().skip(offset as usize).take(count as usize);
+    keyspace
+        .meter
+        .take(chosen.len(), gets.len() * FOUND_BYTES)?;
     let wanted = chosen.flat_map(|element| gets.iter().map(move |pattern| (pattern, element)));
     let found = each(wanted, |(pattern, element)| {
-        look_up(keyspace, pattern, element)
+        pattern.look_up(keyspace, element)
     })?;
     let Some(target) = target else {
         return Ok(Reply::list(found));

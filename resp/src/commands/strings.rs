@@ -201,15 +201,18 @@ pub(super) fn setrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let (key, offset, patch) = (args.word()?, args.integer()?, args.word()?);
     let offset = usize::try_from(offset).map_err(|_| "offset is out of range")?;
     let (old, expires) = keyspace.string(key)?;
-    let mut text = Vec::from(old.unwrap_or_default());
-    if !patch.is_empty() {
-        let end = offset + patch.len();
-        StoredValue::check_length(end)?;
-        text.resize(text.len().max(end), 0);
-        text[offset..end].copy_from_slice(patch);
-        keyspace.set_string(key, &text.clone().into(), expires)?;
+    let old = old.unwrap_or_default();
+    if patch.is_empty() {
+        return Ok(old.len().into());
     }
-    Ok(text.len().into())
+    let end = offset + patch.len();
+    StoredValue::check_length(end)?;
+    let len = old.len().max(end);
+    let mut text = vec![0; len];
+    text[..old.len()].copy_from_slice(&old);
+    text[offset..end].copy_from_slice(patch);
+    keyspace.set_string(key, &text.into(), expires)?;
+    Ok(len.into())
 }
 
 /// The key of `INCR`, `DECR`, `INCRBY` or `DECRBY`, and what it adds.

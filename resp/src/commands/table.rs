@@ -1,6 +1,6 @@
 //! The table of commands. `docs/redis.md` has one that is made from it.
 
-use super::KeyEffect::{Reads, Replaces, Writes};
+use super::KeyEffect::{Moves, Reads, Removes, Replaces, Writes};
 use super::sorted_sets::{self, algebra, ranges};
 use super::{
     Command, Keys, Runner, expiry, hashes, keys, lcs, lists, members, server, sets, sort, strings,
@@ -36,7 +36,8 @@ const STRINGS: &[Command] = commands! {
     Replaces ONE (strings::set) set -3;
     Replaces ONE (strings::setex) setex 4, psetex 4;
     Writes ONE (strings::msetnx) setnx 3;
-    Writes ONE (strings::getset) getset 3, getdel 2;
+    Writes ONE (strings::getset) getset 3;
+    Removes ONE (strings::getset) getdel 2;
     Writes ONE (strings::getex) getex -2;
     Reads ALL (strings::mget) mget -2;
     Replaces PAIRS (strings::mset) mset -3;
@@ -51,7 +52,7 @@ const STRINGS: &[Command] = commands! {
 };
 
 const KEYS: &[Command] = commands! {
-    Writes ALL (keys::del) del -2, unlink -2;
+    Removes ALL (keys::del) del -2, unlink -2;
     Reads ALL (keys::exists) exists -2, touch -2;
     Reads ONE (keys::kind) type 2;
     Writes TWO (keys::rename) rename 3, renamenx 3;
@@ -76,7 +77,7 @@ const HASHES: &[Command] = commands! {
     Reads ONE (hashes::hgetall) hgetall 2, hkeys 2, hvals 2;
     Writes ONE (hashes::hincrby) hincrby 4;
     Writes ONE (hashes::hincrbyfloat) hincrbyfloat 4;
-    Writes ONE (members::remove) hdel -3;
+    Removes ONE (members::remove) hdel -3;
     Reads ONE (members::has) hexists 3;
     Reads ONE (members::len) hlen 2;
     Reads ONE (members::random) hrandfield -2;
@@ -85,24 +86,24 @@ const HASHES: &[Command] = commands! {
 
 const LISTS: &[Command] = commands! {
     Writes ONE (lists::push) lpush -3, rpush -3, lpushx -3, rpushx -3;
-    Writes ONE (lists::pop) lpop -2, rpop -2;
-    Writes COUNTED (lists::lmpop) lmpop -4;
-    Writes TWO (lists::lmove) lmove 5, rpoplpush 3;
+    Removes ONE (lists::pop) lpop -2, rpop -2;
+    Removes COUNTED (lists::lmpop) lmpop -4;
+    Moves TWO (lists::lmove) lmove 5, rpoplpush 3;
     Reads ONE (members::len) llen 2;
     Reads ONE (lists::lrange) lrange 4;
     Reads ONE (lists::lindex) lindex 3;
     Reads ONE (lists::lpos) lpos -3;
     Writes ONE (lists::lset) lset 4;
-    Writes ONE (lists::ltrim) ltrim 4;
+    Removes ONE (lists::ltrim) ltrim 4;
     Writes ONE (lists::linsert) linsert 5;
-    Writes ONE (lists::lrem) lrem 4;
+    Removes ONE (lists::lrem) lrem 4;
 };
 
 const SETS: &[Command] = commands! {
     Writes ONE (sets::sadd) sadd -3;
-    Writes ONE (members::remove) srem -3;
-    Writes ONE (sets::spop) spop -2;
-    Writes TWO (sets::smove) smove 4;
+    Removes ONE (members::remove) srem -3;
+    Removes ONE (sets::spop) spop -2;
+    Moves TWO (sets::smove) smove 4;
     Reads ONE (members::has) sismember 3;
     Reads ONE (sets::smismember) smismember -3;
     Reads ONE (sets::smembers) smembers 2;
@@ -116,11 +117,11 @@ const SETS: &[Command] = commands! {
 
 const SORTED_SETS: &[Command] = commands! {
     Writes ONE (sorted_sets::zadd) zadd -4, zincrby 4;
-    Writes ONE (sorted_sets::zrem) zrem -3;
+    Removes ONE (sorted_sets::zrem) zrem -3;
     Reads ONE (sorted_sets::zscore) zscore 3, zmscore -3;
     Reads ONE (sorted_sets::zrank) zrank -3, zrevrank -3;
-    Writes ONE (sorted_sets::zpop) zpopmin -2, zpopmax -2;
-    Writes COUNTED (sorted_sets::zmpop) zmpop -4;
+    Removes ONE (sorted_sets::zpop) zpopmin -2, zpopmax -2;
+    Removes COUNTED (sorted_sets::zmpop) zmpop -4;
     Reads ONE (members::len) zcard 2;
     Reads ONE (members::random) zrandmember -2;
     Reads ONE (members::scan) zscan -3;
@@ -128,7 +129,7 @@ const SORTED_SETS: &[Command] = commands! {
     Reads ONE (ranges::zrange) zrange -4, zrevrange -4, zrangebyscore -4, zrevrangebyscore -4;
     Reads ONE (ranges::zrange) zrangebylex -4, zrevrangebylex -4;
     Writes TWO (ranges::zrange) zrangestore -5;
-    Writes ONE (ranges::zremrange) zremrangebyrank 4, zremrangebyscore 4, zremrangebylex 4;
+    Removes ONE (ranges::zremrange) zremrangebyrank 4, zremrangebyscore 4, zremrangebylex 4;
     Reads COUNTED (algebra::combine) zunion -3, zinter -3, zdiff -3;
     Writes STORED (algebra::combine) zunionstore -4, zinterstore -4, zdiffstore -4;
     Reads COUNTED (algebra::zintercard) zintercard -3;

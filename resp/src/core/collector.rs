@@ -173,7 +173,7 @@ pub(super) async fn collect<H: FrontHost>(
         }
         Ok(CollectorVerdict::Unused(own))
     };
-    match host.transact(condemn).await? {
+    match host.transact(None, condemn).await? {
         CollectorVerdict::InUse => Ok(false),
         CollectorVerdict::Gone => Ok(true),
         CollectorVerdict::Unused(own) => remove_parts(host, table, &own).await.map(|()| true),
@@ -198,7 +198,7 @@ pub(super) async fn remove_parts<H: FrontHost>(
             }
             Ok(())
         };
-        match host.transact(remove).await {
+        match host.transact(None, remove).await {
             // A full master may have no room for the locks, and needs the removals most.
             Err(Error::OutOfMemory) => {
                 for some in keys.chunks(keys.len() - usize::from(is_last)) {

@@ -148,6 +148,12 @@ impl<H: FrontHost> Databases<H> {
         }
     }
 
+    /// Whether a user has the right to write a database, as far as this front knows its table.
+    pub(super) fn may_write(&self, user: &User, db: u8) -> bool {
+        let table = self.known(db).map(|table| table.id);
+        self.check(user, (db, table), Rights::WRITE).is_ok()
+    }
+
     /// Whether the cluster refuses the name of this user.
     pub fn blocks(&self, user: &User) -> bool {
         self.check(user, (0, None), Rights::NONE).is_err()

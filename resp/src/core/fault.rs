@@ -1,9 +1,11 @@
 //! Why a command has not run, and the error that its client gets.
 
+use std::time::Duration;
+
 use ramkeep_client::Error;
 use ramkeep_wire::limits::{MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS};
 
-use crate::data::Stop;
+use crate::data::{Exceeded, Stop};
 use crate::protocol::Reply;
 
 /// A failure of a whole transaction, or of a native operation.
@@ -13,6 +15,20 @@ pub enum CommandFault {
     Cluster(Error),
     /// The text of the error. Nothing was changed.
     Refused(String),
+    /// A limit of memory or work. Nothing was changed, as with all that follow.
+    Exceeded(Exceeded),
+    /// This deadline has passed.
+    Late(Duration),
+    /// The client has left.
+    Abandoned,
+    /// A job takes so long that those before it must commit without it. No client gets this.
+    Slow,
+}
+
+impl From<Exceeded> for CommandFault {
+    fn from(limit: Exceeded) -> Self {
+        Self::Exceeded(limit)
+    }
 }
 
 impl From<Error> for CommandFault {
@@ -31,6 +47,9 @@ impl CommandFault {
         matches!(
             self,
             Self::Refused(_)
+                | Self::Exceeded(_)
+                | Self::Abandoned
+                | Self::Slow
                 | Self::Cluster(
                     Crowded
                         | Denied
@@ -47,6 +66,16 @@ impl CommandFault {
     pub fn text(&self) -> String {
         let error = match self {
             Self::Refused(text) => return text.clone(),
+            Self::Exceeded(limit) => return limit.to_string(),
+            Self::Late(deadline) => {
+                return format!(
+                    "TRYAGAIN the command has not ended within the front's --deadline of {deadline:?}; nothing was changed"
+                );
+            }
+            Self::Abandoned => {
+                return "ERR the client has closed its side of the connection, so its command was ended; nothing was changed".to_owned();
+            }
+            Self::Slow => return "TRYAGAIN another command has held this one up".to_owned(),
             Self::Cluster(error) => error,
         };
         match error {

@@ -15,14 +15,14 @@ use super::{CommandFault, FrontHost, HostTable, HostTransaction, Try};
 use crate::data::{KeyListing, ListedKeys, Place, has_stamp};
 use crate::limits::MAX_READ;
 
-/// Objects that are read in one round trip. [`MAX_READ`] is checked after each.
+/// The most objects that are read in one round trip. Their memory is counted after each.
 const READ_AT_ONCE: usize = 256;
 
 impl<H: FrontHost> Try<'_, H> {
     /// Gives the keyspace what it has missed.
     pub(super) async fn fetch(&mut self) -> Result<(), CommandFault> {
         let needs = std::mem::take(&mut self.keyspace.needs);
-        let began = self.front.host.now();
+        self.check_deadline()?;
         self.keys += needs.keys.len();
         if self.keys > MAX_TRANSACTION_KEYS {
             let (keys, bytes) = (self.keys, self.keyspace.bytes().1);
@@ -35,6 +35,10 @@ impl<H: FrontHost> Try<'_, H> {
                 None => parts.push((place, stamp)),
             }
         }
+        self.keyspace.meter.check()?;
+        if needs.keys.is_empty() && parts.is_empty() && needs.listing.is_none() {
+            return Ok(());
+        }
         self.read(
             needs.keys.into_iter().map(|place| (place, None)).collect(),
             true,
@@ -42,20 +46,20 @@ impl<H: FrontHost> Try<'_, H> {
         .await?;
         self.read(parts, false).await?;
         if let Some(listing) = needs.listing {
-            let found = match self.front.databases.existing(listing.db).await? {
+            self.check_wanted()?;
+            let exists = self.front.databases.existing(listing.db);
+            let found = match self.in_time(exists).await? {
                 Some(_) => {
-                    let table = self
-                        .front
-                        .databases
-                        .open(self.user, listing.db, Rights::READ)
-                        .await?;
+                    let table = self.table(self.user, listing.db, Rights::READ).await?;
                     self.list(&table, &listing).await?
                 }
                 None => ListedKeys::default(),
             };
-            self.keyspace.supply_listing(listing, found);
+            let supplied = self.keyspace.supply_listing(listing, found);
+            self.keyspace.meter.check()?;
+            supplied?;
         }
-        self.waited += self.front.host.now().since(began);
+        self.pace.turn_began = self.front.host.now();
         Ok(())
     }
 
@@ -65,19 +69,18 @@ impl<H: FrontHost> Try<'_, H> {
         places: Vec<(Place, Option<u64>)>,
         are_keys: bool,
     ) -> Result<(), CommandFault> {
-        let of_each_db = places.chunk_by(|((one, _), _), ((other, _), _)| one == other);
-        for some in of_each_db.flat_map(|of_db| of_db.chunks(READ_AT_ONCE)) {
-            let ((db, _), _) = some[0];
-            let table = self
-                .front
-                .databases
-                .open(self.user, db, Rights::READ)
-                .await?;
+        let mut rest = &places[..];
+        while let Some(((db, _), _)) = rest.first() {
+            let table = self.table(self.user, *db, Rights::READ).await?;
+            let of_db = rest.partition_point(|((other, _), _)| other == db);
+            let window = self.front.memory.window(of_db.min(READ_AT_ONCE));
+            let some;
+            (some, rest) = rest.split_at(window.objects());
             let keys = Vec::from_iter(some.iter().map(|((_, key), _)| key));
             let asked = wall_micros(&*self.front.host);
             let objects = match are_keys {
                 true => self.transaction.multi_read(&table.handle, &keys).await?,
-                false => table.multi_read(&keys).await?,
+                false => self.in_time(table.multi_read(&keys)).await?,
             };
             for ((place, stamp), object) in some.iter().zip(objects) {
                 match (&object, stamp) {
@@ -91,6 +94,7 @@ impl<H: FrontHost> Try<'_, H> {
                 self.keyspace
                     .supply(place.clone(), object.map(|object| stored(object, asked)));
             }
+            self.keyspace.meter.check()?;
             if self.keyspace.bytes().0 > MAX_READ {
                 return Err(too_much());
             }
@@ -99,7 +103,7 @@ impl<H: FrontHost> Try<'_, H> {
     }
 
     async fn list(
-        &self,
+        &mut self,
         table: &HostTable<H>,
         listing: &KeyListing,
     ) -> Result<ListedKeys, CommandFault> {
@@ -108,17 +112,21 @@ impl<H: FrontHost> Try<'_, H> {
             ..ListedKeys::default()
         };
         loop {
-            let (objects, next) = table.scan_step(found.cursor).await?;
-            for (key, object) in objects {
-                self.keyspace
-                    .list(listing, &key, &stored(object, 0), &mut found);
-            }
+            let (objects, next) = self.in_time(table.scan_step(found.cursor)).await?;
+            let listed = objects.into_iter().try_for_each(|(key, object)| {
+                let object = stored(object, 0);
+                self.keyspace.list(listing, &key, &object, &mut found)
+            });
+            self.keyspace.meter.check()?;
+            listed?;
             found.cursor = next.unwrap_or(0);
             if found.bytes > MAX_READ {
                 return Err(too_much());
             } else if next.is_none() || found.count >= listing.enough {
                 return Ok(found);
             }
+            self.check_wanted()?;
+            self.check_deadline()?;
         }
     }
 }

@@ -36,6 +36,11 @@ pub trait FrontHost: Debug + Sized + 'static {
     /// Waits for so long.
     async fn sleep(&self, time: Duration);
 
+    /// Lets the other tasks run, after a command has computed for a whole turn.
+    async fn pause(&self) {
+        self.sleep(Duration::ZERO).await;
+    }
+
     /// Runs a task beside the others, until it ends or the front does.
     fn spawn(&self, task: impl Future<Output = ()> + 'static);
 
@@ -59,12 +64,14 @@ pub trait FrontHost: Debug + Sized + 'static {
     /// Begins a transaction that only reads, and is never checked.
     fn transaction(&self) -> Self::Transaction;
 
-    /// Runs `body` and commits, and again after each conflict, as `Client::transact` does.
+    /// Runs `body` and commits, and again after each conflict, as `Client::transact` does. All of that
+    /// ends within `time`, or else by the deadline of the host's client.
     ///
     /// # Errors
     /// Those of `body` and of the commit.
     async fn transact<T, E: From<Error>>(
         &self,
+        time: Option<Duration>,
         body: impl AsyncFnOnce(&mut Self::Transaction) -> Result<T, E> + Clone,
     ) -> Result<T, E>;
 

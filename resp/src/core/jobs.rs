@@ -1,6 +1,10 @@
 //! What a connection gives the core to run.
 
+use std::cell::Cell;
+use std::rc::Rc;
+
 use ramkeep_client::internal::Stamp;
+use ramkeep_wire::Micros;
 
 use crate::commands::{self, Command};
 use crate::data::{Place, Stop};
@@ -28,6 +32,24 @@ pub struct AtomicJob {
     pub steps: Vec<Step>,
     /// It runs only if none of these has changed.
     pub watched: Vec<Watched>,
+}
+
+/// What a connection and its jobs know of each other.
+#[derive(Debug, Default)]
+pub struct Caller {
+    /// Whether it waits for jobs. It then looks out for the end of its stream.
+    pub is_waiting: Cell<bool>,
+    /// Whether its client has closed its side.
+    pub has_left: Cell<bool>,
+}
+
+/// A job that a connection waits for.
+#[derive(Debug)]
+pub(super) struct SubmittedJob {
+    pub(super) job: AtomicJob,
+    pub(super) caller: Rc<Caller>,
+    pub(super) began: Micros,
+    pub(super) deadline: Option<Micros>,
 }
 
 /// The replies of a job, and the database that it has left selected. `None`: a watched key has changed.
@@ -62,6 +84,13 @@ impl AtomicJob {
             steps: vec![step],
             watched: Vec::new(),
         }
+    }
+
+    /// Whether it only walks through the keys of databases. That holds no key, and takes as long as they
+    /// are large, so each of its round trips has a deadline of its own.
+    pub(super) fn only_walks(&self) -> bool {
+        let walks = |name| matches!(name, "keys" | "dbsize" | "randomkey");
+        matches!((&self.steps[..], &self.watched[..]), ([step], []) if walks(step.command.name))
     }
 
     /// The steps before its first `SELECT`.

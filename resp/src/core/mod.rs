@@ -11,6 +11,7 @@ mod flush;
 mod host;
 mod jobs;
 mod native;
+mod pacing;
 mod parts;
 mod pipeline;
 mod queues;
@@ -20,17 +21,38 @@ mod transaction;
 mod tries;
 
 use std::rc::Rc;
+use std::time::Duration;
 
 pub use self::databases::{Databases, User};
 pub use self::fault::CommandFault;
 pub use self::host::{FrontHost, HostTransaction};
-pub use self::jobs::{AtomicJob, Done, Step, Watched};
+pub use self::jobs::{AtomicJob, Caller, Done, Step, Watched};
 use self::parts::PartCache;
 pub use self::pipeline::Pipeline;
 use self::queues::Queues;
 pub use self::queues::Results;
 pub use self::tables::HostTable;
 pub use self::tries::Try;
+use crate::data::WorkMemory;
+use crate::limits::DEFAULT_WORK_MEMORY;
+
+/// What a front gives the commands of its clients.
+#[derive(Clone, Copy, Debug)]
+pub struct FrontLimits {
+    /// The time for all of a command or a `MULTI`: its wait in a queue, its scripts, and all its tries.
+    pub deadline: Duration,
+    /// The bytes of its [`WorkMemory`].
+    pub work_memory: usize,
+}
+
+impl Default for FrontLimits {
+    fn default() -> Self {
+        Self {
+            deadline: Duration::from_secs(10),
+            work_memory: DEFAULT_WORK_MEMORY,
+        }
+    }
+}
 
 /// A front without its connections. It keeps nothing that another front lacks, except caches.
 #[derive(Debug)]
@@ -39,6 +61,9 @@ pub struct FrontCore<H: FrontHost> {
     pub host: Rc<H>,
     /// See there.
     pub databases: Databases<H>,
+    /// See there.
+    pub memory: WorkMemory,
+    deadline: Duration,
     parts: PartCache,
     queues: Queues,
 }
@@ -46,10 +71,12 @@ pub struct FrontCore<H: FrontHost> {
 impl<H: FrontHost> FrontCore<H> {
     /// One that gives no client a right until [`Databases::follow`] is called.
     #[must_use]
-    pub fn new(host: H) -> Rc<Self> {
+    pub fn new(host: H, limits: FrontLimits) -> Rc<Self> {
         let host = Rc::new(host);
         Rc::new(Self {
             databases: Databases::new(host.clone()),
+            memory: WorkMemory::new(limits.work_memory),
+            deadline: limits.deadline,
             parts: PartCache::default(),
             queues: Queues::default(),
             host,

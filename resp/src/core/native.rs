@@ -9,6 +9,7 @@ use super::host::wall_micros;
 use super::{CommandFault, FrontCore, FrontHost, User};
 use crate::commands::{Args, Command, SetOptions, increment_of, setex_deadline};
 use crate::data::{KeyType, StoredValue, object_key};
+use crate::limits::SMALL_CHARGE;
 use crate::protocol::Reply;
 
 /// What to do with an object.
@@ -64,6 +65,11 @@ impl Native {
     /// The key of its object.
     pub(super) fn key(&self) -> &Bytes {
         &self.0
+    }
+
+    /// Whether its reply may be as long as a string.
+    pub(super) fn is_read(&self) -> bool {
+        matches!(self.1, NativeAction::Get)
     }
 
     /// The same as its command needs in a transaction.
@@ -123,12 +129,18 @@ impl<H: FrontHost> FrontCore<H> {
             .map(Native::rights)
             .fold(Rights::NONE, Rights::with);
         match self.databases.open(user, db, rights).await {
-            Ok(table) => table
-                .run_all(all.len(), |at| all[at].operation(&*self.host, table.id))
-                .await
-                .into_iter()
-                .map(reply)
-                .collect(),
+            Ok(table) => {
+                let operation = |at: usize| all[at].operation(&*self.host, table.id);
+                let results = table.run_all(all.len(), operation).await;
+                let fits = |reply: &Reply| match reply {
+                    Reply::Bulk(text) if text.len() > SMALL_CHARGE => {
+                        self.memory.charge().resize(text.len()).is_ok()
+                    }
+                    _ => true,
+                };
+                let replies = results.into_iter().map(|result| reply(result).filter(fits));
+                replies.collect()
+            }
             Err(fault) if fault.may_be_of_one() && all.len() > 1 => vec![None; all.len()],
             Err(fault) => vec![Some(fault.into()); all.len()],
         }

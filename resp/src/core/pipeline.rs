@@ -10,9 +10,10 @@ use std::rc::Rc;
 use foldhash::{HashSet, HashSetExt};
 
 use super::native::Native;
-use super::{AtomicJob, FrontCore, FrontHost, Step, User};
+use super::{AtomicJob, Caller, FrontCore, FrontHost, Step, User};
 use crate::commands::{self, Command, Keys, Runner};
-use crate::limits::MAX_GROUP;
+use crate::data::{ReadWindow, WorkMemory};
+use crate::limits::{MAX_BATCHED_READS, MAX_GROUP};
 use crate::protocol::{Reply, Request};
 
 /// From so many commands on, a pipeline is faster as one transaction than one command after the other.
@@ -26,6 +27,8 @@ pub struct Pipeline<'a, H: FrontHost, A> {
     pub front: &'a Rc<FrontCore<H>>,
     /// Whose rights it has.
     pub user: &'a User,
+    /// See there.
+    pub caller: &'a Rc<Caller>,
     /// The selected database.
     pub db: &'a mut u8,
     /// Whether commands on different strings may take effect in any order.
@@ -39,23 +42,27 @@ fn shares(step: &Step) -> bool {
     step.command.keys != Keys::None && !matches!(step.command.runner, Runner::Session)
 }
 
-/// Adds the operations of the next requests, as long as each has a key of its own.
+/// Adds the operations of the next requests, as long as each has a key of its own and their replies are
+/// sure to fit.
 fn extend_batch(
     host: &impl FrontHost,
+    memory: &WorkMemory,
     batch: &mut Vec<(&'static Command, Native)>,
     requests: &VecDeque<Request>,
-) {
-    let Some((_, first)) = batch.first().filter(|_| !requests.is_empty()) else {
-        return;
-    };
+) -> Option<ReadWindow> {
+    let (_, first) = batch.first().filter(|_| !requests.is_empty())?;
+    let window = memory.window(MAX_BATCHED_READS.min(requests.len() + 1));
+    let mut reads = usize::from(first.is_read());
     let mut keys = HashSet::with_capacity(requests.len() + 1);
     keys.insert(first.key().clone());
     batch.extend(requests.iter().map_while(|request| {
         let command = commands::of(request).ok()?;
         let native = Native::of(host, command, request)?;
-        keys.insert(native.key().clone())
+        reads += usize::from(native.is_read());
+        (reads <= window.objects() && keys.insert(native.key().clone()))
             .then_some((command, native))
     }));
+    (reads > 0).then_some(window)
 }
 
 impl<H: FrontHost, A: FnMut(&'static str, Reply)> Pipeline<'_, H, A> {
@@ -65,14 +72,17 @@ impl<H: FrontHost, A: FnMut(&'static str, Reply)> Pipeline<'_, H, A> {
         let native = Native::of(host, first.command, &first.request);
         let native = native.filter(|one| !self.front.queues.has(*self.db, one.key()));
         let mut batch = Vec::from_iter(native.map(|one| (first.command, one)));
-        if self.is_unordered {
-            extend_batch(host, &mut batch, requests);
-        }
+        let window = match self.is_unordered {
+            true => extend_batch(host, &self.front.memory, &mut batch, requests),
+            false => None,
+        };
         if batch.is_empty() || (batch.len() == 1 && requests.len() + 1 >= LONG_PIPELINE) {
+            drop(window);
             return Box::pin(self.run_together(first, requests)).await;
         }
         let (commands, batch): (Vec<&'static Command>, Vec<_>) = batch.into_iter().unzip();
         let replies = self.front.run_natively(self.user, *self.db, &batch).await;
+        drop(window);
         let requests = [first.request]
             .into_iter()
             .chain(requests.drain(..batch.len() - 1));
@@ -107,7 +117,7 @@ impl<H: FrontHost, A: FnMut(&'static str, Reply)> Pipeline<'_, H, A> {
             }
         }
         let names = Vec::from_iter(jobs.iter().map(|job| job.steps[0].command.name));
-        let (results, rest) = self.front.submit(self.user, jobs).await;
+        let (results, rest) = self.front.submit(self.user, self.caller, jobs).await;
         for step in rest.into_iter().rev().flat_map(|job| job.steps) {
             requests.push_front(step.request);
         }

@@ -1,5 +1,9 @@
 //! Lets the jobs of a front that begin with the same key wait for each other, and share a transaction.
 //! So a hot list does not conflict with itself.
+//!
+//! # Invariants
+//! 1. Only those who may write a database wait in its queues, so nobody else can hold a key.
+//! 2. A queue is in the order of its deadlines, and a job ends by its own. So nobody waits beyond theirs.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -9,8 +13,10 @@ use std::rc::Rc;
 use bytes::Bytes;
 use foldhash::HashMap;
 use futures_channel::oneshot;
+use ramkeep_wire::limits::MAX_KEY;
 
-use super::{AtomicJob, CommandFault, Done, FrontCore, FrontHost, User};
+use super::jobs::SubmittedJob;
+use super::{AtomicJob, Caller, CommandFault, Done, FrontCore, FrontHost, User};
 use crate::data::Place;
 use crate::limits::MAX_GROUP;
 
@@ -21,7 +27,7 @@ pub type Results = (Vec<Result<Done, CommandFault>>, Vec<AtomicJob>);
 #[derive(Debug)]
 struct WaitingJobs {
     user: User,
-    jobs: Vec<AtomicJob>,
+    jobs: Vec<SubmittedJob>,
     results: oneshot::Sender<Results>,
 }
 
@@ -34,8 +40,12 @@ fn first_key(jobs: &[AtomicJob]) -> Option<Place> {
         let key = job
             .steps_in_db()
             .find_map(|step| step.command.keys_of(&step.request).next())?;
-        Some((job.db, Bytes::copy_from_slice(key)))
+        (key.len() <= MAX_KEY).then(|| (job.db, Bytes::copy_from_slice(key)))
     })
+}
+
+fn unsubmitted(jobs: Vec<SubmittedJob>) -> Vec<AtomicJob> {
+    jobs.into_iter().map(|one| one.job).collect()
 }
 
 impl Queues {
@@ -67,12 +77,39 @@ impl Queues {
 
 impl<H: FrontHost> FrontCore<H> {
     /// Runs jobs in their order, when it is their turn.
-    pub async fn submit(self: &Rc<Self>, user: &User, mut jobs: Vec<AtomicJob>) -> Results {
-        let Some(place) = first_key(&jobs) else {
-            let results = self.run(user, &jobs).await;
-            let rest = jobs.split_off(results.len());
-            return (results, rest);
+    pub async fn submit(
+        self: &Rc<Self>,
+        user: &User,
+        caller: &Rc<Caller>,
+        jobs: Vec<AtomicJob>,
+    ) -> Results {
+        let place = first_key(&jobs).filter(|(db, _)| self.databases.may_write(user, *db));
+        let began = self.host.now();
+        let mut jobs = Vec::from_iter(jobs.into_iter().map(|job| SubmittedJob {
+            caller: caller.clone(),
+            began,
+            deadline: (!job.only_walks()).then(|| began + self.deadline),
+            job,
+        }));
+        caller.is_waiting.set(true);
+        let results = match place {
+            Some(place) => self.enqueue(place, user, jobs).await,
+            None => {
+                let results = self.run_first(user, &jobs).await;
+                let rest = jobs.split_off(results.len());
+                (results, unsubmitted(rest))
+            }
         };
+        caller.is_waiting.set(false);
+        results
+    }
+
+    async fn enqueue(
+        self: &Rc<Self>,
+        place: Place,
+        user: &User,
+        jobs: Vec<SubmittedJob>,
+    ) -> Results {
         let (results, ended) = oneshot::channel();
         let waiting = WaitingJobs {
             user: user.clone(),
@@ -97,7 +134,7 @@ impl<H: FrontHost> FrontCore<H> {
             };
             let counts = Vec::from_iter(group.iter().map(|one| one.jobs.len()));
             let mut jobs = Vec::from_iter(group.iter_mut().flat_map(|one| one.jobs.drain(..)));
-            let mut results = self.run(&user, &jobs).await;
+            let mut results = self.run_first(&user, &jobs).await;
             // From the last, so that those who have not run keep their places.
             for (mut one, count) in group.into_iter().zip(counts).rev() {
                 let first = jobs.len() - count;
@@ -113,7 +150,7 @@ impl<H: FrontHost> FrontCore<H> {
                 }
                 let own = results.split_off(first);
                 let rest = one.jobs.split_off(own.len());
-                drop(one.results.send((own, rest)));
+                drop(one.results.send((own, unsubmitted(rest))));
             }
         }
     }

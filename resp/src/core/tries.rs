@@ -1,20 +1,24 @@
 //! One try of a transaction: it runs the commands on a keyspace, and hands the changes to the commit.
 
-use std::time::Duration;
+use std::rc::Rc;
 
 use bytes::Bytes;
 use ramkeep_client::internal::Stamp;
 use ramkeep_client::{NewObject, NewValue};
+use ramkeep_wire::Micros;
 use ramkeep_wire::access::Rights;
 
 use super::databases::new_object;
 use super::host::wall_micros;
+use super::jobs::SubmittedJob;
+use super::pacing::{GROUP_TIME, Pace};
 use super::{
-    AtomicJob, CommandFault, Done, FrontCore, FrontHost, HostTransaction, Step, User, collector,
+    AtomicJob, CommandFault, Done, FrontCore, FrontHost, HostTable, HostTransaction, Step, User,
+    collector,
 };
 use crate::commands::{Command, KeyEffect, Runner};
 use crate::data::{Keyspace, ObjectChange, Place, REGISTRY, Stop, client_key, object_key};
-use crate::limits::MAX_READ;
+use crate::limits::{DATABASES, MAX_READ};
 use crate::protocol::Reply;
 
 /// A transaction takes no further job once its replies have so many bytes.
@@ -28,8 +32,7 @@ pub struct Try<'a, H: FrontHost> {
     pub(super) transaction: &'a mut H::Transaction,
     /// What it has read, and will write.
     pub keyspace: Keyspace,
-    /// How long it has waited for the cluster.
-    pub waited: Duration,
+    pub(super) pace: Pace<'a>,
     /// The keys that it has read.
     pub(super) keys: usize,
     /// The bytes of its replies.
@@ -47,25 +50,35 @@ impl<'a, H: FrontHost> Try<'a, H> {
         front: &'a FrontCore<H>,
         user: &'a User,
         transaction: &'a mut H::Transaction,
+        deadline: Option<Micros>,
     ) -> Result<Self, CommandFault> {
         let seed = front
             .host
             .random()
             .map_err(|error| CommandFault::Refused(format!("ERR no random numbers: {error}")))?;
-        let keyspace = Keyspace::new(0, wall_micros(&*front.host) / 1_000, seed);
+        let now = wall_micros(&*front.host) / 1_000;
+        let keyspace = Keyspace::charged_to(&front.memory, 0, now, seed);
         Ok(Self {
             front,
             user,
             transaction,
             keyspace,
-            waited: Duration::ZERO,
+            pace: Pace {
+                deadline,
+                turn_began: front.host.now(),
+                running: None,
+                holds_up_since: None,
+            },
             keys: 0,
             replied: 0,
         })
     }
 
-    pub(super) async fn run(mut self, jobs: &[AtomicJob]) -> Result<Vec<Done>, CommandFault> {
-        for job in jobs {
+    pub(super) async fn run(
+        &mut self,
+        jobs: &'a [SubmittedJob],
+    ) -> Result<Vec<Done>, CommandFault> {
+        for SubmittedJob { job, .. } in jobs {
             let reading = job
                 .steps_in_db()
                 .filter(|step| step.command.effect != KeyEffect::Replaces);
@@ -77,11 +90,18 @@ impl<'a, H: FrontHost> Try<'a, H> {
         }
         self.fetch().await?;
         let mut all = Vec::with_capacity(jobs.len());
-        for job in jobs {
-            all.push(self.job(job).await?);
-            if self.replied > GROUP_REPLIES {
-                break;
+        let began = self.pace.turn_began;
+        for submitted in jobs {
+            if !all.is_empty() {
+                // That is at most a turn ago, and takes no look at the clock.
+                let now = self.pace.turn_began;
+                if self.replied > GROUP_REPLIES || now.since(began) > GROUP_TIME {
+                    break;
+                }
+                self.pace.holds_up_since = Some(now);
             }
+            self.pace.running = Some(submitted);
+            all.push(self.job(&submitted.job).await?);
         }
         self.write().await.map(|()| all)
     }
@@ -97,7 +117,12 @@ impl<'a, H: FrontHost> Try<'a, H> {
         for Step { command, request } in &job.steps {
             let reply = match command.runner {
                 Runner::Data(_) => self.command(command, request).await?,
-                Runner::Script => Box::pin(H::script(self, command, request)).await?,
+                Runner::Script => {
+                    if !replies.is_empty() {
+                        self.check_rights().await?;
+                    }
+                    Box::pin(H::script(self, command, request)).await?
+                }
                 // The connection answers these after the commit.
                 Runner::Session => Reply::Null,
             };
@@ -105,9 +130,29 @@ impl<'a, H: FrontHost> Try<'a, H> {
             if self.replied > MAX_READ {
                 return Err(too_much());
             }
+            self.keyspace.meter.hold(reply.memory())?;
             replies.push(reply);
         }
         Ok(Some((replies, self.keyspace.db)))
+    }
+
+    /// Checks that the user may make the changes so far, so that no script runs for a commit that must fail.
+    async fn check_rights(&self) -> Result<(), CommandFault> {
+        for db in (0..DATABASES).filter(|db| self.keyspace.changes_database(*db)) {
+            self.table(self.user, db, Rights::WRITE).await?;
+        }
+        Ok(())
+    }
+
+    /// The table of a database on which `user` has these rights.
+    pub(super) async fn table(
+        &self,
+        user: &User,
+        db: u8,
+        rights: Rights,
+    ) -> Result<Rc<HostTable<H>>, CommandFault> {
+        self.in_time(self.front.databases.open(user, db, rights))
+            .await
     }
 
     /// Runs a command on data.
@@ -117,7 +162,12 @@ impl<'a, H: FrontHost> Try<'a, H> {
         request: &[Bytes],
     ) -> Result<Reply, CommandFault> {
         loop {
-            match command.run(&mut self.keyspace, request) {
+            if self.turn_left().is_zero() {
+                self.pause().await?;
+            }
+            let ran = command.run(&mut self.keyspace, request);
+            self.keyspace.meter.check()?;
+            match ran {
                 Err(Stop::Missing) => self.fetch().await?,
                 ran => return Ok(ran.unwrap_or_else(Reply::from)),
             }
@@ -126,17 +176,12 @@ impl<'a, H: FrontHost> Try<'a, H> {
 
     /// The stamp of a key that was fetched.
     pub(super) async fn stamp(&mut self, (db, key): &Place) -> Result<Stamp, CommandFault> {
-        let table = self
-            .front
-            .databases
-            .open(self.user, *db, Rights::READ)
-            .await?;
+        let table = self.table(self.user, *db, Rights::READ).await?;
         Ok(self.transaction.stamp(&table.handle, key).await?)
     }
 
     /// Gives the changes to the transaction.
     async fn write(&mut self) -> Result<(), CommandFault> {
-        let databases = &self.front.databases;
         let host = &*self.front.host;
         for (place @ (db, key), change) in self.keyspace.changes() {
             if let (ObjectChange::Put(part), None) = (change, client_key(key)) {
@@ -147,10 +192,10 @@ impl<'a, H: FrontHost> Try<'a, H> {
             } else {
                 self.user
             };
-            let table = databases.open(user, *db, Rights::WRITE).await?;
+            let table = self.table(user, *db, Rights::WRITE).await?;
             match change {
                 _ if *db == REGISTRY => {
-                    let listed = databases.open(user, key[0], Rights::WRITE).await?;
+                    let listed = self.table(user, key[0], Rights::WRITE).await?;
                     let mark = collector::mark(host, &listed);
                     let entry = NewObject {
                         value: NewValue::Bytes(&mark),

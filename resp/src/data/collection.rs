@@ -123,7 +123,11 @@ impl Collection {
 
     /// That of a key; an empty one if the key has nothing.
     pub(crate) fn open(keyspace: &mut Keyspace, key: &Bytes, kind: KeyType) -> Ran<Self> {
-        Self::of(key, kind, keyspace.get(key)?.as_ref())
+        let opened = Self::of(key, kind, keyspace.get(key)?.as_ref())?;
+        let bytes = size_of::<Self>() + opened.tree.root_memory();
+        keyspace.meter.take(1, bytes)?;
+        keyspace.meter.work(bytes / 2)?;
+        Ok(opened)
     }
 
     fn of(key: &Bytes, kind: KeyType, object: Option<&StoredValue>) -> Ran<Self> {
@@ -289,7 +293,17 @@ impl Collection {
     }
 
     /// Puts entries with different keys into an empty one, and saves it.
-    pub(crate) fn fill(mut self, keyspace: &mut Keyspace, mut entries: Vec<Entry>) -> Ran<()> {
+    pub(crate) fn fill(
+        mut self,
+        keyspace: &mut Keyspace,
+        new: impl Iterator<Item = Entry>,
+    ) -> Ran<()> {
+        let mut entries = each(new, |entry| {
+            keyspace
+                .meter
+                .take(1, size_of::<Entry>() + entry.key.len())?;
+            Ok(entry)
+        })?;
         entries.sort_unstable_by(|one, other| one.key.cmp(&other.key));
         self.splice(keyspace, 0..0, entries)?;
         self.save(keyspace)

@@ -1,62 +1,238 @@
 //! The patterns of `KEYS` and `SCAN`.
+//!
+//! # Invariants
+//! 1. A pattern is read once. After that each of its items takes one step, however long it is written.
+//! 2. The steps for all texts together grow only with the bytes of those texts.
 
-/// Whether `text` fits a pattern with `*`, `?`, `[a-z]`, `[^a]` and `\`.
-#[must_use]
-pub fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
-    // Only the last star is ever tried again, so the time is the product of the two lengths at worst.
-    let mut star: Option<(&[u8], &[u8])> = None;
-    loop {
-        match (pattern, text) {
-            ([b'*', rest @ ..], _) => (star, pattern) = (Some((rest, text)), rest),
-            (_, []) => return pattern.is_empty(),
-            (_, [byte, after @ ..]) => match (first(pattern, *byte), star) {
-                (Some(rest), _) => (pattern, text) = (rest, after),
-                (None, Some((rest, [_, later @ ..]))) => {
-                    (star, pattern, text) = (Some((rest, later)), rest, later);
-                }
-                (None, _) => return false,
-            },
+use super::{Ran, Stop};
+use crate::limits::{MAX_MEMBER, PATTERN_STEPS, PATTERN_STEPS_PER_BYTE};
+
+/// No key and no member is longer.
+const LONGEST_TEXT: usize = MAX_MEMBER;
+const _: () = assert!(ramkeep_wire::limits::MAX_KEY <= LONGEST_TEXT);
+
+/// A bit for each byte.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct ByteSet([u128; 2]);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PatternItem {
+    Star,
+    OneOf(ByteSet),
+}
+
+/// A pattern with `*`, `?`, `[a-z]`, `[^a]` and `\`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Pattern(Vec<PatternItem>);
+
+/// The steps of a pattern. A command has one count for all its texts.
+#[derive(Clone, Copy, Debug)]
+pub struct PatternSteps {
+    allowed: usize,
+    spent: usize,
+}
+
+impl Default for PatternSteps {
+    fn default() -> Self {
+        Self {
+            allowed: PATTERN_STEPS,
+            spent: 0,
         }
     }
 }
 
-/// The rest of the pattern, if its first item fits the byte.
-fn first(pattern: &[u8], byte: u8) -> Option<&[u8]> {
-    match pattern {
-        [b'?', rest @ ..] => Some(rest),
-        [b'[', b'^', class @ ..] => in_class(class, byte, false),
-        [b'[', class @ ..] => in_class(class, byte, true),
-        [b'\\', wanted, rest @ ..] | [wanted, rest @ ..] => (*wanted == byte).then_some(rest),
-        [] => None,
+impl PatternSteps {
+    /// Those that were taken.
+    #[must_use]
+    pub fn spent(&self) -> usize {
+        self.spent
     }
 }
 
-fn in_class(mut class: &[u8], byte: u8, wanted: bool) -> Option<&[u8]> {
-    let mut is_inside = false;
-    loop {
-        let (one, other, rest) = match class {
-            [b']', rest @ ..] | rest @ [] => return (is_inside == wanted).then_some(rest),
-            [b'\\', one, rest @ ..] => (one, one, rest),
-            [one, b'-', other, rest @ ..] => (one, other, rest),
-            [one, rest @ ..] => (one, one, rest),
-        };
-        is_inside |= (one.min(other)..=one.max(other)).contains(&&byte);
-        class = rest;
+impl ByteSet {
+    const ALL: Self = Self([u128::MAX; 2]);
+
+    fn of(byte: u8) -> Self {
+        Self::default().with(byte, byte)
     }
+
+    fn with(mut self, first: u8, last: u8) -> Self {
+        for (half, bits) in [0, 128].into_iter().zip(&mut self.0) {
+            if first <= half + 127 && last >= half {
+                let from_first = u128::MAX << first.saturating_sub(half);
+                let until_last = u128::MAX >> (half + 127).saturating_sub(last);
+                *bits |= from_first & until_last;
+            }
+        }
+        self
+    }
+
+    fn has(&self, byte: u8) -> bool {
+        self.0[usize::from(byte >> 7)] >> (byte & 127) & 1 == 1
+    }
+
+    /// Reads a class up to its `]`, or to the end of the pattern.
+    fn read_class(class: &mut &[u8]) -> Self {
+        let mut set = Self::default();
+        loop {
+            let (one, other, rest) = match *class {
+                [b']', rest @ ..] | rest @ [] => {
+                    *class = rest;
+                    return set;
+                }
+                [b'\\', one, rest @ ..] => (one, one, rest),
+                [one, b'-', other, rest @ ..] => (one, other, rest),
+                [one, rest @ ..] => (one, one, rest),
+            };
+            set = set.with(*one.min(other), *one.max(other));
+            *class = rest;
+        }
+    }
+}
+
+impl PatternItem {
+    /// Takes the first item of a pattern.
+    fn read(pattern: &mut &[u8]) -> Option<Self> {
+        let first = *pattern.split_off_first()?;
+        Some(Self::OneOf(match (first, *pattern) {
+            (b'*', _) => return Some(Self::Star),
+            (b'?', _) => ByteSet::ALL,
+            (b'[', [b'^', class @ ..]) => {
+                *pattern = class;
+                ByteSet(ByteSet::read_class(pattern).0.map(|bits| !bits))
+            }
+            (b'[', _) => ByteSet::read_class(pattern),
+            (b'\\', [_, ..]) => ByteSet::of(*pattern.split_off_first()?),
+            _ => ByteSet::of(first),
+        }))
+    }
+}
+
+impl Pattern {
+    /// Reads one. Any bytes are a pattern.
+    #[must_use]
+    pub fn new(mut text: &[u8]) -> Self {
+        let mut items = Vec::new();
+        let mut shortest = 0;
+        // A pattern that needs more bytes than any text has fits nothing, whatever follows.
+        while shortest <= LONGEST_TEXT
+            && let Some(item) = PatternItem::read(&mut text)
+        {
+            if item != PatternItem::Star {
+                shortest += 1;
+            } else if items.last() == Some(&item) {
+                continue;
+            }
+            items.push(item);
+        }
+        Self(items)
+    }
+
+    /// Its memory.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.0.capacity() * size_of::<PatternItem>()
+    }
+
+    /// Whether `text` fits it.
+    ///
+    /// # Errors
+    /// If that takes more steps than are left.
+    pub fn fits(&self, mut text: &[u8], steps: &mut PatternSteps) -> Ran<bool> {
+        steps.allowed += (text.len() + 1) * PATTERN_STEPS_PER_BYTE;
+        steps.allowed = steps.allowed.min(steps.spent + PATTERN_STEPS);
+        let mut items = &self.0[..];
+        // Only the last star is ever tried again, so the time is the product of the two lengths at worst.
+        let mut star: Option<(&[PatternItem], &[u8])> = None;
+        loop {
+            steps.spent += 1;
+            if steps.spent > steps.allowed {
+                return Err(too_costly());
+            }
+            match (items, text) {
+                ([PatternItem::Star], _) => return Ok(true),
+                ([PatternItem::Star, rest @ ..], _) => {
+                    star = Some((rest, text));
+                    items = rest;
+                }
+                (_, []) => return Ok(items.is_empty()),
+                ([PatternItem::OneOf(set), rest @ ..], [byte, after @ ..]) if set.has(*byte) => {
+                    items = rest;
+                    text = after;
+                }
+                _ => {
+                    let Some((rest, [_, later @ ..])) = star else {
+                        return Ok(false);
+                    };
+                    star = Some((rest, later));
+                    items = rest;
+                    text = later;
+                }
+            }
+        }
+    }
+}
+
+fn too_costly() -> Stop {
+    format!(
+        "a pattern may take {PATTERN_STEPS} steps, and {PATTERN_STEPS_PER_BYTE} more for each byte that it \
+         looks at; put fewer characters after a `*`"
+    )
+    .into()
 }
 
 #[cfg(test)]
-#[test]
-fn patterns_fit_as_in_redis() {
-    let fits = |pattern: &str, text: &str| matches(pattern.as_bytes(), text.as_bytes());
-    assert!(
-        fits("*", "")
-            && fits("h?l*o*", "hello")
-            && fits("[^e][b-a]\\*", "ab*")
-            && fits("*ab", "aab")
-    );
-    assert!(
-        !fits("", "a") && !fits("h[^e]llo", "hello") && !fits("a\\*", "ab") && !fits("a?", "a")
-    );
-    assert!(!fits(&format!("{}b", "a*".repeat(50)), &"a".repeat(5_000)));
+mod tests {
+    use super::*;
+
+    fn fits(pattern: impl AsRef<[u8]>, text: impl AsRef<[u8]>) -> Ran<bool> {
+        Pattern::new(pattern.as_ref()).fits(text.as_ref(), &mut PatternSteps::default())
+    }
+
+    #[test]
+    fn patterns_fit_as_in_redis() {
+        for (pattern, text, is_so) in [
+            ("*", "", true),
+            ("h?l*o**", "hello", true),
+            ("[^e][b-a]\\*", "ab*", true),
+            ("*ab", "aab", true),
+            ("a\\", "a\\", true),
+            ("[\\]a", "]", true),
+            ("", "a", false),
+            ("[]", "a", false),
+            ("h[^e]llo", "hello", false),
+            ("a\\*", "ab", false),
+            ("a?", "a", false),
+        ] {
+            assert_eq!(fits(pattern, text), Ok(is_so), "{pattern} and {text}");
+        }
+    }
+
+    #[test]
+    fn a_range_has_the_bytes_between_its_ends() {
+        for first in [0, 1, 127, 128, 129, 255] {
+            for last in [0, 100, 127, 128, 254, 255] {
+                let set = ByteSet::default().with(first, last);
+                assert!((0..=255).all(|byte| set.has(byte) == (first..=last).contains(&byte)));
+            }
+        }
+    }
+
+    #[test]
+    fn long_classes_and_runs_of_stars_are_one_item_each() {
+        let text = format!("{}[{}]", "*".repeat(1_000), "a".repeat(100_000));
+        assert_eq!(Pattern::new(text.as_bytes()), Pattern::new(b"*a"));
+        let endless = Pattern::new(&[b'?'; 10 * LONGEST_TEXT]);
+        assert_eq!(endless.0.len(), LONGEST_TEXT + 1);
+    }
+
+    #[test]
+    fn a_pattern_that_tries_too_much_again_is_refused() {
+        let key = "a".repeat(60_000);
+        assert_eq!(fits(format!("{}b", "a*".repeat(50)), &key), Ok(false));
+        assert_eq!(
+            fits(format!("*{}b", &key[..30_000]), &key),
+            Err(too_costly())
+        );
+    }
 }

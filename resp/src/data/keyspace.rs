@@ -5,14 +5,28 @@
 //!
 //! # Invariants
 //! 1. A command that stops or fails leaves no change, and draws the same random numbers next time.
+//! 2. The [`Meter`] counts all that is here, and what a command makes, before it is made.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use fastrand::Rng;
+use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 
-use super::{KeyType, Ran, Stop, StoredValue, client_key, each, matches, object_key};
-use crate::limits::{DATABASES, WORD_BYTES};
+use super::{
+    Exceeded, KeyListing, KeyType, ListedKeys, Meter, Ran, Stop, StoredValue, WorkMemory, each,
+    object_key,
+};
+use crate::limits::{DATABASES, MAX_PENDING_CHANGES, WORD_BYTES};
+
+/// The memory of an entry in one of the maps, beside the bytes of its key and value.
+const MAP_ENTRY_BYTES: usize = 2 * size_of::<(Place, StoredValue)>();
+/// A change counts so many times, because the commit copies it.
+const COPIES: usize = 2;
+/// Steps of a look into the maps, beside the bytes of the key.
+const LOOKUP_STEPS: usize = 128;
+/// About the bytes that an object takes in its master, beside its key and value.
+const OBJECT_HEADER: usize = 40;
 
 /// The table that lists large collections, beside the databases.
 pub const REGISTRY: u8 = DATABASES;
@@ -29,36 +43,6 @@ pub enum ObjectChange<'a> {
     Put(&'a StoredValue),
     /// Sets the value. The deadline is the one that was read.
     PutKeepingTtl(&'a StoredValue),
-}
-
-/// A walk through the keys of a database.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KeyListing {
-    /// The database.
-    pub db: u8,
-    /// Where it begins; 0 is the front.
-    pub cursor: u64,
-    /// It ends soon after it has found so many keys. 0: after one step.
-    pub enough: u64,
-    /// Whether the keys are only counted.
-    pub counts: bool,
-    /// The keys that it wants.
-    pub pattern: Option<Bytes>,
-    /// The name of the type that it wants.
-    pub kind: Option<Bytes>,
-}
-
-/// What a [`KeyListing`] has found.
-#[derive(Clone, Debug, Default)]
-pub struct ListedKeys {
-    /// The keys, unless they were only counted.
-    pub keys: Vec<Bytes>,
-    /// Their number.
-    pub count: u64,
-    /// The bytes of `keys`.
-    pub bytes: usize,
-    /// Where to go on; 0 at the end.
-    pub cursor: u64,
 }
 
 /// What a command has missed.
@@ -78,10 +62,17 @@ pub struct Needs {
 pub struct Changes {
     objects: BTreeMap<Place, Option<StoredValue>>,
     bytes: usize,
+    /// The bytes by which each database grows.
+    growth: [i64; DATABASES as usize],
+}
+
+/// The bytes of an object in its master.
+fn stored_size(place: &Place, object: Option<&StoredValue>) -> i64 {
+    object.map_or(0, |one| OBJECT_HEADER + place.1.len() + one.value.len()) as i64
 }
 
 fn size(place: &Place, object: Option<&StoredValue>) -> usize {
-    size_of::<(Place, StoredValue)>() + place.1.len() + object.map_or(0, |one| one.value.len())
+    MAP_ENTRY_BYTES + place.1.len() + object.map_or(0, |one| one.value.len())
 }
 
 impl Changes {
@@ -112,48 +103,98 @@ pub struct Keyspace {
     pub random: Rng,
     /// What was missed since this was last taken.
     pub needs: Needs,
+    /// See there.
+    pub meter: Meter,
     read: BTreeMap<Place, Option<StoredValue>>,
     read_bytes: usize,
     changes: Changes,
-    /// The changes that the running command has replaced, oldest first.
-    undo: Vec<(Place, Option<Option<StoredValue>>)>,
+    /// The changes that objects had before the running command changed them.
+    undo: BTreeMap<Place, Option<Option<StoredValue>>>,
     listed: Vec<(KeyListing, ListedKeys)>,
+    /// The memory of the needs and listings of the running command.
+    asked_bytes: usize,
 }
 
 impl Keyspace {
     /// One that knows no object.
     #[must_use]
     pub fn new(db: u8, now: i64, seed: u64) -> Self {
+        Self::charged_to(&WorkMemory::default(), db, now, seed)
+    }
+
+    /// One that knows no object, and takes its memory from that of a front.
+    #[must_use]
+    pub fn charged_to(memory: &WorkMemory, db: u8, now: i64, seed: u64) -> Self {
         Self {
             now,
             db,
             random: Rng::with_seed(seed),
             needs: Needs::default(),
+            meter: Meter::new(memory),
             read: BTreeMap::new(),
             read_bytes: 0,
             changes: Changes::default(),
-            undo: Vec::new(),
+            undo: BTreeMap::new(),
             listed: Vec::new(),
+            asked_bytes: 0,
         }
     }
 
-    /// Runs a command wholly or not at all.
-    ///
-    /// # Errors
-    /// Those of the command.
-    pub fn atomically<T>(&mut self, command: impl FnOnce(&mut Self) -> Ran<T>) -> Ran<T> {
-        let (db, random) = (self.db, self.random.clone());
+    /// Runs a command wholly or not at all. With a `slack`, it counts as shrinking a database that it
+    /// grows by no more bytes than that.
+    pub(crate) fn atomically<T>(
+        &mut self,
+        slack: Option<usize>,
+        command: impl FnOnce(&mut Self) -> Ran<T>,
+    ) -> Ran<T> {
+        let db = self.db;
+        let random = self.random.clone();
         let ran = command(self);
-        for (place, before) in self.undo.drain(..).rev().filter(|_| ran.is_err()) {
-            self.changes.replace(&place, before);
-        }
+        let ran = self.meter.check().map_err(Stop::from).and(ran);
         if ran.is_err() {
-            (self.db, self.random) = (db, random);
+            for (place, before) in std::mem::take(&mut self.undo) {
+                self.replace(&place, before);
+            }
+            self.db = db;
+            self.random = random;
+        } else if !self.undo.is_empty() {
+            self.count_growth(slack);
+            self.undo.clear();
         }
         if !matches!(ran, Err(Stop::Missing)) {
-            (self.needs, self.listed) = Default::default();
+            self.needs = Needs::default();
+            self.listed.clear();
+            self.meter.release(std::mem::take(&mut self.asked_bytes));
         }
+        self.meter.end_command();
         ran
+    }
+
+    /// Adds what the running command has changed. An object that was not read counts as new.
+    fn count_growth(&mut self, slack: Option<usize>) {
+        let mut growth = [None; DATABASES as usize];
+        for (place, before) in &self.undo {
+            let Some(of_db) = growth.get_mut(usize::from(place.0)) else {
+                continue;
+            };
+            let old = before.as_ref().or_else(|| self.read.get(place));
+            let new = self.changes.objects.get(place);
+            let [old, new] = [old, new].map(|one| stored_size(place, one.and_then(Option::as_ref)));
+            *of_db.get_or_insert(0) += new - old;
+        }
+        for (sum, growth) in self.changes.growth.iter_mut().zip(growth) {
+            *sum += match growth {
+                Some(bytes @ 0..) if slack.is_some_and(|slack| bytes as usize <= slack) => -1,
+                bytes => bytes.unwrap_or(0),
+            };
+        }
+    }
+
+    /// Whether the changes shrink a database, and grow none. A full cluster takes such a transaction.
+    #[must_use]
+    pub fn shrinks(&self) -> bool {
+        let growth = &self.changes.growth;
+        growth.iter().any(|bytes| *bytes < 0) && growth.iter().all(|bytes| *bytes <= 0)
     }
 
     /// The changes so far, for [`Keyspace::restore`].
@@ -164,6 +205,8 @@ impl Keyspace {
 
     /// Takes back all changes since these were saved.
     pub fn restore(&mut self, saved: Changes) {
+        self.meter.release(COPIES * self.changes.bytes);
+        let _ = self.meter.hold(COPIES * saved.bytes);
         self.changes = saved;
     }
 
@@ -179,45 +222,74 @@ impl Keyspace {
         self.changes.objects.contains_key(place)
     }
 
+    /// Whether it changes an object of a database.
+    #[must_use]
+    pub fn changes_database(&self, db: u8) -> bool {
+        let first = self.changes.objects.range((db, Bytes::new())..).next();
+        first.is_some_and(|((of, _), _)| *of == db)
+    }
+
     /// Asks for an object, unless it is known.
     pub fn want(&mut self, place: Place) {
         if !self.read.contains_key(&place) {
-            self.needs.keys.insert(place);
+            self.need_key(place);
         }
     }
 
-    /// Takes an object that was needed.
+    /// One key more than a transaction may have is enough to make it fail.
+    fn need_key(&mut self, place: Place) {
+        let bytes = size(&place, None);
+        if self.needs.keys.len() <= MAX_TRANSACTION_KEYS && self.needs.keys.insert(place) {
+            let _ = self.hold_asked(bytes);
+        }
+    }
+
+    fn hold_asked(&mut self, bytes: usize) -> Result<(), Exceeded> {
+        self.asked_bytes += bytes;
+        self.meter.hold(bytes)
+    }
+
+    /// Takes an object that was needed. The meter says whether it has fitted.
     pub fn supply(&mut self, place: Place, object: Option<StoredValue>) {
-        self.read_bytes += size(&place, object.as_ref());
+        let bytes = size(&place, object.as_ref());
+        self.read_bytes += bytes;
         self.read.insert(place, object);
+        let _ = self.meter.hold(bytes);
     }
 
     /// Takes an object that a listing has met, unless this transaction has changed it.
+    ///
+    /// # Errors
+    /// If the listing has met a limit.
     pub fn list(
-        &self,
+        &mut self,
         listing: &KeyListing,
         key: &Bytes,
         object: &StoredValue,
         found: &mut ListedKeys,
-    ) {
+    ) -> Ran<()> {
         if !self.is_changed(&(listing.db, key.clone())) {
-            listing.add(key, object, found);
+            self.hold_asked(listing.add(key, object, found)?)?;
         }
+        Ok(())
     }
 
     /// Takes the result of a listing. Its last step has the keys that this transaction has written.
-    pub fn supply_listing(&mut self, listing: KeyListing, mut found: ListedKeys) {
-        let own = self
-            .changes
-            .objects
-            .iter()
-            .filter(|((db, _), _)| *db == listing.db && found.cursor == 0);
-        for (key, object) in
-            Vec::from_iter(own.filter_map(|((_, key), object)| Some((key, object.as_ref()?))))
-        {
-            listing.add(key, object, &mut found);
+    ///
+    /// # Errors
+    /// If the listing has met a limit.
+    pub fn supply_listing(&mut self, listing: KeyListing, mut found: ListedKeys) -> Ran<()> {
+        let mut bytes = listing.pattern.as_deref().map_or(0, super::Pattern::bytes);
+        for ((db, key), object) in &self.changes.objects {
+            if let Some(object) = object
+                && *db == listing.db
+                && found.cursor == 0
+            {
+                bytes += listing.add(key, object, &mut found)?;
+            }
         }
         self.listed.push((listing, found));
+        Ok(self.hold_asked(bytes)?)
     }
 
     /// What the commit must do.
@@ -246,8 +318,9 @@ impl Keyspace {
     /// The object of a key in the selected database.
     pub(crate) fn get(&mut self, key: &Bytes) -> Ran<Option<StoredValue>> {
         let place = (self.db, object_key(key)?);
+        self.meter.work(LOOKUP_STEPS + key.len())?;
         self.known(&place).ok_or_else(|| {
-            self.needs.keys.insert(place);
+            self.need_key(place);
             Stop::Missing
         })
     }
@@ -275,7 +348,7 @@ impl Keyspace {
     pub(crate) fn set(&mut self, key: &Bytes, object: Option<StoredValue>) -> Ran<()> {
         let object = object.filter(|one| one.expires.is_none_or(|at| at > self.now));
         self.change((self.db, object_key(key)?), object);
-        Ok(())
+        Ok(self.meter.check()?)
     }
 
     pub(crate) fn set_string(
@@ -289,8 +362,11 @@ impl Keyspace {
 
     pub(super) fn part(&mut self, place: Place, stamp: Option<u64>) -> Ran<Option<Bytes>> {
         let known = self.known(&place).map(|object| Some(object?.value));
+        self.meter.work(LOOKUP_STEPS)?;
         known.ok_or_else(|| {
-            self.needs.parts.insert(place, stamp);
+            if self.needs.parts.insert(place, stamp).is_none() {
+                let _ = self.hold_asked(MAP_ENTRY_BYTES);
+            }
             Stop::Missing
         })
     }
@@ -305,13 +381,36 @@ impl Keyspace {
     }
 
     fn change(&mut self, place: Place, object: Option<StoredValue>) {
-        let before = self.changes.replace(&place, Some(object));
-        self.undo.push((place, before));
+        if self.meter.check().is_ok() {
+            let before = self.replace(&place, Some(object));
+            self.undo.entry(place).or_insert(before);
+        }
+    }
+
+    /// As [`Changes::replace`], and counts the memory.
+    fn replace(
+        &mut self,
+        place: &Place,
+        change: Option<Option<StoredValue>>,
+    ) -> Option<Option<StoredValue>> {
+        let had = self.changes.bytes;
+        let before = self.changes.replace(place, change);
+        if self.changes.bytes > MAX_PENDING_CHANGES {
+            self.meter.refuse(Exceeded::Changes);
+        }
+        match self.changes.bytes.checked_sub(had) {
+            Some(more) => _ = self.meter.hold(COPIES * more),
+            None => self.meter.release(COPIES * (had - self.changes.bytes)),
+        }
+        before
     }
 
     pub(crate) fn listing(&mut self, listing: KeyListing) -> Ran<ListedKeys> {
         match self.listed.iter().find(|(known, _)| *known == listing) {
-            Some((_, found)) => Ok(found.clone()),
+            Some((_, found)) => {
+                self.meter.take(found.keys.len(), 2 * WORD_BYTES)?;
+                Ok(found.clone())
+            }
             None => {
                 self.needs.listing = Some(listing);
                 Err(Stop::Missing)
@@ -325,32 +424,5 @@ impl Keyspace {
         let result = step(self);
         self.db = selected;
         result
-    }
-}
-
-impl KeyListing {
-    /// Bits of a cursor. It fits the numbers of JavaScript.
-    pub const CURSOR_BITS: u32 = 48;
-
-    fn add(&self, key: &Bytes, object: &StoredValue, found: &mut ListedKeys) {
-        let is_of_kind = |name: &Bytes| name.eq_ignore_ascii_case(object.kind().name().as_bytes());
-        if let Some(key) = client_key(key)
-            && self
-                .pattern
-                .as_ref()
-                .is_none_or(|pattern| matches(pattern, &key))
-            && self.kind.as_ref().is_none_or(is_of_kind)
-        {
-            found.count += 1;
-            found.bytes += if self.counts {
-                0
-            } else {
-                key.len() + WORD_BYTES
-            };
-            // A copy, so that the page with all its values can go.
-            found
-                .keys
-                .extend((!self.counts).then(|| Bytes::copy_from_slice(&key)));
-        }
     }
 }

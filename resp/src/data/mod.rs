@@ -5,6 +5,9 @@ mod format;
 mod gathering;
 mod glob;
 mod keyspace;
+mod listing;
+mod memory;
+mod meter;
 mod root;
 mod salvage;
 mod tree;
@@ -15,10 +18,11 @@ pub use format::{
     KeyType, StoredValue, client_key, has_stamp, object_key, part_key, part_of, registered_id,
 };
 pub use gathering::{FreeNumbers, GatheredParts};
-pub use glob::matches;
-pub use keyspace::{
-    Changes, KeyListing, Keyspace, ListedKeys, Needs, ObjectChange, Place, REGISTRY,
-};
+pub use glob::{Pattern, PatternSteps};
+pub use keyspace::{Changes, Keyspace, Needs, ObjectChange, Place, REGISTRY};
+pub use listing::{KeyListing, ListedKeys};
+pub use memory::{Charge, Exceeded, ReadWindow, WorkMemory};
+pub use meter::Meter;
 pub use root::{BuiltCollection, CollectionContents, CollectionRoot};
 pub use salvage::{CollectionDamage, salvage};
 pub use tree::Entry;
@@ -57,9 +61,16 @@ impl From<String> for Stop {
 /// That of the first step that fails.
 pub fn each<I, T>(
     items: impl IntoIterator<Item = I>,
-    step: impl FnMut(I) -> Ran<T>,
+    mut step: impl FnMut(I) -> Ran<T>,
 ) -> Ran<Vec<T>> {
-    Vec::from_iter(items.into_iter().map(step))
-        .into_iter()
-        .collect()
+    let mut all = Ok(Vec::new());
+    for item in items {
+        match (step(item), &mut all) {
+            (Ok(result), Ok(results)) => results.push(result),
+            (Ok(_), Err(_)) => {}
+            (Err(Stop::Missing), _) => all = Err(Stop::Missing),
+            (Err(error), _) => return all.and(Err(error)),
+        }
+    }
+    all
 }

@@ -24,6 +24,10 @@ const ENTRY_BYTES: usize = 24;
 /// Free numbers in the root. More go into a chain of parts.
 const MAX_FREE: usize = 64;
 
+/// Steps of a look into a node, and of writing one.
+const LOOK_STEPS: usize = 128;
+const SPLICE_STEPS: usize = 1_024;
+
 /// An element of a collection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entry {
@@ -169,6 +173,11 @@ impl TreeNode {
             write_bytes(out, &entry.key);
             write_bytes(out, &entry.value);
         }
+    }
+
+    /// Its memory, without the bytes that its entries share with an object.
+    fn memory(&self) -> usize {
+        2 * size_of::<Self>() + self.entries.capacity() * size_of::<Entry>()
     }
 
     fn child(&self, at: usize) -> Child {
@@ -322,10 +331,23 @@ impl Tree {
         self.root.count()
     }
 
+    /// The memory of its root.
+    pub(super) fn root_memory(&self) -> usize {
+        self.root.memory()
+    }
+
+    /// Counts so many steps for each level.
+    fn work(&self, keyspace: &mut Keyspace, steps: usize) -> Ran<()> {
+        Ok(keyspace
+            .meter
+            .work((self.root.level as usize + 1) * steps)?)
+    }
+
     fn load(&mut self, keyspace: &mut Keyspace, child: Child) -> Ran<()> {
         if !self.nodes.contains_key(&child.number) {
             let part = self.part(keyspace, child.number, Some(child.stamp))?;
             let node = TreeNode::of_part(part).ok_or_else(damaged)?;
+            keyspace.meter.take(1, node.memory())?;
             self.nodes.insert(child.number, node);
         }
         let node = &self.nodes[&child.number];
@@ -343,6 +365,7 @@ impl Tree {
         keyspace: &mut Keyspace,
         key: &[u8],
     ) -> Ran<(u64, Option<Bytes>)> {
+        self.work(keyspace, LOOK_STEPS + key.len())?;
         let (mut number, mut before) = (None, 0);
         loop {
             let node = self.node(number);
@@ -363,6 +386,7 @@ impl Tree {
 
     /// The entries with these ranks, as far as there are such.
     pub(super) fn range(&mut self, keyspace: &mut Keyspace, ranks: Range<u64>) -> Ran<Vec<Entry>> {
+        self.work(keyspace, 2 * LOOK_STEPS)?;
         // The nodes of one level, each with its first rank.
         let mut level = vec![(None, 0)];
         for _ in 0..self.root.level {
@@ -383,10 +407,12 @@ impl Tree {
         let all = level
             .into_iter()
             .flat_map(|(number, first)| (first..).zip(&self.node(number).entries));
-        Ok(all
-            .filter(|(rank, _)| ranks.contains(rank))
-            .map(|(_, entry)| entry.clone())
-            .collect())
+        let count = ranks.end.min(self.len()).saturating_sub(ranks.start) as usize;
+        keyspace.meter.take(count, size_of::<Entry>())?;
+        let mut found = Vec::with_capacity(count);
+        let wanted = all.filter(|(rank, _)| ranks.contains(rank));
+        found.extend(wanted.map(|(_, entry)| entry.clone()));
+        Ok(found)
     }
 
     /// Puts `new` in the place of the entries with these ranks, and returns those. After an error the
@@ -397,6 +423,10 @@ impl Tree {
         ranks: Range<u64>,
         mut new: Vec<Entry>,
     ) -> Ran<Vec<Entry>> {
+        self.work(keyspace, SPLICE_STEPS)?;
+        // The entries go into nodes, and their bytes into parts.
+        let bytes = new.iter().map(|one| one.size() + 2 * size_of::<Entry>());
+        keyspace.meter.take(1, bytes.sum())?;
         let old = self.range(keyspace, ranks.clone())?;
         if ranks.start > self.len() {
             return Err(damaged());

@@ -8,6 +8,9 @@ use super::numbers::{float_text, integer};
 use super::request::line;
 use crate::limits::MAX_DEPTH;
 
+/// About the bytes of a reply's type, length and ends of lines.
+const HEAD_BYTES: usize = 16;
+
 /// What a connection speaks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Protocol {
@@ -128,14 +131,28 @@ impl Reply {
     /// About the bytes that it takes when it is written.
     #[must_use]
     pub fn size(&self) -> usize {
-        16 + match self {
+        self.sum(HEAD_BYTES)
+    }
+
+    /// About the memory that it and its written bytes take together, beside the strings that it shares.
+    #[must_use]
+    pub fn memory(&self) -> usize {
+        self.sum(HEAD_BYTES + size_of::<Self>())
+    }
+
+    /// The bytes of its texts, and `each` more for itself and every reply in it.
+    fn sum(&self, each: usize) -> usize {
+        each + match self {
             Self::Bulk(bytes) => bytes.len(),
-            Self::Array(items) | Self::Set(items) => items.iter().map(Self::size).sum(),
+            Self::Status(text) => text.len(),
+            Self::Error(text) | Self::Text(text) => text.len(),
+            Self::Double(_) => HEAD_BYTES,
+            Self::Array(items) | Self::Set(items) => items.iter().map(|one| one.sum(each)).sum(),
             Self::Map(pairs) | Self::Pairs(pairs) => pairs
                 .iter()
-                .map(|(one, other)| one.size() + other.size())
+                .map(|(one, other)| one.sum(each) + other.sum(each))
                 .sum(),
-            _ => 0,
+            Self::Integer(_) | Self::Boolean(_) | Self::Null | Self::NullArray => 0,
         }
     }
 

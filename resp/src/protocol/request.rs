@@ -9,6 +9,9 @@ use super::numbers::integer;
 use super::{Protocol, Reply};
 use crate::limits::{MAX_LINE, WORD_BYTES};
 
+/// The buffer grows by so many bytes for a word that has not come. Any string fits them.
+const RESERVED_AT_ONCE: usize = 2 * ramkeep_wire::limits::MAX_VALUE;
+
 /// A command's name and its arguments. It is never empty.
 pub type Request = Vec<Bytes>;
 
@@ -60,7 +63,9 @@ impl RequestParser {
             } else {
                 let size = self.word_size(text, most)?;
                 if input.len() < len + size + 2 {
-                    input.reserve(len + size + 2 - input.len());
+                    // An announced length is not trusted with more memory than has come already.
+                    let lacking = len + size + 2 - input.len();
+                    input.reserve(lacking.min(input.len().max(RESERVED_AT_ONCE)));
                     break;
                 }
                 let mut word = input.split_to(len + size + 2).freeze();
@@ -74,6 +79,15 @@ impl RequestParser {
             }
         }
         Ok(None)
+    }
+
+    /// The memory of the words of a request that is not complete.
+    #[must_use]
+    pub fn held(&self) -> usize {
+        match self.missing {
+            0 => 0,
+            missing => self.bytes - missing * WORD_BYTES,
+        }
     }
 
     fn begin(&mut self, count: &[u8], most: usize) -> Result<(), String> {

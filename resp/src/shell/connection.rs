@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //! 1. Requests are read while replies wait, because a client may send a whole pipeline before it reads.
-//!    Above [`MAX_UNREAD`] they are not.
+//!    Above [`MAX_UNREAD`] they are not, and neither when the front has no memory for further replies.
+//! 2. Its requests and its replies are charged to the front's memory, each after a read or a command.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -17,8 +18,11 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::session::RespSession;
+use crate::core::Caller;
+use crate::data::{Charge, WorkMemory};
 use crate::limits::{
-    LOGIN_PATIENCE, MAX_FIRST_REQUEST, MAX_GROUP, MAX_REQUEST, MAX_UNREAD, UNREAD_PATIENCE,
+    LOGIN_PATIENCE, MAX_FIRST_REQUEST, MAX_GROUP, MAX_REQUEST, MAX_UNREAD, PARTING_TIME,
+    SMALL_CHARGE, UNREAD_PATIENCE,
 };
 use crate::protocol::{Protocol, Reply, Request, RequestParser};
 
@@ -26,6 +30,8 @@ use crate::protocol::{Protocol, Reply, Request, RequestParser};
 const READ_BYTES: usize = 16 << 10;
 /// So many bytes of replies are sent without waiting for the rest of their pipeline.
 const SEND_BYTES: usize = 64 << 10;
+/// While a command runs, so many bytes are read on to find the end of the stream.
+const READ_AHEAD: usize = SMALL_CHARGE;
 /// How long a closing connection reads on. A close with unread bytes would destroy the last reply.
 const LINGER: Duration = Duration::from_millis(500);
 
@@ -54,6 +60,20 @@ impl Drop for BusyGuard<'_> {
     }
 }
 
+/// Reads what has come. Returns false at the end of the stream.
+fn poll_receive(
+    stream: &mut (impl AsyncRead + Unpin),
+    input: &mut BytesMut,
+    cx: &mut Context<'_>,
+) -> Poll<io::Result<bool>> {
+    if input.capacity() - input.len() < READ_BYTES / 4 {
+        input.reserve(READ_BYTES);
+    }
+    pin!(stream.read_buf(input))
+        .poll(cx)
+        .map_ok(|read| read > 0)
+}
+
 impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
     pub(super) fn new(stream: S) -> Self {
         Self {
@@ -70,12 +90,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
         mut session: RespSession<'_>,
         deadline: Instant,
     ) -> io::Result<()> {
-        let (front, mut parser, mut requests) = (
-            session.front,
-            RequestParser::default(),
-            VecDeque::<Request>::new(),
-        );
-        let (mut deadline, mut broken) = (Some(deadline), None);
+        let memory = &session.front.core.memory;
+        let mut parser = RequestParser::default();
+        let mut requests = VecDeque::<Request>::new();
+        let mut deadline = Some(deadline);
+        let mut broken = None;
+        let mut received = memory.charge();
+        let mut unsent = memory.charge();
         loop {
             deadline = deadline.filter(|_| session.user.is_none());
             let (most, bytes) = match session.user {
@@ -95,41 +116,105 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
                     .await;
             }
             if !requests.is_empty() {
-                let _busy = BusyGuard::new(&front.busy);
-                while !requests.is_empty() {
-                    if session.is_closing || front.is_stopping.get() {
-                        return self.close().await;
-                    }
-                    session.answer(&mut requests, &mut self.output).await;
-                    self.send_some(if session.user.is_some() {
-                        MAX_UNREAD
-                    } else {
-                        SEND_BYTES
-                    })
-                    .await?;
+                if !self
+                    .answer_all(&mut session, &mut requests, &mut unsent)
+                    .await?
+                {
+                    return self.close().await;
                 }
             } else if session.is_closing {
                 return self.close().await;
             } else if let Some(why) = broken {
                 return self.close_with(format!("ERR Protocol error: {why}")).await;
             } else {
-                let received = match deadline {
-                    Some(deadline) => timeout_at(deadline, self.receive())
+                let kept = parser.held() + session.rest();
+                received.force(kept + self.input.len());
+                let is_open = match deadline {
+                    Some(deadline) => timeout_at(deadline, self.receive(&mut unsent))
                         .await
-                        .unwrap_or(Ok(true)),
-                    None => self.receive().await,
+                        .unwrap_or(Ok(true))?,
+                    None => self.receive_or_evict(memory, kept, &mut unsent).await?,
                 };
-                if !received? {
+                if !is_open {
                     return self.close().await;
+                }
+                if let Err(limit) = received.resize(kept + self.input.len()) {
+                    drop((session, parser, received));
+                    self.input = BytesMut::new();
+                    return self.close_with(limit.to_string()).await;
                 }
             }
         }
+    }
+
+    /// Answers these requests. Returns false if the connection must close first.
+    async fn answer_all(
+        &mut self,
+        session: &mut RespSession<'_>,
+        requests: &mut VecDeque<Request>,
+        unsent: &mut Charge,
+    ) -> io::Result<bool> {
+        let front = session.front;
+        let _busy = BusyGuard::new(&front.busy);
+        let caller = session.caller.clone();
+        while !requests.is_empty() {
+            if session.is_closing || front.is_stopping.get() {
+                return Ok(false);
+            }
+            let waited_since = self.answer(session, requests, &caller).await;
+            // Only a reply finds out whether a client has closed both sides.
+            let probes = caller.has_left.get()
+                || waited_since.is_some_and(|since| since.elapsed() > PARTING_TIME);
+            if probes || self.unread() >= SEND_BYTES {
+                poll_fn(|cx| Poll::Ready(self.poll_send(cx)?.is_ready()).map(io::Result::Ok))
+                    .await?;
+            }
+            let fits = unsent.resize(self.output.len()).is_ok();
+            let most = match fits && session.user.is_some() {
+                true => MAX_UNREAD,
+                false => SEND_BYTES,
+            };
+            while self.unread() > most {
+                unsent.force(self.output.len());
+                self.send_more().await?;
+            }
+            unsent.force(self.output.len());
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(true)
+    }
+
+    /// Answers the first requests, and tells their jobs if the client leaves meanwhile. Returns since when
+    /// it has waited for jobs.
+    async fn answer(
+        &mut self,
+        session: &mut RespSession<'_>,
+        requests: &mut VecDeque<Request>,
+        caller: &Caller,
+    ) -> Option<Instant> {
+        let mut answering = pin!(session.answer(requests, &mut self.output));
+        let mut waited_since = None;
+        poll_fn(|cx| {
+            if answering.as_mut().poll(cx).is_ready() {
+                return Poll::Ready(waited_since);
+            }
+            if caller.is_waiting.get() {
+                waited_since.get_or_insert_with(Instant::now);
+                while !caller.has_left.get() && self.input.len() < READ_AHEAD {
+                    let is_open = ready!(poll_receive(&mut self.stream, &mut self.input, cx));
+                    caller.has_left.set(!is_open.unwrap_or(false));
+                }
+            }
+            Poll::Pending
+        })
+        .await
     }
 
     /// Ready when the stream has taken all replies.
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.sent > self.output.len() / 2 {
             self.output.drain(..std::mem::take(&mut self.sent));
+            self.output.shrink_to(2 * self.output.len().max(SEND_BYTES));
         }
         while self.sent < self.output.len() {
             match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.output[self.sent..]))? {
@@ -148,32 +233,45 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
     }
 
     /// Sends replies until further bytes come. Returns false at the end of the stream.
-    async fn receive(&mut self) -> io::Result<bool> {
+    async fn receive(&mut self, unsent: &mut Charge) -> io::Result<bool> {
         // An empty buffer may be the rest of a large request's.
         if self.input.is_empty() && self.input.try_reclaim(2 * SEND_BYTES) {
             self.input = BytesMut::new();
         }
-        if self.input.capacity() - self.input.len() < READ_BYTES / 4 {
-            self.input.reserve(READ_BYTES);
-        }
         poll_fn(|cx| {
             let _ = self.poll_send(cx)?;
-            pin!(self.stream.read_buf(&mut self.input))
-                .poll(cx)
-                .map_ok(|read| read > 0)
+            unsent.force(self.output.len());
+            poll_receive(&mut self.stream, &mut self.input, cx)
         })
         .await
     }
 
-    /// Sends what the stream takes if many replies wait, and waits while more than `most` bytes do.
-    async fn send_some(&mut self, most: usize) -> io::Result<()> {
-        if self.unread() >= SEND_BYTES {
-            poll_fn(|cx| Poll::Ready(self.poll_send(cx)?.is_ready()).map(io::Result::Ok)).await?;
+    /// The same, but fails if the client stalls while it holds much of a memory that is short. Its requests
+    /// keep `kept` bytes beside the buffer.
+    async fn receive_or_evict(
+        &mut self,
+        memory: &WorkMemory,
+        kept: usize,
+        unsent: &mut Charge,
+    ) -> io::Result<bool> {
+        loop {
+            let unread = self.unread();
+            let bytes = kept + self.input.len() + unread;
+            if bytes <= SMALL_CHARGE {
+                return self.receive(unsent).await;
+            }
+            match timeout(UNREAD_PATIENCE, self.receive(unsent)).await {
+                Ok(received) => return received,
+                Err(late) if memory.is_short() && self.unread() == unread => {
+                    tracing::warn!(
+                        bytes,
+                        "--work-memory is short, and a client that holds some has neither sent nor read for {UNREAD_PATIENCE:?}; closing its connection"
+                    );
+                    return Err(late.into());
+                }
+                Err(_) => {}
+            }
         }
-        while self.unread() > most {
-            self.send_more().await?;
-        }
-        Ok(())
     }
 
     /// Waits until the client has read something.

@@ -25,6 +25,9 @@ pub struct ClientHost {
     client: Client,
     report: Arc<Mutex<FrontReport>>,
     pub(super) scripts: Scripts,
+    /// The commands that have used up a turn wait for this, so only one goes on between two looks at the
+    /// sockets.
+    next_turn: tokio::sync::Mutex<()>,
 }
 
 impl ClientHost {
@@ -33,6 +36,7 @@ impl ClientHost {
             client,
             report: settings.report.clone(),
             scripts: Scripts::new(settings.scripts),
+            next_turn: tokio::sync::Mutex::default(),
         }
     }
 }
@@ -55,6 +59,11 @@ impl FrontHost for ClientHost {
 
     async fn sleep(&self, time: Duration) {
         tokio::time::sleep(time).await;
+    }
+
+    async fn pause(&self) {
+        let _next = self.next_turn.lock().await;
+        tokio::task::yield_now().await;
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + 'static) {
@@ -86,11 +95,17 @@ impl FrontHost for ClientHost {
         self.client.transaction()
     }
 
-    fn transact<T, E: From<Error>>(
+    async fn transact<T, E: From<Error>>(
         &self,
+        time: Option<Duration>,
         body: impl AsyncFnOnce(&mut Transaction) -> Result<T, E> + Clone,
-    ) -> impl Future<Output = Result<T, E>> {
-        self.client.transact(body)
+    ) -> Result<T, E> {
+        let hurried = time.map(|time| self.client.with_deadline(time));
+        hurried
+            .as_ref()
+            .unwrap_or(&self.client)
+            .transact(body)
+            .await
     }
 
     async fn script(

@@ -5,14 +5,32 @@ use bytes::Bytes;
 use super::session::RespSession;
 use crate::commands::{self, Args, Command, KeyEffect, Keys, shown, wrong_arity};
 use crate::core::User;
-use crate::data::{Ran, Stop, matches};
-use crate::limits::{DATABASES, MAX_CONNECTIONS, MAX_REQUEST};
+use crate::data::{Pattern, PatternSteps, Ran, Stop};
+use crate::limits::{DATABASES, MAX_CONNECTIONS, MAX_REQUEST, WORD_BYTES};
 use crate::protocol::{Protocol, Reply};
 
 /// The release of Redis whose commands the front has. Clients choose their commands by it.
 pub(super) const REDIS_VERSION: &str = "7.0.0";
 /// Bytes of a connection's name.
 const MAX_NAME: usize = 1_024;
+/// No description of a command takes more memory, and no reply of a command that only changes the connection.
+const SHORT_REPLY: usize = 768;
+
+/// A bound of the memory of the reply to a command of the connection.
+pub(super) fn reply_bound(command: &Command, request: &[Bytes]) -> usize {
+    let mut args = Args::new(command, request);
+    let short_replies = match args.name {
+        "command" => match (args.option().as_deref(), args.rest.len()) {
+            (None | Some("info" | "list"), 0) => commands::all().count(),
+            (Some("info"), names) => names,
+            _ => 0,
+        },
+        "client" | "config" | "hello" | "info" => 3 + 3 * MAX_NAME / SHORT_REPLY,
+        _ => 0,
+    };
+    let echoed = request.iter().map(|word| word.len() + 2 * WORD_BYTES);
+    (short_replies + 1) * SHORT_REPLY + echoed.sum::<usize>()
+}
 
 pub(super) fn checked_name(name: &[u8]) -> Ran<String> {
     match name.iter().all(u8::is_ascii_graphic) {
@@ -129,16 +147,18 @@ fn config(mut args: Args<'_>) -> Ran {
     ];
     match (subcommand.as_str(), args.rest) {
         ("get", patterns @ [_, ..]) => {
-            let is_wanted = |name: &str| {
-                patterns
-                    .iter()
-                    .any(|one| matches(&one.to_ascii_lowercase(), name.as_bytes()))
-            };
+            let mut unwanted = Vec::from(settings);
+            let mut wanted = Vec::new();
+            for text in patterns {
+                let pattern = Pattern::new(&text.to_ascii_lowercase());
+                wanted.extend(unwanted.extract_if(.., |(name, _)| {
+                    pattern.fits(name.as_bytes(), &mut PatternSteps::default()) == Ok(true)
+                }));
+            }
+            wanted.sort_unstable();
+            let wanted = wanted.into_iter();
             Ok(Reply::fields(
-                settings
-                    .into_iter()
-                    .filter(|(name, _)| is_wanted(name))
-                    .map(|(name, value)| (name, value.into())),
+                wanted.map(|(name, value)| (name, value.into())),
             ))
         }
         ("set", pairs @ [_, _, ..]) if pairs.len() % 2 == 0 => {
@@ -270,7 +290,10 @@ impl RespSession<'_> {
             ),
             (
                 "Memory",
-                "maxmemory:0 maxmemory_policy:noeviction".to_owned(),
+                format!(
+                    "maxmemory:0 maxmemory_policy:noeviction ramkeep_work_memory:{}",
+                    self.front.core.memory.used()
+                ),
             ),
             ("Persistence", "loading:0 aof_enabled:0".to_owned()),
             (

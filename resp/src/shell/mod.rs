@@ -6,6 +6,7 @@ mod host;
 mod introspection;
 mod listener;
 mod logins;
+mod multi;
 pub mod passwords;
 mod scripts;
 mod session;
@@ -25,7 +26,7 @@ pub use self::host::ClientHost;
 use self::logins::Logins;
 use self::passwords::Passwords;
 pub use self::scripts::ScriptLimits;
-use crate::core::FrontCore;
+use crate::core::{FrontCore, FrontLimits};
 use crate::protocol::Reply;
 
 /// How often a front that stops looks whether its commands have ended.
@@ -40,6 +41,8 @@ pub struct FrontSettings {
     pub batches_pipelines: bool,
     /// See there.
     pub scripts: ScriptLimits,
+    /// See there.
+    pub limits: FrontLimits,
     /// Where it counts.
     pub report: Arc<Mutex<FrontReport>>,
 }
@@ -62,7 +65,7 @@ impl Front {
     #[must_use]
     pub fn new(client: Client, settings: FrontSettings) -> Rc<Self> {
         Rc::new(Self {
-            core: FrontCore::new(ClientHost::new(client, &settings)),
+            core: FrontCore::new(ClientHost::new(client, &settings), settings.limits),
             logins: Logins::default(),
             started: Instant::now(),
             busy: Cell::new(0),

@@ -8,19 +8,11 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::Front;
+use super::multi::{Queued, WatchedKeys};
 use crate::commands::{Args, Runner};
-use crate::core::{AtomicJob, Pipeline, Results, Step, User, Watched};
+use crate::core::{Caller, Pipeline, Step, User};
 use crate::data::{Ran, Stop};
-use crate::limits::{MAX_REQUEST, MAX_WATCHED};
 use crate::protocol::{Protocol, Reply, Request};
-
-/// What has followed `MULTI`.
-#[derive(Debug, Default)]
-struct Queued {
-    steps: Vec<Step>,
-    bytes: usize,
-    has_failed: bool,
-}
 
 /// See the module.
 pub(super) struct RespSession<'f> {
@@ -37,8 +29,9 @@ pub(super) struct RespSession<'f> {
     /// Its name, and the name and version of its library.
     pub(super) names: [String; 3],
     pub(super) is_closing: bool,
-    queued: Option<Queued>,
-    watched: Vec<Watched>,
+    pub(super) caller: Rc<Caller>,
+    pub(super) queued: Option<Queued>,
+    pub(super) watched: WatchedKeys,
 }
 
 impl<'f> RespSession<'f> {
@@ -59,7 +52,8 @@ impl<'f> RespSession<'f> {
             names: Default::default(),
             is_closing: false,
             queued: None,
-            watched: Vec::new(),
+            watched: WatchedKeys::default(),
+            caller: Rc::default(),
         }
     }
 
@@ -94,9 +88,12 @@ impl<'f> RespSession<'f> {
             (Some(_), None) if !matches!(step.command.runner, Runner::Session) => {
                 return self.run_pipeline(step, requests, (began, out)).await;
             }
-            _ => Box::pin(self.run_own(&step))
-                .await
-                .unwrap_or_else(Reply::from),
+            _ => match self.charge_replies([&step].into_iter()) {
+                Ok(_charge) => Box::pin(self.run_own(&step))
+                    .await
+                    .unwrap_or_else(Reply::from),
+                Err(stop) => stop.into(),
+            },
         };
         self.reply(name, &reply, (began, out));
     }
@@ -117,14 +114,9 @@ impl<'f> RespSession<'f> {
             self.is_closing = true;
         }
         if let Some(queued) = &mut self.queued {
-            queued.has_failed = true;
+            queued.fail();
         }
         self.reply("unknown", &stop.into(), to);
-    }
-
-    async fn submit(&self, jobs: Vec<AtomicJob>) -> Results {
-        let user = self.user.as_ref().expect("only logins run without a user");
-        self.front.core.submit(user, jobs).await
     }
 
     /// Runs a command on data, with those behind it where that is faster.
@@ -139,6 +131,7 @@ impl<'f> RespSession<'f> {
         let mut pipeline = Pipeline {
             front: &front.core,
             user: self.user.as_ref().expect("only logins run without a user"),
+            caller: &self.caller,
             db: &mut self.db,
             is_unordered: front.settings.batches_pipelines,
             answer: |name, reply: Reply| {
@@ -150,7 +143,7 @@ impl<'f> RespSession<'f> {
     }
 
     /// Runs a command of the connection.
-    async fn run_own(&mut self, step: &Step) -> Ran {
+    pub(super) async fn run_own(&mut self, step: &Step) -> Ran {
         let (args, is_queueing) = (
             Args::new(step.command, &step.request),
             self.queued.is_some(),
@@ -167,7 +160,10 @@ impl<'f> RespSession<'f> {
             "exec" => return Box::pin(self.exec()).await,
             "quit" => self.is_closing = true,
             "reset" => {
-                *self = Self::new(self.front, self.id, self.ends, self.visitor.take());
+                *self = Self {
+                    caller: self.caller.clone(),
+                    ..Self::new(self.front, self.id, self.ends, self.visitor.take())
+                };
                 return Ok(Reply::Status("RESET".into()));
             }
             "auth" => self.auth(args).await?,
@@ -176,72 +172,5 @@ impl<'f> RespSession<'f> {
             _ => return self.introspect(args),
         }
         Ok(Reply::OK)
-    }
-
-    async fn watch(&mut self, keys: &[Bytes]) -> Ran {
-        if self.watched.len() + keys.len() > MAX_WATCHED {
-            return Err(format!("a connection watches at most {MAX_WATCHED} keys").into());
-        }
-        let user = self.user.as_ref().expect("only logins run without a user");
-        let watched = self.front.core.watch(user, self.db, keys).await;
-        for (place, stamp) in watched.map_err(|fault| Stop::Error(fault.text()))? {
-            if self.watched.iter().all(|(known, _)| *known != place) {
-                self.watched.push((place, stamp));
-            }
-        }
-        Ok(Reply::OK)
-    }
-
-    async fn exec(&mut self) -> Ran {
-        let (
-            Queued {
-                steps, has_failed, ..
-            },
-            watched,
-        ) = (
-            self.queued.take().unwrap_or_default(),
-            std::mem::take(&mut self.watched),
-        );
-        if has_failed {
-            return Err(Stop::Error(
-                "EXECABORT Transaction discarded because of previous errors.".to_owned(),
-            ));
-        }
-        let is_own = |(_, step): &(usize, &Step)| matches!(step.command.runner, Runner::Session);
-        let own = Vec::from_iter(
-            steps
-                .iter()
-                .enumerate()
-                .filter(is_own)
-                .map(|(at, step)| (at, step.clone())),
-        );
-        let job = AtomicJob {
-            db: self.db,
-            steps,
-            watched,
-        };
-        let done = self.submit(vec![job]).await.0.remove(0);
-        let Some((mut replies, db)) = done.map_err(|fault| Stop::Error(fault.text()))? else {
-            return Ok(Reply::NullArray);
-        };
-        self.db = db;
-        for (at, step) in own {
-            replies[at] = self.run_own(&step).await.unwrap_or_else(Reply::from);
-        }
-        Ok(Reply::Array(replies))
-    }
-}
-
-impl Queued {
-    fn push(&mut self, step: Step) -> Reply {
-        self.bytes += step.size();
-        if self.bytes > MAX_REQUEST {
-            (self.steps, self.has_failed) = (Vec::new(), true);
-            return Reply::Error(format!(
-                "ERR the commands of a MULTI have at most {MAX_REQUEST} bytes"
-            ));
-        }
-        self.steps.push(step);
-        Reply::Status("QUEUED".into())
     }
 }

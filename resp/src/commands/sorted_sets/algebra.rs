@@ -5,18 +5,19 @@ use bytes::Bytes;
 use super::{fill, reply, score_of, sortable};
 use crate::commands::Args;
 use crate::commands::args::SYNTAX;
-use crate::commands::sets::{Combination, limit};
+use crate::commands::combining::{Combination, Sources};
+use crate::commands::sets::limit;
 use crate::data::{Collection, KeyType, Keyspace, Ran, each};
 use crate::protocol::numbers::float;
 
 /// The sources that a request names. Plain sets count too.
-fn sources(keyspace: &mut Keyspace, args: &mut Args<'_>) -> Ran<Vec<Collection>> {
+fn sources(keyspace: &mut Keyspace, args: &mut Args<'_>) -> Ran<Sources> {
     let count = u64::try_from(args.integer()?)
         .ok()
         .filter(|count| *count > 0);
     let count = count
         .ok_or_else(|| format!("at least 1 input key is needed for '{}' command", args.name))?;
-    each(args.words(count, SYNTAX)?, |key| {
+    Sources::open(keyspace, args.words(count, SYNTAX)?, |keyspace, key| {
         let is_set = keyspace
             .get(key)?
             .is_some_and(|object| object.kind() == KeyType::Set);
@@ -33,9 +34,10 @@ fn sources(keyspace: &mut Keyspace, args: &mut Args<'_>) -> Ran<Vec<Collection>>
 }
 
 pub(in crate::commands) fn zintercard(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let (mut sources, limit) = (sources(keyspace, &mut args)?, limit(args)?);
+    let sources = sources(keyspace, &mut args)?.without_repeats();
+    let limit = limit(args)?;
     Ok(Combination::Intersection
-        .apply(keyspace, &mut sources)?
+        .apply(keyspace, sources, |_, _, _| 0.0)?
         .len()
         .min(limit)
         .into())
@@ -51,19 +53,20 @@ pub(in crate::commands) fn combine(keyspace: &mut Keyspace, mut args: Args<'_>) 
         .ends_with("store")
         .then(|| args.word())
         .transpose()?;
-    let (combination, mut sources) = (
-        Combination::of_command(args.name),
-        sources(keyspace, &mut args)?,
-    );
+    let combination = Combination::of_command(args.name);
+    let sources = sources(keyspace, &mut args)?;
     let sum = |one, other| or_zero(one + other);
-    let (mut weights, mut aggregate, mut has_scores) =
-        (vec![1.0; sources.len()], sum as fn(f64, f64) -> f64, false);
+    let (mut weights, mut aggregate, mut has_scores) = (
+        vec![1.0; sources.count()],
+        sum as fn(f64, f64) -> f64,
+        false,
+    );
     while let Some(option) = args.option() {
         match (option.as_str(), combination != Combination::Difference) {
             ("withscores", _) if target.is_none() => has_scores = true,
             ("weights", true) => {
                 let weight = |word: &Bytes| Ok(float(word).ok_or("weight value is not a float")?);
-                weights = each(args.words(sources.len() as u64, SYNTAX)?, weight)?;
+                weights = each(args.words(sources.count() as u64, SYNTAX)?, weight)?;
             }
             ("aggregate", true) if args.takes("sum") => aggregate = sum,
             ("aggregate", true) if args.takes("min") => aggregate = f64::min,
@@ -71,14 +74,10 @@ pub(in crate::commands) fn combine(keyspace: &mut Keyspace, mut args: Args<'_>) 
             _ => return Err(SYNTAX.into()),
         }
     }
-    let mut all = Vec::from_iter(combination.apply(keyspace, &mut sources)?.into_iter().map(
-        |(member, values)| {
-            let scores = values
-                .iter()
-                .map(|(at, value)| or_zero(weights[*at] * score_of(value)));
-            (member, scores.reduce(aggregate).unwrap_or(0.0))
-        },
-    ));
+    let mut all = combination.apply(keyspace, sources, |so_far, at, value| {
+        let score = or_zero(weights[at] * score_of(value));
+        so_far.map_or(score, |so_far| aggregate(so_far, score))
+    })?;
     all.sort_unstable_by(|one, other| {
         (sortable(one.1), &one.0).cmp(&(sortable(other.1), &other.0))
     });

@@ -134,8 +134,7 @@ fn fill(keyspace: &mut Keyspace, set: Collection, members: &[Scored]) -> Ran {
             Entry { key, value },
         ]
     });
-    set.fill(keyspace, both.collect())
-        .map(|()| members.len().into())
+    set.fill(keyspace, both).map(|()| members.len().into())
 }
 
 fn reply(members: Vec<Scored>, has_scores: bool) -> Reply {

@@ -192,7 +192,7 @@ impl<H: FrontHost> TableCollections<H> {
             }
             Ok(true)
         };
-        self.host.transact(swap).await
+        self.host.transact(None, swap).await
     }
 
     /// Repairs a collection that writers change. `None` if its key has lost it meanwhile.
@@ -213,7 +213,7 @@ impl<H: FrontHost> TableCollections<H> {
             }
             Ok::<_, Error>(root)
         };
-        let Some(root) = self.host.transact(invert).await? else {
+        let Some(root) = self.host.transact(None, invert).await? else {
             return Ok(None);
         };
         let repair = async {

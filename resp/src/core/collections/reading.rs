@@ -152,7 +152,7 @@ impl<H: FrontHost> TableCollections<H> {
             }
             Ok::<_, Error>(state)
         };
-        let checked = self.host.transact(body).await;
+        let checked = self.host.transact(None, body).await;
         checked.or_else(|error| settled.take().ok_or(error))
     }
 

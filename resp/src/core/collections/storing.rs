@@ -123,7 +123,7 @@ impl<H: FrontHost> TableCollections<H> {
                 }
                 Ok::<_, Error>(())
             };
-            self.host.transact(write).await?;
+            self.host.transact(None, write).await?;
             if self.host.now().since(staged.renewed) > LEASE / 10 {
                 self.renew(staged).await?;
             }

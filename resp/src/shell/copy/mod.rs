@@ -170,7 +170,7 @@ impl Copier<'_> {
                 Ok(replies.iter().find_map(error).map_or(Ok(replies), Err))
             }
             Err(CommandFault::Cluster(error)) => Err(error.to_string()),
-            Err(CommandFault::Refused(why)) => Ok(Err(why)),
+            Err(refused) => Ok(Err(refused.text())),
         });
         replies.collect()
     }

@@ -11,8 +11,9 @@ use mlua::{
     VmState,
 };
 
+use super::clock::ScriptClock;
 use super::{json, message_pack, sha1_hex, values};
-use crate::data::{Ran, Stop};
+use crate::data::Ran;
 use crate::protocol::{Protocol, Reply, Request};
 
 /// An interpreter that has more garbage than this after a script is not used again.
@@ -44,8 +45,9 @@ pub(super) struct Interpreter {
     lua: Lua,
     /// Of `library.lua`.
     run: Function,
-    /// When the running script must pause, and when it must end.
-    times: Rc<Cell<Option<(Instant, Instant)>>>,
+    /// When the running script must pause.
+    turn: Rc<Cell<Option<Instant>>>,
+    pub(super) clock: Rc<ScriptClock>,
     /// What the running script has chosen with `redis.setresp`.
     protocol: Rc<Cell<Protocol>>,
 }
@@ -110,11 +112,11 @@ impl Interpreter {
             | StdLib::COROUTINE
             | StdLib::DEBUG;
         let lua = Lua::new_with(libraries, LuaOptions::new())?;
-        let (times, protocol) = (
-            Rc::new(Cell::new(None)),
-            Rc::new(Cell::new(Protocol::Resp2)),
-        );
-        let (limits, chosen) = (times.clone(), protocol.clone());
+        let turn = Rc::new(Cell::new(None));
+        let clock = Rc::new(ScriptClock::default());
+        lua.set_app_data(clock.clone());
+        let protocol = Rc::new(Cell::new(Protocol::Resp2));
+        let chosen = protocol.clone();
         let choose = move |_: &Lua, is_resp3| {
             chosen.set(if is_resp3 {
                 Protocol::Resp3
@@ -137,20 +139,26 @@ impl Interpreter {
             .load(include_str!("library.lua"))
             .set_name("=library")
             .call(helpers)?;
-        lua.set_interrupt(move |_| match (limits.get(), Instant::now()) {
-            (Some((_, end)), now) if now >= end => {
-                Err(mlua::Error::runtime("the script's time is over"))
-            }
-            (Some((turn, _)), now) if now >= turn => Ok(VmState::Yield),
+        let turn_ends = turn.clone();
+        let watched = clock.clone();
+        lua.set_interrupt(move |_| match (turn_ends.get(), Instant::now()) {
+            (Some(_), now) if watched.is_over(now) => Err(values::time_is_over()),
+            (Some(turn), now) if now >= turn => Ok(VmState::Yield),
             _ => Ok(VmState::Continue),
         });
         lua.set_memory_limit(lua.used_memory() + memory)?;
         Ok(Self {
             lua,
             run,
-            times,
+            turn,
+            clock,
             protocol,
         })
+    }
+
+    /// Its memory.
+    pub(super) fn bytes(&self) -> usize {
+        self.lua.used_memory()
     }
 
     fn set_arguments(&self, all: [Option<Table>; 2]) -> mlua::Result<()> {
@@ -197,16 +205,15 @@ impl Interpreter {
 }
 
 impl ScriptRun<'_> {
-    /// Goes on, with the reply to the last call. The script pauses at `turn`, and fails at `end`.
+    /// Goes on, with the reply to the last call. The script pauses at `turn`.
     pub(super) fn resume(
         &mut self,
         reply: Option<Reply>,
         turn: Instant,
-        end: Instant,
     ) -> Result<ScriptProgress, ScriptError> {
         let Interpreter {
             lua,
-            times,
+            clock,
             protocol,
             ..
         } = self.interpreter;
@@ -215,22 +222,23 @@ impl ScriptRun<'_> {
             (_, Some(reply)) => values::to_lua(lua, reply, protocol.get())?.into_lua_multi(lua)?,
             (None, None) => MultiValue::new(),
         };
-        times.set(Some((turn, end)));
+        self.interpreter.turn.set(Some(turn));
         let stopped = self.thread.resume::<MultiValue>(argument);
-        times.set(None);
-        if Instant::now() >= end {
+        self.interpreter.turn.set(None);
+        if clock.is_over(Instant::now()) {
             return Err(ScriptError::Time);
         }
         if self.thread.is_resumable() {
             return Ok(match stopped?.front() {
-                Some(Value::Table(words)) => ScriptProgress::Calls(values::request(words)),
+                Some(Value::Table(words)) => ScriptProgress::Calls(values::request(lua, words)),
                 _ => ScriptProgress::Pauses,
             });
         }
         match lua.unpack_multi::<(bool, Value, Option<i64>)>(stopped?)? {
-            (true, value, _) => Ok(ScriptProgress::Returns(
-                values::reply(&value, protocol.get()).unwrap_or_else(|stop: Stop| stop.into()),
-            )),
+            (true, value, _) => match values::reply(lua, &value, protocol.get()) {
+                Err(_) if clock.is_over(Instant::now()) => Err(ScriptError::Time),
+                reply => Ok(ScriptProgress::Returns(reply.unwrap_or_else(Reply::from))),
+            },
             (false, text, line) => Err(
                 match text
                     .as_string()

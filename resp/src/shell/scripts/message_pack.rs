@@ -1,7 +1,7 @@
 //! `cmsgpack.pack` and `cmsgpack.unpack`.
 
 use mlua::{Error, IntoLuaMulti, Lua, MultiValue, Result, Value};
-use rmp::encode;
+use rmp::{decode, encode};
 use rmpv::ValueRef;
 
 use super::json::text_to_decode;
@@ -12,7 +12,7 @@ pub(super) fn pack(lua: &Lua, arguments: MultiValue) -> Result<MultiValue> {
     if arguments.is_empty() {
         return Err(Error::runtime("MessagePack pack needs input."));
     }
-    let (mut out, mut budget) = (Vec::new(), ValueBudget::new());
+    let (mut out, mut budget) = (Vec::new(), ValueBudget::new(lua));
     arguments
         .into_iter()
         .try_for_each(|value| write(&value, &mut out, &mut budget, 0))?;
@@ -61,19 +61,45 @@ pub(super) fn unpack(lua: &Lua, arguments: MultiValue) -> Result<MultiValue> {
     let (bytes, mut all) = (text.as_bytes(), MultiValue::new());
     let mut rest = &bytes[..];
     while !rest.is_empty() && all.len() < MAX_RESULTS {
-        // The library counts two steps for each level.
-        let read = rmpv::decode::read_value_ref_with_max_depth(&mut rest, 2 * MAX_DEPTH + 4);
-        all.push_back(to_lua(
-            lua,
-            &read.map_err(|_| Error::runtime("Missing bytes in input."))?,
-        )?);
+        all.push_back(read(lua, &mut rest, 0)?);
     }
     rest.is_empty()
         .then_some(all)
         .ok_or_else(|| Error::runtime("too many values to unpack"))
 }
 
-fn to_lua(lua: &Lua, packed: &ValueRef<'_>) -> Result<Value> {
+fn incomplete() -> Error {
+    Error::runtime("Missing bytes in input.")
+}
+
+/// Takes a value below so many tables. These are filled as they are read, so that all of them count for the
+/// script's memory.
+fn read(lua: &Lua, rest: &mut &[u8], depth: usize) -> Result<Value> {
+    let mut after_array = *rest;
+    let mut after_map = *rest;
+    if depth > MAX_DEPTH + 1 {
+        Err(incomplete())
+    } else if let Ok(len) = decode::read_array_len(&mut after_array) {
+        *rest = after_array;
+        let table = lua.create_table_with_capacity(rest.len().min(len as usize), 0)?;
+        for at in 1..=len {
+            table.raw_set(at, read(lua, rest, depth + 1)?)?;
+        }
+        Ok(Value::Table(table))
+    } else if let Ok(len) = decode::read_map_len(&mut after_map) {
+        *rest = after_map;
+        let table = lua.create_table()?;
+        for _ in 0..len {
+            table.raw_set(read(lua, rest, depth + 1)?, read(lua, rest, depth + 1)?)?;
+        }
+        Ok(Value::Table(table))
+    } else {
+        let packed = rmpv::decode::read_value_ref(rest).map_err(|_| incomplete())?;
+        plain_value(lua, &packed)
+    }
+}
+
+fn plain_value(lua: &Lua, packed: &ValueRef<'_>) -> Result<Value> {
     Ok(match packed {
         ValueRef::Nil => Value::Nil,
         ValueRef::Boolean(is_so) => Value::Boolean(*is_so),
@@ -82,20 +108,8 @@ fn to_lua(lua: &Lua, packed: &ValueRef<'_>) -> Result<Value> {
         ValueRef::F64(number) => Value::Number(*number),
         ValueRef::String(text) => Value::String(lua.create_string(text.as_bytes())?),
         ValueRef::Binary(bytes) => Value::String(lua.create_string(bytes)?),
-        ValueRef::Array(items) => {
-            let table = lua.create_table_with_capacity(items.len(), 0)?;
-            (1_usize..)
-                .zip(items)
-                .try_for_each(|(at, item)| table.raw_set(at, to_lua(lua, item)?))?;
-            Value::Table(table)
+        ValueRef::Array(_) | ValueRef::Map(_) | ValueRef::Ext(..) => {
+            return Err(Error::runtime("Bad data format in input."));
         }
-        ValueRef::Map(pairs) => {
-            let table = lua.create_table_with_capacity(0, pairs.len())?;
-            pairs.iter().try_for_each(|(name, value)| {
-                table.raw_set(to_lua(lua, name)?, to_lua(lua, value)?)
-            })?;
-            Value::Table(table)
-        }
-        ValueRef::Ext(..) => return Err(Error::runtime("Bad data format in input.")),
     })
 }

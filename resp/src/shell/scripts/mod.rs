@@ -4,7 +4,9 @@
 //! 1. A script that overruns its time or its memory changes nothing.
 //! 2. No script leaves anything in an interpreter that a later one could read: all tables that outlive
 //!    it are read-only.
+//! 3. No script waits for another. Its interpreter is charged to its try, which bounds their number.
 
+mod clock;
 mod interpreter;
 mod json;
 mod message_pack;
@@ -17,7 +19,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use foldhash::HashMap;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
-use tokio::sync::Semaphore;
 
 use self::interpreter::{Interpreter, ScriptError, ScriptProgress};
 use super::ClientHost;
@@ -25,16 +26,18 @@ use super::introspection::wrong_subcommand;
 use crate::commands::{self, Args, Command, KeyEffect};
 use crate::core::{CommandFault, Try};
 use crate::data::{Ran, Stop};
-use crate::limits::{MAX_CACHED_SCRIPTS, MAX_RUNNING_SCRIPTS, MAX_SCRIPT};
+use crate::limits::{MAX_CACHED_SCRIPTS, MAX_IDLE_INTERPRETERS, MAX_SCRIPT, TURN, WORD_BYTES};
 use crate::protocol::{Reply, Request};
 
-/// After so long, a script lets the other connections run.
-const TURN: Duration = Duration::from_millis(2);
+/// A script that has taken longer lets the other connections run, because a pipeline may have many such.
+const SHORT_SCRIPT: Duration = TURN.checked_div(4).expect("the divisor is not 0");
+/// A script ends so long after its deadline, so that the try sees that it has passed.
+const ROUNDING: Duration = Duration::from_millis(1);
 
 /// What one run of a script may take.
 #[derive(Clone, Copy, Debug)]
 pub struct ScriptLimits {
-    /// Its time, without its waits for the cluster.
+    /// The CPU time of the script and of the commands that it calls.
     pub time: Duration,
     /// Bytes of its interpreter, and as many of its changes.
     pub memory: usize,
@@ -56,6 +59,14 @@ struct Script {
     may_write: bool,
 }
 
+/// A script, as a request names it.
+struct ScriptCall<'r> {
+    script: &'r Script,
+    /// Its keys, and its other arguments.
+    arguments: [&'r [Bytes]; 2],
+    may_write: bool,
+}
+
 /// The scripts and interpreters of a front.
 #[derive(Debug)]
 pub(super) struct Scripts {
@@ -63,7 +74,7 @@ pub(super) struct Scripts {
     known: RefCell<HashMap<String, Rc<Script>>>,
     known_bytes: Cell<usize>,
     idle: RefCell<Vec<Interpreter>>,
-    running: Semaphore,
+    idle_bytes: Cell<usize>,
 }
 
 fn sha1_hex(bytes: &[u8]) -> String {
@@ -76,13 +87,29 @@ fn sha1_hex(bytes: &[u8]) -> String {
 
 impl Scripts {
     pub(super) fn new(limits: ScriptLimits) -> Self {
-        let running = Semaphore::new(MAX_RUNNING_SCRIPTS);
         Self {
             limits,
             known: RefCell::default(),
             known_bytes: Cell::new(0),
             idle: RefCell::default(),
-            running,
+            idle_bytes: Cell::new(0),
+        }
+    }
+
+    fn take_interpreter(&self) -> mlua::Result<Interpreter> {
+        let Some(idle) = self.idle.borrow_mut().pop() else {
+            return Interpreter::new(self.limits.memory);
+        };
+        self.idle_bytes.update(|bytes| bytes - idle.bytes());
+        Ok(idle)
+    }
+
+    fn give_back(&self, interpreter: Interpreter) {
+        if let Some(idle) = interpreter.cleared()
+            && self.idle_bytes.get() + idle.bytes() <= MAX_IDLE_INTERPRETERS
+        {
+            self.idle_bytes.update(|bytes| bytes + idle.bytes());
+            self.idle.borrow_mut().push(idle);
         }
     }
 
@@ -193,24 +220,41 @@ impl Try<'_, ClientHost> {
         command: &Command,
         request: &[Bytes],
     ) -> Result<Reply, CommandFault> {
+        if self.turn_left().is_zero() {
+            self.pause().await?;
+        }
+        let began = Instant::now();
         let scripts = &self.front.host.scripts;
         let (script, arguments) = match scripts.named(Args::new(command, request)) {
             Ok(named) => named,
             Err(stop) => return Ok(stop.into()),
         };
-        let _running = scripts.running.acquire().await;
-        let idle = scripts.idle.borrow_mut().pop();
-        let interpreter = idle.map_or_else(|| Interpreter::new(scripts.limits.memory), Ok);
-        let interpreter = interpreter
+        let interpreter = scripts
+            .take_interpreter()
             .map_err(|error| CommandFault::Refused(format!("ERR cannot start Lua: {error}")))?;
-        let (saved, db) = (self.keyspace.save(), self.keyspace.db);
-        let may_write = script.may_write && command.effect != KeyEffect::Reads;
-        let ran = self
-            .drive(&interpreter, (&script, may_write), arguments)
+        let saved = self.keyspace.save();
+        let db = self.keyspace.db;
+        let call = ScriptCall {
+            script: &script,
+            arguments,
+            may_write: script.may_write && command.effect != KeyEffect::Reads,
+        };
+        let limits = scripts.limits;
+        let time_left = self.time_left().map(|left| left + ROUNDING);
+        let mut charged = 0;
+        let driven = self.drive(&interpreter, &call, &mut charged);
+        let ran = interpreter
+            .clock
+            .measure(limits.time, time_left, driven)
             .await;
         self.keyspace.db = db;
-        scripts.idle.borrow_mut().extend(interpreter.cleared());
-        let (limits, sha) = (scripts.limits, &script.sha);
+        self.keyspace.meter.release(charged);
+        scripts.give_back(interpreter);
+        self.check_deadline()?;
+        if began.elapsed() > SHORT_SCRIPT {
+            tokio::task::yield_now().await;
+        }
+        let sha = &script.sha;
         let overrun = match ran? {
             Ok(reply) => return Ok(reply),
             Err(ScriptError::Raised(text, line)) => {
@@ -227,44 +271,42 @@ impl Try<'_, ClientHost> {
         )))
     }
 
+    /// Runs a script to its end. `charged` follows the bytes that the meter holds for the interpreter.
     async fn drive(
         &mut self,
         interpreter: &Interpreter,
-        (script, may_write): (&Script, bool),
-        arguments: [&[Bytes]; 2],
+        call: &ScriptCall<'_>,
+        charged: &mut usize,
     ) -> Result<Result<Reply, ScriptError>, CommandFault> {
-        let (limits, changed) = (self.front.host.scripts.limits, self.keyspace.bytes().1);
-        let (began, waited, mut turn) = (Instant::now(), self.waited, Instant::now() + TURN);
-        let mut run = match interpreter.begin(&script.bytecode, arguments) {
+        let most_changed = self.keyspace.bytes().1 + self.front.host.scripts.limits.memory;
+        let mut run = match interpreter.begin(&call.script.bytecode, call.arguments) {
             Ok(run) => run,
             Err(error) => return Ok(Err(error)),
         };
         let mut reply = None;
         loop {
-            match run.resume(
-                reply.take(),
-                turn,
-                began + limits.time + (self.waited - waited),
-            ) {
-                Ok(ScriptProgress::Calls(request)) => {
-                    reply = Some(
-                        match request
-                            .and_then(|request| Ok((called(&request, may_write)?, request)))
-                        {
-                            Ok((command, request)) => self.command(command, &request).await?,
-                            Err(stop) => stop.into(),
-                        },
-                    );
-                }
-                Ok(ScriptProgress::Pauses) => {
-                    let paused = Instant::now();
-                    tokio::task::yield_now().await;
-                    (self.waited, turn) = (self.waited + paused.elapsed(), Instant::now() + TURN);
-                }
+            let progress = run.resume(reply.take(), Instant::now() + self.turn_left());
+            let request = match progress {
+                Ok(ScriptProgress::Calls(request)) => Some(request),
+                Ok(ScriptProgress::Pauses) => None,
                 Ok(ScriptProgress::Returns(reply)) => return Ok(Ok(reply)),
                 Err(error) => return Ok(Err(error)),
+            };
+            let words = request.iter().flatten().flatten();
+            let bytes =
+                interpreter.bytes() + words.map(|word| word.len() + WORD_BYTES).sum::<usize>();
+            let more = bytes.saturating_sub(*charged);
+            *charged += more;
+            self.keyspace.meter.hold(more)?;
+            let named = |request: Request| Ok((called(&request, call.may_write)?, request));
+            match request.map(|request| request.and_then(named)) {
+                Some(Ok((command, request))) => {
+                    reply = Some(self.command(command, &request).await?)
+                }
+                Some(Err(stop)) => reply = Some(stop.into()),
+                None => self.pause().await?,
             }
-            if self.keyspace.bytes().1 > changed + limits.memory {
+            if self.keyspace.bytes().1 > most_changed {
                 return Ok(Err(ScriptError::Memory));
             }
         }

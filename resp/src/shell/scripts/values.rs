@@ -1,8 +1,12 @@
 //! Replies as values of Lua and back, by the rules of Redis.
 
+use std::rc::Rc;
+use std::time::Instant;
+
 use bytes::Bytes;
 use mlua::{IntoLua, Lua, Table, Value};
 
+use super::clock::ScriptClock;
 use crate::data::{Ran, Stop};
 use crate::limits::{MAX_DEPTH, MAX_MADE_REPLY, WORD_BYTES};
 use crate::protocol::numbers::float_text;
@@ -10,21 +14,41 @@ use crate::protocol::{Protocol, Reply, Request};
 
 /// What a value may still take when it leaves Lua. Tables can hold themselves, or one string many times.
 #[derive(Debug)]
-pub(super) struct ValueBudget(usize);
+pub(super) struct ValueBudget {
+    bytes: usize,
+    /// A walk through a table takes as long as that table has ever been large.
+    clock: Rc<ScriptClock>,
+}
+
+pub(super) fn time_is_over() -> mlua::Error {
+    mlua::Error::runtime("the script's time is over")
+}
 
 impl ValueBudget {
-    pub(super) fn new() -> Self {
-        Self(MAX_MADE_REPLY)
+    pub(super) fn new(lua: &Lua) -> Self {
+        let clock = lua.app_data_ref::<Rc<ScriptClock>>();
+        Self {
+            bytes: MAX_MADE_REPLY,
+            clock: Rc::clone(&clock.expect("an interpreter has a clock")),
+        }
     }
 
     /// Pays for a value, without those in it, below so many tables.
     pub(super) fn spend(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
+        if value.is_table() && self.clock.is_over(Instant::now()) {
+            return Err(time_is_over());
+        }
         let bytes = WORD_BYTES + value.as_string().map_or(0, |text| text.as_bytes().len());
-        self.0 = (self.0.checked_sub(bytes).filter(|_| depth <= MAX_DEPTH)).ok_or_else(|| {
-            mlua::Error::runtime(format!(
-                "a value of a script has at most {MAX_DEPTH} levels and {MAX_MADE_REPLY} bytes"
-            ))
-        })?;
+        self.spend_bytes(bytes, depth)
+    }
+
+    pub(super) fn spend_bytes(&mut self, bytes: usize, depth: usize) -> mlua::Result<()> {
+        self.bytes =
+            (self.bytes.checked_sub(bytes).filter(|_| depth <= MAX_DEPTH)).ok_or_else(|| {
+                mlua::Error::runtime(format!(
+                    "a value of a script has at most {MAX_DEPTH} levels and {MAX_MADE_REPLY} bytes"
+                ))
+            })?;
         Ok(())
     }
 }
@@ -93,10 +117,10 @@ fn stop(error: mlua::Error) -> Stop {
 }
 
 /// The arguments of `redis.call`, from `table.pack`.
-pub(super) fn request(words: &Table) -> Ran<Request> {
+pub(super) fn request(lua: &Lua, words: &Table) -> Ran<Request> {
     let (count, mut budget) = (
         words.raw_get::<usize>("n").map_err(stop)?,
-        ValueBudget::new(),
+        ValueBudget::new(lua),
     );
     let word = |at: usize| {
         let value = words.raw_get::<Value>(at).map_err(stop)?;
@@ -111,8 +135,8 @@ pub(super) fn request(words: &Table) -> Ran<Request> {
 }
 
 /// What a script has returned.
-pub(super) fn reply(value: &Value, protocol: Protocol) -> Ran {
-    reply_below(value, protocol, &mut ValueBudget::new(), 0).map_err(stop)
+pub(super) fn reply(lua: &Lua, value: &Value, protocol: Protocol) -> Ran {
+    reply_below(value, protocol, &mut ValueBudget::new(lua), 0).map_err(stop)
 }
 
 fn reply_below(

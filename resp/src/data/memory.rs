@@ -1,0 +1,231 @@
+//! The memory that a front has for requests, running commands and replies.
+//!
+//! # Invariants
+//! 1. Whoever keeps bytes across a wait has a [`Charge`] for them, and its drop gives them back.
+//! 2. A charge grows only if a quarter of its size stays free. So large ones leave room for smaller ones.
+//! 3. A charge of up to [`SMALL_CHARGE`] bytes is never refused.
+
+use std::cell::Cell;
+use std::fmt;
+use std::rc::Rc;
+
+use ramkeep_wire::limits::MAX_VALUE;
+
+use super::Stop;
+use crate::limits::{DEFAULT_WORK_MEMORY, MAX_PENDING_CHANGES, SMALL_CHARGE, STEPS_PER_BYTE};
+
+/// The limit that a command has met. Its transaction changes nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exceeded {
+    /// The bytes that one command, `MULTI` or script may take.
+    Command(usize),
+    /// The bytes that all of them may take together.
+    Front(usize),
+    /// The steps that a command may take without a pause.
+    Steps(usize),
+    /// [`MAX_PENDING_CHANGES`].
+    Changes,
+}
+
+impl fmt::Display for Exceeded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Command(most) => write!(
+                f,
+                "ERR a command, a MULTI or a script may take {most} bytes of memory, which is half of \
+                 --work-memory; nothing was changed, so do it in smaller steps"
+            ),
+            Self::Front(most) => write!(
+                f,
+                "TRYAGAIN the front's clients have used up its --work-memory of {most} bytes; nothing was changed"
+            ),
+            Self::Steps(most) => write!(
+                f,
+                "ERR a command may take {most} steps of work, which grow with --work-memory; nothing was \
+                 changed, so do it in pieces"
+            ),
+            Self::Changes => write!(
+                f,
+                "ERR a command, a MULTI or a script may hold {MAX_PENDING_CHANGES} bytes of changes before its \
+                 commit; nothing was changed, so do it in smaller steps"
+            ),
+        }
+    }
+}
+
+impl From<Exceeded> for Stop {
+    fn from(limit: Exceeded) -> Self {
+        Self::Error(limit.to_string())
+    }
+}
+
+#[derive(Debug)]
+struct MemoryAccount {
+    limit: usize,
+    used: Cell<usize>,
+    /// Objects that were asked for and have not come. Their sizes are unknown.
+    awaited: Cell<usize>,
+}
+
+/// See the module. Its clones share one account.
+#[derive(Clone, Debug)]
+pub struct WorkMemory(Rc<MemoryAccount>);
+
+/// Bytes that count as used until this is dropped.
+#[derive(Debug)]
+pub struct Charge {
+    memory: WorkMemory,
+    bytes: usize,
+}
+
+/// The leave to ask the cluster for some objects at once, until this is dropped.
+#[derive(Debug)]
+pub struct ReadWindow {
+    memory: WorkMemory,
+    objects: usize,
+}
+
+impl Default for WorkMemory {
+    fn default() -> Self {
+        Self::new(DEFAULT_WORK_MEMORY)
+    }
+}
+
+impl WorkMemory {
+    /// So many bytes, all free.
+    #[must_use]
+    pub fn new(limit: usize) -> Self {
+        Self(Rc::new(MemoryAccount {
+            limit,
+            used: Cell::new(0),
+            awaited: Cell::new(0),
+        }))
+    }
+
+    /// The sum of all charges.
+    #[must_use]
+    pub fn used(&self) -> usize {
+        self.0.used.get()
+    }
+
+    /// The most that one charge may have.
+    #[must_use]
+    pub fn most_for_one(&self) -> usize {
+        self.0.limit / 2
+    }
+
+    /// The steps that a command may take without a pause.
+    #[must_use]
+    pub fn most_steps(&self) -> usize {
+        self.most_for_one().saturating_mul(STEPS_PER_BYTE)
+    }
+
+    /// Whether so much is used that a large command would be refused.
+    #[must_use]
+    pub fn is_short(&self) -> bool {
+        self.used() > self.most_for_one()
+    }
+
+    /// A charge of no bytes.
+    #[must_use]
+    pub fn charge(&self) -> Charge {
+        Charge {
+            memory: self.clone(),
+            bytes: 0,
+        }
+    }
+
+    /// A window of up to `wanted` objects, which fit even if all awaited objects are of the largest size.
+    /// It has at least one, so nobody waits for it.
+    #[must_use]
+    pub fn window(&self, wanted: usize) -> ReadWindow {
+        let fitting = self.0.limit.saturating_sub(self.used()) / MAX_VALUE;
+        let free = fitting.saturating_sub(self.0.awaited.get());
+        let objects = wanted.min(free).max(1);
+        self.0.awaited.update(|awaited| awaited + objects);
+        ReadWindow {
+            memory: self.clone(),
+            objects,
+        }
+    }
+}
+
+impl Charge {
+    /// Changes its size.
+    ///
+    /// # Errors
+    /// If it may not grow so much. It keeps its size then.
+    pub fn resize(&mut self, bytes: usize) -> Result<(), Exceeded> {
+        if bytes > self.bytes.max(SMALL_CHARGE) {
+            if bytes > self.memory.most_for_one() {
+                return Err(Exceeded::Command(self.memory.most_for_one()));
+            }
+            let others = self.memory.used() - self.bytes;
+            if others + bytes + bytes / 4 > self.memory.0.limit {
+                return Err(Exceeded::Front(self.memory.0.limit));
+            }
+        }
+        self.force(bytes);
+        Ok(())
+    }
+
+    /// Changes its size whatever is free, for bytes that nobody can refuse any more.
+    pub fn force(&mut self, bytes: usize) {
+        self.memory.0.used.update(|used| used - self.bytes + bytes);
+        self.bytes = bytes;
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.force(0);
+    }
+}
+
+impl ReadWindow {
+    /// The objects that it allows.
+    #[must_use]
+    pub fn objects(&self) -> usize {
+        self.objects
+    }
+}
+
+impl Drop for ReadWindow {
+    fn drop(&mut self) {
+        self.memory.0.awaited.update(|all| all - self.objects);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    #[test]
+    fn large_charges_leave_room_for_smaller_ones_and_give_their_bytes_back() {
+        let memory = WorkMemory::new(64 * MIB);
+        let [mut first, mut second, mut third] = [(); 3].map(|()| memory.charge());
+        assert_eq!(first.resize(33 * MIB), Err(Exceeded::Command(32 * MIB)));
+        assert_eq!(first.resize(32 * MIB), Ok(()));
+        assert_eq!(second.resize(32 * MIB), Err(Exceeded::Front(64 * MIB)));
+        assert_eq!(second.resize(24 * MIB), Ok(()));
+        assert_eq!(third.resize(6 * MIB), Ok(()));
+        first.force(100 * MIB);
+        assert_eq!(third.resize(5 * MIB), Ok(()));
+        assert_eq!(memory.charge().resize(SMALL_CHARGE), Ok(()));
+        drop((first, second, third));
+        assert_eq!(memory.used(), 0);
+    }
+
+    #[test]
+    fn windows_together_ask_for_no_more_objects_than_surely_fit() {
+        let memory = WorkMemory::new(64 * MAX_VALUE);
+        let mut charge = memory.charge();
+        charge.force(4 * MAX_VALUE);
+        let windows = [(); 3].map(|()| memory.window(50));
+        assert_eq!(windows.each_ref().map(ReadWindow::objects), [50, 10, 1]);
+        drop(windows);
+        assert_eq!(memory.window(256).objects(), 60);
+    }
+}

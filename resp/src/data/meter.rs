@@ -1,0 +1,99 @@
+//! Counts the memory and the work of one try of a transaction, as it spends them.
+//!
+//! # Invariants
+//! 1. A try that has met a limit stays refused, whatever a command or a script does with the error.
+
+use super::{Charge, Exceeded, WorkMemory};
+
+/// See the module.
+#[derive(Debug)]
+pub struct Meter {
+    charge: Charge,
+    /// Bytes of what the try has read, changed and answered.
+    held: usize,
+    /// Bytes that the running command has taken, and its steps.
+    scratch: usize,
+    steps: usize,
+    most_steps: usize,
+    exceeded: Option<Exceeded>,
+}
+
+impl Meter {
+    /// One that has counted nothing.
+    #[must_use]
+    pub fn new(memory: &WorkMemory) -> Self {
+        Self {
+            charge: memory.charge(),
+            held: 0,
+            scratch: 0,
+            steps: 0,
+            most_steps: memory.most_steps(),
+            exceeded: None,
+        }
+    }
+
+    /// Checks that no limit was met.
+    ///
+    /// # Errors
+    /// The first that was.
+    pub fn check(&self) -> Result<(), Exceeded> {
+        self.exceeded.map_or(Ok(()), Err)
+    }
+
+    /// Counts bytes that stay until they are released, or the try ends.
+    ///
+    /// # Errors
+    /// As [`Meter::check`]. The bytes count even so.
+    pub fn hold(&mut self, bytes: usize) -> Result<(), Exceeded> {
+        self.held = self.held.saturating_add(bytes);
+        self.settle()
+    }
+
+    /// Gives back bytes that were held.
+    pub fn release(&mut self, bytes: usize) {
+        self.held -= bytes;
+        let _ = self.settle();
+    }
+
+    /// Counts `count` items of `bytes` each, which the running command is about to make.
+    pub(crate) fn take(&mut self, count: usize, bytes: usize) -> Result<(), Exceeded> {
+        self.scratch = self.scratch.saturating_add(count.saturating_mul(bytes));
+        self.settle()
+    }
+
+    /// Counts work of the running command. A step is about the time that a look at one byte takes.
+    pub(crate) fn work(&mut self, steps: usize) -> Result<(), Exceeded> {
+        self.steps = self.steps.saturating_add(steps);
+        if self.steps > self.most_steps {
+            self.refuse(Exceeded::Steps(self.most_steps));
+        }
+        self.check()
+    }
+
+    /// The bytes that the running command has taken, for [`Meter::free_since`].
+    pub(crate) fn taken(&self) -> usize {
+        self.scratch
+    }
+
+    /// Gives back what the running command has taken since then.
+    pub(crate) fn free_since(&mut self, taken: usize) {
+        self.scratch = taken;
+        let _ = self.settle();
+    }
+
+    pub(super) fn end_command(&mut self) {
+        self.steps = 0;
+        self.free_since(0);
+    }
+
+    pub(super) fn refuse(&mut self, limit: Exceeded) {
+        self.exceeded.get_or_insert(limit);
+    }
+
+    fn settle(&mut self) -> Result<(), Exceeded> {
+        if let Err(limit) = self.charge.resize(self.held.saturating_add(self.scratch)) {
+            self.refuse(limit);
+        }
+        self.check()
+    }
+}

@@ -1,0 +1,148 @@
+//! `MULTI`, `EXEC` and `WATCH`.
+//!
+//! # Invariants
+//! 1. The commands of the connection in a `MULTI` run after its commit. So the memory for their replies is
+//!    charged before it.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+
+use super::introspection::reply_bound;
+use super::session::RespSession;
+use crate::commands::Runner;
+use crate::core::{AtomicJob, CommandFault, Step, Watched};
+use crate::data::{Charge, Ran, Stop};
+use crate::limits::{MAX_MADE_REPLY, MAX_REQUEST, MAX_WATCHED, WORD_BYTES};
+use crate::protocol::Reply;
+
+/// What has followed `MULTI`.
+#[derive(Debug, Default)]
+pub(super) struct Queued {
+    steps: Vec<Step>,
+    /// The steps whose words are copies.
+    copied: usize,
+    bytes: usize,
+    has_failed: bool,
+}
+
+/// The keys that a connection watches.
+#[derive(Debug, Default)]
+pub(super) struct WatchedKeys {
+    keys: Vec<Watched>,
+    bytes: usize,
+}
+
+impl Queued {
+    pub(super) fn push(&mut self, step: Step) -> Reply {
+        self.bytes += step.size();
+        if self.bytes > MAX_REQUEST {
+            self.fail();
+            return Reply::Error(format!(
+                "ERR the commands of a MULTI have at most {MAX_REQUEST} bytes"
+            ));
+        }
+        if !self.has_failed {
+            self.steps.push(step);
+        }
+        Reply::Status("QUEUED".into())
+    }
+
+    /// Lets `EXEC` fail.
+    pub(super) fn fail(&mut self) {
+        self.steps = Vec::new();
+        self.has_failed = true;
+    }
+
+    /// Copies the words that were queued since the last call. A word holds the whole buffer that it came in.
+    fn copy_words(&mut self) {
+        for step in self.steps.iter_mut().skip(self.copied) {
+            for word in &mut step.request {
+                *word = Bytes::copy_from_slice(word);
+            }
+        }
+        self.copied = self.steps.len();
+    }
+}
+
+impl RespSession<'_> {
+    /// Lets go of the connection's buffer, and returns the memory that the session keeps between requests.
+    pub(super) fn rest(&mut self) -> usize {
+        let Some(queued) = self.queued.as_mut().filter(|queued| !queued.has_failed) else {
+            return self.watched.bytes;
+        };
+        queued.copy_words();
+        self.watched.bytes + queued.bytes + queued.steps.len() * 4 * size_of::<Step>()
+    }
+
+    /// Charges the replies to commands of the connection, before they run.
+    pub(super) fn charge_replies<'s>(&self, steps: impl Iterator<Item = &'s Step>) -> Ran<Charge> {
+        let mut bytes = 0;
+        for step in steps {
+            bytes += reply_bound(step.command, &step.request);
+            if bytes > MAX_MADE_REPLY {
+                return Err(format!(
+                    "the replies to COMMAND and the other commands of the connection have at most \
+                     {MAX_MADE_REPLY} bytes; nothing was changed"
+                )
+                .into());
+            }
+        }
+        let mut charge = self.front.core.memory.charge();
+        charge.resize(bytes)?;
+        Ok(charge)
+    }
+
+    pub(super) async fn watch(&mut self, keys: &[Bytes]) -> Ran {
+        if self.watched.keys.len() + keys.len() > MAX_WATCHED {
+            return Err(format!("a connection watches at most {MAX_WATCHED} keys").into());
+        }
+        let user = self.user.as_ref().expect("only logins run without a user");
+        let watched = self.front.core.watch(user, self.db, keys).await;
+        for (place, stamp) in watched.map_err(|fault| Stop::Error(fault.text()))? {
+            if self.watched.keys.iter().all(|(known, _)| *known != place) {
+                self.watched.bytes += place.1.len() + size_of::<Watched>() + WORD_BYTES;
+                self.watched.keys.push((place, stamp));
+            }
+        }
+        Ok(Reply::OK)
+    }
+
+    pub(super) async fn exec(&mut self) -> Ran {
+        let began = Instant::now();
+        let queued = self.queued.take().unwrap_or_default();
+        let watched = std::mem::take(&mut self.watched).keys;
+        if queued.has_failed {
+            return Err(Stop::Error(
+                "EXECABORT Transaction discarded because of previous errors.".to_owned(),
+            ));
+        }
+        let is_own = |step: &Step| matches!(step.command.runner, Runner::Session);
+        let _charge = self.charge_replies(queued.steps.iter().filter(|step| is_own(step)))?;
+        let own = queued.steps.iter().enumerate();
+        let own = own.filter(|(_, step)| is_own(step));
+        let own = Vec::from_iter(own.map(|(at, step)| (at, step.clone())));
+        let job = AtomicJob {
+            db: self.db,
+            steps: queued.steps,
+            watched,
+        };
+        let user = self.user.as_ref().expect("only logins run without a user");
+        let (mut results, _) = self.front.core.submit(user, &self.caller, vec![job]).await;
+        let done = results.remove(0);
+        let Some((mut replies, db)) = done.map_err(|fault| Stop::Error(fault.text()))? else {
+            return Ok(Reply::NullArray);
+        };
+        self.db = db;
+        let deadline = self.front.settings.limits.deadline;
+        for (at, step) in own {
+            let is_costly = matches!(step.command.name, "auth" | "hello" | "script");
+            replies[at] = match is_costly && began.elapsed() > deadline {
+                true => CommandFault::Late(deadline).into(),
+                false => self.run_own(&step).await.unwrap_or_else(Reply::from),
+            };
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(Reply::Array(replies))
+    }
+}
