@@ -37,7 +37,7 @@ fn run(keyspace: &mut Keyspace, request: &Request) -> Result<Reply, Stop> {
             keyspace.supply(place, None);
         }
         if let Some(listing) = needs.listing {
-            keyspace.supply_listing(listing, ListedKeys::default());
+            keyspace.supply_listing(listing, ListedKeys::default())?;
         }
     }
 }
