@@ -75,9 +75,10 @@ pub enum Error {
     /// A limit of the cluster is reached.
     #[error("a limit of the cluster is reached: {0}")]
     LimitReached(String),
-    /// No answer within the deadline. A broken connection alone does not cause this error: the
-    /// client sends the operation again, and it runs once.
-    #[error("no answer in time{}", if *.maybe_applied { "; the operation may or may not have been applied" } else { "; the operation was not applied" })]
+    /// No answer within the deadline, or conflicts with transactions on the same keys took all the
+    /// time. A broken connection alone does not cause this error: the client sends the operation again,
+    /// and it runs once.
+    #[error("{}", describe_timeout(*.maybe_applied))]
     Timeout {
         /// The operation was sent and may have taken effect, now or a little later.
         maybe_applied: bool,
@@ -165,6 +166,19 @@ pub enum Error {
     /// A master has no memory to sort its objects. It does that as soon as it has.
     #[error("a master has no memory for the index; remove objects, add servers, or drop an index")]
     NoRoomForIndex,
+    /// This process is a forked child, and has inherited the client; nothing was sent. The parent's
+    /// client is unharmed.
+    #[error("this client belongs to the parent process; connect again after a fork")]
+    Forked,
+}
+
+fn describe_timeout(maybe_applied: bool) -> &'static str {
+    match maybe_applied {
+        true => "no answer in time; the operation may or may not have been applied",
+        false => {
+            "conflicts on its keys or a slow server used up the deadline; the operation was not applied"
+        }
+    }
 }
 
 fn describe(version: &Option<Version>) -> String {

@@ -9,4 +9,6 @@ planted::mutants! {
     SKIP_VALIDATION = "skip-validation",
     /// Client: drops the commit records of a transaction while some of its keys may still be locked.
     FORGET_BEFORE_DURABLE = "forget-before-durable",
+    /// Client: a forked child uses the client that it has inherited.
+    CHILD_USES_CLIENT = "child-uses-client",
 }

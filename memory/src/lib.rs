@@ -20,6 +20,7 @@ mod copy;
 mod doorbell;
 #[cfg_attr(loom, path = "epoch_model.rs")]
 mod epoch;
+mod fork;
 mod guard;
 mod heap;
 mod mapping;
@@ -34,6 +35,9 @@ mod sync;
 pub use array::{AtomicArray, AtomicWord, CacheLine, WORDS_PER_LINE};
 #[cfg(loom)]
 pub use epoch::reuse_under_readers;
+pub use fork::ProcessMark;
+#[cfg(feature = "inspect")]
+pub use fork::run_forked;
 pub use guard::Guard;
 pub use heap::{give_back_large_buffers, reserve_huge};
 pub use rings::{Awaited, BrokenRing, NARROW_BYTES, RING_BYTES, Rings};

@@ -192,6 +192,7 @@ impl Builder {
         for shard in &shards.all {
             wait_for_map(shard, 1, self.deadline).await?;
         }
+        shards.hasher();
         let deadline = self.deadline;
         Ok(Client { shards, deadline })
     }

@@ -72,8 +72,9 @@ impl Admission {
     /// Gives up the place in the queue.
     #[inline]
     fn cancel(&self, shard: &Shard) {
-        if let Some(ticket) = self.ticket {
-            let mut state = shard.lock();
+        if let Some(ticket) = self.ticket
+            && let Ok(mut state) = shard.lock_own()
+        {
             state.queue.leave(ticket);
             Shard::release(state);
         }
@@ -147,7 +148,9 @@ impl Drop for SingleCall<'_> {
 }
 
 fn cancel(shard: &Shard, call: CallId, operations: impl IntoIterator<Item = OpId>) {
-    let mut state = shard.lock();
+    let Ok(mut state) = shard.lock_own() else {
+        return;
+    };
     for op in operations {
         state.session.cancel(op);
     }
@@ -180,7 +183,7 @@ impl Future for SingleCall<'_> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<OpResult> {
         let this = &mut *self;
         let begun = this.running.is_none().then(clock::now);
-        let mut state = this.shard.lock();
+        let mut state = this.shard.lock_own()?;
         if let Some(now) = begun {
             let (subject, deadline) = (this.subject, *this.deadline.get_or_insert(now + this.time));
             let begin = |state: &mut ShardState| subject.begin(state, now, deadline);
@@ -242,7 +245,7 @@ pub(super) async fn require_transactions(
     time: Duration,
 ) -> Result<(), Error> {
     let number = {
-        let mut state = shard.lock();
+        let mut state = shard.lock_own()?;
         if state.session.has_transactions() {
             return Ok(());
         }
@@ -303,7 +306,9 @@ impl BatchCall<'_> {
         mut take: impl FnMut(OpResult),
         cx: &mut Context<'_>,
     ) -> Poll<()> {
-        let mut state = self.shard.lock();
+        let Ok(mut state) = self.shard.lock_own() else {
+            return Poll::Ready(());
+        };
         let mut begun_at = None;
         if self.running.is_none() {
             let (now, deadline, begun) = (clock::now(), self.deadline, &mut self.begun);
@@ -356,7 +361,7 @@ pub(super) async fn run_batch<'o, O: Into<AnyOperation<'o>>, T>(
         0 => Span::none(),
         _ => span(|| operation(0), count),
     };
-    while results.len() < count && clock::now() < batch.deadline {
+    while results.len() < count && clock::now() < batch.deadline && shard.check_process().is_ok() {
         let rest = results.len()..count;
         poll_fn(|cx| {
             let take = |result| results.push(convert(result));
@@ -365,7 +370,7 @@ pub(super) async fn run_batch<'o, O: Into<AnyOperation<'o>>, T>(
         .instrument(span.clone())
         .await;
     }
-    results.resize_with(count, || Err(LATE));
+    results.resize_with(count, || shard.check_process().and(Err(LATE)));
     results
 }
 
@@ -373,7 +378,7 @@ pub(super) async fn run_batch<'o, O: Into<AnyOperation<'o>>, T>(
 pub(super) async fn wait_for_map(shard: &Shard, number: u64, time: Duration) -> Result<(), Error> {
     let (deadline, mut yields) = (clock::now() + time, 0);
     poll_fn(|cx| {
-        let mut state = shard.lock();
+        let mut state = shard.lock_own()?;
         if state.session.has_map(number)? {
             return Poll::Ready(Ok(()));
         }

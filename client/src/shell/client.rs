@@ -24,6 +24,9 @@ use crate::session::ClientSession;
 /// idle or dropped while calls wait elsewhere, the client moves the work to a thread of its own.
 /// The move delays those calls once, by about a tenth of a second. A runtime that is busy keeps the
 /// work, unless it has no turn for it in two seconds.
+///
+/// A client belongs to the process that connected it. In a forked child its calls fail with
+/// [`Error::Forked`], and dropping it does nothing.
 #[derive(Clone)]
 pub struct Client {
     pub(super) shards: Arc<Shards>,
@@ -164,16 +167,15 @@ impl Client {
     /// How often this client and its clones have tried operations again.
     #[must_use]
     pub fn counters(&self) -> Counters {
-        let each = self.shards.all.iter();
-        each.fold(Counters::default(), |sum, shard| {
-            sum + shard.lock().session.counters()
-        })
+        let all = self.shards.all.iter();
+        let each = all.filter_map(|shard| Some(shard.lock_own().ok()?.session.counters()));
+        each.fold(Counters::default(), |sum, one| sum + one)
     }
 
     /// How the cluster hashes keys: a key is in the tablet that has its hash.
     #[must_use]
     pub fn key_hasher(&self) -> KeyHasher {
-        *self.shards.next().lock().session.key_hasher()
+        self.shards.hasher()
     }
 
     /// All tables, by id.
@@ -212,7 +214,7 @@ impl Client {
     ) -> Result<T, Error> {
         let shard = self.shards.next();
         let number = {
-            let mut state = shard.lock();
+            let mut state = shard.lock_own()?;
             let number = state.session.refresh_map();
             Shard::release(state);
             number

@@ -81,7 +81,10 @@ async fn run(mut driver: DriverState) {
 
 impl Drop for DriverState {
     fn drop(&mut self) {
-        let mut state = self.shard.lock();
+        let Ok(mut state) = self.shard.lock_own() else {
+            // A child drops the runtime that it has inherited. The connections are the parent's.
+            return std::mem::forget((self.shard.clone(), std::mem::take(&mut self.watched)));
+        };
         if drives(&state, self.place) {
             state.pulse = DriverPulse::Dropped;
         }
@@ -102,7 +105,7 @@ impl DriverState {
     }
 
     /// Handles timers, receives, sends and connects. Returns the time of the next turn. `None`: the
-    /// client was dropped, or the driver has moved.
+    /// client was dropped or inherited, or the driver has moved.
     fn turn(&mut self, cx: &mut Context<'_>) -> Option<Micros> {
         let Self {
             shard,
@@ -110,7 +113,7 @@ impl DriverState {
             watched,
         } = self;
         let now = clock::now();
-        let mut state = shard.lock();
+        let mut state = shard.lock_own().ok()?;
         if !drives(&state, *place) {
             return None;
         }
@@ -157,7 +160,7 @@ impl DriverState {
             wake_after_timers(cx.waker());
         }
         for request in requests {
-            tokio::spawn(connect(shard.clone(), request));
+            tokio::spawn(shard.process.confine(connect(shard.clone(), request)));
         }
         Some(alarm)
     }

@@ -6,12 +6,15 @@ use std::task::Waker;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use ramkeep_memory::ProcessMark;
 use ramkeep_rpc::{Identity, Link, PollMode, SendError, clock};
 use ramkeep_wire::Micros;
 
 use super::queue::RoomQueue;
 use super::spin::PollWindow;
+use crate::error::Error;
 use crate::limits::{MAX_BATCH_BYTES, MAX_LINK_UNSENT, WATCHDOG_YIELDS};
+use crate::mutants;
 use crate::session::{ClientSession, OpenConnection, Target};
 
 /// The driver's interval while callers poll.
@@ -185,6 +188,8 @@ pub(super) struct Shard {
     state: Mutex<ShardState>,
     pub(super) identity: Identity,
     pub(super) mode: PollMode,
+    /// The process that connected it.
+    pub(super) process: ProcessMark,
 }
 
 impl Shard {
@@ -205,7 +210,23 @@ impl Shard {
             state: Mutex::new(state),
             identity,
             mode,
+            process: ProcessMark::current(),
         }
+    }
+
+    /// Fails in a forked child, which shares connections, lease and rpc ids with its parent.
+    #[inline]
+    pub(super) fn check_process(&self) -> Result<(), Error> {
+        match self.process.is_inherited() && !mutants::CHILD_USES_CLIENT.is_planted() {
+            true => Err(Error::Forked),
+            false => Ok(()),
+        }
+    }
+
+    /// The lock, for all that a forked child can reach. There it may be held for good.
+    #[inline]
+    pub(super) fn lock_own(&self) -> Result<ShardGuard<'_>, Error> {
+        self.check_process().map(|()| self.lock())
     }
 
     #[inline]

@@ -35,9 +35,11 @@ struct WatchedShard {
 }
 
 /// Starts a shard's driver on the current runtime, under watch. Outside of a runtime the driver gets
-/// a thread at once.
+/// a thread at once. So it does in a forked child, whose runtime may be the parent's, and which has
+/// inherited [`WATCHED`] without its thread.
 pub(super) fn drive(shard: &Arc<Shard>) -> io::Result<()> {
-    let Ok(runtime) = Handle::try_current() else {
+    let runtime = Handle::try_current().ok();
+    let Some(runtime) = runtime.filter(|_| !shard.process.is_of_child()) else {
         return drive_on_thread(shard);
     };
     drive_on_runtime(shard, &runtime);

@@ -187,6 +187,7 @@ impl Stream for Range {
     type Item = Result<(Bytes, Object), Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.table.shard.check_process()?;
         self.has_begun = true;
         loop {
             if let Some(one) = self.ready.next() {

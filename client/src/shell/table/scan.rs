@@ -45,8 +45,7 @@ impl Table {
     /// A partial scan that starts at a position derived from `key`. It returns half of the objects
     /// on average.
     pub fn sample(&self, key: impl AsRef<[u8]>) -> Scan {
-        let hasher = *self.shard.lock().session.key_hasher();
-        let hash = hasher.hash(self.id, key.as_ref());
+        let hash = self.shards.hasher().hash(self.id, key.as_ref());
         self.scan_from(ScanPosition::sample(hash, hash.spot()))
     }
 
@@ -87,6 +86,7 @@ impl Stream for Scan {
     type Item = Result<(Bytes, Object), Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.shards.all[0].check_process()?;
         loop {
             if let Some(object) = self.ready.pop_front() {
                 return Poll::Ready(Some(Ok(object)));

@@ -13,6 +13,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use ramkeep_memory::ProcessMark;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -77,7 +78,8 @@ struct KnownName {
 #[derive(Clone, Copy)]
 enum LookupState {
     Never,
-    Began(Instant),
+    /// Its thread runs in that process.
+    Began(Instant, ProcessMark),
     Ended(Instant),
 }
 
@@ -112,7 +114,7 @@ impl Names {
     fn refresh(&self, host: &str) -> watch::Receiver<KnownName> {
         let mut known = self.known.lock();
         if known.len() >= MAX_NAMES && !known.contains_key(host) {
-            known.retain(|_, name| matches!(name.borrow().lookup, LookupState::Began(_)));
+            known.retain(|_, name| matches!(name.borrow().lookup, LookupState::Began(..)));
         }
         let name = known.entry(host.to_owned()).or_insert_with(|| {
             watch::Sender::new(KnownName {
@@ -122,11 +124,12 @@ impl Names {
         });
         let is_due = match name.borrow().lookup {
             LookupState::Never => true,
-            LookupState::Began(_) => false,
+            LookupState::Began(_, process) => process.is_inherited(),
             LookupState::Ended(at) => at.elapsed() >= FRESH,
         };
         if is_due {
-            name.send_modify(|name| name.lookup = LookupState::Began(Instant::now()));
+            let began = LookupState::Began(Instant::now(), ProcessMark::current());
+            name.send_modify(|name| name.lookup = began);
             let (resolver, asked, told) = (self.resolver, host.to_owned(), name.clone());
             let look_up = move || {
                 let answer = resolver(&asked);
@@ -144,7 +147,7 @@ impl Names {
 impl KnownName {
     /// Until when a caller waits for the lookup that is under way.
     fn patience(&self) -> Option<Instant> {
-        let LookupState::Began(at) = self.lookup else {
+        let LookupState::Began(at, _) = self.lookup else {
             return None;
         };
         Some(match self.answer {

@@ -17,6 +17,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
 use parking_lot::Mutex;
+use ramkeep_memory::ProcessMark;
 use ramkeep_wire::envelope::{Envelope, Header, Kind};
 use ramkeep_wire::limits::MAX_UNSENT;
 use ramkeep_wire::{ClusterId, Party, ProtocolVersion};
@@ -227,7 +228,10 @@ impl Link {
                 inner.flushing.store(true, Ordering::Relaxed);
                 match inner.worker.get() {
                     Some(worker) => worker.wake(),
-                    None => drop(inner.runtime.spawn(inner.clone().flush_all())),
+                    None => {
+                        let flushing = ProcessMark::current().confine(inner.clone().flush_all());
+                        inner.runtime.spawn(flushing);
+                    }
                 }
             }
             Err(error) => {

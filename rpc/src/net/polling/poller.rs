@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use ramkeep_memory::Awaited;
+use ramkeep_memory::{Awaited, ProcessMark};
 use ramkeep_wire::Micros;
 use tokio::runtime::{Handle, Id, RuntimeFlavor};
 
@@ -67,7 +67,7 @@ impl Poller {
     /// Runs the poller on the current runtime, for as long as that lives.
     fn start(self: Arc<Self>) -> Arc<Self> {
         CURRENT.set(Some((Handle::current().id(), Arc::downgrade(&self))));
-        tokio::spawn(self.clone().run());
+        tokio::spawn(ProcessMark::current().confine(self.clone().run()));
         self
     }
 

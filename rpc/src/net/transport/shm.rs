@@ -19,7 +19,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use ramkeep_memory::{Awaited, NARROW_BYTES, Rings};
+use ramkeep_memory::{Awaited, NARROW_BYTES, ProcessMark, Rings};
 use rustix::io::Errno;
 use rustix::net::{
     self, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
@@ -130,7 +130,8 @@ impl ShmStream {
     /// Starts the task that hears the doorbells. Tasks can wait for the stream only while it runs.
     pub(crate) fn join_runtime(&self) {
         let listener = DoorbellListener(self.0.clone());
-        let task = self.0.socket.runtime.spawn(listener.run());
+        let listening = ProcessMark::current().confine(listener.run());
+        let task = self.0.socket.runtime.spawn(listening);
         *self.0.listening.lock() = Some(task.abort_handle());
     }
 
@@ -196,10 +197,8 @@ impl ShmStream {
             *width = RingWidth::TooNarrow;
         }
         if !had_grown && state.rings.has_grown() {
-            state
-                .socket
-                .runtime
-                .spawn(trim_when_idle(Arc::downgrade(state)));
+            let trimming = ProcessMark::current().confine(trim_when_idle(Arc::downgrade(state)));
+            state.socket.runtime.spawn(trimming);
         }
         drop(width);
         self.moved(count, Awaited::Bytes)
