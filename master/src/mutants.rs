@@ -240,6 +240,12 @@ planted::mutants! {
     DROP_IGNORES_LOCKS = "drop-ignores-locks",
     /// Master: keeps no reservations, so an old transaction can starve.
     RESERVE_NOTHING = "reserve-nothing",
+    /// Master: a reservation can be renewed without end.
+    RESERVE_FOR_EVER = "reserve-for-ever",
+    /// Master: a reader that has waited long pauses no lock.
+    READERS_STARVE = "readers-starve",
+    /// Master: believes without a bound that transactions shrink.
+    OVERDRAW_WITHOUT_END = "overdraw-without-end",
     /// Master: a sorted index does not follow an overwrite or a removal.
     INDEX_KEEPS_OLD_VALUE = "index-keeps-old-value",
     /// Master: a page of a range has objects of hashes that it does not cover.

@@ -65,8 +65,8 @@ pub const MAX_RANGE_PAGE: usize = 256;
 pub const MAX_TRANSACTION_KEYS: usize = 4_096;
 /// Bytes of those keys and of the values that it writes.
 pub const MAX_TRANSACTION_BYTES: usize = 4 << 20;
-/// The longest time for which a transaction can reserve a key.
-pub const MAX_RESERVATION: Duration = Duration::from_millis(500);
+/// The longest turn of a transaction that has reserved a key. A write with the usual deadline outlasts it.
+pub const MAX_RESERVATION: Duration = Duration::from_secs(8);
 /// Indexes of a cluster. An ordered table counts as one.
 pub const MAX_INDEXES: usize = 1_024;
 /// Those of one table.

@@ -9,8 +9,8 @@
 //!  commit      the peers of its lock
 //!  intent      change u8 | index u16 | peers u16 | peers * (table u32 | hash u64) | value
 //!  priority    ticket u64 | age in microseconds u32
-//!  prepare     priority | intent
-//!  watch       priority | hold in microseconds u32 | validates u8
+//!  prepare     priority | [shrinks u8, if its highest bit is set] | intent
+//!  watch       priority | hold in microseconds u32 | purpose u8
 //! ```
 
 use std::time::Duration;
@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::bytes::Reader;
 use crate::limits::{MAX_KEY, MAX_TRANSACTION_KEYS, MAX_VALUE};
-use crate::{ClientId, KeyHash, LogPosition, RpcId, TableId, Version, WallTime};
+use crate::{ClientId, KeyHash, LogPosition, ProtocolVersion, RpcId, TableId, Version, WallTime};
 
 const PARTICIPANT_LEN: usize = 12;
 /// The most that a prepare or a lock has beside the key and the new value.
@@ -275,6 +275,96 @@ impl Priority {
     }
 }
 
+/// About the memory of so many objects, whose keys and values have `payload` bytes together. Clients
+/// and masters judge by it whether a transaction adds data.
+#[must_use]
+pub const fn weight(objects: u64, payload: u64) -> u64 {
+    /// The longest header of an entry, and a place in the hash index.
+    const OF_OBJECT: u64 = 48;
+    objects * OF_OBJECT + payload
+}
+
+/// What a client says of a whole transaction, of which a master sees only a part. A master cannot
+/// check it, so it admits only a bounded amount on this word.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Shrinks {
+    /// All its changes together add no data.
+    pub memory: bool,
+    /// Its changes in the table of this key add no data.
+    pub table: bool,
+}
+
+/// The bits of the byte for [`Shrinks`]. The first byte of an intent never has the highest.
+const SHRINKS: u8 = 0x80;
+const SHRINKS_MEMORY: u8 = 1;
+const SHRINKS_TABLE: u8 = 2;
+
+/// The value of a prepare.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Prepare<'a> {
+    /// The transaction's place in line.
+    pub priority: Priority,
+    /// Anything but the default needs version 14.
+    pub shrinks: Shrinks,
+    /// The change.
+    pub intent: Intent<'a>,
+}
+
+impl<'a> Prepare<'a> {
+    /// Appends it.
+    pub fn write(&self, out: &mut Vec<u8>) {
+        self.priority.write(out);
+        if self.shrinks != Shrinks::default() {
+            let memory = u8::from(self.shrinks.memory) * SHRINKS_MEMORY;
+            let table = u8::from(self.shrinks.table) * SHRINKS_TABLE;
+            out.push(SHRINKS | memory | table);
+        }
+        self.intent.write(out);
+    }
+
+    /// Reads one.
+    #[must_use]
+    pub fn read(value: &'a [u8]) -> Option<Self> {
+        let mut reader = Reader(value);
+        let priority = Priority::read(&mut reader)?;
+        let bits = match reader.0.first()? & !(SHRINKS_MEMORY | SHRINKS_TABLE) {
+            SHRINKS => reader.u8().ok()?,
+            _ => 0,
+        };
+        let shrinks = Shrinks {
+            memory: bits & SHRINKS_MEMORY != 0,
+            table: bits & SHRINKS_TABLE != 0,
+        };
+        Some(Self {
+            priority,
+            shrinks,
+            intent: Intent::read(reader)?,
+        })
+    }
+
+    /// The first version whose masters understand this value of a prepare.
+    #[must_use]
+    pub fn since(value: &[u8]) -> ProtocolVersion {
+        match Prepare::read(value).is_some_and(|one| one.shrinks != Shrinks::default()) {
+            true => ProtocolVersion::V14,
+            false => ProtocolVersion::V13,
+        }
+    }
+}
+
+/// Why a transaction watches a key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[repr(u8)]
+pub enum WatchPurpose {
+    /// The answer has the object.
+    #[default]
+    Read = 0,
+    /// The answer has no value, and the reservation ends.
+    Validate = 1,
+    /// The answer has the length of the value in its place, as a `u32`. Needs version 14.
+    Measure = 2,
+}
+
 /// The value of a watch: a read that a transaction can validate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Watch {
@@ -282,8 +372,8 @@ pub struct Watch {
     pub priority: Priority,
     /// For how long it reserves the key.
     pub hold: Duration,
-    /// The answer has no value, and the reservation ends.
-    pub validates: bool,
+    /// What the answer has.
+    pub purpose: WatchPurpose,
 }
 
 impl Watch {
@@ -291,7 +381,7 @@ impl Watch {
     pub fn write(&self, out: &mut Vec<u8>) {
         self.priority.write(out);
         write_micros(out, self.hold);
-        out.push(self.validates.into());
+        out.push(self.purpose as u8);
     }
 
     /// Reads one.
@@ -301,9 +391,22 @@ impl Watch {
         let watch = Self {
             priority: Priority::read(&mut reader)?,
             hold: Duration::from_micros(reader.u32().ok()?.into()),
-            validates: reader.u8().ok()? != 0,
+            purpose: match reader.u8().ok()? {
+                0 => WatchPurpose::Read,
+                2 => WatchPurpose::Measure,
+                _ => WatchPurpose::Validate,
+            },
         };
         reader.is_empty().then_some(watch)
+    }
+
+    /// The first version whose masters understand this value of a watch.
+    #[must_use]
+    pub fn since(value: &[u8]) -> ProtocolVersion {
+        match Self::read(value).is_some_and(|one| one.purpose == WatchPurpose::Measure) {
+            true => ProtocolVersion::V14,
+            false => ProtocolVersion::V13,
+        }
     }
 }
 

@@ -5,8 +5,9 @@
 //! 2. A try counts only if all that it has read was there at one moment: its prepares check that
 //!    under locks, or else a second read of each key finds it unchanged (SAFETY 69).
 //! 3. A try that breaks a limit sends no prepare.
+//! 4. Every key that it may have reserved is noted, until that reservation has ended or is given back.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,19 +15,24 @@ use ramkeep_wire::data::{Attributes, Op, RejectRules};
 use ramkeep_wire::limits::{
     MAX_KEY, MAX_RESERVATION, MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS, MAX_VALUE,
 };
-use ramkeep_wire::transaction::{Change, Priority, Watch};
+use ramkeep_wire::transaction::{Change, Priority, Watch, WatchPurpose};
 use ramkeep_wire::{Micros, TableId, Version, WallTime};
 
 use super::EncodedOperation;
+use super::plan::{PlannedKey, Prepares, StoredSize};
 use crate::error::Error;
 use crate::mutants;
-use crate::session::{CallId, ClientSession, NotStarted, OpId};
+use crate::session::{ClientSession, LATE};
 use crate::types::{NewObject, NewValue, Object, Outcome};
 
-/// After so many conflicts, a try first reserves the keys of the try before it.
+/// After so many conflicts, a try first reserves the keys of the try before it. It does so at once if
+/// that try took [`LEAST_HOLD`], because few such tries fit into a deadline.
 const RESERVE_AFTER: u32 = 2;
 /// It reserves them for twice as long as that try took, and at least for this time.
 const LEAST_HOLD: Duration = Duration::from_millis(20);
+/// A try leaves the line for a key when it has only as much time left as it reserves the key for. It
+/// keeps at most one in so many parts of its time for that.
+const KEPT_PART: u32 = 4;
 /// After so many conflicts, a try that only reads takes locks if it has missed a key. Removals of
 /// other keys can fail the validation of a miss, and no reservation prevents that.
 const LOCK_MISSES_AFTER: u32 = 8;
@@ -50,24 +56,6 @@ struct KeyUse {
     pending: Option<PendingChange>,
 }
 
-/// One key of a commit.
-#[derive(Clone, Debug)]
-pub(crate) struct PlannedKey {
-    pub(crate) table: TableId,
-    pub(crate) key: Bytes,
-    pub(crate) rules: RejectRules,
-    pub(crate) change: Change,
-    pub(crate) value: Bytes,
-    pub(crate) attributes: Attributes,
-}
-
-/// All that a session needs for a commit.
-#[derive(Clone, Debug)]
-pub struct Prepares {
-    pub(crate) priority: Priority,
-    pub(crate) keys: Vec<PlannedKey>,
-}
-
 /// How a try ends.
 #[derive(Clone, Debug)]
 pub enum Ending {
@@ -81,35 +69,26 @@ pub enum Ending {
 #[derive(Debug)]
 pub struct Attempt {
     keys: BTreeMap<(TableId, Bytes), KeyUse>,
-    /// When the first try began, and this one.
-    began: (Micros, Micros),
+    /// When the first try began.
+    began: Micros,
+    /// When this try began to run, after its wait in line.
+    running_since: Micros,
+    deadline: Micros,
     conflicts: u32,
     ticket: u64,
     hold: Duration,
+    reserved: BTreeSet<(TableId, Bytes)>,
     /// Why a change was not taken.
     refused: Option<Error>,
+    /// The error of the last read that failed.
+    failed: Option<Error>,
     checks_every_read: bool,
+    is_declared_shrinking: bool,
 }
 
 /// The state of a key. A later one is equal only if the key has not changed, and has not come and gone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stamp(TableId, Version, Vec<u8>);
-
-impl Prepares {
-    /// Begins the commit as an operation of `call`. It fails with [`Error::Conflict`] if a key has
-    /// changed.
-    ///
-    /// # Errors
-    /// When there is no room for it now, or it can't succeed.
-    pub fn begin<L: Clone>(
-        &self,
-        session: &mut ClientSession<L>,
-        (now, deadline): (Micros, Micros),
-        call: CallId,
-    ) -> Result<OpId, NotStarted> {
-        session.commit(now, call, self, deadline)
-    }
-}
 
 fn checked(table: TableId, key: &[u8]) -> Result<(TableId, Bytes), Error> {
     match key.len() {
@@ -167,27 +146,57 @@ impl Attempt {
     pub fn new(now: Micros) -> Self {
         Self {
             keys: BTreeMap::new(),
-            began: (now, now),
+            began: now,
+            running_since: now,
+            deadline: Micros::NEVER,
             conflicts: 0,
             ticket: 0,
             hold: LEAST_HOLD,
+            reserved: BTreeSet::new(),
             refused: None,
+            failed: None,
             checks_every_read: false,
+            is_declared_shrinking: false,
         }
     }
 
-    fn priority(&self, now: Micros) -> Priority {
-        let (ticket, age) = (self.ticket, now.since(self.began.0));
-        Priority { ticket, age }
+    /// The same, with a deadline for all tries.
+    #[must_use]
+    pub fn until(self, deadline: Micros) -> Self {
+        Self { deadline, ..self }
     }
 
-    fn watch(&self, now: Micros, of: &(TableId, Bytes), validates: bool) -> EncodedOperation {
-        let (priority, hold, mut value) = (self.priority(now), self.hold, Vec::with_capacity(17));
+    /// The deadline of the operations that end a try.
+    #[must_use]
+    pub fn deadline(&self) -> Micros {
+        self.deadline
+    }
+
+    /// The deadline of reads that begin now. One that waits in line ends early enough for its try to
+    /// finish. Otherwise each turn of a long line would go to a transaction that has no time left.
+    #[must_use]
+    pub fn read_deadline(&self, now: Micros) -> Micros {
+        if self.ticket == 0 {
+            return self.deadline;
+        }
+        let kept = self.hold.min(self.deadline.since(now) / KEPT_PART);
+        Micros(self.deadline.0.saturating_sub(kept.as_micros() as u64))
+    }
+
+    fn priority(&self, now: Micros) -> Priority {
+        Priority {
+            ticket: self.ticket,
+            age: now.since(self.began),
+        }
+    }
+
+    fn watch(&self, now: Micros, of: &(TableId, Bytes), purpose: WatchPurpose) -> EncodedOperation {
         let watch = Watch {
-            priority,
-            hold,
-            validates,
+            priority: self.priority(now),
+            hold: self.hold.min(self.deadline.since(now)),
+            purpose,
         };
+        let mut value = Vec::with_capacity(17);
         watch.write(&mut value);
         let (op, (table, key)) = (Op::Watch, of.clone());
         EncodedOperation {
@@ -211,15 +220,24 @@ impl Attempt {
     ) -> Result<Result<Option<Object>, EncodedOperation>, Error> {
         let place = checked(table, key)?;
         let known = self.keys.get_mut(&place).and_then(KeyUse::view);
-        Ok(known.ok_or_else(|| self.watch(now, &place, false)))
+        Ok(known.ok_or_else(|| self.fetch(now, place)))
     }
 
-    /// Takes the result of an operation of [`Attempt::read`] or [`Attempt::repeat`].
+    fn fetch(&mut self, now: Micros, place: (TableId, Bytes)) -> EncodedOperation {
+        let fetch = self.watch(now, &place, WatchPurpose::Read);
+        if self.ticket != 0 {
+            self.reserved.insert(place);
+        }
+        fetch
+    }
+
+    /// Takes the result of an operation of [`Attempt::read`].
     ///
     /// # Errors
     /// The operation's own.
     pub fn fetched(&mut self, operation: &EncodedOperation, result: OpResult) -> Result<(), Error> {
-        let (seen, place) = (answer(result)?, (operation.table, operation.key.clone()));
+        let seen = answer(result).inspect_err(|error| self.failed = Some(error.clone()))?;
+        let place = (operation.table, operation.key.clone());
         self.keys.entry(place).or_default().seen.get_or_insert(seen);
         Ok(())
     }
@@ -235,6 +253,12 @@ impl Attempt {
     /// Lets the end check even a single read, because the caller has read more on the strength of it.
     pub fn check_every_read(&mut self) {
         self.checks_every_read = true;
+    }
+
+    /// Says that this try frees more than it adds, although the sizes of its objects may not show it.
+    /// Masters then admit it with full memory and above a quota, up to their bounds.
+    pub fn declare_shrinking(&mut self) {
+        self.is_declared_shrinking = true;
     }
 
     /// Sets a key's object; `None` removes it.
@@ -307,14 +331,17 @@ impl Attempt {
             one.pending.is_some() || (is_miss && self.conflicts >= LOCK_MISSES_AFTER)
         };
         if self.keys.values().any(needs_lock) {
-            let (priority, keys) = (self.priority(now), used.map(planned).collect());
-            return Ok(Ending::Commit(Prepares { priority, keys }));
+            return Ok(Ending::Commit(Prepares {
+                priority: self.priority(now),
+                keys: used.map(planned).collect(),
+                is_declared_shrinking: self.is_declared_shrinking,
+            }));
         }
         // One read is consistent by itself. A validation also ends a reservation.
         let are_many = keys > 1 || self.checks_every_read;
         let is_needed = self.ticket != 0 || (are_many && !mutants::SKIP_VALIDATION.is_planted());
         let checked = used.filter(|_| is_needed);
-        let watches = checked.map(|(place, _)| self.watch(now, place, true));
+        let watches = checked.map(|(place, _)| self.watch(now, place, WatchPurpose::Validate));
         Ok(Ending::Validate(watches.collect()))
     }
 
@@ -334,28 +361,91 @@ impl Attempt {
         is_same.then_some(()).ok_or(Error::Conflict)
     }
 
+    /// Judges how a try has `ended`. `commits`: it has not given its changes up. Returns `None` if the
+    /// try counts, and else the operations of [`Attempt::repeat`].
+    ///
+    /// # Errors
+    /// The error that ends the transaction.
+    pub fn settle(
+        &mut self,
+        now: Micros,
+        commits: bool,
+        ended: Result<(), Error>,
+        draw: impl FnOnce() -> (WallTime, u64),
+    ) -> Result<Option<Vec<EncodedOperation>>, Error> {
+        match (ended, self.failed.take()) {
+            (Ok(()), _) => {
+                // Its prepares or validations have ended these reservations.
+                let has_ended = |place: &_| self.keys.get(place).is_some_and(KeyUse::is_used);
+                self.reserved.retain(|place| !has_ended(place));
+                Ok(None)
+            }
+            (Err(Error::Conflict), _) if now < self.deadline => Ok(Some(self.repeat(now, draw))),
+            (Err(Error::Conflict), _) => Err(LATE),
+            // The read has waited for the cause, and names it.
+            (Err(_), Some(cause)) if !commits => Err(cause),
+            (Err(error), _) => Err(error),
+        }
+    }
+
     /// Begins the next try after a conflict. The returned operations come first, and their results go
-    /// to [`Attempt::fetched`]. They may fail. `draw` gives the wall clock and a random number.
+    /// to [`Attempt::take_turn`]. `draw` gives the wall clock and a random number.
     pub fn repeat(
         &mut self,
         now: Micros,
         draw: impl FnOnce() -> (WallTime, u64),
     ) -> Vec<EncodedOperation> {
         let keys = std::mem::take(&mut self.keys);
-        let took = now.since(std::mem::replace(&mut self.began.1, now));
-        (self.conflicts, self.refused) = (self.conflicts + 1, None);
-        if self.conflicts < RESERVE_AFTER {
+        let took = now.since(std::mem::replace(&mut self.running_since, now));
+        self.conflicts += 1;
+        self.refused = None;
+        self.is_declared_shrinking = false;
+        if self.conflicts < RESERVE_AFTER && took < LEAST_HOLD {
             return Vec::new();
         }
         self.hold = (2 * took).clamp(LEAST_HOLD, MAX_RESERVATION);
         if self.ticket == 0 {
-            let ((wall, random), age) = (draw(), now.since(self.began.0));
-            let began = WallTime(wall.0.saturating_sub(age.as_micros() as u64));
-            self.ticket = Priority::ticket(began, random);
+            let (wall, random) = draw();
+            let age = now.since(self.began).as_micros() as u64;
+            self.ticket = Priority::ticket(WallTime(wall.0.saturating_sub(age)), random);
         }
-        let used = keys.iter().filter(|(_, one)| one.is_used());
-        used.map(|(place, _)| self.watch(now, place, false))
-            .collect()
+        let used = keys.into_iter().filter(|(_, one)| one.is_used());
+        used.map(|(place, _)| self.fetch(now, place)).collect()
+    }
+
+    /// Takes the results of the operations of [`Attempt::repeat`]. The try runs next.
+    ///
+    /// # Errors
+    /// [`Error::Timeout`] if its turn has not come in time.
+    pub fn take_turn(
+        &mut self,
+        now: Micros,
+        operations: &[EncodedOperation],
+        results: Vec<OpResult>,
+    ) -> Result<(), Error> {
+        for (operation, result) in operations.iter().zip(results) {
+            // After another error the try may not need the key. If it does, its own read reports it.
+            if self.fetched(operation, result) == Err(LATE) {
+                return Err(LATE);
+            }
+        }
+        self.failed = None;
+        self.running_since = now;
+        Ok(())
+    }
+
+    /// Whether [`Attempt::give_back`] has anything to do.
+    #[must_use]
+    pub fn has_reservations(&self) -> bool {
+        !self.reserved.is_empty()
+    }
+
+    /// Ends its reservations, however the transaction has ended. Nobody waits for the answers.
+    pub fn give_back<L: Clone>(&mut self, session: &mut ClientSession<L>, now: Micros) {
+        for place in std::mem::take(&mut self.reserved) {
+            let release = self.watch(now, &place, WatchPurpose::Validate);
+            session.send_unattended(now, &release.item());
+        }
     }
 }
 
@@ -372,5 +462,10 @@ fn planned(((table, key), one): (&(TableId, Bytes), &KeyUse)) -> PlannedKey {
         change: pending.map_or(Change::Read, |one| one.change),
         value: pending.map(|one| one.value.clone()).unwrap_or_default(),
         attributes: pending.map(|one| one.attributes).unwrap_or_default(),
+        before: match &one.seen {
+            None => StoredSize::Unknown,
+            Some(seen) if seen.version == Version(0) => StoredSize::Absent,
+            Some(seen) => StoredSize::Value(seen.value.len()),
+        },
     }
 }

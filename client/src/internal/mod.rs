@@ -2,6 +2,7 @@
 //! them.
 
 mod attempt;
+mod plan;
 mod range;
 mod scan;
 
@@ -9,12 +10,14 @@ use bytes::Bytes;
 use ramkeep_wire::data::{Attributes, Item, Op, RejectRules};
 use ramkeep_wire::{RpcId, TableId};
 
-pub use self::attempt::{Attempt, Ending, Prepares, Stamp};
+pub use self::attempt::{Attempt, Ending, Stamp};
+pub use self::plan::Prepares;
+pub(crate) use self::plan::StoredSize;
 pub use self::range::{RangeReader, SortedEntry};
 pub use self::scan::{ScanStep, scan_step};
 use crate::operations::AnyOperation;
 #[cfg(feature = "shell")]
-pub use crate::shell::internal::{check_every_read, run_all, stamp};
+pub use crate::shell::internal::{check_every_read, declare_shrinking, run_all, stamp};
 
 /// An item that the client has encoded for itself. Its outcome is a read's, with the bytes of the
 /// answer as the value. A version of 0 says that there is no object.

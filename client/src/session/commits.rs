@@ -13,10 +13,11 @@ use std::time::Duration;
 use ramkeep_wire::data::{self, Item, Op};
 use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 use ramkeep_wire::transaction::{
-    Decision, Intent, Participant, RecordKind, TransactionId, write_peer,
+    Decision, Intent, Participant, Prepare, RecordKind, Shrinks, TransactionId, write_peer,
 };
 use ramkeep_wire::{ClientLease, KeyHash, Micros, ProtocolVersion, RpcId, TableId};
 
+use super::measuring::SecondChance;
 use super::slots::OperationPhase;
 use super::{CallId, ClientSession, LATE, NotStarted, OpId};
 use crate::error::Error;
@@ -45,6 +46,8 @@ struct CommitKey {
 /// A commit under way.
 #[derive(Debug)]
 pub(super) struct OpenCommit {
+    /// What its caller waits for.
+    request: OpId,
     keys: Vec<CommitKey>,
     first: RpcId,
     lease: ClientLease,
@@ -54,6 +57,7 @@ pub(super) struct OpenCommit {
     left: usize,
     /// Whether the result of one of them is unknown.
     is_in_doubt: bool,
+    second_chance: Option<SecondChance>,
 }
 
 /// An operation of a commit that is over.
@@ -98,26 +102,50 @@ impl<L: Clone> ClientSession<L> {
         prepares: &Prepares,
         deadline: Micros,
     ) -> Result<OpId, NotStarted> {
+        let request = self.send_prepares(now, None, prepares, deadline)?;
+        self.requests.insert(request, call);
+        self.calls.add(call);
+        Ok(request)
+    }
+
+    /// Begins the prepares of a commit, and returns its id. `repeats` is the request of a commit that
+    /// gets its second chance.
+    pub(super) fn send_prepares(
+        &mut self,
+        now: Micros,
+        repeats: Option<OpId>,
+        prepares: &Prepares,
+        deadline: Micros,
+    ) -> Result<OpId, NotStarted> {
         let mut keys = self.check_commit(now, prepares, deadline)?;
         if let Some(request) = self.lease.want(now) {
             self.ask_about_lease(request);
             self.attention = true;
         }
-        self.last_request += 1;
-        let (id, lease) = (OpId::control(self.last_request), self.lease.held());
+        let id = self.next_request();
+        let lease = self.lease.held();
+        let is_judged_whole = self.conversation.peers().cluster_version() >= ProtocolVersion::V14;
         let (mut all, mut value, mut first) = (Vec::new(), Vec::new(), None);
         (keys.iter()).for_each(|one| write_peer(&mut all, one.table, one.hash));
         let (primary, others) = all.split_at(all.len() / keys.len());
-        for ((index, planned), key) in (0..).zip(&prepares.keys).zip(&mut keys) {
-            value.clear();
-            prepares.priority.write(&mut value);
-            let intent = Intent {
-                change: planned.change,
-                index,
-                peers: if index == 0 { others } else { primary },
-                value: &planned.value,
+        let plans = prepares.keys.iter().zip(prepares.shrinks());
+        for ((index, (planned, shrinks)), key) in (0..).zip(plans).zip(&mut keys) {
+            let prepare = Prepare {
+                priority: prepares.priority,
+                shrinks: if is_judged_whole {
+                    shrinks
+                } else {
+                    Shrinks::default()
+                },
+                intent: Intent {
+                    change: planned.change,
+                    index,
+                    peers: if index == 0 { others } else { primary },
+                    value: &planned.value,
+                },
             };
-            intent.write(&mut value);
+            value.clear();
+            prepare.write(&mut value);
             let rpc = self.rpcs.give();
             first.get_or_insert(rpc);
             let item = Item {
@@ -129,19 +157,38 @@ impl<L: Clone> ClientSession<L> {
             key.prepare =
                 Some(self.begin_step(now, (id, index), &item, (key.hash, lease), deadline));
         }
+        let may_repeat = is_judged_whole && repeats.is_none() && prepares.gains_by_measuring();
         let commit = OpenCommit {
+            request: repeats.unwrap_or(id),
             left: keys.len(),
             keys,
             first: first.unwrap_or_default(),
             lease,
             decision: None,
             is_in_doubt: false,
+            second_chance: may_repeat.then(|| SecondChance {
+                request: id,
+                prepares: prepares.clone(),
+                deadline,
+            }),
         };
         self.commits.insert(id, commit);
-        self.requests.insert(id, call);
-        self.calls.add(call);
         self.sweep_if_cut_off();
         Ok(id)
+    }
+
+    pub(super) fn next_request(&mut self) -> OpId {
+        self.last_request += 1;
+        OpId::control(self.last_request)
+    }
+
+    /// Sends an item that changes no object, if there is room. Its answer is dropped.
+    pub(crate) fn send_unattended(&mut self, now: Micros, item: &Item<'_>) {
+        if self.has_room(item) && self.allows(item) {
+            let of_nobody = (self.next_request(), 0);
+            let route = (self.routing_hash(item, None), ClientLease::NONE);
+            self.begin_step(now, of_nobody, item, route, now + DECISION_PATIENCE);
+        }
     }
 
     fn check_commit(
@@ -173,7 +220,7 @@ impl<L: Clone> ClientSession<L> {
         }
     }
 
-    fn begin_step(
+    pub(super) fn begin_step(
         &mut self,
         now: Micros,
         of: (OpId, u16),
@@ -208,21 +255,28 @@ impl<L: Clone> ClientSession<L> {
     pub(super) fn advance_commits(&mut self, now: Micros) {
         while let Some(step) = self.ended_steps.pop_front() {
             let id = step.of.0;
-            if let Some(mut commit) = self.commits.remove(&id) {
-                let next = self.take_step(&mut commit, step);
-                if let Some(decision) = next {
-                    self.decide(now, id, &mut commit, decision);
-                }
-                if commit.left > 0 && commit.decision.is_none_or(|one| one == Decision::Commit) {
-                    self.commits.insert(id, commit);
-                }
+            let Some(mut commit) = self.commits.remove(&id) else {
+                self.take_measure(now, step);
+                continue;
+            };
+            if let Some(decision) = self.take_step(now, &mut commit, step) {
+                self.decide(now, id, &mut commit, decision);
+            }
+            if commit.left > 0 && commit.decision.is_none_or(|one| one == Decision::Commit) {
+                self.commits.insert(id, commit);
             }
         }
     }
 
     /// Returns the decision that is due.
-    fn take_step(&mut self, commit: &mut OpenCommit, step: EndedStep) -> Option<Decision> {
-        let (id, key) = (step.of.0, &mut commit.keys[usize::from(step.of.1)]);
+    fn take_step(
+        &mut self,
+        now: Micros,
+        commit: &mut OpenCommit,
+        step: EndedStep,
+    ) -> Option<Decision> {
+        let id = commit.request;
+        let key = &mut commit.keys[usize::from(step.of.1)];
         commit.left -= 1;
         if commit.decision.is_some() {
             return commit.take_receipt(step.result.is_ok());
@@ -238,7 +292,11 @@ impl<L: Clone> ClientSession<L> {
             ) => (commit.is_in_doubt, key.may_be_locked) = (true, true),
             Err(Error::TableNotFound) if step.is_uncertain => commit.is_in_doubt = true,
             Err(error) => {
-                self.complete_request(id, Err(error));
+                let lacks_room = matches!(error, Error::OutOfMemory | Error::QuotaExceeded);
+                match commit.second_chance.take().filter(|_| lacks_room) {
+                    Some(again) => self.measure(now, again, error),
+                    None => self.complete_request(id, Err(error)),
+                }
                 return Some(Decision::Abort);
             }
         }
@@ -297,6 +355,8 @@ mod tests {
         let decisions = |receipts: [bool; 2]| {
             let (table, hash, prepare, may_be_locked) = (TableId(1), KeyHash(0), None, true);
             let mut commit = OpenCommit {
+                request: OpId::control(1),
+                second_chance: None,
                 keys: vec![
                     CommitKey {
                         table,

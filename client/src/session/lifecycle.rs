@@ -114,7 +114,7 @@ impl<L: Clone> ClientSession<L> {
 
     /// Whether the operation of this item may begin now.
     #[inline]
-    fn has_room(&self, item: &Item<'_>) -> bool {
+    pub(super) fn has_room(&self, item: &Item<'_>) -> bool {
         let (count, bytes) = (self.slots.len(), self.slots.bytes() + data::item_len(item));
         (!item.op.mutates() || self.rpcs.has_room())
             && count < MAX_PENDING

@@ -36,6 +36,7 @@ mod gate;
 mod lease;
 mod lifecycle;
 mod map;
+mod measuring;
 mod receiving;
 #[cfg(feature = "shell")]
 mod room;
@@ -64,6 +65,7 @@ use self::coordinators::{AnswerOwner, MapRefreshes};
 use self::lease::Lease;
 pub use self::lifecycle::NotStarted;
 use self::map::Routes;
+use self::measuring::Measuring;
 #[cfg(feature = "shell")]
 pub(crate) use self::room::Room;
 use self::servers::KnownServer;
@@ -90,6 +92,7 @@ pub struct ClientSession<L> {
     calls: OpenCalls,
     slots: Slots,
     commits: BTreeMap<OpId, OpenCommit>,
+    measurings: BTreeMap<OpId, Measuring>,
     /// The operations of commits that have ended during this event.
     ended_steps: VecDeque<EndedStep>,
     /// The callers' unanswered requests to the coordinators, and their commits.
@@ -141,6 +144,7 @@ impl<L: Clone> ClientSession<L> {
             calls: OpenCalls::default(),
             slots: Slots::default(),
             commits: BTreeMap::new(),
+            measurings: BTreeMap::new(),
             ended_steps: VecDeque::new(),
             requests: BTreeMap::new(),
             last_request: 0,

@@ -3,12 +3,13 @@
 //! # Invariants
 //! 1. At most one try of a transaction commits: another follows only after a conflict.
 //! 2. All tries together end by one deadline.
+//! 3. However a transaction ends, its reservations are given back at once.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use ramkeep_rpc::clock;
-use ramkeep_wire::{Micros, TableId};
+use ramkeep_wire::TableId;
 
 use super::call::{require_transactions, run_batch, run_commit, run_single};
 use super::shard::Shard;
@@ -30,9 +31,23 @@ pub struct Transaction {
     shards: Arc<Shards>,
     shard: Arc<Shard>,
     pub(super) attempt: Attempt,
-    deadline: Micros,
-    /// The error of the last read that failed.
-    failed: Option<Error>,
+}
+
+impl Drop for Transaction {
+    fn drop(&mut self) {
+        if !self.attempt.has_reservations() {
+            return;
+        }
+        let Ok(mut state) = self.shard.lock_own() else {
+            return;
+        };
+        let now = clock::now();
+        self.attempt.give_back(&mut state.session, now);
+        // This may be the last handle of its client, whose driver then stops.
+        self.shard.pump(&mut state, now);
+        state.wake_driver();
+        Shard::release(state);
+    }
 }
 
 impl std::fmt::Debug for Transaction {
@@ -70,7 +85,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// Those of `body`, and of [`Transaction::commit`] except [`Error::Conflict`].
+    /// Those of `body`, and of [`Transaction::commit`] except [`Error::Conflict`]. If conflicts leave it
+    /// no time to commit, it fails with [`Error::Timeout`], a little before the deadline.
     ///
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the transaction may still commit, wholly and once.
@@ -95,9 +111,7 @@ impl Client {
         Transaction {
             shards: self.shards.clone(),
             shard: self.shards.next(),
-            attempt: Attempt::new(now),
-            deadline: now + self.deadline,
-            failed: None,
+            attempt: Attempt::new(now).until(now + self.deadline),
         }
     }
 }
@@ -121,8 +135,8 @@ impl Transaction {
                 Ok(known) => return Ok(known),
                 Err(fetch) => fetch,
             };
-            let result = run_single(&self.shard, (&fetch).into(), self.left()).await;
-            self.fetched(&fetch, result)?;
+            let result = run_single(&self.shard, (&fetch).into(), self.time_to_read()).await;
+            self.attempt.fetched(&fetch, result)?;
         }
     }
 
@@ -150,8 +164,9 @@ impl Transaction {
             if fetches.is_empty() {
                 return Ok(known);
             }
-            for (fetch, result) in fetches.iter().zip(self.run(&fetches).await) {
-                self.fetched(fetch, result)?;
+            let results = self.run(&fetches, self.time_to_read()).await;
+            for (fetch, result) in fetches.iter().zip(results) {
+                self.attempt.fetched(fetch, result)?;
             }
         }
     }
@@ -260,27 +275,21 @@ impl Transaction {
         if !commits {
             self.attempt.discard_changes();
         }
-        match (self.end().await, self.failed.take()) {
-            (Ok(()), _) => return Ok(true),
-            (Err(Error::Conflict), _) if !self.left().is_zero() => {}
-            (Err(Error::Conflict), _) => return Err(crate::session::LATE),
-            // The read has waited for the cause, and names it.
-            (Err(_), Some(cause)) if !commits => return Err(cause),
-            (Err(error), _) => return Err(error),
-        }
+        let ended = self.end().await;
         let draw = || (clock::wall(), getrandom::u64().unwrap_or(0));
-        let fetches = self.attempt.repeat(clock::now(), draw);
-        for (fetch, result) in fetches.iter().zip(self.run(&fetches).await) {
-            // The next try may not need the key. If it does, its own read reports the error.
-            let _ = self.attempt.fetched(fetch, result);
-        }
+        let Some(fetches) = self.attempt.settle(clock::now(), commits, ended, draw)? else {
+            return Ok(true);
+        };
+        let results = self.run(&fetches, self.time_to_read()).await;
+        self.attempt.take_turn(clock::now(), &fetches, results)?;
         Ok(false)
     }
 
     async fn end(&mut self) -> Result<(), Error> {
+        self.shard.check_process()?;
         let ended = match self.attempt.ending(clock::now())? {
             Ending::Validate(checks) => {
-                let mut results = checks.iter().zip(self.run(&checks).await);
+                let mut results = checks.iter().zip(self.run(&checks, self.left()).await);
                 results.try_for_each(|(check, result)| self.attempt.validate(check, result))
             }
             Ending::Commit(prepares) => {
@@ -289,7 +298,7 @@ impl Transaction {
             }
         };
         if ended == Err(Error::Conflict) {
-            self.shard.lock().session.count_conflict();
+            self.shard.lock_own()?.session.count_conflict();
         }
         ended
     }
@@ -316,6 +325,7 @@ impl Transaction {
 
     /// A table's id, which means nothing in another cluster.
     fn id_of(&self, table: &Table) -> Result<TableId, Error> {
+        self.shard.check_process()?;
         let cluster = |shards: &Shards| shards.all[0].identity.cluster();
         match Arc::ptr_eq(&self.shards, &table.shards)
             || cluster(&self.shards) == cluster(&table.shards)
@@ -328,27 +338,16 @@ impl Transaction {
         }
     }
 
-    fn fetched(
-        &mut self,
-        fetch: &EncodedOperation,
-        result: Result<Outcome, Error>,
-    ) -> Result<(), Error> {
-        let fetched = self.attempt.fetched(fetch, result);
-        fetched.inspect_err(|error| self.failed = Some(error.clone()))
-    }
-
-    async fn run(&self, all: &[EncodedOperation]) -> Vec<Result<Outcome, Error>> {
-        run_batch(
-            &self.shard,
-            all.len(),
-            |at| &all[at],
-            |one| one,
-            self.left(),
-        )
-        .await
+    async fn run(&self, all: &[EncodedOperation], time: Duration) -> Vec<Result<Outcome, Error>> {
+        run_batch(&self.shard, all.len(), |at| &all[at], |one| one, time).await
     }
 
     fn left(&self) -> Duration {
-        self.deadline.since(clock::now())
+        self.attempt.deadline().since(clock::now())
+    }
+
+    fn time_to_read(&self) -> Duration {
+        let now = clock::now();
+        self.attempt.read_deadline(now).since(now)
     }
 }

@@ -6,14 +6,21 @@
 //! 2. A master's share of a quota is its share of the table's key hashes. Masters never ask each
 //!    other.
 //! 3. Only a client's mutation that adds bytes is refused. Replay and cleaning do not ask.
+//! 4. Transactions that shrink a table as a whole take it at most [`QUOTA_OVERDRAFT`] above its share,
+//!    or above its use if that was higher.
 
 use std::collections::BTreeMap;
 
 use ramkeep_wire::TableId;
 use ramkeep_wire::access::Access;
+use ramkeep_wire::limits::MAX_TRANSACTION_BYTES;
 use ramkeep_wire::order::TabletGrant;
 
 use super::tablets::Tablets;
+use super::transactions::Overdraft;
+
+/// All the growth of one transaction may fall to one master.
+const QUOTA_OVERDRAFT: u64 = MAX_TRANSACTION_BYTES as u64;
 
 /// The use and the quotas of this master's tables.
 #[derive(Debug, Default)]
@@ -29,16 +36,22 @@ struct QuotaShare {
     quota: u64,
     /// How many of the 2^64 key hashes this master owns.
     hashes: u128,
+    overdraft: Overdraft,
 }
 
 impl Quotas {
     /// Computes the shares again, after quotas have changed or tablets have come or gone.
     pub(super) fn divide(&mut self, access: &Access, tablets: &Tablets) {
-        self.shares.clear();
+        let before = std::mem::take(&mut self.shares);
         for range in tablets.iter().map(|tablet| &tablet.range) {
             if let Some(quota) = access.quota(range.table) {
-                let share = self.shares.entry(range.table);
-                share.or_insert(QuotaShare { quota, hashes: 0 }).hashes += width(range);
+                let same = before.get(&range.table).filter(|old| old.quota == quota);
+                let share = self.shares.entry(range.table).or_insert(QuotaShare {
+                    quota,
+                    hashes: 0,
+                    overdraft: same.map(|old| old.overdraft).unwrap_or_default(),
+                });
+                share.hashes += width(range);
             }
         }
     }
@@ -66,6 +79,14 @@ impl Quotas {
                     .map(|one| width(&one))
                     .sum(),
             )
+    }
+
+    /// Whether a table may grow by `bytes` beyond its share, for a transaction that shrinks it.
+    #[cold]
+    pub(super) fn overdraw(&mut self, table: TableId, bytes: usize) -> bool {
+        let used = self.used(table);
+        let share = self.shares.get_mut(&table);
+        share.is_none_or(|share| share.overdraft.take(used, bytes as u64, QUOTA_OVERDRAFT))
     }
 
     /// The bytes of a table's keys and values.

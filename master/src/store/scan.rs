@@ -152,7 +152,7 @@ impl Scans {
             Some(Status::Denied)
         } else if !scan.is_owned(store) {
             Some(Status::WrongServer)
-        } else if !scan.find_end(store) {
+        } else if !scan.find_end(store, wall) {
             Some(Status::RetryLater)
         } else {
             None
@@ -215,10 +215,10 @@ impl OpenPage {
     }
 
     /// Looks at the locks once. Returns false if the first spot is locked.
-    fn find_end(&mut self, store: &Store) -> bool {
+    fn find_end(&mut self, store: &Store, wall: WallClock<'_>) -> bool {
         if self.end.is_none() {
             let locked = (store.locks.has_any() && !mutants::SCAN_IGNORES_LOCKS.is_planted())
-                .then(|| self.first_locked(store));
+                .then(|| self.first_locked(store, wall));
             self.end = match locked.flatten() {
                 Some(spot) => (spot > self.at).then(|| Spot(spot.0 - 1)),
                 None => Some(Spot(u64::MAX)),
@@ -228,12 +228,15 @@ impl OpenPage {
     }
 
     #[cold]
-    fn first_locked(&self, store: &Store) -> Option<Spot> {
-        let writer = store.writer();
+    fn first_locked(&self, store: &Store, wall: WallClock<'_>) -> Option<Spot> {
+        let mut writer = store.writer();
         let locks = writer.transactions.records.changing(self.table);
         let wanted = locks.filter(|one| self.has(one.hash));
         let spots = wanted.map(|one| one.hash.spot());
-        spots.filter(|spot| *spot >= self.at).min()
+        let first = spots.filter(|spot| *spot >= self.at).min();
+        let is_refused = first == Some(self.at);
+        (writer.transactions).note_page(self.table, KeyHash(self.at.0), is_refused, wall);
+        first
     }
 
     /// Puts the objects of the next bucket on the page.

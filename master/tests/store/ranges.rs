@@ -28,7 +28,7 @@ fn build(store: &Store) {
     }
 }
 
-fn value(n: u32) -> Vec<u8> {
+pub(crate) fn value(n: u32) -> Vec<u8> {
     format!(r#"{{"n":{n}}}"#).into_bytes()
 }
 
@@ -41,14 +41,14 @@ fn filled() -> Store {
     store
 }
 
-fn indexed() -> Store {
+pub(crate) fn indexed() -> Store {
     let store = filled();
     index(&store, true);
     build(&store);
     store
 }
 
-fn request(last: KeyHash) -> Vec<u8> {
+pub(crate) fn request(last: KeyHash) -> Vec<u8> {
     postcards::encode(&RangeRequest {
         index: "by n".to_owned(),
         lower: Unbounded,

@@ -12,13 +12,13 @@ use ramkeep_wire::{KeyHash, KeyHasher, Spot, TableId};
 use crate::durable::make_durable;
 use crate::support::{Connection, TABLE, ask, store, whole};
 
-const EVERYTHING: (u64, u64) = (0, u64::MAX);
+pub(crate) const EVERYTHING: (u64, u64) = (0, u64::MAX);
 
 fn spot(key: &[u8]) -> Spot {
     KeyHasher::default().hash(TABLE, key).spot()
 }
 
-fn cursor(range: (u64, u64), at: Spot, after: &[u8]) -> Vec<u8> {
+pub(crate) fn cursor(range: (u64, u64), at: Spot, after: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     ScanCursor {
         hashes: vec![KeyHash(range.0)..=KeyHash(range.1)],

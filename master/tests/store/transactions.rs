@@ -6,8 +6,8 @@ use ramkeep_master::store::Store;
 use ramkeep_wire::access::Access;
 use ramkeep_wire::data::{Op, Status};
 use ramkeep_wire::transaction::{
-    Change, Decision, Intent, Participant, Priority, RecordKind, TransactionId, Vote, Watch,
-    write_peer,
+    Change, Decision, Intent, Participant, Prepare, Priority, RecordKind, Shrinks, TransactionId,
+    Vote, Watch, WatchPurpose, write_peer,
 };
 use ramkeep_wire::{ClientId, KeyHash, KeyHasher, RpcId, SegmentId, TableId, Version, WallTime};
 
@@ -30,18 +30,26 @@ pub(crate) fn participant(client: u64, key: &[u8]) -> Participant {
     }
 }
 
-/// Prepares it, with one peer in another table.
-fn prepare(store: &Store, client: u64, key: &[u8], change: Change, value: &[u8]) -> Reply {
+/// The value of its prepare, with one peer in another table.
+pub(crate) fn prepare_item(change: Change, value: &[u8], shrinks: Shrinks) -> Vec<u8> {
     let (mut item, mut peers) = (Vec::new(), Vec::new());
     write_peer(&mut peers, TableId(2), KeyHash(7));
-    Priority::default().write(&mut item);
-    let intent = Intent {
-        change,
-        index: 0,
-        peers: &peers,
-        value,
+    let prepare = Prepare {
+        priority: Priority::default(),
+        shrinks,
+        intent: Intent {
+            change,
+            index: 0,
+            peers: &peers,
+            value,
+        },
     };
-    intent.write(&mut item);
+    prepare.write(&mut item);
+    item
+}
+
+fn prepare(store: &Store, client: u64, key: &[u8], change: Change, value: &[u8]) -> Reply {
+    let item = prepare_item(change, value, Shrinks::default());
     call_of(ClientId(client), store, 0, 1, ask(Op::Prepare, key, &item))
 }
 
@@ -73,12 +81,12 @@ fn watch(store: &Store, key: &[u8]) -> Reply {
 const NOW: WallTime = WallTime(10_000_000);
 
 fn reserve(store: &Store, key: &[u8], priority: Priority) -> Reply {
-    let (hold, validates, mut item) = (Duration::from_millis(100), false, Vec::new());
     let watch = Watch {
         priority,
-        hold,
-        validates,
+        hold: Duration::from_millis(100),
+        purpose: WatchPurpose::Read,
     };
+    let mut item = Vec::new();
     watch.write(&mut item);
     let mut client = Connection {
         wall: NOW,

@@ -23,7 +23,7 @@ use crate::bytes::{FieldWriter, Reader};
 use crate::ids::{ClientId, RpcId, TableId, Version};
 use crate::lease::{ClientLease, LeaseSeal};
 use crate::limits::{MAX_ITEMS, MAX_KEY, MAX_VALUE, MIN_KEY};
-use crate::transaction::MAX_INTENT_HEADER;
+use crate::transaction::{MAX_INTENT_HEADER, Prepare, Watch};
 use crate::{KeyHash, KeyHasher, ProtocolVersion, WallTime};
 
 /// Bytes before a request's items.
@@ -284,7 +284,9 @@ impl<'a> Item<'a> {
                 ProtocolVersion::V12
             }
             Op::WriteKeepingTtl | Op::Touch | Op::Restore => ProtocolVersion::V13,
-            Op::Watch | Op::Prepare | Op::Decide | Op::Range => ProtocolVersion::V13,
+            Op::Decide | Op::Range => ProtocolVersion::V13,
+            Op::Watch => Watch::since(self.value),
+            Op::Prepare => Prepare::since(self.value),
         }
     }
 

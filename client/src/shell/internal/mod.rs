@@ -35,3 +35,8 @@ pub async fn stamp(
 pub fn check_every_read(transaction: &mut Transaction) {
     transaction.attempt.check_every_read();
 }
+
+/// See [`Attempt::declare_shrinking`](crate::internal::Attempt::declare_shrinking).
+pub fn declare_shrinking(transaction: &mut Transaction) {
+    transaction.attempt.declare_shrinking();
+}

@@ -101,9 +101,25 @@ impl Writer {
             own,
         };
         let index = self.usable_index(table, request)?;
-        let (by, mut candidates) = (index.by.clone(), self.candidates(&context, index)?);
+        let by = index.by.clone();
+        let candidates = self.candidates(&context, index);
+        let page = candidates.and_then(|all| self.page(&context, &by, all, others, wall));
+        let name = self.hasher.hash(table, item.value);
+        (self.transactions).note_page(table, name, page.is_err(), wall);
+        page
+    }
+
+    /// Fails if a lock keeps the first candidate off the page.
+    fn page(
+        &mut self,
+        context: &PageContext<'_>,
+        by: &SortedBy,
+        mut candidates: Candidates,
+        others: &HashRanges,
+        wall: WallClock<'_>,
+    ) -> Result<Vec<u8>, RefusedOp> {
         let mut objects = Vec::new();
-        let done = self.add_objects(&context, (&by, &candidates), wall, &mut objects);
+        let done = self.add_objects(context, (by, &candidates), wall, &mut objects);
         if done < candidates.ends.len() {
             let last = done.checked_sub(1).ok_or(BUSY)?;
             candidates.until = Some(candidates.sort_key(last).to_vec());

@@ -11,6 +11,7 @@ use ramkeep_wire::data::{RejectRules, Status};
 use ramkeep_wire::entry::{NewEntry, Object};
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE, MIN_KEY};
 use ramkeep_wire::order::TabletGrant;
+use ramkeep_wire::transaction::Shrinks;
 use ramkeep_wire::{KeyHash, TableId, Version};
 
 use super::{Mutation, MutationResult, ObjectContent};
@@ -49,19 +50,20 @@ impl Mutation<'_> {
     /// Writes the key's next version with the call's completion, which has an increment's `sum`.
     #[inline]
     pub(super) fn put(&mut self, content: ObjectContent<'_>, sum: Option<i64>) -> MutationResult {
-        self.admit(content.value)?;
+        self.admit(content.value, Shrinks::default())?;
         self.append(content, sum, false)
     }
 
     /// Refuses a new value for the key, except for the room of its entry. Returns the bytes that it
-    /// adds to the table.
+    /// adds to the table. With `shrinks.memory`, the caller judges frames and a new key's sort keys too.
     #[inline]
-    pub(super) fn admit(&mut self, value: &[u8]) -> Result<usize, RefusedOp> {
+    pub(super) fn admit(&mut self, value: &[u8], shrinks: Shrinks) -> Result<usize, RefusedOp> {
         let (writer, owned, current) = (&mut *self.writer, self.owned, self.current);
         let table = owned.table();
         let grows = current.is_none_or(|old| value.len() > old.value_len);
         if let FrameBudget::Full { recovering, .. } = writer.log.frames
             && grows
+            && !shrinks.memory
         {
             return Err(RefusedOp(match recovering {
                 true => Status::RetryLater,
@@ -80,6 +82,7 @@ impl Mutation<'_> {
                     .copied()
                     .chain(writer.sweep.pending()),
             )
+            && !(shrinks.table && writer.quotas.overdraw(table, more))
         {
             return Err(writer.over_quota(table));
         }
@@ -92,7 +95,7 @@ impl Mutation<'_> {
                 },
             ));
         }
-        if writer.indexes.covers(table) {
+        if writer.indexes.covers(table) && !(shrinks.memory && current.is_none()) {
             self.admit_to_indexes(value)?;
         }
         Ok(more)

@@ -4,23 +4,22 @@
 use ramkeep_wire::KeyHash;
 use ramkeep_wire::data::{Attributes, Item, Op, ResponseItem, Status};
 use ramkeep_wire::envelope::Header;
-use ramkeep_wire::transaction::{Decision, Participant, Watch};
+use ramkeep_wire::transaction::{Decision, Participant, Watch, WatchPurpose};
 
 use super::OperationBatch;
 use crate::mutants;
 use crate::store::answer::RefusedOp;
 use crate::store::durability::Durable;
 use crate::store::replies::response;
-use crate::store::transactions::Watched;
+use crate::store::transactions::{ReaderKind, Watched};
 
 impl OperationBatch<'_> {
     /// Whether a key that the filter does not rule out is locked for a change.
     #[cold]
     pub(super) fn is_changing(&mut self, item: &Item<'_>, hash: KeyHash) -> bool {
         self.lock();
-        let writer = self.writer.as_ref().expect("just locked");
-        writer.transactions.records.is_changing((item.table, hash))
-            && !mutants::READ_IGNORES_LOCK.is_planted()
+        let writer = self.writer.as_mut().expect("just locked");
+        (writer.transactions).holds_up((item.table, hash), ReaderKind::Plain, self.wall)
     }
 
     /// Runs a watch, a decide or a range.
@@ -41,15 +40,24 @@ impl OperationBatch<'_> {
     fn watch(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) -> Result<(), RefusedOp> {
         let watch = Watch::read(item.value).ok_or(RefusedOp(Status::Invalid))?;
         let writer = self.writer.as_mut().expect("it is locked");
+        let may_write = self.peer.may(Op::Write, item.table);
         let watched = match self.tablets.owned_at(item.table, item.key, hash) {
-            Some(owned) => writer.watch((self.store, &self.guard), owned, watch, self.wall),
+            Some(owned) => writer.watch(
+                (self.store, &self.guard),
+                owned,
+                watch,
+                may_write,
+                self.wall,
+            ),
             None => Err(self.tablets.refusal(item.table, hash)),
         };
         match &watched {
             Ok((Watched::Object(object, attributes), shown)) => {
-                let (value, attributes) = match watch.validates {
-                    true => (&[][..], Attributes::NONE),
-                    false => (object.value, *attributes),
+                let len = (object.value.len() as u32).to_le_bytes();
+                let (value, attributes) = match watch.purpose {
+                    WatchPurpose::Read => (object.value, *attributes),
+                    WatchPurpose::Validate => (&[][..], Attributes::NONE),
+                    WatchPurpose::Measure => (&len[..], Attributes::NONE),
                 };
                 let found = ResponseItem {
                     version: object.version,

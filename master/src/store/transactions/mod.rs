@@ -6,8 +6,11 @@
 //! 2. Locks and commit records are objects in the log. [`Records`] only follows the index.
 
 mod decide;
+mod overdraft;
+mod readers;
 mod records;
 mod reservations;
+mod term;
 mod votes;
 mod watch;
 
@@ -17,6 +20,8 @@ use ramkeep_memory::Guard;
 use ramkeep_wire::transaction::{Participant, RecordKind};
 use ramkeep_wire::{KeyHash, TableId};
 
+pub(super) use overdraft::Overdraft;
+pub(super) use readers::{ReaderKind, WaitingReaders};
 pub(super) use records::{LockFilter, Records};
 pub(super) use reservations::Reservations;
 pub(super) use watch::{Absences, Watched};
@@ -32,15 +37,20 @@ pub(super) type KeyPlace = (TableId, KeyHash);
 pub(super) struct Transactions {
     pub(super) records: Records,
     pub(super) reservations: Reservations,
+    pub(super) readers: WaitingReaders,
     pub(super) absences: Absences,
+    /// What transactions have added beyond the capacity of the memory.
+    overdraft: Overdraft,
 }
 
 impl Transactions {
     pub(super) fn new(filter: Arc<LockFilter>) -> Self {
         Self {
-            records: Records::new(filter),
+            records: Records::new(filter.clone()),
             reservations: Reservations::default(),
+            readers: WaitingReaders::new(filter),
             absences: Absences::default(),
+            overdraft: Overdraft::default(),
         }
     }
 

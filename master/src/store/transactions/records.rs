@@ -5,14 +5,15 @@
 //!    look at the locks.
 //! 2. A count falls only after the change is in the index, so such a reader sees the change.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use ramkeep_wire::entry::Object;
-use ramkeep_wire::transaction::{Change, Lock, Participant, RecordKind, TransactionId};
-use ramkeep_wire::{ClientId, KeyHash, RpcId, TableId};
+use ramkeep_wire::transaction::{Change, Lock, Participant, RecordKind, TransactionId, weight};
+use ramkeep_wire::{ClientId, KeyHash, RpcId, TableId, Version};
 
 use super::KeyPlace;
 use crate::store::quotas::Quotas;
@@ -39,7 +40,7 @@ impl Default for LockFilter {
 }
 
 impl LockFilter {
-    /// Whether any key is locked for a change.
+    /// Whether any key is locked for a change, or a reader waits.
     #[inline]
     pub(in crate::store) fn has_any(&self) -> bool {
         self.all.load(Ordering::Acquire) != 0
@@ -52,7 +53,7 @@ impl LockFilter {
     }
 
     /// Only the writer calls it, so no update is lost between load and store.
-    fn add(&self, hash: KeyHash, more: i32) {
+    pub(super) fn add(&self, hash: KeyHash, more: i32) {
         for count in [&self.stripes[hash.0 as usize % STRIPES], &self.all] {
             let sum = count.load(Ordering::Relaxed).wrapping_add_signed(more);
             count.store(sum, Ordering::Release);
@@ -69,6 +70,9 @@ struct KnownRecord {
     /// See [`Lock::growth`].
     growth: u32,
     bytes: u32,
+    /// Its own [`weight`], and the weight that its commit adds.
+    weight: u32,
+    adds: u32,
 }
 
 /// A record's name.
@@ -82,7 +86,12 @@ pub(in crate::store) struct Records {
     /// The number of the next record.
     pub(super) next: u64,
     /// Bytes of all their entries.
-    pub(in crate::store) bytes: u64,
+    pub(super) bytes: u64,
+    /// Those bytes for each transaction.
+    by_transaction: BTreeMap<TransactionId, u64>,
+    /// The [`weight`] of all records, and the weight that their commits add.
+    pub(super) weight: u64,
+    pub(super) adds: u64,
     /// The tables that take no new locks, because they are being dropped.
     pub(in crate::store) closing: BTreeSet<TableId>,
 }
@@ -101,6 +110,12 @@ fn span(table: TableId, first: KeyHash, last: KeyHash) -> RangeInclusive<RecordI
     (of(first, 0), RecordKind::Lock)..=(of(last, u64::MAX), RecordKind::Commit)
 }
 
+/// The [`weight`] that the commit of a lock adds.
+pub(super) fn weight_added(lock: &Lock<'_>) -> u64 {
+    let is_new = lock.seen == Version(0) && lock.growth > 0;
+    weight(is_new.into(), lock.growth.into())
+}
+
 impl Records {
     pub(super) fn new(filter: Arc<LockFilter>) -> Self {
         Self {
@@ -108,6 +123,9 @@ impl Records {
             filter,
             next: 0,
             bytes: 0,
+            by_transaction: BTreeMap::new(),
+            weight: 0,
+            adds: 0,
             closing: BTreeSet::new(),
         }
     }
@@ -128,10 +146,16 @@ impl Records {
             changes: lock.is_some_and(|lock| lock.intent.change != Change::Read),
             growth: lock.map_or(0, |lock| lock.growth),
             bytes: record.entry_len() as u32,
+            weight: weight(1, (record.key.len() + record.value.len()) as u64) as u32,
+            adds: lock.as_ref().map_or(0, weight_added) as u32,
         };
         self.known.insert(id, known);
         self.next += 1;
         self.bytes += u64::from(known.bytes);
+        *(self.by_transaction.entry(participant.transaction)).or_default() +=
+            u64::from(known.bytes);
+        self.weight += u64::from(known.weight);
+        self.adds += u64::from(known.adds);
         self.filter.add(participant.hash, known.changes.into());
         if known.growth > 0 {
             quotas.changed(participant.table, 0, known.growth as usize);
@@ -145,10 +169,23 @@ impl Records {
             return;
         };
         self.bytes -= u64::from(known.bytes);
+        if let Entry::Occupied(mut own) = self.by_transaction.entry(participant.transaction) {
+            *own.get_mut() -= u64::from(known.bytes);
+            if *own.get() == 0 {
+                own.remove();
+            }
+        }
+        self.weight -= u64::from(known.weight);
+        self.adds -= u64::from(known.adds);
         self.filter.add(participant.hash, -i32::from(known.changes));
         if known.growth > 0 {
             quotas.changed(participant.table, known.growth as usize, 0);
         }
+    }
+
+    /// The bytes of the records of one transaction.
+    pub(super) fn bytes_of(&self, transaction: TransactionId) -> u64 {
+        self.by_transaction.get(&transaction).copied().unwrap_or(0)
     }
 
     fn of(&self, (table, hash): KeyPlace) -> impl Iterator<Item = (&RecordId, &KnownRecord)> {
@@ -171,7 +208,20 @@ impl Records {
 
     /// Whether a key has a lock for a change.
     pub(in crate::store) fn is_changing(&self, place: KeyPlace) -> bool {
-        self.filter.may_have(place.1) && self.of(place).any(|(_, known)| known.changes)
+        self.changing_lock(place).is_some()
+    }
+
+    /// The number of a key's lock for a change.
+    pub(super) fn changing_lock(&self, place: KeyPlace) -> Option<u64> {
+        let mut all = self.filter.may_have(place.1).then(|| self.of(place))?;
+        all.find_map(|(_, known)| known.changes.then_some(known.number))
+    }
+
+    /// The lowest number of a lock for a change in a table.
+    pub(super) fn oldest_changing_lock(&self, table: TableId) -> Option<u64> {
+        let all = self.known.range(span(table, KeyHash(0), KeyHash(u64::MAX)));
+        let numbers = all.filter_map(|(_, known)| known.changes.then_some(known.number));
+        numbers.min()
     }
 
     /// Whether a key can get a lock for this change.

@@ -6,9 +6,11 @@
 use ramkeep_memory::Guard;
 use ramkeep_wire::data::{Attributes, Status};
 use ramkeep_wire::entry::Object;
-use ramkeep_wire::transaction::Watch;
+use ramkeep_wire::transaction::{Watch, WatchPurpose};
 use ramkeep_wire::{KeyHash, Version};
 
+use super::ReaderKind;
+use super::reservations::Claim;
 use crate::mutants;
 use crate::store::answer::{MutationAnswer, RefusedOp, Shown};
 use crate::store::{Owned, Store, WallClock, Writer};
@@ -53,15 +55,16 @@ pub(in crate::store) enum Watched<'g> {
 }
 
 impl Writer {
-    /// Reads a key for a transaction.
+    /// Reads a key for a transaction. `may_write`: its client has the right to change the key.
     pub(in crate::store) fn watch<'g>(
         &mut self,
         (store, guard): (&'g Store, &'g Guard),
         owned: Owned<'_>,
         watch: Watch,
+        may_write: bool,
         wall: WallClock<'_>,
     ) -> Result<(Watched<'g>, Shown), MutationAnswer> {
-        self.admit_watch(owned, watch, wall)?;
+        self.admit_watch(owned, watch, may_write, wall)?;
         loop {
             let read = store.read(guard, owned);
             let Some(object) = read.object else {
@@ -78,28 +81,38 @@ impl Writer {
         &mut self,
         owned: Owned<'_>,
         watch: Watch,
+        may_write: bool,
         wall: WallClock<'_>,
     ) -> Result<(), MutationAnswer> {
-        let (all, place, ticket) = (&mut self.transactions, owned.place(), watch.priority.ticket);
-        let is_changing =
-            all.records.is_changing(place) && !mutants::READ_IGNORES_LOCK.is_planted();
-        if watch.validates {
-            if ticket != 0 {
-                all.reservations.end(place, ticket);
+        let all = &mut self.transactions;
+        let place = owned.place();
+        let ticket = watch.priority.ticket;
+        let mut ahead = 0;
+        let waits = match watch.purpose {
+            // No result depends on a size.
+            WatchPurpose::Measure => false,
+            WatchPurpose::Validate => {
+                if ticket != 0 {
+                    all.reservations.end(place, ticket);
+                }
+                if all.records.is_changing(place) && !mutants::READ_IGNORES_LOCK.is_planted() {
+                    return Err(RefusedOp(Status::Rejected).into());
+                }
+                false
             }
-            return match is_changing {
-                true => Err(RefusedOp(Status::Rejected).into()),
-                false => Ok(()),
-            };
-        }
-        let (ahead, is_locked) = match ticket {
-            0 => (0, is_changing),
-            _ => (
-                (all.reservations).reserve(place, (watch.priority, watch.hold), wall.now()),
-                all.records.is_locked(place),
-            ),
+            WatchPurpose::Read if ticket == 0 => all.holds_up(place, ReaderKind::Watch, wall),
+            WatchPurpose::Read => {
+                let claim = Claim {
+                    priority: watch.priority,
+                    hold: watch.hold,
+                    may_write,
+                    is_blocked: all.records.is_locked(place) || all.readers.pause(place, wall),
+                };
+                ahead = all.reservations.reserve(place, claim, wall.now());
+                ahead > 0 || claim.is_blocked
+            }
         };
-        match ahead > 0 || is_locked {
+        match waits {
             true => Err(MutationAnswer {
                 version: Version(ahead as u64 + 1),
                 ..MutationAnswer::refused(Status::RetryLater)

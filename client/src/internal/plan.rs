@@ -1,0 +1,154 @@
+//! The plan of a commit, and whether it adds data as a whole.
+//!
+//! # Invariants
+//! 1. A key whose object is not known counts as absent. So a commit that is said to shrink does,
+//!    unless its caller has declared it, or others change a key that it has not read.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ramkeep_wire::data::{Attributes, RejectRules};
+use ramkeep_wire::transaction::{Change, Priority, Shrinks, weight};
+use ramkeep_wire::{Micros, TableId};
+
+use crate::session::{CallId, ClientSession, NotStarted, OpId};
+
+/// What a key has before a commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StoredSize {
+    Unknown,
+    Absent,
+    /// A value of so many bytes.
+    Value(usize),
+}
+
+/// One key of a commit.
+#[derive(Clone, Debug)]
+pub(crate) struct PlannedKey {
+    pub(crate) table: TableId,
+    pub(crate) key: Bytes,
+    pub(crate) rules: RejectRules,
+    pub(crate) change: Change,
+    pub(crate) value: Bytes,
+    pub(crate) attributes: Attributes,
+    pub(crate) before: StoredSize,
+}
+
+/// All that a session needs for a commit.
+#[derive(Clone, Debug)]
+pub struct Prepares {
+    pub(crate) priority: Priority,
+    /// Sorted by table.
+    pub(crate) keys: Arc<[PlannedKey]>,
+    /// See [`Attempt::declare_shrinking`](super::Attempt::declare_shrinking).
+    pub(crate) is_declared_shrinking: bool,
+}
+
+impl PlannedKey {
+    /// Whether its size decides how much the commit adds, and is not known.
+    pub(crate) fn is_unmeasured(&self) -> bool {
+        self.change != Change::Read && self.before == StoredSize::Unknown
+    }
+}
+
+/// Whether the changes of these keys add nothing, if `size` tells what an object takes for the bytes
+/// of its key and value.
+fn add_nothing(keys: &[PlannedKey], size: impl Fn(u64) -> u64) -> bool {
+    let mut frees = 0;
+    let mut takes = 0;
+    for one in keys.iter().filter(|one| one.change != Change::Read) {
+        if let StoredSize::Value(len) = one.before {
+            frees += size((one.key.len() + len) as u64);
+        }
+        if one.change != Change::Remove {
+            takes += size((one.key.len() + one.value.len()) as u64);
+        }
+    }
+    takes <= frees
+}
+
+impl Prepares {
+    /// Begins the commit as an operation of `call`. It fails with [`Error::Conflict`](crate::Error::Conflict)
+    /// if a key has changed.
+    ///
+    /// # Errors
+    /// When there is no room for it now, or it can't succeed.
+    pub fn begin<L: Clone>(
+        &self,
+        session: &mut ClientSession<L>,
+        (now, deadline): (Micros, Micros),
+        call: CallId,
+    ) -> Result<OpId, NotStarted> {
+        session.commit(now, call, self, deadline)
+    }
+
+    /// What the prepare of each key says of the whole.
+    pub(crate) fn shrinks(&self) -> impl Iterator<Item = Shrinks> {
+        let is_declared = self.is_declared_shrinking;
+        let memory = is_declared || add_nothing(&self.keys, |payload| weight(1, payload));
+        let tables = self.keys.chunk_by(|one, next| one.table == next.table);
+        tables.flat_map(move |keys| {
+            let table = is_declared || add_nothing(keys, |payload| payload);
+            std::iter::repeat_n(Shrinks { memory, table }, keys.len())
+        })
+    }
+
+    /// Whether the sizes of its objects could show that it shrinks. A master judges a single change
+    /// by itself.
+    pub(crate) fn gains_by_measuring(&self) -> bool {
+        let mut changes = self.keys.iter().filter(|one| one.change != Change::Read);
+        !self.is_declared_shrinking
+            && changes.nth(1).is_some()
+            && self.keys.iter().any(PlannedKey::is_unmeasured)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key(table: u32, before: StoredSize, after: Option<usize>) -> PlannedKey {
+        PlannedKey {
+            table: TableId(table),
+            key: Bytes::from_static(b"k"),
+            rules: RejectRules::default(),
+            change: after.map_or(Change::Remove, |_| Change::Write),
+            value: vec![0; after.unwrap_or(0)].into(),
+            attributes: Attributes::NONE,
+            before,
+        }
+    }
+
+    /// Whether memory and table shrink, for each key.
+    fn verdicts(keys: [PlannedKey; 2]) -> Vec<(bool, bool)> {
+        let prepares = Prepares {
+            priority: Priority::default(),
+            keys: keys.into(),
+            is_declared_shrinking: false,
+        };
+        Vec::from_iter(prepares.shrinks().map(|one| (one.memory, one.table)))
+    }
+
+    #[test]
+    fn memory_is_judged_for_all_keys_and_a_quota_for_each_table() {
+        let removal = key(1, StoredSize::Value(100), None);
+        let new = |table, len| key(table, StoredSize::Absent, Some(len));
+        assert_eq!(verdicts([removal.clone(), new(1, 100)]), [(true, true); 2]);
+        assert_eq!(
+            verdicts([removal.clone(), new(1, 101)]),
+            [(false, false); 2]
+        );
+        assert_eq!(
+            verdicts([removal, new(2, 100)]),
+            [(true, true), (true, false)]
+        );
+        let shorter = key(1, StoredSize::Value(100), Some(90));
+        assert_eq!(
+            verdicts([shorter, new(1, 5)]),
+            [(false, true); 2],
+            "an object has a header"
+        );
+        let blind = key(1, StoredSize::Unknown, None);
+        assert_eq!(verdicts([blind, new(1, 0)]), [(false, false); 2]);
+    }
+}
