@@ -360,4 +360,20 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         control::TAKE_OLD_CORRELATION,
         "control/tests/planted_faults.rs: as above",
     ),
+    (
+        master::OVERDRAW_WITHOUT_END,
+        "master/tests/store/overdraft.rs: no teller lies",
+    ),
+    (
+        master::RESERVE_FOR_EVER,
+        "master/tests/store/fairness.rs: no result depends on a reservation",
+    ),
+    (
+        master::READERS_STARVE,
+        "master/tests/store/fairness.rs: no result depends on a pause",
+    ),
+    (
+        ramkeep_client::mutants::CHILD_USES_CLIENT,
+        "client/tests/forks.rs: no simulated process forks",
+    ),
 ];
