@@ -11,4 +11,18 @@ planted::mutants! {
     REPAIR_OVERWRITES = "repair-overwrites",
     /// Collector: parts go because of a change of their key that no disk has yet.
     COLLECT_UNSYNCED = "collect-unsynced",
+    /// Collector: parts go although their key uses them.
+    COLLECT_USED = "collect-used",
+    /// Front: part 0 of a renamed collection names its former key.
+    RENAME_UNREGISTERED = "rename-unregistered",
+    /// Front: part 0 keeps its first bound, however many parts the collection gets.
+    BOUND_UNREGISTERED = "bound-unregistered",
+    /// Front: a cached node is used whatever its stamp.
+    CACHE_IGNORES_STAMPS = "cache-ignores-stamps",
+    /// Front: a part with another stamp means damage, although its key may have changed.
+    LATE_PART_UNCHECKED = "late-part-unchecked",
+    /// Front: `EXEC` does not compare the stamps of watched keys.
+    WATCH_UNCHECKED = "watch-unchecked",
+    /// Front: the commands of a pipeline take effect in any order.
+    PIPELINES_UNORDERED = "pipelines-unordered",
 }

@@ -106,8 +106,10 @@ async fn let_expire<H: FrontHost>(
 }
 
 pub(super) fn is_in_use(own: Option<&Registration>, object: Option<Object>) -> bool {
-    own.zip(object)
-        .is_some_and(|(own, object)| own.is_used_by(&stored(object, 0)))
+    !mutants::COLLECT_USED.is_planted()
+        && own
+            .zip(object)
+            .is_some_and(|(own, object)| own.is_used_by(&stored(object, 0)))
 }
 
 async fn look_at<H: FrontHost>(

@@ -33,7 +33,9 @@ pub struct Databases<H: FrontHost> {
     permissions: RefCell<HashMap<Rc<str>, Option<Permissions>>>,
 }
 
-pub(super) fn table_name(db: u8) -> String {
+/// The table of a database, or of the registry.
+#[must_use]
+pub fn table_name(db: u8) -> String {
     match db {
         REGISTRY => "resp-collections".to_owned(),
         db => format!("db{db}"),

@@ -14,6 +14,7 @@ use super::tries::too_much;
 use super::{CommandFault, FrontHost, HostTable, HostTransaction, Try};
 use crate::data::{KeyListing, ListedKeys, Place, has_stamp};
 use crate::limits::MAX_READ;
+use crate::mutants;
 
 /// The most objects that are read in one round trip. Their memory is counted after each.
 const READ_AT_ONCE: usize = 256;
@@ -88,7 +89,9 @@ impl<H: FrontHost> Try<'_, H> {
                         self.front.parts.keep(place, &part.value);
                     }
                     // It may be of a later time than its key.
-                    _ if !are_keys => self.transaction.check_every_read(),
+                    _ if !are_keys && !mutants::LATE_PART_UNCHECKED.is_planted() => {
+                        self.transaction.check_every_read()
+                    }
                     _ => {}
                 }
                 self.keyspace

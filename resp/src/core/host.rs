@@ -11,6 +11,7 @@ use ramkeep_wire::{KeyHasher, Micros, TableId, WallTime};
 
 use super::{CommandFault, Try};
 use crate::commands::Command;
+use crate::data::NODE_BYTES;
 use crate::protocol::Reply;
 
 /// Time, entropy, tasks and the cluster. All futures run on one thread.
@@ -84,6 +85,11 @@ pub trait FrontHost: Debug + Sized + 'static {
         command: &Command,
         request: &[Bytes],
     ) -> Result<Reply, CommandFault>;
+
+    /// A larger node of a collection is split. The simulator takes less, for deep trees of few elements.
+    fn node_bytes(&self) -> usize {
+        NODE_BYTES
+    }
 
     /// Counts a collection whose parts were removed.
     fn count_collected(&self);

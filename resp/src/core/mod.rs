@@ -23,7 +23,7 @@ mod tries;
 use std::rc::Rc;
 use std::time::Duration;
 
-pub use self::databases::{Databases, User};
+pub use self::databases::{Databases, User, table_name};
 pub use self::fault::CommandFault;
 pub use self::host::{FrontHost, HostTransaction};
 pub use self::jobs::{AtomicJob, Caller, Done, Step, Watched};

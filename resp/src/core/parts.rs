@@ -11,6 +11,7 @@ use foldhash::HashMap;
 
 use crate::data::{Place, StoredValue, has_stamp};
 use crate::limits::MAX_CACHED_PARTS;
+use crate::mutants;
 
 /// A larger part holds one long element, and is not kept.
 const LARGEST: usize = 16 << 10;
@@ -32,7 +33,7 @@ impl PartCache {
             .parts
             .borrow()
             .get(place)
-            .filter(|value| has_stamp(value, stamp))?
+            .filter(|value| has_stamp(value, stamp) || mutants::CACHE_IGNORES_STAMPS.is_planted())?
             .clone();
         Some(StoredValue {
             value,

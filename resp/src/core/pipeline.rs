@@ -14,6 +14,7 @@ use super::{AtomicJob, Caller, FrontCore, FrontHost, Step, User};
 use crate::commands::{self, Command, Keys, Runner};
 use crate::data::{ReadWindow, WorkMemory};
 use crate::limits::{MAX_BATCHED_READS, MAX_GROUP};
+use crate::mutants;
 use crate::protocol::{Reply, Request};
 
 /// From so many commands on, a pipeline is faster as one transaction than one command after the other.
@@ -72,7 +73,7 @@ impl<H: FrontHost, A: FnMut(&'static str, Reply)> Pipeline<'_, H, A> {
         let native = Native::of(host, first.command, &first.request);
         let native = native.filter(|one| !self.front.queues.has(*self.db, one.key()));
         let mut batch = Vec::from_iter(native.map(|one| (first.command, one)));
-        let window = match self.is_unordered {
+        let window = match self.is_unordered || mutants::PIPELINES_UNORDERED.is_planted() {
             true => extend_batch(host, &self.front.memory, &mut batch, requests),
             false => None,
         };

@@ -19,6 +19,7 @@ use super::{
 use crate::commands::{Command, KeyEffect, Runner};
 use crate::data::{Keyspace, ObjectChange, Place, REGISTRY, Stop, client_key, object_key};
 use crate::limits::{DATABASES, MAX_READ};
+use crate::mutants;
 use crate::protocol::Reply;
 
 /// A transaction takes no further job once its replies have so many bytes.
@@ -57,7 +58,8 @@ impl<'a, H: FrontHost> Try<'a, H> {
             .random()
             .map_err(|error| CommandFault::Refused(format!("ERR no random numbers: {error}")))?;
         let now = wall_micros(&*front.host) / 1_000;
-        let keyspace = Keyspace::charged_to(&front.memory, 0, now, seed);
+        let mut keyspace = Keyspace::charged_to(&front.memory, 0, now, seed);
+        keyspace.node_bytes = front.host.node_bytes();
         Ok(Self {
             front,
             user,
@@ -108,7 +110,9 @@ impl<'a, H: FrontHost> Try<'a, H> {
 
     async fn job(&mut self, job: &AtomicJob) -> Result<Done, CommandFault> {
         for (place, stamp) in &job.watched {
-            if self.keyspace.is_changed(place) || self.stamp(place).await? != *stamp {
+            let has_changed = self.keyspace.is_changed(place)
+                || (self.stamp(place).await? != *stamp && !mutants::WATCH_UNCHECKED.is_planted());
+            if has_changed {
                 return Ok(None);
             }
         }

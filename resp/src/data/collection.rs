@@ -15,6 +15,7 @@ use super::format::{read_number, write_number};
 use super::tree::{Tree, damaged};
 use super::{Entry, KeyType, Keyspace, REGISTRY, Ran, StoredValue, each, object_key, part_key};
 use crate::limits::{MAX_ELEMENT, MAX_MEMBER};
+use crate::mutants;
 
 /// Bytes of the checksum before a member. Its first bit is 0.
 pub(super) const SPOT_LEN: usize = 4;
@@ -155,7 +156,11 @@ impl Collection {
         let mut value = StoredValue::header(self.kind);
         write_number(&mut value, self.added);
         self.tree.write(keyspace, &mut value);
-        if self.tree.id != 0 && self.registered != (self.tree.id, bound(&self.tree)) {
+        let is_registered = match mutants::BOUND_UNREGISTERED.is_planted() {
+            true => self.registered.0 == self.tree.id,
+            false => self.registered == (self.tree.id, bound(&self.tree)),
+        };
+        if self.tree.id != 0 && !is_registered {
             let key = Registration::listing(keyspace.db, self.tree.id);
             let registration = Registration {
                 id: self.tree.id,
@@ -176,7 +181,11 @@ impl Collection {
 
     /// Gives it another key in its database.
     pub(crate) fn rename(&mut self, key: &Bytes) {
-        (self.key, self.registered, self.is_changed) = (key.clone(), (0, 0), true);
+        self.key = key.clone();
+        self.is_changed = true;
+        if !mutants::RENAME_UNREGISTERED.is_planted() {
+            self.registered = (0, 0);
+        }
     }
 
     /// Puts the same elements under a key of the database `db`.

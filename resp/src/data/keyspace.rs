@@ -14,8 +14,8 @@ use fastrand::Rng;
 use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 
 use super::{
-    Exceeded, KeyListing, KeyType, ListedKeys, Meter, Ran, Stop, StoredValue, WorkMemory, each,
-    object_key,
+    Exceeded, KeyListing, KeyType, ListedKeys, Meter, NODE_BYTES, Ran, Stop, StoredValue,
+    WorkMemory, each, object_key,
 };
 use crate::limits::{DATABASES, MAX_PENDING_CHANGES, WORD_BYTES};
 
@@ -99,6 +99,8 @@ pub struct Keyspace {
     pub now: i64,
     /// The selected database.
     pub db: u8,
+    /// A larger node of a collection is split.
+    pub node_bytes: usize,
     /// For ids, and for commands that choose.
     pub random: Rng,
     /// What was missed since this was last taken.
@@ -128,6 +130,7 @@ impl Keyspace {
         Self {
             now,
             db,
+            node_bytes: NODE_BYTES,
             random: Rng::with_seed(seed),
             needs: Needs::default(),
             meter: Meter::new(memory),

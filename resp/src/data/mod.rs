@@ -25,7 +25,7 @@ pub use memory::{Charge, Exceeded, ReadWindow, WorkMemory};
 pub use meter::Meter;
 pub use root::{BuiltCollection, CollectionContents, CollectionRoot};
 pub use salvage::{CollectionDamage, salvage};
-pub use tree::Entry;
+pub use tree::{Entry, NODE_BYTES};
 
 use crate::protocol::Reply;
 

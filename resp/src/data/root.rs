@@ -130,8 +130,8 @@ impl CollectionContents {
 
     /// Makes objects of it. Nobody else may draw the same `seed`.
     #[must_use]
-    pub fn build(self, seed: u64) -> BuiltCollection {
-        let (tree, parts) = Tree::build(self.entries, &mut Rng::with_seed(seed));
+    pub fn build(self, node_bytes: usize, seed: u64) -> BuiltCollection {
+        let (tree, parts) = Tree::build(self.entries, node_bytes, &mut Rng::with_seed(seed));
         let keyed = |(number, value): (u32, Vec<u8>)| (part_key(tree.id, number), value.into());
         BuiltCollection {
             parts: (1..).zip(parts).map(keyed).collect(),

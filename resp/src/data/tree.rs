@@ -18,7 +18,7 @@ use super::format::{read_bytes, read_number, write_bytes, write_number};
 use super::{Keyspace, Ran, Stop, each, part_key};
 
 /// A larger node is split, as far as it has entries for that.
-const NODE_BYTES: usize = 2_048;
+pub const NODE_BYTES: usize = 2_048;
 /// An entry counts so many bytes more, because each command takes its nodes apart.
 const ENTRY_BYTES: usize = 24;
 /// Free numbers in the root. More go into a chain of parts.
@@ -205,18 +205,18 @@ impl TreeNode {
     }
 
     /// Divides it into nodes of about equal size.
-    fn split(self) -> Vec<Self> {
+    fn split(self, node_bytes: usize) -> Vec<Self> {
         let (level, size) = (
             self.level,
             self.entries.iter().map(Entry::size).sum::<usize>(),
         );
         let (target, fewest) = (
-            size.div_ceil(size.div_ceil(NODE_BYTES).max(1)),
+            size.div_ceil(size.div_ceil(node_bytes).max(1)),
             1 + usize::from(level > 0),
         );
         let (mut pieces, mut bytes) = (Vec::<Self>::new(), 0);
         for entry in self.entries {
-            let is_full = bytes >= target || bytes + entry.size() > NODE_BYTES;
+            let is_full = bytes >= target || bytes + entry.size() > node_bytes;
             if pieces
                 .last()
                 .is_none_or(|last| is_full && last.entries.len() >= fewest)
@@ -244,7 +244,11 @@ pub(super) fn read_free(bytes: &mut Bytes) -> Option<(u32, Vec<u32>)> {
 
 impl Tree {
     /// A tree of these entries with a new id, and the values of its parts from number 1 on.
-    pub(super) fn build(entries: Vec<Entry>, random: &mut Rng) -> (Self, Vec<Vec<u8>>) {
+    pub(super) fn build(
+        entries: Vec<Entry>,
+        node_bytes: usize,
+        random: &mut Rng,
+    ) -> (Self, Vec<Vec<u8>>) {
         let mut parts = Vec::new();
         let mut root = TreeNode {
             entries,
@@ -252,7 +256,7 @@ impl Tree {
         };
         loop {
             let level = root.level + 1;
-            let mut pieces = root.split();
+            let mut pieces = root.split(node_bytes);
             if pieces.len() <= 1 {
                 let tree = Self {
                     id: if parts.is_empty() { 0 } else { random.u64(1..) },
@@ -440,7 +444,7 @@ impl Tree {
         )?;
         loop {
             let level = root.level;
-            let mut pieces = root.split();
+            let mut pieces = root.split(keyspace.node_bytes);
             if pieces.len() > 1 {
                 root = TreeNode {
                     stamp: 0,
@@ -479,7 +483,7 @@ impl Tree {
             let here = left.min(node.child(at).count - start);
             let mut child = self.take(keyspace, node.child(at))?;
             self.splice_below(keyspace, &mut child, (start, here), new)?;
-            let entries = self.store(keyspace, child.split())?;
+            let entries = self.store(keyspace, child.split(keyspace.node_bytes))?;
             let stored = entries.len();
             node.entries.splice(at..=at, entries);
             (at, start, left) = (at + stored, 0, left - here);

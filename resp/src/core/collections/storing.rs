@@ -76,7 +76,7 @@ impl<H: FrontHost> TableCollections<H> {
         contents: CollectionContents,
         publish: impl AsyncFnOnce(&[u8]) -> Result<bool, Error>,
     ) -> Result<bool, Error> {
-        let built = contents.build(self.seed()?);
+        let built = contents.build(self.host.node_bytes(), self.seed()?);
         if built.parts.is_empty() {
             return publish(&built.root.value()).await;
         }
