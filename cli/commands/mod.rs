@@ -5,6 +5,7 @@ mod cert;
 mod config;
 mod coordinator;
 mod doctor;
+mod export;
 mod index;
 mod inspect;
 mod load;
@@ -37,6 +38,7 @@ use self::cert::CertArgs;
 use self::config::ConfigArgs;
 use self::coordinator::CoordinatorArgs;
 use self::doctor::DoctorArgs;
+use self::export::ExportArgs;
 use self::index::IndexArgs;
 use self::inspect::{HotArgs, InspectArgs};
 use self::load::LoadArgs;
@@ -45,7 +47,7 @@ use self::moves::{BalanceArgs, DrainArgs, MoveArgs, UndrainArgs};
 use self::objects::ObjectCommand;
 use self::recovery::RecoveryArgs;
 use self::resp::RespArgs;
-use self::scan::{ExportArgs, FindArgs, ScanArgs};
+use self::scan::{FindArgs, ScanArgs};
 use self::server::ServerArgs;
 use self::shutdown::ShutdownArgs;
 use self::snapshot::SnapshotArgs;
@@ -212,7 +214,7 @@ impl CliCommand {
             Self::Find(args) => block_on(scan::find(&args, output)),
             Self::Index(args) => block_on(args.run(output)),
             Self::Load(args) => block_on(args.run(output)),
-            Self::Export(args) => block_on(scan::export(&args, output)),
+            Self::Export(args) => block_on(args.run(output)),
             Self::Snapshot(args) => snapshot::run(&args, output),
             Self::Bench(args) => args.run(global),
             Self::Drill(args) => ramkeep_drills::run(&args, &global.of_drill()),

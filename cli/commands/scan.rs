@@ -1,20 +1,16 @@
-//! `ramkeep scan`, `find` and `export`: the objects of a table, all or a range of them.
+//! `ramkeep scan` and `find`: the objects of a table, all or a range of them.
 
 use std::ffi::OsString;
 use std::io::{self, BufWriter, Write};
 use std::ops::Bound;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
 
 use clap::Args;
-use indicatif::{ProgressBar, ProgressStyle};
 use ramkeep_cli_support::connect::operation_failed;
 use ramkeep_cli_support::output::{StandardOutput, json_text, object_json, shown, value_text};
-use ramkeep_cli_support::save::PartialFile;
 use ramkeep_cli_support::{ConnectArgs, Failure, Printer};
 use ramkeep_client::{Error, Object, Range, Scan, Table};
 use ramkeep_wire::indexes::prefix_end;
-use serde_json::json;
 
 use super::index::is_number;
 
@@ -75,18 +71,6 @@ enum Objects {
     /// Those of a scan that have this prefix, and at most so many.
     Unordered(Box<Scan>, Vec<u8>, Option<u64>),
     Ordered(Box<Range>),
-}
-
-/// Arguments of `export`.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct ExportArgs {
-    /// The table's name
-    table: String,
-    /// The file to write or replace; - is standard output
-    #[arg(default_value = "-")]
-    file: PathBuf,
-    #[command(flatten)]
-    connect: ConnectArgs,
 }
 
 /// Prints objects: `key<TAB>value` a line, or as JSON.
@@ -156,24 +140,6 @@ impl RangeFlags {
     }
 }
 
-impl Objects {
-    fn all(table: &Table) -> Self {
-        Self::Unordered(Box::new(table.scan()), Vec::new(), None)
-    }
-}
-
-/// Writes every object as a line of JSON that `load` takes back.
-pub(crate) async fn export(args: &ExportArgs, output: Printer) -> Result<(), Failure> {
-    let (name, file) = (&args.table, args.file.display().to_string());
-    let table = args.connect.table(name).await?;
-    if file == "-" {
-        return print(&table, Objects::all(&table), Printer::new(true)).await;
-    }
-    let objects = save(&table, &args.file).await?;
-    let json = json!({ "table": name, "file": file, "objects": objects });
-    Ok(output.line(format!("{objects} objects of {name} into {file}"), &json)?)
-}
-
 async fn print(table: &Table, objects: Objects, output: Printer) -> Result<(), Failure> {
     let mut out = BufWriter::new(StandardOutput::lock());
     let write = |key: &[u8], object: &Object| {
@@ -187,43 +153,21 @@ async fn print(table: &Table, objects: Objects, output: Printer) -> Result<(), F
     Ok(out.flush()?)
 }
 
-/// Writes under another name first, so that an export that does not end leaves no trace.
-async fn save(table: &Table, path: &Path) -> Result<u64, Failure> {
-    let cannot =
-        |error: io::Error| Failure::new(format!("cannot write {}: {error}", path.display()));
-    if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
-        let why = "it is not a plain file; leave it out and redirect standard output";
-        return Err(cannot(io::Error::other(why)));
-    }
-    let partial = PartialFile::create_with_signals(path, 0o600).map_err(cannot)?;
-    let mut out = BufWriter::new(partial.file());
-    let style = ProgressStyle::with_template("{pos} objects").expect("a constant template");
-    let bar = ProgressBar::no_length().with_style(style);
-    let write = |key: &[u8], object: &Object| {
-        bar.inc(1);
-        write_json(&mut out, key, object).map_err(cannot)
-    };
-    let objects = each(table, Objects::all(table), write).await?;
-    out.into_inner()
-        .map_err(|error| cannot(error.into_error()))?;
-    partial.finish().map_err(cannot)?;
-    Ok(objects)
-}
-
-fn write_json(out: &mut impl Write, key: &[u8], object: &Object) -> io::Result<()> {
+/// Writes the line of an object.
+pub(super) fn write_json(out: &mut impl Write, key: &[u8], object: &Object) -> io::Result<()> {
     writeln!(out, "{}", json_text(&object_json(key, object)))
 }
 
-/// Calls `visit` with the objects, and returns their number.
+/// Calls `visit` with the objects.
 async fn each(
     table: &Table,
     mut objects: Objects,
     mut visit: impl FnMut(&[u8], &Object) -> Result<(), Failure>,
-) -> Result<u64, Failure> {
+) -> Result<(), Failure> {
     let mut count = 0;
     loop {
         let (next, prefix) = match &mut objects {
-            Objects::Unordered(.., limit) if *limit == Some(count) => return Ok(count),
+            Objects::Unordered(.., limit) if *limit == Some(count) => return Ok(()),
             Objects::Unordered(scan, prefix, _) => (scan.next().await, &prefix[..]),
             Objects::Ordered(range) => (range.next().await, &[][..]),
         };
@@ -233,7 +177,7 @@ async fn each(
         {
             Some((key, object)) if key.starts_with(prefix) => visit(&key, &object)?,
             Some(_) => continue,
-            None => return Ok(count),
+            None => return Ok(()),
         }
         count += 1;
     }

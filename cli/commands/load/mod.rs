@@ -1,6 +1,7 @@
 //! `ramkeep load`: puts the rows of a file into a table.
 
 mod ambiguities;
+mod collections;
 mod csv;
 mod heading;
 mod input;
@@ -10,6 +11,7 @@ mod record;
 mod restore;
 mod row;
 mod rows;
+mod spool;
 mod store;
 mod text;
 mod tsv;
@@ -25,7 +27,9 @@ use indicatif::{ProgressBar, ProgressStyle};
 use ramkeep_cli_support::{ConnectArgs, Failure, Printer};
 use serde_json::json;
 
+use super::resp::open_collections;
 use ambiguities::Ambiguities;
+use collections::CollectionRows;
 use restore::Restore;
 use rows::ReadingArgs;
 use store::Loaded;
@@ -49,6 +53,10 @@ pub(crate) struct LoadArgs {
     /// With --keep-versions: make every value of 8 bytes a counter, for a scan that marks none
     #[arg(long)]
     counters: bool,
+    /// Store what is readable of the Redis collections that are torn in an export, instead of
+    /// leaving them out and failing
+    #[arg(long)]
+    salvage: bool,
     #[command(flatten)]
     reading: ReadingArgs,
     #[command(flatten)]
@@ -78,13 +86,18 @@ impl LoadArgs {
         let rows = rows.map_err(|why| Failure::new(why).because("nothing is stored"))?;
         let client = self.connect.client().await?;
         let table = client.create_table(&self.table).await?;
+        let collections = open_collections(&client, &self.table).await?;
+        let mut large = CollectionRows::new(&collections, &self.table, self.salvage, output);
         let start = Instant::now();
         let mut loaded = Loaded::default();
-        let ended = loaded.store(&self.connect, &table, rows, &bar).await;
+        let ended = loaded
+            .store(&self.connect, &table, rows, &mut large, &bar)
+            .await;
         bar.finish_and_clear();
         ambiguities.warn(output);
-        ended?;
-        report(output, &self.table, &loaded, start.elapsed())
+        ended.map_err(|failure| large.explain(failure))?;
+        report(output, &self.table, &loaded, start.elapsed())?;
+        large.verdict()
     }
 
     /// Loads the lines of a scan, with their versions.
@@ -97,14 +110,17 @@ impl LoadArgs {
         restore::check_cluster_version(&self.connect).await?;
         let client = self.connect.client().await?;
         let table = client.create_table(&self.table).await?;
+        let collections = open_collections(&client, &self.table).await?;
+        let mut large = CollectionRows::new(&collections, &self.table, self.salvage, output);
         let start = Instant::now();
         let mut restore = Restore::new(&self.connect, &table);
         let ended = restore
-            .run(first.map(Ok).into_iter().chain(rows), &bar)
+            .run(first.map(Ok).into_iter().chain(rows), &mut large, &bar)
             .await;
         bar.finish_and_clear();
-        ended?;
-        restore.report(output, start.elapsed())
+        ended.map_err(|failure| large.explain(failure))?;
+        restore.report(output, start.elapsed())?;
+        large.verdict()
     }
 }
 

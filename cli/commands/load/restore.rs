@@ -4,21 +4,33 @@
 //! 1. A row counts as there already only if its key has the row's version, value and kind, or has
 //!    had the version and expired. So a repeated load also compares the table with its input.
 //! 2. No object is replaced by a lower version.
-//! 3. All rows before an unreadable row are in the table, and none after it is written.
+//! 3. All rows before an unreadable row are in the table, and none after it is written. A collection
+//!    that still lacks parts there is not.
+//! 4. The key of a large collection keeps its version. Its parts are new, so its elements are compared.
 
 use std::collections::HashSet;
 use std::time::{Duration, SystemTime};
 
+use futures_util::future::join_all;
 use indicatif::ProgressBar;
 use ramkeep_cli_support::coordinators::write_failed;
 use ramkeep_cli_support::output::escaped;
 use ramkeep_cli_support::{ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer};
-use ramkeep_client::{Error, NewObject, Object, RestoredObject, Table};
+use ramkeep_client::{Error, NewObject, NewValue, Object, RestoredObject, Table};
 use ramkeep_wire::ProtocolVersion;
 use serde_json::json;
 
+use super::collections::{Arrival, CollectionRows, PartRows};
 use super::store::{BATCH_BYTES, BATCH_ROWS};
 use super::versioned::VersionedRow;
+use crate::commands::resp::Collections;
+
+/// What has become of a large collection.
+enum RestoredCollection {
+    New,
+    Replacing,
+    Present,
+}
 
 /// A restore into one table, and what it has done so far.
 pub(super) struct Restore<'a> {
@@ -48,9 +60,10 @@ impl<'a> Restore<'a> {
     pub(super) async fn run(
         &mut self,
         rows: impl Iterator<Item = Result<VersionedRow, String>>,
+        large: &mut CollectionRows<'_>,
         bar: &ProgressBar,
     ) -> Result<(), Failure> {
-        let ended = self.write_all(rows, bar).await;
+        let ended = self.write_all(rows, large, bar).await;
         ended.map_err(|failure| failure.because(format_args!("so far {}", self.counts())))
     }
 
@@ -99,24 +112,108 @@ impl<'a> Restore<'a> {
     async fn write_all(
         &mut self,
         rows: impl Iterator<Item = Result<VersionedRow, String>>,
+        large: &mut CollectionRows<'_>,
         bar: &ProgressBar,
     ) -> Result<(), Failure> {
         let (mut batch, mut keys, mut bytes, mut end) = (Vec::new(), HashSet::new(), 0, Ok(()));
         for one in rows.map_while(|row| row.map_err(|why| end = Err(why)).ok()) {
             // The writes of a batch run in any order, so a batch has each key once.
-            if batch.len() == BATCH_ROWS || bytes >= BATCH_BYTES || keys.contains(&one.row.key) {
+            let is_full = batch.len() == BATCH_ROWS || bytes >= BATCH_BYTES || large.is_full();
+            if is_full || keys.contains(&one.row.key) || large.is_ready(&one.row.key) {
                 self.write(&batch).await?;
+                self.write_collections(large).await?;
                 bar.set_message(self.counts());
                 batch.clear();
                 keys.clear();
                 bytes = 0;
+            }
+            if large.take(&one.row)? {
+                continue;
             }
             bytes += one.row.size();
             keys.insert(one.row.key.clone());
             batch.push(one);
         }
         self.write(&batch).await?;
-        end.map_err(Failure::new)
+        self.write_collections(large).await?;
+        end.map_err(Failure::new)?;
+        while large.stop_waiting()? {
+            self.write_collections(large).await?;
+        }
+        let PartRows { rows, bytes } = large.finish().await?;
+        self.restored += rows;
+        self.bytes += bytes;
+        Ok(())
+    }
+
+    /// Counts every ready collection that the table has afterwards, and fails for the first other.
+    async fn write_collections(&mut self, large: &mut CollectionRows<'_>) -> Result<(), Failure> {
+        let collections = large.collections;
+        let restore = async |arrival: Arrival| {
+            let rows = arrival.parts.rows + 1;
+            let bytes = arrival.parts.bytes + arrival.row.size();
+            let outcome = self.write_collection(collections, arrival).await;
+            (rows, bytes, outcome)
+        };
+        let all = join_all(large.arrivals().await?.into_iter().map(restore)).await;
+        let mut first = None;
+        for (rows, bytes, outcome) in all {
+            match outcome {
+                Ok(RestoredCollection::New) => self.restored += rows,
+                Ok(RestoredCollection::Replacing) => {
+                    self.restored += rows;
+                    self.replaced += 1;
+                }
+                Ok(RestoredCollection::Present) => self.present += rows,
+                Err(failure) => {
+                    first = first.or(Some(failure));
+                    continue;
+                }
+            }
+            self.bytes += bytes;
+        }
+        first.map_or(Ok(()), Err)
+    }
+
+    async fn write_collection(
+        &self,
+        collections: &Collections,
+        arrival: Arrival,
+    ) -> Result<RestoredCollection, Failure> {
+        let one = VersionedRow {
+            version: arrival.row.version.expect("only an export has collections"),
+            row: arrival.row,
+        };
+        let key = &one.row.key;
+        let publish = async |value: &[u8]| {
+            let object = restored(&one, NewValue::Bytes(value), SystemTime::now());
+            match self.table.multi_restore(&[(key, object)]).await.remove(0) {
+                Err(Error::Rejected { .. }) => Ok(false),
+                written => written.map(|_| true),
+            }
+        };
+        let write = async {
+            let mut found = self.table.read(key).await?;
+            let version = found.as_ref().map(|found| found.version);
+            if version < Some(one.version) {
+                if collections.load(arrival.collection, publish).await? {
+                    return Ok(Ok(match version {
+                        None => RestoredCollection::New,
+                        Some(_) => RestoredCollection::Replacing,
+                    }));
+                }
+                found = self.table.read(key).await?;
+            } else if let Some(same) = found.clone().filter(|_| version == Some(one.version))
+                && collections.holds(&arrival.collection, same).await?
+            {
+                return Ok(Ok(RestoredCollection::Present));
+            }
+            Ok(conflict(&one, found.as_ref()).map_or(Ok(RestoredCollection::Present), Err))
+        };
+        match write.await {
+            Ok(outcome) => outcome,
+            Err(error) => Err(self.failure(one.row.line, &error).await),
+        }
     }
 
     /// Counts every row of the batch that the table has afterwards, and fails for the first other.
@@ -127,7 +224,9 @@ impl<'a> Restore<'a> {
             Err(error) => return Err(self.failure(batch[0].row.line, &error).await),
         };
         let now = SystemTime::now();
-        let items = batch.iter().map(|one| (&one.row.key, restored(one, now)));
+        let items = batch
+            .iter()
+            .map(|one| (&one.row.key, restored(one, one.row.object().value, now)));
         let results = self.table.multi_restore(&items.collect::<Vec<_>>()).await;
         let (mut rejected, mut failed) = (Vec::new(), None);
         for ((one, result), before) in batch.iter().zip(results).zip(before) {
@@ -180,9 +279,9 @@ pub(super) async fn check_cluster_version(connect: &ConnectArgs) -> Result<(), F
     Ok(())
 }
 
-/// The object of a row. The time that it had left begins `now`.
-fn restored(one: &VersionedRow, now: SystemTime) -> RestoredObject<'_> {
-    let NewObject { value, ttl } = one.row.object();
+/// The object of a row, with this value. The time that it had left begins `now`.
+fn restored<'v>(one: &VersionedRow, value: NewValue<'v>, now: SystemTime) -> RestoredObject<'v> {
+    let ttl = one.row.object().ttl;
     let object = RestoredObject::new(value, one.version);
     // 2^64 milliseconds fit into a `SystemTime`.
     ttl.map_or(object, |ttl| object.expiring_at(now + ttl))

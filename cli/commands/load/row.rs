@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use ramkeep_client::{NewObject, NewValue};
+use bytes::Bytes;
+use ramkeep_client::{NewObject, NewValue, Version};
+use ramkeep_resp::data::{CollectionRoot, KeyType};
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE};
 use serde_json::Value;
 
@@ -20,11 +22,13 @@ const EXPORTED: [&str; 7] = [
 ];
 
 /// A key and value within their limits, and the line on which they begin.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Row {
     pub(super) key: Vec<u8>,
     pub(super) value: Vec<u8>,
     pub(super) line: u64,
+    /// The version in its line, if that is one of an export.
+    pub(super) version: Option<Version>,
     counter: Option<i64>,
     ttl: Option<Duration>,
 }
@@ -44,6 +48,7 @@ impl Row {
                 key,
                 value,
                 line,
+                version: None,
                 counter: None,
                 ttl: None,
             }),
@@ -73,6 +78,7 @@ impl Row {
             ms => Some(ms.as_u64().ok_or("`ttl_ms` must be a whole number")?),
         };
         Ok(Self {
+            version: json["version"].as_u64().map(Version),
             counter,
             ttl: ttl.map(Duration::from_millis),
             ..Self::new(bytes(json, "key")?, value, line)?
@@ -92,6 +98,13 @@ impl Row {
             value: self.counter.map_or(bytes, NewValue::Counter),
             ttl: self.ttl,
         }
+    }
+
+    /// Its value, if that is the root of a collection with parts.
+    pub(super) fn large_collection(&self) -> Option<CollectionRoot> {
+        let is_collection = KeyType::of(&self.value) != KeyType::String;
+        let value = is_collection.then(|| Bytes::copy_from_slice(&self.value))?;
+        CollectionRoot::read_large(&value)
     }
 
     /// Bytes of key and value.

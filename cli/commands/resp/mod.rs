@@ -1,5 +1,7 @@
-//! `ramkeep resp`: the front for Redis clients, its passwords, and the copy of a Redis.
+//! `ramkeep resp`: the front for Redis clients, its passwords, the copy of a Redis, and the check of
+//! collections.
 
+mod check;
 mod copy;
 mod front;
 mod password;
@@ -9,6 +11,8 @@ use ramkeep_cli_support::runtime::block_on;
 use ramkeep_cli_support::{ConnectArgs, Failure, Printer};
 use tokio::task::LocalSet;
 
+use self::check::CheckArgs;
+pub(super) use self::check::{Collections, damage_text, open_collections};
 use self::copy::CopyArgs;
 use self::front::FrontArgs;
 use self::password::PasswordArgs;
@@ -30,6 +34,11 @@ pub(crate) struct RespArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum RespSubcommand {
+    /// Find damaged hashes, lists, sets and sorted sets, as after an accepted loss
+    ///
+    /// It says what each has lost, and changes nothing without --repair. Fronts may go on running.
+    /// Exits with 5 if a collection is damaged and not repaired.
+    Check(CheckArgs),
     /// Copy the keys of a running Redis or Valkey into the cluster
     ///
     /// It only reads there. Each key is copied as it is when its turn comes, so stop the writers first.
@@ -48,6 +57,7 @@ impl RespArgs {
     pub(crate) fn run(&self, output: Printer) -> Result<(), Failure> {
         match &self.action {
             None => block_on(LocalSet::new().run_until(self.front.run(&self.connect, output))),
+            Some(RespSubcommand::Check(args)) => block_on(args.run(output)),
             Some(RespSubcommand::Copy(args)) => block_on(args.run(output)),
             Some(RespSubcommand::Password(args)) => args.run(output),
         }

@@ -1,0 +1,257 @@
+//! Takes the large collections of Redis clients out of an export's rows, and puts each together.
+//!
+//! # Invariants
+//! 1. A collection is ready when its key's row and all parts that it names have come, in any order.
+//! 2. One that is still torn at the end of the input is stored only with `--salvage`.
+//! 3. Of the rows with one key, the last one stays.
+
+use std::collections::{BTreeMap, HashSet};
+use std::io;
+
+use futures_util::future::join_all;
+use ramkeep_cli_support::connect::operation_failed;
+use ramkeep_cli_support::output::escaped;
+use ramkeep_cli_support::{Failure, Printer};
+use ramkeep_resp::core::collections::AssembledCollection;
+use ramkeep_resp::data::{CollectionDamage, CollectionRoot, GatheredParts, part_key, part_of};
+
+use super::row::Row;
+use super::spool::PartSpool;
+use super::store::BATCH_BYTES;
+use crate::commands::resp::{Collections, damage_text};
+
+/// Collections that are stored at the same time.
+const COLLECTIONS_AT_ONCE: usize = 32;
+
+/// Rows of parts, and the bytes of their keys and values.
+#[derive(Clone, Copy, Default)]
+pub(super) struct PartRows {
+    pub(super) rows: usize,
+    pub(super) bytes: usize,
+}
+
+/// A collection that is to be stored.
+pub(super) struct Arrival {
+    /// That of its key.
+    pub(super) row: Row,
+    pub(super) collection: AssembledCollection,
+    pub(super) parts: PartRows,
+}
+
+/// A root with the parts that have come for it.
+struct ReadyRoot {
+    row: Row,
+    root: CollectionRoot,
+    parts: GatheredParts,
+    counted: PartRows,
+}
+
+/// See the module.
+pub(super) struct CollectionRows<'a> {
+    pub(super) collections: &'a Collections,
+    table: &'a str,
+    salvages: bool,
+    output: Printer,
+    spool: PartSpool,
+    /// The rows that no collection has taken yet, by their collection's id.
+    untaken: BTreeMap<u64, PartRows>,
+    /// The ids of all roots.
+    owned: HashSet<u64>,
+    ready: Vec<ReadyRoot>,
+    /// The roots that lack parts, by their keys.
+    waiting: BTreeMap<Vec<u8>, (Row, CollectionRoot)>,
+    /// Torn collections that are not stored.
+    torn: usize,
+}
+
+fn spool_failed(error: &io::Error) -> Failure {
+    Failure::new(format_args!(
+        "cannot keep the parts of collections in {}: {error}; name a directory with room in TMPDIR",
+        std::env::temp_dir().display()
+    ))
+}
+
+impl<'a> CollectionRows<'a> {
+    pub(super) fn new(
+        collections: &'a Collections,
+        table: &'a str,
+        salvages: bool,
+        output: Printer,
+    ) -> Self {
+        Self {
+            collections,
+            table,
+            salvages,
+            output,
+            spool: PartSpool::new(),
+            untaken: BTreeMap::new(),
+            owned: HashSet::new(),
+            ready: Vec::new(),
+            waiting: BTreeMap::new(),
+            torn: 0,
+        }
+    }
+
+    /// Whether a collection with this key is ready. It must be stored before a later row of the key.
+    pub(super) fn is_ready(&self, key: &[u8]) -> bool {
+        self.ready.iter().any(|one| one.row.key == key)
+    }
+
+    /// Whether enough collections are ready.
+    pub(super) fn is_full(&self) -> bool {
+        let bytes: usize = self.ready.iter().map(|one| one.counted.bytes).sum();
+        self.ready.len() >= COLLECTIONS_AT_ONCE || bytes >= BATCH_BYTES
+    }
+
+    /// Returns whether the row belongs to a large collection. The caller stores any other.
+    pub(super) fn take(&mut self, row: &Row) -> Result<bool, Failure> {
+        if row.version.is_none() {
+            return Ok(false);
+        }
+        if let Some((id, number)) = part_of(&row.key) {
+            // `export` writes one collection after the other, so the spool stays small.
+            if self.untaken.is_empty() && self.waiting.is_empty() && !self.spool.has(id) {
+                self.spool = PartSpool::new();
+            }
+            let added = self.spool.add(id, number, &row.value);
+            added.map_err(|error| spool_failed(&error))?;
+            let untaken = self.untaken.entry(id).or_default();
+            untaken.rows += 1;
+            untaken.bytes += row.size();
+            return Ok(true);
+        }
+        self.waiting.remove(&row.key);
+        let Some(root) = row.large_collection() else {
+            return Ok(false);
+        };
+        self.owned.insert(root.id());
+        let mut parts = self.parts_of(&root)?;
+        if parts.lacking(&root).is_empty() {
+            self.make_ready(row.clone(), root, parts);
+        } else {
+            self.waiting.insert(row.key.clone(), (row.clone(), root));
+        }
+        Ok(true)
+    }
+
+    fn parts_of(&mut self, root: &CollectionRoot) -> Result<GatheredParts, Failure> {
+        let spooled = self.spool.parts(root.id());
+        let mut parts = GatheredParts::default();
+        for (number, value) in spooled.map_err(|error| spool_failed(&error))? {
+            if number != 0 {
+                parts.add(number, Some((value, 0)));
+            }
+        }
+        Ok(parts)
+    }
+
+    fn make_ready(&mut self, row: Row, root: CollectionRoot, parts: GatheredParts) {
+        self.ready.push(ReadyRoot {
+            counted: self.untaken.remove(&root.id()).unwrap_or_default(),
+            row,
+            root,
+            parts,
+        });
+    }
+
+    /// At the end of the input: makes some of the waiting collections ready. Returns whether any is.
+    pub(super) fn stop_waiting(&mut self) -> Result<bool, Failure> {
+        while !self.is_full()
+            && let Some((_, (row, root))) = self.waiting.pop_first()
+        {
+            let parts = self.parts_of(&root)?;
+            self.make_ready(row, root, parts);
+        }
+        Ok(!self.ready.is_empty())
+    }
+
+    /// Takes the ready collections that are to be stored, and warns of the torn ones.
+    pub(super) async fn arrivals(&mut self) -> Result<Vec<Arrival>, Failure> {
+        let collections = self.collections;
+        let table = self.table;
+        let assemble = async |one: ReadyRoot| {
+            let key = one.row.key.clone().into();
+            let assembled = collections.assemble(key, one.root, one.parts).await;
+            Ok::<_, Failure>(Arrival {
+                collection: assembled.map_err(|error| operation_failed(table, &error))?,
+                row: one.row,
+                parts: one.counted,
+            })
+        };
+        let mut all = Vec::new();
+        for arrival in join_all(self.ready.drain(..).map(assemble)).await {
+            let arrival = arrival?;
+            let damage = arrival.collection.damage.as_ref();
+            if damage.is_none_or(|damage| self.takes_torn(&arrival.row, damage)) {
+                all.push(arrival);
+            }
+        }
+        Ok(all)
+    }
+
+    fn takes_torn(&mut self, row: &Row, damage: &CollectionDamage) -> bool {
+        let is_stored = self.salvages && damage.kept > 0;
+        let fate = match is_stored {
+            true => "what is readable is stored",
+            false => "is not stored",
+        };
+        let message = format!(
+            "line {}: the collection of key {} is torn, and {fate}: {}",
+            row.line,
+            escaped(&row.key),
+            damage_text(damage)
+        );
+        self.output.warn("torn", &message);
+        self.torn += usize::from(!self.salvages);
+        is_stored
+    }
+
+    /// Stores the parts whose key the input lacks. Returns the rows that no collection has counted.
+    pub(super) async fn finish(&mut self) -> Result<PartRows, Failure> {
+        let mut all = PartRows::default();
+        let mut strays = 0;
+        for (id, untaken) in std::mem::take(&mut self.untaken) {
+            all.rows += untaken.rows;
+            all.bytes += untaken.bytes;
+            if self.owned.contains(&id) {
+                continue;
+            }
+            strays += untaken.rows;
+            let parts = self.spool.parts(id).map_err(|error| spool_failed(&error))?;
+            let keyed = |(number, value)| (part_key(id, number), value);
+            let parts = Vec::from_iter(parts.into_iter().map(keyed));
+            let kept = self.collections.keep_parts(&parts).await;
+            kept.map_err(|error| operation_failed(self.table, &error))?;
+        }
+        if strays > 0 {
+            let message = format!(
+                "{strays} rows are parts of collections whose keys the input lacks: it is a piece \
+                 of an export, or the keys were removed"
+            );
+            self.output.warn("parts_without_key", &message);
+        }
+        Ok(all)
+    }
+
+    /// Adds to the failure of a load that collections before its line are not stored.
+    pub(super) fn explain(&self, failure: Failure) -> Failure {
+        match self.waiting.len() + self.ready.len() + self.torn {
+            0 => failure,
+            count => failure.because(format_args!(
+                "but {count} of the collections are not stored"
+            )),
+        }
+    }
+
+    /// Fails if a torn collection was left out.
+    pub(super) fn verdict(&self) -> Result<(), Failure> {
+        match self.torn {
+            0 => Ok(()),
+            torn => Err(Failure::new(format_args!(
+                "the input has {torn} of its collections torn, and their keys stay as they were; \
+                 all else is stored; export the table again, with `ramkeep export` and not with \
+                 `scan`, or give --salvage to store what is readable"
+            ))),
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Keeps the parts of an export's collections until their roots come. A scan has them in any order, so they
+//! may be most of the input, and go to a temporary file.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read, Seek, SeekFrom, Write};
+
+use bytes::Bytes;
+use tempfile::SpooledTempFile;
+
+/// Bytes of parts that stay in memory.
+const IN_MEMORY: usize = 64 << 20;
+
+struct SpooledPart {
+    number: u32,
+    offset: u64,
+    length: usize,
+}
+
+/// See the module.
+pub(super) struct PartSpool {
+    file: SpooledTempFile,
+    /// By the id of their collection.
+    parts: BTreeMap<u64, Vec<SpooledPart>>,
+}
+
+impl PartSpool {
+    pub(super) fn new() -> Self {
+        Self {
+            file: SpooledTempFile::new(IN_MEMORY),
+            parts: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn add(&mut self, id: u64, number: u32, value: &[u8]) -> io::Result<()> {
+        let part = SpooledPart {
+            number,
+            offset: self.file.seek(SeekFrom::End(0))?,
+            length: value.len(),
+        };
+        self.file.write_all(value)?;
+        self.parts.entry(id).or_default().push(part);
+        Ok(())
+    }
+
+    pub(super) fn has(&self, id: u64) -> bool {
+        self.parts.contains_key(&id)
+    }
+
+    /// The numbers and values of a collection's parts, in the order in which they came.
+    pub(super) fn parts(&mut self, id: u64) -> io::Result<Vec<(u32, Bytes)>> {
+        let mut all = Vec::new();
+        for part in self.parts.get(&id).into_iter().flatten() {
+            let mut value = vec![0; part.length];
+            self.file.seek(SeekFrom::Start(part.offset))?;
+            self.file.read_exact(&mut value)?;
+            all.push((part.number, value.into()));
+        }
+        Ok(all)
+    }
+}

@@ -1,0 +1,176 @@
+//! `ramkeep resp check`: finds damaged collections, and keeps what is readable of them.
+
+use std::io;
+
+use clap::Args;
+use ramkeep_cli_support::coordinators::write_failed;
+use ramkeep_cli_support::output::{escaped, put_bytes};
+use ramkeep_cli_support::{ConnectArgs, Failure, Printer};
+use ramkeep_client::{Client, Error};
+use ramkeep_resp::core::collections::{
+    CheckFailure, CollectionFinding, CollectionState, TableCollections, database_tables,
+};
+use ramkeep_resp::data::CollectionDamage;
+use ramkeep_resp::shell::{ClientHost, Front, FrontSettings};
+use serde_json::{Map, Value, json};
+
+/// The gaps of a list that a text names.
+const GAPS_SHOWN: usize = 8;
+
+/// The collections of a table of the cluster.
+pub(crate) type Collections = TableCollections<ClientHost>;
+
+/// Arguments of `resp check`.
+#[derive(Clone, Debug, Args)]
+pub(super) struct CheckArgs {
+    /// Replace each damaged collection by what is readable of it
+    #[arg(long)]
+    repair: bool,
+    /// Check only this table; may be repeated [default: db0 to db15]
+    #[arg(long, value_name = "NAME", env = "RAMKEEP_CHECK_TABLE")]
+    table: Vec<String>,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+#[derive(Default)]
+struct CheckTotals {
+    collections: u64,
+    damaged: u64,
+    repaired: u64,
+    lost: u64,
+}
+
+/// Opens a table for the work on its collections.
+pub(crate) async fn open_collections(client: &Client, table: &str) -> Result<Collections, Error> {
+    let front = Front::new(client.clone(), FrontSettings::default());
+    TableCollections::open(&front.core.host, table).await
+}
+
+/// Says what is left of a collection.
+pub(crate) fn damage_text(damage: &CollectionDamage) -> String {
+    let mut text = format!(
+        "it had {} elements; {} are readable, and {} are gone",
+        damage.elements,
+        damage.kept,
+        damage.lost()
+    );
+    if damage.uncertain > 0 {
+        text += &format!("; {} may be of another time", damage.uncertain);
+    }
+    if !damage.gaps.is_empty() {
+        let shown = damage.gaps.iter().take(GAPS_SHOWN);
+        let gaps = Vec::from_iter(shown.map(|gap| format!("{} to {}", gap.start, gap.end - 1)));
+        text += &format!("; the damage is at the indexes {}", gaps.join(", "));
+    }
+    if damage.gaps.len() > GAPS_SHOWN {
+        text += &format!(" and in {} more places", damage.gaps.len() - GAPS_SHOWN);
+    }
+    text
+}
+
+impl CheckArgs {
+    pub(super) async fn run(&self, output: Printer) -> Result<(), Failure> {
+        let client = self.connect.client().await?;
+        let names = match self.table.is_empty() {
+            true => database_tables().collect(),
+            false => self.table.clone(),
+        };
+        let mut totals = CheckTotals::default();
+        for name in &names {
+            let collections = match open_collections(&client, name).await {
+                Err(Error::TableNotFound) if self.table.is_empty() => continue,
+                opened => self.connect.explain(name, opened).await?,
+            };
+            let mut printed = Ok(());
+            let mut tell = |finding: CollectionFinding| {
+                totals.count(&finding.state);
+                if printed.is_ok() {
+                    printed = print(output, name, &finding);
+                }
+            };
+            match collections.check(self.repair, &mut tell).await {
+                Ok(count) => totals.collections += count,
+                Err(failure) => return Err(self.failure(name, failure).await),
+            }
+            printed?;
+        }
+        totals.print(output)?;
+        let advice = match self.repair {
+            true => "remove the keys that are unreadable, and run this again for the others",
+            false => "`ramkeep resp check --repair` keeps what is readable",
+        };
+        match totals.damaged - totals.repaired {
+            0 => Ok(()),
+            left => Err(Failure::new(format_args!(
+                "damage remains in {left} of the collections; {advice}"
+            ))),
+        }
+    }
+
+    async fn failure(&self, table: &str, stopped: CheckFailure) -> Failure {
+        let failure = write_failed(&self.connect, table, &stopped.error).await;
+        match stopped.key {
+            Some(key) => failure.within(format_args!("key {} of {table}", escaped(&key))),
+            None => failure,
+        }
+        .because("the check is not complete, and can be repeated")
+    }
+}
+
+impl CheckTotals {
+    fn count(&mut self, state: &CollectionState) {
+        self.damaged += u64::from(*state != CollectionState::Gone);
+        self.repaired += u64::from(matches!(state, CollectionState::Repaired(..)));
+        if let CollectionState::Damaged(_, damage) | CollectionState::Repaired(_, damage) = state {
+            self.lost += damage.lost();
+        }
+    }
+
+    fn print(&self, output: Printer) -> io::Result<()> {
+        let text = format!(
+            "{} collections: {} damaged, {} repaired; {} elements are gone",
+            self.collections, self.damaged, self.repaired, self.lost
+        );
+        let json = json!({
+            "collections": self.collections,
+            "damaged": self.damaged,
+            "repaired": self.repaired,
+            "lost": self.lost,
+        });
+        output.line(text, &json)
+    }
+}
+
+fn print(output: Printer, table: &str, finding: &CollectionFinding) -> io::Result<()> {
+    let (state, kind, damage) = match &finding.state {
+        CollectionState::Damaged(kind, damage) => ("damaged", Some(kind), Some(damage)),
+        CollectionState::Repaired(kind, damage) => ("repaired", Some(kind), Some(damage)),
+        CollectionState::Unreadable(kind) => ("unreadable", Some(kind), None),
+        CollectionState::Gone => ("gone", None, None),
+    };
+    let mut fields = Map::new();
+    fields.insert("table".to_owned(), table.into());
+    put_bytes(&mut fields, "key", &finding.key);
+    let mut json = Value::Object(fields);
+    json["state"] = state.into();
+    if let Some(kind) = kind {
+        json["type"] = kind.name().into();
+    }
+    if let Some(damage) = damage {
+        json["elements"] = damage.elements.into();
+        json["kept"] = damage.kept.into();
+        json["uncertain"] = damage.uncertain.into();
+        json["lost"] = damage.lost().into();
+        let gaps = damage.gaps.iter();
+        json["gaps"] = gaps.map(|gap| json!([gap.start, gap.end - 1])).collect();
+    }
+    let what = match (kind, damage) {
+        (Some(kind), Some(damage)) => {
+            format!("the {} is {state}: {}", kind.name(), damage_text(damage))
+        }
+        (Some(_), None) => "its value is unreadable, or of a later release".to_owned(),
+        (None, _) => "parts are left of a collection that was removed or lost".to_owned(),
+    };
+    output.line(format!("{table} {}: {what}", escaped(&finding.key)), &json)
+}
