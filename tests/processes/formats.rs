@@ -423,3 +423,33 @@ fn no_error_or_warning_is_longer_than_a_screen() {
         check(Done(warned.output().unwrap()), "is ignored");
     }
 }
+
+#[test]
+fn no_number_is_misread_or_rewritten_by_a_load_and_an_export() {
+    let loader = Loader::start();
+    let mut random = fastrand::Rng::with_seed(1);
+    let floats = (0..300).map(|_| json!(random.f64() * 1e3).to_string());
+    let integers = [i64::MIN.to_string(), u64::MAX.to_string()];
+    let rest = "[123456789012345678901234567890,0.10000000000000000000001,1.50,1E3,-0]";
+    let row = |id: String| (id.clone(), format!(r#"{{"id":{id},"rest":{rest}}}"#));
+    let rows = BTreeMap::from_iter(floats.chain(integers).map(row));
+    let values = Vec::from_iter(rows.values().cloned());
+    let (_, stored) = loader.load("a.jsonl --key id", values.join("\n").as_bytes());
+    assert_eq!(stored, rows);
+    let array = format!("[\n{}\n]", values.join(",\n"));
+    assert_eq!(loader.load("a.json --key id", array.as_bytes()).1, rows);
+    let exported = loader.cluster.run(&["export", "0"]).stdout();
+    assert_eq!(loader.load("export.jsonl", exported.as_bytes()).1, rows);
+
+    let cluster = &loader.cluster;
+    cluster.json(&["table", "create", "counters"]);
+    let counters = [i64::MIN, -(1 << 53), (1 << 53) + 1, i64::MAX].map(|one| one.to_string());
+    for (key, counter) in ["a", "b", "c", "d"].into_iter().zip(&counters) {
+        cluster.json(&["incr", "counters", key, counter]);
+    }
+    let exported = cluster.run(&["export", "counters"]).stdout();
+    let load = ["load", "-", "--table", "copy", "--json"];
+    cluster.run_with(&load, exported.as_bytes()).json();
+    let copied = ["a", "b", "c", "d"].map(|key| cluster.run(&["get", "copy", key]).stdout());
+    assert_eq!(copied, counters);
+}

@@ -11,6 +11,7 @@ mod commands;
 mod connections;
 mod copying;
 mod differential;
+mod exports;
 mod generator;
 // These tests need only a part of the harness.
 #[allow(dead_code)]

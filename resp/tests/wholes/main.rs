@@ -1,0 +1,20 @@
+//! Exports, loads and repairs of large collections, with writers, collectors and deaths between any two of
+//! their round trips.
+
+// A test fails by panicking, in its helpers too.
+#![allow(clippy::unwrap_used)]
+
+mod checking;
+mod host;
+mod loading;
+mod stage;
+
+use ramkeep_resp::mutants;
+
+planted::caught! {
+    mutants::GATHER_IGNORES_STAMPS => loading::a_torn_export_is_named_and_can_be_salvaged,
+    mutants::DAMAGE_UNCHECKED => loading::an_export_beside_steady_writes_has_a_state_that_there_was,
+    mutants::STORE_WITHOUT_LEASE => loading::a_load_that_has_stood_still_gives_up,
+    mutants::COLLECT_UNSYNCED => loading::no_power_failure_brings_back_a_key_without_its_parts,
+    mutants::REPAIR_OVERWRITES => checking::a_repair_beside_writers_keeps_each_answered_write,
+}
