@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 
-use ramkeep_client::BlockingClient;
+use ramkeep_client::blocking::BlockingClient;
 use ramkeep_resp::data::{CollectionRoot, part_key};
 use serde_json::{Value, json};
 
