@@ -282,6 +282,7 @@ impl FrontHost for MapHost {
 
     async fn transact<T, E: From<Error>>(
         &self,
+        _: Option<Duration>,
         body: impl AsyncFnOnce(&mut MapTransaction) -> Result<T, E> + Clone,
     ) -> Result<T, E> {
         let mut conflicts = 0;

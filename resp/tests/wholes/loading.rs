@@ -159,6 +159,18 @@ fn a_slow_load_renews_its_lease() {
 }
 
 #[test]
+fn each_part_of_a_load_is_on_the_disks_whatever_their_number_and_size() {
+    for elements in 2..7 {
+        let stage = Stage::with(&format!("RPUSH {}", "x".repeat(300_000)), elements);
+        let lines = stage.objects();
+        run(stage.load(&lines)).unwrap();
+        let unsynced = stage.cluster.on_disks.borrow();
+        assert!(unsynced.keys().all(|(_, key)| part_of(key).is_none()));
+        assert_eq!(stage.objects().len(), lines.len());
+    }
+}
+
+#[test]
 fn a_load_without_room_leaves_the_table_as_it_was() {
     let stage = Stage::with("RPUSH #", 1_300);
     let before = stage.objects();

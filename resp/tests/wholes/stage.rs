@@ -8,7 +8,7 @@ use ramkeep_client::{Error, Object};
 use ramkeep_resp::core::collections::{
     AssembledCollection, CollectionFinding, CollectionState, ExportedKey, TableCollections,
 };
-use ramkeep_resp::core::{AtomicJob, FrontCore, Step, User};
+use ramkeep_resp::core::{AtomicJob, FrontCore, FrontLimits, Step, User};
 use ramkeep_resp::data::{CollectionRoot, GatheredParts, part_of};
 use ramkeep_resp::protocol::Reply;
 
@@ -46,7 +46,7 @@ impl Stage {
     pub(crate) fn with(add: &str, elements: usize) -> Self {
         let cluster = Rc::new(MapCluster::default());
         cluster.table("db0");
-        let front = FrontCore::new(MapHost::new(&cluster));
+        let front = FrontCore::new(MapHost::new(&cluster), FrontLimits::default());
         front.begin_collecting();
         let stage = Self {
             collections: run(TableCollections::open(&front.host, "db0")).unwrap(),
@@ -72,7 +72,10 @@ impl Stage {
 
     /// Asks a front that has no cache.
     pub(crate) fn ask_anew(&self, command: &str) -> Reply {
-        ask(&FrontCore::new(MapHost::new(&self.cluster)), command)
+        ask(
+            &FrontCore::new(MapHost::new(&self.cluster), FrontLimits::default()),
+            command,
+        )
     }
 
     /// The texts of an array, by a front without a cache.

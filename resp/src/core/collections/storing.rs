@@ -8,14 +8,15 @@
 //! 1. The key gets the collection only while the lease has held without a break (SAFETY 78).
 //! 2. Parts are written in commits of several keys, which no power failure takes back. So no root
 //!    outlives its parts.
-//! 3. Each of those commits has part 0, so no part is without it.
+//! 3. The first commit has part 0, by which a collector finds the others. No part is written twice,
+//!    because a table with overwritten objects may refuse the versions that a load keeps.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use ramkeep_client::{Error, NewObject, NewValue, Operation, Reject};
 use ramkeep_wire::Micros;
-use ramkeep_wire::limits::{MAX_KEY, MAX_TRANSACTION_BYTES, MAX_VALUE};
+use ramkeep_wire::limits::{MAX_TRANSACTION_BYTES, MAX_VALUE};
 
 use super::{RegistryEntry, TableCollections, unless_denied};
 use crate::core::collector::{FOREIGN_LASTS, GRACE, collect, mark, remove_parts};
@@ -30,7 +31,7 @@ const COMMIT_PARTS: usize = 128;
 /// A commit takes no further part once it has so many bytes.
 const COMMIT_BYTES: usize = 256 << 10;
 
-const _: () = assert!(COMMIT_BYTES + 2 * MAX_VALUE + MAX_KEY < MAX_TRANSACTION_BYTES);
+const _: () = assert!(COMMIT_BYTES + 3 * MAX_VALUE < MAX_TRANSACTION_BYTES);
 
 /// Parts that no key has yet.
 struct Staged<H: FrontHost> {
@@ -47,7 +48,7 @@ fn lasting(value: &[u8]) -> NewObject<'_> {
     }
 }
 
-/// How many of these parts the next commit takes.
+/// How many of these parts the next commit takes. It takes several, and leaves several or none.
 fn commit_length(parts: &[(Bytes, Bytes)]) -> usize {
     let mut bytes = 0;
     let has_room = |(_, value): &&(Bytes, Bytes)| {
@@ -55,7 +56,11 @@ fn commit_length(parts: &[(Bytes, Bytes)]) -> usize {
         bytes += value.len();
         !is_full
     };
-    parts.iter().take(COMMIT_PARTS).take_while(has_room).count()
+    let fitting = parts.iter().take(COMMIT_PARTS).take_while(has_room).count();
+    match fitting.max(2) {
+        length if length + 2 > parts.len() => parts.len(),
+        length => length,
+    }
 }
 
 /// Whether a write that has failed so has certainly changed nothing.
@@ -76,7 +81,7 @@ impl<H: FrontHost> TableCollections<H> {
         contents: CollectionContents,
         publish: impl AsyncFnOnce(&[u8]) -> Result<bool, Error>,
     ) -> Result<bool, Error> {
-        let built = contents.build(self.host.node_bytes(), self.seed()?);
+        let mut built = contents.build(self.host.node_bytes(), self.seed()?);
         if built.parts.is_empty() {
             return publish(&built.root.value()).await;
         }
@@ -85,6 +90,8 @@ impl<H: FrontHost> TableCollections<H> {
             entry: self.entry(built.root.id()).await?,
             renewed: self.host.now(),
         };
+        let first = staged.registration.value().into();
+        built.parts.insert(0, (part_key(built.root.id(), 0), first));
         if let Err(error) = self.write_parts(&mut staged, &built.parts).await {
             self.discard(&staged).await;
             return Err(error);
@@ -110,14 +117,11 @@ impl<H: FrontHost> TableCollections<H> {
         staged: &mut Staged<H>,
         mut parts: &[(Bytes, Bytes)],
     ) -> Result<(), Error> {
-        let first_key = part_key(staged.registration.id, 0);
-        let first = staged.registration.value();
         self.renew(staged).await?;
         while !parts.is_empty() {
             let some;
             (some, parts) = parts.split_at(commit_length(parts));
             let write = async |transaction: &mut H::Transaction| {
-                transaction.put(&self.table.handle, &first_key, Some(lasting(&first)));
                 for (key, value) in some {
                     transaction.put(&self.table.handle, key, Some(lasting(value)));
                 }
