@@ -43,6 +43,7 @@ const HEALTHY: &str = "
     find: t f x
     index drop: t f
     export: t exported.jsonl
+    resp check: --table t --repair
     completions: bash
     man-pages: man
     snapshot create: snapshots --name n
