@@ -1,5 +1,7 @@
 //! Recoveries in the state: plans, tries and new owners.
 
+use ramkeep_coordinator::limits::LOSSES_KEPT;
+
 use super::*;
 
 /// A master that crashed with the only tablet of a table, and two others.
@@ -218,6 +220,27 @@ fn a_loss_is_accepted_only_of_a_log_that_is_waited_for_and_with_servers_that_are
     decide(&mut state, &accept(dead, &[c], &[4, 5], false));
     let lost = state.losses().of(dead).unwrap();
     assert_eq!(lost.segments, [SegmentId(4), SegmentId(5)]);
+}
+
+#[test]
+fn the_oldest_losses_are_forgotten_unless_a_tablet_waits() {
+    let (mut state, waited_for, others, _) = crashed();
+    decide(&mut state, &accept(waited_for, &[], &[], true));
+    others.into_iter().for_each(|one| crash(&mut state, one));
+    let mut masters = Vec::new();
+    let of_masters = (10_u8..).filter(|nonce| !nonce.is_multiple_of(5));
+    for nonce in of_masters.take(LOSSES_KEPT + 8) {
+        let master = up(&mut state, nonce);
+        let name = nonce.to_string();
+        made(&mut state, &name);
+        crash(&mut state, master);
+        decide(&mut state, &accept(master, &[], &[], true));
+        decide(&mut state, &Command::Fenced { server: master });
+        decide(&mut state, &drop_once(&name, None));
+        masters.push(master);
+    }
+    let kept = Vec::from_iter(state.losses().iter().map(|one| one.master));
+    assert_eq!(kept, [&[waited_for], &masters[9..]].concat());
 }
 
 #[test]

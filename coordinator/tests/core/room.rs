@@ -150,6 +150,45 @@ fn what_would_be_lacking_should_the_fullest_die_is_said_before() {
 }
 
 #[test]
+fn a_master_that_still_joins_is_no_room_for_a_recovery() {
+    let (mut world, [m, b, c, d], _) = cast();
+    world.server(m).live = 300 << 20;
+    for recovery_master in [b, c, d] {
+        world.server(recovery_master).free = 90 << 20;
+    }
+    let new = world.serve_joining(5);
+    world.server(new).free = 1 << 30;
+    world.run(300);
+    let shortages = world.status().shortages;
+    assert!(
+        shortages[0].text.contains("room for 270 MiB"),
+        "{shortages:?}"
+    );
+    world.server(new).joins = false;
+    world.run(300);
+    assert_eq!(world.status().shortages, []);
+}
+
+#[test]
+fn frames_of_its_own_backup_are_none_for_the_only_master_with_memory() {
+    let (mut world, [m, b, c, d], _) = cast();
+    world.server(m).live = 100 << 20;
+    world.server(b).free = 1 << 30;
+    world.server(c).free = 0;
+    world.server(d).free = 0;
+    world.server(d).frames = 8;
+    world.run(300);
+    let shortages = world.status().shortages;
+    let mut of_m = shortages
+        .iter()
+        .filter(|one| one.server == m && !one.is_now);
+    assert!(
+        of_m.any(|one| one.text.contains("too few on their backups")),
+        "{shortages:?}"
+    );
+}
+
+#[test]
 fn what_a_drop_leaves_is_tried_whatever_its_master_had() {
     let (mut world, [m, ..], _) = cast();
     let kept = world.make_table("kept");
