@@ -354,10 +354,22 @@ const OF_DOMAINS: &[(Mutant, &str)] = &[
         master::NEVER_SPREAD,
         "safety_56_copies_spread_to_a_domain_that_comes_late",
     ),
+    (
+        master::COUNT_COPIES_AS_DOMAINS,
+        "safety_76_a_domain_without_frames_is_not_promised",
+    ),
+    (
+        coordinator::DRAINING_IS_ROOM,
+        "safety_76_a_drained_server_is_no_room_for_a_recovery",
+    ),
 ];
 
 /// Faults of moves, each with its scenario.
 const OF_MOVES: &[(Mutant, &str)] = &[
+    (
+        coordinator::SLACK_NEVER_WIDENS,
+        "balance_comes_to_rest_with_large_objects",
+    ),
     (
         master::MOVE_MISSES_REMOVALS,
         "safety_57_changes_follow_the_walk",

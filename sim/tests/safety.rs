@@ -161,4 +161,12 @@ scenarios! {
     balance_follows_joins_and_drains_and_keeps_the_map_small,
     balance_moves_hot_keys_and_says_when_it_cannot,
     balance_gives_a_new_backup_its_share_with_k_copies_throughout,
+    balance_comes_to_rest_with_large_objects,
+    safety_76_a_domain_without_frames_is_not_promised,
+    safety_76_a_crashed_backup_is_no_copy,
+    safety_76_a_drained_server_is_no_room_for_a_recovery,
+    safety_76_drawn_clusters_survive_the_promised_losses,
+    safety_76_drawn_clusters_recover_in_the_promised_room,
+    drain_says_that_it_lacks_backups,
+    drain_says_that_it_lacks_frames,
 }

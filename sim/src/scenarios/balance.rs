@@ -10,7 +10,7 @@ use crate::inspect;
 use crate::trace::Lines;
 
 impl ScenarioStage {
-    fn moves(&mut self) -> Result<MovesReport, String> {
+    pub(super) fn moves(&mut self) -> Result<MovesReport, String> {
         match self.ask(Request::Moves)? {
             Answer::Moves(report) => Ok(report),
             other => Err(format!("expected the moves, got {other:?}")),
@@ -68,6 +68,27 @@ pub(super) fn balance_follows_joins_and_drains_and_keeps_the_map_small(lines: Li
     ensure(stage.status()?.recovered.is_empty(), "nothing is recovered")?;
     (0..270).try_for_each(|key| stage.reads(&format!("k{key}"), &"x".repeat(800)))?;
     stage.close()
+}
+
+pub(super) fn balance_comes_to_rest_with_large_objects(lines: Lines) -> Played {
+    // Two objects fill a segment, as those of 1 MB do. Each prefix gives them other hashes.
+    let value = "x".repeat(3_800);
+    for prefix in 0..4 {
+        let keys = Vec::from_iter((0..60).map(|key| format!("{prefix}-{key}")));
+        let mut stage = ScenarioStage::balancing(3, lines)?;
+        let mut masters = vec![stage.master, stage.add_master()?, stage.add_master()?];
+        keys.iter().try_for_each(|key| stage.write(key, &value))?;
+        masters.extend([stage.add_master()?, stage.add_master()?]);
+        stage.settle()?;
+        let each = Vec::from_iter(masters.iter().map(|one| stage.objects(*one)));
+        ensure(
+            each.iter().all(|one| one.abs_diff(12) <= 5),
+            &format!("they have {each:?}"),
+        )?;
+        keys.iter().try_for_each(|key| stage.reads(key, &value))?;
+        stage.close()?;
+    }
+    Ok(())
 }
 
 pub(super) fn balance_moves_hot_keys_and_says_when_it_cannot(lines: Lines) -> Played {

@@ -12,6 +12,7 @@ mod leases;
 mod lies;
 mod moves;
 mod power;
+mod promises;
 mod recovery;
 mod refusals;
 mod replication;
@@ -185,6 +186,14 @@ pub const ALL: &[Scenario] = scenarios![
     balance::balance_follows_joins_and_drains_and_keeps_the_map_small,
     balance::balance_moves_hot_keys_and_says_when_it_cannot,
     balance::balance_gives_a_new_backup_its_share_with_k_copies_throughout,
+    balance::balance_comes_to_rest_with_large_objects,
+    promises::safety_76_a_domain_without_frames_is_not_promised,
+    promises::safety_76_a_crashed_backup_is_no_copy,
+    promises::safety_76_a_drained_server_is_no_room_for_a_recovery,
+    promises::safety_76_drawn_clusters_survive_the_promised_losses,
+    promises::safety_76_drawn_clusters_recover_in_the_promised_room,
+    promises::drain_says_that_it_lacks_backups,
+    promises::drain_says_that_it_lacks_frames,
 ];
 
 impl Scenario {

@@ -87,7 +87,7 @@ impl ScenarioStage {
         leader.map_or_else(Vec::new, |leader| leader.core().power_losses())
     }
 
-    fn is_served_by_the_living(&self) -> bool {
+    pub(in crate::scenarios) fn is_served_by_the_living(&self) -> bool {
         let lives = |owner| (self.world.server_machines()).any(|m| self.server_of(m) == owner);
         self.is_served() && self.tablets(|tablet| lives(tablet.owner))
     }

@@ -2,6 +2,7 @@
 
 mod after;
 mod disks;
+mod layout;
 mod moves;
 
 use std::collections::BTreeSet;
@@ -13,6 +14,7 @@ use ramkeep_wire::coordinator::{Roles, Settings};
 use ramkeep_wire::{LogPosition, Micros, ProtocolVersion, SegmentId, ServerId, TableId};
 
 pub(super) use self::disks::disk;
+pub(super) use self::layout::ServerPlan;
 use super::Played;
 use crate::check::check_history;
 use crate::check::log_end::MasterRecord;
