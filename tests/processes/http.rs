@@ -380,8 +380,23 @@ fn only_a_certificate_that_is_not_blocked_scrapes_an_encrypting_process() {
         .unwrap()
         .replace("/etc/prometheus/ramkeep", &at("scraper"));
     let job = job.replace("10.77.0.1:7180, 10.77.0.1:7190", &shown.http);
+    cert("resp front1 --hosts db.example.com");
+    let mut front = ramkeep();
+    front.args([
+        "resp",
+        "--json",
+        "--encrypt",
+        "--certificate",
+        &at("front1"),
+    ]);
+    front.args(["--listen=127.0.0.1:0", "--http=127.0.0.1:0"]);
+    let front = Supervised::start(front.args(["--coordinators", &shown.address])).unwrap();
+    let announced: Value = front.line().unwrap().parse().unwrap();
+    let job = job.replace("10.77.0.5:7170", announced["http"].as_str().unwrap());
     let prometheus = Prometheus::start(folder.path(), &job);
-    prometheus.await_value("ramkeep_cluster_version", 13);
+    let newest = ramkeep_wire::ProtocolVersion::NEWEST.0;
+    prometheus.await_value("ramkeep_cluster_version", newest.into());
+    prometheus.await_value("ramkeep_resp_connections", 0);
     let operator = [
         format!("--coordinators={}", shown.address),
         format!("--certificate={}", at("bob")),
@@ -398,7 +413,7 @@ fn only_a_certificate_that_is_not_blocked_scrapes_an_encrypting_process() {
         .code(),
         0
     );
-    prometheus.await_value("up", 0);
+    prometheus.await_value("up{job=\"ramkeep\"}", 0);
 }
 
 #[test]
