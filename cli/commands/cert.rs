@@ -158,6 +158,13 @@ impl MakeArgs {
                 "role": role, "name": name, "certificate": directory, "days": days, "renewed": renewed,
             });
             output.line(text, &json)?;
+            if !issuer.hosts.is_empty() && issuer.needs_ed25519(name, &directory)? {
+                let why = format!(
+                    "the key of {name} or of its authority is Ed25519, which some Redis clients \
+                     lack; a new --out gets a P-256 key, and so does a new authority"
+                );
+                output.warn("ed25519", &why);
+            }
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use ramkeep_cli_support::Failure;
+use ramkeep_rpc::text::decode;
 use toml::{Table, Value};
 
 /// The file's values by dotted name: `port`, `up.port`, `table.create.deadline`.
@@ -83,24 +84,6 @@ impl ConfigFile {
         }
         Ok(())
     }
-}
-
-/// UTF-8 or UTF-16 as text with LF at the ends of lines. Other bytes become U+FFFD.
-fn decode(bytes: &[u8]) -> String {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let (pairs, odd) = bytes.as_chunks();
-        let units = pairs.iter().copied().map(unit);
-        let units: Vec<_> = units.chain(odd.iter().map(|_| 0xfffd)).collect();
-        String::from_utf16_lossy(&units)
-    };
-    // TOML begins with ASCII and has no zero byte, so UTF-16 shows without a byte order mark too.
-    let text = match bytes {
-        [0xff, 0xfe, ..] | [1..=255, 0, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=255, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    };
-    let text = text.trim_start_matches('\u{feff}');
-    text.replace("\r\n", "\n").replace('\r', "\n")
 }
 
 /// Names what is hard to see in a line that is not TOML.

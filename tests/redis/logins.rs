@@ -1,8 +1,9 @@
 //! Who gets in: TLS, certificates, passwords and rights.
 
-use std::io::BufReader;
+use std::io::{BufReader, Write};
 use std::net::TcpStream;
 use std::path::Path;
+use std::process::Stdio;
 use std::sync::Arc;
 
 use rustls::pki_types::pem::PemObject;
@@ -11,6 +12,9 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use crate::harness::{Apart, Cluster, await_that, run};
 use crate::support::{Connection, connect, dial, front};
+
+/// The identifier of that algorithm in DER.
+const ED25519: &[u8] = &[6, 3, 0x2b, 0x65, 0x70];
 
 /// A cluster, and a front that demands TLS of everybody.
 struct Guarded {
@@ -274,4 +278,95 @@ fn a_redis_client_has_its_rights_on_a_table_that_has_replaced_its_database() {
     cluster.json(&["table", "create", "db0"]);
     cluster.json(&["grant", "read", "--user", "ada", "--table", "db0"]);
     await_that("the new right has begun", || ada.ask("GET a") == "nil");
+}
+
+/// Writes a file again as Windows does, with a comment in front or without.
+fn save_as_on_windows(file: &Path, comment: &str, as_utf16: bool) {
+    let text = std::fs::read_to_string(file).unwrap();
+    let text = format!("\u{feff}{comment}{text}").replace('\n', "\r\n");
+    let bytes = match as_utf16 {
+        true => text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        false => text.into_bytes(),
+    };
+    std::fs::write(file, bytes).unwrap();
+}
+
+#[test]
+fn passwords_and_certificates_may_be_saved_on_windows_and_comments_stay() {
+    let guarded = Guarded::start();
+    let folder = guarded.directory.path();
+    let file = at(folder, "passwords");
+    let bob = std::fs::read_to_string(&file).unwrap();
+    let bob = format!("{} # billing\n", bob.trim_end());
+    std::fs::write(&file, &bob).unwrap();
+    save_as_on_windows(file.as_ref(), "# Who may log in\n\n", true);
+    let set = ["resp", "password", "eve", "--passwords", &file, "--json"];
+    let secret = "\u{feff}gëheim und lang\r\n".encode_utf16();
+    let secret = Vec::from_iter(secret.flat_map(u16::to_le_bytes));
+    guarded.cluster.run_with(&set, &secret).json();
+    let text = std::fs::read_to_string(&file).unwrap();
+    let kept = format!("# Who may log in\n\n{bob}eve:");
+    assert!(text.starts_with(&kept), "{text}");
+    let mut client = guarded.connect(None);
+    await_that("eve logs in", || {
+        client.call(&["AUTH", "eve", "gëheim und lang"]).1 == "OK"
+    });
+    assert_eq!(client.call(&["AUTH", "bob", "open sesame"]).1, "OK");
+
+    let ada = at(folder, "ada");
+    for (name, as_utf16) in [
+        ("ada/key.pem", false),
+        ("ada/certificate.pem", true),
+        ("ada/authority.pem", false),
+        ("authority/clients.pem", false),
+        ("authority/clients-key.pem", true),
+    ] {
+        save_as_on_windows(&folder.join(name), "", as_utf16);
+    }
+    let list = ["table", "list", "--encrypt", "--certificate", &ada];
+    guarded.cluster.json(&list);
+    let authority = at(folder, "authority");
+    let renew = ["cert", "client", "ada", "--authority", &authority];
+    let renewed = guarded
+        .cluster
+        .json(&[&renew[..], &["--out", &ada]].concat());
+    assert_eq!(renewed["renewed"], true);
+}
+
+#[test]
+fn a_client_that_knows_only_p256_gets_in_with_its_certificate() {
+    let guarded = Guarded::start();
+    // It offers nothing else for signatures and for the exchange of keys.
+    let mut command = std::process::Command::new("openssl");
+    command.args(["s_client", "-quiet", "-verify_return_error"]);
+    command.args(["-sigalgs", "ECDSA+SHA256", "-groups", "P-256"]);
+    command.args(["-CAfile", "authority.pem", "-cert", "certificate.pem"]);
+    command.args(["-key", "key.pem", "-connect", &guarded.front.member.address]);
+    command.current_dir(guarded.directory.path().join("ada"));
+    command.stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut client = command.spawn().unwrap();
+    let mut input = client.stdin.take().unwrap();
+    input.write_all(b"PING\r\nQUIT\r\n").unwrap();
+    let replies = client.wait_with_output().unwrap().stdout;
+    assert_eq!(replies, b"+PONG\r\n+OK\r\n");
+    for file in ["front/certificate.pem", "front/authority.pem"] {
+        let certificate = CertificateDer::from_pem_file(guarded.directory.path().join(file));
+        let has_ed25519 = certificate.unwrap().windows(5).any(|one| one == ED25519);
+        assert!(!has_ed25519, "{file}");
+    }
+}
+
+#[test]
+fn a_front_with_an_ed25519_key_is_renewed_with_a_warning_and_serves() {
+    let guarded = Guarded::start();
+    let [authority, own] = ["authority", "front"].map(|name| at(guarded.directory.path(), name));
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
+    std::fs::write(format!("{own}/key.pem"), key.serialize_pem()).unwrap();
+    let renew = ["cert", "resp", "front", "--hosts", "front.example"];
+    let done = run(&[&renew[..], &["--authority", &authority, "--out", &own]].concat());
+    assert!(done.stderr().contains("Ed25519"), "{done:?}");
+    let mut ada = guarded.connect(Some(Path::new("ada")));
+    assert_eq!(ada.ask("PING"), "+PONG");
+    let shown = &ada.0.get_ref().conn.peer_certificates().unwrap()[0];
+    assert!(shown.windows(5).any(|one| one == ED25519));
 }

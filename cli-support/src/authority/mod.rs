@@ -10,6 +10,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use ramkeep_rpc::private::read_key;
+use ramkeep_rpc::text;
 use ramkeep_rpc::tls::issue::{Authority, PrivateKey, is_certificate_of, share_an_authority};
 use ramkeep_rpc::tls::{AUTHORITY_FILE, CERTIFICATE_FILE, CLIENTS_FILE, KEY_FILE};
 use ramkeep_wire::Role;
@@ -71,7 +72,7 @@ impl Issuer {
         let failed = |file: &str, error: io::Error| {
             at(&by.join(file))(error).because("`ramkeep cert init` makes an authority")
         };
-        let read = |file| std::fs::read_to_string(by.join(file));
+        let read = |file| text::read(&by.join(file));
         let members = read(AUTHORITY_FILE).map_err(|error| failed(AUTHORITY_FILE, error))?;
         let clients = if_there(read(CLIENTS_FILE)).map_err(|error| failed(CLIENTS_FILE, error))?;
         let (key_file, file, certificates) = match (role, &clients) {
@@ -109,12 +110,18 @@ impl Issuer {
         StagedFiles::write(directory, &files)
     }
 
+    /// Whether a peer needs Ed25519 for the certificate of `name` in `directory`.
+    pub fn needs_ed25519(&self, name: &str, directory: &Path) -> Result<bool, Failure> {
+        let own = self.key_to_renew(name, directory)?;
+        Ok(self.authority.key().is_ed25519() || own.is_some_and(|key| key.is_ed25519()))
+    }
+
     /// The key in a directory that is not empty. That must be this holder's, in this cluster.
     fn key_to_renew(&self, name: &str, directory: &Path) -> Result<Option<PrivateKey>, Failure> {
         let read = |file| {
             let path = directory.join(file);
-            let text = if_there(std::fs::read_to_string(&path)).map_err(at(&path));
-            text.map(Option::unwrap_or_default)
+            let found = if_there(text::read(&path)).map_err(at(&path));
+            found.map(Option::unwrap_or_default)
         };
         let refuse =
             |why: &str| Err(at(directory)(why).because("give another --out, or remove it"));

@@ -1,4 +1,5 @@
 //! The file of passwords. A line is `NAME:pbkdf2-sha256:ROUNDS:SALT:HASH`, with the last two in base64.
+//! A `#` begins a comment. A change keeps the comments, and the order of the lines.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,7 +29,18 @@ const NOBODY: Hashed = Hashed {
 
 /// The hashed passwords, by the names of their users. It is displayed as the text of its file.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Passwords(BTreeMap<String, Hashed>);
+pub struct Passwords {
+    by_user: BTreeMap<String, Hashed>,
+    lines: Vec<FileLine>,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+struct FileLine {
+    /// Whose password the line has.
+    user: Option<String>,
+    /// From the `#` on, or empty.
+    comment: String,
+}
 
 fn read_line(line: &str) -> Option<(String, Hashed)> {
     let [name, SCHEME, rounds, salt, hash] = line.split(':').collect::<Vec<_>>()[..] else {
@@ -49,14 +61,23 @@ impl Passwords {
     /// # Errors
     /// Names the first line that is wrong.
     pub fn read(text: &str) -> Result<Self, String> {
-        let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
-        let all = lines
-            .filter(|(_, line)| !line.is_empty())
-            .map(|(number, line)| {
-                read_line(line)
-                    .ok_or_else(|| format!("line {number} is not one of `ramkeep resp password`"))
-            });
-        all.collect::<Result<_, _>>().map(Self)
+        let mut all = Self::default();
+        for (number, line) in (1..).zip(text.lines()) {
+            let (entry, comment) = line.split_at(line.find('#').unwrap_or(line.len()));
+            let mut user = None;
+            if !entry.trim().is_empty() {
+                let (name, hashed) = read_line(entry.trim()).ok_or_else(|| {
+                    format!(
+                        "line {number} is neither one of `ramkeep resp password` nor a # comment"
+                    )
+                })?;
+                all.by_user.insert(name.clone(), hashed);
+                user = Some(name);
+            }
+            let comment = comment.to_owned();
+            all.lines.push(FileLine { user, comment });
+        }
+        Ok(all)
     }
 
     /// Gives a user a password, or a new one.
@@ -73,25 +94,31 @@ impl Passwords {
             password,
             &mut new.hash,
         );
-        self.0.insert(name.to_owned(), new);
+        if self.by_user.insert(name.to_owned(), new).is_none() {
+            self.lines.push(FileLine {
+                user: Some(name.to_owned()),
+                comment: String::new(),
+            });
+        }
         Ok(())
     }
 
     /// Returns whether the user had a password.
     pub fn remove(&mut self, name: &str) -> bool {
-        self.0.remove(name).is_some()
+        self.lines.retain(|line| line.user.as_deref() != Some(name));
+        self.by_user.remove(name).is_some()
     }
 
     /// Takes about a tenth of a second.
     pub(super) fn verify(&self, name: &str, password: &[u8]) -> bool {
-        let Hashed { rounds, salt, hash } = self.0.get(name).unwrap_or(&NOBODY);
+        let Hashed { rounds, salt, hash } = self.by_user.get(name).unwrap_or(&NOBODY);
         pbkdf2::verify(PBKDF2_HMAC_SHA256, *rounds, salt, password, hash).is_ok()
-            && self.0.contains_key(name)
+            && self.by_user.contains_key(name)
     }
 
     /// A quick digest of a login. It is another one after the password has changed.
     pub(super) fn digest(&self, name: &str, password: &[u8]) -> [u8; 32] {
-        let mut hasher = blake3::Hasher::new_keyed(&self.0.get(name).unwrap_or(&NOBODY).hash);
+        let mut hasher = blake3::Hasher::new_keyed(&self.by_user.get(name).unwrap_or(&NOBODY).hash);
         hasher
             .update(&name.len().to_le_bytes())
             .update(name.as_bytes())
@@ -102,17 +129,22 @@ impl Passwords {
 
 impl fmt::Display for Passwords {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0
-            .iter()
-            .try_for_each(|(name, Hashed { rounds, salt, hash })| {
-                let (salt, hash) = (BASE64_STANDARD.encode(salt), BASE64_STANDARD.encode(hash));
-                writeln!(f, "{name}:{SCHEME}:{rounds}:{salt}:{hash}")
-            })
+        for FileLine { user, comment } in &self.lines {
+            if let Some(name) = user {
+                let Hashed { rounds, salt, hash } = &self.by_user[name];
+                let salt = BASE64_STANDARD.encode(salt);
+                let hash = BASE64_STANDARD.encode(hash);
+                let space = if comment.is_empty() { "" } else { " " };
+                write!(f, "{name}:{SCHEME}:{rounds}:{salt}:{hash}{space}")?;
+            }
+            writeln!(f, "{comment}")?;
+        }
+        Ok(())
     }
 }
 
 impl fmt::Debug for Passwords {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_set().entries(self.0.keys()).finish()
+        f.debug_set().entries(self.by_user.keys()).finish()
     }
 }

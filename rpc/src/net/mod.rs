@@ -22,7 +22,7 @@ mod worker;
 
 pub use auth::handshake::HandshakeError;
 pub(crate) use auth::identity::SocketSettings;
-pub use auth::{private, tls};
+pub use auth::{private, text, tls};
 pub use link::caller::{self, CallError, Caller};
 pub use link::{
     ConnectError, Link, LookupError, OutboundDriver, OutboundHandler, SendError, poll_until,

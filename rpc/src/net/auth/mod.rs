@@ -4,5 +4,6 @@ pub(super) mod handshake;
 pub(super) mod identity;
 pub mod private;
 pub(super) mod same_user;
+pub mod text;
 pub mod tls;
 mod visitors;

@@ -25,6 +25,7 @@ use super::explain::refused;
 use super::names::{KEY_HOLDER, MEMBER, proved_by};
 use super::verifier::{ConnectorVerifier, ListenerVerifier, SeenExpiries, authorities};
 use crate::net::auth::private::{check, read_key};
+use crate::net::auth::text;
 use crate::protocol::proved::Proved;
 
 /// The TLS configurations for new connections.
@@ -45,8 +46,8 @@ impl Configs {
     pub(super) fn load(directory: &Path, seen: &SeenExpiries) -> Result<Self, CredentialsError> {
         check(directory).map_err(in_file(directory))?;
         let key_path = directory.join(KEY_FILE);
-        let pem = read_key(&key_path).map_err(in_file(&key_path))?;
-        let key = PrivateKeyDer::from_pem_slice(&pem).map_err(in_file(&key_path))?;
+        let pem = text::decode(&read_key(&key_path).map_err(in_file(&key_path))?);
+        let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(in_file(&key_path))?;
         let members = certificates(&directory.join(AUTHORITY_FILE))?;
         let clients = directory.join(CLIENTS_FILE);
         let clients = clients
@@ -177,14 +178,16 @@ fn provider() -> CryptoProvider {
     let default = ring::default_provider();
     CryptoProvider {
         cipher_suites: vec![TLS13_AES_128_GCM_SHA256, TLS13_CHACHA20_POLY1305_SHA256],
-        kx_groups: vec![ring::kx_group::X25519],
+        // Some clients of fronts have only the second, which TLS 1.3 demands of everybody.
+        kx_groups: vec![ring::kx_group::X25519, ring::kx_group::SECP256R1],
         ..default
     }
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
     check(path).map_err(in_file(path))?;
-    let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let pem = text::read(path).map_err(in_file(path))?;
+    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let found = read.map_err(in_file(path))?;
     if found.is_empty() {
         return Err(in_file(path)("the file holds no certificate"));

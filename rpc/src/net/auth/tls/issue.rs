@@ -23,6 +23,7 @@ use zeroize::Zeroizing;
 use super::expiry::{DAY, date};
 use super::names::{names, proved_by};
 use super::x509::{CertificateFields, elements, public_key, sequence};
+use crate::net::auth::text;
 use crate::protocol::proved::Proved;
 
 /// Why a key or certificate cannot be read or made.
@@ -40,12 +41,13 @@ pub struct PrivateKey {
 }
 
 impl PrivateKey {
-    /// A new Ed25519 key.
+    /// A new key for ECDSA with P-256, which every TLS library knows. Redis clients meet the keys of
+    /// fronts, of clients and of the authorities that sign for both.
     ///
     /// # Errors
     /// When the system has no random bytes.
     pub fn generate() -> Result<Self, IssueError> {
-        let pair = KeyPair::generate_for(&rcgen::PKCS_ED25519)?;
+        let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         Self::new(PrivateKeyDer::Pkcs8(pair.serialize_der().into()))
     }
 
@@ -54,7 +56,7 @@ impl PrivateKey {
     /// # Errors
     /// When there is none, or it is encrypted or of another kind.
     pub fn from_pem(pem: &[u8]) -> Result<Self, IssueError> {
-        let der = PrivateKeyDer::from_pem_slice(pem);
+        let der = PrivateKeyDer::from_pem_slice(text::decode(pem).as_bytes());
         Self::new(der.map_err(|_| "expected a private key in PEM, without a passphrase")?)
     }
 
@@ -77,6 +79,12 @@ impl PrivateKey {
             signer,
             algorithm,
         })
+    }
+
+    /// Whether it is an Ed25519 key, which several TLS libraries lack.
+    #[must_use]
+    pub fn is_ed25519(&self) -> bool {
+        self.algorithm == &rcgen::PKCS_ED25519
     }
 
     /// The key as a file's text.
@@ -148,6 +156,12 @@ impl Authority {
             return Err(format!("the authority expired at {}", date(certificate.end)).into());
         }
         Ok(Self { key, certificate })
+    }
+
+    /// The key that signs.
+    #[must_use]
+    pub fn key(&self) -> &PrivateKey {
+        &self.key
     }
 
     /// A certificate for the holder of `key`, valid for so many days from now. It is also that of
