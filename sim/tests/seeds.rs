@@ -84,6 +84,25 @@ fn a_cluster_is_upgraded_under_faults() {
 }
 
 #[test]
+fn a_cluster_of_version_13_is_upgraded_under_faults_and_transactions() {
+    let mut has_gone_back = false;
+    let mut has_risen = false;
+    for seed in [1_001, 1_003, 1_005] {
+        let report = run(Options {
+            mixed: true,
+            transactions: true,
+            ..options(seed, Lines::Last(usize::MAX))
+        });
+        assert_eq!(report.findings, Vec::<String>::new(), "seed {seed}");
+        let says = |words: &str| report.lines.iter().any(|line| line.contains(words));
+        assert!(!says("gets version 12"), "seed {seed}");
+        has_gone_back |= says("gets version 13");
+        has_risen |= report.raised == Some(true);
+    }
+    assert!(has_gone_back && has_risen);
+}
+
+#[test]
 fn snapshots_under_faults_show_one_instant() {
     let reports = (0..SEEDS / 2).map(|seed| {
         let snapshots = true;

@@ -19,7 +19,6 @@ use crate::rng::Rng;
 use crate::schedule::Event;
 use crate::world::{Death, World};
 
-const OLD: ProtocolVersion = ProtocolVersion::OLDEST;
 const NEW: ProtocolVersion = ProtocolVersion::NEWEST;
 /// The most replacements by the old release in one run.
 const MOST_RETURNS: u32 = 4;
@@ -63,7 +62,7 @@ impl Upgrade {
         }
         let machines = world.coordinator_machines();
         let servers = world.server_machines().filter(|_| self.of_servers);
-        let is_old = |machine: &usize| world.machines[*machine].release == OLD;
+        let is_old = |machine: &usize| world.machines[*machine].release < NEW;
         let (old, new): (Vec<usize>, Vec<usize>) = machines.chain(servers).partition(is_old);
         let returns = faults.done.get(&Fault::GoBack).copied().unwrap_or(0);
         if returns < MOST_RETURNS && self.rng.percent(12) {
@@ -71,7 +70,7 @@ impl Upgrade {
             let allowed =
                 picked.filter(|machine| !(self.has_asked && is_coordinator(world, *machine)));
             if let Some(machine) = allowed {
-                self.replace(faults, world, machine, OLD);
+                self.replace(faults, world, machine, world.releases.old);
             }
         } else if let Some(machine) = self.rng.pick(&old) {
             self.replace(faults, world, machine, NEW);
@@ -109,13 +108,11 @@ impl Upgrade {
         world.machines[machine].release = release;
         let address = world.machines[machine].address.clone();
         world.say(format_args!("-- {address} gets version {release}"));
-        match release {
-            OLD => self.gone_back.insert(machine),
-            _ => self.gone_back.remove(&machine),
-        };
-        let fault = if release == OLD {
+        let fault = if release < NEW {
+            self.gone_back.insert(machine);
             Fault::GoBack
         } else {
+            self.gone_back.remove(&machine);
             Fault::Upgrade
         };
         *faults.done.entry(fault).or_default() += 1;

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ramkeep_coordinator::limits::SNAPSHOT_AFTER;
+use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::{Roles, Settings};
-use ramkeep_wire::{Micros, ProtocolVersion};
 
 use super::clients::RunClients;
 use super::moves::RunMoves;
@@ -240,7 +240,7 @@ fn new_world(
 fn add_coordinators(rng: &mut Rng, world: &mut World, mixed: bool) {
     let group = *rng.choose(&[1, 3, 3, 3, 3, 3, 3, 5]);
     if mixed {
-        world.releases.usual = ProtocolVersion::OLDEST;
+        world.releases.begin_old(world.config.seed);
     }
     world.add_coordinators(group);
 }

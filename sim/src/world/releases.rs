@@ -18,11 +18,16 @@ use super::World;
 use crate::network::{NetEvent, ProcessId};
 use crate::rng::Rng;
 
+/// Tests search the seeds below this for planted faults, so those always upgrade from version 12.
+const FIRST_SEED_FROM_13: u64 = 1_000;
+
 /// The releases in a world.
 #[derive(Debug)]
 pub struct Releases {
     /// What machines get that are added.
     pub usual: ProtocolVersion,
+    /// The release that a seed upgrades from.
+    pub(crate) old: ProtocolVersion,
     /// The release of each server process, by the nonce of its enlistment.
     pub(super) of_servers: BTreeMap<[u8; 16], ProtocolVersion>,
     /// The last slot whose servers were checked.
@@ -33,6 +38,7 @@ impl Default for Releases {
     fn default() -> Self {
         Self {
             usual: ProtocolVersion::NEWEST,
+            old: ProtocolVersion::OLDEST,
             of_servers: BTreeMap::new(),
             checked: 0,
         }
@@ -40,10 +46,18 @@ impl Default for Releases {
 }
 
 impl Releases {
-    /// Lets the next machine get the oldest release with a chance of `percent`, else the newest.
+    /// Lets the next machines get the release that this seed upgrades from.
+    pub(crate) fn begin_old(&mut self, seed: u64) {
+        if seed >= FIRST_SEED_FROM_13 && seed % 2 == 1 {
+            self.old = ProtocolVersion::V13;
+        }
+        self.usual = self.old;
+    }
+
+    /// Lets the next machine get the old release with a chance of `percent`, else the newest.
     pub(crate) fn draw(&mut self, rng: &mut Rng, percent: u64) {
         self.usual = match rng.percent(percent) {
-            true => ProtocolVersion::OLDEST,
+            true => self.old,
             false => ProtocolVersion::NEWEST,
         };
     }
