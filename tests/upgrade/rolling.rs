@@ -1,4 +1,4 @@
-//! The page's rolling upgrade takes a cluster of d219275 to this release.
+//! The page's rolling upgrade takes a cluster of each earlier release to this one.
 
 use std::net::TcpListener;
 
@@ -30,8 +30,21 @@ until [ "$("$OLD" status | grep -c 'master+backup  up')" = 4 ]; do sleep 0.2; do
 seq 1000 | "$OLD" load - --table t
 "$OLD" scan t --json | sort >before
 test "$(wc -l <before)" = 1000
+"#;
+
+/// An operation of version 13 is refused, and changes nothing.
+const AT_VERSION_12: &str = r#"
 ramkeep load before --table early --keep-versions 2>&1 || true   # prints: upgrade finish
 test "$("$OLD" table list --json | jq ".tables | length")" = 1
+"#;
+
+/// An operation of version 13 works. The table's order must outlive the upgrade.
+const AT_VERSION_13: &str = r#"
+"$OLD" table create early --ordered
+ramkeep load before --table early --keep-versions
+"#;
+const FROM_VERSION_13: &str = r#"
+test "$("$OLD" scan early --from 998 | cut -f1 | xargs)" = "998 999"
 "#;
 
 /// Old and new clients find the same objects and versions. So they do after an old coordinator was
@@ -49,11 +62,22 @@ ramkeep load before --table copy --keep-versions   # prints: 1000 restored
 "#;
 
 #[test]
-#[ignore = "builds d219275 from the git history, and needs jq"]
-fn the_pages_commands_upgrade_a_cluster_of_d219275() {
-    let old = Ramkeep::of_commit("d219275");
+#[ignore = "builds 0.1.0 from the git history, and needs jq"]
+fn the_pages_commands_upgrade_a_cluster_of_0_1_0() {
+    upgrade("d219275", 10_000, AT_VERSION_12, "");
+}
+
+#[test]
+#[ignore = "builds 0.1.1 from the git history, and needs jq"]
+fn the_pages_commands_upgrade_a_cluster_of_0_1_1() {
+    upgrade("0debb9e4", 21_000, AT_VERSION_13, FROM_VERSION_13);
+}
+
+/// Each test takes its ports among the 11,000 from `first_port` on, so they run side by side.
+fn upgrade(commit: &str, first_port: u32, before: &str, after: &str) {
+    let old = Ramkeep::of_commit(commit);
     // Below the ephemeral ports, so that no connection takes the port of a stopped coordinator.
-    let ports = 10_000 + std::process::id() % 20_000..32_000;
+    let ports = first_port + std::process::id() % 10_000..first_port + 11_000;
     let addresses = ports.map(|port| format!("127.0.0.1:{port}"));
     let mut free = addresses.filter(|address| TcpListener::bind(address).is_ok());
     let [a, b, c] = [(); 3].map(|()| free.next().unwrap());
@@ -64,6 +88,13 @@ fn the_pages_commands_upgrade_a_cluster_of_d219275() {
         ("PEERS", &*peers),
         ("SERVERS", &*servers),
     ];
-    let script = [BEFORE, &page::commands("Rolling upgrade"), AFTER].concat();
+    let script = [
+        BEFORE,
+        before,
+        &page::commands("Rolling upgrade"),
+        AFTER,
+        after,
+    ]
+    .concat();
     page::run(&script, &old, &variables);
 }

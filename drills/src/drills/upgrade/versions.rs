@@ -13,6 +13,7 @@ use ramkeep_cli_support::Failure;
 use ramkeep_client::{Error, Table};
 use ramkeep_cluster::Planned;
 use ramkeep_cluster::watch::PATIENCE;
+use ramkeep_wire::ProtocolVersion;
 use serde_json::Value;
 
 use crate::harness::binary::{Binary, CommandEnd};
@@ -109,8 +110,10 @@ impl VersionChecks {
         if status["cluster_version"] != self.old || status["finished"] != false || is_early {
             self.find(format_args!("with {old_processes} old processes: {status}"));
         }
+        let is_known = self.old >= u64::from(ProtocolVersion::V13.0);
         match self.increment().await {
-            Err(Error::NeedsUpgrade { .. }) => self.operations_refused += 1,
+            Ok(sum) if is_known && sum == self.sum => {}
+            Err(Error::NeedsUpgrade { .. }) if !is_known => self.operations_refused += 1,
             other => self.find(format_args!("a new operation before `finish`: {other:?}")),
         }
         Ok(())
@@ -192,7 +195,7 @@ impl VersionChecks {
         report.check(facts! { version_rules_broken: self.broken });
     }
 
-    /// The operation that needs the newest version.
+    /// An operation that needs version 13.
     async fn increment(&mut self) -> Result<i64, Error> {
         let sum = self.table.increment_for(COUNTER, 1, LONG_LIFE).await?;
         self.sum += 1;
