@@ -35,11 +35,14 @@ impl Archive {
         self.0.insert(name.to_owned(), SparseFile { len, pages });
     }
 
-    /// Adds the files of the folder `name` in `root`.
+    /// Adds the files below the folder `name` in `root`.
     pub(crate) fn add_folder(&mut self, root: &Path, name: &str) {
         for entry in fs::read_dir(root.join(name)).unwrap().map(Result::unwrap) {
             let name = format!("{name}/{}", entry.file_name().display());
-            self.add(&name, &fs::read(entry.path()).unwrap());
+            match entry.path().is_dir() {
+                true => self.add_folder(root, &name),
+                false => self.add(&name, &fs::read(entry.path()).unwrap()),
+            }
         }
     }
 

@@ -11,8 +11,8 @@ use ramkeep_backup::layout::{
     Superblock,
 };
 use ramkeep_backup::shell::{boot_id, geometry};
-use ramkeep_wire::SegmentKind;
 use ramkeep_wire::checksum::crc32c;
+use ramkeep_wire::{BootId, SegmentKind};
 use serde_json::{Map, Value, json};
 
 use crate::archive::Archive;
@@ -32,7 +32,7 @@ fn now_ms() -> u64 {
     now.as_millis().try_into().unwrap()
 }
 
-fn list(value: &Value) -> &[Value] {
+pub(crate) fn list(value: &Value) -> &[Value] {
     value.as_array().unwrap()
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn observe(testbed: &Testbed) -> Value {
 }
 
 /// The objects of a table. A deadline is the earliest and the latest time that the scan allows.
-fn objects(testbed: &Testbed, table: &str) -> Vec<Value> {
+pub(crate) fn objects(testbed: &Testbed, table: &str) -> Vec<Value> {
     let (before, mut objects, after) = (now_ms(), testbed.lines(&["scan", table], &[]), now_ms());
     for object in objects.iter_mut().map(|one| one.as_object_mut().unwrap()) {
         if let Some(ttl) = object.remove("ttl_ms").and_then(|ttl| ttl.as_u64()) {
@@ -77,10 +77,10 @@ pub(crate) fn write_expected(expected: &Value, release: &Path) {
     fs::write(release.join(EXPECTED), format!("{expected:#}\n")).unwrap();
 }
 
-/// Dates the frames to this boot of this machine, because a head from another boot is no evidence
-/// (SAFETY 14). Returns the kinds of their replicas.
-fn date_to_this_boot(directory: &Path) -> Vec<SegmentKind> {
-    let (boot, geometry) = (boot_id().unwrap(), geometry(directory).unwrap());
+/// Dates the frames to a boot, and leaves their checkpoints alone. Returns the kinds of their
+/// replicas.
+pub(crate) fn date_to_boot(directory: &Path, boot: BootId) -> Vec<SegmentKind> {
+    let geometry = geometry(directory).unwrap();
     let path = directory.join(FRAME_FILE);
     let file = File::options().read(true).write(true).open(path).unwrap();
     let read = |at: usize, len| {
@@ -111,7 +111,7 @@ fn date_to_this_boot(directory: &Path) -> Vec<SegmentKind> {
 }
 
 /// Whether `found` has all fields of `expected`. A later release may show more.
-fn shows(found: &Value, expected: &Value) -> bool {
+pub(crate) fn shows(found: &Value, expected: &Value) -> bool {
     match (found, expected) {
         (Value::Object(_), Value::Object(fields)) => {
             (fields.iter()).all(|(name, field)| shows(&found[name], field))
@@ -174,7 +174,9 @@ fn the_directories_of_every_release_open_whole() {
         let expected = serde_json::from_slice(&fs::read(release.join(EXPECTED)).unwrap()).unwrap();
         let mut testbed = Testbed::new(TODAY, "");
         Archive::read(&release.join(DIRECTORIES)).unpack(testbed.root());
-        let kinds = SERVERS.map(|name| date_to_this_boot(&testbed.root().join(name)));
+        // A head from another boot is no evidence (SAFETY 14).
+        let boot = boot_id().unwrap();
+        let kinds = SERVERS.map(|name| date_to_boot(&testbed.root().join(name), boot));
         assert!(kinds.concat().contains(&SegmentKind::Survivor));
         testbed.up("--memory 64MiB");
         testbed.await_servers(SERVERS.len());

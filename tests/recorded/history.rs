@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 
 use crate::archive::Archive;
 use crate::directories::{self, DIRECTORIES, EARLIER_JOURNAL};
+use crate::relay::Passed;
 use crate::testbed::Testbed;
 use crate::{relay, transcripts};
 
@@ -28,9 +29,11 @@ const COORDINATORS: [&str; 3] = ["coordinator-1", "coordinator-2", "coordinator-
 /// The time to live of objects that are alive when the cluster is killed, and overdue in the tests.
 const SHORT_LIFE: Duration = Duration::from_secs(20);
 
-pub(crate) fn record(binary: &Path, release: &Path) {
+/// `further` is the traffic of another cluster, which gives more examples of envelopes.
+pub(crate) fn record(binary: &Path, release: &Path, further: Vec<Passed>) {
     let addresses = COORDINATORS.map(|name| format!("unix:{name}.socket"));
-    let mut testbed = Testbed::new(binary, &addresses.join(","));
+    // What a backup on a disk answers depends on the time of its syncs, so it could not be replayed.
+    let mut testbed = Testbed::within(Path::new("/dev/shm"), binary, &addresses.join(","));
     let relay = testbed.listen_in();
     let peers = (1..).zip(&addresses).map(|(id, at)| format!("{id}={at}"));
     // Small partitions make a team of recovery masters.
@@ -80,7 +83,7 @@ pub(crate) fn record(binary: &Path, release: &Path) {
     }
     archive.write(&release.join(DIRECTORIES));
     directories::write_expected(&expected, release);
-    transcripts::record_cluster(&calm, &relay.take(), release);
+    transcripts::record_cluster(&calm, &[relay.take(), further].concat(), release);
     std::thread::sleep(SHORT_LIFE);
 }
 

@@ -8,19 +8,28 @@
 #![allow(clippy::unwrap_used)]
 
 mod archive;
+// These tests need only a part of the client.
+#[allow(dead_code)]
+#[path = "../redis/client.rs"]
+mod client;
 mod decisions;
 mod directories;
+mod features;
 mod history;
 mod messages;
 mod payloads;
 mod relay;
 mod sampler;
 mod scripts;
+mod second_history;
 mod testbed;
 mod transcripts;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+
+/// The commits of 0.1.0 and 0.1.1, which name their folders.
+const RELEASES: [&str; 2] = ["d219275", "0debb9e4"];
 
 fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/recorded")
@@ -31,8 +40,15 @@ fn releases() -> Vec<PathBuf> {
     let entries = fs::read_dir(folder().join("releases")).unwrap();
     let mut releases: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
     releases.sort();
-    assert!(releases.iter().any(|one| one.ends_with("d219275")));
+    for commit in RELEASES {
+        assert!(releases.iter().any(|one| one.ends_with(commit)), "{commit}");
+    }
     releases
+}
+
+/// Whether this is the folder of 0.1.0, which has only one cluster and fewer kinds of envelopes.
+fn is_first(release: &Path) -> bool {
+    release.ends_with(RELEASES[0])
 }
 
 #[test]
@@ -46,7 +62,8 @@ fn record_a_release() {
     messages::record(draft.path());
     decisions::record(&binary, draft.path());
     transcripts::record_client(&binary, draft.path());
-    history::record(&binary, draft.path());
+    let further = second_history::record(&binary, draft.path());
+    history::record(&binary, draft.path(), further);
     fs::create_dir_all(folder().join("releases")).unwrap();
     fs::rename(draft.path(), release).unwrap();
     messages::write_unreleased();

@@ -10,9 +10,14 @@ use ramkeep_wire::data::{self, Items, Op, ResponseItem, ScanCursor, ScanObject};
 use ramkeep_wire::envelope::{self, Envelope, Kind};
 use ramkeep_wire::extract::{ExtractPart, ExtractReply};
 use ramkeep_wire::hello::{Hello, Proof, Refusal, Welcome};
+use ramkeep_wire::inspect::{InspectRequest, InspectResponse};
+use ramkeep_wire::moves::{Pull, PullReply};
 use ramkeep_wire::order::{Order, OrderReply, ServerStatus};
 use ramkeep_wire::replicate::{Replicate, ReplicateAck};
 use ramkeep_wire::report::ProcessReport;
+use ramkeep_wire::snapshot::{SnapshotRequest, SnapshotResponse};
+use ramkeep_wire::stop::{StopRequest, StopResponse};
+use ramkeep_wire::transaction::{Participant, Votes};
 use ramkeep_wire::{TableId, postcards};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -66,6 +71,17 @@ fn rewrite_payload(kind: Kind, payload: &[u8]) -> (Vec<u8>, String) {
         Kind::StatusRequest if !payload.is_empty() => postcard::<TableId>(payload, first_word),
         Kind::StatusResponse => postcard::<ServerStatus>(payload, first_word),
         Kind::ReportResponse => postcard::<ProcessReport>(payload, first_word),
+        Kind::ReportRequest if !payload.is_empty() => postcard::<bool>(payload, first_word),
+        Kind::SnapshotRequest => postcard(payload, |it: &SnapshotRequest| first_word(&it.step)),
+        Kind::SnapshotResponse => postcard_and_bytes::<SnapshotResponse>(payload),
+        Kind::StopRequest => postcard::<StopRequest>(payload, first_word),
+        Kind::StopResponse => postcard::<StopResponse>(payload, first_word),
+        Kind::Pull => postcard::<Pull>(payload, first_word),
+        Kind::PullReply => postcard_and_bytes::<PullReply>(payload),
+        Kind::InspectRequest => postcard::<InspectRequest>(payload, first_word),
+        Kind::InspectResponse => postcard::<InspectResponse>(payload, first_word),
+        Kind::VoteRequest => postcard::<Vec<Participant>>(payload, first_word),
+        Kind::VoteResponse => postcard::<Votes>(payload, first_word),
         // The other kinds have no payload.
         _ => (Vec::new(), String::new()),
     }
@@ -77,6 +93,16 @@ fn postcard<T: Serialize + DeserializeOwned>(
 ) -> (Vec<u8>, String) {
     let value = postcards::decode(payload).unwrap();
     (postcards::encode(&value), variant(&value))
+}
+
+fn postcard_and_bytes<T: Serialize + DeserializeOwned + Debug>(
+    payload: &[u8],
+) -> (Vec<u8>, String) {
+    let (value, rest) = postcards::decode_front::<T>(payload).unwrap();
+    (
+        [&postcards::encode(&value), rest].concat(),
+        first_word(&value),
+    )
 }
 
 fn first_word(value: &impl Debug) -> String {

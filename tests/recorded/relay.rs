@@ -68,7 +68,14 @@ pub(crate) fn read_transcript(bytes: &[u8]) -> Vec<Passed> {
 
 /// Notes each envelope before it passes it on, so no answer is noted before its request.
 #[derive(Clone, Default)]
-pub(crate) struct Relay(Arc<Mutex<(u32, Vec<Passed>)>>);
+pub(crate) struct Relay(Arc<Mutex<Traffic>>);
+
+#[derive(Default)]
+struct Traffic {
+    connections: u32,
+    passed: Vec<Passed>,
+    is_withheld: Option<fn(&Envelope<'_>) -> bool>,
+}
 
 impl Relay {
     /// Accepts connections at `front`, unless it does already, and leads them to `behind`.
@@ -90,7 +97,7 @@ impl Relay {
 
     fn join(&self, callee: &str, caller: &UnixStream, called: &UnixStream) {
         let connection = {
-            let connections = &mut self.0.lock().0;
+            let connections = &mut self.0.lock().connections;
             *connections += 1;
             *connections
         };
@@ -99,22 +106,30 @@ impl Relay {
             let (relay, callee) = (self.clone(), callee.to_owned());
             thread::spawn(move || {
                 while let Some(bytes) = receive(&mut from) {
-                    relay.0.lock().1.push(Passed {
+                    relay.0.lock().passed.push(Passed {
                         callee: callee.clone(),
                         connection,
                         is_from_caller,
                         bytes: bytes.clone(),
                     });
-                    drop(to.write_all(&bytes));
+                    let is_withheld = relay.0.lock().is_withheld;
+                    if !is_withheld.is_some_and(|is_withheld| is_withheld(&parse(&bytes))) {
+                        drop(to.write_all(&bytes));
+                    }
                 }
                 drop(to.shutdown(Shutdown::Both));
             });
         }
     }
 
+    /// From here on, notes such envelopes without passing them on.
+    pub(crate) fn withhold(&self, is_withheld: fn(&Envelope<'_>) -> bool) {
+        self.0.lock().is_withheld = Some(is_withheld);
+    }
+
     /// All that has passed since the last call.
     pub(crate) fn take(&self) -> Vec<Passed> {
-        std::mem::take(&mut self.0.lock().1)
+        std::mem::take(&mut self.0.lock().passed)
     }
 }
 

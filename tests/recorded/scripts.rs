@@ -5,10 +5,12 @@
 use ramkeep_coordinator::{Command, Principal, State};
 use ramkeep_wire::access::{AccessChange, Holder, Rights, Scope};
 use ramkeep_wire::coordinator::{AcceptedLoss, Enlist, Loss, Once, Settings};
-use ramkeep_wire::order::{LogEnd, TabletGrant};
+use ramkeep_wire::indexes::SortedBy;
+use ramkeep_wire::moves::Balancing;
+use ramkeep_wire::order::{LogEnd, RecoveredTablet, TabletGrant};
 use ramkeep_wire::{
-    CertificateKey, ClientId, ClientLease, ClusterId, KeyHash, LogPosition, ReplicationEpoch,
-    Secrets, SegmentId, ServerId, TableId,
+    CertificateKey, ClientId, ClientLease, ClusterId, KeyHash, LogPosition, MoveId,
+    ProtocolVersion, ReplicationEpoch, Secrets, SegmentId, ServerId, TableId,
 };
 
 type Writer = fn(&mut Script);
@@ -21,6 +23,8 @@ pub(crate) const SCRIPTS: &[(&str, Writer)] = &[
     ("blocked names", blocked_names),
     ("client leases", client_leases),
     ("servers", servers),
+    ("moves and drains", moves_and_drains),
+    ("indexes and names", indexes_and_names),
 ];
 
 #[derive(Default)]
@@ -82,6 +86,13 @@ impl Script {
             last: tablet.last,
         })
         .collect()
+    }
+
+    fn raise_to_version_13(&mut self) {
+        self.must(Command::RaiseVersion {
+            version: ProtocolVersion::V13,
+            list: self.state.list_version(),
+        });
     }
 
     fn take_tablets(&mut self, owner: ServerId) {
@@ -258,4 +269,83 @@ fn servers(script: &mut Script) {
     }
     script.until_refused(5, |count| enlist(300 + count, count as usize));
     script.until_refused(300, |number| enlist(400 + number, 4));
+}
+
+/// A tablet is split until its table has too many, two parts are merged, and servers drain.
+fn moves_and_drains(script: &mut Script) {
+    (1..=4).for_each(|id| script.server(id));
+    script.raise_to_version_13();
+    script.must(create(1));
+    let [from, to, third, fourth] = [1, 2, 3, 4].map(ServerId);
+    for server in [from, to, third, fourth] {
+        script.take_tablets(server);
+        let name = format!("rack-{}", server.0 % 2);
+        script.must(Command::SetDomain { server, name });
+    }
+    let whole = script.tablets_of(from)[0];
+    let hashes = |first: u64, last: u64| TabletGrant {
+        first: KeyHash(whole.first.0 + first),
+        last: KeyHash(whole.first.0 + last),
+        ..whole
+    };
+    let begin = |ranges| Command::BeginMove { ranges, from, to };
+    let takeover = LogPosition::new(SegmentId(2), 200);
+    let is_full = (1..=5_000).any(|number| {
+        if !script.may(begin(vec![hashes(number, number)])) {
+            return true;
+        }
+        let id = MoveId(number);
+        let outcome = match number % 7 {
+            0 => Err("it does not fit".to_owned()),
+            _ => Ok((takeover, number)),
+        };
+        script.must(Command::EndMove { id, outcome });
+        script.must(Command::CloseMove(id));
+        false
+    });
+    assert!(is_full);
+    let range = hashes(1, 6);
+    script.must(Command::MergeTablets {
+        owner: to,
+        tablets: vec![RecoveredTablet { range, takeover }],
+        at: LogPosition::new(SegmentId(3), 0),
+    });
+    script.must(Command::BalanceByDefault);
+    script.must(Command::SetBalancing(Balancing::Off));
+    script.must(Command::SetBalancing(Balancing::Once));
+    script.must(Command::Balanced);
+    script.must(begin(vec![hashes(0, 0)]));
+    script.until_refused(2, |number| Command::SetDraining {
+        server: ServerId(u64::from(number) + 1),
+        drains: true,
+    });
+    script.must(create(2));
+}
+
+fn indexes_and_names(script: &mut Script) {
+    script.server(1);
+    script.raise_to_version_13();
+    (1..=130).for_each(|number| script.must(create(number)));
+    let set = |table, name: &str, sorted_by| Command::SetIndex {
+        table: TableId(table),
+        name: name.to_owned(),
+        sorted_by,
+        by: Principal::default(),
+    };
+    let by_field = |table, number: u32| {
+        let name = format!("field-{number}");
+        let is_numeric = number.is_multiple_of(2);
+        let sorted_by = SortedBy::Field { name, is_numeric };
+        set(table, &format!("index-{number}"), Some(sorted_by))
+    };
+    script.must(set(1, "", Some(SortedBy::Key)));
+    script.until_refused(9, |number| by_field(1, number));
+    script.until_refused(1_025, |number| by_field(2 + number % 129, number));
+    script.must(set(1, "index-1", None));
+    let renamed = |names: [&str; 2]| {
+        let tables = [TableId(1), TableId(2)].into_iter();
+        Command::RenameTables(tables.zip(names.map(str::to_owned)).collect())
+    };
+    script.must(renamed(["t2", "t1"]));
+    assert!(!script.may(renamed(["free", "t3"])));
 }

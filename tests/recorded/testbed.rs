@@ -1,7 +1,7 @@
 //! Processes and commands of one binary, in a temporary directory.
 //!
 //! # Invariants
-//! 1. Every address is a Unix socket with a relative path. So an address in a recording leads to
+//! 1. Every stored address is a Unix socket with a relative path. So an address in a recording leads to
 //!    no process outside the directory of the test that reads it.
 
 use std::collections::BTreeMap;
@@ -16,6 +16,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::client::{self, Connection};
 use crate::relay::Relay;
 
 /// The binary of this build.
@@ -33,12 +34,17 @@ pub(crate) struct Testbed {
 
 impl Testbed {
     pub(crate) fn new(binary: impl AsRef<Path>, coordinators: &str) -> Self {
+        Self::within(&std::env::temp_dir(), binary, coordinators)
+    }
+
+    /// A testbed whose directory lies in `folder`.
+    pub(crate) fn within(folder: &Path, binary: impl AsRef<Path>, coordinators: &str) -> Self {
         Self {
             binary: binary.as_ref().to_owned(),
             coordinators: coordinators.to_owned(),
             processes: BTreeMap::new(),
             relay: None,
-            root: tempfile::tempdir().unwrap(),
+            root: tempfile::tempdir_in(folder).unwrap(),
         }
     }
 
@@ -97,6 +103,17 @@ impl Testbed {
         self.processes.insert(name.to_owned(), process);
     }
 
+    /// Starts the process `front` on a free port of loopback, and connects to it.
+    pub(crate) fn front(&mut self) -> Connection {
+        let mut command = self.command();
+        command.args(["resp", "--listen", "127.0.0.1:0", "--deadline", "60s"]);
+        command.args(["--coordinators", &self.coordinators]);
+        let process = Supervised::start(&mut command).unwrap();
+        let announcement: Value = process.line().unwrap().parse().unwrap();
+        self.processes.insert("front".to_owned(), process);
+        client::connect(announcement["address"].as_str().unwrap())
+    }
+
     pub(crate) fn kill(&mut self, name: &str) {
         let mut process = self.processes.remove(name).unwrap();
         process.end(Signal::KILL).unwrap();
@@ -107,6 +124,10 @@ impl Testbed {
         for process in self.processes.values_mut() {
             process.child.kill().unwrap();
         }
+        self.await_exits();
+    }
+
+    pub(crate) fn await_exits(&mut self) {
         for (_, mut process) in std::mem::take(&mut self.processes) {
             process.child.wait().unwrap();
         }
@@ -142,6 +163,12 @@ impl Testbed {
     pub(crate) fn json(&self, line: &str) -> Value {
         let words: Vec<_> = line.split(' ').collect();
         self.lines(&words, &[]).remove(0)
+    }
+
+    /// Raises the cluster to the newest version, as soon as its recoveries have ended.
+    pub(crate) fn finish_upgrade(&self) {
+        let is_finished = || self.succeeds("upgrade finish").then_some(());
+        eventually("the upgrade is finished", is_finished).unwrap();
     }
 
     /// Waits until so many servers are up and serve all tablets.

@@ -14,14 +14,15 @@ use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::hello::{Hello, Welcome};
 use ramkeep_wire::order::ServerStatus;
 use ramkeep_wire::replicate::{ReplicateAck, flags};
+use ramkeep_wire::report::ProcessReport;
 use ramkeep_wire::{BootId, Micros, postcards};
 
 use crate::archive::Archive;
 use crate::history::{FRAMES, LEASE_US, SEGMENT_SIZE};
 use crate::payloads::{in_hours, page_in_hours, response_items, rewrite};
 use crate::relay::{self, Passed, parse, read_transcript, write_transcript};
-use crate::releases;
 use crate::testbed::{TODAY, Testbed};
+use crate::{is_first, releases};
 
 /// A new coordinator's directory, and the transcript of clients of its cluster.
 const CLIENT: &str = "client.gz";
@@ -30,7 +31,9 @@ const CLUSTER: &str = "cluster.gz";
 /// The examples of each variant, which differ in length.
 const EXAMPLES: usize = 3;
 /// The kinds of envelopes that the first release has.
-const KINDS: usize = 21;
+const FIRST_KINDS: usize = 21;
+/// The kinds that 0.1.1 has.
+const LATER_KINDS: usize = 33;
 
 /// Commands of a client, and whether each succeeds.
 const COMMANDS: &[(&str, bool)] = &[
@@ -68,6 +71,18 @@ const COMMANDS: &[(&str, bool)] = &[
     ("table list", true),
     ("status", true),
     ("recovery list", true),
+    ("incr t k 1 --ttl 1000h", true),
+    ("put t k five --keep-ttl", true),
+    ("get t k --touch 2000h", true),
+    ("table create o --ordered", true),
+    (r#"put o a {"size":2}"#, true),
+    (r#"put o b {"size":1}"#, true),
+    ("index create o size --numeric", true),
+    ("index list", true),
+    ("scan o --from b", true),
+    ("find o size --reverse", true),
+    ("index drop o size", true),
+    ("find o size", false),
     ("table drop t", true),
     ("table drop t", false),
 ];
@@ -151,7 +166,11 @@ fn every_envelope_is_read_and_written_again_to_the_same_bytes() {
             assert!(bytes == one.bytes, "{:?}: {variant}", envelope.header);
             kinds.insert(envelope.header.kind as u16);
         }
-        assert!(kinds.len() >= KINDS, "{kinds:?}");
+        let least = match is_first(&release) {
+            true => FIRST_KINDS,
+            false => LATER_KINDS,
+        };
+        assert!(kinds.len() >= least, "{kinds:?}");
     }
 }
 
@@ -211,7 +230,14 @@ impl Replayed {
 
     /// The answer that takes the place of `recorded`. A master without a lease is asked again.
     fn answer(&mut self, recorded: &Envelope<'_>) -> Vec<u8> {
-        let fits = |bytes: &Vec<u8>| parse(bytes).header.correlation == recorded.header.correlation;
+        let fits = |bytes: &Vec<u8>| {
+            let header = parse(bytes).header;
+            // A welcome names the newest version there, except to a client of version 12.
+            match header.kind == Kind::Welcome && recorded.header.correlation > 0 {
+                true => header.correlation >= recorded.header.correlation,
+                false => header.correlation == recorded.header.correlation,
+            }
+        };
         let next = || {
             let Some(at) = self.early.iter().position(fits) else {
                 self.early.push(relay::receive(&mut self.stream).unwrap());
@@ -247,6 +273,10 @@ impl Replayed {
             Kind::StatusResponse => {
                 let status: ServerStatus = postcards::decode(payload).unwrap();
                 format!("{:?}", (status.server, status.tablets, status.table_bytes))
+            }
+            Kind::ReportResponse => {
+                let report: ProcessReport = postcards::decode(payload).unwrap();
+                format!("{:?}", report.certificates)
             }
             Kind::DataResponse => {
                 let request = parse(&self.requests[&header.correlation]).payload;
@@ -294,7 +324,7 @@ fn processes_answer_an_old_client_as_the_old_processes_did() {
             assert_eq!(gists[0], gists[1], "connection {}", one.connection);
             compared += 1;
         }
-        assert!(compared > 3 * COMMANDS.len(), "{compared}");
+        assert!(compared > 100, "{compared}");
         let unasked = connections.values().flat_map(|one| &one.early);
         assert_eq!(unasked.count(), 0, "an old client got more than it knows");
     }
