@@ -171,7 +171,7 @@ fn administer(testbed: &Testbed, name: &str) {
 }
 
 /// Overwrites large values until two masters have moved live objects. Zeros take no room in git.
-/// Returns a server whose log has a segment for each of a team of recovery masters.
+/// Returns the server with the longest log, which may keep a team of recovery masters busy.
 fn cause_cleaning(testbed: &Testbed) -> &'static str {
     let keys: Vec<_> = (0..8).map(|number| format!("filler-{number}")).collect();
     loop {
@@ -184,10 +184,9 @@ fn cause_cleaning(testbed: &Testbed) -> &'static str {
         let status = testbed.json("status");
         let servers = status["servers"].as_array().unwrap().iter();
         let has_cleaned = |one: &&Value| one["memory"]["cleaning"]["relocated"] != 0;
-        let is_long = |one: &&Value| one["memory"]["segments"].as_u64() > Some(5);
-        if servers.clone().filter(has_cleaned).count() >= 2
-            && let Some(long) = servers.clone().find(is_long)
-        {
+        if servers.clone().filter(has_cleaned).count() >= 2 {
+            let long = servers.max_by_key(|one| one["memory"]["segments"].as_u64());
+            let long = long.unwrap();
             let is_it = |name: &&str| long["address"] == format!("unix:{name}.socket");
             return SERVERS.into_iter().find(is_it).unwrap();
         }

@@ -46,7 +46,7 @@ fn releases() -> Vec<PathBuf> {
     releases
 }
 
-/// Whether this is the folder of 0.1.0, which has only one cluster and fewer kinds of envelopes.
+/// Whether this is the folder of 0.1.0, which has no second cluster.
 fn is_first(release: &Path) -> bool {
     release.ends_with(RELEASES[0])
 }

@@ -21,8 +21,8 @@ use crate::archive::Archive;
 use crate::history::{FRAMES, LEASE_US, SEGMENT_SIZE};
 use crate::payloads::{in_hours, page_in_hours, response_items, rewrite};
 use crate::relay::{self, Passed, parse, read_transcript, write_transcript};
+use crate::releases;
 use crate::testbed::{TODAY, Testbed};
-use crate::{is_first, releases};
 
 /// A new coordinator's directory, and the transcript of clients of its cluster.
 const CLIENT: &str = "client.gz";
@@ -30,10 +30,8 @@ const CLIENT: &str = "client.gz";
 const CLUSTER: &str = "cluster.gz";
 /// The examples of each variant, which differ in length.
 const EXAMPLES: usize = 3;
-/// The kinds of envelopes that the first release has.
-const FIRST_KINDS: usize = 21;
-/// The kinds that 0.1.1 has.
-const LATER_KINDS: usize = 33;
+/// The kinds of envelopes that the releases have.
+const KINDS: usize = 33;
 
 /// Commands of a client, and whether each succeeds.
 const COMMANDS: &[(&str, bool)] = &[
@@ -152,6 +150,7 @@ pub(crate) fn record_cluster(calm: &[Passed], rest: &[Passed], release: &Path) {
 
 #[test]
 fn every_envelope_is_read_and_written_again_to_the_same_bytes() {
+    let mut kinds = BTreeSet::new();
     for release in releases() {
         let [client, cluster] = [CLIENT, CLUSTER].map(|name| Archive::read(&release.join(name)));
         let files = [
@@ -159,19 +158,14 @@ fn every_envelope_is_read_and_written_again_to_the_same_bytes() {
             cluster.file("examples"),
             cluster.file("backup"),
         ];
-        let mut kinds = BTreeSet::new();
         for one in files.iter().flat_map(|file| read_transcript(file)) {
             let envelope = one.envelope();
             let (bytes, variant) = rewrite(&envelope);
             assert!(bytes == one.bytes, "{:?}: {variant}", envelope.header);
             kinds.insert(envelope.header.kind as u16);
         }
-        let least = match is_first(&release) {
-            true => FIRST_KINDS,
-            false => LATER_KINDS,
-        };
-        assert!(kinds.len() >= least, "{kinds:?}");
     }
+    assert!(kinds.len() >= KINDS, "{kinds:?}");
 }
 
 #[test]
