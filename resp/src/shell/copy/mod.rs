@@ -3,25 +3,46 @@
 //! # Invariants
 //! 1. A key appears whole, with its time to live. A collection is built under a key that expires, and
 //!    gets its name at the end. So a copy that fails leaves nothing behind for long.
+//! 2. No field loses its time to live unless the operator asks for that.
 
 mod reading;
 mod source;
+mod survey;
+mod tls;
 
 use bytes::Bytes;
 
-use self::reading::{AT_ONCE, CopyCommands, Found, words};
+use self::reading::{AT_ONCE, CopyCommands, Found, ask_for_field_ttls, keep_lasting_fields};
 pub use self::source::RedisSource;
 use self::source::{RedisLink, request};
+use self::survey::{has_expiring_fields, survey};
+pub use self::tls::SourceTls;
 use super::Front;
 use crate::commands;
 use crate::core::{AtomicJob, CommandFault, Step, User};
-use crate::limits::DATABASES;
 use crate::protocol::{Reply, Request};
 
 /// A command that fills a collection takes no further element once it has so many bytes.
 const PIECE_BYTES: usize = 512 << 10;
 /// The seconds for which a collection under construction outlives its last change.
 const UNFINISHED_LASTS: &str = "60";
+
+/// What an operator may ask of a copy.
+#[derive(Clone, Copy, Debug)]
+pub struct CopyOptions {
+    /// Whether keys that the cluster has are replaced.
+    pub replaces: bool,
+    /// Whether fields that expire are copied without their times to live. Otherwise their keys fail.
+    pub persists_fields: bool,
+}
+
+/// Why a key is left out.
+#[derive(Clone)]
+enum Omission {
+    /// It has expired or was removed during its copy, which is no failure.
+    Gone,
+    Failed(String),
+}
 
 /// What has become of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,9 +63,15 @@ struct Copier<'a> {
     link: RedisLink,
     db: u8,
     replaces: bool,
+    /// Whether the source is asked for the times to live of fields.
+    checks_fields: bool,
     /// Begins the keys of collections under construction.
     scratch: String,
     tell: &'a mut dyn FnMut(u8, &[u8], Copied),
+}
+
+fn stood_still() -> String {
+    format!("its copy has stood still for {UNFINISHED_LASTS} s")
 }
 
 /// The jobs that add elements to a collection under construction. Each first asks whether it is there.
@@ -80,63 +107,30 @@ fn filling(kind: &CopyCommands, scratch: &Bytes, mut elements: Vec<Bytes>) -> Ve
 
 impl Front {
     /// Copies the databases of a Redis, and tells of each key. A key may be told twice if Redis shrinks
-    /// meanwhile. Unless it `replaces`, keys that the cluster has stay as they are.
+    /// meanwhile. A key that expires or is removed before its turn ends is not told.
     ///
     /// # Errors
     /// If Redis or the cluster cannot go on. The keys that were told are as told.
     pub async fn copy(
         &self,
         source: &RedisSource,
-        replaces: bool,
+        options: CopyOptions,
         tell: &mut dyn FnMut(u8, &[u8], Copied),
     ) -> Result<(), String> {
-        let mut link = source.connect().await?;
-        let info = words(link.ask(request("INFO", [])).await?)?.concat();
-        let info = String::from_utf8_lossy(&info);
-        if info.contains("ramkeep_version:") {
-            return Err(
-                "the source is a front of Ramkeep; take a snapshot of its cluster".to_owned(),
-            );
-        } else if info.contains("cluster_enabled:1") {
-            tracing::warn!("the source is one node of a Redis Cluster: copy each of its masters");
-        }
-        let listed = info.lines().filter_map(|line| {
-            line.strip_prefix("db")?
-                .split_once(":keys=")?
-                .0
-                .parse::<u32>()
-                .ok()
-        });
-        let all =
-            Vec::from_iter(listed.filter(|db| source.db.is_none_or(|only| *db == u32::from(only))));
-        if let Some(db) = all.iter().find(|db| **db >= u32::from(DATABASES)) {
-            return Err(format!(
-                "Redis has keys in database {db}, and Ramkeep has {DATABASES} databases; name one in the URL"
-            ));
-        }
-        let mut copier = Copier {
-            front: self,
-            link,
-            db: 0,
-            replaces,
-            scratch: String::new(),
-            tell,
-        };
-        for db in all {
-            // A node of a cluster has only database 0, and may refuse to select it.
-            if db != 0 {
-                copier
-                    .link
-                    .ask(request(&format!("SELECT {db}"), []))
-                    .await?;
-            }
-            let mut next = Some(0);
-            while let Some(cursor) = next {
-                let keys;
-                (keys, next) = copier.link.page(request("SCAN", []), cursor).await?;
-                (copier.db, copier.scratch) =
-                    (db as u8, format!("ramkeep-copy:{:016x}", fastrand::u64(..)));
-                copier.copy_keys(keys).await?;
+        for node in survey(source).await? {
+            let mut link = node.source.connect().await?;
+            let checks_fields = !options.persists_fields && has_expiring_fields(&mut link).await?;
+            let mut copier = Copier {
+                front: self,
+                link,
+                db: 0,
+                replaces: options.replaces,
+                checks_fields,
+                scratch: String::new(),
+                tell: &mut *tell,
+            };
+            for db in node.databases {
+                copier.copy_database(db).await?;
             }
         }
         Ok(())
@@ -144,6 +138,22 @@ impl Front {
 }
 
 impl Copier<'_> {
+    async fn copy_database(&mut self, db: u8) -> Result<(), String> {
+        // A node of a cluster may refuse to select any database, even the one that it has.
+        if db != self.db {
+            self.link.ask(request(&format!("SELECT {db}"), [])).await?;
+            self.db = db;
+        }
+        let mut next = Some(0);
+        while let Some(cursor) = next {
+            let keys;
+            (keys, next) = self.link.page(request("SCAN", []), cursor).await?;
+            self.scratch = format!("ramkeep-copy:{:016x}", fastrand::u64(..));
+            self.copy_keys(keys).await?;
+        }
+        Ok(())
+    }
+
     /// Runs jobs. All run, because their replies are short. Fails if the cluster takes none.
     async fn run(&self, all: Vec<Vec<Request>>) -> Result<Vec<Replies>, String> {
         let step = |request: Request| Step {
@@ -191,12 +201,11 @@ impl Copier<'_> {
                 (self.tell)(self.db, &key, Copied::Kept);
             }
         }
-        let found = self
-            .link
-            .look_at(keys, |key, why| {
-                (self.tell)(self.db, key, Copied::Failed(why));
-            })
-            .await?;
+        let mut fail = |key: &[u8], why| (self.tell)(self.db, key, Copied::Failed(why));
+        let mut found = self.link.look_at(keys, &mut fail).await?;
+        if self.checks_fields {
+            self.link.check_fields(&mut found, fail).await?;
+        }
         let scratches = Vec::from_iter(
             (0..found.len()).map(|at| Bytes::from(format!("{}:{at}", self.scratch))),
         );
@@ -207,7 +216,7 @@ impl Copier<'_> {
             match (one.kind, &one.whole) {
                 (Some(kind), Some(whole)) => jobs.extend(filling(kind, scratch, whole.clone())),
                 (Some(kind), None) => {
-                    let failure = self.fill_in_pieces(&one.key, kind, scratch).await?;
+                    let failure = self.fill_in_pieces(one, kind, scratch).await?;
                     self.finish(&[(one, scratch, failure)]).await?;
                 }
                 (None, _) => {}
@@ -215,7 +224,7 @@ impl Copier<'_> {
             owners.resize(jobs.len(), at);
         }
         for (at, replies) in owners.into_iter().zip(self.run(jobs).await?) {
-            failures[at] = failures[at].take().or(replies.err());
+            failures[at] = failures[at].take().or(replies.err().map(Omission::Failed));
         }
         let all = found
             .iter()
@@ -226,35 +235,43 @@ impl Copier<'_> {
             .await
     }
 
-    /// Returns why it has failed, if it has.
+    /// Returns why the key is left out, if it is.
     async fn fill_in_pieces(
         &mut self,
-        key: &Bytes,
+        one: &Found,
         kind: &CopyCommands,
         scratch: &Bytes,
-    ) -> Result<Option<String>, String> {
-        let (mut next, mut has_begun) = (Some(0), false);
+    ) -> Result<Option<Omission>, String> {
+        let failed = |why| Ok(Some(Omission::Failed(why)));
+        let mut next = Some(0);
+        let mut has_begun = false;
         while let Some(from) = next {
-            let elements;
-            (elements, next) = self.link.piece(key, kind, from).await?;
+            let mut elements;
+            (elements, next) = self.link.piece(&one.key, kind, from).await?;
+            if self.checks_fields && one.is_hash() && !elements.is_empty() {
+                let question = ask_for_field_ttls(&one.key, &elements);
+                let ttls = self.link.reply_to(question).await?;
+                if let Err(why) = keep_lasting_fields(&mut elements, ttls) {
+                    return failed(why);
+                }
+            }
             for replies in self.run(filling(kind, scratch, elements)).await? {
                 match replies {
                     Ok(replies) if replies[0] == has_begun.into() => has_begun = true,
-                    Ok(_) => {
-                        return Ok(Some(format!(
-                            "its copy has stood still for {UNFINISHED_LASTS} s"
-                        )));
-                    }
-                    Err(why) => return Ok(Some(why)),
+                    Ok(_) => return failed(stood_still()),
+                    Err(why) => return failed(why),
                 }
             }
         }
-        Ok(None)
+        // The pieces of a collection that has gone end early, without an error.
+        let kind = self.link.ask(request("TYPE", [&one.key])).await?;
+        let is_gone = !has_begun || matches!(kind, Reply::Status(name) if name == "none");
+        Ok(is_gone.then_some(Omission::Gone))
     }
 
     /// Sets strings, gives collections their names, and tells of them.
-    async fn finish(&mut self, all: &[(&Found, &Bytes, Option<String>)]) -> Result<(), String> {
-        let job = |(one, scratch, failure): &(&Found, &Bytes, Option<String>)| {
+    async fn finish(&mut self, all: &[(&Found, &Bytes, Option<Omission>)]) -> Result<(), String> {
+        let job = |(one, scratch, failure): &(&Found, &Bytes, Option<Omission>)| {
             let (deadline, clean) = (
                 one.expires.map(|at| Bytes::from(at.to_string())),
                 request("DEL", [*scratch]),
@@ -287,13 +304,14 @@ impl Copier<'_> {
             .iter()
             .zip(self.run(all.iter().map(job).collect()).await?)
         {
-            let copied = match failure.clone().map_or(replies, Err).as_deref() {
-                Ok([Reply::Null] | [_, Reply::Integer(0), _]) => Copied::Kept,
-                Ok(_) => Copied::Done,
-                Err(why) if why == "no such key" => {
-                    Copied::Failed("it has expired or gone during its copy".to_owned())
-                }
-                Err(why) => Copied::Failed(why.clone()),
+            let copied = match (failure, replies.as_deref()) {
+                (Some(Omission::Gone), _) => continue,
+                _ if one.has_expired() => continue,
+                (Some(Omission::Failed(why)), _) => Copied::Failed(why.clone()),
+                (None, Ok([Reply::Null] | [_, Reply::Integer(0), _])) => Copied::Kept,
+                (None, Ok(_)) => Copied::Done,
+                (None, Err(why)) if why == "no such key" => Copied::Failed(stood_still()),
+                (None, Err(why)) => Copied::Failed(why.clone()),
             };
             (self.tell)(self.db, &one.key, copied);
         }

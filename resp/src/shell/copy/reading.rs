@@ -8,6 +8,10 @@ use crate::protocol::{Reply, Request};
 /// Keys that are asked for at once, and elements of a collection.
 pub(super) const AT_ONCE: usize = 128;
 
+/// What Redis gives as the time to live of a key or field that has none, and of one that is absent.
+const NO_TTL: i64 = -1;
+const ABSENT: i64 = -2;
+
 /// How a type of collection is copied.
 #[derive(Debug)]
 pub(super) struct CopyCommands {
@@ -42,6 +46,10 @@ pub(super) struct Found {
     pub(super) whole: Option<Vec<Bytes>>,
 }
 
+fn now_ms() -> i64 {
+    ramkeep_rpc::clock::wall().0 as i64 / 1_000
+}
+
 pub(super) fn words(reply: Reply) -> Result<Vec<Bytes>, String> {
     match reply {
         Reply::Bulk(word) => Ok(vec![word]),
@@ -56,7 +64,51 @@ pub(super) fn words(reply: Reply) -> Result<Vec<Bytes>, String> {
     }
 }
 
+/// Asks for the times to live of the fields among these words of a hash.
+pub(super) fn ask_for_field_ttls(key: &Bytes, pairs: &[Bytes]) -> Request {
+    let mut question = request("HTTL", [key]);
+    let fields = pairs.iter().step_by(2);
+    question.extend(request(&format!("FIELDS {}", fields.len()), fields));
+    question
+}
+
+/// Takes the fields out of `pairs` that have gone since they were read. `ttls` answers
+/// [`ask_for_field_ttls`]. Fails if a field will expire.
+pub(super) fn keep_lasting_fields(pairs: &mut Vec<Bytes>, ttls: Reply) -> Result<(), String> {
+    const ADVICE: &str = "--persist-fields copies such fields without their times to live";
+    let ttls = match ttls {
+        Reply::Array(ttls) if ttls.len() == pairs.len() / 2 => ttls,
+        Reply::Error(why) => {
+            return Err(format!(
+                "Redis refuses to say whether its fields expire: {why}; {ADVICE}"
+            ));
+        }
+        other => return Err(format!("Redis has answered HTTL with {other:?}")),
+    };
+    for (pair, ttl) in std::mem::take(pairs).chunks_exact(2).zip(ttls) {
+        match ttl {
+            Reply::Integer(NO_TTL) => pairs.extend_from_slice(pair),
+            Reply::Integer(ABSENT) => {}
+            _ => {
+                let field = pair[0].escape_ascii();
+                return Err(format!(
+                    "its field {field} expires, and in Ramkeep only keys do; {ADVICE}"
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
 impl Found {
+    pub(super) fn is_hash(&self) -> bool {
+        self.kind.is_some_and(|kind| kind.name == "hash")
+    }
+
+    pub(super) fn has_expired(&self) -> bool {
+        self.expires.is_some_and(|at| at <= now_ms())
+    }
+
     fn read_whole(&self) -> Request {
         let (name, rest) = self.kind.map_or(("GET", &[][..]), |kind| kind.whole);
         let mut read = request(name, [&self.key]);
@@ -104,6 +156,28 @@ impl RedisLink {
         Ok((all, next))
     }
 
+    /// Applies [`keep_lasting_fields`] to the small hashes, and leaves out those that it empties.
+    /// `fail` gets those that cannot be copied.
+    pub(super) async fn check_fields(
+        &mut self,
+        found: &mut Vec<Found>,
+        mut fail: impl FnMut(&[u8], String),
+    ) -> Result<(), String> {
+        let is_asked = |one: &mut Found| one.is_hash() && one.whole.is_some();
+        let hashes = Vec::from_iter(found.extract_if(.., is_asked));
+        let question = |one: &Found| Some(ask_for_field_ttls(&one.key, one.whole.as_ref()?));
+        let questions = Vec::from_iter(hashes.iter().filter_map(question));
+        for (mut one, ttls) in hashes.into_iter().zip(self.pipeline(&questions).await?) {
+            let pairs = one.whole.get_or_insert_default();
+            match keep_lasting_fields(pairs, ttls) {
+                Ok(()) if pairs.is_empty() => {}
+                Ok(()) => found.push(one),
+                Err(why) => fail(&one.key, why),
+            }
+        }
+        Ok(())
+    }
+
     /// Those of these keys that are still there. `fail` gets those that cannot be copied.
     pub(super) async fn look_at(
         &mut self,
@@ -114,14 +188,10 @@ impl RedisLink {
             keys.iter()
                 .flat_map(|key| [request("TYPE", [key]), request("PTTL", [key])]),
         );
-        let (now, answers, mut found) = (
-            ramkeep_rpc::clock::wall().0 as i64 / 1_000,
-            self.pipeline(&questions).await?,
-            Vec::new(),
-        );
+        let (now, answers, mut found) = (now_ms(), self.pipeline(&questions).await?, Vec::new());
         for (key, answers) in keys.into_iter().zip(answers.chunks(2)) {
             match answers {
-                [Reply::Status(name), Reply::Integer(ttl)] if name == "none" || *ttl == -2 => {}
+                [Reply::Status(name), Reply::Integer(ttl)] if name == "none" || *ttl == ABSENT => {}
                 [Reply::Status(name), Reply::Integer(ttl)] => match TYPES
                     .iter()
                     .find(|kind| kind.name == name)

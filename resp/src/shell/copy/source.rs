@@ -1,18 +1,16 @@
 //! A connection to the Redis that is copied.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
+use super::tls::{SourceTls, advice};
 use crate::protocol::{Reply, Request, write_request};
 
 /// How long the source may be silent.
@@ -27,12 +25,14 @@ pub struct RedisSource {
     pub host: String,
     /// Its port.
     pub port: u16,
-    /// With TLS, the file of the authorities that may have signed its certificate.
-    pub authorities: Option<PathBuf>,
+    /// Its TLS, if it has that.
+    pub tls: Option<SourceTls>,
     /// The arguments of `AUTH`, if it needs that.
     pub login: Vec<Bytes>,
     /// The one database to copy.
     pub db: Option<u8>,
+    /// Whether the other masters of a Redis Cluster are left out.
+    pub is_only_node: bool,
 }
 
 trait ByteStream: AsyncRead + AsyncWrite + Unpin {}
@@ -56,29 +56,15 @@ impl RedisSource {
     async fn dial(&self) -> Result<Box<dyn ByteStream>, Box<dyn std::error::Error>> {
         let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
         stream.set_nodelay(true)?;
-        let Some(file) = &self.authorities else {
+        let Some(tls) = &self.tls else {
             return Ok(Box::new(stream));
         };
-        let certificates = CertificateDer::pem_file_iter(file)
-            .map_err(|error| format!("{}: {error}", file.display()))?;
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates.flatten());
-        #[expect(
-            deprecated,
-            reason = "it is for its lack of key exchanges that quantum computers can't break"
-        )]
-        let provider = rustls::crypto::ring::default_provider();
-        let config = ClientConfig::builder_with_provider(Arc::new(provider));
-        let config = config
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
+        let connector = TlsConnector::from(Arc::new(tls.config()?));
         let name = ServerName::try_from(self.host.clone())?;
-        Ok(Box::new(
-            TlsConnector::from(Arc::new(config))
-                .connect(name, stream)
-                .await?,
-        ))
+        match connector.connect(name, stream).await {
+            Ok(stream) => Ok(Box::new(stream)),
+            Err(error) => Err(format!("{error}{}", advice(&error)).into()),
+        }
     }
 
     pub(super) async fn connect(&self) -> Result<RedisLink, String> {
@@ -102,14 +88,23 @@ impl RedisLink {
     /// Fails also if the reply is an error.
     pub(super) async fn ask(&mut self, request: Request) -> Result<Reply, String> {
         let name = String::from_utf8_lossy(&request[0]).into_owned();
-        match self.pipeline(&[request]).await?.remove(0) {
+        match self.reply_to(request).await? {
             Reply::Error(why) => Err(format!("Redis refuses {name}: {why}")),
             reply => Ok(reply),
         }
     }
 
+    pub(super) async fn reply_to(&mut self, request: Request) -> Result<Reply, String> {
+        Ok(self.pipeline(&[request]).await?.remove(0))
+    }
+
     pub(super) async fn pipeline(&mut self, requests: &[Request]) -> Result<Vec<Reply>, String> {
-        let broken = |error: std::io::Error| format!("the connection to Redis has failed: {error}");
+        let broken = |error: std::io::Error| {
+            format!(
+                "the connection to Redis has failed: {error}{}",
+                advice(&error)
+            )
+        };
         let (mut out, mut replies) = (Vec::new(), Vec::with_capacity(requests.len()));
         requests
             .iter()
