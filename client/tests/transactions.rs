@@ -56,12 +56,13 @@ async fn with_full_memory_a_transaction_commits_if_it_shrinks_as_a_whole() -> Re
     declared.commit().await?;
     for (at, old) in old.iter().enumerate().skip(1).take(20) {
         let new = format!("n{at:03}");
-        let mut tx = replace(old, &new, 4_000);
+        let mut tx = client.transaction();
+        // Without the read, the client has to measure the old object.
         if at % 2 == 0 {
-            tx.put_keeping_ttl(&table, old, ramkeep_client::NewValue::Bytes(b""));
             tx.read(&table, old).await?;
-            tx.remove(&table, old);
         }
+        tx.remove(&table, old);
+        tx.write(&table, &new, vec![1; 4_000]);
         tx.commit().await?;
         assert!(table.read(old).await?.is_none() && table.read(new).await?.is_some());
     }

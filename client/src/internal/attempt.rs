@@ -28,10 +28,13 @@ use crate::types::{NewObject, NewValue, Object, Outcome};
 /// After so many conflicts, a try first reserves the keys of the try before it. It does so at once if
 /// that try took [`LEAST_HOLD`], because few such tries fit into a deadline.
 const RESERVE_AFTER: u32 = 2;
-/// It reserves them for twice as long as that try took, and at least for this time.
+/// It expects to need twice as long as that try ran, and at least this time.
 const LEAST_HOLD: Duration = Duration::from_millis(20);
-/// A try leaves the line for a key when it has only as much time left as it reserves the key for. It
-/// keeps at most one in so many parts of its time for that.
+/// Its reservations last that long, or twice as long as that try took with its wait in line, up to this
+/// time. So a client whose requests are slow keeps its place from one request to the next.
+const MAX_HOLD_FOR_WAIT: Duration = Duration::from_millis(500);
+/// A try leaves the line for a key when it has only the time left that it expects to need. It keeps at
+/// most one in so many parts of its time for that.
 const KEPT_PART: u32 = 4;
 /// After so many conflicts, a try that only reads takes locks if it has missed a key. Removals of
 /// other keys can fail the validation of a miss, and no reservation prevents that.
@@ -71,11 +74,14 @@ pub struct Attempt {
     keys: BTreeMap<(TableId, Bytes), KeyUse>,
     /// When the first try began.
     began: Micros,
-    /// When this try began to run, after its wait in line.
+    /// When this try began, and when it began to run after its wait in line.
+    waiting_since: Micros,
     running_since: Micros,
     deadline: Micros,
     conflicts: u32,
     ticket: u64,
+    /// The time that this try expects to need once it runs, and the length of its reservations.
+    need: Duration,
     hold: Duration,
     reserved: BTreeSet<(TableId, Bytes)>,
     /// Why a change was not taken.
@@ -147,10 +153,12 @@ impl Attempt {
         Self {
             keys: BTreeMap::new(),
             began: now,
+            waiting_since: now,
             running_since: now,
             deadline: Micros::NEVER,
             conflicts: 0,
             ticket: 0,
+            need: LEAST_HOLD,
             hold: LEAST_HOLD,
             reserved: BTreeSet::new(),
             refused: None,
@@ -179,7 +187,7 @@ impl Attempt {
         if self.ticket == 0 {
             return self.deadline;
         }
-        let kept = self.hold.min(self.deadline.since(now) / KEPT_PART);
+        let kept = self.need.min(self.deadline.since(now) / KEPT_PART);
         Micros(self.deadline.0.saturating_sub(kept.as_micros() as u64))
     }
 
@@ -396,14 +404,16 @@ impl Attempt {
         draw: impl FnOnce() -> (WallTime, u64),
     ) -> Vec<EncodedOperation> {
         let keys = std::mem::take(&mut self.keys);
-        let took = now.since(std::mem::replace(&mut self.running_since, now));
+        let took = now.since(std::mem::replace(&mut self.waiting_since, now));
+        let ran = now.since(std::mem::replace(&mut self.running_since, now));
         self.conflicts += 1;
         self.refused = None;
         self.is_declared_shrinking = false;
-        if self.conflicts < RESERVE_AFTER && took < LEAST_HOLD {
+        if self.conflicts < RESERVE_AFTER && ran < LEAST_HOLD {
             return Vec::new();
         }
-        self.hold = (2 * took).clamp(LEAST_HOLD, MAX_RESERVATION);
+        self.need = (2 * ran).clamp(LEAST_HOLD, MAX_RESERVATION);
+        self.hold = self.need.max((2 * took).min(MAX_HOLD_FOR_WAIT));
         if self.ticket == 0 {
             let (wall, random) = draw();
             let age = now.since(self.began).as_micros() as u64;
