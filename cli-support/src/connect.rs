@@ -54,7 +54,7 @@ impl ConnectArgs {
                 .await
             {
                 Err(Error::Unavailable { reason }) => Err(reason),
-                Err(late @ Error::Timeout { .. }) => Err(late.to_string()),
+                Err(Error::Timeout { .. }) => Err("no answer in time".to_owned()),
                 other => Ok(other),
             }
         };
