@@ -20,6 +20,9 @@ use crate::rng::Rng;
 
 /// The deadline of a job.
 const DEADLINE: Duration = Duration::from_secs(3);
+/// One in so many random transactions has a short deadline, and may leave the line for its keys.
+const HURRIED_EVERY: u64 = 8;
+const HURRIED: Duration = Duration::from_millis(10);
 /// The pause between two questions whether the cluster has transactions.
 const UPGRADE_POLL: Duration = Duration::from_millis(300);
 /// The index that every object is in at one place, and the one that comes and goes.
@@ -235,11 +238,13 @@ impl Teller {
                 Job::List(Box::new(Listing::draw(context, rng, &self.tables)))
             }
             _ => {
+                // No number is drawn for this, so that the planted faults keep their seeds.
+                let is_hurried = scripted.is_none() && self.jobs.is_multiple_of(HURRIED_EVERY);
+                let deadline = context.now + if is_hurried { HURRIED } else { DEADLINE };
                 let business = scripted.unwrap_or_else(|| Business::draw(rng));
+                let is_slow = rng.percent(50);
                 Job::Transact(Box::new(Transacting::new(
-                    context,
-                    business,
-                    rng.percent(50),
+                    context, business, is_slow, deadline,
                 )))
             }
         })

@@ -2,6 +2,7 @@
 
 use ramkeep_client::internal::{Attempt, EncodedOperation, Ending};
 use ramkeep_client::{Error, NewObject, NewValue};
+use ramkeep_wire::Micros;
 
 use super::{Desk, JobStep, OpResult};
 use crate::check::serial::{TryNumber, TryOutcome};
@@ -36,11 +37,16 @@ fn begin_try(context: &mut Context<'_>) -> TryNumber {
 }
 
 impl Transacting {
-    pub(super) fn new(context: &mut Context<'_>, business: Business, is_slow: bool) -> Self {
+    pub(super) fn new(
+        context: &mut Context<'_>,
+        business: Business,
+        is_slow: bool,
+        deadline: Micros,
+    ) -> Self {
         Self {
             business,
             is_slow,
-            attempt: Attempt::new(context.now),
+            attempt: Attempt::new(context.now).until(deadline),
             number: begin_try(context),
             stage: TryStage::Reading,
             under_way: Vec::new(),
@@ -51,24 +57,35 @@ impl Transacting {
     pub(super) fn step<L: Clone>(
         &mut self,
         desk: &mut Desk<'_, '_, L>,
+        results: Vec<OpResult>,
+    ) -> Result<JobStep, Error> {
+        let step = self.go_on(desk, results);
+        if !matches!(step, Ok(JobStep::Waits)) {
+            self.attempt.give_back(desk.session, desk.context.now);
+        }
+        step
+    }
+
+    fn go_on<L: Clone>(
+        &mut self,
+        desk: &mut Desk<'_, '_, L>,
         mut results: Vec<OpResult>,
     ) -> Result<JobStep, Error> {
-        let committed = matches!(self.stage, TryStage::Committing).then(|| results.remove(0));
-        let mut all = self.under_way.iter().zip(results);
         let ended = match self.stage {
-            TryStage::Reserving | TryStage::Reading => {
-                let fetched = all.try_for_each(|(one, result)| self.attempt.fetched(one, result));
-                fetched.or_else(|error| {
-                    matches!(self.stage, TryStage::Reserving)
-                        .then_some(())
-                        .ok_or(error)
-                })?;
+            TryStage::Reserving => {
+                (self.attempt).take_turn(desk.context.now, &self.under_way, results)?;
+                return self.run(desk);
+            }
+            TryStage::Reading => {
+                let mut all = self.under_way.iter().zip(results);
+                all.try_for_each(|(one, result)| self.attempt.fetched(one, result))?;
                 return self.run(desk);
             }
             TryStage::Validating => {
+                let mut all = self.under_way.iter().zip(results);
                 all.try_for_each(|(one, result)| self.attempt.validate(one, result))
             }
-            TryStage::Committing => committed.transpose().map(drop),
+            TryStage::Committing => results.remove(0).map(drop),
         };
         let (now, stamp) = (desk.context.now, desk.context.history.tick());
         let tries = &mut desk.context.history.tries;
@@ -77,20 +94,15 @@ impl Transacting {
             Err(error) if error.is_safe_to_repeat() => TryOutcome::Aborted,
             Err(_) => TryOutcome::Unknown,
         };
-        match ended {
-            Ok(()) if self.business == Business::Audit => {
-                audit(tries, tries.all[self.number].invoked, &self.read);
-                Ok(JobStep::Done)
-            }
-            Err(Error::Conflict) if now < desk.deadline => {
-                self.number = begin_try(desk.context);
-                let reserving = self
-                    .attempt
-                    .repeat(now, || (desk.context.wall(), desk.context.rng.bits()));
-                Ok(self.begin(desk, TryStage::Reserving, reserving))
-            }
-            ended => ended.map(|()| JobStep::Done),
+        if ended.is_ok() && self.business == Business::Audit {
+            audit(tries, tries.all[self.number].invoked, &self.read);
         }
+        let draw = || (desk.context.wall(), desk.context.rng.bits());
+        let Some(reserving) = self.attempt.settle(now, true, ended, draw)? else {
+            return Ok(JobStep::Done);
+        };
+        self.number = begin_try(desk.context);
+        Ok(self.begin(desk, TryStage::Reserving, reserving))
     }
 
     fn begin<L: Clone>(
@@ -100,8 +112,14 @@ impl Transacting {
         all: Vec<EncodedOperation>,
     ) -> JobStep {
         (self.stage, self.under_way) = (stage, all);
+        let now = desk.context.now;
+        let deadline = match self.stage {
+            TryStage::Reserving | TryStage::Reading => self.attempt.read_deadline(now),
+            TryStage::Validating | TryStage::Committing => self.attempt.deadline(),
+        };
         for operation in &self.under_way {
-            desk.begin(operation);
+            let begun = (desk.session).begin_any(now, desk.call, operation.into(), deadline);
+            desk.begun.push(begun);
         }
         JobStep::Waits
     }
@@ -135,7 +153,8 @@ impl Transacting {
         Ok(match self.attempt.ending(now)? {
             Ending::Validate(checks) => self.begin(desk, TryStage::Validating, checks),
             Ending::Commit(prepares) => {
-                (desk.begun).push(prepares.begin(desk.session, (now, desk.deadline), desk.call));
+                let deadline = self.attempt.deadline();
+                (desk.begun).push(prepares.begin(desk.session, (now, deadline), desk.call));
                 self.begin(desk, TryStage::Committing, Vec::new())
             }
         })

@@ -1,0 +1,155 @@
+//! One client and one master without backups, in virtual time. A round trip takes [`STEP`].
+
+use std::time::Duration;
+
+use ramkeep_client::session::{ClientSession, Target};
+use ramkeep_master::store::{DataSession, MasterLease, Store, StoreConfig, WallClock};
+use ramkeep_rpc::Identity;
+use ramkeep_wire::coordinator::{
+    Answer, MappedTable, Request, Response, Tablet, TabletMap, TabletOwner, TabletState,
+};
+use ramkeep_wire::envelope::{self, Envelope, Header, Kind};
+use ramkeep_wire::order::TabletGrant;
+use ramkeep_wire::{
+    Ballot, ClientId, ClusterId, KeyHash, LeaseSecret, LogPosition, MapVersion, Micros, Party,
+    PeerId, ProtocolVersion, Secrets, SegmentId, ServerId, TableId, WallTime, postcards,
+};
+
+pub(crate) const TABLE: TableId = TableId(1);
+const STEP: Duration = Duration::from_millis(1);
+const CLUSTER: ClusterId = ClusterId([1; 16]);
+const MASTER: ServerId = ServerId(1);
+const WHOLE: TabletGrant = TabletGrant {
+    table: TABLE,
+    first: KeyHash(0),
+    last: KeyHash(u64::MAX),
+};
+
+pub(crate) struct Rig {
+    pub(crate) session: ClientSession<()>,
+    pub(crate) store: Store,
+    pub(crate) now: Micros,
+    connection: DataSession,
+    version: ProtocolVersion,
+}
+
+fn map() -> TabletMap {
+    let tablet = Tablet {
+        table: TABLE,
+        first: WHOLE.first,
+        last: WHOLE.last,
+        owner: MASTER,
+        takeover: LogPosition::ZERO,
+        state: TabletState::Normal,
+    };
+    TabletMap {
+        version: MapVersion(1),
+        tables: vec![MappedTable {
+            table: TABLE,
+            name: "t".to_owned(),
+            tablets: vec![tablet],
+        }],
+        owners: vec![TabletOwner {
+            server: MASTER,
+            addresses: vec!["s:1".to_owned()],
+            name: None,
+        }],
+        ..TabletMap::default()
+    }
+}
+
+fn respond(correlation: u64, answer: Answer, out: &mut Vec<u8>) {
+    let ballot = Ballot {
+        round: 1,
+        peer: PeerId(1),
+    };
+    let header = Header::new(
+        Kind::CoordinatorResponse,
+        correlation,
+        Party::NONE,
+        Party::NONE,
+    );
+    let start = envelope::begin(out, header);
+    out.extend(postcards::encode(&Response::new(ballot, answer)));
+    envelope::seal(out, start);
+}
+
+fn envelopes(mut bytes: &[u8]) -> impl Iterator<Item = Envelope<'_>> {
+    std::iter::from_fn(move || {
+        let (envelope, len) = envelope::parse(bytes).unwrap()?;
+        bytes = &bytes[len..];
+        Some(envelope)
+    })
+}
+
+impl Rig {
+    /// A cluster of this version, whose client has its map.
+    pub(crate) fn new(version: ProtocolVersion) -> Self {
+        let config = StoreConfig {
+            cluster: CLUSTER,
+            secrets: Secrets::default(),
+            master: MASTER,
+            key: None,
+            memory: 32 << 20,
+            segment_size: 2 << 20,
+            first_segment: SegmentId(1),
+        };
+        let mut rig = Self {
+            session: ClientSession::new(Identity::new(None), vec!["c:1".to_owned()], [0; 16]),
+            store: Store::new(config).unwrap(),
+            now: Micros(1_000_000),
+            connection: DataSession::new(None),
+            version,
+        };
+        rig.store.take_tablets(&[WHOLE]).unwrap();
+        (0..3).for_each(|_| rig.step());
+        rig
+    }
+
+    pub(crate) fn wall(&self) -> WallTime {
+        WallTime(self.now.0)
+    }
+
+    /// Sends what the client has, and delivers the answers.
+    pub(crate) fn step(&mut self) {
+        self.session.handle_tick(self.now);
+        let mut answers = Vec::new();
+        while let Some((target, connection)) = self.session.next_send(self.now) {
+            let mut sent = Vec::new();
+            self.session.fill(self.now, target, &mut sent, usize::MAX);
+            let mut out = Vec::new();
+            envelopes(&sent).for_each(|one| self.serve(target, &one, &mut out));
+            answers.push((target, connection.number, out));
+        }
+        while let Some(request) = self.session.poll_connect() {
+            (self.session).connected(request.target, request.number, (), CLUSTER);
+        }
+        self.now = self.now + STEP;
+        for (from, number, bytes) in answers {
+            for one in envelopes(&bytes) {
+                self.session.receive(self.now, from, number, &one).unwrap();
+            }
+        }
+    }
+
+    fn serve(&mut self, target: Target, request: &Envelope<'_>, out: &mut Vec<u8>) {
+        if let Target::Server(_) = target {
+            let wall = self.wall();
+            let clock = || wall;
+            let mut batch = self.connection.begin(&self.store, WallClock(&clock), out);
+            batch
+                .run_envelope(&request.header, request.payload)
+                .unwrap();
+            return batch.end(|| MasterLease::Held);
+        }
+        let answer = match postcards::decode(request.payload).unwrap() {
+            Request::Map { .. } => Answer::Map(Some(map())),
+            _ => Answer::ClientLease {
+                lease: LeaseSecret::default().lease_of(ClientId(1), None),
+                lease_us: 600_000_000,
+            },
+        };
+        respond(0, Answer::ClusterVersion(self.version), out);
+        respond(request.header.correlation, answer, out);
+    }
+}
