@@ -2,6 +2,7 @@
 //! beside redis with `WATCH`, `MULTI` and `WAIT 2`.
 #![forbid(unsafe_code)]
 
+mod deadlines;
 mod transfers;
 
 use std::process::ExitCode;
@@ -36,6 +37,9 @@ struct TransactionArgs {
     /// Milliseconds of each turn of transfers
     #[arg(long, default_value_t = 1_000)]
     millis: u64,
+    /// Measure only hot keys under a long and a short deadline, which needs no redis
+    #[arg(long)]
+    only_deadlines: bool,
 }
 
 fn main() -> ExitCode {
@@ -55,6 +59,11 @@ async fn run(args: &TransactionArgs) -> BenchResult<()> {
     let builder = Client::builder().coordinators(&cluster.coordinators);
     let client = builder.transport(transport.parse()?).connect().await?;
     let table = client.create_table("accounts").await?;
+    let turn = Duration::from_millis(args.millis);
+    deadlines::compare(&client, &table, args.rounds, turn).await?;
+    if args.only_deadlines {
+        return Ok(());
+    }
     latencies(&client, &table, args.rounds).await?;
     let (address, _processes) = redis::start(cores, 2)?;
     let banks = [Bank::Ramkeep(client, table), Bank::Redis(address)];

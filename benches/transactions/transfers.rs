@@ -34,7 +34,11 @@ fn draw(state: &mut u64, accounts: u64) -> [String; 2] {
     [from, to].map(|number| format!("user{number:016}"))
 }
 
-async fn in_ramkeep(client: &Client, table: &Table, keys: &[String; 2]) -> Result<(), Error> {
+pub(crate) async fn in_ramkeep(
+    client: &Client,
+    table: &Table,
+    keys: &[String; 2],
+) -> Result<(), Error> {
     let transfer = async |tx: &mut Transaction| {
         tx.multi_read(table, keys).await?;
         tx.increment(table, &keys[0], -1).await?;
