@@ -8,6 +8,7 @@ pub(crate) mod expected_tables;
 pub(crate) mod faults;
 pub(crate) mod fill;
 pub(crate) mod flags;
+pub(crate) mod front;
 pub(crate) mod healing;
 pub(crate) mod ledger;
 pub(crate) mod metadata;

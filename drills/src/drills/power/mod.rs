@@ -2,12 +2,14 @@
 //!
 //! # Invariants
 //! 1. The seed determines a round's story. Consecutive seeds take the variants of a kind in turn.
-//! 2. The power goes only after every master has cleaned.
+//! 2. The power goes only after every master has cleaned, and the accounts were filled longer ago
+//!    than a sync may wait.
 
+mod accounts;
 mod outage;
 mod restart;
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use clap::{Args, ValueEnum};
 use humantime::format_duration;
@@ -22,12 +24,16 @@ use crate::harness::ledger::{Excuse, LedgerLoad};
 use crate::harness::report::{Report, Series, facts, table};
 use crate::harness::site::{Site, SiteFlags, SiteSetup, watchers};
 use crate::harness::testbed::Round;
+use accounts::AccountLoad;
 use outage::Warning;
 
 /// The default of a server's `--sync-every`.
 const SYNC_EVERY: Duration = Duration::from_secs(1);
 /// One round in this many kills a server first, and one sudden failure in this many spares machines.
 const ONE_IN: u64 = 3;
+/// In one round of this many, the accounts rest before the outage. Their commits make the backups sync,
+/// which would hide a late sync of plain writes.
+const REST_EVERY: u64 = 4;
 /// Longest time from the decision that a server has crashed to the outage.
 const INTO_RECOVERY: Duration = Duration::from_millis(100);
 /// Pause between two looks at the cleaners.
@@ -37,13 +43,15 @@ const CLEANING_PATIENCE: Duration = Duration::from_secs(300);
 /// The longest `--stagger`. A server must be in service 20 s after its start.
 const MAX_STAGGER: Duration = Duration::from_secs(15);
 /// The columns of the table.
-const SHOWN: [&str; 7] = [
+const SHOWN: [&str; 9] = [
     "kind",
     "seed",
     "story",
     "acknowledged_writes",
     "lost_in_window",
     "oldest_lost_ms",
+    "wrong_accounts",
+    "damaged_collections",
     "passed",
 ];
 
@@ -65,7 +73,10 @@ enum PowerKind {
 Needs root, util-linux and mkfs.ext4. Each process gets a boot id and a loop device of its own, and \
 nothing of that is left behind. The kernel logs write errors of these devices. JSON: each (the rounds, \
 with kind, seed and story), oldest_lost_ms (the largest age of a write that a sudden failure has lost), \
-lost_writes (those that were promised), holes (lost although a later write of their master survived).")]
+lost_writes (those that were promised), holes (lost although a later write of their master survived). \
+Beside plain writes, a client transfers amounts between counters, and a front between the fields of 16 large \
+hashes. These must be 0 too: lost_transfers, wrong_accounts, accounts_total_off_by, damaged_collections, \
+lost_hash_changes, wrong_fields, fields_total_off_by, failed_account_changes, idle_workloads.")]
 pub struct PowerArgs {
     /// How the power goes
     #[arg(
@@ -181,10 +192,18 @@ impl PowerArgs {
         let (timeline, mut random) = (round.timeline, SplitMix(round.seed));
         let mut report = Report::new("power");
         let mut site = Site::start(&self.site, &story.setup, round.global).await?;
+        let mut accounts = AccountLoad::start(&site.access, round.seed).await?;
+        let synced = tokio::time::Instant::now() + 2 * SYNC_EVERY;
         let load = LedgerLoad::start(&site.access, self.site.size.0, random.draw()).await?;
         let disks = story.setup.disk_rate.map(|_| watchers::disks(&site.access));
         timeline.print("cluster ready, workload runs");
         until_cleaned(&site, &mut report).await?;
+        tokio::time::sleep_until(synced).await;
+        if round.seed % REST_EVERY == REST_EVERY - 1 {
+            accounts.finish(SystemTime::now()).await?;
+            timeline.print("the accounts rest");
+            tokio::time::sleep(2 * SYNC_EVERY).await;
+        }
         tokio::time::sleep(within(SYNC_EVERY, &mut random)).await;
         if let Some(mut disks) = disks {
             report_budgets(&disks.finish().await?, &mut report);
@@ -201,6 +220,7 @@ impl PowerArgs {
         let outage = story.warning.run(&mut site, &mut random, &mut report);
         let outage = outage.await?;
         let ledger = load.finish(outage.began).await?;
+        accounts.finish(outage.began).await?;
         for &at in &outage.machines {
             site.machines[at].reboot()?;
         }
@@ -218,6 +238,7 @@ impl PowerArgs {
         };
         report.add(facts! { machines_rebooted: count, slowest_write_ms: ms(ledger.slowest()) });
         ledger.check(&site.access, &excuse, &mut report).await?;
+        accounts.check(&site.access, &mut report).await?;
         Ok(report)
     }
 }

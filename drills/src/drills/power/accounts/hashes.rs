@@ -1,0 +1,123 @@
+//! Accounts that are fields of large Redis hashes, and change through a front.
+
+use std::collections::BTreeMap;
+
+use ramkeep_cli_support::Failure;
+use ramkeep_resp::protocol::Reply;
+use serde_json::Value;
+
+use super::AccountWriter;
+use super::journal::OPENING;
+use crate::harness::binary::Binary;
+use crate::harness::front::{DrillFront, FrontConnection};
+use crate::harness::workload::ClusterAccess;
+
+const HASHES: u64 = 16;
+/// So many fields make a tree of objects, which lie on all masters.
+const FIELDS: u64 = 3_000;
+/// Part of the error of a command that meets a damaged collection.
+const DAMAGED: &str = "the collection is damaged";
+
+/// A connection to the hashes.
+pub(super) struct HashAccounts(FrontConnection);
+
+/// What the hashes hold.
+#[derive(Default)]
+pub(super) struct HashContents {
+    pub(super) balances: Vec<Option<i64>>,
+    /// The hashes that cannot be read, or have other fields than they were given.
+    pub(super) damaged: u64,
+}
+
+fn key(hash: u64) -> String {
+    format!("accounts{hash}")
+}
+
+fn field(number: u64) -> String {
+    format!("account{number}")
+}
+
+impl HashAccounts {
+    pub(super) async fn connect(address: &str) -> Result<Self, Failure> {
+        Ok(Self(FrontConnection::open(address).await?))
+    }
+
+    pub(super) async fn fill(front: &DrillFront) -> Result<(), Failure> {
+        let mut connection = FrontConnection::open(front.address()).await?;
+        for hash in 0..HASHES {
+            let mut command = vec!["HSET".to_owned(), key(hash)];
+            command.extend((0..FIELDS).flat_map(|number| [field(number), OPENING.to_string()]));
+            succeeded(&connection.call(&[command]).await?)?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn contents(front: &DrillFront) -> Result<HashContents, Failure> {
+        let mut connection = FrontConnection::open(front.address()).await?;
+        let mut contents = HashContents::default();
+        for hash in 0..HASHES {
+            let command = vec!["HGETALL".to_owned(), key(hash)];
+            let words = match connection.call(&[command]).await?.remove(0) {
+                Reply::Array(words) => words,
+                Reply::Error(why) if why.contains(DAMAGED) => Vec::new(),
+                other => return Err(Failure::new(format_args!("HGETALL answers {other:?}"))),
+            };
+            let found = BTreeMap::from_iter(words.chunks(2).filter_map(balance_of_field));
+            let balances = (0..FIELDS).map(|number| found.get(field(number).as_bytes()).copied());
+            let balances = Vec::from_iter(balances);
+            let is_whole = words.len() == 2 * balances.len() && !balances.contains(&None);
+            contents.damaged += u64::from(!is_whole);
+            contents.balances.extend(balances);
+        }
+        Ok(contents)
+    }
+}
+
+/// The damaged collections that `ramkeep resp check` finds. It also reads what no command shows.
+pub(super) async fn found_by_check(access: &ClusterAccess) -> Result<u64, Failure> {
+    let mut command = Binary::OWN.command(access, &["resp", "check"])?;
+    let output = command.output().await?;
+    // It prints its summary also when it fails because of damage.
+    let printed = String::from_utf8_lossy(&output.stdout);
+    let summary = printed.lines().last().unwrap_or_default();
+    let summary: Value = serde_json::from_str(summary).unwrap_or_default();
+    summary["damaged"].as_u64().ok_or_else(|| {
+        let said = String::from_utf8_lossy(&output.stderr);
+        Failure::new(format_args!("`resp check` failed: {}", said.trim_end()))
+    })
+}
+
+fn balance_of_field(pair: &[Reply]) -> Option<(&[u8], i64)> {
+    let [Reply::Bulk(field), Reply::Bulk(value)] = pair else {
+        return None;
+    };
+    Some((field, str::from_utf8(value).ok()?.parse().ok()?))
+}
+
+/// Fails if a reply is an error, or says that a `MULTI` has not run.
+fn succeeded(replies: &[Reply]) -> Result<(), Failure> {
+    replies.iter().try_for_each(|reply| match reply {
+        Reply::Status(_) | Reply::Integer(_) => Ok(()),
+        Reply::Array(inner) => succeeded(inner),
+        other => Err(Failure::new(format_args!("the front answers {other:?}"))),
+    })
+}
+
+impl AccountWriter for HashAccounts {
+    const ACCOUNTS: u64 = HASHES * FIELDS;
+    const TRANSFER_EVERY: u64 = 2;
+
+    async fn add(&mut self, changes: &[(u64, i64)]) -> Result<(), Failure> {
+        let increment = |(account, amount): &(u64, i64)| {
+            let key = key(account / FIELDS);
+            let field = field(account % FIELDS);
+            vec!["HINCRBY".to_owned(), key, field, amount.to_string()]
+        };
+        let mut commands = Vec::from_iter(changes.iter().map(increment));
+        if commands.len() > 1 {
+            commands.insert(0, vec!["MULTI".to_owned()]);
+            commands.push(vec!["EXEC".to_owned()]);
+        }
+        succeeded(&self.0.call(&commands).await?)
+    }
+}

@@ -1,0 +1,172 @@
+//! A light workload whose changes span masters: transfers between native counters, and increments and
+//! transfers in large Redis hashes.
+//!
+//! # Invariants
+//! 1. Each change commits several keys, so the cluster may lose none that it has acknowledged.
+//! 2. The client and the front are gone when the workload has finished, so they repeat no change after
+//!    a reboot.
+
+mod hashes;
+mod journal;
+mod native;
+
+use std::time::{Duration, SystemTime};
+
+use paxos::rng::SplitMix;
+use ramkeep_cli_support::Failure;
+
+use self::hashes::{HashAccounts, found_by_check};
+use self::journal::{JournalEntry, TASKS, audit};
+use self::native::NativeAccounts;
+use super::within;
+use crate::harness::background::{Background, Stop};
+use crate::harness::front::DrillFront;
+use crate::harness::report::{Report, facts};
+use crate::harness::workload::ClusterAccess;
+
+/// The longest pause between two entries of a task.
+const MAX_PAUSE: Duration = Duration::from_millis(40);
+
+/// A way to change accounts.
+trait AccountWriter {
+    /// How many there are.
+    const ACCOUNTS: u64;
+    /// One entry in this many has a transfer.
+    const TRANSFER_EVERY: u64;
+
+    /// Adds amounts to accounts, all or none.
+    async fn add(&mut self, changes: &[(u64, i64)]) -> Result<(), Failure>;
+}
+
+/// What a task has sent, and how it has ended.
+#[derive(Default)]
+struct TaskJournal {
+    entries: Vec<JournalEntry>,
+    failure: Option<(SystemTime, Failure)>,
+}
+
+/// The tasks that change one kind of accounts, and the entries of those that have ended.
+#[derive(Default)]
+struct Tasks {
+    running: Vec<Background<TaskJournal>>,
+    entries: Vec<JournalEntry>,
+    failed: u64,
+}
+
+impl Tasks {
+    async fn finish(&mut self, excused: SystemTime) -> Result<(), Failure> {
+        for mut task in self.running.drain(..) {
+            let journal = task.finish().await?;
+            self.entries.extend(journal.entries);
+            if let Some((_, failure)) = journal.failure.filter(|(at, _)| *at < excused) {
+                tracing::warn!(%failure, "a change of the accounts failed");
+                self.failed += 1;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The workload.
+pub(super) struct AccountLoad {
+    front: DrillFront,
+    native: Tasks,
+    hashes: Tasks,
+}
+
+impl AccountLoad {
+    /// Starts a front, fills all accounts, and begins to change them.
+    pub(super) async fn start(access: &ClusterAccess, seed: u64) -> Result<Self, Failure> {
+        let mut load = Self {
+            front: DrillFront::start(access).await?,
+            native: Tasks::default(),
+            hashes: Tasks::default(),
+        };
+        NativeAccounts::connect(access).await?.fill().await?;
+        HashAccounts::fill(&load.front).await?;
+        let mut seeds = SplitMix(seed);
+        for task in 0..TASKS {
+            let access = access.clone();
+            let random = SplitMix(seeds.draw());
+            load.native
+                .running
+                .push(Background::start(move |stop| async move {
+                    let writer = NativeAccounts::connect(&access).await?;
+                    Ok(run_task(writer, task, random, &stop).await)
+                }));
+            let address = load.front.address().to_owned();
+            let random = SplitMix(seeds.draw());
+            load.hashes
+                .running
+                .push(Background::start(move |stop| async move {
+                    let writer = HashAccounts::connect(&address).await?;
+                    Ok(run_task(writer, task, random, &stop).await)
+                }));
+        }
+        Ok(load)
+    }
+
+    /// Stops the workload, if it runs, without waiting for answers. Entries that failed after `excused`
+    /// do not count.
+    pub(super) async fn finish(&mut self, excused: SystemTime) -> Result<(), Failure> {
+        self.native.finish(excused).await?;
+        self.hashes.finish(excused).await?;
+        self.front.kill().await
+    }
+
+    /// Reads all accounts, and adds what they show to the report.
+    pub(super) async fn check(
+        &self,
+        access: &ClusterAccess,
+        report: &mut Report,
+    ) -> Result<(), Failure> {
+        let balances = NativeAccounts::connect(access).await?.balances().await?;
+        let native = audit(&self.native.entries, &balances);
+        let contents = HashAccounts::contents(&DrillFront::start(access).await?).await?;
+        let hashes = audit(&self.hashes.entries, &contents.balances);
+        let damaged = contents.damaged.max(found_by_check(access).await?);
+        report.add(facts! {
+            acknowledged_transfers: native.acknowledged,
+            acknowledged_hash_changes: hashes.acknowledged,
+        });
+        report.check(facts! {
+            lost_transfers: native.lost,
+            wrong_accounts: native.wrong_balances,
+            accounts_total_off_by: native.total_off_by,
+            failed_account_changes: self.native.failed + self.hashes.failed,
+            idle_workloads: u64::from(native.acknowledged == 0) + u64::from(hashes.acknowledged == 0),
+        });
+        report.check(facts! {
+            damaged_collections: damaged,
+            lost_hash_changes: hashes.lost,
+            wrong_fields: hashes.wrong_balances,
+            fields_total_off_by: hashes.total_off_by,
+        });
+        Ok(())
+    }
+}
+
+/// Sends entries until one fails, or the load is stopped.
+async fn run_task<W: AccountWriter>(
+    mut writer: W,
+    task: u64,
+    mut random: SplitMix,
+    stop: &Stop,
+) -> TaskJournal {
+    let mut journal = TaskJournal::default();
+    while journal.failure.is_none() && !stop.is_set() {
+        let transfers = random.below(W::TRANSFER_EVERY) == 0;
+        let mut entry = JournalEntry::draw(task, W::ACCOUNTS, transfers, &mut random);
+        let changes = entry.changes();
+        tokio::select! {
+            () = stop.wait() => {}
+            added = writer.add(&changes) => match added {
+                Ok(()) => entry.is_acknowledged = true,
+                Err(failure) => journal.failure = Some((SystemTime::now(), failure)),
+            },
+        }
+        journal.entries.push(entry);
+        tokio::time::sleep(within(MAX_PAUSE, &mut random)).await;
+    }
+    journal
+}
