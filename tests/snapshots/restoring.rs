@@ -149,6 +149,13 @@ fn an_interrupted_restore_shows_no_table_and_can_be_repeated() {
         panic!("one table is left");
     };
     assert!(unfinished.starts_with(".restoring-"));
+    let doctor = target.run(&["doctor"]).stdout();
+    assert!(
+        doctor.contains(&format!("table {unfinished} belongs to an unfinished")),
+        "{doctor}"
+    );
+    let saved = Place::new().run_on(&target, "create").json();
+    assert_eq!(saved["tables"], serde_json::json!([]));
     client
         .table(unfinished)
         .unwrap()

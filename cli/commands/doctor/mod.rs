@@ -2,6 +2,7 @@
 
 mod cluster;
 mod machines;
+mod tables;
 
 use clap::Args;
 use futures_util::future::join_all;
@@ -50,7 +51,8 @@ type Finding = (Severity, String);
 impl DoctorArgs {
     pub(crate) async fn run(&self, output: Printer) -> Result<(), Failure> {
         let credentials = &self.connect.credentials;
-        let view = crate::http::view(&CoordinatorClient::of(&self.connect)?).await?;
+        let coordinators = CoordinatorClient::of(&self.connect)?;
+        let view = crate::http::view(&coordinators).await?;
         let (identity, listeners) = (credentials.identity()?, listeners(&view.status));
         identity.join(view.status.cluster);
         let addresses = listeners.iter().filter_map(|(_, at)| at.parse().ok());
@@ -78,6 +80,7 @@ impl DoctorArgs {
                 "certificates",
                 cluster::certificates(&certificates, credentials.insecure),
             ),
+            ("restores", tables::restores(&coordinators.tables().await?)),
         ];
         report(checks, output)
     }

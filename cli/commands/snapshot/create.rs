@@ -65,7 +65,13 @@ impl CreateArgs {
         let (label, activity) = (draft.label().clone(), Activity::new("writing the manifest"));
         let manifest = draft.publish(&taken.cut, taken.time).await;
         drop(activity);
-        report(output, &label, &manifest.map_err(failure)?, &taken, start)
+        let manifest = manifest.map_err(failure)?;
+        if manifest.tables.is_empty() {
+            let text = "the cluster has no tables, so this snapshot is empty; if it takes the place \
+                        of a lost one, `ramkeep snapshot restore` names that one's snapshot";
+            output.warn("empty", text);
+        }
+        report(output, &label, &manifest, &taken, start)
     }
 
     async fn fill(

@@ -4,13 +4,16 @@ use ramkeep_cli_support::{Columns, Failure, Printer, Size};
 use ramkeep_snapshot::shell::{Catalog, Error, Label, Manifest, Unfinished};
 use serde_json::{Value, json};
 
+use super::clusters::warn_of_several;
 use super::{Activity, PlaceArgs, count, failure};
 
 pub(super) async fn run(place: &PlaceArgs, output: Printer) -> Result<(), Failure> {
     let (place, activity) = (place.open()?, Activity::new("reading the manifests"));
+    place.check_exists().await.map_err(failure)?;
     let catalog = Catalog::survey(&place).await.map_err(failure)?;
     let incomplete = catalog.incomplete(&place).await.map_err(failure)?;
     drop(activity);
+    warn_of_several(&catalog.newest_of_each_cluster(|_| true), output);
     let mut columns = Columns::new(["id", "name", "cluster", ">tables", ">size", "state"]);
     let mut snapshots = Vec::new();
     for (label, manifest) in &catalog.snapshots {

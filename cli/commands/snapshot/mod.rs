@@ -1,5 +1,6 @@
 //! `ramkeep snapshot`: creates, lists, verifies, restores and prunes snapshots.
 
+mod clusters;
 mod create;
 mod list;
 mod prune;

@@ -58,8 +58,11 @@ impl PruneArgs {
         }
         let removed = pruned.removed.iter();
         let mut text = String::from_iter(removed.map(|label| format!("removed {label}\n")));
-        let (kept, freed) = (count(pruned.kept, "snapshot"), Size(pruned.bytes));
-        text += &format!("kept {kept}, freed {freed}");
+        text += &format!("kept {}", count(pruned.kept, "snapshot"));
+        if pruned.clusters > 1 {
+            text += &format!(" of {} clusters", pruned.clusters);
+        }
+        text += &format!(", freed {}", Size(pruned.bytes));
         let removed = Vec::from_iter(pruned.removed.iter().map(|label| label.id.to_string()));
         let json = json!({ "removed": removed, "kept": pruned.kept, "freed_bytes": pruned.bytes });
         Ok(output.line(text, &json)?)

@@ -5,6 +5,7 @@ use ramkeep_cli_support::{Failure, Printer, Size};
 use ramkeep_snapshot::shell::{Finding, Label, verify};
 use serde_json::{Value, json};
 
+use super::clusters::warn_of_several;
 use super::{Activity, PlaceArgs, count, failure};
 
 /// Arguments of `snapshot verify`.
@@ -24,6 +25,7 @@ impl VerifyArgs {
         let verified = verify(&place, self.snapshot.as_deref(), &progress).await;
         drop(activity);
         let verified = verified.map_err(failure)?;
+        warn_of_several(&verified.newest, output);
         let findings = &verified.findings;
         let mut lines: Vec<_> = findings.iter().map(line).collect();
         lines.push(format!(

@@ -12,7 +12,7 @@ use std::time::SystemTime;
 use futures_util::{StreamExt, stream};
 
 use super::layout::{Label, MANIFESTS, MARKERS, RunId, SEGMENTS, Work, writer_of};
-use super::manifest::{MAX_MANIFEST, Manifest};
+use super::manifest::{Hex, MAX_MANIFEST, Manifest};
 use super::place::{Listed, PARTIAL};
 use super::{Error, FILES_AT_ONCE, Place};
 
@@ -28,6 +28,17 @@ pub struct Unfinished {
     pub(super) marker: String,
     /// The files of earlier snapshots that it may share.
     shares: Vec<String>,
+}
+
+/// What tells a snapshot from others.
+#[derive(Clone, Debug)]
+pub struct Summary {
+    /// Its id and name.
+    pub label: Label,
+    /// The cluster that it was taken of.
+    pub cluster: Hex<16>,
+    /// The number of its tables.
+    pub tables: usize,
 }
 
 /// A survey of a place.
@@ -71,6 +82,18 @@ impl Catalog {
     pub fn readable(&self) -> impl DoubleEndedIterator<Item = (&Label, &Manifest)> {
         let all = self.snapshots.iter();
         all.filter_map(|(label, manifest)| Some((label, manifest.as_ref().ok()?)))
+    }
+
+    /// Of each cluster, the newest readable snapshot that is `wanted`. The newest comes first.
+    pub fn newest_of_each_cluster(&self, wanted: impl Fn(&Manifest) -> bool) -> Vec<Summary> {
+        let mut seen = BTreeSet::new();
+        let all = self.readable().rev();
+        let newest = all.filter(|(_, manifest)| wanted(manifest) && seen.insert(manifest.cluster));
+        Vec::from_iter(newest.map(|(label, manifest)| Summary {
+            label: label.clone(),
+            cluster: manifest.cluster,
+            tables: manifest.finished_tables().count(),
+        }))
     }
 
     /// The unfinished runs that have made no snapshot.

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Error;
 use super::layout::writer_of;
+use super::staging::is_staging;
 use crate::take::{Cut, LogId, MasterCut, SegmentName};
 
 /// The newest format. It also covers the entries in the segments.
@@ -42,6 +43,10 @@ pub struct Manifest {
     pub blocked_servers: Vec<String>,
     /// The tables, by id.
     pub tables: Vec<SavedTable>,
+    /// The tables that a restore worked on, which are not restored. A transaction of other tables may
+    /// have its decision in one of them (SAFETY 72).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    left_out: Vec<SavedTable>,
     /// The logs of the tablets' owners.
     pub logs: Vec<SavedLog>,
 }
@@ -177,12 +182,15 @@ impl Manifest {
             master: log.master.0,
             segments: Vec::from_iter(log.segments.iter().map(|name| files[name].clone())),
         };
+        let tables = cut.tables.iter().map(table);
+        let (left_out, tables) = tables.partition(|table| is_staging(&table.name));
         Self {
             format: FORMAT,
             cluster: Hex(cut.cluster.0),
             time: humantime::format_rfc3339_millis(time).to_string(),
             hash_seed: Hex(cut.hash_seed.0),
-            tables: cut.tables.iter().map(table).collect(),
+            tables,
+            left_out,
             logs: cut.masters.iter().map(log).collect(),
             grants: grants.remove(&None).unwrap_or_default(),
             blocked_users,
@@ -208,14 +216,27 @@ impl Manifest {
             master: ServerId(log.master),
             segments: log.segments.iter().map(SavedSegment::name).collect(),
         };
+        let mut tables = Vec::from_iter(self.tables.iter().chain(&self.left_out).map(table));
+        tables.sort_by_key(|table| table.table);
         Cut {
             cluster: ClusterId(self.cluster.0),
             hash_seed: HashSeed(self.hash_seed.0),
-            tables: self.tables.iter().map(table).collect(),
+            tables,
             access: Access::default(),
             indexes: Indexes::default(),
             masters: self.logs.iter().map(log).collect(),
         }
+    }
+
+    /// The tables that a restore of all tables makes. A stored manifest may list unfinished ones too.
+    pub fn finished_tables(&self) -> impl Iterator<Item = &SavedTable> {
+        self.tables.iter().filter(|table| !is_staging(&table.name))
+    }
+
+    /// Whether it has a table of this name.
+    #[must_use]
+    pub fn has_table(&self, name: &str) -> bool {
+        self.tables.iter().any(|table| table.name == name)
     }
 
     pub(super) fn segments(&self) -> impl Iterator<Item = &SavedSegment> {
@@ -336,10 +357,17 @@ mod tests {
             segment,
             length,
         };
+        let table = |(id, name): (u32, &str)| MappedTable {
+            table: TableId(id),
+            name: name.to_owned(),
+            tablets: Vec::new(),
+        };
         let cut = Cut {
             cluster: ClusterId([1; 16]),
             hash_seed: HashSeed([2; 16]),
-            tables: Vec::new(),
+            tables: [(1, ".restoring-000000010000-t"), (2, "t")]
+                .map(table)
+                .into(),
             access: Access::default(),
             indexes: Indexes::default(),
             masters: vec![MasterCut {
@@ -369,6 +397,13 @@ mod tests {
         }
         assert!((0..bytes.len()).all(|length| is_damaged(&bytes[..length])));
         assert!(is_damaged(&[&bytes[..], b"\n"].concat()));
+    }
+
+    #[test]
+    fn the_tables_of_a_restore_are_left_out() {
+        let manifest = manifest(segment_path(&RunId::after(None).unwrap(), 1, 4));
+        let names = Vec::from_iter(manifest.tables.iter().map(|table| &table.name));
+        assert_eq!(names, ["t"]);
     }
 
     #[test]

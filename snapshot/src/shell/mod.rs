@@ -10,10 +10,11 @@ mod manifest;
 mod place;
 mod prune;
 mod segments;
+mod staging;
 mod taking;
 mod verify;
 
-pub use catalog::{Catalog, Unfinished, choose};
+pub use catalog::{Catalog, Summary, Unfinished, choose};
 pub use contents::{Batch, Contents, SavedObject, Usage};
 pub use draft::{Draft, ShareCheck};
 pub use error::Error;
@@ -21,6 +22,7 @@ pub use layout::{Label, RunId, Work, parse_name};
 pub use manifest::{Grant, Hex, Manifest, SavedIndex, SavedLog, SavedTable};
 pub use place::Place;
 pub use prune::{Pruned, Selection, prune};
+pub use staging::{StagingName, is_staging};
 pub use taking::{Taken, TakingEvent, take};
 pub use verify::{Finding, Verified, verify};
 

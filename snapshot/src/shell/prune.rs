@@ -6,6 +6,7 @@
 //!    its marker goes first, and it fails.
 //! 3. No file is removed while a manifest cannot be read, for that may name any file.
 //! 4. A cluster's older snapshots are removed only after a newer one was read and found whole.
+//!    The snapshots of one cluster never count for another.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
@@ -35,6 +36,8 @@ pub struct Pruned {
     pub removed: Vec<Label>,
     /// The number of snapshots that are left.
     pub kept: usize,
+    /// The number of clusters that those are of.
+    pub clusters: usize,
     /// The bytes of the files that it removed.
     pub bytes: u64,
     /// The runs that may still be running, whose files stay.
@@ -88,6 +91,7 @@ pub async fn prune(
     Ok(Pruned {
         removed,
         kept: after.snapshots.len(),
+        clusters: after.newest_of_each_cluster(|_| true).len(),
         bytes: after.unused().map(|(file, _)| file.bytes).sum(),
         unfinished: creates.cloned().collect(),
         lost_manifests,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, stream};
 
-use super::catalog::{Catalog, find, labels, none};
+use super::catalog::{Catalog, Summary, find, labels, none};
 use super::layout::{Label, MANIFESTS, Work, segment_folder};
 use super::segments::read_segment;
 use super::{Error, FILES_AT_ONCE, Place, Progress};
@@ -25,7 +25,9 @@ pub struct Finding {
 pub struct Verified {
     /// The snapshots that were checked.
     pub snapshots: Vec<Label>,
-    /// Their files, shared ones counted once.
+    /// If all were checked, the newest of each cluster.
+    pub newest: Vec<Summary>,
+    /// The files of the checked snapshots, shared ones counted once.
     pub files: usize,
     /// The bytes of their segments.
     pub bytes: u64,
@@ -63,6 +65,9 @@ pub async fn verify(
     }
     if verified.snapshots.is_empty() && verified.findings.is_empty() {
         return Err(none(place, wanted));
+    }
+    if only.is_none() {
+        verified.newest = catalog.newest_of_each_cluster(|_| true);
     }
     verified.files = users.len() + verified.snapshots.len();
     let total = users.keys().map(|segment| segment.bytes).sum();

@@ -3,9 +3,10 @@
 //! # Invariants
 //! 1. The cluster is not changed before all files that the tables need are read and found whole.
 //! 2. A table has its name only once it is complete and synced, with its rights and its quota.
-//! 3. A table that exists is never written to. Only `--replace` drops it, after its successor has
-//!    its name.
+//! 3. A table that exists is never written to. Only `--replace` drops it, when its successor is
+//!    complete.
 
+mod choice;
 mod disks;
 mod indexes;
 mod objects;
@@ -24,14 +25,15 @@ use ramkeep_cli_support::{
 };
 use ramkeep_client::{Client, Error};
 use ramkeep_snapshot::shell::{
-    Catalog, Contents, Error as SnapshotError, Label, Manifest, Place, SavedTable, choose,
+    Contents, Error as SnapshotError, Label, Manifest, Place, SavedTable, choose, is_staging,
 };
 use ramkeep_wire::ClusterId;
 use ramkeep_wire::limits::is_table_name;
 use serde_json::json;
 
+use self::choice::Alternatives;
 use self::objects::Written;
-use self::staging::{Staging, is_staging};
+use self::staging::Staging;
 use super::{Activity, PlaceArgs, admit, count, failure, unless_stopped};
 
 /// Arguments of `snapshot restore`.
@@ -76,32 +78,25 @@ struct Target<'a> {
 
 impl RestoreArgs {
     pub(super) async fn run(&self, output: Printer) -> Result<(), Failure> {
-        match &self.new_name {
-            Some(_) if self.table.len() != 1 => {
-                return Err(Failure::usage("--as needs exactly one --table"));
-            }
-            Some(name) if !is_table_name(name) => return Err(Error::InvalidTableName.into()),
-            Some(name) if is_staging(name) => {
-                return Err(Failure::usage(
-                    "--as names a table that a restore would drop as unfinished",
-                ));
-            }
-            _ => {}
-        }
+        self.check_new_name()?;
         let (start, place) = (Instant::now(), self.place.open()?);
         let chosen = choose(&place, self.snapshot.as_deref()).await;
         let (label, manifest) = chosen.map_err(failure)?;
-        let wanted = self.wanted(&label, &manifest)?;
+        let alternatives = Alternatives::find(self, &place, &manifest).await?;
+        let wanted = self.wanted(&label, &manifest);
+        let wanted = wanted.map_err(|failure| alternatives.advise(failure))?;
+        alternatives.check_tables(&label, wanted.len())?;
         let target = Target::connect(&self.connect, output).await?;
-        self.check_choice(&place, (&label, &manifest), &target)
-            .await?;
+        alternatives.check_cluster(&label, &manifest, &target, self.replace)?;
         let existing = target.table_names().await?;
         if !self.replace {
             check_free(&wanted, &existing)?;
         }
         let contents = read(&place, &manifest, &wanted).await?;
+        alternatives.check_objects(&label, contents.usage().objects)?;
         let is_new = self.table.is_empty() && existing.iter().all(|name| is_staging(name));
         let (mut signals, staging) = (StopSignals::listen()?, Staging::new(&target, &wanted)?);
+        staging.warn_of_two_steps(&existing);
         let fill = async {
             staging.drop_leftovers(&existing).await?;
             room::check(&target, contents.usage()).await?;
@@ -130,37 +125,21 @@ impl RestoreArgs {
         }
     }
 
-    /// The newest snapshot may be the wrong one if several clusters share the place.
-    async fn check_choice(
-        &self,
-        place: &Place,
-        (label, manifest): (&Label, &Manifest),
-        target: &Target<'_>,
-    ) -> Result<(), Failure> {
-        if self.snapshot.is_some() || manifest.cluster.0 == target.cluster.0 {
-            return Ok(());
+    fn check_new_name(&self) -> Result<(), Failure> {
+        match &self.new_name {
+            Some(_) if self.table.len() != 1 => {
+                Err(Failure::usage("--as needs exactly one --table"))
+            }
+            Some(name) if !is_table_name(name) => Err(Error::InvalidTableName.into()),
+            Some(name) if is_staging(name) => Err(Failure::usage(
+                "--as names a table that a restore would drop as unfinished",
+            )),
+            _ => Ok(()),
         }
-        let catalog = Catalog::survey(place).await.map_err(failure)?;
-        if catalog
-            .readable()
-            .all(|(_, one)| one.cluster == manifest.cluster)
-        {
-            return Ok(());
-        }
-        let text = format!(
-            "{place} has snapshots of several clusters, and the newest, {label}, is not of this \
-             one; --snapshot chooses one"
-        );
-        if self.replace {
-            return Err(Failure::usage(text).because("--replace needs it here"));
-        }
-        target.output.warn("several_clusters", &text);
-        Ok(())
     }
 
     fn wanted<'a>(&'a self, label: &Label, of: &'a Manifest) -> Result<Vec<Wanted<'a>>, Failure> {
-        let is_saved = |name: &&String| of.tables.iter().any(|table| table.name == **name);
-        if let Some(name) = self.table.iter().find(|name| !is_saved(name)) {
+        if let Some(name) = self.table.iter().find(|name| !of.has_table(name)) {
             return Err(FailureKind::NoTable.saying(format_args!(
                 "snapshot {label} has no table {name}; `ramkeep snapshot list --json` shows the \
                  tables of each snapshot"

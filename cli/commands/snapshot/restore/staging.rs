@@ -3,23 +3,22 @@
 //! # Invariants
 //! 1. Each run has tables of its own, and begins with empty ones. So a repeated restore gives
 //!    exactly the snapshot, and two restores never mix.
-//! 2. A table whose name has the form of [`Staging::name`] holds nothing of value once its run has
-//!    ended: it is unfinished, or it was replaced.
+//! 2. A table with a [`StagingName`] is unfinished or replaced, so the next restore may drop it. The
+//!    coordinators refuse that for one that is about to get its name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ramkeep_cli_support::{Failure, StopSignals};
-use ramkeep_client::{Error, Table};
+use ramkeep_client::{Error, Table, TableId};
+use ramkeep_snapshot::shell::{StagingName, is_staging};
+use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::coordinator::{MAX_RENAMED, Request};
-use ramkeep_wire::limits::MAX_TABLE_NAME;
 
 use super::super::{Activity, unless_stopped};
 use super::{Target, Wanted};
 
-const PREFIX: &str = ".restoring-";
-/// Hexadecimal digits after the prefix: eight name the run, and four number its tables.
-const DIGITS: usize = 12;
+const PREFIX: &str = StagingName::PREFIX;
 /// Tables that are made or dropped at the same time.
 pub(super) const TABLES_AT_ONCE: usize = 16;
 
@@ -29,27 +28,17 @@ pub(super) struct Staged<'a> {
     pub(super) table: Table,
 }
 
+impl Staged<'_> {
+    fn with_name(&self) -> (TableId, String) {
+        (self.table.id(), self.wanted.name.to_owned())
+    }
+}
+
 /// The tables of one run.
 pub(super) struct Staging<'a> {
     target: &'a Target<'a>,
     wanted: &'a [Wanted<'a>],
     run: u32,
-}
-
-/// Whether a restore has given a table this name.
-pub(super) fn is_staging(name: &str) -> bool {
-    staged_for(name).is_some()
-}
-
-/// The name that a staging table is for, as far as it fits.
-fn staged_for(name: &str) -> Option<&str> {
-    let (digits, rest) = name.strip_prefix(PREFIX)?.split_at_checked(DIGITS)?;
-    let are_digits = digits.bytes().all(|one| one.is_ascii_hexdigit());
-    rest.strip_prefix('-').filter(|_| are_digits)
-}
-
-fn shortened(name: &str) -> &str {
-    &name[..name.floor_char_boundary(MAX_TABLE_NAME - PREFIX.len() - DIGITS - 1)]
 }
 
 impl<'a> Staging<'a> {
@@ -61,19 +50,34 @@ impl<'a> Staging<'a> {
         })
     }
 
-    /// The name of a wanted table while it is filled. With `is_old`, that of the table that it has
-    /// replaced.
-    fn name(&self, index: usize, is_old: bool) -> String {
-        let (run, name) = (self.run, shortened(self.wanted[index].name));
-        let number = 2 * index + usize::from(is_old);
-        format!("{PREFIX}{run:08x}{number:04x}-{name}")
+    /// The name of a wanted table while it is filled.
+    fn name(&self, index: usize) -> StagingName<'a> {
+        StagingName::new(self.run, index, self.wanted[index].name)
+    }
+
+    /// Whether the coordinators can replace tables by one decision.
+    fn replaces_at_once(&self) -> bool {
+        self.target.coordinators.cluster_version() >= ProtocolVersion::V14
+    }
+
+    /// Warns if tables among `existing` will be replaced in two steps.
+    pub(super) fn warn_of_two_steps(&self, existing: &BTreeSet<String>) {
+        let replaces = self.wanted.iter().any(|one| existing.contains(one.name));
+        if replaces && !self.replaces_at_once() {
+            let text = "a cluster of version 13 renames the new tables and then drops the old ones, \
+                        and between these steps both take writes; stop the programs that write, or \
+                        run `ramkeep upgrade finish` first. If this command is killed, run it again";
+            self.target.output.warn("two_steps", text);
+        }
     }
 
     /// Drops what other restores of the wanted tables have left among `existing`.
     pub(super) async fn drop_leftovers(&self, existing: &BTreeSet<String>) -> Result<(), Failure> {
-        let wanted = BTreeSet::from_iter(self.wanted.iter().map(|table| shortened(table.name)));
+        let wanted = BTreeSet::from_iter((0..self.wanted.len()).map(|at| self.name(at).target));
         let leftovers = existing.iter().filter(|name| is_staging(name)).cloned();
-        let is_ours = |name: &String| staged_for(name).is_some_and(|name| wanted.contains(name));
+        let is_ours = |name: &String| {
+            StagingName::parse(name).is_some_and(|name| wanted.contains(name.target))
+        };
         let (ours, others): (Vec<_>, Vec<_>) = leftovers.partition(is_ours);
         if let Some(name) = others.first() {
             let text = format!(
@@ -89,7 +93,7 @@ impl<'a> Staging<'a> {
     pub(super) async fn create(&self) -> Result<Vec<Staged<'a>>, Failure> {
         let _activity = Activity::new("making the tables");
         let create = |(index, wanted): (usize, &'a Wanted<'a>)| async move {
-            let (target, name) = (self.target, self.name(index, false));
+            let (target, name) = (self.target, self.name(index).to_string());
             let created = target.client.create_table(&name).await;
             let table = target.explain(wanted.name, created).await?;
             Ok(Staged { wanted, table })
@@ -105,39 +109,61 @@ impl<'a> Staging<'a> {
         replace: bool,
     ) -> Result<(), Failure> {
         let _activity = Activity::new("naming the tables");
-        let coordinators = &self.target.coordinators;
-        let existing = match replace {
-            true => coordinators.tables().await?,
-            false => Vec::new(),
-        };
+        if replace && !self.replaces_at_once() {
+            return self.rename_and_drop(tables).await;
+        }
+        for group in tables.chunks(MAX_RENAMED) {
+            let names = group.iter().map(Staged::with_name).collect();
+            self.ask_for_names(&match replace {
+                true => Request::ReplaceTables(names),
+                false => Request::RenameTables(names),
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Replaces tables in a cluster of version 13. The drop comes second, because a front would make
+    /// a dropped table again before the restored one could take its name.
+    async fn rename_and_drop(&self, tables: &[Staged<'a>]) -> Result<(), Failure> {
+        let existing = self.target.coordinators.tables().await?;
         let existing = BTreeMap::from_iter(existing.iter().map(|one| (&*one.name, one.table)));
         let numbered = Vec::from_iter(tables.iter().enumerate());
         for group in numbered.chunks(MAX_RENAMED / 2) {
-            let (mut names, mut replaced) = (Vec::new(), Vec::new());
-            for (index, Staged { wanted, table }) in group {
-                names.push((table.id(), wanted.name.to_owned()));
-                if let Some(old) = existing.get(wanted.name) {
-                    names.push((*old, self.name(*index, true)));
-                    replaced.push(self.name(*index, true));
+            let mut names = Vec::new();
+            let mut replaced = Vec::new();
+            for (index, staged) in group {
+                names.push(staged.with_name());
+                if let Some(old) = existing.get(staged.wanted.name) {
+                    let aside = self.name(*index).replaced().to_string();
+                    names.push((*old, aside.clone()));
+                    replaced.push(aside);
                 }
             }
-            let renamed = coordinators.ask(&Request::RenameTables(names)).await;
-            renamed.map_err(|failure| {
-                (failure.within("cannot give the restored tables their names"))
-                    .because("`ramkeep table list` shows which have them")
+            self.ask_for_names(&Request::RenameTables(names)).await?;
+            self.drop_all(replaced).await.map_err(|failure| {
+                let what =
+                    "restored tables have their names, but the old ones may still take writes";
+                (failure.within(what)).because("drop those that `ramkeep doctor` names")
             })?;
-            if let Err(failure) = self.drop_all(replaced).await {
-                let text = format!("a replaced table is left as {PREFIX}...; drop it: {failure}");
-                self.target.output.warn("unfinished", &text);
-            }
         }
         Ok(())
+    }
+
+    async fn ask_for_names(&self, request: &Request) -> Result<(), Failure> {
+        let asked = self.target.coordinators.ask(request).await;
+        asked.map(drop).map_err(|failure| {
+            (failure.within("cannot give the restored tables their names")).because(
+                "what the coordinators have decided goes on by itself, and `ramkeep doctor` shows \
+                 what is unfinished",
+            )
+        })
     }
 
     /// Drops the unfinished tables after `failure`, which it returns.
     pub(super) async fn abandon(&self, failure: Failure, signals: &mut StopSignals) -> Failure {
         let _activity = Activity::new("dropping the unfinished tables");
-        let names = (0..self.wanted.len()).map(|index| self.name(index, false));
+        let names = (0..self.wanted.len()).map(|index| self.name(index).to_string());
         match unless_stopped(signals, self.drop_all(names.collect())).await {
             Ok(()) => failure,
             Err(_) => failure.because(format_args!(

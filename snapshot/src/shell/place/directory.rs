@@ -22,6 +22,10 @@ impl Directory {
         Self { root }
     }
 
+    pub(super) async fn exists(&self) -> Result<bool, Error> {
+        self.run("read", "", Path::try_exists).await
+    }
+
     pub(super) async fn get(&self, path: &str, most: u64) -> Result<Option<Bytes>, Error> {
         let path = self.root.join(path);
         let read = move || {

@@ -78,6 +78,24 @@ impl Place {
         format!("{}/{path}", self.name.trim_end_matches('/'))
     }
 
+    /// Fails unless the place exists: a directory, a bucket, or a prefix that has an object.
+    ///
+    /// # Errors
+    /// Also if the place cannot be read.
+    pub async fn check_exists(&self) -> Result<(), Error> {
+        let exists = match &self.backend {
+            Backend::Directory(directory) => directory.exists().await?,
+            #[cfg(feature = "s3")]
+            Backend::S3(bucket) => bucket.exists().await?,
+        };
+        match exists {
+            true => Ok(()),
+            false => Err(Error::NoSnapshot(format!(
+                "there is no snapshot in {self}: that place does not exist; check its name"
+            ))),
+        }
+    }
+
     /// The bytes of a file, if it exists. One that is longer than `most` is damaged.
     pub(super) async fn get(&self, path: &str, most: u64) -> Result<Option<Bytes>, Error> {
         match &self.backend {

@@ -79,6 +79,13 @@ impl Bucket {
         })
     }
 
+    /// Whether the prefix has an object. A whole bucket exists if it can be listed.
+    pub(super) async fn exists(&self) -> Result<bool, Error> {
+        let first = self.store.list(Some(&self.prefix)).try_next().await;
+        let first = first.map_err(|why| self.failure("list", &self.prefix, &why))?;
+        Ok(first.is_some() || self.prefix.as_ref().is_empty())
+    }
+
     pub(super) async fn get(&self, path: &str, most: u64) -> Result<Option<Bytes>, Error> {
         let key = self.key(path);
         let Some(object) = self.found("read", &key, self.store.get(&key).await)? else {

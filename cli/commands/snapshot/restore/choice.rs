@@ -1,0 +1,116 @@
+//! Checks that the newest snapshot is the one that is meant, when `--snapshot` names none.
+//!
+//! # Invariants
+//! 1. A restore never takes another snapshot than the newest by itself.
+//! 2. If the newest has nothing to restore and another may be meant, the restore fails and names it.
+
+use ramkeep_cli_support::Failure;
+use ramkeep_snapshot::shell::{Catalog, Label, Manifest, Place, Summary};
+
+use super::super::clusters::describe;
+use super::super::failure;
+use super::{RestoreArgs, Target};
+
+/// What else a restore could take.
+#[derive(Default)]
+pub(super) struct Alternatives {
+    /// Of each cluster, the newest snapshot that has the wanted tables.
+    with_tables: Vec<Summary>,
+    /// Those of them that are of another cluster than the chosen snapshot.
+    of_others: Vec<Summary>,
+    /// The place has snapshots of several clusters.
+    is_shared: bool,
+}
+
+impl Alternatives {
+    /// There are none if `--snapshot` has chosen.
+    pub(super) async fn find(
+        args: &RestoreArgs,
+        place: &Place,
+        chosen: &Manifest,
+    ) -> Result<Self, Failure> {
+        if args.snapshot.is_some() {
+            return Ok(Self::default());
+        }
+        let catalog = Catalog::survey(place).await.map_err(failure)?;
+        let has_wanted = |manifest: &Manifest| match args.table.is_empty() {
+            true => manifest.finished_tables().next().is_some(),
+            false => args.table.iter().all(|name| manifest.has_table(name)),
+        };
+        let with_tables = catalog.newest_of_each_cluster(has_wanted);
+        let mut of_others = with_tables.clone();
+        of_others.retain(|one| one.cluster != chosen.cluster);
+        Ok(Self {
+            with_tables,
+            of_others,
+            is_shared: catalog.newest_of_each_cluster(|_| true).len() > 1,
+        })
+    }
+
+    /// Adds the snapshots that have the wanted tables to the failure of one that lacks them.
+    pub(super) fn advise(&self, failure: Failure) -> Failure {
+        match self.with_tables.is_empty() {
+            true => failure,
+            false => failure.because(advice(&self.with_tables)),
+        }
+    }
+
+    /// Fails if the chosen snapshot has no tables, and another has some.
+    pub(super) fn check_tables(&self, chosen: &Label, tables: usize) -> Result<(), Failure> {
+        refuse_empty(tables == 0, chosen, "tables", &self.with_tables)
+    }
+
+    /// Fails if the chosen snapshot has only empty tables, and another cluster has saved tables. Fronts
+    /// and programs make their tables as soon as a new cluster runs.
+    pub(super) fn check_objects(&self, chosen: &Label, objects: u64) -> Result<(), Failure> {
+        refuse_empty(objects == 0, chosen, "objects", &self.of_others)
+    }
+
+    /// Warns if another cluster's snapshot may be meant. Fails if tables would be replaced by those
+    /// of a cluster that nobody has chosen.
+    pub(super) fn check_cluster(
+        &self,
+        chosen: &Label,
+        manifest: &Manifest,
+        target: &Target<'_>,
+        replace: bool,
+    ) -> Result<(), Failure> {
+        let is_own = manifest.cluster.0 == target.cluster.0;
+        if !self.is_shared || (is_own && self.of_others.is_empty()) {
+            return Ok(());
+        }
+        let text = format!(
+            "the place has snapshots of several clusters, and the newest, {chosen}, is {} this \
+             one; {}",
+            if is_own { "of" } else { "not of" },
+            advice(&self.with_tables)
+        );
+        if replace && !is_own {
+            return Err(Failure::usage(text).because("--replace needs it here"));
+        }
+        target.output.warn("several_clusters", &text);
+        Ok(())
+    }
+}
+
+fn refuse_empty(
+    is_empty: bool,
+    chosen: &Label,
+    what: &str,
+    others: &[Summary],
+) -> Result<(), Failure> {
+    if !is_empty || others.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::usage(format_args!(
+        "the newest snapshot, {chosen}, has no {what} to restore, so the cluster is unchanged; {}",
+        advice(others)
+    )))
+}
+
+fn advice(snapshots: &[Summary]) -> String {
+    match snapshots {
+        [] => "--snapshot chooses one".to_owned(),
+        _ => format!("--snapshot chooses one, such as {}", describe(snapshots)),
+    }
+}
