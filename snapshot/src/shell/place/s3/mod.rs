@@ -5,24 +5,21 @@
 //!    machine's metadata service.
 //! 2. Plain HTTP is used only for an endpoint that is given as `http://`.
 
+#[cfg(test)]
+mod mock_tests;
+mod requests;
+
 use std::ffi::OsString;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
 use object_store::path::Path;
-use object_store::{ClientConfigKey, ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{ClientConfigKey, ObjectMeta, ObjectStore, ObjectStoreExt};
 
+use self::requests::{REQUEST_TIMEOUT, SILENCE, StallLimits, retries};
 use super::Listed;
 use crate::shell::Error;
-
-/// How long one request may take, unless `AWS_TIMEOUT` says. Several segments share the line.
-const REQUEST_TIMEOUT: &str = "5m";
-/// How often a failed request is repeated.
-const MAX_RETRIES: usize = 8;
-/// The time after which a request is not repeated.
-const RETRY_WITHIN: Duration = Duration::from_secs(120);
 
 /// Each set of settings that names a source of credentials.
 const SOURCES: [&[Key]; 5] = [
@@ -169,13 +166,12 @@ impl Bucket {
 fn configured(
     variables: impl Iterator<Item = (OsString, OsString)>,
 ) -> Result<AmazonS3Builder, Error> {
-    let retry = RetryConfig {
-        max_retries: MAX_RETRIES,
-        retry_timeout: RETRY_WITHIN,
-        ..RetryConfig::default()
+    let mut limits = StallLimits {
+        silence: SILENCE,
+        limits_uploads: true,
     };
     let mut builder = AmazonS3Builder::new()
-        .with_retry(retry)
+        .with_retry(retries())
         .with_disable_bulk_delete(true)
         .with_config(Key::Client(ClientConfigKey::Timeout), REQUEST_TIMEOUT);
     for (name, value) in variables {
@@ -188,9 +184,18 @@ fn configured(
                 let why = format!("{name} has a space, a line break or another odd character");
                 return Err(Error::Usage(why));
             }
+            match key {
+                Key::Client(ClientConfigKey::Timeout) => limits.limits_uploads = false,
+                Key::Client(ClientConfigKey::ReadTimeout) => {
+                    let wrong = |why| Error::Usage(format!("{name} is not a time like 30s: {why}"));
+                    limits.silence = humantime::parse_duration(value).map_err(wrong)?;
+                }
+                _ => {}
+            }
             builder = builder.with_config(key, value);
         }
     }
+    let builder = builder.with_http_connector(limits);
     let value = |key: &Key| builder.get_config_value(key);
     let is_given = |keys: &&[Key]| keys.iter().all(|key| value(key).is_some());
     if !SOURCES.iter().any(is_given) {
