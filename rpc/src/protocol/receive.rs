@@ -117,6 +117,8 @@ pub struct Batch<'a> {
     pub(crate) direct: Option<&'a DirectSender<'a>>,
     /// The batch yields nothing more once this many bytes are taken.
     turn: usize,
+    /// See [`Batch::put_back`].
+    is_next_begun: bool,
 }
 
 /// Codes of kinds lie below this.
@@ -144,6 +146,7 @@ impl<'a> Batch<'a> {
             room: MAX_UNSENT,
             direct: None,
             turn: usize::MAX,
+            is_next_begun: false,
         }
     }
 
@@ -164,6 +167,26 @@ impl<'a> Batch<'a> {
     /// Ends the batch once `bytes` bytes are taken. `usize::MAX` lifts the limit.
     pub(crate) fn end_after(&mut self, bytes: usize) {
         self.turn = bytes;
+    }
+
+    /// Gives out nothing more. The rest is offered again when other connections have had their turns.
+    pub fn end_turn(&mut self) {
+        self.turn = 0;
+    }
+
+    /// Ends the turn within the envelope that was given out last. The session has done a part of it,
+    /// and remembers which.
+    pub fn put_back(&mut self, envelope: &Envelope<'_>) {
+        self.at -= HEADER_LEN + envelope.payload.len();
+        self.next = None;
+        self.is_next_begun = true;
+        self.end_turn();
+    }
+
+    /// Whether an envelope was [put back](Self::put_back).
+    #[must_use]
+    pub fn is_next_begun(&self) -> bool {
+        self.is_next_begun
     }
 
     /// A session stops answering above this many bytes of unsent replies. A service with few

@@ -52,7 +52,7 @@ pub trait Session: Send {
     ///
     /// No envelope is taken once more than [`Batch::room`] bytes are in `out`: the rest of the
     /// batch is left. Envelopes may be left only then and while replies are held; they are offered
-    /// again when that has changed.
+    /// again when that has changed. A session that has worked for long calls [`Batch::end_turn`].
     ///
     /// # Errors
     /// A refusal is sent to the peer, and the connection closed.
@@ -80,6 +80,12 @@ pub trait Session: Send {
 
     /// Bytes of held replies. A session that holds only few need not count them.
     fn held(&self) -> usize {
+        0
+    }
+
+    /// The work since the last call, in the unit of `MAX_WORK`. A session whose work follows from the
+    /// length of its requests need not count it.
+    fn take_work(&mut self) -> u64 {
         0
     }
 }

@@ -2,7 +2,8 @@
 //! run on the pool's runtime.
 //!
 //! # Invariants
-//! 1. All whole envelopes of one read are handled in one go, and their replies go out together.
+//! 1. All whole envelopes of one read are handled in one go, and their replies go out together,
+//!    unless that is too much for one turn.
 //! 2. Nothing is read while the send queue holds more than `MAX_UNSENT` bytes. For clients the
 //!    limit is `MIN_UNSENT` while they together exceed `MAX_UNREAD`. A connection waits for its own
 //!    peer only.
@@ -351,6 +352,10 @@ impl EventSource for Connection {
 
     fn handle(&mut self, now: Micros, is_woken: bool) {
         self.step(|this| this.answer(now, is_woken));
+    }
+
+    fn take_work(&mut self) -> u64 {
+        self.dispatch.take_work()
     }
 
     fn finish(&mut self, now: Micros) -> NextTurn {

@@ -12,6 +12,7 @@
 //! 5. A key may be reused while a waker still names it. That only gives a needless turn.
 //! 6. However many clients are ready, timers and other servers wait for [`ROUND_MICROS`] and a few
 //!    groups at most. So a busy server still sends heartbeats. Clients keep their order.
+//! 7. A round ends with the turn in which its clients reach [`MAX_WORK`], also within a group.
 
 use std::io;
 use std::mem::{MaybeUninit, replace, take};
@@ -20,6 +21,7 @@ use std::sync::Arc;
 
 use ramkeep_memory::Awaited;
 use ramkeep_wire::Micros;
+use ramkeep_wire::limits::MAX_WORK;
 use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
 use rustix::time::Timespec;
 use slab::Slab;
@@ -195,10 +197,12 @@ impl EventLoop {
             at_least = round.partition_point(|key| !is_client(key));
         }
         let (mut done, mut of_clients) = (0, 0);
+        let mut work = 0;
         while done < round.len() {
             let keys = self.receive_group(&round[done..], &mut of_clients);
-            done += keys.len();
-            let is_long = self.give_turns(keys).0 >= until || of_clients >= ROUND_BYTES;
+            let (began, given) = self.give_turns(keys, &mut work);
+            done += given;
+            let is_long = began.0 >= until || of_clients >= ROUND_BYTES || work >= MAX_WORK;
             if is_long && done > at_least {
                 self.ready.splice(..0, round[done..].iter().copied());
                 self.was_cut = true;
@@ -414,9 +418,10 @@ impl EventLoop {
         keys
     }
 
-    /// Completes the turns of a group. Returns when its handling began.
+    /// Completes the turns of a group, and adds up the work of clients. Returns when its handling
+    /// began, and how many had their turn. The others keep what they have received.
     #[inline]
-    fn give_turns(&mut self, keys: &[usize]) -> Micros {
+    fn give_turns(&mut self, keys: &[usize], work: &mut u64) -> (Micros, usize) {
         if keys.len() > 1 {
             for step in [PrefetchStep::Index, PrefetchStep::Data] {
                 keys.iter()
@@ -424,15 +429,23 @@ impl EventLoop {
             }
         }
         let now = clock::now();
+        let mut given = 0;
         for &key in keys {
             let entry = &mut self.entries[key];
             let is_woken = take(&mut entry.is_woken) && entry.wake.take();
             entry.source.handle(now, is_woken);
+            given += 1;
+            if entry.is_client {
+                *work += entry.source.take_work();
+                if *work >= MAX_WORK {
+                    break;
+                }
+            }
         }
-        for &key in keys {
+        for &key in &keys[..given] {
             self.finish_turn(key, now);
         }
-        now
+        (now, given)
     }
 
     #[inline]
@@ -494,6 +507,7 @@ mod tests {
     struct EagerSource {
         key: usize,
         bytes: usize,
+        work: u64,
         turns: mpsc::Sender<usize>,
     }
 
@@ -510,6 +524,10 @@ mod tests {
             self.turns.send(self.key).unwrap();
         }
 
+        fn take_work(&mut self) -> u64 {
+            self.work
+        }
+
         fn finish(&mut self, _: Micros) -> NextTurn {
             NextTurn::Soon
         }
@@ -517,11 +535,24 @@ mod tests {
 
     #[test]
     fn after_a_long_round_the_cluster_goes_first_and_clients_go_on_in_order() {
-        for (until, bytes, n) in [(0, 1, GROUP), (u64::MAX, ROUND_BYTES / 2, 2)] {
+        for (until, bytes, work, n) in [
+            (0, 1, 0, GROUP),
+            (u64::MAX, ROUND_BYTES / 2, 0, 2),
+            (u64::MAX, 1, MAX_WORK / 2, 2),
+            (u64::MAX, 1, MAX_WORK, 1),
+        ] {
             let mut events = EventLoop::new(LoopInbox::new().unwrap()).unwrap();
             let (turns, taken) = mpsc::channel();
             for (key, turns) in vec![turns; 108].into_iter().enumerate() {
-                events.add(Box::new(EagerSource { key, bytes, turns }), Wake::new());
+                events.add(
+                    Box::new(EagerSource {
+                        key,
+                        bytes,
+                        work,
+                        turns,
+                    }),
+                    Wake::new(),
+                );
                 events.entries[key].make_ready(key, &mut events.ready);
             }
             (0..3).for_each(|_| events.run_round(&mut Vec::new(), until));
@@ -535,7 +566,7 @@ mod tests {
         let mut events = EventLoop::new(LoopInbox::new().unwrap()).unwrap();
         let (call, due) = (|| Some(Micros(2)), None);
         let key = events.add(Box::new(RepeatedCall { call, due }), Wake::new());
-        events.give_turns(&[key]);
+        events.give_turns(&[key], &mut 0);
         events.alarm.set(events.first_due);
         events.look(Micros(1), false);
         assert_eq!(events.ready, [key]);

@@ -40,6 +40,11 @@ pub(crate) trait EventSource: Send {
     /// Does the work. `now` was read after [`Self::receive`].
     fn handle(&mut self, now: Micros, is_woken: bool);
 
+    /// The work of a client's turn: see [`crate::Session::take_work`].
+    fn take_work(&mut self) -> u64 {
+        0
+    }
+
     /// Sends, and says when the next turn is due. A wake always gives a turn.
     fn finish(&mut self, now: Micros) -> NextTurn;
 

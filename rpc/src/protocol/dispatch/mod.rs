@@ -6,8 +6,9 @@
 //! 2. While more than [`Outbox::most`] bytes of replies wait to be sent, no session gets an
 //!    envelope.
 //! 3. If an envelope ends the connection, all earlier envelopes are still handled.
-//! 4. After [`MAX_TURN`] bytes of requests the other connections of the worker have their turn.
-//! 5. A session may take no envelope only while replies are held or unsent. Otherwise it would
+//! 4. After [`MAX_TURN`] bytes of requests the other connections of the worker have their turn. A
+//!    session may end the turn earlier, also within an envelope.
+//! 5. A session may begin no envelope only while replies are held or unsent. Otherwise it would
 //!    never make progress, so the connection is closed.
 
 use std::sync::Arc;
@@ -118,6 +119,12 @@ impl Dispatch {
         open.map(|session| session.held()).sum()
     }
 
+    /// See [`Session::take_work`].
+    pub fn take_work(&mut self) -> u64 {
+        let open = self.sessions.by_service.iter_mut().flatten();
+        open.map(|session| session.take_work()).sum()
+    }
+
     /// See [`Session::prefetch`].
     pub fn prefetch(&mut self, step: PrefetchStep, received: &[u8]) {
         let open = self.sessions.by_service.iter_mut().flatten();
@@ -157,20 +164,21 @@ impl Dispatch {
         let needed = if self.left { 0 } else { batch.needed() };
         let unreadable = batch.failure().cloned().map(Parting::Refuse);
         let taken = batch.taken();
+        let has_advanced = taken > 0 || batch.is_next_begun();
         let outcome = offered.and(unreadable.map_or(Ok(()), Err));
         Dispatched {
             taken,
             needed,
-            outcome: outcome.and_then(|()| self.judge_left(taken, out)),
+            outcome: outcome.and_then(|()| self.judge_left(has_advanced, out)),
         }
     }
 
-    fn judge_left(&self, taken: usize, out: &impl Outbox) -> Result<bool, Parting> {
-        if self.left && taken == 0 && out.unsent() == 0 && !self.holds() {
+    fn judge_left(&self, has_advanced: bool, out: &impl Outbox) -> Result<bool, Parting> {
+        if self.left && !has_advanced && out.unsent() == 0 && !self.holds() {
             tracing::error!("a session neither took an envelope nor holds a reply");
             return Err(Parting::Refuse(Refusal::Busy));
         }
-        Ok(taken > 0 || !self.left)
+        Ok(has_advanced || !self.left)
     }
 }
 

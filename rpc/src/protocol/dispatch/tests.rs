@@ -28,12 +28,13 @@ fn sent(kind: Kind, payload: &[u8]) -> Vec<u8> {
 type Log = Arc<Mutex<Vec<(&'static str, Vec<u8>)>>>;
 
 /// Answers with the payload, holds `hold`, refuses `refuse`, fills the queue with `fill`, and takes
-/// no `later` before it was polled.
+/// no `later` before it was polled. It needs two turns for `long`.
 struct Actor {
     name: &'static str,
     log: Log,
     held: Vec<u8>,
     polled: bool,
+    is_half_done: bool,
 }
 
 impl Session for Actor {
@@ -54,6 +55,9 @@ impl Session for Actor {
             let reply = request.header.reply(Kind::OrderReply);
             match &payload[..] {
                 b"refuse" => return Err(Refusal::Busy),
+                b"long" if !std::mem::replace(&mut self.is_half_done, true) => {
+                    batch.put_back(&request);
+                }
                 b"hold" => envelope::append(&mut self.held, reply, &payload),
                 b"fill" => out.resize(MAX_UNSENT + 1, 0),
                 _ => envelope::append(out, reply, &payload),
@@ -91,6 +95,7 @@ impl Stage {
                     log: log.clone(),
                     held: Vec::new(),
                     polled: false,
+                    is_half_done: false,
                 })
             })
         };
@@ -333,6 +338,17 @@ fn no_connection_has_all_of_a_long_batch_handled_in_one_turn() {
 }
 
 #[test]
+fn an_envelope_that_is_put_back_ends_the_turn_and_comes_first_in_the_next() {
+    let mut stage = Stage::new("orders", "data");
+    let bytes = all_of(&[(Kind::Probe, "long"), (Kind::Replicate, "next")]);
+    let came = stage.handle(&bytes);
+    assert_eq!((came.taken, came.needed, came.outcome), (0, 0, Ok(true)));
+    assert!(stage.dispatch.left() && stage.answers().is_empty());
+    assert_eq!(stage.handle(&bytes), done(bytes.len()));
+    assert_eq!(stage.answers(), ["long", "next"]);
+}
+
+#[test]
 fn what_a_role_may_not_send_reaches_no_session() {
     let roles = [
         Party::NONE,
@@ -351,6 +367,7 @@ fn what_a_role_may_not_send_reaches_no_session() {
                         log: log.clone(),
                         held: Vec::new(),
                         polled: false,
+                        is_half_done: false,
                     })
                 }
             };
