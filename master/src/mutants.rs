@@ -210,6 +210,10 @@ planted::mutants! {
     REGAIN_KEEPS_CONNECTIONS = "regain-keeps-connections",
     /// Master: merges neighbours although the log has stale entries of one after the other's takeover.
     MERGE_STALE = "merge-stale",
+    /// Master: holds the writer's lock for as long as its objects take.
+    WORK_WITHOUT_BUDGET = "work-without-budget",
+    /// Master: sorted indexes keep their memory, although a replay or a restore needs it.
+    INDEXES_BEFORE_DATA = "indexes-before-data",
     /// Master: a head that must close for a drain needs one more free segment than an append.
     HEAD_WAITS_FOR_SURVIVOR = "head-waits-for-survivor",
     /// Master: reads a key that is locked for a change.

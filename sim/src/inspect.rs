@@ -339,7 +339,7 @@ pub fn full_masters(world: &World, state: &State) -> Vec<ServerId> {
     let is_full = |machine: usize| {
         let master = world.master(machine);
         let others = spare.iter().filter(|other| **other != machine).count();
-        others < replicas || master.is_none_or(|master| master.stats().room < least)
+        others < replicas || master.is_none_or(|master| master.store().room_for_writes() < least)
     };
     let masters = living_masters(world, state).into_iter();
     let full = masters.filter(|(machine, _)| is_full(*machine));

@@ -108,8 +108,10 @@ impl Master {
         if self.is_fenced() || !control.replication.ready() {
             return OrderReply::NotReady;
         }
-        if let Ok(positions) = take(given) {
-            return OrderReply::Taken(positions.into_iter().map(Some).collect());
+        match take(given) {
+            Ok(positions) => return OrderReply::Taken(positions.into_iter().map(Some).collect()),
+            Err(NotTaken::Sweeping(_)) => return OrderReply::NotReady,
+            Err(_) => {}
         }
         let alone = given
             .iter()

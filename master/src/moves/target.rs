@@ -205,7 +205,7 @@ impl Target {
         self.bytes += entries.len() as u64;
         match reply {
             &PullReply::Size { bytes, objects } => {
-                let admitted = self.replay.admit_all(store, bytes, Some(objects));
+                let admitted = self.replay.admit_move(store, bytes, objects);
                 admitted.map_err(|error| match error {
                     ReplayError::NoRoom { needs, room } => {
                         let [needs, room] = [needs, room].map(|bytes| bytes as f64 / MIB);
@@ -265,8 +265,10 @@ impl Target {
         has_work
     }
 
-    /// Goes on until a part is needed. Returns false if it must pause first.
+    /// Goes on until a part is needed. Returns false if it must pause first, also to let its worker
+    /// do other work.
     fn advance(&mut self, store: &Store) -> Result<bool, ReplayError> {
+        let budget = store.writer().budget();
         loop {
             self.step = match &mut self.step {
                 TargetStep::Purging if self.replay.purge(store)? => return Ok(false),
@@ -275,6 +277,9 @@ impl Target {
                     match self.replay.step(store, &part.segment(), *at)? {
                         ReplayStep::At(next) => {
                             *at = next;
+                            if store.writer().has_spent(budget) {
+                                return Ok(false);
+                            }
                             continue;
                         }
                         ReplayStep::Wait(_) => return Ok(false),

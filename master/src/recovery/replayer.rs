@@ -373,7 +373,6 @@ impl Replayer {
         };
         let lengths = items.iter().map(|item| u64::from(item.length));
         let bytes = lengths.sum::<u64>() + end.segment().contents().len() as u64;
-        let bytes = self.replay.with_indexes(bytes);
         let admitted = self.replay.admit_all(store, bytes, self.last);
         let by_estimate = |estimate| self.replay.admit_estimate(store, estimate, self.last);
         let is_admitted = admitted.is_ok() || self.estimate.map(by_estimate) == Some(Ok(()));

@@ -5,7 +5,7 @@ use ramkeep_wire::entry::{Object, object_in_memory};
 use ramkeep_wire::{KeyHash, KeyHasher};
 
 use super::tablets::Owned;
-use crate::index::{EntryHashes, Index, Reference};
+use crate::index::{Index, Reference};
 
 /// Lines of an object fetched ahead: header, a short key and the start of the value.
 const PREFETCHED_LINES: usize = 3;
@@ -116,16 +116,16 @@ impl<'g> Entries<'g> {
             self.prefetch(reference);
         }
     }
-}
 
-impl EntryHashes for Entries<'_> {
-    fn hash_of(&self, reference: Reference) -> Option<KeyHash> {
-        let object = self.object(reference)?;
-        Some(self.hasher.hash(object.table, object.key))
+    /// The hash of an object's key.
+    #[inline]
+    pub(super) fn hash(self, object: &Object<'_>) -> KeyHash {
+        self.hasher.hash(object.table, object.key)
     }
 
+    /// Prefetches the key of an object.
     #[inline]
-    fn prefetch_key(&self, reference: Reference) {
+    pub(super) fn prefetch_key(self, reference: Reference) {
         for offset in [0, SHORT_KEY_END] {
             (self.memory).prefetch(reference.slot(), reference.offset() + offset);
         }

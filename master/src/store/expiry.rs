@@ -17,6 +17,7 @@ use super::answer::RefusedOp;
 use super::deadlines::WallClock;
 use super::entries::Entries;
 use super::tablets::{Owned, Tablets};
+use super::work;
 use super::writer::{CurrentObject, Writer};
 use crate::index::Reference;
 use crate::mutants;
@@ -52,23 +53,30 @@ impl Store {
         let (guard, tablets) = (self.pin(), self.tablets());
         let (entries, before) = (self.entries(&guard), writer.account.objects);
         let (mut bucket, mut is_stuck) = (Vec::new(), false);
-        for _ in 0..EXPIRY_BUCKETS {
+        let budget = writer.budget();
+        'buckets: for _ in 0..EXPIRY_BUCKETS {
             let spots = self
                 .index()
                 .bucket_at(writer.deadlines.cursor(), &mut bucket);
             bucket.iter().for_each(|one| entries.prefetch(*one));
             for &one in &bucket {
+                let objects = writer.account.objects;
                 is_stuck |= writer.visit(&guard, entries, &tablets, one, now).is_err();
+                // The next step begins with this bucket, which has an object less.
+                if writer.account.objects < objects && writer.has_spent(budget) {
+                    break 'buckets;
+                }
             }
             let next = spots.end().next();
             let live = writer.account.live;
             writer.deadlines.advance(next, now, live);
-            if is_stuck || next.is_none() {
+            if is_stuck || next.is_none() || writer.has_spent(budget) {
                 break;
             }
         }
         let removed = before - writer.account.objects;
-        let hurries = !is_stuck && (writer.deadlines.is_urgent || removed >= MANY_OVERDUE);
+        let are_many = removed >= MANY_OVERDUE || (removed > 0 && writer.has_spent(budget));
+        let hurries = !is_stuck && (writer.deadlines.is_urgent || are_many);
         MutexGuard::unlock_fair(writer);
         ExpiryStep { removed, hurries }
     }
@@ -133,7 +141,10 @@ impl Writer {
         };
         if deadline > now {
             self.deadlines.note(Some(deadline));
-        } else if let Some(owned) = tablets.owned(object.table, object.key) {
+            return Ok(());
+        }
+        self.charge(work::of_look(object.key));
+        if let Some(owned) = tablets.owned(object.table, object.key) {
             let removed = self.living(guard, owned, WallClock(&|| now));
             removed.inspect_err(|_| self.deadlines.note(Some(deadline)))?;
         } else {
@@ -143,9 +154,11 @@ impl Writer {
     }
 
     /// Whether an entry fits its checksum.
-    pub(super) fn is_sound(&self, guard: &Guard, at: Reference) -> bool {
+    pub(super) fn is_sound(&mut self, guard: &Guard, at: Reference) -> bool {
         let bytes = self.log.memory().tail(guard, at.slot(), at.offset());
-        bytes.is_some_and(|bytes| entry::verify(bytes).is_ok())
+        let len = bytes.and_then(|bytes| entry::verify(bytes).ok());
+        self.charge(len.unwrap_or(0) as u64);
+        len.is_some()
     }
 
     /// Refuses while a corrupt entry waits for its repair. A flipped bit must not remove an object,

@@ -39,6 +39,7 @@ mod sweep;
 mod sweep_state;
 pub mod tablets;
 mod transactions;
+mod work;
 mod writer;
 
 pub use crate::lease::MasterLease;
@@ -60,4 +61,5 @@ pub use session::{DataSession, OperationBatch};
 pub(crate) use shedding::Shedding;
 pub use store::{Gate, Store, StoreConfig, StoreError};
 pub use tablets::{NotTaken, Overlap, Owned, OwnedTablet, Tablets};
+pub use work::Budget;
 pub use writer::Writer;

@@ -22,6 +22,15 @@ impl Need {
         self.bytes + self.ends + self.beside
     }
 
+    /// What it needs beside the bytes of the log.
+    pub(super) fn overhead(self) -> Self {
+        Self {
+            bytes: 0,
+            ends: 0,
+            ..self
+        }
+    }
+
     /// The sum of two needs.
     pub(super) fn and(self, other: &Self) -> Self {
         Self {

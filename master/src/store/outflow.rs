@@ -18,6 +18,7 @@ use super::answer::RefusedOp;
 use super::entries::Entries;
 use super::outflow_state::Outflow;
 use super::tablets::Tablets;
+use super::work;
 use super::writer::Writer;
 use crate::index::Reference;
 use crate::mutants;
@@ -201,6 +202,7 @@ impl Reading<'_> {
     /// Walks at least one bucket, so that the walk ends however busy the writers are.
     fn walk(&mut self) -> Result<(), RefusedOp> {
         let mut bucket = Vec::new();
+        let budget = self.writer.budget();
         for _ in 0..PART_BUCKETS {
             let Some(at) = self.outflow.cursor else { break };
             let spots = self.writer.index.index().bucket_at(at, &mut bucket);
@@ -208,6 +210,7 @@ impl Reading<'_> {
             let mut is_full = false;
             for &reference in &bucket {
                 let object = self.entries.object(reference);
+                (self.writer).charge(object.map_or(0, |one| work::of_look(one.key)));
                 let place = object.map(|one| (one, self.writer.hasher.hash(one.table, one.key)));
                 // A corrupt key or table no longer hashes to its place in the index.
                 let Some((object, hash)) = place.filter(|(_, hash)| spots.contains(&hash.spot()))
@@ -226,7 +229,7 @@ impl Reading<'_> {
                 }
             }
             self.outflow.cursor = spots.end().next();
-            if is_full {
+            if is_full || self.writer.has_spent(budget) {
                 break;
             }
         }
@@ -235,11 +238,12 @@ impl Reading<'_> {
 
     /// Adds an object if the part has room for it.
     fn put(&mut self, at: Reference) -> Result<bool, RefusedOp> {
-        self.writer.verify(self.guard, at)?;
         let len = self.entries.object(at).map_or(0, |one| one.entry_len());
         if !self.part.is_empty() && self.part.len() + len > PART_BYTES {
             return Ok(false);
         }
+        self.writer.verify(self.guard, at)?;
+        self.writer.charge(len as u64);
         let bytes = self
             .writer
             .log

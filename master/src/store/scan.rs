@@ -20,7 +20,7 @@ use ramkeep_memory::Guard;
 use ramkeep_wire::data::{Attributes, Item, Op, RESPONSE_ITEM_LEN, ScanCursor, ScanObject, Status};
 use ramkeep_wire::entry::Object;
 use ramkeep_wire::envelope::Header;
-use ramkeep_wire::limits::{MAX_KEY, MAX_PAYLOAD, MAX_SCAN_PAGE, MAX_VALUE};
+use ramkeep_wire::limits::{MAX_KEY, MAX_PAYLOAD, MAX_SCAN_PAGE, MAX_VALUE, MAX_WORK};
 use ramkeep_wire::{KeyHash, LogPosition, Spot, TableId};
 
 use super::Store;
@@ -74,7 +74,8 @@ enum PageProgress {
     /// There are buckets to look at.
     Building,
     /// An overdue object was removed from the next bucket, so it is looked at again.
-    Removed,
+    /// That took so much work.
+    Removed(u64),
     /// The page is complete up to this spot. More keys may follow at the last object's spot.
     Until(Spot),
     /// An object waits for its memory to be repaired, or is overdue and can't be removed now.
@@ -88,6 +89,8 @@ pub(super) struct Scans {
     scratch: ScanScratch,
     /// Whether a scan has appended tombstones.
     has_removed: bool,
+    /// The work of these removals.
+    pub(super) work: u64,
 }
 
 /// Kept to save allocations.
@@ -166,11 +169,19 @@ impl Scans {
         let now = LazyCell::new(|| wall.now());
         let wall = WallClock(&|| *now);
         let mut progress = PageProgress::Building;
+        let most_work = self.work + MAX_WORK;
         for _ in 0..BUCKETS_PER_STEP {
             progress = scan.bucket(store, guard, wall, &mut self.scratch);
-            self.has_removed |= progress == PageProgress::Removed;
-            if !matches!(progress, PageProgress::Building | PageProgress::Removed) {
-                break;
+            match progress {
+                PageProgress::Building => {}
+                PageProgress::Removed(work) => {
+                    self.has_removed = true;
+                    self.work += work;
+                    if self.work >= most_work {
+                        return;
+                    }
+                }
+                PageProgress::Until(_) | PageProgress::Refused(_) => break,
             }
         }
         if matches!(progress, PageProgress::Until(_))
@@ -180,7 +191,7 @@ impl Scans {
             progress = PageProgress::Refused(Status::WrongServer);
         }
         let until = match progress {
-            PageProgress::Building | PageProgress::Removed => return,
+            PageProgress::Building | PageProgress::Removed(_) => return,
             PageProgress::Until(spot) => spot,
             PageProgress::Refused(status) => {
                 output.refuse(&scan.header, scan.id, status);
@@ -346,6 +357,7 @@ fn remove_overdue(
         return PageProgress::Refused(Status::WrongServer);
     };
     let mut writer = store.writer();
+    let before = writer.work();
     // A corrupt key is not found again, so the scan would meet its object for ever.
     if !writer.is_sound(guard, reference) {
         let segment = store.durability().segment_in(reference.slot());
@@ -353,7 +365,7 @@ fn remove_overdue(
         return PageProgress::Refused(Status::RetryLater);
     }
     match writer.expire_for_reader(store, guard, owned, wall) {
-        Ok(()) => PageProgress::Removed,
+        Ok(()) => PageProgress::Removed(writer.work() - before),
         Err(RefusedOp(status)) => PageProgress::Refused(status),
     }
 }

@@ -35,7 +35,7 @@ impl Store {
         tables
     }
 
-    /// The bytes of the entries and sort keys in these owned ranges, and what they need besides.
+    /// The bytes of the entries in these owned ranges, and what they need besides.
     pub(crate) fn estimate(&self, ranges: &[TabletGrant]) -> (u64, LastReport) {
         let (densities, stats) = (self.densities(), self.stats());
         let share_of = |one: &TabletGrant| Some(densities.get(&one.table)? * width(one) as f64);
@@ -46,7 +46,7 @@ impl Store {
             objects: part(stats.objects),
             unused: part(stats.unused),
         };
-        (part(stats.live + self.writer().indexes.bytes()), objects)
+        (part(stats.live), objects)
     }
 
     fn sized_tablets(&self) -> Vec<SizedTablet> {

@@ -192,7 +192,7 @@ impl Store {
                 sweep: Sweep::default(),
                 removals: Removals::default(),
                 deadlines: Deadlines::NONE,
-                rewritten: 0,
+                charged: 0,
                 replays: Replays::default(),
                 quotas: Quotas::default(),
                 completions: Completions::saving(account.results()),
@@ -400,9 +400,12 @@ impl Store {
     ) -> Result<Vec<LogPosition>, NotTaken> {
         // Objects from an earlier ownership must not reappear.
         if grants.iter().any(|grant| writer.sweep.is_pending(grant)) {
-            while writer.sweep(&self.pin(), usize::MAX) && writer.sweep.gives_back() {}
+            writer.sweep(&self.pin(), usize::MAX);
             if let Some(left) = grants.iter().find(|grant| writer.sweep.is_pending(grant)) {
-                return Err(NotTaken::Rotten(*left));
+                return Err(match writer.sweep.gives_back() {
+                    true => NotTaken::Sweeping(*left),
+                    false => NotTaken::Rotten(*left),
+                });
             }
         }
         let mut tablets = Tablets::clone(&self.tablets.load());
@@ -461,8 +464,8 @@ impl Store {
         self.writer().completions.clients_ended(ended);
     }
 
-    /// Sweeps some of what dropped tables left, at most `buckets` buckets of the index; true if
-    /// there is more to do.
+    /// Sweeps some of what dropped tables left, at most `buckets` buckets of the index and one
+    /// budget of work; true if there is more to do.
     pub fn sweep(&self, buckets: usize) -> bool {
         let guard = self.pin();
         self.writer().sweep(&guard, buckets)

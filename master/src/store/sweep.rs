@@ -12,9 +12,11 @@
 
 use ramkeep_memory::Guard;
 use ramkeep_wire::Spot;
+use ramkeep_wire::limits::MAX_WORK;
 use ramkeep_wire::order::TabletGrant;
 
 use super::entries::{Entries, LocatedObject};
+use super::work::{self, Budget, CountedHashes};
 use super::writer::{CurrentObject, Writer};
 
 /// Pairs of buckets that are merged under one hold of the writer's lock.
@@ -22,8 +24,8 @@ const MERGES: usize = 64;
 
 /// The result of sweeping one bucket.
 struct Swept {
-    /// Its last spot.
-    end: Spot,
+    /// Its last spot. `None`: the budget was spent first, and the bucket has to be swept again.
+    end: Option<Spot>,
     /// The bucket has a corrupt object that waits for repair.
     waits: bool,
     /// Something was swept.
@@ -31,17 +33,18 @@ struct Swept {
 }
 
 impl Writer {
-    /// Sweeps at most `buckets` buckets, or shrinks the index if nothing is left to sweep. Returns
-    /// true if work remains.
+    /// Sweeps at most `buckets` buckets within one budget, or shrinks the index if nothing is left to
+    /// sweep. Returns true if work remains.
     pub fn sweep(&mut self, guard: &Guard, buckets: usize) -> bool {
         if self.sweep.ranges.is_empty() {
             return self.shrink_index(guard);
         }
+        let budget = self.budget();
         for _ in 0..buckets {
-            if self.sweep.ranges.is_empty() {
+            if self.sweep.ranges.is_empty() || self.has_spent(budget) {
                 break;
             }
-            self.sweep.waits = self.sweep_next(guard).is_none();
+            self.sweep.waits = self.sweep_next(guard, budget).is_none();
             if self.sweep.waits {
                 break;
             }
@@ -54,8 +57,10 @@ impl Writer {
         if self.replays.are_running() {
             return false;
         }
-        let entries = Entries::new(&self.hasher, self.log.memory(), guard);
-        let more = self.index.shrink(MERGES, &entries);
+        let hashes = CountedHashes::new(Entries::new(&self.hasher, self.log.memory(), guard));
+        let mut merges = (0..MERGES).take_while(|_| hashes.work() < MAX_WORK);
+        let more = merges.all(|_| self.index.shrink(1, &hashes));
+        self.charged += hashes.work();
         self.report_corruption();
         // After merges, only spot 0 is sure to be the start of a bucket.
         self.sweep.at = Spot(0);
@@ -63,15 +68,19 @@ impl Writer {
     }
 
     /// Sweeps the next bucket. Returns `None` if all remaining work waits for a repair.
-    fn sweep_next(&mut self, guard: &Guard) -> Option<()> {
+    fn sweep_next(&mut self, guard: &Guard, budget: Budget) -> Option<()> {
         let at = self.sweep.at;
         let is_first = self.sweep.first_waiting == Some(at);
-        let swept = self.sweep_bucket(guard, at);
+        let swept = self.sweep_bucket(guard, at, budget);
+        let Some(end) = swept.end else {
+            self.sweep.first_waiting = None;
+            return Some(());
+        };
         if swept.waits && is_first {
             return None;
         }
         // During a sweep buckets only split, so each range's start stays on a bucket boundary.
-        let next = swept.end.next().unwrap_or_default();
+        let next = end.next().unwrap_or_default();
         let ranges = &mut self.sweep.ranges;
         if swept.waits {
             // The corrupt object may belong to any range, so all ranges need another round.
@@ -88,7 +97,7 @@ impl Writer {
         Some(())
     }
 
-    fn sweep_bucket(&mut self, guard: &Guard, at: Spot) -> Swept {
+    fn sweep_bucket(&mut self, guard: &Guard, at: Spot, budget: Budget) -> Swept {
         let mut bucket = std::mem::take(&mut self.sweep.bucket);
         let spots = self.index.index().bucket_at(at, &mut bucket);
         let memory = self.log.memory().clone();
@@ -106,8 +115,14 @@ impl Writer {
             });
         }
         let (mut waits, mut any) = (false, false);
+        let mut end = Some(*spots.end());
         for &reference in &bucket {
+            if any && self.has_spent(budget) {
+                end = None;
+                break;
+            }
             let found = entries.object(reference);
+            self.charge(found.map_or(0, |object| work::of_look(object.key)));
             let found = found.map(|object| (object, hasher.hash(object.table, object.key)));
             // A corrupt key no longer hashes to its place in the index.
             let is_there = |hash| self.index.index().lookup(hash, |one| one == reference);
@@ -124,10 +139,6 @@ impl Writer {
             }
         }
         self.sweep.bucket = bucket;
-        Swept {
-            end: *spots.end(),
-            waits,
-            any,
-        }
+        Swept { end, waits, any }
     }
 }

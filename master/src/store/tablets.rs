@@ -91,6 +91,9 @@ pub enum NotTaken {
     /// Corrupt memory may hold objects from an earlier ownership and must be repaired first.
     #[error("{0:?} cannot be taken until corrupt memory is repaired")]
     Rotten(TabletGrant),
+    /// Objects from an earlier ownership must be swept first. That goes on by itself.
+    #[error("{0:?} cannot be taken until its old objects are swept")]
+    Sweeping(TabletGrant),
     /// The order was delayed until after a move.
     #[error("{0:?} is no new tablet: ranges of its table have moved away")]
     Released(TabletGrant),

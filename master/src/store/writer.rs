@@ -35,6 +35,7 @@ use super::shedding::Shedding;
 use super::sweep_state::Sweep;
 use super::tablets::Owned;
 use super::transactions::Transactions;
+use super::work::CountedHashes;
 use crate::index::{IndexWriter, Reference};
 use crate::mutants;
 
@@ -49,8 +50,8 @@ pub struct Writer {
     pub(super) sweep: Sweep,
     pub(super) removals: Removals,
     pub(super) deadlines: Deadlines,
-    /// Bytes that the current batch has copied to change deadlines.
-    pub(super) rewritten: usize,
+    /// See [`Writer::charge`].
+    pub(super) charged: u64,
     pub(super) replays: Replays,
     pub(super) completions: Completions,
     pub(super) outflow: Option<Box<Outflow>>,
@@ -133,7 +134,7 @@ impl Writer {
             payload: self.account.payload,
             segments: segments as u32,
             under_replicated: 0,
-            room: self.room(0),
+            room: self.room_for_data(0),
             unused: self.log.unused_ends(self.account.live),
             tombstones: self.log.usage().all_tombstones(),
             results: self.completions.bytes(),
@@ -185,11 +186,13 @@ impl Writer {
         let appended = self.append(&group[first..], takes, frees)?;
         let reference = appended.last;
         self.log.usage_mut().add_object(reference.slot(), len);
-        let entries = Entries::new(&self.hasher, self.log.memory(), guard);
         match current {
             None => {
-                let inserted = self.index.insert(owned.hash(), reference, &entries);
+                let entries = Entries::new(&self.hasher, self.log.memory(), guard);
+                let hashes = CountedHashes::new(entries);
+                let inserted = self.index.insert(owned.hash(), reference, &hashes);
                 inserted.expect("the index has the buckets that the budget can pay for");
+                self.charged += hashes.work();
                 self.report_corruption();
             }
             Some(old) => {
@@ -229,7 +232,8 @@ impl Writer {
         let entries = Entries::new(&self.hasher, self.log.memory(), &guard);
         let [old, new] = both.map(|one| entries.object(one?));
         if !table.is_shadow() {
-            return self.indexes.changed(table, old.as_ref(), new.as_ref());
+            self.charged += self.indexes.changed(table, old.as_ref(), new.as_ref());
+            return;
         }
         let (records, quotas) = (&mut self.transactions.records, &mut self.quotas);
         old.iter().for_each(|old| records.removed(old, quotas));
@@ -239,7 +243,7 @@ impl Writer {
     /// Bytes of the hash index and of the sorted indexes.
     #[inline]
     pub(super) fn index_bytes(&self) -> u64 {
-        self.index.index().bytes() + self.indexes.bytes()
+        self.index.index().bytes() + self.indexes.bytes() + self.indexes.unused_bytes()
     }
 
     /// Requests the repair of a corrupt entry that blocks the index from growing or shrinking.
@@ -402,7 +406,19 @@ impl Writer {
 
     /// Log bytes left for objects, if the next object has `next` bytes.
     pub(super) fn room(&self, next: u64) -> u64 {
-        let room = self.account.room(&self.log, self.index_bytes(), next);
+        self.room_beside(self.indexes.bytes(), next)
+    }
+
+    /// The same if all sorted indexes give way.
+    pub(super) fn room_for_data(&self, next: u64) -> u64 {
+        let stay = mutants::INDEXES_BEFORE_DATA.is_planted();
+        self.room_beside(u64::from(stay) * self.indexes.bytes(), next)
+    }
+
+    #[inline]
+    fn room_beside(&self, sorted: u64, next: u64) -> u64 {
+        let indexes = self.index.index().bytes() + sorted;
+        let room = self.account.room(&self.log, indexes, next);
         room.saturating_sub(self.completions.bytes_beyond())
     }
 
@@ -411,7 +427,7 @@ impl Writer {
     pub(super) fn fits_alive(&self, replay: ReplayId) -> bool {
         let mut account = self.account;
         account.promised = self.promised_but(Some(replay));
-        let room = account.room(&self.log, self.index_bytes(), 0);
+        let room = account.room(&self.log, self.index.index().bytes(), 0);
         room > self.completions.bytes_beyond() || self.sweep.gives_back()
     }
 

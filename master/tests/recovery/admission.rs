@@ -1,6 +1,7 @@
 //! A replay either gets all the memory that it needs or appends nothing (SAFETY 26).
 
 use ramkeep_wire::data::Status;
+use ramkeep_wire::indexes::{BY_KEY, Indexes, SortedBy};
 use ramkeep_wire::order::{Estimate, LastReport, OrderReply, RecoveryOrder};
 
 use crate::durable::make_durable;
@@ -137,4 +138,63 @@ fn however_short_memory_is_it_is_refused_whole_or_replayed_whole() {
         }
     }
     assert!(done[0] > 3 && done[1] > 3, "{done:?}");
+}
+
+/// A world of so many `segments`, in which both tables are ordered or not. It then gets `keys` long
+/// keys, or as many as fit.
+fn with_long_keys(
+    copies: &[world::Copy],
+    segments: u64,
+    is_ordered: bool,
+    keys: u64,
+) -> (World, u64) {
+    let world = World::of_size(segments, 16 << 10, [(2, Backup::with(copies))]);
+    let mut indexes = Indexes::default();
+    for table in [world::TABLE, world::OTHER]
+        .into_iter()
+        .filter(|_| is_ordered)
+    {
+        indexes.add(table, BY_KEY, SortedBy::Key).unwrap();
+    }
+    world.store.set_indexes(&indexes);
+    let fits = |number: &u64| loop {
+        make_durable(&world.store);
+        match world.write_other(format!("{number:0300}").as_bytes(), 0) {
+            Status::RetryLater => {}
+            status => return status == Status::Ok,
+        }
+    };
+    let written = (0..keys).take_while(fits).count() as u64;
+    (world, written)
+}
+
+#[test]
+fn what_is_recovered_without_sorted_indexes_is_recovered_with_them() {
+    let (copies, order) = crashed();
+    let estimate = Estimate {
+        bytes: 28_000,
+        objects: world::OBJECTS,
+    };
+    let mut gave_way = 0;
+    for segments in (14..28).step_by(2) {
+        for estimate in [None, Some(estimate)] {
+            let (mut ordered, keys) = with_long_keys(&copies, segments, true, u64::MAX);
+            let (mut plain, _) = with_long_keys(&copies, segments, false, keys);
+            assert_eq!(ordered.store.stats().room, plain.store.stats().room);
+            ordered.estimate = estimate;
+            plain.estimate = estimate;
+            if matches!(plain.recover(&order), OrderReply::Recovered(_)) {
+                ordered.succeed(&order);
+                gave_way += ordered.store.index_report().waiting.len().min(1);
+            } else {
+                assert!(matches!(ordered.recover(&order), OrderReply::NoRoom { .. }));
+                assert_eq!(
+                    ordered.store.index_report().waiting,
+                    [],
+                    "it gave way in vain"
+                );
+            }
+        }
+    }
+    assert!((4..14).contains(&gave_way), "{gave_way}");
 }

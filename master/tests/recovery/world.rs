@@ -22,7 +22,7 @@ pub(crate) const ME: ServerId = ServerId(2);
 pub(crate) const TABLE: TableId = TableId(1);
 const VALUE: usize = 200;
 /// Served by the recovery master before.
-const OTHER: TableId = TableId(9);
+pub(crate) const OTHER: TableId = TableId(9);
 pub(crate) const OBJECTS: u64 = 100;
 pub(crate) const CLUSTER: ClusterId = ClusterId([1; 16]);
 const KEY: CertificateKey = CertificateKey([5; 32]);
@@ -302,16 +302,26 @@ impl World {
         Self::with_room(10, backups)
     }
 
+    /// An empty world with so many segments of memory, index included.
+    pub(crate) fn of_size(
+        segments: u64,
+        segment_size: u32,
+        backups: impl IntoIterator<Item = (u64, Backup)>,
+    ) -> Self {
+        let world = Self {
+            store: store_of(ME, segments, segment_size),
+            ..Self::new(backups)
+        };
+        world.serve_other();
+        world
+    }
+
     /// A world whose memory is full except for the given number of segments.
     pub(crate) fn with_room(
         segments: u64,
         backups: impl IntoIterator<Item = (u64, Backup)>,
     ) -> Self {
-        let world = Self {
-            store: store_of(ME, 42, SEGMENT),
-            ..Self::new(backups)
-        };
-        world.serve_other();
+        let world = Self::of_size(42, SEGMENT, backups);
         for number in 0.. {
             make_durable(&world.store);
             let stats = world.store.stats();

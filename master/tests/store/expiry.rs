@@ -187,18 +187,3 @@ fn one_renewed_deadline_does_not_hide_that_memory_is_full() {
         assert_eq!(remove_overdue(&store, client.wall), 0);
     }
 }
-
-#[test]
-fn a_batch_copies_a_bounded_number_of_bytes_to_change_deadlines() {
-    let (store, mut client) = (store(false, 2 << 20, 8), Connection::default());
-    write_for(&store, &mut client, b"k", &vec![0; 600_000]);
-    for _ in 0..2 {
-        client.send(&store, &[(); 3].map(|()| ask(Op::Expire, b"k", b"")));
-        let statuses: Vec<_> = client
-            .replies()
-            .values()
-            .map(|reply| reply.status)
-            .collect();
-        assert_eq!(statuses, [Status::Ok, Status::Ok, Status::RetryLater]);
-    }
-}

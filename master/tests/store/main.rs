@@ -29,3 +29,4 @@ mod support;
 mod syncing;
 mod tablets;
 mod transactions;
+mod work;

@@ -7,9 +7,10 @@ use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::data::{Op, RangeHeader, RangeRequest, SortedObject, Status};
 use ramkeep_wire::indexes::{Indexes, SortedBy};
 use ramkeep_wire::transaction::{Change, Decision};
-use ramkeep_wire::{KeyHash, KeyHasher, postcards};
+use ramkeep_wire::{KeyHash, KeyHasher, Version, postcards};
 
 use crate::durable::make_durable;
+use crate::expiry::call;
 use crate::support::{Connection, TABLE, ask, store};
 use crate::transactions::{decide, locks, plain};
 
@@ -74,7 +75,7 @@ fn page_of(store: &Store, last: KeyHash) -> Result<(String, bool), Status> {
     Ok((keys, until.is_none()))
 }
 
-fn page(store: &Store) -> Result<(String, bool), Status> {
+pub(crate) fn page(store: &Store) -> Result<(String, bool), Status> {
     page_of(store, KeyHash(u64::MAX))
 }
 
@@ -143,12 +144,7 @@ fn a_page_waits_for_the_change_that_took_an_object_out_of_it() {
 #[test]
 fn an_index_that_does_not_fit_leaves_nothing_behind_and_is_built_when_there_is_room() {
     let store = store(true, 16 << 10, 16);
-    let settled = |op, key: u32| loop {
-        match plain(&store, op, format!("{key:0100}").as_bytes(), &value(key)).status {
-            Status::RetryLater => make_durable(&store),
-            status => break status,
-        }
-    };
+    let settled = |op, key| settle(&store, op, key);
     let full = (0..)
         .find(|key| settled(Op::Write, *key) != Status::Ok)
         .unwrap();
@@ -169,7 +165,61 @@ fn an_index_that_does_not_fit_leaves_nothing_behind_and_is_built_when_there_is_r
     assert!(fits < full * 2 / 3, "{fits} of {full}");
 }
 
+/// A store whose objects and their sort keys fill it. Also returns how many objects it has.
+fn full_with_index() -> (Store, u32) {
+    let store = store(true, 16 << 10, 16);
+    index(&store, true);
+    let full = (0..).find(|key| settle(&store, Op::Write, *key) != Status::Ok);
+    (store, full.unwrap())
+}
+
+/// Runs an operation on a long key until the answer is final.
+fn settle(store: &Store, op: Op, key: u32) -> Status {
+    let (name, value) = (format!("{key:0100}"), value(key));
+    loop {
+        let mut ask = ask(op, name.as_bytes(), &value);
+        ask.rules.unless_version = (op == Op::Restore).then_some(Version(1 << 30));
+        match call(store, &mut Connection::default(), ask).status {
+            Status::RetryLater => build(store),
+            status => return status,
+        }
+    }
+}
+
+#[test]
+fn an_index_gives_way_to_a_restore_and_not_to_a_write() {
+    let (store, full) = full_with_index();
+    assert!(page(&store).is_ok() && store.index_report().waiting.is_empty());
+    assert!(store.stats().room > store.room_for_writes() + store.index_report().bytes / 2);
+    for key in full..full * 3 / 2 {
+        assert_eq!(settle(&store, Op::Restore, key), Status::Ok);
+    }
+    build(&store);
+    assert_eq!(page(&store), Err(Status::NoRoomForIndex));
+    let report = store.index_report();
+    assert_eq!(
+        (report.bytes, report.waiting),
+        (0, vec![(TABLE, "by n".to_owned())])
+    );
+    assert!(!store.review_indexes(), "it is tried again and again");
+    for key in 10..full * 3 / 2 {
+        assert_eq!(settle(&store, Op::Remove, key), Status::Ok);
+    }
+    build(&store);
+    assert_eq!(page(&store).unwrap().0.len(), 10 * 100);
+    assert_eq!(store.index_report().waiting, []);
+}
+
+#[test]
+fn a_dropped_index_gives_its_room_back_at_once() {
+    let (store, full) = full_with_index();
+    index(&store, false);
+    assert_eq!(store.room_for_writes(), store.stats().room);
+    assert_eq!(settle(&store, Op::Write, full + 1), Status::Ok);
+}
+
 planted::caught! {
+    ramkeep_master::mutants::INDEXES_BEFORE_DATA => an_index_gives_way_to_a_restore_and_not_to_a_write,
     ramkeep_master::mutants::INDEX_KEEPS_OLD_VALUE => an_index_answers_when_it_is_built_and_follows_every_change,
     ramkeep_master::mutants::RANGE_OF_UNBUILT => an_index_answers_when_it_is_built_and_follows_every_change,
     ramkeep_master::mutants::SCAN_IGNORES_LOCKS => a_page_ends_before_what_a_lock_is_about_to_add_change_or_remove,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ramkeep_master::store::{DataSession, Store};
+use ramkeep_master::store::{DataSession, MasterLease, Store, WallClock};
 use ramkeep_wire::access::{Access, AccessChange, Rights, Scope};
 use ramkeep_wire::data::{Op, RejectRules, Status};
 use ramkeep_wire::limits::MAX_VALUE;
@@ -11,7 +11,7 @@ use ramkeep_wire::{ClientId, RpcId, Version, WallTime};
 use crate::calls::recovered;
 use crate::durable::make_durable;
 use crate::expiry::call;
-use crate::support::{Ask, Connection, Reply, ask, store};
+use crate::support::{Ask, Connection, Reply, ask, header, store};
 
 const ONE: &[u8] = &1i64.to_le_bytes();
 
@@ -133,10 +133,11 @@ fn touches_of_a_large_value_wait_for_the_backups_and_copy_a_bounded_amount() {
     let value = vec![7; MAX_VALUE];
     at(&store, 0, None, ask(Op::Write, b"k", &value));
     for version in 2..5 {
-        let ids = client.send(&store, &[(); 20].map(|()| ask(Op::Touch, b"k", b"")));
-        let early = client.replies();
-        assert_eq!(early.len(), 19);
-        assert!(early.values().all(|one| one.status == Status::RetryLater));
+        let (payload, ids) = client.request(&[(); 20].map(|()| ask(Op::Touch, b"k", b"")));
+        let mut batch = (client.session).begin(&store, WallClock::STOPPED, &mut client.out);
+        assert_eq!(batch.run_items(&header(), &payload, 0), Ok(Some(1)));
+        batch.end(|| MasterLease::Held);
+        assert!(client.replies().is_empty());
         assert!(client.session.held() < 2 * MAX_VALUE);
         while client.session.holds() {
             make_durable(&store);

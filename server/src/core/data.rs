@@ -5,12 +5,17 @@
 //!    the batch ends, or [`DataPlane::unsent`] is raised.
 //! 2. The lease is judged by a clock that is read after everything was looked up (SAFETY 1).
 //! 3. A connection that holds replies is registered to be woken, or wakes itself.
+//! 4. A turn ends when its batch has spent its budget of work. An unfinished envelope is offered again,
+//!    and its items that have run are skipped.
 
 use std::cell::Cell;
 use std::sync::Arc;
 
-use ramkeep_master::store::{Cleaned, DataSession, DirectReplies, MasterLease, WallClock};
+use ramkeep_master::store::{
+    Cleaned, DataSession, DirectReplies, MasterLease, OperationBatch, WallClock,
+};
 use ramkeep_rpc::{Batch, PrefetchStep, Proved, Wake};
+use ramkeep_wire::data::DataError;
 use ramkeep_wire::envelope::{HEADER_LEN, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::inspect::ClientName;
@@ -36,6 +41,10 @@ pub struct DataConnection<C> {
     batches: BatchTimer,
     /// Measures the replies that wait for disks, which the others overtake.
     syncing: BatchTimer,
+    /// The items of the next envelope that have run in earlier turns.
+    done: usize,
+    /// See [`DataConnection::take_work`].
+    work: u64,
 }
 
 impl<C> Drop for DataConnection<C> {
@@ -69,6 +78,8 @@ impl<C: LinkCarrier> DataConnection<C> {
             coming: None,
             syncing: BatchTimer::new(Arc::clone(&batches.client)),
             batches,
+            done: 0,
+            work: 0,
         }
     }
 
@@ -89,8 +100,13 @@ impl<C: LinkCarrier> DataConnection<C> {
         }
     }
 
-    /// Runs the data requests at the front of a batch while `out` has room, and appends the replies
-    /// that need not wait.
+    /// See [`ramkeep_rpc::Session::take_work`].
+    pub fn take_work(&mut self) -> u64 {
+        std::mem::take(&mut self.work) + self.session.take_scan_work()
+    }
+
+    /// Runs the data requests at the front of a batch while `out` has room and the budget of work
+    /// lasts. Appends the replies that need not wait.
     ///
     /// # Errors
     /// If a request is malformed, or the connection is older than the return of a range.
@@ -105,7 +121,6 @@ impl<C: LinkCarrier> DataConnection<C> {
         let (master, session) = (self.plane.master(), &mut self.session);
         let (room, rested) = (batch.room(), master.rests());
         let (mut mutated, mut ended, mut owes) = (false, Micros(0), 0);
-        let is_data = |batch: &mut Batch<'_>| batch.peek() == Some(Kind::DataRequest);
         session.set_room(room);
         master.store().end_overdue_pause(clock);
         while !session.is_full() && out.len() <= room && is_data(batch) {
@@ -119,11 +134,8 @@ impl<C: LinkCarrier> DataConnection<C> {
             if let Some(send) = &send {
                 operations.send_directly(DirectReplies { lease, send });
             }
-            let mut outcome = Ok(());
-            while outcome.is_ok() && !operations.is_full() && is_data(batch) {
-                let Some(envelope) = batch.next() else { break };
-                outcome = operations.run_envelope(&envelope.header, envelope.payload);
-            }
+            let outcome = run_envelopes(&mut operations, batch, &mut self.done);
+            self.work += operations.work();
             if let Some(help) = operations.owes_help() {
                 (mutated, owes) = (master.has_backups(), owes + help);
             }
@@ -233,4 +245,31 @@ impl<C: LinkCarrier> DataConnection<C> {
         }
         released
     }
+}
+
+#[inline]
+fn is_data(batch: &mut Batch<'_>) -> bool {
+    batch.peek() == Some(Kind::DataRequest)
+}
+
+/// Runs envelopes until the output is full or the budget is spent. `done` counts the items of the next
+/// envelope that have run.
+#[inline]
+fn run_envelopes(
+    operations: &mut OperationBatch<'_>,
+    batch: &mut Batch<'_>,
+    done: &mut usize,
+) -> Result<(), DataError> {
+    while !operations.is_full() && is_data(batch) {
+        let Some(envelope) = batch.next() else { break };
+        let first = std::mem::take(done);
+        if let Some(next) = operations.run_items(&envelope.header, envelope.payload, first)? {
+            *done = next;
+            batch.put_back(&envelope);
+        }
+        if operations.is_spent() {
+            batch.end_turn();
+        }
+    }
+    Ok(())
 }

@@ -162,11 +162,23 @@ impl Resolver {
         for (server, questions) in self.questions(master) {
             self.ask(now, master, server, questions);
         }
-        self.records.retain(|id, record| {
-            let decision = record.decision(*id);
-            !decision.is_some_and(|decision| master.store().decide(&id.0, decision))
-        });
+        self.decide(master);
         self.tell(now);
+    }
+
+    /// Applies the decisions that are known, as far as one budget of work allows.
+    fn decide(&mut self, master: &Master) {
+        let store = master.store();
+        let budget = store.writer().budget();
+        let mut is_spent = false;
+        self.records.retain(|id, record| {
+            let Some(decision) = record.decision(*id).filter(|_| !is_spent) else {
+                return true;
+            };
+            let is_decided = store.decide(&id.0, decision);
+            is_spent = is_decided && store.writer().has_spent(budget);
+            !is_decided
+        });
     }
 
     fn find_old(&mut self, now: Micros, master: &Master) {
@@ -182,12 +194,18 @@ impl Resolver {
         self.noted = Some((now, next));
         let old = BTreeSet::from_iter(store.records_before(number));
         self.records.retain(|id, _| old.contains(id));
+        let budget = store.writer().budget();
         for id in old {
             if !self.records.contains_key(&id)
                 && let Some(peers) = store.peers_of(id.0, id.1)
             {
                 let peers = peers.into_iter().map(|one| (one, None)).collect();
                 self.records.insert(id, OldRecord { peers, found: now });
+                if store.writer().has_spent(budget) {
+                    // The next tick goes on.
+                    self.noted = Some((since, number));
+                    return;
+                }
             }
         }
     }

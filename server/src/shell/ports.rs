@@ -62,6 +62,10 @@ impl Session for DataConnection<Link> {
     fn held(&self) -> usize {
         self.session().held()
     }
+
+    fn take_work(&mut self) -> u64 {
+        Self::take_work(self)
+    }
 }
 
 /// A session that holds no replies.

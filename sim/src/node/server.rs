@@ -389,13 +389,14 @@ impl ServerNode {
             }
         };
         let wall = WallClock(&|| context.wall());
-        client.handle(
-            context.now,
-            &mut Batch::new(bytes),
-            out,
-            &|| context.now,
-            wall,
-        )
+        // An envelope with much work takes several turns.
+        loop {
+            let mut batch = Batch::new(bytes);
+            client.handle(context.now, &mut batch, out, &|| context.now, wall)?;
+            if !batch.is_next_begun() {
+                return Ok(());
+            }
+        }
     }
 
     /// Runs background work, then performs the core's outputs until none are left.

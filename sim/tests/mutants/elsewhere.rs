@@ -17,6 +17,14 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         "server/src/core/resolver.rs: a master seldom dies between its vote and the next append",
     ),
     (
+        master::WORK_WITHOUT_BUDGET,
+        "master/tests/store/work.rs: the objects of a seed are too small",
+    ),
+    (
+        master::INDEXES_BEFORE_DATA,
+        "master/tests/store/ranges.rs: the indexes of a seed are too small",
+    ),
+    (
         master::LOCKED_KEY_EXPIRES,
         "master/tests/store/transactions.rs: tellers give no times to live",
     ),

@@ -1,38 +1,87 @@
-//! Makes and drops indexes. A new one is filled by a walk through the hash index, while writes keep
-//! it up to date.
+//! Makes and drops indexes. The new ones of a table are filled by one walk through the hash index,
+//! while writes keep them up to date.
 //!
 //! # Invariants
 //! 1. A build never takes the last memory of clients. One that does not fit leaves nothing behind.
 
+use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 
 use parking_lot::MutexGuard;
 use ramkeep_memory::Guard;
+use ramkeep_wire::data::Status;
+use ramkeep_wire::entry::Object;
 use ramkeep_wire::indexes::Indexes;
-use ramkeep_wire::report::IndexReport;
 use ramkeep_wire::{Spot, TableId};
 
-use super::sort_key::sort_key;
+use super::sort_key::SortKeys;
 use super::{BuildState, SortedIndex, SortedIndexes, SortedSet};
-use crate::store::{Store, Writer};
+use crate::index::Reference;
+use crate::store::answer::RefusedOp;
+use crate::store::{Store, Writer, work};
 
 /// Buckets of the hash index that are walked under one hold of the writer's lock.
 const BUCKETS: usize = 32;
-/// Leaves of an unused set that are freed under one hold.
-const LEAVES: usize = 1_024;
-/// A build leaves one in so many bytes of the memory to clients. After it has failed, it begins again
-/// when as much more is free.
-const SPARED_PART: u64 = 32;
+
+impl BuildState {
+    /// The state of an empty index whose table has so many bytes here.
+    pub(super) fn new(table_bytes: u64) -> Self {
+        match table_bytes {
+            0 => Self::Built,
+            _ => Self::Walking(Spot(0)),
+        }
+    }
+}
+
+impl SortedIndex {
+    /// Where its walk goes on, if it is being built.
+    fn cursor(&self) -> Option<Spot> {
+        match self.state {
+            BuildState::Walking(spot) => Some(spot),
+            BuildState::Built | BuildState::NoRoom(_) => None,
+        }
+    }
+
+    /// Whether its walk has yet to pass this spot.
+    fn lacks(&self, spot: Spot) -> bool {
+        self.cursor().is_some_and(|cursor| cursor <= spot)
+    }
+}
 
 impl SortedIndexes {
-    /// The first index that is being built: its table, its place there, and its next spot.
-    fn unbuilt(&self) -> Option<(TableId, usize, Spot)> {
+    /// The first table whose indexes are being built, and the spot of the one that is furthest behind.
+    fn unbuilt(&self) -> Option<(TableId, Spot)> {
         self.tables.iter().find_map(|(table, all)| {
-            (all.iter().enumerate()).find_map(|(at, index)| match index.state {
-                BuildState::Walking(spot) => Some((*table, at, spot)),
-                BuildState::Built | BuildState::NoRoom(_) => None,
-            })
+            Some((*table, all.iter().filter_map(SortedIndex::cursor).min()?))
         })
+    }
+
+    /// Adds an object to the indexes that lack its spot. Returns the work that this took.
+    fn add_walked(&mut self, object: &Object<'_>, spot: Spot) -> u64 {
+        let Some(all) = self.tables.get_mut(&object.table) else {
+            return 0;
+        };
+        let lacking = all.iter().filter(|index| index.lacks(spot));
+        let found = SortKeys::of(lacking.map(|index| &index.by), object.key, object.value);
+        let mut done = found.parsed;
+        let lacking = all.iter_mut().filter(|index| index.lacks(spot));
+        for (index, sort_key) in lacking.zip(&found.keys) {
+            if let Some(sort_key) = sort_key {
+                index.change(&mut self.bytes, |set| set.insert(sort_key));
+                done += work::of_index_change(sort_key);
+            }
+        }
+        done
+    }
+
+    /// The walk of a table has passed all spots below `next`; `None`: all spots.
+    fn walked(&mut self, table: TableId, next: Option<Spot>) {
+        for index in self.tables.get_mut(&table).into_iter().flatten() {
+            if let Some(cursor) = index.cursor() {
+                let next = next.map(|next| next.max(cursor));
+                index.state = next.map_or(BuildState::Built, BuildState::Walking);
+            }
+        }
     }
 }
 
@@ -49,40 +98,21 @@ impl Store {
                 name: name.to_owned(),
                 by: by.clone(),
                 set: SortedSet::default(),
-                state: match writer.quotas.used(table) {
-                    0 => BuildState::Built,
-                    _ => BuildState::Walking(Spot(0)),
-                },
+                state: BuildState::new(writer.quotas.used(table)),
             });
             writer.indexes.tables.entry(table).or_default().push(index);
         }
-        let dropped = known.into_values().flatten().map(|index| index.set);
-        writer.indexes.unused.extend(dropped);
-        self.builds.store(true, Ordering::Release);
-    }
-
-    /// What this master reports of its sorted indexes.
-    #[must_use]
-    pub fn index_report(&self) -> IndexReport {
-        let indexes = &self.writer().indexes;
-        let mut waiting = Vec::new();
-        for (table, all) in &indexes.tables {
-            let lacking = (all.iter()).filter(|one| matches!(one.state, BuildState::NoRoom(_)));
-            waiting.extend(lacking.map(|index| (*table, index.name.clone())));
+        for dropped in known.into_values().flatten() {
+            writer.indexes.discard(dropped.set);
         }
-        let bytes = indexes.bytes;
-        IndexReport { bytes, waiting }
+        self.builds.store(true, Ordering::Release);
     }
 
     /// Begins the builds again for which there is room. Returns whether any work is left.
     pub fn review_indexes(&self) -> bool {
         let writer = &mut *self.writer();
-        let room = (!writer.indexes.tables.is_empty()).then(|| writer.room(0));
-        for index in writer.indexes.tables.values_mut().flatten() {
-            if matches!(index.state, BuildState::NoRoom(needed) if Some(needed) <= room) {
-                index.state = BuildState::Walking(Spot(0));
-                self.builds.store(true, Ordering::Release);
-            }
+        if writer.resume_builds() || writer.indexes.unused_bytes > 0 {
+            self.builds.store(true, Ordering::Release);
         }
         self.builds.load(Ordering::Acquire)
     }
@@ -93,15 +123,10 @@ impl Store {
             return false;
         }
         let (guard, mut writer) = (self.pin(), self.writer());
-        let indexes = &mut writer.indexes;
-        let has_worked = if let Some(mut set) = indexes.unused.pop() {
-            indexes.bytes -= set.bytes();
-            set.free(LEAVES);
-            indexes.bytes += set.bytes();
-            indexes.unused.extend((set.bytes() > 0).then_some(set));
+        let has_worked = if writer.indexes.free_unused() {
             true
-        } else if let Some(unbuilt) = indexes.unbuilt() {
-            writer.build(self, &guard, unbuilt)
+        } else if let Some((table, spot)) = writer.indexes.unbuilt() {
+            writer.build(self, &guard, table, spot).is_ok()
         } else {
             self.builds.store(false, Ordering::Release);
             false
@@ -112,46 +137,85 @@ impl Store {
 }
 
 impl Writer {
-    /// Walks on. Returns false if it waits for the cleaner or for a repair.
-    fn build(&mut self, store: &Store, guard: &Guard, unbuilt: (TableId, usize, Spot)) -> bool {
-        let (table, at, spot) = unbuilt;
-        let (room, spared) = (self.room(0), self.account.budget() / SPARED_PART);
-        if room >= spared && self.log.clients_segments() > self.segments_of_clients() {
-            return false;
+    /// Walks on from a spot. Fails if it waits for the cleaner or for a repair.
+    fn build(
+        &mut self,
+        store: &Store,
+        guard: &Guard,
+        table: TableId,
+        mut from: Spot,
+    ) -> Result<(), RefusedOp> {
+        let has_room = self.room(0) >= self.spared();
+        if has_room && self.log.clients_segments() > self.segments_of_clients() {
+            return Err(RefusedOp(Status::RetryLater));
         }
-        let (entries, mut bucket, mut next) = (store.entries(guard), Vec::new(), Some(spot));
+        let budget = self.budget();
+        let mut bucket = Vec::new();
         let mut objects = Vec::new();
         for _ in 0..BUCKETS {
-            let Some(spot) = next else { break };
-            let spots = store.index().bucket_at(spot, &mut bucket);
-            bucket.iter().for_each(|one| entries.prefetch(*one));
-            objects.extend_from_slice(&bucket);
-            next = spots.end().next();
-        }
-        let is_wanted = |one: &_| entries.object(*one).is_none_or(|one| one.table == table);
-        objects.retain(is_wanted);
-        if objects.iter().any(|one| self.verify(guard, *one).is_err()) {
-            return false;
-        }
-        let SortedIndexes {
-            tables,
-            unused,
-            bytes,
-        } = &mut self.indexes;
-        let index = &mut tables.get_mut(&table).expect("it was just found")[at];
-        if room < spared && !objects.is_empty() {
-            let name = &index.name;
-            tracing::warn!(%table, name, "no memory for an index: add a server, or drop the index");
-            index.state = BuildState::NoRoom(room + index.set.bytes() + spared);
-            unused.push(std::mem::take(&mut index.set));
-            return true;
-        }
-        for object in objects.iter().filter_map(|one| entries.object(*one)) {
-            if let Some(sort_key) = sort_key(&index.by, object.key, object.value) {
-                index.change(bytes, |set| set.insert(&sort_key));
+            let spots = store.index().bucket_at(from, &mut bucket);
+            objects.clear();
+            for &reference in &bucket {
+                store.entries(guard).prefetch(reference);
+            }
+            for &reference in &bucket {
+                let spot = self.spot_in(store, guard, table, reference, &spots)?;
+                objects.extend(
+                    spot.filter(|spot| *spot >= from)
+                        .map(|spot| (spot, reference)),
+                );
+            }
+            if !has_room && !objects.is_empty() {
+                let is_built_here =
+                    |of, index: &SortedIndex| of == table && index.cursor().is_some();
+                let largest = self.indexes.largest(is_built_here);
+                self.give_way(table, largest.expect("one is being built").1);
+                return Ok(());
+            }
+            objects.sort_unstable();
+            for (done, same_spot) in objects.chunk_by(|one, next| one.0 == next.0).enumerate() {
+                if done > 0 && self.has_spent(budget) {
+                    self.indexes.walked(table, Some(same_spot[0].0));
+                    return Ok(());
+                }
+                for &(spot, reference) in same_spot {
+                    self.verify(guard, reference)?;
+                    if let Some(object) = store.entries(guard).object(reference) {
+                        self.charged += self.indexes.add_walked(&object, spot);
+                    }
+                }
+            }
+            let next = spots.end().next();
+            self.indexes.walked(table, next);
+            match next {
+                Some(next) if !self.has_spent(budget) => from = next,
+                _ => break,
             }
         }
-        index.state = next.map_or(BuildState::Built, BuildState::Walking);
-        true
+        Ok(())
+    }
+
+    /// The spot of an object of `table` in the bucket with these `spots`. `None` for other objects.
+    fn spot_in(
+        &mut self,
+        store: &Store,
+        guard: &Guard,
+        table: TableId,
+        reference: Reference,
+        spots: &RangeInclusive<Spot>,
+    ) -> Result<Option<Spot>, RefusedOp> {
+        let entries = store.entries(guard);
+        let object = entries.object(reference);
+        if object.is_some_and(|object| object.table != table) {
+            return Ok(None);
+        }
+        self.charge(object.map_or(0, |object| work::of_look(object.key)));
+        let spot = object.map(|object| entries.hash(&object).spot());
+        // A corrupt key no longer hashes to its place in the index.
+        let spot = spot.filter(|spot| spots.contains(spot));
+        if spot.is_none() {
+            self.verify(guard, reference)?;
+        }
+        Ok(spot)
     }
 }

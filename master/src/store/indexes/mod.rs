@@ -3,10 +3,12 @@
 //! # Invariants
 //! 1. A built index has the sort key of every object of its table that the hash index has, also of
 //!    those that are replayed or not yet swept. Both change under one hold of the writer's lock.
-//! 2. Their memory counts against the budget, like that of the hash index.
+//! 2. Their memory counts against the budget, like that of the hash index. They give it up when data
+//!    needs it (`room.rs`).
 
 mod build;
 mod range;
+mod room;
 mod set;
 mod sort_key;
 
@@ -16,8 +18,10 @@ use ramkeep_wire::entry::Object;
 use ramkeep_wire::indexes::SortedBy;
 use ramkeep_wire::{Spot, TableId};
 
+use self::room::Awaited;
 use self::set::SortedSet;
-use self::sort_key::{MAX_PREFIX, sort_key};
+use self::sort_key::SortKeys;
+use super::work;
 use crate::mutants;
 
 /// How far an index is.
@@ -26,8 +30,8 @@ enum BuildState {
     /// The objects from this spot on may be missing.
     Walking(Spot),
     Built,
-    /// It did not fit, and is empty. It is built again once the master has so much room.
-    NoRoom(u64),
+    /// It did not fit, and is empty.
+    NoRoom(Awaited),
 }
 
 #[derive(Debug)]
@@ -44,17 +48,18 @@ pub(super) struct SortedIndexes {
     tables: BTreeMap<TableId, Vec<SortedIndex>>,
     /// Sets that are freed bit by bit.
     unused: Vec<SortedSet>,
-    /// Bytes of memory of all sets.
+    /// Bytes of memory of the sets that are in use.
     bytes: u64,
-}
-
-/// About the most memory that an object takes in these indexes.
-pub(super) fn cost_in(all: &[SortedBy], key: &[u8], value: &[u8]) -> u64 {
-    let keys = all.iter().filter_map(|by| sort_key(by, key, value));
-    keys.map(|one| SortedSet::cost(one.len())).sum()
+    /// Those of the unused sets.
+    unused_bytes: u64,
 }
 
 impl SortedIndex {
+    /// Whether writes keep it up to date.
+    fn is_kept(&self) -> bool {
+        !matches!(self.state, BuildState::NoRoom(_))
+    }
+
     /// Changes the set, and keeps the sum of all sets' bytes.
     fn change(&mut self, bytes: &mut u64, change: impl FnOnce(&mut SortedSet)) {
         *bytes -= self.set.bytes();
@@ -69,33 +74,49 @@ impl SortedIndexes {
         self.bytes
     }
 
+    #[inline]
+    pub(super) fn unused_bytes(&self) -> u64 {
+        self.unused_bytes
+    }
+
     /// Whether a table has an index.
     #[inline]
     pub(super) fn covers(&self, table: TableId) -> bool {
         !self.tables.is_empty() && self.tables.contains_key(&table)
     }
 
-    /// What the indexes of a table sort by.
-    pub(super) fn of(&self, table: TableId) -> Vec<SortedBy> {
+    /// What the indexes of a table sort by, except those that wait for memory.
+    pub(super) fn of(&self, table: TableId) -> Vec<&SortedBy> {
         let all = self.tables.get(&table).into_iter().flatten();
-        all.map(|index| index.by.clone()).collect()
+        let kept = all.filter(|index| index.is_kept());
+        kept.map(|index| &index.by).collect()
     }
 
-    /// No object with such a key takes more in the indexes of a table.
-    pub(super) fn most_for(key: &[u8]) -> u64 {
-        ramkeep_wire::limits::MAX_INDEXES_PER_TABLE as u64 * SortedSet::cost(MAX_PREFIX + key.len())
+    /// The sort keys of an object in the indexes that are kept.
+    fn sort_keys<'k>(&self, table: TableId, key: &'k [u8], value: &[u8]) -> SortKeys<'k> {
+        let all = self.tables.get(&table).into_iter().flatten();
+        let kept = all.filter(|index| index.is_kept());
+        SortKeys::of(kept.map(|index| &index.by), key, value)
     }
 
-    /// A key of `table` had the object `old`, and has `new`.
+    /// A key of `table` had the object `old`, and has `new`. Returns the work that this took.
     pub(super) fn changed(
         &mut self,
         table: TableId,
         old: Option<&Object<'_>>,
         new: Option<&Object<'_>>,
-    ) {
+    ) -> u64 {
+        if old.map(|one| one.value) == new.map(|one| one.value) {
+            return 0;
+        }
+        let [old, new] = [old, new].map(|one| match one {
+            Some(object) => self.sort_keys(table, object.key, object.value),
+            None => SortKeys::default(),
+        });
+        let mut done = old.parsed + new.parsed;
         let all = self.tables.get_mut(&table).into_iter().flatten();
-        for index in all.filter(|index| !matches!(index.state, BuildState::NoRoom(_))) {
-            let [old, new] = [old, new].map(|one| sort_key(&index.by, one?.key, one?.value));
+        let kept = all.filter(|index| index.is_kept());
+        for (index, (old, new)) in kept.zip(old.keys.iter().zip(&new.keys)) {
             if old == new || (old.is_some() && mutants::INDEX_KEEPS_OLD_VALUE.is_planted()) {
                 continue;
             }
@@ -103,6 +124,9 @@ impl SortedIndexes {
                 old.iter().for_each(|sort_key| set.remove(sort_key));
                 new.iter().for_each(|sort_key| set.insert(sort_key));
             });
+            let both = old.iter().chain(new);
+            done += both.map(|one| work::of_index_change(one)).sum::<u64>();
         }
+        done
     }
 }

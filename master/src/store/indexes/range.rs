@@ -7,6 +7,7 @@
 //! 3. It ends before the first object that a lock is about to change, add or remove (SAFETY 66).
 
 use std::borrow::Cow;
+use std::cell::Cell;
 use std::ops::Bound::{Excluded, Included};
 
 use ramkeep_memory::Guard;
@@ -15,19 +16,24 @@ use ramkeep_wire::data::{
 };
 use ramkeep_wire::indexes::SortedBy;
 use ramkeep_wire::limits::{
-    MAX_INDEXED_TEXT, MAX_RANGE_PAGE, MAX_SCAN_PAGE, MAX_TABLETS_PER_TABLE,
+    MAX_INDEXED_TEXT, MAX_RANGE_PAGE, MAX_SCAN_PAGE, MAX_TABLETS_PER_TABLE, MAX_TRANSACTION_BYTES,
+    MAX_WORK,
 };
 use ramkeep_wire::transaction::{Change, Lock, RecordKind};
 use ramkeep_wire::{KeyHash, TableId, postcards};
 
-use super::sort_key::{Interval, intervals, sort_key, split};
+use super::sort_key::{Interval, SortKeys, intervals, split};
 use super::{BuildState, SortedIndex};
 use crate::mutants;
 use crate::store::answer::RefusedOp;
-use crate::store::{Store, Tablets, WallClock, Writer};
+use crate::store::entries::LocatedObject;
+use crate::store::{Store, Tablets, WallClock, Writer, work};
 
 /// Sort keys that are looked at for one page. During a move most of them can be another master's.
 const MAX_VISITED: usize = 16 * MAX_RANGE_PAGE;
+/// The work of finding the sort keys that a table's locks are about to add. With more, a page waits for
+/// their commits.
+const MAX_WORK_ON_LOCKS: u64 = MAX_TRANSACTION_BYTES as u64 + MAX_WORK;
 /// Objects whose memory is fetched together.
 const WINDOW: usize = 32;
 
@@ -56,9 +62,15 @@ struct PageContext<'a> {
     table: TableId,
     request: &'a RangeRequest,
     own: &'a HashRanges,
+    /// The work of finding the candidates.
+    work: Cell<u64>,
 }
 
 impl PageContext<'_> {
+    fn charge(&self, work: u64) {
+        self.work.set(self.work.get() + work);
+    }
+
     fn owns(&self, hash: KeyHash) -> bool {
         let next = self.own.get(self.own.partition_point(|one| one.1 < hash));
         next.is_some_and(|one| one.0 <= hash) || mutants::RANGE_SHOWS_UNOWNED.is_planted()
@@ -99,10 +111,12 @@ impl Writer {
             table,
             request,
             own,
+            work: Cell::new(0),
         };
         let index = self.usable_index(table, request)?;
         let by = index.by.clone();
         let candidates = self.candidates(&context, index);
+        self.charge(context.work.get());
         let page = candidates.and_then(|all| self.page(&context, &by, all, others, wall));
         let name = self.hasher.hash(table, item.value);
         (self.transactions).note_page(table, name, page.is_err(), wall);
@@ -153,22 +167,32 @@ impl Writer {
         context: &PageContext<'g>,
         by: &SortedBy,
         wanted: &[Interval],
-    ) -> Option<Cow<'g, [u8]>> {
+    ) -> Result<Option<Cow<'g, [u8]>>, RefusedOp> {
         let locks = self.transactions.records.changing(context.table);
-        let coming = locks
-            .filter(|one| context.owns(one.hash))
-            .filter_map(|one| {
-                let found = context.store.record(context.guard, one, RecordKind::Lock)?;
-                let lock = Lock::read(found.object.value)?;
-                sort_key(by, lock.key, lock.intent.value)
-                    .filter(|_| lock.intent.change != Change::Remove)
-            });
+        let mut coming = Vec::new();
+        for one in locks.filter(|one| context.owns(one.hash)) {
+            if context.work.get() >= MAX_WORK_ON_LOCKS {
+                return Err(BUSY);
+            }
+            let found = context.store.record(context.guard, one, RecordKind::Lock);
+            let Some(lock) = found.and_then(|found| Lock::read(found.object.value)) else {
+                continue;
+            };
+            let found = SortKeys::of([by].into_iter(), lock.key, lock.intent.value);
+            context.charge(work::of_look(lock.key) + found.parsed);
+            coming.extend(
+                found
+                    .into_first()
+                    .filter(|_| lock.intent.change != Change::Remove),
+            );
+        }
+        let coming = coming.into_iter();
         let coming = coming.filter(|one| wanted.iter().any(|interval| interval.contains(one)));
-        match context.request.is_reversed {
+        Ok(match context.request.is_reversed {
             _ if mutants::SCAN_IGNORES_LOCKS.is_planted() => None,
             true => coming.max(),
             false => coming.min(),
-        }
+        })
     }
 
     fn candidates(
@@ -179,7 +203,8 @@ impl Writer {
         let RangeRequest { is_reversed, .. } = *context.request;
         let limit = (context.request.limit as usize).clamp(1, MAX_RANGE_PAGE);
         let wanted = intervals(&index.by, context.request);
-        let coming = self.first_coming(context, &index.by, &wanted);
+        let coming = self.first_coming(context, &index.by, &wanted)?;
+        let most_work = context.work.get() + MAX_WORK;
         let (mut found, mut visited, mut last) = (Candidates::default(), 0, Vec::new());
         let mut visit = |sort_key: &[u8]| {
             let is_blocked = coming.as_deref().is_some_and(|coming| match is_reversed {
@@ -187,9 +212,11 @@ impl Writer {
                 false => sort_key >= coming,
             });
             let is_full = found.ends.len() == limit || found.bytes.len() >= MAX_SCAN_PAGE;
-            if is_blocked || is_full || visited == MAX_VISITED {
+            let is_spent = visited == MAX_VISITED || context.work.get() >= most_work;
+            if is_blocked || is_full || is_spent {
                 return false;
             }
+            context.charge(work::of_look(sort_key));
             visited += 1;
             sort_key.clone_into(&mut last);
             let hash = self
@@ -221,7 +248,11 @@ impl Writer {
     ) -> usize {
         let PageContext { store, guard, .. } = *context;
         let (entries, tablets) = (store.entries(guard), store.tablets());
+        let budget = self.budget();
         for (at, &hash) in candidates.hashes.iter().enumerate() {
+            if self.has_spent(budget) {
+                return at;
+            }
             if at % WINDOW == 0 {
                 let (next, mut likely) = (&candidates.hashes[at..], [None; WINDOW]);
                 entries.locate(store.index(), &next[..next.len().min(WINDOW)], &mut likely);
@@ -233,18 +264,17 @@ impl Writer {
                 return at;
             }
             let found = owned.and_then(|owned| Some((owned, entries.find(store.index(), owned)?)));
-            // Corrupt memory can leave a sort key behind.
-            let Some((owned, object)) =
-                found
-                    .map(|(owned, found)| (owned, found.object))
-                    .filter(|(_, one)| {
-                        sort_key(by, key, one.value).as_deref() == Some(candidates.sort_key(at))
-                    })
-            else {
+            let Some((owned, LocatedObject { object, .. })) = found else {
                 continue;
             };
             if !page.is_empty() && page.len() + prefix.len() + object.entry_len() > MAX_SCAN_PAGE {
                 return at;
+            }
+            let actual = SortKeys::of([by].into_iter(), key, object.value);
+            self.charge(actual.parsed);
+            // Corrupt memory can leave a sort key behind.
+            if actual.into_first().as_deref() != Some(candidates.sort_key(at)) {
+                continue;
             }
             let Some(attributes) = wall.attributes(&object) else {
                 match self.expire_for_reader(store, guard, owned, wall) {

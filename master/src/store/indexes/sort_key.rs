@@ -13,7 +13,7 @@ use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
 use ramkeep_wire::data::RangeRequest;
 use ramkeep_wire::indexes::{SortedBy, prefix_end};
-use ramkeep_wire::limits::MAX_INDEXED_TEXT;
+use ramkeep_wire::limits::{MAX_INDEXED_TEXT, MAX_INDEXES_PER_TABLE};
 use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
@@ -34,27 +34,30 @@ pub(super) struct Interval {
 #[derive(Deserialize)]
 struct JsonText<'a>(#[serde(borrow)] Cow<'a, str>);
 
-/// Finds the last field of this name in a JSON object.
-struct FieldFinder<'n>(&'n str);
+/// Finds the last value of each of these fields in a JSON object.
+struct FieldFinder<'n>(&'n [Option<&'n str>]);
 
 impl<'de> Visitor<'de> for FieldFinder<'_> {
-    type Value = Option<&'de RawValue>;
+    type Value = [Option<&'de RawValue>; MAX_INDEXES_PER_TABLE];
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object")
     }
 
     fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Self::Value, M::Error> {
-        let mut found = None;
+        let mut found = Self::Value::default();
         while let Some((JsonText(name), value)) = map.next_entry()? {
-            if name == self.0 {
-                found = Some(value);
+            for (wanted, found) in self.0.iter().zip(&mut found) {
+                if *wanted == Some(&*name) {
+                    *found = Some(value);
+                }
             }
         }
         Ok(found)
     }
 }
 
+/// Documents and bounds both come here as text, and the standard library rounds it correctly.
 fn number(text: &[u8]) -> Option<Vec<u8>> {
     let text = str::from_utf8(text).ok()?;
     // The sum makes 0 of -0.
@@ -88,25 +91,82 @@ fn text(bytes: &[u8]) -> Vec<u8> {
     prefix
 }
 
-/// The sort key of an object; `None` if the index leaves the object out.
-pub(super) fn sort_key<'k>(by: &SortedBy, key: &'k [u8], value: &[u8]) -> Option<Cow<'k, [u8]>> {
-    let SortedBy::Field { name, is_numeric } = by else {
-        return Some(Cow::Borrowed(key));
-    };
-    let mut json = serde_json::Deserializer::from_slice(value);
-    let field = json.deserialize_map(FieldFinder(name)).ok()??.get();
-    json.end().ok()?;
-    let mut sort_key = match field.as_bytes().first()? {
+/// The prefix for a field that has this JSON text.
+fn prefix(field: &str, is_numeric: bool) -> Option<Vec<u8>> {
+    match field.as_bytes().first()? {
         b'"' => {
             let JsonText(string) = serde_json::from_str(field).ok()?;
             let as_number = is_numeric.then(|| number(string.as_bytes())).flatten();
-            as_number.unwrap_or_else(|| text(string.as_bytes()))
+            Some(as_number.unwrap_or_else(|| text(string.as_bytes())))
         }
-        b't' | b'f' => text(field.as_bytes()),
-        _ => number(field.as_bytes())?,
-    };
-    sort_key.extend_from_slice(key);
-    Some(Cow::Owned(sort_key))
+        b't' | b'f' => Some(text(field.as_bytes())),
+        b'[' | b'{' => None,
+        _ => number(field.as_bytes()),
+    }
+}
+
+/// The sort keys of one object in some indexes of its table.
+#[derive(Debug, Default)]
+pub(super) struct SortKeys<'k> {
+    /// In the order of the indexes. `None` where an index leaves the object out.
+    pub(super) keys: [Option<Cow<'k, [u8]>>; MAX_INDEXES_PER_TABLE],
+    /// The bytes that were parsed for them.
+    pub(super) parsed: u64,
+}
+
+impl<'k> SortKeys<'k> {
+    /// Parses the value once, and only if an index sorts by a field.
+    pub(super) fn of<'b>(
+        all: impl Iterator<Item = &'b SortedBy>,
+        key: &'k [u8],
+        value: &[u8],
+    ) -> Self {
+        let mut found = Self::default();
+        let mut names = [None; MAX_INDEXES_PER_TABLE];
+        let mut numeric = [false; MAX_INDEXES_PER_TABLE];
+        let mut count = 0;
+        for (at, by) in (0..MAX_INDEXES_PER_TABLE).zip(all) {
+            match by {
+                SortedBy::Key => found.keys[at] = Some(Cow::Borrowed(key)),
+                SortedBy::Field { name, is_numeric } => {
+                    names[at] = Some(name.as_str());
+                    numeric[at] = *is_numeric;
+                    count = at + 1;
+                }
+            }
+        }
+        if count == 0 {
+            return found;
+        }
+        found.parsed = value.len() as u64;
+        let mut json = serde_json::Deserializer::from_slice(value);
+        let fields = json.deserialize_map(FieldFinder(&names[..count]));
+        let Some(fields) = fields.ok().filter(|_| json.end().is_ok()) else {
+            return found;
+        };
+        for (at, field) in fields.into_iter().enumerate() {
+            let Some(field) = field.map(RawValue::get) else {
+                continue;
+            };
+            let is_twin =
+                |other: &usize| names[*other] == names[at] && numeric[*other] == numeric[at];
+            if let Some(twin) = (0..at).find(is_twin) {
+                found.keys[at] = found.keys[twin].clone();
+                continue;
+            }
+            found.parsed += field.len() as u64;
+            found.keys[at] = prefix(field, numeric[at]).map(|mut sort_key| {
+                sort_key.extend_from_slice(key);
+                Cow::Owned(sort_key)
+            });
+        }
+        found
+    }
+
+    /// The sort key in the first index.
+    pub(super) fn into_first(self) -> Option<Cow<'k, [u8]>> {
+        self.keys.into_iter().next().flatten()
+    }
 }
 
 /// The prefix and the key of a sort key.
@@ -199,6 +259,10 @@ impl Interval {
 mod tests {
     use super::*;
 
+    fn sort_key<'k>(by: &SortedBy, key: &'k [u8], value: &[u8]) -> Option<Cow<'k, [u8]>> {
+        SortKeys::of([by].into_iter(), key, value).into_first()
+    }
+
     fn of(field: &str, is_numeric: bool) -> Option<Vec<u8>> {
         let name = "f".to_owned();
         let value = format!(r#"{{"a":{{"f":1}},"\u0066": {field} ,"z":[]}}"#);
@@ -219,6 +283,78 @@ mod tests {
         assert_eq!(of("-0.0", false), of("0", false));
         assert_eq!(of(r#""10.0""#, true), of("10", false));
         assert_eq!(of(r#""nan""#, true), of(r#""nan""#, false));
+    }
+
+    /// Whether a lookup of `bound` finds a document whose field has the text `field`.
+    fn finds(bound: &str, field: &str) -> bool {
+        let request = RangeRequest {
+            index: String::new(),
+            lower: Included(bound.into()),
+            upper: Included(bound.into()),
+            is_reversed: false,
+            after: None,
+            limit: 1,
+            hashes: Vec::new(),
+        };
+        let by = by_field("f", true);
+        let sort_key = of(field, true).expect(field);
+        (intervals(&by, &request).iter()).any(|one| one.contains(&sort_key))
+    }
+
+    fn by_field(name: &str, is_numeric: bool) -> SortedBy {
+        let name = name.to_owned();
+        SortedBy::Field { name, is_numeric }
+    }
+
+    /// Masters of all releases answer one range together, so the bytes must never change.
+    #[test]
+    fn a_float_has_the_sort_key_of_its_own_bits_and_is_found_by_its_text() {
+        let spread = (1..2_000_u64).map(|at| at.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        let any = spread.clone().map(f64::from_bits);
+        let usual = spread.map(|bits| (bits >> 11) as f64 / (1_u64 << 46) as f64);
+        let hard = [0.1 + 0.2, 5e-324, f64::MIN_POSITIVE, 1e23, f64::MAX];
+        for float in any.chain(usual).chain(hard).filter(|one| one.is_finite()) {
+            let text = serde_json::to_string(&float).unwrap();
+            let sort_key = of(&text, false).unwrap();
+            assert_eq!(sort_key[1..9], sortable(float).to_be_bytes(), "{text}");
+            for bound in [text.clone(), format!("{float:e}"), format!("{float:.20e}")] {
+                assert!(finds(&bound, &text), "{bound}");
+                assert!(finds(&bound, &format!("\"{text}\"")), "{bound}");
+            }
+            for neighbour in [float.next_down(), float.next_up()] {
+                assert!(!finds(&format!("{neighbour:e}"), &text), "{text}");
+            }
+        }
+        let expected = b"\x01\xbf\xd3\x33\x33\x33\x33\x33\x34\x80\x00\0key";
+        assert_eq!(of("0.30000000000000004", false).unwrap(), expected);
+    }
+
+    #[test]
+    fn one_parse_gives_each_index_the_sort_key_that_it_gets_alone() {
+        let value = br#"{"a":"10","b":2.5,"c":null,"a":"9"}"#;
+        let fields = [
+            ("a", true),
+            ("b", false),
+            ("a", false),
+            ("a", true),
+            ("c", false),
+            ("d", false),
+        ];
+        let mut all = Vec::from(fields.map(|(name, is_numeric)| by_field(name, is_numeric)));
+        all.insert(2, SortedBy::Key);
+        let together = SortKeys::of(all.iter(), b"k", value);
+        for (by, found) in all.iter().zip(&together.keys) {
+            assert_eq!(*found, sort_key(by, b"k", value), "{by:?}");
+        }
+        assert_eq!(together.keys.iter().flatten().count(), 5);
+        assert_eq!(
+            together.parsed as usize,
+            value.len() + r#""9"2.5"9"null"#.len()
+        );
+        assert_eq!(
+            SortKeys::of([&SortedBy::Key].into_iter(), b"k", value).parsed,
+            0
+        );
     }
 
     #[test]

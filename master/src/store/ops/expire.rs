@@ -14,7 +14,7 @@ impl Mutation<'_> {
         let Some(old) = self.current else {
             return Ok(self.unchanged(Status::Absent));
         };
-        self.prepare_rewrite(&old)?;
+        self.writer.verify(self.guard, old.reference)?;
         let (hasher, memory) = (self.writer.hasher, self.writer.log.memory().clone());
         let object = Entries::new(&hasher, &memory, self.guard).object(old.reference);
         let object = object.expect("it was found under this guard");

@@ -22,10 +22,6 @@ use super::deadlines::WallClock;
 use super::tablets::Owned;
 use super::writer::{CurrentObject, Writer};
 
-/// Bytes of stored values that one batch may write again. Without this limit a few bytes of
-/// requests could hold the writer's lock for longer than a lease.
-const MAX_REWRITTEN: usize = 1 << 20;
-
 /// One mutation of one key, under the writer's lock.
 struct Mutation<'a> {
     writer: &'a mut Writer,
@@ -117,16 +113,6 @@ impl<'a> Mutation<'a> {
     #[inline]
     fn is_rejected(&self) -> bool {
         self.rules.reject(self.current.map(|old| old.version))
-    }
-
-    /// Comes before a copy of the stored value: counts it against [`MAX_REWRITTEN`], and verifies it.
-    fn prepare_rewrite(&mut self, old: &CurrentObject) -> Result<(), RefusedOp> {
-        if self.writer.rewritten >= MAX_REWRITTEN {
-            return Err(RefusedOp(Status::RetryLater));
-        }
-        self.writer.rewritten += old.len;
-        self.writer.verify(self.guard, old.reference)?;
-        Ok(())
     }
 
     /// An answer that reveals the current object or its absence, and waits until that is durable.

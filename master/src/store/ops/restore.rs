@@ -4,15 +4,18 @@
 //! 1. A restored version is above every entry of its key in the log, so it wins in a replay. Where the
 //!    master cannot tell, it refuses, unless the operator vouches that the key has no entry.
 //! 2. The log records a safe version above a restored object before it has the object.
+//! 3. Sorted indexes give way to a restored object, as to a replayed one.
 
 use ramkeep_wire::data::{RejectRules, Status};
-use ramkeep_wire::entry::NewEntry;
+use ramkeep_wire::entry::{NewEntry, OPTIONAL_LEN, object_len};
 use ramkeep_wire::limits::MAX_RESTORED_VERSION;
 use ramkeep_wire::{Version, WallTime};
 
 use super::{Mutation, MutationResult, ObjectContent};
 use crate::mutants;
+use crate::store::account;
 use crate::store::answer::{MutationAnswer, RefusedOp};
+use crate::store::indexes::SortedIndexes;
 
 impl Mutation<'_> {
     /// Writes an object at `version`, if the key has not reached that version.
@@ -30,6 +33,12 @@ impl Mutation<'_> {
             return Ok(MutationAnswer::new(status, version, shown));
         }
         let writer = &mut *self.writer;
+        let key = self.owned.key();
+        let entry = account::stays(
+            key.len(),
+            object_len(key.len(), content.value.len()) + OPTIONAL_LEN,
+        );
+        writer.make_room(entry, SortedIndexes::most_for(key));
         writer.removals.remember_keys(self.owned.table());
         if version >= writer.log.safe_version() {
             writer.append(&[NewEntry::SafeVersion(version.next())], 0, 0)?;

@@ -17,8 +17,6 @@ use ramkeep_wire::{KeyHash, TableId, Version};
 use super::{Mutation, MutationResult, ObjectContent};
 use crate::mutants;
 use crate::store::answer::RefusedOp;
-use crate::store::entries::Entries;
-use crate::store::indexes::{SortedIndexes, cost_in};
 use crate::store::log::FrameBudget;
 use crate::store::replay::LOST_VERSIONS;
 use crate::store::writer::Appending;
@@ -96,27 +94,10 @@ impl Mutation<'_> {
             ));
         }
         if writer.indexes.covers(table) && !(shrinks.memory && current.is_none()) {
-            self.admit_to_indexes(value)?;
+            let old = current.map(|old| old.reference);
+            writer.admit_to_indexes(self.guard, owned, old, value)?;
         }
         Ok(more)
-    }
-
-    /// Refuses a new value whose sort keys do not fit.
-    #[inline(never)]
-    fn admit_to_indexes(&mut self, value: &[u8]) -> Result<(), RefusedOp> {
-        let (writer, key) = (&mut *self.writer, self.owned.key());
-        let room = writer.room(0);
-        if room >= SortedIndexes::most_for(key) {
-            return Ok(());
-        }
-        let entries = Entries::new(&writer.hasher, writer.log.memory(), self.guard);
-        let old = self.current.and_then(|old| entries.object(old.reference));
-        let all = writer.indexes.of(self.owned.table());
-        let frees = old.map_or(0, |old| cost_in(&all, key, old.value));
-        match cost_in(&all, key, value) <= room + frees {
-            true => Ok(()),
-            false => Err(writer.no_memory()),
-        }
     }
 
     #[inline]

@@ -27,6 +27,16 @@ const AHEAD: usize = 16;
 /// A batch is closed when its entries have this many bytes.
 const BATCH_BYTES: usize = 64 << 10;
 
+/// How far a batch came. Applying a batch again is harmless, and costs little.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum BatchProgress {
+    Applied,
+    /// The budget of one hold is spent.
+    Unfinished,
+    /// It waits for backups or the cleaner.
+    Waits,
+}
+
 impl Replay {
     /// Collects the next batch from `offset` on and notes completions. Returns the next offset.
     pub(super) fn collect(
@@ -100,17 +110,26 @@ impl Replay {
         contents.len()
     }
 
-    /// Applies the batch. Returns false if it must wait for backups or the cleaner. Applying a
-    /// batch again is harmless.
-    pub(super) fn apply(&mut self, store: &Store, contents: &[u8]) -> Result<bool, ReplayError> {
+    /// Applies the batch, as far as one hold of the writer's lock allows.
+    pub(super) fn apply(
+        &mut self,
+        store: &Store,
+        contents: &[u8],
+    ) -> Result<BatchProgress, ReplayError> {
         let guard = store.pin();
         let mut writer = store.writer();
         if !matches!(writer.replay_phase(self.id)?, ReplayPhase::Replaying(_)) {
             return Err(ReplayError::Ended);
         }
+        if writer.indexes.free_unused() {
+            MutexGuard::unlock_fair(writer);
+            return Ok(BatchProgress::Unfinished);
+        }
         let outcome = self.apply_under(store, &guard, &mut writer, contents);
         let kept = self.tombstones.bytes() + self.calls.len() as u64 * calls::CALL_BYTES;
         let grows = writer.set_kept(self.id, kept);
+        // Sort keys or tombstones may have taken memory that is reserved.
+        writer.make_room(1, 0);
         // Over budget, wait for the cleaner and then apply the batch again.
         let waits_for_cleaner = kept > 0 && writer.is_over_budget();
         // A sweep may free less than hoped, so check the fit again on every wait.
@@ -121,8 +140,9 @@ impl Replay {
         match outcome {
             // Waiting would deadlock: the cleaner needs the memory that this replay keeps.
             _ if !fits => Err(ReplayError::OutOfMemory),
-            Ok(()) => Ok(!waits_for_cleaner),
-            Err(refused) => waits(refused).map(|()| false),
+            Ok(_) if waits_for_cleaner => Ok(BatchProgress::Waits),
+            Ok(progress) => Ok(progress),
+            Err(refused) => waits(refused).map(|()| BatchProgress::Waits),
         }
     }
 
@@ -134,7 +154,8 @@ impl Replay {
         guard: &Guard,
         writer: &mut Writer,
         contents: &[u8],
-    ) -> Result<(), RefusedOp> {
+    ) -> Result<BatchProgress, RefusedOp> {
+        let budget = writer.budget();
         let (tablets, tombstones) = (&self.tablets, &mut self.tombstones);
         let bytes = |wanted: &WantedEntry| {
             let (at, len) = (wanted.offset as usize, wanted.len as usize);
@@ -156,6 +177,9 @@ impl Replay {
             if !wanted.is_object {
                 continue;
             }
+            if writer.has_spent(budget) {
+                return Ok(BatchProgress::Unfinished);
+            }
             let entry = bytes(wanted);
             let object = object_in_memory(entry).expect("it was parsed as an object");
             let owned = owned(object.table, object.key, wanted.hash);
@@ -173,6 +197,9 @@ impl Replay {
             })?;
         }
         for wanted in self.batch.iter().filter(|wanted| !wanted.is_object) {
+            if writer.has_spent(budget) {
+                return Ok(BatchProgress::Unfinished);
+            }
             let Ok((Entry::Tombstone(dead), _)) = entry::read_again(bytes(wanted)) else {
                 unreachable!("a batch has only objects and tombstones");
             };
@@ -181,7 +208,7 @@ impl Replay {
                 tombstones.remember(owned, dead.version);
             }
         }
-        Ok(())
+        Ok(BatchProgress::Applied)
     }
 }
 

@@ -5,9 +5,11 @@
 //! 1. The index grows only by memory that is reserved for the replay and that the log does not use.
 
 use parking_lot::MutexGuard;
+use ramkeep_wire::limits::MAX_WORK;
 
 use super::{Replay, ReplayError};
 use crate::store::Store;
+use crate::store::work::CountedHashes;
 
 /// Buckets split under one hold of the writer's lock.
 const SPLITS: usize = 256;
@@ -38,12 +40,18 @@ impl Replay {
         let guard = store.pin();
         let mut writer = store.writer();
         writer.replay_phase(self.id)?;
+        if writer.indexes.free_unused() {
+            MutexGuard::unlock_fair(writer);
+            return Ok(IndexGrowth::Worked);
+        }
         if writer.log.clients_segments() > writer.segments_of_clients() {
             return Ok(IndexGrowth::Waits);
         }
         let before = store.index().bytes();
-        let entries = store.entries(&guard);
-        let is_open = writer.index.grow_for(self.expected, SPLITS, &entries);
+        let hashes = CountedHashes::new(store.entries(&guard));
+        let mut splits = (0..SPLITS).take_while(|_| hashes.work() < MAX_WORK);
+        let is_open = splits.all(|_| writer.index.grow_for(self.expected, 1, &hashes));
+        writer.charge(hashes.work());
         writer.report_corruption();
         let grown = store.index().bytes().saturating_sub(before);
         let is_paid = writer.spend_beside(self.id, grown);

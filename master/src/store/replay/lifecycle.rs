@@ -106,24 +106,34 @@ impl Writer {
         }
     }
 
-    /// Reserves `need` for a replay, or fails if it does not fit.
-    pub(super) fn admit(&mut self, id: ReplayId, need: Need) -> Result<(), ReplayError> {
+    /// Fails unless `need` and `kept` more bytes fit in what `room` measures. Reserves nothing.
+    pub(super) fn check_room(
+        &mut self,
+        id: ReplayId,
+        need: Need,
+        kept: u64,
+        room: fn(&Self, u64) -> u64,
+    ) -> Result<(), ReplayError> {
         self.replay_phase(id)?;
-        // First reserve only the overhead (object sizes, index), to see how much log space remains.
-        let beside = Need {
-            bytes: 0,
-            ends: 0,
-            ..need
-        };
-        self.promise(id, beside);
-        let (needs, room) = (need.total(), self.room(0) + need.beside);
-        let fits = needs <= room || mutants::ADMIT_UNMEASURED.is_planted();
-        let keeps = fits && !mutants::PROMISE_NOTHING.is_planted();
-        self.promise(id, if keeps { need } else { Need::default() });
-        match fits {
+        // Reserve only the overhead (object sizes, index), to see how much log space remains.
+        self.promise(id, need.overhead());
+        let needs = need.total() + kept;
+        let room = room(self, 0) + need.beside;
+        self.promise(id, Need::default());
+        match needs <= room || mutants::ADMIT_UNMEASURED.is_planted() {
             true => Ok(()),
             false => Err(ReplayError::NoRoom { needs, room }),
         }
+    }
+
+    /// Reserves `need` for a replay, or fails if it does not fit even without the sorted indexes.
+    pub(super) fn admit(&mut self, id: ReplayId, need: Need) -> Result<(), ReplayError> {
+        self.check_room(id, need, 0, Self::room_for_data)?;
+        if !mutants::PROMISE_NOTHING.is_planted() {
+            self.promise(id, need);
+            self.make_room(0, 1);
+        }
+        Ok(())
     }
 
     fn promise(&mut self, id: ReplayId, need: Need) {
@@ -166,18 +176,14 @@ impl Writer {
         if was_large {
             self.account.promised.large.remove(scale, bytes);
         }
-        let (index, sorted) = (self.index_bytes(), self.indexes.bytes());
+        self.make_room(bytes, 0);
+        let index = self.index.index().bytes();
         let unused = leaves_ends.then(|| self.unused_ends());
         let placed = place(self);
-        let grown = self.index_bytes().saturating_sub(index);
-        let sorted = self.indexes.bytes().saturating_sub(sorted);
+        let grown = self.index.index().bytes().saturating_sub(index);
         let ends = unused.map_or(0, |before| self.unused_ends().saturating_sub(before));
-        let is_paid = self.spend_beside(id, grown);
+        self.spend_beside(id, grown);
         if let Some(known) = self.replays.known_mut(id) {
-            // An estimate has the sorted indexes among the bytes of the log.
-            let sorted = known.promised.bytes.min(sorted * u64::from(!is_paid));
-            known.promised.bytes -= sorted;
-            self.account.promised.bytes -= sorted;
             let ends = known.promised.ends.min(ends);
             known.promised.ends -= ends;
             self.account.promised.ends -= ends;

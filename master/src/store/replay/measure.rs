@@ -19,10 +19,8 @@ use ramkeep_wire::segment::VerifiedSegment;
 use super::winners::{Chosen, Winner, Winners};
 use super::{Replay, ReplayError, calls};
 use crate::index;
-use crate::store::Store;
-use crate::store::account;
-use crate::store::indexes::cost_in;
 use crate::store::need::Need;
+use crate::store::{Store, Writer, account};
 
 /// A replay skips measuring only if `1 / KEPT_FREE` of the memory stays free for clients.
 const KEPT_FREE: u64 = 8;
@@ -31,15 +29,9 @@ const KEPT_FREE: u64 = 8;
 const SHORTEST_OBJECT: u64 = object_len(MIN_KEY, 0) as u64;
 const _: () = assert!(3 * tombstone_len(MIN_KEY) <= 4 * object_len(MIN_KEY, 0));
 
-impl Replay {
-    /// Admits the replay of a log of `bytes` bytes without measuring, if the worst case fits with a
-    /// margin. The crashed master's last report lowers the worst case.
-    pub(crate) fn admit_all(
-        &mut self,
-        store: &Store,
-        bytes: u64,
-        last: Option<LastReport>,
-    ) -> Result<(), ReplayError> {
+impl Need {
+    /// The most that `bytes` bytes of a log need. A report of its master lowers that.
+    fn at_worst(bytes: u64, last: Option<LastReport>) -> Self {
         let more = |reported: u64| reported.saturating_add(reported / KEPT_FREE);
         let most = LastReport {
             reserved: u64::MAX,
@@ -54,23 +46,43 @@ impl Replay {
         // A tombstone is at most by a third longer than its object's entry.
         let tombstones = last.reserved.min(bytes / 3);
         let objects = last.objects.min(bytes / SHORTEST_OBJECT);
-        let all = Need {
+        Self {
             bytes: bytes + tombstones,
             ends: last.unused.min(bytes),
             beside: index::bytes_for(objects),
-            ..Need::default()
-        };
+            ..Self::default()
+        }
+    }
+}
+
+impl Replay {
+    /// Admits the replay of a log of `bytes` bytes without measuring, if the worst case fits with a
+    /// margin. No index gives way for a worst case.
+    pub(crate) fn admit_all(
+        &mut self,
+        store: &Store,
+        bytes: u64,
+        last: Option<LastReport>,
+    ) -> Result<(), ReplayError> {
+        let need = Need::at_worst(bytes, last);
         let mut writer = store.writer();
-        let kept = writer.stats().memory / KEPT_FREE;
-        let bytes = all.bytes + kept;
-        writer.admit(self.id, Need { bytes, ..all })?;
-        writer.admit(self.id, all)
+        let kept = writer.account.budget() / KEPT_FREE;
+        writer.check_room(self.id, need, kept, Writer::room)?;
+        writer.admit(self.id, need)
     }
 
-    /// The bytes of a log, and the most that its objects can take in sorted indexes.
-    pub(crate) fn with_indexes(&self, bytes: u64) -> u64 {
-        let most = self.indexes.values().map(Vec::len).max().unwrap_or(0);
-        bytes.saturating_mul(1 + 2 * most as u64)
+    /// Admits a move of `bytes` bytes of entries, if they fit with a margin.
+    pub(crate) fn admit_move(
+        &mut self,
+        store: &Store,
+        bytes: u64,
+        objects: LastReport,
+    ) -> Result<(), ReplayError> {
+        let need = Need::at_worst(bytes, Some(objects));
+        let mut writer = store.writer();
+        let kept = writer.account.budget() / KEPT_FREE;
+        writer.check_room(self.id, need, kept, Writer::room_for_data)?;
+        writer.admit(self.id, need)
     }
 
     /// Admits the replay by the leader's estimate. If that is too low, the replay may run out of
@@ -125,16 +137,11 @@ impl Replay {
             let place = entry.place(self.tablets.hasher());
             let tablet = place.and_then(|(table, hash)| self.tablets.tablet_of(table, hash));
             if tablet.is_some_and(|tablet| at_position >= tablet.takeover) {
-                let sorted = match (&entry, self.indexes.get(&table)) {
-                    (Entry::Object(object), Some(all)) => cost_in(all, key, object.value) as u32,
-                    _ => 0,
-                };
                 let key = winners.key.fingerprint(table, key);
                 let found = Winner {
                     version,
                     at: at_position,
                     takes,
-                    sorted,
                 };
                 winners.note(key, found);
             }

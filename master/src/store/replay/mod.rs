@@ -11,8 +11,8 @@
 //! 4. Versions of new keys will be above every version seen removed, and at least every safe
 //!    version of the dead master's log.
 //! 5. Memory reserved at admission stays available to the replay, whatever clients write (SAFETY
-//!    26).
-//! 6. The writer's lock is held for one batch, or a few buckets, at a time.
+//!    26). Sort keys have no reservation: an index that lacks memory gives way.
+//! 6. The writer's lock is held for one batch or a few buckets at a time, within one budget.
 //!
 //! Clients see nothing of a replay until the master takes its tablets.
 //!
@@ -29,20 +29,18 @@ mod registry;
 mod tombstones;
 mod winners;
 
-use std::collections::BTreeMap;
-
 use ramkeep_wire::entry::NewEntry;
-use ramkeep_wire::indexes::SortedBy;
 use ramkeep_wire::limits::{MAX_SEGMENTS_PER_LOG, SEGMENT_SIZE};
 use ramkeep_wire::order::LostTablet;
 use ramkeep_wire::segment::VerifiedSegment;
-use ramkeep_wire::{KeyHash, LogPosition, TableId, Version};
+use ramkeep_wire::{KeyHash, LogPosition, Version};
 
 use super::Store;
 use super::completions::Completions;
 use super::removals::Removals;
 use super::tablets::Tablets;
 use crate::mutants;
+use apply::BatchProgress;
 pub use error::ReplayError;
 use error::waits;
 pub(crate) use growth::IndexGrowth;
@@ -101,8 +99,6 @@ pub struct Replay {
     chosen: Option<Chosen>,
     /// The entries for which the index is yet to grow.
     expected: u64,
-    /// What the indexes of its tables sort by, as of its start.
-    indexes: BTreeMap<TableId, Vec<SortedBy>>,
 }
 
 /// An entry to replay.
@@ -135,9 +131,6 @@ impl Store {
         let mut writer = self.writer();
         let id = writer.register_replay(&ranges, &self.tablets())?;
         let calls = Completions::knowing(writer.completions.ended());
-        let tables = ranges.iter().map(|range| range.table);
-        let indexed = tables.filter(|table| writer.indexes.covers(*table));
-        let indexes = (indexed.map(|table| (table, writer.indexes.of(table)))).collect();
         drop(writer);
         Ok(Replay {
             id,
@@ -151,7 +144,6 @@ impl Store {
             winners: None,
             chosen: None,
             expected: 0,
-            indexes,
         })
     }
 
@@ -214,13 +206,15 @@ impl Replay {
     ) -> Result<ReplayStep, ReplayError> {
         let contents = segment.contents();
         let next = self.collect(store, segment, offset);
-        if !self.batch.is_empty() && !self.apply(store, contents)? {
-            return Ok(ReplayStep::Wait(offset));
-        }
-        Ok(if next < contents.len() {
-            ReplayStep::At(next)
-        } else {
-            ReplayStep::Done
+        let progress = match self.batch.is_empty() {
+            true => BatchProgress::Applied,
+            false => self.apply(store, contents)?,
+        };
+        Ok(match progress {
+            BatchProgress::Waits => ReplayStep::Wait(offset),
+            BatchProgress::Unfinished => ReplayStep::At(offset),
+            BatchProgress::Applied if next < contents.len() => ReplayStep::At(next),
+            BatchProgress::Applied => ReplayStep::Done,
         })
     }
 

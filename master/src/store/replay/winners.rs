@@ -19,8 +19,6 @@ pub(super) struct Winner {
     pub(super) at: LogPosition,
     /// Log bytes charged for the object; `None` for a tombstone.
     pub(super) takes: Option<NonZeroU32>,
-    /// Bytes that the object takes in sorted indexes.
-    pub(super) sorted: u32,
 }
 
 /// The newest entry of each key.
@@ -88,8 +86,7 @@ impl Winners {
             }
             objects += 1;
         }
-        let sorted = self.keys.values().map(|winner| u64::from(winner.sorted));
-        need.beside += index::bytes_for(objects) + sorted.sum::<u64>();
+        need.beside += index::bytes_for(objects);
         need
     }
 }
@@ -132,7 +129,6 @@ mod tests {
 
     fn at(segment: u64, version: u64, takes: u32) -> Winner {
         Winner {
-            sorted: 0,
             version: Version(version),
             at: LogPosition::new(SegmentId(segment), 7),
             takes: NonZeroU32::new(takes),

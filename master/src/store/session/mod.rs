@@ -10,6 +10,8 @@
 //!    lookup (SAFETY 1). An append needs its backups instead of the lease.
 //! 4. A client's calls run only if its client lease has a valid seal.
 //! 5. A miss counts only if the tablet is still owned after the lookup (SAFETY 37).
+//! 6. A batch stops after the item that spends its budget of work, also within an envelope. Its caller
+//!    goes on from there in a later batch, so the items keep their order.
 
 mod locked;
 mod syncing;
@@ -20,7 +22,7 @@ use parking_lot::MutexGuard;
 use ramkeep_memory::Guard;
 use ramkeep_wire::data::{Attributes, DataError, Item, Items, Op, ResponseItem, Status};
 use ramkeep_wire::envelope::{Header, Kind};
-use ramkeep_wire::limits::{LARGE_VALUE, MAX_IN_FLIGHT_ITEMS, MAX_UNSENT};
+use ramkeep_wire::limits::{LARGE_VALUE, MAX_IN_FLIGHT_ITEMS, MAX_UNSENT, MAX_WORK};
 use ramkeep_wire::{ClientLease, KeyHash, Micros, TableId};
 
 use super::Store;
@@ -43,6 +45,11 @@ use crate::mutants;
 const WINDOW: usize = 32;
 /// The rest of an object is fetched this many items before its turn.
 const AHEAD: usize = 3;
+
+#[inline]
+fn is_too_much(work: u64) -> bool {
+    work >= MAX_WORK && !mutants::WORK_WITHOUT_BUDGET.is_planted()
+}
 
 /// The data operations of one connection.
 #[derive(Debug)]
@@ -71,8 +78,10 @@ pub struct OperationBatch<'s> {
     writer: Option<MutexGuard<'s, Writer>>,
     /// See [`OperationBatch::owes_help`].
     owes: Option<u64>,
-    /// Keeps [`Writer::rewritten`] while the writer is unlocked.
-    rewritten: usize,
+    /// The work of its finished holds of the writer's lock.
+    work: u64,
+    /// [`OperationBatch::work_meter`] when the current hold began.
+    locked_at: u64,
     scans: &'s mut Scans,
     sampler: &'s mut Sampler,
     tally: Tally,
@@ -141,7 +150,8 @@ impl DataSession {
             tablets: store.tablets(),
             writer: None,
             owes: None,
-            rewritten: 0,
+            work: 0,
+            locked_at: 0,
             scans: &mut self.scans,
             sampler: &mut self.sampler,
             tally: Tally::default(),
@@ -201,6 +211,12 @@ impl DataSession {
         self.scans.take_removals()
     }
 
+    /// The work that these removals took since the last call.
+    #[inline]
+    pub fn take_scan_work(&mut self) -> u64 {
+        std::mem::take(&mut self.scans.work)
+    }
+
     /// Whether replies wait: [`release`](Self::release) is to be called again.
     #[must_use]
     pub fn holds(&self) -> bool {
@@ -245,11 +261,31 @@ impl<'s> OperationBatch<'s> {
         self.direct = Some(direct);
     }
 
-    /// Runs the items of an envelope, in order.
+    /// Runs all items of an envelope, for a caller that has nothing else to do. Each hold of the
+    /// writer's lock still has its budget.
+    ///
+    /// # Errors
+    /// As [`Self::run_items`].
+    pub fn run_envelope(&mut self, header: &Header, payload: &[u8]) -> Result<(), DataError> {
+        let mut first = Some(0);
+        while let Some(done) = first {
+            self.work = 0;
+            first = self.run_items(header, payload, done)?;
+        }
+        Ok(())
+    }
+
+    /// Runs the items of an envelope in order, except the first `done`. If the batch
+    /// [is spent](Self::is_spent) before the last, returns how many are done then.
     ///
     /// # Errors
     /// If the payload can't be read. Some items before were done; the connection should be closed.
-    pub fn run_envelope(&mut self, header: &Header, payload: &[u8]) -> Result<(), DataError> {
+    pub fn run_items(
+        &mut self,
+        header: &Header,
+        payload: &[u8],
+        done: usize,
+    ) -> Result<Option<usize>, DataError> {
         let reply = header.reply(Kind::DataResponse);
         let mut items = Items::read(payload)?;
         if items.lease != *self.lease {
@@ -260,15 +296,31 @@ impl<'s> OperationBatch<'s> {
             client: items.lease.client,
             ack: items.ack,
         };
+        for _ in 0..done {
+            items.next_into(&mut None)?;
+        }
         if items.remaining() > 1 {
-            return self.run_in_windows(&reply, &mut items);
+            return self.run_in_windows(&reply, &mut items, done);
         }
         while let Some(item) = items.next_into(&mut None)? {
             let hash = self.store.hasher().hash(item.table, item.key);
             self.run_item(&reply, item, hash);
             self.unlock();
         }
-        Ok(())
+        Ok(None)
+    }
+
+    /// The work that this batch has done under the writer's lock.
+    #[must_use]
+    pub fn work(&self) -> u64 {
+        self.work
+    }
+
+    /// Whether it has done so much that the worker should turn to others.
+    #[must_use]
+    #[inline]
+    pub fn is_spent(&self) -> bool {
+        is_too_much(self.work)
     }
 
     /// Ends the batch: sends or holds the answers. `lease` is called after all lookups and must
@@ -318,7 +370,9 @@ impl<'s> OperationBatch<'s> {
         &mut self,
         reply: &Header,
         items: &mut Items<'a>,
-    ) -> Result<(), DataError> {
+        mut done: usize,
+    ) -> Result<Option<usize>, DataError> {
+        let count = done + items.remaining();
         let mut window: [Option<Item<'a>>; WINDOW] = [const { None }; WINDOW];
         let (mut hashes, mut likely) = ([KeyHash(0); WINDOW], [None; WINDOW]);
         loop {
@@ -333,7 +387,7 @@ impl<'s> OperationBatch<'s> {
                 filled += 1;
             }
             if filled == 0 {
-                return Ok(());
+                return Ok(None);
             }
             let entries = self.store.entries(&self.guard);
             entries.locate(self.store.index(), &hashes[..filled], &mut likely);
@@ -342,10 +396,15 @@ impl<'s> OperationBatch<'s> {
                     self.store.entries(&self.guard).prefetch(*next);
                 }
                 self.run_item(reply, item, hashes[at]);
-                if at >= last_mutation {
+                let Some(writer) = &self.writer else { continue };
+                if at >= last_mutation || is_too_much(self.work_with_hold(writer)) {
                     self.unlock();
+                    if self.is_spent() && done + at + 1 < count {
+                        return Ok(Some(done + at + 1));
+                    }
                 }
             }
+            done += filled;
         }
     }
 
@@ -503,7 +562,9 @@ impl<'s> OperationBatch<'s> {
     #[inline]
     fn lock(&mut self) {
         if self.writer.is_none() {
-            self.writer.insert(self.store.writer()).rewritten = self.rewritten;
+            let writer = self.store.writer();
+            self.locked_at = self.work_meter(&writer);
+            self.writer = Some(writer);
             self.tablets = self.store.tablets();
             self.peer.refresh(self.store);
         }
@@ -512,9 +573,24 @@ impl<'s> OperationBatch<'s> {
     #[inline]
     fn unlock(&mut self) {
         if let Some(mut writer) = self.writer.take() {
-            self.rewritten = writer.rewritten;
+            self.work = self.work_with_hold(&writer);
             self.owes = Some(MOST_HELP.min(self.owes.unwrap_or(0) + writer.owes_help()));
+            if self.is_spent() {
+                MutexGuard::unlock_fair(writer);
+            }
         }
+    }
+
+    /// Grows with the work of a hold: the writer's own, and the replies that are copied meanwhile.
+    #[inline]
+    fn work_meter(&self, writer: &Writer) -> u64 {
+        writer.work() + (self.output.replies.len() + self.output.held.len()) as u64
+    }
+
+    /// The work of this batch, with that of the current hold.
+    #[inline]
+    fn work_with_hold(&self, writer: &Writer) -> u64 {
+        self.work + self.work_meter(writer).saturating_sub(self.locked_at)
     }
 
     #[inline(never)]
