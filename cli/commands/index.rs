@@ -5,8 +5,10 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressFinish};
 use ramkeep_cli_support::connect::operation_failed;
+use ramkeep_cli_support::coordinators::refusal;
 use ramkeep_cli_support::{Columns, ConnectArgs, CoordinatorClient, Failure, Printer};
 use ramkeep_client::{Error, Range, Table};
+use ramkeep_wire::coordinator::{Answer, Refused, Request};
 use ramkeep_wire::indexes::{BY_KEY, SortedBy};
 use serde_json::{Value, json};
 
@@ -86,7 +88,7 @@ pub(super) fn is_number(text: &str) -> bool {
 }
 
 /// Waits until all masters have built an index. `probe` gives a range of it.
-pub(super) async fn until_built(probe: impl Fn() -> Range) -> Result<(), Error> {
+async fn until_built(probe: impl Fn() -> Range) -> Result<(), Error> {
     let bar = ProgressBar::new_spinner().with_message("the masters sort their objects");
     let bar = bar.with_finish(ProgressFinish::AndClear);
     bar.enable_steady_tick(Duration::from_millis(200));
@@ -96,6 +98,54 @@ pub(super) async fn until_built(probe: impl Fn() -> Range) -> Result<(), Error> 
             Some(Err(error)) => return Err(error),
             Some(Ok(_)) | None => return Ok(()),
         }
+    }
+}
+
+/// Waits until an index is built. If that fails and the index `is_new`, drops it again. Its `name` is
+/// [`BY_KEY`] for the order of a table.
+pub(super) async fn build_or_take_back(
+    connect: &ConnectArgs,
+    table: &Table,
+    name: &str,
+    is_new: bool,
+) -> Result<(), Failure> {
+    let probe = || match name {
+        BY_KEY => table.range(..),
+        name => table.find_range(name, ..),
+    };
+    let Err(error) = until_built(probe).await else {
+        return Ok(());
+    };
+    let failure = operation_failed(table.name(), &error);
+    let (stays, is_gone) = match name {
+        BY_KEY => (
+            "the table stays ordered",
+            "the table stays as it was, without an order",
+        ),
+        _ => ("the index stays", "the new index is dropped"),
+    };
+    if !is_new {
+        return Err(failure.because(format!("{stays}, as it was")));
+    }
+    Err(match take_back(connect, table, name).await {
+        Ok(()) => failure.because(is_gone),
+        Err(why) => failure.because(format!("{stays}, since it could not be taken back ({why})")),
+    })
+}
+
+/// Drops an index or an order. The library has no call for the latter.
+async fn take_back(connect: &ConnectArgs, table: &Table, name: &str) -> Result<(), Failure> {
+    let request = Request::SetIndex {
+        table: table.id(),
+        name: name.to_owned(),
+        by: None,
+        once: None,
+    };
+    let coordinators = CoordinatorClient::of(connect)?;
+    match coordinators.answer(&request).await?.answer {
+        Answer::Refused(Refused::NoSuchIndex | Refused::NoSuchTable) => Ok(()),
+        Answer::Refused(why) => Err(refusal(&why)),
+        _ => Ok(()),
     }
 }
 
@@ -111,15 +161,7 @@ impl CreateIndexArgs {
             false => table.create_index(name, field).await,
         };
         connect.explain(of, made).await?;
-        match until_built(|| table.find_range(name, ..)).await {
-            Err(error @ Error::NoRoomForIndex) if is_new => {
-                connect.explain(of, table.drop_index(name).await).await?;
-                return Err(Failure::from(error).because("the new index is dropped"));
-            }
-            built => built.map_err(|error| {
-                operation_failed(of, &error).because("the index is made, and its build goes on")
-            })?,
-        }
+        build_or_take_back(connect, &table, name, is_new).await?;
         if let Some((kind, text)) = self.doubt(&table, field).await {
             output.warn(kind, &text);
         }

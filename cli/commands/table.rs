@@ -2,12 +2,15 @@
 
 use clap::{Args, Subcommand};
 use ramkeep_cli_support::connect::operation_failed;
-use ramkeep_cli_support::coordinators::with_shortage;
-use ramkeep_cli_support::{Columns, ConnectArgs, Failure, FailureKind, Printer};
-use ramkeep_client::{Error, TableInfo};
+use ramkeep_cli_support::coordinators::{refusal, with_shortage};
+use ramkeep_cli_support::{Columns, ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer};
+use ramkeep_client::{Client, Error, Table, TableInfo};
+use ramkeep_wire::coordinator::Refused;
+use ramkeep_wire::indexes::BY_KEY;
+use ramkeep_wire::limits::MAX_INDEXES;
 use serde_json::{Value, json};
 
-use super::index::until_built;
+use super::index::build_or_take_back;
 use super::quota::QuotaArgs;
 
 /// What to do with tables.
@@ -61,21 +64,15 @@ pub(crate) async fn run(args: &TableArgs, output: Printer) -> Result<(), Failure
 async fn create(args: &CreateTableArgs, output: Printer) -> Result<(), Failure> {
     let TableNameArgs { name, connect } = &args.named;
     let client = connect.client().await?;
-    let before = match client.table(name).await {
+    let found = match client.table(name).await {
         Err(Error::TableNotFound) => None,
-        found => Some(explained(connect, name, found).await?.id()),
+        found => Some(explained(connect, name, found).await?),
     };
     let table = match args.ordered {
-        true => client.create_ordered_table(name).await,
-        false => client.create_table(name).await,
+        true => create_ordered(connect, &client, name, found.as_ref()).await?,
+        false => explained(connect, name, client.create_table(name).await).await?,
     };
-    let table = explained(connect, name, table).await?;
-    if args.ordered {
-        let stays = "the table is ordered, and has ranges as soon as all masters have sorted it";
-        let built = until_built(|| table.range(..)).await;
-        built.map_err(|error| operation_failed(name, &error).because(stays))?;
-    }
-    let created = before != Some(table.id());
+    let created = found.is_none_or(|found| found.id() != table.id());
     let text = match (created, args.ordered) {
         (true, _) => format!("table {name} is created"),
         (false, true) => format!("table {name} exists already, and is ordered"),
@@ -83,6 +80,38 @@ async fn create(args: &CreateTableArgs, output: Printer) -> Result<(), Failure> 
     };
     let json = json!({ "id": table.id().0, "name": name, "created": created });
     Ok(output.line(text, &json)?)
+}
+
+/// Makes an ordered table, or orders the one that was `found`. A failure leaves neither.
+async fn create_ordered(
+    connect: &ConnectArgs,
+    client: &Client,
+    name: &str,
+    found: Option<&Table>,
+) -> Result<Table, Failure> {
+    let was_ordered = match found {
+        Some(table) => explained(connect, name, table.is_ordered().await).await?,
+        None => {
+            check_index_limit(connect).await?;
+            false
+        }
+    };
+    let table = explained(connect, name, client.create_ordered_table(name).await).await?;
+    build_or_take_back(connect, &table, BY_KEY, !was_ordered).await?;
+    Ok(table)
+}
+
+/// Fails if no further table can be ordered. To drop the new table afterwards would not be safe,
+/// because others may have written to it.
+async fn check_index_limit(connect: &ConnectArgs) -> Result<(), Failure> {
+    let coordinators = CoordinatorClient::of(connect)?;
+    // This tells the client the cluster's version, without which it asks for no indexes.
+    coordinators.status().await?;
+    if coordinators.indexes().await?.iter().count() < MAX_INDEXES {
+        return Ok(());
+    }
+    let limit = format!("{MAX_INDEXES} indexes and ordered tables");
+    Err(refusal(&Refused::Limit(limit)))
 }
 
 /// Explains a timeout by a shortage, if there is one: table changes need masters and backups.
