@@ -20,6 +20,7 @@ mod formats;
 mod harness;
 mod http;
 mod identity;
+mod indexes;
 mod leases;
 mod loading;
 mod memory;

@@ -4,6 +4,7 @@ pub(super) mod certificates;
 pub(super) mod disks;
 mod domains;
 pub(super) mod health;
+pub(super) mod indexes;
 pub(crate) mod recoveries;
 mod server;
 mod text;
@@ -19,6 +20,7 @@ use serde_json::Value;
 
 use self::certificates::Certificates;
 use self::health::REPORT_PATIENCE;
+use self::indexes::WaitingIndexes;
 use super::moves::progress;
 use super::survey::{ask, listeners, survey};
 
@@ -67,7 +69,8 @@ async fn of_server(args: &StatusArgs, address: &Address, output: Printer) -> Res
     let processes = [ask(party, address.to_string(), identity, REPORT_PATIENCE).await];
     let is_full = status.backup.is_some_and(|stats| stats.lacks_room);
     let disk = disks::text(&processes, is_full.then_some(status.server).as_slice());
-    let text = format!("{}\n{disk}", server::text(&status));
+    let waiting = WaitingIndexes::of(&processes).warnings(&[]);
+    let text = format!("{waiting}{}\n{disk}", server::text(&status));
     let shown = (text, json::server_status(&status));
     print(
         args,
@@ -114,13 +117,15 @@ async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
         return Ok(output.line(text.map_err(Failure::new)?.trim_end(), &Value::Null)?);
     }
     let lists_tables = args.all || status.count_tablets(|_| true) <= MAX_TABLETS_SHOWN;
-    let tables = match lists_tables || output.is_json() {
+    let waiting = WaitingIndexes::of(&processes);
+    let tables = match lists_tables || output.is_json() || !waiting.is_empty() {
         true => coordinators.tables().await?,
         false => Vec::new(),
     };
     let shown = if output.is_json() {
         let mut json = json::status(status, &tables, ballot);
         json["cluster_version"] = version.0.into();
+        json["waiting_indexes"] = waiting.json(&tables);
         json["power_losses"] = power_losses(cut);
         json["domains"] = domains.as_ref().map(Domains::json).into();
         let draining = moves.iter().flat_map(|one| &one.draining);
@@ -139,7 +144,8 @@ async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
         let text = text::status(
             status, &tables, args.all, ballot, &processes, beside, &moves,
         );
-        (health::upgrade(version, &processes) + &text, Value::Null)
+        let warnings = health::upgrade(version, &processes) + &waiting.warnings(&tables);
+        (warnings + &text, Value::Null)
     };
     print(args, output, shown, &certificates, &processes)
 }

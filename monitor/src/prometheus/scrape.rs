@@ -171,6 +171,11 @@ impl Metrics {
             "Times that replies waited for the master lease",
         )
         .set(own(traffic.lease_waits));
+        let indexes = &traffic.indexes;
+        self.bytes("sorted_index", "Memory of sorted indexes")
+            .set(own(indexes.bytes));
+        self.count("sorted_indexes_waiting", "Sorted indexes that lack memory")
+            .set(own(indexes.waiting.len() as u64));
     }
 
     fn tables(&mut self, id: ServerId, traffic: &TrafficReport, names: &BTreeMap<TableId, String>) {
