@@ -67,11 +67,19 @@ groups:
         annotations:
           summary: "Fewer servers are up than within the last hour."
       - alert: RamkeepMemoryLow
-        expr: ramkeep_memory_recovery_headroom_bytes / ramkeep_memory_limit_bytes < 0.15
+        expr: >
+          (ramkeep_memory_recovery_headroom_bytes - ramkeep_sorted_index_bytes
+          or ramkeep_memory_recovery_headroom_bytes) / ramkeep_memory_limit_bytes < 0.15
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "Server {{ $labels.server }} is nearly full. Add a server."
+      - alert: RamkeepIndexWaits
+        expr: ramkeep_sorted_indexes_waiting > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "An index waits for memory on server {{ $labels.server }}. Add a server, or drop an index."
       - alert: RamkeepCorruptMemory
         expr: ramkeep_segments_corrupt > 0 or delta(ramkeep_damaged_replicas[1h]) > 0
         labels: { severity: warning }

@@ -14,6 +14,7 @@ tests:
       - { series: 'ramkeep_servers{state="up"}', values: 4x4 3x44 }
       - { series: 'ramkeep_memory_recovery_headroom_bytes{server="1"}', values: 50x4 10x44 }
       - { series: 'ramkeep_memory_limit_bytes{server="1"}', values: 100x4 100x44 }
+      - { series: 'ramkeep_sorted_indexes_waiting{server="1"}', values: 0x4 1x44 }
       - { series: 'ramkeep_segments_corrupt{server="1"}', values: 0x4 1x44 }
       - { series: 'ramkeep_disk_full{server="1"}', values: 0x4 1x44 }
       - { series: 'ramkeep_domain_losses_survived', values: 2x4 1x44 }
@@ -41,6 +42,7 @@ tests:
           - { labels: '{alertname="RamkeepCoordinatorSilent"}', value: 1 }
           - { labels: '{alertname="RamkeepServerGone"}', value: 1 }
           - { labels: '{alertname="RamkeepMemoryLow"}', value: 1 }
+          - { labels: '{alertname="RamkeepIndexWaits"}', value: 1 }
           - { labels: '{alertname="RamkeepCorruptMemory"}', value: 1 }
           - { labels: '{alertname="RamkeepDiskStruggles"}', value: 1 }
           - { labels: '{alertname="RamkeepDomainLost"}', value: 1 }

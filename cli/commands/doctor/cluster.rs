@@ -1,13 +1,14 @@
 //! Checks what the leader and the processes tell of the cluster.
 
 use ramkeep_monitor::{ClusterView, Process};
-use ramkeep_wire::coordinator::{ServerReport, ServerState};
+use ramkeep_wire::coordinator::{MasterStats, ServerReport, ServerState};
 use ramkeep_wire::disk::DiskState;
 use ramkeep_wire::moves::Balancing;
 
 use super::Severity::{Problem, Warning};
 use super::{Finding, Severity};
 use crate::commands::status::certificates::Certificates;
+use crate::commands::status::indexes::WaitingIndexes;
 use crate::commands::status::{INSECURE, disks, health};
 
 /// A master with less than one part in so many left is nearly full.
@@ -119,14 +120,23 @@ pub(super) fn copies(view: &ClusterView) -> Vec<Finding> {
     findings
 }
 
-pub(super) fn room(view: &ClusterView) -> Vec<Finding> {
+pub(super) fn room(view: &ClusterView, processes: &[Process]) -> Vec<Finding> {
     let shortages = view.status.shortages.iter();
     let mut findings = Vec::from_iter(
         shortages.map(|one| (if one.is_now { Problem } else { Warning }, one.text.clone())),
     );
     for one in up_servers(view) {
         let stats = one.heartbeat.as_ref().and_then(|one| one.master);
-        if stats.is_some_and(|stats| stats.room < (stats.live + stats.room) / LOW_ROOM_PART) {
+        // A master's room is for recoveries. Clients cannot have what its sorted indexes take.
+        let own = processes.iter().filter(|it| it.id == one.entry.server.0);
+        let sorted: u64 = own
+            .filter_map(Process::traffic)
+            .map(|it| it.indexes.bytes)
+            .sum();
+        let is_low = |stats: MasterStats| {
+            stats.room.saturating_sub(sorted) < (stats.live + stats.room) / LOW_ROOM_PART
+        };
+        if stats.is_some_and(is_low) {
             let text = format!(
                 "server {} is nearly full: add servers, or remove data",
                 one.entry.server
@@ -134,6 +144,8 @@ pub(super) fn room(view: &ClusterView) -> Vec<Finding> {
             findings.push((Warning, text));
         }
     }
+    let waiting = WaitingIndexes::of(processes).warnings(&[]);
+    findings.extend(lines(Warning, &waiting));
     findings
 }
 

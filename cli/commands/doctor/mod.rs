@@ -71,7 +71,7 @@ impl DoctorArgs {
             ("copies", cluster::copies(&view)),
             ("limits", machines::limits(&machines)),
             ("memory", machines::memory(&machines)),
-            ("room", cluster::room(&view)),
+            ("room", cluster::room(&view, &processes)),
             ("disks", cluster::disks(&view, &processes)),
             ("clocks", machines::clocks(&machines)),
             ("domains", cluster::domains(&view)),
