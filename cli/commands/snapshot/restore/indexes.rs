@@ -1,5 +1,5 @@
-//! Restores the indexes. They are made while their tables are empty, so the objects fill them, and a
-//! cluster that is too small for them refuses the restore.
+//! Restores the indexes. They are made while their tables are empty, so the objects fill them. Where
+//! memory is short, a master lets them give way to the objects.
 
 use super::Target;
 use super::staging::Staged;
