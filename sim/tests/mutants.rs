@@ -527,6 +527,19 @@ const OF_TRANSACTIONS: &[(Mutant, u64)] = &[
 ];
 
 #[test]
+fn seeds_catch_a_transaction_that_the_power_tears() {
+    let finds = |seed: &u64| {
+        let options = Options {
+            transactions: true,
+            power: true,
+            ..options(*seed, Some(master::VOTE_BEFORE_SYNC))
+        };
+        run(options).findings.concat().contains("transactions: ")
+    };
+    assert!((0..SEEDS).any(|seed| finds(&seed)));
+}
+
+#[test]
 fn seeds_catch_the_faults_of_transactions() {
     for &(mutant, first) in OF_TRANSACTIONS {
         let finds = |seed: &u64| {

@@ -54,6 +54,8 @@ impl OnDisks {
     }
 
     fn commit(&mut self) -> bool {
+        // A decision is no call.
+        self.client.rpc = RpcId(0);
         let record = participant(CLIENT, b"k").key(RecordKind::Lock);
         self.is_answered_unsynced(ask(Op::Decide, &record, &[Decision::Commit as u8]))
     }

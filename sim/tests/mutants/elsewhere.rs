@@ -25,6 +25,18 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         "master/tests/store/ranges.rs: the indexes of a seed are too small",
     ),
     (
+        master::VOTE_BEFORE_SYNC,
+        "master/tests/store/syncing.rs, and seeds with tellers and power failures",
+    ),
+    (
+        master::RECEIPT_BEFORE_SYNC,
+        "master/tests/store/syncing.rs: the power seldom fails between two disks' syncs of a commit",
+    ),
+    (
+        master::CONFIRM_BEFORE_SYNC,
+        "master/tests/store/syncing.rs: a lock is seldom old and unsynced",
+    ),
+    (
         master::LOCKED_KEY_EXPIRES,
         "master/tests/store/transactions.rs: tellers give no times to live",
     ),
