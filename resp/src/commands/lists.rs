@@ -182,7 +182,7 @@ pub(super) fn ltrim(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let (key, start, stop) = (args.word()?, args.integer()?, args.integer()?);
     let mut list = Collection::open(keyspace, key, KeyType::List)?;
     let (len, kept) = (list.len(), ranks(start, stop, list.len()));
-    if kept.end - kept.start < len.div_ceil(2) {
+    if kept.is_empty() || (kept.end - kept.start < len.div_ceil(2) && !keyspace.is_frugal) {
         let kept = list.range(keyspace, kept)?;
         list.clear();
         list.splice(keyspace, 0..0, kept)?;

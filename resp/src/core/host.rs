@@ -133,6 +133,9 @@ pub trait HostTransaction {
 
     /// Lets the end check even a single read, because more was read on the strength of it.
     fn check_every_read(&mut self);
+
+    /// Says that the try frees more than it adds. The client cannot see that, as parts are read beside it.
+    fn declare_shrinking(&mut self);
 }
 
 /// The wall clock, in microseconds since 1970.

@@ -4,8 +4,9 @@
 //! 1. A reply leaves only when its transaction has committed, or has found all that it read unchanged.
 //!    That holds for errors too, because parts that do not fit each other cause some.
 //! 2. One deadline covers all tries of a job, also those in which it has shared a transaction.
+//! 3. Removals for which the cluster has no room run again, and then write as little as they can.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -32,6 +33,13 @@ fn flushed_by(job: &AtomicJob) -> Option<std::ops::Range<u8>> {
         ([step], []) if step.command.name == "flushdb" => Some(job.db..job.db + 1),
         _ => None,
     }
+}
+
+fn is_full(fault: &CommandFault) -> bool {
+    matches!(
+        fault,
+        CommandFault::Cluster(Error::OutOfMemory | Error::QuotaExceeded)
+    )
 }
 
 fn is_too_large(fault: &CommandFault) -> bool {
@@ -117,10 +125,14 @@ impl<H: FrontHost> FrontCore<H> {
         // The client holds what a try has read and written until the commit ends, so its meter stays too.
         let meter = RefCell::new(None);
         let late = RefCell::new(None);
+        let shrinks = Cell::new(false);
+        let is_frugal = Cell::new(false);
         let body = async |transaction: &mut H::Transaction| {
             meter.take();
             let mut one = Try::new(self, user, transaction, deadline)?;
+            one.keyspace.is_frugal = is_frugal.get();
             let done = one.run(jobs).await;
+            shrinks.set(one.keyspace.shrinks());
             if let Err(fault @ CommandFault::Late(_)) = &done {
                 late.replace(Some(fault.clone()));
             }
@@ -132,7 +144,11 @@ impl<H: FrontHost> FrontCore<H> {
             Some(left.max(self.deadline / LEAST_SHARE))
         };
         let transact = || self.host.transact(time(), body);
-        let done = self.databases.with_fresh_tables(transact).await;
+        let mut done = self.databases.with_fresh_tables(transact).await;
+        if shrinks.get() && done.as_ref().is_err_and(is_full) {
+            is_frugal.set(true);
+            done = Box::pin(transact()).await;
+        }
         // The check of a late try's reads is late too, and would hide the cause.
         done.map_err(|fault| late.take().unwrap_or(fault))
     }

@@ -186,6 +186,9 @@ impl<'a, H: FrontHost> Try<'a, H> {
 
     /// Gives the changes to the transaction.
     async fn write(&mut self) -> Result<(), CommandFault> {
+        if self.keyspace.shrinks() {
+            self.transaction.declare_shrinking();
+        }
         let host = &*self.front.host;
         for (place @ (db, key), change) in self.keyspace.changes() {
             if let (ObjectChange::Put(part), None) = (change, client_key(key)) {

@@ -105,6 +105,9 @@ pub struct Keyspace {
     pub random: Rng,
     /// What was missed since this was last taken.
     pub needs: Needs,
+    /// Whether removals write as little as they can, because the cluster is full. They then change more
+    /// parts, but make no new ones.
+    pub is_frugal: bool,
     /// See there.
     pub meter: Meter,
     read: BTreeMap<Place, Option<StoredValue>>,
@@ -133,6 +136,7 @@ impl Keyspace {
             node_bytes: NODE_BYTES,
             random: Rng::with_seed(seed),
             needs: Needs::default(),
+            is_frugal: false,
             meter: Meter::new(memory),
             read: BTreeMap::new(),
             read_bytes: 0,

@@ -454,12 +454,23 @@ impl Tree {
                 continue;
             }
             root = pieces.pop().unwrap_or_default();
-            if root.level == 0 || root.entries.len() > 1 {
+            if root.level == 0 || root.entries.len() > 1 || self.stays_below(keyspace, &root)? {
                 self.root = root;
                 return Ok(old);
             }
             root = self.take(keyspace, root.child(0))?;
         }
+    }
+
+    /// Whether the only child of a root stays a part, because a full cluster has no room for its copy.
+    fn stays_below(&mut self, keyspace: &mut Keyspace, root: &TreeNode) -> Ran<bool> {
+        if !keyspace.is_frugal {
+            return Ok(false);
+        }
+        let child = root.child(0);
+        self.load(keyspace, child)?;
+        let entries = self.nodes[&child.number].entries.iter();
+        Ok(entries.map(Entry::size).sum::<usize>() > NODE_BYTES)
     }
 
     fn splice_below(

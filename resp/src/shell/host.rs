@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use ramkeep_client::internal::{Stamp, check_every_read, run_all, stamp};
+use ramkeep_client::internal::{Stamp, check_every_read, declare_shrinking, run_all, stamp};
 use ramkeep_client::{
     Client, Error, NewObject, NewValue, Object, Operation, Outcome, Table, Transaction,
 };
@@ -149,5 +149,9 @@ impl HostTransaction for Transaction {
 
     fn check_every_read(&mut self) {
         check_every_read(self);
+    }
+
+    fn declare_shrinking(&mut self) {
+        declare_shrinking(self);
     }
 }

@@ -116,7 +116,7 @@ pub(in crate::commands) fn zcount(keyspace: &mut Keyspace, args: Args<'_>) -> Ra
 pub(in crate::commands) fn zremrange(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
     let (mut set, ranks) = named(keyspace, args)?;
     let (len, count) = (set.len(), ranks.end - ranks.start);
-    if count > len / 2 {
+    if count == len || (count > len / 2 && !keyspace.is_frugal) {
         let kept = each([0..ranks.start, ranks.end..len], |ranks| {
             between(keyspace, &mut set, ranks)
         })?;
