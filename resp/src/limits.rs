@@ -53,6 +53,9 @@ pub const PATTERN_STEPS_PER_BYTE: usize = 64;
 pub const MOVE_SLACK: usize = 1 << 10;
 /// Bytes of a script's text.
 pub const MAX_SCRIPT: usize = 1 << 20;
+/// Steps of one call of Lua's library that cannot be interrupted, such as the product of the lengths of a
+/// text and a pattern with a class.
+pub const MAX_LIBRARY_STEPS: usize = 1 << 32;
 /// Bytes of the interpreters that a front keeps for further scripts.
 pub const MAX_IDLE_INTERPRETERS: usize = 64 << 20;
 /// Bytes of compiled scripts that a front keeps. Beyond that it forgets them all.

@@ -100,13 +100,10 @@ fn bulk(kind: u8, bytes: &[u8], out: &mut Vec<u8>) {
 /// The text may be a client's, and must not end the line.
 fn simple(kind: u8, text: &str, out: &mut Vec<u8>) {
     out.push(kind);
-    out.extend(text.bytes().map(|byte| {
-        if matches!(byte, b'\r' | b'\n') {
-            b' '
-        } else {
-            byte
-        }
-    }));
+    match text.contains('\r') || text.contains('\n') {
+        true => out.extend_from_slice(text.replace(['\r', '\n'], " ").as_bytes()),
+        false => out.extend_from_slice(text.as_bytes()),
+    }
     out.extend_from_slice(b"\r\n");
 }
 

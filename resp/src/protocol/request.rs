@@ -90,6 +90,14 @@ impl RequestParser {
         }
     }
 
+    /// Copies those words and the rest of the input, which may lie in the buffer of a large request.
+    pub fn leave_buffer(&mut self, input: &mut BytesMut) {
+        *input = BytesMut::from(&input[..]);
+        for word in &mut self.words {
+            *word = Bytes::copy_from_slice(word);
+        }
+    }
+
     fn begin(&mut self, count: &[u8], most: usize) -> Result<(), String> {
         let count = integer(count).ok_or("invalid multibulk length")?.max(0) as usize;
         if count > most / WORD_BYTES {

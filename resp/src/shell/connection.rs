@@ -95,6 +95,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
         let mut requests = VecDeque::<Request>::new();
         let mut deadline = Some(deadline);
         let mut broken = None;
+        // The bytes of requests that it had after the last read.
+        let mut unparsed = 0;
         let mut received = memory.charge();
         let mut unsent = memory.charge();
         loop {
@@ -127,6 +129,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
             } else if let Some(why) = broken {
                 return self.close_with(format!("ERR Protocol error: {why}")).await;
             } else {
+                if unparsed > parser.held() + self.input.len() + 2 * SEND_BYTES {
+                    parser.leave_buffer(&mut self.input);
+                }
                 let kept = parser.held() + session.rest();
                 received.force(kept + self.input.len());
                 let is_open = match deadline {
@@ -138,6 +143,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
                 if !is_open {
                     return self.close().await;
                 }
+                unparsed = parser.held() + self.input.len();
                 if let Err(limit) = received.resize(kept + self.input.len()) {
                     drop((session, parser, received));
                     self.input = BytesMut::new();

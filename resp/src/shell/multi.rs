@@ -4,15 +4,17 @@
 //! 1. The commands of the connection in a `MULTI` run after its commit. So the memory for their replies is
 //!    charged before it.
 
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 use bytes::Bytes;
+use ramkeep_client::internal::Stamp;
 
 use super::introspection::reply_bound;
 use super::session::RespSession;
 use crate::commands::Runner;
 use crate::core::{AtomicJob, CommandFault, Step, Watched};
-use crate::data::{Charge, Ran, Stop};
+use crate::data::{Charge, Place, Ran, Stop};
 use crate::limits::{MAX_MADE_REPLY, MAX_REQUEST, MAX_WATCHED, WORD_BYTES};
 use crate::protocol::Reply;
 
@@ -29,7 +31,7 @@ pub(super) struct Queued {
 /// The keys that a connection watches.
 #[derive(Debug, Default)]
 pub(super) struct WatchedKeys {
-    keys: Vec<Watched>,
+    keys: BTreeMap<Place, Stamp>,
     bytes: usize,
 }
 
@@ -100,9 +102,9 @@ impl RespSession<'_> {
         let user = self.user.as_ref().expect("only logins run without a user");
         let watched = self.front.core.watch(user, self.db, keys).await;
         for (place, stamp) in watched.map_err(|fault| Stop::Error(fault.text()))? {
-            if self.watched.keys.iter().all(|(known, _)| *known != place) {
-                self.watched.bytes += place.1.len() + size_of::<Watched>() + WORD_BYTES;
-                self.watched.keys.push((place, stamp));
+            if !self.watched.keys.contains_key(&place) {
+                self.watched.bytes += place.1.len() + 2 * size_of::<Watched>() + WORD_BYTES;
+                self.watched.keys.insert(place, stamp);
             }
         }
         Ok(Reply::OK)
@@ -111,7 +113,7 @@ impl RespSession<'_> {
     pub(super) async fn exec(&mut self) -> Ran {
         let began = Instant::now();
         let queued = self.queued.take().unwrap_or_default();
-        let watched = std::mem::take(&mut self.watched).keys;
+        let watched = Vec::from_iter(std::mem::take(&mut self.watched).keys);
         if queued.has_failed {
             return Err(Stop::Error(
                 "EXECABORT Transaction discarded because of previous errors.".to_owned(),

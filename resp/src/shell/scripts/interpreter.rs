@@ -14,6 +14,7 @@ use mlua::{
 use super::clock::ScriptClock;
 use super::{json, message_pack, sha1_hex, values};
 use crate::data::Ran;
+use crate::limits::MAX_LIBRARY_STEPS;
 use crate::protocol::{Protocol, Reply, Request};
 
 /// An interpreter that has more garbage than this after a script is not used again.
@@ -134,6 +135,7 @@ impl Interpreter {
                 helper(&lua, message_pack::pack)?,
                 helper(&lua, message_pack::unpack)?,
             ],
+            MAX_LIBRARY_STEPS as f64,
         );
         let run = lua
             .load(include_str!("library.lua"))

@@ -1,6 +1,6 @@
 -- Makes the globals of scripts, and returns the function that runs one. See interpreter.rs.
 
-local null, choose_resp3, sha1hex, json, pack = ...
+local null, choose_resp3, sha1hex, json, pack, most_steps = ...
 local yield, info, bit32, freeze = coroutine.yield, debug.info, bit32, table.freeze
 
 local function results(ok, ...)
@@ -55,6 +55,54 @@ function redis.setresp(version)
         error("RESP version must be 2 or 3.", 2)
     end
     choose_resp3(version == 3)
+end
+
+-- Luau cannot be interrupted inside a plain search, a run of one class, a move, or a sort without a function.
+local find, gsub, move, sort = string.find, string.gsub, table.move, table.sort
+local LONG_TEXT, MOVE_STEPS = 256, 64
+local TOO_COSTLY = string.format("one call of a library may take %d steps; do it in pieces", most_steps)
+
+local function is_costly(text, pattern)
+    return type(text) == "string" and type(pattern) == "string" and #text * #pattern > most_steps
+end
+
+for _, name in ipairs({ "find", "gmatch", "gsub", "match", "split" }) do
+    local search = string[name]
+    string[name] = function(...)
+        local text, pattern, first, is_plain = ...
+        if not is_costly(text, pattern) then
+            return search(...)
+        elseif name == "find" and (is_plain or not find(pattern, "[%^%$%*%+%?%.%(%[%%%-]")) then
+            -- With a capture it is a pattern, which can be interrupted.
+            local from, to = find(text, gsub(pattern, "%p", "%%%0") .. "()", first)
+            return from, to
+        elseif name == "split" or find(pattern, "[", 1, true) then
+            error(TOO_COSTLY, 2)
+        end
+        return search(...)
+    end
+end
+
+function table.move(from, first, last, ...)
+    if ((tonumber(last) or 0) - (tonumber(first) or 0)) * MOVE_STEPS > most_steps then
+        error(TOO_COSTLY, 2)
+    end
+    return move(from, first, last, ...)
+end
+
+local function is_less(one, other)
+    return one < other
+end
+
+function table.sort(all, is_before)
+    if is_before == nil and type(all) == "table" then
+        for _, one in ipairs(all) do
+            if type(one) == "string" and #one > LONG_TEXT then
+                return sort(all, is_less)
+            end
+        end
+    end
+    return sort(all, is_before)
 end
 
 math.mod = math.fmod
