@@ -1,6 +1,6 @@
 //! Who gets in: TLS, certificates, passwords and rights.
 
-use std::io::{BufReader, Write};
+use std::io::{BufReader, ErrorKind, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Stdio;
@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use crate::harness::{Apart, Cluster, await_that, run};
-use crate::support::{Connection, connect, dial, front};
+use crate::support::{Connection, ENDLESS, connect, dial, encode, front};
 
 /// The identifier of that algorithm in DER.
 const ED25519: &[u8] = &[6, 3, 0x2b, 0x65, 0x70];
@@ -263,6 +263,33 @@ fn a_redis_client_has_the_rights_of_its_name_in_every_kind_of_command() {
     assert_eq!(bob.receive(), None);
     let again = guarded.connect(None).call(&["AUTH", "bob", "open sesame"]);
     assert!(again.1.starts_with("WRONGPASS"));
+}
+
+#[test]
+fn a_redis_client_that_may_not_write_holds_no_key() {
+    let guarded = Guarded::start();
+    let mut ada = guarded.connect(Some(Path::new("ada")));
+    let mut bob = guarded.connect(None);
+    bob.call(&["AUTH", "bob", "open sesame"]);
+    ada.ask("RPUSH list a");
+    let cluster = &guarded.cluster;
+    cluster.json(&["grant", "read,write", "--user", "ada", "--table", "db0"]);
+    cluster.json(&["grant", "read", "--user", "bob", "--table", "db0"]);
+    cluster.json(&["revoke", "all", "--everyone", "--all-tables"]);
+    await_that("the right has ended", || {
+        bob.ask("SET a 0").starts_with("-NOPERM")
+    });
+    let scripts = ENDLESS.repeat(40);
+    bob.refuses(&format!("MULTI; SET list 1; {scripts}EXEC"), "NOPERM");
+
+    bob.ask(&format!("MULTI; {scripts}LLEN list"));
+    bob.send(&encode(&["EXEC"]));
+    assert_eq!(ada.ask("RPUSH list b"), ":2");
+    assert_eq!(ada.ask("RPUSH list c"), ":3");
+    let socket = &bob.0.get_ref().sock;
+    socket.set_nonblocking(true).unwrap();
+    let answered = socket.peek(&mut [0]).map_err(|error| error.kind());
+    assert_eq!(answered, Err(ErrorKind::WouldBlock));
 }
 
 #[test]

@@ -12,12 +12,14 @@ mod connections;
 mod copying;
 mod differential;
 mod exports;
+mod full;
 mod generator;
 // These tests need only a part of the harness.
 #[allow(dead_code)]
 #[path = "../processes/harness.rs"]
 mod harness;
 mod kills;
+mod limits;
 mod logins;
 mod page;
 mod scripts;

@@ -10,7 +10,14 @@ fn a_script_that_overruns_changes_nothing() {
     let strict = front(&cluster, &["--script-time", "300ms"]);
     let small = front(
         &cluster,
-        &["--script-time", "20s", "--script-memory", "4MiB"],
+        &[
+            "--script-time",
+            "20s",
+            "--script-memory",
+            "4MiB",
+            "--deadline",
+            "30s",
+        ],
     );
     for (front, flag, script) in [
         (&strict, "time", "while true do end"),
@@ -92,7 +99,7 @@ fn a_script_reaches_neither_the_system_nor_later_scripts() {
 #[test]
 fn a_script_that_is_too_deep_or_calls_what_it_may_not_gets_an_error() {
     let (cluster, _) = cluster();
-    let patient = front(&cluster, &["--script-time", "25s"]);
+    let patient = front(&cluster, &["--script-time", "25s", "--deadline", "30s"]);
     let mut redis = connect(&patient.member.address);
     for (script, why) in [
         (
@@ -151,6 +158,24 @@ fn a_script_that_is_too_deep_or_calls_what_it_may_not_gets_an_error() {
             "{why}: {reply}"
         );
     }
+}
+
+#[test]
+fn decoders_read_floats_exactly_and_nested_values_whole() {
+    let (_cluster, address) = cluster();
+    let mut redis = connect(&address);
+    let misread = "local wrong = 0 for at = 1, 2000 do \
+        local number = math.random() * 10 ^ (at % 40 - 20) \
+        if cjson.decode(string.format('%.17g', number)) ~= number then wrong = wrong + 1 end \
+        end return wrong";
+    assert_eq!(redis.eval(misread), ":0");
+    let text = r#"[{"a":[1,-2,0.5,true,"x\n\u0001"]},{"b":{"c":null}}]"#;
+    let again = redis.eval(&format!("return cjson.encode(cjson.decode([=[{text}]=]))"));
+    assert_eq!(again, text.as_bytes().escape_ascii().to_string());
+    let packed = "local all = cmsgpack.unpack(cmsgpack.pack({1, {a = {'x', 2.5}}})) \
+        return {all[1], all[2].a[1], tostring(all[2].a[2])}";
+    assert_eq!(redis.eval(packed), "[:1 x 2.5]");
+    assert!(redis.eval("cjson.decode('1 2')").contains("trailing"));
 }
 
 #[test]

@@ -8,6 +8,9 @@ use ramkeep_cluster::blocking::{Supervised, eventually};
 pub(crate) use crate::client::{Connection, Value, connect, dial, encode};
 use crate::harness::{Apart, Cluster};
 
+/// A script that never ends, for `Connection::ask`.
+pub(crate) const ENDLESS: &str = "EVAL while(true)do\tend 0; ";
+
 /// A small cluster, and the address of its front.
 pub(crate) fn cluster() -> (Cluster, String) {
     let cluster = Cluster::start(&[

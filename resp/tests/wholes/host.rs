@@ -384,4 +384,6 @@ impl HostTransaction for MapTransaction {
     fn check_every_read(&mut self) {
         self.checks_every_read = true;
     }
+
+    fn declare_shrinking(&mut self) {}
 }
