@@ -14,12 +14,12 @@ const DEADLINES: [Duration; 2] = [Duration::from_secs(10), Duration::from_millis
 
 /// What the tasks have done in a second.
 #[derive(Clone, Copy, Default)]
-struct Tally {
+struct HotKeyRates {
     commits: f64,
     timeouts: f64,
 }
 
-async fn measure(client: &Client, table: &Table, time: Duration) -> BenchResult<Tally> {
+async fn measure(client: &Client, table: &Table, time: Duration) -> BenchResult<HotKeyRates> {
     let began = Instant::now();
     let mut running = JoinSet::new();
     for _ in 0..TASKS {
@@ -27,7 +27,7 @@ async fn measure(client: &Client, table: &Table, time: Duration) -> BenchResult<
         let table = table.clone();
         running.spawn(async move {
             let keys = ["hot0", "hot1"].map(str::to_owned);
-            let mut tally = Tally::default();
+            let mut tally = HotKeyRates::default();
             while began.elapsed() < time {
                 match in_ramkeep(&client, &table, &keys).await {
                     Ok(()) => tally.commits += 1.0,
@@ -40,7 +40,7 @@ async fn measure(client: &Client, table: &Table, time: Duration) -> BenchResult<
     }
     let tallies = running.join_all().await;
     let seconds = began.elapsed().as_secs_f64();
-    let mut all = Tally::default();
+    let mut all = HotKeyRates::default();
     for tally in tallies {
         let tally = tally?;
         all.commits += tally.commits / seconds;

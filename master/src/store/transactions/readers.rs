@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use ramkeep_wire::{KeyHash, TableId, WallTime};
 
-use super::term::Term;
+use super::term::WallTerm;
 use super::{KeyPlace, LockFilter, Transactions};
 use crate::mutants;
 use crate::store::WallClock;
@@ -52,7 +52,7 @@ fn pages_of(table: TableId) -> RangeInclusive<ReaderId> {
 #[derive(Clone, Copy, Debug)]
 struct WaitingReader {
     since: WallTime,
-    term: Term,
+    term: WallTerm,
     /// The number of the lock that it first met.
     first_lock: u64,
     /// When its pause began.
@@ -65,7 +65,7 @@ pub(in crate::store) struct WaitingReaders {
     all: BTreeMap<ReaderId, WaitingReader>,
     filter: Arc<LockFilter>,
     /// Those that have ended are removed when it is over.
-    pruned: Term,
+    pruned: WallTerm,
 }
 
 impl WaitingReaders {
@@ -73,7 +73,7 @@ impl WaitingReaders {
         Self {
             all: BTreeMap::new(),
             filter,
-            pruned: Term::default(),
+            pruned: WallTerm::default(),
         }
     }
 
@@ -116,7 +116,7 @@ impl WaitingReaders {
         if begins {
             own.paused = Some(now);
         }
-        own.term = Term::new(now, MAX_SILENCE);
+        own.term = WallTerm::new(now, MAX_SILENCE);
         if let Some(paused) = own.paused {
             own.term.end_by(paused + MAX_PAUSE);
         }
@@ -142,7 +142,7 @@ impl WaitingReaders {
         if self.all.len() < MAX_WAITING_READERS {
             let reader = WaitingReader {
                 since: now,
-                term: Term::new(now, MAX_SILENCE),
+                term: WallTerm::new(now, MAX_SILENCE),
                 first_lock,
                 paused: None,
             };
@@ -159,7 +159,7 @@ impl WaitingReaders {
 
     fn prune(&mut self, now: WallTime) {
         if !self.pruned.lasts(now) {
-            self.pruned = Term::new(now, MAX_SILENCE);
+            self.pruned = WallTerm::new(now, MAX_SILENCE);
             let ended = self.all.extract_if(.., |_, one| !one.term.lasts(now));
             ended.for_each(|((.., hash), _)| self.filter.add(hash, -1));
         }

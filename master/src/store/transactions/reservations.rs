@@ -14,7 +14,7 @@ use ramkeep_wire::data::Status;
 use ramkeep_wire::limits::MAX_RESERVATION;
 use ramkeep_wire::transaction::{Change, Priority};
 
-use super::term::Term;
+use super::term::WallTerm;
 use super::{KeyPlace, Transactions};
 use crate::mutants;
 use crate::store::answer::RefusedOp;
@@ -45,7 +45,7 @@ const PLAIN_TURN: Duration = Duration::from_millis(10);
 
 /// A request for a reservation.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Claim {
+pub(super) struct KeyClaim {
     pub(super) priority: Priority,
     pub(super) hold: Duration,
     /// Whether its client has the right to change the key.
@@ -58,7 +58,7 @@ pub(super) struct Claim {
 struct Reservation {
     /// When its holder began.
     since: WallTime,
-    term: Term,
+    term: WallTerm,
     /// From then on it is spent: it keeps nobody waiting, and is only kept so that it is not renewed.
     limit: Option<WallTime>,
 }
@@ -86,7 +86,7 @@ fn began(of: Priority, writes: bool, now: WallTime) -> WallTime {
 pub(in crate::store) struct Reservations {
     by_ticket: BTreeMap<(KeyPlace, u64), Reservation>,
     /// Those that have ended are removed when it is over.
-    pruned: Term,
+    pruned: WallTerm,
 }
 
 impl Reservations {
@@ -99,7 +99,7 @@ impl Reservations {
     fn find(&mut self, place: KeyPlace, ticket: u64, now: WallTime) -> Option<Reservation> {
         if !self.pruned.lasts(now) {
             self.by_ticket.retain(|_, one| one.term.lasts(now));
-            self.pruned = Term::new(now, PRUNE_EVERY);
+            self.pruned = WallTerm::new(now, PRUNE_EVERY);
         }
         let own = self.by_ticket.get(&(place, ticket)).copied();
         own.filter(|own| own.term.lasts(now))
@@ -113,12 +113,12 @@ impl Reservations {
     }
 
     /// Reserves a key. Returns how many go first.
-    pub(super) fn reserve(&mut self, place: KeyPlace, claim: Claim, now: WallTime) -> usize {
+    pub(super) fn reserve(&mut self, place: KeyPlace, claim: KeyClaim, now: WallTime) -> usize {
         let ticket = claim.priority.ticket;
         let known = self.find(place, ticket, now);
         let mut own = known.unwrap_or_else(|| Reservation {
             since: began(claim.priority, claim.may_write, now),
-            term: Term::default(),
+            term: WallTerm::default(),
             limit: (!claim.may_write).then(|| now + MAX_READER_RESERVATION),
         });
         let ahead = self.ahead(place, ticket, own.since, now);
@@ -128,7 +128,7 @@ impl Reservations {
         } else {
             MAX_WAITING_HOLD
         };
-        own.term = Term::new(now, claim.hold.min(longest));
+        own.term = WallTerm::new(now, claim.hold.min(longest));
         if mutants::RESERVE_FOR_EVER.is_planted() {
             own.limit = None;
         } else if has_turn {
@@ -185,7 +185,7 @@ impl Transactions {
         let is_locked = self.records.is_locked(place) && !mutants::WRITE_IGNORES_LOCK.is_planted();
         let since = (reservations.find(place, PLAIN, now)).map_or(now, |own| own.since);
         if is_locked || reservations.ahead(place, PLAIN, since, now) > 0 {
-            let claim = Claim {
+            let claim = KeyClaim {
                 priority: Priority::default(),
                 hold: PLAIN_HOLD,
                 may_write: true,

@@ -9,12 +9,12 @@ const MAX_STEP_BACK: Duration = Duration::from_millis(500);
 
 /// See the module. The default is over.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Term {
+pub(super) struct WallTerm {
     began: WallTime,
     until: WallTime,
 }
 
-impl Term {
+impl WallTerm {
     pub(super) fn new(now: WallTime, length: Duration) -> Self {
         Self {
             began: now,

@@ -10,7 +10,7 @@ use ramkeep_wire::transaction::{Watch, WatchPurpose};
 use ramkeep_wire::{KeyHash, Version};
 
 use super::ReaderKind;
-use super::reservations::Claim;
+use super::reservations::KeyClaim;
 use crate::mutants;
 use crate::store::answer::{MutationAnswer, RefusedOp, Shown};
 use crate::store::{Owned, Store, WallClock, Writer};
@@ -102,7 +102,7 @@ impl Writer {
             }
             WatchPurpose::Read if ticket == 0 => all.holds_up(place, ReaderKind::Watch, wall),
             WatchPurpose::Read => {
-                let claim = Claim {
+                let claim = KeyClaim {
                     priority: watch.priority,
                     hold: watch.hold,
                     may_write,
