@@ -23,7 +23,9 @@ use crate::mutants;
 /// The least pause between two passes through the registry.
 const PAUSE: Duration = Duration::from_secs(1);
 /// After each page of the registry, the collector rests so many times as long as it has looked.
-pub(super) const REST: u32 = 20;
+const REST: u32 = 20;
+/// The longest rest. A look that has taken longer has waited for a recovery, and has caused no work.
+const MAX_REST: Duration = Duration::from_secs(2);
 /// Objects that are read or removed in one round trip.
 const AT_ONCE: usize = 128;
 /// How long an entry without its table's mark waits for its key.
@@ -44,6 +46,11 @@ enum CollectorVerdict {
 /// Tells this table from those of the same name in other clusters, or at other times.
 pub(super) fn mark<H: FrontHost>(host: &H, table: &HostTable<H>) -> [u8; 8] {
     host.key_hasher().hash(table.id, b"mark").0.to_le_bytes()
+}
+
+/// How long work in the background rests after a step that took so long.
+pub(super) fn rest_after(took: Duration) -> Duration {
+    (took * REST).min(MAX_REST)
 }
 
 pub(super) async fn run<H: FrontHost>(front: Rc<FrontCore<H>>) {
@@ -150,7 +157,7 @@ async fn look_at<H: FrontHost>(
             (false, _) => {}
         }
     }
-    front.host.sleep(took * REST).await;
+    front.host.sleep(rest_after(took)).await;
     Ok(())
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use ramkeep_client::{Error, NewObject, NewValue, Operation, Reject};
 use ramkeep_wire::access::Rights;
 
-use super::collector::{REST, mark};
+use super::collector::{mark, rest_after};
 use super::{CommandFault, FrontCore, FrontHost, HostTable, User};
 use crate::data::{REGISTRY, Registration, registered_id};
 use crate::limits::DATABASES;
@@ -70,7 +70,8 @@ async fn sweep_if_due<H: FrontHost>(
                 Err(error) => return Err(error.into()),
             }
         }
-        front.host.sleep(front.host.now().since(began) * REST).await;
+        let took = front.host.now().since(began);
+        front.host.sleep(rest_after(took)).await;
     }
     let noting = Operation::Put {
         table: registry.id,
