@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use ramkeep_wire::data::RejectRules;
 use ramkeep_wire::{TableId, Version};
 
+use crate::check::redis::SharedRedisHistory;
 use crate::check::serial::Tries;
 use crate::lifetimes::Lifetime;
 
@@ -206,6 +207,8 @@ pub struct History {
     pub lifetimes: Vec<Lifetime>,
     /// What tellers did. Their keys are not among the others either.
     pub tries: Tries,
+    /// What the clients of fronts did. Their tables are not among the others.
+    pub redis: SharedRedisHistory,
 }
 
 impl History {

@@ -39,6 +39,7 @@ pub fn mutants() -> std::collections::BTreeSet<planted::Mutant> {
         ramkeep_control::mutants::ALL,
         ramkeep_coordinator::mutants::ALL,
         ramkeep_master::mutants::ALL,
+        ramkeep_resp::mutants::ALL,
         ramkeep_rpc::mutants::ALL,
         ramkeep_server::mutants::ALL,
         ramkeep_snapshot::mutants::ALL,

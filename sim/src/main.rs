@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use clap::Parser;
 use planted::Mutant;
+use sim::check::redis::RedisCounts;
 use sim::crash_points::CrashPoint;
 use sim::faults::{Dying, Fault};
 use sim::run::{Options, PowerCounts, RunReport, run};
@@ -53,9 +54,15 @@ struct Arguments {
     /// In each seed clients run transactions, ranges and lookups in indexes.
     #[arg(long)]
     transactions: bool,
+    /// In each seed several fronts run the commands of Redis clients, and are killed.
+    #[arg(long)]
+    fronts: bool,
     /// In each seed frames are on disks, and the power fails.
     #[arg(long, conflicts_with_all = ["crash_at", "liar", "mixed"])]
     power: bool,
+    /// Each seed chooses which of --snapshots, --moves, --transactions, --fronts and --power it has too.
+    #[arg(long, conflicts_with_all = ["crash_at", "liar", "mixed"])]
+    drawn: bool,
     /// Play this scenario of docs/safety.md (see --list), or `all`.
     #[arg(long, conflicts_with_all = ["seed", "seeds"])]
     scenario: Option<String>,
@@ -133,7 +140,7 @@ fn main() -> ExitCode {
     // Seeds with a finding ended early, so they need not have cleaned.
     let uncleaned = total.seeds.saturating_sub(total.cleaned + total.findings);
     // A power failure may leave all tablets down for lack of memory.
-    let uncleaned = if arguments.power {
+    let uncleaned = if arguments.power || arguments.drawn {
         uncleaned.saturating_sub(total.too_full as u64)
     } else {
         uncleaned
@@ -192,7 +199,7 @@ fn lines(arguments: &Arguments) -> Lines {
 }
 
 fn options(arguments: &Arguments, seed: u64) -> Options {
-    Options {
+    let options = Options {
         seed,
         mutant: arguments.mutant,
         crash_at: arguments.crash_at,
@@ -201,8 +208,13 @@ fn options(arguments: &Arguments, seed: u64) -> Options {
         snapshots: arguments.snapshots,
         transactions: arguments.transactions,
         moves: arguments.moves,
+        fronts: arguments.fronts,
         power: arguments.power,
         lines: lines(arguments),
+    };
+    match arguments.drawn {
+        true => options.with_drawn_switches(),
+        false => options,
     }
 }
 
@@ -226,6 +238,7 @@ struct Totals {
     joins: usize,
     /// See [`RunReport::tries`].
     tries: [u64; 3],
+    redis: RedisCounts,
     power: PowerCounts,
     faults: BTreeMap<Fault, u32>,
     virtual_seconds: f64,
@@ -255,6 +268,7 @@ impl Totals {
         self.tries = [0, 1, 2].map(|at| self.tries[at] + report.tries[at]);
         self.snapshots.0 += report.snapshots.0;
         self.snapshots.1 += report.snapshots.1;
+        self.redis.add(&report.redis);
         self.power.add(&report.power);
         for (fault, times) in &report.faults {
             *self.faults.entry(*fault).or_default() += times;
@@ -323,6 +337,9 @@ impl Totals {
         println!("{checked} snapshots were completed and checked; {failed} failed with a reason");
         let [committed, aborted, unknown] = self.tries;
         println!("transactions: {committed} committed, {aborted} aborted, {unknown} left in doubt");
+        if self.redis.sent > 0 {
+            println!("fronts: {}", self.redis);
+        }
         println!("faults: {:?}", self.faults);
         let power = &self.power;
         if !power.stops.is_empty() {

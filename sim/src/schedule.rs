@@ -71,4 +71,6 @@ pub enum DriverStep {
     Power,
     /// Moves tablets, drains a server or balances.
     Move,
+    /// Kills or pauses a front.
+    Fronts,
 }

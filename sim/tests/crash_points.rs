@@ -2,23 +2,14 @@
 
 use sim::crash_points::CrashPoint;
 use sim::run::{Options, RunReport, run};
-use sim::trace::Lines;
 
 /// The most seeds tried for each crash point until a kill hits it.
 const SEEDS: u64 = 30;
 
 fn play(seed: u64, point: CrashPoint) -> RunReport {
     run(Options {
-        seed,
-        mutant: None,
         crash_at: Some(point),
-        liar: false,
-        moves: false,
-        mixed: false,
-        snapshots: false,
-        transactions: false,
-        power: false,
-        lines: Lines::No,
+        ..Options::of(seed)
     })
 }
 

@@ -3,6 +3,8 @@
 
 #[path = "mutants/elsewhere.rs"]
 mod elsewhere;
+#[path = "mutants/fronts.rs"]
+mod fronts;
 
 use std::sync::Mutex;
 use std::thread::{self, available_parallelism};
@@ -20,6 +22,7 @@ use sim::scenarios::{ALL, Scenario};
 use sim::trace::Lines;
 
 use crate::elsewhere::ELSEWHERE;
+use crate::fronts::OF_FRONTS;
 
 /// Seeds that a fault may take to be found.
 const SEEDS: u64 = 300;
@@ -30,16 +33,8 @@ fn play(seed: u64, mutant: Option<Mutant>) -> RunReport {
 
 fn options(seed: u64, mutant: Option<Mutant>) -> Options {
     Options {
-        seed,
         mutant,
-        crash_at: None,
-        liar: false,
-        moves: false,
-        mixed: false,
-        snapshots: false,
-        transactions: false,
-        power: false,
-        lines: Lines::No,
+        ..Options::of(seed)
     }
 }
 
@@ -91,8 +86,10 @@ fn every_planted_fault_is_caught() {
     .concat();
     let has_own = |mutant: &&Mutant| own.iter().any(|(one, _)| one == *mutant);
     let needs_tellers = |mutant: &&Mutant| OF_TRANSACTIONS.iter().any(|(one, _)| one == *mutant);
-    let here =
-        (all.iter()).filter(|one| !is_elsewhere(one) && !has_own(one) && !needs_tellers(one));
+    let needs_fronts = |mutant: &&Mutant| OF_FRONTS.iter().any(|(one, ..)| one == *mutant);
+    let here = (all.iter()).filter(|one| {
+        !is_elsewhere(one) && !has_own(one) && !needs_tellers(one) && !needs_fronts(one)
+    });
     // A fault is planted in one thread.
     let left = Mutex::new(here);
     let take = || left.lock().ok()?.next();

@@ -1,5 +1,7 @@
 //! Whole runs: the same seed gives the same bytes, and nothing is found.
 
+use std::collections::BTreeSet;
+
 use sim::run::{Options, RunReport, run};
 use sim::trace::Lines;
 
@@ -12,16 +14,8 @@ fn play(seed: u64, lines: Lines) -> RunReport {
 
 fn options(seed: u64, lines: Lines) -> Options {
     Options {
-        seed,
-        mutant: None,
-        crash_at: None,
-        liar: false,
-        moves: false,
-        mixed: false,
-        snapshots: false,
-        transactions: false,
-        power: false,
         lines,
+        ..Options::of(seed)
     }
 }
 
@@ -130,6 +124,39 @@ fn power_failures_cost_only_the_tails_of_logs() {
     // Not every run loses a tail, so more seeds follow until one has.
     let lost: u32 = (0..SEEDS).map(tails).sum();
     assert!(lost > 0 || (SEEDS..SEEDS + 60).any(|seed| tails(seed) > 0));
+}
+
+#[test]
+fn fronts_run_with_all_other_switches_and_give_the_same_bytes_twice() {
+    let options = Options {
+        snapshots: true,
+        moves: true,
+        transactions: true,
+        fronts: true,
+        power: true,
+        ..Options::of(1)
+    };
+    let report = run(options);
+    assert_eq!(report.findings, Vec::<String>::new());
+    let counts = report.redis;
+    assert!(counts.done > 100 && counts.kills > 0, "{counts}");
+    assert!(counts.snapshots > 0 && counts.audits == 1, "{counts}");
+    assert_eq!(report.trace, run(options).trace);
+}
+
+#[test]
+fn seeds_draw_every_combination_of_the_switches() {
+    let switches = |seed| {
+        let drawn = Options::of(seed).with_drawn_switches();
+        [
+            drawn.snapshots,
+            drawn.moves,
+            drawn.transactions,
+            drawn.fronts,
+            drawn.power,
+        ]
+    };
+    assert_eq!(BTreeSet::from_iter((0..1_000).map(switches)).len(), 32);
 }
 
 /// Writers on a full master wait for a search for overdue objects. They time out if it pauses.

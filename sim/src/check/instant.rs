@@ -7,9 +7,12 @@
 use std::collections::BTreeMap;
 
 use ramkeep_client::Object;
+use ramkeep_resp::core::table_name;
+use ramkeep_resp::data::REGISTRY;
 use ramkeep_snapshot::take::{Cut, ReadError, SegmentName, Survey, settle};
 use ramkeep_wire::{Micros, TableId, WallTime};
 
+use super::redis::RedisObjects;
 use crate::context::Context;
 use crate::history::{History, Observed, TableKey};
 use crate::lifetimes::{Sighting, number_of};
@@ -22,6 +25,8 @@ const OPERATOR: u32 = u32::MAX;
 #[derive(Clone, Debug)]
 pub struct CutInstant {
     stamps: (u64, u64),
+    /// The stamp in the history of the fronts.
+    of_fronts: u64,
     time: Micros,
     wall: WallTime,
     /// The tables that the coordinators had decided on.
@@ -36,6 +41,7 @@ impl CutInstant {
         Self {
             tables: records.map(|record| record.table.table).collect(),
             stamps: (context.history.tick(), context.history.tick()),
+            of_fronts: context.history.redis.borrow_mut().tick(),
             time: context.events.now(),
             wall: context.wall(),
         }
@@ -56,6 +62,7 @@ impl CutInstant {
             return Err(format!("it has {tables:?} instead of {:?}", self.tables));
         }
         let mut objects = self.objects(cut, store).map_err(|why| why.to_string())?;
+        self.record_databases(history, cut, &mut objects);
         let of_bank = objects.extract_if(.., |(_, name), _| bank::key_of(name).is_some());
         let of_bank = BTreeMap::from_iter(of_bank.map(|((_, name), (object, _))| (name, object)));
         let account = |key| {
@@ -93,6 +100,33 @@ impl CutInstant {
             history.record_read(self.stamps, OPERATOR, &place, outcome);
         }
         Ok(())
+    }
+
+    /// Takes the tables of the fronts out of `objects`, and records what their clients would read there.
+    fn record_databases(
+        &self,
+        history: &History,
+        cut: &Cut,
+        objects: &mut BTreeMap<TableKey, (Object, bool)>,
+    ) {
+        let mut databases = RedisObjects::default();
+        let mut has_any = false;
+        for db in 0..=REGISTRY {
+            let Some(table) = cut.tables.iter().find(|one| one.name == table_name(db)) else {
+                continue;
+            };
+            has_any = true;
+            let own = objects.extract_if(.., |(of, _), _| *of == table.table);
+            for ((_, key), (object, _)) in own.filter(|(_, (_, is_overdue))| !is_overdue) {
+                databases.insert((db, key.into()), object);
+            }
+        }
+        if has_any {
+            history
+                .redis
+                .borrow_mut()
+                .record_snapshot(self.of_fronts, &databases);
+        }
     }
 
     /// The objects of a snapshot, each with whether it was overdue.

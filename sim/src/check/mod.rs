@@ -8,6 +8,7 @@ pub mod ledger;
 pub mod linear;
 pub mod log_end;
 mod model;
+pub mod redis;
 pub mod serial;
 mod sums;
 pub mod tails;

@@ -4,8 +4,10 @@ pub mod admin;
 pub mod client;
 pub mod coordinator;
 mod frame_disk;
+mod front;
 mod liar;
 pub mod server;
+mod sessions;
 mod snapshots;
 
 use ramkeep_wire::Micros;
@@ -18,6 +20,7 @@ pub use admin::AdminNode;
 pub use client::ClientNode;
 pub use coordinator::CoordinatorNode;
 pub use frame_disk::{DiskTrouble, FrameDisk};
+pub use front::{FrontConfig, FrontNode, SimHost};
 pub use liar::{Liar, Lie};
 pub use server::ServerNode;
 pub use snapshots::{SnapshotNode, SnapshotOrder, SnapshotOutcome};
@@ -33,6 +36,8 @@ pub enum SimNode {
     Client(Box<ClientNode>),
     /// An admin, which creates and drops tables.
     Admin(Box<AdminNode>),
+    /// A front with its Redis clients.
+    Front(Box<FrontNode>),
     /// An operator who takes snapshots.
     Snapshots(Box<SnapshotNode>),
     /// A process from outside the cluster.
@@ -47,6 +52,7 @@ impl SimNode {
             Self::Server(node) => node.start(context),
             Self::Client(node) => node.poke(context),
             Self::Admin(node) => node.poke(context),
+            Self::Front(node) => node.poke(context),
             Self::Snapshots(_) => {}
             Self::Stranger(node) => node.start(context),
         }
@@ -59,6 +65,7 @@ impl SimNode {
             Self::Server(node) => node.net(context, event),
             Self::Client(node) => node.net(context, event),
             Self::Admin(node) => node.net(context, event),
+            Self::Front(node) => node.net(context, event),
             Self::Snapshots(node) => node.net(context, event),
             Self::Stranger(node) => node.net(context, event),
         }
@@ -71,6 +78,7 @@ impl SimNode {
             Self::Server(node) => node.timer(context),
             Self::Client(node) => node.timer(context),
             Self::Admin(node) => node.timer(context),
+            Self::Front(node) => node.timer(context),
             Self::Snapshots(node) => node.timer(context),
             Self::Stranger(node) => node.timer(context),
         }
@@ -84,6 +92,7 @@ impl SimNode {
             Self::Server(node) => node.next_timeout(),
             Self::Client(node) => node.next_timeout(),
             Self::Admin(node) => node.next_timeout(),
+            Self::Front(node) => node.next_timeout(),
             Self::Snapshots(node) => node.next_timeout(),
             Self::Stranger(node) => node.next_timeout(),
         }

@@ -2,6 +2,7 @@
 
 mod clients;
 mod durability;
+mod fronts;
 mod group;
 mod moves;
 mod operator;
@@ -13,6 +14,7 @@ mod snapshots;
 mod transactions;
 
 use self::clients::RunClients;
+use self::fronts::RunFronts;
 use self::moves::RunMoves;
 pub use self::power::PowerCounts;
 use self::power::PowerPlan;
@@ -27,8 +29,10 @@ use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
 
 use crate::check::check_history;
 use crate::check::log_end::MasterRecord;
+use crate::check::redis::RedisCounts;
 use crate::crash_points::{CrashPoint, Decisions, RecoveryPeaks};
 use crate::faults::{self, Dying, Fault, Faults, Upgrade};
+use crate::rng::Rng;
 use crate::schedule::DriverStep;
 use crate::trace::Lines;
 
@@ -38,6 +42,8 @@ use crate::world::World;
 const CONVERGENCE: Duration = Duration::from_secs(60);
 /// The interval between health checks.
 const POLL: Duration = Duration::from_millis(100);
+/// The share of seeds that turn a switch on, where they draw them.
+const DRAWN_PERCENT: u64 = 60;
 
 /// What to run.
 #[derive(Clone, Copy, Debug)]
@@ -58,10 +64,44 @@ pub struct Options {
     pub moves: bool,
     /// Clients run transactions, whatever the seed says.
     pub transactions: bool,
+    /// Fronts run the commands of Redis clients.
+    pub fronts: bool,
     /// Frames are on disks and the power fails, instead of the seed's other faults.
     pub power: bool,
     /// How much of the trace is kept as text.
     pub lines: Lines,
+}
+
+impl Options {
+    /// A seed with nothing but what it draws itself.
+    #[must_use]
+    pub fn of(seed: u64) -> Self {
+        Self {
+            seed,
+            mutant: None,
+            crash_at: None,
+            liar: false,
+            mixed: false,
+            snapshots: false,
+            moves: false,
+            transactions: false,
+            fronts: false,
+            power: false,
+            lines: Lines::No,
+        }
+    }
+
+    /// The same, with further switches that the seed chooses, each on its own.
+    #[must_use]
+    pub fn with_drawn_switches(mut self) -> Self {
+        let mut rng = Rng::new(self.seed).fork(97);
+        self.snapshots |= rng.percent(DRAWN_PERCENT);
+        self.moves |= rng.percent(DRAWN_PERCENT);
+        self.transactions |= rng.percent(DRAWN_PERCENT);
+        self.fronts |= rng.percent(DRAWN_PERCENT);
+        self.power |= rng.percent(DRAWN_PERCENT);
+        self
+    }
 }
 
 /// The result of a run.
@@ -111,6 +151,8 @@ pub struct RunReport {
     pub joins: usize,
     /// The tries of transactions with changes: committed, aborted, and with an unknown outcome.
     pub tries: [u64; 3],
+    /// What the fronts did.
+    pub redis: RedisCounts,
     /// What happened to the power.
     pub power: PowerCounts,
     /// The last lines of the trace, if kept.
@@ -149,6 +191,7 @@ struct Run {
     admins: Vec<usize>,
     snapshots: RunSnapshots,
     moves: Option<RunMoves>,
+    fronts: Option<RunFronts>,
     /// Only coordinators are harmed: no operation of a client may fail.
     group_only: bool,
     /// Losses may exceed the promise. The cluster may refuse lost data, but never invent data.
@@ -193,6 +236,7 @@ impl Run {
             if let Some(wrong) = self.world.wrongs.pop() {
                 self.report.findings.push(wrong);
             }
+            self.notice_front_wrongs();
             for found in self.world.group.findings().to_vec() {
                 self.find(&found);
             }
@@ -246,8 +290,10 @@ impl Run {
                 faults::end(&mut self.world);
                 self.group_must_work();
                 self.stop_snapshots();
+                self.stop_fronts();
                 self.world.schedule(now + POLL, DriverStep::Health);
             }
+            DriverStep::Fronts if !self.quiet => self.strike_front(),
             DriverStep::Move => self.step_moves(),
             DriverStep::Power => self.step_power(),
             DriverStep::Health => return self.check_health(now),
@@ -314,8 +360,14 @@ impl Run {
             }
         }
         if self.power.is_some() {
-            return self.judge_power();
+            self.judge_power();
+        } else {
+            self.judge_keys();
         }
+        self.judge_fronts();
+    }
+
+    fn judge_keys(&mut self) {
         for ((table, key), why) in check_history(&self.world.history) {
             let key = String::from_utf8_lossy(&key).into_owned();
             let operations = self.world.history.of(&(table, key.clone().into_bytes()));
@@ -337,6 +389,7 @@ impl Run {
         self.report.faults = self.faults.done.clone();
         self.report.struck = self.faults.struck.clone();
         self.report.most = self.decisions.most();
+        self.report.redis = self.world.history.redis.borrow().counts;
         self.report.beyond = self.beyond;
         let has_risen = self.world.cluster_version() == ProtocolVersion::NEWEST;
         self.report.raised = self.upgrade.map(|_| has_risen);

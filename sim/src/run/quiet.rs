@@ -47,6 +47,7 @@ impl Run {
             self.read_since = Some(self.world.history.tick());
             self.read_everything();
             self.begin_last_audit();
+            self.begin_last_front();
             self.take_last_snapshot();
         } else if now > self.quiet_since + PATIENCE && self.read_since.is_none() {
             self.stop_workloads();
@@ -137,6 +138,7 @@ impl Run {
         lacking.extend(self.snapshots_lack());
         lacking.extend(self.moves_lack());
         lacking.extend(self.transactions_lack());
+        lacking.extend(self.fronts_lack());
         let Some(coordinator) = inspect::recorded(&self.world) else {
             return vec!["the coordinators have decided nothing".into()];
         };

@@ -22,7 +22,11 @@ impl Run {
         else {
             return true;
         };
-        let takes = u128::from(self.takes(state, dead).min(stats.takes()));
+        let takes = u128::from(match self.fronts {
+            // The history does not say which objects the fronts have written.
+            Some(_) => stats.takes(),
+            None => self.takes(state, dead).min(stats.takes()),
+        });
         let living = inspect::living_masters(&self.world, state).into_iter();
         let nodes = living.filter_map(|(machine, _)| self.world.server(machine)?.master());
         let mut room: u64 = nodes.map(|master| master.stats().room).sum();

@@ -115,6 +115,7 @@ impl Run {
             admins,
             snapshots: RunSnapshots::default(),
             moves,
+            fronts: None,
             group_only,
             beyond,
             quiet_since: Micros(0),
@@ -138,6 +139,7 @@ impl Run {
             None => run.schedule_steps(&mut rng, options),
         }
         run.plan_snapshots(options);
+        run.plan_fronts(options, is_gentle);
         run.step_moves();
         run
     }

@@ -5,6 +5,7 @@ pub mod bank;
 pub mod client;
 mod convert;
 mod expiring;
+pub mod redis;
 mod scan;
 pub mod tables;
 pub mod teller;

@@ -97,7 +97,10 @@ impl World {
                 self.departed.push(node.books);
                 Disk::None
             }
-            SimNode::Admin(_) | SimNode::Snapshots(_) | SimNode::Stranger(_) => Disk::None,
+            SimNode::Admin(_)
+            | SimNode::Front(_)
+            | SimNode::Snapshots(_)
+            | SimNode::Stranger(_) => Disk::None,
         };
         let place = &mut self.machines[machine];
         place.process = None;

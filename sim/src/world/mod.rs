@@ -10,6 +10,7 @@ mod access;
 mod busy_timer;
 mod death;
 pub mod directories;
+mod fronts;
 mod machines;
 mod power;
 mod releases;
@@ -61,7 +62,7 @@ pub enum MachineRole {
     Coordinator(CoordinatorConfig),
     /// A server; boot and nonce change with each start.
     Server(ServerConfig),
-    /// A client, an admin or an operator.
+    /// A client, a front, an admin or an operator.
     Client,
     /// A process from outside the cluster.
     Stranger,
@@ -437,7 +438,7 @@ impl World {
             SimNode::Coordinator(node) => node.take_points(),
             SimNode::Stranger(node) => return self.wrongs.append(&mut node.wrongs),
             SimNode::Snapshots(node) => return self.wrongs.append(&mut node.wrongs),
-            SimNode::Client(_) | SimNode::Admin(_) => return,
+            SimNode::Client(_) | SimNode::Admin(_) | SimNode::Front(_) => return,
         };
         let reached = points.into_iter().map(|point| Reached { point, machine });
         self.reached.extend(reached);

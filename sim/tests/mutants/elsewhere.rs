@@ -396,4 +396,24 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         ramkeep_client::mutants::CHILD_USES_CLIENT,
         "client/tests/forks.rs: no simulated process forks",
     ),
+    (
+        ramkeep_resp::mutants::GATHER_IGNORES_STAMPS,
+        "resp/tests/wholes/loading.rs",
+    ),
+    (
+        ramkeep_resp::mutants::DAMAGE_UNCHECKED,
+        "resp/tests/wholes/loading.rs",
+    ),
+    (
+        ramkeep_resp::mutants::STORE_WITHOUT_LEASE,
+        "resp/tests/wholes/loading.rs",
+    ),
+    (
+        ramkeep_resp::mutants::COLLECT_UNSYNCED,
+        "resp/tests/wholes/loading.rs",
+    ),
+    (
+        ramkeep_resp::mutants::REPAIR_OVERWRITES,
+        "resp/tests/wholes/checking.rs",
+    ),
 ];

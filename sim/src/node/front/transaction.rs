@@ -1,0 +1,132 @@
+//! The transactions of a simulated front. They drive an [`Attempt`] as the client's `Transaction` does.
+
+use ramkeep_client::internal::{Attempt, EncodedOperation, Ending, Stamp};
+use ramkeep_client::{Error, NewObject, NewValue, Object, Outcome};
+use ramkeep_resp::core::{FrontHost, HostTransaction};
+use ramkeep_wire::{Micros, TableId};
+
+use super::SimHost;
+
+/// See the module.
+#[derive(Debug)]
+pub struct SimTransaction {
+    host: SimHost,
+    attempt: Attempt,
+}
+
+impl Drop for SimTransaction {
+    fn drop(&mut self) {
+        let now = self.host.now();
+        self.attempt.give_back(&mut self.host.state().session, now);
+    }
+}
+
+impl SimTransaction {
+    pub(super) fn new(host: SimHost, deadline: Micros) -> Self {
+        Self {
+            attempt: Attempt::new(host.now()).until(deadline),
+            host,
+        }
+    }
+
+    async fn run(&self, all: &[EncodedOperation], deadline: Micros) -> Vec<Result<Outcome, Error>> {
+        self.host
+            .run_until(deadline, all.len(), |at| &all[at])
+            .await
+    }
+
+    async fn fetch(&self, all: &[EncodedOperation]) -> Vec<Result<Outcome, Error>> {
+        self.run(all, self.attempt.read_deadline(self.host.now()))
+            .await
+    }
+
+    /// Ends a try, with or without its changes. Returns false if the next try has begun.
+    pub(super) async fn settle(&mut self, commits: bool) -> Result<bool, Error> {
+        if !commits {
+            self.attempt.discard_changes();
+        }
+        let ended = self.end().await;
+        let draw = || (self.host.wall(), self.host.random().unwrap_or(0));
+        let Some(fetches) = self.attempt.settle(self.host.now(), commits, ended, draw)? else {
+            return Ok(true);
+        };
+        let results = self.fetch(&fetches).await;
+        self.attempt.take_turn(self.host.now(), &fetches, results)?;
+        Ok(false)
+    }
+
+    async fn end(&mut self) -> Result<(), Error> {
+        match self.attempt.ending(self.host.now())? {
+            Ending::Validate(checks) => {
+                let mut results = checks
+                    .iter()
+                    .zip(self.run(&checks, self.attempt.deadline()).await);
+                results.try_for_each(|(check, result)| self.attempt.validate(check, result))
+            }
+            Ending::Commit(prepares) => {
+                self.require_transactions().await?;
+                let times = (self.host.now(), self.attempt.deadline());
+                let commit =
+                    (self.host).call(1, |session, call, _| prepares.begin(session, times, call));
+                commit.await.remove(0).map(drop)
+            }
+        }
+    }
+
+    async fn require_transactions(&self) -> Result<(), Error> {
+        let is_allowed = || Attempt::is_allowed(&self.host.state().session);
+        if !is_allowed() {
+            self.host.refresh_map(self.attempt.deadline()).await?;
+        }
+        let feature = "a transaction";
+        (is_allowed().then_some(())).ok_or(Error::NeedsUpgrade { feature })
+    }
+}
+
+impl HostTransaction for SimTransaction {
+    type Table = TableId;
+
+    async fn multi_read<K: AsRef<[u8]>>(
+        &mut self,
+        table: &TableId,
+        keys: &[K],
+    ) -> Result<Vec<Option<Object>>, Error> {
+        loop {
+            let mut known = Vec::new();
+            let mut fetches = Vec::new();
+            for key in keys {
+                match self.attempt.read(self.host.now(), *table, key.as_ref())? {
+                    Ok(object) => known.push(object),
+                    Err(fetch) => fetches.push(fetch),
+                }
+            }
+            if fetches.is_empty() {
+                return Ok(known);
+            }
+            for (fetch, result) in fetches.iter().zip(self.fetch(&fetches).await) {
+                self.attempt.fetched(fetch, result)?;
+            }
+        }
+    }
+
+    async fn stamp(&mut self, table: &TableId, key: &[u8]) -> Result<Stamp, Error> {
+        self.read(table, key).await?;
+        self.attempt.stamp(*table, key).ok_or(Error::Conflict)
+    }
+
+    fn put(&mut self, table: &TableId, key: &[u8], object: Option<NewObject<'_>>) {
+        self.attempt.put(*table, key, object);
+    }
+
+    fn put_keeping_ttl(&mut self, table: &TableId, key: &[u8], value: NewValue<'_>) {
+        self.attempt.put_keeping_ttl(*table, key, value);
+    }
+
+    fn declare_shrinking(&mut self) {
+        self.attempt.declare_shrinking();
+    }
+
+    fn check_every_read(&mut self) {
+        self.attempt.check_every_read();
+    }
+}

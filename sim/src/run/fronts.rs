@@ -1,0 +1,168 @@
+//! The fronts of a run. They are killed, paused and replaced while their clients work. At the end a new one,
+//! whose cache is empty, reads everything.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ramkeep_wire::ProtocolVersion;
+
+use super::{Options, Run};
+use crate::inspect;
+use crate::node::{FrontConfig, FrontNode};
+use crate::rng::Rng;
+use crate::schedule::DriverStep;
+use crate::workload::redis::{self, RedisPlan, Squeeze};
+use crate::world::{Death, World};
+
+/// The sizes of nodes that a seed chooses from. With the least, an inner node has two or three children.
+const NODE_BYTES: [usize; 3] = [160, 256, 512];
+/// The deadline of the last front.
+const PATIENT: Duration = Duration::from_secs(20);
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct RunFronts {
+    rng: Rng,
+    plan: Rc<RedisPlan>,
+    node_bytes: usize,
+    machines: Vec<usize>,
+    /// The longest time between two faults of fronts, in microseconds.
+    gap: u64,
+}
+
+impl RunFronts {
+    fn start(&mut self, world: &mut World, deadline: Duration) -> usize {
+        let config = FrontConfig {
+            deadline,
+            node_bytes: self.node_bytes,
+        };
+        let machine = world.add_front(config, Rng::new(self.rng.bits()));
+        self.machines.push(machine);
+        machine
+    }
+
+    fn start_with_clients(&mut self, world: &mut World) {
+        let deadline = Duration::from_millis(*self.rng.choose(&[300, 3_000, 3_000]));
+        let machine = self.start(world, deadline);
+        for _ in 0..self.rng.below(1..4) {
+            let history = world.history.redis.clone();
+            let plan = self.plan.clone();
+            let rng = Rng::new(self.rng.bits());
+            world.add_redis_client(machine, |front| redis::work(front, history, plan, rng));
+        }
+    }
+
+    /// Pauses a front, or replaces it.
+    fn strike(&mut self, world: &mut World) {
+        let at = self.rng.index(self.machines.len());
+        let Some(process) = world.machines[self.machines[at]].process else {
+            return;
+        };
+        if self.rng.percent(30) {
+            return world.pause(process, self.rng.micros(1_000..1_500_000));
+        }
+        world.kill(process, *self.rng.choose(&[Death::Kill, Death::PowerCut]));
+        world.history.redis.borrow_mut().counts.kills += 1;
+        self.machines.remove(at);
+        self.start_with_clients(world);
+    }
+
+    /// Schedules the next fault, soon after a beat. Commands are under way then.
+    fn await_fault(&mut self, world: &mut World) {
+        let beat = (world.events.now().0 + self.rng.below(0..self.gap)) / redis::BEAT + 1;
+        let within = *self.rng.choose(&[2_000, 10_000, redis::BEAT]);
+        let at = beat * redis::BEAT + self.rng.below(0..within);
+        world.schedule(ramkeep_wire::Micros(at), DriverStep::Fronts);
+    }
+}
+
+impl Run {
+    /// Starts the fronts, if the run has any. In a gentle run, memory does not run out.
+    pub(super) fn plan_fronts(&mut self, options: Options, is_gentle: bool) {
+        if !options.fronts {
+            return;
+        }
+        let mut rng = Rng::new(options.seed).fork(96);
+        let squeeze = match rng.below(0..100) {
+            0..20 => Some(Squeeze::Quotas),
+            20..35 if !is_gentle => Some(Squeeze::Ballast),
+            _ => None,
+        };
+        let plan = RedisPlan {
+            beats: rng.fork(1),
+            rests: *rng.choose(&[2, 4, 8]),
+            squeeze,
+            is_over: Cell::new(false),
+        };
+        let mut fronts = RunFronts {
+            plan: Rc::new(plan),
+            node_bytes: *rng.choose(&NODE_BYTES),
+            machines: Vec::new(),
+            gap: *rng.choose(&[600_000, 4_000_000]),
+            rng,
+        };
+        for _ in 0..fronts.rng.below(2..4) {
+            fronts.start_with_clients(&mut self.world);
+        }
+        fronts.await_fault(&mut self.world);
+        self.fronts = Some(fronts);
+    }
+
+    pub(super) fn strike_front(&mut self) {
+        if let Some(fronts) = &mut self.fronts {
+            fronts.strike(&mut self.world);
+            fronts.await_fault(&mut self.world);
+        }
+    }
+
+    /// The clients begin no further job.
+    pub(super) fn stop_fronts(&self) {
+        if let Some(fronts) = &self.fronts {
+            fronts.plan.is_over.set(true);
+        }
+    }
+
+    pub(super) fn fronts_lack(&self) -> Option<String> {
+        let machines = self.fronts.as_ref()?.machines.iter();
+        let mut fronts = machines.filter_map(|machine| self.world.front(*machine));
+        (!fronts.all(FrontNode::is_idle)).then(|| "a client of a front has not ended".to_owned())
+    }
+
+    /// Lets a new front read everything, if the cluster can give it.
+    pub(super) fn begin_last_front(&mut self) {
+        let state = inspect::recorded(&self.world);
+        let is_served = state.is_some_and(|state| self.unserved(&state).is_empty());
+        if let Some(fronts) = &mut self.fronts
+            && is_served
+            && !self.report.gave_up
+            && self.world.cluster_version() >= ProtocolVersion::V13
+        {
+            let machine = fronts.start(&mut self.world, PATIENT);
+            let history = self.world.history.redis.clone();
+            history.borrow_mut().counts.audits += 1;
+            (self.world).add_redis_client(machine, |front| redis::audit(front, history));
+        }
+    }
+
+    /// Reports what a client has found wrong by itself. An accepted loss of more than a tail can tear a
+    /// collection.
+    pub(super) fn notice_front_wrongs(&mut self) {
+        let wrongs = std::mem::take(&mut self.world.history.redis.borrow_mut().wrongs);
+        if let Some(first) = wrongs.first().filter(|_| !self.report.gave_up) {
+            self.find(&format!("fronts: {first}"));
+        }
+    }
+
+    pub(super) fn judge_fronts(&mut self) {
+        let history = self.world.history.redis.clone();
+        let history = history.borrow();
+        if let Err(why) = history.check(self.report.power.tails > 0) {
+            self.find(&format!("fronts: {why}"));
+        }
+        // Masters of older releases do not know what a transaction frees.
+        if let Some(stuck) = history.first_stuck().filter(|_| self.upgrade.is_none()) {
+            self.find(&format!("fronts: {stuck}"));
+        }
+    }
+}

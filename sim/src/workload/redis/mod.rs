@@ -1,0 +1,214 @@
+//! The clients of fronts.
+//!
+//! They act on the beats of one true clock, and often choose the same job for a beat. So clients of different
+//! fronts meet on the same keys, although each sends few commands.
+
+mod connection;
+pub mod intents;
+mod last;
+mod loading;
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ramkeep_client::Error;
+use ramkeep_resp::core::{FrontCore, FrontHost, table_name};
+use ramkeep_wire::coordinator::Request;
+
+use self::connection::RedisConnection;
+use self::intents::{
+    ACCOUNTS, ALBUMS, BALLAST, BankTransfer, COUNTERS, Intent, MAX_ALBUM, Section,
+};
+pub use self::last::audit;
+use self::loading::AlbumLoader;
+use crate::check::redis::SharedRedisHistory;
+use crate::node::SimHost;
+use crate::rng::Rng;
+
+/// The time between two beats, in microseconds.
+pub const BEAT: u64 = 40_000;
+
+/// How a run takes the memory away from its fronts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Squeeze {
+    /// Low quotas come and go.
+    Quotas,
+    /// Ballast fills the masters.
+    Ballast,
+}
+
+/// What all clients of a run have in common.
+#[derive(Debug)]
+pub struct RedisPlan {
+    /// The stream that chooses the job of each beat.
+    pub beats: Rng,
+    /// The most beats between two jobs of a client.
+    pub rests: u64,
+    /// See there.
+    pub squeeze: Option<Squeeze>,
+    /// No further job begins.
+    pub is_over: Cell<bool>,
+}
+
+/// A client that works until its plan is over.
+pub async fn work(
+    front: Rc<FrontCore<SimHost>>,
+    history: SharedRedisHistory,
+    plan: Rc<RedisPlan>,
+    rng: Rng,
+) {
+    let connection = RedisConnection::new(front, history);
+    let mut client = RedisClient { connection, rng };
+    loop {
+        let host = &client.connection.front.host;
+        let now = host.true_time().0;
+        let beat = now / BEAT + 1 + client.rng.below(0..plan.rests);
+        let pause = Duration::from_micros(beat * BEAT - now) + client.rng.micros(0..1_500);
+        host.sleep(pause).await;
+        if plan.is_over.get() {
+            return;
+        }
+        let choice = match client.rng.percent(70) {
+            true => plan.beats.fork(beat),
+            false => Rng::new(client.rng.bits()),
+        };
+        client.job(choice, plan.squeeze).await;
+    }
+}
+
+struct RedisClient {
+    connection: RedisConnection,
+    rng: Rng,
+}
+
+impl RedisClient {
+    /// `choice` says what the job is about, and the client's own stream what it does there.
+    async fn job(&mut self, mut choice: Rng, squeeze: Option<Squeeze>) {
+        match (choice.below(0..20), squeeze) {
+            (0..5, _) => self.use_queues().await,
+            (5..8, _) => self.use_bank().await,
+            (8..10, _) => {
+                let among = *choice.choose(&[3, COUNTERS]);
+                self.use_counter(choice.below(0..among)).await;
+            }
+            (10..12, _) => self.use_pair().await,
+            (12, Some(Squeeze::Quotas)) => self.set_quota().await,
+            (12, Some(Squeeze::Ballast)) => self.use_ballast().await,
+            // An export or a load may fail under faults. What it leaves is judged by those who read it.
+            (13.., _) if self.rng.percent(4) => drop(self.export_and_load().await),
+            _ => self.use_album(choice.below(0..ALBUMS)).await,
+        }
+    }
+
+    async fn use_queues(&mut self) {
+        let rng = &mut self.rng;
+        if rng.percent(20) {
+            self.connection.send(Intent::Look(Section::Queues)).await;
+            return;
+        }
+        let count = *rng.choose(&[1, 1, 2, 6]);
+        let draw = |_| match rng.below(0..10) {
+            0..4 => Intent::Push(rng.below(1..8)),
+            4..7 => Intent::Pop(0, rng.below(1..8)),
+            7 => Intent::Pop(1, rng.below(1..3)),
+            _ => Intent::Move,
+        };
+        let intents = Vec::from_iter((0..count).map(draw));
+        self.connection.pipeline(&intents).await;
+    }
+
+    async fn use_bank(&mut self) {
+        let intent = match self.rng.percent(25) {
+            true => Intent::Look(Section::Bank),
+            false => Intent::Transfer(BankTransfer {
+                from: self.rng.below(0..ACCOUNTS),
+                to: self.rng.below(0..ACCOUNTS),
+                amount: self.rng.below(1..1_000) as i64,
+                is_script: self.rng.percent(30),
+            }),
+        };
+        self.connection.send(intent).await;
+    }
+
+    async fn use_counter(&mut self, counter: u64) {
+        if self.rng.percent(40) {
+            self.connection.swap(counter).await;
+            return;
+        }
+        let mut intents = vec![Intent::Add(counter)];
+        for _ in 0..*self.rng.choose(&[0, 0, 1, 5]) {
+            let other = self.rng.below(0..COUNTERS);
+            let all = [
+                Intent::Add(counter),
+                Intent::Add(other),
+                Intent::Count(counter),
+            ];
+            intents.push(*self.rng.choose(&all));
+        }
+        self.connection.pipeline(&intents).await;
+    }
+
+    /// Writers set the first side first, and readers read it last.
+    async fn use_pair(&mut self) {
+        let intents = match self.rng.percent(40) {
+            true => [Intent::SetSide(0), Intent::SetSide(1)],
+            false => [Intent::GetSide(1), Intent::GetSide(0)],
+        };
+        for _ in 0..4 {
+            self.connection.pipeline(&intents).await;
+        }
+    }
+
+    async fn use_album(&mut self, album: u64) {
+        let rng = &mut self.rng;
+        let intent = match rng.below(0..40) {
+            0..13 => Intent::Fill(album, rng.below(1..MAX_ALBUM + 1)),
+            13..20 => Intent::Shrink(album, rng.below(1..MAX_ALBUM)),
+            20..24 => Intent::Remove(album),
+            24..26 => Intent::Expire(album, rng.below(1..1_500)),
+            26..28 => Intent::Rename(album),
+            28 => Intent::Copy(album),
+            29 if rng.percent(30) => Intent::Flush,
+            _ => Intent::Look(Section::Album(album)),
+        };
+        self.connection.send(intent).await;
+    }
+
+    async fn export_and_load(&mut self) -> Result<(), Error> {
+        let host = &self.connection.front.host;
+        host.say(format_args!("exports the albums"));
+        let loader = AlbumLoader::open(host, self.connection.history.clone()).await?;
+        let exported = loader.export().await?;
+        if self.rng.percent(50) {
+            self.connection.send(Intent::Flush).await;
+        }
+        host.sleep(self.rng.micros(0..200_000)).await;
+        host.say(format_args!("loads the albums"));
+        for objects in exported {
+            loader.load(objects).await?;
+        }
+        Ok(())
+    }
+
+    async fn set_quota(&mut self) {
+        let host = &self.connection.front.host;
+        let name = table_name(self.rng.below(0..2) as u8);
+        let bytes = *self.rng.choose(&[None, None, Some(1), Some(2_000)]);
+        if let Ok((table, _)) = host.open_table(&name, false).await {
+            // No check depends on whether the quota is in force.
+            let _ = host.ask(Request::SetQuota { table, bytes }).await;
+        }
+    }
+
+    async fn use_ballast(&mut self) {
+        let intent = match self.rng.percent(75) {
+            true => Intent::Burden,
+            false => Intent::Relieve,
+        };
+        for _ in 0..16 {
+            let key = self.rng.below(0..BALLAST);
+            self.connection.send(intent(key)).await;
+        }
+    }
+}
