@@ -292,6 +292,10 @@ fn fill_while_promised(
 ) -> Result<(ScenarioStage, Objects), String> {
     let mut rng = Rng::new(seed);
     let mut plans = draw_servers(&mut rng);
+    // With even seeds memory runs short first.
+    if seed.is_multiple_of(2) {
+        plans.iter_mut().for_each(|one| one.frames = 256);
+    }
     let drains = rng.percent(50);
     plans.extend(drains.then(|| ServerPlan::in_domain('a')));
     let mut stage = ScenarioStage::of_servers(&plans, lines)?;
