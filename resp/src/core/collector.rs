@@ -112,7 +112,7 @@ async fn let_expire<H: FrontHost>(
     Ok(())
 }
 
-pub(super) fn is_in_use(own: Option<&Registration>, object: Option<Object>) -> bool {
+fn is_in_use(own: Option<&Registration>, object: Option<Object>) -> bool {
     !mutants::COLLECT_USED.is_planted()
         && own
             .zip(object)

@@ -13,7 +13,6 @@ use ramkeep_client::{Error, NewValue, Object, Reject};
 
 use super::TableCollections;
 use super::reading::{KeyState, Reading, Scrutiny};
-use crate::core::collector::is_in_use;
 use crate::core::{FrontHost, HostTransaction};
 use crate::data::{
     CollectionContents, CollectionDamage, CollectionRoot, KeyType, Registration, client_key,
@@ -39,7 +38,7 @@ pub enum CollectionState {
     Repaired(KeyType, CollectionDamage),
     /// Its own object is of no form that a front writes, so nothing is known of its elements.
     Unreadable(KeyType),
-    /// There are parts of a collection that it does not have. It was removed or lost, or is being loaded.
+    /// It is absent, but parts name it. It was removed or lost, or is being loaded.
     Gone,
 }
 
@@ -228,7 +227,7 @@ impl<H: FrontHost> TableCollections<H> {
         repaired
     }
 
-    /// Tells of parts that the key in their part 0 does not use.
+    /// Tells of parts whose key is absent.
     async fn check_owner(
         &self,
         registration: &Registration,
@@ -236,7 +235,7 @@ impl<H: FrontHost> TableCollections<H> {
     ) -> Result<(), Error> {
         let mut look = self.host.transaction();
         let object = look.read(&self.table.handle, &registration.key).await?;
-        if !is_in_use(Some(registration), object)
+        if object.is_none()
             && let Some(key) = client_key(&registration.key)
         {
             let state = CollectionState::Gone;
