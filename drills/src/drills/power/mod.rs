@@ -31,9 +31,6 @@ use outage::Warning;
 const SYNC_EVERY: Duration = Duration::from_secs(1);
 /// One round in this many kills a server first, and one sudden failure in this many spares machines.
 const ONE_IN: u64 = 3;
-/// In one round of this many, the accounts rest before the outage. Their commits make the backups sync,
-/// which would hide a late sync of plain writes.
-const REST_EVERY: u64 = 4;
 /// Longest time from the decision that a server has crashed to the outage.
 const INTO_RECOVERY: Duration = Duration::from_millis(100);
 /// Pause between two looks at the cleaners.
@@ -112,12 +109,21 @@ enum Acceptor {
     Setting,
 }
 
+/// The workload that ends before the outage. Commits and cleaning both make the backups sync early, so
+/// each workload can hide what the other would lose.
+#[derive(Clone, Copy, Debug)]
+enum Resting {
+    PlainWrites,
+    Accounts,
+}
+
 /// What happens in one round.
 #[derive(Debug)]
 struct PowerStory {
     name: &'static str,
     warning: Warning,
     acceptor: Acceptor,
+    resting: Option<Resting>,
     setup: SiteSetup,
 }
 
@@ -180,10 +186,16 @@ impl PowerArgs {
                 ("every write synced", Warning::None, Nobody)
             }
         };
+        let resting = match (kind, seed % 4) {
+            (PowerKind::Sudden, 0 | 1) => Some(Resting::PlainWrites),
+            (_, 3) => Some(Resting::Accounts),
+            _ => None,
+        };
         PowerStory {
             name,
             warning,
             acceptor,
+            resting,
             setup,
         }
     }
@@ -194,14 +206,17 @@ impl PowerArgs {
         let mut site = Site::start(&self.site, &story.setup, round.global).await?;
         let mut accounts = AccountLoad::start(&site.access, round.seed).await?;
         let synced = tokio::time::Instant::now() + 2 * SYNC_EVERY;
-        let load = LedgerLoad::start(&site.access, self.site.size.0, random.draw()).await?;
+        let mut load = LedgerLoad::start(&site.access, self.site.size.0, random.draw()).await?;
         let disks = story.setup.disk_rate.map(|_| watchers::disks(&site.access));
         timeline.print("cluster ready, workload runs");
         until_cleaned(&site, &mut report).await?;
         tokio::time::sleep_until(synced).await;
-        if round.seed % REST_EVERY == REST_EVERY - 1 {
-            accounts.finish(SystemTime::now()).await?;
-            timeline.print("the accounts rest");
+        if let Some(resting) = story.resting {
+            match resting {
+                Resting::PlainWrites => load.stop().await?,
+                Resting::Accounts => accounts.finish(SystemTime::now()).await?,
+            }
+            timeline.print("one of the two workloads has ended");
             tokio::time::sleep(2 * SYNC_EVERY).await;
         }
         tokio::time::sleep(within(SYNC_EVERY, &mut random)).await;

@@ -38,7 +38,8 @@ const BATCH: usize = 100;
 /// The running workload.
 pub(crate) struct LedgerLoad {
     acknowledged: Arc<AtomicU64>,
-    writers: Background<Vec<LedgerWriter>>,
+    running: Option<Background<Vec<LedgerWriter>>>,
+    stopped: Vec<LedgerWriter>,
 }
 
 impl LedgerLoad {
@@ -70,7 +71,8 @@ impl LedgerLoad {
         });
         Ok(Self {
             acknowledged,
-            writers,
+            running: Some(writers),
+            stopped: Vec::new(),
         })
     }
 
@@ -79,11 +81,19 @@ impl LedgerLoad {
         self.acknowledged.load(Relaxed)
     }
 
-    /// Stops the workload without waiting for answers. Operations that failed after `excused` do
-    /// not count.
+    /// Stops the workload, if it runs, without waiting for answers.
+    pub(crate) async fn stop(&mut self) -> Result<(), Failure> {
+        if let Some(mut running) = self.running.take() {
+            self.stopped = running.finish().await?;
+        }
+        Ok(())
+    }
+
+    /// Stops the workload. Operations that failed after `excused` do not count.
     pub(crate) async fn finish(mut self, excused: SystemTime) -> Result<Ledger, Failure> {
+        self.stop().await?;
         let mut ledger = Ledger::default();
-        for writer in self.writers.finish().await? {
+        for writer in self.stopped {
             for (_, error) in writer.failures.iter().filter(|(at, _)| *at < excused) {
                 tracing::warn!(%error, "an operation of the workload failed");
                 ledger.failed_operations += 1;
