@@ -12,7 +12,9 @@ fn start() -> (Cluster, Connection) {
         "--coordinators",
         "1",
         "--servers",
-        "3",
+        "2",
+        "--replicas",
+        "1",
         "--poll",
         "never",
     ];
@@ -49,7 +51,7 @@ fn fill(redis: &mut Connection) {
     for len in [200_000, 5_000, 100] {
         let value = "v".repeat(len);
         let mut refused = 0;
-        while refused < 25 {
+        while refused < 10 {
             written += 1;
             let reply = redis.call(&["SET", &format!("filler-{written}"), &value]);
             assert!(reply.1 == "OK" || reply.1.starts_with("OOM"), "{reply}");

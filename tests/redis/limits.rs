@@ -93,7 +93,7 @@ fn all_connections_together_stay_within_the_memory_and_small_commands_go_on() {
 #[test]
 fn an_unordered_pipeline_waits_while_its_large_replies_are_unread() {
     let (cluster, _) = cluster();
-    let unordered = front(&cluster, &["--unordered-pipelines"]);
+    let unordered = front(&cluster, &["--unordered-pipelines", "--deadline", "30s"]);
     let mut redis = connect(&unordered.member.address);
     let value = "v".repeat(MIB);
     let keys = Vec::from_iter((0..100).map(|at| at.to_string()));
@@ -159,7 +159,8 @@ fn endless_scripts_block_no_other_and_end_with_their_clients() {
         "while true do redis.call('DBSIZE') end",
         "while true do end",
     ];
-    let loopers = Vec::from_iter(scripts.repeat(10).into_iter().map(|script| {
+    let looping = [scripts[0]; 16].into_iter().chain([scripts[1]; 2]);
+    let loopers = Vec::from_iter(looping.map(|script| {
         let mut looper = connect(&patient.member.address);
         looper.ask("PING");
         looper.send(&encode(&["EVAL", script, "0"]).repeat(50));

@@ -52,8 +52,8 @@ impl<H: FrontHost> Try<'_, H> {
     /// # Errors
     /// If the try must not go on.
     pub async fn pause(&mut self) -> Result<(), CommandFault> {
-        self.check_wanted()?;
         self.front.host.pause().await;
+        self.check_wanted()?;
         self.pace.turn_began = self.front.host.now();
         self.check_deadline()
     }

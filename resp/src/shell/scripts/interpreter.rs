@@ -100,7 +100,14 @@ fn helper(
 ) -> mlua::Result<Function> {
     lua.create_function(move |lua, arguments| match work(lua, arguments) {
         Ok(results) => (true, results).into_lua_multi(lua),
-        Err(error) => (false, message(&error)).into_lua_multi(lua),
+        Err(error) => {
+            let text = message(&error);
+            if text == NO_MEMORY {
+                // What a decoder has made so far would leave no room to raise the error.
+                lua.gc_collect()?;
+            }
+            (false, text).into_lua_multi(lua)
+        }
     })
 }
 
