@@ -2,8 +2,9 @@
 
 use std::io::Write;
 use std::net::Shutdown;
+use std::process::Stdio;
 
-use crate::harness::{Apart, await_that};
+use crate::harness::{Apart, Cluster, await_that};
 use crate::support::{Connection, ENDLESS, cluster, connect, encode, front};
 
 const MIB: usize = 1 << 20;
@@ -92,7 +93,8 @@ fn all_connections_together_stay_within_the_memory_and_small_commands_go_on() {
 
 #[test]
 fn an_unordered_pipeline_waits_while_its_large_replies_are_unread() {
-    let (cluster, _) = cluster();
+    let flags = ["--coordinators", "1", "--servers", "1", "--replicas", "0"];
+    let cluster = Cluster::start_with(256 << 20, &flags, Stdio::inherit());
     let unordered = front(&cluster, &["--unordered-pipelines", "--deadline", "30s"]);
     let mut redis = connect(&unordered.member.address);
     let value = "v".repeat(MIB);

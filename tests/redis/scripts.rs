@@ -7,7 +7,7 @@ use crate::support::{cluster, connect, front};
 #[test]
 fn a_script_that_overruns_changes_nothing() {
     let (cluster, _) = cluster();
-    let strict = front(&cluster, &["--script-time", "300ms"]);
+    let strict = front(&cluster, &["--script-time", "300ms", "--deadline", "30s"]);
     let small = front(
         &cluster,
         &[
