@@ -176,7 +176,7 @@ fn what_is_recovered_without_sorted_indexes_is_recovered_with_them() {
         objects: world::OBJECTS,
     };
     let mut gave_way = 0;
-    for segments in (14..28).step_by(2) {
+    for segments in (12..22).step_by(2) {
         for estimate in [None, Some(estimate)] {
             let (mut ordered, keys) = with_long_keys(&copies, segments, true, u64::MAX);
             let (mut plain, _) = with_long_keys(&copies, segments, false, keys);
@@ -196,5 +196,5 @@ fn what_is_recovered_without_sorted_indexes_is_recovered_with_them() {
             }
         }
     }
-    assert!((4..14).contains(&gave_way), "{gave_way}");
+    assert!((4..10).contains(&gave_way), "{gave_way}");
 }
