@@ -157,7 +157,9 @@ impl Run {
     pub(super) fn judge_fronts(&mut self) {
         let history = self.world.history.redis.clone();
         let history = history.borrow();
-        if let Err(why) = history.check(self.report.power.tails > 0) {
+        let state = inspect::recorded(&self.world);
+        let has_losses = state.is_some_and(|state| state.losses().iter().next().is_some());
+        if let Err(why) = history.check(has_losses) {
             self.find(&format!("fronts: {why}"));
         }
         // Masters of older releases do not know what a transaction frees.
