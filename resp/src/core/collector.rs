@@ -28,6 +28,8 @@ const REST: u32 = 20;
 const MAX_REST: Duration = Duration::from_secs(2);
 /// Objects that are read or removed in one round trip.
 const AT_ONCE: usize = 128;
+/// A commit that is late is repeated with half its parts, as long as that leaves so many.
+const LEAST_AT_ONCE: usize = 4;
 /// How long an entry without its table's mark waits for its key.
 pub(super) const GRACE: Duration = Duration::from_secs(24 * 3_600);
 /// It gets this time to live when its wait begins.
@@ -197,9 +199,11 @@ pub(super) async fn remove_parts<H: FrontHost>(
     own: &Registration,
 ) -> Result<(), Error> {
     let bound = own.bound.max(1);
-    for first in (1..=bound).step_by(AT_ONCE) {
-        let is_last = bound - first < AT_ONCE as u32;
-        let numbers = (first..=bound).take(AT_ONCE).chain(is_last.then_some(0));
+    let mut first = 1;
+    let mut at_once = AT_ONCE;
+    loop {
+        let is_last = bound - first < at_once as u32;
+        let numbers = (first..=bound).take(at_once).chain(is_last.then_some(0));
         let keys = Vec::from_iter(numbers.map(|number| part_key(own.id, number)));
         let remove = async |transaction: &mut H::Transaction| {
             for key in &keys {
@@ -214,8 +218,16 @@ pub(super) async fn remove_parts<H: FrontHost>(
                     table.multi_remove(some).await?;
                 }
             }
+            // Behind slow disks, masters give a large commit up before all its keys are locked.
+            Err(Error::Timeout { .. }) if keys.len() >= 2 * LEAST_AT_ONCE => {
+                at_once = keys.len() / 2;
+                continue;
+            }
             removed => removed?,
         }
+        if is_last {
+            return Ok(());
+        }
+        first += at_once as u32;
     }
-    Ok(())
 }
