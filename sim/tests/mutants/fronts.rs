@@ -7,12 +7,12 @@ use super::{Mutant, Options, SEEDS, options, run};
 /// Each with words of its finding, and the seed at which the search begins.
 pub(crate) const OF_FRONTS: &[(Mutant, &str, u64)] = &[
     (resp::COLLECT_USED, "damaged", 0),
-    (resp::RENAME_UNREGISTERED, "damaged", 0),
-    (resp::BOUND_UNREGISTERED, "no owner", 0),
+    (resp::RENAME_UNREGISTERED, "damaged", 17),
+    (resp::BOUND_UNREGISTERED, "no owner", 7),
     (resp::CACHE_IGNORES_STAMPS, "damaged", 0),
     (resp::LATE_PART_UNCHECKED, "damaged", 0),
-    (resp::WATCH_UNCHECKED, "counter", 0),
-    (resp::PIPELINES_UNORDERED, "out of order", 0),
+    (resp::WATCH_UNCHECKED, "counter", 8),
+    (resp::PIPELINES_UNORDERED, "out of order", 2),
 ];
 
 #[test]

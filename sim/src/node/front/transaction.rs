@@ -46,6 +46,9 @@ impl SimTransaction {
             self.attempt.discard_changes();
         }
         let ended = self.end().await;
+        if let Err(error) = &ended {
+            self.host.say(format_args!("a try ends with {error:?}"));
+        }
         let draw = || (self.host.wall(), self.host.random().unwrap_or(0));
         let Some(fetches) = self.attempt.settle(self.host.now(), commits, ended, draw)? else {
             return Ok(true);
