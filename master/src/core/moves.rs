@@ -14,7 +14,12 @@ impl Master {
             return OrderReply::NotReady;
         }
         let me = (self.config.cluster, self.config.me);
-        (self.mover.lock()).handle_order(&self.store, me, order, |end| self.is_synced(control, end))
+        let mut mover = self.mover.lock();
+        let reply = mover.handle_order(&self.store, me, order, |end| self.is_synced(control, end));
+        if let Some((current, Side::Target(target))) = &mut mover.current {
+            target.is_drain = control.list.draining.contains(&current.from);
+        }
+        reply
     }
 
     pub(super) fn recall_move(&self, control: &mut ControlPlane, id: MoveId) -> OrderReply {

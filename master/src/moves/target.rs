@@ -62,6 +62,8 @@ pub(crate) struct Target {
     /// When the last part came that brought the end nearer.
     progressed: Option<Micros>,
     resume_at: Micros,
+    /// Whether the source drains. Only then may sorted indexes give way to the move.
+    pub(crate) is_drain: bool,
 }
 
 impl Target {
@@ -100,6 +102,7 @@ impl Target {
             walked: None,
             progressed: None,
             resume_at: Micros(0),
+            is_drain: false,
         })
     }
 
@@ -205,7 +208,7 @@ impl Target {
         self.bytes += entries.len() as u64;
         match reply {
             &PullReply::Size { bytes, objects } => {
-                let admitted = self.replay.admit_move(store, bytes, objects);
+                let admitted = self.replay.admit_move(store, bytes, objects, self.is_drain);
                 admitted.map_err(|error| match error {
                     ReplayError::NoRoom { needs, room } => {
                         let [needs, room] = [needs, room].map(|bytes| bytes as f64 / MIB);

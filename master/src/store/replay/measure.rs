@@ -71,17 +71,23 @@ impl Replay {
         writer.admit(self.id, need)
     }
 
-    /// Admits a move of `bytes` bytes of entries, if they fit with a margin.
+    /// Admits a move of `bytes` bytes of entries, if they fit with a margin. Sorted indexes give way
+    /// only to a drain: the data of any other move can stay where it is.
     pub(crate) fn admit_move(
         &mut self,
         store: &Store,
         bytes: u64,
         objects: LastReport,
+        is_drain: bool,
     ) -> Result<(), ReplayError> {
         let need = Need::at_worst(bytes, Some(objects));
         let mut writer = store.writer();
         let kept = writer.account.budget() / KEPT_FREE;
-        writer.check_room(self.id, need, kept, Writer::room_for_data)?;
+        let room = match is_drain {
+            true => Writer::room_for_data,
+            false => Writer::room,
+        };
+        writer.check_room(self.id, need, kept, room)?;
         writer.admit(self.id, need)
     }
 
