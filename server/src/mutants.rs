@@ -13,4 +13,6 @@ planted::mutants! {
     OUTLIVE_THE_DECISION = "outlive-the-decision",
     /// Server: decides a transaction by votes that are not durable yet.
     BELIEVE_EARLY_VOTES = "believe-early-votes",
+    /// Server: commits an abandoned transaction whose primary lock is on no disk.
+    COMMIT_UNSYNCED_LOCK = "commit-unsynced-lock",
 }

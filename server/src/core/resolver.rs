@@ -7,6 +7,7 @@
 //! 2. A table counts as dropped only by a map that was asked for after the record was found.
 //! 3. A tablet that is being dropped has no records once its master has let it go, or is dead. The
 //!    drop waits for this master, so this master cannot wait for the drop (SAFETY 71).
+//! 4. A lock's own yes counts like those of its peers, so only when it is synced (SAFETY 75).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -55,6 +56,8 @@ pub(super) struct Question {
 struct OldRecord {
     peers: Vec<(Participant, Option<Vote>)>,
     found: Micros,
+    /// The log had the record when it ended here.
+    within: LogPosition,
 }
 
 /// The votes of a master that it has not confirmed yet.
@@ -100,15 +103,19 @@ pub(super) fn votes_of(master: &Master, now: Micros, of: &[Participant]) -> Vote
 }
 
 impl OldRecord {
-    /// What the votes say of a record. Forgets those that must be asked for again.
-    fn decision(&mut self, (own, kind): RecordId) -> Option<Decision> {
+    /// What the votes say of a record, in a log that is synced up to `synced`. Forgets the votes that
+    /// must be asked for again.
+    fn decision(&mut self, (own, kind): RecordId, synced: LogPosition) -> Option<Decision> {
+        let own_yes_counts = self.peers.is_empty()
+            || self.within <= synced
+            || mutants::COMMIT_UNSYNCED_LOCK.is_planted();
         let has = |vote| self.peers.iter().any(|(_, known)| *known == vote);
         let is_primary_lock = kind == RecordKind::Lock && own.index == 0;
         let decision = match kind {
             RecordKind::Lock if has(Some(Vote::Committed)) => Some(Decision::Commit),
             RecordKind::Lock if has(Some(Vote::Gone)) => Some(Decision::Abort),
             _ if has(None) => None,
-            RecordKind::Lock => is_primary_lock.then_some(Decision::Commit),
+            RecordKind::Lock => (is_primary_lock && own_yes_counts).then_some(Decision::Commit),
             RecordKind::Commit => (!has(Some(Vote::Locked))).then_some(Decision::Forget),
         };
         if decision.is_none() && !is_primary_lock {
@@ -170,9 +177,10 @@ impl Resolver {
     fn decide(&mut self, master: &Master) {
         let store = master.store();
         let budget = store.writer().budget();
+        let synced = store.durability().synced_position();
         let mut is_spent = false;
         self.records.retain(|id, record| {
-            let Some(decision) = record.decision(*id).filter(|_| !is_spent) else {
+            let Some(decision) = record.decision(*id, synced).filter(|_| !is_spent) else {
                 return true;
             };
             let is_decided = store.decide(&id.0, decision);
@@ -200,7 +208,12 @@ impl Resolver {
                 && let Some(peers) = store.peers_of(id.0, id.1)
             {
                 let peers = peers.into_iter().map(|one| (one, None)).collect();
-                self.records.insert(id, OldRecord { peers, found: now });
+                let record = OldRecord {
+                    peers,
+                    found: now,
+                    within: store.await_sync(),
+                };
+                self.records.insert(id, record);
                 if store.writer().has_spent(budget) {
                     // The next tick goes on.
                     self.noted = Some((since, number));
@@ -373,18 +386,25 @@ mod tests {
 
     use super::*;
 
-    /// What becomes of a lock whose primary's master gives these answers: a vote, whether its tablet
-    /// is being dropped, and how far the master's log is durable. Each vote is at position 9.
-    fn decision(answers: &[(Vote, bool, u64)]) -> Option<Decision> {
-        let participant = |index| Participant {
+    fn participant(index: u16) -> Participant {
+        Participant {
             table: TableId(1),
             hash: KeyHash(0),
             transaction: TransactionId::default(),
             index,
-        };
+        }
+    }
+
+    /// What becomes of a lock whose primary's master gives these answers: a vote, whether its tablet
+    /// is being dropped, and how far the master's log is durable. Each vote is at position 9.
+    fn decision(answers: &[(Vote, bool, u64)]) -> Option<Decision> {
         let (mut resolver, record) = (Resolver::new(0), (participant(1), RecordKind::Lock));
-        let (peers, found) = (vec![(participant(0), None)], Micros(0));
-        resolver.records.insert(record, OldRecord { peers, found });
+        let old = OldRecord {
+            peers: vec![(participant(0), None)],
+            found: Micros(0),
+            within: LogPosition::ZERO,
+        };
+        resolver.records.insert(record, old);
         for &(vote, is_dropping, durable) in answers {
             let (votes, at, durable) = (vec![Some(vote)], LogPosition(9), LogPosition(durable));
             let question = Question {
@@ -394,7 +414,25 @@ mod tests {
             };
             resolver.take_votes(ServerId(1), vec![question], Votes { votes, at, durable });
         }
-        resolver.records.get_mut(&record)?.decision(record)
+        resolver
+            .records
+            .get_mut(&record)?
+            .decision(record, LogPosition::ZERO)
+    }
+
+    #[test]
+    fn a_primary_commits_only_when_its_own_lock_is_synced_too() {
+        let primary = (participant(0), RecordKind::Lock);
+        let mut record = OldRecord {
+            peers: vec![(participant(1), Some(Vote::Locked))],
+            found: Micros(0),
+            within: LogPosition(9),
+        };
+        assert_eq!(record.decision(primary, LogPosition(8)), None);
+        assert_eq!(
+            record.decision(primary, LogPosition(9)),
+            Some(Decision::Commit)
+        );
     }
 
     #[test]
@@ -420,6 +458,7 @@ mod tests {
     }
 
     planted::caught! {
+        mutants::COMMIT_UNSYNCED_LOCK => a_primary_commits_only_when_its_own_lock_is_synced_too,
         mutants::BELIEVE_EARLY_VOTES => a_vote_counts_when_a_later_answer_says_that_it_is_durable,
     }
 }

@@ -25,6 +25,10 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         "master/tests/store/ranges.rs: the indexes of a seed are too small",
     ),
     (
+        server::COMMIT_UNSYNCED_LOCK,
+        "server/src/core/resolver.rs: a lock is seldom old and unsynced",
+    ),
+    (
         master::VOTE_BEFORE_SYNC,
         "master/tests/store/syncing.rs, and seeds with tellers and power failures",
     ),

@@ -4,9 +4,9 @@
 //! 1. A participant is called gone only when its prepare can never run: the log has a result for
 //!    it, its client has finished the call, or the client's lease has ended (SAFETY 67).
 
-use ramkeep_wire::TableId;
 use ramkeep_wire::entry::NewEntry;
 use ramkeep_wire::transaction::{Lock, Participant, RecordKind, Vote, Votes};
+use ramkeep_wire::{LogPosition, TableId};
 
 use crate::mutants;
 use crate::store::{Store, Writer};
@@ -40,6 +40,15 @@ impl Store {
             RecordKind::Commit => found.object.value,
         };
         Some(participant.peers(peers).collect())
+    }
+
+    /// Asks the backups to sync all that the log has. Returns where that ends.
+    #[must_use]
+    pub fn await_sync(&self) -> LogPosition {
+        let writer = self.writer();
+        let end = writer.log.appended_position();
+        self.durability().await_sync(end);
+        end
     }
 
     /// The votes of participants. They count only if the master lease is held afterwards, and once
