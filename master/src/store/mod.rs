@@ -61,5 +61,5 @@ pub use session::{DataSession, OperationBatch};
 pub(crate) use shedding::Shedding;
 pub use store::{Gate, Store, StoreConfig, StoreError};
 pub use tablets::{NotTaken, Overlap, Owned, OwnedTablet, Tablets};
-pub use work::Budget;
+pub use work::WorkBudget;
 pub use writer::Writer;

@@ -16,7 +16,7 @@ use ramkeep_wire::limits::MAX_WORK;
 use ramkeep_wire::order::TabletGrant;
 
 use super::entries::{Entries, LocatedObject};
-use super::work::{self, Budget, CountedHashes};
+use super::work::{self, CountedHashes, WorkBudget};
 use super::writer::{CurrentObject, Writer};
 
 /// Pairs of buckets that are merged under one hold of the writer's lock.
@@ -68,7 +68,7 @@ impl Writer {
     }
 
     /// Sweeps the next bucket. Returns `None` if all remaining work waits for a repair.
-    fn sweep_next(&mut self, guard: &Guard, budget: Budget) -> Option<()> {
+    fn sweep_next(&mut self, guard: &Guard, budget: WorkBudget) -> Option<()> {
         let at = self.sweep.at;
         let is_first = self.sweep.first_waiting == Some(at);
         let swept = self.sweep_bucket(guard, at, budget);
@@ -97,7 +97,7 @@ impl Writer {
         Some(())
     }
 
-    fn sweep_bucket(&mut self, guard: &Guard, at: Spot, budget: Budget) -> Swept {
+    fn sweep_bucket(&mut self, guard: &Guard, at: Spot, budget: WorkBudget) -> Swept {
         let mut bucket = std::mem::take(&mut self.sweep.bucket);
         let spots = self.index.index().bucket_at(at, &mut bucket);
         let memory = self.log.memory().clone();

@@ -1,7 +1,7 @@
 //! Counts the work that is done under the writer's lock (`docs/design/write-path.md`).
 //!
 //! # Invariants
-//! 1. Whatever holds the lock for many objects stops after the object that spends its [`Budget`]
+//! 1. Whatever holds the lock for many objects stops after the object that spends its [`WorkBudget`]
 //!    (SAFETY 83). So a hold does at most [`MAX_WORK`], and the work of one object.
 //! 2. Work is charged where it is done, so no caller needs to know what an object will cost.
 
@@ -33,7 +33,7 @@ pub(super) fn of_index_change(sort_key: &[u8]) -> u64 {
 
 /// The work that a step may do, as the count at which it must stop.
 #[derive(Clone, Copy, Debug)]
-pub struct Budget(u64);
+pub struct WorkBudget(u64);
 
 impl Writer {
     /// All work since the start.
@@ -51,14 +51,14 @@ impl Writer {
 
     /// A budget that begins now. It also counts what other threads do between two holds.
     #[must_use]
-    pub fn budget(&self) -> Budget {
-        Budget(self.work() + MAX_WORK)
+    pub fn budget(&self) -> WorkBudget {
+        WorkBudget(self.work() + MAX_WORK)
     }
 
     /// Whether a step must stop.
     #[must_use]
     #[inline]
-    pub fn has_spent(&self, budget: Budget) -> bool {
+    pub fn has_spent(&self, budget: WorkBudget) -> bool {
         self.work() >= budget.0 && !mutants::WORK_WITHOUT_BUDGET.is_planted()
     }
 }

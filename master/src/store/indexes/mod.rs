@@ -18,7 +18,7 @@ use ramkeep_wire::entry::Object;
 use ramkeep_wire::indexes::SortedBy;
 use ramkeep_wire::{Spot, TableId};
 
-use self::room::Awaited;
+use self::room::AwaitedRoom;
 use self::set::SortedSet;
 use self::sort_key::SortKeys;
 use super::work;
@@ -31,7 +31,7 @@ enum BuildState {
     Walking(Spot),
     Built,
     /// It did not fit, and is empty.
-    NoRoom(Awaited),
+    NoRoom(AwaitedRoom),
 }
 
 #[derive(Debug)]

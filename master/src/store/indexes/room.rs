@@ -27,7 +27,7 @@ const SPARED_PART: u64 = 32;
 
 /// What an index without memory waits for. One of the two is enough.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Awaited {
+pub(super) struct AwaitedRoom {
     /// The master has so much room.
     room: u64,
     /// Its table has fewer bytes here.
@@ -114,7 +114,7 @@ impl Writer {
     pub(super) fn give_way(&mut self, table: TableId, at: usize) {
         let set = std::mem::take(&mut self.indexes.at(table, at).set);
         self.indexes.discard(set);
-        let awaited = Awaited {
+        let awaited = AwaitedRoom {
             room: self.room(0) + self.spared(),
             table_bytes: self.quotas.used(table).div_ceil(2),
         };

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use ramkeep_client::{Error, NewValue, Object, Reject};
 
 use super::TableCollections;
-use super::reading::{KeyState, Reading, Scrutiny};
+use super::reading::{CollectionReading, KeyState, Scrutiny};
 use crate::core::{FrontHost, HostTransaction};
 use crate::data::{
     CollectionContents, CollectionDamage, CollectionRoot, KeyType, Registration, client_key,
@@ -118,7 +118,7 @@ impl<H: FrontHost> TableCollections<H> {
             let kind = KeyType::of(&object.value);
             return Ok(Some(CollectionState::Unreadable(kind)));
         }
-        let reading = Reading::default();
+        let reading = CollectionReading::default();
         let state = self.read(key, object, &reading, Scrutiny::AllParts).await?;
         let KeyState::Damaged(root) = state else {
             return Ok(None);
@@ -141,7 +141,7 @@ impl<H: FrontHost> TableCollections<H> {
     async fn salvage(
         &self,
         root: &CollectionRoot,
-        reading: &Reading,
+        reading: &CollectionReading,
     ) -> Result<(CollectionContents, CollectionDamage), Error> {
         let registered = self.registration(root.id()).await?.map(|one| one.bound);
         let bound = root.bound().max(registered.unwrap_or(0));
@@ -199,7 +199,7 @@ impl<H: FrontHost> TableCollections<H> {
         &self,
         key: &Bytes,
         earlier: &CollectionRoot,
-        reading: &Reading,
+        reading: &CollectionReading,
     ) -> Result<Option<CollectionDamage>, Error> {
         let table = &self.table.handle;
         let invert = async |transaction: &mut H::Transaction| {

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use ramkeep_client::{Error, Object, Operation, Reject};
 
-use super::reading::{KeyState, Reading, Scrutiny};
+use super::reading::{CollectionReading, KeyState, Scrutiny};
 use super::{TableCollections, unless_denied};
 use crate::core::FrontHost;
 use crate::data::{CollectionContents, CollectionDamage, CollectionRoot, GatheredParts, salvage};
@@ -44,7 +44,7 @@ impl<H: FrontHost> TableCollections<H> {
         if let Some(contents) = parts.contents(&root) {
             return Ok(whole(contents, None));
         }
-        let reading = Reading::of(&root, parts.clone());
+        let reading = CollectionReading::of(&root, parts.clone());
         unless_denied(self.gather(&root, &reading).await)?;
         if let Some(contents) = reading.parts.take().contents(&root) {
             return Ok(whole(contents, Some(root)));
@@ -93,7 +93,7 @@ impl<H: FrontHost> TableCollections<H> {
         collection: &AssembledCollection,
         found: Object,
     ) -> Result<bool, Error> {
-        let reading = Reading::default();
+        let reading = CollectionReading::default();
         let state = self.read(&collection.key, found, &reading, Scrutiny::Elements);
         let root = match state.await? {
             KeyState::Whole(_, root) => Some(root),

@@ -51,7 +51,7 @@ pub(super) enum KeyState {
 
 /// The parts that were read for a key.
 #[derive(Debug, Default)]
-pub(super) struct Reading {
+pub(super) struct CollectionReading {
     /// The id of their collection.
     id: Cell<u64>,
     pub(super) parts: RefCell<GatheredParts>,
@@ -59,7 +59,7 @@ pub(super) struct Reading {
     fetched: Cell<usize>,
 }
 
-impl Reading {
+impl CollectionReading {
     pub(super) fn of(root: &CollectionRoot, parts: GatheredParts) -> Self {
         Self {
             id: Cell::new(root.id()),
@@ -84,7 +84,7 @@ impl<H: FrontHost> TableCollections<H> {
     /// # Errors
     /// Those of a transaction. It misses its deadline if the collection changes faster than it is read.
     pub async fn export(&self, key: &Bytes, seen: Object) -> Result<ExportedKey, Error> {
-        let reading = Reading::default();
+        let reading = CollectionReading::default();
         let (mut object, root) = match self.read(key, seen, &reading, Scrutiny::Elements).await? {
             KeyState::Whole(object, root) => (object, root),
             KeyState::Damaged(_) => return Ok(ExportedKey::Damaged),
@@ -112,7 +112,7 @@ impl<H: FrontHost> TableCollections<H> {
         &self,
         key: &Bytes,
         seen: Object,
-        reading: &Reading,
+        reading: &CollectionReading,
         scrutiny: Scrutiny,
     ) -> Result<KeyState, Error> {
         let mut object = Some(seen);
@@ -135,7 +135,7 @@ impl<H: FrontHost> TableCollections<H> {
     async fn read_in_transaction(
         &self,
         key: &Bytes,
-        reading: &Reading,
+        reading: &CollectionReading,
         scrutiny: Scrutiny,
     ) -> Result<KeyState, Error> {
         let settled = RefCell::new(None::<KeyState>);
@@ -161,7 +161,7 @@ impl<H: FrontHost> TableCollections<H> {
         &self,
         key: &Bytes,
         object: Option<Object>,
-        reading: &Reading,
+        reading: &CollectionReading,
         scrutiny: Scrutiny,
     ) -> Result<KeyState, Error> {
         let value = object.as_ref().map(|object| &object.value);
@@ -181,7 +181,7 @@ impl<H: FrontHost> TableCollections<H> {
     pub(super) async fn gather(
         &self,
         root: &CollectionRoot,
-        reading: &Reading,
+        reading: &CollectionReading,
     ) -> Result<bool, Error> {
         if reading.id.replace(root.id()) != root.id() {
             reading.parts.take();
@@ -208,7 +208,7 @@ impl<H: FrontHost> TableCollections<H> {
     pub(super) async fn fetch(
         &self,
         mut numbers: impl Iterator<Item = u32>,
-        reading: &Reading,
+        reading: &CollectionReading,
     ) -> Result<(), Error> {
         loop {
             let some = Vec::from_iter(numbers.by_ref().take(READ_AT_ONCE));
@@ -231,7 +231,7 @@ impl<H: FrontHost> TableCollections<H> {
         &self,
         key: &Bytes,
         root: &CollectionRoot,
-        reading: &Reading,
+        reading: &CollectionReading,
     ) -> Result<bool, Error> {
         let Some(mut free) = reading.parts.borrow_mut().free_numbers(root) else {
             return Ok(false);

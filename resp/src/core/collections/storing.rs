@@ -34,7 +34,7 @@ const COMMIT_BYTES: usize = 256 << 10;
 const _: () = assert!(COMMIT_BYTES + 3 * MAX_VALUE < MAX_TRANSACTION_BYTES);
 
 /// Parts that no key has yet.
-struct Staged<H: FrontHost> {
+struct StagedTree<H: FrontHost> {
     registration: Registration,
     entry: Option<RegistryEntry<H>>,
     /// When the last renewal of the lease began.
@@ -85,7 +85,7 @@ impl<H: FrontHost> TableCollections<H> {
         if built.parts.is_empty() {
             return publish(&built.root.value()).await;
         }
-        let mut staged = Staged {
+        let mut staged = StagedTree {
             registration: built.root.registration(key),
             entry: self.entry(built.root.id()).await?,
             renewed: self.host.now(),
@@ -114,7 +114,7 @@ impl<H: FrontHost> TableCollections<H> {
     /// Returns with at least half of the lease left.
     async fn write_parts(
         &self,
-        staged: &mut Staged<H>,
+        staged: &mut StagedTree<H>,
         mut parts: &[(Bytes, Bytes)],
     ) -> Result<(), Error> {
         self.renew(staged).await?;
@@ -136,7 +136,7 @@ impl<H: FrontHost> TableCollections<H> {
     }
 
     /// Begins or renews the lease. Fails if it may have had a break.
-    async fn renew(&self, staged: &mut Staged<H>) -> Result<(), Error> {
+    async fn renew(&self, staged: &mut StagedTree<H>) -> Result<(), Error> {
         let began = self.host.now();
         if let Some(RegistryEntry { registry, key }) = &staged.entry {
             let lease = Operation::Put {
@@ -162,7 +162,7 @@ impl<H: FrontHost> TableCollections<H> {
     }
 
     /// Ends the lease of parts that their key has got.
-    async fn confirm(&self, staged: &Staged<H>) -> Result<(), Error> {
+    async fn confirm(&self, staged: &StagedTree<H>) -> Result<(), Error> {
         if self.host.now().since(staged.renewed) >= LEASE {
             let maybe_applied = true;
             return Err(Error::Timeout { maybe_applied });
@@ -177,7 +177,7 @@ impl<H: FrontHost> TableCollections<H> {
     }
 
     /// Removes parts that no key has got. What it cannot remove, a collector does.
-    async fn discard(&self, staged: &Staged<H>) {
+    async fn discard(&self, staged: &StagedTree<H>) {
         let removal = async {
             remove_parts(&*self.host, &self.table, &staged.registration).await?;
             match &staged.entry {
