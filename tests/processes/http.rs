@@ -341,6 +341,13 @@ async fn prometheus_scrapes_every_role_and_the_most_tables_stay_small() {
     }
 }
 
+fn encrypting_front(certificate: &str, coordinators: &str) -> Supervised {
+    let mut front = ramkeep();
+    front.args(["resp", "--json", "--encrypt", "--certificate", certificate]);
+    front.args(["--listen=127.0.0.1:0", "--http=127.0.0.1:0"]);
+    Supervised::start(front.args(["--coordinators", coordinators])).unwrap()
+}
+
 #[test]
 #[ignore = "needs prometheus and promtool"]
 fn only_a_certificate_that_is_not_blocked_scrapes_an_encrypting_process() {
@@ -381,16 +388,7 @@ fn only_a_certificate_that_is_not_blocked_scrapes_an_encrypting_process() {
         .replace("/etc/prometheus/ramkeep", &at("scraper"));
     let job = job.replace("10.77.0.1:7180, 10.77.0.1:7190", &shown.http);
     cert("resp front1 --hosts db.example.com");
-    let mut front = ramkeep();
-    front.args([
-        "resp",
-        "--json",
-        "--encrypt",
-        "--certificate",
-        &at("front1"),
-    ]);
-    front.args(["--listen=127.0.0.1:0", "--http=127.0.0.1:0"]);
-    let front = Supervised::start(front.args(["--coordinators", &shown.address])).unwrap();
+    let front = encrypting_front(&at("front1"), &shown.address);
     let announced: Value = front.line().unwrap().parse().unwrap();
     let job = job.replace("10.77.0.5:7170", announced["http"].as_str().unwrap());
     let prometheus = Prometheus::start(folder.path(), &job);

@@ -199,24 +199,29 @@ impl Scans {
                 return;
             }
         };
-        scan.page[..PAGE_HEADER].copy_from_slice(&until.0.to_le_bytes());
-        // What is not on the page may have been removed just before.
-        let durability = store.durability();
-        let shown = durability
-            .miss()
-            .and_then(|_| durability.reached(scan.wait).ok_or(scan.wait));
-        let shown = shown.map_err(|position| position.max(scan.wait));
-        output.put(
-            shown,
-            false,
-            &scan.header,
-            &response(scan.id, Status::Ok, &scan.page),
-        );
+        scan.answer(store, until, output);
         self.queue.pop_front();
     }
 }
 
 impl OpenPage {
+    /// Answers with the page, which covers the spots up to `until`.
+    fn answer(&mut self, store: &Store, until: Spot, output: &mut ReplySink<'_>) {
+        self.page[..PAGE_HEADER].copy_from_slice(&until.0.to_le_bytes());
+        // What is not on the page may have been removed just before.
+        let durability = store.durability();
+        let shown = durability
+            .miss()
+            .and_then(|_| durability.reached(self.wait).ok_or(self.wait));
+        let shown = shown.map_err(|position| position.max(self.wait));
+        output.put(
+            shown,
+            false,
+            &self.header,
+            &response(self.id, Status::Ok, &self.page),
+        );
+    }
+
     fn is_owned(&self, store: &Store) -> bool {
         let tablets = store.tablets();
         let is_owned = |range: &RangeInclusive<KeyHash>| {

@@ -134,14 +134,19 @@ impl Run {
             },
             world,
         };
-        match &mut run.power {
-            Some(plan) => plan.begin(&mut run.world),
-            None => run.schedule_steps(&mut rng, options),
-        }
-        run.plan_snapshots(options);
-        run.plan_fronts(options, is_gentle);
-        run.step_moves();
+        run.schedule_all(&mut rng, options, is_gentle);
         run
+    }
+
+    /// Schedules the first steps of the faults, the snapshots, the fronts and the moves.
+    fn schedule_all(&mut self, rng: &mut Rng, options: Options, is_gentle: bool) {
+        match &mut self.power {
+            Some(plan) => plan.begin(&mut self.world),
+            None => self.schedule_steps(rng, options),
+        }
+        self.plan_snapshots(options);
+        self.plan_fronts(options, is_gentle);
+        self.step_moves();
     }
 
     /// Chooses the crash point, and schedules the first steps and the end of the faults.

@@ -1,3 +1,5 @@
+//! The checker of Redis histories finds each anomaly, and passes its harmless twin.
+
 use ramkeep_resp::protocol::Reply;
 
 use super::RedisHistory;
