@@ -81,7 +81,8 @@ fn a_redis_is_copied_whole_and_what_cannot_be_is_named() {
 /// The keys that were copied, kept and not copied.
 fn counts(cluster: &Cluster, arguments: &[&str]) -> ([u64; 3], String) {
     let done = cluster.run(&[&["resp", "copy", "--json"], arguments].concat());
-    let report: Value = serde_json::from_str(&done.stdout()).expect(&done.stderr());
+    let report: Value =
+        serde_json::from_str(&done.stdout()).unwrap_or_else(|_| panic!("{}", done.stderr()));
     let counts = ["copied", "kept", "failed"].map(|name| report[name].as_u64().unwrap());
     assert_eq!(done.code(), if counts[2] == 0 { 0 } else { 5 }, "{done:?}");
     (counts, done.stderr())

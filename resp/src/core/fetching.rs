@@ -90,7 +90,7 @@ impl<H: FrontHost> Try<'_, H> {
                     }
                     // It may be of a later time than its key.
                     _ if !are_keys && !mutants::LATE_PART_UNCHECKED.is_planted() => {
-                        self.transaction.check_every_read()
+                        self.transaction.check_every_read();
                     }
                     _ => {}
                 }

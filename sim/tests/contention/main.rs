@@ -1,4 +1,5 @@
 //! Transactions on hot keys and above a quota, by the cores of client and master in virtual time.
+#![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
 mod rig;
 

@@ -301,7 +301,7 @@ impl Try<'_, ClientHost> {
             let named = |request: Request| Ok((called(&request, call.may_write)?, request));
             match request.map(|request| request.and_then(named)) {
                 Some(Ok((command, request))) => {
-                    reply = Some(self.command(command, &request).await?)
+                    reply = Some(self.command(command, &request).await?);
                 }
                 Some(Err(stop)) => reply = Some(stop.into()),
                 None => self.pause().await?,
