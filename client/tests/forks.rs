@@ -1,4 +1,5 @@
 //! A forked child, and the client that it inherits.
+#![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};

@@ -75,7 +75,7 @@ fn a_client_that_may_only_read_cannot_renew_a_reservation_for_ever() {
         assert_ne!(
             reserve(&store, Some("reader"), wall(0), now),
             Status::Denied
-        )
+        );
     };
     renew(0);
     assert_eq!(first_write(&store, 10, renew), Some(1_500));
