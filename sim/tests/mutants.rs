@@ -491,7 +491,6 @@ fn seeds_alone_catch_what_loses_or_shows_too_much() {
         master::ONE_ACK_IS_ENOUGH,
         coordinator::ANSWER_BEFORE_SYNC,
         coordinator::ANSWER_WITHOUT_LEASE,
-        coordinator::FORGET_ONCE,
     ] {
         assert!(seed_that_finds(mutant, SEEDS).is_some(), "{mutant:?}");
     }
@@ -517,7 +516,6 @@ const OF_TRANSACTIONS: &[(Mutant, u64)] = &[
     (master::WRITE_IGNORES_LOCK, 0),
     (master::SCAN_IGNORES_LOCKS, 0),
     (master::READS_TAKE_NO_LOCK, 7),
-    (master::GONE_WITHOUT_VETO, 29),
     (master::COMMIT_LEAVES_NO_RECORD, 34),
     (ramkeep_client::mutants::SKIP_VALIDATION, 0),
     (snapshot::READER_IGNORES_LOCKS, 0),

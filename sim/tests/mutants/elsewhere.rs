@@ -41,6 +41,10 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         "master/tests/store/syncing.rs: a lock is seldom old and unsynced",
     ),
     (
+        master::GONE_WITHOUT_VETO,
+        "master/tests/store/transactions.rs: a prepare seldom comes later than the question for its vote",
+    ),
+    (
         master::LOCKED_KEY_EXPIRES,
         "master/tests/store/transactions.rs: tellers give no times to live",
     ),
