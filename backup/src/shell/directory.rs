@@ -183,12 +183,12 @@ pub(super) fn open(
     let path = directory.join(FRAME_FILE);
     check_role(directory, &path)?;
     let lock = lock(directory)?;
-    if path.try_exists().map_err(at(&path))? {
+    let file = if path.try_exists().map_err(at(&path))? {
         validate(&path, geometry)?;
+        SharedFile::open(&path, geometry.file_len()).map_err(file_at(&path))?
     } else {
-        create(directory, geometry, boot)?;
-    }
-    let file = SharedFile::open(&path, geometry.file_len()).map_err(file_at(&path))?;
+        create(directory, geometry, boot)?
+    };
     let store = MappedStore::new(&file, geometry)?;
     let backup = Backup::open(store, boot, now).map_err(not_ours(&path))?;
     Ok((backup, file, lock))
@@ -216,7 +216,10 @@ fn lock(directory: &Path) -> Result<DirectoryLock, OpenError> {
 }
 
 /// Creates a frame file under a temporary name, and renames it when it is complete.
-fn create(directory: &Path, geometry: Geometry, boot: BootId) -> Result<(), OpenError> {
+///
+/// The file stays open. Another thread may be starting a child process, which holds every lock of
+/// this process until it calls `exec`, so a second `open` could find the file locked.
+fn create(directory: &Path, geometry: Geometry, boot: BootId) -> Result<SharedFile, OpenError> {
     let new = directory.join(NEW_FRAME_FILE);
     match fs::remove_file(&new) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(at(&new)(error)),
@@ -228,7 +231,8 @@ fn create(directory: &Path, geometry: Geometry, boot: BootId) -> Result<(), Open
     Frames::format(&mut store, boot).map_err(not_ours(&new))?;
     store.sync(Area::Superblock).map_err(at(&new))?;
     fs::rename(&new, directory.join(FRAME_FILE)).map_err(at(&new))?;
-    sync_names(directory).map_err(at(directory))
+    sync_names(directory).map_err(at(directory))?;
+    Ok(file)
 }
 
 /// Syncs a directory and those above it, which may be new too.
