@@ -14,7 +14,7 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         server::BELIEVE_EARLY_VOTES,
-        "server/src/core/resolver.rs: a master seldom dies between its vote and the next append",
+        "crates/server/src/core/resolver.rs: a master seldom dies between its vote and the next append",
     ),
     (
         master::WORK_WITHOUT_BUDGET,
@@ -26,7 +26,7 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         server::COMMIT_UNSYNCED_LOCK,
-        "server/src/core/resolver.rs: a lock is seldom old and unsynced",
+        "crates/server/src/core/resolver.rs: a lock is seldom old and unsynced",
     ),
     (
         master::VOTE_BEFORE_SYNC,
@@ -81,7 +81,7 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         snapshot::READER_IGNORES_TAKEOVER,
-        "snapshot/tests/reader.rs: tablets seldom come back to a master that had them",
+        "crates/snapshot/tests/reader.rs: tablets seldom come back to a master that had them",
     ),
     (
         master::EXPORT_WITHOUT_LEASE,
@@ -105,7 +105,7 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         rpc::HELLO_UNKNOWN_CLUSTER,
-        "rpc/src/protocol/hello/tests.rs: in whole runs all are of one cluster",
+        "crates/rpc/src/protocol/hello/tests.rs: in whole runs all are of one cluster",
     ),
     (
         coordinator::KILL_THE_ORIGINAL,
@@ -245,7 +245,7 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         rpc::FORGET_LOST_CALLS,
-        "server/tests/planted_faults.rs: they are late a second later, and told then",
+        "crates/server/tests/planted_faults.rs: they are late a second later, and told then",
     ),
     (
         backup::ACCEPT_STALE_EPOCH,
@@ -354,39 +354,39 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         rpc::HELLO_ANY_CLUSTER,
-        "sim/src/strangers/tests.rs: in whole runs all are of one cluster",
+        "checks/sim/src/strangers/tests.rs: in whole runs all are of one cluster",
     ),
     (
         server::FORGET_LOST_FETCH,
-        "server/tests/planted_faults.rs: another try mostly hides it, and no seed below 300 shows it",
+        "crates/server/tests/planted_faults.rs: another try mostly hides it, and no seed below 300 shows it",
     ),
     (
         control::JOIN_ON_ANY_WORD,
-        "control/tests/planted_faults.rs: a scripted test",
+        "crates/control/tests/planted_faults.rs: a scripted test",
     ),
     (
         control::ONLY_LEARN_COORDINATORS,
-        "control/tests/planted_faults.rs: a scripted test",
+        "crates/control/tests/planted_faults.rs: a scripted test",
     ),
     (
         control::REDIRECT_WITHOUT_REST,
-        "control/tests/planted_faults.rs: random groups and a scripted test",
+        "crates/control/tests/planted_faults.rs: random groups and a scripted test",
     ),
     (
         control::FORGET_EARLIER_SEND,
-        "control/tests/planted_faults.rs: as above",
+        "crates/control/tests/planted_faults.rs: as above",
     ),
     (
         control::TAKE_OLD_BALLOT,
-        "control/tests/planted_faults.rs: as above",
+        "crates/control/tests/planted_faults.rs: as above",
     ),
     (
         control::RESEND_AS_ANOTHER,
-        "control/tests/planted_faults.rs: as above",
+        "crates/control/tests/planted_faults.rs: as above",
     ),
     (
         control::TAKE_OLD_CORRELATION,
-        "control/tests/planted_faults.rs: as above",
+        "crates/control/tests/planted_faults.rs: as above",
     ),
     (
         master::OVERDRAW_WITHOUT_END,
@@ -406,22 +406,22 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         ramkeep_resp::mutants::GATHER_IGNORES_STAMPS,
-        "resp/tests/wholes/loading.rs",
+        "crates/resp/tests/wholes/loading.rs",
     ),
     (
         ramkeep_resp::mutants::DAMAGE_UNCHECKED,
-        "resp/tests/wholes/loading.rs",
+        "crates/resp/tests/wholes/loading.rs",
     ),
     (
         ramkeep_resp::mutants::STORE_WITHOUT_LEASE,
-        "resp/tests/wholes/loading.rs",
+        "crates/resp/tests/wholes/loading.rs",
     ),
     (
         ramkeep_resp::mutants::COLLECT_UNSYNCED,
-        "resp/tests/wholes/loading.rs",
+        "crates/resp/tests/wholes/loading.rs",
     ),
     (
         ramkeep_resp::mutants::REPAIR_OVERWRITES,
-        "resp/tests/wholes/checking.rs",
+        "crates/resp/tests/wholes/checking.rs",
     ),
 ];
