@@ -65,16 +65,8 @@ fn sources() -> Vec<Source> {
                     pending.push(path);
                 }
             } else if name.ends_with(".rs") {
-                let relative = path
-                    .strip_prefix(root)
-                    .unwrap()
-                    .to_str()
-                    .unwrap()
-                    .to_owned();
-                found.push(Source {
-                    path: relative,
-                    text: fs::read_to_string(&path).unwrap(),
-                });
+                let relative = path.strip_prefix(root).unwrap().to_str().unwrap().to_owned();
+                found.push(Source { path: relative, text: fs::read_to_string(&path).unwrap() });
             }
         }
     }
@@ -149,27 +141,18 @@ fn every_crate_is_promised_or_says_that_it_is_internal() {
         let manifest = fs::read_to_string(format!("{folder}/Cargo.toml")).unwrap();
         let says_so = [
             manifest.contains(" (internal to Ramkeep)\"\n"),
-            source
-                .text
-                .contains("//! This crate is internal to Ramkeep"),
+            source.text.contains("//! This crate is internal to Ramkeep"),
         ];
         if says_so != [!PROMISED_CRATES.contains(&folder); 2] {
             findings.push(folder.to_owned());
         }
     }
-    assert_none(
-        "an internal crate says so in its description and its docs",
-        &findings,
-    );
+    assert_none("an internal crate says so in its description and its docs", &findings);
 }
 
 #[test]
 fn nothing_is_left_half_done() {
-    let marks = [
-        ["todo", "!("].concat(),
-        ["unimplemented", "!("].concat(),
-        ["FIX", "ME"].concat(),
-    ];
+    let marks = [["todo", "!("].concat(), ["unimplemented", "!("].concat(), ["FIX", "ME"].concat()];
     let mut findings = Vec::new();
     for source in sources() {
         for (number, line) in source.text.lines().enumerate() {
@@ -183,14 +166,7 @@ fn nothing_is_left_half_done() {
 
 #[test]
 fn no_match_over_entry_types_would_skip_a_new_one() {
-    let kinds = [
-        "Object",
-        "Tombstone",
-        "Completion",
-        "SafeVersion",
-        "Digest",
-        "Active",
-    ];
+    let kinds = ["Object", "Tombstone", "Completion", "SafeVersion", "Digest", "Active"];
     let mut findings = BTreeSet::new();
     for source in sources().iter().filter(|one| !one.path.contains("tests")) {
         let is_definition = source.path.starts_with("crates/wire/src/entry/");
@@ -278,11 +254,7 @@ fn every_cited_safety_rule_has_its_story_and_what_holds_it() {
     let all = sources();
     let cited = all.iter().flat_map(|source| {
         let lines = source.text.lines();
-        lines.flat_map(|line| {
-            cited_rules(line)
-                .into_iter()
-                .map(|rule| (&source.path, rule))
-        })
+        lines.flat_map(|line| cited_rules(line).into_iter().map(|rule| (&source.path, rule)))
     });
     let mut findings: Vec<String> = cited
         .filter(|(_, rule)| !is_there(*rule))
@@ -321,8 +293,7 @@ fn every_test_that_the_page_on_security_names_is_there() {
     let all = sources();
     let is_there = |name: &str| {
         let (test, story) = (format!("fn {name}("), format!("name: \"{name}\""));
-        all.iter()
-            .any(|source| source.text.contains(&test) || source.text.contains(&story))
+        all.iter().any(|source| source.text.contains(&test) || source.text.contains(&story))
     };
     let missing = tests.iter().filter(|name| !is_there(name));
     let missing: Vec<String> = missing.map(|name| (*name).to_owned()).collect();
@@ -394,10 +365,7 @@ fn every_page_that_a_source_file_names_exists() {
     for source in sources() {
         let rests = source.text.split("docs/").skip(1);
         let names = rests.filter_map(|rest| Some(rest.split_once(".md")?.0));
-        let is_name = |name: &&str| {
-            name.chars()
-                .all(|c| c.is_alphanumeric() || "-/".contains(c))
-        };
+        let is_name = |name: &&str| name.chars().all(|c| c.is_alphanumeric() || "-/".contains(c));
         for page in names.filter(is_name).map(|name| format!("docs/{name}.md")) {
             if !Path::new(&page).exists() {
                 findings.push(format!("{}: {page}", source.path));

@@ -73,11 +73,7 @@ impl<S: FrameStore> Backup<S> {
         if ack.flags & flags::ON_DISK != 0
             && let Some(batch) = self.unsynced_batch(replica)
         {
-            connection.await_notice(AwaitedNotice {
-                batch,
-                replica,
-                header,
-            });
+            connection.await_notice(AwaitedNotice { batch, replica, header });
         }
         Ok(())
     }

@@ -211,10 +211,7 @@ impl<S: FrameStore> Backup<S> {
         if let Some(inherited) = self.inherited.remove(&name) {
             self.release(inherited.frame);
         }
-        let superseded = self
-            .disk
-            .as_mut()
-            .map(|disk| disk.take_superseded(|of| of == name));
+        let superseded = self.disk.as_mut().map(|disk| disk.take_superseded(|of| of == name));
         for frame in superseded.into_iter().flatten() {
             self.release(frame);
         }
@@ -384,10 +381,7 @@ impl<S: FrameStore> Backup<S> {
 
     /// The notice of what the disk has of a replica. `None` if the replica was freed.
     pub(crate) fn sync_notice(&self, name: ReplicaName) -> Option<ReplicateAck> {
-        let synced = self
-            .disk
-            .as_ref()?
-            .synced(self.replicas.get(&name)?.frame)?;
+        let synced = self.disk.as_ref()?.synced(self.replicas.get(&name)?.frame)?;
         let mut notice = empty_ack(name.1, ReplicateStatus::Synced);
         describe_synced(Some(synced), &mut notice);
         Some(notice)
@@ -468,11 +462,8 @@ impl<S: FrameStore> Backup<S> {
                 let Some(frame) = self.frames.take() else {
                     return ReplicateStatus::NoFrame;
                 };
-                let identity = ReplicaIdentity {
-                    master: name.0,
-                    segment: name.1,
-                    kind: message.kind,
-                };
+                let identity =
+                    ReplicaIdentity { master: name.0, segment: name.1, kind: message.kind };
                 if let Some(disk) = &mut self.disk {
                     self.frames.stamp(frame, &identity);
                     disk.entered(frame);
@@ -490,11 +481,7 @@ impl<S: FrameStore> Backup<S> {
             WriteVerdict::Apply { certify } => {
                 let bytes = u64::from(message.length.saturating_sub(replica.held));
                 apply(&mut self.frames, replica, message, certify);
-                if let Some(disk) = self
-                    .disk
-                    .as_mut()
-                    .filter(|_| bytes > 0 || certify.is_some())
-                {
+                if let Some(disk) = self.disk.as_mut().filter(|_| bytes > 0 || certify.is_some()) {
                     let state = (certify, message.has(flags::LEASE));
                     disk.wrote(now, (replica.frame, replica.identity), bytes, state);
                 }
@@ -519,14 +506,7 @@ impl<S: FrameStore> Backup<S> {
 /// An acknowledgement that describes no replica.
 #[inline]
 fn empty_ack(segment: SegmentId, status: ReplicateStatus) -> ReplicateAck {
-    ReplicateAck {
-        segment,
-        epoch: ReplicationEpoch(0),
-        length: 0,
-        status,
-        flags: 0,
-        lease_us: 0,
-    }
+    ReplicateAck { segment, epoch: ReplicationEpoch(0), length: 0, status, flags: 0, lease_us: 0 }
 }
 
 /// Writes the state that the disk has into an acknowledgement.
@@ -556,11 +536,7 @@ fn apply<S: FrameStore>(
 ) {
     if message.length > replica.held {
         let known = replica.held - message.offset;
-        frames.put(
-            replica.frame,
-            replica.held,
-            &message.bytes[known as usize..],
-        );
+        frames.put(replica.frame, replica.held, &message.bytes[known as usize..]);
         replica.held = message.length;
     }
     replica.epoch = message.epoch;

@@ -108,11 +108,7 @@ pub struct ReplicaIdentity {
 
 impl CertificateSlot {
     pub(crate) fn identity(&self) -> ReplicaIdentity {
-        ReplicaIdentity {
-            master: self.master,
-            segment: self.segment,
-            kind: self.kind,
-        }
+        ReplicaIdentity { master: self.master, segment: self.segment, kind: self.kind }
     }
 
     pub(crate) fn certified(&self) -> Certified {
@@ -210,21 +206,15 @@ impl<S: FrameStore> Frames<S> {
         let found = frames.find();
         frames.measure_room();
         if wanted != superblock.geometry {
-            frames.rewrite(Superblock {
-                geometry: wanted,
-                ..superblock
-            });
+            frames.rewrite(Superblock { geometry: wanted, ..superblock });
         }
         Ok((frames, found))
     }
 
     /// Reads every header page; frames without a state are free.
     fn find(&mut self) -> InheritedFrames {
-        let mut found = InheritedFrames {
-            superblock: self.superblock,
-            replicas: Vec::new(),
-            damaged: 0,
-        };
+        let mut found =
+            InheritedFrames { superblock: self.superblock, replicas: Vec::new(), damaged: 0 };
         let geometry = self.geometry();
         for index in (0..geometry.frames()).rev() {
             let page = &self.store.bytes(Area::Frame(index))[..HEADER];
@@ -260,9 +250,7 @@ impl<S: FrameStore> Frames<S> {
     fn slot_sequence(&self, index: u32, slot: usize) -> u64 {
         let at = slot + SLOT_SEQUENCE;
         let bytes = &self.store.bytes(Area::Frame(index))[at..];
-        bytes
-            .first_chunk()
-            .map_or(0, |chunk| u64::from_le_bytes(*chunk))
+        bytes.first_chunk().map_or(0, |chunk| u64::from_le_bytes(*chunk))
     }
 
     /// How many frames of which size.
@@ -335,28 +323,14 @@ impl<S: FrameStore> Frames<S> {
     ) -> Result<(), FramesError> {
         let found = self.superblock.cluster;
         if found != ClusterId::default() && found != cluster {
-            return Err(FramesError::OtherCluster {
-                found,
-                wanted: cluster,
-            });
+            return Err(FramesError::OtherCluster { found, wanted: cluster });
         }
-        self.rewrite(Superblock {
-            cluster,
-            server,
-            lease_us,
-            boot: self.boot,
-            ..self.superblock
-        });
-        self.store
-            .sync(Area::Superblock)
-            .map_err(|error| FramesError::Sync(error.kind()))
+        self.rewrite(Superblock { cluster, server, lease_us, boot: self.boot, ..self.superblock });
+        self.store.sync(Area::Superblock).map_err(|error| FramesError::Sync(error.kind()))
     }
 
     fn rewrite(&mut self, superblock: Superblock) {
-        self.superblock = Superblock {
-            sequence: self.superblock.sequence + 1,
-            ..superblock
-        };
+        self.superblock = Superblock { sequence: self.superblock.sequence + 1, ..superblock };
         self.superblock_slot = 1 - self.superblock_slot;
         write_superblock(&mut self.store, self.superblock_slot, &self.superblock);
     }
@@ -399,8 +373,7 @@ impl<S: FrameStore> Frames<S> {
     /// Copies bytes to `offset` of a frame's contents.
     #[inline]
     pub fn put(&mut self, frame: FrameId, offset: u32, bytes: &[u8]) {
-        self.store
-            .write(Area::Frame(frame.0), HEADER + offset as usize, bytes);
+        self.store.write(Area::Frame(frame.0), HEADER + offset as usize, bytes);
     }
 
     /// Makes `certified` the state of a frame whose bytes have been put.
@@ -473,8 +446,7 @@ impl<S: FrameStore> Frames<S> {
         };
         let area = Area::Frame(frame.0);
         self.store.write(area, at + BODY, &slot.to_bytes()[BODY..]);
-        self.store
-            .store_release(area, at + SLOT_SEQUENCE, self.sequence);
+        self.store.store_release(area, at + SLOT_SEQUENCE, self.sequence);
     }
 
     /// A frame's contents, as long as a segment. The replica knows how many bytes are valid.

@@ -44,21 +44,13 @@ impl BackupConnection {
     /// The connection that the process accepted as its `number`th.
     #[must_use]
     pub fn new(number: u64) -> Self {
-        Self {
-            number,
-            held: VecDeque::new(),
-            takes_notices: false,
-            notices: Vec::new(),
-        }
+        Self { number, held: VecDeque::new(), takes_notices: false, notices: Vec::new() }
     }
 
     /// The same connection, of a master that speaks this version.
     #[must_use]
     pub fn of_version(self, version: ProtocolVersion) -> Self {
-        Self {
-            takes_notices: version >= ProtocolVersion::V14,
-            ..self
-        }
+        Self { takes_notices: version >= ProtocolVersion::V14, ..self }
     }
 
     /// Whether acknowledgements or notices wait. Call [`Self::release`] after each sync then.

@@ -101,10 +101,7 @@ impl Geometry {
         if size == 0 || size > SEGMENT_SIZE || !size.is_multiple_of(PAGE) {
             return Err(LayoutError::Impossible("size of a segment"));
         }
-        Ok(Self {
-            frames,
-            segment_size,
-        })
+        Ok(Self { frames, segment_size })
     }
 
     /// Frames in the file.
@@ -340,9 +337,7 @@ impl CertificateSlot {
         let certificate = Certificate::read(&mut reader)?;
         let has_more = bytes[SLOT_USED..SLOT_CRC].iter().any(|&byte| byte != 0);
         let kind = SegmentKind::from_code(kind).filter(|_| !has_more && flags & !FLAG_CLOSED == 0);
-        let kind = kind.ok_or(LayoutError::TooNew(
-            "a replica with an unknown kind or field",
-        ))?;
+        let kind = kind.ok_or(LayoutError::TooNew("a replica with an unknown kind or field"))?;
         if master == ServerId(0) || segment == SegmentId(0) {
             return Err(LayoutError::Impossible("name of a replica"));
         }
@@ -397,9 +392,5 @@ impl FrameHeader {
 
 fn check(bytes: &[u8], at: usize) -> Result<(), LayoutError> {
     let stored = Reader(&bytes[at..]).u32()?;
-    if crc32c(&bytes[..at]) == stored {
-        Ok(())
-    } else {
-        Err(LayoutError::Checksum)
-    }
+    if crc32c(&bytes[..at]) == stored { Ok(()) } else { Err(LayoutError::Checksum) }
 }

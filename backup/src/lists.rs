@@ -61,9 +61,7 @@ impl<S: FrameStore> Backup<S> {
             let names = fresh.map(|(name, _)| name.0).into_iter();
             let first = names.chain(old.map(|(name, _)| name.0)).min();
             held.extend(first);
-            next = first
-                .and_then(|master| master.0.checked_add(1))
-                .map(ServerId);
+            next = first.and_then(|master| master.0.checked_add(1)).map(ServerId);
         }
         held
     }

@@ -100,22 +100,16 @@ impl MappedStore {
                 })
             })
             .collect::<Result<_, RegionTaken>>()?;
-        Ok(Self {
-            geometry,
-            superblock,
-            frames,
-            is_on_disk: file.is_on_disk(),
-        })
+        Ok(Self { geometry, superblock, frames, is_on_disk: file.is_on_disk() })
     }
 
     #[inline]
     fn region(&mut self, area: Area) -> &mut Region {
         match area {
             Area::Superblock => &mut self.superblock,
-            Area::Frame(index) => self.frames[index as usize]
-                .region
-                .as_mut()
-                .expect("a frame in use is not lent out"),
+            Area::Frame(index) => {
+                self.frames[index as usize].region.as_mut().expect("a frame in use is not lent out")
+            }
         }
     }
 

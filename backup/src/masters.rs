@@ -78,9 +78,7 @@ impl Masters {
     }
 
     pub(crate) fn fenced(&self) -> impl Iterator<Item = ServerId> {
-        self.known
-            .iter()
-            .filter_map(|(master, known)| known.fenced.then_some(*master))
+        self.known.iter().filter_map(|(master, known)| known.fenced.then_some(*master))
     }
 
     pub(crate) fn fence(&mut self, master: ServerId) {
@@ -105,8 +103,7 @@ impl Masters {
 
     fn remember(&mut self, now: Micros, master: ServerId) -> &mut KnownMaster {
         if self.known.len() >= 2 * MAX_SERVERS && !self.known.contains_key(&master) {
-            self.known
-                .retain(|_, known| known.fenced || known.granted_until > now);
+            self.known.retain(|_, known| known.fenced || known.granted_until > now);
         }
         self.known.entry(master).or_default()
     }
@@ -147,10 +144,7 @@ mod tests {
     fn a_restarted_backup_waits_for_grants_it_has_forgotten() {
         let mut masters = Masters::new(Micros(5_000), 300_000);
         masters.set_lease(200_000);
-        assert_eq!(
-            masters.lease_left(Micros(5_000), MASTER).as_micros(),
-            303_000
-        );
+        assert_eq!(masters.lease_left(Micros(5_000), MASTER).as_micros(), 303_000);
         assert_eq!(masters.lease_left(Micros(308_000), MASTER).as_micros(), 0);
     }
 

@@ -40,13 +40,7 @@ pub(crate) enum WriteVerdict {
 
 impl StoredReplica {
     pub(crate) fn new(frame: FrameId, identity: ReplicaIdentity, epoch: ReplicationEpoch) -> Self {
-        Self {
-            frame,
-            identity,
-            epoch,
-            held: 0,
-            certified: None,
-        }
+        Self { frame, identity, epoch, held: 0, certified: None }
     }
 
     /// CLOSED and COMPLETE as the replica is now: COMPLETE if a certificate covers all that it

@@ -28,10 +28,7 @@ pub struct BackupAnswer<'a> {
 
 impl From<BackupResponse> for BackupAnswer<'_> {
     fn from(response: BackupResponse) -> Self {
-        Self {
-            response,
-            bytes: &[],
-        }
+        Self { response, bytes: &[] }
     }
 }
 
@@ -60,15 +57,12 @@ impl<S: FrameStore> Backup<S> {
                 Ok(()) => BackupResponse::Inventory(self.inventory(master, after)).into(),
                 Err(refusal) => refusal.into(),
             },
-            BackupRequest::Fetch {
-                master,
-                segment,
-                offset,
-                length,
-            } => match self.may_see(now, from, master) {
-                Ok(()) => self.fetch(now, (master, segment), offset, length),
-                Err(refusal) => refusal.into(),
-            },
+            BackupRequest::Fetch { master, segment, offset, length } => {
+                match self.may_see(now, from, master) {
+                    Ok(()) => self.fetch(now, (master, segment), offset, length),
+                    Err(refusal) => refusal.into(),
+                }
+            }
         }
     }
 
@@ -110,10 +104,7 @@ impl<S: FrameStore> Backup<S> {
     /// Complete replicas of `master` after a segment, at most [`MAX_INVENTORY`], in order.
     fn inventory(&self, master: ServerId, after: Option<SegmentId>) -> Vec<ReplicaInfo> {
         let after = (master, after.unwrap_or(SegmentId(0)));
-        let range = (
-            Bound::Excluded(after),
-            Bound::Included((master, SegmentId(u64::MAX))),
-        );
+        let range = (Bound::Excluded(after), Bound::Included((master, SegmentId(u64::MAX))));
         let fresh = self.replicas.range(range);
         let fresh = fresh.filter_map(|(_, replica)| self.fresh_info(replica));
         let old = self.inherited.range(range);
@@ -139,11 +130,7 @@ impl<S: FrameStore> Backup<S> {
         let end = offset.saturating_add(wanted).min(replica.length);
         let start = offset.min(end);
         let is_last = end == replica.length;
-        match self
-            .disk
-            .as_mut()
-            .map(|disk| disk.fetch(now, frame, is_last))
-        {
+        match self.disk.as_mut().map(|disk| disk.fetch(now, frame, is_last)) {
             None | Some(Place::Memory(_)) => {}
             Some(Place::Unreadable) => return BackupResponse::Unknown.into(),
             Some(Place::Disk | Place::Loading) => {
@@ -151,10 +138,7 @@ impl<S: FrameStore> Backup<S> {
                 return BackupResponse::NotYet { wait_us }.into();
             }
         }
-        let response = BackupResponse::Bytes {
-            replica,
-            length: end - start,
-        };
+        let response = BackupResponse::Bytes { replica, length: end - start };
         let bytes = &self.frames.contents(frame)[start as usize..end as usize];
         BackupAnswer { response, bytes }
     }
@@ -211,11 +195,7 @@ impl<S: FrameStore> Backup<S> {
             length: slot.length,
             closed: slot.closed,
             certificate: slot.certificate,
-            boot: if slot.boot == FINAL {
-                self.boot()
-            } else {
-                slot.boot
-            },
+            boot: if slot.boot == FINAL { self.boot() } else { slot.boot },
             inherited: true,
         }
     }

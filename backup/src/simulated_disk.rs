@@ -69,11 +69,7 @@ impl SimulatedDisk {
         &mut self,
         mut is_written: impl FnMut() -> bool,
     ) -> Vec<(Sector, Vec<u8>)> {
-        let Self {
-            durable,
-            mut syncing,
-            ..
-        } = std::mem::take(self);
+        let Self { durable, mut syncing, .. } = std::mem::take(self);
         let back = durable.into_iter().filter_map(|(sector, old)| {
             let between = syncing.remove(&sector).filter(|_| is_written());
             (!is_written()).then(|| (sector, between.unwrap_or(old)))

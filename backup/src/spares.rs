@@ -70,12 +70,10 @@ impl Backup<MappedStore> {
         };
         let resident = self.disk.as_ref().and_then(|disk| disk.most_resident());
         let wanted = resident.map_or(wanted, |most| wanted.min(SPARES.max(most / RESIDENT_SHARE)));
-        let mut spare = self
-            .frames
-            .lend_spare(match self.masters.fenced().any(is_held) {
-                true => wanted.min(self.spares_for_writes()),
-                false => wanted,
-            })?;
+        let mut spare = self.frames.lend_spare(match self.masters.fenced().any(is_held) {
+            true => wanted.min(self.spares_for_writes()),
+            false => wanted,
+        })?;
         let is_evicted = |disk: &Disk| !disk.is_resident(FrameId(spare.index));
         spare.is_evicted = self.disk.as_deref().is_some_and(is_evicted);
         Some(spare)

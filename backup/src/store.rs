@@ -209,8 +209,7 @@ impl FrameStore for MemoryStore {
     fn store_release(&mut self, area: Area, offset: usize, value: u64) {
         assert!(offset.is_multiple_of(8), "number at odd offset {offset}");
         if self.spend(8, true) == 8 {
-            self.writing(area, offset, 8)
-                .copy_from_slice(&value.to_le_bytes());
+            self.writing(area, offset, 8).copy_from_slice(&value.to_le_bytes());
         }
     }
 
@@ -218,9 +217,8 @@ impl FrameStore for MemoryStore {
         if let (Area::Frame(index), Some(room)) = (area, &mut self.room)
             && self.frames[index as usize].is_empty()
         {
-            *room = room
-                .checked_sub(1)
-                .ok_or_else(|| io::Error::from(io::ErrorKind::StorageFull))?;
+            *room =
+                room.checked_sub(1).ok_or_else(|| io::Error::from(io::ErrorKind::StorageFull))?;
         }
         self.area_mut(area);
         Ok(())
@@ -229,8 +227,7 @@ impl FrameStore for MemoryStore {
     fn most_frames(&self) -> usize {
         let all = self.frames.len();
         let have = self.frames.iter().filter(|frame| !frame.is_empty());
-        self.room
-            .map_or(all, |room| all.min(have.count() + room as usize))
+        self.room.map_or(all, |room| all.min(have.count() + room as usize))
     }
 
     fn sync(&mut self, area: Area) -> io::Result<()> {

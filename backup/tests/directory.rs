@@ -19,22 +19,12 @@ use ramkeep_wire::replicate::{ReplicateAck, ReplicateStatus, flags};
 use ramkeep_wire::*;
 
 fn open(directory: &Path) -> Result<BackupService, OpenError> {
-    BackupService::open(
-        directory,
-        geometry(3),
-        Micros(0),
-        Stock::WhenQuiet,
-        DiskOptions::default(),
-    )
+    BackupService::open(directory, geometry(3), Micros(0), Stock::WhenQuiet, DiskOptions::default())
 }
 
 fn enlisted(directory: &Path, server: ServerId) -> BackupService {
     let backup = open(directory).unwrap();
-    backup
-        .core()
-        .lock()
-        .assign(CLUSTER, server, LEASE_US)
-        .unwrap();
+    backup.core().lock().assign(CLUSTER, server, LEASE_US).unwrap();
     backup
 }
 
@@ -68,10 +58,7 @@ fn exchange(
     let (mut replies, mut rest) = (Vec::new(), &out[..]);
     while let Some((reply, len)) = envelope::parse(rest).unwrap() {
         assert_eq!(reply.header.correlation, 10 + replies.len() as u64);
-        assert_eq!(
-            (reply.header.from, reply.header.to),
-            (to, Party::server(MASTER))
-        );
+        assert_eq!((reply.header.from, reply.header.to), (to, Party::server(MASTER)));
         replies.push(reply.payload.to_vec());
         rest = &rest[len..];
     }
@@ -97,11 +84,7 @@ fn a_coordinators_directory_is_refused_and_left_as_it_is() {
     fs::write(&journal, b"journal").unwrap();
     let refused = open(folder.path()).unwrap_err();
     assert!(matches!(refused, OpenError::Coordinators(_)), "{refused}");
-    assert!(
-        refused
-            .to_string()
-            .contains("the directory of a coordinator")
-    );
+    assert!(refused.to_string().contains("the directory of a coordinator"));
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
     // A directory that already has frames and a journal is accepted.
     fs::remove_file(&journal).unwrap();
@@ -119,11 +102,7 @@ fn a_restarted_process_has_its_replicas_and_names_the_former_server() {
         let backup = open(folder.path()).unwrap();
         assert_eq!(backup.core().lock().replaces(), None);
         assert_eq!(backup.core().lock().cluster(), None);
-        backup
-            .core()
-            .lock()
-            .assign(CLUSTER, BACKUP, LEASE_US)
-            .unwrap();
+        backup.core().lock().assign(CLUSTER, BACKUP, LEASE_US).unwrap();
         let lease = OPEN | flags::LEASE;
         let replies = exchange(&backup, TO, &[replicate(&segment, 0, lease)]).unwrap();
         let ack = ReplicateAck::read(&replies[0]).unwrap();
@@ -133,33 +112,19 @@ fn a_restarted_process_has_its_replicas_and_names_the_former_server() {
     let backup = open(folder.path()).unwrap();
     assert_eq!(backup.core().lock().replaces(), Some(BACKUP));
     assert_eq!(backup.core().lock().cluster(), Some(CLUSTER));
-    backup
-        .core()
-        .lock()
-        .assign(CLUSTER, ServerId(91), LEASE_US)
-        .unwrap();
+    backup.core().lock().assign(CLUSTER, ServerId(91), LEASE_US).unwrap();
     let stats = backup.core().lock().stats();
     assert_eq!((stats.used, stats.inherited), (1, 1));
-    let fetch = BackupRequest::Fetch {
-        master: MASTER,
-        segment: SEGMENT,
-        offset: 0,
-        length: 8192,
-    };
+    let fetch = BackupRequest::Fetch { master: MASTER, segment: SEGMENT, offset: 0, length: 8192 };
     // On a disk, the replica is loaded first.
     let waits = |replies: &Vec<Vec<u8>>| {
         std::thread::sleep(std::time::Duration::from_millis(1));
-        matches!(
-            BackupResponse::read(&replies[0]),
-            Ok((BackupResponse::NotYet { .. }, _))
-        )
+        matches!(BackupResponse::read(&replies[0]), Ok((BackupResponse::NotYet { .. }, _)))
     };
     let fetches = (0..10_000).map(|_| exchange(&backup, Party(91), &[request(&fetch)]).unwrap());
     let replies = fetches.into_iter().find(|replies| !waits(replies)).unwrap();
     let (response, bytes) = BackupResponse::read(&replies[0]).unwrap();
-    let BackupResponse::Bytes { replica, .. } = response else {
-        panic!("{response:?}")
-    };
+    let BackupResponse::Bytes { replica, .. } = response else { panic!("{response:?}") };
     assert!(replica.inherited && segment.proves(&replica, bytes));
     assert_eq!(bytes, &segment.bytes);
 }
@@ -174,17 +139,11 @@ fn a_batch_is_answered_in_order_in_one_piece() {
         segment.grow(100);
         batch.push(replicate(&segment, step * 100, OPEN));
     }
-    let list = BackupRequest::Inventory {
-        master: MASTER,
-        after: None,
-    };
+    let list = BackupRequest::Inventory { master: MASTER, after: None };
     batch.push(request(&list));
     let replies = exchange(&backup, TO, &batch).unwrap();
     assert_eq!(replies.len(), 11);
-    for (reply, length) in replies
-        .iter()
-        .zip([100, 200, 300, 400, 500, 600, 700, 800, 900, 1000])
-    {
+    for (reply, length) in replies.iter().zip([100, 200, 300, 400, 500, 600, 700, 800, 900, 1000]) {
         assert_eq!(ReplicateAck::read(reply).unwrap().length, length);
     }
     let (response, _) = BackupResponse::read(&replies[10]).unwrap();
@@ -202,11 +161,7 @@ fn frames_are_prepared_ahead_and_all_of_them_can_be_used() {
         DiskOptions::default(),
     )
     .unwrap();
-    backup
-        .core()
-        .lock()
-        .assign(CLUSTER, BACKUP, LEASE_US)
-        .unwrap();
+    backup.core().lock().assign(CLUSTER, BACKUP, LEASE_US).unwrap();
     // All frames except the reserve for recovery.
     let usable = 9 - 9 / KEPT_OF_FRAMES as u32;
     for id in 1..=u64::from(usable) {
@@ -234,11 +189,7 @@ fn what_is_meant_for_another_server_is_refused() {
     let fresh = open(folder.path()).unwrap();
     let refused = exchange(&fresh, Party::NONE, &message).unwrap_err();
     assert_eq!(refused, Refusal::Party(Party::NONE), "not enlisted yet");
-    fresh
-        .core()
-        .lock()
-        .assign(CLUSTER, BACKUP, LEASE_US)
-        .unwrap();
+    fresh.core().lock().assign(CLUSTER, BACKUP, LEASE_US).unwrap();
     for to in [Party::NONE, Party(89), Party::client(ClientId(BACKUP.0))] {
         let refused = exchange(&fresh, to, &message).unwrap_err();
         assert_eq!(refused, Refusal::Party(TO));
@@ -401,13 +352,7 @@ fn frames_of_another_cluster_or_size_are_refused() {
     drop(enlisted(folder.path(), BACKUP));
     let other = ClusterId([9; 16]);
     let backup = open(folder.path()).unwrap();
-    assert!(
-        backup
-            .core()
-            .lock()
-            .assign(other, ServerId(91), LEASE_US)
-            .is_err()
-    );
+    assert!(backup.core().lock().assign(other, ServerId(91), LEASE_US).is_err());
     drop(backup);
     for (frames, size) in [(2, SIZE), (3, SIZE / 2)] {
         let wanted = Geometry::new(frames, size).unwrap();
@@ -481,12 +426,7 @@ fn free_frames_beyond_the_stock_give_their_memory_back_and_can_be_used_again() {
     let service = BackupService::open(directory.path(), geometry, Micros(0), Stock::Never, options);
     let core = service.as_ref().unwrap().core();
     let mut backup = core.lock();
-    let allocated = || {
-        fs::metadata(directory.path().join("frames"))
-            .unwrap()
-            .blocks()
-            * 512
-    };
+    let allocated = || fs::metadata(directory.path().join("frames")).unwrap().blocks() * 512;
     for _ in 0..2 {
         while let Some(mut spare) = backup.lend_spare(FRAMES) {
             spare.prepare(|| ());

@@ -39,11 +39,7 @@ impl Machine {
         backup.set_disk_options(options);
         backup.assign(CLUSTER, BACKUP, LEASE_US).unwrap();
         let now = NOW;
-        Self {
-            backup,
-            now,
-            options,
-        }
+        Self { backup, now, options }
     }
 
     fn restart(self) -> Self {
@@ -70,18 +66,14 @@ impl Machine {
     }
 
     fn state(&mut self, segment: &Segment) -> DiskState {
-        DiskState::from_flags(
-            self.send(segment, segment.bytes.len() as u32, flags::LEASE)
-                .flags,
-        )
+        DiskState::from_flags(self.send(segment, segment.bytes.len() as u32, flags::LEASE).flags)
     }
 
     /// Begins a sync if one is due.
     fn begin(&mut self) -> bool {
         let is_due = self.backup.sync_due().is_some_and(|due| due <= self.now);
         if is_due {
-            self.backup
-                .begin_sync(self.now, WallTime(WALL.0 + self.now.0));
+            self.backup.begin_sync(self.now, WallTime(WALL.0 + self.now.0));
             self.backup.store_mut().begin_sync();
         }
         is_due
@@ -98,12 +90,8 @@ impl Machine {
     }
 
     fn fetch(&mut self, segment: &Segment) -> (BackupResponse, Vec<u8>) {
-        let request = BackupRequest::Fetch {
-            master: MASTER,
-            segment: segment.id,
-            offset: 0,
-            length: SIZE,
-        };
+        let request =
+            BackupRequest::Fetch { master: MASTER, segment: segment.id, offset: 0, length: SIZE };
         let answer = (self.backup).handle_request(self.now, Party::server(MASTER), request);
         (answer.response, answer.bytes.to_vec())
     }
@@ -124,10 +112,7 @@ impl Machine {
 }
 
 fn every(sync_every: Duration) -> DiskOptions {
-    DiskOptions {
-        sync_every,
-        ..DiskOptions::default()
-    }
+    DiskOptions { sync_every, ..DiskOptions::default() }
 }
 
 /// Only messages for the newest heads ask for a lease.
@@ -154,10 +139,7 @@ fn a_sudden_power_failure_leaves_the_checkpoint_and_its_time() {
     let mut machine = machine.reboot(|| true);
     let replica = machine.replica(&segment).unwrap();
     let mark = SyncMark::from_boot(replica.boot).unwrap();
-    assert_eq!(
-        (replica.length, mark.received),
-        (700, WallTime(WALL.0 + NOW.0))
-    );
+    assert_eq!((replica.length, mark.received), (700, WallTime(WALL.0 + NOW.0)));
 
     machine.backup.seal();
     machine.sync();
@@ -201,16 +183,9 @@ fn answer(
     let (mut payload, mut bytes, mut out) = (Vec::new(), Vec::new(), Vec::new());
     segment.message(0, flags).write(&mut payload);
     let (to, from) = (Party::server(BACKUP), Party::server(MASTER));
-    envelope::append(
-        &mut bytes,
-        Header::new(Kind::Replicate, 1, to, from),
-        &payload,
-    );
+    envelope::append(&mut bytes, Header::new(Kind::Replicate, 1, to, from), &payload);
     let (envelope, _) = envelope::parse(&bytes).unwrap().unwrap();
-    (machine
-        .backup
-        .answer(machine.now, link, &envelope, &mut out, None))
-    .unwrap();
+    (machine.backup.answer(machine.now, link, &envelope, &mut out, None)).unwrap();
     out
 }
 
@@ -218,8 +193,7 @@ fn released(machine: &Machine, link: &mut BackupConnection) -> Vec<ReplicateAck>
     let mut out = Vec::new();
     link.release(&machine.backup, &mut out);
     let acks = out.chunks(envelope::HEADER_LEN + ReplicateAck::LEN);
-    acks.map(|ack| ReplicateAck::read(&ack[envelope::HEADER_LEN..]).unwrap())
-        .collect()
+    acks.map(|ack| ReplicateAck::read(&ack[envelope::HEADER_LEN..]).unwrap()).collect()
 }
 
 #[test]
@@ -232,9 +206,7 @@ fn with_an_interval_of_zero_acknowledgements_wait_for_their_sync() {
     let mut lengths = Vec::new();
     for _ in 0..3 {
         machine.finish();
-        lengths.push(Vec::from_iter(
-            released(&machine, link).iter().map(|ack| ack.length),
-        ));
+        lengths.push(Vec::from_iter(released(&machine, link).iter().map(|ack| ack.length)));
         machine.begin();
     }
     assert_eq!(lengths, [vec![], vec![100], vec![200]]);
@@ -274,10 +246,7 @@ fn a_master_of_version_14_is_told_when_the_sync_that_it_asked_for_has_ended() {
 #[test]
 fn a_disk_that_hangs_is_late_then_at_its_budget_then_slow() {
     let battery = 4 * SECOND;
-    let mut machine = Machine::new(DiskOptions {
-        battery,
-        ..every(SECOND)
-    });
+    let mut machine = Machine::new(DiskOptions { battery, ..every(SECOND) });
     let mut segment = Segment::new(MASTER, 1);
     machine.send(segment.grow(100), 0, OPEN | CLOSE);
     assert!(machine.begin());
@@ -290,34 +259,22 @@ fn a_disk_that_hangs_is_late_then_at_its_budget_then_slow() {
     machine.finish();
     machine.sync();
     let report = machine.backup.disk_report(machine.now);
-    assert_eq!(
-        (report.state, report.limited_by),
-        (Good, Some(DiskLimit::Battery))
-    );
+    assert_eq!((report.state, report.limited_by), (Good, Some(DiskLimit::Battery)));
     assert!(report.rate < 100_000, "{report:?}");
     let later = machine.backup.disk_report(machine.now + 6 * SECOND);
-    assert_eq!(
-        (later.limited_by, later.unwritten, later.written),
-        (None, 0, 100)
-    );
+    assert_eq!((later.limited_by, later.unwritten, later.written), (None, 0, 100));
 }
 
 #[test]
 fn masters_are_held_back_at_half_of_what_the_battery_allows() {
     // The first rate, 8 MiB/s, writes 32 KiB in this time.
     let battery = Duration::from_micros(3_907);
-    let mut machine = Machine::new(DiskOptions {
-        battery,
-        ..every(SECOND)
-    });
+    let mut machine = Machine::new(DiskOptions { battery, ..every(SECOND) });
     let states = [1, 2, 3].map(|id| {
         let ack = machine.send(Segment::new(MASTER, id).grow(8_000), 0, OPEN);
         DiskState::from_flags(ack.flags)
     });
-    assert_eq!(
-        states,
-        [DiskState::Good, DiskState::Good, DiskState::AtBudget]
-    );
+    assert_eq!(states, [DiskState::Good, DiskState::Good, DiskState::AtBudget]);
 }
 
 #[test]
@@ -338,10 +295,7 @@ fn after_a_failed_sync_the_backup_goes_on_in_memory_and_says_so() {
 #[test]
 fn only_synced_closed_replicas_leave_ram_and_a_fetch_brings_them_back() {
     let replica_memory = Some(2 * u64::from(SIZE));
-    let mut machine = Machine::new(DiskOptions {
-        replica_memory,
-        ..every(SECOND)
-    });
+    let mut machine = Machine::new(DiskOptions { replica_memory, ..every(SECOND) });
     let segments = [(1, CLOSE), (2, CLOSE), (3, MORE), (4, MORE)].map(|(id, flags)| {
         let mut segment = Segment::new(MASTER, id);
         machine.send(segment.grow(100), 0, OPEN | flags);
@@ -356,10 +310,7 @@ fn only_synced_closed_replicas_leave_ram_and_a_fetch_brings_them_back() {
     assert_eq!(machine.fetch(&segments[2]).1, segments[2].bytes);
 
     for was_read in [false, true] {
-        assert!(matches!(
-            machine.fetch(&segments[0]).0,
-            BackupResponse::NotYet { .. }
-        ));
+        assert!(matches!(machine.fetch(&segments[0]).0, BackupResponse::NotYet { .. }));
         let frame = machine.backup.poll_load().unwrap();
         machine.backup.handle_loaded(NOW, frame, was_read);
         assert_eq!(evicted(&mut machine), 0, "it waits for its fetch");
@@ -368,10 +319,7 @@ fn only_synced_closed_replicas_leave_ram_and_a_fetch_brings_them_back() {
         assert_eq!(bytes == segments[0].bytes, was_read);
     }
     assert_eq!(evicted(&mut machine), 1);
-    assert_eq!(
-        machine.backup.disk_report(NOW).resident,
-        2 * u64::from(SIZE)
-    );
+    assert_eq!(machine.backup.disk_report(NOW).resident, 2 * u64::from(SIZE));
 }
 
 /// The last release reads only the certificate slots, and rewrites only those.
@@ -424,10 +372,7 @@ fn a_header_page_has_its_checkpoints_and_stamps_at_their_places() {
     let page = machine.backup.store().bytes(area);
     let stamp = b"\x05\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0";
     assert_eq!([&page[128..144], &page[2176..2192]], [stamp; 2]);
-    let marks = [
-        b"RKSYNC\0\0\0\0\xe8\x53\x5c\x18\xa3\x01",
-        b"RKFINAL\0\0\0\0\0\0\0\0\0",
-    ];
+    let marks = [b"RKSYNC\0\0\0\0\xe8\x53\x5c\x18\xa3\x01", b"RKFINAL\0\0\0\0\0\0\0\0\0"];
     for (slot, mark) in [1024, 3072].into_iter().zip(marks) {
         assert_eq!(&page[slot + 32..slot + 48], mark);
         assert_eq!(page[slot + 8..slot + 32], page[8..32]);

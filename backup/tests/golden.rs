@@ -31,10 +31,7 @@ fn slot() -> CertificateSlot {
         boot: BootId(*b"boot id 16 bytes"),
         kind: SegmentKind::Survivor,
         closed: true,
-        certificate: Certificate {
-            algorithm: 1,
-            hash: std::array::from_fn(|i| 0xa0 + i as u8),
-        },
+        certificate: Certificate { algorithm: 1, hash: std::array::from_fn(|i| 0xa0 + i as u8) },
     }
 }
 
@@ -70,10 +67,7 @@ fn no_flipped_bit_is_read_as_a_superblock_or_slot() {
     for bit in 0..SLOT_LEN * 8 {
         let mut bytes = slot;
         bytes[bit / 8] ^= 1 << (bit % 8);
-        assert!(
-            CertificateSlot::read(&bytes, SIZE).is_err(),
-            "slot bit {bit}"
-        );
+        assert!(CertificateSlot::read(&bytes, SIZE).is_err(), "slot bit {bit}");
     }
 }
 
@@ -92,11 +86,7 @@ fn impossible_values_are_refused_by_name() {
     let superblocks: [(usize, &[u8], LayoutError); 10] = [
         (0, b"X", LayoutError::Foreign),
         (8, &[2], LayoutError::TooNew("a higher format")),
-        (
-            12,
-            &[1],
-            LayoutError::Impossible("bytes that should be zero"),
-        ),
+        (12, &[1], LayoutError::Impossible("bytes that should be zero")),
         (16, &[0; 8], reached),
         (16, &too_far, reached),
         (16, &most, reached),
@@ -118,11 +108,7 @@ fn impossible_values_are_refused_by_name() {
         (0, &most, reached),
         (8, &[0; 8], name),
         (16, &[0; 8], name),
-        (
-            28,
-            &[0xff; 4],
-            LayoutError::Impossible("length of a replica"),
-        ),
+        (28, &[0xff; 4], LayoutError::Impossible("length of a replica")),
         (48, &[9], new),
         (49, &[2], new),
         (50, &[0], state),
@@ -131,11 +117,7 @@ fn impossible_values_are_refused_by_name() {
     ];
     for (at, field, error) in slots {
         let bytes = forged(slot().to_bytes(), at, field);
-        assert_eq!(
-            CertificateSlot::read(&bytes, SIZE),
-            Err(error),
-            "slot byte {at}"
-        );
+        assert_eq!(CertificateSlot::read(&bytes, SIZE), Err(error), "slot byte {at}");
     }
 }
 
@@ -148,10 +130,7 @@ fn of_two_superblocks_that_do_not_count_the_error_tells_most() {
     let torn = &superblock().to_bytes()[..70];
     area[..70].copy_from_slice(torn);
     assert_eq!(Superblock::choose(&area), Err(LayoutError::Checksum));
-    assert!(matches!(
-        Superblock::choose(&area[..100]),
-        Err(LayoutError::Short(_))
-    ));
+    assert!(matches!(Superblock::choose(&area[..100]), Err(LayoutError::Short(_))));
 }
 
 #[test]

@@ -21,11 +21,7 @@ fn entry(server: ServerId, state: ServerState, recovered: bool) -> ServerEntry {
 }
 
 fn list(servers: Vec<ServerEntry>) -> ServerList {
-    ServerList {
-        version: ListVersion(7),
-        servers,
-        ..ServerList::default()
-    }
+    ServerList { version: ListVersion(7), servers, ..ServerList::default() }
 }
 
 /// A backup with an inherited replica and a new one of the master, and a new one of another.
@@ -81,10 +77,7 @@ fn only_masters_of_the_list_get_frames() {
     let mut backup = backup(4);
     let (unknown, only_backup) = (ServerId(6), ServerId(7));
     let no_master = ServerEntry {
-        roles: Roles {
-            master: false,
-            backup: true,
-        },
+        roles: Roles { master: false, backup: true },
         ..entry(only_backup, ServerState::Up, false)
     };
     let mut servers = vec![entry(MASTER, ServerState::Up, false), no_master];

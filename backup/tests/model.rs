@@ -32,14 +32,7 @@ enum Act {
 
 fn act() -> impl Strategy<Value = Act> {
     let point = prop_oneof![Just(0), Just(100), Just(200), Just(LENGTH), 0..=LENGTH];
-    let flag = prop_oneof![
-        Just(OPEN),
-        Just(COPY),
-        Just(MORE),
-        Just(CLOSE),
-        Just(0),
-        0..16u8
-    ];
+    let flag = prop_oneof![Just(OPEN), Just(COPY), Just(MORE), Just(CLOSE), Just(0), 0..16u8];
     let wrong = prop::option::weighted(0.05, any::<u16>());
     let send = (0..4usize, 1..4u32, point.clone(), point, flag, wrong);
     let send = send.prop_map(|(segment, epoch, a, b, flags, wrong)| Act::Send {
@@ -102,24 +95,14 @@ impl Model {
     fn restart(&mut self) {
         for (segment, held) in std::mem::take(&mut self.new) {
             if let Some(shown) = held.shown {
-                self.old.insert(
-                    segment,
-                    Shown {
-                        inherited: true,
-                        ..shown
-                    },
-                );
+                self.old.insert(segment, Shown { inherited: true, ..shown });
             }
         }
     }
 
     fn shown(&self) -> Vec<(SegmentId, Shown)> {
         let mut all: BTreeMap<_, _> = self.old.clone();
-        all.extend(
-            self.new
-                .iter()
-                .filter_map(|(id, held)| Some((*id, held.shown?))),
-        );
+        all.extend(self.new.iter().filter_map(|(id, held)| Some((*id, held.shown?))));
         all.into_iter().collect()
     }
 }
@@ -127,11 +110,7 @@ impl Model {
 impl Held {
     fn receive(&mut self, message: &Replicate<'_>, complete: bool) -> ReplicateStatus {
         use ReplicateStatus::*;
-        let (epoch, from, to) = (
-            message.epoch.0,
-            message.offset as usize,
-            message.length as usize,
-        );
+        let (epoch, from, to) = (message.epoch.0, message.offset as usize, message.length as usize);
         let closes = message.has(flags::CLOSED);
         if epoch < self.epoch {
             return StaleEpoch;
@@ -212,11 +191,7 @@ impl Run {
         for segment in &mut segments {
             segment.grow(LENGTH as usize);
         }
-        Self {
-            backup: backup(FRAMES),
-            model: Model::default(),
-            segments,
-        }
+        Self { backup: backup(FRAMES), model: Model::default(), segments }
     }
 
     fn step(&mut self, act: &Act) -> Result<(), TestCaseError> {
@@ -229,25 +204,11 @@ impl Run {
             Act::Free(segment) => {
                 let id = self.segments[segment].id;
                 let segments = vec![id];
-                ask(
-                    &mut self.backup,
-                    MASTER,
-                    BackupRequest::Free {
-                        master: MASTER,
-                        segments,
-                    },
-                );
+                ask(&mut self.backup, MASTER, BackupRequest::Free { master: MASTER, segments });
                 self.model.new.remove(&id);
                 self.model.old.remove(&id);
             }
-            Act::Send {
-                segment,
-                epoch,
-                from,
-                to,
-                flags,
-                wrong,
-            } => {
+            Act::Send { segment, epoch, from, to, flags, wrong } => {
                 let mut segment = self.segments[segment].clone();
                 segment.epoch = ReplicationEpoch(epoch);
                 let honest = segment.part(from, to, flags);
@@ -256,10 +217,7 @@ impl Run {
                     let at = usize::from(at) % bytes.len();
                     bytes[at] ^= 0x10;
                 }
-                let message = Replicate {
-                    bytes: &bytes,
-                    ..honest
-                };
+                let message = Replicate { bytes: &bytes, ..honest };
                 let ack = self.backup.handle_replicate(NOW, MASTER, &message);
                 let status = self.model.receive(&message);
                 prop_assert_eq!(ack.status, status, "{:?}", act);
@@ -275,10 +233,7 @@ impl Run {
             prop_assert_eq!((ack.epoch.0, ack.length, ack.flags), (0, 0, 0));
             return Ok(());
         };
-        prop_assert_eq!(
-            (ack.epoch.0, ack.length as usize),
-            (held.epoch, held.bytes.len())
-        );
+        prop_assert_eq!((ack.epoch.0, ack.length as usize), (held.epoch, held.bytes.len()));
         let complete = held.shown.is_some_and(|shown| {
             shown.closed || shown.epoch == held.epoch && shown.length == ack.length
         });
@@ -289,10 +244,7 @@ impl Run {
     }
 
     fn compare(&mut self) -> Result<(), TestCaseError> {
-        let found: Vec<_> = inventory(&mut self.backup, MASTER)
-            .iter()
-            .map(seen)
-            .collect();
+        let found: Vec<_> = inventory(&mut self.backup, MASTER).iter().map(seen).collect();
         prop_assert_eq!(found, self.model.shown());
         let used = self.model.new.len() + self.model.old.len();
         prop_assert_eq!(self.backup.stats().used as usize, used);

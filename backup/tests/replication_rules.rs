@@ -31,10 +31,7 @@ fn a_replica_opens_grows_and_closes() {
     let ack = send(&mut backup, &segment, 100, MORE);
     assert_eq!(status(&ack), (Done, 1, 150, flags::COMPLETE));
     let ack = send(&mut backup, &segment, 150, CLOSE);
-    assert_eq!(
-        status(&ack),
-        (Done, 1, 150, flags::COMPLETE | flags::CLOSED)
-    );
+    assert_eq!(status(&ack), (Done, 1, 150, flags::COMPLETE | flags::CLOSED));
     let info = proved(&mut backup, &segment).expect("a closed replica is shown");
     assert!(info.closed && info.length == 150 && !info.inherited && info.boot == BOOT);
 }
@@ -43,10 +40,7 @@ fn a_replica_opens_grows_and_closes() {
 fn what_was_not_opened_is_unknown() {
     let (mut backup, mut segment) = (backup(1), Segment::new(MASTER, 1));
     segment.grow(10);
-    assert_eq!(
-        status(&send(&mut backup, &segment, 0, MORE)),
-        (Unknown, 0, 0, 0)
-    );
+    assert_eq!(status(&send(&mut backup, &segment, 0, MORE)), (Unknown, 0, 0, 0));
     assert_eq!(backup.stats().used, 0);
 }
 
@@ -103,10 +97,7 @@ fn masters_are_told_when_few_frames_are_left_and_may_still_clean() {
     // Four frames are reserved, and one more still counts as few.
     let told = (1..=12).map(|id| open(id, head, 0));
     let told: Vec<_> = told.map(|(status, few)| (status == Done, few)).collect();
-    assert!(
-        told[..10].iter().all(|one| *one == (true, false)),
-        "{told:?}"
-    );
+    assert!(told[..10].iter().all(|one| *one == (true, false)), "{told:?}");
     assert_eq!(told[10..], [(true, true); 2]);
     assert_eq!(open(13, head, 0), (NoFrame, true));
     assert_eq!(open(13, survivor, cleans), (Done, true));
@@ -145,18 +136,11 @@ fn when_the_file_system_is_full_there_are_frames_left_to_clean_with() {
     assert_eq!(told[31], (NoFrame, true));
     assert_eq!(backup.stats().frames, 40, "as many as there is room for");
     for (id, kind) in [(40, survivor), (41, head)] {
-        assert_eq!(
-            open(&mut backup, id, kind, cleans),
-            (Done, true),
-            "{kind:?}"
-        );
+        assert_eq!(open(&mut backup, id, kind, cleans), (Done, true), "{kind:?}");
     }
     // The cleaned segments are freed.
     let segments = (1..=15).map(SegmentId).collect();
-    let free = BackupRequest::Free {
-        master: MASTER,
-        segments,
-    };
+    let free = BackupRequest::Free { master: MASTER, segments };
     backup.handle_request(NOW, Party::server(MASTER), free);
     assert_eq!(open(&mut backup, 50, head, 0), (Done, false));
     backup.store_mut().limit_room(100);
@@ -212,10 +196,7 @@ fn an_epoch_adopted_without_a_certificate_is_not_complete() {
     let (mut backup, mut segment) = opened(100);
     let old = segment.clone();
     segment.epoch = ReplicationEpoch(2);
-    assert_eq!(
-        status(&send(&mut backup, &segment, 100, 0)),
-        (Done, 2, 100, 0)
-    );
+    assert_eq!(status(&send(&mut backup, &segment, 100, 0)), (Done, 2, 100, 0));
     assert_eq!(send(&mut backup, &old, 100, MORE).status, StaleEpoch);
     let shown = proved(&mut backup, &old).expect("the certified state stays");
     assert_eq!(shown.epoch.0, 1);
@@ -250,10 +231,7 @@ fn a_closed_replica_takes_only_identical_repeats() {
     let open = segment.clone();
     send(&mut backup, &segment, 100, CLOSE);
     let closed = flags::CLOSED | flags::COMPLETE;
-    assert_eq!(
-        status(&send(&mut backup, &segment, 0, CLOSE)),
-        (Done, 1, 100, closed)
-    );
+    assert_eq!(status(&send(&mut backup, &segment, 0, CLOSE)), (Done, 1, 100, closed));
     assert_eq!(
         status(&send(&mut backup, &open, 0, OPEN)),
         (Done, 1, 100, closed),
@@ -300,10 +278,7 @@ fn another_certificate_for_the_same_state_is_refused() {
     let (mut backup, segment) = opened(100);
     let mut message = segment.message(100, MORE);
     message.certificate.hash[31] ^= 0x80;
-    assert_eq!(
-        backup.handle_replicate(NOW, MASTER, &message).status,
-        Refused
-    );
+    assert_eq!(backup.handle_replicate(NOW, MASTER, &message).status, Refused);
     assert!(proved(&mut backup, &segment).is_some());
 }
 
@@ -314,29 +289,13 @@ fn messages_that_make_no_sense_are_refused_and_take_no_frame() {
     segment.grow(SIZE as usize + 1);
     let good = segment.part(0, 10, OPEN);
     let wrong = [
-        Replicate {
-            flags: OPEN | 0x40,
-            ..good
-        },
-        Replicate {
-            flags: flags::OPEN | flags::CLOSED,
-            ..good
-        },
-        Replicate {
-            certificate: Certificate::NONE,
-            ..good
-        },
-        Replicate {
-            segment: SegmentId(0),
-            ..good
-        },
+        Replicate { flags: OPEN | 0x40, ..good },
+        Replicate { flags: flags::OPEN | flags::CLOSED, ..good },
+        Replicate { certificate: Certificate::NONE, ..good },
+        Replicate { segment: SegmentId(0), ..good },
         Replicate { length: 11, ..good },
         segment.message(0, OPEN),
-        Replicate {
-            offset: u32::MAX,
-            length: 9,
-            ..good
-        },
+        Replicate { offset: u32::MAX, length: 9, ..good },
     ];
     for message in wrong {
         let ack = backup.handle_replicate(NOW, MASTER, &message);
@@ -346,14 +305,8 @@ fn messages_that_make_no_sense_are_refused_and_take_no_frame() {
     assert_eq!(nobody.status, Refused);
     assert_eq!(backup.stats().used, 0);
     assert_eq!(backup.handle_replicate(NOW, MASTER, &good).status, Done);
-    let other_kind = Replicate {
-        kind: SegmentKind::Side,
-        ..good
-    };
-    assert_eq!(
-        backup.handle_replicate(NOW, MASTER, &other_kind).status,
-        Refused
-    );
+    let other_kind = Replicate { kind: SegmentKind::Side, ..good };
+    assert_eq!(backup.handle_replicate(NOW, MASTER, &other_kind).status, Refused);
 }
 
 #[test]
@@ -381,10 +334,7 @@ fn a_lease_is_granted_when_asked_for_and_done() {
 /// The fenced master's replica, seen by recovery once the grant has run out.
 fn proved_length_after_wait(backup: &mut Memory, segment: &Segment) -> u32 {
     use ramkeep_wire::backup::{BackupRequest, BackupResponse};
-    let request = BackupRequest::Inventory {
-        master: segment.master,
-        after: None,
-    };
+    let request = BackupRequest::Inventory { master: segment.master, after: None };
     let later = Micros(NOW.0 + 10 * u64::from(LEASE_US));
     let answer = backup.handle_request(later, Party::server(ServerId(77)), request);
     match answer.response {
@@ -424,15 +374,7 @@ fn a_large_part_that_leaves_from_its_frame_is_the_same_envelope() {
     let (to, from) = (Party::server(BACKUP), Party::server(MASTER));
     let header = Header::new(Kind::BackupRequest, 1, to, from);
     let (request, mut copied) = (Envelope { header, payload }, Vec::new());
-    backup
-        .answer(
-            NOW,
-            &mut BackupConnection::new(1),
-            &request,
-            &mut copied,
-            None,
-        )
-        .unwrap();
+    backup.answer(NOW, &mut BackupConnection::new(1), &request, &mut copied, None).unwrap();
     assert!(envelope::parse(&copied).is_ok_and(|whole| whole.is_some()));
     for room in [0, 20, 50_000, copied.len()] {
         let socket = |front: &[u8], back: &[u8]| {
@@ -440,14 +382,8 @@ fn a_large_part_that_leaves_from_its_frame_is_the_same_envelope() {
             room
         };
         let (direct, mut out) = (ramkeep_rpc::DirectSender::new(&socket, 1), Vec::new());
-        (backup.answer(
-            NOW,
-            &mut BackupConnection::new(1),
-            &request,
-            &mut out,
-            Some(&direct),
-        ))
-        .unwrap();
+        (backup.answer(NOW, &mut BackupConnection::new(1), &request, &mut out, Some(&direct)))
+            .unwrap();
         assert!(out == copied[room..]);
     }
 }

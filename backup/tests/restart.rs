@@ -79,16 +79,10 @@ fn of_two_states_of_one_replica_the_better_is_kept() {
 fn lost_memory_is_no_replica() {
     let (running, segment) = with_replica(300);
     let mut store = MemoryStore::new(running.into_store().geometry());
-    assert!(matches!(
-        Backup::open(store.clone(), BOOT, NOW),
-        Err(FramesError::Superblock(_))
-    ));
+    assert!(matches!(Backup::open(store.clone(), BOOT, NOW), Err(FramesError::Superblock(_))));
     ramkeep_backup::Frames::format(&mut store, BOOT).unwrap();
     let mut found = reopen(store);
-    assert_eq!(
-        (proved(&mut found, &segment), found.replaces()),
-        (None, None)
-    );
+    assert_eq!((proved(&mut found, &segment), found.replaces()), (None, None));
 }
 
 #[test]
@@ -97,10 +91,7 @@ fn a_forged_number_is_not_counted_on_from() {
     let mut store = running.into_store();
     let page = store.bytes(Area::Frame(0))[..HEADER].to_vec();
     let (slot, active) = FrameHeader::read(&page, SIZE).state.expect("a replica");
-    let forged = CertificateSlot {
-        sequence: u64::MAX,
-        ..slot
-    };
+    let forged = CertificateSlot { sequence: u64::MAX, ..slot };
     let other = (1 - active) * CERTIFICATE_SLOT;
     store.write(Area::Frame(0), other, &forged.to_bytes());
     let mut found = reopen(store);
@@ -114,10 +105,7 @@ fn a_forged_number_is_not_counted_on_from() {
 
     let mut store = found.into_store();
     let (superblock, _) = Superblock::choose(store.bytes(Area::Superblock)).unwrap();
-    let forged = Superblock {
-        sequence: u64::MAX,
-        ..superblock
-    };
+    let forged = Superblock { sequence: u64::MAX, ..superblock };
     for at in [0, SUPERBLOCK_SLOT] {
         store.write(Area::Superblock, at, &forged.to_bytes());
     }
@@ -134,16 +122,9 @@ fn frames_of_another_cluster_are_refused() {
     let other = ClusterId([9; 16]);
     assert_eq!(
         found.assign(other, ServerId(92), LEASE_US),
-        Err(FramesError::OtherCluster {
-            found: CLUSTER,
-            wanted: other
-        })
+        Err(FramesError::OtherCluster { found: CLUSTER, wanted: other })
     );
-    assert_eq!(
-        restart(found).replaces(),
-        Some(BACKUP),
-        "nothing was written"
-    );
+    assert_eq!(restart(found).replaces(), Some(BACKUP), "nothing was written");
 }
 
 #[test]
@@ -162,10 +143,7 @@ fn frames_may_grow_in_number_but_not_otherwise_change() {
     assert!(proved(&mut larger, &segment).is_some());
     assert_eq!(restart(larger).stats().frames, 5);
     assert!(matches!(grow(2, SIZE), Err(FramesError::Geometry { .. })));
-    assert!(matches!(
-        grow(3, 2 * SIZE),
-        Err(FramesError::Geometry { .. })
-    ));
+    assert!(matches!(grow(3, 2 * SIZE), Err(FramesError::Geometry { .. })));
 }
 
 #[test]
@@ -173,28 +151,15 @@ fn only_its_living_master_frees_a_replica() {
     let (running, segment) = with_replica(10);
     let mut found = restart(running);
     send(&mut found, &segment, 0, COPY);
-    let free = || BackupRequest::Free {
-        master: MASTER,
-        segments: vec![SEGMENT, SegmentId(99)],
-    };
-    assert!(matches!(
-        ask(&mut found, ServerId(6), free()),
-        BackupResponse::Refused(_)
-    ));
+    let free = || BackupRequest::Free { master: MASTER, segments: vec![SEGMENT, SegmentId(99)] };
+    assert!(matches!(ask(&mut found, ServerId(6), free()), BackupResponse::Refused(_)));
     assert_eq!(found.stats().used, 2);
     let mut fenced = found.clone();
     fenced.fence(MASTER);
-    assert!(matches!(
-        ask(&mut fenced, MASTER, free()),
-        BackupResponse::Refused(_)
-    ));
+    assert!(matches!(ask(&mut fenced, MASTER, free()), BackupResponse::Refused(_)));
     assert_eq!(fenced.stats().used, 2);
     assert_eq!(ask(&mut found, MASTER, free()), BackupResponse::Done);
-    assert_eq!(
-        found.stats().used,
-        0,
-        "the inherited one and the copy under way"
-    );
+    assert_eq!(found.stats().used, 0, "the inherited one and the copy under way");
     fenced.free_master(MASTER);
     assert_eq!((fenced.stats().used, fenced.stats().inherited), (0, 0));
 }
@@ -205,16 +170,9 @@ fn recovery_is_answered_once_fenced_and_waited_out() {
     let mut found = restart(running);
     found.assign(CLUSTER, ServerId(91), LEASE_US).unwrap();
     let recovery = Party::server(ServerId(50));
-    let list = || BackupRequest::Inventory {
-        master: MASTER,
-        after: None,
-    };
-    let fetch = || BackupRequest::Fetch {
-        master: MASTER,
-        segment: SEGMENT,
-        offset: 90,
-        length: 50,
-    };
+    let list = || BackupRequest::Inventory { master: MASTER, after: None };
+    let fetch =
+        || BackupRequest::Fetch { master: MASTER, segment: SEGMENT, offset: 90, length: 50 };
     for request in [list(), fetch()] {
         let answer = found.handle_request(NOW, recovery, request).response;
         assert!(matches!(answer, BackupResponse::Refused(_)), "{answer:?}");
@@ -227,20 +185,10 @@ fn recovery_is_answered_once_fenced_and_waited_out() {
     let later = Micros(NOW.0 + 202_000);
     let answer = found.handle_request(later, recovery, fetch());
     assert_eq!(answer.bytes, &segment.bytes[90..]);
-    assert!(matches!(
-        answer.response,
-        BackupResponse::Bytes { length: 10, .. }
-    ));
-    let unknown = BackupRequest::Fetch {
-        master: MASTER,
-        segment: SegmentId(8),
-        offset: 0,
-        length: 1,
-    };
-    assert_eq!(
-        found.handle_request(later, recovery, unknown).response,
-        BackupResponse::Unknown
-    );
+    assert!(matches!(answer.response, BackupResponse::Bytes { length: 10, .. }));
+    let unknown =
+        BackupRequest::Fetch { master: MASTER, segment: SegmentId(8), offset: 0, length: 1 };
+    assert_eq!(found.handle_request(later, recovery, unknown).response, BackupResponse::Unknown);
 }
 
 #[test]
@@ -259,31 +207,18 @@ fn an_inventory_comes_in_pages_that_miss_and_repeat_nothing() {
             assert_eq!(send(backup, &segment, 0, OPEN).status, Done);
         }
     };
-    open(
-        &mut running,
-        MASTER,
-        &mut (1..=total).filter(|id| id % 2 == 0),
-    );
+    open(&mut running, MASTER, &mut (1..=total).filter(|id| id % 2 == 0));
     open(&mut running, ServerId(4), &mut (1..3));
     open(&mut running, ServerId(6), &mut (1..3));
     // Half of them inherited, half of them new.
     let mut running = restart(running);
-    open(
-        &mut running,
-        MASTER,
-        &mut (1..=total).filter(|id| id % 2 == 1),
-    );
+    open(&mut running, MASTER, &mut (1..=total).filter(|id| id % 2 == 1));
     let mut seen = Vec::new();
     let mut after = None;
     loop {
-        let BackupResponse::Inventory(page) = ask(
-            &mut running,
-            MASTER,
-            BackupRequest::Inventory {
-                master: MASTER,
-                after,
-            },
-        ) else {
+        let BackupResponse::Inventory(page) =
+            ask(&mut running, MASTER, BackupRequest::Inventory { master: MASTER, after })
+        else {
             panic!("no inventory")
         };
         seen.extend(page.iter().map(|info| info.segment.0));

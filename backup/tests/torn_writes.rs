@@ -32,11 +32,7 @@ fn kill_everywhere(before: &Memory, step: Step<'_>, check: &dyn Fn(&str, Memory,
         let store = through(store);
         let all = (0..store.geometry().frames())
             .all(|frame| store.bytes(Area::Frame(frame)) == done.bytes(Area::Frame(frame)));
-        check(
-            &format!("{}, killed after {bytes} bytes", step.0),
-            reopen(store),
-            all,
-        );
+        check(&format!("{}, killed after {bytes} bytes", step.0), reopen(store), all);
         if all {
             return;
         }
@@ -58,12 +54,7 @@ fn check_one_of(
     through: bool,
     states: [Option<ReplicaInfo>; 2],
 ) {
-    let as_found = |info: Option<ReplicaInfo>| {
-        info.map(|i| ReplicaInfo {
-            inherited: true,
-            ..i
-        })
-    };
+    let as_found = |info: Option<ReplicaInfo>| info.map(|i| ReplicaInfo { inherited: true, ..i });
     let [before, after] = states.map(as_found);
     let found = proved(backup, segment);
     if through {
@@ -78,10 +69,7 @@ fn a_kill_at_any_byte_leaves_the_last_complete_state() {
     let mut segment = Segment::new(MASTER, 1);
     let mut running = backup(2);
     let (first, second) = (segment.grow(40).clone(), segment.grow(60).clone());
-    let third = Segment {
-        epoch: ReplicationEpoch(2),
-        ..second.clone()
-    };
+    let third = Segment { epoch: ReplicationEpoch(2), ..second.clone() };
     let fourth = {
         segment = third.clone();
         segment.grow(30).clone()
@@ -115,10 +103,7 @@ fn a_kill_while_freeing_brings_no_older_state_back() {
         send(&mut running, &segment, offset, OPEN);
     }
     let last = proved(&mut running, &segment);
-    let request = || BackupRequest::Free {
-        master: MASTER,
-        segments: vec![SEGMENT],
-    };
+    let request = || BackupRequest::Free { master: MASTER, segments: vec![SEGMENT] };
     let free: Step<'_> = ("free", &|b| ignore(ask(b, MASTER, request())));
     kill_everywhere(&running, free, &|name, mut found, through| {
         check_one_of(name, &mut found, &segment, through, [last, None]);
@@ -131,14 +116,7 @@ fn a_frame_used_again_never_shows_its_former_replica() {
     let mut running = backup(1);
     old.grow(500);
     send(&mut running, &old, 0, OPEN);
-    ask(
-        &mut running,
-        MASTER,
-        BackupRequest::Free {
-            master: MASTER,
-            segments: vec![SEGMENT],
-        },
-    );
+    ask(&mut running, MASTER, BackupRequest::Free { master: MASTER, segments: vec![SEGMENT] });
     new.grow(70);
     let mut done = running.clone();
     send(&mut done, &new, 0, OPEN);
@@ -158,15 +136,8 @@ fn a_kill_while_the_superblock_is_written_leaves_one_of_the_two() {
         copy.store_mut().kill_after(bytes);
         copy.assign(CLUSTER, ServerId(91), LEASE_US).unwrap();
         let found = reopen(copy.into_store()).replaces();
-        assert!(
-            found == Some(BACKUP) || found == Some(ServerId(91)),
-            "after {bytes} bytes"
-        );
-        assert_eq!(
-            found == Some(ServerId(91)),
-            bytes >= 80,
-            "after {bytes} bytes"
-        );
+        assert!(found == Some(BACKUP) || found == Some(ServerId(91)), "after {bytes} bytes");
+        assert_eq!(found == Some(ServerId(91)), bytes >= 80, "after {bytes} bytes");
     }
 }
 
@@ -186,11 +157,7 @@ fn a_flipped_bit_is_never_shown_as_the_state() {
         let shown = proved(&mut found, &segment).expect("the slot before still counts");
         // The number is 2: without that bit it is that of a slot that was cleared.
         let damaged = u32::from(bit != 1);
-        assert_eq!(
-            (shown.length, found.stats().damaged),
-            (100, damaged),
-            "bit {bit}"
-        );
+        assert_eq!((shown.length, found.stats().damaged), (100, damaged), "bit {bit}");
     }
 }
 
@@ -206,11 +173,8 @@ fn a_torn_number_is_not_used_again() {
     running.store_mut().flip(Area::Frame(0), 2048 + 60, 0);
     let (mut frames, found) = Frames::open(running.into_store(), BOOT).unwrap();
     let (frame, slot) = found.replicas[0];
-    let identity = ramkeep_backup::ReplicaIdentity {
-        master: MASTER,
-        segment: SEGMENT,
-        kind: slot.kind,
-    };
+    let identity =
+        ramkeep_backup::ReplicaIdentity { master: MASTER, segment: SEGMENT, kind: slot.kind };
     let state = ramkeep_backup::Certified {
         epoch: slot.epoch,
         length: slot.length,

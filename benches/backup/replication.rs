@@ -33,10 +33,7 @@ fn payloads(segment: u64, append: usize) -> Vec<Vec<u8>> {
                 length: offset + append as u32,
                 kind: SegmentKind::Head,
                 flags: open | flags::COMPLETE | flags::LEASE,
-                certificate: Certificate {
-                    algorithm: 1,
-                    hash: [index as u8; 32],
-                },
+                certificate: Certificate { algorithm: 1, hash: [index as u8; 32] },
                 bytes: &bytes,
             };
             let mut payload = Vec::new();

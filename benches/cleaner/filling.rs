@@ -23,12 +23,7 @@ const fn workload(
     removed_percent: u64,
     after: RangeInclusive<usize>,
 ) -> FillingPattern {
-    FillingPattern {
-        name,
-        before,
-        removed_percent,
-        after,
-    }
+    FillingPattern { name, before, removed_percent, after }
 }
 
 const WORKLOADS: [FillingPattern; 8] = [

@@ -51,10 +51,9 @@ impl Other {
                 ),
             ),
             // -M: refuse writes instead of evicting objects.
-            Kind::Memcached => (
-                "memcached",
-                format!("-l 127.0.0.1 -p {port} -U 0 -m {} -M -u root", memory >> 20),
-            ),
+            Kind::Memcached => {
+                ("memcached", format!("-l 127.0.0.1 -p {port} -U 0 -m {} -M -u root", memory >> 20))
+            }
         };
         let cores = Cores::choose(false).unwrap();
         let child = spawn(cores, &find(program)?, &args).unwrap();

@@ -51,11 +51,7 @@ fn measure(segments: u64, percent: u64, skewed: bool) {
         all.as_nanos() as f64 / (2 * keys) as f64,
         cleaning.as_nanos() as f64 / (2 * keys) as f64,
         relocated as f64 / written as f64,
-        if skewed {
-            "-".into()
-        } else {
-            format!("{:.2}", copied(alive))
-        },
+        if skewed { "-".into() } else { format!("{:.2}", copied(alive)) },
         cleaning.as_nanos() as f64 / copies.max(1) as f64,
         f64::from(steps[steps.len() * 99 / 100]) / 1e3,
         f64::from(steps[steps.len() - 1]) / 1e3,

@@ -56,29 +56,12 @@ fn compare(args: &ClientArgs) -> BenchResult<()> {
     let echo = TcpListener::bind("127.0.0.1:0")?;
     let echo_at = echo.local_addr()?;
     std::thread::spawn(move || serve_echo(&echo));
-    let settings = Client::builder()
-        .coordinators(&cluster.coordinators)
-        .transport(args.transport);
-    print_head(&[
-        "caller",
-        "read, us",
-        "over echo",
-        "64 tasks, op/s",
-        "multi_read, op/s",
-    ]);
+    let settings = Client::builder().coordinators(&cluster.coordinators).transport(args.transport);
+    print_head(&["caller", "read, us", "over echo", "64 tasks, op/s", "multi_read, op/s"]);
     let runtime = Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(measure("one thread", &settings, echo_at, reads, rounds))?;
-    let runtime = Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()?;
-    runtime.block_on(measure(
-        "two workers, main future",
-        &settings,
-        echo_at,
-        reads,
-        rounds,
-    ))?;
+    let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    runtime.block_on(measure("two workers, main future", &settings, echo_at, reads, rounds))?;
     let (name, moved) = ("two workers, task", settings.clone());
     let task = runtime.spawn(async move { measure(name, &moved, echo_at, reads, rounds).await });
     runtime.block_on(task)??;

@@ -23,11 +23,7 @@ const LOADS: [(&str, &str, &str); 13] = [
     ("four_read_c200_d16", FOUR, "read --clients 200"),
     ("four_write_c200_d16", FOUR, "write --clients 200"),
     ("durable_c1_d1", BACKED, "write --depth 1"),
-    (
-        "durable_large_c50_d2",
-        BACKED,
-        "write --clients 50 --depth 2 --keys 50 --value-size 1000000",
-    ),
+    ("durable_large_c50_d2", BACKED, "write --clients 50 --depth 2 --keys 50 --value-size 1000000"),
     ("one_read_c1_d1", ONE, "read --depth 1"),
     ("one_read_c1_d16", ONE, "read"),
     ("one_read_c50_d1", ONE, "read --clients 50 --depth 1"),
@@ -73,13 +69,7 @@ fn measure(args: ClusterLoadArgs) -> BenchResult<()> {
         });
     }
     let (seconds, more) = (args.seconds, args.flags.join(" "));
-    print_head(&[
-        "load",
-        "op/s",
-        "servers' cores",
-        "client's cores",
-        "p50/p99, us",
-    ]);
+    print_head(&["load", "op/s", "servers' cores", "client's cores", "p50/p99, us"]);
     for (name, cluster, load) in LOADS {
         if !args.test.is_empty() && !args.test.iter().any(|words| has_words(name, words)) {
             continue;
@@ -91,11 +81,7 @@ fn measure(args: ClusterLoadArgs) -> BenchResult<()> {
             return Err(format!("`ramkeep {command}` did not keep its rate").into());
         }
         let of = |path: &str| median(reports.iter().filter_map(|one| one.pointer(path)?.as_f64()));
-        let kind = if load.starts_with("write") {
-            "write"
-        } else {
-            "read"
-        };
+        let kind = if load.starts_with("write") { "write" } else { "read" };
         let latency = |rank: &str| of(&format!("/latency_us/{kind}/{rank}"));
         let row = format!(
             "| {name} | {} | {:.3} | {:.2} | {:.1}/{:.1} |",

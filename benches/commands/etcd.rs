@@ -34,9 +34,7 @@ impl<'r> Etcd<'r> {
             clients.push(free_address()?);
             peers.push(free_address()?);
         }
-        let cluster = (1..)
-            .zip(&peers)
-            .map(|(id, at)| format!("m{id}=http://{at}"));
+        let cluster = (1..).zip(&peers).map(|(id, at)| format!("m{id}=http://{at}"));
         let cluster = cluster.collect::<Vec<_>>().join(",");
         let mut children = Vec::new();
         for ((id, at), peer) in (1..).zip(&clients).zip(&peers) {
@@ -50,11 +48,7 @@ impl<'r> Etcd<'r> {
         }
         let leads = |at: &&SocketAddr| metrics(**at, ["etcd_server_is_leader"]).ok() == Some([1.0]);
         let leader = eventually("an etcd member to lead", || clients.iter().find(leads))?;
-        Ok(Self {
-            members: children,
-            leader: *leader,
-            runtime,
-        })
+        Ok(Self { members: children, leader: *leader, runtime })
     }
 }
 
@@ -126,12 +120,7 @@ struct Putter {
 
 impl Putter {
     fn new(channel: GrpcChannel) -> Self {
-        Self {
-            channel,
-            key: fresh_bytes(),
-            message: Vec::new(),
-            revision: 0,
-        }
+        Self { channel, key: fresh_bytes(), message: Vec::new(), revision: 0 }
     }
 
     async fn put(&mut self) -> BenchResult<()> {

@@ -75,11 +75,7 @@ impl GrpcChannel {
 }
 
 fn path_uri(path: &'static str) -> http::Result<http::Uri> {
-    http::Uri::builder()
-        .scheme("http")
-        .authority("127.0.0.1")
-        .path_and_query(path)
-        .build()
+    http::Uri::builder().scheme("http").authority("127.0.0.1").path_and_query(path).build()
 }
 
 fn succeeded(trailers: &HeaderMap) -> BenchResult<()> {
@@ -162,11 +158,7 @@ mod tests {
         let found: Vec<_> = fields(&message).collect();
         assert_eq!(
             found,
-            [
-                (1, Value::Bytes(&[0x08, 1])),
-                (2, Value::Number(150)),
-                (3, Value::Bytes(b"ab")),
-            ]
+            [(1, Value::Bytes(&[0x08, 1])), (2, Value::Number(150)), (3, Value::Bytes(b"ab")),]
         );
     }
 
@@ -178,10 +170,7 @@ mod tests {
 
     #[test]
     fn an_answer_is_one_whole_message() {
-        assert_eq!(
-            unframed(Bytes::from_static(&[0, 0, 0, 0, 1, 7])).unwrap()[..],
-            [7]
-        );
+        assert_eq!(unframed(Bytes::from_static(&[0, 0, 0, 0, 1, 7])).unwrap()[..], [7]);
         for bad in [&[][..], &[0, 0, 0, 0, 2, 7], &[1, 0, 0, 0, 1, 7]] {
             assert!(unframed(Bytes::copy_from_slice(bad)).is_err(), "{bad:?}");
         }
@@ -194,9 +183,6 @@ mod tests {
         trailers.insert("grpc-status", "14".parse().unwrap());
         trailers.insert("grpc-message", "no leader".parse().unwrap());
         let error = succeeded(&trailers).unwrap_err().to_string();
-        assert!(
-            error.contains("14") && error.contains("no leader"),
-            "{error}"
-        );
+        assert!(error.contains("14") && error.contains("no leader"), "{error}");
     }
 }

@@ -71,11 +71,7 @@ impl System for RamkeepGroup<'_> {
 
     fn connect(&self) -> BenchResult<NewWorker> {
         let (leader, _) = self.open(&self.leader)?;
-        let leaser = Leaser {
-            leader,
-            open: None,
-            ballot: Ballot::default(),
-        };
+        let leaser = Leaser { leader, open: None, ballot: Ballot::default() };
         Ok(Box::new(move || Box::new(leaser.clone())))
     }
 }
@@ -98,9 +94,7 @@ struct Leaser {
 impl Leaser {
     async fn open_or_close(&mut self) -> BenchResult<()> {
         let request = match self.open {
-            None => Request::OpenClientLease {
-                nonce: fresh_bytes(),
-            },
+            None => Request::OpenClientLease { nonce: fresh_bytes() },
             Some(lease) => Request::CloseClientLease { lease },
         };
         let response = self.leader.ask(&request).await?;

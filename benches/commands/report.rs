@@ -64,17 +64,10 @@ impl CommandsReport {
         let mut groups = by_key(samples, |sample| (sample.outstanding, sample.system));
         groups.sort_by_key(|(key, _)| *key);
         let rows = groups.into_iter();
-        let rows: Vec<CommandsRow> = rows
-            .map(|(key, samples)| CommandsRow::new(key, &samples))
-            .collect();
+        let rows: Vec<CommandsRow> =
+            rows.map(|(key, samples)| CommandsRow::new(key, &samples)).collect();
         let ratios: Vec<Ratio> = rows.iter().filter_map(|row| ratio(row, &rows)).collect();
-        Self {
-            members,
-            disk: DiskCost::median(disk),
-            rows,
-            ratios,
-            counters,
-        }
+        Self { members, disk: DiskCost::median(disk), rows, ratios, counters }
     }
 
     /// Prints the tables for a person.
@@ -144,10 +137,7 @@ impl CommandsRow {
 
     fn print(&self) {
         let [per_sync, sync] = self.leader_log.map_or(["-".into(), "-".into()], |log| {
-            [
-                format!("{:.1}", log.commands_per_sync),
-                format!("{:.0}", log.sync_us),
-            ]
+            [format!("{:.1}", log.commands_per_sync), format!("{:.0}", log.sync_us)]
         });
         println!(
             "{:>11} {:<8}{:>11.0}{:>10.0}{:>10.0}{:>11.1}{:>11.1}{per_sync:>10}{sync:>9}",
@@ -192,24 +182,15 @@ mod tests {
             percentiles: [p50 * 1_000; 2],
             client_cpu: second / 2,
             server_cpu: second,
-            syncs: (system == "etcd").then_some(Syncs {
-                count: commands as f64 / 10.0,
-                seconds: 0.5,
-            }),
+            syncs: (system == "etcd")
+                .then_some(Syncs { count: commands as f64 / 10.0, seconds: 0.5 }),
         }
     }
 
     #[test]
     fn ratios_are_of_medians_at_equal_concurrency() {
-        let cost = SyncCost {
-            p50_us: 1.0,
-            p99_us: 1.0,
-            per_s: 1.0,
-        };
-        let disk = DiskCost {
-            written_before: cost,
-            reserved_only: cost,
-        };
+        let cost = SyncCost { p50_us: 1.0, p99_us: 1.0, per_s: 1.0 };
+        let disk = DiskCost { written_before: cost, reserved_only: cost };
         let samples = [
             sample("ramkeep", 16, 30_000, 60),
             sample("ramkeep", 16, 10, 60),
@@ -219,9 +200,8 @@ mod tests {
             sample("etcd", 1, 1_000, 100),
         ];
         let report = CommandsReport::new(3, &[disk], &samples, Vec::new());
-        let ratios: Vec<_> = (report.ratios.iter())
-            .map(|r| (r.outstanding, r.commands_per_s, r.p50))
-            .collect();
+        let ratios: Vec<_> =
+            (report.ratios.iter()).map(|r| (r.outstanding, r.commands_per_s, r.p50)).collect();
         assert_eq!(ratios, [(1, 2.0, 0.8), (16, 3.0, 0.6)]);
         let log = report.rows[0].leader_log.unwrap();
         assert!(

@@ -94,14 +94,7 @@ async fn measure(args: &FailoverArgs, cluster: &BenchCluster, victim: Pid) -> Be
     let before = counts.rate(BEFORE).await;
     println!("before the failure: {} calls a second", short(before));
 
-    kill_process(
-        victim,
-        if args.stop {
-            Signal::STOP
-        } else {
-            Signal::KILL
-        },
-    )?;
+    kill_process(victim, if args.stop { Signal::STOP } else { Signal::KILL })?;
     let failed_at = Instant::now();
     // A signal takes a moment to reach all threads.
     sleep(Duration::from_millis(20)).await;

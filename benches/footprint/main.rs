@@ -79,11 +79,7 @@ fn compare(args: &FootprintArgs) -> BenchResult<()> {
 
 fn print_row(name: &str, objects: u64, ours: &[u32], theirs: &[u32]) -> BenchResult<()> {
     let (ours, theirs) = (Footprint::settled(ours)?, Footprint::settled(theirs)?);
-    let each = |all: Footprint| {
-        all.total()
-            .checked_div(objects)
-            .map(|bytes| bytes.to_string())
-    };
+    let each = |all: Footprint| all.total().checked_div(objects).map(|bytes| bytes.to_string());
     println!(
         "| {name} | {} | {} | {} | {} | {} | {:.2} |",
         ours.total() >> 20,

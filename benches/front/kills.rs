@@ -49,23 +49,14 @@ struct Answers {
 }
 
 fn number(reply: &Reply) -> BenchResult<Option<i64>> {
-    Ok(reply
-        .bytes()?
-        .map(|digits| String::from_utf8_lossy(digits).parse())
-        .transpose()?)
+    Ok(reply.bytes()?.map(|digits| String::from_utf8_lossy(digits).parse()).transpose()?)
 }
 
 async fn sum(connection: &Connection, name: &str, count: u64) -> BenchResult<i64> {
     let all = connection
-        .ask(&format!(
-            "MGET{}",
-            String::from_iter((0..count).map(|at| format!(" {name}{at}")))
-        ))
+        .ask(&format!("MGET{}", String::from_iter((0..count).map(|at| format!(" {name}{at}")))))
         .await?;
-    all.items()?
-        .iter()
-        .map(|one| Ok(number(one)?.unwrap_or(0)))
-        .sum()
+    all.items()?.iter().map(|one| Ok(number(one)?.unwrap_or(0))).sum()
 }
 
 /// One command of a client, whose number gives it its work.
@@ -100,11 +91,7 @@ async fn step(
         }
         9..12 => _ = pop(connection, answers).await?,
         _ => {
-            number(
-                &connection
-                    .ask(&format!("INCR counter{}", round % COUNTERS))
-                    .await?,
-            )?;
+            number(&connection.ask(&format!("INCR counter{}", round % COUNTERS)).await?)?;
             answers.borrow_mut().increments += 1;
         }
     }
@@ -116,11 +103,7 @@ async fn pop(connection: &Connection, answers: &RefCell<Answers>) -> BenchResult
     let element = number(&connection.ask("LPOP queue").await?)?;
     Ok(element
         .map(|element| {
-            answers
-                .borrow_mut()
-                .elements
-                .entry(element as u64)
-                .or_default()[1] += 1;
+            answers.borrow_mut().elements.entry(element as u64).or_default()[1] += 1;
         })
         .is_some())
 }
@@ -144,9 +127,8 @@ async fn converse(
             let result = step(&connection, client, answers).await;
             let mut answers = answers.borrow_mut();
             result.inspect_err(|_| answers.failed += 1)?;
-            answers.longest_pause = answers
-                .longest_pause
-                .max(std::mem::replace(answered, Instant::now()).elapsed());
+            answers.longest_pause =
+                answers.longest_pause.max(std::mem::replace(answered, Instant::now()).elapsed());
         }
     }
     Ok(())
@@ -155,10 +137,7 @@ async fn converse(
 async fn work(store: &KilledStore, client: usize, answers: &RefCell<Answers>) {
     let mut answered = Instant::now();
     while !answers.borrow().is_over {
-        if converse(store, client, answers, &mut answered)
-            .await
-            .is_err()
-        {
+        if converse(store, client, answers, &mut answered).await.is_err() {
             tokio::time::sleep(FOLLOW_EVERY).await;
         }
     }
@@ -180,37 +159,19 @@ async fn drill(name: &str, store: &KilledStore, args: &KillArgs) -> BenchResult<
         BenchResult::Ok(())
     };
     let killing = async { (killing.await, answers.borrow_mut().is_over = true).0 };
-    tokio::join!(
-        killing,
-        join_all((0..CLIENTS).map(|client| work(store, client, &answers)))
-    )
-    .0?;
+    tokio::join!(killing, join_all((0..CLIENTS).map(|client| work(store, client, &answers)))).0?;
     let connection = open(store.address(0).await?)?;
     while pop(&connection, &answers).await? {}
     let (counted, total) = (
         sum(&connection, "counter", COUNTERS).await?,
         sum(&connection, "account", ACCOUNTS).await?,
     );
-    let Answers {
-        increments,
-        transfers,
-        wrong_totals,
-        failed,
-        elements,
-        longest_pause,
-        ..
-    } = answers.into_inner();
-    let (off, wrong, pushed) = (
-        counted - increments as i64,
-        wrong_totals + u64::from(total != 0),
-        elements.len(),
-    );
-    let [lost, twice] = [0..1, 2..u32::MAX].map(|pops| {
-        elements
-            .values()
-            .filter(|counts| pops.contains(&counts[1]))
-            .count()
-    });
+    let Answers { increments, transfers, wrong_totals, failed, elements, longest_pause, .. } =
+        answers.into_inner();
+    let (off, wrong, pushed) =
+        (counted - increments as i64, wrong_totals + u64::from(total != 0), elements.len());
+    let [lost, twice] = [0..1, 2..u32::MAX]
+        .map(|pops| elements.values().filter(|counts| pops.contains(&counts[1])).count());
     println!(
         "| {name} | {increments} | {off:+} | {transfers} | {wrong} | {pushed} | {lost}, {twice} | {failed} | {:.2} |",
         longest_pause.as_secs_f64()
@@ -235,7 +196,5 @@ pub(crate) async fn run(args: &KillArgs) -> BenchResult<()> {
     if args.valkey {
         drill("Valkey", &KilledStore::valkey(cores).await?, args).await?;
     }
-    Ok(is_exact
-        .then_some(())
-        .ok_or("Ramkeep has not run every command exactly once")?)
+    Ok(is_exact.then_some(()).ok_or("Ramkeep has not run every command exactly once")?)
 }

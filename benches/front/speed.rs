@@ -76,10 +76,7 @@ async fn exchange(
         if bytes.is_empty() || bytes.contains(&b'-') {
             return Err(format!("unexpected reply {:?}", String::from_utf8_lossy(bytes)).into());
         }
-        seen += bytes
-            .iter()
-            .map(|byte| usize::from(*byte == b'\n'))
-            .sum::<usize>();
+        seen += bytes.iter().map(|byte| usize::from(*byte == b'\n')).sum::<usize>();
     }
     Ok(())
 }
@@ -114,30 +111,16 @@ async fn measure(
     let tasks = tasks.into_iter().map(|(mut stream, pipelines)| {
         tokio::spawn(async move {
             let (mut buffer, mut done) = (vec![0; 16 << 10], 0);
-            for pipeline in pipelines
-                .iter()
-                .cycle()
-                .take_while(|_| began.elapsed() < time)
-            {
-                exchange(
-                    &mut stream,
-                    (pipeline, depth * lines + usize::from(waits)),
-                    &mut buffer,
-                )
-                .await?;
+            for pipeline in pipelines.iter().cycle().take_while(|_| began.elapsed() < time) {
+                exchange(&mut stream, (pipeline, depth * lines + usize::from(waits)), &mut buffer)
+                    .await?;
                 done += depth;
             }
             BenchResult::Ok(done)
         })
     });
-    let done = try_join_all(tasks)
-        .await?
-        .into_iter()
-        .sum::<BenchResult<usize>>()? as f64;
-    Ok([
-        done / began.elapsed().as_secs_f64(),
-        (cpu_time(pids)? - cpu).as_secs_f64() * 1e6 / done,
-    ])
+    let done = try_join_all(tasks).await?.into_iter().sum::<BenchResult<usize>>()? as f64;
+    Ok([done / began.elapsed().as_secs_f64(), (cpu_time(pids)? - cpu).as_secs_f64() * 1e6 / done])
 }
 
 /// Runs a command for each number below `count`, in pipelines.
@@ -146,11 +129,7 @@ async fn fill(address: SocketAddr, command: &str, count: usize) -> BenchResult<(
     for first in (0..count).step_by(200) {
         let (keys, mut pipeline) = (first..count.min(first + 200), Vec::new());
         keys.clone().for_each(|key| {
-            encode(
-                &command.replace("SCORE", &key.to_string()),
-                key,
-                &mut pipeline,
-            );
+            encode(&command.replace("SCORE", &key.to_string()), key, &mut pipeline);
         });
         exchange(&mut stream, (&pipeline, keys.len()), &mut buffer).await?;
     }
@@ -165,23 +144,13 @@ pub(crate) async fn beside_redis(args: &SpeedArgs) -> BenchResult<()> {
     let with_servers = |fronts| [cluster.pids("server"), fronts].concat();
     let stores = [
         (cluster.front()?, with_servers(cluster.pids("resp"))),
-        (
-            announced.address.parse()?,
-            with_servers(vec![unordered.pid()]),
-        ),
+        (announced.address.parse()?, with_servers(vec![unordered.pid()])),
         (primary, processes.iter().map(Supervised::pid).collect()),
     ];
     for (address, _) in &stores {
         fill(*address, "SET KEY VALUE", KEYS).await?;
     }
-    print_head(&[
-        "op/s (CPU us)",
-        "Ramkeep",
-        "unordered",
-        "redis",
-        "ratios",
-        "of CPU",
-    ]);
+    print_head(&["op/s (CPU us)", "Ramkeep", "unordered", "redis", "ratios", "of CPU"]);
     let is_chosen = |load: &FrontLoad| {
         args.test.is_empty() || args.test.iter().any(|words| has_words(load.0, words))
     };
@@ -194,19 +163,9 @@ pub(crate) async fn beside_redis(args: &SpeedArgs) -> BenchResult<()> {
         }
         let all = rounds.map(|all| [0, 1].map(|at| median(all.iter().map(|one| one[at]))));
         let cells = all.map(|[rate, cpu]| format!("{} ({cpu:.2})", short(rate)));
-        let ratios = [0, 1].map(|at| {
-            format!(
-                "{:.2}, {:.2}",
-                all[0][at] / all[2][at],
-                all[1][at] / all[2][at]
-            )
-        });
-        println!(
-            "| {} | {} | {} |",
-            load.0,
-            cells.join(" | "),
-            ratios.join(" | ")
-        );
+        let ratios = [0, 1]
+            .map(|at| format!("{:.2}, {:.2}", all[0][at] / all[2][at], all[1][at] / all[2][at]));
+        println!("| {} | {} | {} |", load.0, cells.join(" | "), ratios.join(" | "));
     }
     Ok(())
 }
@@ -243,15 +202,9 @@ pub(crate) async fn of_sizes() -> BenchResult<()> {
                 }
             }
         }
-        let ([few, some, many], names) = (
-            times.map(median),
-            [add, remove].map(|one| one.split(' ').next().unwrap_or(one)),
-        );
-        println!(
-            "| {} | {few:.0} | {some:.0} | {many:.0} | {:.2} |",
-            names.join(", "),
-            many / few
-        );
+        let ([few, some, many], names) =
+            (times.map(median), [add, remove].map(|one| one.split(' ').next().unwrap_or(one)));
+        println!("| {} | {few:.0} | {some:.0} | {many:.0} | {:.2} |", names.join(", "), many / few);
     }
     Ok(())
 }

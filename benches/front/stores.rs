@@ -35,9 +35,7 @@ pub(crate) struct KilledStore {
 }
 
 async fn ask(address: SocketAddr, command: &str) -> BenchResult<ramkeep_benches::resp::Reply> {
-    Connection::over(std::net::TcpStream::connect(address)?)?
-        .ask(command)
-        .await
+    Connection::over(std::net::TcpStream::connect(address)?)?.ask(command).await
 }
 
 async fn until(what: &str, is_so: impl AsyncFn() -> BenchResult<bool>) -> BenchResult<()> {
@@ -53,11 +51,8 @@ async fn until(what: &str, is_so: impl AsyncFn() -> BenchResult<bool>) -> BenchR
 
 impl KilledStore {
     fn new(cores: Cores, cluster: Option<BenchCluster>) -> BenchResult<Self> {
-        let (servers, processes, directory) = (
-            RefCell::default(),
-            RefCell::default(),
-            tempfile::tempdir_in("/dev/shm")?,
-        );
+        let (servers, processes, directory) =
+            (RefCell::default(), RefCell::default(), tempfile::tempdir_in("/dev/shm")?);
         Ok(Self {
             cores,
             addresses: Vec::new(),
@@ -73,10 +68,7 @@ impl KilledStore {
         let cluster = BenchCluster::start_unchanged(None, cores, "--memory 256MiB")?;
         let pids = cluster.pids("server");
         let mut store = Self::new(cores, Some(cluster))?;
-        store
-            .servers
-            .get_mut()
-            .extend(pids.into_iter().map(|pid| (pid, 0)));
+        store.servers.get_mut().extend(pids.into_iter().map(|pid| (pid, 0)));
         for _ in 0..2 {
             let front = store.start_ramkeep("resp")?;
             store.addresses.push(front.address.parse()?);
@@ -93,20 +85,13 @@ impl KilledStore {
 
     pub(crate) async fn valkey(cores: Cores) -> BenchResult<Self> {
         let mut store = Self::new(cores, None)?;
-        let ports = [
-            free_address()?.port(),
-            free_address()?.port(),
-            free_address()?.port(),
-        ];
+        let ports = [free_address()?.port(), free_address()?.port(), free_address()?.port()];
         for port in ports {
             store.start_valkey(port, Some(ports[0]).filter(|first| *first != port))?;
         }
         for _ in 0..3 {
             let address = free_address()?;
-            let file = store
-                .directory
-                .path()
-                .join(format!("{}.conf", address.port()));
+            let file = store.directory.path().join(format!("{}.conf", address.port()));
             let settings = format!(
                 "bind 127.0.0.1\nport {}\nsentinel monitor store 127.0.0.1 {} 2\nsentinel failover-timeout store 10000\n\
                  sentinel down-after-milliseconds store {DOWN_AFTER_MS}\n",
@@ -127,9 +112,8 @@ impl KilledStore {
     }
 
     fn start_valkey(&self, port: u16, primary: Option<u16>) -> BenchResult<()> {
-        let replicates = primary
-            .map(|primary| format!("--replicaof 127.0.0.1 {primary} "))
-            .unwrap_or_default();
+        let replicates =
+            primary.map(|primary| format!("--replicaof 127.0.0.1 {primary} ")).unwrap_or_default();
         let arguments = format!(
             "--bind 127.0.0.1 --port {port} --dir {} --repl-diskless-sync-delay 0 --repl-diskless-load swapdb {replicates}--save ",
             as_word(self.directory.path())?
@@ -155,12 +139,9 @@ impl KilledStore {
         let is_whole = async || {
             let Some(cluster) = &self.cluster else {
                 let primary = self.address(0).await?;
-                let mut is_whole = ask(primary, "INFO replication")
-                    .await?
-                    .text()?
-                    .matches("state=online")
-                    .count()
-                    == 2;
+                let mut is_whole =
+                    ask(primary, "INFO replication").await?.text()?.matches("state=online").count()
+                        == 2;
                 for (at, sentinel) in self.addresses.iter().enumerate() {
                     let (replicas, own) = (
                         ask(*sentinel, "SENTINEL replicas store").await?,
@@ -189,22 +170,12 @@ impl KilledStore {
     /// Kills a server with data, starts another, and waits until the store is whole.
     pub(crate) async fn kill(&self) -> BenchResult<()> {
         let primary = self.address(0).await?;
-        let at = self
-            .servers
-            .borrow()
-            .iter()
-            .position(|(_, port)| *port == primary.port());
-        let (pid, port) = self
-            .servers
-            .borrow_mut()
-            .remove(at.unwrap_or(0))
-            .ok_or("no server is left")?;
+        let at = self.servers.borrow().iter().position(|(_, port)| *port == primary.port());
+        let (pid, port) =
+            self.servers.borrow_mut().remove(at.unwrap_or(0)).ok_or("no server is left")?;
         kill_process(Pid::from_raw(pid as i32).ok_or("no pid")?, Signal::KILL)?;
         if self.cluster.is_none() {
-            until("a new primary", async || {
-                Ok(self.address(0).await? != primary)
-            })
-            .await?;
+            until("a new primary", async || Ok(self.address(0).await? != primary)).await?;
             self.start_valkey(port, Some(self.address(0).await?.port()))?;
             return self.until_whole().await;
         }
@@ -217,8 +188,6 @@ impl KilledStore {
         self.servers.borrow_mut().push_back((server.pid, 0));
         self.until_whole().await?;
         // Those of the server that was killed, unless `up` has started it.
-        Ok(number
-            .checked_sub(4)
-            .map_or(Ok(()), |dead| std::fs::remove_dir_all(frames(dead)))?)
+        Ok(number.checked_sub(4).map_or(Ok(()), |dead| std::fs::remove_dir_all(frames(dead)))?)
     }
 }

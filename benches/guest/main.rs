@@ -50,18 +50,13 @@ fn measure_all() -> BenchResult<()> {
     let transport = transport.transpose()?.unwrap_or(Transport::Tcp);
     let shape = "--coordinators 1 --servers 1 --replicas 0";
     let cluster = BenchCluster::start(Cores::choose(false)?, shape)?;
-    let settings = Client::builder()
-        .coordinators(&cluster.coordinators)
-        .transport(transport);
+    let settings = Client::builder().coordinators(&cluster.coordinators).transport(transport);
     for workers in [0, 1, 2] {
         let mut builder = match workers {
             0 => Builder::new_current_thread(),
             _ => Builder::new_multi_thread(),
         };
-        let runtime = builder
-            .worker_threads(workers.max(1))
-            .enable_all()
-            .build()?;
+        let runtime = builder.worker_threads(workers.max(1)).enable_all().build()?;
         println!("{workers} workers, in the main future");
         runtime.block_on(compare(settings.clone()))?;
         println!("{workers} workers, in a task");
@@ -164,10 +159,7 @@ async fn timer_lateness(table: &Table) -> BenchResult<Duration> {
 
 async fn cut_off(table: &Table) {
     let items: Vec<_> = (0..1_000_000_u32).map(|n| (n.to_le_bytes(), "v")).collect();
-    let (hasty, start) = (
-        table.with_deadline(Duration::from_millis(50)),
-        Instant::now(),
-    );
+    let (hasty, start) = (table.with_deadline(Duration::from_millis(50)), Instant::now());
     let results = hasty.multi_write(&items).await;
     let took = start.elapsed();
     let [maybe, unsent] = [true, false].map(|maybe_applied| {
@@ -196,11 +188,7 @@ async fn in_a_crowd(table: &Table) -> BenchResult<()> {
         times.push(start.elapsed());
     }
     stop.store(true, Ordering::Relaxed);
-    tasks
-        .join_all()
-        .await
-        .into_iter()
-        .collect::<Result<(), _>>()?;
+    tasks.join_all().await.into_iter().collect::<Result<(), _>>()?;
     let median = quantile(times, 0.5);
     println!("1 MiB among 10,000 tasks that write 10 kB: {median:.1?}");
     Ok(())

@@ -28,10 +28,7 @@ fn main() {
     let objects = size_of_run(10_000_000, 100_000);
     let store = store_for(objects);
     store.populate();
-    println!(
-        "{objects} objects of {KEY}-byte keys and {}-byte values, one thread",
-        VALUE.len()
-    );
+    println!("{objects} objects of {KEY}-byte keys and {}-byte values, one thread", VALUE.len());
 
     let operations = objects.min(10_000_000);
     report("insert", objects, || {
@@ -58,22 +55,14 @@ fn main() {
     for (name, op, lease) in [
         ("session read", Op::Read, ClientLease::NONE),
         ("session overwrite", Op::Write, ClientLease::NONE),
-        (
-            "session overwrite, once",
-            Op::Write,
-            LeaseSecret::default().lease(ClientId(1)),
-        ),
+        ("session overwrite, once", Op::Write, LeaseSecret::default().lease(ClientId(1))),
     ] {
         session.lease = lease;
         let batches = operations / BATCH;
         let region = Region::new(ALLOCATOR);
-        report(
-            &format!("{name}, batches of {BATCH}"),
-            batches * BATCH,
-            || {
-                (0..batches).for_each(|_| session.batch(op, || random.below(objects)));
-            },
-        );
+        report(&format!("{name}, batches of {BATCH}"), batches * BATCH, || {
+            (0..batches).for_each(|_| session.batch(op, || random.below(objects)));
+        });
         println!("{:28} {} allocations", "", region.change().allocations);
     }
 }
@@ -90,10 +79,7 @@ fn report(name: &str, operations: u64, work: impl FnOnce()) {
     let begin = Instant::now();
     work();
     let seconds = begin.elapsed().as_secs_f64();
-    let (rate, each) = (
-        operations as f64 / seconds / 1e6,
-        seconds / operations as f64 * 1e9,
-    );
+    let (rate, each) = (operations as f64 / seconds / 1e6, seconds / operations as f64 * 1e9);
     println!("{name:28} {rate:6.2} million/s {each:6.0} ns each");
 }
 
@@ -111,14 +97,10 @@ fn in_batches(store: &Store, work: Op, numbers: impl IntoIterator<Item = u64>) {
             return;
         }
         let (guard, tablets) = (store.pin(), store.tablets());
-        let owned = keys
-            .each_ref()
-            .map(|key| tablets.owned(TABLE, key).unwrap());
+        let owned = keys.each_ref().map(|key| tablets.owned(TABLE, key).unwrap());
         store.prefetch(&guard, &owned[..count]);
         if work == Op::Read {
-            owned[..count]
-                .iter()
-                .for_each(|owned| read(store, &guard, *owned));
+            owned[..count].iter().for_each(|owned| read(store, &guard, *owned));
         } else {
             let mut writer = store.writer();
             for owned in &owned[..count] {
@@ -192,9 +174,7 @@ impl<'s> BufferedSession<'s> {
         }
         data::set_count(&mut self.request, start, BATCH as u32);
         let header = Header::new(Kind::DataRequest, 1, Party::NONE, Party::NONE);
-        let mut batch = self
-            .session
-            .begin(self.store, WallClock::STOPPED, &mut self.out);
+        let mut batch = self.session.begin(self.store, WallClock::STOPPED, &mut self.out);
         batch.run_envelope(&header, &self.request).unwrap();
         batch.end(|| MasterLease::Held);
         assert!(self.out.len() as u64 > BATCH * 20 && !self.session.holds());

@@ -26,10 +26,7 @@ fn scramble(number: u64) -> KeyHash {
 }
 
 fn reference(number: u64) -> Reference {
-    Reference::new(
-        Slot((number >> 20) as u32),
-        (number & 0xf_ffff) as usize + 1,
-    )
+    Reference::new(Slot((number >> 20) as u32), (number & 0xf_ffff) as usize + 1)
 }
 
 fn number(reference: Reference) -> u64 {
@@ -41,9 +38,7 @@ fn hash_of(reference: Reference) -> KeyHash {
 }
 
 fn insert(writer: &mut IndexWriter, n: u64) {
-    writer
-        .insert(scramble(n), reference(n), &hash_of)
-        .expect("the index has room");
+    writer.insert(scramble(n), reference(n), &hash_of).expect("the index has room");
 }
 
 /// Lookups on a master that owns a sixteenth of the hash range.
@@ -108,11 +103,7 @@ struct Growing {
 impl Growing {
     fn new() -> Self {
         let (_, writer) = Index::new(MAX_BUCKETS).expect("address space");
-        Self {
-            writer,
-            next: 0,
-            longest: Duration::ZERO,
-        }
+        Self { writer, next: 0, longest: Duration::ZERO }
     }
 
     /// The time that `count` inserts take.
@@ -165,17 +156,8 @@ fn bytes_per_entry(_: &mut Criterion) {
             worst = (per_entry, n + 1);
         }
     }
-    println!(
-        "index bytes per entry: at most {:.2} (at {} entries)",
-        worst.0, worst.1
-    );
+    println!("index bytes per entry: at most {:.2} (at {} entries)", worst.0, worst.1);
 }
 
-criterion_group!(
-    benches,
-    lookups,
-    lookups_of_a_share,
-    inserts,
-    bytes_per_entry
-);
+criterion_group!(benches, lookups, lookups_of_a_share, inserts, bytes_per_entry);
 criterion_main!(benches);

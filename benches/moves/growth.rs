@@ -67,11 +67,7 @@ async fn round(memory: u64) -> BenchResult<GrowthRound> {
     let cluster = BenchCluster::start_unchanged(None, cores, &shape)?;
     let builder = Client::builder().coordinators(cluster.coordinators.clone());
     let client = builder.poll_mode(PollMode::Never).connect().await?;
-    let mut writer = NewObjects {
-        table: client.create_table("growth").await?,
-        client,
-        next: 0,
-    };
+    let mut writer = NewObjects { table: client.create_table("growth").await?, client, next: 0 };
     writer.fill().await?;
     let live_mib = writer.live().await?.iter().sum::<f64>() / MIB;
 
@@ -90,11 +86,7 @@ async fn round(memory: u64) -> BenchResult<GrowthRound> {
         writable = takes_writes.then(|| writable.unwrap_or(began.elapsed()));
         even = is_even(&writer.live().await?).then(|| even.unwrap_or(began.elapsed()));
         if let (Some(writable), Some(even)) = (writable, even) {
-            return Ok(GrowthRound {
-                live_mib,
-                writable,
-                even,
-            });
+            return Ok(GrowthRound { live_mib, writable, even });
         }
         sleep(PROBE_EVERY).await;
     }

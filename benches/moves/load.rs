@@ -117,10 +117,7 @@ impl MixedLoad {
                 seen.lock().failure = Some(failure);
             });
         }
-        Ok(Self {
-            seen,
-            _lanes: lanes,
-        })
+        Ok(Self { seen, _lanes: lanes })
     }
 
     /// Waits until every operation that is due by now has ended.
@@ -143,10 +140,7 @@ impl MixedLoad {
         waits.sort_unstable();
         let last = waits.len().checked_sub(1).ok_or("no operation has ended")?;
         let ms = |at: usize| waits[at].as_secs_f64() * 1e3;
-        Ok(Waits {
-            p99_ms: ms(last * 99 / 100),
-            longest_ms: ms(last),
-        })
+        Ok(Waits { p99_ms: ms(last * 99 / 100), longest_ms: ms(last) })
     }
 
     fn check(&self) -> BenchResult<()> {

@@ -47,12 +47,7 @@ enum Subject {
 #[derive(Debug, Parser)]
 struct MovesArgs {
     /// What is measured
-    #[arg(
-        long,
-        value_enum,
-        value_delimiter = ',',
-        default_value = "ramkeep,valkey,growth"
-    )]
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "ramkeep,valkey,growth")]
     only: Vec<Subject>,
     /// Keys and values that move, in MiB; the table has three times as much
     #[arg(long, default_value_t = 256, value_parser = value_parser!(u64).range(1..=1 << 16))]
@@ -125,9 +120,7 @@ async fn measure(args: &MovesArgs, name: &str, store: &impl MovingStore) -> Benc
         load.take_waits()?;
         sleep(QUIET).await;
         let (quiet, began) = (load.take_waits()?, Instant::now());
-        let arrived = store
-            .move_range(round % OWNERS, (round + 1) % OWNERS)
-            .await?;
+        let arrived = store.move_range(round % OWNERS, (round + 1) % OWNERS).await?;
         let took = began.elapsed();
         if (arrived as f64) < bytes as f64 * LEAST_ARRIVED {
             return Err(format!("{name}: only {arrived} of {bytes} bytes have moved").into());
@@ -135,11 +128,7 @@ async fn measure(args: &MovesArgs, name: &str, store: &impl MovingStore) -> Benc
         sleep(AFTERMATH).await;
         load.catch_up().await?;
         let moving = load.take_waits()?;
-        rounds.push(MoveRound {
-            took,
-            quiet,
-            moving,
-        });
+        rounds.push(MoveRound { took, quiet, moving });
     }
     let middle = |of: fn(&MoveRound) -> f64| median(rounds.iter().map(of));
     let seconds = middle(|one| one.took.as_secs_f64());

@@ -63,10 +63,7 @@ impl MovingStore for ValkeyStore {
             let connection = Connection::over(process::connect(node.address)?)?;
             primaries.push((node.address, connection));
         }
-        Ok(ValkeyClient {
-            primaries: primaries.into(),
-            owner: Arc::default(),
-        })
+        Ok(ValkeyClient { primaries: primaries.into(), owner: Arc::default() })
     }
 
     async fn move_range(&self, from: usize, to: usize) -> BenchResult<u64> {

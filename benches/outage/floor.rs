@@ -19,8 +19,7 @@ pub(crate) fn measure(bytes: u64) -> BenchResult<Duration> {
     ramkeep_memory::reserve_huge(&mut fresh, log.len());
     let began = Instant::now();
     let sending = std::thread::spawn(move || -> io::Result<Vec<u8>> {
-        log.chunks(PART)
-            .try_for_each(|part| sender.write_all(part))?;
+        log.chunks(PART).try_for_each(|part| sender.write_all(part))?;
         // Freeing it is no part of the time.
         Ok(log)
     });

@@ -141,10 +141,7 @@ fn time(case @ (name, _, _, batch, _): PathCase) {
         waits.retain(|wait| *wait > HAS_WAITED);
         waits.sort_unstable();
         let wait = waits.get(waits.len() / 2).copied().unwrap_or_default();
-        print!(
-            "; {lock} held {:2} %, wait {wait:7.1?}",
-            100 * waits.len() / tries
-        );
+        print!("; {lock} held {:2} %, wait {wait:7.1?}", 100 * waits.len() / tries);
     }
     println!();
 }
@@ -184,10 +181,7 @@ fn wait_of(lock: impl FnOnce()) -> Duration {
 fn filled((name, _, backups, _, value): PathCase, bytes: usize, stores: bool) -> MasterRig {
     let rig = MasterRig::new(backups, stores);
     let batch = if value > 1 << 10 { 1 } else { 64 };
-    serve(
-        &rig,
-        &requests((name, 100, backups, batch, value), bytes, 1),
-    );
+    serve(&rig, &requests((name, 100, backups, batch, value), bytes, 1));
     rig
 }
 
@@ -198,10 +192,7 @@ fn requests((_, writes, _, batch, value): PathCase, bytes: usize, client: u64) -
     let (mut random, mut out) = (Random::default(), Vec::new());
     let request = |first| {
         out.clear();
-        envelope::begin(
-            &mut out,
-            Header::new(Kind::DataRequest, 1, Party::NONE, Party::NONE),
-        );
+        envelope::begin(&mut out, Header::new(Kind::DataRequest, 1, Party::NONE, Party::NONE));
         let start = data::begin_request(&mut out, lease, RpcId(first));
         for n in first..first + batch {
             let is_write = random.below(100) < writes;

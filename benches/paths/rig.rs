@@ -59,9 +59,7 @@ impl LinkCarrier for Loopback {
 fn backup_turn(backup: Option<&mut Backup<MemoryStore>>, sent: &[u8], acks: &mut Vec<u8>) {
     if let Some(backup) = backup {
         let envelope = Batch::new(sent).next().unwrap();
-        return backup
-            .answer(NOW, &mut BackupConnection::new(1), &envelope, acks, None)
-            .unwrap();
+        return backup.answer(NOW, &mut BackupConnection::new(1), &envelope, acks, None).unwrap();
     }
     let header = envelope::parse_header(sent).unwrap().unwrap();
     if header.kind == Kind::Replicate {
@@ -122,10 +120,7 @@ impl MasterRig {
     fn take_acks(&self) {
         let links = self.0.links();
         let mut any = false;
-        for link in links
-            .all()
-            .iter()
-            .filter(|link| link.carrier.is_ready.load(Ordering::Acquire))
+        for link in links.all().iter().filter(|link| link.carrier.is_ready.load(Ordering::Acquire))
         {
             let Some(mut acks) = link.carrier.received.try_lock() else {
                 continue;
@@ -182,16 +177,7 @@ fn master(backups: u64) -> Master {
     let master = Master::new(config).unwrap();
     let asked = Request::Heartbeat(master.heartbeat());
     let ballot = Ballot::default();
-    master.handle_answer(
-        NOW,
-        NOW,
-        &asked,
-        Some(&Response {
-            ballot,
-            answer,
-            group: None,
-        }),
-    );
+    master.handle_answer(NOW, NOW, &asked, Some(&Response { ballot, answer, group: None }));
     master.store().take_tablets(&[whole()]).unwrap();
     master
 }

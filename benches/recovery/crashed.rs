@@ -14,8 +14,5 @@ pub(crate) const DEAD_KEY: CertificateKey = CertificateKey([3; 32]);
 
 /// The only tablet of the crashed master.
 pub(crate) fn lost_tablet() -> LostTablet {
-    LostTablet {
-        range: whole(),
-        takeover: LogPosition::ZERO,
-    }
+    LostTablet { range: whole(), takeover: LogPosition::ZERO }
 }

@@ -48,10 +48,7 @@ const SPARE_FRAMES: u32 = 24;
 
 /// Prints what recovering this many objects takes.
 pub(crate) fn report(objects: u64) {
-    println!(
-        "\nthe whole recovery, k = {}, memory there before",
-        BACKUPS.len()
-    );
+    println!("\nthe whole recovery, k = {}, memory there before", BACKUPS.len());
     let directory = tempfile::tempdir_in("/dev/shm").unwrap();
     let mut cluster = InProcessBackups::new(directory.path(), objects);
     let bytes = cluster.load(objects);
@@ -140,11 +137,7 @@ impl InProcessBackups {
             let path = directory.join(server.to_string());
             (server, backup(&path, geometry, server))
         });
-        Self {
-            backups: backups.into(),
-            mail: Mail::default(),
-            memory,
-        }
+        Self { backups: backups.into(), mail: Mail::default(), memory }
     }
 
     /// A master whose head is open on the backups.
@@ -208,9 +201,7 @@ impl InProcessBackups {
         for n in 0..objects {
             let (guard, tablets, key) = (store.pin(), store.tablets(), key_of(n));
             let owned = tablets.owned(TABLE, &key).unwrap();
-            let written = store
-                .writer()
-                .write(&guard, owned, &VALUE, RejectRules::default());
+            let written = store.writer().write(&guard, owned, &VALUE, RejectRules::default());
             assert_eq!(written.status, Status::Ok);
             drop(guard);
             self.send(BEFORE, &master, &mut sent, &mut unmeasured);
@@ -218,9 +209,7 @@ impl InProcessBackups {
         self.replicate(BEFORE, &master);
         let writer = store.writer();
         let log = writer.log();
-        let lengths = log
-            .segments()
-            .map(|id| u64::from(log.info(id).unwrap().length));
+        let lengths = log.segments().map(|id| u64::from(log.info(id).unwrap().length));
         lengths.sum()
     }
 
@@ -236,10 +225,7 @@ impl InProcessBackups {
 
     /// Fences the crashed master, and returns the end of its log.
     fn crash(&mut self) -> LogEnd {
-        let request = BackupRequest::Inventory {
-            master: DEAD,
-            after: None,
-        };
+        let request = BackupRequest::Inventory { master: DEAD, after: None };
         for backup in self.backups.values_mut() {
             backup.fence(DEAD);
         }
@@ -343,10 +329,7 @@ fn backup(path: &std::path::Path, geometry: Geometry, server: ServerId) -> Backu
 fn list(me: ServerId) -> ServerList {
     let entry = |server, state| ServerEntry {
         server,
-        roles: Roles {
-            master: true,
-            backup: BACKUPS.contains(&server),
-        },
+        roles: Roles { master: true, backup: BACKUPS.contains(&server) },
         addresses: Vec::new(),
         state,
         replaces: None,

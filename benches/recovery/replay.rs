@@ -42,11 +42,7 @@ fn prove(log: &[ClosedReplica]) {
         ProvedSegment::prove(replica.claim, replica.certificate, contents, &DEAD_KEY).unwrap();
     }
     let seconds = (cpu_time() - begin).as_secs_f64();
-    println!(
-        "{:32} {:6.0} MB/s",
-        "proving alone",
-        bytes as f64 / seconds / 1e6
-    );
+    println!("{:32} {:6.0} MB/s", "proving alone", bytes as f64 / seconds / 1e6);
 }
 
 fn measure(name: &str, log: &[ClosedReplica], prove: bool) {
@@ -120,11 +116,7 @@ fn log_of(keys: u64, writes: u64) -> Vec<ClosedReplica> {
         let info = log.info(id)?;
         let contents = log.bytes(&guard, id, 0..info.length)?.to_vec();
         let claim = Claim::closed(CLUSTER, DEAD, id, info.kind, info.length);
-        Some(ClosedReplica {
-            claim,
-            certificate: info.sealed?,
-            contents,
-        })
+        Some(ClosedReplica { claim, certificate: info.sealed?, contents })
     });
     closed.collect()
 }

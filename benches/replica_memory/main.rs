@@ -41,12 +41,7 @@ struct ReplicaMemoryArgs {
     #[arg(long, value_name = "DIR", default_value = "target")]
     data: PathBuf,
     /// The kinds of cluster
-    #[arg(
-        long,
-        value_enum,
-        value_delimiter = ',',
-        default_value = "tmpfs,disk,limited"
-    )]
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "tmpfs,disk,limited")]
     only: Vec<FramesIn>,
     /// All values together, in MiB
     #[arg(long, default_value_t = 544, value_parser = value_parser!(u64).range(1..=1 << 20))]

@@ -100,12 +100,7 @@ impl EchoPeer {
         let (stream, _) = listener.accept()?;
         stream.set_nodelay(true)?;
         stream.set_nonblocking(true)?;
-        Ok(Self {
-            stream,
-            lengths: [0; LENGTHS],
-            seen: 0,
-            owed: 0,
-        })
+        Ok(Self { stream, lengths: [0; LENGTHS], seen: 0, owed: 0 })
     }
 
     /// Empties the socket and answers. Returns the bytes of the last receive.
@@ -197,13 +192,7 @@ mod tests {
             (MeasuredOp::Get, 2, 1 << 20, Wait::Block),
             (MeasuredOp::Set, 2, 1 << 20, Wait::Block),
         ] {
-            let shape = Shape {
-                op,
-                connections,
-                batch: 4,
-                window: 8,
-                value_bytes,
-            };
+            let shape = Shape { op, connections, batch: 4, window: 8, value_bytes };
             let mut engine =
                 LoadEngine::new(shape, wait, KeySequence::InOrder(0), connect).unwrap();
             let run = engine.run(Limit(Duration::MAX, 48)).unwrap();

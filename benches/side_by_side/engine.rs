@@ -77,10 +77,7 @@ impl SocketChanges {
 
     /// The numbers of the sockets that changed. There may be none.
     pub(crate) fn wait(&mut self, wait: Wait) -> io::Result<impl Iterator<Item = usize>> {
-        let timeout = Timespec {
-            tv_sec: (wait == Wait::Block).into(),
-            tv_nsec: 0,
-        };
+        let timeout = Timespec { tv_sec: (wait == Wait::Block).into(), tv_nsec: 0 };
         self.1.clear();
         match epoll::wait(&self.0, spare_capacity(&mut self.1), Some(&timeout)) {
             Ok(0) | Err(rustix::io::Errno::INTR) => wait.pause(),
@@ -218,12 +215,7 @@ impl LoadEngine {
             put_off: 0,
             latency: Histogram::new_with_bounds(1, 60_000_000_000, 3)?,
         };
-        Ok(Self {
-            connections,
-            changes,
-            wait,
-            traffic,
-        })
+        Ok(Self { connections, changes, wait, traffic })
     }
 
     /// Drives the connections up to a limit, each for at least one window; every reply is checked.
@@ -348,11 +340,8 @@ impl ProtocolConnection {
 
     #[inline]
     fn encode(&mut self, traffic: &mut EngineTraffic) {
-        let batch = RequestBatch {
-            op: traffic.shape.op,
-            first: self.next,
-            count: traffic.shape.batch,
-        };
+        let batch =
+            RequestBatch { op: traffic.shape.op, first: self.next, count: traffic.shape.batch };
         for sequence in batch.sequences() {
             self.asked.put(sequence, traffic.draw());
         }

@@ -160,9 +160,7 @@ fn phase<'a>(
         keys: if is_large { large_keys } else { args.keys },
         wait: args.wait,
     };
-    turns.round(&["load"], |system, _| {
-        measure::load(system, setting, effort)
-    });
+    turns.round(&["load"], |system, _| measure::load(system, setting, effort));
     // Each round turns the order around, and the report has that of the first measurements.
     turns.systems.reverse();
     for round in 0..if args.quick { 1 } else { args.rounds } {

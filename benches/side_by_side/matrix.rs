@@ -38,13 +38,8 @@ impl Test {
 
     /// Each connection sends `depth` requests at once, and the next when all are answered.
     fn batches(op: MeasuredOp, connections: usize, depth: u32) -> Self {
-        let shape = Shape {
-            op,
-            connections,
-            batch: depth,
-            window: depth,
-            value_bytes: VALUE_BYTES,
-        };
+        let shape =
+            Shape { op, connections, batch: depth, window: depth, value_bytes: VALUE_BYTES };
         Self::new(format_args!("c{connections}_d{depth}"), shape)
     }
 
@@ -67,13 +62,7 @@ impl fmt::Display for Test {
 /// One connection with two batches in flight: the server always has the next request.
 pub(crate) fn stream(op: MeasuredOp, value_bytes: usize) -> Shape {
     let batch = (STREAM_BATCH.1 / value_bytes).clamp(1, STREAM_BATCH.0) as u32;
-    Shape {
-        op,
-        connections: 1,
-        batch,
-        window: 2 * batch,
-        value_bytes,
-    }
+    Shape { op, connections: 1, batch, window: 2 * batch, value_bytes }
 }
 
 /// Every test.
@@ -85,11 +74,7 @@ pub(crate) fn all() -> Vec<Test> {
         }
     }
     tests.extend([Get, Set].map(|op| Test::new("filled_d64", stream(op, VALUE_BYTES))));
-    let multi = Shape {
-        batch: MULTI,
-        window: 2 * MULTI,
-        ..stream(MultiGet, VALUE_BYTES)
-    };
+    let multi = Shape { batch: MULTI, window: 2 * MULTI, ..stream(MultiGet, VALUE_BYTES) };
     tests.extend([Test::batches(Get, 1, 64), Test::new(MULTI, multi)]);
     for kib in LARGE_KIB {
         tests.extend([Get, Set].map(|op| Test::large(op, kib)));

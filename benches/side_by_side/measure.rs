@@ -71,10 +71,7 @@ pub(crate) fn load(system: &Contender, setting: Setting, effort: Effort) -> Benc
     if setting.replicas > 0 && system.kind != ContenderKind::Rival {
         let keys = KeySequence::random(effort.keys, 0);
         let mut engine = LoadEngine::new(shape, Wait::Yield, keys, || system.connect())?;
-        engine.run(Limit(
-            MAX_AGING,
-            setting.memory / setting.value_bytes as u64,
-        ))?;
+        engine.run(Limit(MAX_AGING, setting.memory / setting.value_bytes as u64))?;
     }
     sleep(system.rest);
     Ok(())

@@ -62,13 +62,9 @@ mod tests {
     fn hits_are_checked_and_misses_refused() {
         let mut asked = asked(&[5]);
         let hit = [b"VA 100\r\n".as_slice(), &value(5), b"\r\n"].concat();
-        let progress = Memcache::default()
-            .parse(MeasuredOp::Get, &hit, &asked)
-            .unwrap();
+        let progress = Memcache::default().parse(MeasuredOp::Get, &hit, &asked).unwrap();
         assert_eq!((progress.consumed, progress.completed), (hit.len(), 1));
-        let cut = Memcache::default()
-            .parse(MeasuredOp::Get, &hit[..50], &asked)
-            .unwrap();
+        let cut = Memcache::default().parse(MeasuredOp::Get, &hit[..50], &asked).unwrap();
         assert_eq!(cut, crate::protocol::ParseProgress::default());
         asked.put(0, (6, false));
         let wrong = Memcache::default().parse(MeasuredOp::Get, &hit, &asked);

@@ -54,11 +54,7 @@ pub(crate) struct ParseProgress {
 /// What is wrong with a reply that is an error, or not of this protocol; shows its beginning.
 pub(crate) fn unexpected(reply: &[u8]) -> BenchError {
     let beginning = &reply[..reply.len().min(80)];
-    format!(
-        "unexpected reply {:?}",
-        beginning.escape_ascii().to_string()
-    )
-    .into()
+    format!("unexpected reply {:?}", beginning.escape_ascii().to_string()).into()
 }
 
 /// The bytes of one reply, and the requests that it completes. `None` if the reply is incomplete.

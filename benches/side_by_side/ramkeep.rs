@@ -51,9 +51,8 @@ pub(crate) fn start(
     let table = cluster.run("table create side_by_side")?;
     let status = cluster.run("status")?;
     let mut servers = status["servers"].as_array().into_iter().flatten();
-    let master = servers
-        .find(|server| server["roles"][0] == "master")
-        .ok_or("the cluster has no master")?;
+    let master =
+        servers.find(|server| server["roles"][0] == "master").ok_or("the cluster has no master")?;
     let mut addresses = master["addresses"].as_array().into_iter().flatten();
     let address = addresses.find_map(|address| address.as_str()?.parse().ok());
     // Servers accept only clients that know the cluster id. A coordinator provides it.
@@ -227,9 +226,7 @@ mod tests {
         let progress = data.parse(MeasuredOp::MultiGet, &one, &asked).unwrap();
         assert_eq!((progress.consumed, progress.completed), (one.len(), 2));
         let two = [answer(&[(1, 9, Status::Ok)]), answer(&[(0, 5, Status::Ok)])].concat();
-        let cut = data
-            .parse(MeasuredOp::Get, &two[..two.len() - 1], &asked)
-            .unwrap();
+        let cut = data.parse(MeasuredOp::Get, &two[..two.len() - 1], &asked).unwrap();
         assert_eq!(cut.completed, 1);
     }
 
@@ -252,17 +249,10 @@ mod tests {
     #[test]
     fn the_echo_has_the_sizes_of_a_read_and_of_a_write_with_its_rpc_id() {
         let (mut data, mut asked, mut out) = (protocol(), asked(&[5, 9]), Vec::new());
-        let mut batch = RequestBatch {
-            op: MeasuredOp::Get,
-            first: 0,
-            count: 2,
-        };
+        let mut batch = RequestBatch { op: MeasuredOp::Get, first: 0, count: 2 };
         data.encode(batch, &asked, &mut out);
         let response = answer(&[(0, 5, Status::Ok), (1, 9, Status::Ok)]);
-        assert_eq!(
-            crate::echo::sizes(batch, VALUE_BYTES),
-            (out.len(), response.len())
-        );
+        assert_eq!(crate::echo::sizes(batch, VALUE_BYTES), (out.len(), response.len()));
 
         batch.op = MeasuredOp::Set;
         batch.sequences().for_each(|id| asked.put(id, (5, true)));

@@ -84,9 +84,7 @@ impl<'a> Comparison<'a> {
         let mut groups = by_key(samples, |sample| (sample.test, sample.system));
         groups.sort_by_cached_key(|((test, _), _)| samples.iter().position(|s| s.test == *test));
         let rows = groups.iter().map(|(_, group)| ComparisonRow::new(group));
-        Self {
-            rows: rows.collect(),
-        }
+        Self { rows: rows.collect() }
     }
 
     /// Prints the tables for a person.

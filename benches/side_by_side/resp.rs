@@ -28,10 +28,7 @@ pub(crate) struct Resp {
 impl Resp {
     /// A connection whose durable writes wait until the replicas have synced them.
     pub(crate) fn synced(on_primary: bool) -> Self {
-        Self {
-            primary_syncs: Some(on_primary.into()),
-            ..Self::default()
-        }
+        Self { primary_syncs: Some(on_primary.into()), ..Self::default() }
     }
 
     /// Takes a number of a reply to `WAIT` or `WAITAOF`. Returns the writes that it completes.
@@ -143,9 +140,7 @@ mod tests {
         for cut in 0..stream.len() {
             let (mut resp, asked) = (Resp::default(), asked(&[5, 9]));
             let first = resp.parse(MeasuredOp::Get, &stream[..cut], &asked).unwrap();
-            let rest = resp
-                .parse(MeasuredOp::Get, &stream[first.consumed..], &asked)
-                .unwrap();
+            let rest = resp.parse(MeasuredOp::Get, &stream[first.consumed..], &asked).unwrap();
             assert_eq!(first.consumed + rest.consumed, stream.len());
             assert_eq!(first.completed + rest.completed, 2);
         }
@@ -156,10 +151,7 @@ mod tests {
         let wrong = Resp::default().parse(MeasuredOp::Get, &bulk(6), &asked(&[5]));
         assert!(wrong.unwrap_err().to_string().ends_with("key number 5"));
         let missing = Resp::default().parse(MeasuredOp::Get, b"$-1\r\n", &asked(&[5]));
-        assert_eq!(
-            missing.unwrap_err().to_string(),
-            r#"unexpected reply "$-1""#
-        );
+        assert_eq!(missing.unwrap_err().to_string(), r#"unexpected reply "$-1""#);
     }
 
     #[test]
@@ -176,21 +168,12 @@ mod tests {
     #[test]
     fn durable_writes_complete_only_with_the_wait() {
         let (mut resp, asked) = (Resp::default(), asked(&[1, 2]));
-        let half = resp
-            .parse(MeasuredOp::DurableSet, b"+OK\r\n+OK\r\n", &asked)
-            .unwrap();
+        let half = resp.parse(MeasuredOp::DurableSet, b"+OK\r\n+OK\r\n", &asked).unwrap();
         assert_eq!(half.completed, 0);
-        let whole = resp
-            .parse(MeasuredOp::DurableSet, b":2\r\n", &asked)
-            .unwrap();
+        let whole = resp.parse(MeasuredOp::DurableSet, b":2\r\n", &asked).unwrap();
         assert_eq!(whole.completed, 2);
         let fewer = resp.parse(MeasuredOp::DurableSet, b"+OK\r\n:1\r\n", &asked);
-        assert!(
-            fewer
-                .unwrap_err()
-                .to_string()
-                .starts_with("only 1 replicas")
-        );
+        assert!(fewer.unwrap_err().to_string().starts_with("only 1 replicas"));
     }
 
     #[test]
@@ -212,11 +195,7 @@ mod tests {
     fn a_multi_get_is_one_request_of_many_keys() {
         let (mut resp, asked, mut out) = (Resp::default(), asked(&[1, 2]), Vec::new());
         resp.encode(
-            RequestBatch {
-                op: MeasuredOp::MultiGet,
-                first: 0,
-                count: 2,
-            },
+            RequestBatch { op: MeasuredOp::MultiGet, first: 0, count: 2 },
             &asked,
             &mut out,
         );

@@ -78,11 +78,7 @@ impl FromStr for FurtherSystem {
         if dialect != Dialect::Ramkeep && !command.contains(PORT) {
             return Err("write {port} where the command takes the port to listen on");
         }
-        Ok(Self {
-            name: name.to_owned().leak(),
-            dialect,
-            command: command.to_owned(),
-        })
+        Ok(Self { name: name.to_owned().leak(), dialect, command: command.to_owned() })
     }
 }
 
@@ -168,10 +164,7 @@ impl SystemsArgs {
         let directory = on_disk(disk)?;
         let flags = format!(" --data {}{more_flags}", as_word(directory.path())?);
         let system = ramkeep::start(name, (self.ramkeep.as_deref(), &flags), setting)?;
-        Ok(Contender {
-            _processes: Box::new((system._processes, directory)),
-            ..system
-        })
+        Ok(Contender { _processes: Box::new((system._processes, directory)), ..system })
     }
 }
 
@@ -182,10 +175,7 @@ fn synced_redis(
     setting: Setting,
 ) -> BenchResult<Contender> {
     let directory = on_disk(disk)?;
-    let files = redis::SyncedFiles {
-        directory: directory.path(),
-        on_primary,
-    };
+    let files = redis::SyncedFiles { directory: directory.path(), on_primary };
     let (primary, processes) = redis::start_with(setting.cores, setting.replicas, Some(files))?;
     let system = rival::<Resp>(name, primary, processes);
     Ok(Contender {
@@ -220,11 +210,7 @@ fn by_command<P: Protocol + Default + 'static>(
     let command = command.replace(PORT, &address.port().to_string());
     let (program, args) = command.split_once(' ').unwrap_or((&command, ""));
     let path = Path::new(program);
-    let program = if path.is_file() {
-        path.into()
-    } else {
-        installed(program)?
-    };
+    let program = if path.is_file() { path.into() } else { installed(program)? };
     let process = spawn(setting.cores, &program, args)?;
     Ok(rival::<P>(name, address, vec![process]))
 }
@@ -263,10 +249,7 @@ mod tests {
             ("a=ramkeep:x", Dialect::Ramkeep, "x"),
         ] {
             let one: FurtherSystem = text.parse().unwrap();
-            assert_eq!(
-                (one.name, one.dialect, &*one.command),
-                ("a", dialect, command)
-            );
+            assert_eq!((one.name, one.dialect, &*one.command), ("a", dialect, command));
         }
         assert!("a=x -p 1".parse::<FurtherSystem>().is_err());
     }

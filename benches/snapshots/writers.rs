@@ -59,10 +59,7 @@ impl PairLoad {
                 counts.lock().failure = failure;
             });
         }
-        Ok(Self {
-            counts,
-            _runtime: runtime,
-        })
+        Ok(Self { counts, _runtime: runtime })
     }
 
     /// The longest time that a writer went without an acknowledgement, and the number of writes,

@@ -60,12 +60,7 @@ impl BenchCluster {
         let arguments = ["up --json --port 0", flags].into_iter().chain(words);
         let up = spawn(cores, &program, &arguments.collect::<Vec<_>>().join(" "))?;
         let (processes, coordinators) = up.until_ready()?;
-        Ok(Self {
-            up,
-            program,
-            processes,
-            coordinators,
-        })
+        Ok(Self { up, program, processes, coordinators })
     }
 
     /// The process ids of all `"coordinator"`, `"server"` or `"backup"` processes.
@@ -86,10 +81,7 @@ impl BenchCluster {
             format!("{command} --json --listen 127.0.0.1:0 --coordinators {coordinators}");
         let process = spawn(cores, &self.program, &arguments)?;
         let announcement = Announcement::parse(&process.line()?);
-        Ok((
-            process,
-            announcement.ok_or("a process has not announced itself")?,
-        ))
+        Ok((process, announcement.ok_or("a process has not announced itself")?))
     }
 
     /// Where the front of `--resp` listens.
@@ -125,10 +117,7 @@ impl BenchCluster {
     /// If the command fails; it has said why on standard error.
     pub fn run(&self, command: &str) -> BenchResult<Value> {
         let coordinators = self.coordinators.join(",");
-        run(
-            &self.program,
-            &format!("{command} --coordinators {coordinators}"),
-        )
+        run(&self.program, &format!("{command} --coordinators {coordinators}"))
     }
 
     /// Figures of all masters together, by their paths below `memory` in the status.
@@ -147,9 +136,7 @@ impl BenchCluster {
     pub fn fill(&self, keys: u64, value_bytes: u64) -> BenchResult<()> {
         // The idle second is longer than `HEARTBEATS`.
         let idle = "--rate 0 --warm-up 0s --seconds 1";
-        self.run(&format!(
-            "bench --keys {keys} --value-size {value_bytes} {idle}"
-        ))?;
+        self.run(&format!("bench --keys {keys} --value-size {value_bytes} {idle}"))?;
         Ok(())
     }
 
@@ -162,9 +149,7 @@ impl BenchCluster {
                 return Ok(());
             }
             // With one seed for all, every run would overwrite the same keys.
-            self.run(&format!(
-                "bench {load} --no-fill --seconds 2 --seed {written}"
-            ))?;
+            self.run(&format!("bench {load} --no-fill --seconds 2 --seed {written}"))?;
         }
     }
 }

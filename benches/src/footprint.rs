@@ -57,10 +57,7 @@ impl Footprint {
         for pid in pids {
             let read = |name: &str| fs::read_to_string(format!("/proc/{pid}/{name}"));
             let command = read("cmdline")?;
-            let data = command
-                .split('\0')
-                .skip_while(|word| *word != "--data")
-                .nth(1);
+            let data = command.split('\0').skip_while(|word| *word != "--data").nth(1);
             let status = read("status")?;
             let page_tables = status.lines().find_map(|line| bytes(line, "VmPTE:"));
             sum.processes += mapped(&read("smaps")?, data) + page_tables.unwrap_or(0);
@@ -74,10 +71,7 @@ impl Footprint {
 fn mapped(smaps: &str, data: Option<&str>) -> u64 {
     let (mut sum, mut is_data) = (0, false);
     for line in smaps.lines() {
-        let is_field = line
-            .split(' ')
-            .next()
-            .is_some_and(|word| word.ends_with(':'));
+        let is_field = line.split(' ').next().is_some_and(|word| word.ends_with(':'));
         if !is_field {
             is_data = data.is_some_and(|data| line.contains(data));
         } else if !is_data {
@@ -101,9 +95,7 @@ fn resident(directory: &Path) -> BenchResult<u64> {
     let files = fs::read_dir(directory)?.map(|file| Ok(file?.path()));
     let mut fincore = Command::new(installed("fincore")?);
     fincore.args(["--bytes", "--noheadings", "--output", "RES", "--"]);
-    let done = fincore
-        .args(files.collect::<BenchResult<Vec<_>>>()?)
-        .output()?;
+    let done = fincore.args(files.collect::<BenchResult<Vec<_>>>()?).output()?;
     if !done.status.success() {
         return Err(String::from_utf8_lossy(&done.stderr).trim().into());
     }

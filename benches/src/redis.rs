@@ -37,10 +37,7 @@ pub fn start_with(
     for number in 0..=replicas {
         let (port, replicates) = match number {
             0 => (primary.port(), String::new()),
-            _ => (
-                free_address()?.port(),
-                format!("--replicaof 127.0.0.1 {} ", primary.port()),
-            ),
+            _ => (free_address()?.port(), format!("--replicaof 127.0.0.1 {} ", primary.port())),
         };
         let storage = match files.filter(|files| number > 0 || files.on_primary) {
             // A rewrite of the file would slow redis down.
@@ -61,9 +58,7 @@ pub fn start_with(
         processes.push(spawn(cores, &program, &args)?);
     }
     let is_whole = |answer: &String| answer.matches("state=online").count() == replicas;
-    eventually("redis to have its replicas", || {
-        replication(primary).filter(is_whole)
-    })?;
+    eventually("redis to have its replicas", || replication(primary).filter(is_whole))?;
     Ok((primary, processes))
 }
 

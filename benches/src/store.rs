@@ -49,11 +49,7 @@ pub fn store(
 /// A tablet that covers the whole table.
 #[must_use]
 pub fn whole() -> TabletGrant {
-    TabletGrant {
-        table: TABLE,
-        first: KeyHash(0),
-        last: KeyHash(u64::MAX),
-    }
+    TabletGrant { table: TABLE, first: KeyHash(0), last: KeyHash(u64::MAX) }
 }
 
 /// A key of 20 bytes.

@@ -40,10 +40,7 @@ impl<S: System + ?Sized> Turns<S> {
     /// Starts with all systems taking part.
     #[must_use]
     pub fn new(systems: Vec<Box<S>>) -> Self {
-        Self {
-            systems,
-            failure: None,
-        }
+        Self { systems, failure: None }
     }
 
     /// Measures every test on every system. A system that fails takes no further turn.

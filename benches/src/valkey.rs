@@ -67,20 +67,9 @@ impl Node {
         let process = spawn(Cores::choose(false)?, &program, &arguments)?;
         let admin = Connection::over(process::connect(address)?)?;
         // With the default limit, a replica that lags behind an import is cut off and copied anew.
-        let unlimited = [
-            "CONFIG",
-            "SET",
-            "client-output-buffer-limit",
-            "replica 0 0 0",
-        ];
+        let unlimited = ["CONFIG", "SET", "client-output-buffer-limit", "replica 0 0 0"];
         admin.call(&unlimited.map(str::as_bytes)).await?.text()?;
-        Ok(Self {
-            address,
-            bus_port,
-            id: admin.ask("CLUSTER MYID").await?.text()?,
-            admin,
-            process,
-        })
+        Ok(Self { address, bus_port, id: admin.ask("CLUSTER MYID").await?.text()?, admin, process })
     }
 
     /// Repeats a command until its answer has `wanted` so many times.
@@ -136,10 +125,7 @@ impl ValkeyCluster {
             let online = primary.until("INFO replication", "state=online", replicas);
             online.await?;
         }
-        Ok(Self {
-            nodes,
-            _directory: directory,
-        })
+        Ok(Self { nodes, _directory: directory })
     }
 }
 

@@ -64,16 +64,11 @@ pub(crate) async fn compare(
     }
     let title = format!("2 accounts, {TASKS} tasks");
     print_head(&[&title, "commits a second", "timeouts a second", "ratio"]);
-    let commits = tallies
-        .each_ref()
-        .map(|all| median(all.iter().map(|one| one.commits)));
+    let commits = tallies.each_ref().map(|all| median(all.iter().map(|one| one.commits)));
     for ((deadline, all), rate) in DEADLINES.iter().zip(&tallies).zip(commits) {
         let timeouts = short(median(all.iter().map(|one| one.timeouts)));
         let ratio = rate / commits[0];
-        println!(
-            "| deadline of {deadline:?} | {} | {timeouts} | {ratio:.2} |",
-            short(rate)
-        );
+        println!("| deadline of {deadline:?} | {} | {timeouts} | {ratio:.2} |", short(rate));
     }
     println!();
     Ok(())

@@ -48,12 +48,7 @@ fn main() -> ExitCode {
 
 #[tokio::main(flavor = "current_thread")]
 async fn run(args: &TransactionArgs) -> BenchResult<()> {
-    let (
-        cores,
-        TransactionArgs {
-            transport, servers, ..
-        },
-    ) = (Cores::choose(false)?, args);
+    let (cores, TransactionArgs { transport, servers, .. }) = (Cores::choose(false)?, args);
     let flags = format!("--replicas 2 --prefault --servers {servers} --transport {transport}");
     let cluster = BenchCluster::start(cores, &flags)?;
     let builder = Client::builder().coordinators(&cluster.coordinators);
@@ -78,18 +73,13 @@ async fn run(args: &TransactionArgs) -> BenchResult<()> {
         let mut rounds = [Vec::new(), Vec::new()];
         for _ in 0..args.rounds {
             for (bank, rounds) in banks.iter().zip(&mut rounds) {
-                rounds.push(
-                    bank.measure(accounts, tasks, Duration::from_millis(args.millis))
-                        .await?,
-                );
+                rounds
+                    .push(bank.measure(accounts, tasks, Duration::from_millis(args.millis)).await?);
             }
         }
-        let [own, other] = rounds
-            .each_ref()
-            .map(|all| median(all.iter().map(|one| one.rate)));
-        let [fair, theirs] = rounds
-            .each_ref()
-            .map(|all| median(all.iter().map(|one| one.fairness)));
+        let [own, other] = rounds.each_ref().map(|all| median(all.iter().map(|one| one.rate)));
+        let [fair, theirs] =
+            rounds.each_ref().map(|all| median(all.iter().map(|one| one.fairness)));
         let (ratio, own, other) = (own / other, short(own), short(other));
         println!(
             "| {accounts} accounts, {tasks} tasks | {own} | {other} | {ratio:.2} | {fair:.2}, redis {theirs:.2} |"
@@ -101,32 +91,19 @@ async fn run(args: &TransactionArgs) -> BenchResult<()> {
 /// Pairs of keys whose masters differ.
 async fn pairs(client: &Client, table: &Table) -> BenchResult<Vec<[String; 2]>> {
     let (map, hasher) = (client.tablet_map().await?, client.key_hasher());
-    let tablets = &map
-        .iter()
-        .find(|one| one.table == table.id())
-        .ok_or("no table")?
-        .tablets;
+    let tablets = &map.iter().find(|one| one.table == table.id()).ok_or("no table")?.tablets;
     let owner = |key: &String| {
         let hash = hasher.hash(table.id(), key.as_bytes());
-        tablets
-            .iter()
-            .find(|one| hash <= one.last)
-            .map(|one| one.owner)
+        tablets.iter().find(|one| hash <= one.last).map(|one| one.owner)
     };
     let all = (0..).map(|number| [0, 1].map(|at| format!("pair{:016}", 2 * number + at)));
-    Ok(all
-        .filter(|[one, other]| owner(one) != owner(other))
-        .take(TIMED)
-        .collect())
+    Ok(all.filter(|[one, other]| owner(one) != owner(other)).take(TIMED).collect())
 }
 
 async fn latencies(client: &Client, table: &Table, rounds: u32) -> BenchResult<()> {
     let pairs = pairs(client, table).await?;
     print_head(&["median, us", "one write", "commit of two keys", "ratio"]);
-    for (title, rest) in [
-        ("after a rest", REST),
-        ("one after the other", Duration::ZERO),
-    ] {
+    for (title, rest) in [("after a rest", REST), ("one after the other", Duration::ZERO)] {
         let mut medians = [Vec::new(), Vec::new()];
         for commits in (0..rounds).flat_map(|_| [false, true]) {
             let mut times = Vec::new();
@@ -138,8 +115,7 @@ async fn latencies(client: &Client, table: &Table, rounds: u32) -> BenchResult<(
                 let began = Instant::now();
                 if commits {
                     let mut transaction = client.transaction();
-                    pair.iter()
-                        .for_each(|key| transaction.write(table, key, VALUE));
+                    pair.iter().for_each(|key| transaction.write(table, key, VALUE));
                     transaction.commit().await?;
                 } else {
                     table.write(&pair[0], VALUE).await?;
@@ -149,10 +125,7 @@ async fn latencies(client: &Client, table: &Table, rounds: u32) -> BenchResult<(
             medians[usize::from(commits)].push(median(times));
         }
         let [write, commit] = medians.map(median);
-        println!(
-            "| {title} | {write:.1} | {commit:.1} | {:.2} |",
-            commit / write
-        );
+        println!("| {title} | {write:.1} | {commit:.1} | {:.2} |", commit / write);
     }
     println!();
     Ok(())

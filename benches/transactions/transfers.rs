@@ -26,9 +26,7 @@ pub(crate) struct Transfers {
 
 /// Two different accounts.
 fn draw(state: &mut u64, accounts: u64) -> [String; 2] {
-    *state = state
-        .wrapping_mul(0x5851_f42d_4c95_7f2d)
-        .wrapping_add(0x1405_7b7e_f767_814f);
+    *state = state.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
     let from = (*state >> 40) % accounts;
     let to = (from + 1 + (*state >> 16 & 0xff_ffff) % (accounts - 1)) % accounts;
     [from, to].map(|number| format!("user{number:016}"))
@@ -106,15 +104,9 @@ impl Bank {
                 BenchResult::Ok(done)
             });
         }
-        let done: Vec<f64> = running
-            .join_all()
-            .await
-            .into_iter()
-            .collect::<Result<_, _>>()?;
-        let (all, fewest) = (
-            done.iter().sum::<f64>(),
-            done.iter().copied().fold(f64::MAX, f64::min),
-        );
+        let done: Vec<f64> = running.join_all().await.into_iter().collect::<Result<_, _>>()?;
+        let (all, fewest) =
+            (done.iter().sum::<f64>(), done.iter().copied().fold(f64::MAX, f64::min));
         Ok(Transfers {
             rate: all / began.elapsed().as_secs_f64(),
             fairness: fewest * tasks as f64 / all,

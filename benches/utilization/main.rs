@@ -89,14 +89,7 @@ fn compare(args: &UtilizationArgs) -> BenchResult<()> {
             cluster.measure(args.seconds)?;
         }
     }
-    let head = [
-        "full",
-        "op/s",
-        "ratio",
-        "p99, us",
-        "bytes copied per byte",
-        "writers waited",
-    ];
+    let head = ["full", "op/s", "ratio", "p99, us", "bytes copied per byte", "writers waited"];
     print_head(&head);
     for (at, one) in clusters.iter().enumerate() {
         let of = |figure: fn(&Overwrites) -> f64| median(one.measured.iter().map(figure));
@@ -138,25 +131,17 @@ impl AgedCluster {
             args.workload, args.clients, args.depth
         );
         cluster.age(&load, LAPS)?;
-        Ok(Self {
-            cluster,
-            load,
-            measured: Vec::new(),
-        })
+        Ok(Self { cluster, load, measured: Vec::new() })
     }
 
     fn measure(&mut self, seconds: u32) -> BenchResult<()> {
-        let counters = [
-            "cleaning/relocated",
-            "cleaning/written",
-            "cleaning/waited_ms",
-        ];
+        let counters = ["cleaning/relocated", "cleaning/written", "cleaning/waited_ms"];
         let before = self.cluster.memory(counters)?;
         // With one seed for all, every measurement would overwrite the same keys.
         let (load, seed) = (&self.load, before[1]);
-        let report = self.cluster.run(&format!(
-            "bench {load} --no-fill --seconds {seconds} --seed {seed}"
-        ))?;
+        let report = self
+            .cluster
+            .run(&format!("bench {load} --no-fill --seconds {seconds} --seed {seed}"))?;
         sleep(HEARTBEATS);
         let after = self.cluster.memory(counters)?;
         let figure = |path: &str| report.pointer(path).and_then(|figure| figure.as_f64());

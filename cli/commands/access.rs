@@ -87,21 +87,14 @@ struct BlockArgs {
 
 impl BlockArgs {
     async fn run(&self, blocked: bool, output: Printer) -> Result<(), Failure> {
-        let holder = if self.server {
-            Holder::Server
-        } else {
-            Holder::User
-        };
+        let holder = if self.server { Holder::Server } else { Holder::User };
         let who = holder(self.name.clone());
         let (text, json) = match blocked {
             true => (
                 format!("{who} is blocked: nobody gets in with a certificate of that name"),
                 json!({ "blocked": holder_json(&who) }),
             ),
-            false => (
-                format!("{who} is not blocked"),
-                json!({ "unblocked": holder_json(&who) }),
-            ),
+            false => (format!("{who} is not blocked"), json!({ "unblocked": holder_json(&who) })),
         };
         let request = Request::Block { who, blocked };
         let coordinators = CoordinatorClient::of(&self.connect)?;
@@ -122,21 +115,14 @@ impl ChangeArgs {
             None => None,
         };
         let user = who.map(str::to_owned);
-        let change = AccessChange {
-            scope: Scope { user, table },
-            rights: self.rights,
-            granted,
-        };
+        let change = AccessChange { scope: Scope { user, table }, rights: self.rights, granted };
         let rights = client.change_access(change).await;
-        let rights = connect
-            .explain(table_name.unwrap_or_default(), rights)
-            .await?;
+        let rights = connect.explain(table_name.unwrap_or_default(), rights).await?;
         let others = match who {
             Some(_) => Vec::new(),
-            None => others_with_rights(
-                &access(&CoordinatorClient::of(&self.connect)?).await?,
-                table,
-            ),
+            None => {
+                others_with_rights(&access(&CoordinatorClient::of(&self.connect)?).await?, table)
+            }
         };
         let mut text = format!(
             "{} may now do this with {}: {rights}",
@@ -144,10 +130,8 @@ impl ChangeArgs {
             table_name.map_or("all tables".to_owned(), |table| format!("table {table}")),
         );
         if !others.is_empty() {
-            text += &format!(
-                "\nthese clients also have rights of their own: {}",
-                others.join(", ")
-            );
+            text +=
+                &format!("\nthese clients also have rights of their own: {}", others.join(", "));
         }
         Ok(output.line(text, &rights_json(who, table_name, rights))?)
     }
@@ -182,10 +166,7 @@ impl UserArgs {
             let table = scope.table.map(name);
             json.push(rights_json(scope.user.as_deref(), table.as_deref(), rights));
             columns.row([
-                scope
-                    .user
-                    .clone()
-                    .unwrap_or_else(|| "(everyone)".to_owned()),
+                scope.user.clone().unwrap_or_else(|| "(everyone)".to_owned()),
                 table.unwrap_or_else(|| "(all tables)".to_owned()),
                 rights.to_string(),
             ]);

@@ -43,9 +43,7 @@ pub(crate) struct FrontCertArgs {
 fn host(text: &str) -> Result<String, String> {
     let name = text.to_ascii_lowercase();
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"-_*".contains(&byte);
-    let is_name = name
-        .split('.')
-        .all(|label| !label.is_empty() && label.bytes().all(fits));
+    let is_name = name.split('.').all(|label| !label.is_empty() && label.bytes().all(fits));
     // A wildcard could cover the names that say who a holder is.
     let is_reserved = name.ends_with(RESERVED_DOMAIN) || name.ends_with("*.internal");
     match text.parse::<IpAddr>().is_ok() || (is_name && !is_reserved) {
@@ -87,9 +85,7 @@ pub(crate) fn name(text: &str) -> Result<String, String> {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
     let has_edge = text.starts_with('-') || text.ends_with('-');
     if text.is_empty() || text.len() > MAX_NAME || !text.bytes().all(fits) || has_edge {
-        return Err(format!(
-            "a name has 1 to {MAX_NAME} letters, digits and dashes"
-        ));
+        return Err(format!("a name has 1 to {MAX_NAME} letters, digits and dashes"));
     }
     Ok(text.to_ascii_lowercase())
 }
@@ -135,14 +131,8 @@ impl MakeArgs {
         issuer.hosts = hosts;
         let directory = |name: &str| self.out.clone().unwrap_or_else(|| name.into());
         let mut seen = BTreeSet::new();
-        let names: Vec<_> = self
-            .names
-            .iter()
-            .filter(|name| seen.insert(*name))
-            .collect();
-        let staged = names
-            .iter()
-            .map(|name| issuer.stage(name, days, &directory(name)));
+        let names: Vec<_> = self.names.iter().filter(|name| seen.insert(*name)).collect();
+        let staged = names.iter().map(|name| issuer.stage(name, days, &directory(name)));
         let staged: Vec<_> = staged.collect::<Result<_, _>>()?;
         let renewed: Vec<_> = staged.iter().map(StagedFiles::replaces).collect();
         staged.into_iter().try_for_each(StagedFiles::commit)?;

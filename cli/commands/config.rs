@@ -65,14 +65,12 @@ impl ShowArgs {
         let coordinators = CoordinatorClient::of(&self.connect).ok()?;
         let asked = tokio::time::timeout(SHOW_PATIENCE, coordinators.status()).await;
         let status = asked.ok()?.ok()?;
-        Some(
-            cluster::flags(&status.settings).map(|(name, value)| Setting {
-                command: String::new(),
-                name: name.to_owned(),
-                values: vec![value],
-                source: SettingSource::Cluster,
-            }),
-        )
+        Some(cluster::flags(&status.settings).map(|(name, value)| Setting {
+            command: String::new(),
+            name: name.to_owned(),
+            values: vec![value],
+            source: SettingSource::Cluster,
+        }))
     }
 }
 

@@ -179,9 +179,7 @@ impl RunArgs {
         const LEAST: Duration = Duration::from_millis(50);
         const MOST: Duration = Duration::from_secs(60);
         if !(LEAST..=MOST).contains(&self.election_timeout) {
-            return Err(Failure::usage(
-                "--election-timeout must be between 50ms and 1m",
-            ));
+            return Err(Failure::usage("--election-timeout must be between 50ms and 1m"));
         }
         Ok(Timing::of_election(self.election_timeout))
     }
@@ -201,9 +199,7 @@ impl RunArgs {
 fn micros(flag: &str, duration: Duration) -> Result<u32, Failure> {
     match u32::try_from(duration.as_micros()) {
         Ok(micros) if micros > 0 => Ok(micros),
-        _ => Err(Failure::usage(format_args!(
-            "--{flag} must be between 1us and 1h"
-        ))),
+        _ => Err(Failure::usage(format_args!("--{flag} must be between 1us and 1h"))),
     }
 }
 
@@ -356,10 +352,7 @@ impl ReplaceArgs {
 
     /// Repeats the request until the new coordinator has caught up.
     async fn replace(&self, coordinators: &CoordinatorClient) -> Result<(), Failure> {
-        let request = Request::ReplaceCoordinator {
-            lost: PeerId(self.lost),
-            by: PeerId(self.by),
-        };
+        let request = Request::ReplaceCoordinator { lost: PeerId(self.lost), by: PeerId(self.by) };
         let patience = tokio::time::Instant::now() + REPLACE_PATIENCE;
         loop {
             let answer = coordinators.answer(&request).await?.answer;

@@ -96,8 +96,7 @@ impl ExportArgs {
             write_json(&mut out, key, object).map_err(cannot)
         };
         source.each(&mut write).await?;
-        out.into_inner()
-            .map_err(|error| cannot(error.into_error()))?;
+        out.into_inner().map_err(|error| cannot(error.into_error()))?;
         partial.finish().map_err(cannot)?;
         Ok(bar.position())
     }
@@ -125,8 +124,7 @@ impl ExportSource<'_> {
                 _ => write(&key, &object)?,
             }
             if parts >= PARTS_AT_ONCE {
-                self.write_collections(&std::mem::take(&mut large), write)
-                    .await?;
+                self.write_collections(&std::mem::take(&mut large), write).await?;
                 parts = 0;
             }
         }
@@ -138,9 +136,7 @@ impl ExportSource<'_> {
         large: &[(Bytes, Object)],
         write: &mut WriteLine<'_>,
     ) -> Result<(), Failure> {
-        let reads = large
-            .iter()
-            .map(|(key, object)| self.collections.export(key, object.clone()));
+        let reads = large.iter().map(|(key, object)| self.collections.export(key, object.clone()));
         for ((key, _), exported) in large.iter().zip(join_all(reads).await) {
             let exported = exported.map_err(|error| {
                 operation_failed(self.table.name(), &error)

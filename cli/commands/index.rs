@@ -68,11 +68,7 @@ impl IndexArgs {
         match self {
             Self::Create(args) => args.run(output).await,
             Self::List(args) => args.run(output).await,
-            Self::Drop(IndexNameArgs {
-                table,
-                name,
-                connect,
-            }) => {
+            Self::Drop(IndexNameArgs { table, name, connect }) => {
                 let dropped = connect.table(table).await?.drop_index(name).await;
                 connect.explain(table, dropped).await?;
                 let json = json!({ "table": table, "name": name, "dropped": true });
@@ -118,10 +114,7 @@ pub(super) async fn build_or_take_back(
     };
     let failure = operation_failed(table.name(), &error);
     let (stays, is_gone) = match name {
-        BY_KEY => (
-            "the table stays ordered",
-            "the table stays as it was, without an order",
-        ),
+        BY_KEY => ("the table stays ordered", "the table stays as it was, without an order"),
         _ => ("the index stays", "the new index is dropped"),
     };
     if !is_new {
@@ -135,12 +128,8 @@ pub(super) async fn build_or_take_back(
 
 /// Drops an index or an order. The library has no call for the latter.
 async fn take_back(connect: &ConnectArgs, table: &Table, name: &str) -> Result<(), Failure> {
-    let request = Request::SetIndex {
-        table: table.id(),
-        name: name.to_owned(),
-        by: None,
-        once: None,
-    };
+    let request =
+        Request::SetIndex { table: table.id(), name: name.to_owned(), by: None, once: None };
     let coordinators = CoordinatorClient::of(connect)?;
     match coordinators.answer(&request).await?.answer {
         Answer::Refused(Refused::NoSuchIndex | Refused::NoSuchTable) => Ok(()),
@@ -195,17 +184,11 @@ impl CreateIndexArgs {
         // Such as a postal code.
         let is_code = |text: &&str| matches!(text.as_bytes(), [b'0', b'0'..=b'9', ..]);
         if fields.is_empty() {
-            let names = values
-                .first()?
-                .as_object()
-                .map(|all| Vec::from_iter(all.keys().cloned()));
-            let has = names.map_or("is no JSON object".to_owned(), |all| {
-                format!("has {}", all.join(", "))
-            });
-            let text = format!(
-                "none of {} objects has the field {field}; the first {has}",
-                values.len()
-            );
+            let names = values.first()?.as_object().map(|all| Vec::from_iter(all.keys().cloned()));
+            let has = names
+                .map_or("is no JSON object".to_owned(), |all| format!("has {}", all.join(", ")));
+            let text =
+                format!("none of {} objects has the field {field}; the first {has}", values.len());
             Some(("field_missing", text))
         } else if self.numeric {
             let text = format!(
@@ -235,26 +218,17 @@ impl ListIndexesArgs {
         let (tables, all) = (coordinators.tables().await?, coordinators.indexes().await?);
         let mut columns = Columns::new(["table", "index", "sorted by"]);
         let (mut indexes, mut ordered) = (Vec::new(), Vec::new());
-        for table in tables
-            .iter()
-            .filter(|one| only.is_none_or(|id| id == one.table))
-        {
+        for table in tables.iter().filter(|one| only.is_none_or(|id| id == one.table)) {
             for (name, by) in all.of(table.table) {
                 let by = match by {
                     SortedBy::Key => {
                         ordered.push(&table.name);
                         "the keys".to_owned()
                     }
-                    SortedBy::Field {
-                        name: field,
-                        is_numeric,
-                    } => {
+                    SortedBy::Field { name: field, is_numeric } => {
                         let of = &table.name;
                         indexes.push(json!({ "table": of, "name": name, "field": field, "numeric": is_numeric }));
-                        format!(
-                            "field {field}{}",
-                            if *is_numeric { ", numeric" } else { "" }
-                        )
+                        format!("field {field}{}", if *is_numeric { ", numeric" } else { "" })
                     }
                 };
                 let name = if name == BY_KEY { "-" } else { name };

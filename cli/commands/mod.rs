@@ -63,12 +63,7 @@ use crate::settings::Layers;
 /// own name in the TOML file given by --config; the command line wins, then variables, then the
 /// file. Sizes are written 64MiB, durations 200ms.
 #[derive(Debug, Parser)]
-#[command(
-    name = "ramkeep",
-    version,
-    max_term_width = 100,
-    infer_long_args = false
-)]
+#[command(name = "ramkeep", version, max_term_width = 100, infer_long_args = false)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) global: Global,

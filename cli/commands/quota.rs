@@ -54,9 +54,7 @@ impl QuotaArgs {
             None => access(&coordinators).await?.quota(table),
         };
         let used = self.used(&coordinators, table).await;
-        let holds = used.map_or("an unknown amount".to_owned(), |used| {
-            Size(used).to_string()
-        });
+        let holds = used.map_or("an unknown amount".to_owned(), |used| Size(used).to_string());
         let quota = match bytes.map(Size) {
             Some(size) => format!("a quota of {size}, split among its servers"),
             None => "no quota".to_owned(),
@@ -72,9 +70,7 @@ impl QuotaArgs {
         let tablets = &tables.iter().find(|one| one.table == table)?.tablets;
         let owners: BTreeSet<_> = tablets.iter().map(|tablet| tablet.owner).collect();
         let mut status = status(&self.connect).await?;
-        status
-            .servers
-            .retain(|one| owners.contains(&one.entry.server));
+        status.servers.retain(|one| owners.contains(&one.entry.server));
         let identity = self.connect.credentials.identity().ok()?;
         let answers = ask_all(&status, &identity, Some(table), self.connect.deadline).await;
         let sum: Option<u64> = answers.iter().map(|(_, own)| own.table_bytes).sum();

@@ -44,11 +44,7 @@ fn new_member(text: &str) -> Result<NewMember, String> {
         return Err("coordinators are numbered from 1, and each has a directory".into());
     }
     let address: Address = address.parse().map_err(|error| format!("{error}"))?;
-    Ok(NewMember {
-        peer: PeerId(id),
-        address: address.to_string(),
-        directory: directory.into(),
-    })
+    Ok(NewMember { peer: PeerId(id), address: address.to_string(), directory: directory.into() })
 }
 
 impl RescueArgs {
@@ -109,14 +105,9 @@ fn text(prepared: &Prepared, done: bool) -> String {
     let rescue = &prepared.rescue;
     let group = &rescue.snapshot.group;
     let members = group.members.iter();
-    let members: Vec<_> = members
-        .map(|m| format!("{} at {}", m.id, m.address))
-        .collect();
+    let members: Vec<_> = members.map(|m| format!("{} at {}", m.id, m.address)).collect();
     let others = lost(&rescue.was, prepared.survivor);
-    let others: Vec<_> = others
-        .iter()
-        .map(|(id, at)| format!("{} at {at}", id.0))
-        .collect();
+    let others: Vec<_> = others.iter().map(|(id, at)| format!("{} at {at}", id.0)).collect();
     let mut lines = vec![
         format!(
             "cluster {}: coordinator {} knows slot {}, {} servers and {} tables",
@@ -142,10 +133,7 @@ fn text(prepared: &Prepared, done: bool) -> String {
     }
     if !rescue.holes.is_empty() {
         let holes: Vec<_> = rescue.holes.iter().map(u64::to_string).collect();
-        lines.push(format!(
-            "also lost: the commands in slots {}",
-            holes.join(", ")
-        ));
+        lines.push(format!("also lost: the commands in slots {}", holes.join(", ")));
     }
     let state = State::from_bytes(&rescue.snapshot.state, ProtocolVersion::NEWEST);
     for one in state.iter().flat_map(|state| state.moves().doubted()) {

@@ -79,11 +79,8 @@ pub(crate) async fn scan(args: &ScanArgs, output: Printer) -> Result<(), Failure
     let ScanFilter { prefix, range } = &args.filter;
     let prefix = prefix.as_deref().unwrap_or_default().as_bytes();
     let needs_order = range.from.is_some() || range.to.is_some() || range.reverse;
-    let is_ordered = needs_order
-        || args
-            .connect
-            .explain(&args.table, table.is_ordered().await)
-            .await?;
+    let is_ordered =
+        needs_order || args.connect.explain(&args.table, table.is_ordered().await).await?;
     let objects = match is_ordered {
         true => range.apply(table.range(range.within(prefix))),
         false => Objects::Unordered(Box::new(table.scan()), prefix.to_vec(), range.limit),
@@ -95,18 +92,9 @@ pub(crate) async fn scan(args: &ScanArgs, output: Printer) -> Result<(), Failure
 pub(crate) async fn find(args: &FindArgs, output: Printer) -> Result<(), Failure> {
     let table = args.connect.table(&args.table).await?;
     let bounds = args.range.from.iter().chain(&args.range.to);
-    if let Some(text) = bounds
-        .map(|one| one.to_string_lossy())
-        .find(|text| !is_number(text))
-    {
-        let all = args
-            .connect
-            .explain(&args.table, table.indexes().await)
-            .await?;
-        if all
-            .iter()
-            .any(|one| one.name == args.index && one.is_numeric)
-        {
+    if let Some(text) = bounds.map(|one| one.to_string_lossy()).find(|text| !is_number(text)) {
+        let all = args.connect.explain(&args.table, table.indexes().await).await?;
+        if all.iter().any(|one| one.name == args.index && one.is_numeric) {
             output.warn(
                 "not_a_number",
                 &format!("{text:?} is no number, so only the fields that are none are searched"),
@@ -171,10 +159,7 @@ async fn each(
             Objects::Unordered(scan, prefix, _) => (scan.next().await, &prefix[..]),
             Objects::Ordered(range) => (range.next().await, &[][..]),
         };
-        match next
-            .transpose()
-            .map_err(|error| operation_failed(table.name(), &error))?
-        {
+        match next.transpose().map_err(|error| operation_failed(table.name(), &error))? {
             Some((key, object)) if key.starts_with(prefix) => visit(&key, &object)?,
             Some(_) => continue,
             None => return Ok(()),

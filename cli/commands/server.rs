@@ -112,18 +112,11 @@ impl ServerArgs {
     }
 
     fn roles(&self) -> Roles {
-        Roles {
-            master: !self.no_master,
-            backup: !self.no_backup,
-        }
+        Roles { master: !self.no_master, backup: !self.no_backup }
     }
 
     fn role(&self) -> ProcessRole {
-        if self.no_master {
-            ProcessRole::Backup
-        } else {
-            ProcessRole::Server
-        }
+        if self.no_master { ProcessRole::Backup } else { ProcessRole::Server }
     }
 
     /// An existing directory keeps its segment size, and all its frames: any may hold a replica.
@@ -144,18 +137,14 @@ impl ServerArgs {
     fn advertised(&self, listening: &[Serving]) -> Result<Vec<String>, Failure> {
         let coordinators = self.coordinators()?;
         let mut given = self.advertise.clone();
-        let told = listening
-            .iter()
-            .map(Serving::address)
-            .map(|own| match (given.take(), own) {
-                (Some(Address::Tcp { host, port: 0 }), &Address::Tcp { port, .. }) => {
-                    Ok(Address::Tcp { host, port })
-                }
-                (Some(given), _) => Ok(given),
-                (None, _) => addresses::reachable(own, &coordinators),
-            });
-        told.map(|one| one.map(|address| address.to_string()))
-            .collect()
+        let told = listening.iter().map(Serving::address).map(|own| match (given.take(), own) {
+            (Some(Address::Tcp { host, port: 0 }), &Address::Tcp { port, .. }) => {
+                Ok(Address::Tcp { host, port })
+            }
+            (Some(given), _) => Ok(given),
+            (None, _) => addresses::reachable(own, &coordinators),
+        });
+        told.map(|one| one.map(|address| address.to_string())).collect()
     }
 
     fn coordinators(&self) -> Result<Vec<Address>, Failure> {
@@ -196,13 +185,7 @@ impl ServerArgs {
             storage,
             longest_seal_us: u64::try_from(longest_seal).unwrap_or(u64::MAX),
         });
-        Ok(Sealer {
-            backup,
-            storage,
-            requests,
-            coordinators: self.coordinators()?,
-            identity,
-        })
+        Ok(Sealer { backup, storage, requests, coordinators: self.coordinators()?, identity })
     }
 
     fn disk_options(&self) -> DiskOptions {
@@ -320,13 +303,8 @@ async fn serve(
     output: Printer,
 ) -> Result<ServerExit, Failure> {
     let (backup, identity) = (sealer.backup.clone(), &sealer.identity);
-    let shell = ServerShell::new(
-        args.options()?,
-        backup,
-        identity.clone(),
-        pool.first_worker(),
-    )
-    .map_err(Failure::new)?;
+    let shell = ServerShell::new(args.options()?, backup, identity.clone(), pool.first_worker())
+        .map_err(Failure::new)?;
     progress.listening = listen(args, pool, identity, &shell.router())?;
     let addresses = args.advertised(&progress.listening)?;
     let http = show(args, &shell, identity)?;
@@ -364,11 +342,7 @@ fn show(
     };
     let (shell, identity) = (shell.clone(), identity.clone());
     let (coordinators, asker) = (args.options()?.coordinators, args.credentials.identity()?);
-    let site = move || ServerSite {
-        shell,
-        identity,
-        leader: Leader::new(&coordinators, asker),
-    };
+    let site = move || ServerSite { shell, identity, leader: Leader::new(&coordinators, asker) };
     port.serve(site).map(Some)
 }
 
@@ -423,20 +397,9 @@ async fn open_backup(
             }
         }
     }
-    let stock = if args.prefault {
-        Stock::AtOnce
-    } else {
-        Stock::WhenQuiet
-    };
-    let open = || {
-        BackupService::open(
-            &args.data,
-            geometry,
-            clock::now(),
-            stock,
-            args.disk_options(),
-        )
-    };
+    let stock = if args.prefault { Stock::AtOnce } else { Stock::WhenQuiet };
+    let open =
+        || BackupService::open(&args.data, geometry, clock::now(), stock, args.disk_options());
     let backup = machine::once_released(open, |error| matches!(error, OpenError::InUse(_)))
         .map_err(|error| Failure::new(format_args!("cannot open the frames: {error}")))?;
     data_watch::of_server(&args.data);
@@ -452,7 +415,5 @@ fn listen(
     let is_held = |why: &_| matches!(why, BindError::Io { error, .. } if machine::is_taken(error));
     let serve = |at| machine::once_released(|| pool.serve(&at, identity, router.clone()), is_held);
     let listening = args.listen.iter().map(addresses::to_bind).map(serve);
-    listening
-        .map(|one| Ok(pool.offer_transports(one?)))
-        .collect()
+    listening.map(|one| Ok(pool.offer_transports(one?))).collect()
 }

@@ -38,13 +38,7 @@ pub(crate) async fn examine(
         Some(peer) => ("coordinator", peer.0.into()),
         None => ("server", party.as_server().unwrap_or_default().0),
     };
-    let mut process = Process {
-        role,
-        id,
-        address,
-        version: None,
-        report: None,
-    };
+    let mut process = Process { role, id, address, version: None, report: None };
     // What was learned until a failure or the timeout stays.
     let learning = learn(&mut process, party, &identity, patience, with_machine);
     let asked = timeout(patience, learning).await.ok().flatten();

@@ -149,10 +149,6 @@ async fn show(connect: &ConnectArgs, output: Printer) -> Result<(), Failure> {
     let json =
         |one: &TableInfo| json!({ "id": one.id.0, "name": one.name, "tablets": one.tablets });
     let json: Vec<Value> = tables.iter().map(json).collect();
-    let text = if tables.is_empty() {
-        "no tables".to_owned()
-    } else {
-        columns.to_string()
-    };
+    let text = if tables.is_empty() { "no tables".to_owned() } else { columns.to_string() };
     Ok(output.line(text.trim_end(), &json!({ "tables": json }))?)
 }

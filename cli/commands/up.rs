@@ -44,18 +44,9 @@ async fn supervise(plan: ClusterPlan, output: Printer) -> Result<(), Failure> {
         () = signals.recv(), if !must_seal => return Ok(()),
     };
     let coordinators = cluster.addresses.clone();
-    let first = cluster
-        .coordinators
-        .iter()
-        .find_map(|one| one.announcement.http);
+    let first = cluster.coordinators.iter().find_map(|one| one.announcement.http);
     let dashboard = first.map(|address| format!("http://{address}/"));
-    print_event(
-        output,
-        &ClusterEvent::Ready {
-            coordinators,
-            dashboard,
-        },
-    );
+    print_event(output, &ClusterEvent::Ready { coordinators, dashboard });
     let ended = tokio::select! {
         biased;
         () = signals.recv() => Ok(()),
@@ -71,9 +62,7 @@ async fn supervise(plan: ClusterPlan, output: Printer) -> Result<(), Failure> {
 async fn until_shutdown(cluster: &mut Cluster, output: Printer) -> Result<(), Failure> {
     loop {
         let Some(event) = cluster.next_event().await else {
-            return Err(Failure::new(
-                "every process of the cluster has ended; stopping",
-            ));
+            return Err(Failure::new("every process of the cluster has ended; stopping"));
         };
         print_event(output, &event);
         if event == ClusterEvent::Shutdown {
@@ -97,10 +86,7 @@ async fn until_shutdown(cluster: &mut Cluster, output: Printer) -> Result<(), Fa
 fn print_event(output: Printer, event: &ClusterEvent) {
     let text = match event {
         ClusterEvent::Process(announcement) => announcement.text(),
-        ClusterEvent::Ready {
-            coordinators,
-            dashboard,
-        } => {
+        ClusterEvent::Ready { coordinators, dashboard } => {
             let dashboard = dashboard.iter().map(|url| format!("  dashboard {url}"));
             format!(
                 "cluster ready, coordinators {}{}",
@@ -109,12 +95,9 @@ fn print_event(output: Printer, event: &ClusterEvent) {
             )
         }
         ClusterEvent::Shutdown => SHUT_DOWN.to_owned(),
-        ClusterEvent::Exited {
-            role,
-            id,
-            pid,
-            status,
-        } => format!("{} {id} (pid {pid}) ended: {status}", role.name()),
+        ClusterEvent::Exited { role, id, pid, status } => {
+            format!("{} {id} (pid {pid}) ended: {status}", role.name())
+        }
     };
     // The cluster keeps running when standard output is closed.
     let _ = output.line(text, &json!(event));

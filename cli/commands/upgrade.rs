@@ -197,17 +197,9 @@ mod tests {
         };
         for (version, unrecovered, obstacle) in [
             (Some(TARGET), vec![], ""),
-            (
-                Some(ProtocolVersion::V12),
-                vec![],
-                "server 1 speaks version 12",
-            ),
+            (Some(ProtocolVersion::V12), vec![], "server 1 speaks version 12"),
             (None, vec![], "server 1 does not answer"),
-            (
-                Some(TARGET),
-                vec![ServerId(2)],
-                "server 2 is down and not recovered",
-            ),
+            (Some(TARGET), vec![ServerId(2)], "server 2 is down and not recovered"),
         ] {
             let versions = Versions {
                 cluster: ProtocolVersion::V12,
@@ -216,10 +208,7 @@ mod tests {
             };
             assert_eq!(versions.obstacles().concat(), obstacle);
             assert_eq!(versions.json()["can_finish"], obstacle.is_empty());
-            assert_eq!(
-                versions.text().contains("every process"),
-                obstacle.is_empty()
-            );
+            assert_eq!(versions.text().contains("every process"), obstacle.is_empty());
         }
     }
 }

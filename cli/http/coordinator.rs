@@ -31,13 +31,7 @@ impl<F> CoordinatorSite<F> {
         // This coordinator names the leader.
         let leader = Leader::new(&[address], asker.clone());
         let dashboard = Dashboard::new(asker);
-        Self {
-            id,
-            group,
-            identity,
-            leader,
-            dashboard,
-        }
+        Self { id, group, identity, leader, dashboard }
     }
 }
 

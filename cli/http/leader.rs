@@ -93,20 +93,12 @@ impl Leader {
     /// The names of the tables; the last known ones if there is no leader.
     pub(super) async fn names(&self, mut wanted: impl Iterator<Item = TableId>) -> TableNames {
         let mut kept = self.names.lock().await;
-        let (age, mut names) = kept
-            .clone()
-            .map_or((NAMES_LAST, Rc::default()), |(at, names)| {
-                (at.elapsed(), names)
-            });
+        let (age, mut names) =
+            kept.clone().map_or((NAMES_LAST, Rc::default()), |(at, names)| (at.elapsed(), names));
         if age >= NAMES_LAST || (age >= NAMES_AGAIN && wanted.any(|one| !names.contains_key(&one)))
         {
             if let Ok(tables) = self.ask(CoordinatorClient::tables).await {
-                names = Rc::new(
-                    tables
-                        .into_iter()
-                        .map(|one| (one.table, one.name))
-                        .collect(),
-                );
+                names = Rc::new(tables.into_iter().map(|one| (one.table, one.name)).collect());
             }
             *kept = Some((Instant::now(), names.clone()));
         }

@@ -57,19 +57,14 @@ impl HttpArgs {
         };
         let bind = || TcpListener::bind((host.trim_matches(['[', ']']), *port));
         let listener = machine::once_released(bind, machine::is_taken).map_err(|error| {
-            Failure::new(format_args!(
-                "cannot listen on --http {host}:{port}: {error}"
-            ))
+            Failure::new(format_args!("cannot listen on --http {host}:{port}: {error}"))
         })?;
         let admission = Admission {
             identity: identity.clone(),
             is_open: self.http_open,
             hosts: self.http_host.iter().chain([host]).cloned().collect(),
         };
-        Ok(Some(HttpPort {
-            listener,
-            admission,
-        }))
+        Ok(Some(HttpPort { listener, admission }))
     }
 }
 

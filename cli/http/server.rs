@@ -20,16 +20,9 @@ pub(crate) struct ServerSite {
 impl Site for ServerSite {
     async fn readiness(&self) -> Result<(), String> {
         own_readiness()?;
-        let own = self
-            .shell
-            .status()
-            .ok_or("this server has not joined its cluster")?;
+        let own = self.shell.status().ok_or("this server has not joined its cluster")?;
         let view = self.leader.view().await?;
-        let listed = view
-            .status
-            .servers
-            .iter()
-            .find(|one| one.entry.server == own.server);
+        let listed = view.status.servers.iter().find(|one| one.entry.server == own.server);
         if listed.is_none_or(|one| one.entry.state != ServerState::Up) {
             return Err("this server is not up".to_owned());
         }
@@ -44,15 +37,8 @@ impl Site for ServerSite {
         let status = self.shell.status();
         let id = status.as_ref().map_or(0, |own| own.server.0);
         let process = own_process("server", id, &self.identity);
-        let tables = process
-            .traffic()
-            .into_iter()
-            .flat_map(|traffic| &traffic.tables);
+        let tables = process.traffic().into_iter().flat_map(|traffic| &traffic.tables);
         let names = self.leader.names(tables.map(|(table, _)| *table)).await;
-        Some(metrics_page(scrape::server(
-            &process,
-            status.as_ref(),
-            &names,
-        )))
+        Some(metrics_page(scrape::server(&process, status.as_ref(), &names)))
     }
 }

@@ -49,9 +49,7 @@ pub(crate) fn reachable(own: &Address, coordinators: &[Address]) -> Result<Addre
     let unresolved = found.iter().find_map(|one| one.clone().err());
     let targets = found.into_iter().flatten().flatten();
     let targets = targets.filter(|to| !to.ip().is_unspecified() && (at.is_ipv6() || to.is_ipv4()));
-    let source = targets
-        .filter_map(source_for)
-        .min_by_key(IpAddr::is_loopback);
+    let source = targets.filter_map(source_for).min_by_key(IpAddr::is_loopback);
     let ip = match source {
         _ if at.ip().is_loopback() => at.ip(),
         Some(source) => source,

@@ -34,9 +34,7 @@ pub(crate) fn die_with(parent: i32, signal: Signal) -> Result<(), Failure> {
     if getppid().map(Pid::as_raw_pid) == Some(parent) {
         Ok(())
     } else {
-        Err(Failure::new(
-            "the process that started this one has ended; stopping too",
-        ))
+        Err(Failure::new("the process that started this one has ended; stopping too"))
     }
 }
 
@@ -54,10 +52,7 @@ pub(crate) fn disable_core_dumps() {
     // A limit of 0 is ignored when dumps are piped to a program. A limit of 1 disables these too.
     const NONE: u64 = 1;
     let Rlimit { maximum, .. } = getrlimit(Resource::Core);
-    let limit = Rlimit {
-        current: Some(maximum.map_or(NONE, |most| most.min(NONE))),
-        maximum,
-    };
+    let limit = Rlimit { current: Some(maximum.map_or(NONE, |most| most.min(NONE))), maximum };
     if let Err(error) = setrlimit(Resource::Core, limit) {
         tracing::warn!(%error, "cannot disable core dumps");
     }

@@ -26,10 +26,7 @@ pub(crate) fn start(global: &Global) {
         }
     };
     let filter = targets(global.trace.as_deref().unwrap_or(fallback));
-    tracing_subscriber::registry()
-        .with(lines)
-        .with(filter)
-        .init();
+    tracing_subscriber::registry().with(lines).with(filter).init();
 }
 
 /// The valid parts of a filter. Without any, errors pass. A filter knows only targets and levels, so
@@ -103,13 +100,7 @@ mod tests {
             ("", MASTER, Level::ERROR),
         ] {
             let targets = targets(filter);
-            let levels = [
-                Level::TRACE,
-                Level::DEBUG,
-                Level::INFO,
-                Level::WARN,
-                Level::ERROR,
-            ];
+            let levels = [Level::TRACE, Level::DEBUG, Level::INFO, Level::WARN, Level::ERROR];
             let found = levels.iter().find(|one| targets.would_enable(target, one));
             assert_eq!(found, Some(&last), "{filter}");
         }

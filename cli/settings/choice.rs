@@ -70,10 +70,7 @@ impl Choices {
         let own = command.get_arguments().filter(|_| !path.is_empty());
         let all = common.chain(own.map(|arg| (arg, prefix.as_str())));
         let flags = all.filter_map(|(arg, prefix)| Choice::make(arg, prefix, matches, file));
-        let mut choices = Self {
-            flags: flags.collect(),
-            path,
-        };
+        let mut choices = Self { flags: flags.collect(), path };
         choices.settle(command.clone());
         choices
     }
@@ -132,9 +129,9 @@ impl Choices {
     pub(super) fn check_excluded(&self) -> Result<(), Failure> {
         let is_set = |name: &&str| self.flags.iter().any(|f| f.name == *name && f.is_set());
         match EXCLUDED.iter().find(|pair| pair.iter().all(is_set)) {
-            Some([one, other]) => Err(Failure::usage(format_args!(
-                "--{one} cannot be used with --{other}"
-            ))),
+            Some([one, other]) => {
+                Err(Failure::usage(format_args!("--{one} cannot be used with --{other}")))
+            }
             None => Ok(()),
         }
     }
@@ -166,13 +163,7 @@ impl Choice {
             .or_else(|| from_file(&format!("{prefix}{name}"), Strength::TableOfFile))
             .or_else(from_top)
             .unwrap_or((Strength::Unset, SettingSource::Default, Vec::new()));
-        Some(Self {
-            arg: arg.clone(),
-            name: name.to_owned(),
-            source,
-            values,
-            strength,
-        })
+        Some(Self { arg: arg.clone(), name: name.to_owned(), source, values, strength })
     }
 
     fn is_set(&self) -> bool {

@@ -11,10 +11,7 @@ pub(crate) fn flags(settings: &Settings) -> [(&'static str, String); 6] {
     let time = |us: u32| format_duration(Duration::from_micros(us.into())).to_string();
     [
         ("replicas", settings.replicas.to_string()),
-        (
-            "segment-size",
-            Size(settings.segment_size.into()).to_string(),
-        ),
+        ("segment-size", Size(settings.segment_size.into()).to_string()),
         ("lease", time(settings.lease_us)),
         ("backup-wait", time(settings.backup_wait_us)),
         ("heartbeat", time(settings.heartbeat_us)),

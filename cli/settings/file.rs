@@ -29,14 +29,9 @@ impl ConfigFile {
             let before = error.span().and_then(|span| text.get(..span.start));
             let line = before.unwrap_or_default().matches('\n').count() + 1;
             let (what, hint) = (error.message(), hint(text.lines().nth(line - 1)));
-            Failure::usage(format_args!(
-                "{shown} is not TOML: line {line}: {what}{hint}"
-            ))
+            Failure::usage(format_args!("{shown} is not TOML: line {line}: {what}{hint}"))
         })?;
-        let mut file = Self {
-            path: path.to_owned(),
-            values: BTreeMap::new(),
-        };
+        let mut file = Self { path: path.to_owned(), values: BTreeMap::new() };
         file.take(&table, "", known).map_err(Failure::usage)?;
         Ok(file)
     }
@@ -74,9 +69,7 @@ impl ConfigFile {
                 format!("`{key}` in {path} must be text, a number, true or false")
             })?;
             if texts.concat().contains(char::REPLACEMENT_CHARACTER) {
-                return Err(format!(
-                    "`{key}` in {path} is not UTF-8; save the file as UTF-8"
-                ));
+                return Err(format!("`{key}` in {path} is not UTF-8; save the file as UTF-8"));
             }
             if self.values.insert(key.clone(), texts).is_some() {
                 return Err(format!("{path} sets `{key}` twice"));

@@ -106,12 +106,7 @@ impl Layers {
             }
         }
         let file = config_path(&arguments).map(|path| ConfigFile::read(&path, &keys));
-        Ok(Self {
-            file: file.transpose()?.unwrap_or_default(),
-            arguments,
-            command,
-            variables,
-        })
+        Ok(Self { file: file.transpose()?.unwrap_or_default(), arguments, command, variables })
     }
 
     /// Parses the command line.
@@ -161,13 +156,7 @@ impl Layers {
         words: &[OsString],
         check: impl FnOnce(&ArgMatches) -> Result<(), Failure>,
     ) -> Result<Vec<Setting>, Failure> {
-        let line: Vec<_> = self
-            .arguments
-            .iter()
-            .take(1)
-            .chain(words)
-            .cloned()
-            .collect();
+        let line: Vec<_> = self.arguments.iter().take(1).chain(words).cloned().collect();
         let choices = self.choose(&line)?;
         let settings = self.settings(&choices, &line);
         let checked = self
@@ -258,10 +247,7 @@ fn with_origins(failure: Failure, settings: &[Setting]) -> Failure {
 fn commands<'a>(command: &'a Command, path: &[&'a str]) -> Vec<(Vec<&'a str>, &'a Command)> {
     let below = command.get_subcommands();
     let below = below.flat_map(|one| commands(one, &[path, &[one.get_name()]].concat()));
-    [(path.to_vec(), command)]
-        .into_iter()
-        .chain(below)
-        .collect()
+    [(path.to_vec(), command)].into_iter().chain(below).collect()
 }
 
 fn with_each_arg(command: Command, change: fn(Arg) -> Arg) -> Command {
@@ -281,19 +267,16 @@ fn lenient(command: Command) -> Command {
 /// The same parser, but it requires no argument.
 fn undemanding(command: Command) -> Command {
     let groups: Vec<Id> = (command.get_groups().map(|group| group.get_id().clone())).collect();
-    let command = groups.iter().fold(command, |command, id| {
-        command.mut_group(id, |group| group.required(false))
-    });
+    let command = groups
+        .iter()
+        .fold(command, |command, id| command.mut_group(id, |group| group.required(false)));
     let command = command.mut_args(|arg| arg.required(false));
     command.mut_subcommands(undemanding)
 }
 
 /// The environment variable of a long flag.
 fn variable(arg: &Arg) -> Option<OsString> {
-    let usual = format!(
-        "{PREFIX}{}",
-        arg.get_long()?.to_uppercase().replace('-', "_")
-    );
+    let usual = format!("{PREFIX}{}", arg.get_long()?.to_uppercase().replace('-', "_"));
     Some(arg.get_env().map_or(usual.into(), OsString::from))
 }
 
@@ -304,22 +287,15 @@ fn takes_top_level_key(arg: &Arg) -> bool {
 
 /// Finds `--config` before the arguments are parsed, because the file supplies some of them.
 fn config_path(arguments: &[OsString]) -> Option<PathBuf> {
-    let mut rest = arguments
-        .iter()
-        .skip(1)
-        .take_while(|argument| *argument != "--");
+    let mut rest = arguments.iter().skip(1).take_while(|argument| *argument != "--");
     while let Some(argument) = rest.next() {
         if argument == CONFIG_FLAG {
             return rest.next().map(PathBuf::from);
         }
-        let inline = argument
-            .to_str()
-            .and_then(|text| text.strip_prefix("--config="));
+        let inline = argument.to_str().and_then(|text| text.strip_prefix("--config="));
         if let Some(path) = inline {
             return Some(path.into());
         }
     }
-    std::env::var_os(CONFIG_VARIABLE)
-        .filter(|path| !path.is_empty())
-        .map(PathBuf::from)
+    std::env::var_os(CONFIG_VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from)
 }

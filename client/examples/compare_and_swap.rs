@@ -16,9 +16,8 @@ async fn book(flights: &Table, flight: &str, name: &str) -> Result<bool, Error> 
             return Ok(false);
         }
         let longer = [list, name.as_bytes(), b"\n"].concat();
-        let unchanged = found.map_or_else(Reject::exists, |found| {
-            Reject::unless_version(found.version)
-        });
+        let unchanged =
+            found.map_or_else(Reject::exists, |found| Reject::unless_version(found.version));
         match flights.write_with(flight, longer, unchanged).await {
             Ok(_) => return Ok(true),
             Err(Error::Rejected { .. }) => {} // Somebody was faster: look again.

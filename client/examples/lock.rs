@@ -32,12 +32,7 @@ impl<'a> Lock<'a> {
         let lock = NewObject { value, ttl };
         loop {
             if let Some(token) = unless_rejected(locks.put(name, lock, Reject::exists()).await)? {
-                return Ok(Self {
-                    locks,
-                    name,
-                    token,
-                    version: token,
-                });
+                return Ok(Self { locks, name, token, version: token });
             }
             tokio::time::sleep(RETRY).await;
         }
@@ -85,10 +80,7 @@ async fn show(client: Client) -> Result<(), Error> {
     let mut ann = Lock::acquire(&locks, "gate", MINUTE).await?;
     assert!(gate.accepts(ann.token));
     assert!(ann.renew(Duration::from_millis(100)).await?);
-    println!(
-        "Ann has token {}, and renewed to version {}",
-        ann.token, ann.version
-    );
+    println!("Ann has token {}, and renewed to version {}", ann.token, ann.version);
 
     // Ann stalls, and her lock expires.
     let bob = Lock::acquire(&locks, "gate", MINUTE).await?;
@@ -146,10 +138,7 @@ mod tests {
         };
         tokio::try_join!(contend(), contend(), contend())?;
         let tokens = tokens.into_inner();
-        assert!(
-            tokens.len() == 15 && tokens.is_sorted_by(|one, next| one < next),
-            "{tokens:?}"
-        );
+        assert!(tokens.len() == 15 && tokens.is_sorted_by(|one, next| one < next), "{tokens:?}");
         Ok(())
     }
 }

@@ -72,10 +72,7 @@ mod tests {
                 while allowed <= 2 * LIMIT {
                     allowed += i64::from(allow(&requests, &user, window).await.unwrap());
                     let counter = requests.read(&user).await.unwrap();
-                    assert!(
-                        counter.is_none_or(|counter| counter.ttl.is_some()),
-                        "{user}"
-                    );
+                    assert!(counter.is_none_or(|counter| counter.ttl.is_some()), "{user}");
                 }
             });
         }

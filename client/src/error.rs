@@ -194,9 +194,8 @@ impl Error {
     pub fn is_safe_to_repeat(&self) -> bool {
         matches!(
             self,
-            Self::Timeout {
-                maybe_applied: false
-            } | Self::Unavailable { .. }
+            Self::Timeout { maybe_applied: false }
+                | Self::Unavailable { .. }
                 | Self::OutOfMemory
                 | Self::QuotaExceeded
                 | Self::NotEnoughBackups

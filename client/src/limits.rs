@@ -60,10 +60,7 @@ pub const WATCHDOG_YIELDS: u32 = 1_024;
 
 const _: () =
     assert!(REQUEST_HEADER_LEN + ITEM_HEADER_LEN + 16 + MAX_KEY + MAX_VALUE <= MAX_PAYLOAD);
-const _: () = assert!(
-    MAX_CONTROL + 2 <= MAX_ASKS,
-    "room for the map and the lease"
-);
+const _: () = assert!(MAX_CONTROL + 2 <= MAX_ASKS, "room for the map and the lease");
 const _: () = assert!(MAX_BATCH_BYTES <= MAX_PAYLOAD);
 const _: () = assert!(MAX_PENDING >= MAX_IN_FLIGHT_ITEMS);
 const _: () = assert!(MAX_PENDING <= 1 << 16, "a wire id has 16 bits of slot");

@@ -106,12 +106,7 @@ impl<'a> RestoredObject<'a> {
     /// An object that does not expire. `version` is 1 to 2^62.
     #[must_use]
     pub fn new(value: NewValue<'a>, version: Version) -> Self {
-        Self {
-            value,
-            version,
-            deadline: None,
-            is_first: false,
-        }
+        Self { value, version, deadline: None, is_first: false }
     }
 
     /// The same object, for a key that has never had one in this table. Removals and expiries of
@@ -184,48 +179,28 @@ fn derived<'a>(operation: AnyOperation<'a>, buffer: &'a mut [u8; 8]) -> Item<'a>
         AnyOperation::Basic(operation) => basic(operation, buffer),
         AnyOperation::Internal(encoded) => encoded.item(),
         AnyOperation::ReadLater { table, key, .. } => basic(Operation::Read { table, key }, buffer),
-        AnyOperation::IncrementFor {
-            table,
-            key,
-            delta,
-            ttl,
-        } => {
+        AnyOperation::IncrementFor { table, key, delta, ttl } => {
             let mut item = basic(Operation::Increment { table, key, delta }, buffer);
             item.attributes.ttl = Some(ttl);
             item
         }
-        AnyOperation::PutKeepingTtl {
-            table,
-            key,
-            value,
-            reject,
-        } => Item {
-            op: Op::WriteKeepingTtl,
-            ..basic(put(table, key, value, None, reject), buffer)
-        },
+        AnyOperation::PutKeepingTtl { table, key, value, reject } => {
+            Item { op: Op::WriteKeepingTtl, ..basic(put(table, key, value, None, reject), buffer) }
+        }
         AnyOperation::Touch { table, key, ttl } => {
             let (op, ttl) = (Op::Touch, Some(ttl));
             let expire = basic(Operation::Expire { table, key, ttl }, buffer);
             Item { op, ..expire }
         }
-        AnyOperation::ExpireWith {
-            table,
-            key,
-            ttl,
-            reject,
-        } => Item {
-            rules: reject.0,
-            ..basic(Operation::Expire { table, key, ttl }, buffer)
-        },
+        AnyOperation::ExpireWith { table, key, ttl, reject } => {
+            Item { rules: reject.0, ..basic(Operation::Expire { table, key, ttl }, buffer) }
+        }
         // The fields are those that `Item::restored` reads.
         AnyOperation::Restore { table, key, object } => {
             let mut version = Reject::unless_version(object.version);
             version.0.exists = object.is_first;
             let put = put(table, key, object.value, object.deadline, version);
-            Item {
-                op: Op::Restore,
-                ..basic(put, buffer)
-            }
+            Item { op: Op::Restore, ..basic(put, buffer) }
         }
     }
 }
@@ -236,12 +211,7 @@ fn basic<'a>(operation: Operation<'a>, buffer: &'a mut [u8; 8]) -> Item<'a> {
     let mut attributes = Attributes::NONE;
     let (op, table, key, value, reject): (_, _, &[u8], &[u8], _) = match operation {
         Operation::Read { table, key } => (Op::Read, table, key, &[], never),
-        Operation::Write {
-            table,
-            key,
-            value,
-            reject,
-        } => (Op::Write, table, key, value, reject),
+        Operation::Write { table, key, value, reject } => (Op::Write, table, key, value, reject),
         Operation::Remove { table, key, reject } => (Op::Remove, table, key, &[], reject),
         Operation::Increment { table, key, delta } => {
             *buffer = delta.to_le_bytes();
@@ -249,12 +219,7 @@ fn basic<'a>(operation: Operation<'a>, buffer: &'a mut [u8; 8]) -> Item<'a> {
         }
         // The cursor is encoded later, when the server is known.
         Operation::Scan { table, .. } => (Op::Scan, table, &[], &[], never),
-        Operation::Put {
-            table,
-            key,
-            object,
-            reject,
-        } => {
+        Operation::Put { table, key, object, reject } => {
             attributes.ttl = object.ttl;
             let value = match object.value {
                 NewValue::Bytes(bytes) => bytes,
@@ -270,16 +235,7 @@ fn basic<'a>(operation: Operation<'a>, buffer: &'a mut [u8; 8]) -> Item<'a> {
             (Op::Expire, table, key, &[], never)
         }
     };
-    Item {
-        op,
-        id: 0,
-        table,
-        rpc: RpcId(0),
-        rules: reject.0,
-        key,
-        value,
-        attributes,
-    }
+    Item { op, id: 0, table, rpc: RpcId(0), rules: reject.0, key, value, attributes }
 }
 
 /// What [`Error::NeedsUpgrade`] calls an item that the cluster's version does not allow.
@@ -310,9 +266,7 @@ pub(crate) fn result_of(
             Ok(Err(Error::Conflict))
         }
         Status::Ok | Status::Absent => outcome_of(op, item, read_page).map(Ok),
-        Status::Rejected => Ok(Err(Error::Rejected {
-            version: some(item.version),
-        })),
+        Status::Rejected => Ok(Err(Error::Rejected { version: some(item.version) })),
         Status::Denied => Ok(Err(Error::Denied)),
         Status::OutOfMemory => Ok(Err(Error::OutOfMemory)),
         Status::NotEnoughBackups => Ok(Err(Error::NotEnoughBackups)),
@@ -321,14 +275,12 @@ pub(crate) fn result_of(
         Status::Overflow => Ok(Err(Error::Overflow)),
         Status::Crowded => Ok(Err(Error::Crowded)),
         Status::QuotaExceeded => Ok(Err(Error::QuotaExceeded)),
-        Status::BelowRemoval => Ok(Err(Error::BelowRemoval {
-            removed: item.version,
-        })),
+        Status::BelowRemoval => Ok(Err(Error::BelowRemoval { removed: item.version })),
         Status::NoIndex => Ok(Err(Error::IndexNotFound)),
         Status::NoRoomForIndex => Ok(Err(Error::NoRoomForIndex)),
-        Status::Invalid => Ok(Err(Error::Protocol(
-            "the server rejects the operation as invalid".to_owned(),
-        ))),
+        Status::Invalid => {
+            Ok(Err(Error::Protocol("the server rejects the operation as invalid".to_owned())))
+        }
         Status::RetryLater | Status::WrongServer | Status::LeaseOver => {
             Err("a retry status instead of a result")
         }

@@ -59,11 +59,8 @@ impl ScanPosition {
     /// `near` first.
     #[must_use]
     pub fn sample(near: KeyHash, at: Spot) -> Self {
-        let everything = ScannedRanges {
-            hashes: vec![KeyHash(0)..=KeyHash(u64::MAX)],
-            at,
-            after: Bytes::new(),
-        };
+        let everything =
+            ScannedRanges { hashes: vec![KeyHash(0)..=KeyHash(u64::MAX)], at, after: Bytes::new() };
         let groups = vec![everything];
         Self { near, groups }
     }
@@ -100,11 +97,7 @@ impl ScanPosition {
     /// The cursor of the next request.
     pub(crate) fn cursor(&self) -> ScanCursor<'_> {
         let ScannedRanges { hashes, at, after } = self.next();
-        ScanCursor {
-            hashes: hashes.clone(),
-            at: *at,
-            after,
-        }
+        ScanCursor { hashes: hashes.clone(), at: *at, after }
     }
 
     /// Splits the next group. `divide` returns the hashes to request now, then those for later.
@@ -117,10 +110,7 @@ impl ScanPosition {
         };
         for hashes in divide(&group.hashes).into_iter().rev() {
             if !hashes.is_empty() {
-                self.groups.push(ScannedRanges {
-                    hashes,
-                    ..group.clone()
-                });
+                self.groups.push(ScannedRanges { hashes, ..group.clone() });
             }
         }
     }
@@ -154,18 +144,13 @@ impl ScanPosition {
             last = at;
             let value = page.slice_ref(object.value);
             let key = page.slice_ref(object.key);
-            objects.push((
-                key,
-                Object::checked(value, object.version, object.attributes)?,
-            ));
+            objects.push((key, Object::checked(value, object.version, object.attributes)?));
         }
         if until < cursor.at {
             return Err("a page of a scan that goes back");
         }
         let end = objects.last().filter(|_| last.0 == until);
-        let next = self
-            .clone()
-            .go_on(until, end.map(|(key, _)| key.clone()).unwrap_or_default());
+        let next = self.clone().go_on(until, end.map(|(key, _)| key.clone()).unwrap_or_default());
         Ok(Page { objects, next })
     }
 
@@ -192,8 +177,7 @@ mod tests {
     type Ranges = Vec<RangeInclusive<KeyHash>>;
 
     fn ranges<const N: usize>(of: [(u64, u64); N]) -> Ranges {
-        of.map(|(first, last)| KeyHash(first)..=KeyHash(last))
-            .into()
+        of.map(|(first, last)| KeyHash(first)..=KeyHash(last)).into()
     }
 
     fn place(position: &ScanPosition) -> (Ranges, Spot) {

@@ -42,12 +42,7 @@ impl Object {
         if !attributes.fit(&value) {
             return Err("a counter that is not 8 bytes");
         }
-        Ok(Self {
-            value,
-            version,
-            ttl: attributes.ttl,
-            is_counter: attributes.counter,
-        })
+        Ok(Self { value, version, ttl: attributes.ttl, is_counter: attributes.counter })
     }
 }
 
@@ -72,10 +67,7 @@ pub struct NewObject<'a> {
 impl<'a> From<&'a Object> for NewObject<'a> {
     fn from(object: &'a Object) -> Self {
         let bytes = NewValue::Bytes(&object.value);
-        Self {
-            value: object.counter().map_or(bytes, NewValue::Counter),
-            ttl: object.ttl,
-        }
+        Self { value: object.counter().map_or(bytes, NewValue::Counter), ttl: object.ttl }
     }
 }
 
@@ -108,28 +100,19 @@ impl Reject {
     /// Refuse if the object exists.
     #[must_use]
     pub fn exists() -> Self {
-        Self(RejectRules {
-            exists: true,
-            ..RejectRules::default()
-        })
+        Self(RejectRules { exists: true, ..RejectRules::default() })
     }
 
     /// Refuse if there is no such object.
     #[must_use]
     pub fn absent() -> Self {
-        Self(RejectRules {
-            absent: true,
-            ..RejectRules::default()
-        })
+        Self(RejectRules { absent: true, ..RejectRules::default() })
     }
 
     /// Refuse unless the object exists with exactly this version.
     #[must_use]
     pub fn unless_version(version: Version) -> Self {
-        Self(RejectRules {
-            unless_version: Some(version),
-            ..RejectRules::default()
-        })
+        Self(RejectRules { unless_version: Some(version), ..RejectRules::default() })
     }
 }
 

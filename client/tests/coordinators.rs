@@ -1,8 +1,5 @@
 //! A group of coordinators played by this process: redirects, silence, old leaders, retries.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test stops where the stage falls down"
-)]
+#![allow(clippy::unwrap_used, reason = "a test stops where the stage falls down")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -50,16 +47,11 @@ struct Player {
 impl Group {
     fn start(count: usize) -> Self {
         let pool = WorkerPool::start(1, PollMode::Never).unwrap();
-        let world = Arc::new(Mutex::new(World {
-            round: 1,
-            ..World::default()
-        }));
+        let world = Arc::new(Mutex::new(World { round: 1, ..World::default() }));
         let mut all = Vec::new();
         for number in 0..count {
             let party = Party::coordinator(PeerId(number as u32 + 1));
-            let identity = Identity::new(None)
-                .with_cluster(ClusterId([9; 16]))
-                .with_party(party);
+            let identity = Identity::new(None).with_cluster(ClusterId([9; 16])).with_party(party);
             let shared = world.clone();
             let open = move |_: &Peer, _: Wake| -> Box<dyn Session> {
                 let world = shared.clone();
@@ -71,11 +63,7 @@ impl Group {
             world.lock().addresses.push(serving.address().to_string());
             all.push(serving);
         }
-        Self {
-            world,
-            _pool: pool,
-            _serving: all,
-        }
+        Self { world, _pool: pool, _serving: all }
     }
 
     /// A client that knows only these coordinators.
@@ -130,10 +118,8 @@ impl World {
             return None;
         }
         let old = self.old_leader == Some(number);
-        let ballot = Ballot {
-            round: if old { 1 } else { self.round },
-            peer: PeerId(number as u32 + 1),
-        };
+        let ballot =
+            Ballot { round: if old { 1 } else { self.round }, peer: PeerId(number as u32 + 1) };
         let answer = if old || number == self.leader {
             self.lead(request)?
         } else {
@@ -176,11 +162,7 @@ impl World {
         self.map.version = MapVersion(self.made.into());
         let table = TableId(self.made);
         let tablets = Vec::new();
-        let answer = Answer::Table(MappedTable {
-            table,
-            name,
-            tablets,
-        });
+        let answer = Answer::Table(MappedTable { table, name, tablets });
         self.results.insert(key, answer.clone());
         answer
     }
@@ -267,17 +249,9 @@ async fn a_client_that_ends_gives_its_lease_back() {
     let lease = LeaseSecret::default().lease(ClientId(7));
     let close_request = Request::CloseClientLease { lease };
     let said = async {
-        while !group
-            .world
-            .lock()
-            .asked
-            .iter()
-            .any(|ask| ask.1 == close_request)
-        {
+        while !group.world.lock().asked.iter().any(|ask| ask.1 == close_request) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(10), said)
-        .await
-        .unwrap();
+    tokio::time::timeout(Duration::from_secs(10), said).await.unwrap();
 }

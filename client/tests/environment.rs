@@ -12,9 +12,7 @@ const IS_CHILD: &str = "IS_CHILD_OF_THE_TEST";
 #[test]
 fn a_program_writes_to_the_cluster_of_its_variables() -> Result<(), Error> {
     if std::env::var_os(IS_CHILD).is_some() {
-        return BlockingClient::from_env()?
-            .create_table("of the child")
-            .map(drop);
+        return BlockingClient::from_env()?.create_table("of the child").map(drop);
     }
     let cluster = Cluster::start_blocking()?;
     let coordinators = format!("unix:none,{}", cluster.coordinators().join(","));

@@ -1,10 +1,7 @@
 //! The client against a cluster in this process that redirects, hesitates, hangs up and dies.
 #![cfg(feature = "shell")]
 #![forbid(unsafe_code)]
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test stops where the stage falls down"
-)]
+#![allow(clippy::unwrap_used, reason = "a test stops where the stage falls down")]
 
 mod common;
 
@@ -16,9 +13,7 @@ use ramkeep_client::{Client, Error, PollMode, Table};
 use ramkeep_wire::ServerId;
 use ramkeep_wire::data::Status;
 
-const MAYBE: Error = Error::Timeout {
-    maybe_applied: true,
-};
+const MAYBE: Error = Error::Timeout { maybe_applied: true };
 
 async fn table(cluster: &Cluster) -> Table {
     let client = cluster.client().await;
@@ -68,11 +63,7 @@ async fn a_mutation_on_a_broken_connection_is_applied_once() {
     let cluster = Cluster::start(1);
     let table = table(&cluster).await;
     cluster.order(&[Fault::DoAndHang]);
-    assert_eq!(
-        table.increment(b"n", 1).await,
-        Ok(1),
-        "it was applied before"
-    );
+    assert_eq!(table.increment(b"n", 1).await, Ok(1), "it was applied before");
     cluster.order(&[Fault::Hang, Fault::Hang, Fault::DoAndHang]);
     assert_eq!(table.increment(b"n", 1).await, Ok(2));
     assert_eq!(table.increment(b"n", 0).await, Ok(2));
@@ -106,9 +97,7 @@ async fn the_deadline_ends_an_unanswered_operation() {
     let hasty = patient.with_deadline(Duration::from_millis(50));
     cluster.order(&[Fault::Silence, Fault::Silence]);
     assert_eq!(hasty.write(b"k", b"v").await, Err(MAYBE));
-    let not = Error::Timeout {
-        maybe_applied: false,
-    };
+    let not = Error::Timeout { maybe_applied: false };
     assert_eq!(hasty.read(b"k").await, Err(not));
     assert!(patient.write(b"k", b"v").await.is_ok());
 }
@@ -219,15 +208,10 @@ fn a_call_ends_at_its_deadline_while_the_runtime_that_connected_it_is_idle() {
 #[test]
 fn a_client_is_usable_from_another_runtime() {
     let cluster = Cluster::start(1);
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let table = runtime.block_on(table(&cluster));
-    let other = tokio::runtime::Builder::new_current_thread()
-        .build()
-        .unwrap();
+    let other = tokio::runtime::Builder::new_current_thread().build().unwrap();
     other.block_on(async {
         table.write(b"k", b"v").await.unwrap();
         assert!(table.read(b"k").await.unwrap().is_some());

@@ -42,11 +42,7 @@ fn is_refused<T>(result: Result<T, Error>) -> bool {
 
 #[test]
 fn an_inherited_client_fails_at_once_and_leaves_the_parent_unharmed() -> Result<(), Error> {
-    assert!(
-        Error::Forked
-            .to_string()
-            .contains("connect again after a fork")
-    );
+    assert!(Error::Forked.to_string().contains("connect again after a fork"));
     let cluster = Cluster::start_blocking()?;
     for transport in TRANSPORTS {
         let client = BlockingClient::connect_with(builder(&cluster, transport))?;
@@ -69,9 +65,7 @@ fn an_inherited_client_fails_at_once_and_leaves_the_parent_unharmed() -> Result<
             assert!(is_refused(table.indexes()));
             assert!(is_refused(open.read(&table, [0])));
             assert!(is_refused(open.commit()));
-            assert!(is_refused(
-                client.transact(|tx| tx.increment(&table, "child", 1))
-            ));
+            assert!(is_refused(client.transact(|tx| tx.increment(&table, "child", 1))));
             assert!(is_refused(client.table("t")));
             assert!(is_refused(client.status()));
             assert!(is_refused(client.drop_table("t")));
@@ -88,16 +82,10 @@ fn an_inherited_client_fails_at_once_and_leaves_the_parent_unharmed() -> Result<
 fn a_child_drops_the_runtime_and_the_calls_that_it_has_inherited_and_connects_anew() {
     let cluster = Cluster::start_blocking().unwrap();
     for transport in TRANSPORTS {
-        let new_runtime = || {
-            tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()
-                .unwrap()
-        };
+        let new_runtime =
+            || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let runtime = new_runtime();
-        let client = runtime
-            .block_on(builder(&cluster, transport).connect())
-            .unwrap();
+        let client = runtime.block_on(builder(&cluster, transport).connect()).unwrap();
         let table = runtime.block_on(client.create_table("t")).unwrap();
         let read_all = async || table.multi_read(&keys()).await.unwrap();
         runtime.block_on(read_all());
@@ -107,21 +95,13 @@ fn a_child_drops_the_runtime_and_the_calls_that_it_has_inherited_and_connects_an
         let mut inherited = Some((runtime, call));
         in_child(|| {
             let (runtime, mut call) = inherited.take().unwrap();
-            assert_eq!(
-                call.as_mut().poll(&mut context),
-                Poll::Ready(Err(Error::Forked))
-            );
+            assert_eq!(call.as_mut().poll(&mut context), Poll::Ready(Err(Error::Forked)));
             let polled = pin!(table.increment("n", 1)).poll(&mut context);
             assert_eq!(polled, Poll::Ready(Err(Error::Forked)));
             drop((call, runtime));
             new_runtime().block_on(async {
                 let own = builder(&cluster, transport).connect().await.unwrap();
-                own.table("t")
-                    .await
-                    .unwrap()
-                    .write("child", "own")
-                    .await
-                    .unwrap();
+                own.table("t").await.unwrap().write("child", "own").await.unwrap();
             });
         });
         let (runtime, call) = inherited.unwrap();

@@ -2,10 +2,7 @@
 //! has the times.
 #![cfg(feature = "shell")]
 #![forbid(unsafe_code)]
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test stops where the stage falls down"
-)]
+#![allow(clippy::unwrap_used, reason = "a test stops where the stage falls down")]
 
 mod common;
 
@@ -26,9 +23,7 @@ use tokio::task::{JoinSet, yield_now};
 
 /// Long enough for any machine.
 const PATIENCE: Duration = Duration::from_secs(120);
-const NOT_SENT: Error = Error::Timeout {
-    maybe_applied: false,
-};
+const NOT_SENT: Error = Error::Timeout { maybe_applied: false };
 
 /// A table whose client has its map, its lease and its connection.
 async fn table(cluster: &Cluster, mode: PollMode) -> Table {

@@ -21,10 +21,7 @@ async fn the_session_of_the_documentation_works() {
     let flights = client.create_table("flights").await.unwrap();
     let version = flights.write(b"LH400", b"on time").await.unwrap();
     let found = flights.read(b"LH400").await.unwrap().unwrap();
-    assert_eq!(
-        (&found.value[..], found.version),
-        (&b"on time"[..], version)
-    );
+    assert_eq!((&found.value[..], found.version), (&b"on time"[..], version));
     let newer = flights.write(b"LH400", b"delayed").await.unwrap();
     let swap = Reject::unless_version(version);
     let refused = flights.write_with(b"LH400", b"boarding", swap).await;
@@ -38,10 +35,7 @@ async fn the_session_of_the_documentation_works() {
     assert_eq!(flights.increment(b"seats", -7).await, Ok(-2));
     let counter = flights.increment(b"LH400", 1).await;
     assert_eq!(counter, Err(Error::NotACounter));
-    assert_eq!(
-        flights.increment(b"seats", i64::MIN).await,
-        Err(Error::Overflow)
-    );
+    assert_eq!(flights.increment(b"seats", i64::MIN).await, Err(Error::Overflow));
     assert_eq!(flights.remove(b"LH400").await, Ok(Some(newer)));
     assert_eq!(flights.remove(b"LH400").await, Ok(None));
     assert_eq!(flights.read(b"LH400").await, Ok(None));
@@ -76,9 +70,7 @@ async fn many_results_are_in_the_order_of_the_arguments() {
     let client = cluster.client().await;
     let table = client.create_table("t").await.unwrap();
     let count = 10_000;
-    let items: Vec<_> = (0..count)
-        .map(|n| (format!("key-{n}"), format!("value-{n}")))
-        .collect();
+    let items: Vec<_> = (0..count).map(|n| (format!("key-{n}"), format!("value-{n}"))).collect();
     let written = table.multi_write(&items).await;
     let versions: Vec<Version> = written.into_iter().map(Result::unwrap).collect();
     assert_eq!(versions.len(), count);
@@ -105,9 +97,8 @@ async fn a_result_of_many_may_be_an_error_of_its_own() {
     let client = cluster.client().await;
     let table = client.create_table("t").await.unwrap();
     let long = vec![b'k'; MAX_KEY + 1];
-    let results = table
-        .multi_write(&[(&b"a"[..], b"1"), (&long, b"2"), (b"", b"3"), (b"b", b"4")])
-        .await;
+    let results =
+        table.multi_write(&[(&b"a"[..], b"1"), (&long, b"2"), (b"", b"3"), (b"b", b"4")]).await;
     assert!(results[0].is_ok() && results[3].is_ok());
     assert_eq!(results[1], Err(Error::TooLarge));
     assert_eq!(results[2], Err(Error::EmptyKey));
@@ -129,11 +120,7 @@ async fn largest_objects_go_through() {
     assert!(results.iter().all(Result::is_ok));
     let keys: Vec<_> = items.iter().map(|(key, _)| key).collect();
     let found = table.multi_read(&keys).await.unwrap();
-    assert!(
-        found
-            .iter()
-            .all(|object| object.as_ref().unwrap().value == value)
-    );
+    assert!(found.iter().all(|object| object.as_ref().unwrap().value == value));
     assert_eq!(table.read(&key).await.unwrap().unwrap().value, value);
     let huge = vec![0; MAX_VALUE + 1];
     assert_eq!(table.write(b"k", &huge).await, Err(Error::TooLarge));
@@ -146,9 +133,7 @@ async fn a_scan_brings_every_object_once() {
     let table = client.create_table("t").await.unwrap();
     let other = client.create_table("other").await.unwrap();
     other.write("not this", "x").await.unwrap();
-    let items: Vec<_> = (0..5_000)
-        .map(|n| (format!("key-{n:05}"), format!("{n}")))
-        .collect();
+    let items: Vec<_> = (0..5_000).map(|n| (format!("key-{n:05}"), format!("{n}"))).collect();
     table.multi_write(&items).await;
     let mut scan = table.scan();
     let mut found = Vec::new();
@@ -217,11 +202,7 @@ async fn tasks_of_one_thread_share_envelopes() {
     }
     let envelopes = cluster.envelopes();
     assert_eq!(envelopes.iter().sum::<usize>(), 64 * 50);
-    assert!(
-        envelopes.len() < 64 * 50 / 4,
-        "{} envelopes",
-        envelopes.len()
-    );
+    assert!(envelopes.len() < 64 * 50 / 4, "{} envelopes", envelopes.len());
 }
 
 #[tokio::test]

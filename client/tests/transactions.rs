@@ -47,10 +47,7 @@ async fn with_full_memory_a_transaction_commits_if_it_shrinks_as_a_whole() -> Re
         tx.write(&table, new, vec![1; len]);
         tx
     };
-    assert_eq!(
-        replace(&old[0], "larger", 9_000).commit().await,
-        Err(Error::OutOfMemory)
-    );
+    assert_eq!(replace(&old[0], "larger", 9_000).commit().await, Err(Error::OutOfMemory));
     assert!(table.read(old[0]).await?.is_some());
     let mut declared = replace(&old[0], "declared", 9_000);
     declare_shrinking(&mut declared);
@@ -78,9 +75,7 @@ async fn a_long_closure_commits_in_its_second_run_beside_short_ones() -> Result<
     let short = async {
         let mut commits = 0;
         while !is_over.load(Ordering::Relaxed) {
-            client
-                .transact(async |tx| tx.increment(&table, "k", 1).await)
-                .await?;
+            client.transact(async |tx| tx.increment(&table, "k", 1).await).await?;
             commits += 1;
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -99,10 +94,7 @@ async fn a_long_closure_commits_in_its_second_run_beside_short_ones() -> Result<
         ended
     };
     let (commits, ()) = tokio::try_join!(short, long)?;
-    assert!(
-        runs.into_inner() <= 3,
-        "a stalled machine may cost one more"
-    );
+    assert!(runs.into_inner() <= 3, "a stalled machine may cost one more");
     assert_eq!(table.increment("k", 0).await?, 1_000_000 + commits);
     Ok(())
 }
@@ -144,11 +136,7 @@ async fn a_dropped_or_panicking_transaction_gives_its_reservation_back() -> Resu
         assert_eq!(task.await.unwrap_err().is_panic(), panics);
         let retries = client.counters().retries;
         assert!(table.remove("k").await?.is_some());
-        assert_eq!(
-            client.counters().retries,
-            retries,
-            "the write has not waited"
-        );
+        assert_eq!(client.counters().retries, retries, "the write has not waited");
     }
     Ok(())
 }

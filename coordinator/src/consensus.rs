@@ -52,10 +52,7 @@ pub fn peer(peer: PeerId) -> paxos::PeerId {
 
 /// Converts a ballot from its `paxos` type.
 pub(crate) fn ballot(ballot: paxos::Ballot) -> Ballot {
-    Ballot {
-        round: ballot.round,
-        peer: PeerId(ballot.peer.0),
-    }
+    Ballot { round: ballot.round, peer: PeerId(ballot.peer.0) }
 }
 
 /// Decodes a command of `slot` as a build that speaks nothing after `newest`.
@@ -102,9 +99,7 @@ impl<T> Consensus<T> {
     /// Until when this leader may answer from its state.
     #[must_use]
     pub fn lease_until(&self) -> Micros {
-        self.node
-            .lease_until()
-            .map_or(Micros(0), |until| Micros(until.0))
+        self.node.lease_until().map_or(Micros(0), |until| Micros(until.0))
     }
 
     /// Whether another command may be proposed on a request.

@@ -154,14 +154,9 @@ pub fn header(owner: JournalOwner, after: u64) -> Vec<u8> {
 
 /// Appends a record.
 pub fn append_record(out: &mut Vec<u8>, index: u64, payload: &[u8]) -> Result<(), JournalError> {
-    let len = u32::try_from(payload.len())
-        .ok()
-        .filter(|_| payload.len() <= MAX_RECORD)
-        .ok_or(JournalError::TooLong {
-            what: "a record",
-            len: payload.len() as u64,
-            limit: MAX_RECORD,
-        })?;
+    let len = u32::try_from(payload.len()).ok().filter(|_| payload.len() <= MAX_RECORD).ok_or(
+        JournalError::TooLong { what: "a record", len: payload.len() as u64, limit: MAX_RECORD },
+    )?;
     out.extend_from_slice(&len.to_le_bytes());
     out.extend_from_slice(&record_crc(len, index, payload).to_le_bytes());
     out.extend_from_slice(&index.to_le_bytes());
@@ -190,37 +185,23 @@ pub fn read(bytes: &[u8]) -> Result<Journal, JournalError> {
         return Err(JournalError::Checksum("journal's header"));
     }
     check_index("journal", after)?;
-    let mut journal = Journal {
-        owner,
-        after,
-        records: Vec::new(),
-        whole: HEADER_LEN,
-        torn: 0,
-    };
+    let mut journal = Journal { owner, after, records: Vec::new(), whole: HEADER_LEN, torn: 0 };
     let mut expected = after + 1;
     while let Some((index, payload)) = record(&bytes[journal.whole..]) {
         if index != expected {
-            return Err(JournalError::Order {
-                at: journal.whole,
-                found: index,
-                expected,
-            });
+            return Err(JournalError::Order { at: journal.whole, found: index, expected });
         }
         journal.records.push((index, payload.to_vec()));
         journal.whole += RECORD_HEADER_LEN + payload.len();
         expected += 1;
     }
     let tail = &bytes[journal.whole..];
-    journal.torn = tail
-        .iter()
-        .rposition(|byte| *byte != 0)
-        .map_or(0, |at| at + 1);
+    journal.torn = tail.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1);
     match whole_record_in(tail, journal.torn, expected) {
         None => Ok(journal),
-        Some(offset) => Err(JournalError::Damaged {
-            at: journal.whole,
-            next: journal.whole + offset,
-        }),
+        Some(offset) => {
+            Err(JournalError::Damaged { at: journal.whole, next: journal.whole + offset })
+        }
     }
 }
 
@@ -299,22 +280,14 @@ pub fn read_snapshot(bytes: &[u8]) -> Result<(JournalOwner, u64, &[u8]), Journal
 }
 
 fn check_index(what: &'static str, index: u64) -> Result<(), JournalError> {
-    if index < MAX_INDEX {
-        Ok(())
-    } else {
-        Err(JournalError::Index { what, index })
-    }
+    if index < MAX_INDEX { Ok(()) } else { Err(JournalError::Index { what, index }) }
 }
 
 fn check_snapshot_len(len: u64) -> Result<(), JournalError> {
     if len <= MAX_SNAPSHOT as u64 {
         return Ok(());
     }
-    Err(JournalError::TooLong {
-        what: "a snapshot",
-        len,
-        limit: MAX_SNAPSHOT,
-    })
+    Err(JournalError::TooLong { what: "a snapshot", len, limit: MAX_SNAPSHOT })
 }
 
 #[cfg(test)]
@@ -323,10 +296,7 @@ mod tests {
 
     use super::*;
 
-    const OWNER: JournalOwner = JournalOwner {
-        peer: PeerId(3),
-        incarnation: [7; 16],
-    };
+    const OWNER: JournalOwner = JournalOwner { peer: PeerId(3), incarnation: [7; 16] };
 
     fn file(after: u64, payloads: &[Vec<u8>]) -> Vec<u8> {
         let mut bytes = header(OWNER, after);
@@ -343,19 +313,13 @@ mod tests {
     #[test]
     fn golden_journal_never_changes() {
         let bytes = file(4, &[b"ramkeep".to_vec(), Vec::new()]);
-        assert_eq!(
-            hex(&bytes),
-            include_str!("../tests/golden/journal.hex").trim()
-        );
+        assert_eq!(hex(&bytes), include_str!("../tests/golden/journal.hex").trim());
     }
 
     #[test]
     fn golden_snapshot_never_changes() {
         let bytes = snapshot(OWNER, 4, b"state").unwrap();
-        assert_eq!(
-            hex(&bytes),
-            include_str!("../tests/golden/snapshot.hex").trim()
-        );
+        assert_eq!(hex(&bytes), include_str!("../tests/golden/snapshot.hex").trim());
         assert_eq!(read_snapshot(&bytes), Ok((OWNER, 4, &b"state"[..])));
     }
 
@@ -363,31 +327,21 @@ mod tests {
     fn damage_before_the_end_is_refused() {
         let mut bytes = file(0, &[vec![1; 20], vec![2; 20], vec![3; 20]]);
         bytes[HEADER_LEN + RECORD_HEADER_LEN + 5] ^= 1;
-        assert!(matches!(
-            read(&bytes),
-            Err(JournalError::Damaged { at: HEADER_LEN, .. })
-        ));
+        assert!(matches!(read(&bytes), Err(JournalError::Damaged { at: HEADER_LEN, .. })));
     }
 
     #[test]
     fn damage_to_a_length_before_the_end_is_refused() {
         let mut bytes = file(0, &[vec![1; 20], vec![2; 20], vec![3; 20]]);
         bytes[HEADER_LEN + 1] = 0xff;
-        assert!(matches!(
-            read(&bytes),
-            Err(JournalError::Damaged { at: HEADER_LEN, .. })
-        ));
+        assert!(matches!(read(&bytes), Err(JournalError::Damaged { at: HEADER_LEN, .. })));
     }
 
     #[test]
     fn a_missing_record_is_refused() {
         let mut bytes = file(0, &[vec![1; 20]]);
         append_record(&mut bytes, 3, b"x").unwrap();
-        let expected = JournalError::Order {
-            at: HEADER_LEN + 36,
-            found: 3,
-            expected: 2,
-        };
+        let expected = JournalError::Order { at: HEADER_LEN + 36, found: 3, expected: 2 };
         assert_eq!(read(&bytes), Err(expected));
     }
 
@@ -404,10 +358,7 @@ mod tests {
         assert_eq!(read(&snapshot), Err(JournalError::Foreign("journal")));
         let mut bytes = file(0, &[]);
         bytes[9] ^= 1;
-        assert_eq!(
-            read(&bytes),
-            Err(JournalError::Checksum("journal's header"))
-        );
+        assert_eq!(read(&bytes), Err(JournalError::Checksum("journal's header")));
         let mut bytes = file(0, &[]);
         bytes[12] = 1;
         let crc = crc32c(&bytes[..HEADER_LEN - 4]);

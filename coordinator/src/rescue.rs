@@ -92,14 +92,8 @@ struct AcceptedTail {
 
 impl AcceptedTail {
     fn of(stored: &Stored) -> Self {
-        let base = stored
-            .snapshot
-            .as_ref()
-            .map_or(Slot(0), |snapshot| snapshot.slot);
-        let mut accepted = Self {
-            decided: base,
-            ..Self::default()
-        };
+        let base = stored.snapshot.as_ref().map_or(Slot(0), |snapshot| snapshot.slot);
+        let mut accepted = Self { decided: base, ..Self::default() };
         let mut noted = Slot(0);
         for record in &stored.records {
             match record {
@@ -135,9 +129,7 @@ pub fn rescue(seats: &[RescueSeat], mut stored: Stored) -> Result<Rescue, Rescue
         last = decided;
     }
     let unknown = (decided.0 + 1..last.0).map(Slot);
-    let holes: Vec<Slot> = unknown
-        .filter(|slot| !accepted.by_slot.contains_key(slot))
-        .collect();
+    let holes: Vec<Slot> = unknown.filter(|slot| !accepted.by_slot.contains_key(slot)).collect();
     for slot in &holes {
         stored.records.push(Record::Accepted {
             slot: *slot,
@@ -155,10 +147,7 @@ pub fn rescue(seats: &[RescueSeat], mut stored: Stored) -> Result<Rescue, Rescue
     }
     let group = new_group(seats, was.id, was.generation, accepted.highest)?;
     // Every ballot that the lost coordinators can promise is below this one.
-    let first = Ballot {
-        round: u64::from(group.generation) << ROUND_BITS,
-        peer: paxos::PeerId(0),
-    };
+    let first = Ballot { round: u64::from(group.generation) << ROUND_BITS, peer: paxos::PeerId(0) };
     if !mutants::RESCUE_KEEPS_VERSIONS.is_planted() {
         state.skip_versions(SKIPPED);
     }
@@ -168,19 +157,9 @@ pub fn rescue(seats: &[RescueSeat], mut stored: Stored) -> Result<Rescue, Rescue
         slot: last.0,
         taken: last.0 - decided.0,
         holes: holes.iter().map(|slot| slot.0).collect(),
-        servers: living
-            .filter(|entry| entry.state != ServerState::Crashed)
-            .count(),
-        tables: state
-            .tables()
-            .iter()
-            .map(|record| record.table.name.clone())
-            .collect(),
-        snapshot: Snapshot {
-            slot: last,
-            group,
-            state: state.to_bytes().into(),
-        },
+        servers: living.filter(|entry| entry.state != ServerState::Crashed).count(),
+        tables: state.tables().iter().map(|record| record.table.name.clone()).collect(),
+        snapshot: Snapshot { slot: last, group, state: state.to_bytes().into() },
         records: vec![Record::Promised(first), Record::Decided(last)],
         was,
     })
@@ -216,31 +195,14 @@ fn new_group(
     });
     let mut members: Vec<Member> = members.collect();
     members.sort_by_key(|member| member.id);
-    let step = if mutants::RESCUE_KEEPS_GENERATION.is_planted() {
-        0
-    } else {
-        GENERATIONS
-    };
-    let group = Group {
-        id,
-        generation: generation.max(reached).saturating_add(step),
-        members,
-    };
-    if group.is_valid() {
-        Ok(group)
-    } else {
-        Err(RescueError::Group)
-    }
+    let step = if mutants::RESCUE_KEEPS_GENERATION.is_planted() { 0 } else { GENERATIONS };
+    let group = Group { id, generation: generation.max(reached).saturating_add(step), members };
+    if group.is_valid() { Ok(group) } else { Err(RescueError::Group) }
 }
 
 /// The members of the old group, except the survivor.
 #[must_use]
 pub fn lost(was: &Group, survivor: PeerId) -> Vec<(PeerId, String)> {
-    let members = was
-        .members
-        .iter()
-        .filter(|member| member.id.0 != survivor.0);
-    members
-        .map(|member| (PeerId(member.id.0), member.address.clone()))
-        .collect()
+    let members = was.members.iter().filter(|member| member.id.0 != survivor.0);
+    members.map(|member| (PeerId(member.id.0), member.address.clone())).collect()
 }

@@ -31,11 +31,7 @@ fn store() -> Store {
         first_segment: SegmentId(1),
     })
     .unwrap();
-    let whole = TabletGrant {
-        table: TABLE,
-        first: KeyHash(0),
-        last: KeyHash(u64::MAX),
-    };
+    let whole = TabletGrant { table: TABLE, first: KeyHash(0), last: KeyHash(u64::MAX) };
     store.take_tablets(&[whole]).unwrap();
     store
 }
@@ -43,11 +39,8 @@ fn store() -> Store {
 /// Calls of a client who has the results of all earlier rounds; `calls` counts them.
 fn fill_request(request: &mut Vec<u8>, op: Op, round: u32, calls: &mut u64) {
     request.clear();
-    let start = data::begin_request(
-        request,
-        LeaseSecret::default().lease(ClientId(4)),
-        RpcId(*calls),
-    );
+    let start =
+        data::begin_request(request, LeaseSecret::default().lease(ClientId(4)), RpcId(*calls));
     for id in 0..ITEMS {
         let key = ((round * 31 + id) % 5000).to_le_bytes();
         let value = match op {
@@ -57,17 +50,8 @@ fn fill_request(request: &mut Vec<u8>, op: Op, round: u32, calls: &mut u64) {
         };
         *calls += 1;
         let (rpc, rules) = (RpcId(*calls), RejectRules::default());
-        Item {
-            op,
-            id,
-            table: TABLE,
-            rpc,
-            rules,
-            key: &key,
-            value,
-            attributes: Attributes::NONE,
-        }
-        .write(request);
+        Item { op, id, table: TABLE, rpc, rules, key: &key, value, attributes: Attributes::NONE }
+            .write(request);
     }
     data::set_count(request, start, ITEMS);
 }
@@ -105,10 +89,6 @@ fn operations_allocate_nothing_once_buffers_have_grown() {
         }
         let allocations = region.change().allocations + region.change().reallocations;
         // The index may still grow by a level, epochs may be collected; an operation takes nothing.
-        assert!(
-            allocations < 8,
-            "{allocations} allocations in {} of {op:?}",
-            ROUNDS * ITEMS
-        );
+        assert!(allocations < 8, "{allocations} allocations in {} of {op:?}", ROUNDS * ITEMS);
     }
 }

@@ -29,11 +29,7 @@ fn store() -> Store {
     })
     .unwrap();
     store
-        .take_tablets(&[TabletGrant {
-            table: TABLE,
-            first: KeyHash(0),
-            last: KeyHash(u64::MAX),
-        }])
+        .take_tablets(&[TabletGrant { table: TABLE, first: KeyHash(0), last: KeyHash(u64::MAX) }])
         .unwrap();
     store
 }
@@ -70,12 +66,7 @@ fn judged_after_looking() -> bool {
     let store = store();
     let mut cursor = Vec::new();
     let hash = KeyHasher::default().hash(TABLE, KEY);
-    ScanCursor {
-        hashes: vec![hash..=hash],
-        at: Spot(u64::MAX),
-        after: b"",
-    }
-    .write(&mut cursor);
+    ScanCursor { hashes: vec![hash..=hash], at: Spot(u64::MAX), after: b"" }.write(&mut cursor);
     let status = answer(&store, Op::Scan, &cursor, || {
         assert!(store.drop_tables(&[TABLE]));
         MasterLease::Held
@@ -87,8 +78,5 @@ fn judged_after_looking() -> bool {
 fn a_lease_judged_before_looking_shows() {
     assert!(judged_after_looking());
     let with = planted::with(mutants::LEASE_BEFORE_LOOKING, judged_after_looking);
-    assert!(
-        !with,
-        "what was looked up after the lease was judged went out"
-    );
+    assert!(!with, "what was looked up after the lease was judged went out");
 }

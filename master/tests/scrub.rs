@@ -113,20 +113,11 @@ impl World {
             seed: 1,
         })
         .unwrap();
-        let mut world = Self {
-            master,
-            held: Held::new(),
-            freed: Vec::new(),
-            now: 1,
-        };
+        let mut world = Self { master, held: Held::new(), freed: Vec::new(), now: 1 };
         world.list(1, backups, None);
         (2..2 + backups).for_each(|id| world.master.link_up(ServerId(id)));
         world.settle();
-        let range = TabletGrant {
-            table: TABLE,
-            first: KeyHash(0),
-            last: KeyHash(u64::MAX),
-        };
+        let range = TabletGrant { table: TABLE, first: KeyHash(0), last: KeyHash(u64::MAX) };
         world.master.store().take_tablets(&[range]).unwrap();
         let mut number = 0_u64;
         while world.master.store().writer().log().head() <= SegmentId(CLOSED) {
@@ -143,11 +134,7 @@ impl World {
             server: ServerId(id),
             roles: Roles::BOTH,
             addresses: Vec::new(),
-            state: if Some(id) == crashed {
-                ServerState::Crashed
-            } else {
-                ServerState::Up
-            },
+            state: if Some(id) == crashed { ServerState::Crashed } else { ServerState::Up },
             replaces: None,
             recovered: false,
             name: None,
@@ -178,10 +165,7 @@ impl World {
     fn settle(&mut self) {
         loop {
             self.now += 100;
-            let mut sent = Sent {
-                held: std::mem::take(&mut self.held),
-                ..Sent::default()
-            };
+            let mut sent = Sent { held: std::mem::take(&mut self.held), ..Sent::default() };
             self.master.pump(Micros(self.now), &mut sent);
             self.held = sent.held;
             self.freed.extend(sent.freed);
@@ -197,13 +181,7 @@ impl World {
     /// Answers one request, if there is one; whether a damaged replica was found.
     fn scrub(&mut self) -> Option<bool> {
         let ask = self.master.poll_scrub()?;
-        let BackupRequest::Fetch {
-            master,
-            segment,
-            offset,
-            length,
-        } = ask.request
-        else {
+        let BackupRequest::Fetch { master, segment, offset, length } = ask.request else {
             panic!("{ask:?}")
         };
         assert!(master == ME && length <= CHUNK);
@@ -258,9 +236,7 @@ impl World {
 
     fn copies(&self, segment: SegmentId) -> Vec<ServerId> {
         let of = self.held.iter().filter(|((_, id), _)| *id == segment);
-        of.filter(|(_, (info, _))| info.closed)
-            .map(|((backup, _), _)| *backup)
-            .collect()
+        of.filter(|(_, (info, _))| info.closed).map(|((backup, _), _)| *backup).collect()
     }
 }
 
@@ -279,11 +255,7 @@ fn a_damaged_replica_is_reported_and_made_anew_elsewhere() {
     let (backup, segment) = world.oldest();
     world.damage((backup, segment));
     assert_eq!(world.scrub_all(), 1);
-    let damaged = DamagedReplica {
-        backup,
-        master: ME,
-        segment,
-    };
+    let damaged = DamagedReplica { backup, master: ME, segment };
     assert_eq!(world.master.heartbeat().damaged, [damaged]);
     let copies = world.copies(segment);
     assert!(copies.len() == 2 && !copies.contains(&backup), "{copies:?}");
@@ -319,12 +291,8 @@ fn a_replica_is_called_damaged_only_after_it_was_read_twice() {
     world.damage(name);
     let reads_it = |world: &World| {
         let ask = world.master.poll_scrub().unwrap();
-        let fetch = |segment| BackupRequest::Fetch {
-            master: ME,
-            segment,
-            offset: 0,
-            length: CHUNK,
-        };
+        let fetch =
+            |segment| BackupRequest::Fetch { master: ME, segment, offset: 0, length: CHUNK };
         (ask.to, ask.request) == (name.0, fetch(name.1))
     };
     while !reads_it(&world) {

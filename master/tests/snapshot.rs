@@ -68,17 +68,11 @@ impl Bench {
         });
         let (master, first, last) = (master.unwrap(), KeyHash(0), KeyHash(u64::MAX));
         let table = TABLE;
-        (master
-            .store()
-            .take_tablets(&[TabletGrant { table, first, last }]))
-        .unwrap();
+        (master.store().take_tablets(&[TabletGrant { table, first, last }])).unwrap();
         Self {
             master,
             now: Micros(1),
-            cut: CutId {
-                snapshot: [1; 16],
-                attempt: 1,
-            },
+            cut: CutId { snapshot: [1; 16], attempt: 1 },
             objects: Objects::new(),
         }
     }
@@ -148,9 +142,7 @@ impl Bench {
             panic!("the export goes on");
         };
         let bytes = self.fetch(segment?, lengths[&segment?]);
-        self.ask(Advance {
-            done: vec![segment?],
-        });
+        self.ask(Advance { done: vec![segment?] });
         Some(bytes)
     }
 
@@ -230,11 +222,7 @@ fn nothing_is_shown_without_the_lease_or_out_of_turn() {
     bench.grant_lease();
     assert!(matches!(bench.ask(LIST), SnapshotResponse::Segments { .. }));
     assert_eq!(bench.ask(Pause), out_of_turn);
-    for (segment, offset) in [
-        (segment, 8 << 10),
-        (segment, u32::MAX),
-        (SegmentId(u64::MAX), 0),
-    ] {
+    for (segment, offset) in [(segment, 8 << 10), (segment, u32::MAX), (SegmentId(u64::MAX), 0)] {
         assert_eq!(bench.ask(Fetch { segment, offset }), out_of_turn);
     }
     bench.master.fence();
@@ -292,10 +280,7 @@ fn an_eighth_of_the_log_is_copied_aside_then_the_cleaner_waits() {
     let (lengths, objects) = (bench.cut(), bench.objects.clone());
     let gone = |bench: &Bench| bench.master.store().writer().log().cleaner_steps().gone;
     bench.clean(500);
-    assert_eq!(
-        (gone(&bench), bench.master.clean(Some(100))),
-        (3, Cleaned::Waits)
-    );
+    assert_eq!((gone(&bench), bench.master.clean(Some(100))), (3, Cleaned::Waits));
     let mut segments = Vec::from_iter(bench.fetch_next(&lengths));
     bench.clean(500);
     assert_eq!(gone(&bench), 4, "the segment that waited is fetched first");

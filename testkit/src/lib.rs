@@ -45,9 +45,7 @@ pub struct Cluster {
 
 impl fmt::Debug for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Cluster")
-            .field("coordinator", &self.coordinator)
-            .finish_non_exhaustive()
+        f.debug_struct("Cluster").field("coordinator", &self.coordinator).finish_non_exhaustive()
     }
 }
 
@@ -154,9 +152,5 @@ impl ClusterBuilder {
 }
 
 fn assemble(supervisor: Supervisor, (client, coordinator): (Client, String)) -> Cluster {
-    Cluster {
-        client,
-        coordinator,
-        supervisor,
-    }
+    Cluster { client, coordinator, supervisor }
 }

@@ -44,9 +44,7 @@ const ASK_EVERY: Duration = Duration::from_millis(10);
 
 /// Makes the error for a part of the cluster.
 pub(crate) fn failed<E: Display>(part: &str) -> impl Fn(E) -> Error {
-    move |why| Error::Unavailable {
-        reason: format!("the test cluster failed in {part}: {why}"),
-    }
+    move |why| Error::Unavailable { reason: format!("the test cluster failed in {part}: {why}") }
 }
 
 /// A cluster's members, and their files.
@@ -120,9 +118,7 @@ impl Members {
 
     async fn add_server(&mut self) -> Result<(), Error> {
         self.started += 1;
-        let directory = self
-            .directory
-            .directory(&format!("server-{}", self.started));
+        let directory = self.directory.directory(&format!("server-{}", self.started));
         let directory = directory.map_err(failed("its directory"))?;
         let options = ServerOptions {
             domain: None,
@@ -227,11 +223,7 @@ impl EmbeddedServer {
         let serving = pool.serve(&any_port(), &identity, shell.router());
         let serving = pool.offer_transports(serving.map_err(failed("a server's port"))?);
         let running = shell.clone().run(vec![serving.address().to_string()]);
-        let mut server = Self {
-            id: ServerId::default(),
-            shell,
-            pool: Some(pool),
-        };
+        let mut server = Self { id: ServerId::default(), shell, pool: Some(pool) };
         // The workers keep the server running when this future is dropped.
         server.id = tokio::select! {
             id = server.shell.joined() => id,

@@ -10,9 +10,7 @@ use ramkeep_cluster::blocking::eventually;
 use ramkeep_testkit::Cluster;
 
 fn entries(directory: &str) -> impl Iterator<Item = PathBuf> {
-    fs::read_dir(directory)
-        .unwrap()
-        .map(|one| one.unwrap().path())
+    fs::read_dir(directory).unwrap().map(|one| one.unwrap().path())
 }
 
 /// The numbers of threads and of open descriptors. Each port is a descriptor.
@@ -48,9 +46,7 @@ async fn no_thread_port_or_file_outlives_a_cluster() {
     }
 
     // The client's watchdog ends within one of its rounds.
-    let ended = eventually("the end", || {
-        (threads_and_descriptors() == before).then_some(())
-    });
+    let ended = eventually("the end", || (threads_and_descriptors() == before).then_some(()));
     assert!(ended.is_ok(), "{before:?}: {:?}", threads_and_descriptors());
     let mapped = fs::read_to_string("/proc/self/maps").unwrap();
     assert!(!mapped.contains("ramkeep-up-"), "{mapped}");

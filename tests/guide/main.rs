@@ -8,7 +8,10 @@
 #[allow(dead_code)]
 #[path = "../processes/harness.rs"]
 mod harness;
+// These two are laid out as the pages show them.
+#[rustfmt::skip]
 mod program;
+#[rustfmt::skip]
 mod snippets;
 
 use std::process::{Command, Stdio};

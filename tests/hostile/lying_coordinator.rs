@@ -34,10 +34,7 @@ fn lie(from: u32, to: u32, group: Option<GroupId>, body: Body) -> paxos::Envelop
 
 /// Every Paxos message, with extreme values.
 fn lies(from: u32) -> Vec<Body> {
-    let ballot = Ballot {
-        round: u64::MAX,
-        peer: paxos::PeerId(from),
-    };
+    let ballot = Ballot { round: u64::MAX, peer: paxos::PeerId(from) };
     let slot = Slot(u64::MAX);
     let member = |id| paxos::Member {
         id: paxos::PeerId(id),
@@ -54,35 +51,16 @@ fn lies(from: u32) -> Vec<Body> {
         Entry::Reconfigure(group.clone()),
         Entry::Noop,
     ];
-    let reported = |entry: &Entry| Reported {
-        slot,
-        ballot,
-        entry: entry.clone(),
-    };
+    let reported = |entry: &Entry| Reported { slot, ballot, entry: entry.clone() };
     let yes = true;
     let elections = vec![
-        Body::Ask {
-            address: "127.0.0.1:1".into(),
-        },
-        Body::Ask {
-            address: "a".repeat(1 << 20),
-        },
-        Body::Fresh {
-            asker: Incarnation([0; 16]),
-        },
-        Body::Grouped {
-            group: group.clone(),
-        },
-        Body::Join {
-            address: "nowhere at all".into(),
-            decided: slot,
-        },
+        Body::Ask { address: "127.0.0.1:1".into() },
+        Body::Ask { address: "a".repeat(1 << 20) },
+        Body::Fresh { asker: Incarnation([0; 16]) },
+        Body::Grouped { group: group.clone() },
+        Body::Join { address: "nowhere at all".into(), decided: slot },
         Body::PreVote { ballot },
-        Body::PreVoted {
-            ballot,
-            yes,
-            decided: slot,
-        },
+        Body::PreVoted { ballot, yes, decided: slot },
         Body::Prepare { ballot, from: slot },
         Body::Promise {
             ballot,
@@ -91,10 +69,7 @@ fn lies(from: u32) -> Vec<Body> {
             next: Some(slot),
             trimmed: slot,
         },
-        Body::Nack {
-            ballot,
-            promised: ballot,
-        },
+        Body::Nack { ballot, promised: ballot },
     ];
     [elections, lies_about_entries(ballot, group, &entries)].concat()
 }
@@ -104,34 +79,11 @@ fn lies_about_entries(ballot: Ballot, group: Group, entries: &[Entry]) -> Vec<Bo
     let (slot, stamp, last) = (Slot(u64::MAX), Time(u64::MAX), Slot(u64::MAX));
     let with_ballot = |entry: &Entry| (ballot, entry.clone());
     vec![
-        Body::Accept {
-            ballot,
-            first: slot,
-            entries: entries.to_vec(),
-            commit: slot,
-            stamp,
-        },
-        Body::Accepted {
-            ballot,
-            first: Slot(0),
-            last,
-            stamp,
-            decided: slot,
-        },
-        Body::Heartbeat {
-            ballot,
-            commit: slot,
-            stamp,
-        },
-        Body::HeartbeatAck {
-            ballot,
-            stamp,
-            decided: slot,
-        },
-        Body::Learn {
-            from: Slot(0),
-            snapshot: Some((slot, u64::MAX)),
-        },
+        Body::Accept { ballot, first: slot, entries: entries.to_vec(), commit: slot, stamp },
+        Body::Accepted { ballot, first: Slot(0), last, stamp, decided: slot },
+        Body::Heartbeat { ballot, commit: slot, stamp },
+        Body::HeartbeatAck { ballot, stamp, decided: slot },
+        Body::Learn { from: Slot(0), snapshot: Some((slot, u64::MAX)) },
         Body::Page {
             first: slot,
             entries: entries.iter().map(with_ballot).collect(),

@@ -101,10 +101,7 @@ impl Target {
                 self.cluster.next_event()
             );
             let now = resident(member);
-            assert!(
-                now < before + GROWTH,
-                "{after}: {member:?} grew from {before} to {now}"
-            );
+            assert!(now < before + GROWTH, "{after}: {member:?} grew from {before} to {now}");
         }
         let put = self.cluster.json(&["put", "t", "after", after]);
         assert!(put["version"].as_u64().is_some(), "{put}");
@@ -135,12 +132,7 @@ fn enveloped(kind: Kind, to: Party, from: Party, payload: &[u8]) -> Vec<u8> {
 }
 
 fn hello(to: Party, from: Party, cluster: ClusterId) -> Vec<u8> {
-    let hello = Hello {
-        cluster,
-        from,
-        to,
-        nonce: [9; 16],
-    };
+    let hello = Hello { cluster, from, to, nonce: [9; 16] };
     enveloped(Kind::Hello, to, from, &postcards::encode(&hello))
 }
 
@@ -179,9 +171,7 @@ fn greeted(member: &Member, from: Party) -> TcpStream {
     let welcome: Welcome = postcards::decode(&welcome).unwrap();
     assert_eq!(welcome.party, to);
     let proof = postcards::encode(&Proof { mac: [0; 32] });
-    stream
-        .write_all(&enveloped(Kind::Proof, to, from, &proof))
-        .unwrap();
+    stream.write_all(&enveloped(Kind::Proof, to, from, &proof)).unwrap();
     stream
 }
 
@@ -200,10 +190,7 @@ fn read_to_end(stream: &mut TcpStream) -> Vec<u8> {
     match stream.read_to_end(&mut received) {
         Ok(_) => {}
         Err(error) if error.kind() == ErrorKind::ConnectionReset => {}
-        Err(error) => panic!(
-            "neither an answer nor an end in {:?}: {error}",
-            begun.elapsed()
-        ),
+        Err(error) => panic!("neither an answer nor an end in {:?}: {error}", begun.elapsed()),
     }
     received
 }
@@ -222,10 +209,7 @@ fn last_refusal(mut received: &[u8]) -> Option<Refusal> {
 }
 
 fn assert_malformed(refusal: &Option<Refusal>, what: &str) {
-    assert!(
-        matches!(refusal, Some(Refusal::Malformed(_))),
-        "{what}: {refusal:?}"
-    );
+    assert!(matches!(refusal, Some(Refusal::Malformed(_))), "{what}: {refusal:?}");
 }
 
 /// A malformed message of a forbidden kind may be refused for either reason.
@@ -259,21 +243,14 @@ fn a_peer_with_a_wrong_hello_is_told_so_and_closed() {
             let refusal = send(connect(member), &bytes);
             // A longer length makes it wait for more.
             let waits = (8..12).contains(&at) && refusal.is_none();
-            assert!(
-                waits || matches!(refusal, Some(Refusal::Malformed(_))),
-                "{at}: {refusal:?}"
-            );
+            assert!(waits || matches!(refusal, Some(Refusal::Malformed(_))), "{at}: {refusal:?}");
         }
         let mut other = good.clone();
         other[4] ^= 0x40;
         let refusal = send(connect(member), &other);
         assert_eq!(refusal, Some(Refusal::Version(PROTOCOL_VERSION)));
         let tls = b"\x16\x03\x01\x02\x00\x01";
-        assert_eq!(
-            send(connect(member), tls),
-            Some(Refusal::Key),
-            "there is none"
-        );
+        assert_eq!(send(connect(member), tls), Some(Refusal::Key), "there is none");
         for request in ["GET / HTTP/1.1\r\n\r\n", "*1\r\n$4\r\nPING\r\n"] {
             assert_malformed(&send(connect(member), request.as_bytes()), request);
         }
@@ -283,16 +260,10 @@ fn a_peer_with_a_wrong_hello_is_told_so_and_closed() {
         oversized[8..12].copy_from_slice(&(MAX_PAYLOAD as u32 + 1).to_le_bytes());
         assert_malformed(&send(connect(member), &oversized), "an oversized hello");
         let stranger = hello(to, nobody, ClusterId([0xee; 16]));
-        assert!(matches!(
-            send(connect(member), &stranger),
-            Some(Refusal::Cluster(_))
-        ));
+        assert!(matches!(send(connect(member), &stranger), Some(Refusal::Cluster(_))));
         let astray = hello(Party::server(ServerId(4_711)), nobody, cluster_of(member));
         assert_eq!(send(connect(member), &astray), Some(Refusal::Party(to)));
-        for kind in KINDS
-            .into_iter()
-            .filter(|kind| !matches!(kind, Kind::Hello | Kind::Refusal))
-        {
+        for kind in KINDS.into_iter().filter(|kind| !matches!(kind, Kind::Hello | Kind::Refusal)) {
             let rude = enveloped(kind, to, nobody, b"no hello before");
             assert_malformed(&send(connect(member), &rude), "no hello");
         }
@@ -347,10 +318,7 @@ fn a_peer_that_sends_nonsense_after_its_hello_is_refused() {
                 _ => Kind::StatusRequest,
             };
             let astray = enveloped(served, astray, from, b"");
-            assert_eq!(
-                send(greeted(member, from), &astray),
-                Some(Refusal::Party(to))
-            );
+            assert_eq!(send(greeted(member, from), &astray), Some(Refusal::Party(to)));
         }
     }
     target.assert_unharmed("nonsense");
@@ -362,12 +330,7 @@ fn a_crowd_that_says_half_of_everything_costs_bounded_memory() {
     let mut crowd = Vec::new();
     for member in target.members() {
         let from = Party::client(ClientId(900));
-        let whole = enveloped(
-            Kind::DataRequest,
-            member.party(),
-            from,
-            &vec![0; MAX_PAYLOAD],
-        );
+        let whole = enveloped(Kind::DataRequest, member.party(), from, &vec![0; MAX_PAYLOAD]);
         for _ in 0..CROWD {
             let mut stream = greeted(member, from);
             stream.write_all(&whole[..whole.len() - 1]).unwrap();
@@ -379,16 +342,8 @@ fn a_crowd_that_says_half_of_everything_costs_bounded_memory() {
         }
     }
     target.assert_unharmed("a waiting crowd");
-    for (number, stream) in crowd
-        .iter_mut()
-        .enumerate()
-        .filter(|(number, _)| number % 2 == 1)
-    {
-        assert_eq!(
-            read_to_end(stream),
-            b"",
-            "connection {number} that never said hello"
-        );
+    for (number, stream) in crowd.iter_mut().enumerate().filter(|(number, _)| number % 2 == 1) {
+        assert_eq!(read_to_end(stream), b"", "connection {number} that never said hello");
     }
     drop(crowd);
     target.assert_unharmed("a crowd that has left");
@@ -413,17 +368,8 @@ fn greedy(to: Party, from: Party, table: TableId, count: u32) -> Vec<u8> {
     for id in 0..count {
         let (key, value) = (&b"big"[..], &b""[..]);
         let (rpc, rules) = (RpcId(0), RejectRules::default());
-        Item {
-            op: Op::Read,
-            id,
-            table,
-            rpc,
-            rules,
-            key,
-            value,
-            attributes: Attributes::NONE,
-        }
-        .write(&mut out);
+        Item { op: Op::Read, id, table, rpc, rules, key, value, attributes: Attributes::NONE }
+            .write(&mut out);
     }
     data::set_count(&mut out, items, count);
     envelope::seal(&mut out, start);
@@ -478,10 +424,7 @@ fn nobody_acts_in_the_name_of_another_client() {
         assert_eq!(kind, Kind::CoordinatorResponse);
         let answer = postcards::decode::<Response>(&answer).unwrap().answer;
         assert!(
-            matches!(
-                answer,
-                Answer::Refused(Refused::Unknown | Refused::NotLeader { .. })
-            ),
+            matches!(answer, Answer::Refused(Refused::Unknown | Refused::NotLeader { .. })),
             "{answer:?}"
         );
     }
@@ -544,9 +487,7 @@ fn many_clients_that_read_nothing_cost_little_more_than_a_few() {
     let most = harness::MEMORY * 12 / 10 + FOR_UNREAD;
     assert!(peak < most, "from {before} to {peak}, over {most}");
     drop(stalled);
-    await_that("their memory comes back", || {
-        resident(server) < before + GROWTH / 2
-    });
+    await_that("their memory comes back", || resident(server) < before + GROWTH / 2);
     target.assert_unharmed("many who read nothing");
 }
 
@@ -557,12 +498,7 @@ fn requests_too_large_to_make_sense_do_not_fill_a_coordinator() {
     let from = Party::client(ClientId(900));
     let name = "n".repeat(MAX_PAYLOAD - 100);
     let request = postcards::encode(&Request::DropTable { name, once: None });
-    let request = enveloped(
-        Kind::CoordinatorRequest,
-        coordinator.party(),
-        from,
-        &request,
-    );
+    let request = enveloped(Kind::CoordinatorRequest, coordinator.party(), from, &request);
     let askers: Vec<_> = (0..4)
         .map(|_| {
             let (mut stream, request) = (greeted(coordinator, from), request.clone());
@@ -574,10 +510,7 @@ fn requests_too_large_to_make_sense_do_not_fill_a_coordinator() {
             })
         })
         .collect();
-    let mut streams: Vec<_> = askers
-        .into_iter()
-        .map(|asker| asker.join().unwrap())
-        .collect();
+    let mut streams: Vec<_> = askers.into_iter().map(|asker| asker.join().unwrap()).collect();
     target.assert_unharmed("large requests");
     for stream in &mut streams {
         stream.shutdown(Shutdown::Write).unwrap();

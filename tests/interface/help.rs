@@ -7,13 +7,8 @@ use crate::names::{self, Names};
 use crate::ramkeep;
 
 /// Arguments whose values only an error lists, each in one of the commands that have it.
-const OWN_PARSERS: [&str; 5] = [
-    "get --transport",
-    "server --poll",
-    "bench --client-poll",
-    "bench --workload",
-    "grant",
-];
+const OWN_PARSERS: [&str; 5] =
+    ["get --transport", "server --poll", "bench --client-poll", "bench --workload", "grant"];
 
 fn run(words: &str) -> Output {
     ramkeep().args(words.split_whitespace()).output().unwrap()
@@ -121,11 +116,7 @@ impl Shown {
             let file = tempfile::NamedTempFile::new().unwrap();
             let lines: String = keys.iter().map(|key| format!("{key} = 1\n")).collect();
             std::fs::write(&file, lines).unwrap();
-            let read = ramkeep()
-                .arg("--config")
-                .arg(file.path())
-                .arg("--version")
-                .output();
+            let read = ramkeep().arg("--config").arg(file.path()).arg("--version").output();
             assert!(read.as_ref().unwrap().status.success(), "{read:?}");
             keys.iter().for_each(|key| self.add(&format!("key {key}")));
         }
@@ -147,8 +138,7 @@ impl Shown {
     }
 
     fn add(&mut self, line: &str) {
-        self.names
-            .insert(Vec::from_iter(line.split_whitespace()).join(" "));
+        self.names.insert(Vec::from_iter(line.split_whitespace()).join(" "));
     }
 }
 
@@ -159,20 +149,16 @@ fn commands_flags_variables_and_keys_are_as_listed() {
     shown.add_keys();
     OWN_PARSERS.iter().for_each(|one| shown.add_values(one));
     let kinds = ["command ", "argument ", "flag ", "key "];
-    names::check(&shown.names, |line| {
-        kinds.iter().any(|kind| line.starts_with(kind))
-    });
+    names::check(&shown.names, |line| kinds.iter().any(|kind| line.starts_with(kind)));
 }
 
 /// Reads the table in the source, because no quick run meets every failure.
 /// `tests/processes/errors.rs` shows that the binary follows it.
 #[test]
 fn exit_codes_and_kinds_of_errors_are_as_listed() {
-    let rows = include_str!("../../crates/cli-support/src/failure.rs")
-        .lines()
-        .filter_map(|line| {
-            let (code, kind) = line.split_once(" => (")?.1.split_once(", \"")?;
-            Some(format!("exit {code} {}", kind.strip_suffix("\"),")?))
-        });
+    let rows = include_str!("../../crates/cli-support/src/failure.rs").lines().filter_map(|line| {
+        let (code, kind) = line.split_once(" => (")?.1.split_once(", \"")?;
+        Some(format!("exit {code} {}", kind.strip_suffix("\"),")?))
+    });
     names::check(&rows.collect(), |line| line.starts_with("exit "));
 }

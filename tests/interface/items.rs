@@ -7,11 +7,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-const PROGRAMS: [&str; 3] = [
-    include_str!("frozen.rs"),
-    include_str!("frozen_0_1_1.rs"),
-    include_str!("added.rs"),
-];
+const PROGRAMS: [&str; 3] =
+    [include_str!("frozen.rs"), include_str!("frozen_0_1_1.rs"), include_str!("added.rs")];
 
 fn is_in_word(one: char) -> bool {
     one.is_alphanumeric() || one == '_'
@@ -27,10 +24,8 @@ fn items_of(source: &str) -> Vec<String> {
     let source = source.split("\n#[cfg(test)]\nmod tests {").next().unwrap();
     for list in source.split("\npub use ").skip(1) {
         let paths = list.split(';').next().unwrap().split(',');
-        let names = paths.filter_map(|path| {
-            path.split(|one| !is_in_word(one))
-                .rfind(|word| !word.is_empty())
-        });
+        let names = paths
+            .filter_map(|path| path.split(|one| !is_in_word(one)).rfind(|word| !word.is_empty()));
         items.extend(names.map(str::to_owned));
     }
     let mut is_in_macro = false;
@@ -73,9 +68,7 @@ fn items_of(source: &str) -> Vec<String> {
 }
 
 fn items_below(directory: &Path) -> BTreeSet<String> {
-    let paths = fs::read_dir(directory)
-        .unwrap()
-        .map(|one| one.unwrap().path());
+    let paths = fs::read_dir(directory).unwrap().map(|one| one.unwrap().path());
     // That module is hidden, and promises nothing.
     let paths = paths.filter(|path| !path.ends_with("internal"));
     let items = paths.flat_map(|path| match path.is_dir() {

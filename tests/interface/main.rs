@@ -42,13 +42,9 @@ async fn the_programs_of_users_still_work() -> Result<(), Error> {
     let cluster = Cluster::start().await?;
     frozen::asynchronous(cluster.coordinators()).await?;
     let coordinators = cluster.coordinators();
-    std::thread::spawn(|| frozen::blocking(coordinators))
-        .join()
-        .unwrap()?;
+    std::thread::spawn(|| frozen::blocking(coordinators)).join().unwrap()?;
 
-    let listed = [cluster.coordinators(), cluster.coordinators()]
-        .concat()
-        .join(",");
+    let listed = [cluster.coordinators(), cluster.coordinators()].concat().join(",");
     frozen_0_1_1::access(&Client::connect([listed]).await?).await
 }
 

@@ -19,19 +19,14 @@ pub(crate) type Names = BTreeSet<String>;
 
 /// Whether one of `names` describes the JSON field that `line` shows as `null`.
 fn has_null_field(names: &Names, line: &str) -> bool {
-    let field = line
-        .strip_suffix("null")
-        .filter(|field| field.ends_with(' '));
+    let field = line.strip_suffix("null").filter(|field| field.ends_with(' '));
     field.is_some_and(|field| names.iter().any(|name| name.starts_with(field)))
 }
 
 /// The names that `others` lacks. A field that is `null` may have any type there.
 fn lacking(names: &Names, others: &Names) -> Vec<String> {
     let lacking = names.difference(others);
-    lacking
-        .filter(|line| !has_null_field(others, line))
-        .cloned()
-        .collect()
+    lacking.filter(|line| !has_null_field(others, line)).cloned().collect()
 }
 
 /// Checks `found` against the lines of the list that `is_meant` selects.
@@ -39,18 +34,11 @@ pub(crate) fn check(found: &Names, is_meant: impl Fn(&str) -> bool) {
     static WRITER: Mutex<()> = Mutex::new(());
     let _alone = WRITER.lock();
     let text = fs::read_to_string(LIST).unwrap();
-    let listed: Names = text
-        .lines()
-        .filter(|line| is_meant(line))
-        .map(str::to_owned)
-        .collect();
+    let listed: Names = text.lines().filter(|line| is_meant(line)).map(str::to_owned).collect();
     assert!(found.iter().all(|line| is_meant(line)), "{found:?}");
 
     let gone = lacking(&listed, found).join("\n");
-    assert!(
-        gone.is_empty(),
-        "scripts rely on these, so bring them back:\n{gone}"
-    );
+    assert!(gone.is_empty(), "scripts rely on these, so bring them back:\n{gone}");
     let new = lacking(found, &listed);
     if new.is_empty() {
         return;
@@ -61,10 +49,7 @@ pub(crate) fn check(found: &Names, is_meant: impl Fn(&str) -> bool) {
         new.join("\n")
     );
     let (frozen, added) = text.split_once(LAST_SECTION).unwrap();
-    let added: BTreeSet<&str> = added
-        .lines()
-        .chain(new.iter().map(String::as_str))
-        .collect();
+    let added: BTreeSet<&str> = added.lines().chain(new.iter().map(String::as_str)).collect();
     let added = Vec::from_iter(added).join("\n");
     fs::write(LIST, format!("{frozen}{LAST_SECTION}{added}\n")).unwrap();
 }

@@ -90,15 +90,11 @@ impl Reader {
 
     fn command(&self, words: &str) -> Command {
         let mut command = crate::ramkeep();
-        command
-            .current_dir(&self.directory)
-            .args(words.split_whitespace());
+        command.current_dir(&self.directory).args(words.split_whitespace());
         command.env("RAMKEEP_COORDINATORS", &self.coordinators);
         command.env("RAMKEEP_TRACE", "error");
         // Tests that run side by side can starve a server without warning.
-        command
-            .env("RAMKEEP_SUSPECT_AFTER", "10s")
-            .env("RAMKEEP_DEADLINE", "60s");
+        command.env("RAMKEEP_SUSPECT_AFTER", "10s").env("RAMKEEP_DEADLINE", "60s");
         command
     }
 
@@ -130,8 +126,7 @@ impl Reader {
             Value::String(_) if NAMING.contains(&path) => json.to_string(),
             Value::String(_) => "string".to_owned(),
             Value::Array(all) => {
-                all.iter()
-                    .for_each(|one| self.note_fields(command, &format!("{path}[]"), one));
+                all.iter().for_each(|one| self.note_fields(command, &format!("{path}[]"), one));
                 "array".to_owned()
             }
             Value::Object(fields) => {
@@ -180,10 +175,7 @@ impl Reader {
         let flags = "--port 0 --servers 2 --backups 1 --replicas 1 --memory 32MiB --poll never";
         let up =
             format!("up --json {flags} --replica-memory 16MiB --authority authority --data data");
-        let (up, mut servers) = (
-            Supervised::start(&mut self.command(&up)).unwrap(),
-            Vec::new(),
-        );
+        let (up, mut servers) = (Supervised::start(&mut self.command(&up)).unwrap(), Vec::new());
         loop {
             let event = self.note("up", &up.line().unwrap());
             if let Some(all) = event["coordinators"].as_array() {
@@ -217,10 +209,7 @@ impl Reader {
         fs::write(&secret, "open sesame").unwrap();
         let mut command = self.command("resp password ada --passwords passwords --json");
         let output = command.stdin(fs::File::open(secret).unwrap()).output();
-        self.note(
-            "resp password",
-            str::from_utf8(&output.unwrap().stdout).unwrap(),
-        );
+        self.note("resp password", str::from_utf8(&output.unwrap().stdout).unwrap());
     }
 
     fn read_failures(&mut self) {
@@ -228,10 +217,7 @@ impl Reader {
         let failed = get.env("RAMKEEP_NO_SUCH_FLAG", "1").output().unwrap();
         assert_eq!(failed.status.code(), Some(1), "{failed:?}");
         let warned = self.run("load twice.csv --table twice --json");
-        for line in str::from_utf8(&[failed.stderr, warned.stderr].concat())
-            .unwrap()
-            .lines()
-        {
+        for line in str::from_utf8(&[failed.stderr, warned.stderr].concat()).unwrap().lines() {
             self.note("(standard error)", line);
         }
         self.run("table drop twice");
@@ -239,11 +225,7 @@ impl Reader {
 }
 
 fn all_tablets_are(state: &str, status: &Value) -> bool {
-    status["tablets"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .all(|one| one["state"] == state)
+    status["tablets"].as_array().unwrap().iter().all(|one| one["state"] == state)
 }
 
 #[test]
@@ -251,10 +233,7 @@ fn json_fields_and_metrics_are_as_listed() {
     let mut reader = Reader::new();
     let file =
         |name: &str, text: &str| fs::write(reader.directory.path().join(name), text).unwrap();
-    file(
-        "rows.jsonl",
-        "{\"key_base64\":\"/w==\",\"value_base64\":\"/w==\",\"version\":1}\n",
-    );
+    file("rows.jsonl", "{\"key_base64\":\"/w==\",\"value_base64\":\"/w==\",\"version\":1}\n");
     file("twice.csv", "id,name\n1,a\n1,b\n");
     reader.read("cert init", "");
     for role in ["coordinator", "server", "client", "operator"] {
@@ -272,14 +251,10 @@ fn json_fields_and_metrics_are_as_listed() {
     reader.read("status", "--certificate operator");
     reader.read_metrics("--certificate operator");
     reader.read("status --server", servers[0]["address"].as_str().unwrap());
-    reader.read_status_when("a healthy cluster", |status| {
-        all_tablets_are("normal", status)
-    });
+    reader.read_status_when("a healthy cluster", |status| all_tablets_are("normal", status));
 
     reader.kill(&up, &servers[0]);
-    reader.read_status_when("a recovery", |status| {
-        status["servers"][0]["recovered"] == true
-    });
+    reader.read_status_when("a recovery", |status| status["servers"][0]["recovered"] == true);
 
     // The other master dies after its backup, so a new server cannot recover it.
     reader.kill(&up, &servers[2]);
@@ -294,13 +269,8 @@ fn json_fields_and_metrics_are_as_listed() {
     };
     let status = reader.read_status_when("a loss", is_lost);
     reader.read("recovery list", "");
-    let accept = status["recoveries"][0]["missing"]["accept"]
-        .as_str()
-        .unwrap();
-    reader.read(
-        "recovery accept-loss",
-        accept.split_once("accept-loss").unwrap().1,
-    );
+    let accept = status["recoveries"][0]["missing"]["accept"].as_str().unwrap();
+    reader.read("recovery accept-loss", accept.split_once("accept-loss").unwrap().1);
     for command in ["status", "recovery list"] {
         let output = reader.run(&format!("{command} --json"));
         let json: Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -313,29 +283,19 @@ fn json_fields_and_metrics_are_as_listed() {
     reader.read("coordinator rescue", &flags);
     reader.read_shutdown();
     let is_meant = |line: &str| line.starts_with("metric ") || line.starts_with("json ");
-    names::check(&reader.names, |line| {
-        is_meant(line) && !line.starts_with("json drill ")
-    });
+    names::check(&reader.names, |line| is_meant(line) && !line.starts_with("json drill "));
 }
 
 /// The other drills share most fields with these two. `tests/processes/drills.rs` reads their own.
 #[test]
 fn the_reports_of_drills_are_as_listed() {
     let mut reader = Reader::new();
-    reader.read(
-        "drill crash",
-        "--size 1MiB --steady 100ms --seed 1 --poll never",
-    );
+    reader.read("drill crash", "--size 1MiB --steady 100ms --seed 1 --poll never");
     reader.read("drill cold", "--size 1MiB");
     // A drill has no figure for a step that it missed on a busy machine.
-    let missed = reader
-        .names
-        .iter()
-        .filter_map(|line| line.strip_suffix(" null"));
+    let missed = reader.names.iter().filter_map(|line| line.strip_suffix(" null"));
     let missed: Vec<String> = missed.map(str::to_owned).collect();
     let is_missed = |line: &str| missed.iter().any(|field| line.starts_with(field));
     reader.names.retain(|line| !is_missed(line));
-    names::check(&reader.names, |line| {
-        line.starts_with("json drill ") && !is_missed(line)
-    });
+    names::check(&reader.names, |line| line.starts_with("json drill ") && !is_missed(line));
 }

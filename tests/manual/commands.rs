@@ -22,9 +22,7 @@ const PAGES: [&str; 10] = [
 fn the_table_of_commands_has_every_command_and_no_other() {
     let text = page::read("cli");
     let overview = text.split("\n## ").next().unwrap();
-    let listed: BTreeSet<&str> = page::rows(overview)
-        .flat_map(|row| page::spans(row[0]))
-        .collect();
+    let listed: BTreeSet<&str> = page::rows(overview).flat_map(|row| page::spans(row[0])).collect();
     let runnable = COMMANDS.iter().filter(|(_, command)| !command.is_group);
     assert_eq!(listed, runnable.map(|(name, _)| name.as_str()).collect());
 }
@@ -38,9 +36,7 @@ fn unknown_flags<'w>(words: &[&'w str]) -> Vec<&'w str> {
         name => COMMANDS[name].flags.contains_key(flag),
     };
     let flags = words.iter().filter_map(|word| word.split('=').next());
-    flags
-        .filter(|flag| flag.starts_with("--") && *flag != "--" && !exists(flag))
-        .collect()
+    flags.filter(|flag| flag.starts_with("--") && *flag != "--" && !exists(flag)).collect()
 }
 
 /// The arguments of each `ramkeep` in a script.

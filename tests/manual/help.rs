@@ -29,10 +29,8 @@ pub(crate) fn bracketed<'h>(help: &'h str, label: &str) -> Option<&'h str> {
 fn add(name: String, commands: &mut BTreeMap<String, Command>) {
     let help = run(&Vec::from_iter(name.split_whitespace().chain(["-h"]))).stdout();
     let usage = help.lines().find(|line| line.starts_with("Usage:"));
-    let mut command = Command {
-        is_group: usage.unwrap().ends_with("<COMMAND>"),
-        ..Command::default()
-    };
+    let mut command =
+        Command { is_group: usage.unwrap().ends_with("<COMMAND>"), ..Command::default() };
     let (mut heading, mut flag) = ("", "");
     for line in help.lines() {
         let text = line.trim_start();

@@ -28,9 +28,7 @@ fn the_page_lists_every_metric_and_alerts_on_no_other() {
     assert_eq!(listed, all_metrics());
     // `tests/processes/http.rs` compares these with what processes export.
     listed.extend(
-        page::rows(page::section(&text, "Only at /metrics"))
-            .flatten()
-            .flat_map(page::spans),
+        page::rows(page::section(&text, "Only at /metrics")).flatten().flat_map(page::spans),
     );
     for alert in page::spans(page::section(&text, "Alerts")) {
         assert!(listed.contains(alert.split('{').next().unwrap()), "{alert}");

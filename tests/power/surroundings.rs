@@ -14,10 +14,7 @@ fn a_drill_says_what_it_lacks() {
         let done = drill(name).env("PATH", "/nowhere").output().unwrap();
         let said = String::from_utf8_lossy(&done.stderr);
         assert_eq!(done.status.code(), Some(1), "{said}");
-        assert!(
-            said.contains("needs root") && said.contains("unshare"),
-            "{said}"
-        );
+        assert!(said.contains("needs root") && said.contains("unshare"), "{said}");
     }
 }
 

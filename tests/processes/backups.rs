@@ -41,16 +41,7 @@ async fn killing_one_backup_during_writes_fails_none_and_loses_none() {
 async fn a_backup_that_restarts_with_its_directory_still_has_its_replicas() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().to_str().unwrap();
-    let flags = [
-        "--servers",
-        "1",
-        "--backups",
-        "2",
-        "--replicas",
-        "2",
-        "--data",
-        data,
-    ];
+    let flags = ["--servers", "1", "--backups", "2", "--replicas", "2", "--data", data];
     let cluster = Cluster::start(&flags);
     let master = ServerId(cluster.of_role("server")[0].id);
     cluster.json(&["table", "create", "t"]);
@@ -62,16 +53,10 @@ async fn a_backup_that_restarts_with_its_directory_still_has_its_replicas() {
     let arguments = restarted(&arguments_of(old.pid));
     old.kill();
     let new = Apart::start(&arguments.iter().map(String::as_str).collect::<Vec<_>>());
-    assert!(
-        new.member.id > old.id,
-        "a restarted process is a new server"
-    );
+    assert!(new.member.id > old.id, "a restarted process is a new server");
 
     let found = inventory(&new.member, master).await;
-    assert!(
-        segments(&found).is_superset(&held),
-        "{found:?} lacks some of {held:?}"
-    );
+    assert!(segments(&found).is_superset(&held), "{found:?} lacks some of {held:?}");
     await_that("the restarted backup is in use and writes go on", || {
         cluster.run(&["put", "t", "k", "w"]).code() == 0
     });
@@ -80,16 +65,7 @@ async fn a_backup_that_restarts_with_its_directory_still_has_its_replicas() {
 
 #[test]
 fn with_too_few_backups_writes_are_refused_and_reads_go_on() {
-    let flags = [
-        "--servers",
-        "1",
-        "--backups",
-        "2",
-        "--replicas",
-        "2",
-        "--backup-wait",
-        "300ms",
-    ];
+    let flags = ["--servers", "1", "--backups", "2", "--replicas", "2", "--backup-wait", "300ms"];
     let cluster = Cluster::start(&flags);
     cluster.json(&["table", "create", "t"]);
     cluster.json(&["put", "t", "k", "v"]);
@@ -112,16 +88,9 @@ fn segments(inventory: &[ReplicaInfo]) -> BTreeSet<SegmentId> {
 async fn inventory(backup: &Member, master: ServerId) -> Vec<ReplicaInfo> {
     let identity = Identity::new(None).with_party(Party::server(master));
     let link = backup.link(&identity).await;
-    let request = BackupRequest::Inventory {
-        master,
-        after: None,
-    };
+    let request = BackupRequest::Inventory { master, after: None };
     let answer = Caller::new(link)
-        .call(
-            Kind::BackupRequest,
-            &postcards::encode(&request),
-            Duration::from_secs(5),
-        )
+        .call(Kind::BackupRequest, &postcards::encode(&request), Duration::from_secs(5))
         .await
         .unwrap();
     match postcards::decode(&answer).unwrap() {
@@ -177,9 +146,7 @@ fn a_backup_whose_frames_are_cut_off_says_so_and_ends() {
     let frames = File::options().write(true).open(data.join("frames"));
     frames.unwrap().set_len(0).unwrap();
     let mut waits = ramkeep();
-    waits
-        .args(put)
-        .args(["--coordinators", &cluster.coordinators]);
+    waits.args(put).args(["--coordinators", &cluster.coordinators]);
     let mut waits = waits.spawn().unwrap();
     let status = backup.process.child.wait().unwrap();
     waits.kill().unwrap();

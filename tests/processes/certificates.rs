@@ -35,10 +35,7 @@ impl Office {
     fn shell(&self, script: &str) -> Command {
         let mut shell = Command::new("sh");
         let script = format!("umask 077; ramkeep() {{ \"$R\" \"$@\"; }}; {script}");
-        shell
-            .args(["-ec", &script])
-            .current_dir(&self.0)
-            .env_clear();
+        shell.args(["-ec", &script]).current_dir(&self.0).env_clear();
         shell.env("PATH", env!("PATH"));
         shell.env("R", ramkeep().get_program());
         shell
@@ -98,11 +95,7 @@ impl Office {
         let certificate = params.signed_by(&key, &Issuer::new(issuer, signing));
         let directory = self.0.path().join(directory);
         fs::write(directory.join("key.pem"), key.serialize_pem()).unwrap();
-        fs::write(
-            directory.join("certificate.pem"),
-            certificate.unwrap().pem(),
-        )
-        .unwrap();
+        fs::write(directory.join("certificate.pem"), certificate.unwrap().pem()).unwrap();
     }
 }
 
@@ -163,19 +156,10 @@ fn certificate(status: &Done, holder: &str) -> Option<Value> {
 fn the_documented_renewal_keeps_the_key_and_needs_no_restart() {
     let page = include_str!("../../docs/operating.md");
     let (_, section) = page.split_once("### Renew a certificate").unwrap();
-    let renewal = section
-        .split("```")
-        .nth(1)
-        .unwrap()
-        .strip_prefix("sh\n")
-        .unwrap();
+    let renewal = section.split("```").nth(1).unwrap().strip_prefix("sh\n").unwrap();
     let office = Office::new(&format!("{CLUSTER}; ramkeep cert server s1"));
     office.sign("key.pem", names(Role::Server, "s1"), YEAR / 50, "s1");
-    let public = || {
-        KeyPair::from_pem(&office.read("s1/key.pem"))
-            .unwrap()
-            .public_key_pem()
-    };
+    let public = || KeyPair::from_pem(&office.read("s1/key.pem")).unwrap().public_key_pem();
     let before = public();
     let coordinator = office.start(COORDINATOR, "c1");
     let _server = office.start_server(&coordinator, "s1");
@@ -211,10 +195,7 @@ fn a_renewed_certificate_is_used_by_the_first_new_connection() {
             "cp -p c1/certificate.pem old; ramkeep cert coordinator c1; touch -r old c1/*
             openssl s_client -connect {at} -cert bob/certificate.pem -key bob/key.pem </dev/null || :"
         ));
-        assert!(
-            shown.contains(&office.read("c1/certificate.pem")),
-            "{shown}"
-        );
+        assert!(shown.contains(&office.read("c1/certificate.pem")), "{shown}");
     }
 }
 
@@ -242,15 +223,10 @@ fn a_failed_try_leaves_nothing_behind_and_changes_no_key() {
         ("server new c1", "no certificate of server c1"),
         ("client authority", "no certificate of client authority"),
         ("operator new bob --authority other", "another authority"),
-        (
-            "operator bob --authority mixed",
-            "belongs to the authority's key",
-        ),
+        ("operator bob --authority mixed", "belongs to the authority's key"),
         ("server new --out no/where", "no/where"),
     ] {
-        office
-            .run(&format!("ramkeep cert {line}"))
-            .assert_failed(5, words);
+        office.run(&format!("ramkeep cert {line}")).assert_failed(5, words);
         assert_eq!(all(), before, "{line}");
     }
     for line in ["operator bob", "server new", "init --authority new"] {
@@ -311,11 +287,6 @@ fn a_wrong_name_is_not_blamed_on_the_authority() {
     }
     office.sign("clients-key.pem", coordinator_names.clone(), YEAR, "c1");
     refused("bob", not_given, not_given);
-    office.sign(
-        "clients-key.pem",
-        coordinator_names[..1].to_vec(),
-        YEAR,
-        "c1",
-    );
+    office.sign("clients-key.pem", coordinator_names[..1].to_vec(), YEAR, "c1");
     refused("bob", "lacks the name", "has the wrong name");
 }

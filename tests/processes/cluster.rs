@@ -14,53 +14,30 @@ fn what_is_put_is_got_counted_scanned_and_removed() {
     let table = cluster.json(&["table", "create", "flights"]);
     assert_eq!(table["name"], "flights");
 
-    let first = cluster.json(&["put", "flights", "AF1", "Paris"])["version"]
-        .as_u64()
-        .unwrap();
+    let first = cluster.json(&["put", "flights", "AF1", "Paris"])["version"].as_u64().unwrap();
     let got = cluster.json(&["get", "flights", "AF1"]);
-    assert_eq!(
-        got,
-        json!({ "key": "AF1", "value": "Paris", "version": first })
-    );
-    let second = cluster.json(&["put", "flights", "AF1", "New York"])["version"]
-        .as_u64()
-        .unwrap();
+    assert_eq!(got, json!({ "key": "AF1", "value": "Paris", "version": first }));
+    let second = cluster.json(&["put", "flights", "AF1", "New York"])["version"].as_u64().unwrap();
     assert!(second > first, "versions never go back");
     assert_eq!(cluster.run(&["get", "flights", "AF1"]).stdout(), "New York");
 
-    assert_eq!(
-        cluster.json(&["incr", "flights", "seats", "40"])["value"],
-        40
-    );
-    assert_eq!(
-        cluster.json(&["incr", "flights", "seats", "-2"])["value"],
-        38
-    );
+    assert_eq!(cluster.json(&["incr", "flights", "seats", "40"])["value"], 40);
+    assert_eq!(cluster.json(&["incr", "flights", "seats", "-2"])["value"], 38);
     assert_eq!(cluster.run(&["incr", "flights", "seats"]).stdout(), "39\n");
 
     let scanned = cluster.run(&["scan", "flights", "--json"]).stdout();
-    let objects: Vec<Value> = scanned
-        .lines()
-        .map(|line| serde_json::from_str(line).unwrap())
-        .collect();
+    let objects: Vec<Value> =
+        scanned.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(objects.len(), 2);
     assert!(objects.contains(&cluster.json(&["get", "flights", "AF1"])));
 
     assert_eq!(cluster.json(&["rm", "flights", "AF1"])["version"], second);
-    cluster
-        .run(&["get", "flights", "AF1"])
-        .assert_failed(1, "AF1");
-    cluster
-        .run(&["rm", "flights", "AF1"])
-        .assert_failed(1, "AF1");
+    cluster.run(&["get", "flights", "AF1"]).assert_failed(1, "AF1");
+    cluster.run(&["rm", "flights", "AF1"]).assert_failed(1, "AF1");
 
     assert_eq!(cluster.json(&["table", "drop", "flights"])["dropped"], true);
-    cluster
-        .run(&["get", "flights", "seats"])
-        .assert_failed(5, "flights");
-    cluster
-        .run(&["table", "drop", "flights"])
-        .assert_failed(5, "flights");
+    cluster.run(&["get", "flights", "seats"]).assert_failed(5, "flights");
+    cluster.run(&["table", "drop", "flights"]).assert_failed(5, "flights");
 }
 
 #[test]
@@ -80,21 +57,13 @@ fn bytes_that_are_no_text_pass_through_and_appear_as_base64() {
 fn a_condition_that_does_not_hold_is_a_failure_and_changes_nothing() {
     let cluster = Cluster::start(&["--servers", "1", "--replicas", "0"]);
     cluster.json(&["table", "create", "t"]);
-    cluster
-        .run(&["put", "t", "k", "v", "--if-exists"])
-        .assert_failed(3, "no such object");
+    cluster.run(&["put", "t", "k", "v", "--if-exists"]).assert_failed(3, "no such object");
     let version = cluster.json(&["put", "t", "k", "1", "--if-absent"])["version"].to_string();
-    cluster
-        .run(&["put", "t", "k", "2", "--if-absent"])
-        .assert_failed(3, &version);
+    cluster.run(&["put", "t", "k", "2", "--if-absent"]).assert_failed(3, &version);
     let newer =
         cluster.json(&["put", "t", "k", "3", "--if-version", &version])["version"].to_string();
-    cluster
-        .run(&["put", "t", "k", "4", "--if-version", &version])
-        .assert_failed(3, &newer);
-    cluster
-        .run(&["rm", "t", "k", "--if-version", &version])
-        .assert_failed(3, &newer);
+    cluster.run(&["put", "t", "k", "4", "--if-version", &version]).assert_failed(3, &newer);
+    cluster.run(&["rm", "t", "k", "--if-version", &version]).assert_failed(3, &newer);
     assert_eq!(cluster.json(&["get", "t", "k"])["value"], "3");
     cluster.json(&["rm", "t", "k", "--if-version", &newer]);
 }
@@ -115,26 +84,13 @@ fn status_shows_every_process_table_and_tablet() {
     assert_eq!(status["recoveries"], json!([]));
 
     let ids = |value: &Value| -> Vec<u64> {
-        value
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(|one| one["id"].as_u64().unwrap())
-            .collect()
+        value.as_array().unwrap().iter().map(|one| one["id"].as_u64().unwrap()).collect()
     };
-    let started: Vec<u64> = cluster
-        .members
-        .iter()
-        .filter(|m| m.role != "coordinator")
-        .map(|m| m.id)
-        .collect();
+    let started: Vec<u64> =
+        cluster.members.iter().filter(|m| m.role != "coordinator").map(|m| m.id).collect();
     assert_eq!(ids(&status["servers"]), started);
-    let states: Vec<&Value> = status["servers"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|server| &server["state"])
-        .collect();
+    let states: Vec<&Value> =
+        status["servers"].as_array().unwrap().iter().map(|server| &server["state"]).collect();
     assert!(states.iter().all(|state| **state == "up"), "{states:?}");
 
     assert_eq!(status["tables"][0]["name"], "t");
@@ -200,14 +156,9 @@ fn processes_and_clients_with_the_same_key_file_understand_each_other_and_others
     let cluster = Cluster::start(&["--servers", "2", "--replicas", "1", "--key-file", &ours]);
     cluster.json(&["table", "create", "t", "--key-file", &ours]);
     cluster.json(&["put", "t", "k", "v", "--key-file", &ours]);
-    assert_eq!(
-        cluster.json(&["get", "t", "k", "--key-file", &ours])["value"],
-        "v"
-    );
+    assert_eq!(cluster.json(&["get", "t", "k", "--key-file", &ours])["value"], "v");
     cluster.run(&["status"]).assert_failed(2, "key");
-    cluster
-        .run(&["status", "--key-file", &theirs])
-        .assert_failed(2, "key");
+    cluster.run(&["status", "--key-file", &theirs]).assert_failed(2, "key");
 }
 
 #[test]
@@ -222,47 +173,34 @@ fn the_status_for_prometheus_is_one_figure_a_line_of_families_told_once() {
         (name.to_owned(), value.parse::<f64>().expect("a number"))
     };
     let lines = || text.lines();
-    let figures: BTreeMap<String, f64> = lines()
-        .filter(|line| !line.starts_with('#'))
-        .map(figure)
-        .collect();
+    let figures: BTreeMap<String, f64> =
+        lines().filter(|line| !line.starts_with('#')).map(figure).collect();
     assert_eq!(figures["ramkeep_servers{state=\"up\"}"], 3.0);
     assert_eq!(figures["ramkeep_recoveries"], 0.0);
     assert_eq!(figures["ramkeep_damaged_replicas{server=\"1\"}"], 0.0);
     let of = |family: &str| {
         let all = figures.iter();
-        all.filter(|(name, _)| name.starts_with(&format!("{family}{{")))
-            .count()
+        all.filter(|(name, _)| name.starts_with(&format!("{family}{{"))).count()
     };
     assert_eq!(of("ramkeep_coordinator_leads"), 3);
     assert_eq!(of("ramkeep_memory_limit_bytes"), 3);
     assert_eq!(of("ramkeep_frames"), 3);
     let families: Vec<&str> = lines().filter(|line| line.starts_with("# TYPE")).collect();
     let unique: std::collections::BTreeSet<_> = families.iter().collect();
-    assert!(
-        families.len() > 20 && unique.len() == families.len(),
-        "{text}"
-    );
-    cluster
-        .run(&["status", "--prometheus", "--json"])
-        .assert_failed(2, "--json");
+    assert!(families.len() > 20 && unique.len() == families.len(), "{text}");
+    cluster.run(&["status", "--prometheus", "--json"]).assert_failed(2, "--json");
 }
 
 #[test]
 fn status_warns_of_a_dead_leader_that_the_next_leader_never_heard() {
     let cluster = Cluster::start(&["--servers", "1", "--replicas", "0"]);
     let status = |flags: &[&str]| cluster.run(&[&["status"], flags].concat()).stdout();
-    await_that("all coordinators are heard", || {
-        !status(&[]).contains("is silent")
-    });
+    await_that("all coordinators are heard", || !status(&[]).contains("is silent"));
     let leader = cluster.json(&["status"])["leader"].as_u64().unwrap();
     let coordinators = cluster.of_role("coordinator");
     let dead = coordinators.iter().find(|one| one.id == leader).unwrap();
     dead.kill();
-    let warning = format!(
-        "warning: coordinator {leader} at {} is silent",
-        dead.address
-    );
+    let warning = format!("warning: coordinator {leader} at {} is silent", dead.address);
     await_that("status warns", || status(&[]).contains(&warning));
     let series = format!("ramkeep_coordinator_silent_seconds{{coordinator=\"{leader}\"}} ");
     let metrics = status(&["--prometheus"]);

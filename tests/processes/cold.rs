@@ -41,10 +41,7 @@ fn a_cluster_started_again_with_the_files_of_a_killed_one_has_all_that_it_had() 
     // On other ports than before: an address is not an identity.
     let again = up(data.path(), &[]);
     let found = again.json(&["get", "t", "a"]);
-    assert_eq!(
-        (&found["value"], &found["version"]),
-        (&"2".into(), &changed)
-    );
+    assert_eq!((&found["value"], &found["version"]), (&"2".into(), &changed));
     assert_eq!(again.json(&["get", "t", "c"])["value"], "1");
     again.run(&["get", "t", "b"]).assert_failed(1, "no key b");
     assert_eq!(again.json(&["incr", "t", "n", "1"])["value"], 8);
@@ -116,9 +113,8 @@ fn what_is_lost_keeps_tablets_down_until_an_operator_names_it_and_the_rest_is_in
     let stuck = || {
         let recoveries = cluster.json(&["recovery", "list"])["recoveries"].clone();
         let recoveries = recoveries.as_array().unwrap().clone();
-        let (stuck, others): (Vec<_>, Vec<_>) = recoveries
-            .into_iter()
-            .partition(|one| one["missing"].is_object());
+        let (stuck, others): (Vec<_>, Vec<_>) =
+            recoveries.into_iter().partition(|one| one["missing"].is_object());
         others.is_empty().then_some(stuck)
     };
     let mut found = Vec::new();
@@ -145,11 +141,7 @@ fn what_is_lost_keeps_tablets_down_until_an_operator_names_it_and_the_rest_is_in
     let objects = intact_objects(&cluster);
     assert!(objects < ROWS, "three logs had two copies at most");
     let lives = left[0].id;
-    let own = tablets
-        .as_array()
-        .unwrap()
-        .iter()
-        .filter(|tablet| tablet["owner"] == lives);
+    let own = tablets.as_array().unwrap().iter().filter(|tablet| tablet["owner"] == lives);
     assert!(own.count() > 0 && objects > ROWS / 8, "{objects}");
     cluster.json(&["put", "t", "key 1", "anew"]);
     assert_eq!(cluster.json(&["get", "t", "key 1"])["value"], "anew");
@@ -176,16 +168,9 @@ fn assert_only_the_exact_loss_is_accepted(cluster: &Cluster, one: &Value, gone: 
 /// Checks the value of every object, and returns their number.
 fn intact_objects(cluster: &Cluster) -> usize {
     let rows = cluster.run(&["scan", "t", "--json"]).stdout();
-    let objects: Vec<Value> = rows
-        .lines()
-        .map(|l| serde_json::from_str(l).unwrap())
-        .collect();
+    let objects: Vec<Value> = rows.lines().map(|l| serde_json::from_str(l).unwrap()).collect();
     for object in &objects {
-        let key = object["key"]
-            .as_str()
-            .unwrap()
-            .strip_prefix("key ")
-            .unwrap();
+        let key = object["key"].as_str().unwrap().strip_prefix("key ").unwrap();
         let value = object["value"].as_str().unwrap();
         assert!(value.contains(&format!("\"v\":\"{key} xxx")), "{key}");
     }

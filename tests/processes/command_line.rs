@@ -19,27 +19,15 @@ fn wrong_usage_is_exit_code_2() {
     ] {
         let done = run(arguments);
         assert_eq!(done.code(), 2, "{arguments:?}: {done:?}");
-        assert!(
-            done.0.stdout.is_empty() && !done.0.stderr.is_empty(),
-            "{done:?}"
-        );
+        assert!(done.0.stdout.is_empty() && !done.0.stderr.is_empty(), "{done:?}");
     }
 }
 
 #[test]
 fn every_command_explains_itself() {
-    for command in [
-        "up",
-        "coordinator",
-        "server",
-        "status",
-        "table",
-        "put",
-        "get",
-        "rm",
-        "incr",
-        "scan",
-    ] {
+    for command in
+        ["up", "coordinator", "server", "status", "table", "put", "get", "rm", "incr", "scan"]
+    {
         let done = run(&[command, "--help"]);
         assert_eq!(done.code(), 0, "{done:?}");
         assert!(done.stdout().contains("Usage: ramkeep"), "{done:?}");
@@ -52,15 +40,7 @@ fn without_a_cluster_a_command_says_so_in_one_line() {
     let address = free.local_addr().unwrap().to_string();
     drop(free);
     run(&["status", "--coordinators", &address]).assert_failed(4, &address);
-    let get = [
-        "get",
-        "t",
-        "k",
-        "--coordinators",
-        &address,
-        "--deadline",
-        "300ms",
-    ];
+    let get = ["get", "t", "k", "--coordinators", &address, "--deadline", "300ms"];
     run(&get).assert_failed(4, &address);
 }
 
@@ -80,16 +60,8 @@ fn a_flag_wins_over_a_variable_over_the_file_over_the_default() {
     run(&["table", "list", "--config", config]).assert_failed(4, "127.0.0.1:2");
     let with_variable = |flags: &[&str]| {
         let mut command = ramkeep();
-        command
-            .env("RAMKEEP_CONFIG", config)
-            .env("RAMKEEP_COORDINATORS", "127.0.0.1:3");
-        Done(
-            command
-                .args(["table", "list"])
-                .args(flags)
-                .output()
-                .unwrap(),
-        )
+        command.env("RAMKEEP_CONFIG", config).env("RAMKEEP_COORDINATORS", "127.0.0.1:3");
+        Done(command.args(["table", "list"]).args(flags).output().unwrap())
     };
     with_variable(&[]).assert_failed(4, "127.0.0.1:3");
     with_variable(&["--coordinators", "127.0.0.1:4"]).assert_failed(4, "127.0.0.1:4");
@@ -116,24 +88,8 @@ fn without_a_key_a_process_refuses_to_be_reached_from_other_machines() {
     let of = |role: &str| directory.path().join(role).to_str().unwrap().to_owned();
     let (coordinator, server) = (of("coordinator"), of("server"));
     for arguments in [
-        &[
-            "coordinator",
-            "--id",
-            "1",
-            "--listen",
-            "0.0.0.0:0",
-            "--data",
-            &coordinator,
-        ][..],
-        &[
-            "server",
-            "--listen",
-            "0.0.0.0:0",
-            "--data",
-            &server,
-            "--memory",
-            "64MiB",
-        ],
+        &["coordinator", "--id", "1", "--listen", "0.0.0.0:0", "--data", &coordinator][..],
+        &["server", "--listen", "0.0.0.0:0", "--data", &server, "--memory", "64MiB"],
     ] {
         run(arguments).assert_failed(2, "key file");
     }
@@ -142,21 +98,9 @@ fn without_a_key_a_process_refuses_to_be_reached_from_other_machines() {
 #[test]
 fn with_json_a_failure_is_an_object_on_standard_error() {
     for (arguments, code, error) in [
-        (
-            &["status", "--json", "--coordinators", "127.0.0.1:1"][..],
-            4,
-            "no_cluster",
-        ),
-        (
-            &["get", "t", "k", "--json", "--coordinators", "127.0.0.1:1"],
-            4,
-            "no_cluster",
-        ),
-        (
-            &["table", "list", "--json", "--config", "/no/such/file"],
-            2,
-            "usage",
-        ),
+        (&["status", "--json", "--coordinators", "127.0.0.1:1"][..], 4, "no_cluster"),
+        (&["get", "t", "k", "--json", "--coordinators", "127.0.0.1:1"], 4, "no_cluster"),
+        (&["table", "list", "--json", "--config", "/no/such/file"], 2, "usage"),
         (&["status", "--json", "--nonsense"], 2, "usage"),
     ] {
         let failed = run(arguments);

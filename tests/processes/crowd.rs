@@ -47,11 +47,7 @@ impl Silent {
                 thread::sleep(LOOK);
             }
         });
-        Self {
-            opened,
-            over,
-            thread: Some(thread),
-        }
+        Self { opened, over, thread: Some(thread) }
     }
 
     fn opened(&self) -> usize {
@@ -93,9 +89,7 @@ fn ten_thousand_silent_connections_keep_nobody_out() {
     let leads = coordinators.iter().find(|one| Some(one.id) == leader);
     let server = cluster.of_role("server")[0];
     let crowds = [*leads.unwrap(), server].map(|member| Silent::crowd(member, each));
-    await_that("the crowd is there", || {
-        crowds.iter().all(|crowd| crowd.opened() >= each)
-    });
+    await_that("the crowd is there", || crowds.iter().all(|crowd| crowd.opened() >= each));
     for key in ["a", "b", "c", "d", "e", "f"] {
         let is_done = |arguments: &[&str]| cluster.run(arguments).code() == 0;
         await_that("a new client writes", || is_done(&["put", "t", key, "v"]));
@@ -103,15 +97,7 @@ fn ten_thousand_silent_connections_keep_nobody_out() {
     }
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().to_str().unwrap();
-    let flags = [
-        "server",
-        "--listen",
-        "127.0.0.1:0",
-        "--memory",
-        "64MiB",
-        "--data",
-        data,
-    ];
+    let flags = ["server", "--listen", "127.0.0.1:0", "--memory", "64MiB", "--data", data];
     let place = ["--coordinators", cluster.coordinators.as_str()];
     let joined = Apart::start(&[&flags[..], &place].concat());
     await_that("a new server is in service, as `status` says", || {
@@ -138,17 +124,12 @@ fn idle_connections_leave_a_process_the_files_that_it_needs() {
     let flags = "--coordinators 1 --servers 1 --replicas 0 --core-dumps";
     let cluster = Cluster::start(&flags.split(' ').collect::<Vec<_>>());
     let coordinator = cluster.of_role("coordinator")[0];
-    let few = Rlimit {
-        current: Some(FILES as u64),
-        maximum: Some(FILES as u64),
-    };
+    let few = Rlimit { current: Some(FILES as u64), maximum: Some(FILES as u64) };
     prlimit(Pid::from_raw(coordinator.pid), Resource::Nofile, few).unwrap();
     let crowd = Silent::crowd(coordinator, FILES);
     await_that("more came than it may open", || crowd.opened() > 2 * FILES);
     let open = std::fs::read_dir(format!("/proc/{}/fd", coordinator.pid));
     let open = open.unwrap().count();
     assert!((FILES / 2..FILES - 50).contains(&open), "{open} are open");
-    await_that("a new client is served", || {
-        cluster.run(&["table", "create", "t"]).code() == 0
-    });
+    await_that("a new client is served", || cluster.run(&["table", "create", "t"]).code() == 0);
 }

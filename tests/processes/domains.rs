@@ -23,32 +23,19 @@ async fn a_whole_domain_of_three_is_lost_and_no_object() {
         table.write(key.to_string(), [7; 4_000]).await.unwrap();
     }
     let alone = cluster.run(&["status"]).stdout();
-    assert!(
-        alone.contains("All servers are in one failure domain"),
-        "{alone}"
-    );
+    assert!(alone.contains("All servers are in one failure domain"), "{alone}");
 
     let (data, coordinators) = (tempfile::tempdir().unwrap(), cluster.addresses.join(","));
     let start = |(number, domain): (usize, &str)| {
         let data = format!("--data={}/{number}", data.path().display());
-        let flags = [
-            "--listen=127.0.0.1:0",
-            "--memory=64MiB",
-            &data,
-            "--domain",
-            domain,
-        ];
+        let flags = ["--listen=127.0.0.1:0", "--memory=64MiB", &data, "--domain", domain];
         Apart::start(&[&["server", "--coordinators", &coordinators][..], &flags].concat())
     };
     let _others = Vec::from_iter(["b", "b", "c", "c"].into_iter().enumerate().map(start));
     let mut calm = 0;
     await_that("the copies have spread", || {
         // A master may not have heard of the last domain yet.
-        calm = if is_spread(&cluster.json(&["status"]), 3) {
-            calm + 1
-        } else {
-            0
-        };
+        calm = if is_spread(&cluster.json(&["status"]), 3) { calm + 1 } else { 0 };
         calm > 10
     });
     assert_eq!(cluster.json(&["status"])["domains"]["losses_survived"], 2);

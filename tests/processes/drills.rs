@@ -18,15 +18,7 @@ fn drill_of(flags: &[&str]) -> Value {
     assert_eq!(done.code(), 0, "{done:?}");
     let report = done.json();
     assert_eq!(report["passed"], true);
-    assert_none(
-        &report,
-        &[
-            "lost_writes",
-            "stale_reads",
-            "wrong_values",
-            "failed_operations",
-        ],
-    );
+    assert_none(&report, &["lost_writes", "stale_reads", "wrong_values", "failed_operations"]);
     assert_some(&report, &["objects", "operations", "acknowledged_writes"]);
     report
 }
@@ -66,9 +58,7 @@ fn five_coordinators_outlive_their_leader_too() {
 fn the_tablets_of_a_killed_server_are_served_by_others_with_nothing_lost() {
     let picture = std::env::temp_dir().join(format!("crash-{}.svg", std::process::id()));
     let path = picture.to_str().unwrap();
-    let flags = [
-        "crash", "--size", "16MiB", "--rounds", "2", "--seed", "7", "--steady", "100ms",
-    ];
+    let flags = ["crash", "--size", "16MiB", "--rounds", "2", "--seed", "7", "--steady", "100ms"];
     let report = drill_of(&[&flags[..], &["--svg", path]].concat());
     assert_eq!(report["drill"], "crash");
     assert_some(&report, &["bytes_recovered"]);
@@ -77,15 +67,7 @@ fn the_tablets_of_a_killed_server_are_served_by_others_with_nothing_lost() {
         assert!(report[field].as_f64() > Some(0.0), "{field} of {report}");
     }
     let parts = report["parts_ms"].as_object().unwrap();
-    for part in [
-        "detect",
-        "fence",
-        "end",
-        "plan",
-        "replay",
-        "commit",
-        "first_read",
-    ] {
+    for part in ["detect", "fence", "end", "plan", "replay", "commit", "first_read"] {
         assert!(parts.contains_key(part), "{part} of {report}");
     }
     let svg = std::fs::read_to_string(&picture).unwrap();
@@ -249,10 +231,7 @@ fn resize(flags: &[&str]) -> Value {
     let small = ["--memory", "32MiB", "--fill", "0.25", "--within", "1m"];
     let report = drill_of(&[flags, &small].concat());
     assert_none(&report, &["recoveries", "masters_uneven", "stops_failed"]);
-    assert!(
-        report["longest_operation_ms"].as_f64() > Some(0.0),
-        "{report}"
-    );
+    assert!(report["longest_operation_ms"].as_f64() > Some(0.0), "{report}");
     report
 }
 
@@ -261,10 +240,7 @@ fn every_process_is_restarted_in_turn_and_nothing_fails_or_is_recovered() {
     let report = resize(&["rolling"]);
     assert_eq!(report["restarts"], 3 + 4);
     let steps = report["steps"].as_array().unwrap();
-    assert!(
-        steps.iter().any(|one| one["was_leader"] == true),
-        "{report}"
-    );
+    assert!(steps.iter().any(|one| one["was_leader"] == true), "{report}");
     let drained = steps.iter().filter(|one| one["drain_ms"].is_f64());
     assert_eq!(drained.count(), 4, "{report}");
     assert_eq!(report["at_end"]["servers"], 4);
@@ -278,10 +254,7 @@ fn a_cluster_that_grows_and_shrinks_becomes_even_without_being_asked() {
     let report = resize(&["scale", "--up-to", "5", "--steady", "100ms", "--svg", path]);
     for (stage, servers) in [("at_start", 3), ("grown", 5), ("shrunk", 3)] {
         assert_eq!(report[stage]["servers"], servers, "{report}");
-        assert!(
-            report[stage]["tablets"].as_u64() >= Some(servers),
-            "{report}"
-        );
+        assert!(report[stage]["tablets"].as_u64() >= Some(servers), "{report}");
     }
     let svg = std::fs::read_to_string(&picture).unwrap();
     assert!(svg.contains("5 are even"), "{svg}");
@@ -291,26 +264,18 @@ fn a_cluster_that_grows_and_shrinks_becomes_even_without_being_asked() {
 #[test]
 #[ignore = "needs iproute2 and the right to make namespaces"]
 fn a_link_that_was_cut_for_a_second_is_used_again() {
-    let flags = [
-        "drill", "cut", "--for", "1s", "--way", "both", "--size", "2MiB",
-    ];
+    let flags = ["drill", "cut", "--for", "1s", "--way", "both", "--size", "2MiB"];
     let mut as_root = Command::new("unshare");
     as_root.args(["--map-root-user", env!("CARGO_BIN_EXE_ramkeep")]);
     as_root.env("RAMKEEP_SUSPECT_AFTER", "2s");
     let report = Done(as_root.args(flags).arg("--json").output().unwrap()).json();
     assert!(report["skipped"].is_null(), "{report}");
     assert_eq!(report["passed"], true, "{report}");
-    assert_none(
-        &report,
-        &["lost_writes", "failed_operations", "sides_stuck"],
-    );
+    assert_none(&report, &["lost_writes", "failed_operations", "sides_stuck"]);
     let cuts = report["cuts"].as_array().unwrap();
     assert_eq!(cuts.len(), 3, "clients, a server and the leader: {report}");
     for side in cuts.iter().flat_map(|cut| cut["sides"].as_array().unwrap()) {
-        assert!(
-            side["first_ms"].as_f64() <= side["all_ms"].as_f64(),
-            "{side}"
-        );
+        assert!(side["first_ms"].as_f64() <= side["all_ms"].as_f64(), "{side}");
     }
 }
 
@@ -352,18 +317,7 @@ fn an_upgrade_drill_says_what_is_wrong_with_its_old_binary() {
 
 #[test]
 fn transfers_keep_their_total_through_kills_of_servers_and_clients_and_through_moves() {
-    let report = drill(&[
-        "bank",
-        "--transfers",
-        "300",
-        "--kills",
-        "2",
-        "--accounts",
-        "20",
-    ]);
-    assert_none(
-        &report,
-        &["wrong_totals", "lost_transfers", "miscounted_transfers"],
-    );
+    let report = drill(&["bank", "--transfers", "300", "--kills", "2", "--accounts", "20"]);
+    assert_none(&report, &["wrong_totals", "lost_transfers", "miscounted_transfers"]);
     assert_some(&report, &["transfers", "audits", "conflicts"]);
 }

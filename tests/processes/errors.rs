@@ -208,7 +208,5 @@ fn a_dead_backup_is_as_documented() {
         (shell, cluster)
     };
     without_backup("60s").0.check("When a backup has just died");
-    without_backup("300ms")
-        .0
-        .check("When `--backup-wait` has passed");
+    without_backup("300ms").0.check("When `--backup-wait` has passed");
 }

@@ -39,9 +39,7 @@ impl Loader {
         let scan = self.cluster.run(&["scan", &table, "--json"]).stdout();
         let objects = scan.lines().map(|line| {
             let object: Value = line.parse().unwrap();
-            ["key", "value"]
-                .map(|name| object[name].as_str().unwrap().to_owned())
-                .into()
+            ["key", "value"].map(|name| object[name].as_str().unwrap().to_owned()).into()
         });
         (done, objects.collect())
     }
@@ -51,10 +49,7 @@ impl Loader {
     fn gives(&self, line: &str, file: impl AsRef<[u8]>, objects: &[(&str, &str)], warning: &str) {
         let (done, stored) = self.load(line, file.as_ref());
         assert_eq!(done.code(), 0, "{done:?}");
-        let stored: Vec<_> = stored
-            .iter()
-            .map(|(key, value)| (&**key, &**value))
-            .collect();
+        let stored: Vec<_> = stored.iter().map(|(key, value)| (&**key, &**value)).collect();
         assert_eq!(stored, objects, "{done:?}");
         assert_eq!(done.stderr().is_empty(), warning.is_empty(), "{done:?}");
         assert!(done.stderr().contains(warning), "{done:?}");
@@ -107,21 +102,11 @@ fn a_json_array_loads_as_its_elements_in_any_layout() {
     }
     let large = "123456789012345678901234567890";
     let plain = [("1", large), ("2", "\"a b\""), ("3", "null"), ("4", "[]")];
-    load.gives(
-        "a --format json",
-        format!("[{large},\"a b\" ,null,[]]"),
-        &plain,
-        "",
-    );
+    load.gives("a --format json", format!("[{large},\"a b\" ,null,[]]"), &plain, "");
     load.gives("a.json", " [ ] ", &[], "");
     load.gives("a.txt", "[\n]", &[("1", "["), ("2", "]")], "--format json");
     load.gives("a.jsonl", "[{}]", &[("1", "[{}]")], "--format json");
-    load.gives(
-        "a.json",
-        r#"{"a":[{}]}"#,
-        &[("1", r#"{"a":[{}]}"#)],
-        "one row",
-    );
+    load.gives("a.json", r#"{"a":[{}]}"#, &[("1", r#"{"a":[{}]}"#)], "one row");
 }
 
 #[test]
@@ -129,12 +114,7 @@ fn json_lines_and_exports_keep_their_keys_in_a_file_named_json() {
     let load = Loader::start();
     let lines = [("1", "{\"a\": 1} "), ("3", "{}")];
     load.gives("a.json", "{\"a\": 1} \n\n{}\n", &lines, "");
-    load.gives(
-        "a.json",
-        "[1, 2]\n[3]\n",
-        &[("1", "[1, 2]"), ("2", "[3]")],
-        "",
-    );
+    load.gives("a.json", "[1, 2]\n[3]\n", &[("1", "[1, 2]"), ("2", "[3]")], "");
     let python = [("1", "{\"a\": NaN}"), ("2", "{}")];
     load.gives("a.json", "{\"a\": NaN}\n{}\n", &python, "line 1: not JSON");
     let pages = [("1", "[{}]"), ("2", "[{}, {}]")];
@@ -161,16 +141,8 @@ fn an_export_that_was_edited_is_not_silently_stored_as_lines() {
 #[test]
 fn a_last_row_of_totals_is_stored_with_a_warning() {
     let load = Loader::start();
-    let rows = [
-        ("Total", r#"{"a":"Total","n":"5"}"#),
-        ("x", r#"{"a":"x","n":"5"}"#),
-    ];
-    load.gives(
-        "a.csv",
-        "a,n\nx,5\nTotal,5\n,\n",
-        &rows,
-        "line 3: the last row",
-    );
+    let rows = [("Total", r#"{"a":"Total","n":"5"}"#), ("x", r#"{"a":"x","n":"5"}"#)];
+    load.gives("a.csv", "a,n\nx,5\nTotal,5\n,\n", &rows, "line 3: the last row");
     load.gives("a.csv", "a,n\nTotal,5\nx,5\n", &rows, "");
 }
 
@@ -209,10 +181,7 @@ fn rows_are_stored_while_a_packed_array_still_arrives() {
     await_that("the first element is stored", is_stored);
     input.write_all(&gzip("0]")).unwrap();
     drop(input);
-    assert_eq!(
-        Done(child.wait_with_output().unwrap()).json()["stored"],
-        101
-    );
+    assert_eq!(Done(child.wait_with_output().unwrap()).json()["stored"], 101);
 }
 
 #[test]
@@ -223,18 +192,8 @@ fn the_quotes_of_a_tsv_are_text() {
     load.names("a.tsv", file, &four, "line 2: the quotes are ambiguous");
     load.names("a --format tsv --quotes text", file, &four, "");
     load.names("a.tsv", "id\tname\n1\t\"big\" one\n", &["\"big\" one"], "");
-    load.names(
-        "a.tsv",
-        "id\tname\n1\t\"a\"\n2\t\"b\n",
-        &["\"a\"", "\"b"],
-        "",
-    );
-    load.names(
-        "a.tsv",
-        "id\tname\n1\t5\" nail\n2\t b\n",
-        &["5\" nail", " b"],
-        "",
-    );
+    load.names("a.tsv", "id\tname\n1\t\"a\"\n2\t\"b\n", &["\"a\"", "\"b"], "");
+    load.names("a.tsv", "id\tname\n1\t5\" nail\n2\t b\n", &["5\" nail", " b"], "");
     let comma = [("1", r#"{"a, b":"c","id":"1"}"#)];
     load.gives("a.tsv", "id\ta, b\n1\tc\n", &comma, "");
     load.gives("a.tsv", "a, b\nc\n", &[("c", r#"{"a, b":"c"}"#)], "");
@@ -258,29 +217,17 @@ fn a_tsv_that_a_spreadsheet_quoted_loads_without_its_quotes() {
     load.names("a.tsv", short, &["a\n2\n3\tb"], "line 2: quotes join");
     let joined = "id\tname\n1\t\"a\n2\tb\"\n";
     load.names("a.tsv --quotes csv", joined, &["a\n2\tb"], "");
-    load.names(
-        "a.tsv --format csv",
-        joined,
-        &["a\n2\tb"],
-        "line 2: quotes join",
-    );
+    load.names("a.tsv --format csv", joined, &["a\n2\tb"], "line 2: quotes join");
 }
 
 #[test]
 fn quotes_far_down_a_tsv_swallow_no_row_silently() {
     let load = Loader::start();
-    let rows: String = (2..14)
-        .map(|id| format!("{id}\t{}\n", "x".repeat(100_000)))
-        .collect();
+    let rows: String = (2..14).map(|id| format!("{id}\t{}\n", "x".repeat(100_000))).collect();
     let start = format!("id\tname\n1\t\"5\"\" nail\"\n{rows}");
     let (done, _) = load.load("a.tsv", format!("{start}14\t\"a\n15\tb\"\n").as_bytes());
     assert!(done.stderr().contains("line 15: quotes join"), "{done:?}");
-    load.refuses(
-        "a.tsv",
-        format!("{start}14\t\"a\" b\n"),
-        "--quotes text",
-        13,
-    );
+    load.refuses("a.tsv", format!("{start}14\t\"a\" b\n"), "--quotes text", 13);
 }
 
 #[test]
@@ -291,18 +238,8 @@ fn spaces_after_commas_are_dropped_or_named() {
     load.names("a.csv", "id,name\n1,\" a\"\n2,b \n", &[" a", "b "], "");
     load.names("a.csv", "id,name\n1, a\n", &[" a"], "--spaces trim");
     load.names("a.csv --spaces keep", "id,name\n1, a\n", &[" a"], "");
-    load.names(
-        "a.csv --spaces trim",
-        "id ,name \n1, \"a,b\"\n",
-        &["a,b"],
-        "",
-    );
-    load.gives(
-        "a.csv",
-        "id \n1\n",
-        &[("1", r#"{"id ":"1"}"#)],
-        "--spaces trim",
-    );
+    load.names("a.csv --spaces trim", "id ,name \n1, \"a,b\"\n", &["a,b"], "");
+    load.gives("a.csv", "id \n1\n", &[("1", r#"{"id ":"1"}"#)], "--spaces trim");
     load.refuses("a.csv", "id,name\n1, \"a,b\"\n", "--spaces trim", 0);
 }
 
@@ -328,20 +265,12 @@ fn a_title_above_the_heading_names_the_flag_that_skips_it() {
             load.names(&format!("{name} {flag}"), &file, &["a", "b"], "");
         }
     }
-    load.refuses(
-        "a.csv --skip-lines 1",
-        "Stock\nid,name\n1,a\n2\n",
-        "line 4:",
-        1,
-    );
+    load.refuses("a.csv --skip-lines 1", "Stock\nid,name\n1,a\n2\n", "line 4:", 1);
     load.refuses("a.csv --skip-lines 3", "id\n1\n", "only 2 lines", 0);
     let lists = [("a;b", r#"{"t":"a;b"}"#), ("c;d", r#"{"t":"c;d"}"#)];
     load.gives("a.csv", "t\na;b\nc;d\n", &lists, "--skip-lines 1");
     load.gives("a.csv --delimiter ,", "t\na;b\nc;d\n", &lists, "");
-    let groups = [
-        ("1", r#"{"A":"1","B":"a"}"#),
-        ("id", r#"{"A":"id","B":"name"}"#),
-    ];
+    let groups = [("1", r#"{"A":"1","B":"a"}"#), ("id", r#"{"A":"id","B":"name"}"#)];
     load.gives("a.csv", "A,B\nid,name\n1,a\n", &groups, "--skip-lines 1");
     let headless = [("2", r#"{"1":"2","a":"b"}"#)];
     load.gives("a.csv", "1,a\n2,b\n", &headless, "begins with a number");
@@ -350,10 +279,7 @@ fn a_title_above_the_heading_names_the_flag_that_skips_it() {
 #[test]
 fn other_encodings_and_gzip_load() {
     let load = Loader::start();
-    let (windows, text) = (
-        b"id;name\r\n1;caf\xe9 \x80\r\n",
-        "id\tname\r\n1\tcafé €\r\n",
-    );
+    let (windows, text) = (b"id;name\r\n1;caf\xe9 \x80\r\n", "id\tname\r\n1\tcafé €\r\n");
     let marked = utf16(&format!("\u{feff}{text}"));
     load.refuses("a.csv", windows, "--encoding windows-1252", 0);
     load.refuses("a.json", b"[\"\xe9\"]", "--encoding windows-1252", 0);
@@ -386,21 +312,12 @@ fn no_error_or_warning_is_longer_than_a_screen() {
     };
     load.names("a.csv", "id,name\n1,a", &["a"], "");
     let filter = "x=y".repeat(20_000);
-    check(
-        load.cluster.run(&["get", "0", "1", "--trace", &filter]),
-        "ignoring",
-    );
+    check(load.cluster.run(&["get", "0", "1", "--trace", &filter]), "ignoring");
     let wide: Vec<_> = (0..9_000).map(|n| format!("name {n}")).collect();
-    check(
-        load.load("a.csv --key x", wide.join(",").as_bytes()).0,
-        "no column",
-    );
+    check(load.load("a.csv --key x", wide.join(",").as_bytes()).0, "no column");
     for huge in ["x", "\u{1b}", "\\\" ", "a\u{7}\n"].map(|text| text.repeat(20_000)) {
         let name = huge.replace(['"', '\n'], "");
-        check(
-            load.load("a.csv", format!("{name},{name}").as_bytes()).0,
-            "its own name",
-        );
+        check(load.load("a.csv", format!("{name},{name}").as_bytes()).0, "its own name");
         for (arguments, words) in [
             (&["get", "0", &huge][..], "has no key"),
             (&["get", "0", &huge, "--json"], "not_found"),
@@ -413,13 +330,7 @@ fn no_error_or_warning_is_longer_than_a_screen() {
         }
         let mut warned = ramkeep();
         warned.env(format!("RAMKEEP_{huge}"), "1");
-        warned.args([
-            "get",
-            "0",
-            "1",
-            "--coordinators",
-            &load.cluster.coordinators,
-        ]);
+        warned.args(["get", "0", "1", "--coordinators", &load.cluster.coordinators]);
         check(Done(warned.output().unwrap()), "is ignored");
     }
 }

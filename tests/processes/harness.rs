@@ -29,13 +29,7 @@ pub(crate) fn ramkeep() -> Command {
 
 /// Runs `ramkeep` to its end.
 pub(crate) fn run(arguments: &[&str]) -> Done {
-    Done(
-        ramkeep()
-            .args(arguments)
-            .stdin(Stdio::null())
-            .output()
-            .unwrap(),
-    )
+    Done(ramkeep().args(arguments).stdin(Stdio::null()).output().unwrap())
 }
 
 /// The output and exit status of a finished command.
@@ -151,10 +145,7 @@ impl Cluster {
         let (members, addresses) = up.until_ready().unwrap();
         Self {
             up,
-            members: members
-                .iter()
-                .map(|one| Member::read(&one.json()))
-                .collect(),
+            members: members.iter().map(|one| Member::read(&one.json())).collect(),
             coordinators: addresses.join(","),
             addresses,
         }
@@ -167,31 +158,21 @@ impl Cluster {
 
     /// The members of one role.
     pub(crate) fn of_role(&self, role: &str) -> Vec<&Member> {
-        self.members
-            .iter()
-            .filter(|member| member.role == role)
-            .collect()
+        self.members.iter().filter(|member| member.role == role).collect()
     }
 
     /// Runs a command against this cluster.
     pub(crate) fn run(&self, arguments: &[&str]) -> Done {
         let mut command = ramkeep();
-        command
-            .env("RAMKEEP_COORDINATORS", &self.coordinators)
-            .args(arguments);
+        command.env("RAMKEEP_COORDINATORS", &self.coordinators).args(arguments);
         Done(command.stdin(Stdio::null()).output().unwrap())
     }
 
     /// The same with bytes on standard input.
     pub(crate) fn run_with(&self, arguments: &[&str], input: &[u8]) -> Done {
         let mut command = ramkeep();
-        command
-            .env("RAMKEEP_COORDINATORS", &self.coordinators)
-            .args(arguments);
-        command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
+        command.env("RAMKEEP_COORDINATORS", &self.coordinators).args(arguments);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
         child.stdin.take().unwrap().write_all(input).unwrap();
         Done(child.wait_with_output().unwrap())
@@ -248,9 +229,7 @@ pub(crate) fn put_to_sleep(pid: i32) {
     send(pid, Signal::STOP);
     let sleeps = |thread: &Path| {
         let stat = std::fs::read_to_string(thread.join("stat")).unwrap_or_default();
-        let state = stat
-            .rsplit_once(") ")
-            .and_then(|(_, rest)| rest.chars().next());
+        let state = stat.rsplit_once(") ").and_then(|(_, rest)| rest.chars().next());
         state == Some('T')
     };
     await_that("a process sleeps", || {
@@ -280,8 +259,5 @@ pub(crate) fn await_that(what: &str, mut so: impl FnMut() -> bool) {
 /// The command line of a running process.
 pub(crate) fn arguments_of(pid: i32) -> Vec<String> {
     let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap();
-    line.trim_end_matches('\0')
-        .split('\0')
-        .map(str::to_owned)
-        .collect()
+    line.trim_end_matches('\0').split('\0').map(str::to_owned).collect()
 }

@@ -28,28 +28,17 @@ struct Shown {
 impl Shown {
     fn start(line: &str) -> Self {
         let (mut command, data) = (ramkeep(), tempfile::tempdir().unwrap());
-        command
-            .args(line.split(' '))
-            .arg("--data")
-            .arg(data.path().join("d"));
+        command.args(line.split(' ')).arg("--data").arg(data.path().join("d"));
         command.args(["--json", "--listen=127.0.0.1:0", "--http=127.0.0.1:0"]);
         let process = Supervised::start(&mut command).unwrap();
         let event: Value = process.line().unwrap().parse().unwrap();
         let [address, http] =
             ["address", "http"].map(|name| event[name].as_str().unwrap().to_owned());
-        Self {
-            process,
-            address,
-            http,
-            data,
-        }
+        Self { process, address, http, data }
     }
 
     fn server(&self) -> Self {
-        Self::start(&format!(
-            "server --memory=64MiB --poll=never --coordinators={}",
-            self.address
-        ))
+        Self::start(&format!("server --memory=64MiB --poll=never --coordinators={}", self.address))
     }
 
     /// The status code and the body.
@@ -58,10 +47,7 @@ impl Shown {
         write!(stream, "{line} HTTP/1.1\r\nHost: {host}\r\n\r\n").unwrap();
         stream.read_to_string(&mut answer).unwrap();
         let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-        (
-            head.split(' ').nth(1).unwrap().parse().unwrap(),
-            body.to_owned(),
-        )
+        (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
     }
 
     fn get(&self, path: &str) -> (u16, String) {
@@ -99,16 +85,12 @@ fn cluster() -> [Shown; 3] {
 fn sum(text: &str, parts: &[&str]) -> f64 {
     let lines = text.lines().filter(|line| !line.starts_with('#'));
     let lines = lines.filter(|line| parts.iter().all(|part| line.contains(part)));
-    lines
-        .map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap())
-        .sum()
+    lines.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
 }
 
 fn names_in(text: &str) -> BTreeSet<&str> {
     let words = text.split(|one: char| !one.is_ascii_alphanumeric() && one != '_');
-    words
-        .filter_map(|word| word.strip_prefix("ramkeep_"))
-        .collect()
+    words.filter_map(|word| word.strip_prefix("ramkeep_")).collect()
 }
 
 #[tokio::test]
@@ -125,56 +107,23 @@ async fn operations_are_counted_and_timed_and_each_figure_is_exported_once() {
     let each = all.each_ref().map(Shown::metrics);
     let text = each.concat();
     let of = |parts: &[&str]| sum(&text, parts);
-    assert_eq!(
-        of(&["operations_total", r#"kind="write",result="ok""#]),
-        40.0
-    );
-    assert_eq!(
-        of(&["operations_total", r#"kind="read",result="ok""#]),
-        30.0
-    );
-    assert_eq!(
-        of(&["operations_total", r#"kind="read",result="absent""#]),
-        10.0
-    );
-    assert_eq!(
-        of(&["operation_duration_seconds_count"]),
-        of(&["operations_total"])
-    );
-    assert_eq!(
-        of(&["write_stage_duration_seconds_count", "replicate"]),
-        40.0
-    );
+    assert_eq!(of(&["operations_total", r#"kind="write",result="ok""#]), 40.0);
+    assert_eq!(of(&["operations_total", r#"kind="read",result="ok""#]), 30.0);
+    assert_eq!(of(&["operations_total", r#"kind="read",result="absent""#]), 10.0);
+    assert_eq!(of(&["operation_duration_seconds_count"]), of(&["operations_total"]));
+    assert_eq!(of(&["write_stage_duration_seconds_count", "replicate"]), 40.0);
     assert!(of(&["write_stage_duration_seconds_sum", "replicate"]) > 0.0);
     assert_eq!(of(&["table_bytes{", r#"table="a \"b\" \\ c""#]), 110.0);
-    let singles = [
-        "objects{",
-        "client_connections{",
-        "paxos_leads{",
-        r#"servers{state="up"}"#,
-    ];
-    assert_eq!(
-        singles.map(|name| of(&[&format!("ramkeep_{name}")])),
-        [40.0, 2.0, 1.0, 2.0]
-    );
+    let singles = ["objects{", "client_connections{", "paxos_leads{", r#"servers{state="up"}"#];
+    assert_eq!(singles.map(|name| of(&[&format!("ramkeep_{name}")])), [40.0, 2.0, 1.0, 2.0]);
     assert_names_agree(&text);
 }
 
 /// The manual, the alerts and Grafana name what `text` exports.
 fn assert_names_agree(text: &str) {
     let (_, only_here) = MONITORING.split_once("## Only at /metrics\n").unwrap();
-    for name in only_here
-        .split("\n\n")
-        .next()
-        .unwrap()
-        .split('`')
-        .skip(1)
-        .step_by(2)
-    {
-        assert!(
-            text.contains(&format!("# TYPE ramkeep_{name} ")),
-            "{name} is promised"
-        );
+    for name in only_here.split("\n\n").next().unwrap().split('`').skip(1).step_by(2) {
+        assert!(text.contains(&format!("# TYPE ramkeep_{name} ")), "{name} is promised");
     }
     // A metric without a value at present is not exported.
     let mut exported = names_in(text);
@@ -183,18 +132,11 @@ fn assert_names_agree(text: &str) {
         "coordinator_silent_seconds",
         "certificate_expiry_timestamp_seconds",
     ]);
-    assert_eq!(
-        &(&names_in(ALERTS) | &names_in(GRAFANA)) - &exported,
-        BTreeSet::new()
-    );
-    for name in text
-        .lines()
-        .filter_map(|line| line.strip_prefix("# TYPE ramkeep_")?.split(' ').next())
+    assert_eq!(&(&names_in(ALERTS) | &names_in(GRAFANA)) - &exported, BTreeSet::new());
+    for name in
+        text.lines().filter_map(|line| line.strip_prefix("# TYPE ramkeep_")?.split(' ').next())
     {
-        assert!(
-            MONITORING.contains(&format!("`{name}`")),
-            "the manual lacks {name}"
-        );
+        assert!(MONITORING.contains(&format!("`{name}`")), "the manual lacks {name}");
     }
 }
 
@@ -206,9 +148,7 @@ fn readiness_waits_until_the_cluster_is_whole_again() {
     assert!(one.get("/readyz").1.starts_with("not ready: "));
     assert_eq!(one.get("/healthz"), (200, "ok\n".to_owned()));
     let three = coordinator.server();
-    [&three, &one, &coordinator]
-        .into_iter()
-        .for_each(Shown::await_ready);
+    [&three, &one, &coordinator].into_iter().for_each(Shown::await_ready);
     drop(coordinator);
     await_that("no leader answers", || three.get("/readyz").0 == 503);
     assert!(three.metrics().contains("ramkeep_memory_live_bytes{"));
@@ -227,14 +167,8 @@ fn pages_only_read_and_answer_no_foreign_host() {
     assert_eq!(shown.get("/../Cargo.toml").0, 404);
     let taken = format!("--http={}", shown.http);
     let data = tempfile::tempdir().unwrap();
-    run(&[
-        "coordinator",
-        "--listen=127.0.0.1:0",
-        "--data",
-        data.path().to_str().unwrap(),
-        &taken,
-    ])
-    .assert_failed(5, "cannot listen on --http");
+    run(&["coordinator", "--listen=127.0.0.1:0", "--data", data.path().to_str().unwrap(), &taken])
+        .assert_failed(5, "cannot listen on --http");
 }
 
 /// Debian's Prometheus, which scrapes every second.
@@ -247,38 +181,22 @@ impl Prometheus {
     fn start(folder: &Path, jobs: &str) -> Self {
         let config = format!("global: {{ scrape_interval: 1s }}\nscrape_configs:\n{jobs}");
         std::fs::write(folder.join("prometheus.yml"), config).unwrap();
-        let address = TcpListener::bind("127.0.0.1:0")
-            .unwrap()
-            .local_addr()
-            .unwrap();
+        let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let mut command = Command::new("prometheus");
         command.current_dir(folder).stderr(Stdio::null());
         command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=series"]);
-        let child = command
-            .arg(format!("--web.listen-address={address}"))
-            .spawn()
-            .unwrap();
-        Self {
-            child,
-            url: format!("http://{address}"),
-        }
+        let child = command.arg(format!("--web.listen-address={address}")).spawn().unwrap();
+        Self { child, url: format!("http://{address}") }
     }
 
     fn query(&self, expression: &str) -> Done {
         let mut command = Command::new("promtool");
-        Done(
-            command
-                .args(["query", "instant", &self.url, expression])
-                .output()
-                .unwrap(),
-        )
+        Done(command.args(["query", "instant", &self.url, expression]).output().unwrap())
     }
 
     fn await_value(&self, expression: &str, value: u32) {
         await_that(expression, || {
-            self.query(expression)
-                .stdout()
-                .contains(&format!("=> {value} @"))
+            self.query(expression).stdout().contains(&format!("=> {value} @"))
         });
     }
 }
@@ -299,10 +217,7 @@ async fn prometheus_scrapes_every_role_and_the_most_tables_stay_small() {
     let prometheus = Prometheus::start(folder.path(), &job);
     let client = Client::connect(&[all[0].address.clone()]).await.unwrap();
     let fill = async |number| {
-        let table = client
-            .create_table(&format!("{number:\"<255}"))
-            .await
-            .unwrap();
+        let table = client.create_table(&format!("{number:\"<255}")).await.unwrap();
         table.write("k", "v").await.unwrap();
     };
     for first in (0..16_384).step_by(256) {
@@ -312,9 +227,7 @@ async fn prometheus_scrapes_every_role_and_the_most_tables_stay_small() {
         let file = folder.path().join("metrics");
         std::fs::write(&file, shown.metrics()).unwrap();
         let mut check = Command::new("promtool");
-        let checked = check
-            .args(["check", "metrics"])
-            .stdin(std::fs::File::open(&file).unwrap());
+        let checked = check.args(["check", "metrics"]).stdin(std::fs::File::open(&file).unwrap());
         let checked = Done(checked.output().unwrap());
         assert_eq!(checked.code(), 0, "{checked:?}");
         let size = file.metadata().unwrap().len();
@@ -331,12 +244,8 @@ async fn prometheus_scrapes_every_role_and_the_most_tables_stay_small() {
         .iter()
         .flat_map(|one| one["targets"].as_array().unwrap())
     {
-        let done = prometheus.query(
-            &target["expr"]
-                .as_str()
-                .unwrap()
-                .replace("$__rate_interval", "1m"),
-        );
+        let done =
+            prometheus.query(&target["expr"].as_str().unwrap().replace("$__rate_interval", "1m"));
         assert_eq!(done.code(), 0, "{target}: {done:?}");
     }
 }
@@ -355,37 +264,19 @@ fn only_a_certificate_that_is_not_blocked_scrapes_an_encrypting_process() {
     let at = |name: &str| folder.path().join(name).display().to_string();
     let cert = |line: &str| {
         let done = Done(
-            ramkeep()
-                .current_dir(&folder)
-                .arg("cert")
-                .args(line.split(' '))
-                .output()
-                .unwrap(),
+            ramkeep().current_dir(&folder).arg("cert").args(line.split(' ')).output().unwrap(),
         );
         assert_eq!(done.code(), 0, "{done:?}");
     };
     cert("init");
-    for (role, name) in [
-        ("coordinator", "c1"),
-        ("operator", "bob"),
-        ("client", "scraper"),
-    ] {
+    for (role, name) in [("coordinator", "c1"), ("operator", "bob"), ("client", "scraper")] {
         cert(&format!("{role} {name}"));
     }
-    let shown = Shown::start(&format!(
-        "coordinator --new-cluster --encrypt --certificate={}",
-        at("c1")
-    ));
-    assert_eq!(
-        (shown.get("/metrics").0, shown.get("/healthz").0),
-        (403, 200)
-    );
+    let shown =
+        Shown::start(&format!("coordinator --new-cluster --encrypt --certificate={}", at("c1")));
+    assert_eq!((shown.get("/metrics").0, shown.get("/healthz").0), (403, 200));
     let (_, job) = MONITORING.split_once("```yaml\nscrape_configs:\n").unwrap();
-    let job = job
-        .split("```")
-        .next()
-        .unwrap()
-        .replace("/etc/prometheus/ramkeep", &at("scraper"));
+    let job = job.split("```").next().unwrap().replace("/etc/prometheus/ramkeep", &at("scraper"));
     let job = job.replace("10.77.0.1:7180, 10.77.0.1:7190", &shown.http);
     cert("resp front1 --hosts db.example.com");
     let front = encrypting_front(&at("front1"), &shown.address);
@@ -395,20 +286,10 @@ fn only_a_certificate_that_is_not_blocked_scrapes_an_encrypting_process() {
     let newest = ramkeep_wire::ProtocolVersion::NEWEST.0;
     prometheus.await_value("ramkeep_cluster_version", newest.into());
     prometheus.await_value("ramkeep_resp_connections", 0);
-    let operator = [
-        format!("--coordinators={}", shown.address),
-        format!("--certificate={}", at("bob")),
-    ];
+    let operator =
+        [format!("--coordinators={}", shown.address), format!("--certificate={}", at("bob"))];
     assert_eq!(
-        run(&[
-            "user",
-            "block",
-            "scraper",
-            "--encrypt",
-            &operator[0],
-            &operator[1]
-        ])
-        .code(),
+        run(&["user", "block", "scraper", "--encrypt", &operator[0], &operator[1]]).code(),
         0
     );
     prometheus.await_value("up{job=\"ramkeep\"}", 0);
@@ -421,14 +302,6 @@ fn a_server_without_its_directory_is_not_ready_and_does_not_count_as_sealed() {
     std::fs::remove_dir_all(server.data.path().join("d")).unwrap();
     await_that("it says so", || server.get("/readyz").0 == 503);
     assert!(server.get("/readyz").1.contains("data directory"));
-    let stop = run(&[
-        "shutdown",
-        "--discard-data",
-        "--coordinators",
-        &coordinator.address,
-    ]);
-    assert!(
-        stop.code() != 0 && stop.stdout().contains("data directory"),
-        "{stop:?}"
-    );
+    let stop = run(&["shutdown", "--discard-data", "--coordinators", &coordinator.address]);
+    assert!(stop.code() != 0 && stop.stdout().contains("data directory"), "{stop:?}");
 }

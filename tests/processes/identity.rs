@@ -42,10 +42,7 @@ fn start(flags: &[String]) -> Apart {
 
 /// How often a text is in a file.
 fn count(file: &Path, text: &str) -> usize {
-    std::fs::read_to_string(file)
-        .unwrap_or_default()
-        .matches(text)
-        .count()
+    std::fs::read_to_string(file).unwrap_or_default().matches(text).count()
 }
 
 /// What a process wrote, shown should the test fail.
@@ -69,10 +66,7 @@ fn a_copy_of_a_whole_cluster_refuses_to_start_beside_its_original() {
     let flags = ["--servers", "2", "--replicas", "1", "--data", data];
     let beside = run(&[&["up", "--port", "0", "--memory", "64MiB"][..], &flags].concat());
     assert_eq!(beside.code(), 5, "{beside:?}");
-    assert!(
-        beside.stderr().contains("this is a copy of it"),
-        "{beside:?}"
-    );
+    assert!(beside.stderr().contains("this is a copy of it"), "{beside:?}");
     assert_eq!(running.json(&["get", "t", "k"])["value"], "v");
     running.json(&["put", "t", "k", "w"]);
     // Started alone, the copy continues from the copied state.
@@ -104,11 +98,7 @@ fn a_copy_of_a_servers_directory_is_refused_while_the_original_runs() {
     assert!(refused.stderr().contains(address.as_str()), "{refused:?}");
     let status = running.json(&["status"]);
     let up = status["servers"].as_array().unwrap().iter();
-    assert_eq!(
-        up.filter(|server| server["state"] == "up").count(),
-        2,
-        "{status}"
-    );
+    assert_eq!(up.filter(|server| server["state"] == "up").count(), 2, "{status}");
     assert_eq!(running.json(&["get", "t", "k"])["value"], "v");
     running.end(Signal::TERM);
 }
@@ -166,13 +156,7 @@ fn last_of_three(running: &Cluster, data: &Path) -> Vec<String> {
 
 fn rescue(data: &Path, further: &[&str]) -> Done {
     let directory = data.join("coordinator-1");
-    let line = [
-        "coordinator",
-        "rescue",
-        "--json",
-        "--data",
-        directory.to_str().unwrap(),
-    ];
+    let line = ["coordinator", "rescue", "--json", "--data", directory.to_str().unwrap()];
     run(&[&line[..], further].concat())
 }
 
@@ -203,11 +187,7 @@ fn a_rescue_makes_a_whole_group_again() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("d");
     let running = cluster(&data);
-    let all: Vec<_> = running
-        .of_role("coordinator")
-        .iter()
-        .map(|one| flags(one.pid))
-        .collect();
+    let all: Vec<_> = running.of_role("coordinator").iter().map(|one| flags(one.pid)).collect();
     last_of_three(&running, &data);
     let asked = rescue(&data, &[]);
     let report: serde_json::Value = serde_json::from_str(&asked.stdout()).unwrap();
@@ -224,11 +204,7 @@ fn a_rescue_makes_a_whole_group_again() {
     let group: Vec<Apart> = all.iter().map(|flags| start(flags)).collect();
     await_that("one leads", || running.run(&["status"]).code() == 0);
     let status = running.json(&["status"]);
-    assert_eq!(
-        status["coordinators"].as_array().unwrap().len(),
-        3,
-        "{status}"
-    );
+    assert_eq!(status["coordinators"].as_array().unwrap().len(), 3, "{status}");
     assert_eq!(running.json(&["get", "t", "k"])["value"], "v");
     drop(group);
 }

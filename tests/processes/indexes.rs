@@ -16,16 +16,7 @@ const BATCH: usize = 200;
 
 fn up(data: &Path) -> Cluster {
     let data = data.to_str().unwrap();
-    let flags = [
-        "--data",
-        data,
-        "--coordinators",
-        "1",
-        "--suspect-after",
-        "30s",
-        "--lease",
-        "2s",
-    ];
+    let flags = ["--data", data, "--coordinators", "1", "--suspect-after", "30s", "--lease", "2s"];
     Cluster::start_with(32 << 20, &flags, Stdio::inherit())
 }
 
@@ -43,9 +34,7 @@ fn connect(cluster: &Cluster) -> BlockingClient {
 }
 
 fn keys(numbers: std::ops::Range<usize>) -> Vec<String> {
-    numbers
-        .map(|number| format!("{number:0KEY_LEN$}"))
-        .collect()
+    numbers.map(|number| format!("{number:0KEY_LEN$}")).collect()
 }
 
 /// Writes keys until `most` are written or one is refused. Returns how many are there.
@@ -91,22 +80,11 @@ fn an_order_that_does_not_fit_is_taken_back_and_the_cluster_starts_again() {
     assert_eq!(count(&table), 10_000);
     assert_eq!(table.range(..).next(), Some(Err(Error::NoRoomForIndex)));
     let all = waiting(&cluster);
-    assert_eq!(
-        (all.len(), &all[0]["table"], &all[0]["name"]),
-        (1, &json!("t"), &Value::Null)
-    );
+    assert_eq!((all.len(), &all[0]["table"], &all[0]["name"]), (1, &json!("t"), &Value::Null));
     let text = cluster.run(&["status"]).stdout();
-    assert!(
-        text.contains("the order of table t waits for memory"),
-        "{text}"
-    );
+    assert!(text.contains("the order of table t waits for memory"), "{text}");
 
-    assert!(
-        table
-            .multi_remove(&keys(1_000..10_000))
-            .iter()
-            .all(Result::is_ok)
-    );
+    assert!(table.multi_remove(&keys(1_000..10_000)).iter().all(Result::is_ok));
     await_that("the order is built", || waiting(&cluster).is_empty());
     assert_eq!(table.range(..).map(Result::unwrap).count(), 1_000);
 }
@@ -148,12 +126,7 @@ fn one_batch_removes_large_indexed_documents_each_once() -> Result<(), Error> {
     for key in &keys {
         versions.push(Ok(Some(table.write(key, &document)?)));
     }
-    assert!(
-        table
-            .find("n", "7")
-            .next()
-            .is_some_and(|found| found.is_ok())
-    );
+    assert!(table.find("n", "7").next().is_some_and(|found| found.is_ok()));
     assert_eq!(table.multi_remove(&keys), versions);
     assert!(table.find("n", "7").next().is_none());
     Ok(())

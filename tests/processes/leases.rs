@@ -121,9 +121,7 @@ async fn a_server_that_slept_beyond_its_death_answers_nothing_and_joins_as_anoth
         let status = cluster.json(&["status"]);
         let tablets = status["tablets"].as_array().unwrap();
         let served = |tablet: &Value| tablet["state"] == "normal";
-        tablets
-            .iter()
-            .all(|tablet| served(tablet) && tablet["owner"] != sleeper.id)
+        tablets.iter().all(|tablet| served(tablet) && tablet["owner"] != sleeper.id)
     });
     for key in keys() {
         let object = table.read(key.as_bytes()).await.unwrap();

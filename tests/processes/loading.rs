@@ -38,10 +38,7 @@ fn repeated_keys_are_counted_and_the_last_row_stays() {
         assert_eq!(counts, [600, stored, 600 - stored]);
         assert_eq!(done.stderr().contains("first on line 3"), stored < 600);
     }
-    assert_eq!(
-        printed(&cluster, "get t 2013"),
-        r#"{"n":"299","year":"2013"}"#
-    );
+    assert_eq!(printed(&cluster, "get t 2013"), r#"{"n":"299","year":"2013"}"#);
     let count = |line| printed(&cluster, line).lines().count();
     assert_eq!(count("scan t --prefix 2013,29"), 11);
     assert_eq!(count("scan t --prefix 2013,29 --limit 4"), 4);
@@ -61,11 +58,7 @@ fn files_of_other_systems_give_the_same_objects() {
     for (flags, text, value) in [
         ("lines", "\u{feff}x\ré𝄞\r", "é𝄞"),
         ("jsonl --key a", "\u{feff}{\"a\":2}\r\n \r\n", r#"{"a":2}"#),
-        (
-            "csv",
-            "\u{feff}a;b;;\r\n;;;\r\n2;1,5;;",
-            r#"{"a":"2","b":"1,5"}"#,
-        ),
+        ("csv", "\u{feff}a;b;;\r\n;;;\r\n2;1,5;;", r#"{"a":"2","b":"1,5"}"#),
     ] {
         check(flags, text.as_bytes(), "2", value);
         for order in [u16::to_le_bytes, u16::to_be_bytes] {
@@ -76,12 +69,7 @@ fn files_of_other_systems_give_the_same_objects() {
     let (file, value) = (b"a,b\n\"x,y\",\"\"\"\r\n\"", r#"{"a":"x,y","b":"\"\r\n"}"#);
     check("csv", file, "x,y", value);
     check("csv --key a,a", file, r#""x,y","x,y""#, value);
-    check(
-        "csv --delimiter tab",
-        b"a,b\tc\n1\t2",
-        "1",
-        r#"{"a,b":"1","c":"2"}"#,
-    );
+    check("csv --delimiter tab", b"a,b\tc\n1\t2", "1", r#"{"a,b":"1","c":"2"}"#);
 }
 
 #[test]
@@ -94,10 +82,7 @@ fn a_bad_row_is_named_and_the_rows_before_it_are_stored() {
         run(&cluster, &line, "")
     };
     let done = load("csv", b"a,b\r\n1,x\r\n\r\n2,y\r\n3\r\n4,z\r\n");
-    assert_refused(
-        &done,
-        "line 5: the heading has 2 fields, but this row has 1",
-    );
+    assert_refused(&done, "line 5: the heading has 2 fields, but this row has 1");
     assert_refused(&done, "rows stored: 2,");
     assert_eq!(printed(&cluster, "scan t").lines().count(), 2);
 
@@ -105,17 +90,9 @@ fn a_bad_row_is_named_and_the_rows_before_it_are_stored() {
     let long = vec![b'x'; (8 << 20) + 1];
     for (flags, file, words) in [
         ("csv", &b"a,a\n1,2"[..], "two columns are named \"a\""),
-        (
-            "csv",
-            b"a\n\"1\n2\n",
-            "line 2: a quote opens here and never",
-        ),
+        ("csv", b"a\n\"1\n2\n", "line 2: a quote opens here and never"),
         ("csv", b"a\n\"1\n\"2\"", "inside a field, on line 3"),
-        (
-            "csv",
-            endless.as_bytes(),
-            "line 2: a quote opens here and is",
-        ),
+        ("csv", endless.as_bytes(), "line 2: a quote opens here and is"),
         ("csv", b"a\n\xe9", "line 2: byte 1 is not UTF-8"),
         ("csv", b"a,b;c", "--delimiter"),
         ("csv", b"a,b\n,1", "line 2: the key has 0 bytes"),

@@ -14,9 +14,7 @@ const COUNTERS: u32 = 16;
 
 fn objects(status: &Value) -> Vec<u64> {
     let servers = status["servers"].as_array().unwrap().iter();
-    servers
-        .filter_map(|one| one["memory"]["objects"].as_u64())
-        .collect()
+    servers.filter_map(|one| one["memory"]["objects"].as_u64()).collect()
 }
 
 /// Values on both sides of the size of a part.
@@ -52,32 +50,17 @@ async fn a_cluster_grows_and_shrinks_and_no_call_fails_or_runs_twice() {
     assert_eq!(cluster.json(&["balance", "off"])["balancing"], false);
     let moved = cluster.json(&["move", "t", "--to", "1"]);
     assert_eq!(moved["moves"].as_array().unwrap().len(), 2, "{moved}");
-    cluster
-        .run(&["drain", "3"])
-        .assert_failed(5, "add a server first");
-    cluster
-        .run(&["move", "t", "--to", "9"])
-        .assert_failed(5, "server 9 is not a running master");
+    cluster.run(&["drain", "3"]).assert_failed(5, "add a server first");
+    cluster.run(&["move", "t", "--to", "9"]).assert_failed(5, "server 9 is not a running master");
 
     let data = tempfile::tempdir().unwrap();
     let data = format!("--data={}", data.path().display());
     let coordinators = format!("--coordinators={}", cluster.coordinators);
-    let flags = [
-        "server",
-        &coordinators,
-        &data,
-        "--listen=127.0.0.1:0",
-        "--memory=128MiB",
-    ];
+    let flags = ["server", &coordinators, &data, "--listen=127.0.0.1:0", "--memory=128MiB"];
     let fourth = Apart::start(&flags);
-    await_that("it has joined", || {
-        objects(&cluster.json(&["status"])).len() == 4
-    });
+    await_that("it has joined", || objects(&cluster.json(&["status"])).len() == 4);
     let balanced = cluster.json(&["balance", "now"]);
-    assert!(
-        balanced["even"] == true && balanced["balancing"] == false,
-        "{balanced}"
-    );
+    assert!(balanced["even"] == true && balanced["balancing"] == false, "{balanced}");
     let each = objects(&cluster.json(&["status"]));
     assert!(each.iter().all(|one| *one > 300), "{each:?}");
     cluster.json(&["balance", "on"]);
@@ -87,9 +70,7 @@ async fn a_cluster_grows_and_shrinks_and_no_call_fails_or_runs_twice() {
     let tablets = status["tablets"].as_array().unwrap();
     assert!(!tablets.is_empty() && tablets.iter().all(|one| one["owner"] != 4));
     drop(fourth);
-    await_that("it is gone", || {
-        objects(&cluster.json(&["status"])).len() == 3
-    });
+    await_that("it is gone", || objects(&cluster.json(&["status"])).len() == 3);
 
     stops.store(true, Ordering::Relaxed);
     for counter in counters {

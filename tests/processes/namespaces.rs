@@ -23,18 +23,9 @@ fn isolated(test: fn()) {
     let mut again = Command::new("unshare");
     again.args(["--map-root-user", "--mount", "--net"]);
     again.arg(std::env::current_exe().unwrap()).env(INSIDE, "1");
-    again.args([
-        "--ignored",
-        "--exact",
-        std::thread::current().name().unwrap(),
-    ]);
+    again.args(["--ignored", "--exact", std::thread::current().name().unwrap()]);
     let done = Done(again.output().unwrap());
-    assert!(
-        done.stdout().contains("1 passed"),
-        "{}{}",
-        done.stdout(),
-        done.stderr()
-    );
+    assert!(done.stdout().contains("1 passed"), "{}{}", done.stdout(), done.stderr());
 }
 
 fn shell(script: &str) {
@@ -83,10 +74,7 @@ fn clients_and_servers_in_pid_namespaces_reach_each_other() {
         let run = |line: &str| Done(contained(&format!("{line} {cluster}")).output().unwrap());
         run("table create t --json").json();
         for transport in ["shm", "unix", "tcp"] {
-            run(&format!(
-                "put t k {transport} --json --transport {transport}"
-            ))
-            .json();
+            run(&format!("put t k {transport} --json --transport {transport}")).json();
             let got = run(&format!("get t k --transport {transport}"));
             assert_eq!(got.stdout(), transport, "{got:?}");
         }
@@ -165,14 +153,10 @@ fn a_slow_resolver_only_delays_clients_and_servers() {
         let server =
             "server --listen 127.0.0.1:7110 --advertise slow.test:0 --no-backup --data /mnt/s";
         let mut command = Command::new(PROGRAM);
-        command
-            .args(server.split(' '))
-            .args(["--coordinators", &named]);
+        command.args(server.split(' ')).args(["--coordinators", &named]);
         let server = Supervised::start(&mut command).unwrap();
         server.line().unwrap();
-        await_that("the server is up", || {
-            cluster.json(&["status"])["servers"][1]["state"] == "up"
-        });
+        await_that("the server is up", || cluster.json(&["status"])["servers"][1]["state"] == "up");
         let run = |line: &str| {
             let line = format!("{line} --json --deadline 30s --coordinators {named}");
             run(&line.split(' ').collect::<Vec<_>>()).json()
@@ -205,21 +189,12 @@ fn a_command_ends_by_its_deadline_and_names_the_lookup() {
     isolated(|| {
         serve_names();
         for (host, words) in [("hangs", "has no answer yet"), ("none", "failed")] {
-            for line in [
-                "get t k",
-                "status",
-                "table drop t",
-                "revoke all --everyone --all-tables",
-            ] {
+            for line in ["get t k", "status", "table drop t", "revoke all --everyone --all-tables"]
+            {
                 // The resolver would wait for minutes.
                 let mut command = Command::new("timeout");
                 command.args(["9", PROGRAM]).args(line.split(' '));
-                command.args([
-                    "--deadline",
-                    "1s",
-                    "--coordinators",
-                    &format!("{host}.test:1"),
-                ]);
+                command.args(["--deadline", "1s", "--coordinators", &format!("{host}.test:1")]);
                 let done = Done(command.stdin(Stdio::null()).output().unwrap());
                 done.assert_failed(4, &format!("the lookup of the name {host}.test {words}"));
             }

@@ -29,10 +29,7 @@ async fn counters_are_what_was_acknowledged_after_a_server_was_killed_under_incr
     let table = client.create_table("t").await.unwrap();
     let owner = cluster.json(&["status"])["tablets"][0]["owner"].as_u64();
     let servers = cluster.of_role("server");
-    let victim = servers
-        .iter()
-        .find(|server| Some(server.id) == owner)
-        .unwrap();
+    let victim = servers.iter().find(|server| Some(server.id) == owner).unwrap();
     let done = Arc::new(AtomicI64::new(0));
     let killed = Arc::new(AtomicI64::new(0));
     let callers: Vec<_> = (0..CALLERS)

@@ -53,9 +53,7 @@ fn keys_outlast_a_much_larger_table() {
         };
         let kept = load(client, "kept", KEPT).await;
         load(client, "dropped", DROPPED).await;
-        await_that("all keys are counted", || {
-            memory("objects") == u64::from(KEPT + DROPPED)
-        });
+        await_that("all keys are counted", || memory("objects") == u64::from(KEPT + DROPPED));
         let grown = memory("index");
         client.drop_table("dropped").await.unwrap();
         await_that("the index has shrunk", || {

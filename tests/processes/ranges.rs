@@ -22,23 +22,14 @@ fn ranges_come_in_order_both_ways_and_go_on_after_a_position_and_a_crash() -> Re
     let written = table.multi_write(&Vec::from_iter(all.iter().zip(values)));
     assert!(written.iter().all(Result::is_ok));
     assert_eq!(table.range(..).next(), Some(Err(Error::NotOrdered)));
-    assert_eq!(
-        table.find("rest", "7").next(),
-        Some(Err(Error::IndexNotFound))
-    );
+    assert_eq!(table.find("rest", "7").next(), Some(Err(Error::IndexNotFound)));
     client.create_ordered_table("t")?;
     table.create_index("rest", "rest")?;
-    assert!(matches!(
-        table.create_index("rest", "other"),
-        Err(Error::InvalidIndex(_))
-    ));
+    assert!(matches!(table.create_index("rest", "other"), Err(Error::InvalidIndex(_))));
     assert!(table.is_ordered()? && table.indexes()?[0].field == "rest");
 
     assert_eq!(keys(table.range("k0100"..="k0500")), all[100..=500]);
-    assert_eq!(
-        keys(table.prefix("k19").reverse().limit(2)),
-        ["k1999", "k1998"]
-    );
+    assert_eq!(keys(table.prefix("k19").reverse().limit(2)), ["k1999", "k1998"]);
     assert!(table.range("z".."a").next().is_none() && table.prefix([255]).next().is_none());
     let mut first = table.find_range("rest", "9".."11").limit(25);
     let mut found = keys(first.by_ref());
@@ -55,10 +46,7 @@ fn ranges_come_in_order_both_ways_and_go_on_after_a_position_and_a_crash() -> Re
 
 #[test]
 fn a_loaded_file_is_found_by_its_columns_also_after_a_move_and_a_restore() {
-    let (cluster, place) = (
-        Cluster::start(&["--coordinators", "1"]),
-        tempfile::tempdir().unwrap(),
-    );
+    let (cluster, place) = (Cluster::start(&["--coordinators", "1"]), tempfile::tempdir().unwrap());
     let run = |line: &str| cluster.run(&line.split(' ').collect::<Vec<_>>());
     let keys = |line: &str| {
         let done = run(line);
@@ -71,24 +59,12 @@ fn a_loaded_file_is_found_by_its_columns_also_after_a_move_and_a_restore() {
     run("find z code DE").assert_failed(5, "ramkeep index list");
     keys("table create z --ordered");
     keys("index create z code --field country_code");
-    assert!(
-        run("index create z latitude")
-            .stderr()
-            .contains("--numeric")
-    );
+    assert!(run("index create z latitude").stderr().contains("--numeric"));
     run("index create z latitude --numeric").assert_failed(2, "drop it first");
     keys("index drop z latitude");
     keys("index create z latitude --numeric");
-    assert!(
-        run("find z latitude --from 5,5")
-            .stderr()
-            .contains("is no number")
-    );
-    assert!(
-        run("index create z typo")
-            .stderr()
-            .contains("has the field typo")
-    );
+    assert!(run("find z latitude --from 5,5").stderr().contains("is no number"));
+    assert!(run("index create z typo").stderr().contains("has the field typo"));
 
     keys("move z --range 0000000000000000-7fffffffffffffff --to 4");
     let place = place.path().to_str().unwrap();
@@ -97,14 +73,8 @@ fn a_loaded_file_is_found_by_its_columns_also_after_a_move_and_a_restore() {
     for table in ["z", "copy"] {
         let keys = |line: &str| keys(&line.replace("TABLE", table));
         assert_eq!(keys("find TABLE code DE"), "Europe/Berlin Europe/Busingen");
-        assert_eq!(
-            keys("find TABLE latitude --to -77"),
-            "Antarctica/Vostok Antarctica/McMurdo"
-        );
-        assert_eq!(
-            keys("find TABLE latitude --reverse --limit 1"),
-            "Arctic/Longyearbyen"
-        );
+        assert_eq!(keys("find TABLE latitude --to -77"), "Antarctica/Vostok Antarctica/McMurdo");
+        assert_eq!(keys("find TABLE latitude --reverse --limit 1"), "Arctic/Longyearbyen");
         assert_eq!(
             keys("scan TABLE --prefix Europe/ --from Europe/Z"),
             "Europe/Zagreb Europe/Zurich"

@@ -20,9 +20,7 @@ fn hours(object: &Object) -> Option<u64> {
 
 /// The decimal text after that of `old`.
 fn next(old: Option<&Object>) -> String {
-    let number = old.map_or(0, |old| {
-        str::from_utf8(&old.value).unwrap().parse().unwrap()
-    });
+    let number = old.map_or(0, |old| str::from_utf8(&old.value).unwrap().parse().unwrap());
     (number + 1u64).to_string()
 }
 
@@ -30,11 +28,8 @@ fn next(old: Option<&Object>) -> String {
 fn the_command_line_sets_keeps_and_renews_a_time_to_live() {
     let cluster = Cluster::start(&["--coordinators", "1"]);
     let run = |line: &str| cluster.run(&line.split(' ').collect::<Vec<_>>());
-    let hours = |key| {
-        cluster.json(&["ttl", "t", key])["ttl_ms"]
-            .as_u64()
-            .map(|ms| ms.div_ceil(3_600_000))
-    };
+    let hours =
+        |key| cluster.json(&["ttl", "t", key])["ttl_ms"].as_u64().map(|ms| ms.div_ceil(3_600_000));
     run("table create t");
     assert_eq!(run("incr t n 2 --ttl 1h").stdout(), "2\n");
     assert_eq!(run("incr t n -5 --ttl 9h").stdout(), "-3\n");
@@ -46,10 +41,7 @@ fn the_command_line_sets_keeps_and_renews_a_time_to_live() {
     run("put t k a --ttl 3h");
     run("put t k b --keep-ttl --if-absent").assert_failed(3, "at version 1");
     run("put t k b --keep-ttl --ttl 1h").assert_failed(2, "cannot be used with");
-    assert_eq!(
-        run("put t k b --keep-ttl --if-version 1").stdout(),
-        "version 2\n"
-    );
+    assert_eq!(run("put t k b --keep-ttl --if-version 1").stdout(), "version 2\n");
     run("expire t k 5h --if-version 1").assert_failed(3, "at version 2");
     assert_eq!(hours("k"), Some(3));
     assert_eq!(run("expire t k 5h --if-version 2").stdout(), "version 3\n");
@@ -67,34 +59,19 @@ fn the_blocking_client_renews_updates_and_restores() {
     let read = |key| table.read(key).unwrap().unwrap();
 
     assert_eq!(table.update("k", |_| None::<&str>), Ok(None));
-    assert_eq!(
-        table.update("k", |old| Some(next(old))),
-        Ok(Some(Version(1)))
-    );
+    assert_eq!(table.update("k", |old| Some(next(old))), Ok(Some(Version(1))));
     let renew = |version| table.expire_with("k", HOUR, Reject::unless_version(Version(version)));
     assert_eq!(renew(1), Ok(Some(Version(2))));
     let version = Some(Version(2));
     assert_eq!(renew(1), Err(Error::Rejected { version }));
     assert_eq!(table.write_keeping_ttl("k", "7"), Ok(Version(3)));
-    assert_eq!(
-        table.update("k", |old| Some(next(old))),
-        Ok(Some(Version(4)))
-    );
+    assert_eq!(table.update("k", |old| Some(next(old))), Ok(Some(Version(4))));
     assert_eq!(table.update("k", |_| None::<&str>), Ok(None));
-    assert_eq!(
-        (&read("k").value[..], hours(&read("k"))),
-        (&b"8"[..], Some(1))
-    );
-    assert_eq!(
-        hours(&table.touch("k", 2 * HOUR).unwrap().unwrap()),
-        Some(2)
-    );
+    assert_eq!((&read("k").value[..], hours(&read("k"))), (&b"8"[..], Some(1)));
+    assert_eq!(hours(&table.touch("k", 2 * HOUR).unwrap().unwrap()), Some(2));
 
     assert_eq!(table.increment_for("n", 3, HOUR), Ok(3));
-    assert_eq!(
-        table.update("n", |_| Some("12345678")),
-        Err(Error::IsACounter)
-    );
+    assert_eq!(table.update("n", |_| Some("12345678")), Err(Error::IsACounter));
     let reset = table.put_keeping_ttl("n", NewValue::Counter(0), Reject::absent());
     assert_eq!(reset, Ok(Version(2)));
     assert_eq!((read("n").counter(), hours(&read("n"))), (Some(0), Some(1)));
@@ -103,16 +80,10 @@ fn the_blocking_client_renews_updates_and_restores() {
     let expiring = object(40).expiring_at(SystemTime::now() + 3 * HOUR);
     let items = [("a", expiring), ("b", object(0)), ("c", object(u64::MAX))];
     let invalid = || Err(Error::InvalidVersion);
-    assert_eq!(
-        table.multi_restore(&items),
-        [Ok(Version(40)), invalid(), invalid()]
-    );
+    assert_eq!(table.multi_restore(&items), [Ok(Version(40)), invalid(), invalid()]);
     assert_eq!((read("a").counter(), hours(&read("a"))), (Some(5), Some(3)));
     let version = Some(Version(40));
-    assert_eq!(
-        table.multi_restore(&items[..1]),
-        [Err(Error::Rejected { version })]
-    );
+    assert_eq!(table.multi_restore(&items[..1]), [Err(Error::Rejected { version })]);
 
     // An update that loses every try ends by its deadline.
     let hasty = table.with_deadline(Duration::from_millis(300));
@@ -126,21 +97,14 @@ async fn contended_updates_increments_and_touches_count_once_when_their_server_i
     const CALLERS: u64 = 16;
     let cluster = Cluster::start(&["--servers", "4", "--replicas", "2", "--coordinators", "1"]);
     let client = Client::connect(&cluster.addresses).await.unwrap();
-    let table = client
-        .with_deadline(PATIENT)
-        .create_table("t")
-        .await
-        .unwrap();
+    let table = client.with_deadline(PATIENT).create_table("t").await.unwrap();
     // Each kind has eight keys, so that the server that dies has some of them.
     let keys = |round: u64| ["text", "sum", "session"].map(|kind| format!("{kind} {}", round % 8));
     for [text, _, session] in (0..8).map(keys) {
         table.write_for(text, "0", HOUR).await.unwrap();
         table.write(session, "value").await.unwrap();
     }
-    let (rounds, killed) = (
-        Arc::new(AtomicU64::new(0)),
-        Arc::new(AtomicBool::new(false)),
-    );
+    let (rounds, killed) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
     let caller = |_| {
         let (table, rounds, killed) = (table.clone(), rounds.clone(), killed.clone());
         tokio::spawn(async move {

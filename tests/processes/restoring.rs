@@ -52,20 +52,9 @@ fn a_load_that_was_cut_short_fails_and_is_completed_by_the_next() {
 fn a_load_says_when_it_replaces_an_object_of_a_lower_version() {
     let cluster = cluster();
     let first = load(&cluster, "t", &[], &line("k", "precious", 3));
-    assert_eq!(
-        (&first.json()["replaced"], &*first.stderr()),
-        (&json!(0), "")
-    );
-    let second = load(
-        &cluster,
-        "t",
-        &[],
-        &(line("k", "other", 5) + &line("new", "v", 5)),
-    );
-    assert_eq!(
-        (counts(&second), &second.json()["replaced"]),
-        ([2, 0], &json!(1))
-    );
+    assert_eq!((&first.json()["replaced"], &*first.stderr()), (&json!(0), ""));
+    let second = load(&cluster, "t", &[], &(line("k", "other", 5) + &line("new", "v", 5)));
+    assert_eq!((counts(&second), &second.json()["replaced"]), ([2, 0], &json!(1)));
     assert!(second.stderr().contains("1 rows replaced"), "{second:?}");
 }
 
@@ -88,19 +77,14 @@ fn bytes_counters_and_times_to_live_arrive_with_their_versions() {
     assert_eq!(counts(&load(&cluster, "ttl", &[], &input)), [2, 0]);
     let left = cluster.json(&["ttl", "ttl", "long"])["ttl_ms"].as_u64();
     assert!((3_000_000..=3_600_000).contains(&left.unwrap()), "{left:?}");
-    await_that("an object has expired", || {
-        cluster.run(&["get", "ttl", "short"]).code() == 1
-    });
+    await_that("an object has expired", || cluster.run(&["get", "ttl", "short"]).code() == 1);
     assert_eq!(counts(&load(&cluster, "ttl", &[], &input)), [0, 2]);
 
     // 5 is text in a scan without marks, and -1 is not.
     let minus_one = json!({ "key": "b", "value_base64": "//////////8=", "version": 2 });
     let five = line("a", "\u{5}\0\0\0\0\0\0\0", 7);
     let input = format!("{five}{minus_one}\n{}", line("c", "1234567", 3));
-    assert_eq!(
-        counts(&load(&cluster, "n", &["--counters"], &input)),
-        [3, 0]
-    );
+    assert_eq!(counts(&load(&cluster, "n", &["--counters"], &input)), [3, 0]);
     load(&cluster, "n", &[], &input).assert_failed(3, "version 7, but as a counter");
     assert_eq!(cluster.json(&["incr", "n", "a"])["value"], 6);
     assert_eq!(cluster.json(&["incr", "n", "b"])["value"], 0);
@@ -114,10 +98,7 @@ fn a_key_that_has_reached_the_version_in_another_way_fails_the_load_and_stays() 
     assert_eq!(counts(&load(&cluster, "t", &[], &input)), [3, 0]);
     cluster.json(&["rm", "t", "b"]);
     for (row, words) in [
-        (
-            line("a", "old", 4),
-            "line 1: the key a has version 5, which",
-        ),
+        (line("a", "old", 4), "line 1: the key a has version 5, which"),
         (line("a", "other", 5), "version 5 with another value"),
         (line("b", "gone", 7), "removed"),
     ] {

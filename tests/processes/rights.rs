@@ -23,15 +23,7 @@ fn certify(directory: &Path, who: &[(&str, &str)]) {
     let authority = at("authority");
     assert_eq!(run(&["cert", "init", "--authority", &authority]).code(), 0);
     for (role, name) in who {
-        let line = [
-            "cert",
-            role,
-            name,
-            "--authority",
-            &authority,
-            "--out",
-            &at(name),
-        ];
+        let line = ["cert", role, name, "--authority", &authority, "--out", &at(name)];
         assert_eq!(run(&line).code(), 0);
     }
 }
@@ -50,12 +42,7 @@ impl<'a> Guarded<'a> {
     fn start_logging(directory: &'a Path, more: &[&str], log: Stdio) -> Self {
         certify(
             directory,
-            &[
-                ("client", "alice"),
-                ("client", "bob"),
-                ("operator", "olga"),
-                ("server", "sven"),
-            ],
+            &[("client", "alice"), ("client", "bob"), ("operator", "olga"), ("server", "sven")],
         );
         let authority = directory.join("authority");
         let flags = ["--servers", "2", "--replicas", "1", "--encrypt"];
@@ -126,11 +113,7 @@ fn a_client_does_only_what_it_was_given_rights_for() {
     guarded.may("bob", "table drop stock");
     let shown = guarded.run("olga", "user --json").json();
     let rights = shown["rights"].as_array().unwrap();
-    assert_eq!(
-        rights.len(),
-        2,
-        "those on a dropped table are gone: {shown}"
-    );
+    assert_eq!(rights.len(), 2, "those on a dropped table are gone: {shown}");
 }
 
 #[test]
@@ -150,23 +133,13 @@ fn a_blocked_user_can_do_nothing() {
     guarded.may("alice", "table create orders");
     guarded.may("alice", "put orders k v");
     guarded.may("olga", "user block alice");
-    for line in [
-        "get orders k",
-        "put orders k w",
-        "table list",
-        "status",
-        "user",
-    ] {
+    for line in ["get orders k", "put orders k w", "table list", "status", "user"] {
         let refused = guarded.run("alice", line);
         assert_ne!(refused.code(), 0, "{line}");
         assert!(refused.stderr().contains("is blocked"), "{refused:?}");
     }
     guarded.may("bob", "get orders k");
-    assert_eq!(
-        guarded.run("olga", "user block olga").code(),
-        5,
-        "she would be locked out"
-    );
+    assert_eq!(guarded.run("olga", "user block olga").code(), 5, "she would be locked out");
     let shown = guarded.run("olga", "user --json").json();
     assert_eq!(shown["blocked"], serde_json::json!([{ "user": "alice" }]));
     guarded.may("olga", "user unblock alice");
@@ -193,9 +166,7 @@ fn the_audit_log_says_who_changed_what() {
     let last = r#"what="drop table orders" outcome="done""#;
     crate::harness::await_that("the last line is written", || read().contains(last));
     let written = read();
-    let acts = written
-        .lines()
-        .filter_map(|line| Some(line.split_once("audit: ")?.1));
+    let acts = written.lines().filter_map(|line| Some(line.split_once("audit: ")?.1));
     let expected = [
         r#"who="operator olga" what="revoke read,write,admin from every client on all tables" outcome="done""#,
         r#"who="operator olga" what="grant read to client alice on table orders" outcome="done""#,
@@ -217,24 +188,10 @@ fn a_cluster_with_certificates_starts_again_from_its_files() {
     let users = [("client", "alice"), ("client", "bob"), ("operator", "olga")];
     certify(directory.path(), &users);
     let [authority, data] = ["authority", "data"].map(|name| directory.path().join(name));
-    let flags = [
-        "--servers",
-        "2",
-        "--replicas",
-        "1",
-        "--encrypt",
-        "--authority",
-    ];
-    let files = [
-        authority.to_str().unwrap(),
-        "--data",
-        data.to_str().unwrap(),
-    ];
+    let flags = ["--servers", "2", "--replicas", "1", "--encrypt", "--authority"];
+    let files = [authority.to_str().unwrap(), "--data", data.to_str().unwrap()];
     let flags = [&flags[..], &files].concat();
-    let start = || Guarded {
-        cluster: Cluster::start(&flags),
-        directory: directory.path(),
-    };
+    let start = || Guarded { cluster: Cluster::start(&flags), directory: directory.path() };
     let mut first = start();
     first.may("alice", "table create orders");
     first.may("alice", "put orders k before");
@@ -263,18 +220,12 @@ fn forged(member: &Member) -> Vec<(Kind, Vec<u8>)> {
     let (round, peer) = (u64::MAX, 2);
     if member.role == "coordinator" {
         let leads = paxos::Body::Heartbeat {
-            ballot: paxos::Ballot {
-                round,
-                peer: paxos::PeerId(peer),
-            },
+            ballot: paxos::Ballot { round, peer: paxos::PeerId(peer) },
             commit: paxos::Slot(0),
             stamp: paxos::Time(0),
         };
         // All that was decided, with the keys that prove logs.
-        let learns = paxos::Body::Learn {
-            from: paxos::Slot(1),
-            snapshot: None,
-        };
+        let learns = paxos::Body::Learn { from: paxos::Slot(1), snapshot: None };
         let said = |body| paxos::Envelope {
             group: None,
             from: paxos::PeerId(peer),
@@ -282,21 +233,11 @@ fn forged(member: &Member) -> Vec<(Kind, Vec<u8>)> {
             to: paxos::PeerId(member.id.try_into().unwrap()),
             body,
         };
-        return [leads, learns]
-            .map(|body| (Kind::Group, postcards::encode(&said(body))))
-            .into();
+        return [leads, learns].map(|body| (Kind::Group, postcards::encode(&said(body)))).into();
     }
-    let deposes = Order {
-        ballot: Ballot {
-            round,
-            peer: PeerId(peer),
-        },
-        command: order::OrderCommand::Probe,
-    };
-    let frees = BackupRequest::Keep {
-        master: ServerId(1),
-        segments: Vec::new(),
-    };
+    let deposes =
+        Order { ballot: Ballot { round, peer: PeerId(peer) }, command: order::OrderCommand::Probe };
+    let frees = BackupRequest::Keep { master: ServerId(1), segments: Vec::new() };
     let opens = Replicate {
         segment: SegmentId(1),
         kind: SegmentKind::Head,

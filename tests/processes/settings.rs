@@ -94,11 +94,7 @@ fn a_table_in_the_file_does_not_narrow_a_revocation_on_all_tables() {
     let cluster = Cluster::start(&["--coordinators", "1", "--servers", "1", "--replicas", "0"]);
     cluster.json(&["table", "create", "t"]);
     let file = format!("table = 't'\ncoordinators = '{}'", cluster.coordinators);
-    run(
-        &file,
-        "--trace revoke --json revoke all --everyone --all-tables",
-    )
-    .json();
+    run(&file, "--trace revoke --json revoke all --everyone --all-tables").json();
     assert_eq!(cluster.json(&["user"])["rights"], json!([]));
     let granted = run(&file, "grant read --everyone --json").json();
     assert_eq!(granted["table"], "t");
@@ -113,26 +109,14 @@ fn config_show_refuses_what_the_command_would_refuse() {
         ("[up]\nservers = 2", "up", "2 copies of each write"),
         ("coordinator.lease = '0s'", "coordinator", "--lease must"),
         ("server.coordinators = 'x'", "server", "server.coordinators"),
-        (
-            "insecure = true\nup.key-file = 'k'\nup.insecure = 1",
-            "up",
-            "--insecure",
-        ),
-        (
-            "no-master = true\nno-backup = true",
-            "server",
-            "--no-backup",
-        ),
+        ("insecure = true\nup.key-file = 'k'\nup.insecure = 1", "up", "--insecure"),
+        ("no-master = true\nno-backup = true", "server", "--no-backup"),
     ] {
         run(file, &format!("config show {command}")).assert_failed(2, words);
         run(file, "config show --coordinators 127.0.0.1:1").assert_failed(2, words);
     }
     // `up` has too few servers for this, but the file is not for `up`.
-    run(
-        "replicas = 4",
-        "config show --json --coordinators 127.0.0.1:1",
-    )
-    .json();
+    run("replicas = 4", "config show --json --coordinators 127.0.0.1:1").json();
 }
 
 #[test]

@@ -27,9 +27,7 @@ impl Workshop {
     fn shell(&self, line: &str) -> Command {
         let mut shell = Command::new("sh");
         shell.args(["-ec", line]).current_dir(&self.0).env_clear();
-        shell
-            .env("PATH", env!("PATH"))
-            .env("R", ramkeep().get_program());
+        shell.env("PATH", env!("PATH")).env("R", ramkeep().get_program());
         shell
     }
 
@@ -64,16 +62,10 @@ fn setting(shown: &Value, name: &str) -> Value {
 fn an_error_names_the_source_of_a_setting() {
     let shop = Workshop::new();
     for (line, words) in [
-        (
-            "RAMKEEP_PORT=tcp://10.0.0.1:7100 $R up",
-            "--port comes from the variable RAMKEEP_PORT",
-        ),
+        ("RAMKEEP_PORT=tcp://10.0.0.1:7100 $R up", "--port comes from the variable RAMKEEP_PORT"),
         ("RAMKEEP_REPLICAS=9 $R up", "RAMKEEP_REPLICAS"),
         ("RAMKEEP_KEY_FILE=nowhere $R status", "RAMKEEP_KEY_FILE"),
-        (
-            "echo 'up.lease = 5' >f; $R up --config f",
-            "file f (up.lease)",
-        ),
+        ("echo 'up.lease = 5' >f; $R up --config f", "file f (up.lease)"),
     ] {
         let done = shop.run(line);
         assert!(done.code() > 0 && done.stderr().contains(words), "{done:?}");
@@ -127,9 +119,8 @@ fn under_nohup_no_process_of_a_cluster_takes_a_hangup() {
     let at = &coordinators[0];
     run(&["table", "create", "t", "--json", "--coordinators", at]).json();
 
-    let mut plain = shop.start(&format!(
-        "env --default-signal $R {COORDINATOR} --listen 127.0.0.1:0"
-    ));
+    let mut plain =
+        shop.start(&format!("env --default-signal $R {COORDINATOR} --listen 127.0.0.1:0"));
     address(&plain);
     plain.end(Signal::HUP).unwrap();
     assert!(plain.child.wait().unwrap().success());
@@ -139,9 +130,7 @@ fn under_nohup_no_process_of_a_cluster_takes_a_hangup() {
 fn a_cluster_keeps_its_settings_and_frames_and_says_so() {
     let shop = Workshop::new();
     let up = format!("$R {UP} --port 0 --servers 2 --replicas 1 --data d");
-    shop.start(&format!("{up} --memory 128MiB --lease 300ms"))
-        .until_ready()
-        .unwrap();
+    shop.start(&format!("{up} --memory 128MiB --lease 300ms")).until_ready().unwrap();
     let again = shop.start(&format!("{up} --memory 64MiB --lease 1s"));
     let at = again.until_ready().unwrap().1.join(",");
     shop.await_log("--lease stays 300ms, not 1s");
@@ -162,9 +151,7 @@ fn frames_grow_when_a_coordinator_of_their_cluster_has_answered() {
     shop.start(&format!("{up} 64MiB")).until_ready().unwrap();
     let before = frames();
     let nowhere = "--listen 127.0.0.1:0 --coordinators unix:$PWD/nobody";
-    let alone = shop.start(&format!(
-        "$R {SERVER} {nowhere} --data d/server-1 --frames 200"
-    ));
+    let alone = shop.start(&format!("$R {SERVER} {nowhere} --data d/server-1 --frames 200"));
     shop.await_log("nothing there was changed");
     drop(alone);
     assert_eq!(frames(), before);
@@ -181,10 +168,7 @@ fn others_get_the_advertised_address() {
     let at = address(&coordinator);
     let server = shop.start(&format!("$R {SERVER} {flags} --data s --coordinators {at}"));
     assert!(address(&server).starts_with("localhost:"));
-    let ask = |what: &str| {
-        shop.run(&format!("$R {what} --json --coordinators {at}"))
-            .json()
-    };
+    let ask = |what: &str| shop.run(&format!("$R {what} --json --coordinators {at}")).json();
     let named = at.replace("127.0.0.1", "localhost");
     assert_eq!(ask("status")["coordinators"][0]["address"], named);
     ask("table create t");
@@ -236,13 +220,9 @@ fn a_start_waits_for_the_port_and_the_directories_of_a_dying_process() {
 #[test]
 fn a_limit_on_the_size_of_files_is_named() {
     for command in [COORDINATOR, &format!("{SERVER} --data s")] {
-        let done = Workshop::new().run(&format!(
-            "ulimit -f 0; exec $R {command} --listen 127.0.0.1:0"
-        ));
-        assert!(
-            done.code() > 0 && done.stderr().contains("ulimit -f"),
-            "{done:?}"
-        );
+        let done =
+            Workshop::new().run(&format!("ulimit -f 0; exec $R {command} --listen 127.0.0.1:0"));
+        assert!(done.code() > 0 && done.stderr().contains("ulimit -f"), "{done:?}");
     }
 }
 

@@ -69,10 +69,7 @@ impl Place {
 
     fn join(&self, cluster: &Cluster, more: &str) -> Apart {
         let flags = self.server(&cluster.coordinators, more);
-        Apart::start_logging(
-            &Vec::from_iter(flags.iter().map(String::as_str)),
-            self.logging(),
-        )
+        Apart::start_logging(&Vec::from_iter(flags.iter().map(String::as_str)), self.logging())
     }
 }
 
@@ -84,8 +81,7 @@ fn exit_code(process: &mut Supervised) -> Option<i32> {
 fn outcomes(done: &Done) -> Vec<String> {
     let report: Value = done.stdout().parse().unwrap();
     let all = report["processes"].as_array().unwrap().iter();
-    all.map(|one| one["outcome"].as_str().unwrap().to_owned())
-        .collect()
+    all.map(|one| one["outcome"].as_str().unwrap().to_owned()).collect()
 }
 
 fn state_of(cluster: &Cluster, id: u64) -> Value {
@@ -119,10 +115,7 @@ fn a_cluster_that_was_shut_down_began_no_recovery_and_starts_with_all_its_data()
     let done = cluster.run(&["shutdown", "--json"]);
     assert_eq!(done.json()["stopped"], true);
     assert_eq!(done.stderr(), "");
-    assert_eq!(
-        outcomes(&done),
-        [["sealed"; 3].as_slice(), &["stopped"; 4]].concat()
-    );
+    assert_eq!(outcomes(&done), [["sealed"; 3].as_slice(), &["stopped"; 4]].concat());
     assert_eq!(exit_code(&mut cluster.up), Some(0));
     assert_eq!(exit_code(&mut master.process), Some(0));
     assert!(cluster.members.iter().all(|one| is_gone(one.pid)));
@@ -162,33 +155,19 @@ fn shutdown_destroys_the_only_copy_of_objects_only_on_request() {
     refused.assert_failed(3, "nothing was stopped");
     cluster.json(&["put", "t", "k", "v"]);
     let done = cluster.run(&["shutdown", "--discard-data"]);
-    assert!(
-        done.stdout().ends_with("the cluster has stopped\n"),
-        "{done:?}"
-    );
+    assert!(done.stdout().ends_with("the cluster has stopped\n"), "{done:?}");
     assert_eq!(exit_code(&mut cluster.up), Some(0));
 }
 
 #[test]
 fn two_shutdowns_at_once_stop_the_cluster() {
     let mut cluster = Cluster::start(&SMALL);
-    let line = [
-        "shutdown",
-        "--deadline",
-        "1s",
-        "--coordinators",
-        &cluster.coordinators,
-    ];
+    let line = ["shutdown", "--deadline", "1s", "--coordinators", &cluster.coordinators];
     let both = std::thread::scope(|scope| {
-        [(); 2]
-            .map(|()| scope.spawn(|| run(&line)))
-            .map(|one| one.join().unwrap())
+        [(); 2].map(|()| scope.spawn(|| run(&line))).map(|one| one.join().unwrap())
     });
     // The slower one may find the servers gone, and stop the coordinators before the other does.
-    assert!(
-        both.iter().all(|one| [0, 4, 5].contains(&one.code())),
-        "{both:?}"
-    );
+    assert!(both.iter().all(|one| [0, 4, 5].contains(&one.code())), "{both:?}");
     assert_eq!(exit_code(&mut cluster.up), Some(0));
     assert!(cluster.members.iter().all(|one| is_gone(one.pid)));
 }
@@ -203,9 +182,7 @@ fn a_server_that_gets_sigpwr_seals_and_counts_as_crashed_only_when_the_hold_ends
     send(first.pid, Signal::POWER);
     assert_eq!(cluster.next_event()["status"], "exit code 0");
     assert_eq!(place.count(&["SIGPWR", "sealed in"]), 1);
-    await_that("the leader holds crashes", || {
-        place.count(&["declare no crashes"]) > 0
-    });
+    await_that("the leader holds crashes", || place.count(&["declare no crashes"]) > 0);
     // Nobody renews the hold, as after a `shutdown` that was killed.
     await_that("the crash", || state_of(&cluster, first.id) == "crashed");
     assert!(signalled.elapsed() >= CRASH_HOLD);
@@ -268,10 +245,7 @@ fn status_shows_each_disk_with_the_settings_that_up_passed_on() {
     assert_eq!(place.count(&["reboot"]) + place.count(&["no effect"]), 0);
 
     let accepted = cluster.run(&["recovery", "accept-power-loss"]);
-    assert!(
-        accepted.stdout().starts_with("no recovery waits"),
-        "{accepted:?}"
-    );
+    assert!(accepted.stdout().starts_with("no recovery waits"), "{accepted:?}");
     assert_eq!(accepted.code(), 0);
 }
 
@@ -297,9 +271,7 @@ fn tmpfs_is_one_note_and_flags_without_effect_are_named() {
 
     let master = Place::on_disk();
     let _master = master.join(&cluster, "--no-backup --replica-memory 1GiB");
-    await_that("the warning", || {
-        master.count(&["--replica-memory has no effect"]) == 1
-    });
+    await_that("the warning", || master.count(&["--replica-memory has no effect"]) == 1);
 }
 
 #[test]
@@ -310,13 +282,8 @@ fn the_flags_for_disks_come_from_variables_and_the_file_and_are_checked_there() 
         let mut show = ramkeep();
         show.env("RAMKEEP_CONFIG", file.path());
         show.env("RAMKEEP_BATTERY", "9s");
-        show.env("RAMKEEP_LISTEN", "unix:s")
-            .env("RAMKEEP_DATA", "d");
-        Done(
-            show.args(["--json", "config", "show", command])
-                .output()
-                .unwrap(),
-        )
+        show.env("RAMKEEP_LISTEN", "unix:s").env("RAMKEEP_DATA", "d");
+        Done(show.args(["--json", "config", "show", command]).output().unwrap())
     };
     for command in ["server", "up"] {
         let shown = show("sync-every = 0\nreplica-memory = '1GiB'", command).json();

@@ -62,32 +62,17 @@ fn a_process_that_is_told_to_stop_ends_well() {
 #[test]
 fn a_cluster_with_a_directory_starts_again_with_new_servers() {
     let directory = tempfile::tempdir().unwrap();
-    let flags = [
-        "--servers",
-        "2",
-        "--replicas",
-        "1",
-        "--data",
-        directory.path().to_str().unwrap(),
-    ];
+    let flags = ["--servers", "2", "--replicas", "1", "--data", directory.path().to_str().unwrap()];
     let mut first = Cluster::start(&flags);
     first.json(&["table", "create", "t"]);
     first.end(Signal::TERM);
     let again = Cluster::start(&flags);
     let newest = first.of_role("server").iter().map(|member| member.id).max();
-    assert!(
-        again
-            .of_role("server")
-            .iter()
-            .all(|member| Some(member.id) > newest)
-    );
+    assert!(again.of_role("server").iter().all(|member| Some(member.id) > newest));
     let tables = again.json(&["table", "list"]);
     assert_eq!(tables["tables"][0]["name"], "t");
     let status = again.json(&["status"]);
-    assert!(
-        status["ballot"].as_u64() > Some(1),
-        "a new start leads under a new ballot"
-    );
+    assert!(status["ballot"].as_u64() > Some(1), "a new start leads under a new ballot");
 }
 
 #[test]
@@ -112,32 +97,16 @@ fn a_directory_in_use_is_not_shared_by_a_second_cluster() {
 fn a_process_without_its_parent_ends() {
     let directory = tempfile::tempdir().unwrap();
     let mut command = ramkeep();
-    command.args([
-        "coordinator",
-        "--id",
-        "1",
-        "--listen",
-        "127.0.0.1:0",
-        "--data",
-    ]);
-    command
-        .arg(directory.path())
-        .args(["--parent", "1073741823"]);
-    let status = command
-        .stderr(Stdio::null())
-        .stdout(Stdio::null())
-        .status()
-        .unwrap();
+    command.args(["coordinator", "--id", "1", "--listen", "127.0.0.1:0", "--data"]);
+    command.arg(directory.path()).args(["--parent", "1073741823"]);
+    let status = command.stderr(Stdio::null()).stdout(Stdio::null()).status().unwrap();
     assert_eq!(status.code(), Some(5));
 }
 
 /// The directory that a server was given.
 fn directory_of(pid: i32) -> String {
     let arguments = arguments_of(pid);
-    let at = arguments
-        .iter()
-        .position(|argument| argument == "--data")
-        .unwrap();
+    let at = arguments.iter().position(|argument| argument == "--data").unwrap();
     arguments[at + 1].clone()
 }
 
@@ -145,9 +114,7 @@ fn directory_of(pid: i32) -> String {
 fn the_memory_of_no_process_is_dumped_unless_that_is_asked_for() {
     let limit = |pid: i32| {
         let limits = std::fs::read_to_string(format!("/proc/{pid}/limits")).unwrap();
-        let line = limits
-            .lines()
-            .find_map(|line| line.strip_prefix("Max core file size"));
+        let line = limits.lines().find_map(|line| line.strip_prefix("Max core file size"));
         line.unwrap().split_whitespace().next().unwrap().to_owned()
     };
     let inherited = limit(std::process::id().cast_signed());

@@ -22,11 +22,7 @@ fn full_pipe() -> (PipeReader, PipeWriter) {
 }
 
 fn full_disk() -> Stdio {
-    File::options()
-        .write(true)
-        .open("/dev/full")
-        .unwrap()
-        .into()
+    File::options().write(true).open("/dev/full").unwrap().into()
 }
 
 #[test]
@@ -35,12 +31,7 @@ fn a_cluster_serves_and_stops_whatever_becomes_of_its_log() {
     let (_, closed) = io::pipe().unwrap();
     for log in [full_disk(), closed.into(), full.into()] {
         let mut cluster = Cluster::start_logging(&[&SMALL[..], &["--verbose"]].concat(), log);
-        for line in [
-            "table create t",
-            "table drop t",
-            "table create t",
-            "put t k v",
-        ] {
+        for line in ["table create t", "table drop t", "table create t", "put t k v"] {
             cluster.json(&line.split(' ').collect::<Vec<_>>());
         }
         assert_eq!(cluster.run(&["get", "t", "k"]).stdout(), "v");
@@ -55,13 +46,7 @@ fn a_process_whose_standard_output_is_not_read_still_stops() {
     let socket = format!("unix:{}/socket", directory.path().display());
     let (_unread, full) = full_pipe();
     let mut command = ramkeep();
-    command.args([
-        "coordinator",
-        "--new-cluster",
-        "--listen",
-        &socket,
-        "--data",
-    ]);
+    command.args(["coordinator", "--new-cluster", "--listen", &socket, "--data"]);
     command.arg(directory.path().join("data"));
     command.args(["--parent", &std::process::id().to_string()]);
     let mut child = command.stdout(full).spawn().unwrap();
@@ -103,10 +88,9 @@ fn dropped_audit_lines_are_reported_when_the_log_has_a_reader_again() {
 
 #[test]
 fn a_command_keeps_its_exit_code_when_standard_error_fails() {
-    for line in [
-        "status --nope",
-        "server --listen 127.0.0.1:0 --data d --key-file nope --trace =,=",
-    ] {
+    for line in
+        ["status --nope", "server --listen 127.0.0.1:0 --data d --key-file nope --trace =,="]
+    {
         let status = ramkeep().args(line.split(' ')).stderr(full_disk()).status();
         assert_eq!(status.unwrap().code(), Some(2), "{line}");
     }
@@ -120,8 +104,7 @@ fn a_process_warns_when_its_data_directory_is_removed_or_replaced() {
     let cluster = Cluster::start_logging(&flags, File::create(&log).unwrap().into());
     let has_said = |process: &str, words: &str| {
         let log = fs::read_to_string(&log).unwrap();
-        log.lines()
-            .any(|line| line.contains(process) && line.contains(words))
+        log.lines().any(|line| line.contains(process) && line.contains(words))
     };
     for (process, file) in [("server-1", "frames"), ("coordinator-1", "lock")] {
         fs::write(data.join("other"), "").unwrap();
@@ -136,9 +119,7 @@ fn a_process_warns_when_its_data_directory_is_removed_or_replaced() {
         assert!(has_said(process, "Restart it with an empty directory"));
     }
     fs::rename(data.join("aside"), data.join("coordinator-2")).unwrap();
-    await_that("it is back", || {
-        has_said("coordinator-2", "has its files again")
-    });
+    await_that("it is back", || has_said("coordinator-2", "has its files again"));
     assert!(!has_said("coordinator-3", "the data directory"));
     let lost = ["coordinator 1", "server 1", "server 2"];
     await_that("status names those that lack their files", || {
@@ -162,16 +143,8 @@ fn no_core_is_dumped_where_the_size_limit_does_not_count() {
     process.line().unwrap();
     // A system that ignores the limit acts as if there were none.
     let maximum = getrlimit(Resource::Core).maximum;
-    let lifted = Rlimit {
-        current: maximum,
-        maximum,
-    };
-    prlimit(
-        Some(Pid::from_child(&process.child)),
-        Resource::Core,
-        lifted,
-    )
-    .unwrap();
+    let lifted = Rlimit { current: maximum, maximum };
+    prlimit(Some(Pid::from_child(&process.child)), Resource::Core, lifted).unwrap();
     process.end(Signal::ABORT).unwrap();
     assert!(!process.child.wait().unwrap().core_dumped());
 }

@@ -11,11 +11,7 @@ use crate::harness::{Cluster, await_that};
 async fn connect(cluster: &Cluster) -> Client {
     let builder = Client::builder().coordinators(cluster.addresses.clone());
     let builder = builder.poll_mode(PollMode::Never);
-    builder
-        .deadline(Duration::from_secs(120))
-        .connect()
-        .await
-        .unwrap()
+    builder.deadline(Duration::from_secs(120)).connect().await.unwrap()
 }
 
 fn name(number: usize) -> String {
@@ -47,9 +43,7 @@ async fn tables_of_several_pages_and_partitions_survive_a_crash_and_status_stays
         assert_eq!(found.value, number.to_string());
     }
     let status = || cluster.run(&["status"]).stdout();
-    await_that("the victim is hidden", || {
-        status().contains("crashed and recovered: 1")
-    });
+    await_that("the victim is hidden", || status().contains("crashed and recovered: 1"));
     let text = status();
     assert!(text.contains("Tables: 2000"), "{text}");
     assert!(text.lines().count() < 40, "{text}");

@@ -16,24 +16,12 @@ fn the_rows_of_a_real_file_are_loaded_and_found() {
     let row = cluster.json(&["get", "zones", "Europe/Paris"]);
     let value: Value = serde_json::from_str(row["value"].as_str().unwrap()).unwrap();
     assert_eq!(value["country"], "France");
-    assert_eq!(
-        cluster.run(&["scan", "zones"]).stdout().lines().count(),
-        rows
-    );
+    assert_eq!(cluster.run(&["scan", "zones"]).stdout().lines().count(), rows);
 }
 
 #[test]
 fn a_benchmark_starts_its_own_cluster_and_reports_percentiles() {
-    let flags = [
-        "--workload",
-        "a",
-        "--keys",
-        "500",
-        "--seconds",
-        "1",
-        "--memory",
-        "64MiB",
-    ];
+    let flags = ["--workload", "a", "--keys", "500", "--seconds", "1", "--memory", "64MiB"];
     let report = run(&[&["bench", "--json"][..], &flags].concat()).json();
     assert_eq!(report["workload"], "a");
     for who in ["bench", "servers"] {

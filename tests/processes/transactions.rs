@@ -42,10 +42,7 @@ fn a_transaction_reads_its_own_changes_and_commits_them_in_all_tables() -> Resul
     tx.commit()?;
     cluster.crash_server_blocking()?;
     let n = one.read("n")?.unwrap();
-    assert_eq!(
-        (n.counter(), n.ttl.is_some(), one.read("gone")?),
-        (Some(42), true, None)
-    );
+    assert_eq!((n.counter(), n.ttl.is_some(), one.read("gone")?), (Some(42), true, None));
     let [new, kept] = ["new", "kept"].map(|key| other.read(key).unwrap().unwrap());
     assert!(new.value == "text" && new.ttl.is_some() && kept.ttl.is_none());
     Ok(())
@@ -69,14 +66,7 @@ async fn an_error_of_the_closure_is_returned_only_for_a_state_that_existed() -> 
         }
     });
     assert_eq!(ended.await, Err(Error::Overflow));
-    assert_eq!(
-        (
-            runs.get(),
-            client.counters().conflicts,
-            table.read("c").await?
-        ),
-        (2, 1, None)
-    );
+    assert_eq!((runs.get(), client.counters().conflicts, table.read("c").await?), (2, 1, None));
     Ok(())
 }
 
@@ -88,15 +78,9 @@ async fn a_transaction_at_its_limits_commits_and_one_beyond_them_changes_nothing
         (0..keys as u32).for_each(|key| tx.write(&table, key.to_le_bytes(), vec![1; bytes - 4]));
         tx.commit().await
     };
-    for (keys, each) in [
-        (MAX_TRANSACTION_KEYS + 1, 4),
-        (4, MAX_TRANSACTION_BYTES / 4 + 1),
-    ] {
+    for (keys, each) in [(MAX_TRANSACTION_KEYS + 1, 4), (4, MAX_TRANSACTION_BYTES / 4 + 1)] {
         let bytes = keys * each;
-        assert_eq!(
-            commit(keys, each).await,
-            Err(Error::TransactionTooLarge { keys, bytes })
-        );
+        assert_eq!(commit(keys, each).await, Err(Error::TransactionTooLarge { keys, bytes }));
     }
     assert_eq!(commit(2, 2 << 20).await, Err(Error::TooLarge));
     assert!(table.scan().next().await.is_none());
@@ -132,11 +116,7 @@ async fn on_two_hot_keys_every_task_gets_through_and_all_changes_count_once() ->
         });
     }
     cluster.crash_server().await?;
-    tasks
-        .join_all()
-        .await
-        .into_iter()
-        .collect::<Result<(), _>>()?;
+    tasks.join_all().await.into_iter().collect::<Result<(), _>>()?;
     assert_eq!(number(&table.read("a").await?), 15 * 20);
     Ok(())
 }
@@ -180,14 +160,6 @@ async fn a_drop_beside_transactions_ends_and_tears_none_in_other_tables() -> Res
         tasks.join_all().await;
     }
     let keys = Vec::from_iter((0..8_u8).map(|at| [at / 2, at % 2]));
-    assert_eq!(
-        table
-            .multi_read(&keys)
-            .await?
-            .iter()
-            .map(number)
-            .sum::<i64>(),
-        0
-    );
+    assert_eq!(table.multi_read(&keys).await?.iter().map(number).sum::<i64>(), 0);
     Ok(())
 }

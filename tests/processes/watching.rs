@@ -52,10 +52,7 @@ fn a_busy_client_and_its_key_are_found() {
             }
         });
         let hot = &cluster.json(&["hot"])["hot"][0];
-        assert_eq!(
-            (&hot["table"], &hot["key"]),
-            (&"t".into(), &"hot\x1b[2J".into())
-        );
+        assert_eq!((&hot["table"], &hot["key"]), (&"t".into(), &"hot\x1b[2J".into()));
         assert!(hot["reads_per_second"].as_u64() > Some(0) && hot["writes_per_second"] == 0);
         assert!(cluster.run(&["hot"]).stdout().contains(r"hot\u{1b}[2J"));
         let busiest = &cluster.json(&["clients"])["clients"][0];
@@ -63,14 +60,8 @@ fn a_busy_client_and_its_key_are_found() {
         let pid = format!("pid {} by shared memory", std::process::id());
         assert_eq!(busiest["address"], pid);
         let top = cluster.json(&["top"]);
-        assert_eq!(
-            fields(hot),
-            "key key_is_cut reads_per_second server table writes_per_second"
-        );
-        assert_eq!(
-            fields(busiest),
-            "address age_us idle_us name reads server writes"
-        );
+        assert_eq!(fields(hot), "key key_is_cut reads_per_second server table writes_per_second");
+        assert_eq!(fields(busiest), "address age_us idle_us name reads server writes");
         assert_eq!(fields(&top), "level operations_per_second servers");
         assert_eq!(
             fields(&top["servers"][0]),
@@ -84,9 +75,7 @@ fn a_busy_client_and_its_key_are_found() {
     let quiet = cluster.json(&["hot", "--interval=100ms"]);
     assert_eq!(quiet["hot"], Value::Array(Vec::new()));
     drop((table, client));
-    await_that("it has left", || {
-        cluster.json(&["clients"])["connections"] == 0
-    });
+    await_that("it has left", || cluster.json(&["clients"])["connections"] == 0);
 }
 
 #[test]
@@ -96,21 +85,14 @@ fn a_write_that_waits_for_a_stopped_backup_is_slow() {
     let table = client.create_table("t").unwrap();
     table.write("k", "v").unwrap();
     let master = cluster.json(&["clients"])["clients"][0]["server"].clone();
-    let backup = cluster
-        .of_role("server")
-        .into_iter()
-        .find(|one| one.id != master)
-        .unwrap();
+    let backup = cluster.of_role("server").into_iter().find(|one| one.id != master).unwrap();
     put_to_sleep(backup.pid);
     std::thread::scope(|scope| {
         scope.spawn(|| table.write("k", "w").unwrap());
         let without = cluster.run(&["clients"]);
         send(backup.pid, Signal::CONT);
         let warning = format!("server {} is left out", backup.id);
-        assert!(
-            without.code() == 0 && without.stderr().contains(&warning),
-            "{without:?}"
-        );
+        assert!(without.code() == 0 && without.stderr().contains(&warning), "{without:?}");
     });
     let slow = cluster.json(&["slow"]);
     assert_eq!(fields(&slow), "slow threshold_us");
@@ -129,12 +111,7 @@ fn a_cluster_that_serves_nothing_does_not_look_calm() {
     let cluster = Cluster::start(&["--coordinators=1", "--servers=2", "--replicas=1"]);
     cluster.json(&["table", "create", "t"]);
     cluster.of_role("server").iter().for_each(|one| one.kill());
-    await_that("none is up", || {
-        cluster
-            .run(&["clients"])
-            .stderr()
-            .contains("no server is up")
-    });
+    await_that("none is up", || cluster.run(&["clients"]).stderr().contains("no server is up"));
     for command in ["clients", "slow", "hot"] {
         cluster.run(&[command]).assert_failed(4, "no server is up");
     }
@@ -143,18 +120,12 @@ fn a_cluster_that_serves_nothing_does_not_look_calm() {
 #[test]
 fn top_draws_on_a_terminal_and_gives_it_back() {
     let cluster = Cluster::start(&SMALL);
-    let line = format!(
-        "stty rows 24 cols 100; {} top; echo code $?",
-        env!("CARGO_BIN_EXE_ramkeep")
-    );
+    let line =
+        format!("stty rows 24 cols 100; {} top; echo code $?", env!("CARGO_BIN_EXE_ramkeep"));
     let mut script = Command::new("timeout");
     script.args(["60", "script", "--quiet", "--command", &line, "/dev/null"]);
     script.env("RAMKEEP_COORDINATORS", &cluster.coordinators);
-    let mut child = script
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let mut child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let (mut screen, mut seen) = (child.stdout.take().unwrap(), Vec::new());
     while !seen.ends_with(b"second") {
         let mut byte = [0];
@@ -166,10 +137,7 @@ fn top_draws_on_a_terminal_and_gives_it_back() {
     child.wait().unwrap();
     let seen = String::from_utf8_lossy(&seen);
     let (during, after) = seen.split_once("\x1b[?1049l").unwrap();
-    assert!(
-        during.contains("reads/s") && after.contains("code 0"),
-        "{seen}"
-    );
+    assert!(during.contains("reads/s") && after.contains("code 0"), "{seen}");
 }
 
 #[test]
@@ -178,10 +146,7 @@ fn the_doctor_warns_of_what_may_be_meant_and_fails_on_a_problem() {
     let [first, second] = cluster.of_role("server")[..] else {
         panic!("two servers");
     };
-    let few = Rlimit {
-        current: Some(200),
-        maximum: Some(200),
-    };
+    let few = Rlimit { current: Some(200), maximum: Some(200) };
     prlimit(Pid::from_raw(first.pid), Resource::Nofile, few).unwrap();
     let check = |report: &Value, name: &str| {
         let mut all = report["checks"].as_array().unwrap().iter();
@@ -192,10 +157,7 @@ fn the_doctor_warns_of_what_may_be_meant_and_fails_on_a_problem() {
     let files = format!("server {} may open 200 files", first.id);
     assert!(check(&report, "limits").contains(&files), "{report}");
     assert!(check(&report, "domains").starts_with("warning"), "{report}");
-    assert_eq!(
-        [check(&report, "clocks"), check(&report, "memory")],
-        ["ok []"; 2]
-    );
+    assert_eq!([check(&report, "clocks"), check(&report, "memory")], ["ok []"; 2]);
 
     put_to_sleep(second.pid);
     let failed = cluster.run(&["doctor", "--json"]);
@@ -208,70 +170,40 @@ fn the_doctor_warns_of_what_may_be_meant_and_fails_on_a_problem() {
 
 #[test]
 fn the_doctor_finds_servers_that_would_not_fit() {
-    let flags = [
-        "--coordinators=1",
-        "--servers=2",
-        "--replicas=0",
-        "--poll=never",
-    ];
+    let flags = ["--coordinators=1", "--servers=2", "--replicas=0", "--poll=never"];
     let installed = ramkeep_cli_support::machine::installed().unwrap();
     let cluster = Cluster::start_with(installed.0 / 5 * 3, &flags, Stdio::null());
     let failed = cluster.run(&["doctor"]);
-    assert!(
-        failed.stdout().contains("with 1 more beside it needs"),
-        "{failed:?}"
-    );
+    assert!(failed.stdout().contains("with 1 more beside it needs"), "{failed:?}");
     assert_eq!(failed.code(), 1);
 }
 
 #[test]
 fn a_server_tells_systemd_that_it_listens_before_its_cluster_is_there() {
     let directory = tempfile::tempdir().unwrap();
-    let (socket, log) = (
-        directory.path().join("notify"),
-        directory.path().join("log"),
-    );
+    let (socket, log) = (directory.path().join("notify"), directory.path().join("log"));
     let systemd = UnixDatagram::bind(&socket).unwrap();
-    systemd
-        .set_read_timeout(Some(Duration::from_secs(60)))
-        .unwrap();
+    systemd.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
     // It accepts no connection.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let mut command = ramkeep();
-    command.args([
-        "server",
-        "--listen=127.0.0.1:0",
-        "--memory=64MiB",
-        "--log-format=json",
-    ]);
-    command.args([
-        "--trace=debug,=loud",
-        &format!("--coordinators={}", silent.local_addr().unwrap()),
-    ]);
-    command.arg("--data").arg(directory.path().join("frames"));
+    command.args(["server", "--listen=127.0.0.1:0", "--memory=64MiB", "--log-format=json"]);
     command
-        .env("NOTIFY_SOCKET", &socket)
-        .stderr(std::fs::File::create(&log).unwrap());
+        .args(["--trace=debug,=loud", &format!("--coordinators={}", silent.local_addr().unwrap())]);
+    command.arg("--data").arg(directory.path().join("frames"));
+    command.env("NOTIFY_SOCKET", &socket).stderr(std::fs::File::create(&log).unwrap());
     let mut server = Supervised::start(&mut command).unwrap();
     let mut message = [0; 256];
     let length = systemd.recv(&mut message).unwrap();
-    assert_eq!(
-        &message[..length],
-        b"READY=1\nSTATUS=waiting for the coordinators\n"
-    );
+    assert_eq!(&message[..length], b"READY=1\nSTATUS=waiting for the coordinators\n");
     server.end(Signal::TERM).unwrap();
 
     let log = std::fs::read_to_string(log).unwrap();
     let is_event = |line: &str| {
         let event: Value = line.parse().unwrap();
-        ["timestamp", "level", "fields", "target"]
-            .iter()
-            .all(|name| !event[name].is_null())
+        ["timestamp", "level", "fields", "target"].iter().all(|name| !event[name].is_null())
     };
-    assert!(
-        log.contains("ignoring `=loud`") && log.lines().count() > 1,
-        "{log}"
-    );
+    assert!(log.contains("ignoring `=loud`") && log.lines().count() > 1, "{log}");
     assert!(log.lines().all(is_event), "{log}");
 }
 
@@ -304,11 +236,7 @@ fn a_call_of_the_client_has_a_span_without_its_key() {
 
 #[test]
 fn completions_and_man_pages_know_the_commands() {
-    assert!(
-        run(&["completions", "bash"])
-            .stdout()
-            .contains("--sync-every")
-    );
+    assert!(run(&["completions", "bash"]).stdout().contains("--sync-every"));
     let directory = tempfile::tempdir().unwrap();
     run(&["man-pages", directory.path().to_str().unwrap(), "--json"]).json();
     let page = std::fs::read_to_string(directory.path().join("ramkeep-table-quota.1")).unwrap();

@@ -197,10 +197,7 @@ fn cause_cleaning(testbed: &Testbed) -> &'static str {
 /// the journal that this snapshot replaces.
 fn cause_snapshot(testbed: &Testbed) -> Vec<u8> {
     const AT_ONCE: u64 = 40;
-    let (own, link) = (
-        testbed.root().join(COORDINATORS[0]),
-        testbed.root().join("link"),
-    );
+    let (own, link) = (testbed.root().join(COORDINATORS[0]), testbed.root().join("link"));
     fs::hard_link(own.join("journal"), &link).unwrap();
     let leader = eventually("a leader", || testbed.json("status")["leader"].as_u64()).unwrap();
     let socket = format!("coordinator-{leader}.behind");
@@ -215,19 +212,9 @@ fn cause_snapshot(testbed: &Testbed) -> Vec<u8> {
         stream.write_all(&bytes).unwrap();
         (0..answers).for_each(|_| drop(relay::receive(&mut stream).unwrap()));
     };
-    let hello = Hello {
-        cluster: ClusterId::default(),
-        from: nobody,
-        to: nobody,
-        nonce: [1; 16],
-    };
+    let hello = Hello { cluster: ClusterId::default(), from: nobody, to: nobody, nonce: [1; 16] };
     exchange(Kind::Hello, postcards::encode(&hello), 1, 1);
-    exchange(
-        Kind::Proof,
-        postcards::encode(&Proof { mac: [0; 32] }),
-        1,
-        0,
-    );
+    exchange(Kind::Proof, postcards::encode(&Proof { mac: [0; 32] }), 1, 0);
     let (name, once) = ("x".repeat(MAX_TABLE_NAME), None);
     let request = postcards::encode(&Request::DropTable { name, once });
     while !own.join("snapshot").exists() {
@@ -238,12 +225,7 @@ fn cause_snapshot(testbed: &Testbed) -> Vec<u8> {
 
 fn write_large_objects(testbed: &Testbed) {
     put(testbed, "both", &vec![b'k'; MAX_KEY], b"the longest key");
-    put(
-        testbed,
-        "both",
-        b"the longest value",
-        &vec![b'v'; MAX_VALUE],
-    );
+    put(testbed, "both", b"the longest value", &vec![b'v'; MAX_VALUE]);
 }
 
 /// Each of these objects replaces one that would never expire.

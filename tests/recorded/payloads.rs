@@ -99,10 +99,7 @@ fn postcard_and_bytes<T: Serialize + DeserializeOwned + Debug>(
     payload: &[u8],
 ) -> (Vec<u8>, String) {
     let (value, rest) = postcards::decode_front::<T>(payload).unwrap();
-    (
-        [&postcards::encode(&value), rest].concat(),
-        first_word(&value),
-    )
+    ([&postcards::encode(&value), rest].concat(), first_word(&value))
 }
 
 fn first_word(value: &impl Debug) -> String {

@@ -66,12 +66,7 @@ impl Sampler {
         visit: impl FnOnce(Parts<'_>) -> T,
     ) -> T {
         self.text += open;
-        let value = visit(Parts {
-            sampler: self,
-            done: 0,
-            len,
-            names,
-        });
+        let value = visit(Parts { sampler: self, done: 0, len, names });
         self.text += close;
         value
     }

@@ -156,11 +156,7 @@ fn recoveries(script: &mut Script) {
         epoch,
         backups: vec![a, b],
     });
-    script.must(Command::RaiseFloor {
-        master,
-        segment,
-        epoch,
-    });
+    script.must(Command::RaiseFloor { master, segment, epoch });
     script.must(Command::DeclareCrashed { server: master });
     script.must(Command::Fenced { server: master });
 
@@ -172,24 +168,11 @@ fn recoveries(script: &mut Script) {
     script.must(plan(vec![(vec![low], a), (vec![high, lost[1]], b)]));
     script.must(Command::GiveBackPartition { master, attempt: 2 });
     let (attempt, by) = (1, c);
-    script.must(Command::AssignRecovery {
-        master,
-        attempt,
-        by,
-    });
-    script.must(Command::PartitionRecovered {
-        master,
-        attempt: 3,
-        by,
-        taken: taken(&[low]),
-    });
+    script.must(Command::AssignRecovery { master, attempt, by });
+    script.must(Command::PartitionRecovered { master, attempt: 3, by, taken: taken(&[low]) });
     script.take_tablets(c);
     script.must(Command::GiveUpPlan { master, end });
-    let loss = Loss {
-        dead: Vec::new(),
-        segments: vec![segment],
-        tail: Some(LogPosition::ZERO),
-    };
+    let loss = Loss { dead: Vec::new(), segments: vec![segment], tail: Some(LogPosition::ZERO) };
     script.must(Command::AcceptLoss(AcceptedLoss { master, loss }));
     script.must(plan(vec![(vec![high, lost[2]], a)]));
     let (name, by, table) = ("t2".to_owned(), Principal::default(), TableId(2));
@@ -213,10 +196,7 @@ fn rights(script: &mut Script) {
     (1..=40).for_each(|number| script.must(create(number)));
     let grant = |user: String, table| Command::ChangeAccess {
         change: AccessChange {
-            scope: Scope {
-                user: Some(user),
-                table: Some(TableId(table)),
-            },
+            scope: Scope { user: Some(user), table: Some(TableId(table)) },
             rights: Rights::READ,
             granted: true,
         },
@@ -248,14 +228,7 @@ fn client_leases(script: &mut Script) {
     lease.client = ClientId(1);
     script.until_refused(65, |number| Command::CreateTable {
         name: format!("t{number}"),
-        by: Principal {
-            user: None,
-            once: Some(Once {
-                lease,
-                sequence: number.into(),
-                acked: 0,
-            }),
-        },
+        by: Principal { user: None, once: Some(Once { lease, sequence: number.into(), acked: 0 }) },
     });
 }
 

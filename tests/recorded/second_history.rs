@@ -153,23 +153,14 @@ fn write_collections(redis: &mut Connection) {
             ("SADD set", "member-#"),
             ("ZADD zset", "#.5 member-#"),
         ] {
-            send(
-                redis,
-                &format!("{command}-{size} {}", each(0..count, words)),
-            );
+            send(redis, &format!("{command}-{size} {}", each(0..count, words)));
         }
     }
     // So many parts that the tree has three levels.
     let long = format!("#-{}", "x".repeat(1_000));
     send(redis, &format!("RPUSH list-deep {}", each(0..600, &long)));
-    send(
-        redis,
-        &format!("HSET hash-wide one {}", "w".repeat(100_000)),
-    );
-    send(
-        redis,
-        "ZADD zset-small -inf lowest -2.25 negative inf highest",
-    );
+    send(redis, &format!("HSET hash-wide one {}", "w".repeat(100_000)));
+    send(redis, "ZADD zset-small -inf lowest -2.25 negative inf highest");
     send(redis, "SET string text; INCRBY counter 7");
     send(redis, &format!("SET expiring soon EX {NINETY_YEARS}"));
     // The front escapes the empty key, and what begins as its own objects do.
@@ -189,19 +180,13 @@ fn move_tablets(testbed: &Testbed) {
 fn change_all(testbed: &Testbed, redis: &mut Connection) {
     testbed.json(r#"put flights F1 {"number":-1.5,"origin":"SFO"}"#);
     testbed.json("rm flights F2");
-    send(
-        redis,
-        &format!("HDEL hash-large {}", each(0..600, "field-#")),
-    );
+    send(redis, &format!("HDEL hash-large {}", each(0..600, "field-#")));
     send(redis, "LTRIM list-large 100 -1; LSET list-deep 300 middle");
     send(redis, "COPY set-large copied; RENAME copied renamed");
     send(redis, "COPY zset-large moved; MOVE moved 3");
     send(redis, "COPY list-large removed; DEL removed");
     send(redis, &format!("EXPIRE zset-large {NINETY_YEARS}"));
-    send(
-        redis,
-        "MULTI; INCR counter; HINCRBY hash-small total 3; EXEC",
-    );
+    send(redis, "MULTI; INCR counter; HINCRBY hash-small total 3; EXEC");
     let script = "return redis.call('SMOVE', 'set-small', 'set-other', 'member-0')";
     assert_eq!(redis.eval(script), ":1");
 }

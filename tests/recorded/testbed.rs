@@ -80,13 +80,7 @@ impl Testbed {
         let (role, id) = name.split_once('-').unwrap();
         let mut command = self.command();
         let mut listen = format!("{name}.socket");
-        command.args([
-            role,
-            "--data",
-            name,
-            "--advertise",
-            &format!("unix:{listen}"),
-        ]);
+        command.args([role, "--data", name, "--advertise", &format!("unix:{listen}")]);
         if let Some(relay) = &self.relay {
             let front = self.root().join(listen);
             listen = format!("{name}.behind");

@@ -153,11 +153,7 @@ fn every_envelope_is_read_and_written_again_to_the_same_bytes() {
     let mut kinds = BTreeSet::new();
     for release in releases() {
         let [client, cluster] = [CLIENT, CLUSTER].map(|name| Archive::read(&release.join(name)));
-        let files = [
-            client.file("transcript"),
-            cluster.file("examples"),
-            cluster.file("backup"),
-        ];
+        let files = [client.file("transcript"), cluster.file("examples"), cluster.file("backup")];
         for one in files.iter().flat_map(|file| read_transcript(file)) {
             let envelope = one.envelope();
             let (bytes, variant) = rewrite(&envelope);
@@ -187,13 +183,7 @@ fn a_backup_answers_an_old_master_as_the_old_backup_did() {
             if ramkeep_backup::KINDS.contains(&envelope.header.kind) {
                 let (now, mut answer) = (Micros(60_000_000), Vec::new());
                 backup
-                    .answer(
-                        now,
-                        &mut BackupConnection::new(1),
-                        &envelope,
-                        &mut answer,
-                        None,
-                    )
+                    .answer(now, &mut BackupConnection::new(1), &envelope, &mut answer, None)
                     .unwrap();
                 answers.push_back(answer);
             } else if let Kind::ReplicateAck | Kind::BackupResponse = envelope.header.kind {

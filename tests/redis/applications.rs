@@ -8,20 +8,9 @@ use crate::support::cluster;
 fn passes(program: &str, arguments: &[&str]) -> String {
     let (_cluster, address) = cluster();
     let mut command = Command::new(program);
-    command.current_dir(concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/tests/redis/applications"
-    ));
-    let done = command
-        .args(arguments)
-        .arg(address.split_once(':').unwrap().1)
-        .output()
-        .unwrap();
-    assert!(
-        done.status.success(),
-        "{}",
-        String::from_utf8_lossy(&done.stderr)
-    );
+    command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/redis/applications"));
+    let done = command.args(arguments).arg(address.split_once(':').unwrap().1).output().unwrap();
+    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
     String::from_utf8(done.stdout).unwrap()
 }
 

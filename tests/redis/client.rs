@@ -14,11 +14,9 @@ impl std::fmt::Display for Value {
         match self {
             Self('$' | '*', text, _) if text == "\0" => write!(f, "nil"),
             Self('$', text, _) => write!(f, "{text}"),
-            Self('*' | '%' | '~', _, items) => write!(
-                f,
-                "[{}]",
-                Vec::from_iter(items.iter().map(Self::to_string)).join(" ")
-            ),
+            Self('*' | '%' | '~', _, items) => {
+                write!(f, "[{}]", Vec::from_iter(items.iter().map(Self::to_string)).join(" "))
+            }
             Self(kind, text, _) => write!(f, "{kind}{text}"),
         }
     }
@@ -77,17 +75,10 @@ impl<S: Read + Write> Connection<S> {
 
     /// Sends commands at once. Semicolons part them, and spaces their words.
     pub(crate) fn ask(&mut self, commands: &str) -> String {
-        let all = Vec::from_iter(
-            commands
-                .split("; ")
-                .map(|one| encode(&Vec::from_iter(one.split(' ')))),
-        );
+        let all =
+            Vec::from_iter(commands.split("; ").map(|one| encode(&Vec::from_iter(one.split(' ')))));
         self.send(&all.concat());
-        Vec::from_iter(
-            all.iter()
-                .map(|_| self.receive().expect(commands).to_string()),
-        )
-        .join("; ")
+        Vec::from_iter(all.iter().map(|_| self.receive().expect(commands).to_string())).join("; ")
     }
 
     pub(crate) fn eval(&mut self, script: &str) -> String {
@@ -97,9 +88,8 @@ impl<S: Read + Write> Connection<S> {
     #[track_caller]
     pub(crate) fn refuses(&mut self, commands: &str, words: &str) {
         let replies = self.ask(commands);
-        let last = replies
-            .rsplit_once("; -")
-            .map_or(replies.strip_prefix('-'), |(_, last)| Some(last));
+        let last =
+            replies.rsplit_once("; -").map_or(replies.strip_prefix('-'), |(_, last)| Some(last));
         assert!(last.is_some_and(|last| last.contains(words)), "{replies}");
     }
 }

@@ -35,10 +35,7 @@ fn strings_and_counters_are_the_objects_of_the_native_client() {
     for key in [&b"forged"[..], b"", &header] {
         redis.call(&[b"SET", key, &header]);
         assert_eq!(redis.call(&[b"TYPE", key]).1, "string");
-        assert_eq!(
-            redis.call(&[b"GET", key]).1,
-            header.escape_ascii().to_string()
-        );
+        assert_eq!(redis.call(&[b"GET", key]).1, header.escape_ascii().to_string());
     }
     assert_eq!(redis.ask("DBSIZE"), ":7");
 
@@ -64,15 +61,10 @@ fn watch_notices_every_change_through_another_front() {
         "FLUSHDB",
     ] {
         one.ask("WATCH k");
-        change
-            .split("; ")
-            .for_each(|command| drop(two.ask(command)));
+        change.split("; ").for_each(|command| drop(two.ask(command)));
         assert_eq!(one.ask(exec), "+OK; +QUEUED; nil", "{change}");
     }
-    assert_eq!(
-        one.ask("WATCH k; GET k; UNWATCH; WATCH k"),
-        "+OK; nil; +OK; +OK"
-    );
+    assert_eq!(one.ask("WATCH k; GET k; UNWATCH; WATCH k"), "+OK; nil; +OK; +OK");
     two.ask("GET k; DEL k");
     assert_eq!(one.ask(exec), "+OK; +QUEUED; [:1]");
     one.refuses("MULTI; INCR done; BLPOP k 0; EXEC", "EXECABORT");
@@ -89,10 +81,8 @@ fn watch_notices_every_change_through_another_front() {
 fn no_client_sees_half_a_command_or_a_pipeline_out_of_order() {
     let (cluster, address) = cluster();
     let other = front(&cluster, &[]);
-    let (keys, is_over) = (
-        Vec::from_iter((0..6).map(|at| format!("k{at}"))),
-        AtomicBool::new(false),
-    );
+    let (keys, is_over) =
+        (Vec::from_iter((0..6).map(|at| format!("k{at}"))), AtomicBool::new(false));
     thread::scope(|scope| {
         scope.spawn(|| {
             let mut writer = connect(&address);
@@ -109,16 +99,10 @@ fn no_client_sees_half_a_command_or_a_pipeline_out_of_order() {
         let (mut reader, mut looks) = (connect(&other.member.address), 0);
         while !is_over.load(Relaxed) || looks < 10 {
             let gets = Vec::from_iter(
-                keys.iter()
-                    .rev()
-                    .take(2 + looks % 5)
-                    .map(|key| format!("GET {key}")),
+                keys.iter().rev().take(2 + looks % 5).map(|key| format!("GET {key}")),
             );
             let seen = Vec::from_iter(
-                reader
-                    .ask(&gets.join("; "))
-                    .split("; ")
-                    .map(|one| one.parse().unwrap_or(0)),
+                reader.ask(&gets.join("; ")).split("; ").map(|one| one.parse().unwrap_or(0)),
             );
             assert!(seen.is_sorted(), "{seen:?}");
             let all = reader.call(&["MGET", "x", "y", "z"]).2;
@@ -135,10 +119,7 @@ fn an_unordered_pipeline_keeps_the_order_of_its_replies_and_of_each_key() {
     let mut redis = connect(&unordered.member.address);
     let replies = redis.ask("SET a 1; SET b x; INCR c; INCR a; INCR b; GET c; SET d 1 XX; DEL a; GET a; RPUSH l x; GET l; GET b");
     let expected = "+OK; +OK; :1; :2; -ERR value is not an integer or out of range; 1; nil; :1; nil; :1; -WRONGTYPE";
-    assert!(
-        replies.starts_with(expected) && replies.ends_with("; x"),
-        "{replies}"
-    );
+    assert!(replies.starts_with(expected) && replies.ends_with("; x"), "{replies}");
 }
 
 #[test]
@@ -159,9 +140,7 @@ fn a_scan_brings_each_key_once_and_a_flush_removes_more_than_a_transaction_can()
         while steps == 0 || cursor != "0" {
             let mut reply = redis
                 .call(&Vec::from_iter(
-                    ["SCAN", &cursor]
-                        .into_iter()
-                        .chain(options.split_whitespace()),
+                    ["SCAN", &cursor].into_iter().chain(options.split_whitespace()),
                 ))
                 .2;
             keys.extend(reply.pop().unwrap().2);
@@ -171,18 +150,10 @@ fn a_scan_brings_each_key_once_and_a_flush_removes_more_than_a_transaction_can()
         assert!(steps > 1 && BTreeSet::from_iter(&keys).len() == keys.len());
         keys.len()
     };
-    assert_eq!(
-        [scan(""), scan("MATCH key4?"), scan("TYPE set")],
-        [5_001, 10, 1]
-    );
+    assert_eq!([scan(""), scan("MATCH key4?"), scan("TYPE set")], [5_001, 10, 1]);
     redis.refuses("MULTI; FLUSHDB; SET a 1; EXEC", "may use 4096 keys");
-    assert_eq!(
-        redis.ask("DBSIZE; FLUSHALL; DBSIZE; RANDOMKEY"),
-        ":5001; +OK; :0; nil"
-    );
-    await_that("the parts of the set are gone", || {
-        objects(&cluster, "db0") == 0
-    });
+    assert_eq!(redis.ask("DBSIZE; FLUSHALL; DBSIZE; RANDOMKEY"), ":5001; +OK; :0; nil");
+    await_that("the parts of the set are gone", || objects(&cluster, "db0") == 0);
 }
 
 #[test]
@@ -205,9 +176,6 @@ fn a_command_that_cannot_run_fails_alone() {
         "maximum allowed size (1048576 bytes)",
     );
     redis.refuses("SUBSCRIBE news", "Ramkeep does not support pub/sub");
-    redis.refuses(
-        "CONFIG SET requirepass secret",
-        "cannot change 'requirepass'",
-    );
+    redis.refuses("CONFIG SET requirepass secret", "cannot change 'requirepass'");
     assert_eq!(redis.ask("WAIT 5 0"), ":2");
 }

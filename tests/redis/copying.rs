@@ -34,11 +34,7 @@ fn a_redis_is_copied_whole_and_what_cannot_be_is_named() {
     let url = format!("redis://:p%40ss%20word@{source}");
     let done = cluster.run(&["resp", "copy", &url, "--json"]);
     let report: Value = serde_json::from_str(&done.stdout()).unwrap();
-    assert_eq!(
-        [&report["copied"], &report["kept"], &report["failed"]],
-        [1_007, 2, 3],
-        "{done:?}"
-    );
+    assert_eq!([&report["copied"], &report["kept"], &report["failed"]], [1_007, 2, 3], "{done:?}");
     assert!(
         done.code() == 5
             && ["key huge ", "key hugelist ", "no type stream"]
@@ -52,10 +48,7 @@ fn a_redis_is_copied_whole_and_what_cannot_be_is_named() {
     );
 
     theirs.ask("DEL huge hugelist stream; RPOP largelist");
-    assert_eq!(
-        cluster.json(&["resp", "copy", &format!("{url}/0"), "--replace"])["copied"],
-        1_008
-    );
+    assert_eq!(cluster.json(&["resp", "copy", &format!("{url}/0"), "--replace"])["copied"], 1_008);
     for size in ["small", "large"] {
         let all = format!(
             "LRANGE {size}list 0 -1; SORT {size}set; HLEN {size}hash; HGET {size}hash 3; ZRANGE {size}zset 0 -1 WITHSCORES"
@@ -65,9 +58,7 @@ fn a_redis_is_copied_whole_and_what_cannot_be_is_named() {
     let all = "DBSIZE; MGET string2 string1000; TTL largehash; TTL string2; PERSIST string1; PERSIST largeset; SELECT 5; GET other";
     assert_eq!(ours.ask(all), theirs.ask(all));
     ours.ask("FLUSHALL");
-    await_that("nothing is left of the copies", || {
-        objects(&cluster, "db0") == 0
-    });
+    await_that("nothing is left of the copies", || objects(&cluster, "db0") == 0);
 
     cluster
         .run(&["resp", "copy", &format!("redis://:wrong@{source}")])
@@ -101,9 +92,7 @@ fn mock(answer: fn(&[&str]) -> Vec<u8>) -> String {
         for stream in listener.incoming() {
             let mut client = Connection(BufReader::new(stream.unwrap()));
             while let Some(request) = client.receive() {
-                client.send(&answer(&Vec::from_iter(
-                    request.2.iter().map(|word| &*word.1),
-                )));
+                client.send(&answer(&Vec::from_iter(request.2.iter().map(|word| &*word.1))));
             }
         }
     });
@@ -114,11 +103,7 @@ fn mock(answer: fn(&[&str]) -> Vec<u8>) -> String {
 /// The key `ending` expires during its copy, and `removed` is removed after its first piece.
 fn redis_7_4(request: &[&str]) -> Vec<u8> {
     let page = |cursor: &str, words: &[&str]| {
-        [
-            format!("*2\r\n$1\r\n{cursor}\r\n").into_bytes(),
-            encode(words),
-        ]
-        .concat()
+        [format!("*2\r\n$1\r\n{cursor}\r\n").into_bytes(), encode(words)].concat()
     };
     static IS_REMOVED: AtomicBool = AtomicBool::new(false);
     let keys = ["lasting", "small", "large", "emptied", "ending", "removed"];
@@ -283,9 +268,6 @@ fn a_self_signed_source_is_trusted_and_shown_a_certificate() {
     let flags = format!(
         "{url} --source-authority {theirs} --source-certificate {ours} --source-key {our_key}"
     );
-    assert_eq!(
-        counts(&cluster, &Vec::from_iter(flags.split(' '))).0,
-        [1, 0, 0]
-    );
+    assert_eq!(counts(&cluster, &Vec::from_iter(flags.split(' '))).0, [1, 0, 0]);
     assert_eq!(connect(&address).ask("GET a"), "1");
 }

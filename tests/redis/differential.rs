@@ -9,10 +9,7 @@ const ROUNDS: usize = 150;
 fn settled(mut reply: Value, (request, is_free): &Drawn) -> Value {
     if *is_free {
         let mut items = Vec::from_iter(
-            reply
-                .2
-                .chunks(if request[0] == "hgetall" { 2 } else { 1 })
-                .map(<[_]>::to_vec),
+            reply.2.chunks(if request[0] == "hgetall" { 2 } else { 1 }).map(<[_]>::to_vec),
         );
         items.sort_unstable();
         reply.2 = items.concat();
@@ -24,19 +21,14 @@ fn replies(of: &mut Connection, all: &[Drawn], is_multi: bool) -> Vec<Value> {
     let requests = Vec::from_iter(all.iter().map(|(request, _)| encode(request))).concat();
     if !is_multi {
         of.send(&requests);
-        return all
-            .iter()
-            .map(|one| settled(of.receive().unwrap(), one))
-            .collect();
+        return all.iter().map(|one| settled(of.receive().unwrap(), one)).collect();
     }
     of.send(&[encode(&["MULTI"]), requests, encode(&["EXEC"])].concat());
     let mut queued = Vec::from_iter((0..all.len() + 2).map(|_| of.receive().unwrap()));
     match queued.pop().unwrap() {
-        Value('*', _, done) => done
-            .into_iter()
-            .zip(all)
-            .map(|(reply, one)| settled(reply, one))
-            .collect(),
+        Value('*', _, done) => {
+            done.into_iter().zip(all).map(|(reply, one)| settled(reply, one)).collect()
+        }
         refused => queued.into_iter().skip(1).chain([refused]).collect(),
     }
 }
@@ -49,10 +41,8 @@ fn random_commands_get_the_replies_of_redis() {
     let (first, end) = seeds.split_once("..").unwrap();
     let mut differences = Vec::new();
     'seeds: for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
-        let (mut both, mut generator) = (
-            [&ours, &theirs].map(|address| connect(address)),
-            Generator::new(seed),
-        );
+        let (mut both, mut generator) =
+            ([&ours, &theirs].map(|address| connect(address)), Generator::new(seed));
         both.iter_mut()
             .for_each(|one| drop(one.ask(&format!("FLUSHALL; HELLO {}", 2 + seed / 4 % 2))));
         for round in 0..ROUNDS {
@@ -66,14 +56,9 @@ fn random_commands_get_the_replies_of_redis() {
                 (0..ours.len().max(theirs.len())).find(|at| ours.get(*at) != theirs.get(*at))
             {
                 let [ours, theirs] = [ours, theirs].map(|all| {
-                    all.get(at)
-                        .map(|one| format!("{}{one}", one.0))
-                        .unwrap_or_default()
+                    all.get(at).map(|one| format!("{}{one}", one.0)).unwrap_or_default()
                 });
-                let request = all
-                    .get(at)
-                    .map(|(request, _)| request.join(" "))
-                    .unwrap_or_default();
+                let request = all.get(at).map(|(request, _)| request.join(" ")).unwrap_or_default();
                 differences.push(format!("seed {seed}, round {round}: {request:.150}\n  ours  {ours:.200}\n  Redis {theirs:.200}"));
                 continue 'seeds;
             }
@@ -122,10 +107,8 @@ fn scripts_get_the_replies_of_redis() {
         .flat_map(|protocol| SCRIPTS.iter().map(move |script| (protocol, script)))
     {
         let [ours, theirs] = both.each_mut().map(|one| {
-            let (_, sha) = (
-                one.call(&["HELLO", protocol]),
-                one.call(&["SCRIPT", "LOAD", script]).1,
-            );
+            let (_, sha) =
+                (one.call(&["HELLO", protocol]), one.call(&["SCRIPT", "LOAD", script]).1);
             one.call(&["EVALSHA", &sha, "1", "key", "41", "b"])
         });
         differences.extend(

@@ -95,10 +95,7 @@ fn collections_pass_through_other_tables_with_their_versions() {
     let sorted = printed(&cluster, &["scan", "copy", "--json"]);
     let keeping = ["db3", "--keep-versions"];
     assert_eq!(load(&cluster, &keeping, &sorted).json()["restored"], once);
-    assert_eq!(
-        load(&cluster, &keeping, &sorted).json()["already_there"],
-        once
-    );
+    assert_eq!(load(&cluster, &keeping, &sorted).json()["already_there"], once);
     let version = |table| cluster.json(&["get", table, "a:list"])["version"].clone();
     assert_eq!(version("db3"), version("copy"));
     redis.ask("SELECT 3");
@@ -193,18 +190,12 @@ fn a_check_names_what_is_gone_and_a_repair_keeps_the_rest() {
     let root = CollectionRoot::read(&table.read("list").unwrap().unwrap().value).unwrap();
     table.remove(part_key(root.id(), 2)).unwrap();
     let mut redis = connect(&address);
-    redis.refuses(
-        "SELECT 2; LRANGE list 0 -1",
-        "`ramkeep resp check --repair`",
-    );
+    redis.refuses("SELECT 2; LRANGE list 0 -1", "`ramkeep resp check --repair`");
     let export = cluster.run(&["export", "db2"]);
     export.assert_failed(5, "the collection of key list is damaged");
 
     let lines = |done: &Done| -> Vec<Value> {
-        done.stdout()
-            .lines()
-            .map(|line| line.parse().unwrap())
-            .collect()
+        done.stdout().lines().map(|line| line.parse().unwrap()).collect()
     };
     let report = |state: &str, repaired: u8| {
         let finding = json!({
@@ -217,10 +208,7 @@ fn a_check_names_what_is_gone_and_a_repair_keeps_the_rest() {
     let checked = cluster.run(&["resp", "check", "--json"]);
     assert_eq!((checked.code(), lines(&checked)), (5, report("damaged", 0)));
     let repaired = cluster.run(&["resp", "check", "--json", "--repair"]);
-    assert_eq!(
-        (repaired.code(), lines(&repaired)),
-        (0, report("repaired", 1))
-    );
+    assert_eq!((repaired.code(), lines(&repaired)), (0, report("repaired", 1)));
     let list = redis.call(&["LRANGE", "list", "0", "-1"]).2;
     let numbers = list.iter().map(|one| one.1.parse::<usize>().unwrap());
     assert!(numbers.eq((0..16).chain(32..160)));
@@ -241,16 +229,11 @@ fn a_snapshot_comes_back_whole_beside_the_collector_of_a_flush() {
     cluster.json(&["snapshot", "create", place]);
     for tables in [&["--table", "db0"][..], &[]] {
         redis.ask("FLUSHALL");
-        printed(
-            &cluster,
-            &[&["snapshot", "restore", place, "--replace"], tables].concat(),
-        );
+        printed(&cluster, &[&["snapshot", "restore", place, "--replace"], tables].concat());
         // Once the parts of this one are gone, the collector has been through the new table.
         fill(&mut redis, "RPUSH removed", "#", 200);
         redis.ask("DEL removed");
-        await_that("the collector has run", || {
-            objects(&cluster, "db0") <= sound
-        });
+        await_that("the collector has run", || objects(&cluster, "db0") <= sound);
         assert_eq!(cluster.json(&["resp", "check"])["collections"], 5);
         assert_eq!(contents(&mut redis), before);
     }

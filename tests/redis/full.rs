@@ -7,35 +7,20 @@ use crate::support::{Connection, connect};
 const COUNT: usize = 600;
 
 fn start() -> (Cluster, Connection) {
-    let flags = [
-        "--resp",
-        "--coordinators",
-        "1",
-        "--servers",
-        "2",
-        "--replicas",
-        "1",
-        "--poll",
-        "never",
-    ];
+    let flags =
+        ["--resp", "--coordinators", "1", "--servers", "2", "--replicas", "1", "--poll", "never"];
     let cluster = Cluster::start_with(32 << 20, &flags, std::process::Stdio::inherit());
     let mut redis = connect(&cluster.of_role("resp")[0].address);
     // Some members are long, so that a removal may put a longer key into a parent.
     let member = |at: usize| format!("{at}{}", ".".repeat(at % 2 * 300));
-    for [add, element] in [
-        ["RPUSH l", " M"],
-        ["HSET h", " M v"],
-        ["SADD s", " M"],
-        ["ZADD z", " # M"],
-    ] {
+    for [add, element] in
+        [["RPUSH l", " M"], ["HSET h", " M v"], ["SADD s", " M"], ["ZADD z", " # M"]]
+    {
         let all = (0..COUNT).map(|at| {
             let scored = element.replace('#', &at.to_string());
             scored.replace('M', &member(at))
         });
-        assert_eq!(
-            redis.ask(&format!("{add}{}", String::from_iter(all))),
-            ":600"
-        );
+        assert_eq!(redis.ask(&format!("{add}{}", String::from_iter(all))), ":600");
     }
     let long = "x".repeat(900_000);
     assert_eq!(redis.ask(&format!("RPUSH pair {long} {long}")), ":2");
@@ -63,18 +48,10 @@ fn fill(redis: &mut Connection) {
 /// Runs all that removes. `exhaust` comes first each time, so that none lives on what another has freed.
 fn remove(redis: &mut Connection, exhaust: fn(&mut Connection)) {
     let each = |command: &str| {
-        let all = (0..40)
-            .step_by(2)
-            .map(|at| command.replace('#', &at.to_string()));
+        let all = (0..40).step_by(2).map(|at| command.replace('#', &at.to_string()));
         Vec::from_iter(all).join("; ")
     };
-    let singles = [
-        "LPOP l",
-        "ZPOPMIN z",
-        "HDEL h #",
-        "SREM s #",
-        "LMOVE l working RIGHT LEFT",
-    ];
+    let singles = ["LPOP l", "ZPOPMIN z", "HDEL h #", "SREM s #", "LMOVE l working RIGHT LEFT"];
     let others = [
         "MULTI; RPOP l 5; ZREM z 100; SPOP s 3; RPUSH l x; EXEC",
         "EVAL redis.call('SET','taken',#redis.call('LPOP','l',4)) 0",
@@ -83,11 +60,7 @@ fn remove(redis: &mut Connection, exhaust: fn(&mut Connection)) {
         "LPOP pair",
         "LTRIM long 0 3",
     ];
-    for commands in singles
-        .map(each)
-        .into_iter()
-        .chain(others.map(str::to_owned))
-    {
+    for commands in singles.map(each).into_iter().chain(others.map(str::to_owned)) {
         exhaust(redis);
         let replies = redis.ask(&commands);
         let error = replies.split("; ").find(|reply| reply.starts_with('-'));
@@ -104,10 +77,7 @@ fn remove(redis: &mut Connection, exhaust: fn(&mut Connection)) {
     exhaust(redis);
     let growing = format!("RPUSH l{}", format!(" {}", "x".repeat(100_000)).repeat(38));
     let replies = redis.ask(&format!("HDEL h 50; HDEL h 52; {growing}; HDEL h 54"));
-    assert!(
-        replies.starts_with(":1; :1; -OOM") && replies.ends_with("; :1"),
-        "{replies}"
-    );
+    assert!(replies.starts_with(":1; :1; -OOM") && replies.ends_with("; :1"), "{replies}");
 }
 
 #[test]

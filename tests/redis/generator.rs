@@ -41,18 +41,11 @@ pub(crate) struct Generator {
 impl Generator {
     pub(crate) fn new(seed: u64) -> Self {
         let (members, padding) = [(8, 0), (300, 0), (300, 400), (2_000, 60)][seed as usize % 4];
-        Self {
-            random: Rng::with_seed(seed),
-            members,
-            padding,
-        }
+        Self { random: Rng::with_seed(seed), members, padding }
     }
 
     fn pick(&mut self, choices: &str) -> String {
-        self.random
-            .choice(Vec::from_iter(choices.split('|')))
-            .unwrap()
-            .to_owned()
+        self.random.choice(Vec::from_iter(choices.split('|'))).unwrap().to_owned()
     }
 
     fn member(&mut self) -> String {
@@ -65,12 +58,7 @@ impl Generator {
     fn words(&mut self, token: &str) -> Vec<String> {
         let count = self.random.usize(1..=self.members.min(120));
         let mut many = |tokens: &[&str]| {
-            Vec::from_iter(
-                tokens
-                    .repeat(count)
-                    .iter()
-                    .flat_map(|token| self.words(token)),
-            )
+            Vec::from_iter(tokens.repeat(count).iter().flat_map(|token| self.words(token)))
         };
         match token {
             "MANY" => return many(&["M"]),
@@ -105,15 +93,8 @@ impl Generator {
     }
 
     pub(crate) fn command(&mut self) -> Drawn {
-        let pattern = self
-            .random
-            .choice(Vec::from_iter(PATTERNS.split(';')))
-            .unwrap()
-            .trim();
+        let pattern = self.random.choice(Vec::from_iter(PATTERNS.split(';'))).unwrap().trim();
         let tokens = pattern.trim_start_matches('~').split(' ');
-        (
-            tokens.flat_map(|token| self.words(token)).collect(),
-            pattern.starts_with('~'),
-        )
+        (tokens.flat_map(|token| self.words(token)).collect(), pattern.starts_with('~'))
     }
 }

@@ -19,22 +19,14 @@ fn increments_transfers_and_pops_run_once_through_two_fronts_while_servers_die()
             let [counter, from, to] = [round, round * 3, round * 5 + 1].map(|number| number % 8);
             let replies = [
                 redis.ask(&format!("INCR counter{counter}")),
-                redis.ask(&format!(
-                    "MULTI; DECR account{from}; INCR account{to}; EXEC"
-                )),
+                redis.ask(&format!("MULTI; DECR account{from}; INCR account{to}; EXEC")),
                 redis.ask(&format!("RPUSH queue{counter} {round:0300}")),
             ];
             assert!(
-                replies
-                    .iter()
-                    .all(|one| !one.starts_with('-') && !one.contains("; -")),
+                replies.iter().all(|one| !one.starts_with('-') && !one.contains("; -")),
                 "{replies:?}"
             );
-            popped.extend(
-                redis
-                    .ask(&format!("LPOP queue{}", round % 5))
-                    .parse::<u64>(),
-            );
+            popped.extend(redis.ask(&format!("LPOP queue{}", round % 5)).parse::<u64>());
         }
         popped
     };
@@ -48,27 +40,13 @@ fn increments_transfers_and_pops_run_once_through_two_fronts_while_servers_die()
             await_that("the clients go on", || rounds.load(Relaxed) > goal);
         }
         drop(stop);
-        Vec::from_iter(
-            workers
-                .into_iter()
-                .flat_map(|worker| worker.join().unwrap()),
-        )
+        Vec::from_iter(workers.into_iter().flat_map(|worker| worker.join().unwrap()))
     });
     let mut redis = connect(&fronts[0].member.address);
     let mut sum = |name| {
-        (0..8)
-            .map(|at| {
-                redis
-                    .ask(&format!("GET {name}{at}"))
-                    .parse::<i64>()
-                    .unwrap()
-            })
-            .sum::<i64>()
+        (0..8).map(|at| redis.ask(&format!("GET {name}{at}")).parse::<i64>().unwrap()).sum::<i64>()
     };
-    assert_eq!(
-        [sum("counter"), sum("account")],
-        [rounds.load(Relaxed) as i64, 0]
-    );
+    assert_eq!([sum("counter"), sum("account")], [rounds.load(Relaxed) as i64, 0]);
     for at in 0..8 {
         let rest = redis.call(&["LRANGE", &format!("queue{at}"), "0", "-1"]).2;
         popped.extend(rest.iter().map(|one| one.1.parse::<u64>().unwrap()));

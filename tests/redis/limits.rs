@@ -85,9 +85,7 @@ fn all_connections_together_stay_within_the_memory_and_small_commands_go_on() {
     let grown = peak(&small) - before;
     assert!(grown < 128 * MIB, "{grown}");
     drop(hoarders);
-    await_that("all memory is free", || {
-        info(&mut redis, "ramkeep_work_memory") < MIB
-    });
+    await_that("all memory is free", || info(&mut redis, "ramkeep_work_memory") < MIB);
     assert_eq!(redis.call(&["GET", "large"]).1.len(), MIB);
 }
 
@@ -157,10 +155,7 @@ fn endless_scripts_block_no_other_and_end_with_their_clients() {
     let patient = front(&cluster, &["--deadline", "100s", "--script-time", "100s"]);
     let mut redis = connect(&patient.member.address);
     redis.ask("SET a 1");
-    let scripts = [
-        "while true do redis.call('DBSIZE') end",
-        "while true do end",
-    ];
+    let scripts = ["while true do redis.call('DBSIZE') end", "while true do end"];
     let looping = [scripts[0]; 16].into_iter().chain([scripts[1]; 2]);
     let loopers = Vec::from_iter(looping.map(|script| {
         let mut looper = connect(&patient.member.address);
@@ -170,9 +165,7 @@ fn endless_scripts_block_no_other_and_end_with_their_clients() {
     }));
     assert_eq!(redis.eval("return redis.call('INCR', 'a')"), ":2");
     drop(loopers);
-    await_that("their work has ended", || {
-        info(&mut redis, "connected_clients") == 1
-    });
+    await_that("their work has ended", || info(&mut redis, "connected_clients") == 1);
 
     // A client that has only closed its own side gets its replies.
     redis.send(&encode(&["EVAL", "return redis.call('INCR', 'a')", "0"]));

@@ -41,13 +41,7 @@ impl Guarded {
             run(&[
                 &["cert"],
                 who,
-                &[
-                    "--authority",
-                    &authority,
-                    "--out",
-                    &at(directory.path(), who[1]),
-                    "--json",
-                ],
+                &["--authority", &authority, "--out", &at(directory.path(), who[1]), "--json"],
             ]
             .concat())
             .json();
@@ -64,32 +58,13 @@ impl Guarded {
         ]);
         cluster
             .run_with(
-                &[
-                    "resp",
-                    "password",
-                    "bob",
-                    "--passwords",
-                    &passwords,
-                    "--json",
-                ],
+                &["resp", "password", "bob", "--passwords", &passwords, "--json"],
                 b"open sesame\r\n",
             )
             .json();
-        let front = front(
-            &cluster,
-            &[
-                "--certificate",
-                &own,
-                "--encrypt",
-                "--passwords",
-                &passwords,
-            ],
-        );
-        Self {
-            front,
-            cluster,
-            directory,
-        }
+        let front =
+            front(&cluster, &["--certificate", &own, "--encrypt", "--passwords", &passwords]);
+        Self { front, cluster, directory }
     }
 
     /// Connects with the certificate in a directory, or without one.
@@ -121,10 +96,7 @@ impl Guarded {
         };
         let tls =
             ClientConnection::new(Arc::new(config), "front.example".try_into().unwrap()).unwrap();
-        Connection(BufReader::new(StreamOwned::new(
-            tls,
-            dial(&self.front.member.address),
-        )))
+        Connection(BufReader::new(StreamOwned::new(tls, dial(&self.front.member.address))))
     }
 }
 
@@ -134,14 +106,7 @@ fn no_redis_client_gets_in_without_a_certificate_or_a_password() {
     connect(&guarded.front.member.address).refuses("AUTH bob anything", "DENIED");
     for holder in [None, Some(Path::new("s"))] {
         let mut nobody = guarded.connect(holder);
-        for command in [
-            "GET a",
-            "MULTI",
-            "HELLO 3",
-            "INFO",
-            "SCRIPT FLUSH",
-            "RESET; PING",
-        ] {
+        for command in ["GET a", "MULTI", "HELLO 3", "INFO", "SCRIPT FLUSH", "RESET; PING"] {
             nobody.refuses(command, "NOAUTH");
         }
         nobody.send(b"*2\r\n$4\r\nAUTH\r\n$5000\r\n");
@@ -149,17 +114,7 @@ fn no_redis_client_gets_in_without_a_certificate_or_a_password() {
     }
     let [other, out] = ["other", "stranger"].map(|name| at(guarded.directory.path(), name));
     run(&["cert", "init", "--authority", &other, "--json"]).json();
-    run(&[
-        "cert",
-        "client",
-        "ada",
-        "--authority",
-        &other,
-        "--out",
-        &out,
-        "--json",
-    ])
-    .json();
+    run(&["cert", "client", "ada", "--authority", &other, "--out", &out, "--json"]).json();
     let mut stranger = guarded.connect(Some(Path::new("stranger")));
     drop(std::io::Write::write_all(stranger.0.get_mut(), b"PING\r\n"));
     assert_eq!(stranger.receive(), None);
@@ -168,40 +123,17 @@ fn no_redis_client_gets_in_without_a_certificate_or_a_password() {
 #[test]
 fn a_password_is_stored_hashed_and_ends_without_a_restart() {
     let guarded = Guarded::start();
-    let (mut bob, file) = (
-        guarded.connect(None),
-        at(guarded.directory.path(), "passwords"),
-    );
+    let (mut bob, file) = (guarded.connect(None), at(guarded.directory.path(), "passwords"));
     bob.refuses("AUTH bob wrong", "WRONGPASS");
-    assert!(
-        bob.call(&["AUTH", "open sesame"])
-            .1
-            .starts_with("WRONGPASS")
-    );
-    assert_eq!(
-        bob.call(&["HELLO", "3", "AUTH", "bob", "open sesame"]).0,
-        '%'
-    );
+    assert!(bob.call(&["AUTH", "open sesame"]).1.starts_with("WRONGPASS"));
+    assert_eq!(bob.call(&["HELLO", "3", "AUTH", "bob", "open sesame"]).0, '%');
     assert_eq!(bob.ask("SET a 1"), "+OK");
     bob.refuses("RESET; GET a", "NOAUTH");
     assert!(!std::fs::read_to_string(&file).unwrap().contains("sesame"));
-    run(&[
-        "resp",
-        "password",
-        "bob",
-        "--passwords",
-        &file,
-        "--remove",
-        "--json",
-    ])
-    .json();
-    await_that("the password is gone", || {
-        bob.call(&["AUTH", "bob", "open sesame"]).0 == '-'
-    });
-    let short = guarded.cluster.run_with(
-        &["resp", "password", "bob", "--passwords", &file],
-        b"short\n",
-    );
+    run(&["resp", "password", "bob", "--passwords", &file, "--remove", "--json"]).json();
+    await_that("the password is gone", || bob.call(&["AUTH", "bob", "open sesame"]).0 == '-');
+    let short =
+        guarded.cluster.run_with(&["resp", "password", "bob", "--passwords", &file], b"short\n");
     short.assert_failed(2, "8 to 1024 bytes");
     run(&["cert", "resp", "f", "--hosts", "member.ramkeep.internal"])
         .assert_failed(2, "outside ramkeep.internal");
@@ -210,22 +142,14 @@ fn a_password_is_stored_hashed_and_ends_without_a_restart() {
 #[test]
 fn a_redis_client_has_the_rights_of_its_name_in_every_kind_of_command() {
     let guarded = Guarded::start();
-    let (mut ada, mut bob) = (
-        guarded.connect(Some(Path::new("ada"))),
-        guarded.connect(None),
-    );
+    let (mut ada, mut bob) = (guarded.connect(Some(Path::new("ada"))), guarded.connect(None));
     bob.call(&["AUTH", "bob", "open sesame"]);
-    assert_eq!(
-        ada.ask("SET a 0; SELECT 1; SET a 1; SELECT 0"),
-        "+OK; +OK; +OK; +OK"
-    );
+    assert_eq!(ada.ask("SET a 0; SELECT 1; SET a 1; SELECT 0"), "+OK; +OK; +OK; +OK");
     let cluster = &guarded.cluster;
     cluster.json(&["grant", "read,write", "--user", "ada", "--table", "db0"]);
     cluster.json(&["grant", "read", "--user", "bob", "--table", "db0"]);
     cluster.json(&["revoke", "all", "--everyone", "--all-tables"]);
-    await_that("the right has ended", || {
-        bob.ask("SET a 0").starts_with("-NOPERM User bob")
-    });
+    await_that("the right has ended", || bob.ask("SET a 0").starts_with("-NOPERM User bob"));
     for command in [
         "DEL a",
         "INCR a",
@@ -237,10 +161,7 @@ fn a_redis_client_has_the_rights_of_its_name_in_every_kind_of_command() {
         bob.refuses(command, "NOPERM");
     }
     let replies = bob.ask("GET a; EXISTS a; SET a 5; STRLEN a; GET a");
-    assert!(
-        replies.starts_with("0; :1; -NOPERM") && replies.ends_with("; :1; 0"),
-        "{replies}"
-    );
+    assert!(replies.starts_with("0; :1; -NOPERM") && replies.ends_with("; :1; 0"), "{replies}");
     for command in [
         "MOVE a 1",
         "COPY a b DB 2",
@@ -249,17 +170,12 @@ fn a_redis_client_has_the_rights_of_its_name_in_every_kind_of_command() {
     ] {
         ada.refuses(command, "NOPERM");
     }
-    assert_eq!(
-        ada.ask(&format!("RPUSH list {0} {0}; SELECT 1", "x".repeat(3_000))),
-        ":2; +OK"
-    );
+    assert_eq!(ada.ask(&format!("RPUSH list {0} {0}; SELECT 1", "x".repeat(3_000))), ":2; +OK");
     for command in ["GET a", "KEYS *", "DBSIZE", "WATCH a"] {
         ada.refuses(command, "NOPERM");
     }
     cluster.json(&["user", "block", "bob"]);
-    await_that("bob is blocked", || {
-        bob.ask("GET a").ends_with("is blocked")
-    });
+    await_that("bob is blocked", || bob.ask("GET a").ends_with("is blocked"));
     assert_eq!(bob.receive(), None);
     let again = guarded.connect(None).call(&["AUTH", "bob", "open sesame"]);
     assert!(again.1.starts_with("WRONGPASS"));
@@ -276,9 +192,7 @@ fn a_redis_client_that_may_not_write_holds_no_key() {
     cluster.json(&["grant", "read,write", "--user", "ada", "--table", "db0"]);
     cluster.json(&["grant", "read", "--user", "bob", "--table", "db0"]);
     cluster.json(&["revoke", "all", "--everyone", "--all-tables"]);
-    await_that("the right has ended", || {
-        bob.ask("SET a 0").starts_with("-NOPERM")
-    });
+    await_that("the right has ended", || bob.ask("SET a 0").starts_with("-NOPERM"));
     let scripts = ENDLESS.repeat(40);
     bob.refuses(&format!("MULTI; SET list 1; {scripts}EXEC"), "NOPERM");
 
@@ -298,9 +212,7 @@ fn a_redis_client_has_its_rights_on_a_table_that_has_replaced_its_database() {
     let (mut ada, cluster) = (guarded.connect(Some(Path::new("ada"))), &guarded.cluster);
     assert_eq!(ada.ask("SET a 1"), "+OK");
     cluster.json(&["revoke", "all", "--everyone", "--all-tables"]);
-    await_that("the right has ended", || {
-        ada.ask("GET a").starts_with("-NOPERM")
-    });
+    await_that("the right has ended", || ada.ask("GET a").starts_with("-NOPERM"));
     cluster.json(&["table", "drop", "db0"]);
     cluster.json(&["table", "create", "db0"]);
     cluster.json(&["grant", "read", "--user", "ada", "--table", "db0"]);
@@ -335,9 +247,7 @@ fn passwords_and_certificates_may_be_saved_on_windows_and_comments_stay() {
     let kept = format!("# Who may log in\n\n{bob}eve:");
     assert!(text.starts_with(&kept), "{text}");
     let mut client = guarded.connect(None);
-    await_that("eve logs in", || {
-        client.call(&["AUTH", "eve", "gëheim und lang"]).1 == "OK"
-    });
+    await_that("eve logs in", || client.call(&["AUTH", "eve", "gëheim und lang"]).1 == "OK");
     assert_eq!(client.call(&["AUTH", "bob", "open sesame"]).1, "OK");
 
     let ada = at(folder, "ada");
@@ -354,9 +264,7 @@ fn passwords_and_certificates_may_be_saved_on_windows_and_comments_stay() {
     guarded.cluster.json(&list);
     let authority = at(folder, "authority");
     let renew = ["cert", "client", "ada", "--authority", &authority];
-    let renewed = guarded
-        .cluster
-        .json(&[&renew[..], &["--out", &ada]].concat());
+    let renewed = guarded.cluster.json(&[&renew[..], &["--out", &ada]].concat());
     assert_eq!(renewed["renewed"], true);
 }
 

@@ -4,10 +4,7 @@ use ramkeep_resp::commands::{GROUPS, UNSUPPORTED};
 
 fn table(heading: &str, rows: impl Iterator<Item = (&'static str, String)>) -> String {
     let rows = rows.map(|(group, names)| format!("| {group} | {} |\n", names.to_uppercase()));
-    format!(
-        "| group | {heading} |\n|---|---|\n{}",
-        String::from_iter(rows)
-    )
+    format!("| group | {heading} |\n|---|---|\n{}", String::from_iter(rows))
 }
 
 #[test]
@@ -17,18 +14,11 @@ fn the_tables_of_commands_are_made_from_the_code() {
         names.sort_unstable();
         (*group, names.join(" "))
     });
-    let refused = UNSUPPORTED
-        .iter()
-        .map(|(group, names)| (*group, (*names).to_owned()));
+    let refused = UNSUPPORTED.iter().map(|(group, names)| (*group, (*names).to_owned()));
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/redis.md");
-    for table in [
-        table("commands", supported),
-        table("commands that get an error", refused),
-    ] {
+    for table in [table("commands", supported), table("commands that get an error", refused)] {
         let page = std::fs::read_to_string(path).unwrap();
-        let start = page
-            .find(table.split_inclusive('\n').next().unwrap())
-            .unwrap();
+        let start = page.find(table.split_inclusive('\n').next().unwrap()).unwrap();
         let old = &page[start..=start + page[start..].find("\n\n").unwrap()];
         match std::env::var_os("UPDATE_GOLDEN") {
             Some(_) => std::fs::write(path, page.replace(old, &table)).unwrap(),

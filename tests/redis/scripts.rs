@@ -8,55 +8,22 @@ use crate::support::{cluster, connect, front};
 fn a_script_that_overruns_changes_nothing() {
     let (cluster, _) = cluster();
     let strict = front(&cluster, &["--script-time", "300ms", "--deadline", "30s"]);
-    let small = front(
-        &cluster,
-        &[
-            "--script-time",
-            "20s",
-            "--script-memory",
-            "4MiB",
-            "--deadline",
-            "30s",
-        ],
-    );
+    let small =
+        front(&cluster, &["--script-time", "20s", "--script-memory", "4MiB", "--deadline", "30s"]);
     for (front, flag, script) in [
         (&strict, "time", "while true do end"),
-        (
-            &strict,
-            "time",
-            "while true do pcall(function() while true do end end) end",
-        ),
-        (
-            &strict,
-            "time",
-            "string.find(string.rep('a', 50), string.rep('a*', 50) .. 'b')",
-        ),
-        (
-            &strict,
-            "time",
-            "table.sort({3, 2, 1}, function() while true do end end)",
-        ),
-        (
-            &strict,
-            "time",
-            "while true do redis.call('INCR', 'changed') end",
-        ),
+        (&strict, "time", "while true do pcall(function() while true do end end) end"),
+        (&strict, "time", "string.find(string.rep('a', 50), string.rep('a*', 50) .. 'b')"),
+        (&strict, "time", "table.sort({3, 2, 1}, function() while true do end end)"),
+        (&strict, "time", "while true do redis.call('INCR', 'changed') end"),
         (&small, "memory", "return string.rep('x', 1e9)"),
-        (
-            &small,
-            "memory",
-            "local all = {} for at = 1, 1e9 do all[at] = {at} end",
-        ),
+        (&small, "memory", "local all = {} for at = 1, 1e9 do all[at] = {at} end"),
         (
             &small,
             "memory",
             "local text = string.rep('x', 1e5) for at = 1, 1e9 do redis.call('SET', at, text) end",
         ),
-        (
-            &small,
-            "memory",
-            "cjson.decode('[' .. string.rep('[],', 3e5) .. '1]')",
-        ),
+        (&small, "memory", "cjson.decode('[' .. string.rep('[],', 3e5) .. '1]')"),
     ] {
         let mut redis = connect(&front.member.address);
         let reply = redis.eval(&format!("redis.call('SET', 'changed', 1) {script}"));
@@ -102,61 +69,25 @@ fn a_script_that_is_too_deep_or_calls_what_it_may_not_gets_an_error() {
     let patient = front(&cluster, &["--script-time", "25s", "--deadline", "30s"]);
     let mut redis = connect(&patient.member.address);
     for (script, why) in [
-        (
-            "local all = {} all[1] = all return all",
-            "at most 100 levels",
-        ),
+        ("local all = {} all[1] = all return all", "at most 100 levels"),
         (
             "local all = {string.rep('x', 1e6)} for at = 1, 20 do all = {all, all} end return cmsgpack.pack(all)",
             "67108864 bytes",
         ),
-        (
-            "local all = {} all.own = all return cmsgpack.pack(all)",
-            "at most 100 levels",
-        ),
-        (
-            "return cjson.decode(string.rep('[', 1e5))",
-            "recursion limit",
-        ),
-        (
-            "return cmsgpack.unpack(string.rep('\\145', 1e5))",
-            "Missing bytes",
-        ),
-        (
-            "return cmsgpack.unpack('\\221\\255\\255\\255\\255')",
-            "Missing bytes",
-        ),
-        (
-            "local function deep() return 1 + deep() end return deep()",
-            "stack overflow",
-        ),
-        (
-            "return string.find(string.rep('a', 1e5), string.rep('a?', 1e5))",
-            "too complex",
-        ),
-        (
-            "for at = 1, 1e9 do redis.call('MGET', at, -at) end",
-            "may use 4096 keys",
-        ),
+        ("local all = {} all.own = all return cmsgpack.pack(all)", "at most 100 levels"),
+        ("return cjson.decode(string.rep('[', 1e5))", "recursion limit"),
+        ("return cmsgpack.unpack(string.rep('\\145', 1e5))", "Missing bytes"),
+        ("return cmsgpack.unpack('\\221\\255\\255\\255\\255')", "Missing bytes"),
+        ("local function deep() return 1 + deep() end return deep()", "stack overflow"),
+        ("return string.find(string.rep('a', 1e5), string.rep('a?', 1e5))", "too complex"),
+        ("for at = 1, 1e9 do redis.call('MGET', at, -at) end", "may use 4096 keys"),
         (&"(".repeat(100_000), "Error compiling script"),
-        (
-            "return redis.call('EVAL', 'return 1', 0)",
-            "not allowed from script",
-        ),
-        (
-            "return redis.call('XADD', 'a', '*', 'b', 'c')",
-            "does not support streams",
-        ),
-        (
-            "#!lua flags=no-writes\nreturn redis.call('SET', 'a', 1)",
-            "read-only scripts",
-        ),
+        ("return redis.call('EVAL', 'return 1', 0)", "not allowed from script"),
+        ("return redis.call('XADD', 'a', '*', 'b', 'c')", "does not support streams"),
+        ("#!lua flags=no-writes\nreturn redis.call('SET', 'a', 1)", "read-only scripts"),
     ] {
         let reply = redis.eval(script);
-        assert!(
-            reply.starts_with("-ERR") && reply.contains(why),
-            "{why}: {reply}"
-        );
+        assert!(reply.starts_with("-ERR") && reply.contains(why), "{why}: {reply}");
     }
 }
 

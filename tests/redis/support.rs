@@ -13,28 +13,15 @@ pub(crate) const ENDLESS: &str = "EVAL while(true)do\tend 0; ";
 
 /// A small cluster, and the address of its front.
 pub(crate) fn cluster() -> (Cluster, String) {
-    let cluster = Cluster::start(&[
-        "--resp",
-        "--coordinators",
-        "1",
-        "--servers",
-        "3",
-        "--poll",
-        "never",
-    ]);
+    let cluster =
+        Cluster::start(&["--resp", "--coordinators", "1", "--servers", "3", "--poll", "never"]);
     let address = cluster.of_role("resp")[0].address.clone();
     (cluster, address)
 }
 
 /// A further front.
 pub(crate) fn front(cluster: &Cluster, flags: &[&str]) -> Apart {
-    let usual = [
-        "resp",
-        "--listen",
-        "127.0.0.1:0",
-        "--coordinators",
-        &cluster.coordinators,
-    ];
+    let usual = ["resp", "--listen", "127.0.0.1:0", "--coordinators", &cluster.coordinators];
     Apart::start(&[&usual, flags].concat())
 }
 
@@ -47,19 +34,9 @@ pub(crate) fn objects(cluster: &Cluster, table: &str) -> usize {
 
 /// A `redis-server` without files, and its address.
 pub(crate) fn redis(flags: &[&str]) -> (Supervised, String) {
-    let address = TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap();
+    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let mut command = Command::new("redis-server");
-    command.args([
-        "--bind",
-        "127.0.0.1",
-        "--port",
-        &address.port().to_string(),
-        "--save",
-        "",
-    ]);
+    command.args(["--bind", "127.0.0.1", "--port", &address.port().to_string(), "--save", ""]);
     let process = Supervised::start(command.args(flags)).expect("redis-server must be on PATH");
     eventually("redis listens", || TcpStream::connect(address).ok()).unwrap();
     (process, address.to_string())

@@ -46,10 +46,7 @@ fn a_writer_that_writes_a_before_b_never_has_b_without_a() {
         }
         assert!(numbers.concat().len() as u64 > acknowledged);
         for some in numbers {
-            assert!(
-                some.iter().all(|number| *number < some.len()),
-                "a gap in {name}"
-            );
+            assert!(some.iter().all(|number| *number < some.len()), "a gap in {name}");
         }
     }
 }
@@ -130,9 +127,7 @@ fn a_killed_create_is_no_snapshot_and_can_be_repeated() {
     let kill = |_| {
         let place = Place::new();
         let create = place.start_on(&source, "create");
-        await_that("a segment is written", || {
-            !place.files("segments").is_empty()
-        });
+        await_that("a segment is written", || !place.files("segments").is_empty());
         drop(create);
         // The signal may come too late.
         place.files("snapshots").is_empty().then_some(place)
@@ -155,9 +150,7 @@ fn a_place_that_is_full_or_cannot_be_written_keeps_nothing() {
     fill(&source, "t", 80);
     let mut limited = Command::new("sh");
     limited.args(["-c", r#"ulimit -f 100; exec "$@""#, "sh"]);
-    limited
-        .arg(ramkeep().get_program())
-        .args(place.arguments("create"));
+    limited.arg(ramkeep().get_program()).args(place.arguments("create"));
     limited.env("RAMKEEP_COORDINATORS", &source.coordinators);
     (Running::start(&mut limited).wait()).assert_failed(5, "File too large");
     assert_eq!(place.files(""), [] as [std::path::PathBuf; 0]);

@@ -12,13 +12,7 @@ fn damaged(bytes: &[u8]) -> Vec<Option<Vec<u8>>> {
         bytes
     };
     let (last, longer) = (bytes.len() - 1, [bytes, &[0]].concat());
-    let all = [
-        flipped(0),
-        flipped(last),
-        bytes[..last].to_vec(),
-        longer,
-        Vec::new(),
-    ];
+    let all = [flipped(0), flipped(last), bytes[..last].to_vec(), longer, Vec::new()];
     all.into_iter().map(Some).chain([None]).collect()
 }
 
@@ -59,20 +53,13 @@ fn a_damaged_file_is_not_restored_or_shared() {
     fill(&source, "t", 80);
     place.run_on(&source, "create --name old").json();
     let file = place.last_large_segment();
-    fs::write(
-        &file,
-        damaged(&fs::read(&file).unwrap())[1].as_ref().unwrap(),
-    )
-    .unwrap();
+    fs::write(&file, damaged(&fs::read(&file).unwrap())[1].as_ref().unwrap()).unwrap();
     let done = place.run_on(&source, "restore --replace");
     done.assert_failed(5, "does not match its hash; the cluster is unchanged");
     assert_eq!(table_names(&client(&source)), ["t"]);
 
     let done = place.run_on(&source, "create --name new");
-    assert!(
-        done.code() == 0 && done.stderr().contains("is damaged in 1 file"),
-        "{done:?}"
-    );
+    assert!(done.code() == 0 && done.stderr().contains("is damaged in 1 file"), "{done:?}");
     place.run("verify --snapshot new").json();
     assert_eq!(place.run("verify --snapshot old").code(), 5);
 
@@ -84,9 +71,7 @@ fn a_damaged_file_is_not_restored_or_shared() {
     fs::write(place.last_large_segment(), "short").unwrap();
     assert_eq!(place.listed().0, ["complete", "damaged"]);
     assert_eq!(place.run("prune --keep 1").json()["kept"], 2);
-    place
-        .run_on(&source, "create --trust-lengths --name third")
-        .json();
+    place.run_on(&source, "create --trust-lengths --name third").json();
     place.run("verify --snapshot third").json();
 }
 
@@ -99,10 +84,7 @@ fn an_unreadable_manifest_is_not_passed_over() {
     }
     let (files, manifest) = (place.files(""), place.files("snapshots").pop().unwrap());
     let later = "{\"format\":2}\n";
-    let later = format!(
-        "{{\"blake3\":\"{}\"}}\n{later}",
-        blake3::hash(later.as_bytes())
-    );
+    let later = format!("{{\"blake3\":\"{}\"}}\n{later}", blake3::hash(later.as_bytes()));
     for (text, state, words) in [
         (&later[..], "too_new", "is too new: it has format 2"),
         (&later[1..], "damaged", "does not match its hash"),
@@ -111,10 +93,7 @@ fn an_unreadable_manifest_is_not_passed_over() {
         assert_eq!(place.listed().0, ["complete", state]);
         (place.run_on(&source, "restore --replace")).assert_failed(5, words);
         for done in ["verify", "prune --keep 1"].map(|line| place.run(line)) {
-            assert!(
-                done.code() != 0 && done.stderr().contains(words),
-                "{done:?}"
-            );
+            assert!(done.code() != 0 && done.stderr().contains(words), "{done:?}");
         }
         assert_eq!(place.files(""), files);
     }

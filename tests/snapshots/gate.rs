@@ -29,14 +29,8 @@ impl Gate {
 
     pub(crate) fn await_reader(self) -> Held {
         let Self { path, bytes } = self;
-        let opened = || {
-            open(
-                &path,
-                OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC,
-                Mode::empty(),
-            )
-            .ok()
-        };
+        let opened =
+            || open(&path, OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()).ok();
         let pipe = File::from(eventually("the file is read", opened).unwrap());
         fcntl_setfl(&pipe, OFlags::empty()).unwrap();
         fs::remove_file(&path).unwrap();

@@ -72,9 +72,7 @@ fn a_replacement_waits_for_every_master_and_needs_no_sender_to_end() {
     assert!(client.drop_table("new").is_err());
 
     send(paused, Signal::CONT);
-    await_that("it has the name", || {
-        client.table("db0").unwrap().id() == new.id()
-    });
+    await_that("it has the name", || client.table("db0").unwrap().id() == new.id());
     assert_eq!(old.write("key", "v"), Err(Error::TableNotFound));
     assert_eq!(front.ask("GET key"), "new");
 }

@@ -67,9 +67,7 @@ fn a_table_that_exists_is_kept_unless_it_is_to_be_replaced() {
     fill(&live, "other", 1);
     live.json(&["grant", "read", "--user", "bob", "--table", "t"]);
     let saved = objects(&client, "t");
-    table
-        .write_for("brief", "v", Duration::from_secs(1))
-        .unwrap();
+    table.write_for("brief", "v", Duration::from_secs(1)).unwrap();
     let expires = Instant::now() + Duration::from_secs(1);
     place.run_on(&live, "create").json();
     table.remove("0").unwrap();
@@ -96,9 +94,7 @@ fn a_table_that_exists_is_kept_unless_it_is_to_be_replaced() {
     assert_eq!(live.json(&["user"])["rights"].as_array().unwrap().len(), 2);
     assert!(table.read("later").unwrap().is_some());
 
-    place
-        .run_on(&live, "restore --replace --cluster-rights")
-        .json();
+    place.run_on(&live, "restore --replace --cluster-rights").json();
     assert_eq!(objects(&client, "t"), saved);
     assert_eq!(table.read("later"), Err(Error::TableNotFound));
     assert_eq!(table_names(&client), ["beside", "other", "t"]);
@@ -138,10 +134,7 @@ fn an_interrupted_restore_shows_no_table_and_can_be_repeated() {
     client.create_table("t").unwrap().write("k", "v").unwrap();
     held.release();
     restore.wait().assert_failed(5, "table t exists");
-    assert_eq!(
-        (table_names(&client).len(), objects(&client, "t").len()),
-        (1, 1)
-    );
+    assert_eq!((table_names(&client).len(), objects(&client, "t").len()), (1, 1));
     client.drop_table("t").unwrap();
 
     drop(halfway(&place, &target));
@@ -150,17 +143,10 @@ fn an_interrupted_restore_shows_no_table_and_can_be_repeated() {
     };
     assert!(unfinished.starts_with(".restoring-"));
     let doctor = target.run(&["doctor"]).stdout();
-    assert!(
-        doctor.contains(&format!("table {unfinished} belongs to an unfinished")),
-        "{doctor}"
-    );
+    assert!(doctor.contains(&format!("table {unfinished} belongs to an unfinished")), "{doctor}");
     let saved = Place::new().run_on(&target, "create").json();
     assert_eq!(saved["tables"], serde_json::json!([]));
-    client
-        .table(unfinished)
-        .unwrap()
-        .write("stray", "v")
-        .unwrap();
+    client.table(unfinished).unwrap().write("stray", "v").unwrap();
     place.run_on(&target, "restore").json();
     assert_eq!(dump(&target), dump(&source));
 }
@@ -184,24 +170,13 @@ fn only_operators_create_and_restore() {
     let authority = ["--authority", &at("authority")];
     run(&[&["cert", "init", "--json"][..], &authority].concat()).json();
     for role in ["client", "operator"] {
-        run(&[
-            &["cert", role, role, "--json", "--out", &at(role)][..],
-            &authority,
-        ]
-        .concat())
-        .json();
+        run(&[&["cert", role, role, "--json", "--out", &at(role)][..], &authority].concat()).json();
     }
     let flags = ["--coordinators", "1", "--servers", "1", "--replicas", "0"];
     let live = Cluster::start(&[&flags[..], &authority].concat());
     fill(&live, "t", 1);
     let run_as = |role, line| {
-        let proof = [
-            "--encrypt",
-            "--transport",
-            "tcp",
-            "--certificate",
-            &at(role),
-        ];
+        let proof = ["--encrypt", "--transport", "tcp", "--certificate", &at(role)];
         live.run(&[&place.arguments(line)[..], &proof].concat())
     };
     for line in ["create", "restore --table t --as u"] {
@@ -216,25 +191,9 @@ fn only_operators_create_and_restore() {
 fn a_restored_table_gets_its_name_only_when_it_is_on_the_disks() {
     let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let data = data.path().to_str().unwrap();
-    let flags = [
-        "--coordinators",
-        "1",
-        "--servers",
-        "3",
-        "--sync-every",
-        "4s",
-        "--data",
-        data,
-    ];
-    let (cluster, place) = (
-        Cluster::start_with(64 << 20, &flags, Stdio::inherit()),
-        Place::new(),
-    );
-    client(&cluster)
-        .create_table("t")
-        .unwrap()
-        .write("key", "value")
-        .unwrap();
+    let flags = ["--coordinators", "1", "--servers", "3", "--sync-every", "4s", "--data", data];
+    let (cluster, place) = (Cluster::start_with(64 << 20, &flags, Stdio::inherit()), Place::new());
+    client(&cluster).create_table("t").unwrap().write("key", "value").unwrap();
     place.run_on(&cluster, "create").json();
     place.run_on(&cluster, "restore --replace").json();
     let status = cluster.json(&["status"]);

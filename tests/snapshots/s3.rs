@@ -39,9 +39,7 @@ mod seaweed {
             let mut command = Command::new("weed");
             command.current_dir(&directory).env_clear();
             command.env("PATH", std::env::var_os("PATH").unwrap());
-            command
-                .env("HOME", directory.path())
-                .env("TMPDIR", directory.path());
+            command.env("HOME", directory.path()).env("TMPDIR", directory.path());
             let flags = "server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false \
                          -master.volumeSizeLimitMB=64 -volume.max=16 -volume.minFreeSpace=0 -s3 \
                          -s3.config=s3.json -s3.port.iceberg=0 -s3.localSocket=s3.sock \
@@ -51,18 +49,11 @@ mod seaweed {
                 ROLES.map(|_| [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap()));
             let ports = listeners.map(|both| both.map(|one| one.local_addr().unwrap().port()));
             for (role, [http, grpc]) in ROLES.iter().zip(ports) {
-                command.args([
-                    format!("-{role}.port={http}"),
-                    format!("-{role}.port.grpc={grpc}"),
-                ]);
+                command.args([format!("-{role}.port={http}"), format!("-{role}.port.grpc={grpc}")]);
             }
             let log = File::create(directory.path().join("log")).unwrap();
             let process = command.stdout(log.try_clone().unwrap()).stderr(log).spawn();
-            Self {
-                process: process.expect("`weed` is in PATH"),
-                ports,
-                directory,
-            }
+            Self { process: process.expect("`weed` is in PATH"), ports, directory }
         }
 
         /// Waits until S3 is served, and makes the bucket: a folder of the filer.
@@ -81,19 +72,12 @@ mod seaweed {
             let mut words = Vec::from_iter(line.split(' '));
             words.insert(1, PLACE);
             let mut command = ramkeep();
-            command
-                .env_clear()
-                .args(["snapshot", "--json"])
-                .args(words)
-                .envs([
-                    ("RAMKEEP_COORDINATORS", &*cluster.coordinators),
-                    (
-                        "AWS_ENDPOINT_URL",
-                        &format!("http://127.0.0.1:{}", self.ports[3][0]),
-                    ),
-                    ("AWS_ACCESS_KEY_ID", "key"),
-                    ("AWS_SECRET_ACCESS_KEY", secret),
-                ]);
+            command.env_clear().args(["snapshot", "--json"]).args(words).envs([
+                ("RAMKEEP_COORDINATORS", &*cluster.coordinators),
+                ("AWS_ENDPOINT_URL", &format!("http://127.0.0.1:{}", self.ports[3][0])),
+                ("AWS_ACCESS_KEY_ID", "key"),
+                ("AWS_SECRET_ACCESS_KEY", secret),
+            ]);
             Done(command.output().unwrap())
         }
     }
@@ -104,9 +88,7 @@ mod seaweed {
             drop(self.process.wait());
             // No flag moves these sockets.
             for (role, [_, grpc]) in ROLES.iter().zip(self.ports) {
-                drop(fs::remove_file(format!(
-                    "/tmp/seaweedfs-{role}-grpc-{grpc}.sock"
-                )));
+                drop(fs::remove_file(format!("/tmp/seaweedfs-{role}-grpc-{grpc}.sock")));
             }
             if std::thread::panicking() {
                 let log = fs::read_to_string(self.directory.path().join("log"));

@@ -38,30 +38,16 @@ pub(crate) fn fill(cluster: &Cluster, table: &str, values: usize) -> BlockingTab
 /// One of each kind of table, object and right.
 pub(crate) fn fill_sample(cluster: &Cluster) {
     let client = client(cluster);
-    client
-        .create_table("dropped")
-        .unwrap()
-        .write("k", "v")
-        .unwrap();
+    client.create_table("dropped").unwrap().write("k", "v").unwrap();
     client.drop_table("dropped").unwrap();
     client.create_table("empty").unwrap();
-    for odd in [
-        "../a/b, \"c\" *",
-        &"é".repeat(127),
-        &("é".repeat(127) + "x"),
-    ] {
-        client
-            .create_table(odd)
-            .unwrap()
-            .write([0, 255, 10], odd)
-            .unwrap();
+    for odd in ["../a/b, \"c\" *", &"é".repeat(127), &("é".repeat(127) + "x")] {
+        client.create_table(odd).unwrap().write([0, 255, 10], odd).unwrap();
     }
     let table = client.create_table("main").unwrap();
     for number in 0..20 {
         table.write(format!("key {number}"), "first").unwrap();
-        table
-            .write(format!("key {}", number / 2), [number])
-            .unwrap();
+        table.write(format!("key {}", number / 2), [number]).unwrap();
     }
     table.remove("key 3").unwrap();
     table.write("nothing", "").unwrap();
@@ -70,14 +56,8 @@ pub(crate) fn fill_sample(cluster: &Cluster) {
     let far = UNIX_EPOCH + Duration::from_secs(4_200_000_000);
     let object = |value, version| RestoredObject::new(value, Version(version));
     let restored = table.multi_restore(&[
-        (
-            "expiring",
-            object(NewValue::Bytes(b"v"), 900).expiring_at(far),
-        ),
-        (
-            "expiring counter",
-            object(NewValue::Counter(7), 901).expiring_at(far),
-        ),
+        ("expiring", object(NewValue::Bytes(b"v"), 900).expiring_at(far)),
+        ("expiring counter", object(NewValue::Counter(7), 901).expiring_at(far)),
         ("removed", object(NewValue::Bytes(b"v"), REMOVED_VERSION)),
     ]);
     assert!(restored.iter().all(Result::is_ok), "{restored:?}");
@@ -126,11 +106,7 @@ pub(crate) fn dump(cluster: &Cluster) -> String {
     for name in table_names(&client) {
         let quota = &cluster.json(&["table", "quota", &name])["quota_bytes"];
         writeln!(text, "table {name}, quota {quota}").unwrap();
-        text.extend(
-            objects(&client, &name)
-                .iter()
-                .flat_map(|line| ["  ", line, "\n"]),
-        );
+        text.extend(objects(&client, &name).iter().flat_map(|line| ["  ", line, "\n"]));
     }
     let user = cluster.json(&["user"]);
     let all = ["rights", "blocked"].map(|field| user[field].as_array().unwrap());
@@ -148,10 +124,7 @@ pub(crate) struct Place {
 impl Place {
     pub(crate) fn new() -> Self {
         let parent = tempfile::tempdir().unwrap();
-        Self {
-            path: parent.path().join("my snapshots/a"),
-            _parent: parent,
-        }
+        Self { path: parent.path().join("my snapshots/a"), _parent: parent }
     }
 
     /// The arguments of `snapshot` for a line such as `create --name n`.
@@ -192,9 +165,7 @@ impl Place {
     /// A segment of at least a megabyte: the one that a restore reads last.
     pub(crate) fn last_large_segment(&self) -> PathBuf {
         let mut files = self.files("segments").into_iter();
-        files
-            .rfind(|file| file.metadata().unwrap().len() > 1 << 20)
-            .unwrap()
+        files.rfind(|file| file.metadata().unwrap().len() > 1 << 20).unwrap()
     }
 }
 

@@ -39,12 +39,7 @@ impl Ramkeep {
         command.args(["up", "--json", "--port=0", "--coordinators=1"]);
         let up = Supervised::start(command.arg("--memory=128MiB").args(flags)).unwrap();
         let (members, addresses) = up.until_ready().unwrap();
-        UpCluster {
-            binary: self.clone(),
-            members,
-            coordinators: addresses.join(","),
-            _up: up,
-        }
+        UpCluster { binary: self.clone(), members, coordinators: addresses.join(","), _up: up }
     }
 }
 

@@ -48,10 +48,7 @@ fn put(cluster: &UpCluster, table: &str, key: &[u8], value: &[u8]) {
 
 /// Gives the old cluster a past.
 fn fill(old: &UpCluster) {
-    for table in ["bytes", "visits", "empty", "dropped"]
-        .iter()
-        .chain(&ODD_NAMES)
-    {
+    for table in ["bytes", "visits", "empty", "dropped"].iter().chain(&ODD_NAMES) {
         old.json(&["table", "create", "--", table]);
     }
     let load = |rows: usize, text: &str| {
@@ -79,11 +76,7 @@ fn fill(old: &UpCluster) {
 
     let mut servers = old.members.iter();
     let victim = servers.find(|one| one.role == ProcessRole::Server).unwrap();
-    kill_process(
-        Pid::from_raw(victim.pid.cast_signed()).unwrap(),
-        Signal::KILL,
-    )
-    .unwrap();
+    kill_process(Pid::from_raw(victim.pid.cast_signed()).unwrap(), Signal::KILL).unwrap();
     // These writes wait for the recovery.
     load(ROWS / 4, "third");
     old.json(&["rm", "rows", "3"]);
@@ -101,10 +94,8 @@ fn a_cluster_of_4e6cfb2_arrives_with_every_key_value_and_version() {
     assert_eq!(sizes, [1, 5, 0, ROWS - 2, 3, 1]);
 
     let new = Ramkeep::new().up(&[]);
-    let variables = [
-        ("OLD_COORDINATORS", &*old.coordinators),
-        ("RAMKEEP_COORDINATORS", &*new.coordinators),
-    ];
+    let variables =
+        [("OLD_COORDINATORS", &*old.coordinators), ("RAMKEEP_COORDINATORS", &*new.coordinators)];
     let piped = "old scan rows | ramkeep load - -t piped --keep-versions # prints: 1198 restored";
     let script = page::commands("Move from 4e6cfb2") + piped;
     page::run(&script, &binary, &variables);
@@ -117,10 +108,7 @@ fn a_cluster_of_4e6cfb2_arrives_with_every_key_value_and_version() {
     assert_eq!(new.json(&["incr", "visits", "down"])["value"], -2);
     assert_eq!(new.json(&["get", "bytes", "eight"])["value"], "12345678");
     let (key, (_, highest)) = before["rows"].iter().max_by_key(|one| one.1.1).unwrap();
-    let (key, condition) = (
-        str::from_utf8(key).unwrap(),
-        format!("--if-version={highest}"),
-    );
+    let (key, condition) = (str::from_utf8(key).unwrap(), format!("--if-version={highest}"));
     let swapped = new.json(&["put", "rows", key, "swapped", &condition])["version"].as_u64();
     assert!(swapped > Some(*highest), "{swapped:?}");
     new.json(&["rm", "rows", key]);

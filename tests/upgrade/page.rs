@@ -20,14 +20,9 @@ pub(crate) fn run(script: &str, old: &Ramkeep, variables: &[(&str, &str)]) {
     let (new, path) = (Ramkeep::new(), std::env::var("PATH").unwrap());
     let mut shell = without_settings("timeout");
     shell.args([PATIENCE, "bash", "-exc", script]);
-    shell.env(
-        "PATH",
-        format!("{}:{path}", new.0.parent().unwrap().display()),
-    );
+    shell.env("PATH", format!("{}:{path}", new.0.parent().unwrap().display()));
     shell.env("OLD", &old.0).env("RAMKEEP_DEADLINE", "60s");
-    shell
-        .envs(variables.iter().copied())
-        .current_dir(&directory);
+    shell.envs(variables.iter().copied()).current_dir(&directory);
     let printed = succeeded(shell.output().unwrap());
     let promised = script.lines().filter_map(|l| l.split_once("# prints: "));
     let promised: Vec<&str> = promised.map(|(_, words)| words).collect();

@@ -18,10 +18,7 @@ const COMPARED: u64 = 32 << 20;
 /// The length and checksum of each file under a directory.
 fn fingerprint(directory: &Path) -> BTreeMap<PathBuf, (u64, u32)> {
     let mut files = BTreeMap::new();
-    for path in fs::read_dir(directory)
-        .unwrap()
-        .map(|one| one.unwrap().path())
-    {
+    for path in fs::read_dir(directory).unwrap().map(|one| one.unwrap().path()) {
         if path.is_dir() {
             files.extend(fingerprint(&path));
             continue;
@@ -54,17 +51,8 @@ fn directories_of_4e6cfb2_are_refused_with_the_steps_and_still_open_with_their_b
     drop(cluster);
     let before = fingerprint(data.path());
 
-    let steps = [
-        "older",
-        "scan --json",
-        "--keep-versions",
-        "docs/upgrading.md",
-    ];
-    let coordinator = [
-        "coordinator",
-        "--listen=127.0.0.1:0",
-        &flag("coordinator-1"),
-    ];
+    let steps = ["older", "scan --json", "--keep-versions", "docs/upgrading.md"];
+    let coordinator = ["coordinator", "--listen=127.0.0.1:0", &flag("coordinator-1")];
     assert_refused(new.command().args(coordinator), &steps);
     assert_refused(new.command().args(coordinator).arg("--new-cluster"), &steps);
     let rescue = ["coordinator", "rescue", &flag("coordinator-1")];

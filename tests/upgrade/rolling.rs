@@ -83,18 +83,8 @@ fn upgrade(commit: &str, first_port: u32, before: &str, after: &str) {
     let [a, b, c] = [(); 3].map(|()| free.next().unwrap());
     let (coordinators, peers) = (format!("{a},{b},{c}"), format!("1={a},2={b},3={c}"));
     let servers = Vec::from_iter(free.take(4)).join(",");
-    let variables = [
-        ("RAMKEEP_COORDINATORS", &*coordinators),
-        ("PEERS", &*peers),
-        ("SERVERS", &*servers),
-    ];
-    let script = [
-        BEFORE,
-        before,
-        &page::commands("Rolling upgrade"),
-        AFTER,
-        after,
-    ]
-    .concat();
+    let variables =
+        [("RAMKEEP_COORDINATORS", &*coordinators), ("PEERS", &*peers), ("SERVERS", &*servers)];
+    let script = [BEFORE, before, &page::commands("Rolling upgrade"), AFTER, after].concat();
     page::run(&script, &old, &variables);
 }

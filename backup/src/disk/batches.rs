@@ -152,9 +152,7 @@ impl Batches {
         let since = all.iter().find_map(|batch| batch.since);
         let lag = since.map_or(Duration::ZERO, |since| now.since(since));
         let bytes = all.iter().map(|batch| batch.bytes).sum();
-        all.iter()
-            .any(|batch| batch.is_used)
-            .then_some(Backlog { bytes, lag })
+        all.iter().any(|batch| batch.is_used).then_some(Backlog { bytes, lag })
     }
 
     /// A sync is about to begin: closes the open batch if `closes`. Returns the states whose

@@ -317,12 +317,9 @@ impl<S: FrameStore> Backup<S> {
         if disk.has_failed() {
             free = disk.take_superseded(|_| true);
         } else {
-            disk.pace
-                .measure(disk.batches.contents().1, now.since(began));
+            disk.pace.measure(disk.batches.contents().1, now.since(began));
             for (frame, state) in disk.batches.finish() {
-                let ReplicaIdentity {
-                    master, segment, ..
-                } = state.identity;
+                let ReplicaIdentity { master, segment, .. } = state.identity;
                 // An inherited replica may itself wait for a newer copy.
                 if !disk.superseded.contains(&((master, segment), frame)) {
                     free.extend(disk.take_superseded(|name| name == (master, segment)));
@@ -396,10 +393,7 @@ impl<S: FrameStore> Backup<S> {
     pub fn disk_report(&mut self, now: Micros) -> DiskReport {
         let frame = u64::from(self.segment_size());
         let Some(disk) = &mut self.disk else {
-            return DiskReport {
-                is_in_memory: true,
-                ..DiskReport::default()
-            };
+            return DiskReport { is_in_memory: true, ..DiskReport::default() };
         };
         let us = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         let (backlog, options) = (disk.batches.backlog(now), disk.pace.options);

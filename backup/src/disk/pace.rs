@@ -109,10 +109,7 @@ impl Pace {
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let add = |sum: u64, new: u64| (sum - sum / FADE).saturating_add(new);
         let (all_bytes, all_us) = self.measured;
-        self.measured = (
-            add(all_bytes, bytes.max(MEASURED_FROM)),
-            add(all_us, us.max(1)),
-        );
+        self.measured = (add(all_bytes, bytes.max(MEASURED_FROM)), add(all_us, us.max(1)));
         let part = took.div_duration_f64(self.options.battery);
         let new = bytes.max(MEASURED_FROM) as f64 / part.max(1.0);
         self.sustained = self.sustained * (1.0 - part.min(1.0)) + new;
@@ -168,10 +165,8 @@ impl Pace {
 #[test]
 fn the_budget_of_the_battery_follows_what_lasts_and_not_a_burst() {
     const MIB: u64 = 1 << 20;
-    let mut pace = Pace::new(DiskOptions {
-        battery: Duration::from_secs(2),
-        ..DiskOptions::default()
-    });
+    let mut pace =
+        Pace::new(DiskOptions { battery: Duration::from_secs(2), ..DiskOptions::default() });
     let mut budget_after = |syncs: u32, ms: u64| {
         (0..syncs).for_each(|_| pace.measure(MIB, Duration::from_millis(ms)));
         pace.in_battery / MIB

@@ -105,19 +105,13 @@ pub(super) struct DirectoryLock {
 }
 
 fn at(path: &Path) -> impl FnOnce(io::Error) -> OpenError + '_ {
-    move |error| OpenError::Io {
-        path: path.to_owned(),
-        error,
-    }
+    move |error| OpenError::Io { path: path.to_owned(), error }
 }
 
 fn file_at(path: &Path) -> impl FnOnce(SharedFileError) -> OpenError + '_ {
     move |error| match error {
         SharedFileError::InUse => OpenError::InUse(path.to_owned()),
-        error => OpenError::File {
-            path: path.to_owned(),
-            error,
-        },
+        error => OpenError::File { path: path.to_owned(), error },
     }
 }
 
@@ -250,10 +244,7 @@ fn validate(path: &Path, geometry: Geometry) -> Result<(), OpenError> {
     let mut file = File::open(path).map_err(at(path))?;
     let found = file.metadata().map_err(at(path))?.len();
     let mut area = Vec::with_capacity(SUPERBLOCK_AREA);
-    (&mut file)
-        .take(SUPERBLOCK_AREA as u64)
-        .read_to_end(&mut area)
-        .map_err(at(path))?;
+    (&mut file).take(SUPERBLOCK_AREA as u64).read_to_end(&mut area).map_err(at(path))?;
     area.resize(SUPERBLOCK_AREA, 0);
     let superblock = match Superblock::choose(&area) {
         Ok((superblock, _)) => superblock,
@@ -262,11 +253,7 @@ fn validate(path: &Path, geometry: Geometry) -> Result<(), OpenError> {
     check_growth(superblock.geometry, geometry).map_err(not_ours(path))?;
     let wanted = superblock.geometry.file_len() as u64;
     if found < wanted {
-        return Err(OpenError::Truncated {
-            path: path.to_owned(),
-            found,
-            wanted,
-        });
+        return Err(OpenError::Truncated { path: path.to_owned(), found, wanted });
     }
     check_slots(&file, path, superblock.geometry)
 }

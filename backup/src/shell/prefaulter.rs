@@ -112,17 +112,9 @@ impl Preparing {
         work: impl FnOnce(&Preparer) + Send + 'static,
     ) -> io::Result<Self> {
         let (wake, woken) = sync_channel(1);
-        let preparer = Preparer {
-            core: Arc::clone(core),
-            woken,
-        };
-        let thread = thread::Builder::new()
-            .name(name.to_owned())
-            .spawn(move || work(&preparer))?;
-        Ok(Self {
-            wake: Some(wake),
-            thread: Some(thread),
-        })
+        let preparer = Preparer { core: Arc::clone(core), woken };
+        let thread = thread::Builder::new().name(name.to_owned()).spawn(move || work(&preparer))?;
+        Ok(Self { wake: Some(wake), thread: Some(thread) })
     }
 
     fn wake(&self) {

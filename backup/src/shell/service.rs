@@ -203,12 +203,7 @@ impl BackupSession {
     /// Asks for a wake after the next sync, if the connection waits for one. Call it under the core's
     /// lock, so that no sync ends unnoticed.
     fn wait_for_sync(&self) {
-        if let Some(disk) = self
-            .shared
-            .disk
-            .as_ref()
-            .filter(|_| self.connection.holds())
-        {
+        if let Some(disk) = self.shared.disk.as_ref().filter(|_| self.connection.holds()) {
             disk.wake_after_sync(&self.wake);
         }
     }

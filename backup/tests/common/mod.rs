@@ -133,17 +133,12 @@ pub(crate) fn send(backup: &mut Memory, segment: &Segment, offset: u32, flags: u
 }
 
 pub(crate) fn ask(backup: &mut Memory, from: ServerId, request: BackupRequest) -> BackupResponse {
-    backup
-        .handle_request(NOW, Party::server(from), request)
-        .response
+    backup.handle_request(NOW, Party::server(from), request).response
 }
 
 /// What the master sees of its own replicas.
 pub(crate) fn inventory(backup: &mut Memory, master: ServerId) -> Vec<ReplicaInfo> {
-    let request = BackupRequest::Inventory {
-        master,
-        after: None,
-    };
+    let request = BackupRequest::Inventory { master, after: None };
     match ask(backup, master, request) {
         BackupResponse::Inventory(replicas) => replicas,
         other => panic!("no inventory: {other:?}"),
@@ -152,12 +147,7 @@ pub(crate) fn inventory(backup: &mut Memory, master: ServerId) -> Vec<ReplicaInf
 
 /// All bytes that the master can fetch of its replica.
 pub(crate) fn contents(backup: &mut Memory, master: ServerId, segment: SegmentId) -> Vec<u8> {
-    let request = BackupRequest::Fetch {
-        master,
-        segment,
-        offset: 0,
-        length: u32::MAX,
-    };
+    let request = BackupRequest::Fetch { master, segment, offset: 0, length: u32::MAX };
     let BackupAnswer { response, bytes } =
         backup.handle_request(NOW, Party::server(master), request);
     assert!(

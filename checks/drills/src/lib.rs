@@ -95,11 +95,7 @@ impl DrillArgs {
         let output = Printer::new(global.json);
         // A seed that a person can type.
         let random = u64::from(getrandom::u32()?);
-        let mut round = Round {
-            global,
-            timeline: Timeline::new(output),
-            seed: random,
-        };
+        let mut round = Round { global, timeline: Timeline::new(output), seed: random };
         let (Self::Crash(crash::CrashArgs { rounds, .. })
         | Self::Corrupt(corrupt::CorruptArgs { rounds, .. })) = self
         else {

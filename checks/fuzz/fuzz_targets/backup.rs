@@ -36,31 +36,11 @@ struct Message {
 #[derive(Arbitrary, Debug)]
 enum BackupInput {
     Send(Message),
-    RawReplicate {
-        master: u8,
-        bytes: Vec<u8>,
-    },
-    Free {
-        from: u8,
-        master: u8,
-        segments: Vec<u8>,
-    },
-    Inventory {
-        from: u8,
-        master: u8,
-        after: Option<u8>,
-    },
-    Fetch {
-        from: u8,
-        master: u8,
-        segment: u8,
-        offset: u32,
-        length: u32,
-    },
-    RawRequest {
-        from: u8,
-        bytes: Vec<u8>,
-    },
+    RawReplicate { master: u8, bytes: Vec<u8> },
+    Free { from: u8, master: u8, segments: Vec<u8> },
+    Inventory { from: u8, master: u8, after: Option<u8> },
+    Fetch { from: u8, master: u8, segment: u8, offset: u32, length: u32 },
+    RawRequest { from: u8, bytes: Vec<u8> },
     Fence(u8),
     FreeMaster(u8),
     Wait(u16),
@@ -88,11 +68,7 @@ fuzz_target!(|steps: Vec<BackupInput>| {
                     note(master, &message, &ack, &mut acknowledged);
                 }
             }
-            BackupInput::Free {
-                from,
-                master,
-                segments,
-            } => {
+            BackupInput::Free { from, master, segments } => {
                 let segments: Vec<_> = segments.iter().map(|&id| SegmentId(id.into())).collect();
                 let request = BackupRequest::Free {
                     master: ServerId(master.into()),
@@ -104,24 +80,14 @@ fuzz_target!(|steps: Vec<BackupInput>| {
                     }
                 }
             }
-            BackupInput::Inventory {
-                from,
-                master,
-                after,
-            } => {
+            BackupInput::Inventory { from, master, after } => {
                 let request = BackupRequest::Inventory {
                     master: ServerId(master.into()),
                     after: after.map(|id| SegmentId(id.into())),
                 };
                 ask(&mut backup, now, from, request);
             }
-            BackupInput::Fetch {
-                from,
-                master,
-                segment,
-                offset,
-                length,
-            } => {
+            BackupInput::Fetch { from, master, segment, offset, length } => {
                 let request = BackupRequest::Fetch {
                     master: ServerId(master.into()),
                     segment: SegmentId(segment.into()),
@@ -154,9 +120,7 @@ fuzz_target!(|steps: Vec<BackupInput>| {
 fn opened(store: MemoryStore, now: Micros) -> Backup<MemoryStore> {
     let mut backup = Backup::open(store, BOOT, now).expect("a store that only a kill has touched");
     assert_eq!(backup.stats().damaged, 0);
-    backup
-        .assign(ClusterId([2; 16]), ServerId(99), LEASE_US)
-        .expect("the same cluster");
+    backup.assign(ClusterId([2; 16]), ServerId(99), LEASE_US).expect("the same cluster");
     backup
 }
 
@@ -173,16 +137,9 @@ fn send(
         epoch: ReplicationEpoch(u32::from(step.epoch % 4)),
         offset: step.offset.into(),
         length: u32::from(step.offset) + u32::from(step.len),
-        kind: if step.side {
-            SegmentKind::Side
-        } else {
-            SegmentKind::Head
-        },
+        kind: if step.side { SegmentKind::Side } else { SegmentKind::Head },
         flags: step.flags,
-        certificate: Certificate {
-            algorithm: step.certificate % 2,
-            hash: [step.certificate; 32],
-        },
+        certificate: Certificate { algorithm: step.certificate % 2, hash: [step.certificate; 32] },
         bytes: &bytes,
     };
     let ack = backup.handle_replicate(now, master, &message);
@@ -241,15 +198,8 @@ fn check_shown(backup: Backup<MemoryStore>, now: Micros, acknowledged: &Acknowle
             length: u32::MAX,
         };
         let answer = backup.handle_request(later, Party::NONE, request);
-        let BackupResponse::Bytes {
-            replica,
-            length: sent,
-        } = answer.response
-        else {
-            panic!(
-                "{master:?} {segment:?} was acknowledged: {:?}",
-                answer.response
-            );
+        let BackupResponse::Bytes { replica, length: sent } = answer.response else {
+            panic!("{master:?} {segment:?} was acknowledged: {:?}", answer.response);
         };
         assert!(replica.certificate.is_some() && replica.inherited);
         assert!(replica.length >= *length && replica.length == sent);

@@ -12,7 +12,9 @@ use ramkeep_coordinator::{Config, Coordinator, Frontend, FrontendOutput, Session
 use ramkeep_rpc::Proved;
 use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::envelope::{self, Header, Kind};
-use ramkeep_wire::{ProtocolVersion, ClientId, ClusterId, Micros, Party, PeerId, Role, ServerId, postcards};
+use ramkeep_wire::{
+    ClientId, ClusterId, Micros, Party, PeerId, ProtocolVersion, Role, ServerId, postcards,
+};
 
 const ME: PeerId = PeerId(1);
 const STEP: Duration = Duration::from_millis(20);
@@ -38,11 +40,7 @@ fuzz_target!(|said: Vec<(u8, Vec<u8>)>| {
     if !is_deposed {
         let answers = lab.answers;
         let asks = postcards::encode(&Request::Status);
-        lab.say(
-            Kind::CoordinatorRequest,
-            (Role::Operator, Party::NONE),
-            &asks,
-        );
+        lab.say(Kind::CoordinatorRequest, (Role::Operator, Party::NONE), &asks);
         assert!(lab.frontend.core().leads() && lab.answers > answers);
     }
 });
@@ -71,12 +69,7 @@ impl Lab {
         };
         let core = Coordinator::new(now, config, Stored::default()).expect("an empty disk");
         let (frontend, sessions, answers) = (Frontend::new(core), 0, 0);
-        let mut lab = Self {
-            frontend,
-            now,
-            sessions,
-            answers,
-        };
+        let mut lab = Self { frontend, now, sessions, answers };
         while !lab.frontend.core().leads() {
             lab.step();
         }
@@ -89,8 +82,13 @@ impl Lab {
         let session = SessionId(self.sessions);
         let name = "somebody".to_owned();
         let proved = Proved::Certified { role, name };
-        self.frontend
-            .open_session(session, party, proved, ClusterId::default(), ProtocolVersion::NEWEST);
+        self.frontend.open_session(
+            session,
+            party,
+            proved,
+            ClusterId::default(),
+            ProtocolVersion::NEWEST,
+        );
         let mut bytes = Vec::new();
         let header = Header::new(kind, 1, Party::coordinator(ME), party);
         envelope::append(&mut bytes, header, payload);

@@ -54,10 +54,9 @@ fn frame_file(bytes: &[u8]) {
     let geometry = Geometry::new(2, SEGMENT).expect("a possible geometry");
     let mut store = MemoryStore::new(geometry);
     let mut rest = bytes;
-    let (Some(a), Some(b)) = (
-        fitting::<SUPERBLOCK_LEN>(rest),
-        fitting(&rest[SUPERBLOCK_LEN.min(rest.len())..]),
-    ) else {
+    let (Some(a), Some(b)) =
+        (fitting::<SUPERBLOCK_LEN>(rest), fitting(&rest[SUPERBLOCK_LEN.min(rest.len())..]))
+    else {
         return;
     };
     let b: [u8; SUPERBLOCK_LEN] = b;
@@ -98,10 +97,7 @@ fn journal_file(bytes: &[u8]) {
 
 /// Lays the input out as a journal whose header and first records fit, and recovers from it.
 fn journal_that_fits(bytes: &[u8]) {
-    let owner = journal::JournalOwner {
-        peer: PeerId(1),
-        incarnation: [5; 16],
-    };
+    let owner = journal::JournalOwner { peer: PeerId(1), incarnation: [5; 16] };
     let Some((&first, bytes)) = bytes.split_first_chunk::<8>().map(|(a, b)| (a, b)) else {
         return;
     };
@@ -137,10 +133,7 @@ fn journal_that_fits(bytes: &[u8]) {
     else {
         return;
     };
-    let stored = paxos::Stored {
-        snapshot: None,
-        records: records.into_iter().flatten().collect(),
-    };
+    let stored = paxos::Stored { snapshot: None, records: records.into_iter().flatten().collect() };
     if let Ok(mut coordinator) = Coordinator::new(Micros(1), config, stored) {
         while coordinator.poll_output().is_some() {}
     }

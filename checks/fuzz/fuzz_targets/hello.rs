@@ -25,12 +25,8 @@ fuzz_target!(|input: &[u8]| {
 fn messages(bytes: &[u8]) {
     if let Ok(hello) = postcards::decode::<Hello>(bytes) {
         let key = SharedKey([1; 32]);
-        let welcome = Welcome {
-            cluster: hello.cluster,
-            party: Party(9),
-            nonce: [2; 16],
-            mac: [0; 32],
-        };
+        let welcome =
+            Welcome { cluster: hello.cluster, party: Party(9), nonce: [2; 16], mac: [0; 32] };
         let versions = [ramkeep_wire::ProtocolVersion::NEWEST; 2];
         let both = [Side::Connecting, Side::Accepting]
             .map(|side| mac(Some(&key), side, (&hello, &welcome), versions));

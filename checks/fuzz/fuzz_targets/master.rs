@@ -26,17 +26,10 @@ const HALF: u64 = 1 << 63;
 #[derive(Arbitrary, Clone, Debug)]
 enum FuzzedOp {
     Read,
-    Write {
-        len: u16,
-        filler: u8,
-    },
+    Write { len: u16, filler: u8 },
     Remove,
     Increment(i64),
-    Scan {
-        hash: u64,
-        until: u64,
-        after: Vec<u8>,
-    },
+    Scan { hash: u64, until: u64, after: Vec<u8> },
 }
 
 #[derive(Arbitrary, Clone, Debug)]
@@ -53,14 +46,9 @@ struct FuzzedItem {
 
 #[derive(Arbitrary, Debug)]
 enum MasterInput {
-    Batch {
-        envelopes: Vec<Vec<FuzzedItem>>,
-        lease: bool,
-    },
+    Batch { envelopes: Vec<Vec<FuzzedItem>>, lease: bool },
     Raw(Vec<u8>),
-    Release {
-        lease: bool,
-    },
+    Release { lease: bool },
     Durable,
     TakeAgain,
     DropTable(u8),
@@ -149,28 +137,17 @@ fn grants() -> Vec<TabletGrant> {
         first: KeyHash(first),
         last: KeyHash(last),
     };
-    vec![
-        grant(1, 0, HALF - 1),
-        grant(1, HALF, u64::MAX),
-        grant(2, 0, HALF - 1),
-    ]
+    vec![grant(1, 0, HALF - 1), grant(1, HALF, u64::MAX), grant(2, 0, HALF - 1)]
 }
 
 fn lease(held: bool) -> MasterLease {
-    if held {
-        MasterLease::Held
-    } else {
-        MasterLease::Lost
-    }
+    if held { MasterLease::Held } else { MasterLease::Lost }
 }
 
 impl StoreRun {
     fn step(&mut self, step: MasterInput) {
         match step {
-            MasterInput::Batch {
-                envelopes,
-                lease: held,
-            } => self.batch(&envelopes, lease(held)),
+            MasterInput::Batch { envelopes, lease: held } => self.batch(&envelopes, lease(held)),
             MasterInput::Raw(bytes) => raw(&bytes),
             MasterInput::Release { lease: held } => {
                 self.session.release(
@@ -182,9 +159,7 @@ impl StoreRun {
             }
             MasterInput::Durable => self.make_durable(),
             MasterInput::TakeAgain => {
-                self.store
-                    .take_tablets(&grants())
-                    .expect("the same grants as ever");
+                self.store.take_tablets(&grants()).expect("the same grants as ever");
                 self.events.push_back(StoreEvent::TakenAgain);
             }
             MasterInput::DropTable(table) => {
@@ -208,9 +183,7 @@ impl StoreRun {
             Party::server(ServerId(1)),
             Party::client(ClientId(1)),
         );
-        let mut batch = self
-            .session
-            .begin(&self.store, WallClock::STOPPED, &mut self.out);
+        let mut batch = self.session.begin(&self.store, WallClock::STOPPED, &mut self.out);
         for asks in envelopes.iter().take(8) {
             let asks = &asks[..asks.len().min(40)];
             let mut payload = Vec::new();
@@ -230,9 +203,7 @@ impl StoreRun {
                 }
             }
             data::set_count(&mut payload, start, asks.len() as u32);
-            batch
-                .run_envelope(&header, &payload)
-                .expect("written by this build");
+            batch.run_envelope(&header, &payload).expect("written by this build");
         }
         batch.end(|| lease);
     }
@@ -250,12 +221,7 @@ impl StoreRun {
                 log.set_durable(head, length);
             }
         }
-        self.session.release(
-            &self.store,
-            WallClock::STOPPED,
-            || MasterLease::Held,
-            &mut self.out,
-        );
+        self.session.release(&self.store, WallClock::STOPPED, || MasterLease::Held, &mut self.out);
     }
 
     fn take_answers(&mut self) {
@@ -300,10 +266,7 @@ impl StoreRun {
             self.model.check_page(*table, *first..=*last, answer);
         }
         while self.store.sweep(1 << 20) {}
-        assert_eq!(
-            self.store.stats().objects as usize,
-            self.model.objects.len()
-        );
+        assert_eq!(self.store.stats().objects as usize, self.model.objects.len());
     }
 }
 
@@ -387,10 +350,7 @@ impl ModelStore {
     fn check_page(&self, table: TableId, hashes: RangeInclusive<u64>, answer: &ModelAnswer) {
         let (status, _, page) = answer;
         if *status != Status::Ok {
-            assert!(matches!(
-                status,
-                Status::WrongServer | Status::Invalid | Status::RetryLater
-            ));
+            assert!(matches!(status, Status::WrongServer | Status::Invalid | Status::RetryLater));
             return;
         }
         let mut reader = Reader(page);
@@ -442,12 +402,7 @@ fn write_item(out: &mut Vec<u8>, ask: &FuzzedItem, id: u32) -> ObjectName {
         }
         FuzzedOp::Scan { hash, until, after } => {
             let (first, last) = (KeyHash(*hash), KeyHash(*until));
-            ScanCursor {
-                hashes: vec![first..=last],
-                at: first.spot(),
-                after,
-            }
-            .write(&mut value);
+            ScanCursor { hashes: vec![first..=last], at: first.spot(), after }.write(&mut value);
             Op::Scan
         }
     };
@@ -457,11 +412,7 @@ fn write_item(out: &mut Vec<u8>, ask: &FuzzedItem, id: u32) -> ObjectName {
         id,
         table,
         rpc: RpcId(ask.rpc.into()),
-        rules: if op.mutates() {
-            rules(ask)
-        } else {
-            RejectRules::default()
-        },
+        rules: if op.mutates() { rules(ask) } else { RejectRules::default() },
         key: if scan { &[] } else { &key },
         value: &value,
         attributes: Attributes::NONE,

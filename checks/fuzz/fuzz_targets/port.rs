@@ -9,8 +9,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use libfuzzer_sys::fuzz_target;
-use ramkeep_backup::{DiskOptions, Geometry};
 use ramkeep_backup::shell::{BackupService, Stock};
+use ramkeep_backup::{DiskOptions, Geometry};
 use ramkeep_coordinator::core::default_settings;
 use ramkeep_rpc::{
     Address, Batch, Identity, Peer, PollMode, Router, Serving, Session, Wake, WorkerPool, clock,
@@ -48,17 +48,10 @@ fuzz_target!(|input: &[u8]| {
     };
     let mut stream = connect(server);
     if which % 4 != 0 {
-        let from = if which & 4 == 0 {
-            Party::client(ClientId(3))
-        } else {
-            Party::server(ServerId(2))
-        };
+        let from =
+            if which & 4 == 0 { Party::client(ClientId(3)) } else { Party::server(ServerId(2)) };
         say_hello(&mut stream, from);
-        let bytes = if which % 4 == 1 {
-            bytes.to_vec()
-        } else {
-            enveloped(bytes, from)
-        };
+        let bytes = if which % 4 == 1 { bytes.to_vec() } else { enveloped(bytes, from) };
         talk(stream, &bytes);
     } else {
         talk(stream, bytes);
@@ -70,24 +63,24 @@ fn start() -> FuzzedServer {
     let directory = tempfile::tempdir().expect("a directory");
     let pool = WorkerPool::start(1, PollMode::Never).expect("a worker");
     let at_leader = Address::Unix(directory.path().join("leader"));
-    let identity = Identity::new(None)
-        .with_party(Party::coordinator(PeerId(1)))
-        .with_cluster(CLUSTER);
+    let identity =
+        Identity::new(None).with_party(Party::coordinator(PeerId(1))).with_cluster(CLUSTER);
     let open = |_: &Peer, _: Wake| -> Box<dyn Session> { Box::new(FakeLeader) };
     let router = Router::new().route(&[Kind::CoordinatorRequest], Arc::new(open));
-    let leader = pool
-        .serve(&at_leader, &identity, router)
-        .expect("a socket for the leader");
+    let leader = pool.serve(&at_leader, &identity, router).expect("a socket for the leader");
     let geometry = Geometry::new(4, 8 << 20).expect("a possible geometry");
     let frames = directory.path().join("frames");
-    let backup =
-        BackupService::open(&frames, geometry, clock::now(), Stock::WhenQuiet, DiskOptions::default()).expect("new frames");
+    let backup = BackupService::open(
+        &frames,
+        geometry,
+        clock::now(),
+        Stock::WhenQuiet,
+        DiskOptions::default(),
+    )
+    .expect("new frames");
     let options = ServerOptions {
-domain: None,
-        roles: Roles {
-            master: true,
-            backup: true,
-        },
+        domain: None,
+        roles: Roles { master: true, backup: true },
         coordinators: vec![at_leader.to_string()],
         memory: 64 << 20,
         prefault: false,
@@ -97,9 +90,8 @@ domain: None,
     let shell = ServerShell::new(options, Some(backup), identity.clone(), worker)
         .expect("a boot id and random bytes");
     let path = directory.path().join("socket");
-    let serving = pool
-        .serve(&Address::Unix(path.clone()), &identity, shell.router())
-        .expect("a socket");
+    let serving =
+        pool.serve(&Address::Unix(path.clone()), &identity, shell.router()).expect("a socket");
     let addresses = vec![serving.address().to_string()];
     pool.runtime().spawn(shell.clone().run(addresses));
     let joined = pool.runtime().block_on(shell.joined());
@@ -114,12 +106,8 @@ domain: None,
             last: KeyHash(u64::MAX),
         }])
         .expect("the first tablet");
-    let server = FuzzedServer {
-        path,
-        _serving: [leader, serving],
-        _pool: pool,
-        _directory: directory,
-    };
+    let server =
+        FuzzedServer { path, _serving: [leader, serving], _pool: pool, _directory: directory };
     write_big_value(&server);
     server
 }
@@ -141,10 +129,7 @@ impl Session for FakeLeader {
                     cluster: CLUSTER,
                     key: CertificateKey([2; 32]),
                     secrets: Secrets::default(),
-                    settings: Settings {
-                        replicas: 0,
-                        ..default_settings()
-                    },
+                    settings: Settings { replicas: 0, ..default_settings() },
                     list: ServerList::default(),
                 },
                 Ok(Request::Heartbeat(_)) => Answer::Heard {
@@ -174,23 +159,14 @@ fn connect(server: &FuzzedServer) -> UnixStream {
 fn read_envelope(stream: &mut UnixStream) -> Vec<u8> {
     let mut bytes = vec![0; HEADER_LEN];
     stream.read_exact(&mut bytes).expect("an answer in time");
-    let header = envelope::parse_header(&bytes)
-        .expect("an envelope")
-        .expect("whole");
+    let header = envelope::parse_header(&bytes).expect("an envelope").expect("whole");
     bytes.resize(HEADER_LEN + header.len as usize, 0);
-    stream
-        .read_exact(&mut bytes[HEADER_LEN..])
-        .expect("an answer in time");
+    stream.read_exact(&mut bytes[HEADER_LEN..]).expect("an answer in time");
     bytes
 }
 
 fn say_hello(stream: &mut UnixStream, from: Party) {
-    let hello = Hello {
-        cluster: CLUSTER,
-        from,
-        to: Party::server(SERVER),
-        nonce: [3; 16],
-    };
+    let hello = Hello { cluster: CLUSTER, from, to: Party::server(SERVER), nonce: [3; 16] };
     let mut out = Vec::new();
     let header = Header::new(Kind::Hello, 0, hello.to, from);
     envelope::append(&mut out, header, &postcards::encode(&hello));
@@ -198,11 +174,7 @@ fn say_hello(stream: &mut UnixStream, from: Party) {
     read_envelope(stream);
     let mut out = Vec::new();
     let header = Header::new(Kind::Proof, 0, hello.to, from);
-    envelope::append(
-        &mut out,
-        header,
-        &postcards::encode(&Proof { mac: [0; 32] }),
-    );
+    envelope::append(&mut out, header, &postcards::encode(&Proof { mac: [0; 32] }));
     stream.write_all(&out).expect("a proof is taken");
 }
 
@@ -239,30 +211,13 @@ fn talk(mut stream: UnixStream, bytes: &[u8]) {
 
 fn request(op: Op, key: &[u8], value: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
-    let header = Header::new(
-        Kind::DataRequest,
-        1,
-        Party::server(SERVER),
-        Party::client(ClientId(1)),
-    );
+    let header =
+        Header::new(Kind::DataRequest, 1, Party::server(SERVER), Party::client(ClientId(1)));
     let start = envelope::begin(&mut out, header);
-    let items = data::begin_request(
-        &mut out,
-        LeaseSecret::default().lease(ClientId(1)),
-        RpcId(0),
-    );
+    let items = data::begin_request(&mut out, LeaseSecret::default().lease(ClientId(1)), RpcId(0));
     let (table, rules) = (TableId(1), RejectRules::default());
-    Item {
-        op,
-        id: 1,
-        table,
-        rpc: RpcId(0),
-        rules,
-        key,
-        value,
-        attributes: Attributes::NONE,
-    }
-    .write(&mut out);
+    Item { op, id: 1, table, rpc: RpcId(0), rules, key, value, attributes: Attributes::NONE }
+        .write(&mut out);
     data::set_count(&mut out, items, 1);
     envelope::seal(&mut out, start);
     out
@@ -273,9 +228,7 @@ fn ask(server: &FuzzedServer, bytes: &[u8]) -> Status {
     say_hello(&mut stream, Party::client(ClientId(1)));
     stream.write_all(bytes).expect("a request is taken");
     let answer = read_envelope(&mut stream);
-    let (envelope, _) = envelope::parse(&answer)
-        .expect("an envelope")
-        .expect("whole");
+    let (envelope, _) = envelope::parse(&answer).expect("an envelope").expect("whole");
     assert_eq!(envelope.header.kind, Kind::DataResponse);
     let mut reader = ramkeep_wire::bytes::Reader(envelope.payload);
     let item = ResponseItem::read(&mut reader).expect("an item");
@@ -290,8 +243,5 @@ fn write_big_value(server: &FuzzedServer) {
 
 fn still_serves(server: &FuzzedServer) {
     let status = ask(server, &request(Op::Read, &[1], b""));
-    assert!(
-        matches!(status, Status::Ok | Status::Absent | Status::WrongServer),
-        "{status:?}"
-    );
+    assert!(matches!(status, Status::Ok | Status::Absent | Status::WrongServer), "{status:?}");
 }

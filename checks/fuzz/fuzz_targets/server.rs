@@ -38,12 +38,7 @@ fuzz_target!(|steps: Vec<ServerInput>| {
         match step {
             ServerInput::Order(command) => {
                 let order = [postcards::encode(&ballot(5)), command].concat();
-                say(
-                    &mut stage,
-                    Kind::Order,
-                    Party::coordinator(PeerId(1)),
-                    &order,
-                );
+                say(&mut stage, Kind::Order, Party::coordinator(PeerId(1)), &order);
             }
             ServerInput::Say { kind, payload } => {
                 let kind = Kind::from_code(kind.into()).unwrap_or(Kind::Probe);
@@ -67,11 +62,7 @@ fuzz_target!(|steps: Vec<ServerInput>| {
 /// Refused or answered, now or later.
 fn say(stage: &mut Stage, kind: Kind, from: Party, payload: &[u8]) {
     let (mut bytes, mut out) = (Vec::new(), Vec::new());
-    envelope::append(
-        &mut bytes,
-        Header::new(kind, 1, Party::server(ME), from),
-        payload,
-    );
+    envelope::append(&mut bytes, Header::new(kind, 1, Party::server(ME), from), payload);
     let mut batch = Batch::new(&bytes);
     let _ = stage.core.handle_requests(stage.now, &mut batch, &mut out);
     stage.drain();
@@ -82,12 +73,7 @@ fn acknowledge(stage: &Stage, payload: &[u8]) {
         return;
     };
     let mut bytes = Vec::new();
-    let header = Header::new(
-        Kind::ReplicateAck,
-        0,
-        Party::server(ME),
-        Party::server(ServerId(2)),
-    );
+    let header = Header::new(Kind::ReplicateAck, 0, Party::server(ME), Party::server(ServerId(2)));
     envelope::append(&mut bytes, header, payload);
     let (envelope, _) = envelope::parse(&bytes).expect("sealed").expect("whole");
     for link in stage.links() {

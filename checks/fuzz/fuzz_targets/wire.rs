@@ -57,13 +57,8 @@ fn envelope_with_fitting_checksum(bytes: &[u8]) {
     bytes.resize(HEADER_LEN + header.len as usize, 7);
     let mut rewritten = Vec::new();
     envelope::append(&mut rewritten, header, &bytes[HEADER_LEN..]);
-    let (read, len) = envelope::parse(&rewritten)
-        .expect("written by this build")
-        .expect("whole");
-    assert_eq!(
-        (read.header, read.payload, len),
-        (header, &bytes[HEADER_LEN..], rewritten.len())
-    );
+    let (read, len) = envelope::parse(&rewritten).expect("written by this build").expect("whole");
+    assert_eq!((read.header, read.payload, len), (header, &bytes[HEADER_LEN..], rewritten.len()));
 }
 
 fn data_items(bytes: &[u8]) {
@@ -227,10 +222,7 @@ fn control(bytes: &[u8]) {
 fn message<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(bytes: &[u8]) {
     if let Ok(read) = postcards::decode::<T>(bytes) {
         let written = postcards::encode(&read);
-        assert!(
-            written.len() <= bytes.len(),
-            "postcard is written in its shortest form"
-        );
+        assert!(written.len() <= bytes.len(), "postcard is written in its shortest form");
         assert_eq!(postcards::decode::<T>(&written), Ok(read));
     }
 }

@@ -36,17 +36,11 @@ impl GroupWorld {
         match action {
             Action::Send(envelope) => self.send(id, envelope),
             Action::Persist { seq, records } => self.persist(id, seq, records),
-            Action::SaveSnapshot {
-                seq,
-                snapshot,
-                records,
-            } => self.save_snapshot(id, seq, snapshot, records),
+            Action::SaveSnapshot { seq, snapshot, records } => {
+                self.save_snapshot(id, seq, snapshot, records)
+            }
             Action::Restore(snapshot) => self.restore(id, &snapshot),
-            Action::Apply {
-                slot,
-                entry,
-                tokens,
-            } => self.apply(id, slot, &entry, &tokens),
+            Action::Apply { slot, entry, tokens } => self.apply(id, slot, &entry, &tokens),
             Action::Leads(ballot) => {
                 self.counts.leaders += 1;
                 self.trace(|_| format!("{id} leads {ballot}"));
@@ -54,10 +48,7 @@ impl GroupWorld {
             }
             Action::Deposed => self.trace(|_| format!("{id} is deposed")),
             Action::Removed => self.trace(|_| format!("{id} is removed")),
-            Action::Lost {
-                token,
-                maybe_decided,
-            } => self.proposal_lost(id, token, maybe_decided),
+            Action::Lost { token, maybe_decided } => self.proposal_lost(id, token, maybe_decided),
         }
     }
 
@@ -76,10 +67,7 @@ impl GroupWorld {
         let kept = peer.write_keeps_promise(&records, |slot| decided.contains_key(&slot));
         peer.disk.write(seq, PendingWrite::Records(records));
         if !kept {
-            self.fail(
-                Check::PromiseKept,
-                format!("peer {id} accepts less than it promised"),
-            );
+            self.fail(Check::PromiseKept, format!("peer {id} accepts less than it promised"));
         }
         self.start_sync(id);
     }
@@ -94,9 +82,7 @@ impl GroupWorld {
             let detail = format!("the snapshot of peer {id} is not slot {}'s", snapshot.slot);
             self.fail(Check::Agreement, detail);
         }
-        self.peer(id)
-            .disk
-            .write(seq, PendingWrite::Snapshot(snapshot, records));
+        self.peer(id).disk.write(seq, PendingWrite::Snapshot(snapshot, records));
         self.start_sync(id);
     }
 
@@ -123,8 +109,7 @@ impl GroupWorld {
         let before = (peer.disk.view.promised, peer.disk.view.known());
         let synced = peer.disk.sync(count);
         let after = (peer.disk.view.promised, peer.disk.view.known());
-        self.truth
-            .vote(peer.incarnation, &std::mem::take(&mut peer.disk.votes));
+        self.truth.vote(peer.incarnation, &std::mem::take(&mut peer.disk.votes));
         if after.0 < before.0 || after.1 < before.1 {
             let detail = format!("the disk of peer {id} went from {before:?} back to {after:?}");
             self.fail(Check::TrimSafe, detail);
@@ -154,10 +139,8 @@ impl GroupWorld {
             return self.fail(Check::Agreement, format!("snapshot {slot} is damaged"));
         };
         let truth = self.truth.decided.get(&slot);
-        let (fits, holds) = (
-            truth.is_some_and(|truth| truth.1 == machine.history),
-            machine.slot == slot.0,
-        );
+        let (fits, holds) =
+            (truth.is_some_and(|truth| truth.1 == machine.history), machine.slot == slot.0);
         let peer = self.peers.get_mut(&id).expect("peers are never removed");
         let forward = slot.0 > peer.machine.slot;
         if peer.machine.slot > 0 {
@@ -166,16 +149,10 @@ impl GroupWorld {
         (peer.machine, peer.snapshot_at) = (machine, slot.0);
         self.trace(|_| format!("{id} is set to slot {slot}"));
         if !fits || !holds {
-            self.fail(
-                Check::Agreement,
-                format!("peer {id} is set to another slot {slot}"),
-            );
+            self.fail(Check::Agreement, format!("peer {id} is set to another slot {slot}"));
         }
         if !forward {
-            self.fail(
-                Check::Order,
-                format!("peer {id} is set back to slot {slot}"),
-            );
+            self.fail(Check::Order, format!("peer {id} is set back to slot {slot}"));
         }
     }
 
@@ -193,9 +170,7 @@ impl GroupWorld {
             if self.truth.groups.is_empty() {
                 // Several groups may have been founded. The first one that decides is the real one.
                 let group = peer.node.as_ref().and_then(Node::group).cloned();
-                self.truth
-                    .groups
-                    .extend(group.map(|group| (Slot(0), group)));
+                self.truth.groups.extend(group.map(|group| (Slot(0), group)));
             }
             self.counts.slots += 1;
             self.check_quorum(id, slot, digest);
@@ -337,21 +312,12 @@ impl GroupWorld {
             Body::Prepare { ballot, .. }
             | Body::Heartbeat { ballot, .. }
             | Body::HeartbeatAck { ballot, .. } => view.promised >= *ballot,
-            Body::Promise {
-                ballot, accepted, ..
-            } => {
+            Body::Promise { ballot, accepted, .. } => {
                 view.promised >= *ballot
-                    && accepted
-                        .iter()
-                        .all(|report| view.covers(report.slot, report.ballot))
+                    && accepted.iter().all(|report| view.covers(report.slot, report.ballot))
             }
             Body::Accept { ballot, .. } => view.promised >= *ballot,
-            Body::Accepted {
-                ballot,
-                first,
-                last,
-                ..
-            } => {
+            Body::Accepted { ballot, first, last, .. } => {
                 view.promised >= *ballot
                     && (first.0..=last.0)
                         .all(|slot| slot <= decided.0 || view.covers(Slot(slot), *ballot))

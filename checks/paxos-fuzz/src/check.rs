@@ -64,12 +64,7 @@ pub struct FailedCheck {
 impl fmt::Display for FailedCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { check, detail, at } = self;
-        write!(
-            f,
-            "{check} at {}.{:06}: {detail}",
-            at / 1_000_000,
-            at % 1_000_000
-        )
+        write!(f, "{check} at {}.{:06}: {detail}", at / 1_000_000, at % 1_000_000)
     }
 }
 
@@ -101,10 +96,7 @@ impl Truth {
     }
 
     pub(crate) fn vote(&mut self, of: Incarnation, votes: &[(Slot, Ballot, u64)]) {
-        for vote in votes
-            .iter()
-            .filter(|(slot, ..)| !self.decided.contains_key(slot))
-        {
+        for vote in votes.iter().filter(|(slot, ..)| !self.decided.contains_key(slot)) {
             self.votes.entry(*vote).or_default().insert(of);
         }
     }
@@ -116,9 +108,7 @@ impl Truth {
         let of_entry = of_slot.filter(|((_, _, what), _)| *what == entry);
         let count = |disks: &BTreeSet<Incarnation>| {
             let members = group.members.iter();
-            members
-                .filter(|member| disks.contains(&member.incarnation))
-                .count()
+            members.filter(|member| disks.contains(&member.incarnation)).count()
         };
         let most = of_entry.map(|(_, disks)| count(disks)).max().unwrap_or(0);
         // Votes for lower slots are not needed again.

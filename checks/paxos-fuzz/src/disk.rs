@@ -77,10 +77,7 @@ impl FaultyDisk {
         let records = match write {
             PendingWrite::Records(records) => records,
             PendingWrite::Snapshot(snapshot, records) => {
-                self.view = DurableView {
-                    snapshot: snapshot.slot,
-                    ..DurableView::default()
-                };
+                self.view = DurableView { snapshot: snapshot.slot, ..DurableView::default() };
                 self.durable.snapshot = Some(snapshot);
                 self.durable.records.clear();
                 records
@@ -90,11 +87,7 @@ impl FaultyDisk {
             match record {
                 Record::Group(_) => {}
                 Record::Promised(ballot) => self.view.promised = self.view.promised.max(*ballot),
-                Record::Accepted {
-                    slot,
-                    ballot,
-                    entry,
-                } => {
+                Record::Accepted { slot, ballot, entry } => {
                     let digest = digest(entry);
                     self.votes.push((*slot, *ballot, digest));
                     self.view.accepted.insert(*slot, (*ballot, digest));

@@ -94,8 +94,7 @@ impl GroupWorld {
         self.counts.torn += u64::from(peer.disk.waiting() > 0);
         peer.node = None;
         peer.disk.crash(&mut self.dice);
-        self.truth
-            .vote(peer.incarnation, &std::mem::take(&mut peer.disk.votes));
+        self.truth.vote(peer.incarnation, &std::mem::take(&mut peer.disk.votes));
         let gone = peer.gone;
         self.trace(|_| format!("{id} crashes"));
         if !gone {
@@ -139,10 +138,8 @@ impl GroupWorld {
             self.truth.group_of(known.next())
         };
         let members = last.members.iter().map(|member| &member.id);
-        let oldest = members
-            .map(|id| reached(id).map_or(0, |group| group.generation))
-            .min()
-            .unwrap_or(0);
+        let oldest =
+            members.map(|id| reached(id).map_or(0, |group| group.generation)).min().unwrap_or(0);
         let groups = self.truth.groups.values();
         groups.filter(|group| group.generation >= oldest).collect()
     }
@@ -205,10 +202,7 @@ impl GroupWorld {
             self.crash(out);
         }
         let by = PeerId(self.peers.keys().last().map_or(1, |id| id.0 + 1));
-        let named = members
-            .iter()
-            .map(|id| (*id, SimulatedPeer::address(*id)))
-            .collect();
+        let named = members.iter().map(|id| (*id, SimulatedPeer::address(*id))).collect();
         let peer = SimulatedPeer::new(by, named, &mut self.dice);
         self.replacing_by = peer.incarnation;
         self.peers.insert(by, peer);

@@ -73,16 +73,10 @@ fn run_without(ignored: &'static [Check], seed: u64, trace: bool) -> SeedOutcome
     let mut world = world::GroupWorld::new(seed, trace);
     world.ignored = ignored;
     let ended = catch_unwind(AssertUnwindSafe(|| world.run()));
-    let panicked = || FailedCheck {
-        check: Check::Panic,
-        detail: "see above".to_owned(),
-        at: world.now,
-    };
+    let panicked =
+        || FailedCheck { check: Check::Panic, detail: "see above".to_owned(), at: world.now };
     let finding = world.finding.clone();
-    SeedOutcome {
-        counts: world.counts,
-        finding: finding.or_else(|| ended.is_err().then(panicked)),
-    }
+    SeedOutcome { counts: world.counts, finding: finding.or_else(|| ended.is_err().then(panicked)) }
 }
 
 /// The first of `seeds` in which `check` fails while `mutant` is planted. The `ignored` checks are
@@ -95,10 +89,7 @@ pub fn hunt(
     ignored: &'static [Check],
     seeds: std::ops::Range<u64>,
 ) -> Option<u64> {
-    let fails = |seed: &u64| {
-        run_without(ignored, *seed, false)
-            .finding
-            .is_some_and(|f| f.check == check)
-    };
+    let fails =
+        |seed: &u64| run_without(ignored, *seed, false).finding.is_some_and(|f| f.check == check);
     planted::with(mutant, || seeds.into_iter().find(fails))
 }

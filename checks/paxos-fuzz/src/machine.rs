@@ -80,18 +80,12 @@ impl ToyMachine {
         let Entry::Commands(commands) = entry else {
             return Vec::new();
         };
-        let commands = commands
-            .iter()
-            .filter_map(|bytes| WriteAttempt::decode(bytes));
-        commands
-            .map(|command| (command, self.run(command)))
-            .collect()
+        let commands = commands.iter().filter_map(|bytes| WriteAttempt::decode(bytes));
+        commands.map(|command| (command, self.run(command))).collect()
     }
 
     fn run(&mut self, command: WriteAttempt) -> WriteResult {
-        let WriteAttempt {
-            client, sequence, ..
-        } = command;
+        let WriteAttempt { client, sequence, .. } = command;
         match self.sessions.admit(client, sequence, sequence) {
             Admission::Replay(version) => return WriteResult::Version(version),
             Admission::Stale | Admission::Full => return WriteResult::Stale,
@@ -133,20 +127,18 @@ pub(crate) fn mix(state: u64, value: u64) -> u64 {
 /// A hash of an entry's contents.
 pub(crate) fn digest(entry: &Entry) -> u64 {
     let fold = |seed: u64, bytes: &[u8]| {
-        bytes
-            .chunks(8)
-            .fold(mix(seed, bytes.len() as u64), |seed, chunk| {
-                let mut word = [0; 8];
-                word[..chunk.len()].copy_from_slice(chunk);
-                mix(seed, u64::from_le_bytes(word))
-            })
+        bytes.chunks(8).fold(mix(seed, bytes.len() as u64), |seed, chunk| {
+            let mut word = [0; 8];
+            word[..chunk.len()].copy_from_slice(chunk);
+            mix(seed, u64::from_le_bytes(word))
+        })
     };
     match entry {
         Entry::Noop => 1,
         // Behind its first 24 bytes a command has padding.
-        Entry::Commands(commands) => commands.iter().fold(2, |seed, command| {
-            fold(seed, &command[..command.len().min(24)])
-        }),
+        Entry::Commands(commands) => {
+            commands.iter().fold(2, |seed, command| fold(seed, &command[..command.len().min(24)]))
+        }
         Entry::Reconfigure(group) => {
             let seed = mix(3, u64::from(group.generation));
             group.members.iter().fold(seed, |seed, member| {

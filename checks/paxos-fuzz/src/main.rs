@@ -38,7 +38,9 @@ struct PaxosFuzzArgs {
 fn mutant(name: &str) -> Result<Mutant, &'static str> {
     let found = paxos::mutants::ALL.iter().find(|mutant| mutant.0 == name);
     let plantable = found.copied().filter(|_| planted::ENABLED);
-    plantable.ok_or("expected a name of crates/paxos/src/mutants.rs, in a build with `--features mutants`")
+    plantable.ok_or(
+        "expected a name of crates/paxos/src/mutants.rs, in a build with `--features mutants`",
+    )
 }
 
 fn main() -> ExitCode {
@@ -59,10 +61,7 @@ fn exhaustive() -> ExitCode {
         ("two want to lead", bounds([1, 1, 0], 0, 0, 0)),
         ("one leads, a crash", bounds([1, 0, 0], 0, 1, 0)),
         ("two want to lead, a command", bounds([1, 1, 0], 1, 0, 0)),
-        (
-            "two want to lead, two messages come twice",
-            bounds([1, 1, 0], 0, 0, 2),
-        ),
+        ("two want to lead, two messages come twice", bounds([1, 1, 0], 0, 0, 2)),
         ("two want to lead, a crash", bounds([1, 1, 0], 0, 1, 0)),
         ("all of it", bounds([2, 1, 1], 1, 1, 1)),
     ];
@@ -70,11 +69,7 @@ fn exhaustive() -> ExitCode {
     let mut code = ExitCode::SUCCESS;
     for (name, bounds) in worlds {
         let explored = explore(bounds, MOST);
-        let all = if explored.complete {
-            "all"
-        } else {
-            "the first"
-        };
+        let all = if explored.complete { "all" } else { "the first" };
         println!(
             "{name}: {all} {} states, {} of them with a decision; {} steps; depth {}; {:.1} s",
             explored.states,
@@ -95,13 +90,7 @@ fn exhaustive() -> ExitCode {
 }
 
 fn bounds(timeouts: [u8; 3], commands: u8, crashes: u8, doubles: u8) -> Bounds {
-    Bounds {
-        timeouts,
-        commands,
-        crashes,
-        doubles,
-        slow_disks: crashes > 0,
-    }
+    Bounds { timeouts, commands, crashes, doubles, slow_disks: crashes > 0 }
 }
 
 fn one(seed: u64, trace: bool) -> ExitCode {

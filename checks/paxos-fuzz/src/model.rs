@@ -97,10 +97,7 @@ fn hash(of: &impl Hash) -> u64 {
 }
 
 fn timing() -> Timing {
-    Timing {
-        lease: Duration::ZERO,
-        ..Timing::default()
-    }
+    Timing { lease: Duration::ZERO, ..Timing::default() }
 }
 
 fn setup(id: PeerId) -> Setup {
@@ -122,20 +119,13 @@ fn group() -> Group {
         incarnation: Incarnation([id as u8; 16]),
         address: String::new(),
     };
-    Group {
-        id: GroupId([7; 16]),
-        generation: 0,
-        members: (1..=3).map(member).collect(),
-    }
+    Group { id: GroupId([7; 16]), generation: 0, members: (1..=3).map(member).collect() }
 }
 
 /// Explores all states within the bounds, up to a number of them.
 #[must_use]
 pub fn explore(bounds: Bounds, most: usize) -> Explored {
-    let mut explored = Explored {
-        complete: true,
-        ..Explored::default()
-    };
+    let mut explored = Explored { complete: true, ..Explored::default() };
     let first = match ModelState::first(bounds) {
         Ok(first) => first,
         Err(what) => {
@@ -203,13 +193,8 @@ impl ModelState {
         for id in 1..=3 {
             let durable = vec![Record::Group(group())];
             let (node, now) = (start(PeerId(id), Time(0), &durable)?, Time(0));
-            let process = Process {
-                node,
-                now,
-                durable,
-                queue: VecDeque::new(),
-                applied: Vec::new(),
-            };
+            let process =
+                Process { node, now, durable, queue: VecDeque::new(), applied: Vec::new() };
             state.peers.push((0, Rc::new(process)));
             state.carry_out(id as usize - 1)?;
         }
@@ -275,8 +260,7 @@ impl ModelState {
                 if matches!(envelope.body, Body::Prepare { .. } | Body::PreVote { .. }) {
                     peer.now.0 += 2;
                 }
-                peer.node
-                    .handle_message(peer.now, Envelope::clone(&envelope));
+                peer.node.handle_message(peer.now, Envelope::clone(&envelope));
                 next.carry_out(at)?;
                 if next.peers[at].0 == self.peers[at].0
                     && next.messages.len() <= self.messages.len()
@@ -333,12 +317,7 @@ impl ModelState {
             return 0;
         };
         for record in &records {
-            if let Record::Accepted {
-                slot,
-                ballot,
-                entry,
-            } = record
-            {
+            if let Record::Accepted { slot, ballot, entry } = record {
                 Rc::make_mut(&mut self.votes).insert((*slot, *ballot, digest(entry), id));
             }
         }
@@ -423,12 +402,7 @@ impl ModelState {
             | Body::Accept { ballot, .. }
             | Body::Heartbeat { ballot, .. }
             | Body::HeartbeatAck { ballot, .. } => promised(durable) >= *ballot,
-            Body::Accepted {
-                ballot,
-                first,
-                last,
-                ..
-            } => {
+            Body::Accepted { ballot, first, last, .. } => {
                 let decided = self.peers[at].1.node.decided();
                 (first.0..=last.0).all(|slot| {
                     slot <= decided.0 || accepted(durable, Slot(slot)).is_some_and(|b| b >= *ballot)
@@ -444,10 +418,7 @@ impl ModelState {
 }
 
 fn start(id: PeerId, now: Time, durable: &[Record]) -> Result<Node, String> {
-    let stored = Stored {
-        snapshot: None,
-        records: durable.to_vec(),
-    };
+    let stored = Stored { snapshot: None, records: durable.to_vec() };
     let mut node = Node::new(now, setup(id), stored).map_err(|error| error.to_string())?;
     // It finds that it is in a group; elections come later.
     node.handle_timeout(now);
@@ -464,9 +435,7 @@ fn promised(records: &[Record]) -> Ballot {
 
 fn accepted(records: &[Record], slot: Slot) -> Option<Ballot> {
     records.iter().rev().find_map(|record| match record {
-        Record::Accepted {
-            slot: at, ballot, ..
-        } if *at == slot => Some(*ballot),
+        Record::Accepted { slot: at, ballot, .. } if *at == slot => Some(*ballot),
         _ => None,
     })
 }

@@ -70,9 +70,7 @@ impl SimulatedPeer {
     }
 
     pub(crate) fn leads(&self) -> bool {
-        self.node
-            .as_ref()
-            .is_some_and(|node| node.leads().is_some())
+        self.node.as_ref().is_some_and(|node| node.leads().is_some())
     }
 
     pub(crate) fn holds_lease(&self, now: Micros) -> bool {

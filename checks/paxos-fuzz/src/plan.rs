@@ -117,14 +117,8 @@ impl SeedPlan {
 fn timing(dice: &mut Dice) -> Timing {
     let usual = Timing::default();
     match dice.below(4) {
-        0 => Timing {
-            lease: Duration::from_millis(400),
-            ..usual
-        },
-        1 => Timing {
-            election: Duration::from_millis(100),
-            ..usual
-        },
+        0 => Timing { lease: Duration::from_millis(400), ..usual },
+        1 => Timing { election: Duration::from_millis(100), ..usual },
         _ => usual,
     }
 }

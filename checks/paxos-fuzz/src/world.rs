@@ -278,10 +278,7 @@ impl GroupWorld {
     }
 
     fn check_leases(&mut self) {
-        let mut holders = self
-            .peers
-            .values()
-            .filter(|peer| peer.holds_lease(self.now));
+        let mut holders = self.peers.values().filter(|peer| peer.holds_lease(self.now));
         if let (Some(one), Some(other)) = (holders.next(), holders.next()) {
             let detail = format!("peers {} and {} hold a lease", one.id, other.id);
             self.fail(Check::LeaseExclusive, detail);
@@ -305,10 +302,7 @@ impl GroupWorld {
 
     /// Why the group has not converged yet; `None` if it has.
     fn unrest(&self) -> Option<String> {
-        let leaders = self
-            .peers
-            .values()
-            .filter(|peer| peer.holds_lease(self.now));
+        let leaders = self.peers.values().filter(|peer| peer.holds_lease(self.now));
         let Some(leader) = leaders.last() else {
             return Some("no leader".to_owned());
         };

@@ -79,12 +79,8 @@ fn a_leader_without_promises_of_the_new_group_overrules_what_that_has_decided() 
 
 #[test]
 fn the_checks_of_effects_bite_where_those_of_steps_look_away() {
-    const STEPS: &[Check] = &[
-        Check::QuorumOnDisk,
-        Check::PersistFirst,
-        Check::PromiseKept,
-        Check::LeaseExclusive,
-    ];
+    const STEPS: &[Check] =
+        &[Check::QuorumOnDisk, Check::PersistFirst, Check::PromiseKept, Check::LeaseExclusive];
     for (mutant, check) in [
         (mutants::READ_WITHOUT_LEASE, Check::StaleRead),
         (mutants::PROMISE_IN_GRANT, Check::StaleRead),

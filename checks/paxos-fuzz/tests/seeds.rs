@@ -32,13 +32,8 @@ fn the_same_seed_makes_the_same_run() {
 
 #[test]
 fn all_states_of_one_leader_with_a_message_that_comes_twice_hold() {
-    let bounds = Bounds {
-        timeouts: [1, 0, 0],
-        commands: 0,
-        crashes: 0,
-        doubles: 1,
-        slow_disks: false,
-    };
+    let bounds =
+        Bounds { timeouts: [1, 0, 0], commands: 0, crashes: 0, doubles: 1, slow_disks: false };
     let explored = explore(bounds, 100_000);
     assert!(explored.complete && explored.deciding > 0, "{explored:?}");
     assert_eq!(explored.broken, None);

@@ -119,11 +119,7 @@ impl Decisions {
     pub fn new_points(&mut self, state: &State) -> Vec<(CrashPoint, ServerId)> {
         let mut points = Vec::new();
         let (mut waiting, mut owners) = (BTreeMap::new(), BTreeMap::new());
-        for tablet in state
-            .tables()
-            .iter()
-            .flat_map(|record| &record.table.tablets)
-        {
+        for tablet in state.tables().iter().flat_map(|record| &record.table.tablets) {
             let place = (tablet.table, tablet.first.0);
             owners.insert(place, tablet.owner);
             if matches!(tablet.state, TabletState::Down | TabletState::Recovering) {

@@ -187,11 +187,7 @@ mod tests {
     }
 
     fn job(seq: u64, snapshot: Option<Snapshot>, records: Vec<Record>) -> DiskJob {
-        DiskJob {
-            seq,
-            snapshot,
-            records,
-        }
+        DiskJob { seq, snapshot, records }
     }
 
     fn disk() -> CoordinatorDisk {
@@ -249,16 +245,9 @@ mod tests {
     #[test]
     fn files_come_back_as_they_once_were() {
         let mut rng = Rng::new(1);
-        let group = paxos::Group {
-            id: paxos::GroupId([5; 16]),
-            generation: 0,
-            members: Vec::new(),
-        };
-        let snapshot = Snapshot {
-            slot: Slot(3),
-            group,
-            state: [7].as_slice().into(),
-        };
+        let group =
+            paxos::Group { id: paxos::GroupId([5; 16]), generation: 0, members: Vec::new() };
+        let snapshot = Snapshot { slot: Slot(3), group, state: [7].as_slice().into() };
         let mut seen = std::collections::BTreeSet::new();
         for _ in 0..100 {
             let mut disk = disk();
@@ -273,14 +262,7 @@ mod tests {
             assert_eq!(disk.stored(), Stored::default());
             assert_eq!(disk.incarnation, [2; 16]);
         }
-        let all = [
-            (false, 0),
-            (false, 1),
-            (false, 2),
-            (false, 3),
-            (true, 0),
-            (true, 1),
-        ];
+        let all = [(false, 0), (false, 1), (false, 2), (false, 3), (true, 0), (true, 1)];
         assert_eq!(Vec::from_iter(seen), all);
     }
 }

@@ -19,11 +19,7 @@ pub struct Events<E> {
 
 impl<E> Default for Events<E> {
     fn default() -> Self {
-        Self {
-            queue: BTreeMap::new(),
-            now: Micros(0),
-            sequence: 0,
-        }
+        Self { queue: BTreeMap::new(), now: Micros(0), sequence: 0 }
     }
 }
 

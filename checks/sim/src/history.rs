@@ -242,10 +242,7 @@ impl History {
             action,
             outcome: Observed::Unknown,
         });
-        Ticket {
-            key,
-            operation: operations.len() - 1,
-        }
+        Ticket { key, operation: operations.len() - 1 }
     }
 
     /// Records the outcome of an operation.
@@ -280,17 +277,13 @@ impl History {
 
     /// All keys with their operations.
     pub fn keys(&self) -> impl Iterator<Item = (&TableKey, &[RecordedOp])> {
-        self.keys
-            .iter()
-            .map(|(place, key)| (place, self.operations[*key].as_slice()))
+        self.keys.iter().map(|(place, key)| (place, self.operations[*key].as_slice()))
     }
 
     /// The operations on a key.
     #[must_use]
     pub fn of(&self, place: &TableKey) -> &[RecordedOp] {
-        self.keys
-            .get(place)
-            .map_or(&[], |key| self.operations[*key].as_slice())
+        self.keys.get(place).map_or(&[], |key| self.operations[*key].as_slice())
     }
 
     /// Operations in all.

@@ -106,9 +106,7 @@ pub type Ownership<'a> = dyn Fn(&TableKey) -> Option<LogPosition> + 'a;
 #[must_use]
 pub fn hasher(state: &State) -> KeyHasher {
     let constants = state.constants();
-    constants.map_or_else(KeyHasher::default, |all| {
-        KeyHasher::new(all.secrets.hash_seed)
-    })
+    constants.map_or_else(KeyHasher::default, |all| KeyHasher::new(all.secrets.hash_seed))
 }
 
 /// The tablet that a key is in.
@@ -119,9 +117,7 @@ pub fn tablet_of<'a>(
     (table, key): &TableKey,
 ) -> Option<&'a Tablet> {
     let hash = hasher.hash(*table, key);
-    owned
-        .iter()
-        .find(|one| one.table == *table && (one.first..=one.last).contains(&hash))
+    owned.iter().find(|one| one.table == *table && (one.first..=one.last).contains(&hash))
 }
 
 /// What every machine's frames hold of a master's segments, also where no process runs.
@@ -205,14 +201,12 @@ fn check_without(
         .filter(|held| !without.contains(&held.machine))
         .flat_map(|held| {
             let boot = world.boot(held.machine);
-            held.replicas
-                .iter()
-                .map(move |(info, contents)| FoundReplica {
-                    backup: ServerId(held.machine as u64),
-                    info: *info,
-                    before_reboot: info.boot != boot,
-                    contents,
-                })
+            held.replicas.iter().map(move |(info, contents)| FoundReplica {
+                backup: ServerId(held.machine as u64),
+                info: *info,
+                before_reboot: info.boot != boot,
+                contents,
+            })
         })
         .collect();
     // A replica whose newest certificate is torn falls back to the previous one.
@@ -229,16 +223,9 @@ fn check_without(
     })?;
     let counts = |place: &TableKey, at| owned(place).is_some_and(|takeover| at >= takeover);
     let replayed = durable::replay(&log.segments, &counts);
-    let loses = |loss| Unsafe::Loses {
-        master: record.master,
-        without: without.to_vec(),
-        loss,
-    };
+    let loses = |loss| Unsafe::Loses { master: record.master, without: without.to_vec(), loss };
     if let Some((place, state)) = replayed.reused.first() {
-        return Err(loses(Discrepancy::VersionReused {
-            place: place.clone(),
-            state: *state,
-        }));
+        return Err(loses(Discrepancy::VersionReused { place: place.clone(), state: *state }));
     }
     for (place, operations) in world.history.keys() {
         if owned(place).is_some() {
@@ -286,10 +273,7 @@ pub fn placement(world: &World, machine: usize) -> Vec<(SegmentId, Vec<ServerId>
         return Vec::new();
     };
     let segments: Vec<_> = master.store().writer().log().segments().collect();
-    segments
-        .into_iter()
-        .map(|segment| (segment, master.backups_of(segment)))
-        .collect()
+    segments.into_iter().map(|segment| (segment, master.backups_of(segment))).collect()
 }
 
 /// The head of a running master's log.

@@ -139,8 +139,7 @@ impl Lifetime {
 
 impl Term {
     fn may_end_by(&self, time: Micros) -> bool {
-        self.ttl
-            .is_some_and(|ttl| self.asked + ttl <= time + WALL_SKEW)
+        self.ttl.is_some_and(|ttl| self.asked + ttl <= time + WALL_SKEW)
     }
 
     /// Whether the object has this term's version and deadline.
@@ -181,11 +180,7 @@ mod tests {
                 is_counter: false,
             });
             let (asked, answered) = (Micros(ms * 1_000), Micros(ms * 1_000 + 1));
-            life.sightings.push(Sighting {
-                asked,
-                answered,
-                found,
-            });
+            life.sightings.push(Sighting { asked, answered, found });
         }
         life.check().err().unwrap_or_default()
     }

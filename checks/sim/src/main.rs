@@ -148,11 +148,7 @@ fn main() -> ExitCode {
     if uncleaned > 0 {
         println!("FINDING: no segment was cleaned in {uncleaned} seeds");
     }
-    if total.findings == 0 && uncleaned == 0 {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    if total.findings == 0 && uncleaned == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 thread_local! {
@@ -191,11 +187,7 @@ fn play(arguments: &Arguments, name: &str) -> ExitCode {
 }
 
 fn lines(arguments: &Arguments) -> Lines {
-    if arguments.trace {
-        Lines::Print
-    } else {
-        Lines::No
-    }
+    if arguments.trace { Lines::Print } else { Lines::No }
 }
 
 fn options(arguments: &Arguments, seed: u64) -> Options {

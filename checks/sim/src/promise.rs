@@ -117,9 +117,7 @@ pub fn covers_a_cold_start(world: &World) -> bool {
 }
 
 fn replicas(state: &State) -> usize {
-    state
-        .constants()
-        .map_or(0, |c| usize::from(c.settings.replicas))
+    state.constants().map_or(0, |c| usize::from(c.settings.replicas))
 }
 
 /// Masters that own tablets, owned some when they died, or may get some. A dead master may still
@@ -129,10 +127,8 @@ pub fn with_logs(world: &World, state: &State) -> Vec<ServerId> {
     let may_get = |found: &Server| found.roles.master && !found.is_crashed();
     let all = state.servers().iter();
     let has_log = |server, found: &_| may_get(found) || !inspect::tablets(state, server).is_empty();
-    let mut found: Vec<_> = all
-        .filter(|(server, found)| has_log(*server, found))
-        .map(|(server, _)| server)
-        .collect();
+    let mut found: Vec<_> =
+        all.filter(|(server, found)| has_log(*server, found)).map(|(server, _)| server).collect();
     // A recovery master may take over tablets before that is decided.
     found.extend(running(world, |machine| inspect::is_master(world, machine)));
     found.sort_unstable();
@@ -161,10 +157,8 @@ pub(crate) fn dead_with_logs(world: &World) -> usize {
     let Some(state) = inspect::recorded(world) else {
         return 0;
     };
-    let running: BTreeSet<_> = world
-        .server_machines()
-        .filter_map(|m| Some(world.server(m)?.server()))
-        .collect();
+    let running: BTreeSet<_> =
+        world.server_machines().filter_map(|m| Some(world.server(m)?.server())).collect();
     let is_dead = |server: &ServerId| {
         let found = state.servers().by_id(*server);
         found.is_some_and(|found| found.is_crashed()) || !running.contains(server)
@@ -192,11 +186,7 @@ mod tests {
         World::new(WorldConfig {
             seed: 1,
             settings: settings(&mut Rng::new(1), 1),
-            delays: Delays {
-                usual: (10, 50),
-                late_per_mille: 0,
-                late: (500, 8_000),
-            },
+            delays: Delays { usual: (10, 50), late_per_mille: 0, late: (500, 8_000) },
             sync: vec![(100, 500)],
             partition_bytes: 1 << 30,
             snapshot_after: SNAPSHOT_AFTER,

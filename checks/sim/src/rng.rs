@@ -105,11 +105,7 @@ mod tests {
         assert_eq!(seen, GOLDEN, "{seen:#x?}");
     }
 
-    const GOLDEN: [u64; 3] = [
-        0x0e2c_1a00_2aae_913d,
-        0x2c0f_c8dd_fa4e_9e14,
-        0xb7b3_11b3_b0d4_5872,
-    ];
+    const GOLDEN: [u64; 3] = [0x0e2c_1a00_2aae_913d, 0x2c0f_c8dd_fa4e_9e14, 0xb7b3_11b3_b0d4_5872];
 
     #[test]
     fn draws_stay_in_their_range_and_reach_all_of_it() {

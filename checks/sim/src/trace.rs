@@ -33,12 +33,7 @@ impl Trace {
     /// An empty trace.
     #[must_use]
     pub fn new(lines: Lines) -> Self {
-        Self {
-            hash: 0,
-            events: 0,
-            lines,
-            kept: std::collections::VecDeque::new(),
-        }
+        Self { hash: 0, events: 0, lines, kept: std::collections::VecDeque::new() }
     }
 
     /// Whether lines are wanted: building one costs more than the event it tells of.
@@ -66,8 +61,7 @@ impl Trace {
                 if self.kept.len() >= most {
                     self.kept.pop_front();
                 }
-                self.kept
-                    .push_back(format!("{:>10.3} ms  {text}", now.0 as f64 / 1000.0));
+                self.kept.push_back(format!("{:>10.3} ms  {text}", now.0 as f64 / 1000.0));
             }
         }
     }

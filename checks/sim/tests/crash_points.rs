@@ -7,10 +7,7 @@ use sim::run::{Options, RunReport, run};
 const SEEDS: u64 = 30;
 
 fn play(seed: u64, point: CrashPoint) -> RunReport {
-    run(Options {
-        crash_at: Some(point),
-        ..Options::of(seed)
-    })
+    run(Options { crash_at: Some(point), ..Options::of(seed) })
 }
 
 #[test]
@@ -22,11 +19,7 @@ fn each_named_moment_is_hit_by_a_death() {
     for point in CrashPoint::ALL {
         let hit = (0..SEEDS).find(|seed| {
             let report = play(*seed, *point);
-            assert_eq!(
-                report.findings,
-                Vec::<String>::new(),
-                "seed {seed}, {point:?}"
-            );
+            assert_eq!(report.findings, Vec::<String>::new(), "seed {seed}, {point:?}");
             report.struck.keys().any(|(struck, _)| struck == point)
         });
         assert!(hit.is_some(), "{point:?} was not hit by a death");

@@ -63,10 +63,7 @@ struct Segment {
 impl Segment {
     fn new(id: u64, before: &[DigestItem]) -> Self {
         let id = SegmentId(id);
-        let mut segment = Self {
-            id,
-            bytes: Vec::new(),
-        };
+        let mut segment = Self { id, bytes: Vec::new() };
         segment.add(&NewEntry::SegmentHeader(SegmentHeader {
             kind: SegmentKind::Head,
             cluster: CLUSTER,
@@ -75,11 +72,7 @@ impl Segment {
             size: 4096,
         }));
         let mut items = before.to_vec();
-        items.push(DigestItem {
-            segment: id,
-            length: 0,
-            certificate: Certificate::NONE,
-        });
+        items.push(DigestItem { segment: id, length: 0, certificate: Certificate::NONE });
         segment.add(&NewEntry::Digest(&items));
         segment
     }
@@ -155,10 +148,7 @@ fn end_by(
 ) -> Result<(SegmentId, KeyState), Unrecoverable> {
     let log = log_end(record, found, choice)?;
     let last = log.segments.last().expect("a log has a head");
-    Ok((
-        last.claim().segment,
-        durable::replay(&log.segments, &|_, _| true).state(&place()),
-    ))
+    Ok((last.claim().segment, durable::replay(&log.segments, &|_, _| true).state(&place())))
 }
 
 #[test]
@@ -181,14 +171,8 @@ fn of_replicas_that_count_equally_the_one_that_lacks_most_is_taken() {
 fn an_active_head_beats_an_older_open_one() {
     let first = Segment::new(1, &[]).with(&object(1, b"a"));
     let stale = Segment::new(1, &[]);
-    let second = Segment::new(2, &[first.sealed()])
-        .active(1)
-        .with(&object(2, b"b"));
-    let found = [
-        stale.on(2, 0, false),
-        second.on(3, 0, false),
-        first.on(3, 0, true),
-    ];
+    let second = Segment::new(2, &[first.sealed()]).active(1).with(&object(2, b"b"));
+    let found = [stale.on(2, 0, false), second.on(3, 0, false), first.on(3, 0, true)];
     assert_eq!(end(&record(), &found), Ok((SegmentId(2), KeyState(4))));
 }
 
@@ -196,11 +180,7 @@ fn an_active_head_beats_an_older_open_one() {
 fn without_an_active_head_the_oldest_open_one_is_the_end() {
     let first = Segment::new(1, &[]).with(&object(1, b"a"));
     let second = Segment::new(2, &[first.sealed()]);
-    let found = [
-        first.on(2, 0, false),
-        second.on(3, 0, false),
-        first.on(3, 0, true),
-    ];
+    let found = [first.on(2, 0, false), second.on(3, 0, false), first.on(3, 0, true)];
     assert_eq!(end(&record(), &found), Ok((SegmentId(1), KeyState(2))));
 }
 
@@ -277,10 +257,7 @@ fn history(steps: &[(Invocation, Observed)]) -> History {
 
 fn wrote(value: &[u8], version: u64) -> (Invocation, Observed) {
     let rules = RejectRules::default();
-    let action = Invocation::Write {
-        value: value.to_vec(),
-        rules,
-    };
+    let action = Invocation::Write { value: value.to_vec(), rules };
     let version = Version(version);
     (action, Observed::Written { version })
 }
@@ -299,10 +276,7 @@ fn check(history: &History, segment: &Segment) -> Result<(), Discrepancy> {
 fn an_acknowledged_write_that_the_log_lacks_is_found() {
     let empty = Segment::new(1, &[]);
     let history = history(&[wrote(b"a", 1)]);
-    assert!(matches!(
-        check(&history, &empty),
-        Err(Discrepancy::Lost { .. })
-    ));
+    assert!(matches!(check(&history, &empty), Err(Discrepancy::Lost { .. })));
     let full = empty.with(&object(1, b"a"));
     assert_eq!(check(&history, &full), Ok(()));
 }
@@ -311,10 +285,7 @@ fn an_acknowledged_write_that_the_log_lacks_is_found() {
 fn an_acknowledged_removal_that_the_log_lacks_is_found() {
     let segment = Segment::new(1, &[]).with(&object(1, b"a"));
     let history = history(&[wrote(b"a", 1), removed(1)]);
-    assert!(matches!(
-        check(&history, &segment),
-        Err(Discrepancy::Lost { .. })
-    ));
+    assert!(matches!(check(&history, &segment), Err(Discrepancy::Lost { .. })));
     assert_eq!(check(&history, &segment.with(&tombstone(1))), Ok(()));
 }
 
@@ -327,10 +298,7 @@ fn an_absence_that_the_log_does_not_have_is_found() {
         (Invocation::Remove { rules }, Observed::Unknown),
         (Invocation::Read, Observed::Absent),
     ]);
-    let came_back = Discrepancy::CameBack {
-        place: place(),
-        state: KeyState(2),
-    };
+    let came_back = Discrepancy::CameBack { place: place(), state: KeyState(2) };
     assert_eq!(check(&history, &segment), Err(came_back));
 }
 
@@ -345,9 +313,7 @@ fn a_value_that_nobody_wrote_is_found() {
 
 #[test]
 fn two_objects_of_one_version_are_found() {
-    let segment = Segment::new(1, &[])
-        .with(&object(1, b"a"))
-        .with(&object(1, b"b"));
+    let segment = Segment::new(1, &[]).with(&object(1, b"a")).with(&object(1, b"b"));
     assert_eq!(replayed(&segment).reused.len(), 1);
 }
 

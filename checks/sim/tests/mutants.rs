@@ -32,10 +32,7 @@ fn play(seed: u64, mutant: Option<Mutant>) -> RunReport {
 }
 
 fn options(seed: u64, mutant: Option<Mutant>) -> Options {
-    Options {
-        mutant,
-        ..Options::of(seed)
-    }
+    Options { mutant, ..Options::of(seed) }
 }
 
 /// The first seed below `end` that finds the fault.
@@ -61,11 +58,7 @@ fn is_caught(mutant: Mutant) {
     let seed = seed_that_finds(mutant, SEEDS);
     println!("{}: seed {seed:?}", mutant.0);
     let seed = seed.unwrap_or_else(|| panic!("{mutant:?} is not caught"));
-    assert_eq!(
-        play(seed, None).findings,
-        Vec::<String>::new(),
-        "seed {seed}"
-    );
+    assert_eq!(play(seed, None).findings, Vec::<String>::new(), "seed {seed}");
 }
 
 #[test]
@@ -74,16 +67,9 @@ fn every_planted_fault_is_caught() {
         |mutant: &&Mutant| ELSEWHERE.iter().any(|(elsewhere, _)| elsewhere == *mutant);
     let all = sim::mutants();
     // Their own test is quicker than a search through all scenarios.
-    let own = [
-        OF_POWER,
-        OF_DOMAINS,
-        OF_MOVES,
-        OF_SNAPSHOTS,
-        OF_UPGRADES,
-        OF_COORDINATORS,
-        OF_STALLS,
-    ]
-    .concat();
+    let own =
+        [OF_POWER, OF_DOMAINS, OF_MOVES, OF_SNAPSHOTS, OF_UPGRADES, OF_COORDINATORS, OF_STALLS]
+            .concat();
     let has_own = |mutant: &&Mutant| own.iter().any(|(one, _)| one == *mutant);
     let needs_tellers = |mutant: &&Mutant| OF_TRANSACTIONS.iter().any(|(one, _)| one == *mutant);
     let needs_fronts = |mutant: &&Mutant| OF_FRONTS.iter().any(|(one, ..)| one == *mutant);
@@ -107,50 +93,23 @@ fn every_planted_fault_is_caught() {
 
 /// Faults of the coordinators, each with the scenario that is about it.
 const OF_COORDINATORS: &[(Mutant, &str)] = &[
-    (
-        coordinator::BELIEVE_PEERS,
-        "detection_a_cut_between_two_servers_kills_neither",
-    ),
-    (
-        coordinator::ANSWER_WITHOUT_LEASE,
-        "group_a_leader_that_wakes_up_answers_nothing_stale",
-    ),
-    (
-        coordinator::FORGET_ONCE,
-        "group_a_retried_drop_does_not_hit_the_table_made_since",
-    ),
+    (coordinator::BELIEVE_PEERS, "detection_a_cut_between_two_servers_kills_neither"),
+    (coordinator::ANSWER_WITHOUT_LEASE, "group_a_leader_that_wakes_up_answers_nothing_stale"),
+    (coordinator::FORGET_ONCE, "group_a_retried_drop_does_not_hit_the_table_made_since"),
     (
         coordinator::TIMERS_NOT_AFRESH,
         "safety_08_nobody_is_dead_for_silence_while_there_was_no_leader",
     ),
-    (
-        coordinator::HEAR_THE_DEAD,
-        "safety_04_nothing_is_taken_from_the_dead",
-    ),
-    (
-        coordinator::RECORD_ANY_EPOCH,
-        "safety_03_a_record_that_comes_late_is_refused",
-    ),
+    (coordinator::HEAR_THE_DEAD, "safety_04_nothing_is_taken_from_the_dead"),
+    (coordinator::RECORD_ANY_EPOCH, "safety_03_a_record_that_comes_late_is_refused"),
 ];
 
 /// Faults that need a stalled thread or a very late order, each with its scenario.
 const OF_STALLS: &[(Mutant, &str)] = &[
-    (
-        master::STALLED_TRY_ENDS_REPLAY,
-        "safety_36_a_stalled_try_leaves_a_decided_replay_alone",
-    ),
-    (
-        master::LATE_ORDER_ENDS_REPLAY,
-        "safety_36_a_late_order_leaves_a_finished_replay_alone",
-    ),
-    (
-        master::MISS_IGNORES_DROP,
-        "safety_37_a_read_that_races_a_drop_calls_nothing_absent",
-    ),
-    (
-        master::PAGE_IGNORES_DROP,
-        "safety_37_a_scan_that_races_a_drop_leaves_nothing_out",
-    ),
+    (master::STALLED_TRY_ENDS_REPLAY, "safety_36_a_stalled_try_leaves_a_decided_replay_alone"),
+    (master::LATE_ORDER_ENDS_REPLAY, "safety_36_a_late_order_leaves_a_finished_replay_alone"),
+    (master::MISS_IGNORES_DROP, "safety_37_a_read_that_races_a_drop_calls_nothing_absent"),
+    (master::PAGE_IGNORES_DROP, "safety_37_a_scan_that_races_a_drop_leaves_nothing_out"),
 ];
 
 /// Faults of upgrades, each with its scenario.
@@ -171,14 +130,8 @@ const OF_UPGRADES: &[(Mutant, &str)] = &[
         coordinator::SNAPSHOT_BEFORE_RAISE,
         "safety_39_the_old_release_takes_back_what_the_new_one_wrote",
     ),
-    (
-        coordinator::APPLY_BY_BUILD,
-        "safety_39_the_old_release_takes_back_what_the_new_one_wrote",
-    ),
-    (
-        coordinator::SNAPSHOT_WITHOUT_VERSION,
-        "safety_39_a_raise_outlives_snapshots_and_restarts",
-    ),
+    (coordinator::APPLY_BY_BUILD, "safety_39_the_old_release_takes_back_what_the_new_one_wrote"),
+    (coordinator::SNAPSHOT_WITHOUT_VERSION, "safety_39_a_raise_outlives_snapshots_and_restarts"),
     (
         coordinator::RAISE_PAST_SERVERS,
         "safety_40_no_raise_while_a_server_is_old_and_no_old_server_after",
@@ -187,154 +140,58 @@ const OF_UPGRADES: &[(Mutant, &str)] = &[
         coordinator::ENLIST_OLD_SERVERS,
         "safety_40_no_raise_while_a_server_is_old_and_no_old_server_after",
     ),
-    (
-        coordinator::RAISE_IGNORES_LIST,
-        "safety_40_an_old_server_that_enlists_first_voids_the_raise",
-    ),
+    (coordinator::RAISE_IGNORES_LIST, "safety_40_an_old_server_that_enlists_first_voids_the_raise"),
     (
         coordinator::ENLIST_ACROSS_RAISE,
         "safety_40_an_old_server_that_enlists_behind_the_raise_is_refused",
     ),
-    (
-        coordinator::ANSWER_IN_OWN_VERSION,
-        "safety_41_old_clients_are_sent_nothing_new",
-    ),
+    (coordinator::ANSWER_IN_OWN_VERSION, "safety_41_old_clients_are_sent_nothing_new"),
 ];
 
 /// Faults of snapshots, each with its scenario.
 const OF_SNAPSHOTS: &[(Mutant, &str)] = &[
-    (
-        snapshot::CUT_ONE_BY_ONE,
-        "safety_50_all_masters_are_cut_at_one_instant",
-    ),
-    (
-        master::CUT_WITHOUT_PAUSE,
-        "safety_50_all_masters_are_cut_at_one_instant",
-    ),
-    (
-        master::ACCEPT_BROKEN_PAUSE,
-        "safety_50_a_pause_ends_by_itself_and_voids_its_try",
-    ),
-    (
-        master::PAUSE_FOR_EVER,
-        "safety_50_a_pause_ends_by_itself_and_voids_its_try",
-    ),
-    (
-        snapshot::CUT_IGNORES_MAP,
-        "safety_51_a_change_of_the_map_voids_the_try",
-    ),
-    (
-        master::EXPORT_NOT_DURABLE,
-        "safety_52_a_cut_that_is_not_durable_is_not_exported",
-    ),
-    (
-        master::FREE_BEFORE_EXPORT,
-        "safety_53_a_slow_store_slows_writes_and_gets_every_segment",
-    ),
+    (snapshot::CUT_ONE_BY_ONE, "safety_50_all_masters_are_cut_at_one_instant"),
+    (master::CUT_WITHOUT_PAUSE, "safety_50_all_masters_are_cut_at_one_instant"),
+    (master::ACCEPT_BROKEN_PAUSE, "safety_50_a_pause_ends_by_itself_and_voids_its_try"),
+    (master::PAUSE_FOR_EVER, "safety_50_a_pause_ends_by_itself_and_voids_its_try"),
+    (snapshot::CUT_IGNORES_MAP, "safety_51_a_change_of_the_map_voids_the_try"),
+    (master::EXPORT_NOT_DURABLE, "safety_52_a_cut_that_is_not_durable_is_not_exported"),
+    (master::FREE_BEFORE_EXPORT, "safety_53_a_slow_store_slows_writes_and_gets_every_segment"),
     (
         master::SNAPSHOT_HOLDS_FOR_EVER,
         "safety_53_a_store_that_hangs_fails_the_snapshot_and_no_write",
     ),
-    (
-        master::SNAPSHOT_HOLDS_FOR_EVER,
-        "safety_53_a_killed_operator_leaves_nothing_behind",
-    ),
-    (
-        snapshot::EXPORT_UNVERIFIED,
-        "safety_54_corrupt_memory_is_not_stored",
-    ),
-    (
-        snapshot::READER_IGNORES_TOMBSTONES,
-        "snapshot_a_later_one_fetches_only_new_segments",
-    ),
+    (master::SNAPSHOT_HOLDS_FOR_EVER, "safety_53_a_killed_operator_leaves_nothing_behind"),
+    (snapshot::EXPORT_UNVERIFIED, "safety_54_corrupt_memory_is_not_stored"),
+    (snapshot::READER_IGNORES_TOMBSTONES, "snapshot_a_later_one_fetches_only_new_segments"),
 ];
 
 /// Faults that need a power failure, each with its scenario.
 const OF_POWER: &[(Mutant, &str)] = &[
-    (
-        backup::CHECKPOINT_BEFORE_CONTENTS,
-        "safety_44_a_cut_in_mid_sync_leaves_what_was_synced",
-    ),
-    (
-        backup::TRUST_UNSYNCED_SLOT,
-        "safety_44_a_cut_in_mid_sync_leaves_what_was_synced",
-    ),
-    (
-        backup::ALL_CHECKPOINTS_FINAL,
-        "safety_45_a_sudden_failure_is_never_silent",
-    ),
-    (
-        backup::ACK_AFTER_SEAL,
-        "safety_45_a_seal_under_writes_loses_nothing_and_asks_nobody",
-    ),
-    (
-        backup::ACK_BEFORE_SYNC,
-        "safety_45_with_sync_every_0_nothing_is_lost_or_asked",
-    ),
-    (
-        coordinator::IGNORE_CRASH_HOLD,
-        "safety_45_a_general_stop_declares_no_crash",
-    ),
-    (
-        backup::SUPERSEDE_UNSYNCED,
-        "safety_46_an_inherited_replica_outlives_its_unsynced_copy",
-    ),
-    (
-        master::ORPHANS_UNSYNCED,
-        "safety_46_an_abandoned_replica_outlives_its_unsynced_copy",
-    ),
-    (
-        master::FREE_UNSYNCED,
-        "safety_46_a_cleaned_segment_outlives_an_unsynced_digest",
-    ),
-    (
-        master::KEEP_FORGETS_LEAVING,
-        "safety_46_a_cleaned_segment_outlives_an_unsynced_digest",
-    ),
-    (
-        master::SURVIVOR_UNSYNCED,
-        "safety_46_no_digest_names_an_unsynced_survivor",
-    ),
-    (
-        master::UNSYNCED_HEAD_LEAVES,
-        "safety_46_an_unsynced_head_stays_in_the_log",
-    ),
-    (
-        master::RECOVERED_UNSYNCED,
-        "safety_46_a_crashed_log_outlives_an_unsynced_replay",
-    ),
-    (
-        master::IGNORE_LATE_DISKS,
-        "safety_47_writes_wait_while_all_disks_are_late",
-    ),
-    (
-        master::NEW_BACKUP_IS_IN_TIME,
-        "safety_47_a_new_backup_does_not_make_old_writes_young",
-    ),
-    (
-        backup::IGNORE_BATTERY,
-        "safety_47_a_slow_disk_seals_within_its_battery",
-    ),
-    (
-        master::FLOOR_ABOVE_SYNCED,
-        "safety_48_the_floor_stays_with_the_synced_head",
-    ),
-    (
-        coordinator::PREFIX_BELOW_FLOOR,
-        "safety_48_an_older_loss_is_no_power_loss",
-    ),
+    (backup::CHECKPOINT_BEFORE_CONTENTS, "safety_44_a_cut_in_mid_sync_leaves_what_was_synced"),
+    (backup::TRUST_UNSYNCED_SLOT, "safety_44_a_cut_in_mid_sync_leaves_what_was_synced"),
+    (backup::ALL_CHECKPOINTS_FINAL, "safety_45_a_sudden_failure_is_never_silent"),
+    (backup::ACK_AFTER_SEAL, "safety_45_a_seal_under_writes_loses_nothing_and_asks_nobody"),
+    (backup::ACK_BEFORE_SYNC, "safety_45_with_sync_every_0_nothing_is_lost_or_asked"),
+    (coordinator::IGNORE_CRASH_HOLD, "safety_45_a_general_stop_declares_no_crash"),
+    (backup::SUPERSEDE_UNSYNCED, "safety_46_an_inherited_replica_outlives_its_unsynced_copy"),
+    (master::ORPHANS_UNSYNCED, "safety_46_an_abandoned_replica_outlives_its_unsynced_copy"),
+    (master::FREE_UNSYNCED, "safety_46_a_cleaned_segment_outlives_an_unsynced_digest"),
+    (master::KEEP_FORGETS_LEAVING, "safety_46_a_cleaned_segment_outlives_an_unsynced_digest"),
+    (master::SURVIVOR_UNSYNCED, "safety_46_no_digest_names_an_unsynced_survivor"),
+    (master::UNSYNCED_HEAD_LEAVES, "safety_46_an_unsynced_head_stays_in_the_log"),
+    (master::RECOVERED_UNSYNCED, "safety_46_a_crashed_log_outlives_an_unsynced_replay"),
+    (master::IGNORE_LATE_DISKS, "safety_47_writes_wait_while_all_disks_are_late"),
+    (master::NEW_BACKUP_IS_IN_TIME, "safety_47_a_new_backup_does_not_make_old_writes_young"),
+    (backup::IGNORE_BATTERY, "safety_47_a_slow_disk_seals_within_its_battery"),
+    (master::FLOOR_ABOVE_SYNCED, "safety_48_the_floor_stays_with_the_synced_head"),
+    (coordinator::PREFIX_BELOW_FLOOR, "safety_48_an_older_loss_is_no_power_loss"),
     (
         coordinator::PREFIX_WITHOUT_BACKUPS,
         "safety_48_no_prefix_while_all_backups_of_a_head_may_be_away",
     ),
-    (
-        master::REUSE_LOST_VERSION,
-        "safety_49_a_lost_version_is_not_given_out_again",
-    ),
-    (
-        master::VERSIONS_BEFORE_SYNC,
-        "safety_49_versions_jump_only_when_the_jump_is_synced",
-    ),
+    (master::REUSE_LOST_VERSION, "safety_49_a_lost_version_is_not_given_out_again"),
+    (master::VERSIONS_BEFORE_SYNC, "safety_49_versions_jump_only_when_the_jump_is_synced"),
 ];
 
 /// Faults of failure domains and large clusters, each with its scenario.
@@ -343,94 +200,34 @@ const OF_DOMAINS: &[(Mutant, &str)] = &[
         coordinator::ALWAYS_WHOLE_LISTS,
         "safety_55_a_change_costs_bytes_in_proportion_to_the_servers",
     ),
-    (
-        master::IGNORE_DOMAINS,
-        "safety_56_any_two_of_three_domains_may_be_lost",
-    ),
-    (
-        master::NEVER_SPREAD,
-        "safety_56_copies_spread_to_a_domain_that_comes_late",
-    ),
-    (
-        master::COUNT_COPIES_AS_DOMAINS,
-        "safety_76_a_domain_without_frames_is_not_promised",
-    ),
-    (
-        coordinator::DRAINING_IS_ROOM,
-        "safety_76_a_drained_server_is_no_room_for_a_recovery",
-    ),
+    (master::IGNORE_DOMAINS, "safety_56_any_two_of_three_domains_may_be_lost"),
+    (master::NEVER_SPREAD, "safety_56_copies_spread_to_a_domain_that_comes_late"),
+    (master::COUNT_COPIES_AS_DOMAINS, "safety_76_a_domain_without_frames_is_not_promised"),
+    (coordinator::DRAINING_IS_ROOM, "safety_76_a_drained_server_is_no_room_for_a_recovery"),
 ];
 
 /// Faults of moves, each with its scenario.
 const OF_MOVES: &[(Mutant, &str)] = &[
-    (
-        coordinator::SLACK_NEVER_WIDENS,
-        "balance_comes_to_rest_with_large_objects",
-    ),
-    (
-        master::MOVE_MISSES_REMOVALS,
-        "safety_57_changes_follow_the_walk",
-    ),
-    (
-        master::MOVE_FORGETS_SAFE_VERSION,
-        "safety_57_changes_follow_the_walk",
-    ),
-    (
-        master::MOVED_BEFORE_DURABLE,
-        "safety_57_no_commit_before_the_target_is_synced",
-    ),
-    (
-        master::MOVED_UNSYNCED,
-        "safety_57_no_commit_before_the_target_is_synced",
-    ),
-    (
-        coordinator::CRASH_ABORTS_NO_MOVE,
-        "safety_57_a_crash_at_any_message_leaves_one_owner",
-    ),
-    (
-        master::MOVE_WITHOUT_FREEZE,
-        "safety_58_only_a_decision_thaws_the_source",
-    ),
-    (
-        master::THAW_UNDECIDED,
-        "safety_58_only_a_decision_thaws_the_source",
-    ),
-    (
-        master::RECOVER_FROM_FROZEN,
-        "safety_58_a_frozen_range_is_not_taken_for_recovered",
-    ),
-    (
-        master::MOVE_FORGETS_CALLS,
-        "safety_59_a_call_runs_once_across_a_move",
-    ),
-    (
-        master::TAKE_RELEASED,
-        "safety_60_late_orders_change_nothing",
-    ),
-    (
-        master::MOVE_BEGINS_AGAIN,
-        "safety_60_late_orders_change_nothing",
-    ),
-    (
-        master::REGAIN_KEEPS_CONNECTIONS,
-        "safety_61_a_late_call_does_not_run_when_its_range_is_back",
-    ),
+    (coordinator::SLACK_NEVER_WIDENS, "balance_comes_to_rest_with_large_objects"),
+    (master::MOVE_MISSES_REMOVALS, "safety_57_changes_follow_the_walk"),
+    (master::MOVE_FORGETS_SAFE_VERSION, "safety_57_changes_follow_the_walk"),
+    (master::MOVED_BEFORE_DURABLE, "safety_57_no_commit_before_the_target_is_synced"),
+    (master::MOVED_UNSYNCED, "safety_57_no_commit_before_the_target_is_synced"),
+    (coordinator::CRASH_ABORTS_NO_MOVE, "safety_57_a_crash_at_any_message_leaves_one_owner"),
+    (master::MOVE_WITHOUT_FREEZE, "safety_58_only_a_decision_thaws_the_source"),
+    (master::THAW_UNDECIDED, "safety_58_only_a_decision_thaws_the_source"),
+    (master::RECOVER_FROM_FROZEN, "safety_58_a_frozen_range_is_not_taken_for_recovered"),
+    (master::MOVE_FORGETS_CALLS, "safety_59_a_call_runs_once_across_a_move"),
+    (master::TAKE_RELEASED, "safety_60_late_orders_change_nothing"),
+    (master::MOVE_BEGINS_AGAIN, "safety_60_late_orders_change_nothing"),
+    (master::REGAIN_KEEPS_CONNECTIONS, "safety_61_a_late_call_does_not_run_when_its_range_is_back"),
     (
         coordinator::MOVE_WITHOUT_TAKEOVER,
         "safety_62_a_range_that_comes_back_is_merged_and_revives_nothing",
     ),
-    (
-        master::MERGE_STALE,
-        "safety_62_neighbours_merge_unless_the_log_has_stale_entries",
-    ),
-    (
-        coordinator::RESCUE_DOUBTS_NO_MOVE,
-        "safety_63_a_rescue_finds_the_end_of_a_move",
-    ),
-    (
-        coordinator::END_TO_BOTH_AT_ONCE,
-        "safety_63_a_rescue_finds_the_end_of_a_move",
-    ),
+    (master::MERGE_STALE, "safety_62_neighbours_merge_unless_the_log_has_stale_entries"),
+    (coordinator::RESCUE_DOUBTS_NO_MOVE, "safety_63_a_rescue_finds_the_end_of_a_move"),
+    (coordinator::END_TO_BOTH_AT_ONCE, "safety_63_a_rescue_finds_the_end_of_a_move"),
     (master::RELEASE_KEEPS_QUOTA, "move_divides_the_quota"),
 ];
 

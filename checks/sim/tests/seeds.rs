@@ -13,10 +13,7 @@ fn play(seed: u64, lines: Lines) -> RunReport {
 }
 
 fn options(seed: u64, lines: Lines) -> Options {
-    Options {
-        lines,
-        ..Options::of(seed)
-    }
+    Options { lines, ..Options::of(seed) }
 }
 
 #[test]
@@ -55,10 +52,7 @@ fn nothing_is_found_in_the_first_seeds() {
 fn nothing_that_one_backup_forges_withholds_or_brings_back_is_served() {
     for seed in 0..SEEDS {
         let liar = true;
-        let report = run(Options {
-            liar,
-            ..options(seed, Lines::No)
-        });
+        let report = run(Options { liar, ..options(seed, Lines::No) });
         assert_eq!(report.findings, Vec::<String>::new(), "seed {seed}");
     }
 }
@@ -67,10 +61,7 @@ fn nothing_that_one_backup_forges_withholds_or_brings_back_is_served() {
 fn a_cluster_is_upgraded_under_faults() {
     let reports = (0..SEEDS).map(|seed| {
         let mixed = true;
-        let report = run(Options {
-            mixed,
-            ..options(seed, Lines::No)
-        });
+        let report = run(Options { mixed, ..options(seed, Lines::No) });
         assert_eq!(report.findings, Vec::<String>::new(), "seed {seed}");
         report.raised
     });
@@ -100,10 +91,7 @@ fn a_cluster_of_version_13_is_upgraded_under_faults_and_transactions() {
 fn snapshots_under_faults_show_one_instant() {
     let reports = (0..SEEDS / 2).map(|seed| {
         let snapshots = true;
-        let report = run(Options {
-            snapshots,
-            ..options(seed, Lines::No)
-        });
+        let report = run(Options { snapshots, ..options(seed, Lines::No) });
         assert_eq!(report.findings, Vec::<String>::new(), "seed {seed}");
         report.snapshots.0
     });
@@ -114,10 +102,7 @@ fn snapshots_under_faults_show_one_instant() {
 fn power_failures_cost_only_the_tails_of_logs() {
     let tails = |seed| {
         let power = true;
-        let report = run(Options {
-            power,
-            ..options(seed, Lines::No)
-        });
+        let report = run(Options { power, ..options(seed, Lines::No) });
         assert_eq!(report.findings, Vec::<String>::new(), "seed {seed}");
         report.power.tails
     };
@@ -148,13 +133,7 @@ fn fronts_run_with_all_other_switches_and_give_the_same_bytes_twice() {
 fn seeds_draw_every_combination_of_the_switches() {
     let switches = |seed| {
         let drawn = Options::of(seed).with_drawn_switches();
-        [
-            drawn.snapshots,
-            drawn.moves,
-            drawn.transactions,
-            drawn.fronts,
-            drawn.power,
-        ]
+        [drawn.snapshots, drawn.moves, drawn.transactions, drawn.fronts, drawn.power]
     };
     assert_eq!(BTreeSet::from_iter((0..1_000).map(switches)).len(), 32);
 }

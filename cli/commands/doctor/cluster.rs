@@ -16,10 +16,8 @@ const LOW_ROOM_PART: u64 = 10;
 
 /// The lines of `status`, without their marks.
 fn lines(severity: Severity, text: &str) -> impl Iterator<Item = Finding> {
-    let lines = text.lines().map(|line| {
-        line.trim_start_matches("warning: ")
-            .trim_start_matches("note: ")
-    });
+    let lines =
+        text.lines().map(|line| line.trim_start_matches("warning: ").trim_start_matches("note: "));
     lines.map(move |line| (severity, line.to_owned()))
 }
 
@@ -32,10 +30,9 @@ pub(super) fn processes(view: &ClusterView, processes: &[Process]) -> Vec<Findin
     let mut findings = Vec::new();
     for one in processes.iter().filter(|one| one.report.is_none()) {
         findings.push(match one.version {
-            None => (
-                Problem,
-                format!("{one} does not answer: start it, or check the network to it"),
-            ),
+            None => {
+                (Problem, format!("{one} does not answer: start it, or check the network to it"))
+            }
             Some(_) => (
                 Warning,
                 format!(
@@ -50,14 +47,8 @@ pub(super) fn processes(view: &ClusterView, processes: &[Process]) -> Vec<Findin
             .iter()
             .any(|one| (one.role, one.id) == ("coordinator", id) && one.version.is_some())
     };
-    for one in members
-        .iter()
-        .filter(|one| !view.follows(one) && answers(one.peer.0.into()))
-    {
-        let text = format!(
-            "coordinator {} does not follow the leader: see its log",
-            one.peer.0
-        );
+    for one in members.iter().filter(|one| !view.follows(one) && answers(one.peer.0.into())) {
+        let text = format!("coordinator {} does not follow the leader: see its log", one.peer.0);
         findings.push((Problem, text));
     }
     if members.len() == 1 {
@@ -65,15 +56,9 @@ pub(super) fn processes(view: &ClusterView, processes: &[Process]) -> Vec<Findin
         findings.push((Warning, text.to_owned()));
     }
     for one in processes {
-        let has_lost_files = one
-            .report
-            .as_ref()
-            .is_some_and(|report| report.has_lost_files);
+        let has_lost_files = one.report.as_ref().is_some_and(|report| report.has_lost_files);
         let severity = if has_lost_files { Problem } else { Warning };
-        findings.extend(lines(
-            severity,
-            &health::warnings(std::slice::from_ref(one)),
-        ));
+        findings.extend(lines(severity, &health::warnings(std::slice::from_ref(one))));
     }
     findings.extend(lines(Warning, &health::upgrade(view.version, processes)));
     findings
@@ -93,16 +78,10 @@ pub(super) fn copies(view: &ClusterView) -> Vec<Finding> {
             true => (Problem, "is stuck: `ramkeep status` says what it needs"),
             false => (Warning, "is under way: wait for it"),
         };
-        findings.push((
-            severity,
-            format!("the recovery of server {} {how}", one.master),
-        ));
+        findings.push((severity, format!("the recovery of server {} {how}", one.master)));
     }
     for one in up_servers(view) {
-        let (id, stats) = (
-            one.entry.server,
-            one.heartbeat.as_ref().and_then(|one| one.master),
-        );
+        let (id, stats) = (one.entry.server, one.heartbeat.as_ref().and_then(|one| one.master));
         let (lacking, corrupt) = stats.map_or((0, 0), |one| (one.under_replicated, one.rotten));
         if lacking > 0 {
             let text = format!(
@@ -129,18 +108,13 @@ pub(super) fn room(view: &ClusterView, processes: &[Process]) -> Vec<Finding> {
         let stats = one.heartbeat.as_ref().and_then(|one| one.master);
         // A master's room is for recoveries. Clients cannot have what its sorted indexes take.
         let own = processes.iter().filter(|it| it.id == one.entry.server.0);
-        let sorted: u64 = own
-            .filter_map(Process::traffic)
-            .map(|it| it.indexes.bytes)
-            .sum();
+        let sorted: u64 = own.filter_map(Process::traffic).map(|it| it.indexes.bytes).sum();
         let is_low = |stats: MasterStats| {
             stats.room.saturating_sub(sorted) < (stats.live + stats.room) / LOW_ROOM_PART
         };
         if stats.is_some_and(is_low) {
-            let text = format!(
-                "server {} is nearly full: add servers, or remove data",
-                one.entry.server
-            );
+            let text =
+                format!("server {} is nearly full: add servers, or remove data", one.entry.server);
             findings.push((Warning, text));
         }
     }
@@ -150,31 +124,17 @@ pub(super) fn room(view: &ClusterView, processes: &[Process]) -> Vec<Finding> {
 }
 
 pub(super) fn disks(view: &ClusterView, processes: &[Process]) -> Vec<Finding> {
-    let all = processes
-        .iter()
-        .filter_map(|one| Some((one.id, one.disk()?)));
+    let all = processes.iter().filter_map(|one| Some((one.id, one.disk()?)));
     let (in_memory, on_disk): (Vec<_>, Vec<_>) = all.partition(|(_, disk)| disk.is_in_memory);
     let note = disks::in_memory_note(&in_memory)
         .map(|note| note + ": put --data on a disk, unless the data can be made again");
     let mut findings = Vec::from_iter(lines(Warning, &note.unwrap_or_default()));
     for (id, disk) in on_disk {
-        let severity = if disk.state == DiskState::Failed {
-            Problem
-        } else {
-            Warning
-        };
-        findings.extend(lines(
-            severity,
-            &disks::problem(id, disk).unwrap_or_default(),
-        ));
+        let severity = if disk.state == DiskState::Failed { Problem } else { Warning };
+        findings.extend(lines(severity, &disks::problem(id, disk).unwrap_or_default()));
     }
     for one in up_servers(view) {
-        if one
-            .heartbeat
-            .as_ref()
-            .and_then(|one| one.backup)
-            .is_some_and(|one| one.lacks_room)
-        {
+        if one.heartbeat.as_ref().and_then(|one| one.backup).is_some_and(|one| one.lacks_room) {
             findings.extend(lines(Problem, &disks::lacks_room(one.entry.server)));
         }
     }
@@ -220,10 +180,7 @@ pub(super) fn balance(view: &ClusterView) -> Vec<Finding> {
 pub(super) fn certificates(certificates: &Certificates, is_insecure: bool) -> Vec<Finding> {
     let mut findings = Vec::from_iter(lines(Problem, &certificates.warnings()));
     if is_insecure {
-        findings.push((
-            Warning,
-            format!("{}: use `ramkeep cert`", INSECURE.trim_end()),
-        ));
+        findings.push((Warning, format!("{}: use `ramkeep cert`", INSECURE.trim_end())));
     }
     findings
 }

@@ -35,21 +35,15 @@ impl Machine {
 }
 
 pub(super) fn limits(machines: &[Machine]) -> Vec<Finding> {
-    let short = machines
-        .iter()
-        .filter(|one| one.report.files_allowed < one.report.files_needed);
-    let findings = short.map(
-        |Machine {
-             process, report, ..
-         }| {
-            let (allowed, needed) = (report.files_allowed, report.files_needed);
-            let text = format!(
-                "{process} may open {allowed} files, and all its connections would need {needed}: \
+    let short = machines.iter().filter(|one| one.report.files_allowed < one.report.files_needed);
+    let findings = short.map(|Machine { process, report, .. }| {
+        let (allowed, needed) = (report.files_allowed, report.files_needed);
+        let text = format!(
+            "{process} may open {allowed} files, and all its connections would need {needed}: \
              raise its hard limit (LimitNOFILE, ulimit -Hn), and restart it"
-            );
-            (Severity::Warning, text)
-        },
-    );
+        );
+        (Severity::Warning, text)
+    });
     findings.collect()
 }
 
@@ -57,16 +51,9 @@ pub(super) fn limits(machines: &[Machine]) -> Vec<Finding> {
 pub(super) fn memory(machines: &[Machine]) -> Vec<Finding> {
     let mut sharing = BTreeMap::<_, Vec<&Machine>>::new();
     for one in machines.iter().filter(|one| one.report.memory_needed > 0) {
-        let cgroups = one
-            .report
-            .cgroups
-            .iter()
-            .map(|(inode, limit)| (Some(*inode), *limit));
+        let cgroups = one.report.cgroups.iter().map(|(inode, limit)| (Some(*inode), *limit));
         for limit in cgroups.chain(one.report.memory_installed.map(|limit| (None, limit))) {
-            sharing
-                .entry((one.report.boot.0, limit))
-                .or_default()
-                .push(one);
+            sharing.entry((one.report.boot.0, limit)).or_default().push(one);
         }
     }
     let findings = sharing.into_iter().filter_map(|((_, (cgroup, limit)), all)| {
@@ -126,11 +113,7 @@ mod tests {
             cgroups: cgroups.to_vec(),
         };
         let process = "server 1".to_owned();
-        Machine {
-            process,
-            report,
-            ahead,
-        }
+        Machine { process, report, ahead }
     }
 
     fn texts(findings: Vec<Finding>) -> Vec<String> {
@@ -141,9 +124,8 @@ mod tests {
     #[test]
     fn only_servers_under_one_limit_are_summed() {
         let found = |all: &[(u8, u64)]| {
-            let servers = all
-                .iter()
-                .map(|(boot, inode)| server(*boot, &[(*inode, 4 * GIB)], [0, 0]));
+            let servers =
+                all.iter().map(|(boot, inode)| server(*boot, &[(*inode, 4 * GIB)], [0, 0]));
             texts(memory(&Vec::from_iter(servers)))
         };
         assert_eq!(found(&[(1, 1), (1, 2), (2, 1)]), [""; 0]);

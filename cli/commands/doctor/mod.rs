@@ -59,11 +59,8 @@ impl DoctorArgs {
         let certificates = Certificates::collect(credentials, addresses).await?;
         let ask = |(party, at)| examine(party, at, identity.clone(), REPORT_PATIENCE, true);
         let answers = join_all(listeners.into_iter().map(ask)).await;
-        let machines = Vec::from_iter(
-            answers
-                .iter()
-                .filter_map(|(one, asked)| Machine::of(one, (*asked)?)),
-        );
+        let machines =
+            Vec::from_iter(answers.iter().filter_map(|(one, asked)| Machine::of(one, (*asked)?)));
         let processes = Vec::from_iter(answers.iter().map(|(one, _)| one.clone()));
         let certificates = certificates.and_reported(&processes);
         let checks = [
@@ -76,10 +73,7 @@ impl DoctorArgs {
             ("clocks", machines::clocks(&machines)),
             ("domains", cluster::domains(&view)),
             ("balance", cluster::balance(&view)),
-            (
-                "certificates",
-                cluster::certificates(&certificates, credentials.insecure),
-            ),
+            ("certificates", cluster::certificates(&certificates, credentials.insecure)),
             ("restores", tables::restores(&coordinators.tables().await?)),
         ];
         report(checks, output)
@@ -106,10 +100,7 @@ fn report(
         let texts = Vec::from_iter(findings.into_iter().map(|(_, text)| text));
         objects.push(json!({ "check": check, "result": result, "findings": texts }));
     }
-    output.line(
-        lines.join("\n"),
-        &json!({ "passed": failed.is_empty(), "checks": objects }),
-    )?;
+    output.line(lines.join("\n"), &json!({ "passed": failed.is_empty(), "checks": objects }))?;
     match failed.is_empty() {
         true => Ok(()),
         false => {

@@ -20,9 +20,8 @@ pub(crate) async fn clients(args: &InspectArgs, output: Printer) -> Result<(), F
     }
     all.sort_by_key(|(_, one)| Reverse(one.reads + one.writes));
     all.truncate(args.rows);
-    let mut columns = Columns::new([
-        ">server", "address", "name", ">age", ">idle", ">reads", ">writes",
-    ]);
+    let mut columns =
+        Columns::new([">server", "address", "name", ">age", ">idle", ">reads", ">writes"]);
     let mut rows = Vec::new();
     for (server, one) in &all {
         let [address, name] = client_cells(&one.client);
@@ -48,10 +47,7 @@ pub(crate) async fn clients(args: &InspectArgs, output: Printer) -> Result<(), F
     }
     let text = match total {
         0 => "no client is connected to a master".to_owned(),
-        _ => format!(
-            "{columns}{} of {total} connections, the busiest first",
-            all.len()
-        ),
+        _ => format!("{columns}{} of {total} connections, the busiest first", all.len()),
     };
     Ok(output.line(text, &json!({ "connections": total, "clients": rows }))?)
 }

@@ -44,13 +44,7 @@ impl HotArgs {
                 [one.reads, one.writes].map(|count| (count as f64 / seconds).round() as u64);
             let key = escaped(&one.key) + if one.is_cut { "..." } else { "" };
             let table = tables.text(one.table);
-            columns.row([
-                reads.to_string(),
-                writes.to_string(),
-                server.to_string(),
-                table,
-                key,
-            ]);
+            columns.row([reads.to_string(), writes.to_string(), server.to_string(), table, key]);
             let mut row = Map::new();
             row.insert("server".to_owned(), server.0.into());
             row.insert("table".to_owned(), tables.of(one.table).into());
@@ -74,9 +68,7 @@ async fn since(
     earlier: &BTreeMap<ServerId, HotKeys>,
     output: Printer,
 ) -> Result<BTreeMap<ServerId, HotKeys>, Failure> {
-    let request = |server| InspectRequest::Hot {
-        since: earlier.get(&server).map(|hot| hot.mark),
-    };
+    let request = |server| InspectRequest::Hot { since: earlier.get(&server).map(|hot| hot.mark) };
     let answers = servers.ask(output, request).await?.into_iter();
     answers
         .map(|(server, answer)| match answer {

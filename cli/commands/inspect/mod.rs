@@ -60,17 +60,12 @@ impl Servers {
         }
         identity.join(status.cluster);
         let identity = &identity;
-        let servers = listeners(&status)
-            .into_iter()
-            .filter_map(|(party, address)| {
-                let server = party.as_server()?;
-                Some(async move { (server, caller(server, &address, identity).await) })
-            });
+        let servers = listeners(&status).into_iter().filter_map(|(party, address)| {
+            let server = party.as_server()?;
+            Some(async move { (server, caller(server, &address, identity).await) })
+        });
         let callers = join_all(servers).await;
-        Ok(Self {
-            coordinators,
-            callers,
-        })
+        Ok(Self { coordinators, callers })
     }
 
     /// Asks all at once. A server that fails gets a warning and is not asked again. If all fail, so
@@ -98,27 +93,20 @@ impl Servers {
             return Err(failures.swap_remove(0).1);
         }
         for (server, failure) in failures {
-            output.warn(
-                "server_left_out",
-                &format!("server {server} is left out: {failure}"),
-            );
+            output.warn("server_left_out", &format!("server {server} is left out: {failure}"));
         }
         Ok(answers)
     }
 
     async fn table_names(&self) -> Result<TableNames, Failure> {
         let tables = self.coordinators.tables().await?.into_iter();
-        Ok(TableNames(
-            tables.map(|one| (one.table, one.name)).collect(),
-        ))
+        Ok(TableNames(tables.map(|one| (one.table, one.name)).collect()))
     }
 }
 
 async fn caller(server: ServerId, address: &str, identity: &Identity) -> Result<Caller, Failure> {
     let failed = |why: String| FailureKind::Unavailable.saying(format_args!("{address}: {why}"));
-    let parsed = address
-        .parse::<Address>()
-        .map_err(|why| failed(why.to_string()))?;
+    let parsed = address.parse::<Address>().map_err(|why| failed(why.to_string()))?;
     let link = link_to_server(&parsed, identity, Party::server(server));
     let link = match timeout(SERVER_PATIENCE, link).await {
         Ok(link) => link.map_err(|why| failed(why.to_string()))?,
@@ -137,9 +125,7 @@ async fn call(
     request: InspectRequest,
 ) -> Result<(Caller, InspectResponse), Failure> {
     let question = postcards::encode(&request);
-    let answer = (caller
-        .call(Kind::InspectRequest, &question, SERVER_PATIENCE)
-        .await)
+    let answer = (caller.call(Kind::InspectRequest, &question, SERVER_PATIENCE).await)
         .map_err(call_failed)?;
     Ok((caller, postcards::decode(&answer).map_err(Failure::new)?))
 }
@@ -153,9 +139,7 @@ fn call_failed(error: CallError) -> Failure {
 }
 
 fn unexpected(server: ServerId) -> Failure {
-    Failure::new(format_args!(
-        "server {server} has answered another question"
-    ))
+    Failure::new(format_args!("server {server} has answered another question"))
 }
 
 struct TableNames(BTreeMap<TableId, String>);
@@ -167,8 +151,7 @@ impl TableNames {
     }
 
     fn text(&self, table: TableId) -> String {
-        self.of(table)
-            .map_or_else(|| "-".to_owned(), |name| escaped(name.as_bytes()))
+        self.of(table).map_or_else(|| "-".to_owned(), |name| escaped(name.as_bytes()))
     }
 }
 

@@ -14,8 +14,7 @@ impl Ambiguities {
     /// Notes an ambiguity. `kind` names the warning in JSON; `what` names the flag of the other reading.
     pub(super) fn note(&self, kind: &'static str, line: u64, what: &str) {
         let mut all = self.0.borrow_mut();
-        all.entry(kind)
-            .or_insert_with(|| format!("line {line}: {what}"));
+        all.entry(kind).or_insert_with(|| format!("line {line}: {what}"));
     }
 
     /// Prints each ambiguity as a warning.

@@ -237,9 +237,7 @@ impl<'a> CollectionRows<'a> {
     pub(super) fn explain(&self, failure: Failure) -> Failure {
         match self.waiting.len() + self.ready.len() + self.torn {
             0 => failure,
-            count => failure.because(format_args!(
-                "but {count} of the collections are not stored"
-            )),
+            count => failure.because(format_args!("but {count} of the collections are not stored")),
         }
     }
 

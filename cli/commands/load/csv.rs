@@ -113,11 +113,9 @@ impl CsvFile {
                 continue;
             }
             let found = match self.given.delimiter {
-                None if is_tsv => Some(tsv::delimiter(
-                    &mut self.lines,
-                    self.dialect,
-                    &self.ambiguities,
-                )?),
+                None if is_tsv => {
+                    Some(tsv::delimiter(&mut self.lines, self.dialect, &self.ambiguities)?)
+                }
                 None => delimiter_of(line)?,
                 given => given,
             };
@@ -162,11 +160,7 @@ impl CsvFile {
             // The rows before the error may be further lines of a title.
             if let Some(why) = error.take() {
                 let is_explained = why.contains("--skip-lines") || why.contains("--encoding");
-                return Err(if is_explained {
-                    why
-                } else {
-                    format!("{why}; {SKIP}")
-                });
+                return Err(if is_explained { why } else { format!("{why}; {SKIP}") });
             }
         }
         check_numbers(heading, &rows, &self.ambiguities);
@@ -254,10 +248,7 @@ impl CsvFile {
         let title = if self.rows > 0 && (columns > 1 || self.rows >= FIRST_ROWS) {
             String::new()
         } else if fields > columns && !record.fields[0].text.contains(DELIMITERS) {
-            format!(
-                "if this is the heading, give --skip-lines {}; else ",
-                line - 1
-            )
+            format!("if this is the heading, give --skip-lines {}; else ", line - 1)
         } else {
             format!("{SKIP}; else ")
         };

@@ -89,14 +89,10 @@ struct Gzip<R>(MultiGzDecoder<R>);
 
 impl<R: Read> Read for Gzip<R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        self.0
-            .read(out)
-            .map_err(|error| match error.raw_os_error() {
-                Some(_) => error,
-                None => {
-                    io::Error::other(format!("the gzip file is cut short or damaged ({error})"))
-                }
-            })
+        self.0.read(out).map_err(|error| match error.raw_os_error() {
+            Some(_) => error,
+            None => io::Error::other(format!("the gzip file is cut short or damaged ({error})")),
+        })
     }
 }
 

@@ -47,12 +47,7 @@ pub(super) fn of_lines(lines: TextLines, tolerant: Option<Ambiguities>) -> JsonR
                           a title with --skip-lines, or use --format lines";
             Err(format!("line {}: not JSON ({why}); {advice}", line.number))
         })?;
-        Ok(JsonRow {
-            json,
-            bytes: line.bytes,
-            line: line.number,
-            position: None,
-        })
+        Ok(JsonRow { json, bytes: line.bytes, line: line.number, position: None })
     }))
 }
 
@@ -81,20 +76,13 @@ pub(super) fn of_any_layout(
     if is_lines {
         return Ok(of_lines(TextLines::new(input, skipped), tolerant));
     }
-    let mut values = JsonValues {
-        input,
-        line: skipped + 1,
-        after_return: false,
-        in_array: false,
-        count: 0,
-    };
+    let mut values =
+        JsonValues { input, line: skipped + 1, after_return: false, in_array: false, count: 0 };
     if values.token()? == Some(b'[') {
         values.take(b'[');
         values.in_array = true;
     }
-    Ok(Box::new(std::iter::from_fn(move || {
-        values.row().transpose()
-    })))
+    Ok(Box::new(std::iter::from_fn(move || values.row().transpose())))
 }
 
 /// Reads the elements of an array, or values that follow each other.
@@ -134,12 +122,7 @@ impl JsonValues {
         let line = self.line;
         let (written, bytes) = self.value()?;
         self.count += 1;
-        Ok(Some(JsonRow {
-            json: parse(&written, line)?,
-            bytes,
-            line,
-            position: Some(self.count),
-        }))
+        Ok(Some(JsonRow { json: parse(&written, line)?, bytes, line, position: Some(self.count) }))
     }
 
     /// Takes one value: as it is written, and without white space between its tokens.
@@ -215,10 +198,7 @@ fn parse(written: &[u8], line: u64) -> Result<Value, String> {
     let is_cut = written.len() > MAX_LINE;
     let text = std::str::from_utf8(written).map_err(|error| match error.error_len() {
         None if is_cut => too_long(),
-        _ => format!(
-            "line {line}: in this value, {}",
-            not_utf8(error.valid_up_to() + 1)
-        ),
+        _ => format!("line {line}: in this value, {}", not_utf8(error.valid_up_to() + 1)),
     })?;
     match serde_json::from_str(text) {
         Err(error) if !(is_cut && error.is_eof()) => {

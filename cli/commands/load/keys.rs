@@ -27,9 +27,7 @@ pub(super) fn indexes(key: &str, names: &[&str], noun: &str) -> Result<Vec<usize
                 names[one], names[other]
             )),
             (Some(one), _) => Ok(one),
-            (None, _) => Err(format!(
-                "no {noun} {wanted:?} for --key; there are {names:?}"
-            )),
+            (None, _) => Err(format!("no {noun} {wanted:?} for --key; there are {names:?}")),
         }
     };
     let whole = similar(key).map(|at| vec![at]);
@@ -42,12 +40,10 @@ pub(super) fn of_json(json: &Value, key: &str) -> Result<Vec<u8>, String> {
     let names: Vec<&str> = fields.map(|(name, _)| name.as_str()).collect();
     let part = |name: &str| match &json[name] {
         Value::String(text) => Ok(text.clone()),
-        Value::Null => Err(format!(
-            "the field {name:?} is null; choose another with --key"
-        )),
-        large if large.is_f64() && large.as_f64().map(f64::abs) >= Some(ROUNDED) => Err(format!(
-            "the number in {name:?} is too large for an exact key; put it in quotes"
-        )),
+        Value::Null => Err(format!("the field {name:?} is null; choose another with --key")),
+        large if large.is_f64() && large.as_f64().map(f64::abs) >= Some(ROUNDED) => {
+            Err(format!("the number in {name:?} is too large for an exact key; put it in quotes"))
+        }
         other => Ok(other.to_string()),
     };
     let indexes = indexes(key, &names, "field")?.into_iter();

@@ -80,9 +80,7 @@ impl LoadArgs {
         }
         let (input, bar) = open(&self.file)?;
         let ambiguities = Ambiguities::default();
-        let rows = self
-            .reading
-            .rows(bar.wrap_read(input), format, &ambiguities);
+        let rows = self.reading.rows(bar.wrap_read(input), format, &ambiguities);
         let rows = rows.map_err(|why| Failure::new(why).because("nothing is stored"))?;
         let client = self.connect.client().await?;
         let table = client.create_table(&self.table).await?;
@@ -90,9 +88,7 @@ impl LoadArgs {
         let mut large = CollectionRows::new(&collections, &self.table, self.salvage, output);
         let start = Instant::now();
         let mut loaded = Loaded::default();
-        let ended = loaded
-            .store(&self.connect, &table, rows, &mut large, &bar)
-            .await;
+        let ended = loaded.store(&self.connect, &table, rows, &mut large, &bar).await;
         bar.finish_and_clear();
         ambiguities.warn(output);
         ended.map_err(|failure| large.explain(failure))?;
@@ -114,9 +110,7 @@ impl LoadArgs {
         let mut large = CollectionRows::new(&collections, &self.table, self.salvage, output);
         let start = Instant::now();
         let mut restore = Restore::new(&self.connect, &table);
-        let ended = restore
-            .run(first.map(Ok).into_iter().chain(rows), &mut large, &bar)
-            .await;
+        let ended = restore.run(first.map(Ok).into_iter().chain(rows), &mut large, &bar).await;
         bar.finish_and_clear();
         ended.map_err(|failure| large.explain(failure))?;
         restore.report(output, start.elapsed())?;

@@ -139,12 +139,7 @@ impl Dialect {
             }
         }
         fields.push(self.finished(field));
-        Ok(Some(SplitRecord {
-            fields,
-            line: first,
-            lines: taken,
-            bytes,
-        }))
+        Ok(Some(SplitRecord { fields, line: first, lines: taken, bytes }))
     }
 
     fn finished(self, mut field: Field) -> Field {

@@ -46,14 +46,7 @@ pub(super) struct Restore<'a> {
 
 impl<'a> Restore<'a> {
     pub(super) fn new(connect: &'a ConnectArgs, table: &'a Table) -> Self {
-        Self {
-            connect,
-            table,
-            restored: 0,
-            replaced: 0,
-            present: 0,
-            bytes: 0,
-        }
+        Self { connect, table, restored: 0, replaced: 0, present: 0, bytes: 0 }
     }
 
     /// Restores rows up to the end or the first failure.
@@ -224,9 +217,8 @@ impl<'a> Restore<'a> {
             Err(error) => return Err(self.failure(batch[0].row.line, &error).await),
         };
         let now = SystemTime::now();
-        let items = batch
-            .iter()
-            .map(|one| (&one.row.key, restored(one, one.row.object().value, now)));
+        let items =
+            batch.iter().map(|one| (&one.row.key, restored(one, one.row.object().value, now)));
         let results = self.table.multi_restore(&items.collect::<Vec<_>>()).await;
         let (mut rejected, mut failed) = (Vec::new(), None);
         for ((one, result), before) in batch.iter().zip(results).zip(before) {

@@ -11,15 +11,8 @@ use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE};
 use serde_json::Value;
 
 /// The fields that `export` and `scan --json` write.
-const EXPORTED: [&str; 7] = [
-    "key",
-    "key_base64",
-    "value",
-    "value_base64",
-    "version",
-    "ttl_ms",
-    "counter",
-];
+const EXPORTED: [&str; 7] =
+    ["key", "key_base64", "value", "value_base64", "version", "ttl_ms", "counter"];
 
 /// A key and value within their limits, and the line on which they begin.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,14 +37,7 @@ impl Row {
             (_, len) if len > MAX_VALUE => Err(format!(
                 "the value has {len} bytes, but may have at most {MAX_VALUE}; split the row"
             )),
-            _ => Ok(Self {
-                key,
-                value,
-                line,
-                version: None,
-                counter: None,
-                ttl: None,
-            }),
+            _ => Ok(Self { key, value, line, version: None, counter: None, ttl: None }),
         }
     }
 
@@ -94,10 +80,7 @@ impl Row {
     /// What is written under the key.
     pub(super) fn object(&self) -> NewObject<'_> {
         let bytes = NewValue::Bytes(&self.value);
-        NewObject {
-            value: self.counter.map_or(bytes, NewValue::Counter),
-            ttl: self.ttl,
-        }
+        NewObject { value: self.counter.map_or(bytes, NewValue::Counter), ttl: self.ttl }
     }
 
     /// Its value, if that is the root of a collection with parts.
@@ -124,11 +107,7 @@ pub(super) fn is_exported(json: &Value) -> bool {
 
 /// The bytes under `name` or `name_base64`.
 fn bytes(json: &Value, name: &str) -> Result<Vec<u8>, String> {
-    let decoded = || {
-        STANDARD
-            .decode(json[format!("{name}_base64")].as_str()?)
-            .ok()
-    };
+    let decoded = || STANDARD.decode(json[format!("{name}_base64")].as_str()?).ok();
     let bytes = json[name].as_str().map(Vec::from).or_else(decoded);
     bytes.ok_or_else(|| format!("an export needs text in `{name}` or base64 in `{name}_base64`"))
 }

@@ -185,12 +185,7 @@ impl ReadingArgs {
         let key = self.key_names().map(str::to_owned);
         let values = first.map(Ok).into_iter().chain(values);
         Ok(Box::new(values.map(move |value| {
-            let JsonRow {
-                json,
-                bytes,
-                line,
-                position,
-            } = value?;
+            let JsonRow { json, bytes, line, position } = value?;
             let row = match &key {
                 _ if is_export => Row::exported(&json, line),
                 Some(key) => keys::of_json(&json, key).and_then(|key| Row::new(key, bytes, line)),

@@ -25,18 +25,12 @@ pub(super) struct PartSpool {
 
 impl PartSpool {
     pub(super) fn new() -> Self {
-        Self {
-            file: SpooledTempFile::new(IN_MEMORY),
-            parts: BTreeMap::new(),
-        }
+        Self { file: SpooledTempFile::new(IN_MEMORY), parts: BTreeMap::new() }
     }
 
     pub(super) fn add(&mut self, id: u64, number: u32, value: &[u8]) -> io::Result<()> {
-        let part = SpooledPart {
-            number,
-            offset: self.file.seek(SeekFrom::End(0))?,
-            length: value.len(),
-        };
+        let part =
+            SpooledPart { number, offset: self.file.seek(SeekFrom::End(0))?, length: value.len() };
         self.file.write_all(value)?;
         self.parts.entry(id).or_default().push(part);
         Ok(())

@@ -100,10 +100,7 @@ impl Loaded {
         let load = async |arrival: Arrival| {
             let row = arrival.row;
             let publish = async |value: &[u8]| {
-                let object = NewObject {
-                    value: NewValue::Bytes(value),
-                    ..row.object()
-                };
+                let object = NewObject { value: NewValue::Bytes(value), ..row.object() };
                 table.put(&row.key, object, Reject::never()).await?;
                 Ok(true)
             };

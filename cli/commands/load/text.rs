@@ -29,13 +29,8 @@ pub(super) struct TextLine {
 impl TextLine {
     /// The line as text, for formats that need text.
     pub(super) fn text(&self) -> Result<&str, String> {
-        std::str::from_utf8(&self.bytes).map_err(|error| {
-            format!(
-                "line {}: {}",
-                self.number,
-                not_utf8(error.valid_up_to() + 1)
-            )
-        })
+        std::str::from_utf8(&self.bytes)
+            .map_err(|error| format!("line {}: {}", self.number, not_utf8(error.valid_up_to() + 1)))
     }
 }
 
@@ -53,12 +48,7 @@ pub(super) struct TextLines {
 impl TextLines {
     /// The lines of `input`, which begins after `read` lines of its file.
     pub(super) fn new(input: InputBytes, read: u64) -> Self {
-        Self {
-            input,
-            read,
-            ahead: VecDeque::new(),
-            error: None,
-        }
+        Self { input, read, ahead: VecDeque::new(), error: None }
     }
 
     /// The input after its first `count` lines.

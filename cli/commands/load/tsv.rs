@@ -36,15 +36,7 @@ pub(super) fn delimiter(
 ) -> Result<char, String> {
     if let Some(heading) = lines.peek(0)?.filter(|line| !line.bytes.contains(&b'\t'))
         && let (line, Ok(Some(delimiter))) = (heading.number, delimiter_of(heading))
-        && (trial(
-            lines,
-            Dialect {
-                delimiter,
-                ..dialect
-            },
-            None,
-        )
-        .fails_after)
+        && (trial(lines, Dialect { delimiter, ..dialect }, None).fails_after)
             .is_none_or(|fit| fit > 1)
     {
         let what = format!(

@@ -48,13 +48,8 @@ fn parse(line: &TextLine, counters: bool) -> Result<VersionedRow, String> {
     };
     let version = version.ok_or("`version` must be a whole number above 0")?;
     if !is_exported(&json) {
-        return Err(format!(
-            "it needs one key, one value and no unknown field; {WANTED}"
-        ));
+        return Err(format!("it needs one key, one value and no unknown field; {WANTED}"));
     }
     let row = Row::exported(&json, line.number)?;
-    Ok(VersionedRow {
-        row: if counters { row.counting() } else { row },
-        version: Version(version),
-    })
+    Ok(VersionedRow { row: if counters { row.counting() } else { row }, version: Version(version) })
 }

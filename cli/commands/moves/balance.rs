@@ -52,10 +52,7 @@ impl BalanceArgs {
             until_even(&coordinators, output).await?;
         }
         let (status, report) = (coordinators.status().await?, coordinators.moves().await?);
-        Ok(output.line(
-            text(&status, &report).trim_end(),
-            &progress::json(&status, &report),
-        )?)
+        Ok(output.line(text(&status, &report).trim_end(), &progress::json(&status, &report))?)
     }
 }
 
@@ -75,10 +72,7 @@ async fn until_even(coordinators: &CoordinatorClient, output: Printer) -> Result
         let reason = match (&report.obstacle, report.moves.last()) {
             (Some(why), _) => format!("moves wait: {}", printable(why)),
             (None, Some(last)) => {
-                format!(
-                    "moving from server {} to server {}",
-                    last.what.from, last.what.to
-                )
+                format!("moving from server {} to server {}", last.what.from, last.what.to)
             }
             (None, None) => "the masters are not even yet".to_owned(),
         };
@@ -97,10 +91,7 @@ fn text(status: &ClusterStatus, report: &MovesReport) -> String {
     let text = format!("Balancing is {setting}; the masters are {evenness}\n{progress}\n{masters}");
     let mut columns = Columns::new(["move", "from", "to", "sent", "state"]);
     for one in &report.moves {
-        let why = one
-            .why
-            .as_deref()
-            .map(|why| format!(": {}", printable(why)));
+        let why = one.why.as_deref().map(|why| format!(": {}", printable(why)));
         columns.row([
             one.what.id.to_string(),
             one.what.from.to_string(),

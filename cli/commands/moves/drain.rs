@@ -57,9 +57,7 @@ impl DrainArgs {
     pub(crate) async fn run(&self, output: Printer) -> Result<(), Failure> {
         let (server, drains) = (ServerId(self.server.id), true);
         let coordinators = connect(&self.server.connect).await?;
-        coordinators
-            .ask(&Request::SetDraining { server, drains })
-            .await?;
+        coordinators.ask(&Request::SetDraining { server, drains }).await?;
         warn_of_domains(&coordinators, server, output).await?;
         let mut waiting = Waiting::new(output, "draining");
         loop {
@@ -89,9 +87,7 @@ impl UndrainArgs {
     pub(crate) async fn run(&self, output: Printer) -> Result<(), Failure> {
         let (server, drains) = (ServerId(self.id), false);
         let coordinators = connect(&self.connect).await?;
-        coordinators
-            .ask(&Request::SetDraining { server, drains })
-            .await?;
+        coordinators.ask(&Request::SetDraining { server, drains }).await?;
         let text = format!("server {server} takes tablets and replicas");
         Ok(output.line(text, &json!({ "server": server.0, "draining": false }))?)
     }

@@ -34,12 +34,7 @@ struct Waiting {
 impl Waiting {
     fn new(output: Printer, topic: &'static str) -> Self {
         let (told, tell_at) = (String::new(), Instant::now() + TELL_AFTER);
-        Self {
-            output,
-            topic,
-            told,
-            tell_at,
-        }
+        Self { output, topic, told, tell_at }
     }
 
     /// Waits until the next look at the progress.

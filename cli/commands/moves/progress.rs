@@ -29,9 +29,7 @@ pub(super) fn remains(
             true => "; the other backups lack room for them, see `ramkeep status`",
             false => "",
         };
-        Some(format!(
-            "tablets left: {tablets}, replicas left: {replicas}{why}"
-        ))
+        Some(format!("tablets left: {tablets}, replicas left: {replicas}{why}"))
     } else if open.any(|one| one.what.from == server || one.what.to == server) {
         Some("its last move is ending".to_owned())
     } else if !status.recoveries.is_empty() {
@@ -43,23 +41,17 @@ pub(super) fn remains(
 
 /// A line for each move whose end is unknown, each drain, each open move, and what holds the next up.
 pub(crate) fn text(status: &ClusterStatus, report: &MovesReport) -> String {
-    let drains = report
-        .draining
-        .iter()
-        .map(|server| match remains(*server, status, report) {
-            Some(left) => format!("Draining: server {server} ({left})\n"),
-            None => format!("Draining: server {server} is drained, and can be stopped\n"),
-        });
+    let drains = report.draining.iter().map(|server| match remains(*server, status, report) {
+        Some(left) => format!("Draining: server {server} ({left})\n"),
+        None => format!("Draining: server {server} is drained, and can be stopped\n"),
+    });
     let open = report.moves.iter().filter(|one| !one.is_closed).map(|one| {
         let (from, to, sent) = (one.what.from, one.what.to, Size(one.bytes));
         format!("Moving: from server {from} to server {to}, {sent} so far\n")
     });
     let obstacle = report.obstacle.iter();
     let obstacle = obstacle.map(|why| format!("Moves wait: {}\n", printable(why)));
-    let unknown = report
-        .moves
-        .iter()
-        .filter(|one| one.why.as_deref() == Some(END_UNKNOWN));
+    let unknown = report.moves.iter().filter(|one| one.why.as_deref() == Some(END_UNKNOWN));
     let unknown = unknown.map(|one| format!("warning: move {}: {END_UNKNOWN}\n", one.what.id));
     unknown.chain(drains).chain(open).chain(obstacle).collect()
 }

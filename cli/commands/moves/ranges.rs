@@ -41,9 +41,7 @@ impl FromStr for HashRange {
     fn from_str(text: &str) -> Result<Self, String> {
         let hash = |digits: &str, padded: String| {
             let is_hex = !digits.is_empty() && digits.bytes().all(|one| one.is_ascii_hexdigit());
-            u64::from_str_radix(&padded, 16)
-                .ok()
-                .filter(|_| is_hex && digits.len() <= 16)
+            u64::from_str_radix(&padded, 16).ok().filter(|_| is_hex && digits.len() <= 16)
         };
         let ends = text.split_once('-').and_then(|(first, last)| {
             hash(first, format!("{first:0<16}")).zip(hash(last, format!("{last:f<16}")))
@@ -83,9 +81,7 @@ impl MoveArgs {
                 let why = "the range takes several moves, one after the other: leave out --no-wait";
                 return Err(Failure::usage(why));
             }
-            let begun = coordinators
-                .ask(&Request::BeginMove { ranges, from, to })
-                .await?;
+            let begun = coordinators.ask(&Request::BeginMove { ranges, from, to }).await?;
             let Answer::MoveBegun(id) = begun.answer else {
                 return Err(Failure::unexpected(&begun.answer));
             };
@@ -94,17 +90,11 @@ impl MoveArgs {
                 break;
             }
         }
-        let (name, bytes) = (
-            printable(&self.table),
-            Size(made.iter().map(|one| one.bytes).sum()),
-        );
+        let (name, bytes) = (printable(&self.table), Size(made.iter().map(|one| one.bytes).sum()));
         let text = match made.first() {
             None => format!("server {to} has that range of table {name} already"),
             Some(one) if self.no_wait => {
-                format!(
-                    "move {} has begun; `ramkeep balance status` shows it",
-                    one.what.id
-                )
+                format!("move {} has begun; `ramkeep balance status` shows it", one.what.id)
             }
             Some(_) => format!("moved {bytes} of table {name} to server {to}"),
         };
@@ -115,15 +105,8 @@ impl MoveArgs {
     /// What the target lacks of the range, with its owners.
     fn pieces(&self, tablets: &[Tablet]) -> Vec<(ServerId, TabletGrant)> {
         let piece = |tablet: &Tablet| {
-            let (first, last) = (
-                tablet.first.max(self.range.0),
-                tablet.last.min(self.range.1),
-            );
-            let range = TabletGrant {
-                table: tablet.table,
-                first,
-                last,
-            };
+            let (first, last) = (tablet.first.max(self.range.0), tablet.last.min(self.range.1));
+            let range = TabletGrant { table: tablet.table, first, last };
             (first <= last && tablet.owner.0 != self.to).then_some((tablet.owner, range))
         };
         tablets.iter().filter_map(piece).collect()

@@ -107,16 +107,10 @@ impl AcceptLoss {
     /// The tail that was accepted, or else the missing one. So the same command never gives up more
     /// when it is repeated. Without any tail, the coordinators will refuse.
     fn tail_in(&self, status: &ClusterStatus) -> LogPosition {
-        let report = status
-            .recoveries
-            .iter()
-            .find(|one| one.master.0 == self.server);
+        let report = status.recoveries.iter().find(|one| one.master.0 == self.server);
         let accepted = status.losses.iter().find(|one| one.master.0 == self.server);
         let missing = report.and_then(|report| report.missing.as_ref()?.tail);
-        accepted
-            .and_then(|one| one.loss.tail)
-            .or(missing)
-            .unwrap_or_default()
+        accepted.and_then(|one| one.loss.tail).or(missing).unwrap_or_default()
     }
 
     async fn run(&self, output: Printer) -> Result<(), Failure> {
@@ -132,10 +126,7 @@ impl AcceptLoss {
         };
         loss.dead.sort_unstable();
         loss.segments.sort_unstable();
-        let accepted = AcceptedLoss {
-            master: ServerId(self.server),
-            loss,
-        };
+        let accepted = AcceptedLoss { master: ServerId(self.server), loss };
         let request = Request::AcceptLoss(accepted.clone());
         let asked = coordinators.ask(&request).await?;
         if asked.answer != Answer::Noted {

@@ -37,11 +37,7 @@ pub(super) struct CopyArgs {
     #[arg(long)]
     only_this_node: bool,
     /// The authorities that may have signed the certificate of a source with TLS, or that certificate
-    #[arg(
-        long,
-        value_name = "FILE",
-        default_value = "/etc/ssl/certs/ca-certificates.crt"
-    )]
+    #[arg(long, value_name = "FILE", default_value = "/etc/ssl/certs/ca-certificates.crt")]
     source_authority: PathBuf,
     /// The certificate to show to a source with TLS
     #[arg(long, value_name = "FILE")]
@@ -68,9 +64,7 @@ fn database(url: &Url) -> Result<Option<u8>, Failure> {
     for text in named.into_iter().chain(in_query.map(|pair| pair.1)) {
         let Some(db) = text.parse().ok().filter(|db| *db < DATABASES) else {
             let last = DATABASES - 1;
-            return Err(Failure::usage(format_args!(
-                "the URL's database must be 0 to {last}"
-            )));
+            return Err(Failure::usage(format_args!("the URL's database must be 0 to {last}")));
         };
         if only.replace(db).is_some_and(|other| other != db) {
             return Err(Failure::usage("the URL names two databases"));
@@ -131,16 +125,11 @@ impl CopyArgs {
 
     pub(super) async fn run(&self, output: Printer) -> Result<(), Failure> {
         let source = self.source(output)?;
-        let options = CopyOptions {
-            replaces: self.replace,
-            persists_fields: self.persist_fields,
-        };
+        let options = CopyOptions { replaces: self.replace, persists_fields: self.persist_fields };
         let began = Instant::now();
         let front = Front::new(self.connect.client().await?, FrontSettings::default());
-        let (bar, mut counts) = (
-            ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear),
-            [0_u64; 3],
-        );
+        let (bar, mut counts) =
+            (ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear), [0_u64; 3]);
         let mut tell = |db, key: &[u8], copied| {
             match copied {
                 Copied::Done => counts[0] += 1,

@@ -68,10 +68,7 @@ fn work_memory(text: &str) -> Result<Size, String> {
     let size = text.parse::<Size>()?;
     match size.0 >= LEAST_WORK_MEMORY as u64 {
         true => Ok(size),
-        false => Err(format!(
-            "a front needs at least {}",
-            Size(LEAST_WORK_MEMORY as u64)
-        )),
+        false => Err(format!("a front needs at least {}", Size(LEAST_WORK_MEMORY as u64))),
     }
 }
 
@@ -97,12 +94,7 @@ impl Follower {
     /// The rights, if they may have changed.
     async fn rights(&mut self) -> Result<Option<Access>, Failure> {
         let known = self.known;
-        match self
-            .coordinators
-            .ask(&Request::Servers { known })
-            .await?
-            .answer
-        {
+        match self.coordinators.ask(&Request::Servers { known }).await?.answer {
             Answer::Servers(list) => Ok(list.map(|list| {
                 self.known = list.version;
                 list.access
@@ -116,11 +108,7 @@ impl Follower {
         loop {
             let reached = async {
                 let (client, status) = (connect.client().await?, self.coordinators.status().await?);
-                Ok((
-                    client,
-                    access(&self.coordinators).await?,
-                    status.settings.replicas,
-                ))
+                Ok((client, access(&self.coordinators).await?, status.settings.replicas))
             };
             match reached.await {
                 Err(Failure::Failed(kind, why)) if kind != FailureKind::Credentials => {
@@ -135,10 +123,8 @@ impl Follower {
 
     async fn follow(mut self, front: Rc<Front>) {
         loop {
-            let rights = self
-                .rights()
-                .await
-                .map(|access| access.map(|access| front.follow_rights(access)));
+            let rights =
+                self.rights().await.map(|access| access.map(|access| front.follow_rights(access)));
             let is_old = self.coordinators.cluster_version() < ProtocolVersion::V13;
             match rights {
                 Ok(_) if is_old => self.tell(Some(
@@ -165,10 +151,7 @@ async fn follow_passwords(file: PathBuf, front: Rc<Front>) {
             .map(|all| front.follow_passwords(all))
             .err();
         if let Some(why) = failed.as_ref().filter(|_| failed != told) {
-            tracing::warn!(
-                why,
-                "cannot read the passwords; keeping those that were read last"
-            );
+            tracing::warn!(why, "cannot read the passwords; keeping those that were read last");
         }
         told = failed;
     }
@@ -177,11 +160,8 @@ async fn follow_passwords(file: PathBuf, front: Rc<Front>) {
 impl FrontArgs {
     fn bind(&self, identity: &Identity) -> Result<tokio::net::TcpListener, Failure> {
         let (host, port) = &self.listen;
-        let failed = |error| {
-            Failure::new(format_args!(
-                "cannot listen on --listen {host}:{port}: {error}"
-            ))
-        };
+        let failed =
+            |error| Failure::new(format_args!("cannot listen on --listen {host}:{port}: {error}"));
         let bind = || TcpListener::bind((host.trim_matches(['[', ']']), *port));
         let listener = machine::once_released(bind, machine::is_taken).map_err(failed)?;
         rustix::net::listen(&listener, BACKLOG).map_err(|error| failed(error.into()))?;
@@ -199,18 +179,13 @@ impl FrontArgs {
     }
 
     fn settings(&self, replicas: u8, deadline: Duration, site: &FrontSite) -> FrontSettings {
-        let scripts = ScriptLimits {
-            time: self.script_time,
-            memory: self.script_memory.0 as usize,
-        };
+        let scripts =
+            ScriptLimits { time: self.script_time, memory: self.script_memory.0 as usize };
         FrontSettings {
             replicas,
             batches_pipelines: self.unordered_pipelines,
             scripts,
-            limits: FrontLimits {
-                deadline,
-                work_memory: self.work_memory.0 as usize,
-            },
+            limits: FrontLimits { deadline, work_memory: self.work_memory.0 as usize },
             report: site.report.clone(),
         }
     }
@@ -219,10 +194,8 @@ impl FrontArgs {
         if let Some(parent) = self.parent {
             process::die_with(parent, Signal::KILL)?;
         }
-        let (identity, mut signals) = (
-            connect.credentials.watched_identity()?,
-            StopSignals::listen()?,
-        );
+        let (identity, mut signals) =
+            (connect.credentials.watched_identity()?, StopSignals::listen()?);
         if self.passwords.is_some() && !identity.is_operator() {
             return Err(Failure::usage(
                 "--passwords needs TLS: give the front a --certificate from `ramkeep cert resp`",
@@ -231,11 +204,8 @@ impl FrontArgs {
         let passwords = self.passwords.as_deref().map(password::read).transpose()?;
         process::reserve_files_for_listeners(3);
         let lack = Arc::new(Mutex::new(Some("the front starts".to_owned())));
-        let site = FrontSite {
-            identity: identity.clone(),
-            report: Arc::default(),
-            lack: lack.clone(),
-        };
+        let site =
+            FrontSite { identity: identity.clone(), report: Arc::default(), lack: lack.clone() };
         let listener = self.bind(&identity)?;
         let (port, served) = (self.http.bind(&identity)?, site.clone());
         let http = port.map(|port| port.serve(|| served)).transpose()?;
@@ -256,13 +226,8 @@ impl FrontArgs {
             spawn_local(follow_passwords(file, front.clone()));
         }
         let address = listener.local_addr()?.to_string();
-        let announcement = Announcement {
-            role: ProcessRole::Resp,
-            id: 0,
-            pid: std::process::id(),
-            address,
-            http,
-        };
+        let announcement =
+            Announcement { role: ProcessRole::Resp, id: 0, pid: std::process::id(), address, http };
         // The front keeps running when standard output is closed.
         let _ = output.line(announcement.text(), &announcement.json());
         let tasks = [

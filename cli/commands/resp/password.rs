@@ -37,10 +37,8 @@ pub(super) struct PasswordArgs {
 }
 
 fn unusable(file: &Path, why: impl std::fmt::Display) -> Failure {
-    FailureKind::Credentials.saying(format_args!(
-        "cannot use --passwords {}: {why}",
-        file.display()
-    ))
+    FailureKind::Credentials
+        .saying(format_args!("cannot use --passwords {}: {why}", file.display()))
 }
 
 /// Reads a file that only its owner may read.
@@ -109,11 +107,7 @@ impl PasswordArgs {
         let directory = File::open(file.parent().unwrap_or(&file)).map_err(failed)?;
         directory.lock().map_err(failed)?;
         let old = file.metadata().ok();
-        let mut all = old
-            .as_ref()
-            .map(|_| read(&file))
-            .transpose()?
-            .unwrap_or_default();
+        let mut all = old.as_ref().map(|_| read(&file)).transpose()?.unwrap_or_default();
         let text = match password {
             Some(password) => all
                 .set(name, &password)
@@ -130,13 +124,9 @@ impl PasswordArgs {
         let new = PartialFile::create_with_signals(&file, 0o600).map_err(failed)?;
         if let Some(old) = old {
             fchown(new.file(), Some(old.uid()), Some(old.gid())).map_err(failed)?;
-            new.file()
-                .set_permissions(old.permissions())
-                .map_err(failed)?;
+            new.file().set_permissions(old.permissions()).map_err(failed)?;
         }
-        new.file()
-            .write_all(all.to_string().as_bytes())
-            .map_err(failed)?;
+        new.file().write_all(all.to_string().as_bytes()).map_err(failed)?;
         new.finish().map_err(failed)?;
         Ok(output.line(text, &json!({ "user": name, "has_password": !self.remove }))?)
     }

@@ -66,14 +66,8 @@ pub(crate) async fn run(args: &ShutdownArgs, output: Printer) -> Result<(), Fail
     }
     let (servers, coordinators) = targets.into_iter().partition(Target::is_server);
     let mut stopped = stop_all("servers have sealed", servers, args.connect.deadline).await;
-    stopped.extend(
-        stop_all(
-            "coordinators have stopped",
-            coordinators,
-            args.connect.deadline,
-        )
-        .await,
-    );
+    stopped
+        .extend(stop_all("coordinators have stopped", coordinators, args.connect.deadline).await);
     drop(hold);
     report(&stopped, output)
 }
@@ -96,10 +90,7 @@ fn check_cluster(
     targets: &[Target],
 ) -> Result<(), Failure> {
     let leader = Party::coordinator(status.leader);
-    if targets
-        .iter()
-        .any(|one| one.party == leader && one.is_too_old())
-    {
+    if targets.iter().any(|one| one.party == leader && one.is_too_old()) {
         return Err(FailureKind::NeedsUpgrade.saying(format_args!(
             "coordinator {} leads, and speaks no version {}, so nothing was stopped; send SIGTERM \
              to the coordinators, and then to the servers",

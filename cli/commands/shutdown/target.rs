@@ -75,11 +75,7 @@ impl Target {
                 )));
             }
         };
-        Ok(Self {
-            party,
-            address,
-            reached,
-        })
+        Ok(Self { party, address, reached })
     }
 
     pub(super) fn is_server(&self) -> bool {
@@ -113,11 +109,7 @@ impl Target {
                 }
             }
         };
-        StoppedProcess {
-            party: self.party,
-            address: self.address,
-            outcome,
-        }
+        StoppedProcess { party: self.party, address: self.address, outcome }
     }
 }
 
@@ -151,13 +143,8 @@ async fn check(
 /// own certificate, which must not keep the others from stopping.
 fn is_about_credentials(error: &ConnectError) -> bool {
     use Refusal::{Blocked, Key, Role, Stranger};
-    let has_none = matches!(
-        error,
-        ConnectError::Handshake {
-            error: HandshakeError::NoCredentials,
-            ..
-        }
-    );
+    let has_none =
+        matches!(error, ConnectError::Handshake { error: HandshakeError::NoCredentials, .. });
     has_none || matches!(error.refusal(), Some(Key | Role(_) | Blocked(_) | Stranger))
 }
 

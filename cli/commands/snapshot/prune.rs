@@ -22,12 +22,7 @@ pub(crate) struct PruneArgs {
     #[arg(long, value_name = "N", group = "which", env = "RAMKEEP_PRUNE_KEEP")]
     keep: Option<NonZeroUsize>,
     /// Remove only the snapshot with this id or name
-    #[arg(
-        long,
-        value_name = "ID|NAME",
-        group = "which",
-        env = "RAMKEEP_PRUNE_SNAPSHOT"
-    )]
+    #[arg(long, value_name = "ID|NAME", group = "which", env = "RAMKEEP_PRUNE_SNAPSHOT")]
     snapshot: Option<String>,
     /// Remove the files of a `create` that has been unfinished for so long; if it still runs, it
     /// fails
@@ -51,10 +46,7 @@ impl PruneArgs {
             output.warn("unfinished", &text);
         }
         for lost in &pruned.lost_manifests {
-            output.warn(
-                "lost_manifest",
-                &format!("{}; they are removed", lost.error),
-            );
+            output.warn("lost_manifest", &format!("{}; they are removed", lost.error));
         }
         let removed = pruned.removed.iter();
         let mut text = String::from_iter(removed.map(|label| format!("removed {label}\n")));

@@ -72,10 +72,7 @@ impl Certificates {
 
     /// A line for each certificate that expires soon or has expired.
     pub(crate) fn warnings(&self) -> String {
-        let all = self
-            .0
-            .iter()
-            .filter_map(|one| one.warning(SystemTime::now()));
+        let all = self.0.iter().filter_map(|one| one.warning(SystemTime::now()));
         all.map(|warning| format!("warning: {warning}\n")).collect()
     }
 

@@ -15,9 +15,7 @@ const MAX_NAMED: usize = 16;
 /// A table of the disks, one note for all frames in memory, and a line for each problem. `full` are
 /// the servers whose file systems have no room. Each paragraph ends with an empty line.
 pub(super) fn text(processes: &[Process], full: &[ServerId]) -> String {
-    let all = processes
-        .iter()
-        .filter_map(|one| Some((one.id, one.disk()?)));
+    let all = processes.iter().filter_map(|one| Some((one.id, one.disk()?)));
     let (in_memory, disks): (Vec<_>, Vec<_>) = all.partition(|(_, disk)| disk.is_in_memory);
     let mut lines = Vec::from_iter(in_memory_note(&in_memory));
     lines.extend(full.iter().copied().map(lacks_room));
@@ -50,9 +48,7 @@ fn table(disks: &[(u64, &DiskReport)]) -> Columns<7> {
         ">replicas in RAM",
     ]);
     for (id, disk) in disks {
-        let most = disk
-            .replica_memory
-            .map(|most| format!(" of {}", Size(most)));
+        let most = disk.replica_memory.map(|most| format!(" of {}", Size(most)));
         columns.row([
             id.to_string(),
             disk_state(disk.state).replace('_', " "),
@@ -74,9 +70,7 @@ pub(crate) fn in_memory_note(servers: &[(u64, &DiskReport)]) -> Option<String> {
         2..=MAX_NAMED => format!("servers {}", Vec::from_iter(ids).join(", ")),
         count => format!("{count} servers"),
     };
-    Some(format!(
-        "note: the replicas on {who} are in memory (tmpfs), and do not outlive a reboot"
-    ))
+    Some(format!("note: the replicas on {who} are in memory (tmpfs), and do not outlive a reboot"))
 }
 
 /// The worst problem of a disk, with what to do.
@@ -130,10 +124,7 @@ mod tests {
             id,
             address: String::new(),
             version: None,
-            report: Some(ProcessReport {
-                disk: Some(disk.clone()),
-                ..ProcessReport::default()
-            }),
+            report: Some(ProcessReport { disk: Some(disk.clone()), ..ProcessReport::default() }),
         };
         text(&Vec::from_iter((1..).zip(disks).map(server)), full)
     }
@@ -170,10 +161,7 @@ mod tests {
 
     #[test]
     fn all_frames_in_memory_share_one_note() {
-        let in_memory = DiskReport {
-            is_in_memory: true,
-            ..DiskReport::default()
-        };
+        let in_memory = DiskReport { is_in_memory: true, ..DiskReport::default() };
         for (count, who) in [(1, "server 1"), (2, "servers 1, 2"), (99, "99 servers")] {
             let text = shown(&vec![in_memory.clone(); count], &[]);
             assert!(text.starts_with(&format!("note: the replicas on {who} are")));

@@ -20,11 +20,7 @@ impl WaitingIndexes {
     pub(crate) fn of(processes: &[Process]) -> Self {
         let mut all = BTreeMap::<_, Vec<u64>>::new();
         for process in processes {
-            for index in process
-                .traffic()
-                .iter()
-                .flat_map(|one| &one.indexes.waiting)
-            {
+            for index in process.traffic().iter().flat_map(|one| &one.indexes.waiting) {
                 all.entry(index.clone()).or_default().push(process.id);
             }
         }
@@ -44,11 +40,7 @@ impl WaitingIndexes {
                 BY_KEY => ("the order".to_owned(), "drop an index"),
                 name => (format!("index {name}"), "drop it"),
             };
-            let noun = if servers.len() == 1 {
-                "server"
-            } else {
-                "servers"
-            };
+            let noun = if servers.len() == 1 { "server" } else { "servers" };
             let servers = Vec::from_iter(servers.iter().map(u64::to_string)).join(", ");
             text += &format!(
                 "warning: {what} of table {table} waits for memory on {noun} {servers}, and answers \

@@ -50,9 +50,7 @@ pub(super) const INSECURE: &str =
 /// Asks the coordinator, or one server, and prints the answer.
 pub(crate) async fn run(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
     if args.prometheus && output.is_json() {
-        return Err(Failure::usage(
-            "--prometheus is a format of its own: leave --json out",
-        ));
+        return Err(Failure::usage("--prometheus is a format of its own: leave --json out"));
     }
     match &args.server {
         Some(address) => of_server(args, address, output).await,
@@ -72,27 +70,14 @@ async fn of_server(args: &StatusArgs, address: &Address, output: Printer) -> Res
     let waiting = WaitingIndexes::of(&processes).warnings(&[]);
     let text = format!("{waiting}{}\n{disk}", server::text(&status));
     let shown = (text, json::server_status(&status));
-    print(
-        args,
-        output,
-        shown,
-        &certificates.and_reported(&processes),
-        &processes,
-    )
+    print(args, output, shown, &certificates.and_reported(&processes), &processes)
 }
 
 async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
     let credentials = &args.connect.credentials;
     let coordinators = CoordinatorClient::of(&args.connect)?;
     let mut view = crate::http::view(&coordinators).await?;
-    let ClusterView {
-        status,
-        power_losses: cut,
-        domains,
-        moves,
-        version,
-        ballot,
-    } = &mut view;
+    let ClusterView { status, power_losses: cut, domains, moves, version, ballot } = &mut view;
     let (version, ballot) = (*version, *ballot);
     let beside = (&cut[..], domains.as_ref());
     let (identity, listed) = (credentials.identity()?, status.clone());
@@ -130,10 +115,7 @@ async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
         json["domains"] = domains.as_ref().map(Domains::json).into();
         let draining = moves.iter().flat_map(|one| &one.draining);
         json["draining"] = Vec::from_iter(draining.map(|server| server.0)).into();
-        json["balance"] = moves
-            .as_ref()
-            .map(|moves| progress::json(status, moves))
-            .into();
+        json["balance"] = moves.as_ref().map(|moves| progress::json(status, moves)).into();
         (String::new(), json)
     } else {
         let moves = moves
@@ -141,9 +123,7 @@ async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
             .map(|moves| progress::text(status, moves))
             .filter(|text| !text.is_empty());
         let moves = moves.map(|text| text + "\n").unwrap_or_default();
-        let text = text::status(
-            status, &tables, args.all, ballot, &processes, beside, &moves,
-        );
+        let text = text::status(status, &tables, args.all, ballot, &processes, beside, &moves);
         let warnings = health::upgrade(version, &processes) + &waiting.warnings(&tables);
         (warnings + &text, Value::Null)
     };

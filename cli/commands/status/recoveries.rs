@@ -38,9 +38,7 @@ pub(crate) fn describe(loss: &Loss) -> String {
 
 /// The losses of a power failure, and the one command for all of them.
 fn power_note(cut: &[PowerLoss]) -> Option<String> {
-    let lines = cut
-        .iter()
-        .map(|loss| format!("  {}\n", power_loss_text(loss)));
+    let lines = cut.iter().map(|loss| format!("  {}\n", power_loss_text(loss)));
     let lines: String = lines.collect();
     (!cut.is_empty()).then(|| {
         format!(
@@ -52,19 +50,13 @@ fn power_note(cut: &[PowerLoss]) -> Option<String> {
 
 /// Where the backups ran that may have what is missing.
 fn absent_note(status: &ClusterStatus) -> Option<String> {
-    let losses = status
-        .recoveries
-        .iter()
-        .filter_map(|one| one.missing.as_ref());
+    let losses = status.recoveries.iter().filter_map(|one| one.missing.as_ref());
     let dead = BTreeSet::from_iter(losses.flat_map(|loss| &loss.dead));
     let entries = status.servers.iter().map(|one| &one.entry);
     let absent = entries.filter(|entry| dead.contains(&entry.server));
     let addresses = BTreeSet::from_iter(absent.filter_map(|entry| entry.addresses.first()));
-    let addresses = Vec::from_iter(
-        addresses
-            .into_iter()
-            .map(|address| one_line(address).to_string()),
-    );
+    let addresses =
+        Vec::from_iter(addresses.into_iter().map(|address| one_line(address).to_string()));
     let addresses = addresses.join(", ");
     (!addresses.is_empty()).then(|| {
         format!("First start the servers that were at {addresses}, with their directories.\n")
@@ -120,14 +112,8 @@ mod tests {
 
     #[test]
     fn losses_of_recovered_masters_share_one_line() {
-        let loss = Loss {
-            tail: Some(LogPosition::ZERO),
-            ..Loss::default()
-        };
-        let accepted = |id| AcceptedLoss {
-            master: ServerId(id),
-            loss: loss.clone(),
-        };
+        let loss = Loss { tail: Some(LogPosition::ZERO), ..Loss::default() };
+        let accepted = |id| AcceptedLoss { master: ServerId(id), loss: loss.clone() };
         let losses = Vec::from_iter((1..=40).map(accepted));
         let under_way = [RecoveryReport {
             master: ServerId(40),
@@ -140,14 +126,8 @@ mod tests {
         }];
         let text = accepted_note(&losses, &under_way, false);
         let lines = Vec::from_iter(text.lines());
-        assert!(
-            lines[0].starts_with("Given up from server 40's log"),
-            "{text}"
-        );
-        assert_eq!(
-            lines[1..],
-            ["Losses accepted earlier: 39 (--all lists them)"]
-        );
+        assert!(lines[0].starts_with("Given up from server 40's log"), "{text}");
+        assert_eq!(lines[1..], ["Losses accepted earlier: 39 (--all lists them)"]);
         assert_eq!(accepted_note(&losses, &under_way, true).lines().count(), 40);
         assert_eq!(accepted_note(&[], &under_way, false), "");
     }

@@ -36,11 +36,7 @@ pub(super) fn status(
         "cluster {}: {} copies of each write; coordinator {} leads, ballot {ballot}\n",
         status.cluster, status.settings.replicas, status.leader
     );
-    let _ = writeln!(
-        text,
-        "{}\n",
-        crate::settings::cluster::text(&status.settings)
-    );
+    let _ = writeln!(text, "{}\n", crate::settings::cluster::text(&status.settings));
     let _ = writeln!(text, "Coordinators\n{}", coordinators(status));
     let _ = writeln!(text, "Servers\n{}", servers(status, all));
     text.extend(domains.map(|one| super::domains::text(one, status.settings.replicas, all)));
@@ -67,11 +63,7 @@ pub(super) fn status(
         );
     }
     for shortage in &status.shortages {
-        let when = if shortage.is_now {
-            "LACKING"
-        } else {
-            "warning"
-        };
+        let when = if shortage.is_now { "LACKING" } else { "warning" };
         let _ = writeln!(text, "{when}: {}", shortage.text);
     }
     if !status.shortages.is_empty() {
@@ -89,10 +81,7 @@ pub(super) fn status(
 }
 
 fn with_full_disks(status: &ClusterStatus) -> Vec<ServerId> {
-    let reports = status
-        .servers
-        .iter()
-        .filter_map(|one| one.heartbeat.as_ref());
+    let reports = status.servers.iter().filter_map(|one| one.heartbeat.as_ref());
     let full = reports.filter(|one| one.backup.is_some_and(|stats| stats.lacks_room));
     full.map(|one| one.server).collect()
 }
@@ -114,9 +103,7 @@ fn coordinators(status: &ClusterStatus) -> Columns<5> {
             false => "learns",
         };
         let decided = coordinator.decided.map(|slot| slot.to_string());
-        let heard = coordinator
-            .silent_us
-            .map(|us| format!("{} ms ago", us / 1_000));
+        let heard = coordinator.silent_us.map(|us| format!("{} ms ago", us / 1_000));
         columns.row([
             coordinator.peer.to_string(),
             coordinator.address.clone(),
@@ -190,11 +177,8 @@ fn tablet_counts(status: &ClusterStatus) -> Columns<3> {
 fn tables(listed: &[MappedTable]) -> Columns<4> {
     let mut columns = Columns::new([">id", ">tablets", ">not served", "name"]);
     for table in listed {
-        let unserved = table
-            .tablets
-            .iter()
-            .filter(|tablet| tablet.state != TabletState::Normal)
-            .count();
+        let unserved =
+            table.tablets.iter().filter(|tablet| tablet.state != TabletState::Normal).count();
         columns.row([
             table.table.to_string(),
             table.tablets.len().to_string(),
@@ -257,10 +241,7 @@ fn summary(status: &ClusterStatus) -> String {
     let backups = backups.filter_map(|report| report.heartbeat.as_ref()?.backup);
     match backups.map(|stats| stats.damaged).sum::<u32>() {
         0 => {}
-        count => drop(write!(
-            text,
-            "; {count} frames were torn when they were opened"
-        )),
+        count => drop(write!(text, "; {count} frames were torn when they were opened")),
     }
     match status.count_tablets(|state| state != TabletState::Normal) {
         0 => {}

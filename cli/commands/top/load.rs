@@ -128,9 +128,7 @@ impl Sampler {
         let view = crate::http::view(&self.coordinators).await?;
         let now = Instant::now();
         let processes = survey_servers(&view.status, &self.identity).await;
-        let reports = processes
-            .iter()
-            .filter_map(|one| Some((one.id, one.traffic()?.clone())));
+        let reports = processes.iter().filter_map(|one| Some((one.id, one.traffic()?.clone())));
         let (then, earlier) = std::mem::replace(&mut self.last, (now, reports.collect()));
         let servers = view.shown_servers().map(|report| {
             let id = report.entry.server.0;
@@ -147,9 +145,6 @@ impl Sampler {
                 rates: both.map(|(old, new)| Rates::between(old, new, now - then)),
             }
         });
-        Ok(ClusterLoad {
-            servers: servers.collect(),
-            verdict: verdict(&view, &processes),
-        })
+        Ok(ClusterLoad { servers: servers.collect(), verdict: verdict(&view, &processes) })
     }
 }

@@ -125,14 +125,8 @@ impl Screen {
             return vec![Line::from(text).bold().red()];
         }
         let reasons = verdict.reasons.iter().take(MAX_REASONS);
-        let headline = Line::from(self.load.headline())
-            .bold()
-            .fg(color(verdict.level));
-        Vec::from_iter(
-            [headline]
-                .into_iter()
-                .chain(reasons.map(|one| one_line(one).into())),
-        )
+        let headline = Line::from(self.load.headline()).bold().fg(color(verdict.level));
+        Vec::from_iter([headline].into_iter().chain(reasons.map(|one| one_line(one).into())))
     }
 
     fn draw(&self, frame: &mut Frame<'_>) {
@@ -149,13 +143,9 @@ impl Screen {
             Some(last) => format!(" {last} operations a second "),
             None => " measuring ".to_owned(),
         };
-        let shown = self
-            .history
-            .iter()
-            .take(chart.width.saturating_sub(2).into());
-        let line = Sparkline::default()
-            .data(shown.copied())
-            .direction(RenderDirection::RightToLeft);
+        let shown = self.history.iter().take(chart.width.saturating_sub(2).into());
+        let line =
+            Sparkline::default().data(shown.copied()).direction(RenderDirection::RightToLeft);
         frame.render_widget(line.cyan().block(Block::bordered().title(title)), chart);
         self.draw_servers(frame, table);
         frame.render_widget(Line::from("q: quit   up, down: scroll").dim(), keys);

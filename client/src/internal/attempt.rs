@@ -192,10 +192,7 @@ impl Attempt {
     }
 
     fn priority(&self, now: Micros) -> Priority {
-        Priority {
-            ticket: self.ticket,
-            age: now.since(self.began),
-        }
+        Priority { ticket: self.ticket, age: now.since(self.began) }
     }
 
     fn watch(&self, now: Micros, of: &(TableId, Bytes), purpose: WatchPurpose) -> EncodedOperation {
@@ -207,12 +204,7 @@ impl Attempt {
         let mut value = Vec::with_capacity(17);
         watch.write(&mut value);
         let (op, (table, key)) = (Op::Watch, of.clone());
-        EncodedOperation {
-            op,
-            table,
-            key,
-            value,
-        }
+        EncodedOperation { op, table, key, value }
     }
 
     /// The object of a key as this try sees it, or else the operation that fetches it. Its result
@@ -282,10 +274,7 @@ impl Attempt {
         let pending = PendingChange {
             change: object.map_or(Change::Remove, |_| Change::Write),
             value,
-            attributes: Attributes {
-                ttl: object.and_then(|object| object.ttl),
-                counter,
-            },
+            attributes: Attributes { ttl: object.and_then(|object| object.ttl), counter },
         };
         match checked(table, key) {
             Ok(place) => self.keys.entry(place).or_default().pending = Some(pending),
@@ -300,10 +289,7 @@ impl Attempt {
         let keeps = before.is_none_or(|before| before.change == Change::WriteKeepingTtl);
         let ttl = before.and_then(|before| before.attributes.ttl);
         self.put(table, key, Some(NewObject { value, ttl }));
-        let pending = self
-            .keys
-            .get_mut(&place)
-            .and_then(|one| one.pending.as_mut());
+        let pending = self.keys.get_mut(&place).and_then(|one| one.pending.as_mut());
         if let Some(pending) = pending.filter(|_| keeps) {
             pending.change = Change::WriteKeepingTtl;
         }

@@ -134,20 +134,10 @@ mod tests {
         let removal = key(1, StoredSize::Value(100), None);
         let new = |table, len| key(table, StoredSize::Absent, Some(len));
         assert_eq!(verdicts([removal.clone(), new(1, 100)]), [(true, true); 2]);
-        assert_eq!(
-            verdicts([removal.clone(), new(1, 101)]),
-            [(false, false); 2]
-        );
-        assert_eq!(
-            verdicts([removal, new(2, 100)]),
-            [(true, true), (true, false)]
-        );
+        assert_eq!(verdicts([removal.clone(), new(1, 101)]), [(false, false); 2]);
+        assert_eq!(verdicts([removal, new(2, 100)]), [(true, true), (true, false)]);
         let shorter = key(1, StoredSize::Value(100), Some(90));
-        assert_eq!(
-            verdicts([shorter, new(1, 5)]),
-            [(false, true); 2],
-            "an object has a header"
-        );
+        assert_eq!(verdicts([shorter, new(1, 5)]), [(false, true); 2], "an object has a header");
         let blind = key(1, StoredSize::Unknown, None);
         assert_eq!(verdicts([blind, new(1, 0)]), [(false, false); 2]);
     }

@@ -100,14 +100,10 @@ impl RangeReader {
             self.found.clear();
             self.until = None;
         }
-        let (mut by_owner, tablets) = (
-            BTreeMap::<_, HashRanges>::new(),
-            session.tablets(self.table),
-        );
+        let (mut by_owner, tablets) =
+            (BTreeMap::<_, HashRanges>::new(), session.tablets(self.table));
         for &(first, last) in &self.missing {
-            let parts = tablets
-                .iter()
-                .filter(|one| one.first <= last && first <= one.last);
+            let parts = tablets.iter().filter(|one| one.first <= last && first <= one.last);
             for tablet in parts {
                 let part = (first.max(tablet.first), last.min(tablet.last));
                 by_owner.entry(tablet.owner).or_default().push(part);
@@ -119,10 +115,7 @@ impl RangeReader {
     }
 
     fn operation(&mut self, hashes: HashRanges) -> EncodedOperation {
-        let (share, wanted) = (
-            share(&hashes),
-            self.left.unwrap_or(self.wanted).min(MOST_WANTED),
-        );
+        let (share, wanted) = (share(&hashes), self.left.unwrap_or(self.wanted).min(MOST_WANTED));
         let mean = wanted as f64 * share;
         let limit = (mean + MARGIN * (mean * (1.0 - share)).sqrt()).ceil() as u32;
         self.request.limit = limit.clamp(1, MAX_RANGE_PAGE as u32);
@@ -177,11 +170,7 @@ impl RangeReader {
         let (RangeHeader { others, until }, objects) = postcards::decode_front(page).ok()?;
         if let Some(until) = until {
             let is_before = |known: &Vec<u8>| self.order(known.cmp(&until)).is_lt();
-            self.request
-                .after
-                .as_ref()
-                .is_none_or(is_before)
-                .then_some(())?;
+            self.request.after.as_ref().is_none_or(is_before).then_some(())?;
             if !self.until.as_ref().is_some_and(is_before) {
                 self.until = Some(until);
             }

@@ -28,10 +28,7 @@ pub async fn scan_step(
         return Ok((objects, None));
     }
     let mut next = Some(ScanPosition::at(Spot(cursor << shift)));
-    while let Some(from) = next
-        .as_ref()
-        .filter(|from| from.spot().0 >> shift == cursor)
-    {
+    while let Some(from) = next.as_ref().filter(|from| from.spot().0 >> shift == cursor) {
         let operation = Operation::Scan { table, from };
         let page = match run(operation).await? {
             Outcome::Page(page) => *page,

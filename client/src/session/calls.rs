@@ -155,8 +155,7 @@ impl<L: Clone> ClientSession<L> {
     /// Wakes every caller that waits.
     pub fn wake_callers(&mut self) {
         let calls = self.calls.all.iter_mut();
-        self.wakes
-            .extend(calls.filter_map(|call| call.waker.take()));
+        self.wakes.extend(calls.filter_map(|call| call.waker.take()));
         self.wake_room();
     }
 }

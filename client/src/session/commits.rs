@@ -132,11 +132,7 @@ impl<L: Clone> ClientSession<L> {
         for ((index, (planned, shrinks)), key) in (0..).zip(plans).zip(&mut keys) {
             let prepare = Prepare {
                 priority: prepares.priority,
-                shrinks: if is_judged_whole {
-                    shrinks
-                } else {
-                    Shrinks::default()
-                },
+                shrinks: if is_judged_whole { shrinks } else { Shrinks::default() },
                 intent: Intent {
                     change: planned.change,
                     index,
@@ -284,12 +280,9 @@ impl<L: Clone> ClientSession<L> {
         (key.prepare, key.may_be_locked) = (None, step.result.is_ok());
         match step.result {
             Ok(_) => {}
-            Err(
-                Error::Timeout {
-                    maybe_applied: true,
-                }
-                | Error::Protocol(_),
-            ) => (commit.is_in_doubt, key.may_be_locked) = (true, true),
+            Err(Error::Timeout { maybe_applied: true } | Error::Protocol(_)) => {
+                (commit.is_in_doubt, key.may_be_locked) = (true, true)
+            }
             Err(Error::TableNotFound) if step.is_uncertain => commit.is_in_doubt = true,
             Err(error) => {
                 let lacks_room = matches!(error, Error::OutOfMemory | Error::QuotaExceeded);
@@ -310,10 +303,7 @@ impl<L: Clone> ClientSession<L> {
 
     /// Ends the prepares that are left, and sends a decision to the keys that may need it.
     fn decide(&mut self, now: Micros, id: OpId, commit: &mut OpenCommit, decision: Decision) {
-        let transaction = TransactionId {
-            client: commit.lease.client,
-            first: commit.first,
-        };
+        let transaction = TransactionId { client: commit.lease.client, first: commit.first };
         (commit.decision, commit.left) = (Some(decision), 0);
         for (index, key) in (0..).zip(&mut commit.keys) {
             if let Some(op) = key.prepare.take() {
@@ -326,12 +316,7 @@ impl<L: Clone> ClientSession<L> {
                 self.cancel(op);
             }
             let (table, hash) = (key.table, key.hash);
-            let participant = Participant {
-                table,
-                hash,
-                transaction,
-                index,
-            };
+            let participant = Participant { table, hash, transaction, index };
             let (record, value) = (participant.key(RecordKind::Lock), [decision as u8]);
             let item = bare_item(Op::Decide, table, &record, &value);
             let has_room = self.slots.len() < MAX_PENDING
@@ -357,15 +342,7 @@ mod tests {
             let mut commit = OpenCommit {
                 request: OpId::control(1),
                 second_chance: None,
-                keys: vec![
-                    CommitKey {
-                        table,
-                        hash,
-                        prepare,
-                        may_be_locked
-                    };
-                    2
-                ],
+                keys: vec![CommitKey { table, hash, prepare, may_be_locked }; 2],
                 first: RpcId(1),
                 lease: ClientLease::NONE,
                 decision: Some(Decision::Commit),

@@ -127,8 +127,7 @@ impl<L: Clone> ClientSession<L> {
         self.close_connection(target);
         self.last_connection += 1;
         self.replace_state(target, ConnectionState::Opening(self.last_connection));
-        self.connect_requests
-            .push_back((target, self.last_connection));
+        self.connect_requests.push_back((target, self.last_connection));
     }
 
     /// A connection that is to be made.
@@ -142,11 +141,7 @@ impl<L: Clone> ClientSession<L> {
                         Vec::from_iter(self.conversation.peers().address(peer).cloned())
                     }
                 };
-                return Some(Connect {
-                    target,
-                    number,
-                    addresses,
-                });
+                return Some(Connect { target, number, addresses });
             }
         }
     }
@@ -331,10 +326,9 @@ impl<L: Clone> ClientSession<L> {
         new: ConnectionState<L>,
     ) -> Option<ConnectionState<L>> {
         match target {
-            Target::Server(id) => Some(std::mem::replace(
-                &mut self.servers.get_mut(&id)?.connection,
-                new,
-            )),
+            Target::Server(id) => {
+                Some(std::mem::replace(&mut self.servers.get_mut(&id)?.connection, new))
+            }
             Target::Coordinator(peer) => self.coordinators.insert(peer, new),
         }
     }
@@ -362,10 +356,7 @@ mod tests {
         session.request_connection(now, TARGET);
         session.connected(TARGET, 1, 'a', cluster);
         session.lost(now, TARGET, 1, "broken");
-        assert_eq!(
-            [session.pop_closed(), session.pop_closed()],
-            [Some('a'), None]
-        );
+        assert_eq!([session.pop_closed(), session.pop_closed()], [Some('a'), None]);
         session.connected(TARGET, 2, 'b', cluster);
         assert_eq!(session.connection_to(TARGET).map(|up| up.link), Some('b'));
         session.lost(now, TARGET, 2, "broken");

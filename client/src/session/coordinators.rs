@@ -228,8 +228,7 @@ impl<L: Clone> ClientSession<L> {
             Some(Answer::Refused(refused)) => refused.to_string(),
             _ => "the coordinator's answer has none".to_owned(),
         };
-        self.conversation
-            .set_last_error(format!("no client lease: {why}"));
+        self.conversation.set_last_error(format!("no client lease: {why}"));
         self.lease.refused(now);
     }
 }
@@ -239,10 +238,9 @@ fn result(request: &Request, answer: Result<Answer, Unanswered>) -> Result<Outco
     match answer {
         Ok(Answer::Refused(refused)) => Err(refusal(refused)),
         Ok(answer) => fits(request, answer),
-        Err(Unanswered {
-            maybe_applied: false,
-            reason: Some(reason),
-        }) => Err(Error::Unavailable { reason }),
+        Err(Unanswered { maybe_applied: false, reason: Some(reason) }) => {
+            Err(Error::Unavailable { reason })
+        }
         Err(Unanswered { maybe_applied, .. }) => Err(Error::Timeout { maybe_applied }),
     }
 }
@@ -276,8 +274,6 @@ fn fits(request: &Request, answer: Answer) -> Result<Outcome, Error> {
     if fits {
         Ok(Outcome::Answer(Box::new(answer)))
     } else {
-        Err(Error::Protocol(
-            "the coordinator's answer does not match the request".to_owned(),
-        ))
+        Err(Error::Protocol("the coordinator's answer does not match the request".to_owned()))
     }
 }

@@ -24,13 +24,7 @@ pub(super) struct Lease {
 impl Lease {
     /// Not held. `nonce` is random.
     pub(super) fn new(nonce: [u8; 16]) -> Self {
-        Self {
-            nonce,
-            held: ClientLease::NONE,
-            length: RETRY,
-            wanted: false,
-            ask_at: Micros(0),
-        }
+        Self { nonce, held: ClientLease::NONE, length: RETRY, wanted: false, ask_at: Micros(0) }
     }
 
     /// The lease under which mutations are sent; `NONE` until one is granted.

@@ -131,11 +131,7 @@ impl<L: Clone> ClientSession<L> {
             self.rpcs.finish(slot.rpc);
         }
         if let Some(of) = slot.step {
-            self.ended_steps.push_back(EndedStep {
-                of,
-                is_uncertain: slot.uncertain,
-                result,
-            });
+            self.ended_steps.push_back(EndedStep { of, is_uncertain: slot.uncertain, result });
             return self.slots.abandon(op);
         }
         self.calls.finish(slot.call, &mut self.wakes);

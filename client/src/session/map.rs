@@ -99,10 +99,8 @@ impl Routes {
         let owner = tablet(table, near).map(|tablet| tablet.owner);
         for tablet in &table.tablets {
             for range in hashes {
-                let (first, last) = (
-                    tablet.first.max(*range.start()),
-                    tablet.last.min(*range.end()),
-                );
+                let (first, last) =
+                    (tablet.first.max(*range.start()), tablet.last.min(*range.end()));
                 if first > last {
                     continue;
                 }
@@ -209,19 +207,11 @@ mod tests {
     }
 
     fn table(tablets: Vec<Tablet>) -> MappedTable {
-        MappedTable {
-            table: TableId(1),
-            name: "t".into(),
-            tablets,
-        }
+        MappedTable { table: TableId(1), name: "t".into(), tablets }
     }
 
     fn page(version: u64, tables: Vec<MappedTable>) -> TabletMap {
-        TabletMap {
-            version: MapVersion(version),
-            tables,
-            ..TabletMap::default()
-        }
+        TabletMap { version: MapVersion(version), tables, ..TabletMap::default() }
     }
 
     fn owner(routes: &Routes, hash: u64) -> Option<u64> {
@@ -234,11 +224,7 @@ mod tests {
     #[test]
     fn every_hash_goes_to_the_owner_of_its_tablet() {
         let mut routes = Routes::default();
-        let tablets = vec![
-            tablet(0, 99, 1),
-            tablet(100, 199, 2),
-            tablet(200, u64::MAX, 3),
-        ];
+        let tablets = vec![tablet(0, 99, 1), tablet(100, 199, 2), tablet(200, u64::MAX, 3)];
         assert!(routes.install(page(1, vec![table(tablets)])));
         let seen = [0, 99, 100, 199, 200, u64::MAX].map(|hash| owner(&routes, hash));
         assert_eq!(seen, [1, 1, 2, 2, 3, 3].map(Some));

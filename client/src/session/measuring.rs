@@ -41,9 +41,7 @@ fn size_of_answer(result: Result<Outcome, Error>) -> StoredSize {
     match result {
         Ok(Outcome::Read(Some(answer))) if answer.version != Version(0) => answer.value[..]
             .try_into()
-            .map_or(StoredSize::Absent, |len| {
-                StoredSize::Value(u32::from_le_bytes(len) as usize)
-            }),
+            .map_or(StoredSize::Absent, |len| StoredSize::Value(u32::from_le_bytes(len) as usize)),
         _ => StoredSize::Absent,
     }
 }
@@ -52,10 +50,7 @@ impl<L: Clone> ClientSession<L> {
     /// Asks for the sizes that a refused commit lacks.
     pub(super) fn measure(&mut self, now: Micros, commit: SecondChance, refusal: Error) {
         let id = self.next_request();
-        let watch = Watch {
-            purpose: WatchPurpose::Measure,
-            ..Watch::default()
-        };
+        let watch = Watch { purpose: WatchPurpose::Measure, ..Watch::default() };
         let mut value = Vec::new();
         watch.write(&mut value);
         let mut left = 0;
@@ -71,11 +66,7 @@ impl<L: Clone> ClientSession<L> {
         if left == 0 {
             return self.complete_request(commit.request, Err(refusal));
         }
-        let measuring = Measuring {
-            commit,
-            refusal,
-            left,
-        };
+        let measuring = Measuring { commit, refusal, left };
         self.measurings.insert(id, measuring);
     }
 

@@ -76,9 +76,7 @@ use crate::error::Error;
 use crate::types::Outcome;
 
 /// The error of an operation that reached its deadline before it could begin.
-pub(crate) const LATE: Error = Error::Timeout {
-    maybe_applied: false,
-};
+pub(crate) const LATE: Error = Error::Timeout { maybe_applied: false };
 
 /// One client of a cluster, with at most one connection to each server and coordinator.
 #[derive(Debug)]

@@ -11,9 +11,7 @@ use crate::error::Error;
 use crate::limits::{BUSY_LAST, FIRST_IN_LINE, MAP_PATIENCE, MAX_SPINS, TURN_TAKES, backoff};
 use crate::operations::result_of;
 
-pub(super) const MAYBE: Error = Error::Timeout {
-    maybe_applied: true,
-};
+pub(super) const MAYBE: Error = Error::Timeout { maybe_applied: true };
 
 impl<L: Clone> ClientSession<L> {
     /// Takes an envelope from the connection of this number.
@@ -53,8 +51,7 @@ impl<L: Clone> ClientSession<L> {
                     postcards::decode(envelope.payload).map_err(|error| error.to_string())?;
                 let correlation = envelope.header.correlation;
                 self.attention = true;
-                self.conversation
-                    .handle_response(now, peer, correlation, response);
+                self.conversation.handle_response(now, peer, correlation, response);
                 self.drain_conversation(now);
             }
             (_, kind) => return Err(format!("an envelope of kind {kind:?} is not for a client")),
@@ -130,15 +127,16 @@ impl<L: Clone> ClientSession<L> {
                 }
             }
             Status::LeaseOver => self.lease_over(now, op),
-            _ => match result_of(slot.op, item, || {
-                slot.read_page(self.routes.hasher(), item.value)
-            }) {
-                Ok(result) => self.complete(op, result),
-                Err(what) => {
-                    self.complete(op, Err(Error::Protocol(what.to_owned())));
-                    return Err(what);
+            _ => {
+                match result_of(slot.op, item, || slot.read_page(self.routes.hasher(), item.value))
+                {
+                    Ok(result) => self.complete(op, result),
+                    Err(what) => {
+                        self.complete(op, Err(Error::Protocol(what.to_owned())));
+                        return Err(what);
+                    }
                 }
-            },
+            }
         }
         Ok(())
     }

@@ -20,17 +20,9 @@ pub(crate) struct Room {
 }
 
 impl Room {
-    pub(crate) const NONE: Self = Self {
-        slots: 0,
-        bytes: 0,
-        rpc_ids: 0,
-        requests: 0,
-    };
+    pub(crate) const NONE: Self = Self { slots: 0, bytes: 0, rpc_ids: 0, requests: 0 };
     /// What a request to the coordinators takes.
-    pub(crate) const REQUEST: Self = Self {
-        requests: 1,
-        ..Self::NONE
-    };
+    pub(crate) const REQUEST: Self = Self { requests: 1, ..Self::NONE };
 
     /// What an operation takes. One that is too large counts as the largest, and is refused when it
     /// begins.

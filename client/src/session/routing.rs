@@ -61,9 +61,7 @@ impl<L: Clone> ClientSession<L> {
         }
         if known.queue.len() >= 2 * MAX_PENDING {
             let phase = |op: &OpId| self.slots.get(*op).map(|slot| slot.phase);
-            known
-                .queue
-                .retain(|op| phase(op) == Some(OperationPhase::Queued(server)));
+            known.queue.retain(|op| phase(op) == Some(OperationPhase::Queued(server)));
         }
         known.queue.push_back(op);
         if known.list() {
@@ -142,11 +140,7 @@ impl<L: Clone> ClientSession<L> {
     pub(super) fn resume_with_lease(&mut self, now: Micros) {
         for index in 0..self.slots.high_water() {
             let (op, slot) = self.slots.at(index);
-            if let OperationPhase::Waiting {
-                awaited: Awaited::Lease,
-                ..
-            } = slot.phase
-            {
+            if let OperationPhase::Waiting { awaited: Awaited::Lease, .. } = slot.phase {
                 self.dispatch(now, op);
             }
         }
@@ -178,12 +172,9 @@ impl<L: Clone> ClientSession<L> {
     fn install_servers(&mut self, owners: Vec<TabletOwner>) {
         let named = |owner: &TabletOwner| (owner.server, owner.name.clone());
         self.identity.know_servers(owners.iter().map(named));
-        let reachable = owners
-            .into_iter()
-            .filter(|owner| !owner.addresses.is_empty());
-        let mut owners: BTreeMap<_, _> = reachable
-            .map(|owner| (owner.server, owner.addresses))
-            .collect();
+        let reachable = owners.into_iter().filter(|owner| !owner.addresses.is_empty());
+        let mut owners: BTreeMap<_, _> =
+            reachable.map(|owner| (owner.server, owner.addresses)).collect();
         for (server, known) in &mut self.servers {
             known.addresses = owners.remove(server).unwrap_or_default();
         }

@@ -131,11 +131,7 @@ impl<L: Clone> ClientSession<L> {
                 break;
             }
             if slot.op.mutates() {
-                let lease = if slot.lease.is_some() {
-                    slot.lease
-                } else {
-                    held
-                };
+                let lease = if slot.lease.is_some() { slot.lease } else { held };
                 if !lease.is_some() {
                     let (awaited, until) = (Awaited::Lease, slot.deadline);
                     slot.phase = OperationPhase::Waiting { awaited, until };

@@ -242,11 +242,7 @@ impl Slots {
         position.cursor().write(&mut value);
         let before = std::mem::take(&mut slot.item);
         if let Ok(item) = Item::read(&mut Reader(&before)) {
-            Item {
-                value: &value,
-                ..item
-            }
-            .write(&mut slot.item);
+            Item { value: &value, ..item }.write(&mut slot.item);
         }
         self.bytes = self.bytes + slot.item.len() - before.len();
     }

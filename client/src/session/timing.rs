@@ -85,15 +85,9 @@ impl<L: Clone> ClientSession<L> {
     /// Why an operation could not be finished in time.
     fn expiry(&self, slot: &OperationSlot) -> Error {
         if slot.op.mutates() && (slot.uncertain || slot.phase == OperationPhase::Sent) {
-            return Error::Timeout {
-                maybe_applied: true,
-            };
+            return Error::Timeout { maybe_applied: true };
         }
-        if let Some(error) = self
-            .cut_off
-            .as_ref()
-            .filter(|_| self.needs_coordinator(slot))
-        {
+        if let Some(error) = self.cut_off.as_ref().filter(|_| self.needs_coordinator(slot)) {
             return error.clone();
         }
         let last_error = match slot.phase {
@@ -108,9 +102,7 @@ impl<L: Clone> ClientSession<L> {
         };
         match last_error {
             Some(reason) => Error::Unavailable { reason },
-            None => Error::Timeout {
-                maybe_applied: false,
-            },
+            None => Error::Timeout { maybe_applied: false },
         }
     }
 

@@ -316,9 +316,8 @@ mod tests {
     #[test]
     fn every_method_of_a_table_has_a_blocking_form() {
         let files = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/shell/table")).unwrap();
-        let source: String = files
-            .map(|file| fs::read_to_string(file.unwrap().path()).unwrap())
-            .collect();
+        let source: String =
+            files.map(|file| fs::read_to_string(file.unwrap().path()).unwrap()).collect();
         let name = |line| match str::split_once(line, " fn ")? {
             ("    pub" | "    pub async", rest) => rest.split(['(', '<']).next(),
             _ => None,
@@ -327,11 +326,7 @@ mod tests {
         assert!(names.contains(&"read") && names.contains(&"multi_read"));
         for name in names {
             // An iterator has a `position` of its own.
-            let name = if name == "position" {
-                "last_position"
-            } else {
-                name
-            };
+            let name = if name == "position" { "last_position" } else { name };
             let is_there = |end| include_str!("blocking.rs").contains(&format!("fn {name}{end}"));
             assert!(is_there('(') || is_there('<'), "{name}");
         }

@@ -236,10 +236,7 @@ mod tests {
             ("a:1,b:2", &["a:1", "b:2"][..]),
             ("a:1, [::1]:2,\n", &["a:1", "[::1]:2"]),
             ("a:1,unix:/b", &["a:1", "unix:/b"]),
-            (
-                "unix:/none/a,unix:/b,c:3",
-                &["unix:/none/a", "unix:/b", "c:3"],
-            ),
+            ("unix:/none/a,unix:/b,c:3", &["unix:/none/a", "unix:/b", "c:3"]),
         ] {
             assert_eq!(addresses_in(list), addresses);
         }

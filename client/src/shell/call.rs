@@ -389,9 +389,7 @@ pub(super) async fn wait_for_map(shard: &Shard, number: u64, time: Duration) -> 
             return released(state, Poll::Pending);
         }
         let last_error = state.session.last_error().map(str::to_owned);
-        Poll::Ready(Err(
-            last_error.map_or(LATE, |reason| Error::Unavailable { reason })
-        ))
+        Poll::Ready(Err(last_error.map_or(LATE, |reason| Error::Unavailable { reason })))
     })
     .await
 }

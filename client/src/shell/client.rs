@@ -90,10 +90,7 @@ impl Client {
     /// A clone of this client whose operations have another deadline.
     #[must_use]
     pub fn with_deadline(&self, deadline: Duration) -> Self {
-        Self {
-            shards: self.shards.clone(),
-            deadline,
-        }
+        Self { shards: self.shards.clone(), deadline }
     }
 
     /// Makes a table, or finds the one of that name.
@@ -122,10 +119,7 @@ impl Client {
     /// Cancel safe: the call changes nothing.
     pub async fn table(&self, name: &str) -> Result<Table, Error> {
         check_name(name)?;
-        match self
-            .with_fresh_map(|session| session.table_named(name))
-            .await?
-        {
+        match self.with_fresh_map(|session| session.table_named(name)).await? {
             Some(id) => Ok(self.open(id, name.to_owned())),
             None => Err(Error::TableNotFound),
         }
@@ -191,8 +185,7 @@ impl Client {
             id: table.table,
             tablets: table.tablets.len(),
         };
-        self.with_fresh_map(|session| session.tables().iter().map(info).collect())
-            .await
+        self.with_fresh_map(|session| session.tables().iter().map(info).collect()).await
     }
 
     /// All tables by id, with their tablets and owners.
@@ -203,8 +196,7 @@ impl Client {
     /// # Cancel safety
     /// Cancel safe: the call changes nothing.
     pub async fn tablet_map(&self) -> Result<Vec<MappedTable>, Error> {
-        self.with_fresh_map(|session| session.tables().to_vec())
-            .await
+        self.with_fresh_map(|session| session.tables().to_vec()).await
     }
 
     /// Looks at a session whose map has every change that was decided before this call.

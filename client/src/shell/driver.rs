@@ -43,21 +43,19 @@ pub(super) fn drive_on_runtime(shard: &Arc<Shard>, runtime: &Handle) {
 pub(super) fn drive_on_thread(shard: &Arc<Shard>) -> io::Result<()> {
     let (shard, (failed, failure)) = (shard.clone(), mpsc::channel());
     let thread = std::thread::Builder::new().name("ramkeep-client".to_owned());
-    thread.spawn(
-        move || match Builder::new_current_thread().enable_all().build() {
-            Ok(runtime) => {
-                let mut state = shard.lock();
-                state.place = DriverPlace::Thread;
-                state.wake_driver();
-                // Only the runtime that opened a socket can sleep on it.
-                state.session.reconnect(clock::now());
-                Shard::release(state);
-                drop(failed);
-                runtime.block_on(run(DriverState::new(shard, DriverPlace::Thread)));
-            }
-            Err(error) => drop(failed.send(error)),
-        },
-    )?;
+    thread.spawn(move || match Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => {
+            let mut state = shard.lock();
+            state.place = DriverPlace::Thread;
+            state.wake_driver();
+            // Only the runtime that opened a socket can sleep on it.
+            state.session.reconnect(clock::now());
+            Shard::release(state);
+            drop(failed);
+            runtime.block_on(run(DriverState::new(shard, DriverPlace::Thread)));
+        }
+        Err(error) => drop(failed.send(error)),
+    })?;
     failure.recv().map_or(Ok(()), Err)
 }
 
@@ -97,21 +95,13 @@ impl Drop for DriverState {
 impl DriverState {
     fn new(shard: Arc<Shard>, place: DriverPlace) -> Self {
         let watched = Vec::new();
-        Self {
-            shard,
-            place,
-            watched,
-        }
+        Self { shard, place, watched }
     }
 
     /// Handles timers, receives, sends and connects. Returns the time of the next turn. `None`: the
     /// client was dropped or inherited, or the driver has moved.
     fn turn(&mut self, cx: &mut Context<'_>) -> Option<Micros> {
-        let Self {
-            shard,
-            place,
-            watched,
-        } = self;
+        let Self { shard, place, watched } = self;
         let now = clock::now();
         let mut state = shard.lock_own().ok()?;
         if !drives(&state, *place) {

@@ -50,10 +50,7 @@ fn coordinators(variables: Variables<'_>) -> Result<Vec<String>, Error> {
     }
     let list = list.as_deref().unwrap_or(LOCAL_COORDINATORS);
     let addresses: Vec<String> = list.split(',').map(str::to_owned).collect();
-    if let Some(why) = addresses
-        .iter()
-        .find_map(|one| one.parse::<Address>().err())
-    {
+    if let Some(why) = addresses.iter().find_map(|one| one.parse::<Address>().err()) {
         return Err(wrong(COORDINATORS, why));
     }
     let count = addresses.len();
@@ -67,21 +64,10 @@ fn coordinators(variables: Variables<'_>) -> Result<Vec<String>, Error> {
 fn credentials(variables: Variables<'_>) -> Result<Builder, Error> {
     let (key_file, certificate) = (path(variables, KEY_FILE)?, path(variables, CERTIFICATE)?);
     let (encrypt, insecure) = (switch(variables, ENCRYPT)?, switch(variables, INSECURE)?);
-    let set = [
-        (KEY_FILE, key_file.is_some()),
-        (CERTIFICATE, certificate.is_some()),
-        (ENCRYPT, encrypt),
-    ];
-    let first = set
-        .iter()
-        .find(|(_, is_set)| *is_set)
-        .map(|(name, _)| *name);
-    let excludes = |one, other| {
-        Err(wrong(
-            one,
-            format!("cannot be used with {other}; unset one"),
-        ))
-    };
+    let set =
+        [(KEY_FILE, key_file.is_some()), (CERTIFICATE, certificate.is_some()), (ENCRYPT, encrypt)];
+    let first = set.iter().find(|(_, is_set)| *is_set).map(|(name, _)| *name);
+    let excludes = |one, other| Err(wrong(one, format!("cannot be used with {other}; unset one")));
     if let Some(other) = first.filter(|_| insecure) {
         return excludes(INSECURE, other);
     }

@@ -79,11 +79,7 @@ impl RoomQueue {
         self.deadline = self.deadline.min(deadline);
         let kind = usize::from(need.rpc_ids > 0) + 2 * usize::from(need.requests > 0);
         let waker = None;
-        let waiter = RoomWaiter {
-            need,
-            deadline,
-            waker,
-        };
+        let waiter = RoomWaiter { need, deadline, waker };
         self.waiting[kind].insert(ticket, waiter);
     }
 
@@ -186,27 +182,14 @@ impl RoomQueue {
 mod tests {
     use super::*;
 
-    const FREE: Room = Room {
-        slots: 100,
-        bytes: 10,
-        rpc_ids: 100,
-        requests: 1,
-    };
+    const FREE: Room = Room { slots: 100, bytes: 10, rpc_ids: 100, requests: 1 };
 
     fn write(bytes: usize) -> Room {
-        Room {
-            slots: 1,
-            bytes,
-            rpc_ids: 1,
-            requests: 0,
-        }
+        Room { slots: 1, bytes, rpc_ids: 1, requests: 0 }
     }
 
     fn read() -> Room {
-        Room {
-            rpc_ids: 0,
-            ..write(1)
-        }
+        Room { rpc_ids: 0, ..write(1) }
     }
 
     fn queue_of<const N: usize>(needs: [Room; N]) -> (RoomQueue, [Ticket; N]) {

@@ -9,9 +9,6 @@ impl RestoredObject<'_> {
     #[must_use]
     pub fn expiring_at(self, deadline: SystemTime) -> Self {
         let since_1970 = deadline.duration_since(SystemTime::UNIX_EPOCH);
-        Self {
-            deadline: Some(since_1970.unwrap_or_default()),
-            ..self
-        }
+        Self { deadline: Some(since_1970.unwrap_or_default()), ..self }
     }
 }

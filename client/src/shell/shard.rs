@@ -206,12 +206,7 @@ impl Shard {
             place: DriverPlace::Runtime,
             pulse: DriverPulse::Running,
         };
-        Self {
-            state: Mutex::new(state),
-            identity,
-            mode,
-            process: ProcessMark::current(),
-        }
+        Self { state: Mutex::new(state), identity, mode, process: ProcessMark::current() }
     }
 
     /// Fails in a forked child, which shares connections, lease and rpc ids with its parent.
@@ -272,9 +267,7 @@ impl Shard {
             let _ = link.send(|out| out.extend_from_slice(&bytes));
         }
         let mut state = self.lock();
-        state
-            .session
-            .disconnect(clock::now(), "the client has stopped");
+        state.session.disconnect(clock::now(), "the client has stopped");
         state.wake_driver();
         Self::release(state);
     }

@@ -29,11 +29,7 @@ impl Drop for Shards {
 
 impl Shards {
     pub(super) fn new(all: Vec<Arc<Shard>>) -> Self {
-        Self {
-            all,
-            next: AtomicUsize::new(0),
-            hasher: OnceLock::new(),
-        }
+        Self { all, next: AtomicUsize::new(0), hasher: OnceLock::new() }
     }
 
     /// How the cluster hashes keys. Only the first call takes a lock, and connecting makes that call.

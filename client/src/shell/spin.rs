@@ -27,10 +27,7 @@ pub(super) struct PollWindow {
 }
 
 impl PollWindow {
-    pub(super) const SHORTEST: Self = Self {
-        length: MIN_WINDOW,
-        since: Micros(0),
-    };
+    pub(super) const SHORTEST: Self = Self { length: MIN_WINDOW, since: Micros(0) };
 
     /// A wait begins.
     pub(super) fn open(&mut self, now: Micros) {

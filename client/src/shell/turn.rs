@@ -44,20 +44,13 @@ impl Turn {
     /// A call that has queued operations for servers.
     pub(super) fn sending(call: CallId) -> Self {
         let (stage, yields) = (TurnStage::Sending, 0);
-        Self {
-            call,
-            stage,
-            yields,
-        }
+        Self { call, stage, yields }
     }
 
     /// A call that the driver sends.
     pub(super) fn asleep(call: CallId) -> Self {
         let stage = TurnStage::Asleep;
-        Self {
-            stage,
-            ..Self::sending(call)
-        }
+        Self { stage, ..Self::sending(call) }
     }
 }
 

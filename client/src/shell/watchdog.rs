@@ -65,11 +65,7 @@ fn watch() {
 
 impl WatchedShard {
     fn new(shard: &Arc<Shard>, runtime: Handle) -> Self {
-        Self {
-            shard: Arc::downgrade(shard),
-            runtime,
-            worked: Duration::ZERO,
-        }
+        Self { shard: Arc::downgrade(shard), runtime, worked: Duration::ZERO }
     }
 
     /// Moves the driver if it must. Returns whether the shard still needs watching.
@@ -115,10 +111,7 @@ impl WatchedShard {
             DriverPulse::Silent => DriverPulse::Silent,
             DriverPulse::Missed => DriverPulse::Stranded,
         };
-        if !matches!(
-            state.pulse,
-            DriverPulse::Quiet | DriverPulse::Woken { rounds: 0 }
-        ) {
+        if !matches!(state.pulse, DriverPulse::Quiet | DriverPulse::Woken { rounds: 0 }) {
             state.handle_tick(clock::now());
         }
         Shard::release(state);
@@ -179,10 +172,7 @@ mod tests {
     fn a_driver_moves_only_when_one_caller_runs_on_without_it() {
         let runtime = Builder::new_current_thread().build().unwrap();
         let (shard, mut watched) = watched(&runtime);
-        assert!(
-            !(0..10).any(|_| watched.is_stranded(&shard)),
-            "nobody waits"
-        );
+        assert!(!(0..10).any(|_| watched.is_stranded(&shard)), "nobody waits");
         assert_eq!(rounds(&mut watched, &shard), None, "many run once each");
         let mut yields = 0;
         (1..WATCHDOG_YIELDS).for_each(|_| poll(&shard, &mut yields));

@@ -1,10 +1,7 @@
 //! A cluster played by this process, over real sockets: one coordinator, and servers that share
 //! what they store. Faults are ordered from it one at a time.
 #![allow(dead_code, reason = "each test file uses its part")]
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test stops where the stage falls down"
-)]
+#![allow(clippy::unwrap_used, reason = "a test stops where the stage falls down")]
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -106,19 +103,13 @@ impl Cluster {
     pub(crate) fn add_server(&mut self, id: ServerId) {
         let address = self.serve(&loopback(), Some(id));
         let mut world = self.world.lock();
-        world.map.owners.push(TabletOwner {
-            server: id,
-            addresses: vec![address],
-            name: None,
-        });
+        world.map.owners.push(TabletOwner { server: id, addresses: vec![address], name: None });
         world.map.version.0 += 1;
     }
 
     fn serve(&mut self, at: &Address, server: Option<ServerId>) -> String {
         let party = server.map_or(Party::coordinator(PeerId(1)), Party::server);
-        let identity = Identity::new(self.key.clone())
-            .with_cluster(self.id)
-            .with_party(party);
+        let identity = Identity::new(self.key.clone()).with_cluster(self.id).with_party(party);
         let world = self.world.clone();
         let open = move |_: &Peer, _: Wake| -> Box<dyn Session> {
             world.lock().connections += 1;
@@ -159,10 +150,7 @@ impl Cluster {
     pub(crate) fn move_all_to(&self, owner: ServerId) {
         let mut world = self.world.lock();
         for table in &mut world.map.tables {
-            table
-                .tablets
-                .iter_mut()
-                .for_each(|tablet| tablet.owner = owner);
+            table.tablets.iter_mut().for_each(|tablet| tablet.owner = owner);
         }
         world.map.version.0 += 1;
     }
@@ -243,10 +231,7 @@ impl World {
             }
             other => Answer::Refused(Refused::Invalid(format!("{other:?}"))),
         };
-        let ballot = Ballot {
-            round: 1,
-            peer: PeerId(1),
-        };
+        let ballot = Ballot { round: 1, peer: PeerId(1) };
         let payload = postcards::encode(&Response::new(ballot, answer));
         let header = request.header.reply(Kind::CoordinatorResponse);
         envelope::append(out, header, &payload);
@@ -262,20 +247,12 @@ impl World {
         let tablets = (0..count).map(|at| Tablet {
             table: id,
             first: KeyHash(if at == 0 { 0 } else { at * width + 1 }),
-            last: KeyHash(if at + 1 == count {
-                u64::MAX
-            } else {
-                (at + 1) * width
-            }),
+            last: KeyHash(if at + 1 == count { u64::MAX } else { (at + 1) * width }),
             owner: self.map.owners[at as usize].server,
             takeover: LogPosition::ZERO,
             state: TabletState::Normal,
         });
-        let table = MappedTable {
-            table: id,
-            name,
-            tablets: tablets.collect(),
-        };
+        let table = MappedTable { table: id, name, tablets: tablets.collect() };
         self.map.tables.push(table.clone());
         self.map.version = MapVersion(self.map.version.0 + 1);
         table
@@ -423,13 +400,7 @@ impl World {
             }
             until = *spot;
             let version = Version(*version);
-            ScanObject {
-                version,
-                key,
-                value,
-                attributes: Attributes::NONE,
-            }
-            .write(&mut page);
+            ScanObject { version, key, value, attributes: Attributes::NONE }.write(&mut page);
         }
         page
     }

@@ -68,9 +68,9 @@ fn act(request: &Request, state: &State) -> Option<String> {
             let quota = bytes.map_or("none".to_owned(), |bytes| format!("{bytes} bytes"));
             format!("set the quota of {} to {quota}", named(*table, state))
         }
-        Request::SetIndex {
-            table, name, by, ..
-        } => index(name, by.as_ref(), &named(*table, state)),
+        Request::SetIndex { table, name, by, .. } => {
+            index(name, by.as_ref(), &named(*table, state))
+        }
         Request::DropTable { name, .. } => format!("drop table {name}"),
         Request::RenameTables(names) if names.is_empty() => "take or restore a snapshot".to_owned(),
         Request::RenameTables(names) => renames(names, state),
@@ -87,15 +87,9 @@ fn act(request: &Request, state: &State) -> Option<String> {
         Request::RaiseVersion(version) => format!("raise the cluster version to {version}"),
         Request::HoldCrashes => "declare no crashes while the cluster stops".to_owned(),
         Request::BeginMove { ranges, from, to } => {
-            format!(
-                "move {} ranges from server {from} to server {to}",
-                ranges.len()
-            )
+            format!("move {} ranges from server {from} to server {to}", ranges.len())
         }
-        Request::SetDraining {
-            server,
-            drains: true,
-        } => format!("drain server {server}"),
+        Request::SetDraining { server, drains: true } => format!("drain server {server}"),
         Request::SetDraining { server, .. } => format!("undrain server {server}"),
         Request::SetBalancing(true) => "turn balancing on".to_owned(),
         Request::BalanceOnce => "balance once".to_owned(),
@@ -127,9 +121,7 @@ fn access(change: &AccessChange, state: &State) -> String {
         true => ("grant", "to"),
         false => ("revoke", "from"),
     };
-    let who = user
-        .as_ref()
-        .map_or("every client".to_owned(), |user| format!("client {user}"));
+    let who = user.as_ref().map_or("every client".to_owned(), |user| format!("client {user}"));
     let place = table.map_or("all tables".to_owned(), |id| named(id, state));
     format!("{verb} {} {to} {who} on {place}", change.rights)
 }

@@ -43,10 +43,7 @@ pub(super) struct DirectoryClaim {
 impl Coordinator {
     /// Enlists a server, once the previous owner of its directory is known to be gone.
     pub(super) fn enlist(&mut self, token: u64, request: Enlist, version: ProtocolVersion) {
-        if let Err(why) = self
-            .check_server_version(version)
-            .and(check_enlist(&request))
-        {
+        if let Err(why) = self.check_server_version(version).and(check_enlist(&request)) {
             return self.refuse(token, why);
         }
         let Some((original, elsewhere)) = self.claimed(&request) else {
@@ -100,10 +97,7 @@ impl Coordinator {
             self.outputs.push_back(CoreOutput::Order {
                 server: claim.original,
                 addresses: claim.elsewhere.clone(),
-                order: Order {
-                    ballot,
-                    command: OrderCommand::Probe,
-                },
+                order: Order { ballot, command: OrderCommand::Probe },
             });
         }
     }

@@ -31,8 +31,7 @@ impl Coordinator {
             Action::Send(message) => {
                 let addresses = self.node().addresses_of(message.to);
                 let addresses = addresses.into_iter().map(str::to_owned).collect();
-                self.outputs
-                    .push_back(CoreOutput::Send { addresses, message });
+                self.outputs.push_back(CoreOutput::Send { addresses, message });
             }
             Action::Persist { seq, records } => {
                 self.persist(seq, None, records);
@@ -41,11 +40,9 @@ impl Coordinator {
                     self.consensus.node_mut().handle_persisted(now, seq);
                 }
             }
-            Action::SaveSnapshot {
-                seq,
-                snapshot,
-                records,
-            } => self.persist(seq, Some(snapshot), records),
+            Action::SaveSnapshot { seq, snapshot, records } => {
+                self.persist(seq, Some(snapshot), records)
+            }
             Action::Restore(snapshot) => {
                 let (slot, newest) = (snapshot.slot.0, self.config.newest);
                 let read = State::from_bytes(&snapshot.state, newest);
@@ -53,11 +50,7 @@ impl Coordinator {
                 self.regrouped = snapshot.slot.0;
                 self.unsaved = 0;
             }
-            Action::Apply {
-                slot,
-                entry,
-                tokens,
-            } => self.apply(slot, entry, tokens)?,
+            Action::Apply { slot, entry, tokens } => self.apply(slot, entry, tokens)?,
             Action::Leads(ballot) => self.begin_to_lead(consensus::ballot(ballot)),
             Action::Deposed => self.cease_to_lead(),
             Action::Lost { token, .. } => {
@@ -72,11 +65,7 @@ impl Coordinator {
 
     fn persist(&mut self, seq: u64, snapshot: Option<Snapshot>, records: Vec<Record>) {
         self.backlog.add(seq, &records);
-        self.outputs.push_back(CoreOutput::Persist(DiskJob {
-            seq,
-            snapshot,
-            records,
-        }));
+        self.outputs.push_back(CoreOutput::Persist(DiskJob { seq, snapshot, records }));
     }
 
     /// Takes a snapshot after `bytes` of commands, instead of
@@ -199,9 +188,7 @@ impl Coordinator {
             }
             Origin::Recovery(master) => self.recovery_decided(*master, true),
             Origin::Confirmed(server, duty, pieces) => {
-                self.leader
-                    .duties
-                    .undecided(self.now, *server, *duty, pieces);
+                self.leader.duties.undecided(self.now, *server, *duty, pieces);
                 self.dirty = true;
             }
             // The wait starts again, and then the fence is proposed again.
@@ -221,9 +208,7 @@ impl Coordinator {
             Origin::Fence(server) => _ = self.leader.fences.remove(&server),
             Origin::Confirmed(server, duty, pieces) => {
                 // The state now says which of these pieces are still pending.
-                self.leader
-                    .duties
-                    .undecided(self.now, server, duty, &pieces);
+                self.leader.duties.undecided(self.now, server, duty, &pieces);
                 self.leader.followed = None;
             }
             Origin::Request(token) => self.answer_decided(token, command, outcome),

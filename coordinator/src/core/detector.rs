@@ -88,10 +88,7 @@ pub(super) enum DetectorVerdict {
 
 impl Liveness {
     pub(super) fn new(now: Micros) -> Self {
-        Self {
-            heard: now,
-            ..Self::default()
-        }
+        Self { heard: now, ..Self::default() }
     }
 
     /// A server that has always been silent, for a planted fault.
@@ -134,10 +131,7 @@ impl Liveness {
     pub(super) fn suspect(&mut self, now: Micros) {
         if self.suspicion.is_none() {
             self.counts.suspicions += 1;
-            self.suspicion = Some(Suspicion {
-                since: now,
-                ..Suspicion::default()
-            });
+            self.suspicion = Some(Suspicion { since: now, ..Suspicion::default() });
         }
     }
 
@@ -210,9 +204,9 @@ impl Liveness {
     pub(super) fn due(&self, suspect_after: Duration) -> Micros {
         match &self.suspicion {
             None => self.heard + suspect_after,
-            Some(suspicion) => suspicion
-                .last_probe
-                .map_or(suspicion.since, |at| at + suspicion.spacing()),
+            Some(suspicion) => {
+                suspicion.last_probe.map_or(suspicion.since, |at| at + suspicion.spacing())
+            }
         }
     }
 }
@@ -220,11 +214,7 @@ impl Liveness {
 impl Suspicion {
     /// The interval between probes. It is shorter once a connection has closed.
     fn spacing(&self) -> Duration {
-        if self.closed_since.is_some() {
-            PROBE_CLOSED_EVERY
-        } else {
-            PROBE_EVERY
-        }
+        if self.closed_since.is_some() { PROBE_CLOSED_EVERY } else { PROBE_EVERY }
     }
 
     fn is_refused(&self, now: Micros) -> bool {
@@ -359,9 +349,6 @@ mod tests {
         let mut watch = Liveness::new(Micros(0));
         assert_eq!(run(&mut watch, 0, 2_000, |_, _| ()), None, "suspected only");
         watch.hear(Micros(60_000_000));
-        assert_eq!(
-            watch.judge(Micros(60_000_000), SUSPECT, LEAST_GRACE),
-            DetectorVerdict::Fine
-        );
+        assert_eq!(watch.judge(Micros(60_000_000), SUSPECT, LEAST_GRACE), DetectorVerdict::Fine);
     }
 }

@@ -79,12 +79,7 @@ struct RetrySchedule {
 
 impl RetrySchedule {
     fn new(first: Micros, list: ListVersion) -> Self {
-        Self {
-            when: When::At(first),
-            tries: 0,
-            sent: None,
-            list,
-        }
+        Self { when: When::At(first), tries: 0, sent: None, list }
     }
 
     /// Moves the next order forward, but keeps `spacing` after an unanswered order.
@@ -141,8 +136,7 @@ impl Duties {
     /// Updates the batches from the state. Returns those that got new pieces.
     fn follow_batches(&mut self, state: &State) -> BTreeSet<(ServerId, Duty)> {
         let mut owed = owed(state);
-        self.late
-            .retain(|(server, _)| state.living(*server).is_ok());
+        self.late.retain(|(server, _)| state.living(*server).is_ok());
         for (server, table) in &self.late {
             let pieces = owed.entry((*server, Duty::Drop)).or_default();
             pieces.insert(whole(*table));
@@ -218,9 +212,7 @@ impl Duties {
 
     /// Delays a duty until at least `until`.
     pub(super) fn put_off(&mut self, server: ServerId, duty: Duty, until: Micros) {
-        if let Some(RetrySchedule {
-            when: When::At(at), ..
-        }) = self.paces.get_mut(&(server, duty))
+        if let Some(RetrySchedule { when: When::At(at), .. }) = self.paces.get_mut(&(server, duty))
         {
             *at = until.max(*at);
         }
@@ -306,20 +298,13 @@ impl Duties {
 
 /// All of a table.
 pub(super) fn whole(table: TableId) -> TabletGrant {
-    TabletGrant {
-        table,
-        first: KeyHash(0),
-        last: KeyHash(u64::MAX),
-    }
+    TabletGrant { table, first: KeyHash(0), last: KeyHash(u64::MAX) }
 }
 
 /// The tablet with its new owner's log position at the start of the replay.
 fn recovered(state: &State, piece: &TabletGrant) -> Option<RecoveredTablet> {
     let tablets = &state.table(piece.table)?.table.tablets;
-    Some(RecoveredTablet {
-        range: *piece,
-        takeover: takeover_of(tablets, piece)?,
-    })
+    Some(RecoveredTablet { range: *piece, takeover: takeover_of(tablets, piece)? })
 }
 
 /// The pieces that living servers must take or drop.
@@ -333,9 +318,7 @@ fn owed(state: &State) -> BTreeMap<(ServerId, Duty), BTreeSet<TabletGrant>> {
     for record in state.tables().unsettled() {
         if let Some(waiting) = &record.dropping {
             let piece = whole(record.table.table);
-            waiting
-                .iter()
-                .for_each(|owner| owe(*owner, Duty::Drop, piece));
+            waiting.iter().for_each(|owner| owe(*owner, Duty::Drop, piece));
             continue;
         }
         let tablets = record.table.tablets.iter();

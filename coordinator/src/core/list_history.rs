@@ -165,10 +165,7 @@ mod tests {
                     let changes = history.changes(state, list.version).unwrap();
                     assert!(*every > 1 || changes.servers.len() == 1);
                     *list = changes.applied_to(list).unwrap();
-                    assert!(
-                        *list == whole(state),
-                        "a server that looks every {every} changes"
-                    );
+                    assert!(*list == whole(state), "a server that looks every {every} changes");
                 }
             });
         }

@@ -192,10 +192,7 @@ impl Coordinator {
         let mut core = Self {
             consensus: Consensus::new(now, setup, stored)?,
             entropy,
-            partitioning: recovery::Partitioning {
-                bytes: None,
-                cores: 1,
-            },
+            partitioning: recovery::Partitioning { bytes: None, cores: 1 },
             accepts_power_losses: false,
             balances_by_default: false,
             config,

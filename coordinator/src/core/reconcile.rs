@@ -74,11 +74,7 @@ impl Coordinator {
         let suspect = self.suspect_after();
         let awake = (!self.leader.watches.is_empty()).then(|| self.now + PAUSE_SEEN / 2);
         let leases = (!self.leader.leases.is_empty()).then(|| self.leases_checked + LEASE_CHECK);
-        let watches = self
-            .leader
-            .watches
-            .values()
-            .filter(|watch| !watch.declaring);
+        let watches = self.leader.watches.values().filter(|watch| !watch.declaring);
         watches
             .map(|watch| watch.due(suspect))
             .chain(self.leader.fences.values().copied())
@@ -96,25 +92,17 @@ impl Coordinator {
     fn follow_servers(&mut self) {
         let (state, now) = (&self.state, self.now);
         let begins = self.leader.watches.is_empty();
-        for (server, watch) in self
-            .leader
-            .watches
-            .extract_if(.., |server, _| state.living(*server).is_err())
+        for (server, watch) in
+            self.leader.watches.extract_if(.., |server, _| state.living(*server).is_err())
         {
             if let Some(report) = watch.heartbeat {
                 self.recoveries.note_report(server, report);
             }
         }
-        self.leader
-            .reported
-            .retain(|server, _| state.living(*server).is_ok());
+        self.leader.reported.retain(|server, _| state.living(*server).is_ok());
         for (server, found) in state.servers().iter() {
             if !found.is_crashed() {
-                let watch = self
-                    .leader
-                    .watches
-                    .entry(server)
-                    .or_insert(Liveness::new(now));
+                let watch = self.leader.watches.entry(server).or_insert(Liveness::new(now));
                 if begins && mutants::TIMERS_NOT_AFRESH.is_planted() {
                     *watch = Liveness::long_silent();
                 }
@@ -283,9 +271,7 @@ impl Coordinator {
             .map(|(id, _)| id)
             .collect();
         // A command that seemed lost may be decided after all. Stop waiting for fenced servers.
-        self.leader
-            .fences
-            .retain(|server, at| *at == Micros::NEVER || ripe.contains(server));
+        self.leader.fences.retain(|server, at| *at == Micros::NEVER || ripe.contains(server));
         for server in ripe {
             let at = *self.leader.fences.entry(server).or_insert(self.now + wait);
             if at <= self.now && at != Micros::NEVER {
@@ -319,11 +305,7 @@ impl Coordinator {
         }
         self.leases_checked = self.now;
         let now = self.now;
-        let over = self
-            .leader
-            .leases
-            .iter()
-            .filter(|(_, until)| **until <= now);
+        let over = self.leader.leases.iter().filter(|(_, until)| **until <= now);
         let over = over.take(EXPIRED_AT_ONCE);
         for client in over.map(|(client, _)| *client).collect::<Vec<_>>() {
             // From here on a renewal is refused: the lease's end is as good as decided.
@@ -356,10 +338,7 @@ impl Coordinator {
         let order = CoreOutput::Order {
             server,
             addresses: found.addresses.clone(),
-            order: Order {
-                ballot: self.ballot(),
-                command,
-            },
+            order: Order { ballot: self.ballot(), command },
         };
         self.outputs.push_back(order);
     }

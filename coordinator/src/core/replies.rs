@@ -17,11 +17,7 @@ impl Coordinator {
     /// Answers with the tablet map. The answer is valid while the leader lease runs.
     pub(super) fn reply_map(&mut self, token: u64, known: MapVersion) {
         let until = self.leased();
-        self.outputs.push_back(CoreOutput::ReplyMap {
-            token,
-            known,
-            until,
-        });
+        self.outputs.push_back(CoreOutput::ReplyMap { token, known, until });
     }
 
     /// The deadline of an answer from the state.
@@ -51,11 +47,7 @@ impl Coordinator {
 
     fn respond(&mut self, token: u64, response: Response, until: Option<Micros>) {
         self.audit.end(token, &response.answer);
-        self.outputs.push_back(CoreOutput::Reply {
-            token,
-            response,
-            until,
-        });
+        self.outputs.push_back(CoreOutput::Reply { token, response, until });
     }
 
     pub(super) fn refuse(&mut self, token: u64, why: Refused) {
@@ -83,11 +75,7 @@ impl Coordinator {
         if coordinators.is_empty() {
             coordinators = self.config.peers.iter().map(|(_, at)| at.clone()).collect();
         }
-        let refused = Refused::NotLeader {
-            leader,
-            coordinators,
-            why: None,
-        };
+        let refused = Refused::NotLeader { leader, coordinators, why: None };
         Response::new(self.ballot(), Answer::Refused(refused))
     }
 
@@ -110,10 +98,7 @@ impl Coordinator {
             }
         }
         coordinators.truncate(MAX_COORDINATORS);
-        Some(GroupFacts {
-            generation: group.generation,
-            coordinators,
-        })
+        Some(GroupFacts { generation: group.generation, coordinators })
     }
 
     /// Tells the caller to ask the leader.

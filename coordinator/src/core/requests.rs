@@ -57,11 +57,7 @@ impl Coordinator {
         let user = asker.user().map(str::to_owned);
         match request {
             Request::Heartbeat(report) => self.heartbeat(token, report, version),
-            Request::Suspect {
-                server,
-                by,
-                symptom,
-            } => self.suspect(token, server, by, symptom),
+            Request::Suspect { server, by, symptom } => self.suspect(token, server, by, symptom),
             Request::RenewClientLease { lease } => self.renew(token, lease.client),
             Request::CreateTable { name, once } => {
                 self.create_table(token, name, Principal { user, once });
@@ -131,17 +127,9 @@ impl Coordinator {
         }
         let command = match request {
             Request::Enlist(request) => self.enlistment(request),
-            Request::RecordEpoch {
-                master,
-                segment,
-                epoch,
-                backups,
-            } => Command::RecordEpoch {
-                master,
-                segment,
-                epoch,
-                backups,
-            },
+            Request::RecordEpoch { master, segment, epoch, backups } => {
+                Command::RecordEpoch { master, segment, epoch, backups }
+            }
             Request::OpenClientLease { nonce } => Command::OpenClientLease { nonce, user },
             Request::CloseClientLease { lease } => {
                 let client = lease.client;
@@ -159,17 +147,9 @@ impl Coordinator {
             }
             Request::Block { who, blocked } => Command::Block { who, blocked },
             Request::SetQuota { table, bytes } => Command::SetQuota { table, bytes },
-            Request::SetIndex {
-                table,
-                name,
-                by: sorted_by,
-                once,
-            } => Command::SetIndex {
-                table,
-                name,
-                sorted_by,
-                by: Principal { user, once },
-            },
+            Request::SetIndex { table, name, by: sorted_by, once } => {
+                Command::SetIndex { table, name, sorted_by, by: Principal { user, once } }
+            }
             Request::RenameTables(names) => Command::RenameTables(names),
             Request::ReplaceTables(names) => Command::ReplaceTables(names),
             Request::SetDomain { server, name } => Command::SetDomain { server, name },
@@ -181,10 +161,7 @@ impl Coordinator {
             Request::BalanceOnce => Command::SetBalancing(Balancing::Once),
             Request::CreateTable { name, once } => {
                 let by = Principal { user, once };
-                let command = Command::CreateTable {
-                    name: name.clone(),
-                    by: by.clone(),
-                };
+                let command = Command::CreateTable { name: name.clone(), by: by.clone() };
                 return self.propose(&command, Origin::Create(token, name, by));
             }
             _ => return self.refuse(token, Refused::Invalid("this needs no command".into())),
@@ -230,12 +207,8 @@ impl Coordinator {
         let ready = report.ready
             && found.state == ServerState::Joining
             && !reported.is_some_and(|reported| reported.ready);
-        let known = reported
-            .and_then(|reported| reported.floor)
-            .max(found.floor);
-        let floor = report
-            .floor
-            .filter(|floor| known.is_none_or(|k| k < *floor));
+        let known = reported.and_then(|reported| reported.floor).max(found.floor);
+        let floor = report.floor.filter(|floor| known.is_none_or(|k| k < *floor));
         // Without backups only the coordinator can grant the master lease (SAFETY 7). Grants stop
         // when a crash is decided, and `fence` then waits for the last one to expire.
         let lease_us = match self.state.settings() {
@@ -243,9 +216,7 @@ impl Coordinator {
             _ => 0,
         };
         let known = report.list;
-        let ended = report
-            .clients
-            .map(|from| self.state.clients().ended_from(from));
+        let ended = report.clients.map(|from| self.state.clients().ended_from(from));
         let tries = report.tries.iter().take(MAX_TRIES_HELD);
         let over = tries.filter(|held| !self.state.wants_try(server, held));
         let over = over.copied().collect();
@@ -266,11 +237,7 @@ impl Coordinator {
         }
         if let Some((segment, epoch)) = floor {
             self.leader.reported.entry(server).or_default().floor = floor;
-            let command = Command::RaiseFloor {
-                master: server,
-                segment,
-                epoch,
-            };
+            let command = Command::RaiseFloor { master: server, segment, epoch };
             self.propose(&command, Origin::Report(server));
         }
         let heard = self.heard(known, lease_us, ended.unwrap_or_default(), over);
@@ -288,12 +255,7 @@ impl Coordinator {
         let is_behind = known < self.state.list_version();
         let changes = is_behind.then(|| self.leader.lists.changes(&self.state, known));
         match changes.flatten() {
-            Some(changes) => Answer::HeardWithChanges {
-                changes,
-                lease_us,
-                ended,
-                over,
-            },
+            Some(changes) => Answer::HeardWithChanges { changes, lease_us, ended, over },
             None => Answer::Heard {
                 list: is_behind.then(|| self.state.server_list()),
                 lease_us,
@@ -344,14 +306,9 @@ impl Coordinator {
             false => Secrets::default(),
         };
         let answer = match self.leader.lists.changes(&self.state, ListVersion(0)) {
-            Some(changes) => Answer::EnlistedWithDomains {
-                server,
-                cluster,
-                key,
-                secrets,
-                settings,
-                changes,
-            },
+            Some(changes) => {
+                Answer::EnlistedWithDomains { server, cluster, key, secrets, settings, changes }
+            }
             None => Answer::Enlisted {
                 server,
                 cluster,
@@ -404,16 +361,13 @@ impl Coordinator {
             decided: member.decided.map(|slot| slot.0),
             silent_us: member.silent.and_then(micros),
         });
-        let learners = node
-            .learners()
-            .into_iter()
-            .map(|learner| CoordinatorReport {
-                peer: PeerId(learner.id.0),
-                address: learner.address,
-                member: false,
-                decided: Some(learner.decided.0),
-                silent_us: micros(learner.silent),
-            });
+        let learners = node.learners().into_iter().map(|learner| CoordinatorReport {
+            peer: PeerId(learner.id.0),
+            address: learner.address,
+            member: false,
+            decided: Some(learner.decided.0),
+            silent_us: micros(learner.silent),
+        });
         members.chain(learners).collect()
     }
 
@@ -473,9 +427,9 @@ fn fits(request: &Request) -> Result<(), Refused> {
         Request::BeginMove { ranges, .. } => check_ranges(ranges),
         Request::SetDomain { name, .. } => Domain::check_name(name).map_err(Refused::Invalid),
         Request::Block { who, .. } => check_name(who.name()),
-        Request::RecordEpoch { backups, .. } if backups.len() > MAX_REPLICAS => Err(
-            Refused::Invalid(format!("{} backups for a segment", backups.len())),
-        ),
+        Request::RecordEpoch { backups, .. } if backups.len() > MAX_REPLICAS => {
+            Err(Refused::Invalid(format!("{} backups for a segment", backups.len())))
+        }
         _ => Ok(()),
     }
 }
@@ -546,9 +500,6 @@ impl Coordinator {
         if proved.is_named(known.name.as_deref()) {
             return Ok(());
         }
-        Err(Refused::Named {
-            server,
-            name: known.name.clone().unwrap_or_default(),
-        })
+        Err(Refused::Named { server, name: known.name.clone().unwrap_or_default() })
     }
 }

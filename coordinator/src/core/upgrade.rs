@@ -38,13 +38,7 @@ impl Coordinator {
                 listed.iter().any(|one| one.peer == *id) || founders.iter().any(|one| one.0 == *id)
             });
         }
-        self.shown.insert(
-            peer,
-            ShownVersion {
-                version,
-                at: Some(now),
-            },
-        );
+        self.shown.insert(peer, ShownVersion { version, at: Some(now) });
     }
 
     /// A connection of `peer` has closed. It may come back as another build.
@@ -64,17 +58,8 @@ impl Coordinator {
         let settings = self.config.settings.clone();
         let shown = self.shown.values().map(|shown| shown.version);
         match shown.fold(self.config.newest, ProtocolVersion::min) {
-            ProtocolVersion::V12 => Command::Bootstrap {
-                cluster,
-                secrets,
-                settings,
-            },
-            version => Command::BootstrapAt {
-                version,
-                cluster,
-                secrets,
-                settings,
-            },
+            ProtocolVersion::V12 => Command::Bootstrap { cluster, secrets, settings },
+            version => Command::BootstrapAt { version, cluster, secrets, settings },
         }
     }
 
@@ -108,11 +93,7 @@ impl Coordinator {
         };
         match version {
             ProtocolVersion::V12 => Command::Enlist { request, key },
-            version => Command::EnlistAt {
-                version,
-                request,
-                key,
-            },
+            version => Command::EnlistAt { version, request, key },
         }
     }
 
@@ -131,10 +112,7 @@ impl Coordinator {
             return self.refuse(token, Refused::NotUpgraded(behind.join(", ")));
         }
         let list = self.state.list_version();
-        self.propose(
-            &Command::RaiseVersion { version, list },
-            Origin::Request(token),
-        );
+        self.propose(&Command::RaiseVersion { version, list }, Origin::Request(token));
     }
 
     /// What keeps each coordinator from `wanted`. A silent learner has no vote, and does not count.

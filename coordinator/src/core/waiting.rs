@@ -48,11 +48,7 @@ impl Waiting {
         if self.all.len() >= MAX_WAITING {
             return Err(Refused::Limit(format!("{MAX_WAITING} requests waiting")));
         }
-        self.all.push(Waiter {
-            token,
-            wanted,
-            until: now + WAIT_MOST,
-        });
+        self.all.push(Waiter { token, wanted, until: now + WAIT_MOST });
         Ok(())
     }
 

@@ -131,9 +131,7 @@ impl Callers {
     }
 
     pub(super) fn unanswered(&self, id: SessionId) -> usize {
-        self.sessions
-            .get(&id)
-            .map_or(0, |session| session.unanswered)
+        self.sessions.get(&id).map_or(0, |session| session.unanswered)
     }
 
     /// Records the server at the other end of a session.
@@ -149,15 +147,11 @@ impl Callers {
         session.unanswered += 1;
         self.last += 1;
         let header = request.reply(Kind::CoordinatorResponse);
-        let unasked = Header {
-            correlation: UNASKED,
-            ..header
-        };
+        let unasked = Header { correlation: UNASKED, ..header };
         if session.unasked.replace(unasked).is_none() && self.version > ProtocolVersion::V12 {
             self.untold.insert(by);
         }
-        self.asked
-            .insert(self.last, UnansweredRequest { by, header });
+        self.asked.insert(self.last, UnansweredRequest { by, header });
         Some(self.last)
     }
 

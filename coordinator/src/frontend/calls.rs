@@ -31,9 +31,6 @@ pub(super) fn none() -> Calls<ServerId, ServerRequest> {
         rest: Duration::ZERO,
         max_waiting: MAX_IN_FLIGHT,
     };
-    let rules = CallRules {
-        patience: PATIENCE,
-        max_in_flight: MAX_IN_FLIGHT,
-    };
+    let rules = CallRules { patience: PATIENCE, max_in_flight: MAX_IN_FLIGHT };
     Calls::new(ID_SPACE, outbound, rules)
 }

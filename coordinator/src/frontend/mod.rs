@@ -240,16 +240,12 @@ impl Frontend {
             return Err(Refusal::Malformed(why));
         }
         if let Request::Heartbeat(report) = &request
-            && self
-                .core
-                .speaks_for_itself(header.from, &proved, &request)
-                .is_ok()
+            && self.core.speaks_for_itself(header.from, &proved, &request).is_ok()
         {
             self.callers.is_of(session, report.server);
         }
         if let Some(token) = self.callers.ask(session, header) {
-            self.core
-                .handle_request(now, (header.from, &proved, version), token, request);
+            self.core.handle_request(now, (header.from, &proved, version), token, request);
         }
         Ok(())
     }
@@ -436,29 +432,18 @@ impl Frontend {
             {
                 self.reply(token, self.core.not_leader())
             }
-            CoreOutput::Reply {
-                token, response, ..
-            } => self.reply(token, response),
+            CoreOutput::Reply { token, response, .. } => self.reply(token, response),
             CoreOutput::ReplyMap { token, known, .. } => {
                 let map = self.maps.current(&self.core, known);
                 self.reply_encoded(token, &map)
             }
-            CoreOutput::Order {
-                server,
-                addresses,
-                order,
-            } => {
+            CoreOutput::Order { server, addresses, order } => {
                 let payload = postcards::encode(&order);
                 let server_request = ServerRequest::Order(Box::new(order.command));
                 self.send(now, server, &addresses, &payload, server_request);
                 None
             }
-            CoreOutput::Ask {
-                server,
-                addresses,
-                token,
-                request,
-            } => {
+            CoreOutput::Ask { server, addresses, token, request } => {
                 let payload = postcards::encode(&request);
                 self.send(now, server, &addresses, &payload, ServerRequest::Ask(token));
                 None
@@ -479,9 +464,7 @@ impl Frontend {
     }
 
     fn reply(&mut self, token: u64, mut response: Response) -> Option<FrontendOutput> {
-        if let Answer::Refused(Refused::NotLeader {
-            leader: None, why, ..
-        }) = &mut response.answer
+        if let Answer::Refused(Refused::NotLeader { leader: None, why, .. }) = &mut response.answer
         {
             *why = self.why_no_leader();
         }

@@ -30,16 +30,8 @@ pub(super) struct MoveCheck {
 impl MoveCheck {
     /// A check of the old `address`.
     pub(super) fn from(me: PeerId, address: String) -> Self {
-        let rules = OutboundRules {
-            rest: PATIENCE,
-            max_waiting: 0,
-        };
-        Self {
-            me,
-            address,
-            outbound: OutboundTable::new(ID_SPACE, rules),
-            until: None,
-        }
+        let rules = OutboundRules { rest: PATIENCE, max_waiting: 0 };
+        Self { me, address, outbound: OutboundTable::new(ID_SPACE, rules), until: None }
     }
 
     /// The old address.
@@ -78,9 +70,6 @@ impl MoveCheck {
     ) -> Option<bool> {
         self.outbound.handle_down(now, connection)?;
         // A process refuses like this only if it is the party that the hello asked for.
-        Some(matches!(
-            end,
-            OutboundEnd::Refused(Refusal::Busy | Refusal::Stopping)
-        ))
+        Some(matches!(end, OutboundEnd::Refused(Refusal::Busy | Refusal::Stopping)))
     }
 }

@@ -53,14 +53,8 @@ pub(super) struct PeerConnections {
 
 impl PeerConnections {
     pub(super) fn new() -> Self {
-        let rules = OutboundRules {
-            rest: RETRY,
-            max_waiting: MAX_WAITING,
-        };
-        Self {
-            outbound: OutboundTable::new(ID_SPACE, rules),
-            routes: BTreeMap::new(),
-        }
+        let rules = OutboundRules { rest: RETRY, max_waiting: MAX_WAITING };
+        Self { outbound: OutboundTable::new(ID_SPACE, rules), routes: BTreeMap::new() }
     }
 
     /// Sends a message, or keeps it while a connection is made. `addresses`: the likeliest first.
@@ -77,11 +71,7 @@ impl PeerConnections {
         // A connection tries the last first.
         addresses.reverse();
         let made = self.routes.get(&to).map_or(now, |route| route.made);
-        let route = PeerRoute {
-            addresses,
-            used: now,
-            made,
-        };
+        let route = PeerRoute { addresses, used: now, made };
         self.routes.insert(to, route);
         self.keep(now, to);
         let payload = postcards::encode(message);

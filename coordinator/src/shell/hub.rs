@@ -156,10 +156,7 @@ impl Hub {
         let session = SessionId(inner.last);
         let (party, proved) = (peer.party, peer.proved.clone());
         (inner.frontend).open_session(session, party, proved, peer.cluster, peer.version);
-        let entry = SessionEntry {
-            outbox: outbox.clone(),
-            wake,
-        };
+        let entry = SessionEntry { outbox: outbox.clone(), wake };
         inner.sessions.insert(session, entry);
         (session, outbox)
     }
@@ -183,9 +180,7 @@ impl Hub {
         let Some(envelope) = batch.next() else {
             return Ok(false);
         };
-        let taken = inner
-            .frontend
-            .handle_envelope(clock::now(), session, &envelope);
+        let taken = inner.frontend.handle_envelope(clock::now(), session, &envelope);
         self.carry_out(&mut inner);
         inner.note_unanswered(session);
         taken.map(|()| true)
@@ -276,11 +271,7 @@ impl Hub {
 
 impl HubState {
     fn next_tick(&self) -> Option<Micros> {
-        Some(
-            self.frontend
-                .next_timeout()?
-                .max(self.ticked + MIN_TICK_GAP),
-        )
+        Some(self.frontend.next_timeout()?.max(self.ticked + MIN_TICK_GAP))
     }
 
     fn reply(&mut self, session: SessionId, mut bytes: Vec<u8>) {

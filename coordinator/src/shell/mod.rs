@@ -109,12 +109,7 @@ impl Running {
         hub.begin();
         hub.clone().start_timer(&pool.first_worker());
         tracing::info!(address = %serving.address(), "coordinator listens");
-        Ok(Self {
-            hub,
-            pool,
-            serving,
-            journal,
-        })
+        Ok(Self { hub, pool, serving, journal })
     }
 
     /// Where it listens.
@@ -169,10 +164,7 @@ fn with_port(config: &ShellConfig) -> Result<ShellConfig, ShellError> {
     let mut config = config.clone();
     if let Address::Tcp { host, port: 0 } = &config.listen {
         let free = std::net::TcpListener::bind((host.as_str(), 0))?.local_addr()?;
-        config.listen = Address::Tcp {
-            host: host.clone(),
-            port: free.port(),
-        };
+        config.listen = Address::Tcp { host: host.clone(), port: free.port() };
     }
     if let Address::Tcp { port: told @ 0, .. } = &mut config.advertise
         && let Address::Tcp { port, .. } = config.listen
@@ -202,36 +194,24 @@ fn recover(config: &ShellConfig) -> Result<(Coordinator, Files), ShellError> {
     };
     let core = stored(&recovered)
         .and_then(|stored| Coordinator::new(clock::now(), core_config, stored))
-        .map_err(|error| ShellError::Recover {
-            directory: config.directory.clone(),
-            error,
-        })?;
+        .map_err(|error| ShellError::Recover { directory: config.directory.clone(), error })?;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let core = core.partitioning_by(config.partition_bytes, cores);
-    Ok((
-        core.accepting_power_losses(config.accepts_power_losses)
-            .balancing_by_default(true),
-        files,
-    ))
+    Ok((core.accepting_power_losses(config.accepts_power_losses).balancing_by_default(true), files))
 }
 
 /// Decodes the files' contents for `paxos`.
 fn stored(recovered: &DirectoryContents) -> Result<Stored, RecoverError> {
     fn read<T: serde::de::DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, RecoverError> {
-        postcards::decode(bytes).map_err(|why| RecoverError::Unreadable {
-            what: what.to_owned(),
-            why: why.to_string(),
-        })
+        postcards::decode(bytes)
+            .map_err(|why| RecoverError::Unreadable { what: what.to_owned(), why: why.to_string() })
     }
     let snapshot = recovered.snapshot.as_ref();
     let snapshot = snapshot.map(|bytes| read::<Snapshot>("the snapshot", bytes));
     let records = recovered.records.iter();
     let records = records.map(|bytes| read::<Vec<Record>>("a record of the journal", bytes));
     let records = records.collect::<Result<Vec<_>, _>>()?;
-    Ok(Stored {
-        snapshot: snapshot.transpose()?,
-        records: records.into_iter().flatten().collect(),
-    })
+    Ok(Stored { snapshot: snapshot.transpose()?, records: records.into_iter().flatten().collect() })
 }
 
 fn random<const N: usize>() -> io::Result<[u8; N]> {

@@ -68,10 +68,7 @@ pub fn prepare(
     address: Option<String>,
     others: &[NewMember],
 ) -> Result<Prepared, RescueFailure> {
-    let failed = |error| RescueFailure::Rescue {
-        directory: directory.to_owned(),
-        error,
-    };
+    let failed = |error| RescueFailure::Rescue { directory: directory.to_owned(), error };
     let owner = files::owner(directory)?.ok_or(failed(RescueError::Nothing))?;
     let (files, recovered) = Files::open(directory, owner.peer, owner.incarnation)?;
     let stored = stored(&recovered).map_err(|error| failed(error.into()))?;
@@ -85,10 +82,7 @@ pub fn prepare(
             return Err(RescueFailure::NotEmpty(other.directory.clone()));
         }
         let incarnation = random().map_err(ShellError::from)?;
-        let owner = JournalOwner {
-            peer: other.peer,
-            incarnation,
-        };
+        let owner = JournalOwner { peer: other.peer, incarnation };
         seats.push(seat(owner, other.address.clone()));
         directories.push((owner, other.directory.clone()));
     }
@@ -100,12 +94,7 @@ pub fn prepare(
             member.address = was.clone().unwrap_or_default();
         }
     }
-    Ok(Prepared {
-        rescue: rescued,
-        survivor: owner.peer,
-        files,
-        others: directories,
-    })
+    Ok(Prepared { rescue: rescued, survivor: owner.peer, files, others: directories })
 }
 
 impl Prepared {

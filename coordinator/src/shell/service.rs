@@ -16,11 +16,7 @@ pub(super) struct FrontendService(pub(super) Arc<Hub>);
 impl Service for FrontendService {
     fn open(&self, peer: &Peer, wake: Wake) -> Box<dyn Session> {
         let (id, outbox) = self.0.open_session(peer, wake);
-        Box::new(FrontendSession {
-            hub: self.0.clone(),
-            id,
-            outbox,
-        })
+        Box::new(FrontendSession { hub: self.0.clone(), id, outbox })
     }
 }
 

@@ -31,10 +31,7 @@ impl Losses {
 
     /// All accepted losses.
     pub fn iter(&self) -> impl Iterator<Item = AcceptedLoss> + '_ {
-        self.0.iter().map(|(master, loss)| AcceptedLoss {
-            master: *master,
-            loss: loss.clone(),
-        })
+        self.0.iter().map(|(master, loss)| AcceptedLoss { master: *master, loss: loss.clone() })
     }
 }
 

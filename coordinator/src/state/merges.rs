@@ -38,11 +38,7 @@ impl State {
                 && parts.iter().map(|part| part.takeover).min() == Some(takeover)
             {
                 let (mut tablets, last) = (all.clone(), range.last);
-                let one = Tablet {
-                    last,
-                    takeover,
-                    ..*first
-                };
+                let one = Tablet { last, takeover, ..*first };
                 tablets.splice(start..end, [one]);
                 self.tables.set_tablets(range.table, tablets);
             }

@@ -94,17 +94,12 @@ impl State {
     /// Applies a decided command.
     pub fn apply(&mut self, command: &Command) -> CommandOutcome {
         match command {
-            Command::Bootstrap {
-                cluster,
-                secrets,
-                settings,
-            } => self.bootstrap(ProtocolVersion::V12, *cluster, *secrets, settings),
-            Command::BootstrapAt {
-                version,
-                cluster,
-                secrets,
-                settings,
-            } => self.bootstrap(*version, *cluster, *secrets, settings),
+            Command::Bootstrap { cluster, secrets, settings } => {
+                self.bootstrap(ProtocolVersion::V12, *cluster, *secrets, settings)
+            }
+            Command::BootstrapAt { version, cluster, secrets, settings } => {
+                self.bootstrap(*version, *cluster, *secrets, settings)
+            }
             Command::Lead { ballot } => self.lead(*ballot),
             _ if self.constants.is_none() => {
                 Err(Refused::Invalid("there is no cluster yet".into()))
@@ -119,11 +114,7 @@ impl State {
                 unreachable!("these need no cluster")
             }
             Command::Enlist { request, key } => self.enlist(ProtocolVersion::V12, request, *key),
-            Command::EnlistAt {
-                version,
-                request,
-                key,
-            } => self.enlist(*version, request, *key),
+            Command::EnlistAt { version, request, key } => self.enlist(*version, request, *key),
             Command::RaiseVersion { version, list } => self.raise_version(*version, *list),
             Command::DeclareCrashed { server } => self.declare_crashed(*server),
             Command::Fenced { server } => self.fenced(*server),
@@ -132,31 +123,21 @@ impl State {
             Command::TabletsTaken { owner, taken } => self.tablets_taken(*owner, taken),
             Command::DropTable { name, by } => self.drop_table_once(name, by),
             Command::TableDropped { table, owner } => self.tables_dropped(*owner, &[*table]),
-            Command::RecordEpoch {
-                master,
-                segment,
-                epoch,
-                backups,
-            } => self.record_epoch(*master, *segment, *epoch, backups),
-            Command::RaiseFloor {
-                master,
-                segment,
-                epoch,
-            } => self.raise_floor(*master, *segment, *epoch),
+            Command::RecordEpoch { master, segment, epoch, backups } => {
+                self.record_epoch(*master, *segment, *epoch, backups)
+            }
+            Command::RaiseFloor { master, segment, epoch } => {
+                self.raise_floor(*master, *segment, *epoch)
+            }
             Command::OpenClientLease { nonce, user } => self.open_client(*nonce, user.as_ref()),
             Command::ExpireClientLease { client } => self.expire_client(*client),
             Command::PlanRecovery { master, end, parts } => self.plan_recovery(*master, end, parts),
-            Command::AssignRecovery {
-                master,
-                attempt,
-                by,
-            } => self.assign_recovery(*master, *attempt, *by),
-            Command::PartitionRecovered {
-                master,
-                attempt,
-                by,
-                taken,
-            } => self.partition_recovered(*master, *attempt, *by, taken),
+            Command::AssignRecovery { master, attempt, by } => {
+                self.assign_recovery(*master, *attempt, *by)
+            }
+            Command::PartitionRecovered { master, attempt, by, taken } => {
+                self.partition_recovered(*master, *attempt, *by, taken)
+            }
             Command::AcceptLoss(accepted) => self.accept_loss(accepted),
             Command::GiveUpPlan { master, end } => self.replace_plan(*master, end),
             &Command::GiveBackPartition { master, attempt } => self.give_back(master, attempt),
@@ -175,12 +156,9 @@ impl State {
             Command::BalanceByDefault => Ok(self.balance_by_default()),
             Command::Balanced => Ok(self.balanced()),
             Command::MergeTablets { owner, tablets, at } => self.merge(*owner, tablets, *at),
-            Command::SetIndex {
-                table,
-                name,
-                sorted_by,
-                by,
-            } => self.set_index((*table, name), sorted_by.as_ref(), by),
+            Command::SetIndex { table, name, sorted_by, by } => {
+                self.set_index((*table, name), sorted_by.as_ref(), by)
+            }
         }
     }
 
@@ -241,11 +219,7 @@ impl State {
         }
         check_settings(settings)?;
         self.version = version;
-        self.constants = Some(Constants {
-            cluster,
-            secrets,
-            settings: settings.clone(),
-        });
+        self.constants = Some(Constants { cluster, secrets, settings: settings.clone() });
         // Version 0 is reserved for callers that have no list or map.
         self.list_version = ListVersion(1);
         self.tables.version = MapVersion(1);
@@ -254,10 +228,7 @@ impl State {
 
     fn lead(&mut self, ballot: Ballot) -> CommandOutcome {
         if ballot <= self.ballot {
-            return Err(Refused::Invalid(format!(
-                "ballot {ballot} is not above {}",
-                self.ballot
-            )));
+            return Err(Refused::Invalid(format!("ballot {ballot} is not above {}", self.ballot)));
         }
         self.ballot = ballot;
         Ok(Applied::Done)
@@ -322,9 +293,7 @@ impl State {
     fn set_quota(&mut self, table: TableId, bytes: Option<u64>) -> CommandOutcome {
         self.tables.by_id(table).ok_or(Refused::NoSuchTable)?;
         if self.access.quota(table) != bytes {
-            self.access
-                .set_quota(table, bytes)
-                .map_err(Refused::Limit)?;
+            self.access.set_quota(table, bytes).map_err(Refused::Limit)?;
             self.list_changed();
         }
         Ok(Applied::Done)
@@ -344,10 +313,7 @@ impl State {
         if self.access.permissions(user).on(table).has(Rights::ADMIN) {
             return Ok(());
         }
-        Err(Refused::Denied {
-            user: user.clone(),
-            what: what.to_owned(),
-        })
+        Err(Refused::Denied { user: user.clone(), what: what.to_owned() })
     }
 
     fn change_access(&mut self, change: &AccessChange, by: &Principal) -> CommandOutcome {

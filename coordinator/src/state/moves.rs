@@ -127,9 +127,7 @@ fn invalid(why: impl Into<String>) -> Refused {
 /// Refuses ranges that no state could move.
 pub(crate) fn check_ranges(ranges: &[TabletGrant]) -> Result<(), Refused> {
     if ranges.len() > MAX_MOVED_RANGES {
-        return Err(Refused::Limit(format!(
-            "{MAX_MOVED_RANGES} ranges in a move"
-        )));
+        return Err(Refused::Limit(format!("{MAX_MOVED_RANGES} ranges in a move")));
     }
     match ranges.is_empty() || ranges.iter().any(|range| range.first > range.last) {
         true => Err(invalid("a move needs ranges that are not empty")),
@@ -176,40 +174,19 @@ impl State {
     ) -> CommandOutcome {
         check_ranges(ranges)?;
         let (id, stage) = (MoveId(self.moves.last.0 + 1), MoveStage::Copying);
-        let what = Move {
-            id,
-            ranges: merged(ranges),
-            from,
-            to,
-            stage,
-        };
+        let what = Move { id, ranges: merged(ranges), from, to, stage };
         for other in self.moves.open() {
-            if (Move {
-                id,
-                ..other.clone()
-            }) == what
-            {
+            if (Move { id, ..other.clone() }) == what {
                 return Ok(Applied::Move(other.id));
             }
-            if let Some(busy) = [from, to]
-                .iter()
-                .find(|one| [other.from, other.to].contains(one))
-            {
-                return Err(Refused::Limit(format!(
-                    "server {busy} is in move {}",
-                    other.id
-                )));
+            if let Some(busy) = [from, to].iter().find(|one| [other.from, other.to].contains(one)) {
+                return Err(Refused::Limit(format!("server {busy} is in move {}", other.id)));
             }
         }
         self.check_masters(from, to)?;
         self.tablets_after(&what, LogPosition::ZERO)?;
         self.moves.last = id;
-        let begun = MoveReport {
-            what,
-            is_closed: false,
-            bytes: 0,
-            why: None,
-        };
+        let begun = MoveReport { what, is_closed: false, bytes: 0, why: None };
         self.moves.open.insert(id, begun);
         Ok(Applied::Move(id))
     }
@@ -223,9 +200,7 @@ impl State {
         } else if self.moves.draining.contains(&to) {
             Err(invalid(format!("server {to} is being drained")))
         } else if self.tables.lost().next().is_some() {
-            Err(Refused::Limit(
-                "nothing moves while a recovery is under way".into(),
-            ))
+            Err(Refused::Limit("nothing moves while a recovery is under way".into()))
         } else if self.moves.open.len() >= MAX_OPEN_MOVES {
             Err(Refused::Limit(format!("{MAX_OPEN_MOVES} moves at a time")))
         } else {
@@ -250,9 +225,7 @@ impl State {
             let record = self.table(ranges[0].table).ok_or(Refused::NoSuchTable)?;
             let (name, before) = (&record.table.name, &record.table.tablets);
             if may_refuse && !record.is_normal() {
-                return Err(Refused::Limit(format!(
-                    "table {name} is not served in full yet"
-                )));
+                return Err(Refused::Limit(format!("table {name} is not served in full yet")));
             }
             let mut tablets = before.clone();
             for range in ranges {
@@ -265,17 +238,9 @@ impl State {
                         what.from
                     )));
                 }
-                let cut = |like: Tablet, TabletGrant { first, last, .. }| Tablet {
-                    first,
-                    last,
-                    ..like
-                };
-                let moved = Tablet {
-                    owner: what.to,
-                    takeover,
-                    state,
-                    ..old[0]
-                };
+                let cut =
+                    |like: Tablet, TabletGrant { first, last, .. }| Tablet { first, last, ..like };
+                let moved = Tablet { owner: what.to, takeover, state, ..old[0] };
                 let left =
                     |&one: &Tablet| grant(&one).without(range).map(move |part| cut(one, part));
                 let mut new = Vec::from_iter(old.iter().flat_map(left).chain([cut(moved, *range)]));
@@ -285,9 +250,7 @@ impl State {
             let added = tablets.len().saturating_sub(before.len());
             if may_refuse && (added > room || (added > 0 && tablets.len() > MAX_TABLETS_PER_TABLE))
             {
-                return Err(Refused::Limit(format!(
-                    "tablets of table {name}; {MOVE_WHOLE}"
-                )));
+                return Err(Refused::Limit(format!("tablets of table {name}; {MOVE_WHOLE}")));
             }
             room = room.saturating_sub(added);
             after.push((record.table.table, tablets));
@@ -302,17 +265,13 @@ impl State {
         outcome: &Result<(LogPosition, u64), String>,
     ) -> CommandOutcome {
         let what = self.moves.open.get(&id).map(|one| &one.what);
-        let what = what
-            .filter(|one| one.stage == MoveStage::Copying)
-            .ok_or(Refused::Unknown)?;
+        let what = what.filter(|one| one.stage == MoveStage::Copying).ok_or(Refused::Unknown)?;
         let committed = outcome.clone().and_then(|(takeover, bytes)| {
             let counts = match mutants::MOVE_WITHOUT_TAKEOVER.is_planted() {
                 true => LogPosition::ZERO,
                 false => takeover,
             };
-            let tables = self
-                .tablets_after(what, counts)
-                .map_err(|why| why.to_string())?;
+            let tables = self.tablets_after(what, counts).map_err(|why| why.to_string())?;
             Ok((takeover, bytes, tables))
         });
         let masters = [what.from, what.to];
@@ -330,9 +289,7 @@ impl State {
             }
         }
         if was_doubted {
-            masters
-                .into_iter()
-                .for_each(|one| self.settle_recovery(one));
+            masters.into_iter().for_each(|one| self.settle_recovery(one));
         }
         Ok(Applied::Done)
     }
@@ -340,10 +297,7 @@ impl State {
     pub(super) fn close_move(&mut self, id: MoveId) -> Applied {
         let Moves { open, closed, .. } = &mut self.moves;
         for (_, ended) in open.extract_if(id..=id, |_, one| one.what.stage != MoveStage::Copying) {
-            closed.push_back(MoveReport {
-                is_closed: true,
-                ..ended
-            });
+            closed.push_back(MoveReport { is_closed: true, ..ended });
         }
         closed.drain(..closed.len().saturating_sub(CLOSED_MOVES_KEPT));
         Applied::Done
@@ -358,10 +312,7 @@ impl State {
         if drains {
             self.check_enough_stay(server)?;
             self.moves.draining.insert(server);
-            self.moves
-                .abort(&format!("server {server} is being drained"), |one| {
-                    one.to == server
-                });
+            self.moves.abort(&format!("server {server} is being drained"), |one| one.to == server);
         } else {
             self.moves.draining.remove(&server);
         }
@@ -372,10 +323,7 @@ impl State {
     /// Checks that a master stays without `server`, and k other backups for each master that stays.
     fn check_enough_stay(&self, server: ServerId) -> Result<(), Refused> {
         let stays = |id| id != server && !self.moves.draining.contains(&id);
-        let staying = self
-            .servers
-            .iter()
-            .filter(|(id, one)| stays(*id) && !one.is_crashed());
+        let staying = self.servers.iter().filter(|(id, one)| stays(*id) && !one.is_crashed());
         let roles = Vec::from_iter(staying.map(|(_, one)| one.roles));
         if !roles.iter().any(|one| one.master) {
             return Err(invalid("no other master would be left: add a server first"));

@@ -98,9 +98,7 @@ impl State {
     /// Skips the numbers of tries that lost coordinators may have ordered. They may have declared
     /// any master crashed, and a recovery master knows a try by its number alone.
     pub(super) fn skip_tries(&mut self) {
-        let PlannedRecoveries {
-            by_master, tried, ..
-        } = &mut self.recoveries;
+        let PlannedRecoveries { by_master, tried, .. } = &mut self.recoveries;
         let masters = self.servers.iter();
         for (id, _) in masters.filter(|(_, server)| server.roles.master && !server.recovered) {
             let attempts = match by_master.get_mut(&id) {
@@ -132,9 +130,8 @@ impl State {
         }
         let tried = self.recoveries.tried.get(&master).copied().unwrap_or(0);
         let attempts = planned.map_or(tried, |record| record.attempts);
-        let Some(last) = u32::try_from(parts.len())
-            .ok()
-            .and_then(|parts| attempts.checked_add(parts))
+        let Some(last) =
+            u32::try_from(parts.len()).ok().and_then(|parts| attempts.checked_add(parts))
         else {
             return Err(Refused::Limit("tries of a recovery".into()));
         };
@@ -306,8 +303,7 @@ impl State {
         let part = parts.remove(at);
         let given_back: BTreeSet<_> = part.tablets.iter().map(|lost| lost.range).collect();
         self.recoveries.changes += 1;
-        self.tables
-            .down_again(master, |range| given_back.contains(&range));
+        self.tables.down_again(master, |range| given_back.contains(&range));
         self.map_changed();
         Ok(Applied::Done)
     }
@@ -340,9 +336,7 @@ impl State {
         if let Some(record) = self.recoveries.by_master.get_mut(&master) {
             let before = record.partitions.len();
             let needed = |lost: &LostTablet| recovering.contains(&lost.range);
-            record
-                .partitions
-                .retain(|part| part.tablets.iter().any(needed));
+            record.partitions.retain(|part| part.tablets.iter().any(needed));
             if record.partitions.len() != before {
                 self.recoveries.changes += 1;
             }

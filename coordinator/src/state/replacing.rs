@@ -23,9 +23,9 @@ impl Tables {
     /// Refuses a table that waits for a name.
     pub(super) fn check_not_successor(&self, table: TableId) -> Result<(), Refused> {
         match self.successors.iter().find(|(_, one)| **one == table) {
-            Some((name, _)) => Err(Refused::Invalid(format!(
-                "that table is about to replace table {name}"
-            ))),
+            Some((name, _)) => {
+                Err(Refused::Invalid(format!("that table is about to replace table {name}")))
+            }
             None => Ok(()),
         }
     }

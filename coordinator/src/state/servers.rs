@@ -128,11 +128,7 @@ impl Server {
     }
 
     pub(super) fn as_owner(&self, server: ServerId) -> TabletOwner {
-        TabletOwner {
-            server,
-            addresses: self.addresses.clone(),
-            name: self.name.clone(),
-        }
+        TabletOwner { server, addresses: self.addresses.clone(), name: self.name.clone() }
     }
 }
 
@@ -278,17 +274,11 @@ impl State {
         if count >= MAX_SERVERS {
             return Err(Refused::Limit(format!("{MAX_SERVERS} servers")));
         }
-        let kept = self
-            .servers
-            .iter()
-            .filter(|(id, _)| !forgettable.contains(id));
-        let bytes: usize = kept
-            .map(|(_, server)| list_bytes(&server.addresses, server.name.as_ref()))
-            .sum();
+        let kept = self.servers.iter().filter(|(id, _)| !forgettable.contains(id));
+        let bytes: usize =
+            kept.map(|(_, server)| list_bytes(&server.addresses, server.name.as_ref())).sum();
         if bytes + list_bytes(&request.addresses, request.name.as_ref()) > MAX_LIST_BYTES {
-            return Err(Refused::Limit(format!(
-                "a server list of {MAX_LIST_BYTES} bytes"
-            )));
+            return Err(Refused::Limit(format!("a server list of {MAX_LIST_BYTES} bytes")));
         }
         Ok(())
     }
@@ -398,14 +388,8 @@ impl State {
             return Err(Refused::Epoch);
         }
         self.check_backups(master, backups)?;
-        let recorded = RecordedEpoch {
-            epoch,
-            backups: backups.to_vec(),
-        };
-        self.servers
-            .living_mut(master)?
-            .epochs
-            .insert(segment, recorded);
+        let recorded = RecordedEpoch { epoch, backups: backups.to_vec() };
+        self.servers.living_mut(master)?.epochs.insert(segment, recorded);
         Ok(Applied::Done)
     }
 

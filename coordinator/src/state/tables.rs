@@ -75,11 +75,7 @@ pub(crate) fn takeover_of(tablets: &[Tablet], range: &TabletGrant) -> Option<Log
 
 /// The tablet's range, as orders carry it.
 pub(crate) fn grant(tablet: &Tablet) -> TabletGrant {
-    TabletGrant {
-        table: tablet.table,
-        first: tablet.first,
-        last: tablet.last,
-    }
+    TabletGrant { table: tablet.table, first: tablet.first, last: tablet.last }
 }
 
 /// All tables.
@@ -153,11 +149,7 @@ impl Tables {
     /// The number of tablets, by owner and state.
     pub fn counts(&self) -> impl Iterator<Item = TabletCount> + '_ {
         let counts = self.counts.iter();
-        counts.map(|(&(owner, state), &count)| TabletCount {
-            owner,
-            state,
-            count,
-        })
+        counts.map(|(&(owner, state), &count)| TabletCount { owner, state, count })
     }
 
     /// The tables with a tablet that is not served, by id.
@@ -401,11 +393,7 @@ impl State {
         self.tables.last += 1;
         let table = TableId(self.tables.last);
         let record = TableRecord {
-            table: MappedTable {
-                table,
-                name: name.into(),
-                tablets: Vec::new(),
-            },
+            table: MappedTable { table, name: name.into(), tablets: Vec::new() },
             dropping: None,
             changed: MapVersion(0),
         };

@@ -62,13 +62,7 @@ impl State {
         if !rest.is_empty() {
             state.tables.successors = postcards::decode(rest)?;
         }
-        Ok(Self {
-            version,
-            domains,
-            moves,
-            indexes,
-            ..state
-        })
+        Ok(Self { version, domains, moves, indexes, ..state })
     }
 
     pub(super) fn raise_version(

@@ -8,10 +8,7 @@ use super::*;
 fn open(nonce: u64, user: Option<&str>) -> Command {
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&nonce.to_le_bytes());
-    Command::OpenClientLease {
-        nonce: bytes,
-        user: user.map(str::to_owned),
-    }
+    Command::OpenClientLease { nonce: bytes, user: user.map(str::to_owned) }
 }
 
 #[test]

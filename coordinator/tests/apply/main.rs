@@ -42,10 +42,7 @@ fn enlist(nonce: u8, replaces: Option<u64>) -> Command {
     let address = format!("127.0.0.1:{}", 7_000 + u16::from(nonce));
     Command::Enlist {
         request: Enlist {
-            roles: Roles {
-                master: !nonce.is_multiple_of(5),
-                backup: true,
-            },
+            roles: Roles { master: !nonce.is_multiple_of(5), backup: true },
             replaces: replaces.map(ServerId),
             frames: 10,
             memory: 1 << 26,
@@ -96,24 +93,15 @@ fn create(name: &str) -> Command {
 }
 
 fn create_once(name: &str, once: Option<Once>) -> Command {
-    Command::CreateTable {
-        name: name.into(),
-        by: Principal { user: None, once },
-    }
+    Command::CreateTable { name: name.into(), by: Principal { user: None, once } }
 }
 
 fn drop_once(name: &str, once: Option<Once>) -> Command {
-    Command::DropTable {
-        name: name.into(),
-        by: Principal { user: None, once },
-    }
+    Command::DropTable { name: name.into(), by: Principal { user: None, once } }
 }
 
 fn leased(state: &mut State, nonce: u8) -> ClientId {
-    let open = Command::OpenClientLease {
-        nonce: [nonce; 16],
-        user: None,
-    };
+    let open = Command::OpenClientLease { nonce: [nonce; 16], user: None };
     let Ok(Applied::Client(client)) = state.apply(&open) else {
         unreachable!("a lease has a client");
     };
@@ -122,11 +110,7 @@ fn leased(state: &mut State, nonce: u8) -> ClientId {
 
 fn once(client: ClientId, sequence: u64) -> Option<Once> {
     let acked = 0;
-    Some(Once {
-        lease: LeaseSecret::default().lease(client),
-        sequence,
-        acked,
-    })
+    Some(Once { lease: LeaseSecret::default().lease(client), sequence, acked })
 }
 
 fn grants(state: &State, table: TableId) -> Vec<(ServerId, TabletGrant)> {
@@ -137,16 +121,11 @@ fn grants(state: &State, table: TableId) -> Vec<(ServerId, TabletGrant)> {
         last: tablet.last,
     };
     let tablets = record.table.tablets.iter();
-    tablets
-        .map(|tablet| (tablet.owner, grant(tablet)))
-        .collect()
+    tablets.map(|tablet| (tablet.owner, grant(tablet))).collect()
 }
 
 fn taken(owner: ServerId, grant: TabletGrant) -> Command {
-    Command::TabletsTaken {
-        owner,
-        taken: vec![(grant, LogPosition(77))],
-    }
+    Command::TabletsTaken { owner, taken: vec![(grant, LogPosition(77))] }
 }
 
 fn epoch(master: ServerId, segment: u64, epoch: u32, backups: &[ServerId]) -> Command {
@@ -163,19 +142,12 @@ fn end(segment: u64) -> LogEnd {
         segment: SegmentId(segment),
         length: 4_096,
         epoch: ReplicationEpoch(1),
-        certificate: Certificate {
-            algorithm: 1,
-            hash: [7; 32],
-        },
+        certificate: Certificate { algorithm: 1, hash: [7; 32] },
     }
 }
 
 fn range(table: TableId, first: u64, last: u64) -> TabletGrant {
-    TabletGrant {
-        table,
-        first: KeyHash(first),
-        last: KeyHash(last),
-    }
+    TabletGrant { table, first: KeyHash(first), last: KeyHash(last) }
 }
 
 fn plan(master: ServerId, segment: u64, parts: &[(&[TabletGrant], ServerId)]) -> Command {
@@ -198,9 +170,7 @@ fn recovered(
         master,
         attempt,
         by,
-        taken: taken
-            .map(|(range, at)| (*range, LogPosition(*at)))
-            .collect(),
+        taken: taken.map(|(range, at)| (*range, LogPosition(*at))).collect(),
     }
 }
 
@@ -209,17 +179,13 @@ fn a_retried_enlistment_gets_the_same_id_and_key() {
     let mut state = bootstrapped();
     let first = joined(&mut state, 1);
     let retry = match enlist(1, None) {
-        Command::Enlist { request, .. } => Command::Enlist {
-            request,
-            key: CertificateKey([9; 32]),
-        },
+        Command::Enlist { request, .. } => {
+            Command::Enlist { request, key: CertificateKey([9; 32]) }
+        }
         other => other,
     };
     assert_eq!(state.apply(&retry), Ok(Applied::Server(first)));
-    assert_eq!(
-        state.servers().by_id(first).unwrap().key,
-        CertificateKey([1; 32])
-    );
+    assert_eq!(state.servers().by_id(first).unwrap().key, CertificateKey([1; 32]));
     assert_ne!(joined(&mut state, 2), first);
 }
 
@@ -275,11 +241,7 @@ fn a_table_is_cut_over_all_ready_masters_and_no_others() {
     let table = made(&mut state, "t");
     let owners: BTreeSet<_> = grants(&state, table).into_iter().map(|(o, _)| o).collect();
     assert_eq!(owners, ready);
-    assert_eq!(
-        state.apply(&create("t")),
-        Ok(Applied::Table(table)),
-        "it is there"
-    );
+    assert_eq!(state.apply(&create("t")), Ok(Applied::Table(table)), "it is there");
 }
 
 #[test]
@@ -303,20 +265,12 @@ fn nothing_is_done_for_the_dead() {
     for server in [dead, joining] {
         crash(&mut state, server);
     }
-    let grant = grants(&state, table)
-        .into_iter()
-        .find(|(o, _)| *o == dead)
-        .unwrap()
-        .1;
+    let grant = grants(&state, table).into_iter().find(|(o, _)| *o == dead).unwrap().1;
     let before = postcards::encode(&state);
     let commands = [
         epoch(dead, 1, 3, &[other]),
         epoch(dead, 1, 2, &[other]),
-        Command::RaiseFloor {
-            master: dead,
-            segment: SegmentId(2),
-            epoch: ReplicationEpoch(1),
-        },
+        Command::RaiseFloor { master: dead, segment: SegmentId(2), epoch: ReplicationEpoch(1) },
         Command::ServerReady { server: joining },
         taken(dead, grant),
         Command::TableDropped { table, owner: dead },
@@ -352,11 +306,7 @@ fn an_epoch_only_grows_and_the_same_one_may_be_said_again() {
     assert_eq!(state.apply(&epoch(master, 7, 2, &[c])), Err(Refused::Epoch));
     assert_eq!(state.apply(&epoch(master, 7, 1, &[c])), Err(Refused::Epoch));
     assert_eq!(state.apply(&epoch(master, 7, 3, &[c])), Ok(Applied::Done));
-    assert_eq!(
-        state.apply(&epoch(master, 8, 1, &[b])),
-        Ok(Applied::Done),
-        "of its own"
-    );
+    assert_eq!(state.apply(&epoch(master, 8, 1, &[b])), Ok(Applied::Done), "of its own");
     for backups in [&[][..], &[master], &[b, b], &[ServerId(99)]] {
         assert_invalid(&mut state, &epoch(master, 9, 1, backups));
     }
@@ -378,10 +328,7 @@ fn a_floor_only_rises_and_frees_the_epochs_below_it() {
     decide(&mut state, &raise(2));
     let found = state.servers().by_id(master).unwrap();
     assert_eq!(found.floor, Some((SegmentId(3), ReplicationEpoch(2))));
-    assert_eq!(
-        found.epochs.keys().copied().collect::<Vec<_>>(),
-        [SegmentId(3), SegmentId(4)]
-    );
+    assert_eq!(found.epochs.keys().copied().collect::<Vec<_>>(), [SegmentId(3), SegmentId(4)]);
     assert_eq!(state.apply(&epoch(master, 2, 9, &[b])), Err(Refused::Epoch));
 }
 
@@ -416,10 +363,7 @@ fn a_table_is_gone_when_every_owner_let_go_or_is_fenced() {
     let drop = drop_once("t", None);
     decide(&mut state, &drop);
     assert_eq!(state.apply(&drop), Ok(Applied::Table(table)), "under way");
-    assert!(
-        state.apply(&create("t")).is_err(),
-        "the name is not free yet"
-    );
+    assert!(state.apply(&create("t")).is_err(), "the name is not free yet");
     decide(&mut state, &Command::TableDropped { table, owner: one });
     crash(&mut state, two);
     assert!(state.table(table).is_some(), "a zombie may still serve it");
@@ -438,17 +382,10 @@ fn tables_are_gone_together_when_their_owners_let_go_of_them_together() {
     for name in ["a", "b"] {
         decide(&mut state, &drop_once(name, None));
     }
-    let dropped = |owner| Command::TablesDropped {
-        owner,
-        tables: tables.clone(),
-    };
+    let dropped = |owner| Command::TablesDropped { owner, tables: tables.clone() };
     let before = state.map_version();
     assert_eq!(state.apply(&dropped(one)), Ok(Applied::Done));
-    assert_eq!(
-        state.map_version(),
-        before,
-        "the other may still serve them"
-    );
+    assert_eq!(state.map_version(), before, "the other may still serve them");
     assert_eq!(state.apply(&dropped(two)), Ok(Applied::Done));
     assert!(state.map_version() > before);
     let left: Vec<TableId> = state.tables().iter().map(|r| r.table.table).collect();
@@ -475,20 +412,16 @@ fn what_a_client_repeats_runs_once() {
     let_go(&mut state, first);
     let second = made(&mut state, "t");
     let before = postcards::encode(&state);
-    for (again, ran) in [
-        (create_once("t", once(client, 1)), first),
-        (drop_once("t", once(client, 2)), first),
-    ] {
+    for (again, ran) in
+        [(create_once("t", once(client, 1)), first), (drop_once("t", once(client, 2)), first)]
+    {
         assert_eq!(state.apply(&again), Ok(Applied::Table(ran)));
     }
     assert_eq!(postcards::encode(&state), before);
     assert!(state.table(second).is_some());
     // Nor does a late one whose result the client has, or that of a client that is gone.
-    let received = Some(Once {
-        lease: LeaseSecret::default().lease(client),
-        sequence: 9,
-        acked: 3,
-    });
+    let received =
+        Some(Once { lease: LeaseSecret::default().lease(client), sequence: 9, acked: 3 });
     let missing = state.apply(&drop_once("u", received));
     assert_eq!(missing, Err(Refused::NoSuchTable));
     assert_invalid(&mut state, &drop_once("t", once(client, 2)));
@@ -558,8 +491,5 @@ fn the_server_list_is_bounded_in_bytes() {
     }
     assert!(matches!(refused, Some(Refused::Limit(_))));
     let list = postcards::encode(&state.server_list()).len();
-    assert!(
-        list <= ramkeep_coordinator::limits::MAX_LIST_BYTES,
-        "{list}"
-    );
+    assert!(list <= ramkeep_coordinator::limits::MAX_LIST_BYTES, "{list}");
 }

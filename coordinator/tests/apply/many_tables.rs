@@ -45,9 +45,7 @@ pub(crate) fn assert_indexes(state: &State) {
     for tablet in tables.iter().flat_map(|one| &one.table.tablets) {
         *counts.entry((tablet.owner, tablet.state)).or_insert(0) += 1;
     }
-    let kept = tables
-        .counts()
-        .map(|one| ((one.owner, one.state), one.count));
+    let kept = tables.counts().map(|one| ((one.owner, one.state), one.count));
     assert!(kept.eq(counts));
 }
 

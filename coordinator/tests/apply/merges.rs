@@ -30,10 +30,7 @@ fn neighbours_merge_unless_one_has_left_and_returned_since_the_check() {
     moved(&mut state, range(table, 10, 19), (first, owner), 3);
     let merge = |last, takeover| Command::MergeTablets {
         owner,
-        tablets: vec![RecoveredTablet {
-            range: range(table, 0, last),
-            takeover: at(takeover),
-        }],
+        tablets: vec![RecoveredTablet { range: range(table, 0, last), takeover: at(takeover) }],
         at: at(4),
     };
     let tablets_after = |mut state: State, command| {

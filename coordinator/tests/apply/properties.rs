@@ -74,9 +74,8 @@ fn covers_all_hashes(state: &State) -> bool {
         let tablets = &record.table.tablets;
         let ends = tablets.first().is_some_and(|t| t.first == KeyHash(0))
             && tablets.last().is_some_and(|t| t.last == KeyHash(u64::MAX));
-        let joined = tablets
-            .windows(2)
-            .all(|pair| pair[0].last.0.checked_add(1) == Some(pair[1].first.0));
+        let joined =
+            tablets.windows(2).all(|pair| pair[0].last.0.checked_add(1) == Some(pair[1].first.0));
         ends && joined && tablets.iter().all(|t| t.first <= t.last)
     })
 }
@@ -85,10 +84,7 @@ fn covers_all_hashes(state: &State) -> bool {
 fn fitting(state: &State, command: &Command) -> Command {
     match command {
         Command::PlanRecovery { master, end, parts } => {
-            let mut down = state
-                .tables()
-                .lost()
-                .filter(|t| t.state == TabletState::Down);
+            let mut down = state.tables().lost().filter(|t| t.state == TabletState::Down);
             let servers = state.servers().iter();
             let mut ready = servers.filter(|(_, server)| server.is_ready_master());
             let (Some(tablet), Some((by, _))) = (down.next(), ready.next()) else {
@@ -117,19 +113,16 @@ fn fitting(state: &State, command: &Command) -> Command {
                 parts.map(move |part| (master, part.clone()))
             });
             match parts.next() {
-                Some((master, part)) if attempt % 7 == 0 => Command::GiveBackPartition {
-                    master,
-                    attempt: part.attempt,
-                },
+                Some((master, part)) if attempt % 7 == 0 => {
+                    Command::GiveBackPartition { master, attempt: part.attempt }
+                }
                 Some((master, part)) if attempt % 3 > 0 => {
                     let taken: Vec<_> = part.tablets.iter().map(|lost| (lost.range, 99)).collect();
                     recovered(master, part.attempt, part.by, &taken)
                 }
-                Some((master, part)) => Command::AssignRecovery {
-                    master,
-                    attempt: part.attempt,
-                    by: *by,
-                },
+                Some((master, part)) => {
+                    Command::AssignRecovery { master, attempt: part.attempt, by: *by }
+                }
                 None => command.clone(),
             }
         }

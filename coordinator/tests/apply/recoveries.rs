@@ -42,13 +42,7 @@ fn the_partitions_of_a_plan_are_taken_over_one_by_one() {
     let taken_over = (c, TabletState::Assigning, LogPosition(500));
     assert_eq!(states(&state, table), [waits, taken_over]);
     // It serves the tablet, and says where its log is by now: the replayed entries lie before that.
-    decide(
-        &mut state,
-        &Command::TabletsTaken {
-            owner: c,
-            taken: vec![(high, LogPosition(900))],
-        },
-    );
+    decide(&mut state, &Command::TabletsTaken { owner: c, taken: vec![(high, LogPosition(900))] });
     let served = (c, TabletState::Normal, LogPosition(500));
     assert_eq!(states(&state, table), [waits, served]);
 
@@ -109,11 +103,7 @@ fn a_recovery_master_that_was_given_up_gets_nothing() {
     let (mut state, dead, [b, c], table) = crashed();
     let whole = range(table, 0, u64::MAX);
     decide(&mut state, &plan(dead, 7, &[(&[whole], b)]));
-    let assign = |attempt, by| Command::AssignRecovery {
-        master: dead,
-        attempt,
-        by,
-    };
+    let assign = |attempt, by| Command::AssignRecovery { master: dead, attempt, by };
     decide(&mut state, &assign(1, c));
     assert_invalid(&mut state, &assign(1, b));
     assert_invalid(&mut state, &recovered(dead, 1, b, &[(whole, 500)]));
@@ -135,10 +125,7 @@ fn a_recovery_master_that_crashes_is_recovered_from_where_its_replay_began() {
     decide(&mut state, &plan(dead, 7, &[(&[whole], b)]));
     decide(&mut state, &recovered(dead, 1, b, &[(whole, 500)]));
     crash(&mut state, b);
-    assert_eq!(
-        states(&state, table),
-        [(b, TabletState::Down, LogPosition(500))]
-    );
+    assert_eq!(states(&state, table), [(b, TabletState::Down, LogPosition(500))]);
     decide(&mut state, &plan(b, 9, &[(&[whole], c)]));
     let part = &state.recoveries().by_master(b).unwrap().partitions[0];
     assert_eq!(part.tablets[0].takeover, LogPosition(500));
@@ -171,10 +158,7 @@ fn a_crashed_server_without_tablets_is_recovered_once_it_is_fenced() {
 fn a_plan_whose_end_is_lost_is_given_up_and_another_end_can_be_decided() {
     let (mut state, dead, [b, c], table) = crashed();
     let (low, high) = (range(table, 0, 99), range(table, 100, u64::MAX));
-    let give_up = |number| Command::GiveUpPlan {
-        master: dead,
-        end: end(number),
-    };
+    let give_up = |number| Command::GiveUpPlan { master: dead, end: end(number) };
     assert_eq!(state.apply(&give_up(7)), Err(Refused::Unknown));
     decide(&mut state, &plan(dead, 7, &[(&[low], b), (&[high], c)]));
     decide(&mut state, &recovered(dead, 2, c, &[(high, 500)]));

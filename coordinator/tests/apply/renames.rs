@@ -35,14 +35,7 @@ fn one_rename_that_is_refused_stops_all() {
     let (name, by) = ("c".into(), Principal::default());
     decide(&mut state, &Command::DropTable { name, by });
     let before = state.clone();
-    for second in [
-        (b, "c"),
-        (b, "x"),
-        (a, "y"),
-        (c, "y"),
-        (TableId(9), "y"),
-        (b, ""),
-    ] {
+    for second in [(b, "c"), (b, "x"), (a, "y"), (c, "y"), (TableId(9), "y"), (b, "")] {
         assert!(state.apply(&rename(&[(a, "x"), second])).is_err());
         assert_eq!(state, before);
     }

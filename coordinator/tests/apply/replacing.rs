@@ -13,10 +13,7 @@ fn replace(names: &[(TableId, &str)]) -> Command {
 fn cluster() -> (State, [ServerId; 2]) {
     let mut state = bootstrapped();
     let servers = [1, 2].map(|nonce| up(&mut state, nonce));
-    let raise = Command::RaiseVersion {
-        version: ProtocolVersion::V14,
-        list: state.list_version(),
-    };
+    let raise = Command::RaiseVersion { version: ProtocolVersion::V14, list: state.list_version() };
     decide(&mut state, &raise);
     (state, servers)
 }

@@ -5,22 +5,12 @@ use ramkeep_wire::access::{AccessChange, Rights, Scope};
 use super::*;
 
 fn by(user: &str) -> Principal {
-    Principal {
-        user: Some(user.into()),
-        once: None,
-    }
+    Principal { user: Some(user.into()), once: None }
 }
 
 fn change(user: Option<&str>, rights: Rights, granted: bool, by: Principal) -> Command {
-    let scope = Scope {
-        user: user.map(str::to_owned),
-        table: None,
-    };
-    let change = AccessChange {
-        scope,
-        rights,
-        granted,
-    };
+    let scope = Scope { user: user.map(str::to_owned), table: None };
+    let change = AccessChange { scope, rights, granted };
     Command::ChangeAccess { change, by }
 }
 
@@ -44,22 +34,12 @@ fn nobody_drops_a_table_without_the_right_though_it_is_made_just_now() {
     up(&mut state, 1);
     let taken = change(None, Rights::ADMIN, false, Principal::default());
     decide(&mut state, &taken);
-    let (name, drops) = ("t".to_owned(), |by| Command::DropTable {
-        name: "t".into(),
-        by,
-    });
+    let (name, drops) = ("t".to_owned(), |by| Command::DropTable { name: "t".into(), by });
     assert_eq!(state.apply(&drops(by("eve"))), Err(Refused::NoSuchTable));
-    let makes = |by| Command::CreateTable {
-        name: name.clone(),
-        by,
-    };
+    let makes = |by| Command::CreateTable { name: name.clone(), by };
     assert!(is_denied(&state.apply(&makes(by("eve")))));
     let made = state.apply(&makes(Principal::default()));
-    assert_eq!(
-        state.apply(&makes(by("eve"))),
-        made,
-        "finding it takes none"
-    );
+    assert_eq!(state.apply(&makes(by("eve"))), made, "finding it takes none");
     assert!(is_denied(&state.apply(&drops(by("eve")))));
 }
 
@@ -72,10 +52,5 @@ fn what_has_run_is_answered_though_the_right_was_taken_since() {
     let own = change(None, Rights::ALL, false, Principal { user, once });
     assert_eq!(state.apply(&own), Ok(Applied::Done));
     assert_eq!(state.apply(&own), Ok(Applied::Done));
-    assert!(is_denied(&state.apply(&change(
-        None,
-        Rights::ALL,
-        true,
-        by("bob")
-    ))));
+    assert!(is_denied(&state.apply(&change(None, Rights::ALL, true, by("bob")))));
 }

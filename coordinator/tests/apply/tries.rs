@@ -7,10 +7,7 @@ use super::*;
 
 /// A try as its recovery master reports it; `at` where its replay began, once it is finished.
 fn held(master: ServerId, attempt: u32, at: Option<u64>) -> HeldTry {
-    HeldTry {
-        id: TryId { master, attempt },
-        takeover: at.map(LogPosition),
-    }
+    HeldTry { id: TryId { master, attempt }, takeover: at.map(LogPosition) }
 }
 
 #[test]
@@ -25,37 +22,20 @@ fn a_try_is_wanted_until_what_it_replayed_is_taken() {
     decide(&mut state, &recovered(dead, 1, b, &[(low, 500)]));
     assert!(state.wants_try(b, &held(dead, 1, Some(500))), "it is given");
     assert!(!state.wants_try(b, &held(dead, 1, Some(400))));
-    let took = Command::TabletsTaken {
-        owner: b,
-        taken: vec![(low, LogPosition(900))],
-    };
+    let took = Command::TabletsTaken { owner: b, taken: vec![(low, LogPosition(900))] };
     decide(&mut state, &took);
-    assert!(
-        !state.wants_try(b, &held(dead, 1, Some(500))),
-        "it is taken"
-    );
-    assert!(
-        state.wants_try(c, &held(dead, 2, None)),
-        "the other goes on"
-    );
+    assert!(!state.wants_try(b, &held(dead, 1, Some(500))), "it is taken");
+    assert!(state.wants_try(c, &held(dead, 2, None)), "the other goes on");
 }
 
 #[test]
 fn a_try_that_nobody_will_take_over_is_wanted_no_more() {
     let whole = |table| range(table, 0, u64::MAX);
-    let drops = Command::DropTable {
-        name: "t".into(),
-        by: Principal::default(),
-    };
+    let drops = Command::DropTable { name: "t".into(), by: Principal::default() };
     type Ends = fn(ServerId, [ServerId; 2]) -> Command;
     let ends: [(&str, Ends); 3] = [
-        ("its plan is given up", |dead, _| Command::GiveUpPlan {
-            master: dead,
-            end: end(7),
-        }),
-        ("a loss is accepted", |dead, _| {
-            accept(dead, &[], &[4], false)
-        }),
+        ("its plan is given up", |dead, _| Command::GiveUpPlan { master: dead, end: end(7) }),
+        ("a loss is accepted", |dead, _| accept(dead, &[], &[4], false)),
         ("another has it", |dead, [_, c]| Command::AssignRecovery {
             master: dead,
             attempt: 1,
@@ -72,10 +52,7 @@ fn a_try_that_nobody_will_take_over_is_wanted_no_more() {
         let (mut state, dead, [b, _], table) = crashed();
         decide(&mut state, &plan(dead, 7, &[(&[whole(table)], b)]));
         decide(&mut state, &drops);
-        assert!(
-            !state.wants_try(b, &held(dead, 1, at)),
-            "the table is dropped"
-        );
+        assert!(!state.wants_try(b, &held(dead, 1, at)), "the table is dropped");
     }
 }
 

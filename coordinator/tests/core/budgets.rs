@@ -23,11 +23,7 @@ impl Two {
         world.kill(m);
         world.until("planned", |world| is_planned(world, m));
         world.run(600);
-        Self {
-            world,
-            first: m,
-            second: b,
-        }
+        Self { world, first: m, second: b }
     }
 
     /// Whether the second is planned while the first is not done.

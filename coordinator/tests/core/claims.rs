@@ -7,10 +7,7 @@ use crate::world::*;
 
 /// A server that has the directory of `original`.
 fn copy(nonce: u8, original: ServerId) -> Request {
-    Request::Enlist(Enlist {
-        replaces: Some(original),
-        ..enlistment(nonce)
-    })
+    Request::Enlist(Enlist { replaces: Some(original), ..enlistment(nonce) })
 }
 
 fn cluster() -> (World, ServerId) {
@@ -26,10 +23,8 @@ fn four_copies_of_a_living_servers_directory_are_refused_and_it_lives_on() {
     let tokens = [4, 5, 6, 7].map(|nonce| world.ask(copy(nonce, original)));
     world.run(1_000);
     for token in tokens {
-        let refused = Refused::Claimed {
-            server: original,
-            address: enlistment(1).addresses[0].clone(),
-        };
+        let refused =
+            Refused::Claimed { server: original, address: enlistment(1).addresses[0].clone() };
         assert_eq!(world.given(token), Some(Answer::Refused(refused)));
     }
     assert_eq!(world.state_of(original), ServerState::Up);

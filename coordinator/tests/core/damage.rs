@@ -34,10 +34,7 @@ fn damaged() -> (World, ServerId, TableId) {
 }
 
 fn lacks() -> Loss {
-    Loss {
-        segments: vec![CLOSED],
-        ..Loss::default()
-    }
+    Loss { segments: vec![CLOSED], ..Loss::default() }
 }
 
 #[test]

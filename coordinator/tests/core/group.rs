@@ -8,10 +8,7 @@ use ramkeep_wire::{MapVersion, PeerId, ReplicationEpoch, SegmentId};
 use crate::world::*;
 
 fn replace(lost: u32, by: u32) -> Request {
-    Request::ReplaceCoordinator {
-        lost: PeerId(lost),
-        by: PeerId(by),
-    }
+    Request::ReplaceCoordinator { lost: PeerId(lost), by: PeerId(by) }
 }
 
 #[test]
@@ -29,10 +26,7 @@ fn one_leads_and_the_others_say_where_it_is() {
             coordinators: (1..=3).map(address).collect(),
             why: None,
         };
-        assert_eq!(
-            world.given_by(other, token),
-            Some(Answer::Refused(redirect))
-        );
+        assert_eq!(world.given_by(other, token), Some(Answer::Refused(redirect)));
     }
     let constants = |peer| world.core(peer).state().constants().cloned();
     assert!(constants(1).is_some() && constants(1) == constants(2) && constants(2) == constants(3));
@@ -85,10 +79,7 @@ fn a_server_whose_enlistment_was_not_answered_enlists_once() {
     world.fail_over();
     let server = world.enlist(1);
     let state = world.core(world.leader()).state();
-    assert_eq!(
-        state.servers().iter().map(|(id, _)| id).collect::<Vec<_>>(),
-        [server]
-    );
+    assert_eq!(state.servers().iter().map(|(id, _)| id).collect::<Vec<_>>(), [server]);
 }
 
 #[test]
@@ -96,13 +87,7 @@ fn a_request_that_is_repeated_to_the_next_leader_runs_once() {
     let mut world = World::group();
     world.up(1);
     let lease = world.lease(1);
-    let once = |sequence| {
-        Some(Once {
-            lease,
-            sequence,
-            acked: 0,
-        })
-    };
+    let once = |sequence| Some(Once { lease, sequence, acked: 0 });
     let first = world.leader();
     world.ask_of(first, create("t", once(1)));
     world.run(10);
@@ -141,12 +126,7 @@ fn a_leader_without_its_lease_answers_nothing_from_its_state() {
     world.cut.insert(old);
     world.run(201);
     assert!(world.core(old).leads(), "it does not know better");
-    for request in [
-        Request::Status,
-        Request::Map {
-            known: MapVersion(0),
-        },
-    ] {
+    for request in [Request::Status, Request::Map { known: MapVersion(0) }] {
         let token = world.ask_of(old, request);
         let (_, until) = world.machines[&old].answers[&token];
         assert!(until.is_some_and(|until| until <= world.now), "{until:?}");
@@ -166,28 +146,18 @@ fn all_that_waits_at_a_leader_is_answered_when_it_leads_no_more() {
     let waits = world.ask_of(old, create("t", None));
     world.run(10);
     let replacing = world.ask_of(old, replace(world.others()[0], 9));
-    assert!(
-        world.given_by(old, replacing).is_some(),
-        "there is no such one"
-    );
+    assert!(world.given_by(old, replacing).is_some(), "there is no such one");
     world.cut.insert(old);
     let proposed = world.ask_of(old, drop_table("u", None));
     let read = world.ask_of(old, Request::Status);
     world.run(SETTLED);
     for token in [waits, proposed] {
-        assert!(
-            is_not_leader(world.given_by(old, token).as_ref()),
-            "{token}"
-        );
+        assert!(is_not_leader(world.given_by(old, token).as_ref()), "{token}");
     }
     assert!(world.machines[&old].answers.contains_key(&read));
     world.machine(old).orders.clear();
     world.run(SETTLED);
-    assert_eq!(
-        world.machines[&old].orders,
-        [],
-        "nor does it order anything"
-    );
+    assert_eq!(world.machines[&old].orders, [], "nor does it order anything");
     world.cut.clear();
     world.run(SETTLED);
     let state = |peer| world.core(peer).state().clone();
@@ -233,17 +203,10 @@ fn one_that_asks_to_join_takes_the_place_of_one_that_is_lost() {
     let lost = world.others()[0];
     world.stop(lost);
     let early = world.answer(replace(lost, 4));
-    assert!(
-        matches!(early, Answer::Refused(Refused::Limit(_))),
-        "{early:?}"
-    );
+    assert!(matches!(early, Answer::Refused(Refused::Limit(_))), "{early:?}");
     with_a_fourth(&mut world);
     assert_eq!(world.answer(replace(lost, 4)), Answer::Noted);
-    assert_eq!(
-        world.answer(replace(lost, 4)),
-        Answer::Noted,
-        "done is done"
-    );
+    assert_eq!(world.answer(replace(lost, 4)), Answer::Noted, "done is done");
     let members = world.status().coordinators;
     assert!(members.iter().all(|c| c.member && c.peer.0 != lost));
 
@@ -265,10 +228,7 @@ fn a_coordinator_that_leads_or_is_not_there_is_not_replaced() {
     let leader = world.leader();
     for lost in [leader, 7] {
         let answer = world.answer(replace(lost, 4));
-        assert!(
-            matches!(answer, Answer::Refused(Refused::Invalid(_))),
-            "{answer:?}"
-        );
+        assert!(matches!(answer, Answer::Refused(Refused::Invalid(_))), "{answer:?}");
     }
 }
 
@@ -391,8 +351,5 @@ fn a_leader_whose_disk_hangs_refuses_before_it_has_too_much() {
     world.machine(leader).hold_disk = false;
     world.sync(leader);
     world.run(SETTLED);
-    assert_eq!(
-        world.core(leader).state(),
-        world.core(world.leader()).state()
-    );
+    assert_eq!(world.core(leader).state(), world.core(world.leader()).state());
 }

@@ -10,8 +10,7 @@ use crate::world::*;
 fn lose_with_b(world: &mut World, m: ServerId, b: ServerId, c: ServerId) {
     for (server, segment) in [(b, 5), (c, 6)] {
         let fake = world.server(server);
-        fake.replicas
-            .retain(|(info, _)| info.master != m || info.segment.0 == segment);
+        fake.replicas.retain(|(info, _)| info.master != m || info.segment.0 == segment);
     }
     world.kill(b);
     world.until("B is recovered", |world| world.is_recovered(b));
@@ -31,10 +30,7 @@ fn a_missing_segment_keeps_tablets_down_until_its_backup_comes_back() {
         }
     }
     let stuck = stuck.expect("it says that it can't go on");
-    assert!(
-        stuck.phase.contains("segment-5") && stuck.phase.contains("server-2"),
-        "{stuck:?}"
-    );
+    assert!(stuck.phase.contains("segment-5") && stuck.phase.contains("server-2"), "{stuck:?}");
     world.run(2_000);
     assert!(is_lost(&world, table) && !world.ends.contains_key(&m));
     // B's frames are in memory still, and its process is started again.
@@ -42,9 +38,7 @@ fn a_missing_segment_keeps_tablets_down_until_its_backup_comes_back() {
     let again = world.serve(9, Some(b));
     let fake = world.server(again);
     fake.replicas = kept;
-    fake.replicas
-        .iter_mut()
-        .for_each(|(info, _)| info.inherited = true);
+    fake.replicas.iter_mut().for_each(|(info, _)| info.inherited = true);
     world.until_served();
     assert!(world.ends.contains_key(&m));
 }
@@ -71,30 +65,14 @@ fn an_operator_who_names_just_what_is_missing_brings_back_what_is_left() {
     let (mut world, [m, b, c, ..], table) = cast();
     lose_with_b(&mut world, m, b, c);
     let known = missing(&mut world, m);
-    let right = Loss {
-        dead: vec![b],
-        segments: vec![SegmentId(5)],
-        tail: None,
-    };
+    let right = Loss { dead: vec![b], segments: vec![SegmentId(5)], tail: None };
     assert_eq!(known, right);
     let wrong = [
         Loss::default(),
-        Loss {
-            dead: vec![],
-            ..right.clone()
-        },
-        Loss {
-            dead: vec![b, c],
-            ..right.clone()
-        },
-        Loss {
-            segments: vec![SegmentId(4), SegmentId(5)],
-            ..right.clone()
-        },
-        Loss {
-            tail: Some(LogPosition::ZERO),
-            ..right.clone()
-        },
+        Loss { dead: vec![], ..right.clone() },
+        Loss { dead: vec![b, c], ..right.clone() },
+        Loss { segments: vec![SegmentId(4), SegmentId(5)], ..right.clone() },
+        Loss { tail: Some(LogPosition::ZERO), ..right.clone() },
     ];
     for wrong in wrong {
         let answer = accept(&mut world, m, wrong);
@@ -147,10 +125,7 @@ fn lose(world: &mut World, m: ServerId, segment: Option<u64>) {
 fn a_segment_that_is_lost_while_it_is_replayed_can_be_given_up() {
     let (mut world, m, table) = being_replayed();
     lose(&mut world, m, Some(5));
-    let right = Loss {
-        segments: vec![SegmentId(5)],
-        ..Loss::default()
-    };
+    let right = Loss { segments: vec![SegmentId(5)], ..Loss::default() };
     assert_eq!(missing(&mut world, m), right);
     let tried = world.state().recoveries().by_master(m).unwrap().attempts;
     assert_eq!(accept(&mut world, m, right), Answer::Noted);
@@ -158,10 +133,7 @@ fn a_segment_that_is_lost_while_it_is_replayed_can_be_given_up() {
     world.until_served();
     let mut orders = world.servers.values().flat_map(|fake| &fake.recoveries);
     let last = orders.find(|order| order.given_up.is_some()).unwrap();
-    assert!(
-        last.attempt > tried,
-        "no try has the number of an earlier one"
-    );
+    assert!(last.attempt > tried, "no try has the number of an earlier one");
     assert_eq!(last.given_up, Some(vec![SegmentId(5)]));
     assert!(!is_lost(&world, table));
 }
@@ -170,10 +142,7 @@ fn a_segment_that_is_lost_while_it_is_replayed_can_be_given_up() {
 fn an_end_that_is_lost_after_it_was_decided_can_be_given_up_with_the_rest() {
     let (mut world, m, _) = being_replayed();
     lose(&mut world, m, None);
-    let right = Loss {
-        tail: Some(LogPosition::ZERO),
-        ..Loss::default()
-    };
+    let right = Loss { tail: Some(LogPosition::ZERO), ..Loss::default() };
     assert_eq!(missing(&mut world, m), right);
     world.restart();
     assert_eq!(missing(&mut world, m), right, "whoever leads");
@@ -199,8 +168,7 @@ fn when_the_only_backup_with_the_end_dies_the_next_longest_replica_is_the_end() 
         world.until("replayed", |world| !ordered(world).is_empty());
         let before = ordered(&world);
         for fake in world.servers.values_mut() {
-            fake.replicas
-                .retain(|(info, _)| info.master != m || info.length != before[0].0);
+            fake.replicas.retain(|(info, _)| info.master != m || info.length != before[0].0);
             fake.behaviour = Behaviour::Cannot("no backup has the end".into());
         }
         if new_leader {
@@ -215,10 +183,7 @@ fn when_the_only_backup_with_the_end_dies_the_next_longest_replica_is_the_end() 
         let tried = before.iter().map(|order| order.1).max();
         let shorter = ordered(&world);
         let mut shorter = shorter.iter().filter(|order| order.0 < before[0].0);
-        assert!(
-            shorter.all(|order| Some(order.1) > tried),
-            "tries of the old plan are over"
-        );
+        assert!(shorter.all(|order| Some(order.1) > tried), "tries of the old plan are over");
     }
 }
 
@@ -229,14 +194,7 @@ fn a_replay_that_fails_for_another_reason_offers_no_loss() {
     world.run(3_000);
     let report = world.reports().remove(0);
     assert!(report.stuck && report.missing.is_none(), "{report:?}");
-    let answer = accept(
-        &mut world,
-        m,
-        Loss {
-            tail: Some(LogPosition::ZERO),
-            ..Loss::default()
-        },
-    );
+    let answer = accept(&mut world, m, Loss { tail: Some(LogPosition::ZERO), ..Loss::default() });
     assert!(matches!(answer, Answer::Refused(_)), "{answer:?}");
 }
 
@@ -249,16 +207,9 @@ fn a_log_whose_backups_are_all_lost_comes_back_empty_once_they_are_asserted_dead
     }
     // B's log is with D; M's is nowhere.
     let known = missing(&mut world, m);
-    let all = Loss {
-        dead: vec![b, c],
-        segments: vec![],
-        tail: Some(LogPosition::ZERO),
-    };
+    let all = Loss { dead: vec![b, c], segments: vec![], tail: Some(LogPosition::ZERO) };
     assert_eq!(known, all);
-    let only_one = Loss {
-        dead: vec![b],
-        ..all.clone()
-    };
+    let only_one = Loss { dead: vec![b], ..all.clone() };
     let answer = accept(&mut world, m, only_one);
     assert!(matches!(answer, Answer::Refused(_)), "{answer:?}");
     assert_eq!(accept(&mut world, m, all), Answer::Noted);

@@ -18,10 +18,7 @@ struct Restarting {
 
 impl Restarting {
     fn begin(world: &mut World) -> Self {
-        let mut process = Self {
-            last: None,
-            lives: 100,
-        };
+        let mut process = Self { last: None, lives: 100 };
         process.live(world);
         process
     }

@@ -35,9 +35,7 @@ fn what_a_server_is_to_take_or_to_drop_meanwhile_is_one_order() {
     assert_eq!(world.obey(ALONE, is_take), [], "each once");
 
     let names = (0..6).map(|number| format!("table {number}"));
-    let dropped: Vec<u64> = names
-        .map(|name| world.ask(drop_table(&name, None)))
-        .collect();
+    let dropped: Vec<u64> = names.map(|name| world.ask(drop_table(&name, None))).collect();
     assert_eq!(pieces(&world.obey(ALONE, is_drop)), [1]);
     assert_eq!(pieces(&world.obey(ALONE, is_drop)), [5]);
     for token in dropped {

@@ -39,9 +39,7 @@ fn a_crashed_masters_tablets_are_replayed_and_served_by_others() {
     assert!(replayed.is_some(), "where the replay began: {tablets:?}");
     assert_eq!(world.ends[&m].segment.0, 6);
     world.until("recovered", |world| world.is_recovered(m));
-    world.until("freed", |world| {
-        world.holds(b, m) == 0 && world.holds(c, m) == 0
-    });
+    world.until("freed", |world| world.holds(b, m) == 0 && world.holds(c, m) == 0);
     assert!(world.reports().is_empty());
     let recovered = world.status().recovered;
     assert!(recovered.len() == 1 && recovered[0].master == m);
@@ -84,10 +82,7 @@ fn another_replays_when_a_recovery_master_crashes() {
     assert_eq!(attempt, 1);
     // Its own log: all others have it.
     let others: Vec<_> = world.servers.keys().copied().collect();
-    let others: Vec<_> = others
-        .into_iter()
-        .filter(|s| ![m, first].contains(s))
-        .collect();
+    let others: Vec<_> = others.into_iter().filter(|s| ![m, first].contains(s)).collect();
     world.servers.values_mut().for_each(|fake| {
         let own = fake.replicas.iter().any(|(info, _)| info.master == first);
         if own {
@@ -101,9 +96,7 @@ fn another_replays_when_a_recovery_master_crashes() {
     });
     world.behave(&Behaviour::Recovers);
     world.until("all served", World::all_served);
-    world.until("recovered", |world| {
-        world.is_recovered(m) && world.is_recovered(first)
-    });
+    world.until("recovered", |world| world.is_recovered(m) && world.is_recovered(first));
     let owners: Vec<_> = world.tablets(table).iter().map(|t| t.owner).collect();
     assert!(!owners.contains(&m) && !owners.contains(&first));
 }
@@ -135,10 +128,7 @@ fn one_who_was_given_up_is_not_listened_to() {
     // All had their turn, and say why they can't.
     world.run(100);
     let reports = world.reports();
-    assert!(
-        reports[0].stuck && reports[0].phase.contains("no memory"),
-        "{reports:?}"
-    );
+    assert!(reports[0].stuck && reports[0].phase.contains("no memory"), "{reports:?}");
     let attempts = |world: &World| {
         let record = world.state().recoveries().by_master(m);
         record.map(|record| record.attempts)
@@ -196,9 +186,7 @@ fn a_recovery_that_waits_for_frames_says_for_whom() {
     world.kill(b);
     world.run(2_000);
     let reports = world.reports();
-    let waits = reports
-        .iter()
-        .filter(|r| r.phase.contains("waiting for the recovery"));
+    let waits = reports.iter().filter(|r| r.phase.contains("waiting for the recovery"));
     let waits: Vec<_> = waits.collect();
     assert!(waits.len() == 1 && !waits[0].stuck, "{reports:?}");
     let lacks = |r: &&RecoveryReport| r.stuck && r.phase.contains("there are 1: start 1 more");
@@ -221,10 +209,7 @@ fn without_memory_for_it_a_log_is_not_given_out_until_somebody_has_some() {
     let (mut world, [m, ..], table) = cast();
     die_too_large(&mut world, m);
     let report = world.reports().remove(0);
-    assert!(
-        report.stuck && report.phase.contains("of memory"),
-        "{report:?}"
-    );
+    assert!(report.stuck && report.phase.contains("of memory"), "{report:?}");
     assert!(is_lost(&world, table) && !world.ends.contains_key(&m));
     world.serve(9, None);
     world.until_served();
@@ -238,9 +223,7 @@ fn masters_that_are_about_to_join_get_their_share() {
     world.run(1);
     world.kill(m);
     world.kill(b);
-    world.until("declared crashed", |world| {
-        world.state().tables().lost().count() > 1
-    });
+    world.until("declared crashed", |world| world.state().tables().lost().count() > 1);
     world.run(300);
     assert!(world.ends.is_empty(), "they wait for one that joins");
     world.run(2_000);
@@ -268,10 +251,7 @@ fn a_damaged_head_is_set_aside_and_shown_and_the_next_copy_is_read() {
     world.run(1_500);
     let report = world.reports().remove(0);
     assert!(report.stuck, "{report:?}");
-    assert!(
-        report.phase.contains("damaged replicas: segment-6"),
-        "{report:?}"
-    );
+    assert!(report.phase.contains("damaged replicas: segment-6"), "{report:?}");
     let damaged = world.status().damaged;
     let liars: Vec<_> = damaged.iter().map(|found| found.backup).collect();
     assert_eq!(liars.len(), 2, "{damaged:?}");
@@ -313,9 +293,7 @@ fn a_table_in_recovery_can_be_dropped() {
     let kept = world.make_table("kept");
     world.behave(&Behaviour::Goes);
     world.kill(m);
-    world.until("replayed", |world| {
-        world.state().recoveries().by_master(m).is_some()
-    });
+    world.until("replayed", |world| world.state().recoveries().by_master(m).is_some());
     world.ask(drop_table("t", None));
     world.until("gone", |world| world.state().table(table).is_none());
     world.behave(&Behaviour::Recovers);
@@ -333,10 +311,7 @@ fn nobody_to_replay_is_said_so() {
     world.run(1_500);
     assert!(is_lost(&world, table));
     let report = world.reports().remove(0);
-    assert!(
-        report.stuck && report.phase.contains("no backup"),
-        "{report:?}"
-    );
+    assert!(report.stuck && report.phase.contains("no backup"), "{report:?}");
     let b = world.serve(2, None);
     world.store_log(m, &[b]);
     world.until_served();

@@ -11,10 +11,7 @@ use crate::world::*;
 
 fn seat(world: &World, peer: u32) -> RescueSeat {
     RescueSeat {
-        owner: JournalOwner {
-            peer: PeerId(peer),
-            incarnation: world.machines[&peer].incarnation,
-        },
+        owner: JournalOwner { peer: PeerId(peer), incarnation: world.machines[&peer].incarnation },
         address: address(peer),
     }
 }
@@ -46,10 +43,8 @@ fn last_of_three() -> (World, u32, Ballot) {
 }
 
 fn put(world: &mut World, peer: u32, rescued: &Rescue) {
-    world.machine(peer).disk = Stored {
-        snapshot: Some(rescued.snapshot.clone()),
-        records: rescued.records.clone(),
-    };
+    world.machine(peer).disk =
+        Stored { snapshot: Some(rescued.snapshot.clone()), records: rescued.records.clone() };
 }
 
 fn rescued() -> (World, u32, Ballot) {
@@ -90,10 +85,7 @@ fn a_rescue_keeps_the_cluster_version() {
 fn those_who_were_lost_can_form_no_quorum_against_it() {
     let (mut world, survivor, old) = rescued();
     let ballot = world.core(survivor).ballot();
-    assert!(
-        ballot.round >> 32 > old.round >> 32,
-        "above all that they may reach"
-    );
+    assert!(ballot.round >> 32 > old.round >> 32, "above all that they may reach");
     for peer in (1..=3).filter(|peer| *peer != survivor) {
         world.start(peer);
     }
@@ -114,11 +106,8 @@ fn a_rescue_may_make_a_whole_group() {
         // The world gives another disk with the next life.
         world.machine(*peer).incarnation = [200 + *peer as u8; 16];
     }
-    let seats: Vec<RescueSeat> = [survivor]
-        .iter()
-        .chain(&lost)
-        .map(|at| seat(&world, *at))
-        .collect();
+    let seats: Vec<RescueSeat> =
+        [survivor].iter().chain(&lost).map(|at| seat(&world, *at)).collect();
     let disk = world.machines[&survivor].disk.clone();
     let rescued = rescue(&seats, disk).unwrap();
     for peer in 1..=3 {
@@ -139,10 +128,7 @@ fn what_is_no_member_is_not_gone_on_from() {
     let mut seat = seat(&world, survivor);
     seat.owner.incarnation = [9; 16];
     assert_eq!(rescue(&[seat.clone()], disk), Err(RescueError::NoMember));
-    assert_eq!(
-        rescue(&[seat], Stored::default()),
-        Err(RescueError::Nothing)
-    );
+    assert_eq!(rescue(&[seat], Stored::default()), Err(RescueError::Nothing));
 }
 
 /// The survivor may not know the last lists and maps that the lost coordinators published.
@@ -183,10 +169,7 @@ fn a_rescue_reuses_no_id_of_a_server() {
     assert!(world.enlist(3) > unknown);
     // The server that only the lost coordinators knew stops, and joins again with its directory.
     assert_eq!(world.beat(unknown), Answer::Refused(Refused::Crashed));
-    let again = world.answer(Request::Enlist(Enlist {
-        replaces: Some(unknown),
-        ..enlistment(4)
-    }));
+    let again = world.answer(Request::Enlist(Enlist { replaces: Some(unknown), ..enlistment(4) }));
     assert!(matches!(again, Answer::Enlisted { .. }), "{again:?}");
 }
 

@@ -61,11 +61,7 @@ fn what_fits_nowhere_waits_for_room_and_says_so() {
     assert_eq!(tries(&world), 1, "nobody tries in vain");
     let reports = world.reports();
     assert!(reports[0].stuck, "{reports:?}");
-    for part in [
-        "take 585 KiB",
-        "3 masters have room for 209 KiB",
-        "another server",
-    ] {
+    for part in ["take 585 KiB", "3 masters have room for 209 KiB", "another server"] {
         assert!(reports[0].phase.contains(part), "{part}: {reports:?}");
     }
     world.server(b).free = 700_000;
@@ -90,12 +86,7 @@ pub(crate) fn a_recovery_master_that_lacks_frames_for_a_while_gives_its_part_to_
     let lacks = format!("{first:?} needs free frames on 2 other servers, and 1 have some");
     assert!(report.stuck && report.phase.contains(&lacks), "{report:?}");
     let shortages = world.status().shortages;
-    assert!(
-        shortages
-            .iter()
-            .any(|one| one.is_now && one.server == first),
-        "{shortages:?}"
-    );
+    assert!(shortages.iter().any(|one| one.is_now && one.server == first), "{shortages:?}");
     world.behave(&Behaviour::Recovers);
     // The full one finds frames for its copies on the others.
     world.server(first).behaviour = Behaviour::Goes;
@@ -134,18 +125,10 @@ fn what_would_be_lacking_should_the_fullest_die_is_said_before() {
         shortages.len() == 1 && shortages[0].server == m && !shortages[0].is_now,
         "{shortages:?}"
     );
-    assert!(
-        shortages[0].text.contains("room for 270 MiB"),
-        "{shortages:?}"
-    );
+    assert!(shortages[0].text.contains("room for 270 MiB"), "{shortages:?}");
     world.kill(d);
     world.run(1_000);
-    let kinds: Vec<_> = world
-        .status()
-        .shortages
-        .iter()
-        .map(|one| one.kind)
-        .collect();
+    let kinds: Vec<_> = world.status().shortages.iter().map(|one| one.kind).collect();
     assert_eq!(kinds, [ShortageKind::Memory, ShortageKind::Backups]);
 }
 
@@ -160,10 +143,7 @@ fn a_master_that_still_joins_is_no_room_for_a_recovery() {
     world.server(new).free = 1 << 30;
     world.run(300);
     let shortages = world.status().shortages;
-    assert!(
-        shortages[0].text.contains("room for 270 MiB"),
-        "{shortages:?}"
-    );
+    assert!(shortages[0].text.contains("room for 270 MiB"), "{shortages:?}");
     world.server(new).joins = false;
     world.run(300);
     assert_eq!(world.status().shortages, []);
@@ -179,13 +159,8 @@ fn frames_of_its_own_backup_are_none_for_the_only_master_with_memory() {
     world.server(d).frames = 8;
     world.run(300);
     let shortages = world.status().shortages;
-    let mut of_m = shortages
-        .iter()
-        .filter(|one| one.server == m && !one.is_now);
-    assert!(
-        of_m.any(|one| one.text.contains("too few on their backups")),
-        "{shortages:?}"
-    );
+    let mut of_m = shortages.iter().filter(|one| one.server == m && !one.is_now);
+    assert!(of_m.any(|one| one.text.contains("too few on their backups")), "{shortages:?}");
 }
 
 #[test]

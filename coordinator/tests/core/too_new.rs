@@ -71,11 +71,7 @@ fn assert_waits(world: &mut World, [m, b, c, _]: [ServerId; 4], words: &str) {
             assert!(report.phase.contains(words), "{report:?}");
         }
         for (segments, tail) in [(vec![CLOSED], None), (vec![], Some(LogPosition::ZERO))] {
-            let loss = Loss {
-                dead: Vec::new(),
-                segments,
-                tail,
-            };
+            let loss = Loss { dead: Vec::new(), segments, tail };
             assert!(matches!(accept(world, m, loss), Answer::Refused(_)));
         }
         world.restart();

@@ -27,10 +27,7 @@ fn a_report_is_answered_with_the_page_of_ended_clients_that_it_asks_for() {
     let leases = lease_many(&mut world);
     let clients = leases.len() as u64;
     let hear = |world: &mut World, clients| {
-        let report = Heartbeat {
-            clients,
-            ..Heartbeat::of(m)
-        };
+        let report = Heartbeat { clients, ..Heartbeat::of(m) };
         match world.answer(Request::Heartbeat(report)) {
             Answer::Heard { ended, .. } => ended,
             other => panic!("{other:?}"),
@@ -83,25 +80,15 @@ fn a_report_is_answered_with_the_tries_that_are_over() {
     world.kill(m);
     world.until("replayed", |world| !orders(world, m).is_empty());
     let by = world.state().recoveries().by_master(m).unwrap().partitions[0].by;
-    let tried = HeldTry {
-        id: orders(&world, m)[0].id(),
-        takeover: Some(LogPosition(77)),
-    };
+    let tried = HeldTry { id: orders(&world, m)[0].id(), takeover: Some(LogPosition(77)) };
     let over = |world: &mut World| {
-        let report = Heartbeat {
-            tries: vec![tried],
-            ..Heartbeat::of(by)
-        };
+        let report = Heartbeat { tries: vec![tried], ..Heartbeat::of(by) };
         match world.answer(Request::Heartbeat(report)) {
             Answer::Heard { over, .. } => over,
             other => panic!("{other:?}"),
         }
     };
-    assert_eq!(
-        over(&mut world),
-        [],
-        "it is replayed, and will be taken over"
-    );
+    assert_eq!(over(&mut world), [], "it is replayed, and will be taken over");
     world.ask(drop_table("t", None));
     world.run(2);
     world.restart();

@@ -139,10 +139,7 @@ fn one_that_joins_takes_the_place_of_one_that_is_lost_which_ends() {
         group.stop(lost);
         group.peers = all;
         group.start(4).unwrap();
-        let replace = Request::ReplaceCoordinator {
-            lost: PeerId(lost),
-            by: PeerId(4),
-        };
+        let replace = Request::ReplaceCoordinator { lost: PeerId(lost), by: PeerId(4) };
         loop {
             match group.ask(&replace).await.1 {
                 Answer::Noted => break,
@@ -154,10 +151,7 @@ fn one_that_joins_takes_the_place_of_one_that_is_lost_which_ends() {
         group.stop(leader);
         assert_eq!(group.lease(1).await, client);
         group.start(lost).unwrap();
-        assert!(matches!(
-            group.ended(lost),
-            ShellError::End(FrontendEnd::Removed)
-        ));
+        assert!(matches!(group.ended(lost), ShellError::End(FrontendEnd::Removed)));
     });
 }
 

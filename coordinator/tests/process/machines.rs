@@ -38,11 +38,7 @@ impl Group {
             text.parse().unwrap()
         };
         let peers = (1..).map(PeerId).zip(ports.iter().map(address)).collect();
-        Self {
-            directory: tempfile::tempdir().unwrap(),
-            peers,
-            processes: BTreeMap::new(),
-        }
+        Self { directory: tempfile::tempdir().unwrap(), peers, processes: BTreeMap::new() }
     }
 
     pub fn started() -> Self {
@@ -200,8 +196,5 @@ impl Drop for Group {
 }
 
 pub fn runtime() -> tokio::runtime::Runtime {
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap()
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }

@@ -108,12 +108,7 @@ impl Server {
         let router = Router::new().route(&[Kind::Order, Kind::BackupRequest], Arc::new(open));
         let any = "127.0.0.1:0".parse().unwrap();
         let serving = pool.serve(&any, &identity, router).unwrap();
-        Self {
-            identity,
-            orders,
-            serving,
-            _pool: pool,
-        }
+        Self { identity, orders, serving, _pool: pool }
     }
 
     /// Enlists and reports as ready.
@@ -121,10 +116,7 @@ impl Server {
         let address = self.serving.address().to_string();
         let request = Request::Enlist(Enlist::server([nonce; 16], address));
         let answer = caller.ask(&request).await.answer;
-        let Answer::EnlistedWithDomains {
-            server, cluster, ..
-        } = answer
-        else {
+        let Answer::EnlistedWithDomains { server, cluster, .. } = answer else {
             panic!("{answer:?}");
         };
         self.identity.join(cluster);

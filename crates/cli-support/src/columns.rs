@@ -28,11 +28,7 @@ impl<const N: usize> Columns<N> {
 impl<const N: usize> fmt::Display for Columns<N> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let width = |column: usize| {
-            self.rows
-                .iter()
-                .map(|row| row[column].chars().count())
-                .max()
-                .unwrap_or(0)
+            self.rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0)
         };
         let widths: [usize; N] = std::array::from_fn(width);
         for row in &self.rows {
@@ -66,9 +62,6 @@ mod tests {
     fn columns_are_as_wide_as_their_widest_cell() {
         let mut columns = Columns::new(["name", ">objects"]);
         columns.row(["flights".to_owned(), "12".to_owned()]);
-        assert_eq!(
-            columns.to_string(),
-            "  name     objects\n  flights       12\n"
-        );
+        assert_eq!(columns.to_string(), "  name     objects\n  flights       12\n");
     }
 }

@@ -47,12 +47,7 @@ impl ConnectArgs {
         let addresses = parse(&self.addresses())?;
         let connect = |time| async move {
             let builder = Client::builder().coordinators(self.addresses());
-            match self
-                .credentials
-                .apply_to(builder.deadline(time))
-                .connect()
-                .await
-            {
+            match self.credentials.apply_to(builder.deadline(time)).connect().await {
                 Err(Error::Unavailable { reason }) => Err(reason),
                 Err(Error::Timeout { .. }) => Err("no answer in time".to_owned()),
                 other => Ok(other),

@@ -45,10 +45,7 @@ impl CredentialArgs {
         if let Some(directory) = &self.certificate {
             builder = builder.certificate(directory);
         }
-        builder
-            .encrypt_everywhere(self.encrypt)
-            .insecure(self.insecure)
-            .transport(self.transport)
+        builder.encrypt_everywhere(self.encrypt).insecure(self.insecure).transport(self.transport)
     }
 
     /// The identity of a server or coordinator, which warns in its log before its certificate

@@ -129,31 +129,21 @@ impl Diagnosis {
             Some(met) => met,
         };
         let at = tries.into_iter().map(|(_, address)| address).collect();
-        Self {
-            obstacle,
-            at,
-            detail,
-        }
+        Self { obstacle, at, detail }
     }
 
     /// Whether a coordinator may be there that is only slow, or waits for an election.
     pub(crate) fn may_be_transient(&self) -> bool {
         use Obstacle::{NoElection, NoLeader, NotReady, Silence, SlowLookup};
-        matches!(
-            self.obstacle,
-            SlowLookup | Silence | NoLeader | NoElection | NotReady
-        )
+        matches!(self.obstacle, SlowLookup | Silence | NoLeader | NoElection | NotReady)
     }
 }
 
 impl From<Diagnosis> for Failure {
     fn from(found: Diagnosis) -> Self {
         let (kind, what) = found.obstacle.kind_and_words();
-        let failure = kind.saying(format_args!(
-            "{what} at {}: {}",
-            found.at.join(","),
-            found.detail
-        ));
+        let failure =
+            kind.saying(format_args!("{what} at {}: {}", found.at.join(","), found.detail));
         match found.obstacle.advice() {
             Some(advice) => failure.because(advice),
             None => failure,
@@ -177,17 +167,13 @@ async fn examine(address: &Address, identity: &Identity) -> (Obstacle, String) {
         Err(error) => Err((Obstacle::Unreachable, format!("{error}"))),
     };
     let (obstacle, detail) = match answer {
-        Ok(Answer::Refused(Refused::NotLeader { .. })) => (
-            Obstacle::NoLeader,
-            "that coordinator is not the leader".to_owned(),
-        ),
+        Ok(Answer::Refused(Refused::NotLeader { .. })) => {
+            (Obstacle::NoLeader, "that coordinator is not the leader".to_owned())
+        }
         Ok(_) => return (Obstacle::NotReady, String::new()),
         Err(met) => met,
     };
-    (
-        obstacle.max(Obstacle::NoLeader),
-        format!("the last leader is at {leader}: {detail}"),
-    )
+    (obstacle.max(Obstacle::NoLeader), format!("the last leader is at {leader}: {detail}"))
 }
 
 async fn ask(address: &Address, identity: &Identity) -> Result<Answer, (Obstacle, String)> {
@@ -198,18 +184,14 @@ async fn ask(address: &Address, identity: &Identity) -> Result<Answer, (Obstacle
         let link = Link::connect(address, identity, Party::NONE, PollMode::Never).await;
         let caller = Caller::new(link.map_err(|error| (Obstacle::of(&error), cause(&error)))?);
         let request = postcards::encode(&Request::Status);
-        let answer = caller
-            .call(Kind::CoordinatorRequest, &request, PATIENCE)
-            .await;
+        let answer = caller.call(Kind::CoordinatorRequest, &request, PATIENCE).await;
         let answer = answer.map_err(|error| (Obstacle::Silence, error.to_string()))?;
         let response = postcards::decode::<Response>(&answer);
         response.map_err(|error| (Obstacle::Version, error.to_string()))
     });
     let late = |_| Err((Obstacle::Silence, "no answer in time".to_owned()));
     let answered = asked.await.unwrap_or_else(late);
-    Ok(answered
-        .map_err(|met| lookup_obstacle(address).unwrap_or(met))?
-        .answer)
+    Ok(answered.map_err(|met| lookup_obstacle(address).unwrap_or(met))?.answer)
 }
 
 /// What is known of a name that has no address. Asking again would only wait for the resolver.
@@ -217,9 +199,7 @@ fn lookup_obstacle(address: &Address) -> Option<(Obstacle, String)> {
     let Address::Tcp { host, .. } = address else {
         return None;
     };
-    let error = unresolved_names()
-        .into_iter()
-        .find(|error| error.host() == host)?;
+    let error = unresolved_names().into_iter().find(|error| error.host() == host)?;
     let obstacle = match error {
         LookupError::Slow(_) => Obstacle::SlowLookup,
         LookupError::Failed(..) => Obstacle::UnknownName,

@@ -106,11 +106,9 @@ fn sync_every(text: &str) -> Result<Duration, String> {
 fn battery(text: &str) -> Result<Duration, String> {
     match units::duration(text)? {
         time if (SHORTEST_BATTERY..=LONGEST).contains(&time) => Ok(time),
-        _ => Err(
-            "a server needs time to seal: give 1ms to 24h. Without a battery, keep the \
+        _ => Err("a server needs time to seal: give 1ms to 24h. Without a battery, keep the \
                   default and see --sync-every"
-                .to_owned(),
-        ),
+            .to_owned()),
     }
 }
 

@@ -275,9 +275,7 @@ impl From<getrandom::Error> for Failure {
 /// A message as one line that is safe on a terminal and fits on a screen.
 pub fn one_line(message: &str) -> String {
     let words = message.split_whitespace();
-    let words: Vec<_> = words
-        .map(|word| shortened(printable(word), MAX_WORD))
-        .collect();
+    let words: Vec<_> = words.map(|word| shortened(printable(word), MAX_WORD)).collect();
     shortened(words.join(" "), MAX_MESSAGE)
 }
 
@@ -298,10 +296,7 @@ mod tests {
 
     #[test]
     fn a_failure_is_told_in_one_line() {
-        assert_eq!(
-            one_line("no table\n  flights; create it"),
-            "no table flights; create it"
-        );
+        assert_eq!(one_line("no table\n  flights; create it"), "no table flights; create it");
         assert_eq!(one_line("it said \u{1b}[2J"), r"it said \u{1b}[2J");
     }
 
@@ -318,9 +313,7 @@ mod tests {
 
     #[test]
     fn a_program_is_told_what_kind_of_failure_it_is() {
-        let failure = FailureKind::NoCluster
-            .saying("no\n  leader")
-            .within("status");
+        let failure = FailureKind::NoCluster.saying("no\n  leader").within("status");
         let told = failure.json();
         assert_eq!(told["error"], "no_cluster");
         assert_eq!(told["message"], "status: no leader");

@@ -58,14 +58,9 @@ pub fn raise_file_limit() -> Result<u64, Failure> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let most = maximum.unwrap_or(u64::MAX);
     if current.unwrap_or(u64::MAX) < most {
-        let raised = Rlimit {
-            current: maximum,
-            maximum,
-        };
+        let raised = Rlimit { current: maximum, maximum };
         setrlimit(Resource::Nofile, raised).map_err(|error| {
-            Failure::new(format_args!(
-                "cannot raise the limit of open files to {most}: {error}"
-            ))
+            Failure::new(format_args!("cannot raise the limit of open files to {most}: {error}"))
         })?;
     }
     Ok(most)
@@ -108,15 +103,10 @@ pub fn check_room(masters: Size, frames: Size, replica_memory: Option<Size>, dir
     };
     let sum = Size(masters.0.saturating_add(frames.0));
     let limits = [
-        (
-            cgroup_limits().into_iter().map(|(_, limit)| limit).min(),
-            "the cgroup allows",
-        ),
+        (cgroup_limits().into_iter().map(|(_, limit)| limit).min(), "the cgroup allows"),
         (installed(), "the machine has"),
     ];
-    let known = limits
-        .into_iter()
-        .filter_map(|(limit, whose)| Some((limit?, whose)));
+    let known = limits.into_iter().filter_map(|(limit, whose)| Some((limit?, whose)));
     if let Some((limit, whose)) = known.min().filter(|(limit, _)| *limit < sum) {
         tracing::warn!(
             "{masters} for masters and {frames} of frames in memory make {sum}, but {whose} \
@@ -138,9 +128,7 @@ pub fn frames_in_memory(frames: Size, replica_memory: Option<Size>, directory: &
 /// The memory of the machine.
 pub fn installed() -> Option<Size> {
     let text = read_to_string("/proc/meminfo").ok()?;
-    let total = text
-        .lines()
-        .find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     total.replace("kB", "KiB").parse().ok()
 }
 
@@ -161,9 +149,7 @@ pub fn cgroup_limits() -> Vec<(u64, Size)> {
             let limit = read_to_string(group.join(file)).ok()?.parse().ok()?;
             Some((group.metadata().ok()?.ino(), limit))
         };
-        Some(Vec::from_iter(
-            Path::new(group).ancestors().filter_map(limit),
-        ))
+        Some(Vec::from_iter(Path::new(group).ancestors().filter_map(limit)))
     });
     limits.flatten().collect()
 }

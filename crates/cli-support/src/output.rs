@@ -214,10 +214,7 @@ mod tests {
             is_counter: false,
         };
         let json = object_json("clé".as_bytes(), &object);
-        assert_eq!(
-            json.to_string(),
-            r#"{"key":"clé","value_base64":"/wA=","version":7}"#
-        );
+        assert_eq!(json.to_string(), r#"{"key":"clé","value_base64":"/wA=","version":7}"#);
     }
 
     #[test]

@@ -29,13 +29,8 @@ impl PartialFile {
     /// Begins a file that will replace `path`. The umask applies to `mode`.
     pub fn create(path: &Path, mode: u32) -> io::Result<Self> {
         let path = std::path::absolute(path)?;
-        let open = |partial: &Path| {
-            File::options()
-                .write(true)
-                .create_new(true)
-                .mode(mode)
-                .open(partial)
-        };
+        let open =
+            |partial: &Path| File::options().write(true).create_new(true).mode(mode).open(partial);
         let mut name = tempfile::Builder::new();
         name.prefix("ramkeep-").suffix(".partial");
         let file = name.make_in(path.parent().unwrap_or(&path), open)?;
@@ -70,11 +65,7 @@ impl PartialFile {
         self.file().sync_all()?;
         self.file.persist(&self.path)?;
         // The file is in place, also where a directory cannot be opened or synced.
-        drop(
-            self.path
-                .parent()
-                .map(|directory| File::open(directory)?.sync_all()),
-        );
+        drop(self.path.parent().map(|directory| File::open(directory)?.sync_all()));
         Ok(())
     }
 }

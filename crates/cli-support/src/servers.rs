@@ -59,9 +59,8 @@ pub async fn ask(
     let no_answer = |error: &dyn std::fmt::Display| {
         FailureKind::Unavailable.saying(format_args!("no server answers at {address}: {error}"))
     };
-    let link = link_to_server(address, identity, Party::NONE)
-        .await
-        .map_err(|error| no_answer(&error))?;
+    let link =
+        link_to_server(address, identity, Party::NONE).await.map_err(|error| no_answer(&error))?;
     let request = table.as_ref().map(postcards::encode).unwrap_or_default();
     let answer = Caller::new(link)
         .call(Kind::StatusRequest, &request, patience)

@@ -88,10 +88,7 @@ impl StopSignals {
     /// itself again needs this, or it would forget a signal that it has not looked at.
     pub fn exit_at_once(&self) -> Result<(), Failure> {
         let hangup = self.hangup.as_ref().map(|_| Signal::HUP);
-        for which in [Signal::INT, Signal::TERM, Signal::POWER]
-            .into_iter()
-            .chain(hangup)
-        {
+        for which in [Signal::INT, Signal::TERM, Signal::POWER].into_iter().chain(hangup) {
             let always = Arc::new(AtomicBool::new(true));
             signal_hook::flag::register_conditional_shutdown(which.as_raw(), 0, always)
                 .map_err(cannot_listen)?;

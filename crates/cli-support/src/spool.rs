@@ -108,10 +108,7 @@ pub fn log(text: Vec<u8>, is_audit: bool) {
 /// Queues a line for standard output.
 pub(crate) fn announce(line: &str) {
     debug_assert!(is_started());
-    STDOUT.push(SpooledLine {
-        text: format!("{line}\n").into_bytes(),
-        is_audit: false,
-    });
+    STDOUT.push(SpooledLine { text: format!("{line}\n").into_bytes(), is_audit: false });
 }
 
 /// Waits until the queued lines are written, for at most `FLUSH_PATIENCE`.
@@ -170,10 +167,7 @@ struct DroppedLines {
 }
 
 impl DroppedLines {
-    const NONE: Self = Self {
-        lines: 0,
-        of_audit: 0,
-    };
+    const NONE: Self = Self { lines: 0, of_audit: 0 };
 
     fn count(&mut self, line: &SpooledLine) {
         self.lines += 1;
@@ -249,8 +243,7 @@ impl Spool {
 
     fn wait_until_written(&self, until: Instant) {
         let is_busy = |queue: &mut LineQueue| queue.is_writing || !queue.lines.is_empty();
-        self.written
-            .wait_while_until(&mut self.queue.lock(), is_busy, until);
+        self.written.wait_while_until(&mut self.queue.lock(), is_busy, until);
     }
 
     /// Calls `write` for ever: with each line, and now and then without one while there are dropped
@@ -375,11 +368,7 @@ mod tests {
         while let Some(line) = Some(next()).filter(|line| line != "the end") {
             seen += u64::from(line.starts_with("line "));
             let count = line.split([' ', '=']).skip_while(|w| *w != "of_audit");
-            counted += count
-                .skip(1)
-                .take(1)
-                .flat_map(str::parse::<u64>)
-                .sum::<u64>();
+            counted += count.skip(1).take(1).flat_map(str::parse::<u64>).sum::<u64>();
         }
         drop(lines);
         assert!(process.wait().unwrap().success());

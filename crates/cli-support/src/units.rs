@@ -10,12 +10,8 @@ use ramkeep_wire::limits::{LEAST_SEGMENT_SIZE, SEGMENT_SIZE};
 const MAX_TTL: Duration = Duration::from_hours(36_525 * 24);
 
 /// The units in which sizes are shown.
-const UNITS: [(&str, u64); 4] = [
-    ("KiB", 1 << 10),
-    ("MiB", 1 << 20),
-    ("GiB", 1 << 30),
-    ("TiB", 1 << 40),
-];
+const UNITS: [(&str, u64); 4] =
+    [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40)];
 
 /// Parses a segment size, for clap.
 pub fn segment_size(text: &str) -> Result<u32, String> {
@@ -78,9 +74,7 @@ const MIN_INTERVAL: Duration = Duration::from_millis(100);
 pub fn interval(text: &str) -> Result<Duration, String> {
     let (interval, least) = (duration(text)?, humantime::format_duration(MIN_INTERVAL));
     let advice = || format!("at least {least} are needed");
-    (interval >= MIN_INTERVAL)
-        .then_some(interval)
-        .ok_or_else(advice)
+    (interval >= MIN_INTERVAL).then_some(interval).ok_or_else(advice)
 }
 
 /// Parses a time to live, for clap.
@@ -107,10 +101,7 @@ mod tests {
     #[test]
     fn a_unit_with_an_i_is_binary_and_any_other_is_decimal() {
         for (texts, bytes) in [
-            (
-                &["1G", "1g", "1gb", "1GB", "1Gb", "1000M"][..],
-                1_000_000_000,
-            ),
+            (&["1G", "1g", "1gb", "1GB", "1Gb", "1000M"][..], 1_000_000_000),
             (&["512Mi", "512mib", "512MIB", "0.5GiB"], 512 << 20),
             (&["1.5GiB", " 1.5\u{a0}Gi\n"], 3 << 29),
             (&["1TB", "1T"], 1_000_000_000_000),
@@ -129,10 +120,7 @@ mod tests {
     #[test]
     fn sizes_are_written_as_they_are_read() {
         for text in ["64MiB", "3GiB", "17B"] {
-            assert_eq!(
-                text.parse::<Size>().map(|size| size.to_string()),
-                Ok(text.to_owned())
-            );
+            assert_eq!(text.parse::<Size>().map(|size| size.to_string()), Ok(text.to_owned()));
         }
         assert_eq!(Size(1536).to_string(), "1.5KiB");
     }

@@ -27,9 +27,7 @@ pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> Result<T
             return Ok(answer);
         }
         if begin.elapsed() > PATIENCE {
-            return Err(ClusterError::new(format!(
-                "waited {PATIENCE:?} for: {what}"
-            )));
+            return Err(ClusterError::new(format!("waited {PATIENCE:?} for: {what}")));
         }
         std::thread::sleep(POLL_EVERY);
     }

@@ -31,18 +31,13 @@ impl ClusterDirectory {
         let opened = match data {
             Some(data) => take_directory(data).and_then(|()| {
                 // An absolute path is valid in every working directory.
-                Ok(Self {
-                    root: fs::canonicalize(data)?,
-                    temporary: None,
-                })
+                Ok(Self { root: fs::canonicalize(data)?, temporary: None })
             }),
             None => Self::temporary(bytes),
         };
         opened.map_err(|error| {
             let shown = data.map_or("a temporary directory".into(), Path::to_string_lossy);
-            ClusterError::new(format!(
-                "cannot use {shown} for the cluster's files: {error}"
-            ))
+            ClusterError::new(format!("cannot use {shown} for the cluster's files: {error}"))
         })
     }
 
@@ -67,10 +62,7 @@ impl ClusterDirectory {
         let lock = File::create(unlocked.join(LOCK))?;
         lock.try_lock()?;
         fs::rename(&unlocked, &root)?;
-        Ok(Self {
-            root,
-            temporary: Some(lock),
-        })
+        Ok(Self { root, temporary: Some(lock) })
     }
 }
 
@@ -152,12 +144,9 @@ mod tests {
     #[test]
     fn a_sweep_takes_only_what_nobody_holds() {
         let parent = tempfile::tempdir().unwrap();
-        let [held, left, other] = [
-            format!("{PREFIX}held"),
-            format!("{PREFIX}left"),
-            "other".to_owned(),
-        ]
-        .map(|name| parent.path().join(name));
+        let [held, left, other] =
+            [format!("{PREFIX}held"), format!("{PREFIX}left"), "other".to_owned()]
+                .map(|name| parent.path().join(name));
         for path in [&held, &left, &other] {
             fs::create_dir(path).unwrap();
             File::create(path.join(LOCK)).unwrap();

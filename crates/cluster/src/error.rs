@@ -20,9 +20,6 @@ pub struct ClusterError {
 impl ClusterError {
     /// An error of no particular kind.
     pub fn new(message: impl std::fmt::Display) -> Self {
-        Self {
-            message: message.to_string(),
-            kind: None,
-        }
+        Self { message: message.to_string(), kind: None }
     }
 }

@@ -80,10 +80,7 @@ impl Announcement {
     /// The text form.
     pub fn text(&self) -> String {
         let (role, id, pid) = (self.role.name(), self.id, self.pid);
-        let http = self
-            .http
-            .map(|at| format!("  http://{at}"))
-            .unwrap_or_default();
+        let http = self.http.map(|at| format!("  http://{at}")).unwrap_or_default();
         format!("{role:<11} {id:>3}  pid {pid:<8} {}{http}", self.address)
     }
 

@@ -113,12 +113,7 @@ impl ChildProcess {
             let message = format!("a {name} did not start: {said}");
             return Err(ClusterError { message, ..said });
         };
-        Ok(Self {
-            planned,
-            process,
-            lines,
-            announcement,
-        })
+        Ok(Self { planned, process, lines, announcement })
     }
 
     /// Starts the process again with the same arguments.
@@ -234,11 +229,7 @@ impl ChildProcess {
             return;
         }
         // A paused process must run to seal.
-        if self
-            .signal(Signal::TERM)
-            .and(self.signal(Signal::CONT))
-            .is_ok()
-        {
+        if self.signal(Signal::TERM).and(self.signal(Signal::CONT)).is_ok() {
             if timeout(STOP_PATIENCE, self.process.wait()).await.is_ok() {
                 return;
             }
@@ -269,10 +260,7 @@ impl Drop for ChildProcess {
             && kill_process(pid, Signal::KILL).is_ok()
         {
             // Tokio reaps the process later. An interrupted wait does no harm.
-            let _ = waitid(
-                WaitId::Pid(pid),
-                WaitIdOptions::EXITED | WaitIdOptions::NOWAIT,
-            );
+            let _ = waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT);
         }
     }
 }

@@ -44,9 +44,7 @@ impl OpenDirects {
             let mut direct = open.map_or_else(|| new.clone(), |(direct, _)| direct);
             match direct.ask(&Request::Status).await {
                 Ok(response) => {
-                    self.0
-                        .lock()
-                        .insert(address.clone(), (direct, Instant::now()));
+                    self.0.lock().insert(address.clone(), (direct, Instant::now()));
                     if let Answer::Status(status) = response.answer {
                         return LeaderStatus {
                             at: Instant::now(),

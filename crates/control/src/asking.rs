@@ -22,10 +22,8 @@ use crate::conversation::{Answered, Conversation, Sequencing};
 use crate::limits::MAX_ASKS;
 
 /// No pause between attempts: the conversation paces itself, and sends only on open connections.
-const RULES: OutboundRules = OutboundRules {
-    rest: std::time::Duration::ZERO,
-    max_waiting: MAX_ASKS,
-};
+const RULES: OutboundRules =
+    OutboundRules { rest: std::time::Duration::ZERO, max_waiting: MAX_ASKS };
 
 /// A conversation over connections. `O` identifies the owner of a request.
 #[derive(Debug)]
@@ -131,8 +129,7 @@ impl<O: PartialEq> Asking<O> {
             return Err(format!("{:?} instead of an answer", header.kind));
         }
         let response = postcards::decode(envelope.payload).map_err(|error| error.to_string())?;
-        self.conversation
-            .handle_response(now, peer, header.correlation, response);
+        self.conversation.handle_response(now, peer, header.correlation, response);
         Ok(())
     }
 

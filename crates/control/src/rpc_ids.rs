@@ -21,10 +21,7 @@ pub struct RpcIds {
 
 impl Default for RpcIds {
     fn default() -> Self {
-        Self {
-            base: 1,
-            outstanding: VecDeque::new(),
-        }
+        Self { base: 1, outstanding: VecDeque::new() }
     }
 }
 

@@ -14,15 +14,10 @@ use ramkeep_wire::{Ballot, ClusterId, ListVersion, Micros, Party, PeerId, postca
 const NOW: Micros = Micros(1_000_000);
 const CLUSTER: ClusterId = ClusterId([1; 16]);
 const ME: Party = Party::NONE;
-const REQUEST: Request = Request::Servers {
-    known: ListVersion(0),
-};
+const REQUEST: Request = Request::Servers { known: ListVersion(0) };
 
 fn asking(addresses: &[&str]) -> Asking<u8> {
-    let addresses = addresses
-        .iter()
-        .map(|&address| address.to_owned())
-        .collect();
+    let addresses = addresses.iter().map(|&address| address.to_owned()).collect();
     Asking::new(3, Identity::new(None), addresses, Sequencing::AsGiven)
 }
 
@@ -33,12 +28,7 @@ fn outputs(asking: &mut Asking<u8>) -> Vec<OutboundAction> {
 /// The one connection that is to be made, and where.
 fn connects(asking: &mut Asking<u8>) -> (OutboundId, String) {
     let outputs = outputs(asking);
-    let Some(OutboundAction::Connect {
-        connection,
-        addresses,
-        ..
-    }) = outputs.last()
-    else {
+    let Some(OutboundAction::Connect { connection, addresses, .. }) = outputs.last() else {
         panic!("{outputs:?}");
     };
     (*connection, addresses.join(","))
@@ -53,26 +43,17 @@ fn sends(asking: &mut Asking<u8>, on: OutboundId) -> u64 {
     assert_eq!(*connection, on);
     let (envelope, _) = envelope::parse(bytes).unwrap().unwrap();
     assert_eq!(envelope.header.kind, Kind::CoordinatorRequest);
-    assert_eq!(
-        postcards::decode::<Request>(envelope.payload).unwrap(),
-        REQUEST
-    );
+    assert_eq!(postcards::decode::<Request>(envelope.payload).unwrap(), REQUEST);
     envelope.header.correlation
 }
 
 fn answer(asking: &mut Asking<u8>, connection: OutboundId, kind: Kind, correlation: u64) -> bool {
     let peer = PeerId(1);
-    let response = Response {
-        ballot: Ballot { round: 1, peer },
-        answer: Answer::Servers(None),
-        group: None,
-    };
+    let response =
+        Response { ballot: Ballot { round: 1, peer }, answer: Answer::Servers(None), group: None };
     let header = Header::new(kind, correlation, ME, Party::coordinator(peer));
     let payload = postcards::encode(&response);
-    let envelope = Envelope {
-        header,
-        payload: &payload,
-    };
+    let envelope = Envelope { header, payload: &payload };
     asking.handle_received(NOW, connection, &envelope)
 }
 
@@ -80,12 +61,7 @@ fn answer(asking: &mut Asking<u8>, connection: OutboundId, kind: Kind, correlati
 fn asked(asking: &mut Asking<u8>) -> (OutboundId, u64) {
     asking.ask(NOW, 7, REQUEST, None).unwrap();
     let (connection, _) = connects(asking);
-    assert!(asking.handle_up(
-        NOW,
-        connection,
-        (ME, Party::coordinator(PeerId(1))),
-        CLUSTER
-    ));
+    assert!(asking.handle_up(NOW, connection, (ME, Party::coordinator(PeerId(1))), CLUSTER));
     let correlation = sends(asking, connection);
     (connection, correlation)
 }
@@ -95,12 +71,7 @@ fn a_connection_is_made_for_what_is_asked_and_kept_for_the_next() {
     let mut asking = asking(&["a", "b"]);
     assert_eq!(outputs(&mut asking), []);
     let (connection, correlation) = asked(&mut asking);
-    assert!(answer(
-        &mut asking,
-        connection,
-        Kind::CoordinatorResponse,
-        correlation
-    ));
+    assert!(answer(&mut asking, connection, Kind::CoordinatorResponse, correlation));
     let answered = asking.poll_answered().unwrap();
     assert_eq!((answered.owner, answered.sent), (7, NOW));
     assert_eq!(answered.outcome.unwrap().answer, Answer::Servers(None));
@@ -118,12 +89,7 @@ fn what_is_no_answer_closes_its_connection_and_the_next_is_asked() {
     assert!(
         matches!(&outputs[1], OutboundAction::Connect { addresses, .. } if addresses == &["b"])
     );
-    assert!(!answer(
-        &mut asking,
-        connection,
-        Kind::CoordinatorResponse,
-        correlation
-    ));
+    assert!(!answer(&mut asking, connection, Kind::CoordinatorResponse, correlation));
     assert!(asking.poll_answered().is_none());
 }
 
@@ -139,10 +105,7 @@ fn a_connection_that_is_not_up_in_time_is_given_up_and_made_anew() {
         asking.handle_tick(now);
     }
     assert_eq!(now, NOW + PATIENCE);
-    assert_eq!(
-        outputs(&mut asking),
-        [OutboundAction::Close { connection: first }]
-    );
+    assert_eq!(outputs(&mut asking), [OutboundAction::Close { connection: first }]);
     now = asking.next_timeout().unwrap();
     assert!(now > NOW + PATIENCE && now < NOW + PATIENCE + Duration::from_millis(10));
     asking.handle_tick(now);
@@ -173,17 +136,9 @@ fn somebody_else_asks_again_on_other_connections() {
     let mut asking = asking(&["a"]);
     let (connection, correlation) = asked(&mut asking);
     asking.reconnect(NOW);
-    assert_eq!(
-        asking.poll_output(),
-        Some(OutboundAction::Close { connection })
-    );
+    assert_eq!(asking.poll_output(), Some(OutboundAction::Close { connection }));
     let (next, _) = connects(&mut asking);
-    assert!(!answer(
-        &mut asking,
-        connection,
-        Kind::CoordinatorResponse,
-        correlation
-    ));
+    assert!(!answer(&mut asking, connection, Kind::CoordinatorResponse, correlation));
     assert!(asking.handle_up(NOW, next, (ME, ME), CLUSTER));
     let again = sends(&mut asking, next);
     assert!(answer(&mut asking, next, Kind::CoordinatorResponse, again));

@@ -62,10 +62,7 @@ fn a_retry_that_forgets_the_first_send_shows() {
 fn an_answer_under_an_older_ballot_shows() {
     let play = finding_the_leader::answer_of_an_old_leader;
     assert_eq!(play(), None);
-    assert!(matches!(
-        planted::with(mutants::TAKE_OLD_BALLOT, play),
-        Some(Ok(_))
-    ));
+    assert!(matches!(planted::with(mutants::TAKE_OLD_BALLOT, play), Some(Ok(_))));
 }
 
 #[test]
@@ -81,19 +78,13 @@ fn another_sequence_for_what_is_sent_again_shows() {
 fn an_answer_to_a_send_that_was_given_up_shows() {
     let play = finding_the_leader::answer_to_a_lost_send;
     assert_eq!(play(), None);
-    assert!(matches!(
-        planted::with(mutants::TAKE_OLD_CORRELATION, play),
-        Some(Ok(_))
-    ));
+    assert!(matches!(planted::with(mutants::TAKE_OLD_CORRELATION, play), Some(Ok(_))));
 }
 
 #[test]
 fn a_cluster_joined_on_any_word_shows() {
     assert!(clusters::first_met_is_another_clusters().is_some());
-    let with = planted::with(
-        mutants::JOIN_ON_ANY_WORD,
-        clusters::first_met_is_another_clusters,
-    );
+    let with = planted::with(mutants::JOIN_ON_ANY_WORD, clusters::first_met_is_another_clusters);
     assert_eq!(with, None, "the own coordinators are strangers now");
 }
 

@@ -1,9 +1,6 @@
 //! Calls to coordinators played by this process: redirects, and silence.
 #![cfg(feature = "shell")]
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test stops where the stage falls down"
-)]
+#![allow(clippy::unwrap_used, reason = "a test stops where the stage falls down")]
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,9 +14,7 @@ use ramkeep_wire::envelope::{self, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Ballot, ClusterId, ListVersion, Micros, Party, PeerId, postcards};
 
-const REQUEST: Request = Request::Servers {
-    known: ListVersion(0),
-};
+const REQUEST: Request = Request::Servers { known: ListVersion(0) };
 
 /// How a coordinator behaves; every answer is under the ballot of this round.
 #[derive(Clone)]
@@ -42,11 +37,7 @@ impl Session for Part {
                 Self::Leads(round) => (round, Answer::Servers(None)),
                 Self::Names(leader) => {
                     let coordinators = Vec::new();
-                    let refused = Refused::NotLeader {
-                        leader,
-                        coordinators,
-                        why: None,
-                    };
+                    let refused = Refused::NotLeader { leader, coordinators, why: None };
                     (0, Answer::Refused(refused))
                 }
             };
@@ -82,10 +73,8 @@ async fn the_leader_that_a_follower_names_is_asked() {
     let pool = WorkerPool::start(1, PollMode::Never).unwrap();
     let (_one, leader) = play(&pool, Part::Leads(1));
     let (_other, follower) = play(&pool, Part::Names(Some(leader.to_string())));
-    let response = coordinators(&[follower])
-        .call_within(&REQUEST, Duration::from_secs(1))
-        .await
-        .unwrap();
+    let response =
+        coordinators(&[follower]).call_within(&REQUEST, Duration::from_secs(1)).await.unwrap();
     assert_eq!(response.answer, Answer::Servers(None));
 }
 
@@ -109,10 +98,7 @@ async fn an_election_is_waited_for_and_then_each_one_is_named() {
     let patience = Duration::from_millis(50);
     let error = all.call_within(&REQUEST, patience).await.unwrap_err();
     let error = error.why();
-    assert!(
-        error.contains(&format!("{follower}: it does not lead")),
-        "{error}"
-    );
+    assert!(error.contains(&format!("{follower}: it does not lead")), "{error}");
     assert!(error.contains(&gone.to_string()), "{error}");
 }
 
@@ -122,18 +108,11 @@ async fn an_answer_under_an_older_ballot_is_not_taken() {
     let (new, leader) = play(&pool, Part::Leads(2));
     let (_other, old) = play(&pool, Part::Leads(1));
     let all = coordinators(&[leader, old]);
-    assert!(
-        all.call_within(&REQUEST, Duration::from_secs(1))
-            .await
-            .is_ok()
-    );
+    assert!(all.call_within(&REQUEST, Duration::from_secs(1)).await.is_ok());
     new.stop(Duration::ZERO).await;
     let patience = Duration::from_millis(50);
     let error = all.call_within(&REQUEST, patience).await.unwrap_err();
-    assert!(
-        error.why().contains("a leader that was replaced"),
-        "{error}"
-    );
+    assert!(error.why().contains("a leader that was replaced"), "{error}");
 }
 
 #[tokio::test]
@@ -162,10 +141,7 @@ async fn one_coordinator_is_asked_whether_or_not_it_leads() {
     let (serving, follower) = play(&pool, Part::Names(None));
     let mut direct = Direct::new(follower, Identity::new(None));
     let response = direct.ask(&REQUEST).await.unwrap();
-    assert!(matches!(
-        response.answer,
-        Answer::Refused(Refused::NotLeader { .. })
-    ));
+    assert!(matches!(response.answer, Answer::Refused(Refused::NotLeader { .. })));
     serving.stop(Duration::ZERO).await;
     assert!(direct.ask(&REQUEST).await.is_err());
 }

@@ -30,8 +30,7 @@ impl BenchClient {
     /// Takes results, and starts and sends operations. Returns the time.
     fn turn(&mut self, measured: &mut Measured) -> Duration {
         let (time, session) = (now(), &mut self.driver.session);
-        self.operations
-            .turn(session, &mut self.schedule, measured, time);
+        self.operations.turn(session, &mut self.schedule, measured, time);
         self.driver.send(micros(time));
         self.due = self.operations.next_time(&mut self.schedule, time);
         time
@@ -89,9 +88,7 @@ fn poll_all(clients: &mut [BenchClient], measured: &mut Measured, time: &mut Dur
 /// Lets the runtime run, and makes each client with an event due. Waits for one if `sleeps`.
 async fn handle_events(clients: &mut [BenchClient], sleeps: bool) -> io::Result<()> {
     for client in &mut *clients {
-        client
-            .driver
-            .set_timer(if sleeps { client.due } else { Duration::MAX })?;
+        client.driver.set_timer(if sleeps { client.due } else { Duration::MAX })?;
     }
     let (polled_at, mut polls) = ((!sleeps).then(now), 0);
     poll_fn(|cx| {
@@ -104,11 +101,7 @@ async fn handle_events(clients: &mut [BenchClient], sleeps: bool) -> io::Result<
                 (client.due, is_over) = (Duration::ZERO, true);
             }
         }
-        if is_over {
-            Poll::Ready(())
-        } else {
-            Poll::Pending
-        }
+        if is_over { Poll::Ready(()) } else { Poll::Pending }
     })
     .await;
     // Clients whose answers are always there at once must not keep the thread to themselves.

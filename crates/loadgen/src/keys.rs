@@ -69,14 +69,7 @@ impl KeyChooser {
         };
         let eta = (1.0 - (2.0 / items as f64).powf(1.0 - THETA)) / (1.0 - zeta_of_two / zeta);
         let (alpha, half_power) = (1.0 / (1.0 - THETA), 1.0 + 0.5f64.powf(THETA));
-        Self {
-            distribution,
-            items,
-            zeta,
-            eta,
-            alpha,
-            half_power,
-        }
+        Self { distribution, items, zeta, eta, alpha, half_power }
     }
 
     /// Chooses an existing key. `newest` is the number of the last key.
@@ -146,10 +139,7 @@ mod tests {
         let mut zipfian = counts(Distribution::Zipfian);
         zipfian.sort_unstable();
         let hot: u32 = zipfian.iter().rev().take(10).sum();
-        assert!(
-            (30_000..60_000).contains(&hot),
-            "the ten hottest got {hot} of 100,000"
-        );
+        assert!((30_000..60_000).contains(&hot), "the ten hottest got {hot} of 100,000");
     }
 
     #[test]

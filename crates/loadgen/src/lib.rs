@@ -179,10 +179,7 @@ impl BenchArgs {
             threads: self.threads.min(self.clients),
             depth: usize::from(self.depth),
             rate: self.rate,
-            poll: self
-                .client_poll
-                .or(self.rate.map(|_| PollMode::Never))
-                .unwrap_or_default(),
+            poll: self.client_poll.or(self.rate.map(|_| PollMode::Never)).unwrap_or_default(),
             seed: self.seed,
         };
         if !self.no_fill {
@@ -203,12 +200,9 @@ impl BenchArgs {
             self.connect.coordinators = Some(cluster.addresses.clone());
         }
         let duration = Duration::from_secs(self.seconds);
-        let run = BenchRun::start(
-            self.prepare(Printer::new(global.json)).await?,
-            self.warm_up,
-            duration,
-        )
-        .await?;
+        let run =
+            BenchRun::start(self.prepare(Printer::new(global.json)).await?, self.warm_up, duration)
+                .await?;
         let cores = busy_cores(&run.measured, cluster.as_ref()).await;
         let report = BenchReport {
             workload: self.workload.name,
@@ -239,10 +233,7 @@ async fn busy_cores(time: &Range<Duration>, cluster: Option<&Cluster>) -> Vec<(&
         [
             ("bench", Some(driver::read_clock(ClockId::ProcessCPUTime))),
             ("servers", cluster.and_then(|own| of(&own.servers))),
-            (
-                "coordinators",
-                cluster.and_then(|own| of(&own.coordinators)),
-            ),
+            ("coordinators", cluster.and_then(|own| of(&own.coordinators))),
         ]
     };
     let (before, after) = (used_at(time.start).await, used_at(time.end).await);

@@ -160,9 +160,7 @@ impl ClientOperations {
 
     #[inline]
     fn choose(&mut self, session: &ClientSession<Link>, intended: Duration) -> StartedOp {
-        let BenchState {
-            plan, keys, newest, ..
-        } = &*self.shared;
+        let BenchState { plan, keys, newest, .. } = &*self.shared;
         let action = plan.workload.next(&mut self.random);
         let key = keys.choose(&mut self.random, newest.load(Relaxed));
         let request = match action {
@@ -181,11 +179,7 @@ impl ClientOperations {
                 BenchRequest::Page(Box::new((ScanPosition::sample(hash, hash.spot()), wanted)))
             }
         };
-        StartedOp {
-            action,
-            request,
-            intended,
-        }
+        StartedOp { action, request, intended }
     }
 
     #[inline]
@@ -198,20 +192,14 @@ impl ClientOperations {
     ) -> Result<OpId, NotStarted> {
         let table = self.shared.plan.table;
         let operation = match request {
-            BenchRequest::Read(key) => Operation::Read {
-                table,
-                key: &key_text(*key),
-            },
+            BenchRequest::Read(key) => Operation::Read { table, key: &key_text(*key) },
             BenchRequest::Write(key) => Operation::Write {
                 table,
                 key: &key_text(*key),
                 value: &self.shared.value,
                 reject: Reject::never(),
             },
-            BenchRequest::Page(page) => Operation::Scan {
-                table,
-                from: &page.0,
-            },
+            BenchRequest::Page(page) => Operation::Scan { table, from: &page.0 },
             BenchRequest::Range(range) => {
                 return begin_round(session, call, range, (now, deadline));
             }

@@ -38,21 +38,12 @@ impl StartSchedule {
         measured: Range<Duration>,
         share: Option<RateShare>,
     ) -> Self {
-        Self {
-            measured,
-            share,
-            since,
-            started: 0,
-            most: u64::MAX,
-        }
+        Self { measured, share, since, started: 0, most: u64::MAX }
     }
 
     /// This many operations, which are not measured. None starts after `end`.
     pub(crate) fn unmeasured(most: u64, end: Duration) -> Self {
-        Self {
-            most,
-            ..Self::new(Duration::ZERO, end..end, None)
-        }
+        Self { most, ..Self::new(Duration::ZERO, end..end, None) }
     }
 
     /// Starts nothing more.
@@ -99,11 +90,7 @@ mod tests {
 
     /// The second of two clients. The warm-up lasts one second, and two are measured.
     fn schedule(rate: f64) -> StartSchedule {
-        let share = RateShare {
-            rate,
-            index: 1,
-            clients: 2,
-        };
+        let share = RateShare { rate, index: 1, clients: 2 };
         let measured = Duration::from_secs(1)..Duration::from_secs(3);
         StartSchedule::new(Duration::ZERO, measured, Some(share))
     }
@@ -129,9 +116,6 @@ mod tests {
 
     #[test]
     fn the_first_operations_start_at_once_and_are_counted() {
-        assert_eq!(
-            due(&mut StartSchedule::unmeasured(2, Duration::MAX), 7),
-            [7, 7]
-        );
+        assert_eq!(due(&mut StartSchedule::unmeasured(2, Duration::MAX), 7), [7, 7]);
     }
 }

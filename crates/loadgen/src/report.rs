@@ -102,14 +102,9 @@ impl BenchReport {
     /// The result for `--json`.
     pub(crate) fn json(&self) -> Value {
         let measured = &self.measured;
-        let latencies = measured
-            .latencies()
-            .map(|(label, one)| (label, latency_json(one)));
+        let latencies = measured.latencies().map(|(label, one)| (label, latency_json(one)));
         let cpu = self.cores.iter().map(|&(who, cores)| {
-            (
-                who,
-                json!({ "cores": cores, "us_per_operation": self.micros_each(cores) }),
-            )
+            (who, json!({ "cores": cores, "us_per_operation": self.micros_each(cores) }))
         });
         let open_loop = self.intended().map(|intended| {
             json!({ "intended": intended, "started": measured.operations, "done": measured.done })
@@ -141,9 +136,7 @@ impl BenchReport {
     fn rates(&self) -> Option<String> {
         let (asked, done) = (self.rate?, self.throughput());
         let started = self.measured.operations as f64 / self.seconds;
-        Some(format!(
-            "asked {asked}/s, started {started:.0}/s, done {done:.0}/s"
-        ))
+        Some(format!("asked {asked}/s, started {started:.0}/s, done {done:.0}/s"))
     }
 
     fn throughput(&self) -> f64 {
@@ -162,8 +155,7 @@ impl BenchReport {
             self.workload,
             self.measured.operations,
             self.seconds,
-            self.rates()
-                .unwrap_or_else(|| format!("{:.0}/s", self.throughput())),
+            self.rates().unwrap_or_else(|| format!("{:.0}/s", self.throughput())),
             self.measured.error_count()
         );
         let _ = writeln!(
@@ -194,13 +186,7 @@ impl BenchReport {
 
 fn quantiles(histogram: &Histogram<u64>) -> [f64; 5] {
     let at = |q: f64| histogram.value_at_quantile(q) as f64 / 1000.0;
-    [
-        at(0.5),
-        at(0.9),
-        at(0.99),
-        at(0.999),
-        histogram.max() as f64 / 1000.0,
-    ]
+    [at(0.5), at(0.9), at(0.99), at(0.999), histogram.max() as f64 / 1000.0]
 }
 
 fn latency_json(histogram: &Histogram<u64>) -> Value {
@@ -217,34 +203,17 @@ mod tests {
         for (rate, done, failure) in [
             (None, 100, None),
             (Some(101.0), 100, None),
-            (
-                Some(200.0),
-                100,
-                Some("asked 200/s, started 100/s, done 100/s"),
-            ),
-            (
-                Some(100.0),
-                50,
-                Some("asked 100/s, started 100/s, done 50/s"),
-            ),
+            (Some(200.0), 100, Some("asked 200/s, started 100/s, done 100/s")),
+            (Some(100.0), 50, Some("asked 100/s, started 100/s, done 50/s")),
         ] {
-            let mut report = BenchReport {
-                seconds: 1.0,
-                rate,
-                ..BenchReport::default()
-            };
+            let mut report = BenchReport { seconds: 1.0, rate, ..BenchReport::default() };
             for number in 0..100 {
-                report
-                    .measured
-                    .done(BenchOp::Read, Duration::ZERO, number >= done);
+                report.measured.done(BenchOp::Read, Duration::ZERO, number >= done);
             }
             assert_eq!(report.json()["overloaded"], failure.is_some());
             let said = report.failure();
             assert_eq!(said.is_some(), failure.is_some());
-            assert!(
-                said.unwrap_or_default()
-                    .contains(failure.unwrap_or_default())
-            );
+            assert!(said.unwrap_or_default().contains(failure.unwrap_or_default()));
         }
     }
 
@@ -265,13 +234,8 @@ mod tests {
         };
         let json = all.json();
         assert_eq!(json["cpu"]["bench"]["us_per_operation"], 250_000.0);
-        assert_eq!(
-            (json["operations"].as_u64(), json["errors"].as_u64()),
-            (Some(6), Some(3))
-        );
-        let median = json["latency_us"]["read"]["p50"]
-            .as_f64()
-            .expect("reads were measured");
+        assert_eq!((json["operations"].as_u64(), json["errors"].as_u64()), (Some(6), Some(3)));
+        let median = json["latency_us"]["read"]["p50"].as_f64().expect("reads were measured");
         assert!((19.9..20.2).contains(&median), "{median}");
         assert!(all.text().contains("3 times: no answer in time"));
     }

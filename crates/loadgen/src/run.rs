@@ -92,11 +92,7 @@ impl BenchRun {
         let from = since.saturating_add(warm_up);
         let measured = from..from.saturating_add(duration);
         announce.send_replace((since, measured.clone()));
-        Ok(Self {
-            shared,
-            threads,
-            measured,
-        })
+        Ok(Self { shared, threads, measured })
     }
 
     /// Starts no more operations, and waits for those under way.
@@ -128,32 +124,16 @@ struct BenchThread {
 impl BenchThread {
     /// Runs this thread's clients. Drops `connecting` when they are ready.
     async fn run(mut self, thread: u16, connecting: mpsc::Sender<()>) -> Result<Measured, Failure> {
-        let BenchPlan {
-            clients,
-            threads,
-            rate,
-            poll,
-            ..
-        } = self.shared.plan;
+        let BenchPlan { clients, threads, rate, poll, .. } = self.shared.plan;
         let indexes = (thread..clients).step_by(threads.into());
-        let connects: JoinSet<_> = indexes
-            .clone()
-            .map(|index| self.clone().connect(index))
-            .collect();
-        let mut all: Vec<_> = connects
-            .join_all()
-            .await
-            .into_iter()
-            .collect::<Result<_, _>>()?;
+        let connects: JoinSet<_> =
+            indexes.clone().map(|index| self.clone().connect(index)).collect();
+        let mut all: Vec<_> = connects.join_all().await.into_iter().collect::<Result<_, _>>()?;
         drop(connecting);
         self.times.changed().await.map_err(Failure::new)?;
         let (since, measured) = self.times.borrow().clone();
         for (client, index) in all.iter_mut().zip(indexes) {
-            let share = rate.map(|rate| RateShare {
-                rate,
-                index,
-                clients,
-            });
+            let share = rate.map(|rate| RateShare { rate, index, clients });
             client.schedule = StartSchedule::new(since, measured.clone(), share);
             client.due = Duration::ZERO;
         }
@@ -185,12 +165,7 @@ impl BenchThread {
 
     /// Runs one client that sleeps whenever it waits.
     async fn alone(self, mut client: BenchClient) -> Result<BenchClient, Failure> {
-        work(
-            std::slice::from_mut(&mut client),
-            &self.measured,
-            PollMode::Never,
-        )
-        .await?;
+        work(std::slice::from_mut(&mut client), &self.measured, PollMode::Never).await?;
         Ok(client)
     }
 }

@@ -52,11 +52,7 @@ const fn mix(
     first: (BenchOp, u8),
     second: (BenchOp, u8),
 ) -> OperationMix {
-    OperationMix {
-        name,
-        distribution,
-        shares: [first, second],
-    }
+    OperationMix { name, distribution, shares: [first, second] }
 }
 
 const WORKLOADS: [OperationMix; 10] = {
@@ -90,11 +86,7 @@ impl OperationMix {
     /// The next operation's kind.
     pub(crate) fn next(&self, random: &mut Random) -> BenchOp {
         let [(first, share), (second, _)] = self.shares;
-        if random.below(100) < u64::from(share) {
-            first
-        } else {
-            second
-        }
+        if random.below(100) < u64::from(share) { first } else { second }
     }
 }
 
@@ -102,12 +94,9 @@ impl FromStr for OperationMix {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        WORKLOADS
-            .into_iter()
-            .find(|workload| workload.name == text)
-            .ok_or_else(|| {
-                "workloads are a, b, c, d, e, f, read, write, write-hot and mixed".to_owned()
-            })
+        WORKLOADS.into_iter().find(|workload| workload.name == text).ok_or_else(|| {
+            "workloads are a, b, c, d, e, f, read, write, write-hot and mixed".to_owned()
+        })
     }
 }
 
@@ -118,16 +107,11 @@ mod tests {
     #[test]
     fn shares_add_up_and_are_kept() {
         for workload in WORKLOADS {
-            assert_eq!(
-                workload.shares.iter().map(|(_, share)| share).sum::<u8>(),
-                100
-            );
+            assert_eq!(workload.shares.iter().map(|(_, share)| share).sum::<u8>(), 100);
         }
         let workload: OperationMix = "b".parse().expect("a workload of that name");
         let mut random = Random::new(3);
-        let reads = (0..10_000)
-            .filter(|_| workload.next(&mut random) == BenchOp::Read)
-            .count();
+        let reads = (0..10_000).filter(|_| workload.next(&mut random) == BenchOp::Read).count();
         assert!((9_300..9_700).contains(&reads));
         assert!("g".parse::<OperationMix>().is_err());
     }

@@ -51,19 +51,12 @@ impl AtomicArray {
     /// # Errors
     /// If the size is too large, or the system refuses the address space.
     pub fn new(lines: usize) -> io::Result<Self> {
-        let bytes = lines
-            .checked_mul(size_of::<CacheLine>())
-            .filter(|&bytes| bytes < isize::MAX as usize);
+        let bytes =
+            lines.checked_mul(size_of::<CacheLine>()).filter(|&bytes| bytes < isize::MAX as usize);
         let Some(bytes) = bytes else {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidInput,
-                "impossible array size",
-            ));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "impossible array size"));
         };
-        Ok(Self {
-            mapping: Mapping::reserve(bytes)?,
-            lines,
-        })
+        Ok(Self { mapping: Mapping::reserve(bytes)?, lines })
     }
 
     /// The line `index`.
@@ -73,11 +66,7 @@ impl AtomicArray {
     #[must_use]
     #[inline]
     pub fn line(&self, index: usize) -> &CacheLine {
-        assert!(
-            index < self.lines,
-            "line {index} of an array of {}",
-            self.lines
-        );
+        assert!(index < self.lines, "line {index} of an array of {}", self.lines);
         // SAFETY: the line lies in the mapping, which lives as long as `self`; the base is page
         // aligned, so lines are aligned to 64; the bytes are initialised (zeroed by the system) and
         // nothing but atomics ever refers to them: this module makes no other reference.
@@ -88,11 +77,7 @@ impl AtomicArray {
     #[inline]
     pub fn prefetch(&self, index: usize) {
         crate::mapping::prefetch(
-            self.mapping
-                .base()
-                .cast::<CacheLine>()
-                .wrapping_add(index)
-                .cast(),
+            self.mapping.base().cast::<CacheLine>().wrapping_add(index).cast(),
         );
     }
 
@@ -100,8 +85,7 @@ impl AtomicArray {
     /// hint. It may take milliseconds, which the first access then saves.
     pub fn populate(&self, range: Range<usize>) {
         let (start, end) = (range.start.min(self.lines), range.end.min(self.lines));
-        self.mapping
-            .populate(start * size_of::<CacheLine>()..end * size_of::<CacheLine>());
+        self.mapping.populate(start * size_of::<CacheLine>()..end * size_of::<CacheLine>());
     }
 
     /// Sets the lines of `range` to zero, as by Release stores, and gives their pages back to the
@@ -111,10 +95,7 @@ impl AtomicArray {
     /// # Panics
     /// If the array lacks some of the lines.
     pub fn release(&self, range: Range<usize>) {
-        assert!(
-            range.start <= range.end && range.end <= self.lines,
-            "release past the end"
-        );
+        assert!(range.start <= range.end && range.end <= self.lines, "release past the end");
         let line = size_of::<CacheLine>();
         // SAFETY: only references to atomics into this mapping exist (see `line`).
         let released = unsafe { self.mapping.release(range.start * line..range.end * line) };
@@ -132,10 +113,7 @@ impl AtomicArray {
     /// None.
     pub fn new(lines: usize) -> io::Result<Self> {
         let line = |_| std::array::from_fn(|_| AtomicWord::new(0));
-        Ok(Self {
-            words: (0..lines).map(line).collect(),
-            lines,
-        })
+        Ok(Self { words: (0..lines).map(line).collect(), lines })
     }
 
     /// As without loom.
@@ -152,10 +130,7 @@ impl AtomicArray {
 
     /// As without loom, by stores.
     pub fn release(&self, range: Range<usize>) {
-        assert!(
-            range.start <= range.end && range.end <= self.lines,
-            "release past the end"
-        );
+        assert!(range.start <= range.end && range.end <= self.lines, "release past the end");
         self.zero(range);
     }
 }
@@ -164,9 +139,7 @@ impl AtomicArray {
     fn zero(&self, lines: Range<usize>) {
         use std::sync::atomic::Ordering::Release;
         for line in lines {
-            self.line(line)
-                .iter()
-                .for_each(|word| word.store(0, Release));
+            self.line(line).iter().for_each(|word| word.store(0, Release));
         }
     }
 }

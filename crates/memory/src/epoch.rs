@@ -29,10 +29,7 @@ pub(crate) fn pin(collector: &Collector) -> Pinned {
 }
 
 fn cached_handle(handles: &mut Vec<Rc<LocalHandle>>, collector: &Collector) -> Rc<LocalHandle> {
-    if let Some(handle) = handles
-        .iter()
-        .find(|handle| handle.collector() == collector)
-    {
+    if let Some(handle) = handles.iter().find(|handle| handle.collector() == collector) {
         return Rc::clone(handle);
     }
     if handles.len() == HANDLES_PER_THREAD {

@@ -43,10 +43,7 @@ pub(crate) fn pin(collector: &Collector) -> Pinned {
         pins.pinned.push(pins.next);
         pins.next
     });
-    Pinned {
-        collector: collector.clone(),
-        number,
-    }
+    Pinned { collector: collector.clone(), number }
 }
 
 impl Collector {
@@ -76,8 +73,7 @@ impl Pinned {
         if WAITS_FOR_NOBODY.get() {
             return run();
         }
-        self.collector
-            .with(|pins| pins.deferred.push((pins.next + 1, Box::new(run))));
+        self.collector.with(|pins| pins.deferred.push((pins.next + 1, Box::new(run))));
     }
 
     /// Does nothing: deferred functions wait only for pins.
@@ -93,9 +89,7 @@ impl Drop for Pinned {
         let due: Vec<_> = self.collector.with(|pins| {
             pins.pinned.retain(|&pin| pin != self.number);
             let oldest = pins.pinned.iter().min().copied().unwrap_or(u64::MAX);
-            pins.deferred
-                .extract_if(.., |(first, _)| *first <= oldest)
-                .collect()
+            pins.deferred.extract_if(.., |(first, _)| *first <= oldest).collect()
         });
         due.into_iter().for_each(|(_, run)| run());
     }

@@ -56,10 +56,7 @@ impl ProcessMark {
 
     /// A task that a forked child neither runs nor drops, even with the runtime that it has inherited.
     pub fn confine<F: Future<Output = ()>>(self, task: F) -> impl Future<Output = ()> + use<F> {
-        ConfinedTask {
-            process: self,
-            task: Some(Box::pin(task)),
-        }
+        ConfinedTask { process: self, task: Some(Box::pin(task)) }
     }
 }
 

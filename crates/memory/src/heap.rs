@@ -18,10 +18,7 @@ const KEPT: c_int = 4 * LARGE;
 /// raises its threshold after the first such buffer, and the process stays at its peak size.
 pub fn give_back_large_buffers() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    for (parameter, value) in [
-        (libc::M_MMAP_THRESHOLD, LARGE),
-        (libc::M_TRIM_THRESHOLD, KEPT),
-    ] {
+    for (parameter, value) in [(libc::M_MMAP_THRESHOLD, LARGE), (libc::M_TRIM_THRESHOLD, KEPT)] {
         // SAFETY: glibc allows this call at any time and from any thread. It affects only later
         // allocations.
         let is_set = unsafe { libc::mallopt(parameter, value) };

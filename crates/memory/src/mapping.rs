@@ -24,20 +24,14 @@ pub(crate) struct Mapping {
 impl Mapping {
     /// Reserves `len` bytes of address space (at least one page), in huge pages if they suit.
     pub(crate) fn reserve(len: usize) -> io::Result<Self> {
-        let map = MmapOptions::new()
-            .len(len.max(1))
-            .no_reserve_swap()
-            .map_anon()?;
+        let map = MmapOptions::new().len(len.max(1)).no_reserve_swap().map_anon()?;
         // Only a hint: a system without transparent huge pages refuses it and works as well.
         #[cfg(target_os = "linux")]
         let _refused = map.advise(match pages::wants_huge_pages() {
             true => memmap2::Advice::HugePage,
             false => memmap2::Advice::NoHugePage,
         });
-        Ok(Self {
-            raw: MmapRaw::from(map),
-            len,
-        })
+        Ok(Self { raw: MmapRaw::from(map), len })
     }
 
     #[inline]
@@ -59,10 +53,7 @@ impl Mapping {
         #[cfg(target_os = "linux")]
         // In steps, because no other thread of the process can map or unmap anything meanwhile.
         for start in range.clone().step_by(HUGE_PAGE) {
-            let (advice, len) = (
-                memmap2::Advice::PopulateWrite,
-                HUGE_PAGE.min(range.end - start),
-            );
+            let (advice, len) = (memmap2::Advice::PopulateWrite, HUGE_PAGE.min(range.end - start));
             let _unsupported = self.raw.advise_range(advice, start, len);
         }
     }
@@ -83,14 +74,9 @@ impl Mapping {
         // (invariant 1), so dropping them makes them zero and nothing else; that nobody borrows
         // them as plain bytes is the caller's promise.
         let done = unsafe {
-            self.raw
-                .unchecked_advise_range(UncheckedAdvice::DontNeed, start, end - start)
+            self.raw.unchecked_advise_range(UncheckedAdvice::DontNeed, start, end - start)
         };
-        if done.is_ok() {
-            start..end
-        } else {
-            range.start..range.start
-        }
+        if done.is_ok() { start..end } else { range.start..range.start }
     }
 }
 

@@ -85,15 +85,10 @@ impl SegmentMemory {
     pub fn new(slots: u32, slot_size: usize) -> io::Result<Self> {
         let total = slot_size.checked_mul(slots as usize);
         let (Some(total), true) = (total, slot_size > 0 && u32::try_from(slot_size).is_ok()) else {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidInput,
-                "impossible slot size",
-            ));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "impossible slot size"));
         };
-        let new_slot = || SlotState {
-            written: AtomicU32::new(0),
-            retired: AtomicU64::new(NOT_RETIRED),
-        };
+        let new_slot =
+            || SlotState { written: AtomicU32::new(0), retired: AtomicU64::new(NOT_RETIRED) };
         Ok(Self {
             inner: Arc::new(SlotTable {
                 mapping: Mapping::reserve(total)?,
@@ -146,11 +141,7 @@ impl SegmentMemory {
         for _ in 0..RECLAIM_ROUNDS {
             let mut free = self.inner.lock_free();
             if let Some(slot) = free.reusable.pop().or_else(|| free.absent.pop()) {
-                return Some(Appender {
-                    memory: Arc::clone(&self.inner),
-                    slot,
-                    written: 0,
-                });
+                return Some(Appender { memory: Arc::clone(&self.inner), slot, written: 0 });
             }
             if free.held_back == 0 {
                 return None;
@@ -165,10 +156,7 @@ impl SegmentMemory {
     /// one made shortly after). Guards made before read it to their end; later ones are refused it.
     pub fn free(&self, closed: ClosedSlot) {
         let ClosedSlot { memory, slot, .. } = closed;
-        assert!(
-            Arc::ptr_eq(&memory, &self.inner),
-            "slot freed in another memory"
-        );
+        assert!(Arc::ptr_eq(&memory, &self.inner), "slot freed in another memory");
         memory.retire(slot);
     }
 
@@ -222,11 +210,7 @@ impl SegmentMemory {
         let start = slot as usize * self.inner.slot_size;
         // SAFETY: a slot taken from the free list has no appender and no reader (invariants 1 and
         // 3), and gets none until it is back on the list.
-        unsafe {
-            self.inner
-                .mapping
-                .release(start..start + self.inner.slot_size)
-        };
+        unsafe { self.inner.mapping.release(start..start + self.inner.slot_size) };
         let mut free = self.inner.lock_free();
         free.held_back -= 1;
         free.absent.push(slot);
@@ -238,9 +222,7 @@ impl SegmentMemory {
     pub fn pin(&self) -> Guard {
         // SeqCst, after the epoch is pinned, against the SeqCst store in `retire`: a guard that
         // does not see a retirement was pinned before it was deferred, so it holds it back.
-        Guard::pin(&self.inner.collector, || {
-            self.inner.retirements.load(Ordering::SeqCst)
-        })
+        Guard::pin(&self.inner.collector, || self.inner.retirements.load(Ordering::SeqCst))
     }
 
     /// The bytes `range` of a slot, if they are all written.
@@ -269,10 +251,7 @@ impl SegmentMemory {
     #[must_use]
     #[inline]
     pub fn tail<'g>(&'g self, guard: &'g Guard, slot: Slot, offset: usize) -> Option<&'g [u8]> {
-        assert!(
-            guard.belongs_to(&self.inner.collector),
-            "guard of another memory"
-        );
+        assert!(guard.belongs_to(&self.inner.collector), "guard of another memory");
         let len = self.inner.readable(guard, slot)?.checked_sub(offset)?;
         let start = slot.0 as usize * self.inner.slot_size + offset;
         // SAFETY: the slot exists and the bytes end at its published length, so they lie in the
@@ -285,9 +264,7 @@ impl SegmentMemory {
     /// Asks the processor to fetch the cache line at an offset of a slot. Only a hint.
     #[inline]
     pub fn prefetch(&self, slot: Slot, offset: usize) {
-        let at = (slot.0 as usize)
-            .wrapping_mul(self.inner.slot_size)
-            .wrapping_add(offset);
+        let at = (slot.0 as usize).wrapping_mul(self.inner.slot_size).wrapping_add(offset);
         if at < self.inner.mapping.len() {
             crate::mapping::prefetch(self.inner.mapping.base().wrapping_add(at));
         }
@@ -317,9 +294,7 @@ impl SlotTable {
             let mut free = self.lock_free();
             free.held_back += 1;
             let number = self.retirements.load(Ordering::Relaxed) + 1;
-            self.slots[slot as usize]
-                .retired
-                .store(number, Ordering::Release);
+            self.slots[slot as usize].retired.store(number, Ordering::Release);
             self.retirements.store(number, Ordering::SeqCst);
         }
         let memory: Weak<Self> = Arc::downgrade(self);
@@ -410,11 +385,7 @@ impl Appender {
 
     /// Gives up the right to append.
     pub fn close(self) -> ClosedSlot {
-        ClosedSlot {
-            memory: self.memory,
-            slot: self.slot,
-            written: self.written,
-        }
+        ClosedSlot { memory: self.memory, slot: self.slot, written: self.written }
     }
 }
 

@@ -88,11 +88,7 @@ struct FileMapping {
 
 impl FileMapping {
     fn check_attached(&self) -> io::Result<()> {
-        match self
-            .detachable
-            .as_ref()
-            .is_some_and(Detachable::is_detached)
-        {
+        match self.detachable.as_ref().is_some_and(Detachable::is_detached) {
             true => Err(io::Error::other("the file system has refused a write")),
             false => Ok(()),
         }
@@ -230,11 +226,7 @@ impl SharedFile {
         if range.start >= range.end || range.end > self.len() {
             return Err(RegionTaken { range });
         }
-        let mut taken = self
-            .inner
-            .taken
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut taken = self.inner.taken.lock().unwrap_or_else(PoisonError::into_inner);
         // Regions do not overlap, so only the last that begins below `end` can reach into `range`.
         let before = taken.range(..range.end).next_back();
         if before.is_some_and(|(_, &end)| end > range.start) {
@@ -242,11 +234,7 @@ impl SharedFile {
         }
         taken.insert(range.start, range.end);
         drop(taken);
-        Ok(Region {
-            file: Arc::clone(&self.inner),
-            start: range.start,
-            len: range.len(),
-        })
+        Ok(Region { file: Arc::clone(&self.inner), start: range.start, len: range.len() })
     }
 }
 
@@ -442,10 +430,7 @@ impl Region {
 
     fn word(&self, offset: usize) -> &AtomicU64 {
         let bytes = &self[offset..offset + size_of::<u64>()];
-        assert!(
-            bytes.as_ptr().cast::<AtomicU64>().is_aligned(),
-            "word at odd offset {offset}"
-        );
+        assert!(bytes.as_ptr().cast::<AtomicU64>().is_aligned(), "word at odd offset {offset}");
         // SAFETY: eight aligned bytes of this region in a writable mapping. They are stored to only
         // through `&mut self`, so no `&[u8]` of them is alive when they change (invariant 2). The
         // pointer comes from the mapping, not from `bytes`, so that it may be written through.
@@ -483,10 +468,6 @@ impl DerefMut for Region {
 
 impl Drop for Region {
     fn drop(&mut self) {
-        self.file
-            .taken
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .remove(&self.start);
+        self.file.taken.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.start);
     }
 }

@@ -67,8 +67,7 @@ fn impossible_positions_are_errors() {
     for position in [RING_BYTES as u64 + 1, 1 << 63] {
         let (victim, _, file) = pair();
         for field in [0, 64] {
-            file.write_all_at(&position.to_ne_bytes(), SECOND_HALF + field)
-                .unwrap();
+            file.write_all_at(&position.to_ne_bytes(), SECOND_HALF + field).unwrap();
         }
         assert!(victim.has(Awaited::Bytes) && victim.has(Awaited::Room));
         assert_eq!(victim.receive(&mut [0; 9]), Err(BrokenRing));

@@ -18,14 +18,8 @@ fn appended_bytes_are_readable_at_once_and_no_others() {
     let mut appender = memory.claim().unwrap();
     appender.append(b"hello").unwrap();
     let guard = memory.pin();
-    assert_eq!(
-        memory.slice(&guard, appender.slot(), 0..5),
-        Some(&b"hello"[..])
-    );
-    assert_eq!(
-        memory.slice(&guard, appender.slot(), 1..3),
-        Some(&b"el"[..])
-    );
+    assert_eq!(memory.slice(&guard, appender.slot(), 0..5), Some(&b"hello"[..]));
+    assert_eq!(memory.slice(&guard, appender.slot(), 1..3), Some(&b"el"[..]));
     assert_eq!(memory.slice(&guard, appender.slot(), 0..6), None);
     #[allow(clippy::reversed_empty_ranges)]
     let backwards = 3..1;
@@ -33,10 +27,7 @@ fn appended_bytes_are_readable_at_once_and_no_others() {
     assert_eq!(memory.slice(&guard, Slot(1), 0..1), None);
     assert_eq!(memory.slice(&guard, Slot(2), 0..0), None);
     appender.append(b"!").unwrap();
-    assert_eq!(
-        memory.slice(&guard, appender.slot(), 0..6),
-        Some(&b"hello!"[..])
-    );
+    assert_eq!(memory.slice(&guard, appender.slot(), 0..6), Some(&b"hello!"[..]));
 }
 
 #[test]
@@ -47,10 +38,7 @@ fn an_append_that_does_not_fit_writes_nothing() {
     assert_eq!(appender.append(b"789"), Err(Full { needed: 3, left: 2 }));
     appender.append(b"78").unwrap();
     assert_eq!(appender.append_with(0, |bytes| bytes.len()), Ok(0));
-    assert_eq!(
-        memory.slice(&memory.pin(), appender.slot(), 0..8),
-        Some(&b"12345678"[..])
-    );
+    assert_eq!(memory.slice(&memory.pin(), appender.slot(), 0..8), Some(&b"12345678"[..]));
 }
 
 #[test]
@@ -77,11 +65,7 @@ fn a_freed_slot_is_reused_only_after_the_guards_that_saw_it() {
         assert!(memory.claim().is_none(), "the guard holds the slot back");
     }
     assert_eq!(memory.slice(&guard, slot, 0..3), Some(&b"old"[..]));
-    assert_eq!(
-        memory.slice(&memory.pin(), slot, 0..3),
-        None,
-        "made after the slot was freed"
-    );
+    assert_eq!(memory.slice(&memory.pin(), slot, 0..3), None, "made after the slot was freed");
     drop(guard);
     let mut appender = memory.claim().expect("nothing holds the slot back");
     assert_eq!(readable(&memory, &memory.pin(), slot), 0);
@@ -168,16 +152,10 @@ fn slots_whose_pages_were_given_back_are_as_good_as_before() {
     assert!((0..10).all(|_| !release(2)) && (0..10).any(|_| release(1)));
     assert!(!memory.release_beyond(0), "only the one was free");
     assert_eq!((memory.touched_slots(), memory.free_slots()), (1, 1));
-    assert_eq!(
-        memory.slice(&memory.pin(), kept.slot(), 0..4096),
-        Some(&[8u8; 4096][..])
-    );
+    assert_eq!(memory.slice(&memory.pin(), kept.slot(), 0..4096), Some(&[8u8; 4096][..]));
     let mut again = memory.claim().unwrap();
     again.append(b"fresh").unwrap();
-    assert_eq!(
-        memory.slice(&memory.pin(), again.slot(), 0..5),
-        Some(&b"fresh"[..])
-    );
+    assert_eq!(memory.slice(&memory.pin(), again.slot(), 0..5), Some(&b"fresh"[..]));
 }
 
 #[test]
@@ -187,10 +165,7 @@ fn populating_changes_nothing_but_residence() {
     let mut appender = memory.claim().unwrap();
     appender.append(b"kept").unwrap();
     assert!(memory.populate_next(1, 2));
-    assert_eq!(
-        memory.slice(&memory.pin(), appender.slot(), 0..4),
-        Some(&b"kept"[..])
-    );
+    assert_eq!(memory.slice(&memory.pin(), appender.slot(), 0..4), Some(&b"kept"[..]));
     let _second = memory.claim().unwrap();
     assert!(!memory.populate_next(1, 2));
     assert_eq!(memory.touched_slots(), 2);
@@ -200,11 +175,8 @@ fn populating_changes_nothing_but_residence() {
 fn populating_goes_ahead_only_within_the_budget() {
     let memory = memory(9, 8192);
     let _first = memory.claim().unwrap();
-    let populated = |(ahead, most)| {
-        (0..99)
-            .take_while(|_| memory.populate_next(ahead, most))
-            .count()
-    };
+    let populated =
+        |(ahead, most)| (0..99).take_while(|_| memory.populate_next(ahead, most)).count();
     let asked = [(5, 1), (0, 9), (5, 4), (5, 9), (99, 99)];
     assert_eq!(asked.map(populated), [0, 0, 3, 2, 3]);
 }
@@ -227,10 +199,7 @@ fn readers_never_see_a_byte_change_while_slots_are_reused() {
                         continue;
                     };
                     let first = bytes.first().copied();
-                    assert!(
-                        bytes.iter().all(|&byte| Some(byte) == first),
-                        "mixed {bytes:?}"
-                    );
+                    assert!(bytes.iter().all(|&byte| Some(byte) == first), "mixed {bytes:?}");
                 }
             });
         }

@@ -32,16 +32,10 @@ fn a_file_is_open_once_at_a_time_and_as_long_as_a_region_lives() {
     let folder = folder();
     let path = folder.path().join("frames");
     let file = SharedFile::open(&path, 4096).unwrap();
-    assert!(matches!(
-        SharedFile::open(&path, 4096),
-        Err(SharedFileError::InUse)
-    ));
+    assert!(matches!(SharedFile::open(&path, 4096), Err(SharedFileError::InUse)));
     let region = file.region(0..1).unwrap();
     drop(file);
-    assert!(matches!(
-        SharedFile::open(&path, 4096),
-        Err(SharedFileError::InUse)
-    ));
+    assert!(matches!(SharedFile::open(&path, 4096), Err(SharedFileError::InUse)));
     drop(region);
     assert!(SharedFile::open(&path, 4096).is_ok());
 }
@@ -56,16 +50,7 @@ fn a_file_grows_but_is_never_cut_off() {
     assert_eq!(&file.region(0..6).unwrap()[..], b"begin\0");
     drop(file);
     let error = SharedFile::open(&path, 100).unwrap_err();
-    assert!(
-        matches!(
-            error,
-            SharedFileError::TooLong {
-                found: 4096,
-                wanted: 100
-            }
-        ),
-        "{error}"
-    );
+    assert!(matches!(error, SharedFileError::TooLong { found: 4096, wanted: 100 }), "{error}");
     assert_eq!(fs::metadata(&path).unwrap().len(), 4096);
 }
 
@@ -74,15 +59,7 @@ fn regions_never_overlap() {
     let folder = folder();
     let file = SharedFile::open(&folder.path().join("frames"), 100).unwrap();
     let middle = file.region(40..60).unwrap();
-    for (start, end) in [
-        (0, 41),
-        (40, 60),
-        (45, 50),
-        (59, 100),
-        (0, 100),
-        (90, 101),
-        (5, 5),
-    ] {
+    for (start, end) in [(0, 41), (40, 60), (45, 50), (59, 100), (0, 100), (90, 101), (5, 5)] {
         assert!(file.region(start..end).is_err(), "{start}..{end}");
     }
     let (before, after) = (file.region(0..40).unwrap(), file.region(60..100).unwrap());
@@ -164,9 +141,7 @@ fn huge_pages_change_no_byte_of_a_region_or_its_neighbours() {
     assert_eq!(regions[0].as_ptr().addr() % (2 << 20), 0);
     regions[0].fill(1);
     regions[2].fill(3);
-    regions
-        .iter_mut()
-        .for_each(|region| region.use_huge_pages(|| {}));
+    regions.iter_mut().for_each(|region| region.use_huge_pages(|| {}));
     assert!(fs::read(&path).unwrap() == [1, 0, 3].map(|byte| vec![byte; PART]).concat());
 }
 

@@ -19,10 +19,7 @@ const TABLES_SHOWN: usize = 10;
 /// The largest tables, with the bytes that `processes` have reported of them.
 pub fn largest_tables(processes: &[Process]) -> Vec<(TableId, u64)> {
     let mut sums = BTreeMap::<_, u64>::new();
-    for (table, bytes) in processes
-        .iter()
-        .filter_map(Process::traffic)
-        .flat_map(|one| &one.tables)
+    for (table, bytes) in processes.iter().filter_map(Process::traffic).flat_map(|one| &one.tables)
     {
         *sums.entry(*table).or_default() += bytes;
     }
@@ -82,9 +79,7 @@ fn one_move(one: &MoveReport) -> Value {
 
 fn server(view: &ClusterView, report: &ServerReport, process: Option<&Process>) -> Value {
     let (id, heartbeat) = (report.entry.server, report.heartbeat.as_ref());
-    let replicas = heartbeat
-        .and_then(|one| one.backup)
-        .map(|backup| backup.used);
+    let replicas = heartbeat.and_then(|one| one.backup).map(|backup| backup.used);
     let (state, level) = server_state(view, report, process);
     let mut domains = view.domains.iter().flat_map(|all| &all.servers);
     let memory = heartbeat.and_then(|one| one.master).map(|stats| {
@@ -103,11 +98,7 @@ fn server(view: &ClusterView, report: &ServerReport, process: Option<&Process>) 
 }
 
 fn traffic(report: &TrafficReport) -> Value {
-    let Served {
-        reads,
-        writes,
-        refused,
-    } = Served::of(report);
+    let Served { reads, writes, refused } = Served::of(report);
     json!({
         "reads": reads,
         "writes": writes,

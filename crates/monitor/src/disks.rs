@@ -4,19 +4,11 @@ use ramkeep_wire::disk::{DiskLimit, DiskReport, DiskState};
 use serde_json::{Value, json};
 
 /// All states, from best to worst.
-pub(crate) const STATES: [DiskState; 5] = [
-    DiskState::Good,
-    DiskState::Late,
-    DiskState::AtBudget,
-    DiskState::Slow,
-    DiskState::Failed,
-];
+pub(crate) const STATES: [DiskState; 5] =
+    [DiskState::Good, DiskState::Late, DiskState::AtBudget, DiskState::Slow, DiskState::Failed];
 /// All settings that can slow masters down.
-pub(crate) const LIMITS: [DiskLimit; 3] = [
-    DiskLimit::SyncEvery,
-    DiskLimit::Battery,
-    DiskLimit::ReplicaMemory,
-];
+pub(crate) const LIMITS: [DiskLimit; 3] =
+    [DiskLimit::SyncEvery, DiskLimit::Battery, DiskLimit::ReplicaMemory];
 
 /// A disk's state by name.
 pub fn disk_state(state: DiskState) -> &'static str {

@@ -107,10 +107,7 @@ mod tests {
     /// Each letter is a server's domain. A capital is a master without a backup.
     fn survived(servers: &str, replicas: usize) -> usize {
         let all = servers.chars().map(|one| {
-            let roles = Roles {
-                master: true,
-                backup: one.is_lowercase(),
-            };
+            let roles = Roles { master: true, backup: one.is_lowercase() };
             (roles, one.to_ascii_lowercase())
         });
         possible_losses(all, replicas)
@@ -118,14 +115,9 @@ mod tests {
 
     #[test]
     fn each_copy_in_another_domain_survives_one_more_loss() {
-        for (servers, wanted) in [
-            ("", 0),
-            ("aaaa", 0),
-            ("aabb", 1),
-            ("abc", 2),
-            ("abcde", 2),
-            ("aaBC", 0),
-        ] {
+        for (servers, wanted) in
+            [("", 0), ("aaaa", 0), ("aabb", 1), ("abc", 2), ("abcde", 2), ("aaBC", 0)]
+        {
             assert_eq!(survived(servers, 2), wanted, "{servers}");
         }
         assert_eq!(survived("abc", 0), 0);

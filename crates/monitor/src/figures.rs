@@ -37,18 +37,10 @@ mod tests {
 
     #[test]
     fn overhead_is_what_is_neither_key_nor_value() {
-        let one = MasterStats {
-            live: 1_500,
-            index: 100,
-            payload: 1_200,
-            objects: 10,
-            ..<_>::default()
-        };
+        let one =
+            MasterStats { live: 1_500, index: 100, payload: 1_200, objects: 10, ..<_>::default() };
         assert_eq!(overhead_per_object(&one), Some(40.0));
-        assert_eq!(
-            overhead_per_object(&total([one, one].into_iter())),
-            Some(40.0)
-        );
+        assert_eq!(overhead_per_object(&total([one, one].into_iter())), Some(40.0));
         assert_eq!(overhead_per_object(&MasterStats::default()), None);
     }
 }

@@ -48,10 +48,7 @@ impl FrontReport {
         *self.commands.entry(name).or_default() += 1;
         if let Some(text) = error {
             let code = ERROR_CODES.iter().find(|code| text.starts_with(**code));
-            *self
-                .errors
-                .entry(code.unwrap_or(&ERROR_CODES[0]))
-                .or_default() += 1;
+            *self.errors.entry(code.unwrap_or(&ERROR_CODES[0])).or_default() += 1;
         }
         let micros = took.as_micros() as u64;
         self.durations[LATENCY_BOUNDS_US.partition_point(|bound| *bound < micros)] += 1;

@@ -146,9 +146,7 @@ pub fn reason(tablet: &Tablet, recoveries: &[RecoveryReport]) -> Option<String> 
         return None;
     }
     let crashed = format!("server {} crashed", tablet.owner);
-    let mut own = recoveries
-        .iter()
-        .filter(|report| report.master == tablet.owner);
+    let mut own = recoveries.iter().filter(|report| report.master == tablet.owner);
     Some(match own.next() {
         Some(report) => format!("{crashed}: {}", report.phase),
         None => crashed,

@@ -34,15 +34,13 @@ pub enum Shortfall {
 impl fmt::Display for Shortfall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Recovery(id) => write!(
-                f,
-                "the copies of server {id} are not counted until it is recovered"
-            ),
+            Self::Recovery(id) => {
+                write!(f, "the copies of server {id} are not counted until it is recovered")
+            }
             Self::Unreported(id) => write!(f, "server {id} has not reported its copies yet"),
-            Self::Replicas(id) => write!(
-                f,
-                "segments of server {id} lack a copy: if that stays, add servers"
-            ),
+            Self::Replicas(id) => {
+                write!(f, "segments of server {id} lack a copy: if that stays, add servers")
+            }
             Self::SharedDomain(id) => write!(
                 f,
                 "copies of server {id} share a failure domain: if that stays, give the smallest \
@@ -71,11 +69,7 @@ impl Promise {
         draining: &[ServerId],
         copies: &[(ServerId, CopyCount)],
     ) -> Self {
-        let mut promise = Self {
-            survived: possible,
-            possible,
-            shortfall: None,
-        };
+        let mut promise = Self { survived: possible, possible, shortfall: None };
         let is_lost = |state| matches!(state, TabletState::Down | TabletState::Recovering);
         if let Some(lost) = status.tablets.iter().find(|some| is_lost(some.state)) {
             promise.limit(Losses::default(), Shortfall::Recovery(lost.owner));
@@ -98,10 +92,7 @@ impl Promise {
     }
 
     fn limit_by_count(&mut self, master: ServerId, count: CopyCount) {
-        let most = Losses {
-            servers: count.backups.into(),
-            domains: count.domains.into(),
-        };
+        let most = Losses { servers: count.backups.into(), domains: count.domains.into() };
         match most.servers < self.possible.servers {
             true => self.limit(most, Shortfall::Replicas(master)),
             false => self.limit(most, Shortfall::SharedDomain(master)),

@@ -24,10 +24,7 @@ pub fn accept_command(master: ServerId, loss: &Loss) -> String {
             text += &format!(" {flag} {}", ids.join(","));
         }
     };
-    list(
-        "--dead",
-        loss.dead.iter().map(ToString::to_string).collect(),
-    );
+    list("--dead", loss.dead.iter().map(ToString::to_string).collect());
     let segments = loss.segments.iter().map(ToString::to_string);
     list("--segments", segments.collect());
     if let Some(after) = loss.tail {
@@ -117,10 +114,7 @@ mod tests {
             (None, "no backup noted a time"),
         ] {
             let (master, loss) = (ServerId(3), Loss::default());
-            let loss = PowerLoss {
-                accept: AcceptedLoss { master, loss },
-                kept_until_us,
-            };
+            let loss = PowerLoss { accept: AcceptedLoss { master, loss }, kept_until_us };
             assert!(power_loss_text(&loss).contains(words), "{loss:?}");
             let json = &power_losses(&[loss])[0];
             assert_eq!(json["master"], 3);
@@ -139,10 +133,7 @@ mod tests {
             accept_command(ServerId(1), &loss),
             "ramkeep recovery accept-loss 1 --dead 2,3 --segments 5 --tail --after 9+70"
         );
-        loss = Loss {
-            segments: vec![SegmentId(7), SegmentId(9)],
-            ..Loss::default()
-        };
+        loss = Loss { segments: vec![SegmentId(7), SegmentId(9)], ..Loss::default() };
         let wanted = "ramkeep recovery accept-loss 1 --segments 7,9";
         assert_eq!(accept_command(ServerId(1), &loss), wanted);
     }

@@ -130,17 +130,10 @@ fn rates_and_percentiles_are_those_between_two_reports() {
             (Op::Read as u8, Status::Absent as u8, reads),
             (Op::Write as u8, Status::RetryLater as u8, reads),
         ],
-        reads: Latencies {
-            buckets: buckets.to_vec(),
-            sum_us: 0,
-        },
+        reads: Latencies { buckets: buckets.to_vec(), sum_us: 0 },
         ..TrafficReport::default()
     };
     let (old, new) = (report(500, [0, 0, 500]), report(700, [190, 8, 502]));
-    let expected = Rates {
-        reads: 100,
-        read_p99_us: Some(5),
-        ..Rates::default()
-    };
+    let expected = Rates { reads: 100, read_p99_us: Some(5), ..Rates::default() };
     assert_eq!(Rates::between(&old, &new, Duration::from_secs(2)), expected);
 }

@@ -43,24 +43,14 @@ pub struct Verdict {
 pub fn verdict(view: &ClusterView, processes: &[Process]) -> Verdict {
     let status = &view.status;
     let outages = status.recoveries.iter().map(|one| {
-        format!(
-            "The data of server {} is not served until it is recovered.",
-            one.master
-        )
+        format!("The data of server {} is not served until it is recovered.", one.master)
     });
     let mut reasons = Vec::from_iter(outages.chain(risks(view, processes)));
     let (level, title) = if status.recoveries.iter().any(|one| one.stuck) {
         (Level::Down, "No: a recovery needs you".to_owned())
     } else if !status.recoveries.is_empty() {
-        (
-            Level::Down,
-            "A crashed server is being recovered".to_owned(),
-        )
-    } else if !status
-        .servers
-        .iter()
-        .any(|one| one.entry.state == ServerState::Up)
-    {
+        (Level::Down, "A crashed server is being recovered".to_owned())
+    } else if !status.servers.iter().any(|one| one.entry.state == ServerState::Up) {
         (Level::Down, "No server is up".to_owned())
     } else if status.settings.replicas == 0 {
         (Level::Risk, "No: there is only one copy".to_owned())
@@ -73,11 +63,7 @@ pub fn verdict(view: &ClusterView, processes: &[Process]) -> Verdict {
     if level == Level::Good {
         reasons.extend(limits(view, processes));
     }
-    Verdict {
-        level,
-        title,
-        reasons,
-    }
+    Verdict { level, title, reasons }
 }
 
 /// A server's state in one word. `process` is its own answer.
@@ -88,10 +74,7 @@ pub fn server_state(
 ) -> (&'static str, Level) {
     let id = report.entry.server;
     let backup = report.heartbeat.as_ref().and_then(|one| one.backup);
-    let drains = view
-        .moves
-        .as_ref()
-        .is_some_and(|moves| moves.draining.contains(&id));
+    let drains = view.moves.as_ref().is_some_and(|moves| moves.draining.contains(&id));
     let is_empty = backup.is_none_or(|backup| backup.used == 0)
         && view.status.tablets.iter().all(|some| some.owner != id);
     match report.entry.state {
@@ -123,16 +106,8 @@ fn risks(view: &ClusterView, processes: &[Process]) -> Vec<String> {
     {
         risks.push(format!("{}, because {why}.", domains.sentence()));
     }
-    risks.extend(
-        status
-            .shortages
-            .iter()
-            .map(|one| format!("Short: {}.", one.text)),
-    );
-    let silent = status
-        .coordinators
-        .iter()
-        .filter(|one| one.member && !view.follows(one));
+    risks.extend(status.shortages.iter().map(|one| format!("Short: {}.", one.text)));
+    let silent = status.coordinators.iter().filter(|one| one.member && !view.follows(one));
     risks.extend(silent.map(|one| format!("Coordinator {} does not follow.", one.peer.0)));
     for process in processes {
         let trouble = match (&process.report, process.disk().map(|disk| disk.state)) {
@@ -160,8 +135,5 @@ fn limits(view: &ClusterView, processes: &[Process]) -> Vec<String> {
         true => Some("Copies are in tmpfs, so they do not outlive a reboot."),
         false => Some("Copies are on disks, so they outlive a reboot."),
     };
-    [domains]
-        .into_iter()
-        .chain(reboot.map(str::to_owned))
-        .collect()
+    [domains].into_iter().chain(reboot.map(str::to_owned)).collect()
 }

@@ -44,12 +44,9 @@ impl ClusterView {
 
     /// Whether a coordinator is the leader, or keeps up with it.
     pub fn follows(&self, one: &CoordinatorReport) -> bool {
-        let is_heard = one
-            .silent_us
-            .is_some_and(|us| Duration::from_micros(us) < FOLLOWS_WITHIN);
-        let is_near = one
-            .decided
-            .is_some_and(|slot| slot + MAX_SLOTS_BEHIND >= self.status.decided);
+        let is_heard = one.silent_us.is_some_and(|us| Duration::from_micros(us) < FOLLOWS_WITHIN);
+        let is_near =
+            one.decided.is_some_and(|slot| slot + MAX_SLOTS_BEHIND >= self.status.decided);
         one.peer == self.status.leader || (is_heard && is_near)
     }
 
@@ -69,10 +66,8 @@ impl ClusterView {
         {
             return Some("tablets are down".to_owned());
         }
-        let mut living = status
-            .servers
-            .iter()
-            .filter(|one| one.entry.state != ServerState::Crashed);
+        let mut living =
+            status.servers.iter().filter(|one| one.entry.state != ServerState::Crashed);
         let lacking = living.find_map(|one| {
             let lack = match one.heartbeat.as_ref().filter(|report| report.list >= since) {
                 _ if one.entry.state == ServerState::Joining => "is joining",
@@ -84,13 +79,8 @@ impl ClusterView {
             };
             Some(format!("server {} {lack}", one.entry.server))
         });
-        let shortage = || {
-            status
-                .shortages
-                .iter()
-                .find(|one| one.is_now)
-                .map(|one| one.text.clone())
-        };
+        let shortage =
+            || status.shortages.iter().find(|one| one.is_now).map(|one| one.text.clone());
         lacking.or_else(shortage)
     }
 }

@@ -39,9 +39,7 @@ impl Body {
             Self::Prepare { ballot, .. }
             | Self::Accept { ballot, .. }
             | Self::Heartbeat { ballot, .. }
-            | Self::Nack {
-                promised: ballot, ..
-            } => Some(ballot.round),
+            | Self::Nack { promised: ballot, .. } => Some(ballot.round),
             _ => None,
         }
     }

@@ -51,10 +51,7 @@ impl<K: Ord, R: Clone> Sessions<K, R> {
         if mutants::DOUBLE_APPLY.is_planted() {
             return Admission::Run;
         }
-        let empty = || ClientResults {
-            acked: 0,
-            results: BTreeMap::new(),
-        };
+        let empty = || ClientResults { acked: 0, results: BTreeMap::new() };
         let session = self.clients.entry(client).or_insert_with(empty);
         if acked > session.acked {
             session.acked = acked;

@@ -162,8 +162,7 @@ impl Group {
     /// Whether this peer with this very disk is a member.
     #[must_use]
     pub fn contains(&self, id: PeerId, incarnation: Incarnation) -> bool {
-        self.member(id)
-            .is_some_and(|member| member.incarnation == incarnation)
+        self.member(id).is_some_and(|member| member.incarnation == incarnation)
     }
 
     /// The group with `by` in the place of `out`.
@@ -172,11 +171,7 @@ impl Group {
         let mut members: Vec<Member> = stay.cloned().collect();
         members.push(by);
         members.sort_by_key(|member| member.id);
-        Self {
-            id: self.id,
-            generation: self.generation + 1,
-            members,
-        }
+        Self { id: self.id, generation: self.generation + 1, members }
     }
 
     /// Whether the size is allowed, the ids are sorted and not 0, and no address is too long.

@@ -14,8 +14,7 @@ fn all_but_1_replaced() -> Lab {
     for (out, by) in [(2, 4), (3, 5)] {
         lab.add(by, vec![1, 2, 3]);
         lab.pass(500, &[1, by], |_| true);
-        lab.input(1, |node, now| node.replace(now, PeerId(out), PeerId(by)))
-            .unwrap();
+        lab.input(1, |node, now| node.replace(now, PeerId(out), PeerId(by))).unwrap();
         lab.pass(300, &[1, by], |_| true);
         assert!(lab.node(1).is_settled());
         lab.kill(out);
@@ -42,10 +41,7 @@ fn a_member_taken_for_an_earlier_disk_of_its_own_comes_back() {
         from: PeerId(3),
         incarnation: Incarnation([99; 16]),
         to: PeerId(1),
-        body: Body::Join {
-            address: lab::address(3),
-            decided: lab.node(1).decided(),
-        },
+        body: Body::Join { address: lab::address(3), decided: lab.node(1).decided() },
     };
     lab.deliver(late.clone());
     lab.pass(300, &[1, 2, 3], |_| true);
@@ -70,8 +66,7 @@ fn a_change_made_for_another_group_is_not_adopted() {
     lab.propose(1, "x", 1);
     lab.propose(1, "y", 2);
     lab.mail.clear();
-    lab.input(1, |node, now| node.replace(now, PeerId(2), PeerId(4)))
-        .unwrap();
+    lab.input(1, |node, now| node.replace(now, PeerId(2), PeerId(4))).unwrap();
     let change = lab.node(1).decided().next().next().next();
     lab.run(|envelope| {
         envelope.to == PeerId(3)
@@ -82,17 +77,13 @@ fn a_change_made_for_another_group_is_not_adopted() {
     lab.peers.get_mut(&1).unwrap().syncs = true;
     lab.elect_among(2, among(&[1, 2]));
     lab.pass(300, &[2, 5], among(&[1, 2, 5]));
-    lab.input(2, |node, now| node.replace(now, PeerId(1), PeerId(5)))
-        .unwrap();
+    lab.input(2, |node, now| node.replace(now, PeerId(1), PeerId(5))).unwrap();
     lab.pass(500, &[2, 5], among(&[1, 2, 3, 5]));
     lab.pass(1_000, &[2, 3, 5], among(&[2, 3, 5]));
-    let groups = lab.peers[&2]
-        .applied
-        .iter()
-        .filter_map(|(_, entry)| match entry {
-            Entry::Reconfigure(group) => Some(group.generation),
-            _ => None,
-        });
+    let groups = lab.peers[&2].applied.iter().filter_map(|(_, entry)| match entry {
+        Entry::Reconfigure(group) => Some(group.generation),
+        _ => None,
+    });
     assert_eq!(groups.collect::<Vec<_>>(), [1]);
     assert_eq!(lab.member_ids(2), [2, 3, 5]);
 }
@@ -110,12 +101,7 @@ fn peers_of_a_founder_that_lost_its_disk_found_a_group() {
         !grouped
     });
     let late: Vec<Envelope> = late.into_inner();
-    assert_eq!(
-        late.iter()
-            .filter(|envelope| envelope.from == PeerId(1))
-            .count(),
-        2
-    );
+    assert_eq!(late.iter().filter(|envelope| envelope.from == PeerId(1)).count(), 2);
     lab.wipe(1);
     lab.start(1);
     // It has asked; the others have said that they have none.
@@ -126,9 +112,7 @@ fn peers_of_a_founder_that_lost_its_disk_found_a_group() {
         lab.deliver(envelope);
     }
     lab.pass(3_000, &[1, 2, 3], |_| true);
-    let groups: Vec<_> = [1, 2, 3]
-        .map(|id| lab.node(id).group().map(|g| g.id))
-        .into();
+    let groups: Vec<_> = [1, 2, 3].map(|id| lab.node(id).group().map(|g| g.id)).into();
     assert!(groups.iter().all(|id| *id == groups[0] && id.is_some()));
     assert!([1, 2, 3].iter().all(|id| lab.node(*id).is_member()));
 }
@@ -138,8 +122,7 @@ fn a_change_of_the_group_is_told_only_once_it_is_on_the_disk() {
     let mut lab = Lab::led_by_1(3);
     lab.add(4, vec![1, 2, 3]);
     lab.pass(500, &[1, 2, 3, 4], |_| true);
-    lab.input(1, |node, now| node.replace(now, PeerId(3), PeerId(4)))
-        .unwrap();
+    lab.input(1, |node, now| node.replace(now, PeerId(3), PeerId(4))).unwrap();
     lab.run(among(&[1, 3]));
     assert_eq!(lab.member_ids(1), [1, 2, 4]);
     for id in [2, 4] {
@@ -164,8 +147,7 @@ fn a_member_that_was_away_when_the_leader_joined_is_told_its_address() {
     lab.kill(5);
     lab.add(6, vec![1, 2, 3, 4, 5]);
     lab.pass(500, &[1, 2, 3, 6], |_| true);
-    lab.input(1, |node, now| node.replace(now, PeerId(5), PeerId(6)))
-        .unwrap();
+    lab.input(1, |node, now| node.replace(now, PeerId(5), PeerId(6))).unwrap();
     lab.pass(300, &[1, 2, 3, 6], |_| true);
     lab.kill(1);
     lab.elect(6);

@@ -62,10 +62,7 @@ fn slots_that_nobody_reports_are_filled_with_nothing() {
     lab.kill(1);
     lab.elect(3);
     assert_eq!(lab.commands(3), ["b", "c"]);
-    let filled = lab.peers[&3]
-        .applied
-        .iter()
-        .find(|(slot, _)| *slot == first);
+    let filled = lab.peers[&3].applied.iter().find(|(slot, _)| *slot == first);
     assert_eq!(filled.map(|(_, entry)| entry), Some(&Entry::Noop));
 }
 
@@ -78,26 +75,18 @@ fn a_wiped_member_does_not_vote_until_it_is_taken_in() {
     lab.start(2);
     lab.kill(3);
     lab.propose(1, "b", 2);
-    lab.pass(300, &[1], |envelope| {
-        !matches!(envelope.body, Body::Join { .. })
-    });
+    lab.pass(300, &[1], |envelope| !matches!(envelope.body, Body::Join { .. }));
     assert_eq!(lab.peers[&1].done, [1], "one disk of three has it");
     lab.start(3);
     lab.pass(2_000, &[1, 2, 3], |_| true);
-    let leader = [1, 2, 3]
-        .into_iter()
-        .find(|id| lab.node(*id).leads().is_some())
-        .unwrap();
+    let leader = [1, 2, 3].into_iter().find(|id| lab.node(*id).leads().is_some()).unwrap();
     assert!(lab.node(2).is_member(), "it was taken in");
     assert_eq!(lab.node(leader).group().unwrap().generation, 1);
     lab.kill(if leader == 3 { 1 } else { 3 });
     let rest: &[u32] = if leader == 3 { &[2, 3] } else { &[1, 2] };
     lab.propose(leader, "c", 3);
     lab.pass(300, rest, |_| true);
-    assert!(
-        lab.commands(leader).ends_with(&["c".to_owned()]),
-        "its vote counts"
-    );
+    assert!(lab.commands(leader).ends_with(&["c".to_owned()]), "its vote counts");
 }
 
 #[test]
@@ -108,10 +97,7 @@ fn a_stale_leader_has_no_lease_when_another_leads() {
     // Cut off, it hears nothing; the others wait until their grants have run out.
     for _ in 0..400 {
         lab.pass(5, &[2], among(&[2, 3]));
-        let holders = [1, 2, 3]
-            .into_iter()
-            .filter(|id| lab.holds_lease(*id))
-            .count();
+        let holders = [1, 2, 3].into_iter().filter(|id| lab.holds_lease(*id)).count();
         assert!(holders <= 1);
     }
     assert!(lab.node(2).leads().is_some());
@@ -164,9 +150,7 @@ fn a_grant_does_not_give_way_to_a_late_message_of_a_lower_ballot() {
     lab.pass(1_000, &[], |_| true);
     lab.elect_among(2, among(&[1, 2]));
     let beats = |body: &Body| matches!(body, Body::Heartbeat { .. } | Body::HeartbeatAck { .. });
-    lab.pass(400, &[2], |envelope| {
-        among(&[2, 3])(envelope) && beats(&envelope.body)
-    });
+    lab.pass(400, &[2], |envelope| among(&[2, 3])(envelope) && beats(&envelope.body));
     assert!(lab.holds_lease(2), "granted by 3 alone");
     lab.deliver(late);
     lab.run(|_| false);
@@ -238,8 +222,7 @@ fn a_member_that_missed_the_change_of_the_group_learns_of_it_from_the_new_one() 
     let mut lab = Lab::led_by_1(3);
     lab.add(4, vec![1, 2, 3]);
     lab.pass(500, &[1, 2, 3, 4], |_| true);
-    lab.input(1, |node, now| node.replace(now, PeerId(3), PeerId(4)))
-        .unwrap();
+    lab.input(1, |node, now| node.replace(now, PeerId(3), PeerId(4))).unwrap();
     // Peer 2 votes for nothing and hears nothing.
     lab.pass(300, &[1, 3, 4], among(&[1, 3, 4]));
     assert_eq!(lab.member_ids(4), [1, 2, 4]);
@@ -367,10 +350,7 @@ fn what_was_accepted_below_a_snapshot_is_not_taken_for_decided_after_a_restart()
         from: PeerId(2),
         incarnation: lab.node(2).setup().incarnation,
         to: PeerId(3),
-        body: Body::Learn {
-            from: Slot(last.0 + 2),
-            snapshot: None,
-        },
+        body: Body::Learn { from: Slot(last.0 + 2), snapshot: None },
     };
     lab.deliver(ask);
     let told = lab.take(|envelope| envelope.from == PeerId(3));

@@ -118,10 +118,7 @@ fn a_leader_that_was_not_told_takes_it_from_one_who_was() {
         from: PeerId(2),
         incarnation: Incarnation([incarnation; 16]),
         to: PeerId(1),
-        body: Body::Called {
-            member: PeerId(3),
-            address: address.to_owned(),
-        },
+        body: Body::Called { member: PeerId(3), address: address.to_owned() },
     };
     for late in [called(1, &address(3)), called(99, &address(3))] {
         lab.deliver(late);
@@ -163,9 +160,7 @@ fn a_peer_outside_the_group_cannot_move_a_member() {
         from: PeerId(from),
         incarnation: Incarnation([incarnation; 16]),
         to: PeerId(1),
-        body: Body::Moved {
-            address: NEW.to_owned(),
-        },
+        body: Body::Moved { address: NEW.to_owned() },
     };
     // An earlier disk, and a number that the group does not have.
     for (from, incarnation) in [(3, 99), (4, 1)] {

@@ -50,10 +50,7 @@ impl Stranger {
 
     /// Whether a peer reveals decided entries to the stranger.
     fn learns(&mut self, from: u32) -> bool {
-        let begin = Body::Learn {
-            from: Slot(1),
-            snapshot: None,
-        };
+        let begin = Body::Learn { from: Slot(1), snapshot: None };
         let answers = self.say(from, begin);
         let tells = |body: &Body| matches!(body, Body::Page { .. } | Body::SnapshotPage { .. });
         answers.iter().any(tells)
@@ -71,16 +68,10 @@ fn a_joining_peer_learns_nothing_before_an_operator_wants_it() {
     stranger.lab.restart(1);
     stranger.lab.elect(1);
     let wanted = |lab: &mut Lab| lab.input(1, |node, now| node.replace(now, PeerId(3), PeerId(77)));
-    assert_eq!(
-        wanted(&mut stranger.lab),
-        Err(ReplaceError::NoLearner(PeerId(77)))
-    );
+    assert_eq!(wanted(&mut stranger.lab), Err(ReplaceError::NoLearner(PeerId(77))));
     stranger.asks_to_join(1);
     assert!(!stranger.learns(1));
-    assert!(matches!(
-        wanted(&mut stranger.lab),
-        Err(ReplaceError::Behind(..))
-    ));
+    assert!(matches!(wanted(&mut stranger.lab), Err(ReplaceError::Behind(..))));
     assert!(stranger.learns(1) && !stranger.learns(2));
     stranger.disk += 1;
     assert!(!stranger.learns(1), "another took its number");
@@ -94,10 +85,7 @@ fn nobody_learns_in_the_place_of_a_member_that_is_there() {
     stranger.lab.kill(3);
     stranger.lab.pass(400, &[1, 2], |_| true);
     stranger.asks_to_join(1);
-    assert!(
-        stranger.learns(1),
-        "its disk is lost, as far as anybody knows"
-    );
+    assert!(stranger.learns(1), "its disk is lost, as far as anybody knows");
 }
 
 #[test]
@@ -105,38 +93,15 @@ fn a_peer_outside_the_group_neither_leads_nor_decides() {
     let mut stranger = Stranger::new(77, 9);
     let promised = [1, 2, 3].map(|id| stranger.lab.node(id).promised());
     let decided = stranger.lab.node(2).decided();
-    let ballot = Ballot {
-        round: promised[0].round + 1,
-        peer: PeerId(77),
-    };
+    let ballot = Ballot { round: promised[0].round + 1, peer: PeerId(77) };
     let (commit, stamp) = (decided.next(), Time(1));
     let entries = vec![Entry::Noop];
     let orders = [
-        Body::Prepare {
-            ballot,
-            from: Slot(1),
-        },
-        Body::Heartbeat {
-            ballot,
-            commit,
-            stamp,
-        },
-        Body::Accept {
-            ballot,
-            first: commit,
-            entries: entries.clone(),
-            commit,
-            stamp,
-        },
-        Body::Page {
-            first: commit,
-            entries: vec![(ballot, Entry::Noop)],
-            decided: commit,
-        },
-        Body::Join {
-            address: lab::address(77),
-            decided: Slot(u64::MAX),
-        },
+        Body::Prepare { ballot, from: Slot(1) },
+        Body::Heartbeat { ballot, commit, stamp },
+        Body::Accept { ballot, first: commit, entries: entries.clone(), commit, stamp },
+        Body::Page { first: commit, entries: vec![(ballot, Entry::Noop)], decided: commit },
+        Body::Join { address: lab::address(77), decided: Slot(u64::MAX) },
     ];
     for order in orders {
         for to in 1..=3 {
@@ -153,19 +118,9 @@ fn a_peer_outside_the_group_neither_leads_nor_decides() {
 fn a_round_that_nobody_can_have_reached_is_not_promised() {
     let mut member = Stranger::new(3, 1);
     let promised = member.lab.node(2).promised();
-    let ballot = |round| Ballot {
-        round,
-        peer: PeerId(3),
-    };
-    let beat = |round| Body::Heartbeat {
-        ballot: ballot(round),
-        commit: Slot(0),
-        stamp: Time(1),
-    };
-    let nack = Body::Nack {
-        ballot: promised,
-        promised: ballot(u64::MAX),
-    };
+    let ballot = |round| Ballot { round, peer: PeerId(3) };
+    let beat = |round| Body::Heartbeat { ballot: ballot(round), commit: Slot(0), stamp: Time(1) };
+    let nack = Body::Nack { ballot: promised, promised: ballot(u64::MAX) };
     member.say(1, nack);
     for round in [u64::MAX, promised.round + MAX_JUMP + 1] {
         member.say(2, beat(round));
@@ -176,8 +131,6 @@ fn a_round_that_nobody_can_have_reached_is_not_promised() {
     member.say(2, beat(far));
     assert_eq!(member.lab.node(2).promised(), ballot(far));
     member.lab.pass(3_000, &[1, 2, 3], |_| true);
-    let leader = [1, 2, 3]
-        .into_iter()
-        .find_map(|id| member.lab.node(id).leads());
+    let leader = [1, 2, 3].into_iter().find_map(|id| member.lab.node(id).leads());
     assert!(leader.is_some_and(|ballot| ballot.round > far));
 }

@@ -61,11 +61,7 @@ fn objects_have_the_bytes_of_the_format() {
         objects.run(command);
     }
     let line = |((db, key), object): (&Place, &StoredValue)| {
-        format!(
-            "{db} {} {}\n",
-            key.escape_ascii(),
-            object.value.escape_ascii()
-        )
+        format!("{db} {} {}\n", key.escape_ascii(), object.value.escape_ascii())
     };
     let text = String::from_iter(objects.all.iter().map(line)).replace(&long, "...");
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/objects.txt");
@@ -89,19 +85,11 @@ fn a_change_among_many_elements_reads_and_writes_a_few_nodes() {
             let elements = (first..first + 1_000).map(|at| element.replace('#', &at.to_string()));
             objects.run(&format!("{command}{}", String::from_iter(elements)));
         }
-        assert!(
-            objects.cost.0 <= 8,
-            "a thousand at once: {:?}",
-            objects.cost
-        );
+        assert!(objects.cost.0 <= 8, "a thousand at once: {:?}", objects.cost);
         for command in [add.replace('#', "77777"), remove.replace('#', "4321")] {
             objects.run(&command);
             let (trips, bytes) = objects.cost;
-            assert!(
-                (2..=8).contains(&trips) && bytes < 10 << 10,
-                "{command}: {:?}",
-                objects.cost
-            );
+            assert!((2..=8).contains(&trips) && bytes < 10 << 10, "{command}: {:?}", objects.cost);
         }
     }
 }

@@ -38,9 +38,7 @@ fn occupy(pool: &WorkerPool) -> Sender<()> {
 }
 
 fn ask(raw: &mut Raw, payload: &[u8]) {
-    raw.0
-        .write_all(&enveloped(Kind::StatusRequest, payload))
-        .unwrap();
+    raw.0.write_all(&enveloped(Kind::StatusRequest, payload)).unwrap();
 }
 
 fn echo(raw: &mut Raw, times: u32) {
@@ -141,22 +139,9 @@ fn connection_to(
 ) -> (impl Fn(&[u8]) + use<>, Receiver<Heard>) {
     let driver = OutboundDriver::on_worker(server.peer_identity(way), &pool.first_worker());
     let (tell, heard) = channel();
-    let (handler, connection) = (
-        Arc::new(Payloads(tell)),
-        OutboundId {
-            space: 1,
-            number: 1,
-        },
-    );
+    let (handler, connection) = (Arc::new(Payloads(tell)), OutboundId { space: 1, number: 1 });
     let (addresses, to) = (vec![server.address.to_string()], Party::NONE);
-    driver.perform(
-        OutboundAction::Connect {
-            connection,
-            addresses,
-            to,
-        },
-        &handler,
-    );
+    driver.perform(OutboundAction::Connect { connection, addresses, to }, &handler);
     assert_eq!(heard.recv_timeout(PATIENCE), Ok(Some(Vec::new())));
     let send = move |payload: &[u8]| {
         let bytes = enveloped(Kind::StatusRequest, payload);
@@ -167,15 +152,8 @@ fn connection_to(
 
 #[test]
 fn a_connection_on_a_worker_outlasts_many_sleeps_and_full_streams_and_ends_with_its_peer() {
-    for (transport, encrypted) in TRANSPORTS
-        .into_iter()
-        .flat_map(|by| [(by, false), (by, true)])
-    {
-        let way = Way {
-            mode: PollMode::Never,
-            encrypted,
-            transport,
-        };
+    for (transport, encrypted) in TRANSPORTS.into_iter().flat_map(|by| [(by, false), (by, true)]) {
+        let way = Way { mode: PollMode::Never, encrypted, transport };
         let (server, pool) = (Server::start(way), WorkerPool::start(1, way.mode).unwrap());
         let (send, heard) = connection_to(&server, &pool, way);
         let next = || heard.recv_timeout(PATIENCE).unwrap();
@@ -196,21 +174,14 @@ fn a_connection_on_a_worker_outlasts_many_sleeps_and_full_streams_and_ends_with_
 #[tokio::test]
 async fn a_peer_that_dies_while_its_replies_wait_for_room_leaves_no_session() {
     for transport in TRANSPORTS {
-        let way = Way {
-            transport,
-            ..PollMode::Never.into()
-        };
+        let way = Way { transport, ..PollMode::Never.into() };
         let largest = Arc::new(AtomicUsize::new(0));
         let weak = Arc::downgrade(&largest);
         let open = move |_: &Peer, _: Wake| -> Box<dyn Session> {
-            Box::new(Echo {
-                largest_out: weak.upgrade().unwrap(),
-            })
+            Box::new(Echo { largest_out: weak.upgrade().unwrap() })
         };
-        let server = Server::routed(
-            way,
-            Router::new().route(&[Kind::StatusRequest], Arc::new(open)),
-        );
+        let server =
+            Server::routed(way, Router::new().route(&[Kind::StatusRequest], Arc::new(open)));
         let link = server.link(way).await;
         let request = enveloped(Kind::StatusRequest, &vec![0; 1 << 20]);
         let look_again = || tokio::time::sleep(Duration::from_millis(1));

@@ -60,9 +60,7 @@ fn a_peer_that_never_reads_is_not_read_from_for_ever() {
     const SOCKETS: usize = 64 << 20;
     let server = Server::start(PollMode::Adaptive);
     let mut raw = Raw::open(&server.address);
-    raw.0
-        .set_write_timeout(Some(Duration::from_millis(300)))
-        .unwrap();
+    raw.0.set_write_timeout(Some(Duration::from_millis(300))).unwrap();
     let request = enveloped(Kind::StatusRequest, &[7; 60_000]);
     let (mut pushed, mut whole) = (0, 0);
     let mut cut = None;
@@ -105,9 +103,7 @@ fn unfinished_requests_pin_a_bounded_amount_of_memory() {
     let begin = |_| {
         let mut raw = Raw::open(&server.address);
         // The answer to the small request shows that the server has seen the large header.
-        raw.0
-            .write_all(&[&small, &largest[..100]].concat())
-            .unwrap();
+        raw.0.write_all(&[&small, &largest[..100]].concat()).unwrap();
         assert_eq!(raw.receive().unwrap().1, b"x");
         raw
     };
@@ -140,11 +136,7 @@ impl Session for Counting {
         }
         while out.len() <= MAX_UNSENT {
             let Some(request) = batch.next() else { break };
-            envelope::append(
-                out,
-                request.header.reply(Kind::StatusResponse),
-                request.payload,
-            );
+            envelope::append(out, request.header.reply(Kind::StatusResponse), request.payload);
         }
         Ok(())
     }
@@ -156,9 +148,7 @@ fn a_session_without_room_is_not_called_while_its_peer_reads_slowly() {
     let in_vain = Arc::<AtomicU64>::default();
     let counted = in_vain.clone();
     let service = Arc::new(move |_: &Peer, _: Wake| -> Box<dyn Session> {
-        Box::new(Counting {
-            in_vain: counted.clone(),
-        })
+        Box::new(Counting { in_vain: counted.clone() })
     });
     let router = Router::new().route(&[Kind::StatusRequest], service);
     let server = Server::routed(PollMode::Adaptive, router);
@@ -186,9 +176,7 @@ fn a_peer_that_ended_its_side_gets_what_is_unsent() {
     let mut writer = raw.0.try_clone().unwrap();
     let writing = std::thread::spawn(move || {
         for _ in 0..REQUESTS {
-            writer
-                .write_all(&enveloped(Kind::StatusRequest, &[7; 60_000]))
-                .unwrap();
+            writer.write_all(&enveloped(Kind::StatusRequest, &[7; 60_000])).unwrap();
         }
         writer.shutdown(Shutdown::Write).unwrap();
     });
@@ -233,12 +221,9 @@ impl Session for HoldingSession {
         _out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
         for request in batch {
-            self.held
-                .push(request.header.reply(Kind::CoordinatorResponse));
+            self.held.push(request.header.reply(Kind::CoordinatorResponse));
             // The test may be over.
-            let _ = self
-                .asked
-                .send((request.header.correlation, self.wake.clone()));
+            let _ = self.asked.send((request.header.correlation, self.wake.clone()));
         }
         Ok(())
     }
@@ -264,16 +249,10 @@ impl Session for HoldingSession {
 fn holding_server(mode: PollMode) -> (Server, Arc<AtomicU64>, mpsc::Receiver<(u64, Wake)>) {
     let released = Arc::new(AtomicU64::new(0));
     let (asked, requests) = mpsc::channel();
-    let service = Holding {
-        released: released.clone(),
-        asked,
-    };
+    let service = Holding { released: released.clone(), asked };
     let router = Router::new()
         .route(&[Kind::CoordinatorRequest], Arc::new(service))
-        .route(
-            &[Kind::StatusRequest],
-            common::echo_service(&Arc::default()),
-        );
+        .route(&[Kind::StatusRequest], common::echo_service(&Arc::default()));
     (Server::routed(mode, router), released, requests)
 }
 
@@ -349,9 +328,7 @@ fn a_peer_that_ended_its_side_gets_what_was_held() {
 fn a_peer_that_ended_its_side_is_not_waited_for_for_ever() {
     let (server, _released, requests) = holding_server(PollMode::Adaptive);
     let mut raw = Raw::open(&server.address);
-    raw.0
-        .write_all(&enveloped(Kind::CoordinatorRequest, b"x"))
-        .unwrap();
+    raw.0.write_all(&enveloped(Kind::CoordinatorRequest, b"x")).unwrap();
     raw.0.shutdown(Shutdown::Write).unwrap();
     requests.recv_timeout(PATIENCE).unwrap();
     assert!(raw.receive().is_none(), "closed, its reply still held");
@@ -366,9 +343,8 @@ async fn stopping_lets_held_replies_go_out() {
         let caller = caller.clone();
         async move { caller.call(Kind::CoordinatorRequest, b"", PATIENCE).await }
     });
-    let (correlation, _) = tokio::task::spawn_blocking(move || requests.recv().unwrap())
-        .await
-        .unwrap();
+    let (correlation, _) =
+        tokio::task::spawn_blocking(move || requests.recv().unwrap()).await.unwrap();
     let stopping = tokio::spawn(serving.stop(PATIENCE));
     released.store(correlation, Ordering::SeqCst);
     assert_eq!(call.await.unwrap(), Ok(Vec::new()));
@@ -383,14 +359,11 @@ async fn stopping_does_not_wait_for_ever() {
     let (mut server, _released, requests) = holding_server(PollMode::Adaptive);
     let caller = Caller::new(server.link(PollMode::Adaptive).await);
     let serving = server.serving.take().unwrap();
-    let call = tokio::spawn(async move {
-        caller
-            .call(Kind::CoordinatorRequest, b"", Duration::MAX)
-            .await
-    });
-    tokio::task::spawn_blocking(move || requests.recv().unwrap())
-        .await
-        .unwrap();
+    let call =
+        tokio::spawn(
+            async move { caller.call(Kind::CoordinatorRequest, b"", Duration::MAX).await },
+        );
+    tokio::task::spawn_blocking(move || requests.recv().unwrap()).await.unwrap();
     serving.stop(Duration::from_millis(1)).await;
     let stopped = CallError::Closed(Closed::Refused(Refusal::Stopping));
     assert_eq!(call.await.unwrap(), Err(stopped));
@@ -400,9 +373,7 @@ async fn stopping_does_not_wait_for_ever() {
 fn a_process_that_ends_closes_its_connections() {
     let server = Server::start(PollMode::Adaptive);
     let mut raw = Raw::open(&server.address);
-    raw.0
-        .write_all(&enveloped(Kind::StatusRequest, b"x"))
-        .unwrap();
+    raw.0.write_all(&enveloped(Kind::StatusRequest, b"x")).unwrap();
     assert_eq!(raw.receive().unwrap().1, b"x");
     server.pool.shutdown();
     let mut byte = [0];

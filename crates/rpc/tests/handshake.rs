@@ -23,27 +23,20 @@ fn refusal(outcome: Result<Link, ConnectError>) -> Refusal {
 #[tokio::test]
 async fn a_peer_with_the_same_key_is_served() {
     let server = Server::start_as(PollMode::Adaptive, &server_identity(Some(key(1))));
-    let identity = Identity::new(Some(key(1)))
-        .with_cluster(cluster(1))
-        .with_party(Party::client(ClientId(5)));
-    let link = connect(&server, &identity, Party::server(ServerId(7)))
-        .await
-        .unwrap();
+    let identity =
+        Identity::new(Some(key(1))).with_cluster(cluster(1)).with_party(Party::client(ClientId(5)));
+    let link = connect(&server, &identity, Party::server(ServerId(7))).await.unwrap();
     assert_eq!(link.peer(), Party::server(ServerId(7)));
     assert_eq!(link.local(), Party::client(ClientId(5)));
-    let answer = Caller::new(link)
-        .call(Kind::StatusRequest, b"hi", PATIENCE)
-        .await;
+    let answer = Caller::new(link).call(Kind::StatusRequest, b"hi", PATIENCE).await;
     assert_eq!(answer.unwrap(), b"hi");
 }
 
 #[tokio::test]
 async fn a_peer_with_another_key_or_none_is_refused() {
-    for (serving, connecting) in [
-        (Some(key(1)), Some(key(2))),
-        (Some(key(1)), None),
-        (None, Some(key(1))),
-    ] {
+    for (serving, connecting) in
+        [(Some(key(1)), Some(key(2))), (Some(key(1)), None), (None, Some(key(1)))]
+    {
         let server = Server::start_as(PollMode::Adaptive, &server_identity(serving));
         let outcome = connect(&server, &member(connecting), Party::NONE).await;
         assert_eq!(refusal(outcome), Refusal::Key);
@@ -108,16 +101,10 @@ async fn a_server_that_enlists_later_refuses_what_is_for_another_from_then_on() 
     let server = Server::start_as(PollMode::Adaptive, &identity);
     let early = Caller::new(connect(&server, &member(None), Party::NONE).await.unwrap());
     assert_eq!(early.link().peer(), Party::NONE);
-    early
-        .call(Kind::StatusRequest, b"", PATIENCE)
-        .await
-        .unwrap();
+    early.call(Kind::StatusRequest, b"", PATIENCE).await.unwrap();
 
     identity.set_party(Party::server(ServerId(9)));
-    early
-        .call(Kind::StatusRequest, b"", PATIENCE)
-        .await
-        .unwrap();
+    early.call(Kind::StatusRequest, b"", PATIENCE).await.unwrap();
     let to = Party::server(ServerId(9));
     connect(&server, &member(None), to).await.unwrap();
     let outcome = connect(&server, &member(None), Party::server(ServerId(7))).await;
@@ -132,21 +119,15 @@ fn a_process_without_a_key_does_not_listen_to_other_machines() {
     let refused = pool.serve(&open, &server_identity(None), router.clone());
     let error = refused.err().expect("should be refused").to_string();
     assert!(error.contains("key file"), "{error}");
-    pool.serve(&open, &server_identity(Some(key(1))), router)
-        .unwrap();
+    pool.serve(&open, &server_identity(Some(key(1))), router).unwrap();
     pool.shutdown();
 }
 
 #[tokio::test]
 async fn a_process_without_a_key_does_not_connect_to_other_machines() {
     let elsewhere: Address = "192.0.2.1:7100".parse().unwrap();
-    let outcome = Link::connect(
-        &elsewhere,
-        &Identity::new(None),
-        Party::NONE,
-        PollMode::Never,
-    )
-    .await;
+    let outcome =
+        Link::connect(&elsewhere, &Identity::new(None), Party::NONE, PollMode::Never).await;
     let error = outcome.expect_err("should be refused").to_string();
     assert!(error.contains("key file"), "{error}");
 }
@@ -154,9 +135,7 @@ async fn a_process_without_a_key_does_not_connect_to_other_machines() {
 #[tokio::test]
 async fn unix_sockets_serve_and_a_file_left_behind_is_taken_over() {
     let dir = tempfile::tempdir().unwrap();
-    let address: Address = format!("unix:{}", dir.path().join("s").display())
-        .parse()
-        .unwrap();
+    let address: Address = format!("unix:{}", dir.path().join("s").display()).parse().unwrap();
     // As a killed process leaves it.
     drop(std::os::unix::net::UnixListener::bind(dir.path().join("s")).unwrap());
 
@@ -164,26 +143,16 @@ async fn unix_sockets_serve_and_a_file_left_behind_is_taken_over() {
     let router = common::echo_router(&Default::default());
     let identity = server_identity(None);
     let serving = pool.serve(&address, &identity, router.clone()).unwrap();
-    assert!(
-        pool.serve(&address, &identity, router).is_err(),
-        "a living listener keeps its file"
-    );
+    assert!(pool.serve(&address, &identity, router).is_err(), "a living listener keeps its file");
     let newcomer = member(None);
     let link = Link::connect(&address, &newcomer, Party::NONE, PollMode::Adaptive);
     let caller = Caller::new(link.await.unwrap());
-    let answer = caller
-        .call(Kind::StatusRequest, &[1; 300_000], PATIENCE)
-        .await;
+    let answer = caller.call(Kind::StatusRequest, &[1; 300_000], PATIENCE).await;
     assert_eq!(answer.unwrap(), vec![1; 300_000]);
 
     serving.stop(PATIENCE).await;
     assert!(!dir.path().join("s").exists());
     let error = caller.call(Kind::StatusRequest, b"", PATIENCE).await;
-    assert_eq!(
-        error,
-        Err(ramkeep_rpc::CallError::Closed(Closed::Refused(
-            Refusal::Stopping
-        )))
-    );
+    assert_eq!(error, Err(ramkeep_rpc::CallError::Closed(Closed::Refused(Refusal::Stopping))));
     pool.shutdown();
 }

@@ -19,10 +19,7 @@ use ramkeep_wire::{Party, ServerId, envelope, postcards};
 static SERVER: LazyLock<Server> = LazyLock::new(|| Server::start(PollMode::Adaptive));
 
 fn still_serves() {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let caller = Caller::new(SERVER.link(PollMode::Adaptive).await);
         let answer = caller.call(Kind::StatusRequest, b"well?", PATIENCE).await;
@@ -130,10 +127,7 @@ fn another_protocol_version_is_told_ours() {
     let mut bytes = enveloped(Kind::Hello, &postcards::encode(&hello(Party::NONE)));
     bytes[4] ^= 0xff;
     let answers = exchange(Raw::silent(&SERVER.address), &bytes);
-    assert_eq!(
-        refusal_in(&answers),
-        Some(Refusal::Version(PROTOCOL_VERSION))
-    );
+    assert_eq!(refusal_in(&answers), Some(Refusal::Version(PROTOCOL_VERSION)));
 }
 
 #[test]
@@ -176,9 +170,7 @@ fn envelopes_for_another_server_or_from_another_peer_are_refused() {
 fn a_request_right_behind_the_proof_is_answered() {
     let mut raw = Raw::silent(&SERVER.address);
     let hello = hello(Party::NONE);
-    raw.0
-        .write_all(&enveloped(Kind::Hello, &postcards::encode(&hello)))
-        .unwrap();
+    raw.0.write_all(&enveloped(Kind::Hello, &postcards::encode(&hello))).unwrap();
     assert_eq!(raw.receive().unwrap().0.kind, Kind::Welcome);
     let mut bytes = enveloped(Kind::Proof, &postcards::encode(&Proof { mac: [0; 32] }));
     bytes.extend(enveloped(Kind::StatusRequest, b"at once"));

@@ -19,13 +19,8 @@ use ramkeep_wire::limits::MAX_UNSENT;
 fn ways() -> impl Iterator<Item = Way> {
     let modes = [PollMode::Adaptive, PollMode::Always, PollMode::Never];
     let encrypted = |mode| [false, true].map(|encrypted| (mode, encrypted));
-    let carried = |(mode, encrypted)| {
-        TRANSPORTS.map(|transport| Way {
-            mode,
-            encrypted,
-            transport,
-        })
-    };
+    let carried =
+        |(mode, encrypted)| TRANSPORTS.map(|transport| Way { mode, encrypted, transport });
     modes.into_iter().flat_map(encrypted).flat_map(carried)
 }
 
@@ -40,9 +35,8 @@ async fn calls(caller: Caller, task: u32, calls: u32) {
 async fn many_tasks_share_a_link(way: Way) {
     let server = Server::start(way);
     let caller = Caller::new(server.link(way).await);
-    let tasks: Vec<_> = (0..64)
-        .map(|task| tokio::spawn(calls(caller.clone(), task, 100)))
-        .collect();
+    let tasks: Vec<_> =
+        (0..64).map(|task| tokio::spawn(calls(caller.clone(), task, 100))).collect();
     for task in tasks {
         task.await.unwrap();
     }
@@ -98,10 +92,7 @@ impl Session for Choosy {
 
 fn choosy(way: Way) -> Server {
     let open = |_: &Peer, _: Wake| -> Box<dyn Session> { Box::new(Choosy) };
-    Server::routed(
-        way,
-        Router::new().route(&[Kind::StatusRequest], Arc::new(open)),
-    )
+    Server::routed(way, Router::new().route(&[Kind::StatusRequest], Arc::new(open)))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -125,9 +116,7 @@ async fn waits_given_up_leave_the_others_waiting_well() {
                     let short = Duration::from_micros(u64::from(number % 7) * 20);
                     let given_up = caller.call(Kind::StatusRequest, &[0, task], short).await;
                     assert_eq!(given_up, Err(CallError::Deadline));
-                    let answer = caller
-                        .call(Kind::StatusRequest, &[task, number], PATIENCE)
-                        .await;
+                    let answer = caller.call(Kind::StatusRequest, &[task, number], PATIENCE).await;
                     assert_eq!(answer, Ok(vec![task, number]));
                 }
             }));
@@ -144,9 +133,7 @@ async fn waits_given_up_leave_the_others_waiting_well() {
 async fn an_answer_after_the_deadline_is_dropped_and_counted() {
     let server = Server::start(PollMode::Adaptive);
     let caller = Caller::new(server.link(PollMode::Adaptive).await);
-    let late = caller
-        .call(Kind::StatusRequest, b"late", Duration::ZERO)
-        .await;
+    let late = caller.call(Kind::StatusRequest, b"late", Duration::ZERO).await;
     let answer = caller.call(Kind::StatusRequest, b"in time", PATIENCE).await;
     assert_eq!(answer.as_deref(), Ok(b"in time".as_slice()));
     let lost = u64::from(late == Err(CallError::Deadline));
@@ -165,10 +152,7 @@ async fn a_closed_link_tells_all_who_wait() {
             })
             .collect();
         // One that is answered comes after those that wait.
-        caller
-            .call(Kind::StatusRequest, &[1], PATIENCE)
-            .await
-            .unwrap();
+        caller.call(Kind::StatusRequest, &[1], PATIENCE).await.unwrap();
         server.pool.shutdown();
         for task in waiting {
             assert!(matches!(task.await.unwrap(), Err(CallError::Closed(_))));
@@ -218,15 +202,9 @@ async fn a_link_outgrown_by_its_sender_is_full_until_the_peer_reads() {
 #[test]
 fn a_link_is_used_from_another_runtime_than_its_own() {
     let server = Server::start(PollMode::Never);
-    let home = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .enable_all()
-        .build()
-        .unwrap();
+    let home =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let link: Link = home.block_on(server.link(PollMode::Never));
-    let away = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let away = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     away.block_on(calls(Caller::new(link), 1, 100));
 }

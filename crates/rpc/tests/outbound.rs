@@ -36,14 +36,8 @@ enum Heard {
 impl Caller {
     fn new() -> (Arc<Self>, UnboundedReceiver<Heard>) {
         let (heard, hears) = unbounded_channel();
-        let outbound = OutboundRules {
-            rest: Duration::ZERO,
-            max_waiting: 8,
-        };
-        let rules = CallRules {
-            patience: PATIENCE,
-            max_in_flight: 8,
-        };
+        let outbound = OutboundRules { rest: Duration::ZERO, max_waiting: 8 };
+        let rules = CallRules { patience: PATIENCE, max_in_flight: 8 };
         let caller = Self {
             calls: Mutex::new(Calls::new(1, outbound, rules)),
             driver: OutboundDriver::new(common::member(None), PollMode::Never, Handle::current()),
@@ -57,15 +51,7 @@ impl Caller {
         let mut calls = self.calls.lock();
         let addresses = [address.to_owned()];
         let now = ramkeep_rpc::clock::now();
-        let began = calls.call(
-            now,
-            &SERVER,
-            &addresses,
-            to,
-            Kind::StatusRequest,
-            payload,
-            tag,
-        );
+        let began = calls.call(now, &SERVER, &addresses, to, Kind::StatusRequest, payload, tag);
         began.unwrap();
         self.perform(&mut calls);
         calls.outbound().connection(&SERVER).unwrap()

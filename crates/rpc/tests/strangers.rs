@@ -78,9 +78,7 @@ fn make_private(directory: &Path) {
 }
 
 fn identity(credentials: Credentials) -> Identity {
-    Identity::new(None)
-        .with_credentials(credentials.everywhere())
-        .with_cluster(cluster(1))
+    Identity::new(None).with_credentials(credentials.everywhere()).with_cluster(cluster(1))
 }
 
 async fn connect(server: &Server, identity: &Identity) -> Result<Caller, ConnectError> {
@@ -91,9 +89,7 @@ async fn connect(server: &Server, identity: &Identity) -> Result<Caller, Connect
 #[tokio::test]
 async fn nobody_acts_in_a_role_that_its_certificate_does_not_name() {
     let authority = Authority::new("ours");
-    let member = authority
-        .identity(Role::Server)
-        .with_party(Party::server(ServerId(7)));
+    let member = authority.identity(Role::Server).with_party(Party::server(ServerId(7)));
     member.know_servers([(ServerId(3), Some("one".to_owned()))]);
     let server = Server::start_as(PollMode::Never, &member);
     let as_server = Party::server(ServerId(3));
@@ -191,10 +187,7 @@ async fn no_server_is_taken_for_another() {
     let server = Server::start_as(PollMode::Never, &authority.identity(Role::Server));
     let other = authority.identity(Role::Server);
     let error = connect(&server, &other.with_party(Party::server(ServerId(1)))).await;
-    assert!(matches!(
-        error.unwrap_err().refusal(),
-        Some(Refusal::Unlisted(_))
-    ));
+    assert!(matches!(error.unwrap_err().refusal(), Some(Refusal::Unlisted(_))));
 }
 
 /// Whether one side rejected the other's certificate.
@@ -209,9 +202,7 @@ fn is_disbelief(error: &ConnectError) -> bool {
 async fn a_listener_with_the_certificate_of_a_client_or_operator_is_refused() {
     let authority = Authority::new("ours");
     for role in [Role::Client, Role::Operator] {
-        let impostor = authority
-            .identity(role)
-            .with_party(Party::server(ServerId(7)));
+        let impostor = authority.identity(role).with_party(Party::server(ServerId(7)));
         let server = Server::start_as(PollMode::Never, &impostor);
         let client = authority.identity(Role::Client);
         let error = connect(&server, &client).await.unwrap_err();
@@ -225,18 +216,13 @@ async fn another_authority_or_key_is_not_believed_by_either_side() {
     // The client trusts the server, but the server does not trust the client.
     let mut believing = Authority::new("two");
     believing.pem.clone_from(&ours.pem);
-    let servers = [
-        ours.identity(Role::Server),
-        server_identity(Some(key(1))),
-        server_identity(None),
-    ];
+    let servers =
+        [ours.identity(Role::Server), server_identity(Some(key(1))), server_identity(None)];
     for identity in servers {
         let server = Server::start_as(PollMode::Never, &identity);
-        for stranger in [
-            theirs.identity(Role::Client),
-            believing.identity(Role::Client),
-            encrypting(&key(2)),
-        ] {
+        for stranger in
+            [theirs.identity(Role::Client), believing.identity(Role::Client), encrypting(&key(2))]
+        {
             let error = connect(&server, &stranger).await.unwrap_err();
             assert!(is_disbelief(&error), "{error}");
         }
@@ -261,9 +247,7 @@ fn begun(server: &Server) -> TcpStream {
     );
     let address: Address = listener.local_addr().unwrap().into();
     std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let identity = encrypting(&key(1));
         let connecting = Link::connect(&address, &identity, Party::NONE, PollMode::Never);
         runtime.unwrap().block_on(connecting).map(drop)
@@ -283,15 +267,11 @@ fn two_that_call_each_other_at_once_both_get_through() {
         // On the one thread that also accepts.
         servers[from].pool.runtime().spawn(async move {
             let identity = encrypting(&key(1));
-            Link::connect(&address, &identity, Party::NONE, PollMode::Never)
-                .await
-                .map(drop)
+            Link::connect(&address, &identity, Party::NONE, PollMode::Never).await.map(drop)
         })
     };
     let calls: Vec<_> = (0..40).map(|number| call(number % 2)).collect();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .build()
-        .unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     for call in calls {
         runtime.block_on(call).unwrap().unwrap();
     }
@@ -373,9 +353,7 @@ fn no_key_is_used_that_others_may_read_or_that_is_short() {
     Authority::new("ours").certify(Role::Client, directory.path());
     let path = directory.path().join(KEY_FILE);
     std::fs::set_permissions(&path, PermissionsExt::from_mode(0o644)).unwrap();
-    let error = Credentials::from_directory(directory.path())
-        .unwrap_err()
-        .to_string();
+    let error = Credentials::from_directory(directory.path()).unwrap_err().to_string();
     assert!(error.contains("chmod 600"), "{error}");
     let shared = directory.path().join("shared");
     for (contents, mode, told) in [
@@ -394,15 +372,9 @@ fn no_key_is_used_that_others_may_read_or_that_is_short() {
 /// them.
 fn relay(server: &Server, each: impl FnMut(&mut [u8]) + Clone + Send + 'static) -> Address {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (between, behind) = (
-        listener.local_addr().unwrap(),
-        server.address.as_ip().unwrap(),
-    );
+    let (between, behind) = (listener.local_addr().unwrap(), server.address.as_ip().unwrap());
     std::thread::spawn(move || {
-        let (front, back) = (
-            listener.accept().unwrap().0,
-            TcpStream::connect(behind).unwrap(),
-        );
+        let (front, back) = (listener.accept().unwrap().0, TcpStream::connect(behind).unwrap());
         let answers = (back.try_clone().unwrap(), front.try_clone().unwrap());
         let sees = each.clone();
         std::thread::spawn(move || pass(answers, sees));
@@ -487,19 +459,11 @@ fn another_user_of_the_machine_is_refused_in_plain() {
 #[test]
 #[ignore = "needs root"]
 fn an_insecure_process_talks_to_another_user_in_plain() {
-    let server = Server::start_as(
-        PollMode::Never,
-        &Identity::insecure().with_cluster(cluster(1)),
-    );
+    let server = Server::start_as(PollMode::Never, &Identity::insecure().with_cluster(cluster(1)));
     let connects = || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let identity = Identity::insecure().with_cluster(cluster(1));
-        runtime
-            .unwrap()
-            .block_on(connect(&server, &identity))
-            .is_ok()
+        runtime.unwrap().block_on(connect(&server, &identity)).is_ok()
     };
     assert!(as_another_user(connects));
 }
@@ -535,12 +499,7 @@ async fn the_authority_for_clients_signs_for_no_other_role() {
     let (members, clients) = (Authority::new("members"), Authority::new("clients"));
     let signed = |by, role| believing(&members.pem, &clients.pem, by, role);
     let server = Server::start_as(PollMode::Never, &signed(&members, Role::Server));
-    for role in [
-        Role::Client,
-        Role::Server,
-        Role::Coordinator,
-        Role::Operator,
-    ] {
+    for role in [Role::Client, Role::Server, Role::Coordinator, Role::Operator] {
         let is_client = role == Role::Client;
         for (by, is_believed) in [(&clients, is_client), (&members, !is_client)] {
             let connected = connect(&server, &signed(by, role)).await;

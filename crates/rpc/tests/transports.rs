@@ -26,10 +26,7 @@ async fn used(address: &Address, identity: &Identity) -> Transport {
 }
 
 fn offering(transport: Transport) -> Server {
-    Server::start_as(
-        PollMode::Adaptive,
-        &server_identity(None).with_transport(transport),
-    )
+    Server::start_as(PollMode::Adaptive, &server_identity(None).with_transport(transport))
 }
 
 fn shm_name(server: &Server) -> SocketAddr {
@@ -42,13 +39,7 @@ fn ask_for_rings(server: &Server) -> Option<(UnixStream, File)> {
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
-    recvmsg(
-        &socket,
-        &mut [IoSliceMut::new(&mut [0])],
-        &mut control,
-        RecvFlags::empty(),
-    )
-    .unwrap();
+    recvmsg(&socket, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::empty()).unwrap();
     let RecvAncillaryMessage::ScmRights(mut files) = control.drain().next()? else {
         return None;
     };
@@ -69,10 +60,7 @@ async fn the_fastest_transport_that_both_sides_allow_is_used() {
 #[tokio::test]
 async fn shared_memory_needs_the_key_as_tcp_does() {
     let server = Server::start_as(PollMode::Never, &server_identity(Some(key(1))));
-    assert_eq!(
-        used(&server.address, &member(Some(key(1)))).await,
-        Transport::Shm
-    );
+    assert_eq!(used(&server.address, &member(Some(key(1)))).await, Transport::Shm);
     let wrong = member(Some(key(2)));
     let refused = Link::connect(&server.address, &wrong, Party::NONE, PollMode::Never).await;
     assert!(refused.unwrap_err().is_final());
@@ -84,15 +72,11 @@ async fn a_peer_that_lies_in_shared_memory_is_disconnected_and_others_are_served
     // The first claims bytes that are no envelope. The others claim more than the ring holds.
     for written in [100, 1 << 20, u64::MAX] {
         let (mut socket, file) = ask_for_rings(&server).unwrap();
-        file.write_all_at(&written.to_ne_bytes(), 256 << 10)
-            .unwrap();
+        file.write_all_at(&written.to_ne_bytes(), 256 << 10).unwrap();
         // The server may have closed already.
         let _ = socket.write(&[0]);
         let end = socket.read(&mut [0]).map_err(|error| error.kind());
-        assert!(matches!(
-            end,
-            Ok(0) | Err(std::io::ErrorKind::ConnectionReset)
-        ));
+        assert!(matches!(end, Ok(0) | Err(std::io::ErrorKind::ConnectionReset)));
     }
     assert_eq!(used(&server.address, &member(None)).await, Transport::Shm);
 }

@@ -27,11 +27,7 @@ const SEGMENT: u32 = 8 << 20;
 const MEMORY: u64 = 256 << 20;
 
 fn grant(table: TableId) -> TabletGrant {
-    TabletGrant {
-        table,
-        first: KeyHash(0),
-        last: KeyHash(u64::MAX),
-    }
+    TabletGrant { table, first: KeyHash(0), last: KeyHash(u64::MAX) }
 }
 
 /// A master without backups that serves two tables.
@@ -109,9 +105,8 @@ fn more_than_a_connection_may_leave_unsent_can_be_asked_for_in_one_go() {
         let server = server(PollMode::Adaptive).await;
         let written = ask(&server, &[vec![item(Op::Write, 0, FULL, b"k", &value)]]).await;
         assert_eq!(written[&0], (Status::Ok, 0));
-        let reads: Vec<Vec<Item<'_>>> = (0..40)
-            .map(|id| vec![item(Op::Read, id, FULL, b"k", &[])])
-            .collect();
+        let reads: Vec<Vec<Item<'_>>> =
+            (0..40).map(|id| vec![item(Op::Read, id, FULL, b"k", &[])]).collect();
         let read = ask(&server, &reads).await;
         assert!(read.values().all(|got| *got == (Status::Ok, value.len())));
         let again = ask(&server, &reads[..1]).await;
@@ -130,12 +125,8 @@ fn a_scan_that_finds_little_goes_on_when_nothing_else_happens() {
             ask(&server, &[items.collect()]).await;
         }
         let mut cursor = Vec::new();
-        ScanCursor {
-            hashes: vec![KeyHash(0)..=KeyHash(u64::MAX)],
-            at: Spot(0),
-            after: &[],
-        }
-        .write(&mut cursor);
+        ScanCursor { hashes: vec![KeyHash(0)..=KeyHash(u64::MAX)], at: Spot(0), after: &[] }
+            .write(&mut cursor);
         let page = ask(&server, &[vec![item(Op::Scan, 0, EMPTY, &[], &cursor)]]).await;
         assert_eq!(page[&0], (Status::Ok, 8), "an empty last page");
     });
@@ -146,10 +137,7 @@ fn an_order_takes_tablets_of_many_tables_and_one_that_is_refused_holds_up_no_oth
     run(async {
         let server = server(PollMode::Never).await;
         let other = |number: u32| TableId(10 + number);
-        let overlaps = TabletGrant {
-            last: KeyHash(u64::MAX / 2),
-            ..grant(FULL)
-        };
+        let overlaps = TabletGrant { last: KeyHash(u64::MAX / 2), ..grant(FULL) };
         let mut grants: Vec<_> = (0..500).map(|number| grant(other(number))).collect();
         grants.insert(7, overlaps);
         for _ in 0..2 {

@@ -89,9 +89,7 @@ fn waits(time: Duration) -> bool {
 
 #[test]
 fn a_recovery_waits_for_a_fetch_that_was_lost() {
-    let found = with_and_without(mutants::FORGET_LOST_FETCH, || {
-        waits(Duration::from_secs(10))
-    });
+    let found = with_and_without(mutants::FORGET_LOST_FETCH, || waits(Duration::from_secs(10)));
     assert_eq!(found, (true, false));
 }
 
@@ -104,11 +102,7 @@ fn a_server_that_called_over_a_connection_that_has_ended_waits_as_long_as_for_an
 }
 
 fn recovery() -> RecoveryOrder {
-    let range = TabletGrant {
-        table: TableId(1),
-        first: KeyHash(0),
-        last: KeyHash(u64::MAX),
-    };
+    let range = TabletGrant { table: TableId(1), first: KeyHash(0), last: KeyHash(u64::MAX) };
     RecoveryOrder {
         ended: EndedClients::default(),
         master: DEAD,
@@ -120,10 +114,7 @@ fn recovery() -> RecoveryOrder {
             certificate: Certificate::NONE,
         },
         attempt: 1,
-        tablets: vec![LostTablet {
-            range,
-            takeover: LogPosition::ZERO,
-        }],
+        tablets: vec![LostTablet { range, takeover: LogPosition::ZERO }],
         given_up: None,
         team: Vec::new(),
         last: None,

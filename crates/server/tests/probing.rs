@@ -1,9 +1,6 @@
 //! Probes over sockets: the symptoms reported for live, stopped and replaced servers.
 #![cfg(feature = "shell")]
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test stops where the stage falls down"
-)]
+#![allow(clippy::unwrap_used, reason = "a test stops where the stage falls down")]
 
 mod common;
 
@@ -59,9 +56,7 @@ fn play(pool: &WorkerPool, party: Party, part: Part) -> Serving {
     let open = move |_: &Peer, _: Wake| -> Box<dyn Session> { Box::new(part.clone()) };
     let router = Router::new().route(&[Kind::Probe], Arc::new(open));
     let anywhere = "127.0.0.1:0".parse().unwrap();
-    let identity = Identity::new(None)
-        .with_cluster(common::CLUSTER)
-        .with_party(party);
+    let identity = Identity::new(None).with_cluster(common::CLUSTER).with_party(party);
     pool.serve(&anywhere, &identity, router).unwrap()
 }
 
@@ -103,11 +98,6 @@ async fn the_leader_is_told_of_who_hangs_has_ended_or_is_another_and_of_nobody_e
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), all)
-        .await
-        .unwrap();
-    assert!(
-        !probed.lock().contains(&ServerId(9)),
-        "it was meant for another"
-    );
+    tokio::time::timeout(Duration::from_secs(30), all).await.unwrap();
+    assert!(!probed.lock().contains(&ServerId(9)), "it was meant for another");
 }

@@ -63,12 +63,7 @@ impl Session for FakeBackup {
                     let all = self.0.values().map(|copy| copy.0).collect();
                     (BackupResponse::Inventory(all), &[][..])
                 }
-                BackupRequest::Fetch {
-                    segment,
-                    offset,
-                    length,
-                    ..
-                } => {
+                BackupRequest::Fetch { segment, offset, length, .. } => {
                     let (replica, bytes) = &self.0[&segment];
                     let end = bytes.len().min(offset as usize + length as usize);
                     let bytes = &bytes[offset as usize..end];
@@ -89,11 +84,7 @@ impl Session for FakeBackup {
 }
 
 fn whole() -> TabletGrant {
-    TabletGrant {
-        table: TABLE,
-        first: KeyHash(0),
-        last: KeyHash(u64::MAX),
-    }
+    TabletGrant { table: TABLE, first: KeyHash(0), last: KeyHash(u64::MAX) }
 }
 
 fn crashed() -> (Copies, LogEnd) {
@@ -139,25 +130,15 @@ fn crashed() -> (Copies, LogEnd) {
         let bytes = log.bytes(&guard, id, 0..info.length).unwrap().to_vec();
         (id, (replica, bytes))
     });
-    let end = LogEnd {
-        segment: head,
-        length,
-        epoch,
-        certificate,
-    };
+    let end = LogEnd { segment: head, length, epoch, certificate };
     (copies.collect(), end)
 }
 
 fn serve(pool: &WorkerPool, copies: Copies) -> Serving {
-    let identity = Identity::new(None)
-        .with_cluster(CLUSTER)
-        .with_party(Party::server(BACKUP));
-    let router = Router::new().route(
-        &[Kind::BackupRequest],
-        Arc::new(FakeBackup(Arc::new(copies))),
-    );
-    pool.serve(&"127.0.0.1:0".parse().unwrap(), &identity, router)
-        .unwrap()
+    let identity = Identity::new(None).with_cluster(CLUSTER).with_party(Party::server(BACKUP));
+    let router =
+        Router::new().route(&[Kind::BackupRequest], Arc::new(FakeBackup(Arc::new(copies))));
+    pool.serve(&"127.0.0.1:0".parse().unwrap(), &identity, router).unwrap()
 }
 
 fn list(backup: &Serving) -> ServerList {
@@ -179,10 +160,7 @@ fn a_crashed_masters_tablet_is_fetched_replayed_and_served() {
         key: KEY,
         end,
         attempt: 1,
-        tablets: vec![LostTablet {
-            range: whole(),
-            takeover: LogPosition::ZERO,
-        }],
+        tablets: vec![LostTablet { range: whole(), takeover: LogPosition::ZERO }],
         given_up: None,
         team: Vec::new(),
         last: None,
@@ -203,9 +181,7 @@ fn a_crashed_masters_tablet_is_fetched_replayed_and_served() {
                 }
             }
         };
-        let positions = tokio::time::timeout(Duration::from_secs(60), recovered)
-            .await
-            .unwrap();
+        let positions = tokio::time::timeout(Duration::from_secs(60), recovered).await.unwrap();
         let taken = running.order(OrderCommand::TakeTablets(vec![whole()]));
         let positions = positions.into_iter().map(Some).collect();
         assert_eq!(taken, OrderReply::Taken(positions));

@@ -58,11 +58,8 @@ fn segment(id: u64, entries: &[NewEntry<'_>]) -> Segment {
         bytes.resize(start + entry.encoded_len(), 0);
         entry.write(&mut bytes[start..]);
     }
-    let name = SegmentName {
-        log: LogId([2; 16]),
-        segment: SegmentId(id),
-        length: bytes.len() as u32,
-    };
+    let name =
+        SegmentName { log: LogId([2; 16]), segment: SegmentId(id), length: bytes.len() as u32 };
     (name, bytes)
 }
 
@@ -78,18 +75,12 @@ fn whole_table() -> Tablet {
 }
 
 fn survey(tablets: &[Tablet], segments: &[Segment], wanted: TableId) -> Survey {
-    let master = MasterCut {
-        master: MASTER,
-        segments: segments.iter().map(|(name, _)| *name).collect(),
-    };
+    let master =
+        MasterCut { master: MASTER, segments: segments.iter().map(|(name, _)| *name).collect() };
     let cut = Cut {
         cluster: ClusterId([1; 16]),
         hash_seed: SEED,
-        tables: vec![MappedTable {
-            table: TABLE,
-            name: "table".into(),
-            tablets: tablets.to_vec(),
-        }],
+        tables: vec![MappedTable { table: TABLE, name: "table".into(), tablets: tablets.to_vec() }],
         access: Access::default(),
         indexes: Default::default(),
         masters: vec![master.clone()],
@@ -118,26 +109,9 @@ fn the_highest_version_wins_once_and_a_tombstone_wins_a_tie_in_any_order() {
         ..object("overwritten", 2)
     };
     let mut segments = [
-        segment(
-            1,
-            &[
-                written("overwritten", 1),
-                written("gone", 9),
-                written("moved", 1),
-            ],
-        ),
-        segment(
-            2,
-            &[written("moved", 1), written("gone", 9), written("back", 3)],
-        ),
-        segment(
-            3,
-            &[
-                NewEntry::Object(timed),
-                removed("gone", 9),
-                removed("back", 2),
-            ],
-        ),
+        segment(1, &[written("overwritten", 1), written("gone", 9), written("moved", 1)]),
+        segment(2, &[written("moved", 1), written("gone", 9), written("back", 3)]),
+        segment(3, &[NewEntry::Object(timed), removed("gone", 9), removed("back", 2)]),
     ];
     for order in 0..6 {
         segments.swap(order % 2, order % 2 + 1);
@@ -154,10 +128,7 @@ fn entries_from_before_the_takeover_do_not_count() {
     let takeover = LogPosition::new(SegmentId(5), before.0.length);
     let all = [written("left", 7), removed("again", 8), written("again", 2)];
     let segments = [segment(4, &[written("older", 1)]), segment(5, &all)];
-    let tablet = Tablet {
-        takeover,
-        ..whole_table()
-    };
+    let tablet = Tablet { takeover, ..whole_table() };
     assert_eq!(read(&[tablet], &segments).1, [object("again", 2)]);
 }
 
@@ -166,24 +137,11 @@ fn only_the_masters_own_tablets_of_wanted_tables_count() {
     let hash = |key: &str| KeyHasher::new(SEED).hash(TABLE, key.as_bytes());
     let mut keys = ["one", "two"];
     keys.sort_by_key(|key| hash(key));
-    let own = Tablet {
-        last: hash(keys[0]),
-        ..whole_table()
-    };
-    let other = Tablet {
-        first: KeyHash(own.last.0 + 1),
-        owner: ServerId(4),
-        ..whole_table()
-    };
-    let dropped = NewEntry::Object(Object {
-        table: TableId(2),
-        ..object("dropped", 1)
-    });
+    let own = Tablet { last: hash(keys[0]), ..whole_table() };
+    let other = Tablet { first: KeyHash(own.last.0 + 1), owner: ServerId(4), ..whole_table() };
+    let dropped = NewEntry::Object(Object { table: TableId(2), ..object("dropped", 1) });
     let safe = NewEntry::SafeVersion(Version(40));
-    let segments = [segment(
-        1,
-        &[written("one", 1), written("two", 1), dropped, safe],
-    )];
+    let segments = [segment(1, &[written("one", 1), written("two", 1), dropped, safe])];
     let (live, objects) = read(&[own, other], &segments);
     assert_eq!(objects, [object(keys[0], 1)]);
     assert_eq!(live.safe_version(), Version(40));
@@ -211,14 +169,8 @@ fn each_segment_is_read_exactly_once() {
     let mut survey = survey(&[whole_table()], &segments, TABLE);
     let (name, bytes) = &segments[0];
     survey.read(name, bytes).unwrap();
-    assert_eq!(
-        survey.read(name, bytes),
-        Err(ReadError::Unexpected(SegmentId(1)))
-    );
-    assert_eq!(
-        survey.finish().unwrap_err(),
-        ReadError::Missing(SegmentId(2))
-    );
+    assert_eq!(survey.read(name, bytes), Err(ReadError::Unexpected(SegmentId(1))));
+    assert_eq!(survey.finish().unwrap_err(), ReadError::Missing(SegmentId(2)));
 }
 
 planted::caught! {

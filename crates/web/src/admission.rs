@@ -42,9 +42,7 @@ impl Admission {
 
     /// Why a request is refused, if it is.
     pub(crate) fn check(&self, visitor: Visitor, headers: &HeaderMap) -> Result<(), &'static str> {
-        let named = headers
-            .get(HOST)
-            .and_then(|host| Authority::try_from(host.as_bytes()).ok());
+        let named = headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
         match visitor {
             Visitor::Stranger => Err(STRANGER),
             Visitor::Plain if !named.is_some_and(|named| self.is_own(named.host())) => {
@@ -65,43 +63,21 @@ impl Admission {
 #[test]
 fn only_addresses_and_known_names_are_hosts_and_only_local_users_are_plain() {
     let (identity, hosts) = (Identity::new(None), vec!["db1.example".to_owned()]);
-    let admission = Admission {
-        identity,
-        is_open: false,
-        hosts,
-    };
+    let admission = Admission { identity, is_open: false, hosts };
     let check = |visitor, host: &str| {
         let headers = HeaderMap::from_iter([(HOST, host.parse().unwrap())]);
         admission.check(visitor, &headers)
     };
-    for own in [
-        "127.0.0.1:80",
-        "[::1]:80",
-        "localhost",
-        "DB1.example:9",
-        "192.0.2.1",
-    ] {
+    for own in ["127.0.0.1:80", "[::1]:80", "localhost", "DB1.example:9", "192.0.2.1"] {
         assert_eq!(check(Visitor::Plain, own), Ok(()), "{own}");
         assert_eq!(check(Visitor::Stranger, own), Err(STRANGER));
     }
-    for foreign in [
-        "",
-        "other.example",
-        "localhost.other.example",
-        "127.0.0.1.other.example:80",
-    ] {
-        assert_eq!(
-            check(Visitor::Plain, foreign),
-            Err(FOREIGN_HOST),
-            "{foreign}"
-        );
+    for foreign in ["", "other.example", "localhost.other.example", "127.0.0.1.other.example:80"] {
+        assert_eq!(check(Visitor::Plain, foreign), Err(FOREIGN_HOST), "{foreign}");
         assert_eq!(check(Visitor::Certified, foreign), Ok(()));
     }
     let [theirs, ours] = ["192.0.2.1:1", "192.0.2.2:2"].map(|end| end.parse().unwrap());
     assert_eq!(admission.plain(theirs, ours), Visitor::Stranger);
-    let open = Admission {
-        is_open: true,
-        ..admission
-    };
+    let open = Admission { is_open: true, ..admission };
     assert_eq!(open.plain(theirs, ours), Visitor::Plain);
 }

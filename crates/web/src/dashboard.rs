@@ -9,10 +9,7 @@ const STYLE: &str = "text/css; charset=utf-8";
 #[must_use]
 pub fn dashboard_file(path: &str) -> Option<Page> {
     let (content_type, text) = match path {
-        "/" => (
-            "text/html; charset=utf-8",
-            include_str!("../dashboard/index.html"),
-        ),
+        "/" => ("text/html; charset=utf-8", include_str!("../dashboard/index.html")),
         "/icon.svg" => ("image/svg+xml", include_str!("../dashboard/icon.svg")),
         "/style.css" => (STYLE, include_str!("../dashboard/style.css")),
         "/main.js" => (SCRIPT, include_str!("../dashboard/main.js")),

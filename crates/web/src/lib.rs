@@ -66,9 +66,7 @@ pub fn serve<S: Site>(
     site: impl FnOnce() -> S + Send + 'static,
 ) -> io::Result<()> {
     listener.set_nonblocking(true)?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let listener = {
         let _inside = runtime.enter();
         TcpListener::from_std(listener)?
@@ -80,10 +78,7 @@ pub fn serve<S: Site>(
         };
         LocalSet::new().block_on(&runtime, accepting);
     };
-    std::thread::Builder::new()
-        .name("http".to_owned())
-        .spawn(run)
-        .map(drop)
+    std::thread::Builder::new().name("http".to_owned()).spawn(run).map(drop)
 }
 
 async fn accept<S: Site>(listener: TcpListener, host: Rc<Host<S>>) {
@@ -114,9 +109,7 @@ impl<S: Site> Host<S> {
         let mut first = [0];
         stream.peek(&mut first).await?;
         if first != [FIRST_BYTE] {
-            let visitor = self
-                .admission
-                .plain(stream.peer_addr()?, stream.local_addr()?);
+            let visitor = self.admission.plain(stream.peer_addr()?, stream.local_addr()?);
             return self.converse(stream, visitor).await;
         }
         let config = self.admission.identity.accepting_tls().await;
@@ -148,10 +141,7 @@ impl<S: Site> Host<S> {
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
             return Page::error(StatusCode::METHOD_NOT_ALLOWED, "these pages only read");
         }
-        match (
-            request.uri().path(),
-            self.admission.check(visitor, request.headers()),
-        ) {
+        match (request.uri().path(), self.admission.check(visitor, request.headers())) {
             ("/healthz", _) => Page::text("ok\n"),
             ("/readyz", admitted) => match self.site.readiness().await {
                 Ok(()) => Page::text("ready\n"),

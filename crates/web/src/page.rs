@@ -25,11 +25,7 @@ impl Page {
     /// A page that was found.
     pub fn new(content_type: &'static str, body: impl Into<Bytes>) -> Self {
         let (status, body) = (StatusCode::OK, body.into());
-        Self {
-            status,
-            content_type,
-            body,
-        }
+        Self { status, content_type, body }
     }
 
     /// A page that cannot be made at present.
@@ -43,10 +39,7 @@ impl Page {
     }
 
     pub(crate) fn error(status: StatusCode, why: &str) -> Self {
-        Self {
-            status,
-            ..Self::new(TEXT, format!("{why}\n"))
-        }
+        Self { status, ..Self::new(TEXT, format!("{why}\n")) }
     }
 
     pub(crate) fn response(self) -> Response<Full<Bytes>> {
@@ -59,9 +52,7 @@ impl Page {
             (X_CONTENT_TYPE_OPTIONS, "nosniff"),
             (ALLOW, "GET, HEAD"),
         ] {
-            response
-                .headers_mut()
-                .insert(name, HeaderValue::from_static(value));
+            response.headers_mut().insert(name, HeaderValue::from_static(value));
         }
         response
     }

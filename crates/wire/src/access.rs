@@ -30,11 +30,8 @@ impl Rights {
     /// All of that.
     pub const ALL: Self = Self(7);
 
-    const NAMED: [(Self, &str); 3] = [
-        (Self::READ, "read"),
-        (Self::WRITE, "write"),
-        (Self::ADMIN, "admin"),
-    ];
+    const NAMED: [(Self, &str); 3] =
+        [(Self::READ, "read"), (Self::WRITE, "write"), (Self::ADMIN, "admin")];
 
     /// The rights that an operation needs. An increment returns the counter, so it needs `READ`.
     /// A restore also needs an operator. A prepare needs the rights of its change, and a decide the
@@ -95,9 +92,7 @@ impl FromStr for Rights {
             match known {
                 Some((right, _)) => Ok(all.with(*right)),
                 None if word == "all" => Ok(Self::ALL),
-                None => Err(format!(
-                    "`{word}` is not a right: use read, write, admin or all"
-                )),
+                None => Err(format!("`{word}` is not a right: use read, write, admin or all")),
             }
         })
     }
@@ -168,11 +163,7 @@ impl Default for Access {
 
 impl Access {
     fn of_rights(rights: BTreeMap<Scope, Rights>) -> Self {
-        Self {
-            rights,
-            blocked: BTreeSet::new(),
-            quotas: BTreeMap::new(),
-        }
+        Self { rights, blocked: BTreeSet::new(), quotas: BTreeMap::new() }
     }
 
     /// The bytes of keys and values that a table may hold, if it has a quota.
@@ -223,17 +214,9 @@ impl Access {
     /// # Errors
     /// The limit that is reached; nothing has changed then.
     pub fn change(&mut self, change: &AccessChange) -> Result<(), String> {
-        let AccessChange {
-            scope,
-            rights,
-            granted,
-        } = change;
+        let AccessChange { scope, rights, granted } = change;
         let had = self.rights.get(scope).copied().unwrap_or_default();
-        let has = if *granted {
-            had.with(*rights)
-        } else {
-            had.without(*rights)
-        };
+        let has = if *granted { had.with(*rights) } else { had.without(*rights) };
         if has == Rights::NONE {
             self.rights.remove(scope);
             return Ok(());
@@ -254,8 +237,7 @@ impl Access {
     /// Removes the grants and quotas of tables that are gone. Returns whether there were any.
     pub fn retain(&mut self, is_there: impl Fn(TableId) -> bool) -> bool {
         let before = self.rights.len() + self.quotas.len();
-        self.rights
-            .retain(|scope, _| scope.table.is_none_or(&is_there));
+        self.rights.retain(|scope, _| scope.table.is_none_or(&is_there));
         self.quotas.retain(|table, _| is_there(*table));
         self.rights.len() + self.quotas.len() < before
     }
@@ -268,10 +250,7 @@ impl Access {
     /// The grants that apply to one client, and all quotas.
     #[must_use]
     pub fn of(&self, user: &str) -> Self {
-        Self {
-            quotas: self.quotas.clone(),
-            ..self.grants_of(user)
-        }
+        Self { quotas: self.quotas.clone(), ..self.grants_of(user) }
     }
 
     fn grants_of(&self, user: &str) -> Self {
@@ -335,24 +314,15 @@ mod tests {
         rights: Rights,
         granted: bool,
     ) -> AccessChange {
-        let scope = Scope {
-            user: user.map(str::to_owned),
-            table: table.map(TableId),
-        };
-        AccessChange {
-            scope,
-            rights,
-            granted,
-        }
+        let scope = Scope { user: user.map(str::to_owned), table: table.map(TableId) };
+        AccessChange { scope, rights, granted }
     }
 
     #[test]
     fn what_a_client_may_do_is_the_sum_of_what_fits() {
         let mut access = Access::default();
         assert_eq!(access.permissions("bob").on(Some(TableId(1))), Rights::ALL);
-        access
-            .change(&change(None, None, Rights::ALL, false))
-            .unwrap();
+        access.change(&change(None, None, Rights::ALL, false)).unwrap();
         assert_eq!(access.permissions("bob"), Permissions::default());
         for given in [
             change(None, Some(1), Rights::READ, true),

@@ -74,10 +74,7 @@ pub struct Certificate {
 
 impl Certificate {
     /// No certificate: what a replica has until its copy is complete.
-    pub const NONE: Self = Self {
-        algorithm: 0,
-        hash: [0; 32],
-    };
+    pub const NONE: Self = Self { algorithm: 0, hash: [0; 32] };
     /// Bytes on the wire and in frames.
     pub const LEN: usize = 33;
 
@@ -95,10 +92,7 @@ impl Certificate {
 
     /// Reads one. Unknown algorithms are kept, so that they can be named when they don't fit.
     pub fn read(reader: &mut Reader<'_>) -> Result<Self, Short> {
-        Ok(Self {
-            algorithm: reader.u8()?,
-            hash: reader.array()?,
-        })
+        Ok(Self { algorithm: reader.u8()?, hash: reader.array()? })
     }
 }
 
@@ -108,9 +102,7 @@ impl fmt::Debug for Certificate {
             return f.write_str("no certificate");
         }
         write!(f, "certificate {}:", self.algorithm)?;
-        self.hash[..4]
-            .iter()
-            .try_for_each(|byte| write!(f, "{byte:02x}"))
+        self.hash[..4].iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }
 
@@ -146,15 +138,7 @@ impl Claim {
         kind: SegmentKind,
         length: u32,
     ) -> Self {
-        Self {
-            cluster,
-            master,
-            segment,
-            kind,
-            epoch: ReplicationEpoch(0),
-            length,
-            closed: true,
-        }
+        Self { cluster, master, segment, kind, epoch: ReplicationEpoch(0), length, closed: true }
     }
 
     fn trailer(&self) -> [u8; TRAILER_LEN] {
@@ -188,10 +172,7 @@ impl Certifier {
     /// Over no bytes yet.
     #[must_use]
     pub fn new(key: &CertificateKey) -> Self {
-        Self {
-            hasher: blake3::Hasher::new_keyed(&key.0),
-            length: 0,
-        }
+        Self { hasher: blake3::Hasher::new_keyed(&key.0), length: 0 }
     }
 
     /// Adds the bytes that follow.
@@ -209,16 +190,10 @@ impl Certifier {
     /// The certificate of `claim` over the bytes so far; its length must be theirs.
     #[must_use]
     pub fn certify(&self, claim: &Claim) -> Certificate {
-        assert_eq!(
-            claim.length, self.length,
-            "a certificate covers just the bytes hashed"
-        );
+        assert_eq!(claim.length, self.length, "a certificate covers just the bytes hashed");
         let mut hasher = self.hasher.clone();
         hasher.update(&claim.trailer());
-        Certificate {
-            algorithm: BLAKE3_KEYED,
-            hash: *hasher.finalize().as_bytes(),
-        }
+        Certificate { algorithm: BLAKE3_KEYED, hash: *hasher.finalize().as_bytes() }
     }
 }
 
@@ -265,37 +240,14 @@ mod tests {
         let certificate = certifier.certify(&claim());
         assert!(verify(&key, &claim(), b"hello", &certificate));
         assert!(!verify(&key, &claim(), b"hellO", &certificate));
-        assert!(!verify(
-            &CertificateKey([8; 32]),
-            &claim(),
-            b"hello",
-            &certificate
-        ));
+        assert!(!verify(&CertificateKey([8; 32]), &claim(), b"hello", &certificate));
         let others = [
-            Claim {
-                cluster: ClusterId([2; 16]),
-                ..claim()
-            },
-            Claim {
-                master: ServerId(9),
-                ..claim()
-            },
-            Claim {
-                segment: SegmentId(9),
-                ..claim()
-            },
-            Claim {
-                kind: SegmentKind::Side,
-                ..claim()
-            },
-            Claim {
-                epoch: ReplicationEpoch(9),
-                ..claim()
-            },
-            Claim {
-                closed: true,
-                ..claim()
-            },
+            Claim { cluster: ClusterId([2; 16]), ..claim() },
+            Claim { master: ServerId(9), ..claim() },
+            Claim { segment: SegmentId(9), ..claim() },
+            Claim { kind: SegmentKind::Side, ..claim() },
+            Claim { epoch: ReplicationEpoch(9), ..claim() },
+            Claim { closed: true, ..claim() },
         ];
         for other in others {
             assert!(!verify(&key, &other, b"hello", &certificate), "{other:?}");

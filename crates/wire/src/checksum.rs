@@ -50,11 +50,7 @@ impl TailSum {
     /// Reads `bytes` once.
     #[must_use]
     pub fn of(bytes: &[u8]) -> Self {
-        Self {
-            len: bytes.len(),
-            sum: crc32c(bytes),
-            factor: followed_by(ONE, bytes.len()),
-        }
+        Self { len: bytes.len(), sum: crc32c(bytes), factor: followed_by(ONE, bytes.len()) }
     }
 
     /// The checksum of some bytes and this tail, given the checksum of those bytes.

@@ -43,12 +43,7 @@ impl EndedClients {
     ) -> Self {
         let except = holding.by_ref().take(MAX_CLIENTS_NAMED).collect();
         let below = holding.next().unwrap_or(next);
-        Self {
-            from,
-            below,
-            except,
-            next,
-        }
+        Self { from, below, except, next }
     }
 
     /// The same from the first client on.
@@ -129,11 +124,7 @@ impl EndedRound {
     /// The start of the next page to ask for.
     #[must_use]
     pub fn wants(&self) -> ClientId {
-        if self.is_complete() {
-            ClientId(0)
-        } else {
-            self.told
-        }
+        if self.is_complete() { ClientId(0) } else { self.told }
     }
 
     /// A page was taken in. The first one begins a round.
@@ -238,14 +229,9 @@ mod tests {
         let mut known = KnownEnded::default();
         let told = Told::holding([2, 5], 8);
         assert!(!known.learn(&told.page(ClientId(3))), "what is before 3?");
-        let unsorted = EndedClients {
-            except: vec![ClientId(5), ClientId(2)],
-            ..told.page(ClientId(0))
-        };
-        let outside = EndedClients {
-            except: vec![ClientId(9)],
-            ..told.page(ClientId(0))
-        };
+        let unsorted =
+            EndedClients { except: vec![ClientId(5), ClientId(2)], ..told.page(ClientId(0)) };
+        let outside = EndedClients { except: vec![ClientId(9)], ..told.page(ClientId(0)) };
         assert!(!known.learn(&unsorted) && !known.learn(&outside));
         assert!((0..10).all(|id| !known.has(ClientId(id))));
     }

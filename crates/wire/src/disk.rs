@@ -163,10 +163,7 @@ mod tests {
 
     #[test]
     fn a_mark_is_no_boot_id() {
-        let mark = SyncMark {
-            received: WallTime(1_798_279_200_123_000),
-            list: ListVersion(77),
-        };
+        let mark = SyncMark { received: WallTime(1_798_279_200_123_000), list: ListVersion(77) };
         assert_eq!(SyncMark::from_boot(mark.to_boot()), Some(mark));
         let bytes = "524b53594e434d0000007bfdcab1a201";
         assert_eq!(mark.to_boot().to_string(), bytes);

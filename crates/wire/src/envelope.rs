@@ -23,13 +23,8 @@ pub const PROTOCOL_VERSION: u16 = 12;
 pub const HEADER_LEN: usize = 40;
 
 /// The roles that may send a kind of envelope. Each kind names one of these lists.
-const ANYBODY: &[Role] = &[
-    Role::Unknown,
-    Role::Server,
-    Role::Client,
-    Role::Coordinator,
-    Role::Operator,
-];
+const ANYBODY: &[Role] =
+    &[Role::Unknown, Role::Server, Role::Client, Role::Coordinator, Role::Operator];
 const CLIENTS: &[Role] = &[Role::Unknown, Role::Client, Role::Operator];
 const OPERATORS: &[Role] = &[Role::Unknown, Role::Operator];
 const SERVERS: &[Role] = &[Role::Server];
@@ -226,13 +221,7 @@ impl Header {
     /// A header for an envelope whose length and checksum [`seal`] fills in.
     #[must_use]
     pub fn new(kind: Kind, correlation: u64, to: Party, from: Party) -> Self {
-        Self {
-            kind,
-            len: 0,
-            correlation,
-            to,
-            from,
-        }
+        Self { kind, len: 0, correlation, to, from }
     }
 
     /// The header that answers this one.
@@ -275,9 +264,7 @@ pub fn parse_header(input: &[u8]) -> Result<Option<Header>, EnvelopeError> {
         return if seen == 0 || input == &MAGIC.to_le_bytes()[..seen] {
             Ok(None)
         } else {
-            Err(EnvelopeError::Magic(
-                input.iter().rev().fold(0, |n, b| n << 8 | u32::from(*b)),
-            ))
+            Err(EnvelopeError::Magic(input.iter().rev().fold(0, |n, b| n << 8 | u32::from(*b))))
         };
     };
     if magic != MAGIC {
@@ -305,13 +292,7 @@ pub fn parse_header(input: &[u8]) -> Result<Option<Header>, EnvelopeError> {
     let Ok((_, correlation, to, from)) = rest() else {
         return Ok(None);
     };
-    Ok(Some(Header {
-        kind,
-        len,
-        correlation,
-        to: Party(to),
-        from: Party(from),
-    }))
+    Ok(Some(Header { kind, len, correlation, to: Party(to), from: Party(from) }))
 }
 
 /// Starts an envelope at the end of `out` and returns where. The payload is appended by the
@@ -341,10 +322,7 @@ pub fn seal(out: &mut [u8], start: usize) {
 #[inline]
 pub fn seal_front(front: &mut [u8], tail: Option<TailSum>) {
     let len = front.len() - HEADER_LEN + tail.map_or(0, |tail| tail.len);
-    assert!(
-        len <= MAX_PAYLOAD,
-        "payload of {len} bytes was built over the limit"
-    );
+    assert!(len <= MAX_PAYLOAD, "payload of {len} bytes was built over the limit");
     front[8..12].copy_from_slice(&(len as u32).to_le_bytes());
     let sum = checksum(front);
     let sum = tail.map_or(sum, |tail| tail.after(sum));

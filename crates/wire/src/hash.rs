@@ -109,14 +109,7 @@ impl KeyHasher {
             let k7 = fold(times(k3, k4));
             // With this bound no sum below overflows.
             if k7 < (1 << 60) - (1 << 56) {
-                return Self {
-                    k,
-                    k2,
-                    k3,
-                    k4,
-                    k7,
-                    shift,
-                };
+                return Self { k, k2, k3, k4, k7, shift };
             }
         }
     }
@@ -244,11 +237,7 @@ fn mix(mut x: u64) -> u64 {
 
 #[inline]
 fn eight(key: &[u8], at: usize) -> u64 {
-    u64::from_le_bytes(
-        *key[at..]
-            .first_chunk()
-            .expect("the caller looked at the length"),
-    )
+    u64::from_le_bytes(*key[at..].first_chunk().expect("the caller looked at the length"))
 }
 
 /// Seven bytes from `at` on. The key must have eight there.
@@ -279,15 +268,10 @@ mod tests {
     #[test]
     fn golden_values_never_change() {
         let hasher = KeyHasher::default();
-        let seen: Vec<u64> = [
-            (1, &b"k"[..]),
-            (1, b"flights/0001"),
-            (2, b"k"),
-            (7, &[0xff; 300]),
-        ]
-        .iter()
-        .map(|(table, key)| hasher.hash(TableId(*table), key).0)
-        .collect();
+        let seen: Vec<u64> = [(1, &b"k"[..]), (1, b"flights/0001"), (2, b"k"), (7, &[0xff; 300])]
+            .iter()
+            .map(|(table, key)| hasher.hash(TableId(*table), key).0)
+            .collect();
         assert_eq!(seen, GOLDEN, "{seen:#x?}");
     }
 
@@ -331,9 +315,6 @@ mod tests {
             *places.entry(hash.0 >> 48).or_insert(0) += 1;
         }
         let fullest = places.values().max();
-        assert!(
-            fullest < Some(&16),
-            "{fullest:?} keys in a 65,536th of all hashes"
-        );
+        assert!(fullest < Some(&16), "{fullest:?} keys in a 65,536th of all hashes");
     }
 }

@@ -137,10 +137,7 @@ impl Refusal {
     /// Whether a retry will fail in the same way until the configuration changes.
     #[must_use]
     pub fn is_final(&self) -> bool {
-        matches!(
-            self,
-            Self::Version(_) | Self::Cluster(_) | Self::Key | Self::Blocked(_)
-        )
+        matches!(self, Self::Version(_) | Self::Cluster(_) | Self::Key | Self::Blocked(_))
     }
 }
 
@@ -207,37 +204,16 @@ mod tests {
         let (cluster, party, nonce) = (ClusterId([9; 16]), Party::NONE, [9; 16]);
         let mut exchanges = vec![(hello.clone(), welcome.clone())];
         let others = [
-            Hello {
-                cluster,
-                ..hello.clone()
-            },
-            Hello {
-                from: party,
-                ..hello.clone()
-            },
-            Hello {
-                to: party,
-                ..hello.clone()
-            },
-            Hello {
-                nonce,
-                ..hello.clone()
-            },
+            Hello { cluster, ..hello.clone() },
+            Hello { from: party, ..hello.clone() },
+            Hello { to: party, ..hello.clone() },
+            Hello { nonce, ..hello.clone() },
         ];
         exchanges.extend(others.map(|other| (other, welcome.clone())));
         let others = [
-            Welcome {
-                cluster,
-                ..welcome.clone()
-            },
-            Welcome {
-                party,
-                ..welcome.clone()
-            },
-            Welcome {
-                nonce,
-                ..welcome.clone()
-            },
+            Welcome { cluster, ..welcome.clone() },
+            Welcome { party, ..welcome.clone() },
+            Welcome { nonce, ..welcome.clone() },
         ];
         exchanges.extend(others.map(|other| (hello.clone(), other)));
         let versions = [[12, 12], [13, 13], [13, 14], [14, 13]].map(|two| two.map(ProtocolVersion));

@@ -295,10 +295,7 @@ mod tests {
         assert_eq!(Party::server(ServerId(7)).as_client(), None);
         assert_eq!(Party::client(ClientId(7)).as_client(), Some(ClientId(7)));
         assert_eq!(Party::client(ClientId(7)).as_server(), None);
-        assert_eq!(
-            Party::coordinator(PeerId(2)).as_coordinator(),
-            Some(PeerId(2))
-        );
+        assert_eq!(Party::coordinator(PeerId(2)).as_coordinator(), Some(PeerId(2)));
         assert_eq!(Party::coordinator(PeerId(2)).as_client(), None);
         assert_eq!(Party::NONE.as_server(), None);
         let beyond = Party(Party::coordinator(PeerId(2)).0 | 1 << 32);

@@ -37,10 +37,7 @@ pub struct ClientLease {
 
 impl ClientLease {
     /// No lease: calls are sent without exactly-once tracking.
-    pub const NONE: Self = Self {
-        client: ClientId(0),
-        seal: LeaseSeal(0),
-    };
+    pub const NONE: Self = Self { client: ClientId(0), seal: LeaseSeal(0) };
 
     /// Whether the lease names a client.
     #[must_use]
@@ -118,10 +115,7 @@ mod tests {
     fn a_lease_is_proved_by_its_own_seal_only() {
         let secret = LeaseSecret([7; 32]);
         let lease = secret.lease(ClientId(3));
-        let claimed = ClientLease {
-            client: ClientId(4),
-            ..lease
-        };
+        let claimed = ClientLease { client: ClientId(4), ..lease };
         for user in [None, Some("alice")] {
             assert!(secret.has_sealed(lease, user));
             assert!(!secret.has_sealed(claimed, user));

@@ -32,11 +32,7 @@ impl TabletGrant {
         let before = (self.first < other.first).then(|| (self.first, KeyHash(other.first.0 - 1)));
         let after = (other.last < self.last).then(|| (KeyHash(other.last.0 + 1), self.last));
         let ends = before.into_iter().chain(after);
-        ends.map(move |(first, last)| Self {
-            first,
-            last,
-            ..self
-        })
+        ends.map(move |(first, last)| Self { first, last, ..self })
     }
 }
 
@@ -134,10 +130,7 @@ impl RecoveryOrder {
     /// The name of this try.
     #[must_use]
     pub fn id(&self) -> TryId {
-        TryId {
-            master: self.master,
-            attempt: self.attempt,
-        }
+        TryId { master: self.master, attempt: self.attempt }
     }
 }
 

@@ -84,10 +84,7 @@ impl<'a> Replicate<'a> {
 
     /// Appends the message without its `bytes`.
     pub fn write_header(&self, out: &mut Vec<u8>) {
-        debug_assert_eq!(
-            self.offset as usize + self.bytes.len(),
-            self.length as usize
-        );
+        debug_assert_eq!(self.offset as usize + self.bytes.len(), self.length as usize);
         let start = out.len();
         out.resize(start + Self::HEADER_LEN, 0);
         let mut writer = FieldWriter::new(&mut out[start..][..Self::HEADER_LEN]);
@@ -118,16 +115,7 @@ impl<'a> Replicate<'a> {
         if (offset as usize).checked_add(bytes.len()) != Some(length as usize) {
             return Err(ReplicateError::Length);
         }
-        Ok(Self {
-            segment,
-            epoch,
-            offset,
-            length,
-            kind,
-            flags,
-            certificate,
-            bytes,
-        })
+        Ok(Self { segment, epoch, offset, length, kind, flags, certificate, bytes })
     }
 }
 
@@ -250,14 +238,7 @@ impl ReplicateAck {
         if !reader.is_empty() {
             return Err(ReplicateError::Trailing);
         }
-        Ok(Self {
-            segment,
-            epoch,
-            length,
-            status,
-            flags,
-            lease_us,
-        })
+        Ok(Self { segment, epoch, length, status, flags, lease_us })
     }
 }
 

@@ -148,10 +148,8 @@ mod tests {
         let mut report = ProcessReport::default();
         report.traffic.get_or_insert_default();
         let without = report.clone();
-        report.traffic.get_or_insert_default().indexes = IndexReport {
-            bytes: 7,
-            waiting: vec![(TableId(3), "by name".to_owned())],
-        };
+        report.traffic.get_or_insert_default().indexes =
+            IndexReport { bytes: 7, waiting: vec![(TableId(3), "by name".to_owned())] };
         let old = report.to_bytes(ProtocolVersion::V13);
         assert_eq!(postcards::decode(&old), Ok(without.clone()));
         assert_eq!(ProcessReport::read(&old), Ok(without));

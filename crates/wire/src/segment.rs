@@ -73,11 +73,7 @@ impl<'a> UnverifiedSegment<'a> {
     /// Takes bytes with what is claimed of them.
     #[must_use]
     pub fn new(claim: Claim, certificate: Certificate, contents: &'a [u8]) -> Self {
-        Self {
-            claim,
-            certificate,
-            contents,
-        }
+        Self { claim, certificate, contents }
     }
 
     /// Proves the bytes: certificate, header, and every entry.
@@ -95,11 +91,7 @@ impl<'a> UnverifiedSegment<'a> {
             }
             offset += len;
         }
-        Ok(VerifiedSegment {
-            claim: self.claim,
-            gap: 0,
-            contents: self.contents,
-        })
+        Ok(VerifiedSegment { claim: self.claim, gap: 0, contents: self.contents })
     }
 
     /// What an error means in bytes that are as their master wrote them.
@@ -159,11 +151,7 @@ impl<'a> VerifiedSegment<'a> {
         &self,
         offset: usize,
     ) -> impl Iterator<Item = (usize, Entry<'a>)> + use<'a> {
-        VerifiedEntries {
-            contents: self.contents,
-            gap: self.gap,
-            at: offset.max(self.gap),
-        }
+        VerifiedEntries { contents: self.contents, gap: self.gap, at: offset.max(self.gap) }
     }
 }
 
@@ -197,11 +185,7 @@ impl ProvedSegment {
             Err(SegmentError::Certificate) if mutants::NOT_PROVED.is_planted() => {}
             verified => drop(verified?),
         }
-        Ok(Self {
-            claim,
-            gap: 0,
-            contents,
-        })
+        Ok(Self { claim, gap: 0, contents })
     }
 
     /// Takes an extract from the recovery master that proved the segment. Checks each entry's
@@ -213,11 +197,7 @@ impl ProvedSegment {
             let len = len.map_err(|error| SegmentError::Entry { offset, error })?;
             offset += gap + len;
         }
-        Ok(Self {
-            claim,
-            gap,
-            contents,
-        })
+        Ok(Self { claim, gap, contents })
     }
 
     /// Its bytes, for their memory to be used again.
@@ -229,11 +209,7 @@ impl ProvedSegment {
     /// The segment.
     #[must_use]
     pub fn segment(&self) -> VerifiedSegment<'_> {
-        VerifiedSegment {
-            claim: self.claim,
-            gap: self.gap,
-            contents: &self.contents,
-        }
+        VerifiedSegment { claim: self.claim, gap: self.gap, contents: &self.contents }
     }
 }
 

@@ -96,12 +96,7 @@ impl Participant {
         places.filter_map(move |(index, peer)| {
             let mut reader = Reader(peer);
             let (table, hash) = (TableId(reader.u32().ok()?), KeyHash(reader.u64().ok()?));
-            Some(Self {
-                table,
-                hash,
-                index,
-                ..self
-            })
+            Some(Self { table, hash, index, ..self })
         })
     }
 }
@@ -172,12 +167,7 @@ impl<'a> Intent<'a> {
         let fits = count.max(index.into()) < MAX_TRANSACTION_KEYS
             && (index == 0 || count == 1)
             && reader.0.len() <= MAX_VALUE * usize::from(matches!(change, Write | WriteKeepingTtl));
-        fits.then_some(Self {
-            change,
-            index,
-            peers,
-            value: reader.0,
-        })
+        fits.then_some(Self { change, index, peers, value: reader.0 })
     }
 }
 
@@ -331,15 +321,9 @@ impl<'a> Prepare<'a> {
             SHRINKS => reader.u8().ok()?,
             _ => 0,
         };
-        let shrinks = Shrinks {
-            memory: bits & SHRINKS_MEMORY != 0,
-            table: bits & SHRINKS_TABLE != 0,
-        };
-        Some(Self {
-            priority,
-            shrinks,
-            intent: Intent::read(reader)?,
-        })
+        let shrinks =
+            Shrinks { memory: bits & SHRINKS_MEMORY != 0, table: bits & SHRINKS_TABLE != 0 };
+        Some(Self { priority, shrinks, intent: Intent::read(reader)? })
     }
 
     /// The first version whose masters understand this value of a prepare.

@@ -16,9 +16,7 @@ use ramkeep_wire::replicate::{Replicate, ReplicateAck, ReplicateStatus, flags};
 use ramkeep_wire::*;
 
 fn check(name: &str, bytes: &[u8]) {
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/golden")
-        .join(name);
+    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);
     let text: String = bytes
         .chunks(16)
         .map(|row| {
@@ -39,10 +37,7 @@ fn entry(new: NewEntry<'_>) -> Vec<u8> {
     bytes
 }
 
-const CERTIFICATE: Certificate = Certificate {
-    algorithm: BLAKE3_KEYED,
-    hash: [0xcc; 32],
-};
+const CERTIFICATE: Certificate = Certificate { algorithm: BLAKE3_KEYED, hash: [0xcc; 32] };
 
 #[test]
 fn entries_keep_their_bytes() {
@@ -55,12 +50,8 @@ fn entries_keep_their_bytes() {
         key: b"key",
         value: b"value",
     };
-    let tombstone = Tombstone {
-        table: TableId(2),
-        version: Version(3),
-        segment: SegmentId(4),
-        key: b"key",
-    };
+    let tombstone =
+        Tombstone { table: TableId(2), version: Version(3), segment: SegmentId(4), key: b"key" };
     let completion = Completion {
         client: ClientId(5),
         rpc: RpcId(600),
@@ -78,39 +69,19 @@ fn entries_keep_their_bytes() {
         size: limits::SEGMENT_SIZE as u32,
     };
     let items = [
-        DigestItem {
-            segment: SegmentId(1),
-            length: 4096,
-            certificate: CERTIFICATE,
-        },
-        DigestItem {
-            segment: SegmentId(2),
-            length: 0,
-            certificate: Certificate::NONE,
-        },
+        DigestItem { segment: SegmentId(1), length: 4096, certificate: CERTIFICATE },
+        DigestItem { segment: SegmentId(2), length: 0, certificate: Certificate::NONE },
     ];
     check("entry_object", &entry(NewEntry::Object(object)));
-    let expiring = Object {
-        expiry: Some(WallTime(1_700_000_000_000_000)),
-        ..object
-    };
+    let expiring = Object { expiry: Some(WallTime(1_700_000_000_000_000)), ..object };
     check("entry_object_expiring", &entry(NewEntry::Object(expiring)));
-    let replacing = Object {
-        replaces: Some(SegmentId(1)),
-        ..expiring
-    };
-    check(
-        "entry_object_replacing",
-        &entry(NewEntry::Object(replacing)),
-    );
+    let replacing = Object { replaces: Some(SegmentId(1)), ..expiring };
+    check("entry_object_replacing", &entry(NewEntry::Object(replacing)));
     check("entry_tombstone", &entry(NewEntry::Tombstone(tombstone)));
     check("entry_completion", &entry(NewEntry::Completion(completion)));
     let safe = NewEntry::SafeVersion(Version(10));
     check("entry_safe_version", &entry(safe));
-    check(
-        "entry_segment_header",
-        &entry(NewEntry::SegmentHeader(header)),
-    );
+    check("entry_segment_header", &entry(NewEntry::SegmentHeader(header)));
     check("entry_digest", &entry(NewEntry::Digest(&items)));
     check("entry_active", &entry(NewEntry::Active(SegmentId(1))));
 }
@@ -144,12 +115,7 @@ fn hello_macs_keep_their_bytes() {
     };
     let key = SharedKey::from_file_contents(b" the key of a cluster\n").expect("long enough");
     let macs = [Side::Connecting, Side::Accepting].map(|side| {
-        hello::mac(
-            Some(&key),
-            side,
-            (&hello, &welcome),
-            [ramkeep_wire::ProtocolVersion::V12; 2],
-        )
+        hello::mac(Some(&key), side, (&hello, &welcome), [ramkeep_wire::ProtocolVersion::V12; 2])
     });
     check("hello_macs", macs.as_flattened());
 }
@@ -169,16 +135,10 @@ fn items_of_version_13_keep_their_bytes() {
             id: 3,
             table: TableId(4),
             rpc: RpcId(5),
-            rules: RejectRules {
-                unless_version,
-                ..RejectRules::default()
-            },
+            rules: RejectRules { unless_version, ..RejectRules::default() },
             key: b"key",
             value,
-            attributes: Attributes {
-                ttl,
-                counter: false,
-            },
+            attributes: Attributes { ttl, counter: false },
         };
         assert_eq!(item.since(), ProtocolVersion::V13);
         item.write(&mut out);
@@ -195,11 +155,7 @@ fn data_items_keep_their_bytes() {
         id: 3,
         table: TableId(4),
         rpc: RpcId(5),
-        rules: RejectRules {
-            exists: true,
-            absent: false,
-            unless_version: Some(Version(6)),
-        },
+        rules: RejectRules { exists: true, absent: false, unless_version: Some(Version(6)) },
         key: b"key",
         value: b"value",
         attributes: Attributes::NONE,
@@ -218,21 +174,12 @@ fn data_items_keep_their_bytes() {
     result.write(&mut out);
     check("data_response", &out);
     let mut out = Vec::new();
-    ScanCursor {
-        hashes: vec![KeyHash(8)..=KeyHash(9)],
-        at: Spot(10),
-        after: b"key",
-    }
-    .write(&mut out);
+    ScanCursor { hashes: vec![KeyHash(8)..=KeyHash(9)], at: Spot(10), after: b"key" }
+        .write(&mut out);
     check("scan_cursor", &out);
     let mut out = Vec::new();
-    ScanObject {
-        version: Version(1),
-        key: b"key",
-        value: b"value",
-        attributes: Attributes::NONE,
-    }
-    .write(&mut out);
+    ScanObject { version: Version(1), key: b"key", value: b"value", attributes: Attributes::NONE }
+        .write(&mut out);
     check("scan_object", &out);
 }
 
@@ -240,10 +187,7 @@ fn data_items_keep_their_bytes() {
 fn a_counter_that_expires_keeps_its_bytes() {
     let (id, table, version) = (3, TableId(4), Version(7));
     let (key, value) = (&b"key"[..], &(-2i64).to_le_bytes()[..]);
-    let attributes = Attributes {
-        ttl: Some(std::time::Duration::from_secs(1)),
-        counter: true,
-    };
+    let attributes = Attributes { ttl: Some(std::time::Duration::from_secs(1)), counter: true };
     let (mut request, mut response, mut page) = (Vec::new(), Vec::new(), Vec::new());
     let item = Item {
         op: Op::Write,
@@ -258,23 +202,11 @@ fn a_counter_that_expires_keeps_its_bytes() {
     item.write(&mut request);
     assert_eq!(request.len(), data::item_len(&item));
     check("data_item_attributes", &request);
-    let result = ResponseItem {
-        id,
-        status: Status::Ok,
-        version,
-        value,
-        attributes,
-    };
+    let result = ResponseItem { id, status: Status::Ok, version, value, attributes };
     result.write(&mut response);
     assert_eq!(response.len(), result.encoded_len());
     check("data_response_attributes", &response);
-    ScanObject {
-        version,
-        key,
-        value,
-        attributes,
-    }
-    .write(&mut page);
+    ScanObject { version, key, value, attributes }.write(&mut page);
     check("scan_object_attributes", &page);
     let object = Object {
         table,

@@ -43,10 +43,7 @@ fn sample_request() -> Vec<u8> {
     let request = data::begin_request(&mut out, LeaseSecret([8; 32]).lease(ClientId(1)), RpcId(1));
     for id in 0..3 {
         let (key, value) = (&b"some key"[..], &b"some value"[..]);
-        let rules = RejectRules {
-            unless_version: Some(Version(1)),
-            ..RejectRules::default()
-        };
+        let rules = RejectRules { unless_version: Some(Version(1)), ..RejectRules::default() };
         let table = TableId(1);
         Item {
             op: Op::Write,
@@ -139,9 +136,7 @@ fn read_back(item: Item<'_>) -> Result<Option<Op>, DataError> {
     let start = data::begin_request(&mut out, LeaseSecret([8; 32]).lease(ClientId(1)), RpcId(1));
     item.write(&mut out);
     data::set_count(&mut out, start, 1);
-    Items::read(&out)?
-        .next_item()
-        .map(|item| item.map(|item| item.op))
+    Items::read(&out)?.next_item().map(|item| item.map(|item| item.op))
 }
 
 #[test]
@@ -159,18 +154,9 @@ fn an_item_brings_nothing_that_its_operation_has_no_use_for() {
     ];
     let (exists, absent) = (true, true);
     let rules = [
-        RejectRules {
-            exists,
-            ..RejectRules::default()
-        },
-        RejectRules {
-            absent,
-            ..RejectRules::default()
-        },
-        RejectRules {
-            unless_version: Some(Version(1)),
-            ..RejectRules::default()
-        },
+        RejectRules { exists, ..RejectRules::default() },
+        RejectRules { absent, ..RejectRules::default() },
+        RejectRules { unless_version: Some(Version(1)), ..RejectRules::default() },
     ];
     for op in all {
         let plain = Item {
@@ -194,11 +180,7 @@ fn an_item_brings_nothing_that_its_operation_has_no_use_for() {
         }
         let takes = |ttl, counter| {
             let attributes = Attributes { ttl, counter };
-            read_back(Item {
-                attributes,
-                ..plain
-            })
-            .is_ok()
+            read_back(Item { attributes, ..plain }).is_ok()
         };
         let ttl = Some(std::time::Duration::MAX);
         let sets_no_deadline = !op.mutates() || matches!(op, Op::Remove | Op::WriteKeepingTtl);
@@ -214,14 +196,8 @@ fn an_item_brings_nothing_that_its_operation_has_no_use_for() {
 fn reserved_bytes_that_are_not_zero_are_refused() {
     let mut out = Vec::new();
     let (status, version) = (data::Status::Ok, Version(1));
-    ResponseItem {
-        id: 1,
-        status,
-        version,
-        value: b"value",
-        attributes: Attributes::NONE,
-    }
-    .write(&mut out);
+    ResponseItem { id: 1, status, version, value: b"value", attributes: Attributes::NONE }
+        .write(&mut out);
     for at in 5..8 {
         let mut bytes = out.clone();
         bytes[at] = 1;
@@ -289,18 +265,9 @@ fn replication_messages_with_more_than_they_say_are_refused() {
 #[test]
 fn a_segment_is_verified_only_with_its_own_header() {
     let key = CertificateKey([1; 32]);
-    let claim = Claim::closed(
-        ClusterId([2; 16]),
-        ServerId(3),
-        SegmentId(4),
-        SegmentKind::Head,
-        0,
-    );
+    let claim = Claim::closed(ClusterId([2; 16]), ServerId(3), SegmentId(4), SegmentKind::Head, 0);
     let bytes = sample_segment();
-    let claim = Claim {
-        length: bytes.len() as u32,
-        ..claim
-    };
+    let claim = Claim { length: bytes.len() as u32, ..claim };
     let mut certifier = certificate::Certifier::new(&key);
     certifier.update(&bytes);
     let certificate = certifier.certify(&claim);
@@ -312,9 +279,7 @@ fn a_segment_is_verified_only_with_its_own_header() {
 fn an_entry_reads_back_as_written() {
     let bytes = sample_segment();
     let (entry, len) = entry::read(&bytes).expect("a good entry");
-    let Entry::Object(object) = entry else {
-        panic!("an object was written")
-    };
+    let Entry::Object(object) = entry else { panic!("an object was written") };
     assert_eq!(entry::object_in_memory(&bytes[..len]), Some(object));
     assert_eq!((object.version, object.key), (Version(1), &b"key"[..]));
 }
@@ -322,12 +287,8 @@ fn an_entry_reads_back_as_written() {
 #[test]
 fn an_extract_with_a_damaged_entry_is_refused() {
     const ORIGIN_LEN: usize = 4;
-    let (cluster, master, segment, kind) = (
-        ClusterId([1; 16]),
-        ServerId(2),
-        SegmentId(3),
-        SegmentKind::Head,
-    );
+    let (cluster, master, segment, kind) =
+        (ClusterId([1; 16]), ServerId(2), SegmentId(3), SegmentKind::Head);
     let entry = NewEntry::SegmentHeader(entry::SegmentHeader {
         kind,
         cluster,

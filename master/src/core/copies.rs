@@ -50,13 +50,8 @@ impl CopyHashes {
         if !message.has(flags::CLOSED) {
             return true;
         }
-        let claim = Claim::closed(
-            config.cluster,
-            config.me,
-            message.segment,
-            message.kind,
-            message.length,
-        );
+        let claim =
+            Claim::closed(config.cluster, config.me, message.segment, message.kind, message.length);
         let is_right = certifier.certify(&claim) == message.certificate;
         self.0.remove(&name);
         if !is_right {

@@ -333,14 +333,12 @@ impl Master {
         let mut control = self.control.lock();
         let control = &mut *control;
         let replication = &mut control.replication;
-        control
-            .failed_records
-            .retain(|(due, segment, epoch, too_low)| {
-                if *due <= now {
-                    replication.epoch_refused(*segment, *epoch, *too_low);
-                }
-                *due > now
-            });
+        control.failed_records.retain(|(due, segment, epoch, too_low)| {
+            if *due <= now {
+                replication.epoch_refused(*segment, *epoch, *too_low);
+            }
+            *due > now
+        });
         replication.review_links(now);
         if replication.head_holds_up_a_drain(|| self.store.writer().log().head()) {
             self.store.writer().close_head();

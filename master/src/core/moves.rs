@@ -85,10 +85,7 @@ impl Master {
             target.fail(&self.store, "its backups are short of frames".to_owned());
         }
         let is_synced = |end| replication.reaches_disks(end);
-        Some((
-            one.from,
-            target.poll_pull(now, &self.store, one.id, is_synced)?,
-        ))
+        Some((one.from, target.poll_pull(now, &self.store, one.id, is_synced)?))
     }
 
     /// Takes the payload that answers a pull; `None` if there is no answer.

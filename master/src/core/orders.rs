@@ -48,9 +48,7 @@ impl Master {
                 OrderReply::Copies(control.replication.count_copies(&control.list))
             }
             OrderCommand::Merge(spans) => {
-                let (tablets, at) = self
-                    .store
-                    .merge(&spans, control.replication.oldest_leaving());
+                let (tablets, at) = self.store.merge(&spans, control.replication.oldest_leaving());
                 OrderReply::Merged { tablets, at }
             }
             OrderCommand::Recall(id) => self.recall_move(&mut control, id),
@@ -113,15 +111,13 @@ impl Master {
             Err(NotTaken::Sweeping(_)) => return OrderReply::NotReady,
             Err(_) => {}
         }
-        let alone = given
-            .iter()
-            .map(|one| match take(std::slice::from_ref(one)) {
-                Ok(positions) => positions.first().copied(),
-                Err(why) => {
-                    tracing::error!(%why, "cannot take a tablet from the coordinator");
-                    None
-                }
-            });
+        let alone = given.iter().map(|one| match take(std::slice::from_ref(one)) {
+            Ok(positions) => positions.first().copied(),
+            Err(why) => {
+                tracing::error!(%why, "cannot take a tablet from the coordinator");
+                None
+            }
+        });
         OrderReply::Taken(alone.collect())
     }
 
@@ -137,9 +133,7 @@ impl Master {
             self.store.set_indexes(&list.indexes);
         }
         let before = std::mem::replace(&mut control.list, list);
-        let ControlPlane {
-            replication, list, ..
-        } = control;
+        let ControlPlane { replication, list, .. } = control;
         // The coordinator removes only crashed servers from the list.
         let gone = before.servers.iter().map(|entry| entry.server);
         for server in gone.filter(|server| listed(list, *server).is_none()) {
@@ -174,9 +168,7 @@ impl Master {
         replication.recovering(list.servers.iter().any(waits_for_recovery));
         self.recoveries().take_list(&self.store, list);
         let backups = list.servers.iter().filter(|entry| is_living_backup(entry));
-        let others = backups
-            .map(|entry| entry.server)
-            .filter(|id| *id != self.config.me);
+        let others = backups.map(|entry| entry.server).filter(|id| *id != self.config.me);
         replication.follow_backups(others, list);
         self.publish_links(control);
     }

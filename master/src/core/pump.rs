@@ -31,10 +31,7 @@ impl Master {
             false => replication.pump(now, writer.log_mut(), &mut collect),
             true => pump_with_disks(now, replication, writer.log_mut(), &mut collect),
         };
-        writer.follow_frames(
-            replication.runs_short_of_frames(),
-            replication.frees_frames_soon(),
-        );
+        writer.follow_frames(replication.runs_short_of_frames(), replication.frees_frames_soon());
         let guard = self.complete(writer, outputs);
         let until = match self.has_backups() {
             true => replication.lease_until(),
@@ -109,12 +106,7 @@ impl Master {
     }
 
     fn send(&self, guard: &Guard, control: &mut ControlPlane, sink: &mut impl Sink) {
-        let ControlPlane {
-            outputs,
-            requests,
-            copies,
-            ..
-        } = control;
+        let ControlPlane { outputs, requests, copies, .. } = control;
         for (output, slot) in outputs.drain(..) {
             match output {
                 ReplicationOutput::Replicate { to, message } => {
@@ -132,18 +124,9 @@ impl Master {
                 }
                 ReplicationOutput::Free { to, segments } => sink.free(to, segments),
                 ReplicationOutput::Keep { to, segments } => sink.keep(to, segments),
-                ReplicationOutput::RecordEpoch {
-                    segment,
-                    epoch,
-                    backups,
-                } => {
+                ReplicationOutput::RecordEpoch { segment, epoch, backups } => {
                     let master = self.config.me;
-                    requests.push(Request::RecordEpoch {
-                        master,
-                        segment,
-                        epoch,
-                        backups,
-                    });
+                    requests.push(Request::RecordEpoch { master, segment, epoch, backups });
                 }
             }
         }

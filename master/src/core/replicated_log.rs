@@ -12,11 +12,7 @@ impl ReplicatedLog for Log {
 
     fn segment(&self, id: SegmentId) -> Option<LogSegment> {
         let info = self.info(id)?;
-        Some(LogSegment {
-            kind: info.kind,
-            length: info.length,
-            sealed: info.sealed,
-        })
+        Some(LogSegment { kind: info.kind, length: info.length, sealed: info.sealed })
     }
 
     fn certify(&mut self, id: SegmentId, epoch: ReplicationEpoch) -> (u32, Certificate) {

@@ -16,11 +16,7 @@ impl Master {
     /// [`Master::handle_answer`], also when the coordinator could not be reached.
     pub fn poll_request(&self) -> Option<Request> {
         let mut control = self.control.lock();
-        if control.requests.is_empty() {
-            None
-        } else {
-            Some(control.requests.remove(0))
-        }
+        if control.requests.is_empty() { None } else { Some(control.requests.remove(0)) }
     }
 
     /// What the coordinator answered to `asked`, which was sent at `sent`; `None`: it could not be
@@ -48,19 +44,9 @@ impl Master {
             }
             (Request::RecordEpoch { segment, epoch, .. }, refused) => {
                 let too_low = refused == Some(&Answer::Refused(Refused::Epoch));
-                control
-                    .failed_records
-                    .push((now + RETRY_REQUEST, *segment, *epoch, too_low));
+                control.failed_records.push((now + RETRY_REQUEST, *segment, *epoch, too_low));
             }
-            (
-                _,
-                Some(Answer::Heard {
-                    list,
-                    lease_us,
-                    ended,
-                    over,
-                }),
-            ) => {
+            (_, Some(Answer::Heard { list, lease_us, ended, over })) => {
                 self.store.clients_ended(ended);
                 control.clients.took(ended);
                 self.recoveries().end_over(&self.store, over);

@@ -39,9 +39,7 @@ impl Master {
             return None;
         }
         if let Some(reading) = &control.scrub.reading
-            && !control
-                .replication
-                .is_closed_on(reading.claim.segment, reading.from)
+            && !control.replication.is_closed_on(reading.claim.segment, reading.from)
         {
             control.scrub.reading = None;
         }
@@ -63,9 +61,7 @@ impl Master {
 
     /// Chooses the next replica, backup by backup, or a replica that can repair corrupt memory.
     fn next_reading(&self, control: &mut ControlPlane) -> Option<ScrubRead> {
-        let ControlPlane {
-            replication, scrub, ..
-        } = control;
+        let ControlPlane { replication, scrub, .. } = control;
         scrub.repairs = !scrub.repairs;
         let rotten = match scrub.repairs {
             true => self.store.writer().log().rotten().clone(),
@@ -82,13 +78,8 @@ impl Master {
         };
         let mut writer = self.store.writer();
         let info = writer.log_mut().info(segment)?;
-        let claim = Claim::closed(
-            self.config.cluster,
-            self.config.me,
-            segment,
-            info.kind,
-            info.length,
-        );
+        let claim =
+            Claim::closed(self.config.cluster, self.config.me, segment, info.kind, info.length);
         Some(ScrubRead {
             from,
             claim,
@@ -136,11 +127,7 @@ impl Master {
             ScrubVerdict::Misfit => {
                 tracing::warn!(%backup, %segment, "a replica is damaged: it is replaced");
                 control.replication.replica_damaged(segment, backup);
-                control.scrub.note(DamagedReplica {
-                    backup,
-                    master: self.config.me,
-                    segment,
-                });
+                control.scrub.note(DamagedReplica { backup, master: self.config.me, segment });
                 return true;
             }
         }

@@ -126,13 +126,8 @@ mod tests {
     #[test]
     fn memory_that_is_not_what_was_sealed_is_told_from_a_damaged_replica() {
         let key = CertificateKey([7; 32]);
-        let claim = Claim::closed(
-            ClusterId([1; 16]),
-            ServerId(1),
-            SegmentId(3),
-            SegmentKind::Head,
-            4,
-        );
+        let claim =
+            Claim::closed(ClusterId([1; 16]), ServerId(1), SegmentId(3), SegmentKind::Head, 4);
         let mut certifier = Certifier::new(&key);
         certifier.update(b"like");
         let reading = ScrubRead {

@@ -148,10 +148,7 @@ impl Master {
         // Freeing the copies takes system calls.
         drop(writer);
         drop(copies);
-        SnapshotResponse::Next {
-            segment,
-            delayed_us: (Micros(0) + delayed).0,
-        }
+        SnapshotResponse::Next { segment, delayed_us: (Micros(0) + delayed).0 }
     }
 
     fn give_up(&self, one: &mut SnapshotTry, why: SnapshotRefusal) -> SnapshotRefusal {

@@ -36,9 +36,7 @@ fn model(run: impl Fn() + Sync + Send + 'static) {
 fn index_of(max_buckets: usize, entries: &[usize]) -> (Arc<Index>, IndexWriter) {
     let (index, mut writer) = Index::new(max_buckets).expect("loom reserves nothing");
     for &n in entries {
-        writer
-            .insert(hash(n), reference(n), &hash_of)
-            .expect("there is room");
+        writer.insert(hash(n), reference(n), &hash_of).expect("there is room");
     }
     (index, writer)
 }
@@ -60,17 +58,9 @@ fn loom_an_entry_is_found_while_its_bucket_splits_and_overflow_is_reused() {
         let reader = thread::spawn(move || {
             assert_eq!(lookup(&index, 0x81, &ever), Some(reference(0x81)));
         });
-        writer
-            .insert(hash(0x82), reference(0x82), &hash_of)
-            .expect("there is room");
-        assert_eq!(
-            writer.index().bytes(),
-            2 * BUCKET_BYTES,
-            "split, and overflow freed"
-        );
-        writer
-            .insert(hash(3), reference(3), &hash_of)
-            .expect("there is room");
+        writer.insert(hash(0x82), reference(0x82), &hash_of).expect("there is room");
+        assert_eq!(writer.index().bytes(), 2 * BUCKET_BYTES, "split, and overflow freed");
+        writer.insert(hash(3), reference(3), &hash_of).expect("there is room");
         assert_eq!(writer.index().bytes(), 3 * BUCKET_BYTES, "overflow reused");
         reader.join().expect("the reader found it");
     });
@@ -83,21 +73,11 @@ fn loom_a_bucket_is_seen_whole_while_it_splits() {
         let reader = thread::spawn(move || {
             let mut seen = Vec::new();
             let range = index.bucket_at(Spot(0), &mut seen);
-            assert_eq!(
-                seen.iter().filter(|seen| seen.offset() < 0x80).count(),
-                2,
-                "{seen:?}"
-            );
+            assert_eq!(seen.iter().filter(|seen| seen.offset() < 0x80).count(), 2, "{seen:?}");
             let whole = range.contains(&hash(0x81).spot());
-            assert_eq!(
-                seen.contains(&reference(0x81)),
-                whole,
-                "{seen:?} in {range:?}"
-            );
+            assert_eq!(seen.contains(&reference(0x81)), whole, "{seen:?} in {range:?}");
         });
-        writer
-            .insert(hash(0x82), reference(0x82), &hash_of)
-            .expect("there is room");
+        writer.insert(hash(0x82), reference(0x82), &hash_of).expect("there is room");
         reader.join().expect("the reader saw it whole");
     });
 }
@@ -144,9 +124,7 @@ fn loom_an_entry_is_found_while_it_fills_a_gap_and_its_bucket_is_reused() {
             assert_eq!(lookup(&index, 3, &ever), Some(reference(3)));
         });
         assert!(writer.remove(hash(1), reference(1)));
-        writer
-            .insert(hash(0x83), reference(0x83), &hash_of)
-            .expect("the bucket freed before");
+        writer.insert(hash(0x83), reference(0x83), &hash_of).expect("the bucket freed before");
         reader.join().expect("the reader found it");
     });
 }
@@ -163,9 +141,7 @@ fn loom_a_bucket_is_seen_whole_while_an_entry_fills_a_gap() {
             assert_eq!(seen, [reference(2), reference(3)]);
         });
         assert!(writer.remove(hash(1), reference(1)));
-        writer
-            .insert(hash(0x83), reference(0x83), &hash_of)
-            .expect("the bucket freed before");
+        writer.insert(hash(0x83), reference(0x83), &hash_of).expect("the bucket freed before");
         reader.join().expect("the reader saw it whole");
     });
 }
@@ -180,9 +156,7 @@ fn loom_a_chain_that_grows_hides_nothing() {
                 assert_eq!(lookup(&index, 3, &[1, 2, 3]), Some(seen), "it stays");
             }
         });
-        writer
-            .insert(hash(3), reference(3), &hash_of)
-            .expect("there is room");
+        writer.insert(hash(3), reference(3), &hash_of).expect("there is room");
         reader.join().expect("the reader found it");
     });
 }
@@ -215,9 +189,7 @@ fn read_while_reused() {
         let source = filled(&memory, 1);
         let old = Reference::new(source.slot(), ENTRY);
         let (index, mut writer) = Index::new(1).expect("loom reserves nothing");
-        writer
-            .insert(hash(1), old, &|_| hash(1))
-            .expect("there is room");
+        writer.insert(hash(1), old, &|_| hash(1)).expect("there is room");
         let reader = thread::spawn({
             let memory = memory.clone();
             move || {

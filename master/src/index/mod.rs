@@ -76,10 +76,7 @@ const FIRST_LEVEL: u32 = if cfg!(loom) {
 };
 
 /// The state of an empty index.
-const FIRST_GROWTH: Growth = Growth {
-    level: FIRST_LEVEL,
-    split: 0,
-};
+const FIRST_GROWTH: Growth = Growth { level: FIRST_LEVEL, split: 0 };
 
 /// The readers' view of the index. Created together with its only [`IndexWriter`].
 #[derive(Debug)]
@@ -240,8 +237,7 @@ impl Index {
 
     fn populate(&self, level: u32, buckets: std::ops::Range<u64>) {
         if level <= self.max_level && !buckets.is_empty() && self.reserve_level(level) {
-            self.level(level)
-                .populate(buckets.start as usize..buckets.end as usize);
+            self.level(level).populate(buckets.start as usize..buckets.end as usize);
         }
     }
 
@@ -286,9 +282,7 @@ impl Index {
     #[inline]
     fn level(&self, level: u32) -> &AtomicArray {
         // Acquiring the state that names a level makes its reservation visible.
-        self.levels[level as usize]
-            .get()
-            .expect("a level is reserved before the state names it")
+        self.levels[level as usize].get().expect("a level is reserved before the state names it")
     }
 
     #[inline]

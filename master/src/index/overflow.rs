@@ -30,10 +30,7 @@ pub(super) struct OverflowBuckets(AtomicArray);
 impl OverflowBuckets {
     pub(super) fn new(buckets: usize) -> io::Result<Self> {
         if u32::try_from(buckets).is_err() {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidInput,
-                "too many buckets",
-            ));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "too many buckets"));
         }
         Ok(Self(AtomicArray::new(buckets)?))
     }
@@ -49,8 +46,7 @@ impl OverflowBuckets {
     }
 
     pub(super) fn populate(&self, buckets: std::ops::Range<u64>) {
-        self.0
-            .populate(buckets.start as usize..buckets.end as usize);
+        self.0.populate(buckets.start as usize..buckets.end as usize);
     }
 }
 
@@ -64,11 +60,7 @@ pub(super) struct FreeOverflow {
 
 impl FreeOverflow {
     pub(super) fn of(buckets: &OverflowBuckets) -> Self {
-        Self {
-            reusable: Vec::new(),
-            fresh: 0,
-            capacity: buckets.0.lines() as u32,
-        }
+        Self { reusable: Vec::new(), fresh: 0, capacity: buckets.0.lines() as u32 }
     }
 
     pub(super) fn take(&mut self) -> Option<Overflow> {

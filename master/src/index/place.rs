@@ -44,10 +44,7 @@ impl Growth {
     #[inline]
     pub(super) fn of_word(word: u64) -> Self {
         let level = (word >> Self::SPLIT_BITS) as u32;
-        Self {
-            level,
-            split: word & ((1 << Self::SPLIT_BITS) - 1),
-        }
+        Self { level, split: word & ((1 << Self::SPLIT_BITS) - 1) }
     }
 
     pub(super) fn word(self) -> u64 {
@@ -58,10 +55,7 @@ impl Growth {
     pub(super) fn next(self) -> Self {
         let split = self.split + 1;
         if split == 1 << self.level {
-            Self {
-                level: self.level + 1,
-                split: 0,
-            }
+            Self { level: self.level + 1, split: 0 }
         } else {
             Self { split, ..self }
         }
@@ -70,14 +64,8 @@ impl Growth {
     /// The state before the last split. At least one split must have happened.
     pub(super) fn before(self) -> Self {
         match self.split {
-            0 => Self {
-                level: self.level - 1,
-                split: (1 << (self.level - 1)) - 1,
-            },
-            split => Self {
-                split: split - 1,
-                ..self
-            },
+            0 => Self { level: self.level - 1, split: (1 << (self.level - 1)) - 1 },
+            split => Self { split: split - 1, ..self },
         }
     }
 
@@ -98,15 +86,9 @@ impl Growth {
         let bucket = top_bits(spot, self.level);
         if bucket < self.split {
             let level = self.level + 1;
-            BucketId {
-                level,
-                bucket: top_bits(spot, level),
-            }
+            BucketId { level, bucket: top_bits(spot, level) }
         } else {
-            BucketId {
-                level: self.level,
-                bucket,
-            }
+            BucketId { level: self.level, bucket }
         }
     }
 }
@@ -115,11 +97,7 @@ impl BucketId {
     /// The first and the last spot that belong here.
     pub(super) fn spots(self) -> (Spot, Spot) {
         let below = u64::MAX.checked_shr(self.level).unwrap_or(0);
-        let first = if self.level == 0 {
-            0
-        } else {
-            self.bucket << (64 - self.level)
-        };
+        let first = if self.level == 0 { 0 } else { self.bucket << (64 - self.level) };
         (Spot(first), Spot(first | below))
     }
 
@@ -142,13 +120,7 @@ impl BucketId {
     /// The two that replace this bucket.
     pub(super) fn children(self) -> [Self; 2] {
         let (level, bucket) = (self.level + 1, self.bucket * 2);
-        [
-            Self { level, bucket },
-            Self {
-                level,
-                bucket: bucket + 1,
-            },
-        ]
+        [Self { level, bucket }, Self { level, bucket: bucket + 1 }]
     }
 }
 

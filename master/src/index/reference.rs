@@ -28,10 +28,7 @@ impl Reference {
     #[must_use]
     #[inline]
     pub fn new(slot: Slot, offset: usize) -> Self {
-        assert!(
-            offset != 0 && offset < 1 << OFFSET_BITS,
-            "no entry is at offset {offset}"
-        );
+        assert!(offset != 0 && offset < 1 << OFFSET_BITS, "no entry is at offset {offset}");
         assert!(slot.0 < 1 << SLOT_BITS, "no segment is in slot {}", slot.0);
         Self(u64::from(slot.0) << OFFSET_BITS | offset as u64)
     }

@@ -18,10 +18,7 @@ fn scramble(number: u64) -> KeyHash {
 }
 
 fn reference(number: u64) -> Reference {
-    Reference::new(
-        Slot((number >> 20) as u32),
-        (number & 0xf_ffff) as usize + 1,
-    )
+    Reference::new(Slot((number >> 20) as u32), (number & 0xf_ffff) as usize + 1)
 }
 
 fn number(reference: Reference) -> u64 {
@@ -57,22 +54,14 @@ fn check_chains(index: &Index) {
         let chain = index.chain_at(cursor);
         let (mut line, mut next) = (chain.first, Overflow::linked(chain.meta));
         loop {
-            let full = line[..ENTRIES]
-                .iter()
-                .filter(|word| word.load(Ordering::Relaxed) != 0);
+            let full = line[..ENTRIES].iter().filter(|word| word.load(Ordering::Relaxed) != 0);
             let full = full.count();
-            assert!(
-                next.is_none() || full == ENTRIES,
-                "a gap before the end of a chain"
-            );
+            assert!(next.is_none() || full == ENTRIES, "a gap before the end of a chain");
             let Some(overflow) = next else { break };
             overflow_seen += 1;
             line = index.overflow.line(overflow);
             next = Overflow::linked(line[META].load(Ordering::Relaxed));
-            assert!(
-                line[0].load(Ordering::Relaxed) != 0,
-                "an empty overflow bucket"
-            );
+            assert!(line[0].load(Ordering::Relaxed) != 0, "an empty overflow bucket");
         }
         let (_, last) = chain.place.spots();
         let Some(after) = last.next() else {
@@ -80,11 +69,7 @@ fn check_chains(index: &Index) {
         };
         cursor = after;
     }
-    assert_eq!(
-        overflow_seen,
-        index.overflow_in_use.load(Ordering::Relaxed),
-        "leaked buckets"
-    );
+    assert_eq!(overflow_seen, index.overflow_in_use.load(Ordering::Relaxed), "leaked buckets");
 }
 
 #[derive(Clone, Debug)]
@@ -181,9 +166,7 @@ fn growing_to_two_million_entries_takes_at_most_16_bytes_per_entry_at_any_stage(
     let (index, mut writer) = empty(1 << 24);
     let (mut worst, mut at_worst) = (0.0, 0);
     for n in 0..2_000_000u64 {
-        writer
-            .insert(scramble(n), reference(n), &hash_of_number)
-            .unwrap();
+        writer.insert(scramble(n), reference(n), &hash_of_number).unwrap();
         if n >= 100_000 {
             let per_entry = index.bytes() as f64 / (n + 1) as f64;
             if per_entry > worst {
@@ -192,10 +175,7 @@ fn growing_to_two_million_entries_takes_at_most_16_bytes_per_entry_at_any_stage(
         }
     }
     println!("at worst {worst:.2} bytes per entry, with {at_worst} entries");
-    assert!(
-        worst <= 16.0,
-        "{worst} bytes per entry with {at_worst} entries"
-    );
+    assert!(worst <= 16.0, "{worst} bytes per entry with {at_worst} entries");
     assert!(worst > 64.0 / 7.0, "no index of full buckets takes {worst}");
     for n in (0..2_000_000).step_by(37) {
         let found = index.lookup(scramble(n), |seen| number(seen) == n);
@@ -210,9 +190,7 @@ fn growing_to_two_million_entries_takes_at_most_16_bytes_per_entry_at_any_stage(
 fn few_other_keys_are_looked_at_on_the_way_to_one() {
     let (index, mut writer) = empty(1 << 20);
     for n in 0..200_000 {
-        writer
-            .insert(scramble(n), reference(n), &hash_of_number)
-            .unwrap();
+        writer.insert(scramble(n), reference(n), &hash_of_number).unwrap();
     }
     let mut looked_at = 0;
     for n in 0..200_000 {
@@ -222,26 +200,18 @@ fn few_other_keys_are_looked_at_on_the_way_to_one() {
         };
         assert!(index.lookup(scramble(n), matches).is_some());
     }
-    assert!(
-        looked_at < 200_400,
-        "{} keys were read in vain",
-        looked_at - 200_000
-    );
+    assert!(looked_at < 200_400, "{} keys were read in vain", looked_at - 200_000);
 }
 
 #[test]
 fn churn_at_a_steady_size_does_not_pile_up_overflow_buckets() {
     let (index, mut writer) = empty(1 << 20);
     for n in 0..20_000 {
-        writer
-            .insert(scramble(n), reference(n), &hash_of_number)
-            .unwrap();
+        writer.insert(scramble(n), reference(n), &hash_of_number).unwrap();
     }
     for n in 20_000..400_000 {
         assert!(writer.remove(scramble(n - 20_000), reference(n - 20_000)));
-        writer
-            .insert(scramble(n), reference(n), &hash_of_number)
-            .unwrap();
+        writer.insert(scramble(n), reference(n), &hash_of_number).unwrap();
     }
     check_chains(&index);
     let per_entry = index.bytes() as f64 / index.len() as f64;
@@ -252,9 +222,7 @@ fn churn_at_a_steady_size_does_not_pile_up_overflow_buckets() {
 fn an_index_that_lost_most_of_its_entries_gives_their_memory_back_and_grows_again() {
     let (index, mut writer) = empty(1 << 20);
     let insert = |writer: &mut IndexWriter, n| {
-        writer
-            .insert(scramble(n), reference(n), &hash_of_number)
-            .unwrap();
+        writer.insert(scramble(n), reference(n), &hash_of_number).unwrap();
     };
     for round in 0..3 {
         let first = round * 200_000;
@@ -281,23 +249,13 @@ fn an_index_that_lost_most_of_its_entries_gives_their_memory_back_and_grows_agai
 fn a_full_index_refuses_and_goes_on_with_what_it_has() {
     let (index, mut writer) = empty(4);
     let mut inserted = 0;
-    while writer
-        .insert(scramble(inserted), reference(inserted), &hash_of_number)
-        .is_ok()
-    {
+    while writer.insert(scramble(inserted), reference(inserted), &hash_of_number).is_ok() {
         inserted += 1;
     }
-    assert!(
-        inserted >= 4 * 7,
-        "{inserted} entries in 4 buckets and 4 overflow buckets"
-    );
+    assert!(inserted >= 4 * 7, "{inserted} entries in 4 buckets and 4 overflow buckets");
     assert_eq!(index.len(), inserted);
     for n in 0..inserted {
-        assert!(
-            index
-                .lookup(scramble(n), |seen| number(seen) == n)
-                .is_some()
-        );
+        assert!(index.lookup(scramble(n), |seen| number(seen) == n).is_some());
     }
     assert!(writer.remove(scramble(0), reference(0)));
     check_chains(&index);
@@ -308,16 +266,10 @@ fn hashes_that_are_all_the_same_make_a_long_chain_and_nothing_worse() {
     let (index, mut writer) = empty(1 << 10);
     let same = |_: Reference| KeyHash(u64::MAX);
     for n in 0..500 {
-        writer
-            .insert(KeyHash(u64::MAX), reference(n), &same)
-            .unwrap();
+        writer.insert(KeyHash(u64::MAX), reference(n), &same).unwrap();
     }
     for n in 0..500 {
-        assert!(
-            index
-                .lookup(KeyHash(u64::MAX), |seen| number(seen) == n)
-                .is_some()
-        );
+        assert!(index.lookup(KeyHash(u64::MAX), |seen| number(seen) == n).is_some());
     }
     check_chains(&index);
 }
@@ -327,9 +279,7 @@ fn populating_ahead_changes_nothing_a_reader_sees() {
     let (index, mut writer) = empty(1 << 12);
     index.populate_ahead();
     for n in 0..16_000 {
-        writer
-            .insert(scramble(n), reference(n), &hash_of_number)
-            .unwrap();
+        writer.insert(scramble(n), reference(n), &hash_of_number).unwrap();
         let bytes = index.bytes();
         if n % 7 == 0 {
             index.populate_ahead();
@@ -346,9 +296,7 @@ fn readers_find_what_stays_while_the_writer_works() {
     const STABLE: u64 = 500;
     let (index, mut writer) = empty(1 << 16);
     for n in 0..STABLE {
-        writer
-            .insert(scramble(n), reference(n), &hash_of_number)
-            .unwrap();
+        writer.insert(scramble(n), reference(n), &hash_of_number).unwrap();
     }
     let (done, scans) = (AtomicBool::new(false), AtomicU64::new(0));
     std::thread::scope(|scope| {
@@ -372,9 +320,7 @@ fn readers_find_what_stays_while_the_writer_works() {
         });
         let mut oldest = STABLE;
         for n in STABLE..150_000 {
-            writer
-                .insert(scramble(n), reference(n), &hash_of_number)
-                .unwrap();
+            writer.insert(scramble(n), reference(n), &hash_of_number).unwrap();
             if n % 5 > 0 && n > 5_000 {
                 assert!(writer.remove(scramble(oldest), reference(oldest)));
                 oldest += 1;

@@ -37,11 +37,7 @@ pub(super) const MAX_CHAIN: u64 = 16;
 /// A chain of at most this many buckets cannot be crowded.
 const SHORT_CHAIN: usize = MAX_ALIKE / ENTRIES;
 /// Memory of an old level is given back in steps of this many buckets: 2 MiB.
-const RELEASE_STEP: u64 = if cfg!(any(test, loom)) {
-    2
-} else {
-    (2 << 20) / BUCKET_BYTES
-};
+const RELEASE_STEP: u64 = if cfg!(any(test, loom)) { 2 } else { (2 << 20) / BUCKET_BYTES };
 /// Where the version stands in a meta word; the link is below.
 const VERSION_SHIFT: u32 = 32;
 const LINK_MASK: u64 = (1 << VERSION_SHIFT) - 1;
@@ -200,8 +196,7 @@ impl IndexWriter {
     #[must_use]
     #[inline]
     pub fn has(&self, hash: KeyHash, reference: Reference) -> bool {
-        self.find(self.growth.place(hash), hash, reference)
-            .is_some()
+        self.find(self.growth.place(hash), hash, reference).is_some()
     }
 
     /// Makes the word of `old` point to `new`, at once for all readers. False if `old` is not
@@ -212,10 +207,7 @@ impl IndexWriter {
         let Some(found) = self.find(place, hash, old) else {
             return false;
         };
-        found.store(
-            place.tag(hash) << REFERENCE_BITS | new.bits(),
-            Ordering::Release,
-        );
+        found.store(place.tag(hash) << REFERENCE_BITS | new.bits(), Ordering::Release);
         true
     }
 
@@ -261,12 +253,8 @@ impl IndexWriter {
     fn publish_figures(&self) {
         let index = &self.index;
         index.entries.store(self.entries, Ordering::Relaxed);
-        index
-            .overflow_in_use
-            .store(self.free.in_use(), Ordering::Relaxed);
-        index
-            .overflow_touched
-            .store(self.free.touched(), Ordering::Relaxed);
+        index.overflow_in_use.store(self.free.in_use(), Ordering::Relaxed);
+        index.overflow_touched.store(self.free.touched(), Ordering::Relaxed);
     }
 
     fn first_line(&self, place: BucketId) -> &CacheLine {
@@ -334,10 +322,7 @@ impl IndexWriter {
     /// can't be done now.
     pub(super) fn merge_last(&mut self, hashes: &impl EntryHashes) -> bool {
         let growth = self.growth.before();
-        let place = BucketId {
-            level: growth.level,
-            bucket: growth.split,
-        };
+        let place = BucketId { level: growth.level, bucket: growth.split };
         let mut scratch = std::mem::take(&mut self.scratch);
         scratch.clear();
         for child in place.children() {
@@ -368,10 +353,7 @@ impl IndexWriter {
     /// Replaces the next bucket in line by two of the next level. False if the index cannot grow.
     pub(super) fn split_next(&mut self, hashes: &impl EntryHashes) -> bool {
         let growth = self.growth;
-        let place = BucketId {
-            level: growth.level,
-            bucket: growth.split,
-        };
+        let place = BucketId { level: growth.level, bucket: growth.split };
         if growth.level == self.index.max_level || !self.index.reserve_level(growth.level + 1) {
             return false;
         }
@@ -406,9 +388,7 @@ impl IndexWriter {
     /// Adds the words of a chain, and its overflow buckets.
     fn gather(&self, place: BucketId, scratch: &mut ChainScratch) {
         for line in self.chain(place) {
-            let words = line[..ENTRIES]
-                .iter()
-                .map(|word| word.load(Ordering::Relaxed));
+            let words = line[..ENTRIES].iter().map(|word| word.load(Ordering::Relaxed));
             scratch.words.extend(words.filter(|&word| word != 0));
             scratch.overflow.extend(linked(line));
         }
@@ -521,9 +501,7 @@ fn set_link(line: &CacheLine, next: Option<Overflow>) {
 }
 
 fn is_empty(line: &CacheLine) -> bool {
-    line[..ENTRIES]
-        .iter()
-        .all(|word| word.load(Ordering::Relaxed) == 0)
+    line[..ENTRIES].iter().all(|word| word.load(Ordering::Relaxed) == 0)
 }
 
 /// Sets every word of a bucket: `words`, then empty ones, then version and link.

@@ -51,9 +51,7 @@ impl Mover {
         }
         if self.current.is_none() {
             let side = match order.to == me {
-                true => Target::begin(store, cluster, order)
-                    .map(Box::new)
-                    .map(Side::Target),
+                true => Target::begin(store, cluster, order).map(Box::new).map(Side::Target),
                 false => Source::begin(store, order).map(Box::new).map(Side::Source),
             };
             match side {

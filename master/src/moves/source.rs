@@ -37,17 +37,9 @@ pub(crate) struct Source {
 impl Source {
     pub(super) fn begin(store: &Store, order: &Move) -> Result<Self, OrderReply> {
         if !store.begin_outflow(&order.ranges) {
-            return Err(OrderReply::CannotMove(
-                "it does not serve the ranges".to_owned(),
-            ));
+            return Err(OrderReply::CannotMove("it does not serve the ranges".to_owned()));
         }
-        Ok(Self {
-            next: 0,
-            sent: Vec::new(),
-            least_behind: None,
-            frozen: None,
-            failure: None,
-        })
+        Ok(Self { next: 0, sent: Vec::new(), least_behind: None, frozen: None, failure: None })
     }
 
     pub(super) fn report(&self) -> OrderReply {

@@ -73,10 +73,7 @@ impl Target {
         order: &Move,
     ) -> Result<Self, OrderReply> {
         let takeover = LogPosition::ZERO;
-        let ranges = order
-            .ranges
-            .iter()
-            .map(|&range| LostTablet { range, takeover });
+        let ranges = order.ranges.iter().map(|&range| LostTablet { range, takeover });
         let replay = match store.begin_replay(&Vec::from_iter(ranges)) {
             Ok(replay) => replay,
             // A recovery that is over has not ended here yet.
@@ -122,11 +119,7 @@ impl Target {
 
     /// Serves the ranges, except those of tables that were dropped since the commit.
     pub(super) fn take(self, store: &Store, ranges: &[TabletGrant], takeover: LogPosition) {
-        let all = Vec::from_iter(
-            ranges
-                .iter()
-                .map(|&range| RecoveredTablet { range, takeover }),
-        );
+        let all = Vec::from_iter(ranges.iter().map(|&range| RecoveredTablet { range, takeover }));
         if store.take_recovered(&all).is_err() {
             for one in all.chunks(1) {
                 if let Err(why) = store.take_recovered(one) {
@@ -234,11 +227,7 @@ impl Target {
         let part = ProvedSegment::from_extract(self.claim, entries.to_vec());
         let part = part.map_err(|error| format!("the source has a corrupt object: {error}"))?;
         let is_last = *reply == PullReply::Last;
-        self.step = TargetStep::Replaying {
-            part,
-            at: 0,
-            is_last,
-        };
+        self.step = TargetStep::Replaying { part, at: 0, is_last };
         Ok(())
     }
 
@@ -253,10 +242,7 @@ impl Target {
             };
             self.fail(store, format!("it has waited {MAX_STALL:?} for {awaited}"));
         }
-        let has_work = matches!(
-            self.step,
-            TargetStep::Replaying { .. } | TargetStep::Finishing
-        );
+        let has_work = matches!(self.step, TargetStep::Replaying { .. } | TargetStep::Finishing);
         if now < self.resume_at || !(has_work || matches!(self.step, TargetStep::Purging)) {
             return false;
         }
@@ -288,8 +274,7 @@ impl Target {
                         ReplayStep::Wait(_) => return Ok(false),
                         ReplayStep::Done if *is_last => TargetStep::Finishing,
                         ReplayStep::Done => {
-                            self.ends
-                                .push_back(store.writer().log().appended_position());
+                            self.ends.push_back(store.writer().log().appended_position());
                             TargetStep::Due
                         }
                     }

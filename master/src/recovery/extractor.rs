@@ -97,13 +97,8 @@ mod tests {
                 counter: None,
             })
         };
-        let entries = [
-            call(1, 5),
-            call(7, 4),
-            NewEntry::SafeVersion(Version(9)),
-            call(3, 7),
-            call(2, 6),
-        ];
+        let entries =
+            [call(1, 5), call(7, 4), NewEntry::SafeVersion(Version(9)), call(3, 7), call(2, 6)];
         let extract_of = |origins: &[u32]| {
             let mut extract = Vec::new();
             for &origin in origins {
@@ -113,22 +108,12 @@ mod tests {
             }
             extract
         };
-        let claim = Claim::closed(
-            ClusterId([1; 16]),
-            member,
-            SegmentId(1),
-            SegmentKind::Head,
-            0,
-        );
+        let claim = Claim::closed(ClusterId([1; 16]), member, SegmentId(1), SegmentKind::Head, 0);
         let all = ProvedSegment::from_extract(claim, extract_of(&[0, 1, 2, 3, 4])).unwrap();
         let (first, last) = (KeyHash(5), KeyHash(6));
         let extractor = Extractor(vec![(TabletGrant { table, first, last }, member)]);
         let mut extracts = Extracts::from([(member, Vec::new())]);
-        extractor.extract(
-            &KeyHasher::new(HashSeed::default()),
-            &all.segment(),
-            &mut extracts,
-        );
+        extractor.extract(&KeyHasher::new(HashSeed::default()), &all.segment(), &mut extracts);
         assert_eq!(extracts[&member], extract_of(&[0, 4, 2, 1]));
     }
 }

@@ -105,10 +105,9 @@ impl Inventory {
             holders.retain(|(server, _)| living.contains(server));
         }
         for server in living {
-            self.backups.entry(server).or_insert(SourceBackup {
-                is_new: self.has_list,
-                ..SourceBackup::default()
-            });
+            self.backups
+                .entry(server)
+                .or_insert(SourceBackup { is_new: self.has_list, ..SourceBackup::default() });
         }
         self.has_list = true;
     }
@@ -137,10 +136,7 @@ impl Inventory {
         backup.after = Some(last);
         backup.complete = page.len() < MAX_INVENTORY;
         for info in page {
-            self.holders
-                .entry(info.segment)
-                .or_default()
-                .push((from, *info));
+            self.holders.entry(info.segment).or_default().push((from, *info));
         }
         true
     }
@@ -158,10 +154,7 @@ impl Inventory {
     /// The backups whose replica of the segment was set aside.
     pub(super) fn set_aside(&self, segment: SegmentId) -> impl Iterator<Item = ServerId> + '_ {
         let of_segment = move |(_, one): &&(ServerId, SegmentId)| *one == segment;
-        self.aside
-            .iter()
-            .filter(of_segment)
-            .map(|(server, _)| *server)
+        self.aside.iter().filter(of_segment).map(|(server, _)| *server)
     }
 
     pub(super) fn put_aside(&mut self, segment: SegmentId, from: ServerId) {

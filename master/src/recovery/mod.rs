@@ -145,10 +145,8 @@ impl RecoveryMaster {
         if let Err(reason) = self.check_room_for(store, &order, list) {
             return OrderReply::CannotRecover(reason);
         }
-        let others: Vec<_> = self
-            .active
-            .extract_if(.., |active| overlaps(&active.order, &order))
-            .collect();
+        let others: Vec<_> =
+            self.active.extract_if(.., |active| overlaps(&active.order, &order)).collect();
         for lower in others {
             store.end_replay(lower.replay);
         }
@@ -321,14 +319,10 @@ impl RecoveryMaster {
     fn next_job(&mut self, id: RecoveryId) -> ReplayerTask {
         match self.active.iter_mut().find(|active| active.id == id) {
             None => ReplayerTask::Ended,
-            Some(Active {
-                progress: TryState::Failed(_),
-                ..
-            }) => ReplayerTask::Ended,
-            Some(active) => active
-                .gather
-                .next_job()
-                .map_or(ReplayerTask::Nothing, ReplayerTask::Job),
+            Some(Active { progress: TryState::Failed(_), .. }) => ReplayerTask::Ended,
+            Some(active) => {
+                active.gather.next_job().map_or(ReplayerTask::Nothing, ReplayerTask::Job)
+            }
         }
     }
 
@@ -446,11 +440,7 @@ impl Active {
             }
             TryState::Running | TryState::Finished(_) => {
                 let (segments, of, bytes) = self.gather.progress();
-                OrderReply::Recovering {
-                    segments,
-                    of,
-                    bytes,
-                }
+                OrderReply::Recovering { segments, of, bytes }
             }
             TryState::Failed(failure) => failure.clone(),
         }
@@ -466,11 +456,7 @@ fn advance_round(mut round: EndedRound, page: &EndedClients) -> Option<EndedRoun
 fn note_bad(all: &mut BTreeSet<DamagedReplica>, gather: &mut Gather) {
     for bad in gather.take_bad() {
         if all.len() < MAX_DAMAGED_REPORTED && all.insert(bad) {
-            let DamagedReplica {
-                backup,
-                master,
-                segment,
-            } = bad;
+            let DamagedReplica { backup, master, segment } = bad;
             tracing::warn!(%backup, %master, %segment, "a replica is damaged; another is used");
         }
     }
@@ -479,14 +465,9 @@ fn note_bad(all: &mut BTreeSet<DamagedReplica>, gather: &mut Gather) {
 /// The reply to an order whose tablets are all served here already.
 fn served(store: &Store, order: &RecoveryOrder) -> Option<OrderReply> {
     let tablets = store.tablets();
-    let positions: Option<Vec<_>> = order
-        .tablets
-        .iter()
-        .map(|lost| tablets.takeover_of(&lost.range))
-        .collect();
-    positions
-        .filter(|all| !all.is_empty())
-        .map(OrderReply::Recovered)
+    let positions: Option<Vec<_>> =
+        order.tablets.iter().map(|lost| tablets.takeover_of(&lost.range)).collect();
+    positions.filter(|all| !all.is_empty()).map(OrderReply::Recovered)
 }
 
 fn overlaps(one: &RecoveryOrder, other: &RecoveryOrder) -> bool {

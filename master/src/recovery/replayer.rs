@@ -244,11 +244,7 @@ impl Replayer {
         match std::mem::replace(&mut self.work, ReplayerState::Over) {
             ReplayerState::Purge => {
                 let more = self.replay.purge(store)?;
-                self.work = if more {
-                    ReplayerState::Purge
-                } else {
-                    ReplayerState::Idle
-                };
+                self.work = if more { ReplayerState::Purge } else { ReplayerState::Idle };
                 Ok(Stepped::Worked)
             }
             ReplayerState::Idle => {
@@ -321,8 +317,7 @@ impl Replayer {
             Supplied::Replica(fetched, mut extracts) => self.prove(fetched, |this, proved| {
                 let (segment, mut stepped) = (proved.segment(), Stepped::Worked);
                 if !extracts.is_empty() {
-                    this.extractor
-                        .extract(store.hasher(), &segment, &mut extracts);
+                    this.extractor.extract(store.hasher(), &segment, &mut extracts);
                     let id = segment.claim().segment;
                     stepped = Stepped::Said(ReplayerOutcome::Extracted(id, extracts));
                 }

@@ -85,10 +85,7 @@ pub(super) struct Team {
 impl Team {
     pub(super) fn new(order: &RecoveryOrder) -> Self {
         let others = order.team.iter().filter(|one| one.attempt != order.attempt);
-        let member = |attempt| OtherMember {
-            attempt,
-            ..OtherMember::default()
-        };
+        let member = |attempt| OtherMember { attempt, ..OtherMember::default() };
         Self {
             me: order.id(),
             attempts: order.team.iter().map(|one| one.attempt).collect(),
@@ -147,9 +144,7 @@ impl Team {
 
     /// Whether a member supplies this segment.
     pub(super) fn supplies(&self, segment: SegmentId) -> bool {
-        self.members
-            .values()
-            .any(|member| member.owes.contains(&segment))
+        self.members.values().any(|member| member.owes.contains(&segment))
     }
 
     /// The most extracts that wait for one member.
@@ -161,9 +156,7 @@ impl Team {
     /// An empty extract for each member that expects this segment from this master.
     pub(super) fn blanks(&mut self, segment: SegmentId) -> Extracts {
         let members = self.members.keys().filter(|_| self.own.contains(&segment));
-        members
-            .map(|member| (*member, self.spare.pop().unwrap_or_default()))
-            .collect()
+        members.map(|member| (*member, self.spare.pop().unwrap_or_default())).collect()
     }
 
     pub(super) fn recycle(&mut self, mut buffer: Vec<u8>) {
@@ -190,10 +183,7 @@ impl Team {
             let end = extract.bytes.len().min(extract.taken + most);
             extract.in_flight = Some(end);
             let mut payload = postcards::encode(&ExtractPart {
-                to: TryId {
-                    attempt: member.attempt,
-                    ..self.me
-                },
+                to: TryId { attempt: member.attempt, ..self.me },
                 team: self.attempts.clone(),
                 pass: self.passes,
                 segment,
@@ -278,10 +268,7 @@ impl Team {
         than: Option<SegmentId>,
     ) -> Option<(ServerId, SegmentId, Vec<u8>)> {
         let newest = |member: &OtherMember| member.arrived.keys().next_back().copied();
-        let newer = self
-            .members
-            .iter_mut()
-            .filter(|(_, member)| newest(member) > than);
+        let newer = self.members.iter_mut().filter(|(_, member)| newest(member) > than);
         let (from, member) = newer.max_by_key(|(_, member)| newest(member))?;
         let (segment, extract) = member.arrived.pop_last()?;
         member.owes.remove(&segment);

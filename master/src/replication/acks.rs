@@ -80,9 +80,7 @@ impl Replication {
         let has_failed = DiskState::from_flags(ack.flags) == DiskState::Failed;
         let health = match ack.status {
             ReplicateStatus::NoFrame => Health::Full { until },
-            ReplicateStatus::Refused if has_failed => Health::Broken {
-                until: now + BROKEN_RETRY,
-            },
+            ReplicateStatus::Refused if has_failed => Health::Broken { until: now + BROKEN_RETRY },
             // After any other refusal the replica is replaced, too.
             _ => Health::Suspect { until },
         };

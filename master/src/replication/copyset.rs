@@ -116,15 +116,9 @@ impl Copyset {
     /// Each member with the first server of the same domain.
     fn layout(&self) -> Vec<(ServerId, Option<ServerId>)> {
         let all = || std::iter::once(&self.me).chain(&self.members);
-        let first_like = |one: &ServerId| {
-            all()
-                .copied()
-                .find(|other| self.share_a_domain(*one, *other))
-        };
-        self.members
-            .iter()
-            .map(|one| (*one, first_like(one)))
-            .collect()
+        let first_like =
+            |one: &ServerId| all().copied().find(|other| self.share_a_domain(*one, *other));
+        self.members.iter().map(|one| (*one, first_like(one))).collect()
     }
 
     pub(super) fn members(&self) -> &[ServerId] {
@@ -159,9 +153,7 @@ impl Copyset {
         holders: impl Iterator<Item = ServerId>,
     ) -> usize {
         let copies = holders.chain([self.me]);
-        copies
-            .filter(|other| self.share_a_domain(server, *other))
-            .count()
+        copies.filter(|other| self.share_a_domain(server, *other)).count()
     }
 
     fn share_a_domain(&self, one: ServerId, other: ServerId) -> bool {
@@ -183,16 +175,10 @@ mod tests {
 
     /// The copyset of `me` among servers from 1 on, with these domains.
     fn copyset(me: u64, replicas: usize, domains: &[usize]) -> Copyset {
-        let named = domains
-            .iter()
-            .map(|number| Domain::Named(number.to_string()));
+        let named = domains.iter().map(|number| Domain::Named(number.to_string()));
         let domains: BTreeMap<_, _> = (1..).map(ServerId).zip(named).collect();
         let mut copyset = Copyset::new(ServerId(me), replicas);
-        copyset.follow(
-            domains.keys().copied().filter(|id| id.0 != me),
-            &domains,
-            &[],
-        );
+        copyset.follow(domains.keys().copied().filter(|id| id.0 != me), &domains, &[]);
         copyset
     }
 

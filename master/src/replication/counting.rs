@@ -58,10 +58,7 @@ impl Replication {
             false => one.acked.closed || one.holds(segment.durable.max(1), segment.epoch),
         };
         let complete = segment.replicas.iter().filter(is_complete);
-        let relocated = self
-            .orphans
-            .relocated(id)
-            .filter(|one| !segment.is_on(*one));
+        let relocated = self.orphans.relocated(id).filter(|one| !segment.is_on(*one));
         let all = complete.map(|one| one.backup).chain(relocated);
         all.take(self.config.replicas)
     }
@@ -93,9 +90,7 @@ impl Replication {
             let members = self.backups.copyset.members().iter();
             let mut spares = members.filter(|one| !segment.is_on(**one));
             let first = self.unfitness(*spares.next()?)?;
-            spares
-                .all(|one| self.unfitness(*one).is_some())
-                .then_some(first)
+            spares.all(|one| self.unfitness(*one).is_some()).then_some(first)
         })
     }
 

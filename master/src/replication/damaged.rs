@@ -72,10 +72,7 @@ impl DamagedReplicas {
             }
             let connected = backups.is_connected(*to);
             if connected {
-                send(ReplicationOutput::Free {
-                    to: *to,
-                    segments: vec![*id],
-                });
+                send(ReplicationOutput::Free { to: *to, segments: vec![*id] });
             }
             !connected
         });

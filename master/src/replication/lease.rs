@@ -50,8 +50,7 @@ impl Leases {
             return;
         }
         // Drop expired grants.
-        self.0
-            .retain(|_, grant| grant.until > now || grant.asked >= now);
+        self.0.retain(|_, grant| grant.until > now || grant.asked >= now);
         self.0.entry(backup).or_default().asked = now;
     }
 
@@ -63,11 +62,7 @@ impl Leases {
 
     /// A backup granted `lease_us` in answer to what was sent at `sent`.
     pub(super) fn granted(&mut self, now: Micros, backup: ServerId, sent: Micros, lease_us: u32) {
-        let from = if mutants::LEASE_FROM_RECEIPT.is_planted() {
-            now
-        } else {
-            sent
-        };
+        let from = if mutants::LEASE_FROM_RECEIPT.is_planted() { now } else { sent };
         if let Some(grant) = self.0.get_mut(&backup)
             && lease_us > 0
         {

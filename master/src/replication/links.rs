@@ -31,11 +31,7 @@ impl Replication {
     /// Takes the living backups of a new server list, which names their domains too.
     pub fn follow_backups(&mut self, backups: impl Iterator<Item = ServerId>, list: &ServerList) {
         self.links.version += 1;
-        if self
-            .backups
-            .copyset
-            .follow(backups, &list.domains, &list.draining)
-        {
+        if self.backups.copyset.follow(backups, &list.domains, &list.draining) {
             self.examine_all();
         }
         (self.newcomers).follow(self.backups.copyset.members(), list.is_balancing);
@@ -86,9 +82,7 @@ impl Replication {
         }
         self.links.next_review = now + REVIEW_EVERY;
         let kept = self.links.kept.keys().copied();
-        let outside: Vec<_> = kept
-            .filter(|id| self.backups.copyset.leaves_out(*id))
-            .collect();
+        let outside: Vec<_> = kept.filter(|id| self.backups.copyset.leaves_out(*id)).collect();
         for server in outside {
             let is_idle = self.backups.is_connected(server) && !self.has_business_with(server);
             if self.links.kept.insert(server, is_idle) == Some(true) && is_idle {

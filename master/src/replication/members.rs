@@ -40,22 +40,10 @@ impl Replication {
         self.replace(server);
         // Nothing will tell when this backup has synced its closed replicas.
         let is_unsynced = |id: &&SegmentId| {
-            let replicas = self
-                .segments
-                .get(*id)
-                .into_iter()
-                .flat_map(|one| &one.replicas);
-            replicas
-                .filter(|one| one.backup == server)
-                .any(Replica::is_unsynced)
+            let replicas = self.segments.get(*id).into_iter().flat_map(|one| &one.replicas);
+            replicas.filter(|one| one.backup == server).any(Replica::is_unsynced)
         };
-        let unsynced: Vec<_> = self
-            .syncing
-            .closed
-            .iter()
-            .filter(is_unsynced)
-            .copied()
-            .collect();
+        let unsynced: Vec<_> = self.syncing.closed.iter().filter(is_unsynced).copied().collect();
         unsynced.into_iter().for_each(|id| self.lose(id, server));
     }
 
@@ -111,10 +99,7 @@ impl Replication {
                 closed.map(|replica| (replica.backup, *id))
             })
         };
-        closed()
-            .filter(|replica| *replica > after)
-            .min()
-            .or_else(|| closed().min())
+        closed().filter(|replica| *replica > after).min().or_else(|| closed().min())
     }
 
     /// Notes whether any crashed master in the cluster waits for recovery.
@@ -222,11 +207,7 @@ impl Replication {
             self.change_back_off_us = 0;
         }
         // Replace several at once only after a quiet period.
-        let most = if self.change_back_off_us == 0 {
-            MAX_SUSPECTED
-        } else {
-            1
-        };
+        let most = if self.change_back_off_us == 0 { MAX_SUSPECTED } else { 1 };
         for _ in 0..most {
             let Some(slow) = self.slow(now) else { return };
             self.back_off(now);

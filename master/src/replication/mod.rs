@@ -264,8 +264,7 @@ impl Replication {
         let whole = |id: &SegmentId| {
             !self.active.contains(id) && !self.lacking.contains(*id) && !self.syncing.keeps(*id)
         };
-        self.orphans
-            .free(&self.segments, &self.backups, whole, send);
+        self.orphans.free(&self.segments, &self.backups, whole, send);
         moved
     }
 
@@ -382,11 +381,7 @@ impl Replication {
                 segment.recorded(record);
             } else {
                 let backups = segment.backups();
-                send(ReplicationOutput::RecordEpoch {
-                    segment: id,
-                    epoch: record,
-                    backups,
-                });
+                send(ReplicationOutput::RecordEpoch { segment: id, epoch: record, backups });
             }
         }
         let mut moved = false;
@@ -499,8 +494,7 @@ impl Replication {
     #[must_use]
     pub fn too_few_backups(&self, now: Micros) -> bool {
         let limit = u128::from(self.config.backup_wait_us);
-        self.short_since
-            .is_some_and(|since| now.since(since).as_micros() >= limit)
+        self.short_since.is_some_and(|since| now.since(since).as_micros() >= limit)
     }
 
     /// Whether backups run short of frames: the log had better be cleaned than grow.
@@ -554,9 +548,6 @@ impl Replication {
     /// The backups of a segment, for status and tests.
     #[must_use]
     pub fn backups_of(&self, id: SegmentId) -> Vec<ServerId> {
-        self.segments
-            .get(&id)
-            .map(Replicated::backups)
-            .unwrap_or_default()
+        self.segments.get(&id).map(Replicated::backups).unwrap_or_default()
     }
 }

@@ -31,11 +31,9 @@ impl Newcomers {
     pub(super) fn follow(&mut self, members: &[ServerId], is_balancing: bool) {
         let known = std::mem::replace(&mut self.members, members.to_vec());
         self.lacking.retain(|one| members.contains(one));
-        self.lacking
-            .extend(members.iter().filter(|one| !known.contains(one)));
+        self.lacking.extend(members.iter().filter(|one| !known.contains(one)));
         self.is_balancing = is_balancing;
-        self.copy
-            .take_if(|_| !is_balancing || self.lacking.is_empty());
+        self.copy.take_if(|_| !is_balancing || self.lacking.is_empty());
     }
 
     #[inline]
@@ -63,19 +61,12 @@ impl Replication {
     /// A segment, the backup that it leaves, and the newcomer. Forgets those that have their share.
     fn next_for_a_newcomer(&mut self, now: Micros) -> Option<(SegmentId, ServerId, ServerId)> {
         // The last relocation ends when its replica is synced.
-        let last = self
-            .newcomers
-            .copy
-            .take_if(|(id, _)| !self.syncing.closed.contains(id));
+        let last = self.newcomers.copy.take_if(|(id, _)| !self.syncing.closed.contains(id));
         if last.is_none() && self.newcomers.copy.is_some() {
             return None;
         }
         let copyset = &self.backups.copyset;
-        let closed = || {
-            self.segments
-                .iter()
-                .filter(|(_, one)| one.closed_everywhere)
-        };
+        let closed = || self.segments.iter().filter(|(_, one)| one.closed_everywhere);
         let mut counts = BTreeMap::from_iter(copyset.members().iter().map(|one| (*one, 0_usize)));
         for replica in closed().flat_map(|(_, one)| &one.replicas) {
             counts.entry(replica.backup).and_modify(|count| *count += 1);
@@ -88,30 +79,21 @@ impl Replication {
             let choices = others
                 .flat_map(|(id, one)| one.backups().into_iter().map(move |from| (*id, one, from)));
             let choices = choices.filter(|(_, one, from)| {
-                let others = || {
-                    one.replicas
-                        .iter()
-                        .map(|one| one.backup)
-                        .filter(|one| one != from)
-                };
+                let others = || one.replicas.iter().map(|one| one.backup).filter(|one| one != from);
                 count(*from) > share
                     && copyset.copies_beside(to, others()) <= copyset.copies_beside(*from, others())
             });
-            choices
-                .max_by_key(|(.., from)| count(*from))
-                .map(|(id, _, from)| (id, from, to))
+            choices.max_by_key(|(.., from)| count(*from)).map(|(id, _, from)| (id, from, to))
         };
         let is_ready = |to| self.backups.is_well(now, to) && !owes_answers(&self.late_acks, to);
         let mut next = None;
-        self.newcomers
-            .lacking
-            .retain(|to| match count(*to) < share {
-                true if next.is_none() && is_ready(*to) => {
-                    next = best_for(*to);
-                    next.is_some()
-                }
-                lacks => lacks,
-            });
+        self.newcomers.lacking.retain(|to| match count(*to) < share {
+            true if next.is_none() && is_ready(*to) => {
+                next = best_for(*to);
+                next.is_some()
+            }
+            lacks => lacks,
+        });
         next
     }
 }

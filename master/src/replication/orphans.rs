@@ -74,10 +74,7 @@ impl Orphans {
                 let due: Vec<SegmentId> = ids.iter().filter(|id| whole(id)).copied().collect();
                 ids.retain(|id| !whole(id));
                 for some in due.chunks(MAX_FREES) {
-                    send(ReplicationOutput::Free {
-                        to: *to,
-                        segments: some.to_vec(),
-                    });
+                    send(ReplicationOutput::Free { to: *to, segments: some.to_vec() });
                 }
             }
             !ids.is_empty()

@@ -178,9 +178,7 @@ impl Backups {
     #[must_use]
     #[inline]
     pub fn disk(&self, server: ServerId) -> DiskState {
-        self.disks
-            .get(&server)
-            .map_or(DiskState::Good, |known| known.state)
+        self.disks.get(&server).map_or(DiskState::Good, |known| known.state)
     }
 
     /// For how long a backup has said, without a break, that its disk is at its budget.
@@ -194,9 +192,7 @@ impl Backups {
     /// Whether a disk that works does not keep up.
     #[must_use]
     pub fn has_lagging_disks(&self) -> bool {
-        self.disks
-            .values()
-            .any(|known| known.state < DiskState::Failed)
+        self.disks.values().any(|known| known.state < DiskState::Failed)
     }
 
     /// Gives lagging disks another chance after a while. A failed disk stays so.
@@ -237,11 +233,7 @@ impl Backups {
     ) -> Option<ServerId> {
         let rank = |id| {
             let (disk, holders) = (self.disk(id), holders.iter().copied());
-            (
-                disk.max(DiskState::Late),
-                self.copyset.copies_beside(id, holders),
-                disk,
-            )
+            (disk.max(DiskState::Late), self.copyset.copies_beside(id, holders), disk)
         };
         let best = self.spares(now, taken).map(rank).min()?;
         let spares = self.spares(now, taken).filter(|id| rank(*id) == best);
@@ -276,10 +268,7 @@ impl Backups {
         now: Micros,
         taken: impl Fn(ServerId) -> bool + 'a,
     ) -> impl Iterator<Item = ServerId> + 'a {
-        let usable = self
-            .health
-            .iter()
-            .filter(move |(_, health)| health.is_usable(now));
+        let usable = self.health.iter().filter(move |(_, health)| health.is_usable(now));
         let usable = usable.map(|(id, _)| *id);
         usable.filter(move |id| !taken(*id) && !self.copyset.leaves_out(*id))
     }
@@ -326,10 +315,6 @@ mod tests {
         });
         assert!(seen[4] > 300 && seen[1] > 1300, "{seen:?}");
         backups.set(ServerId(3), Health::Good);
-        assert_eq!(
-            backups.health(ServerId(3)),
-            Health::Crashed,
-            "the dead stay dead"
-        );
+        assert_eq!(backups.health(ServerId(3)), Health::Crashed, "the dead stay dead");
     }
 }

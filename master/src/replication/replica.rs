@@ -139,21 +139,14 @@ impl Replica {
             return None;
         }
         let copying = wanted.length - sent.length > MAX_MESSAGE;
-        let window = if copying && !wanted.lease {
-            COPY_IN_FLIGHT
-        } else {
-            MAX_REPLICATES_IN_FLIGHT
-        };
+        let window =
+            if copying && !wanted.lease { COPY_IN_FLIGHT } else { MAX_REPLICATES_IN_FLIGHT };
         let unanswered = sent.length.saturating_sub(self.acked.length);
         let full = self.in_flight.len() >= window || unanswered >= MAX_BYTES_IN_FLIGHT;
         if full && !self.in_flight.is_empty() {
             return None;
         }
-        let length = if copying {
-            sent.length + COPY_CHUNK
-        } else {
-            wanted.length
-        };
+        let length = if copying { sent.length + COPY_CHUNK } else { wanted.length };
         let whole = length == wanted.length;
         let flag = |set: bool, flag: u8| if set { flag } else { 0 };
         Some(NextMessage {
@@ -174,11 +167,7 @@ impl Replica {
             opened: true,
             length: step.length,
             epoch,
-            certified: if whole {
-                step.length
-            } else {
-                self.sent.certified
-            },
+            certified: if whole { step.length } else { self.sent.certified },
             closed: step.flags & flags::CLOSED != 0,
         };
     }
@@ -286,35 +275,21 @@ mod tests {
     const EPOCH: ReplicationEpoch = ReplicationEpoch(1);
 
     fn wanted(length: u32, close: bool) -> ReplicaGoal {
-        ReplicaGoal {
-            length,
-            epoch: EPOCH,
-            close,
-            lease: true,
-        }
+        ReplicaGoal { length, epoch: EPOCH, close, lease: true }
     }
 
     #[test]
     fn a_replica_opens_appends_and_closes_in_that_order() {
         let mut replica = Replica::new(ServerId(1));
-        let open = replica
-            .next_step(&wanted(100, false))
-            .expect("an unopened replica is opened");
+        let open = replica.next_step(&wanted(100, false)).expect("an unopened replica is opened");
         assert_eq!((open.offset, open.length), (0, 100));
         assert_eq!(open.flags, flags::OPEN | flags::COMPLETE | flags::LEASE);
         replica.sent(Micros(0), &open, EPOCH);
         assert_eq!(replica.next_step(&wanted(100, false)), None);
-        let more = replica
-            .next_step(&wanted(150, false))
-            .expect("new bytes are sent at once");
-        assert_eq!(
-            (more.flags, more.offset),
-            (flags::COMPLETE | flags::LEASE, 100)
-        );
+        let more = replica.next_step(&wanted(150, false)).expect("new bytes are sent at once");
+        assert_eq!((more.flags, more.offset), (flags::COMPLETE | flags::LEASE, 100));
         replica.sent(Micros(0), &more, EPOCH);
-        let close = replica
-            .next_step(&wanted(150, true))
-            .expect("a sealed replica is closed");
+        let close = replica.next_step(&wanted(150, true)).expect("a sealed replica is closed");
         assert_eq!(close.flags & flags::CLOSED, flags::CLOSED);
         replica.sent(Micros(0), &close, EPOCH);
         assert_eq!(replica.next_step(&wanted(150, true)), None);
@@ -340,10 +315,7 @@ mod tests {
         let mut replica = Replica::new(ServerId(1));
         let open = replica.next_step(&wanted(100, false)).expect("opens");
         replica.sent(Micros(0), &open, EPOCH);
-        let next = ReplicaGoal {
-            epoch: ReplicationEpoch(2),
-            ..wanted(100, false)
-        };
+        let next = ReplicaGoal { epoch: ReplicationEpoch(2), ..wanted(100, false) };
         let step = replica.next_step(&next).expect("the epoch is told");
         assert_eq!((step.offset, step.length), (100, 100));
     }

@@ -48,20 +48,12 @@ const FIRST_EPOCH: ReplicationEpoch = ReplicationEpoch(1);
 
 impl Replicated {
     pub(super) fn new() -> Self {
-        Self {
-            epoch: FIRST_EPOCH,
-            tried: FIRST_EPOCH,
-            ..Self::default()
-        }
+        Self { epoch: FIRST_EPOCH, tried: FIRST_EPOCH, ..Self::default() }
     }
 
     /// A sealed survivor. It cannot be the log's end and only needs to be copied.
     pub(super) fn survivor() -> Self {
-        Self {
-            closed_everywhere: true,
-            young: true,
-            ..Self::new()
-        }
+        Self { closed_everywhere: true, young: true, ..Self::new() }
     }
 
     /// The epoch that replicas should hold.
@@ -79,9 +71,7 @@ impl Replicated {
 
     pub(super) fn add(&mut self, backup: ServerId, frames: ServerId) {
         // Adding to a set that is recorded, or being recorded, needs a new epoch.
-        let shrunk = self
-            .change
-            .map_or(self.epoch > FIRST_EPOCH, |change| change.recording);
+        let shrunk = self.change.map_or(self.epoch > FIRST_EPOCH, |change| change.recording);
         if shrunk && !self.closed_everywhere {
             self.new_attempt();
         }
@@ -137,20 +127,14 @@ impl Replicated {
         if !(mutants::REUSE_EPOCH.is_planted() && self.tried > FIRST_EPOCH) {
             self.tried = ReplicationEpoch(self.tried.0 + 1);
         }
-        self.change = Some(Change {
-            epoch: self.tried,
-            recording: false,
-        });
+        self.change = Some(Change { epoch: self.tried, recording: false });
     }
 
     /// Whether `k` backups hold a certified replica and no change is under way.
     pub(super) fn open_on_all(&self, k: usize) -> bool {
         self.change.is_none()
             && self.replicas.len() >= k
-            && self
-                .replicas
-                .iter()
-                .all(|r| r.acked.opened && r.acked.certified > 0)
+            && self.replicas.iter().all(|r| r.acked.opened && r.acked.certified > 0)
     }
 
     pub(super) fn closed_on_all(&self, k: usize) -> bool {
@@ -180,10 +164,7 @@ impl Replicated {
 
     /// The coordinator recorded `epoch`.
     pub(super) fn recorded(&mut self, epoch: ReplicationEpoch) {
-        if self
-            .change
-            .is_some_and(|change| change.epoch == epoch && change.recording)
-        {
+        if self.change.is_some_and(|change| change.epoch == epoch && change.recording) {
             self.epoch = epoch;
             self.change = None;
             // Replicas outside the new set are outdated from now on.
@@ -220,12 +201,7 @@ impl Replicated {
         let acked = |r: &Replica| if counts(r) { r.acked.certified } else { 0 };
         let mut held = self.replicas.iter().map(acked).min().unwrap_or(0);
         if mutants::ONE_ACK_IS_ENOUGH.is_planted() {
-            held = self
-                .replicas
-                .iter()
-                .map(|r| r.acked.certified)
-                .max()
-                .unwrap_or(0);
+            held = self.replicas.iter().map(|r| r.acked.certified).max().unwrap_or(0);
         }
         if active_end.is_none_or(|end| held < end) || held <= self.durable {
             return false;

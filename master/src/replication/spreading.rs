@@ -140,9 +140,7 @@ impl Replication {
         };
         let is_ready = |to| self.backups.is_well(now, to) && !owes_answers(&self.late_acks, to);
         let moves = may_move.then(|| self.moves_of(segment))?.into_iter();
-        let best = moves
-            .filter(|(.., to)| is_ready(*to))
-            .max_by_key(|one| one.0);
+        let best = moves.filter(|(.., to)| is_ready(*to)).max_by_key(|one| one.0);
         best.map(|(_, from, _)| from)
     }
 
@@ -153,10 +151,8 @@ impl Replication {
         for from in holders() {
             let beside =
                 |server| copyset.copies_beside(server, holders().filter(|one| *one != from));
-            let (now, is_left_out) = (
-                beside(from),
-                segment.closed_everywhere && copyset.leaves_out(from),
-            );
+            let (now, is_left_out) =
+                (beside(from), segment.closed_everywhere && copyset.leaves_out(from));
             if now == 0 && !is_left_out && !copyset.drains(from) {
                 continue;
             }

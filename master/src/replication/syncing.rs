@@ -192,10 +192,7 @@ impl Replication {
             return;
         }
         for id in &self.active {
-            let head = self
-                .segments
-                .get_mut(id)
-                .filter(|one| !one.closed_everywhere);
+            let head = self.segments.get_mut(id).filter(|one| !one.closed_everywhere);
             for replica in head.into_iter().flat_map(|head| &mut head.replicas) {
                 let lacks = LogPosition::new(*id, replica.asked) < position;
                 let has_more = replica.has_disk && replica.asked < replica.sent.certified;
@@ -360,10 +357,7 @@ impl Replication {
     pub(super) fn leave_failed_disk(&mut self, now: Micros, server: ServerId) {
         let can_move =
             |segment: &Replicated| segment.is_on(server) && self.has_sound_spare(now, segment);
-        let held = self
-            .segments
-            .iter()
-            .filter(|(_, segment)| can_move(segment));
+        let held = self.segments.iter().filter(|(_, segment)| can_move(segment));
         let held: Vec<SegmentId> = held.map(|(id, _)| *id).collect();
         for id in held {
             self.lose(id, server);

@@ -59,10 +59,7 @@ pub(super) struct Account {
 
 impl Account {
     pub(super) fn new(budget: u64) -> Self {
-        Self {
-            budget,
-            ..Self::default()
-        }
+        Self { budget, ..Self::default() }
     }
 
     pub(super) fn budget(&self) -> u64 {

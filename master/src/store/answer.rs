@@ -30,22 +30,13 @@ pub struct MutationAnswer {
 impl MutationAnswer {
     #[inline]
     pub(super) fn new(status: Status, version: Version, shown: Shown) -> Self {
-        Self {
-            status,
-            version,
-            counter: None,
-            shown,
-            appended: false,
-        }
+        Self { status, version, counter: None, shown, appended: false }
     }
 
     /// The answer to a successful mutation.
     #[inline]
     pub(super) fn appended(version: Version, shown: Shown) -> Self {
-        Self {
-            appended: true,
-            ..Self::new(Status::Ok, version, shown)
-        }
+        Self { appended: true, ..Self::new(Status::Ok, version, shown) }
     }
 
     /// The answer to a refused mutation. It reveals nothing about any object.

@@ -44,18 +44,15 @@ impl Writer {
                 let shown = self.log.durability().reached(saved.until);
                 let answer =
                     MutationAnswer::new(saved.status, saved.version, shown.ok_or(saved.until));
-                return MutationAnswer {
-                    counter: saved.counter(),
-                    ..answer
-                };
+                return MutationAnswer { counter: saved.counter(), ..answer };
             }
             CallAdmission::Refused(status) => return MutationAnswer::refused(status),
         };
         let mut answer = match gate {
             Some(status) => MutationAnswer::refused(status),
-            None => self
-                .mutate(call, guard, owned, item, wall)
-                .unwrap_or_else(MutationAnswer::from),
+            None => {
+                self.mutate(call, guard, owned, item, wall).unwrap_or_else(MutationAnswer::from)
+            }
         };
         // Overdue objects give their room back soon. A table over its quota does not wait for
         // that, because those objects may be of other tables.

@@ -77,10 +77,7 @@ impl Fresh {
         Some(Participant {
             table: owned.table(),
             hash: owned.hash(),
-            transaction: TransactionId {
-                client: self.client,
-                first: RpcId(first),
-            },
+            transaction: TransactionId { client: self.client, first: RpcId(first) },
             index,
         })
     }
@@ -235,18 +232,12 @@ pub(super) struct Completions {
 impl Completions {
     /// An empty table that saves up to `most` results.
     pub(super) fn saving(most: usize) -> Self {
-        Self {
-            most: most.min(MAX_SAVED),
-            ..Self::default()
-        }
+        Self { most: most.min(MAX_SAVED), ..Self::default() }
     }
 
     /// An empty table that knows which client leases have ended.
     pub(super) fn knowing(ended: &KnownEnded) -> Self {
-        Self {
-            ended: ended.clone(),
-            ..Self::default()
-        }
+        Self { ended: ended.clone(), ..Self::default() }
     }
 
     /// Log bytes of the results above the limit. Replays bring such results.
@@ -294,11 +285,7 @@ impl Completions {
             || has_room(self.kept.results, self.most, missing)
             || has_room(calls.saved.len(), share(), missing);
         match may_run {
-            true => CallAdmission::Fresh(Fresh {
-                client,
-                rpc,
-                ack: calls.ack,
-            }),
+            true => CallAdmission::Fresh(Fresh { client, rpc, ack: calls.ack }),
             false => CallAdmission::Refused(Status::RetryLater),
         }
     }
@@ -312,10 +299,7 @@ impl Completions {
         answer: &MutationAnswer,
         head: Slot,
     ) {
-        self.put(
-            fresh.client,
-            SavedResult::of(fresh.rpc, owned, answer, head),
-        );
+        self.put(fresh.client, SavedResult::of(fresh.rpc, owned, answer, head));
     }
 
     #[inline]
@@ -326,9 +310,7 @@ impl Completions {
         let calls = &mut self.calls[index];
         self.kept.add(&saved);
         match calls.find(saved.rpc) {
-            Ok(at) => self
-                .kept
-                .remove(&std::mem::replace(&mut calls.saved[at], saved)),
+            Ok(at) => self.kept.remove(&std::mem::replace(&mut calls.saved[at], saved)),
             Err(at) if at == calls.saved.len() => calls.saved.push_back(saved),
             Err(at) => calls.saved.insert(at, saved),
         }
@@ -454,9 +436,7 @@ impl Completions {
         let calls = &mut self.calls[index];
         // The client has given out this rpc id, so it has finished all calls outside the window.
         calls.acknowledge(RpcId(rpc.0.saturating_sub(MAX_RPC_WINDOW)), &mut self.kept);
-        let is_logged = calls
-            .find(rpc)
-            .is_ok_and(|at| calls.saved[at].slot.is_some());
+        let is_logged = calls.find(rpc).is_ok_and(|at| calls.saved[at].slot.is_some());
         (rpc > calls.ack && !is_logged).then_some(Completion {
             client,
             rpc,

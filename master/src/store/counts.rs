@@ -61,10 +61,7 @@ impl Tally {
     /// Adds what is left to the shared counts.
     #[inline]
     pub(super) fn finish(&self, all: &OperationCounts) {
-        let reads = [
-            (Op::Read, Status::Ok, self.found),
-            (Op::Read, Status::Absent, self.absent),
-        ];
+        let reads = [(Op::Read, Status::Ok, self.found), (Op::Read, Status::Absent, self.absent)];
         for (op, status, count) in reads.into_iter().chain(self.run) {
             if count > 0 {
                 all.add(op as usize, status, count);

@@ -29,10 +29,7 @@ impl Durable {
 
     /// The planted fault of acknowledging early.
     pub(super) fn planted() -> Self {
-        assert!(
-            mutants::ACK_EARLY.is_planted(),
-            "only a planted fault acknowledges unproved"
-        );
+        assert!(mutants::ACK_EARLY.is_planted(), "only a planted fault acknowledges unproved");
         Self(())
     }
 }
@@ -140,10 +137,7 @@ impl Durability {
         if end <= state.length.load(Ordering::Acquire) || mutants::SHOW_NOT_DURABLE.is_planted() {
             return Ok(Durable(()));
         }
-        Err(LogPosition::new(
-            SegmentId(state.segment.load(Ordering::Acquire)),
-            end,
-        ))
+        Err(LogPosition::new(SegmentId(state.segment.load(Ordering::Acquire)), end))
     }
 
     /// Whether a miss that was seen before this call may be shown.
@@ -214,9 +208,7 @@ mod tests {
     fn an_entry_is_durable_when_its_last_byte_is() {
         let durability = head_with(100);
         assert!(durability.entry(Slot(1), 100).is_ok());
-        let wait = durability
-            .entry(Slot(1), 101)
-            .expect_err("past the durable length");
+        let wait = durability.entry(Slot(1), 101).expect_err("past the durable length");
         assert_eq!(wait, LogPosition::new(SegmentId(7), 101));
         assert!(durability.reached(wait).is_none());
         durability.head_is_durable(Slot(1), 101);
@@ -261,9 +253,7 @@ mod tests {
     fn a_slot_with_a_new_segment_has_nothing_durable() {
         let durability = head_with(100);
         durability.opened(Slot(1), SegmentId(8));
-        let wait = durability
-            .entry(Slot(1), 10)
-            .expect_err("nothing is durable");
+        let wait = durability.entry(Slot(1), 10).expect_err("nothing is durable");
         assert_eq!(wait, LogPosition::new(SegmentId(8), 10));
     }
 }

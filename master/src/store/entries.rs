@@ -40,19 +40,13 @@ impl LocatedObject<'_> {
 impl<'g> Entries<'g> {
     #[inline]
     pub(super) fn new(hasher: &'g KeyHasher, memory: &'g SegmentMemory, guard: &'g Guard) -> Self {
-        Self {
-            hasher,
-            memory,
-            guard,
-        }
+        Self { hasher, memory, guard }
     }
 
     /// The object at `reference`; none if another entry stands there or the guard came too late.
     #[inline(always)]
     pub(super) fn object(self, reference: Reference) -> Option<Object<'g>> {
-        let bytes = self
-            .memory
-            .tail(self.guard, reference.slot(), reference.offset())?;
+        let bytes = self.memory.tail(self.guard, reference.slot(), reference.offset())?;
         object_in_memory(bytes)
     }
 

@@ -55,9 +55,7 @@ impl Store {
         let (mut bucket, mut is_stuck) = (Vec::new(), false);
         let budget = writer.budget();
         'buckets: for _ in 0..EXPIRY_BUCKETS {
-            let spots = self
-                .index()
-                .bucket_at(writer.deadlines.cursor(), &mut bucket);
+            let spots = self.index().bucket_at(writer.deadlines.cursor(), &mut bucket);
             bucket.iter().for_each(|one| entries.prefetch(*one));
             for &one in &bucket {
                 let objects = writer.account.objects;

@@ -17,15 +17,8 @@ impl Writer {
     /// segments from `oldest` on.
     fn has_stale(&self, tablet: &OwnedTablet, oldest: SegmentId) -> bool {
         let range = tablet.range;
-        let start = TabletGrant {
-            first: KeyHash(0),
-            last: KeyHash(0),
-            ..range
-        };
-        let mut of_table = self
-            .discarded
-            .range(start..)
-            .take_while(|one| one.table == range.table);
+        let start = TabletGrant { first: KeyHash(0), last: KeyHash(0), ..range };
+        let mut of_table = self.discarded.range(start..).take_while(|one| one.table == range.table);
         of_table.any(|one| overlap(one, &range))
             && oldest <= tablet.takeover.segment()
             && !mutants::MERGE_STALE.is_planted()
@@ -41,30 +34,18 @@ impl Store {
         kept: Option<SegmentId>,
     ) -> (Vec<RecoveredTablet>, LogPosition) {
         let writer = self.writer();
-        let oldest = writer
-            .log
-            .oldest_segment()
-            .min(kept.unwrap_or(SegmentId::END));
+        let oldest = writer.log.oldest_segment().min(kept.unwrap_or(SegmentId::END));
         let is_asked = |one: &OwnedTablet| spans.iter().any(|span| overlap(span, &one.range));
         self.change_tablets(&writer, |tablets| {
             tablets.merge(|one, next| {
-                let later = if one.takeover < next.takeover {
-                    next
-                } else {
-                    one
-                };
+                let later = if one.takeover < next.takeover { next } else { one };
                 is_asked(one)
                     && is_asked(next)
                     && (one.takeover == next.takeover || !writer.has_stale(later, oldest))
             });
         });
         let told = |&OwnedTablet { range, takeover }| RecoveredTablet { range, takeover };
-        let tablets = self
-            .tablets()
-            .iter()
-            .filter(|one| is_asked(one))
-            .map(told)
-            .collect();
+        let tablets = self.tablets().iter().filter(|one| is_asked(one)).map(told).collect();
         (tablets, writer.log.appended_position())
     }
 }

@@ -24,11 +24,7 @@ impl Need {
 
     /// What it needs beside the bytes of the log.
     pub(super) fn overhead(self) -> Self {
-        Self {
-            bytes: 0,
-            ends: 0,
-            ..self
-        }
+        Self { bytes: 0, ends: 0, ..self }
     }
 
     /// The sum of two needs.

@@ -181,12 +181,7 @@ impl Reading<'_> {
                 None => {
                     // The replay names a segment of its own log.
                     let (segment, key) = (SegmentId(1), &key[..]);
-                    let dead = Tombstone {
-                        table,
-                        version,
-                        segment,
-                        key,
-                    };
+                    let dead = Tombstone { table, version, segment, key };
                     put_entry(self.part, &NewEntry::Tombstone(dead));
                     Ok(true)
                 }
@@ -218,11 +213,7 @@ impl Reading<'_> {
                     self.writer.verify(self.guard, reference)?;
                     continue;
                 };
-                let leaves = self
-                    .outflow
-                    .ranges
-                    .tablet_of(object.table.base(), hash)
-                    .is_some();
+                let leaves = self.outflow.ranges.tablet_of(object.table.base(), hash).is_some();
                 if leaves && !self.put(reference)? {
                     (self.outflow).send_later(object.table, object.key, Version(0));
                     is_full = true;
@@ -244,11 +235,7 @@ impl Reading<'_> {
         }
         self.writer.verify(self.guard, at)?;
         self.writer.charge(len as u64);
-        let bytes = self
-            .writer
-            .log
-            .memory()
-            .tail(self.guard, at.slot(), at.offset());
+        let bytes = self.writer.log.memory().tail(self.guard, at.slot(), at.offset());
         // The target refuses an entry that could not be repaired.
         let bytes = bytes.and_then(|bytes| bytes.get(..len));
         extract::append(self.part, 0, bytes.unwrap_or_default());

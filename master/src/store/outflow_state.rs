@@ -33,13 +33,7 @@ pub(super) struct Outflow {
 
 impl Outflow {
     pub(super) fn new(ranges: Tablets) -> Self {
-        Self {
-            ranges,
-            cursor: Some(Spot(0)),
-            changed: BTreeMap::new(),
-            behind: 0,
-            parts: 0,
-        }
+        Self { ranges, cursor: Some(Spot(0)), changed: BTreeMap::new(), behind: 0, parts: 0 }
     }
 
     /// A key has a new object, or its object of version `removed` is gone.
@@ -55,13 +49,10 @@ impl Outflow {
 
     pub(super) fn send_later(&mut self, table: TableId, key: &[u8], removed: Version) {
         if self.behind <= MAX_BEHIND {
-            let known = self
-                .changed
-                .entry((table, key.to_vec()))
-                .or_insert_with(|| {
-                    self.behind += NOTE_BYTES + key.len();
-                    removed
-                });
+            let known = self.changed.entry((table, key.to_vec())).or_insert_with(|| {
+                self.behind += NOTE_BYTES + key.len();
+                removed
+            });
             *known = removed.max(*known);
         }
     }

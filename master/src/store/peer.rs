@@ -58,11 +58,7 @@ impl DataPeer {
 
 impl Limited {
     fn refresh(&mut self, access: &Arc<Access>) {
-        if !self
-            .known
-            .as_ref()
-            .is_some_and(|known| Arc::ptr_eq(known, access))
-        {
+        if !self.known.as_ref().is_some_and(|known| Arc::ptr_eq(known, access)) {
             self.permissions = access.permissions(&self.user);
             self.known = Some(Arc::clone(access));
         }

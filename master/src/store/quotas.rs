@@ -72,13 +72,7 @@ impl Quotas {
         let fits = |more: u128| {
             u128::from(wanted) << u64::BITS <= u128::from(share.quota) * (share.hashes + more)
         };
-        fits(0)
-            || fits(
-                unowned
-                    .filter(|one| one.table == table)
-                    .map(|one| width(&one))
-                    .sum(),
-            )
+        fits(0) || fits(unowned.filter(|one| one.table == table).map(|one| width(&one)).sum())
     }
 
     /// Whether a table may grow by `bytes` beyond its share, for a transaction that shrinks it.

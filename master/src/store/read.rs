@@ -29,10 +29,7 @@ impl Store {
                 object: Some(found.object),
                 shown: self.durability().entry(found.reference.slot(), found.end()),
             },
-            None => ReadAnswer {
-                object: None,
-                shown: self.durability().miss(),
-            },
+            None => ReadAnswer { object: None, shown: self.durability().miss() },
         }
     }
 
@@ -49,18 +46,15 @@ impl Store {
 
     /// Prefetches the object of a key whose bucket was prefetched.
     pub fn prefetch_object(&self, hash: KeyHash) {
-        self.entries(&self.pin())
-            .prefetch_likely(self.index(), hash);
+        self.entries(&self.pin()).prefetch_likely(self.index(), hash);
     }
 
     /// Fetches the memory of several keys at the same time, so that reading or writing them next
     /// waits for memory once and not once each. Only a hint; pays for a dozen keys or so.
     #[inline]
     pub fn prefetch(&self, guard: &Guard, keys: &[Owned<'_>]) {
-        keys.iter()
-            .for_each(|owned| self.index().prefetch(owned.hash()));
+        keys.iter().for_each(|owned| self.index().prefetch(owned.hash()));
         let entries = self.entries(guard);
-        keys.iter()
-            .for_each(|owned| entries.prefetch_likely(self.index(), owned.hash()));
+        keys.iter().for_each(|owned| entries.prefetch_likely(self.index(), owned.hash()));
     }
 }

@@ -168,10 +168,7 @@ pub(super) struct HeldReplies {
 impl HeldReplies {
     /// Replies that wait until the log is synced.
     pub(super) fn for_disks() -> Self {
-        Self {
-            awaits_disks: true,
-            ..Self::default()
-        }
+        Self { awaits_disks: true, ..Self::default() }
     }
 
     /// Later replies do not join the last run.
@@ -234,11 +231,7 @@ impl HeldReplies {
             len,
             count: 1,
             header: Some(*header),
-            claim: if appended {
-                ReplyClaim::Backed
-            } else {
-                ReplyClaim::Looked
-            },
+            claim: if appended { ReplyClaim::Backed } else { ReplyClaim::Looked },
         });
     }
 
@@ -247,13 +240,7 @@ impl HeldReplies {
         if start < out.len() {
             let (position, len) = (LogPosition::ZERO, out.len() - start);
             self.bytes.extend_from_slice(&out[start..]);
-            self.replies.push_back(HeldReply {
-                position,
-                len,
-                count: 1,
-                header: None,
-                claim,
-            });
+            self.replies.push_back(HeldReply { position, len, count: 1, header: None, claim });
             self.count += 1;
             out.truncate(start);
         }
@@ -332,13 +319,7 @@ pub(super) struct ReplySink<'s> {
 impl<'s> ReplySink<'s> {
     pub(super) fn new(out: &'s mut Vec<u8>, held: &'s mut HeldReplies, room: usize) -> Self {
         held.end_run();
-        Self {
-            replies: Replies::new(out),
-            held,
-            unbacked: false,
-            status: Status::Ok,
-            room,
-        }
+        Self { replies: Replies::new(out), held, unbacked: false, status: Status::Ok, room }
     }
 
     /// Refuses the item `id`. A refusal reveals no object, so it does not wait for backups.
@@ -399,11 +380,7 @@ impl<'s> ReplySink<'s> {
     pub(super) fn seal_or_hold(&mut self, start: usize, lease: MasterLease) {
         self.replies.seal();
         if lease != MasterLease::Held {
-            let claim = if self.unbacked {
-                ReplyClaim::Unbacked
-            } else {
-                ReplyClaim::Looked
-            };
+            let claim = if self.unbacked { ReplyClaim::Unbacked } else { ReplyClaim::Looked };
             self.held.take_back(self.replies.out, start, claim);
         }
     }
@@ -417,11 +394,5 @@ impl<'s> ReplySink<'s> {
 
 /// A response without a version.
 pub(super) fn response(id: u32, status: Status, value: &[u8]) -> ResponseItem<'_> {
-    ResponseItem {
-        id,
-        status,
-        version: Version(0),
-        value,
-        attributes: Attributes::NONE,
-    }
+    ResponseItem { id, status, version: Version(0), value, attributes: Attributes::NONE }
 }

@@ -26,13 +26,7 @@ impl Sample {
     pub(super) fn new(op: Op, table: TableId, hash: KeyHash, whole: &[u8]) -> Self {
         let (mut key, kept) = ([0; SAMPLED_KEY_BYTES], whole.len().min(SAMPLED_KEY_BYTES));
         key[..kept].copy_from_slice(&whole[..kept]);
-        Self {
-            table,
-            hash,
-            op,
-            key,
-            key_len: whole.len(),
-        }
+        Self { table, hash, op, key, key_len: whole.len() }
     }
 }
 
@@ -84,10 +78,7 @@ impl Samples {
                 writes: estimate(writes),
             }
         });
-        HotKeys {
-            mark: self.taken,
-            keys: keys.collect(),
-        }
+        HotKeys { mark: self.taken, keys: keys.collect() }
     }
 }
 

@@ -210,16 +210,9 @@ impl OpenPage {
         self.page[..PAGE_HEADER].copy_from_slice(&until.0.to_le_bytes());
         // What is not on the page may have been removed just before.
         let durability = store.durability();
-        let shown = durability
-            .miss()
-            .and_then(|_| durability.reached(self.wait).ok_or(self.wait));
+        let shown = durability.miss().and_then(|_| durability.reached(self.wait).ok_or(self.wait));
         let shown = shown.map_err(|position| position.max(self.wait));
-        output.put(
-            shown,
-            false,
-            &self.header,
-            &response(self.id, Status::Ok, &self.page),
-        );
+        output.put(shown, false, &self.header, &response(self.id, Status::Ok, &self.page));
     }
 
     fn is_owned(&self, store: &Store) -> bool {
@@ -265,10 +258,7 @@ impl OpenPage {
     ) -> PageProgress {
         let spots = store.index().bucket_at(self.at, &mut scratch.bucket);
         let entries = store.entries(guard);
-        scratch
-            .bucket
-            .iter()
-            .for_each(|reference| entries.prefetch(*reference));
+        scratch.bucket.iter().for_each(|reference| entries.prefetch(*reference));
         scratch.wanted.clear();
         for &reference in &scratch.bucket {
             let Some(object) = entries.object(reference) else {
@@ -323,27 +313,13 @@ impl OpenPage {
 
     /// Puts an object on the page if there is room; the first always has it.
     fn put(&mut self, store: &Store, found: &LocatedObject<'_>, attributes: Attributes) -> bool {
-        let Object {
-            version,
-            key,
-            value,
-            ..
-        } = found.object;
+        let Object { version, key, value, .. } = found.object;
         let len = found.object.entry_len();
         if self.page.len() > PAGE_HEADER && self.page.len() + len > MAX_SCAN_PAGE {
             return false;
         }
-        ScanObject {
-            version,
-            key,
-            value,
-            attributes,
-        }
-        .write(&mut self.page);
-        if let Err(position) = store
-            .durability()
-            .entry(found.reference.slot(), found.end())
-        {
+        ScanObject { version, key, value, attributes }.write(&mut self.page);
+        if let Err(position) = store.durability().entry(found.reference.slot(), found.end()) {
             self.wait = self.wait.max(position);
         }
         true

@@ -97,11 +97,7 @@ fn choose(tablets: &[SizedTablet], bytes: u64, may_split: bool) -> Vec<TabletGra
     };
     for mut group in large.into_iter().map(<[_]>::to_vec).chain([small.concat()]) {
         let (part, least) = (part(&group), bytes / (2 * LARGE_TABLE));
-        let least = if may_split {
-            least.max(part / WORTH_A_SPLIT)
-        } else {
-            u64::MAX
-        };
+        let least = if may_split { least.max(part / WORTH_A_SPLIT) } else { u64::MAX };
         group.sort_unstable();
         add_ranges(&group, part, least, &mut offered);
     }
@@ -164,14 +160,7 @@ fn hottest_part(
     if to + 1 == keys.len() && fits(first, tablet.last) {
         last = tablet.last;
     }
-    Some((
-        count,
-        TabletGrant {
-            first,
-            last,
-            ..tablet
-        },
-    ))
+    Some((count, TabletGrant { first, last, ..tablet }))
 }
 
 #[cfg(test)]
@@ -188,9 +177,7 @@ mod tests {
         let mut tablets = vec![(4_000, range(1, 0, 1_000)), (2_000, range(2, 0, 1_000))];
         tablets.extend((3..13).map(|table| (100, range(table, 0, 1_000))));
         let offered = choose(&tablets, 1_400, true);
-        let [one, two, small @ ..] = &offered[..] else {
-            panic!("{offered:?}")
-        };
+        let [one, two, small @ ..] = &offered[..] else { panic!("{offered:?}") };
         assert_eq!([*one, *two], [range(1, 800, 1_000), range(2, 800, 1_000)]);
         assert_eq!(small, [range(12, 0, 1_000), range(11, 0, 1_000)]);
         assert_eq!(choose(&tablets, 2_050, false)[0], range(2, 0, 1_000));
@@ -200,9 +187,7 @@ mod tests {
     #[test]
     fn the_hottest_part_is_within_its_bytes_and_leaves_a_key_that_is_too_hot() {
         let keys = [(100, 10), (500, 60), (510, 8), (520, 8), (990, 5)];
-        let samples = keys
-            .map(|(hash, count)| vec![(TableId(1), KeyHash(hash)); count])
-            .concat();
+        let samples = keys.map(|(hash, count)| vec![(TableId(1), KeyHash(hash)); count]).concat();
         let part = |most, bytes| hottest_part((1_000, range(1, 0, 999)), &samples, most, bytes);
         assert_eq!(part(50, 20), Some((16, range(1, 510, 520))));
         assert_eq!(part(50, 600), Some((21, range(1, 510, 999))));

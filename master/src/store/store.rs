@@ -152,10 +152,7 @@ impl Store {
         let (index, index_writer) = Index::new(usize::try_from(buckets).unwrap_or(usize::MAX))?;
         let least = index.bytes() + LEAST_SEGMENTS as u64 * segment_size;
         if config.memory < least {
-            return Err(StoreError::TooSmall {
-                memory: config.memory,
-                least,
-            });
+            return Err(StoreError::TooSmall { memory: config.memory, least });
         }
         let memory = SegmentMemory::new(slots, segment_size as usize)?;
         let log_config = LogConfig {

@@ -103,16 +103,10 @@ impl Writer {
         let memory = self.log.memory().clone();
         let hasher = self.hasher;
         let entries = Entries::new(&hasher, &memory, guard);
-        bucket
-            .iter()
-            .for_each(|reference| entries.prefetch(*reference));
+        bucket.iter().for_each(|reference| entries.prefetch(*reference));
         // A reader that finds no lock must not find the object that the lock was to change.
         if !self.transactions.records.is_empty() {
-            bucket.sort_by_key(|one| {
-                entries
-                    .object(*one)
-                    .is_some_and(|one| one.table.is_shadow())
-            });
+            bucket.sort_by_key(|one| entries.object(*one).is_some_and(|one| one.table.is_shadow()));
         }
         let (mut waits, mut any) = (false, false);
         let mut end = Some(*spots.end());

@@ -113,12 +113,7 @@ pub struct Tablets {
 impl Tablets {
     /// An empty set of tablets.
     pub(super) fn new(hasher: KeyHasher) -> Self {
-        Self {
-            hasher,
-            owned: Vec::new(),
-            frozen: Vec::new(),
-            moved: Default::default(),
-        }
+        Self { hasher, owned: Vec::new(), frozen: Vec::new(), moved: Default::default() }
     }
 
     /// How keys are hashed.
@@ -265,10 +260,7 @@ impl Tablets {
             Some(owned) if owned.range == grant => Ok(owned.takeover),
             Some(_) => Err(Overlap { grant }),
             None => {
-                let tablet = OwnedTablet {
-                    range: grant,
-                    takeover: position,
-                };
+                let tablet = OwnedTablet { range: grant, takeover: position };
                 self.owned.insert(self.place_of(&grant), tablet);
                 Ok(position)
             }
@@ -324,11 +316,7 @@ mod tests {
     use super::*;
 
     fn grant(table: u32, first: u64, last: u64) -> TabletGrant {
-        TabletGrant {
-            table: TableId(table),
-            first: KeyHash(first),
-            last: KeyHash(last),
-        }
+        TabletGrant { table: TableId(table), first: KeyHash(first), last: KeyHash(last) }
     }
 
     fn at(offset: u32) -> LogPosition {
@@ -341,20 +329,10 @@ mod tests {
         tablets.take(grant(2, 10, 20), at(1)).unwrap();
         tablets.take(grant(2, 30, 40), at(2)).unwrap();
         tablets.take(grant(4, 0, u64::MAX), at(3)).unwrap();
-        let owned = |table, hash| {
-            tablets
-                .owned_at(TableId(table), b"k", KeyHash(hash))
-                .is_some()
-        };
-        for (hash, expected) in [
-            (9, false),
-            (10, true),
-            (20, true),
-            (21, false),
-            (30, true),
-            (40, true),
-            (41, false),
-        ] {
+        let owned = |table, hash| tablets.owned_at(TableId(table), b"k", KeyHash(hash)).is_some();
+        for (hash, expected) in
+            [(9, false), (10, true), (20, true), (21, false), (30, true), (40, true), (41, false)]
+        {
             assert_eq!(owned(2, hash), expected, "hash {hash}");
         }
         assert!(owned(4, 0) && owned(4, u64::MAX));
@@ -378,12 +356,8 @@ mod tests {
         assert_eq!(tablets.take(grant(1, 10, 20), at(5)), Ok(at(5)));
         assert_eq!(tablets.take(grant(1, 10, 20), at(9)), Ok(at(5)));
         assert_eq!(tablets.iter().count(), 1);
-        tablets
-            .take(grant(1, 20, 30), at(9))
-            .expect_err("20 is in both");
-        tablets
-            .take(grant(1, 5, 1), at(9))
-            .expect_err("an empty range is not a tablet");
+        tablets.take(grant(1, 20, 30), at(9)).expect_err("20 is in both");
+        tablets.take(grant(1, 5, 1), at(9)).expect_err("an empty range is not a tablet");
         let tables = [TableId(1), TableId(2)];
         assert_eq!(tablets.drop_tables(&tables), BTreeSet::from([TableId(1)]));
         assert_eq!(tablets.drop_tables(&tables), BTreeSet::new());

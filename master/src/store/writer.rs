@@ -151,9 +151,7 @@ impl Writer {
     #[inline]
     pub(super) fn current(&self, guard: &Guard, owned: Owned<'_>) -> Option<CurrentObject> {
         let entries = Entries::new(&self.hasher, self.log.memory(), guard);
-        entries
-            .find(self.index.index(), owned)
-            .map(|found| CurrentObject::of(&found))
+        entries.find(self.index.index(), owned).map(|found| CurrentObject::of(&found))
     }
 
     /// Appends an object with its completion, and updates the index.
@@ -453,8 +451,7 @@ impl Writer {
 
     /// Lets time pass for the writers that wait for a move.
     pub(crate) fn watch_shedding(&mut self, now: Micros, patience: Duration) {
-        self.shedding
-            .handle_tick(now, patience, self.outflow.is_some());
+        self.shedding.handle_tick(now, patience, self.outflow.is_some());
     }
 
     /// Opens a new head early, unless the log is rolling over or lacks a segment for clients.

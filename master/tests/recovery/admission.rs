@@ -66,10 +66,7 @@ fn a_try_whose_estimate_is_too_low_fails_and_gives_its_memory_back() {
     let (copies, order) = crashed();
     let mut world = World::with_room(6, [(2, Backup::with(&copies))]);
     let before = world.store.stats();
-    world.estimate = Some(Estimate {
-        bytes: 100,
-        objects: u64::MAX,
-    });
+    world.estimate = Some(Estimate { bytes: 100, objects: u64::MAX });
     assert!(world.fail(&order).contains("no memory left"));
     while world.store.sweep(usize::MAX) {}
     make_durable(&world.store);
@@ -150,10 +147,7 @@ fn with_long_keys(
 ) -> (World, u64) {
     let world = World::of_size(segments, 16 << 10, [(2, Backup::with(copies))]);
     let mut indexes = Indexes::default();
-    for table in [world::TABLE, world::OTHER]
-        .into_iter()
-        .filter(|_| is_ordered)
-    {
+    for table in [world::TABLE, world::OTHER].into_iter().filter(|_| is_ordered) {
         indexes.add(table, BY_KEY, SortedBy::Key).unwrap();
     }
     world.store.set_indexes(&indexes);
@@ -171,10 +165,7 @@ fn with_long_keys(
 #[test]
 fn what_is_recovered_without_sorted_indexes_is_recovered_with_them() {
     let (copies, order) = crashed();
-    let estimate = Estimate {
-        bytes: 28_000,
-        objects: world::OBJECTS,
-    };
+    let estimate = Estimate { bytes: 28_000, objects: world::OBJECTS };
     let mut gave_way = 0;
     for segments in (12..22).step_by(2) {
         for estimate in [None, Some(estimate)] {
@@ -188,11 +179,7 @@ fn what_is_recovered_without_sorted_indexes_is_recovered_with_them() {
                 gave_way += ordered.store.index_report().waiting.len().min(1);
             } else {
                 assert!(matches!(ordered.recover(&order), OrderReply::NoRoom { .. }));
-                assert_eq!(
-                    ordered.store.index_report().waiting,
-                    [],
-                    "it gave way in vain"
-                );
+                assert_eq!(ordered.store.index_report().waiting, [], "it gave way in vain");
             }
         }
     }

@@ -34,10 +34,7 @@ fn a_segment_that_was_given_up_is_left_out_unless_it_is_there_after_all() {
     // Another one is not left out for it.
     let mut world = World::new([(2, Backup::with(&rest[1..]))]);
     let reason = world.fail(&order);
-    assert!(
-        reason.contains(&format!("{:?} ", rest[0].0.segment)),
-        "{reason}"
-    );
+    assert!(reason.contains(&format!("{:?} ", rest[0].0.segment)), "{reason}");
 }
 
 #[test]

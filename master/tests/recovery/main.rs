@@ -24,14 +24,7 @@ fn segments_spread_over_backups_are_recovered_once_all_is_durable() {
     let (older, newer) = copies.split_at(copies.len() / 2);
     let mut world = World::new([(2, Backup::with(older)), (3, Backup::with(newer))]);
     world.is_durable_late = true;
-    assert_eq!(
-        world.order(&order),
-        OrderReply::Recovering {
-            segments: 0,
-            of: 0,
-            bytes: 0
-        }
-    );
+    assert_eq!(world.order(&order), OrderReply::Recovering { segments: 0, of: 0, bytes: 0 });
     world.settle();
     let all = copies.len() as u32;
     let reply = world.order(&order);
@@ -40,23 +33,12 @@ fn segments_spread_over_backups_are_recovered_once_all_is_durable() {
             if segments == all && of == all && bytes > 0),
         "{reply:?}"
     );
-    assert!(
-        world
-            .store
-            .take_tablets(&[TabletGrant {
-                last: KeyHash(9),
-                ..whole()
-            }])
-            .is_err()
-    );
+    assert!(world.store.take_tablets(&[TabletGrant { last: KeyHash(9), ..whole() }]).is_err());
     make_durable(&world.store);
     world.succeed(&order);
     assert!(world.bad().is_empty());
     let again = world.order(&order);
-    assert!(
-        matches!(again, OrderReply::Recovered(_)),
-        "a late repetition: {again:?}"
-    );
+    assert!(matches!(again, OrderReply::Recovered(_)), "a late repetition: {again:?}");
     assert_eq!(world.store.stats().objects, world::OBJECTS);
 }
 
@@ -76,18 +58,14 @@ fn a_damaged_copy_is_set_aside_reported_and_replaced_by_another() {
         world.succeed(&order);
         let bad = world.bad();
         assert!(
-            bad.iter()
-                .all(|(backup, one)| *one == segment && *backup != ServerId(4)),
+            bad.iter().all(|(backup, one)| *one == segment && *backup != ServerId(4)),
             "{bad:?}"
         );
         let mut only = World::new([(2, Backup::with(&damaged))]);
         let reason = only.fail(&order);
         assert!(reason.contains(&format!("{segment:?} ")), "{reason}");
         assert!(reason.contains("damaged on [server-2]"), "{reason}");
-        assert_eq!(
-            only.bad().into_iter().collect::<Vec<_>>(),
-            [(ServerId(2), segment)]
-        );
+        assert_eq!(only.bad().into_iter().collect::<Vec<_>>(), [(ServerId(2), segment)]);
     }
 }
 
@@ -98,10 +76,7 @@ fn a_missing_segment_is_named_and_another_try_finds_it() {
     let missing = rest.remove(1);
     let mut world = World::new([(2, Backup::with(&rest)), (3, Backup::with(&rest))]);
     let reason = world.fail(&order);
-    let named = format!(
-        "no backup has an intact copy of {:?} of server-1",
-        missing.0.segment
-    );
+    let named = format!("no backup has an intact copy of {:?} of server-1", missing.0.segment);
     assert!(reason.starts_with(&named), "{reason}");
     world.settle();
     while world.store.sweep(64) {}
@@ -285,14 +260,9 @@ fn an_open_replica_of_a_closed_segment_does_not_count() {
     open[1].1.truncate(length);
     let mut world = World::new([(2, Backup::with(&open))]);
     let reason = world.fail(&order);
-    assert!(
-        reason.contains("a different copy on server-2") && reason.contains("open"),
-        "{reason}"
-    );
+    assert!(reason.contains("a different copy on server-2") && reason.contains("open"), "{reason}");
     assert!(world.bad().is_empty(), "it is not damaged");
-    world
-        .backups
-        .insert(ServerId(3), Backup::with(&copies[1..2]));
+    world.backups.insert(ServerId(3), Backup::with(&copies[1..2]));
     order.attempt += 1;
     world.succeed(&order);
 }
@@ -306,10 +276,7 @@ fn the_end_is_taken_from_a_replica_that_is_long_enough() {
     short.1.truncate(short.0.length as usize);
     let mut world = World::new([(2, Backup::with(closed.iter().chain([&short])))]);
     let reason = world.fail(&order);
-    assert!(
-        reason.contains(&format!("{:?}", head.0.segment)),
-        "{reason}"
-    );
+    assert!(reason.contains(&format!("{:?}", head.0.segment)), "{reason}");
     // Just as long, or longer, or closed by now.
     let mut exact = head.clone();
     exact.0.length = order.end.length;
@@ -317,10 +284,7 @@ fn the_end_is_taken_from_a_replica_that_is_long_enough() {
     let mut closed_end = head.clone();
     closed_end.0.closed = true;
     for good in [&exact, head, &closed_end] {
-        let backups = [
-            (2, Backup::with(closed.iter().chain([&short]))),
-            (3, Backup::with([good])),
-        ];
+        let backups = [(2, Backup::with(closed.iter().chain([&short]))), (3, Backup::with([good]))];
         World::new(backups).succeed(&order);
     }
 }
@@ -332,13 +296,7 @@ fn a_backup_that_lies_about_a_copy_is_found_out() {
     // Another segment's bytes, cut to the right length, under the right description.
     let mut other = copies.clone();
     let length = other[1].1.len();
-    other[1].1 = copies[2]
-        .1
-        .iter()
-        .copied()
-        .chain(std::iter::repeat(0))
-        .take(length)
-        .collect();
+    other[1].1 = copies[2].1.iter().copied().chain(std::iter::repeat(0)).take(length).collect();
     // A shorter copy under a certificate of the backup's own.
     let shorter = forged(&copies[1], copies[1].1[..length - 200].to_vec());
     let mut self_made = copies.clone();
@@ -347,11 +305,7 @@ fn a_backup_that_lies_about_a_copy_is_found_out() {
         let segment = copies[1].0.segment;
         let mut world = World::new([(2, Backup::with(&lies)), honest()]);
         world.succeed(&order);
-        assert!(
-            world.bad().is_subset(&[(ServerId(2), segment)].into()),
-            "{:?}",
-            world.bad()
-        );
+        assert!(world.bad().is_subset(&[(ServerId(2), segment)].into()), "{:?}", world.bad());
         let mut alone = World::new([(2, Backup::with(&lies))]);
         assert!(alone.fail(&order).contains(&format!("{segment:?}")));
         assert_eq!(alone.bad(), [(ServerId(2), segment)].into());
@@ -362,10 +316,7 @@ fn a_backup_that_lies_about_a_copy_is_found_out() {
 fn a_backup_that_postpones_fetches_holds_up_no_segment_that_another_has() {
     let (copies, order) = crashed();
     for liar in [2, 3] {
-        let backup = |id| Backup {
-            stalls: id == liar,
-            ..Backup::with(&copies)
-        };
+        let backup = |id| Backup { stalls: id == liar, ..Backup::with(&copies) };
         let mut world = World::new([2, 3].map(|id| (id, backup(id))));
         world.succeed(&order);
         assert!(world.now < Micros(2_000_000), "{:?}", world.now);
@@ -375,17 +326,11 @@ fn a_backup_that_postpones_fetches_holds_up_no_segment_that_another_has() {
 #[test]
 fn leases_are_waited_out_and_silent_backups_given_up() {
     let (copies, order) = crashed();
-    let waiting = Backup {
-        not_before: Micros(1_300_000),
-        ..Backup::with(&copies)
-    };
+    let waiting = Backup { not_before: Micros(1_300_000), ..Backup::with(&copies) };
     let mut world = World::new([(2, waiting)]);
     world.succeed(&order);
     assert!(world.now >= Micros(1_300_000));
-    let silent = Backup {
-        is_silent: true,
-        ..Backup::with(&copies)
-    };
+    let silent = Backup { is_silent: true, ..Backup::with(&copies) };
     let mut world = World::new([(2, silent.clone()), (3, Backup::with(&copies))]);
     world.succeed(&order);
     assert!(world.now < Micros(2_000_000), "nobody waits for it");
@@ -403,10 +348,7 @@ fn backups_that_come_and_show_nothing_do_not_keep_it_from_saying_what_is_missing
     let began = world.now;
     for number in 10..20 {
         // Each is gone before it can be told from one that is slow.
-        let silent = Backup {
-            is_silent: true,
-            ..Backup::default()
-        };
+        let silent = Backup { is_silent: true, ..Backup::default() };
         world.backups.remove(&ServerId(number - 1));
         world.backups.insert(ServerId(number), silent);
         let list = world.list();

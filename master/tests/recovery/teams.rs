@@ -61,9 +61,7 @@ fn together(mut worlds: [World; 2], order: &RecoveryOrder, deliver: Deliver) -> 
             while let Some((id, name, payload)) = worlds[at].recoveries.poll_part(now) {
                 let (part, bytes) = ExtractPart::read(&payload).unwrap();
                 let reply = deliver(&mut worlds[1 - at], MEMBERS[at], part, bytes);
-                worlds[at]
-                    .recoveries
-                    .handle_part_reply(now, id, name, reply);
+                worlds[at].recoveries.handle_part_reply(now, id, name, reply);
             }
         }
     }

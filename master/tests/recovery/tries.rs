@@ -11,10 +11,7 @@ use crate::world::{self, Backup, World, crashed, whole};
 fn knowing_more(order: &RecoveryOrder) -> RecoveryOrder {
     let next = ClientId(order.ended.below.0 + 1);
     let ended = EndedClients::among(std::iter::empty(), next);
-    RecoveryOrder {
-        ended,
-        ..order.clone()
-    }
+    RecoveryOrder { ended, ..order.clone() }
 }
 
 #[test]
@@ -44,10 +41,7 @@ fn a_try_goes_on_whatever_is_learned_meanwhile() {
     order = knowing_more(&order);
     assert_eq!(world.order(&order), reply);
     world.settle();
-    let recovered = RecoveredTablet {
-        range: whole(),
-        takeover: positions[0],
-    };
+    let recovered = RecoveredTablet { range: whole(), takeover: positions[0] };
     let taken = world.store.take_recovered(&[recovered]);
     assert_eq!(taken.as_ref(), Ok(positions));
     order = knowing_more(&order);
@@ -65,10 +59,7 @@ fn a_higher_attempt_ends_a_lower_one_and_a_lower_one_is_refused() {
     order.attempt = 2;
     assert!(matches!(world.order(&order), OrderReply::Recovering { .. }));
     let refused = world.order(&lower);
-    assert!(
-        matches!(refused, OrderReply::CannotRecover(_)),
-        "{refused:?}"
-    );
+    assert!(matches!(refused, OrderReply::CannotRecover(_)), "{refused:?}");
     world.backups.insert(ServerId(3), Backup::with(&copies));
     order.attempt = 3;
     world.succeed(&order);
@@ -101,10 +92,7 @@ fn what_was_replayed_and_is_wanted_by_nobody_is_swept_once_that_is_known() {
     while world.store.sweep(64) {}
     let stats = world.store.stats();
     assert_eq!((stats.objects, stats.live), (0, 0));
-    let recovered = RecoveredTablet {
-        range: whole(),
-        takeover: held.takeover.unwrap(),
-    };
+    let recovered = RecoveredTablet { range: whole(), takeover: held.takeover.unwrap() };
     let taken = world.store.take_recovered(&[recovered]);
     taken.expect_err("it is not here any more");
 }
@@ -133,10 +121,7 @@ fn a_try_ends_by_nothing_that_was_said_before_it_was_finished() {
 #[test]
 fn an_order_waits_for_the_replay_of_another_log_until_the_coordinators_end_that() {
     let (mut world, order, held) = replayed();
-    let other = RecoveryOrder {
-        master: ServerId(77),
-        ..order.clone()
-    };
+    let other = RecoveryOrder { master: ServerId(77), ..order.clone() };
     assert_eq!(world.order(&other), OrderReply::NotReady);
     world.settle();
     while world.store.sweep(64) {}
@@ -177,10 +162,7 @@ fn what_is_under_way_is_bounded() {
     let mut world = World::new((2..30).map(|id| (id, Backup::with(&copies))));
     world.succeed(&order);
     assert!(world.most_in_flight <= gather::MAX_ASKS);
-    assert!(
-        world.most_in_flight > 1,
-        "backups are asked at the same time"
-    );
+    assert!(world.most_in_flight > 1, "backups are asked at the same time");
 }
 
 #[test]

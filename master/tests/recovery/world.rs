@@ -30,11 +30,7 @@ const EPOCH: ReplicationEpoch = ReplicationEpoch(3);
 pub(crate) const SEGMENT: u32 = 4_096;
 
 pub(crate) fn whole() -> TabletGrant {
-    TabletGrant {
-        table: TABLE,
-        first: KeyHash(0),
-        last: KeyHash(u64::MAX),
-    }
+    TabletGrant { table: TABLE, first: KeyHash(0), last: KeyHash(u64::MAX) }
 }
 
 fn store(me: ServerId) -> Store {
@@ -104,18 +100,10 @@ pub(crate) fn crashed_with(
         (head, writer.log().info(head).unwrap().length)
     };
     let certificate = source.writer().log_mut().certify(segment, EPOCH).1;
-    let end = LogEnd {
-        segment,
-        length,
-        epoch: EPOCH,
-        certificate,
-    };
+    let end = LogEnd { segment, length, epoch: EPOCH, certificate };
     let stats = source.stats();
-    let last = LastReport {
-        reserved: stats.reserved,
-        objects: stats.objects,
-        unused: stats.unused,
-    };
+    let last =
+        LastReport { reserved: stats.reserved, objects: stats.objects, unused: stats.unused };
     // Not durable everywhere: it does not count.
     let is_written = write(OBJECTS);
     if !is_written || source.writer().log().head() != segment {
@@ -129,10 +117,7 @@ pub(crate) fn crashed_with(
         key: KEY,
         end,
         attempt: 1,
-        tablets: vec![LostTablet {
-            range: whole(),
-            takeover: LogPosition::ZERO,
-        }],
+        tablets: vec![LostTablet { range: whole(), takeover: LogPosition::ZERO }],
         given_up: None,
         team: Vec::new(),
         last: Some(last),
@@ -159,12 +144,7 @@ fn replicas_of(source: &Store) -> Vec<Copy> {
             boot: BootId([1; 16]),
             inherited: false,
         };
-        (
-            replica,
-            log.bytes(&source.pin(), id, 0..info.length)
-                .unwrap()
-                .to_vec(),
-        )
+        (replica, log.bytes(&source.pin(), id, 0..info.length).unwrap().to_vec())
     });
     copies.collect()
 }
@@ -184,14 +164,8 @@ pub(crate) struct Backup {
 
 impl Backup {
     pub(crate) fn with<'c>(copies: impl IntoIterator<Item = &'c Copy>) -> Self {
-        let named = copies
-            .into_iter()
-            .map(|copy| (copy.0.segment, copy.clone()));
-        Self {
-            replicas: named.collect(),
-            page: 1_000,
-            ..Self::default()
-        }
+        let named = copies.into_iter().map(|copy| (copy.0.segment, copy.clone()));
+        Self { replicas: named.collect(), page: 1_000, ..Self::default() }
     }
 
     fn answer(&self, now: Micros, request: &BackupRequest) -> Option<(BackupResponse, Vec<u8>)> {
@@ -206,30 +180,24 @@ impl Backup {
             BackupRequest::Inventory { master, after } => {
                 assert_eq!(*master, DEAD);
                 let first = after.map_or(0, |after| after.0 + 1);
-                let page = self
-                    .replicas
-                    .range(SegmentId(first)..)
-                    .map(|(_, copy)| copy.0);
+                let page = self.replicas.range(SegmentId(first)..).map(|(_, copy)| copy.0);
                 (BackupResponse::Inventory(page.collect()), Vec::new())
             }
             BackupRequest::Fetch { .. } if self.stalls => {
                 (BackupResponse::NotYet { wait_us: u64::MAX }, Vec::new())
             }
-            BackupRequest::Fetch {
-                segment,
-                offset,
-                length,
-                ..
-            } => match self.replicas.get(segment) {
-                None => (BackupResponse::Unknown, Vec::new()),
-                Some((replica, bytes)) => {
-                    let start = (*offset as usize).min(bytes.len());
-                    let end = bytes.len().min(start + (*length as usize).min(self.page));
-                    let part = bytes[start..end].to_vec();
-                    let (replica, length) = (*replica, part.len() as u32);
-                    (BackupResponse::Bytes { replica, length }, part)
+            BackupRequest::Fetch { segment, offset, length, .. } => {
+                match self.replicas.get(segment) {
+                    None => (BackupResponse::Unknown, Vec::new()),
+                    Some((replica, bytes)) => {
+                        let start = (*offset as usize).min(bytes.len());
+                        let end = bytes.len().min(start + (*length as usize).min(self.page));
+                        let part = bytes[start..end].to_vec();
+                        let (replica, length) = (*replica, part.len() as u32);
+                        (BackupResponse::Bytes { replica, length }, part)
+                    }
                 }
-            },
+            }
             BackupRequest::Free { .. } | BackupRequest::Keep { .. } => {
                 panic!("recovery frees nothing")
             }
@@ -263,10 +231,7 @@ impl World {
         Self {
             store: store(ME),
             recoveries: RecoveryMaster::new(CLUSTER),
-            backups: backups
-                .into_iter()
-                .map(|(id, backup)| (ServerId(id), backup))
-                .collect(),
+            backups: backups.into_iter().map(|(id, backup)| (ServerId(id), backup)).collect(),
             now: Micros(1_000_000),
             is_durable_late: false,
             estimate: None,
@@ -281,19 +246,13 @@ impl World {
 
     /// A world whose recovery master has segments and objects of a usual size.
     pub(crate) fn roomy(backups: impl IntoIterator<Item = (u64, Backup)>) -> Self {
-        let world = Self {
-            store: store_of(ME, 16, 2 << 20),
-            ..Self::new(backups)
-        };
+        let world = Self { store: store_of(ME, 16, 2 << 20), ..Self::new(backups) };
         world.serve_other();
         world
     }
 
     fn serve_other(&self) {
-        let range = TabletGrant {
-            table: OTHER,
-            ..whole()
-        };
+        let range = TabletGrant { table: OTHER, ..whole() };
         self.store.take_tablets(&[range]).unwrap();
     }
 
@@ -308,10 +267,7 @@ impl World {
         segment_size: u32,
         backups: impl IntoIterator<Item = (u64, Backup)>,
     ) -> Self {
-        let world = Self {
-            store: store_of(ME, segments, segment_size),
-            ..Self::new(backups)
-        };
+        let world = Self { store: store_of(ME, segments, segment_size), ..Self::new(backups) };
         world.serve_other();
         world
     }
@@ -339,9 +295,7 @@ impl World {
         let owned = tablets.owned(OTHER, key).unwrap();
         let value = vec![7; len];
         let mut writer = self.store.writer();
-        writer
-            .write(&guard, owned, &value, RejectRules::default())
-            .status
+        writer.write(&guard, owned, &value, RejectRules::default()).status
     }
 
     pub(crate) fn list(&self) -> ServerList {
@@ -354,23 +308,17 @@ impl World {
             recovered: false,
             name: None,
         };
-        let living = self
-            .backups
-            .keys()
-            .map(|server| entry(*server, ServerState::Up));
+        let living = self.backups.keys().map(|server| entry(*server, ServerState::Up));
         ServerList {
             version: ListVersion(1),
-            servers: std::iter::once(entry(DEAD, ServerState::Crashed))
-                .chain(living)
-                .collect(),
+            servers: std::iter::once(entry(DEAD, ServerState::Crashed)).chain(living).collect(),
             ..ServerList::default()
         }
     }
 
     pub(crate) fn order(&mut self, order: &RecoveryOrder) -> OrderReply {
         let list = self.list();
-        self.recoveries
-            .handle_order(&self.store, order.clone(), self.estimate, &list)
+        self.recoveries.handle_order(&self.store, order.clone(), self.estimate, &list)
     }
 
     /// How many replays were begun.
@@ -395,10 +343,7 @@ impl World {
                 self.replayers.push((id, Some(replayer)));
             }
             while let Some(ask) = self.recoveries.poll_ask(self.now) {
-                if let BackupRequest::Fetch {
-                    segment, length, ..
-                } = ask.request
-                {
+                if let BackupRequest::Fetch { segment, length, .. } = ask.request {
                     self.fetched_bytes += u64::from(length);
                     self.fetched.insert(segment);
                 }
@@ -408,9 +353,8 @@ impl World {
             if let Some(ask) = self.asked.pop_front() {
                 let backup = self.backups.get(&ask.to);
                 let answer = backup.and_then(|backup| backup.answer(self.now, &ask.request));
-                let answer = answer
-                    .as_ref()
-                    .map(|(response, bytes)| (response.clone(), &bytes[..]));
+                let answer =
+                    answer.as_ref().map(|(response, bytes)| (response.clone(), &bytes[..]));
                 self.recoveries.handle_answer(self.now, ask.id, answer);
                 moved = true;
             }
@@ -481,10 +425,7 @@ impl World {
         let (guard, tablets) = (self.store.pin(), self.store.tablets());
         for number in 0..=OBJECTS {
             let key = key(number);
-            let found = self
-                .store
-                .read(&guard, tablets.owned(TABLE, &key).unwrap())
-                .object;
+            let found = self.store.read(&guard, tablets.owned(TABLE, &key).unwrap()).object;
             let value = found.map(|object| object.value.to_vec());
             let expected = (number < OBJECTS).then(|| vec![number as u8; VALUE]);
             assert_eq!(value, expected, "object {number}");
@@ -494,9 +435,7 @@ impl World {
     /// The damaged replicas that the recovery found.
     pub(crate) fn bad(&self) -> BTreeSet<(ServerId, SegmentId)> {
         let bad = self.recoveries.bad_replicas();
-        bad.into_iter()
-            .map(|bad| (bad.backup, bad.segment))
-            .collect()
+        bad.into_iter().map(|bad| (bad.backup, bad.segment)).collect()
     }
 }
 

@@ -19,12 +19,7 @@ const CLIENT: ClientId = ClientId(4);
 
 /// A connection of a client on which its call `rpc` is sent next.
 fn caller(client: ClientId, ack: u64, rpc: u64) -> Connection {
-    Connection {
-        client,
-        ack: RpcId(ack),
-        rpc: RpcId(rpc),
-        ..Connection::default()
-    }
+    Connection { client, ack: RpcId(ack), rpc: RpcId(rpc), ..Connection::default() }
 }
 
 /// The result of a call, once the log is durable.
@@ -41,14 +36,8 @@ pub(crate) fn call_of(client: ClientId, store: &Store, ack: u64, rpc: u64, ask: 
 }
 
 pub(crate) fn if_absent<'a>(key: &'a [u8], value: &'a [u8]) -> Ask<'a> {
-    let rules = RejectRules {
-        exists: true,
-        ..RejectRules::default()
-    };
-    Ask {
-        rules,
-        ..ask(Op::Write, key, value)
-    }
+    let rules = RejectRules { exists: true, ..RejectRules::default() };
+    Ask { rules, ..ask(Op::Write, key, value) }
 }
 
 fn counter(store: &Store, key: &[u8]) -> i64 {
@@ -71,10 +60,7 @@ fn recovered_knowing(store: &Store, ended: &[EndedClients]) -> Store {
     ended.iter().for_each(|page| target.clients_ended(page));
     let all = [lost(whole(TABLE), LogPosition::ZERO)];
     let finished = recover(&target, &all, &log_of(store, master));
-    let taken = RecoveredTablet {
-        range: whole(TABLE),
-        takeover: finished.takeover,
-    };
+    let taken = RecoveredTablet { range: whole(TABLE), takeover: finished.takeover };
     target.take_recovered(&[taken]).unwrap();
     target
 }
@@ -132,12 +118,7 @@ fn a_result_that_is_told_again_is_a_read() {
     let mut again = caller(CLIENT, 0, 1);
     again.send_under(&store, MasterLease::Lost, &[ask(Op::Increment, b"n", ONE)]);
     assert!(again.replies().is_empty(), "the lease is not held");
-    again.session.release(
-        &store,
-        WallClock::STOPPED,
-        || MasterLease::Gone,
-        &mut again.out,
-    );
+    again.session.release(&store, WallClock::STOPPED, || MasterLease::Gone, &mut again.out);
     let replies: Vec<_> = again.replies().into_values().collect();
     assert_eq!(replies, [Reply::new(Status::WrongServer, 0, b"")]);
 }
@@ -174,13 +155,7 @@ fn a_call_that_is_over_by_its_clients_word_is_stale() {
 fn calls_are_told_apart_by_client_and_those_of_nobody_run_each_time() {
     let store = store(true, SEGMENT, 8);
     for client in [1, 2, 0, 0, 1, 2] {
-        call_of(
-            ClientId(client),
-            &store,
-            0,
-            1,
-            ask(Op::Increment, b"n", ONE),
-        );
+        call_of(ClientId(client), &store, 0, 1, ask(Op::Increment, b"n", ONE));
     }
     assert_eq!(counter(&store, b"n"), 4);
     assert_eq!(completions(&store), 2);
@@ -204,13 +179,7 @@ fn nothing_of_a_client_whose_lease_has_ended_runs() {
     let reply = call(&store, 0, 1, ask(Op::Increment, b"n", ONE));
     assert_eq!(reply.status, Status::LeaseOver, "old news changes nothing");
     for client in [7, 100] {
-        call_of(
-            ClientId(client),
-            &store,
-            0,
-            1,
-            ask(Op::Increment, b"n", ONE),
-        );
+        call_of(ClientId(client), &store, 0, 1, ask(Op::Increment, b"n", ONE));
     }
     assert_eq!(counter(&store, b"n"), 3);
 }
@@ -257,26 +226,11 @@ fn however_many_clients_live_those_that_have_ended_are_refused_and_forgotten() {
 #[test]
 fn a_call_too_far_ahead_of_what_is_over_has_to_wait() {
     let store = store(true, SEGMENT, 8);
-    let last = call(
-        &store,
-        10,
-        10 + MAX_RPC_WINDOW,
-        ask(Op::Increment, b"n", ONE),
-    );
+    let last = call(&store, 10, 10 + MAX_RPC_WINDOW, ask(Op::Increment, b"n", ONE));
     assert_eq!(last.status, Status::Ok);
-    let over = call(
-        &store,
-        10,
-        11 + MAX_RPC_WINDOW,
-        ask(Op::Increment, b"n", ONE),
-    );
+    let over = call(&store, 10, 11 + MAX_RPC_WINDOW, ask(Op::Increment, b"n", ONE));
     assert_eq!(over.status, Status::RetryLater);
-    let later = call(
-        &store,
-        11,
-        11 + MAX_RPC_WINDOW,
-        ask(Op::Increment, b"n", ONE),
-    );
+    let later = call(&store, 11, 11 + MAX_RPC_WINDOW, ask(Op::Increment, b"n", ONE));
     assert_eq!(later.status, Status::Ok);
 }
 
@@ -298,10 +252,7 @@ fn recovered_from(store: &Store) -> Store {
     let target = empty(200);
     let log = log_of(store, ramkeep_wire::ServerId(8));
     let finished = recover(&target, &[lost(whole(TABLE), takeover)], &log);
-    let taken = RecoveredTablet {
-        range: whole(TABLE),
-        takeover: finished.takeover,
-    };
+    let taken = RecoveredTablet { range: whole(TABLE), takeover: finished.takeover };
     target.take_recovered(&[taken]).unwrap();
     target
 }
@@ -339,9 +290,7 @@ fn a_tablet_that_is_recovered_a_second_time_brings_its_calls_again() {
     let finished = recover(&target, &all, &log_of(&first, MASTER));
     let range = whole(TABLE);
     let takeover = finished.takeover;
-    target
-        .take_recovered(&[RecoveredTablet { range, takeover }])
-        .unwrap();
+    target.take_recovered(&[RecoveredTablet { range, takeover }]).unwrap();
     let last = recovered_from(&target);
     assert_eq!(call(&last, 0, 1, ask(Op::Increment, b"n", ONE)), done);
     assert_eq!(counter(&last, b"n"), 1);
@@ -393,8 +342,7 @@ fn a_client_that_never_acknowledges_keeps_no_other_from_writing() {
 /// Runs the calls `rpcs` of a client that has acknowledged nothing. Returns how many were admitted.
 fn admitted(client: ClientId, store: &Store, rpcs: impl Iterator<Item = u64>) -> usize {
     let status = |rpc| call_of(client, store, 0, rpc, ask(Op::Remove, b"k", b"")).status;
-    rpcs.filter(|rpc| status(*rpc) != Status::RetryLater)
-        .count()
+    rpcs.filter(|rpc| status(*rpc) != Status::RetryLater).count()
 }
 
 #[test]

@@ -103,10 +103,7 @@ impl Model {
             Some(value) => self.objects.insert(sent.key, value),
             None => self.objects.remove(&sent.key),
         };
-        let ran = SentCall {
-            reply: Some(reply),
-            ..sent.clone()
-        };
+        let ran = SentCall { reply: Some(reply), ..sent.clone() };
         self.calls[client].insert(rpc, ran);
     }
 

@@ -49,10 +49,7 @@ fn a_small_set_of_keys_is_overwritten_for_ever() {
             assert_eq!(reply.status, Status::Ok, "in round {round}");
         }
         let stats = store.stats();
-        assert!(
-            stats.used <= stats.memory && stats.objects == 97,
-            "{stats:?}"
-        );
+        assert!(stats.used <= stats.memory && stats.objects == 97, "{stats:?}");
     }
 }
 
@@ -89,11 +86,7 @@ fn writers_that_help_the_cleaner_need_not_wait() {
     let (mut waits, mut helped) = (0, 0);
     let keys = 2_000;
     for number in 0..20 * keys {
-        let key = if number < keys {
-            number
-        } else {
-            random.below(keys)
-        };
+        let key = if number < keys { number } else { random.below(keys) };
         let (guard, tablets, key) = (store.pin(), store.tablets(), key.to_le_bytes());
         let owned = owned(&tablets, &key);
         let mut writer = store.writer();
@@ -155,12 +148,7 @@ fn write_patiently(store: &Store, connection: &mut Connection, key: u32, value: 
 fn what_fits_can_be_overwritten_whatever_stands_beside_it() {
     let mut random = Random(1);
     for few in [0, 1, 3] {
-        for (large, usual) in [
-            (40_000, 1_200),
-            (40_000, 5_000),
-            (60_000, 400),
-            (30_000, 20_000),
-        ] {
+        for (large, usual) in [(40_000, 1_200), (40_000, 5_000), (60_000, 400), (30_000, 20_000)] {
             let store = store(true, 64 << 10, 40);
             let mut connection = Connection::default();
             let mut write = |key: u32, len| {
@@ -175,11 +163,7 @@ fn what_fits_can_be_overwritten_whatever_stands_beside_it() {
             for _ in 0..3 * fits {
                 let status = write(random.below(fits) as u32, usual);
                 let found = store.stats();
-                assert_eq!(
-                    status,
-                    Status::Ok,
-                    "{usual} beside {few} of {large}: {found:?}"
-                );
+                assert_eq!(status, Status::Ok, "{usual} beside {few} of {large}: {found:?}");
             }
         }
     }
@@ -205,10 +189,7 @@ fn writers_that_outrun_the_cleaner_leave_it_room_to_work() {
 fn tombstones_alone_never_fill_a_log() {
     // A dead object without a value takes no more than the tombstone that it is as well.
     let sizes = [1_000, 2_000, 3_000, 4_000];
-    for (keys, rots) in sizes
-        .into_iter()
-        .flat_map(|keys| [(keys, false), (keys, true)])
-    {
+    for (keys, rots) in sizes.into_iter().flat_map(|keys| [(keys, false), (keys, true)]) {
         let store = store(true, SEGMENT, 24);
         let mut connection = Connection::default();
         let mut write = |number: u32, value: &[u8]| {
@@ -224,9 +205,7 @@ fn tombstones_alone_never_fill_a_log() {
         }
         for step in [11, 3, 2] {
             for _ in 0..step * 2 {
-                (0..keys)
-                    .step_by(step)
-                    .for_each(|number| write(number, b""));
+                (0..keys).step_by(step).for_each(|number| write(number, b""));
             }
         }
     }
@@ -416,11 +395,7 @@ fn a_log_does_not_grow_while_frames_are_short_and_something_is_dead() {
     overwrite(500);
     let held = segments();
     overwrite(2_000);
-    assert!(
-        segments() <= held + 2,
-        "{held} segments, then {}",
-        segments()
-    );
+    assert!(segments() <= held + 2, "{held} segments, then {}", segments());
     // With nothing to clean only what takes more is refused, or waits for a recovery.
     clean();
     store.writer().follow_frames(true, false);
@@ -449,11 +424,7 @@ fn nothing_is_cleaned_while_enough_is_free() {
 fn a_cleaner_that_is_to_free_all_it_can_comes_to_rest() {
     let store = store_of_two_tables();
     // This client may still ask for all its results.
-    let mut connection = Connection {
-        client: ClientId(1),
-        rpc: RpcId(1),
-        ..Connection::default()
-    };
+    let mut connection = Connection { client: ClientId(1), rpc: RpcId(1), ..Connection::default() };
     for key in 0..300u32 {
         change(&store, OTHER, key, Some(&[7; 100]));
         connection.send(&store, &[ask(Op::Write, b"again", &[7; 100])]);

@@ -126,11 +126,7 @@ impl World {
         let (durable, appended, previous) = {
             let writer = self.store.writer();
             let log = writer.log();
-            (
-                log.durability().position(),
-                log.appended_position(),
-                log.previous_head(),
-            )
+            (log.durability().position(), log.appended_position(), log.previous_head())
         };
         if durable.segment() == appended.segment() {
             self.recover(durable);
@@ -173,10 +169,7 @@ impl World {
         };
         for item in digest.iter().filter(|item| item.segment != end.segment()) {
             let id = item.segment;
-            assert!(
-                self.held.contains(&id),
-                "{id:?} is named and not on backups"
-            );
+            assert!(self.held.contains(&id), "{id:?} is named and not on backups");
             let bytes = contents(&self.store, id);
             assert_eq!(bytes.len(), item.length as usize);
             replay(id, &bytes);

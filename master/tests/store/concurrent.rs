@@ -15,9 +15,7 @@ const WRITES: u64 = 60_000;
 
 /// A value that shows whose it is: the key's number and the version, over and over.
 fn value(key: u64, version: u64, len: usize) -> Vec<u8> {
-    [key.to_le_bytes(), version.to_le_bytes()]
-        .concat()
-        .repeat(len)
+    [key.to_le_bytes(), version.to_le_bytes()].concat().repeat(len)
 }
 
 /// Reads all keys again and again; returns the reads whose answer could be shown.
@@ -54,9 +52,8 @@ fn readers_see_whole_objects_whose_versions_never_go_back() {
     let done = AtomicBool::new(false);
     let durable: Vec<AtomicU64> = (0..KEYS).map(|_| AtomicU64::new(0)).collect();
     let shown = thread::scope(|scope| {
-        let readers: Vec<_> = (0..2)
-            .map(|_| scope.spawn(|| read_until(&store, &done, &durable)))
-            .collect();
+        let readers: Vec<_> =
+            (0..2).map(|_| scope.spawn(|| read_until(&store, &done, &durable))).collect();
         let mut versions = BTreeMap::new();
         for n in 0..WRITES {
             let number = n * n % KEYS;
@@ -82,10 +79,7 @@ fn readers_see_whole_objects_whose_versions_never_go_back() {
             }
         }
         done.store(true, Ordering::Release);
-        readers
-            .into_iter()
-            .map(|reader| reader.join().unwrap())
-            .sum::<u64>()
+        readers.into_iter().map(|reader| reader.join().unwrap()).sum::<u64>()
     });
     assert!(shown > 0, "nothing was ever shown");
 }
@@ -122,9 +116,7 @@ fn new_keys_are_found_while_the_index_grows_beside_readers() {
             let tablets = store.tablets();
             let value = value(number, 1, 1);
             let rules = RejectRules::default();
-            let answer = store
-                .writer()
-                .write(&store.pin(), owned(&tablets, &key), &value, rules);
+            let answer = store.writer().write(&store.pin(), owned(&tablets, &key), &value, rules);
             assert_eq!(answer.status, Status::Ok);
             published.store(number + 1, Ordering::Release);
         }

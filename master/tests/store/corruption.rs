@@ -24,10 +24,7 @@ fn a_rotten_segment_is_emptied_from_its_copy() {
         if let Entry::Object(object) = entry
             && object.table == TABLE
         {
-            let entry = NewEntry::Object(Object {
-                value: b"honest",
-                ..object
-            });
+            let entry = NewEntry::Object(Object { value: b"honest", ..object });
             (place, right) = (at, vec![0; entry.encoded_len()]);
             entry.write(&mut right);
         }
@@ -66,9 +63,7 @@ fn memory_that_rots_is_not_relocated() {
     let store = store_of_two_tables();
     change(&store, TABLE, 1, Some(b"honest"));
     let first = store.writer().log().segments().min().unwrap();
-    let place = contents(&store, first)
-        .windows(6)
-        .position(|bytes| bytes == b"honest");
+    let place = contents(&store, first).windows(6).position(|bytes| bytes == b"honest");
     rot(&store, first, place.unwrap());
     let overwritten = (0..100).chain((0..50).step_by(2));
     overwritten.for_each(|key| change(&store, OTHER, key, Some(&[7; 100])));
@@ -111,17 +106,12 @@ fn a_key_that_rots_ends_nothing_when_its_table_is_dropped() {
         }
     });
     // Its key stands before its value.
-    let value = written[place.unwrap()..]
-        .windows(100)
-        .position(|bytes| bytes == [7; 100]);
+    let value = written[place.unwrap()..].windows(100).position(|bytes| bytes == [7; 100]);
     rot(&store, first, place.unwrap() + value.unwrap() - 1);
     (0..100).for_each(|key| change(&store, OTHER, key, Some(&[7; 100])));
     for table in [TABLE, OTHER] {
         store.drop_tables(&[table]);
-        assert!(
-            (0..1_000).all(|_| store.sweep(64)),
-            "it waits to be repaired"
-        );
+        assert!((0..1_000).all(|_| store.sweep(64)), "it waits to be repaired");
     }
     assert_eq!(store.stats().objects, 1, "only that");
     // Buckets are split, so that another waits now.

@@ -86,10 +86,7 @@ fn a_log_full_of_removed_keys_of_one_hash_is_replayed() {
     let mut client = Connection::default();
     let keys = keys_of_one_hash(REMOVED + 1);
     for key in &keys[..REMOVED] {
-        client.send(
-            &dead,
-            &[ask(Op::Write, key, b"v"), ask(Op::Remove, key, b"")],
-        );
+        client.send(&dead, &[ask(Op::Write, key, b"v"), ask(Op::Remove, key, b"")]);
         client.out.clear();
         make_durable(&dead);
         client.release(&dead);
@@ -100,10 +97,6 @@ fn a_log_full_of_removed_keys_of_one_hash_is_replayed() {
     make_durable(&dead);
     let log = log_of(&dead, ServerId(3));
     let recovery_master = empty(4_000);
-    recover(
-        &recovery_master,
-        &[lost(whole(TABLE), LogPosition::ZERO)],
-        &log,
-    );
+    recover(&recovery_master, &[lost(whole(TABLE), LogPosition::ZERO)], &log);
     assert_eq!(recovery_master.stats().objects, 1);
 }

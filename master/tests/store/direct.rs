@@ -33,17 +33,11 @@ fn filled(replicated: bool) -> Store {
 /// each send. Returns the connection with all its output, and the number of direct sends.
 fn read(store: &Store, looks: usize, most: usize) -> (Connection, usize) {
     let (looked, sent) = (Cell::new(0), RefCell::new(Vec::<Vec<u8>>::new()));
-    let lease = &|| -> MasterLease {
-        if looked.replace(looked.get() + 1) < looks {
-            Held
-        } else {
-            Lost
-        }
-    };
+    let lease =
+        &|| -> MasterLease { if looked.replace(looked.get() + 1) < looks { Held } else { Lost } };
     let send = &|out: &mut Vec<u8>, value: &[u8]| {
         out.extend_from_slice(value);
-        sent.borrow_mut()
-            .push(out.drain(..most.min(out.len())).collect());
+        sent.borrow_mut().push(out.drain(..most.min(out.len())).collect());
     };
     let mut connection = Connection::default();
     let (payload, _) = connection.request(&KEYS.map(|key| ask(Op::Read, key, b"")));

@@ -39,10 +39,7 @@ fn with_object() -> (Store, Connection) {
 
 /// The time that `k` has left.
 fn left(store: &Store, client: &mut Connection) -> Option<Duration> {
-    assert_eq!(
-        call(store, client, ask(Op::Read, b"k", b"")).status,
-        Status::Ok
-    );
+    assert_eq!(call(store, client, ask(Op::Read, b"k", b"")).status, Status::Ok);
     client.told.ttl
 }
 
@@ -171,12 +168,7 @@ fn one_renewed_deadline_does_not_hide_that_memory_is_full() {
     write_for(&store, &mut client, b"k", b"v");
     let write = |client: &mut Connection, number: u64| {
         client.gives.ttl = None;
-        call(
-            &store,
-            client,
-            ask(Op::Write, &number.to_le_bytes(), &[0; 1_000]),
-        )
-        .status
+        call(&store, client, ask(Op::Write, &number.to_le_bytes(), &[0; 1_000])).status
     };
     let full = (0..1_000).find(|number| write(&mut client, *number) == Status::OutOfMemory);
     for (now, expected) in [(100, Status::RetryLater), (200, Status::OutOfMemory)] {

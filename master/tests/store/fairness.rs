@@ -19,10 +19,7 @@ fn wall(millis: u64) -> WallTime {
 }
 
 fn at(millis: u64) -> Connection {
-    Connection {
-        wall: wall(millis),
-        ..Connection::default()
-    }
+    Connection { wall: wall(millis), ..Connection::default() }
 }
 
 /// A store with the key `k`, which clients with a name may only read.
@@ -30,11 +27,8 @@ fn guarded() -> Store {
     let store = store(true, 4_096, 8);
     plain(&store, Op::Write, b"k", b"old");
     let mut access = Access::default();
-    let revocation = AccessChange {
-        scope: Scope::default(),
-        rights: Rights::WRITE,
-        granted: false,
-    };
+    let revocation =
+        AccessChange { scope: Scope::default(), rights: Rights::WRITE, granted: false };
     access.change(&revocation).unwrap();
     store.set_access(access);
     store
@@ -52,11 +46,7 @@ fn reserve(store: &Store, user: Option<&'static str>, began: WallTime, now: u64)
     };
     let mut item = Vec::new();
     watch.write(&mut item);
-    let mut client = Connection {
-        session: DataSession::new(user),
-        user,
-        ..at(now)
-    };
+    let mut client = Connection { session: DataSession::new(user), user, ..at(now) };
     call(store, &mut client, ask(Op::Watch, b"k", &item)).status
 }
 
@@ -72,18 +62,11 @@ fn first_write(store: &Store, from: u64, mut rival: impl FnMut(u64)) -> Option<u
 fn a_client_that_may_only_read_cannot_renew_a_reservation_for_ever() {
     let store = guarded();
     let renew = |now| {
-        assert_ne!(
-            reserve(&store, Some("reader"), wall(0), now),
-            Status::Denied
-        );
+        assert_ne!(reserve(&store, Some("reader"), wall(0), now), Status::Denied);
     };
     renew(0);
     assert_eq!(first_write(&store, 10, renew), Some(1_500));
-    assert_eq!(
-        first_write(&store, 1_600, renew),
-        Some(1_600),
-        "it stays spent"
-    );
+    assert_eq!(first_write(&store, 1_600, renew), Some(1_600), "it stays spent");
 }
 
 #[test]
@@ -125,12 +108,7 @@ struct Commits<'a> {
 
 impl<'a> Commits<'a> {
     fn new(store: &'a Store, key: &'a [u8]) -> Self {
-        Self {
-            store,
-            key,
-            client: 0,
-            is_locked: false,
-        }
+        Self { store, key, client: 0, is_locked: false }
     }
 
     /// Ends its lock, and returns whether it gets the next.
@@ -140,17 +118,10 @@ impl<'a> Commits<'a> {
             decide(self.store, self.client, self.key, Decision::Forget);
         }
         self.client += 1;
-        let mut client = Connection {
-            client: ClientId(self.client),
-            rpc: RpcId(1),
-            ..at(now)
-        };
+        let mut client = Connection { client: ClientId(self.client), rpc: RpcId(1), ..at(now) };
         let item = prepare_item(Change::Write, &value(0), Shrinks::default());
         let reply = call(self.store, &mut client, ask(Op::Prepare, self.key, &item));
-        assert!(
-            matches!(reply.status, Status::Ok | Status::Rejected),
-            "{reply:?}"
-        );
+        assert!(matches!(reply.status, Status::Ok | Status::Rejected), "{reply:?}");
         self.is_locked = reply.status == Status::Ok;
         self.is_locked
     }
@@ -175,10 +146,7 @@ fn a_read_does_not_starve_behind_commits_however_slowly_it_asks() {
     for (period, served) in [(5, 55), (40, 120)] {
         let store = guarded();
         let read = |now| call(&store, &mut at(now), ask(Op::Read, b"k", b"")).status == Status::Ok;
-        assert_eq!(
-            race(Commits::new(&store, b"k"), period, read),
-            Some((served, served + 10))
-        );
+        assert_eq!(race(Commits::new(&store, b"k"), period, read), Some((served, served + 10)));
     }
 }
 
@@ -194,11 +162,7 @@ fn the_first_read_of_a_transaction_does_not_starve_behind_commits() {
 #[test]
 fn a_scan_does_not_starve_behind_commits() {
     let store = guarded();
-    let item = cursor(
-        EVERYTHING,
-        store.tablets().owned(TABLE, b"k").unwrap().hash().spot(),
-        b"",
-    );
+    let item = cursor(EVERYTHING, store.tablets().owned(TABLE, b"k").unwrap().hash().spot(), b"");
     let scan = |now| call(&store, &mut at(now), ask(Op::Scan, b"", &item)).status == Status::Ok;
     assert_eq!(race(Commits::new(&store, b"k"), 5, scan), Some((55, 65)));
 }

@@ -58,9 +58,7 @@ fn fill_head(log: &mut Log) -> usize {
 
 fn bytes(log: &Log, id: SegmentId) -> Vec<u8> {
     let guard = log.memory().pin();
-    log.bytes(&guard, id, 0..log.info(id).unwrap().length)
-        .unwrap()
-        .to_vec()
+    log.bytes(&guard, id, 0..log.info(id).unwrap().length).unwrap().to_vec()
 }
 
 #[test]
@@ -68,33 +66,18 @@ fn the_first_head_begins_with_header_digest_safe_version_and_is_active() {
     let log = log(true, 4);
     let bytes = bytes(&log, SegmentId(1));
     let entries: Vec<_> = entries(&bytes).map(|entry| entry.unwrap().1).collect();
-    let [
-        Entry::SegmentHeader(header),
-        Entry::Digest(digest),
-        safe,
-        active,
-    ] = entries[..]
-    else {
+    let [Entry::SegmentHeader(header), Entry::Digest(digest), safe, active] = entries[..] else {
         panic!("unexpected entries {entries:?}");
     };
     assert_eq!((header.cluster, header.master), (CLUSTER, MASTER));
-    assert_eq!(
-        (header.segment, header.kind, header.size),
-        (SegmentId(1), SegmentKind::Head, SIZE)
-    );
+    assert_eq!((header.segment, header.kind, header.size), (SegmentId(1), SegmentKind::Head, SIZE));
     let only = digest.iter().next().unwrap();
     assert_eq!(digest.len(), 1);
     assert_eq!((only.segment, only.length), (SegmentId(1), 0));
     assert_eq!(only.certificate, Certificate::NONE);
-    assert_eq!(
-        (safe, active),
-        (Entry::SafeVersion(Version(1)), Entry::Active(SegmentId(0)))
-    );
+    assert_eq!((safe, active), (Entry::SafeVersion(Version(1)), Entry::Active(SegmentId(0))));
     assert_eq!(log.active_end(SegmentId(1)), Some(bytes.len() as u32));
-    assert_eq!(
-        log.appended_position(),
-        LogPosition::new(SegmentId(1), bytes.len() as u32)
-    );
+    assert_eq!(log.appended_position(), LogPosition::new(SegmentId(1), bytes.len() as u32));
 }
 
 #[test]
@@ -106,11 +89,7 @@ fn no_third_head_opens_before_the_first_is_durably_closed() {
     let refused = loop {
         let before = log.appended_position();
         if let Err(error) = log.append(&[object(&[1; 500])], usize::MAX) {
-            assert_eq!(
-                log.appended_position(),
-                before,
-                "a refused group changes nothing"
-            );
+            assert_eq!(log.appended_position(), before, "a refused group changes nothing");
             break error;
         }
     };
@@ -149,26 +128,12 @@ fn a_digest_names_every_segment_with_what_proves_it() {
     for item in &named[..4] {
         let contents = bytes(&log, item.segment);
         assert_eq!(item.length as usize, contents.len());
-        let claim = Claim::closed(
-            CLUSTER,
-            MASTER,
-            item.segment,
-            SegmentKind::Head,
-            item.length,
-        );
+        let claim = Claim::closed(CLUSTER, MASTER, item.segment, SegmentKind::Head, item.length);
         let segment = UnverifiedSegment::new(claim, item.certificate, &contents);
-        segment
-            .verify(&KEY)
-            .expect("a closed segment fits its certificate");
-        assert_eq!(
-            log.info(item.segment).unwrap().sealed,
-            Some(item.certificate)
-        );
+        segment.verify(&KEY).expect("a closed segment fits its certificate");
+        assert_eq!(log.info(item.segment).unwrap().sealed, Some(item.certificate));
     }
-    assert_eq!(
-        (named[4].length, named[4].certificate),
-        (0, Certificate::NONE)
-    );
+    assert_eq!((named[4].length, named[4].certificate), (0, Certificate::NONE));
 }
 
 #[test]
@@ -194,11 +159,7 @@ fn a_head_is_certified_at_whatever_length_it_has() {
     }
     fill_head(&mut log);
     let (length, certificate) = log.certify(SegmentId(1), ReplicationEpoch(9));
-    assert_eq!(
-        length,
-        log.info(SegmentId(1)).unwrap().length,
-        "a sealed head has its last length"
-    );
+    assert_eq!(length, log.info(SegmentId(1)).unwrap().length, "a sealed head has its last length");
     assert!(certificate.is_some());
 }
 
@@ -210,14 +171,8 @@ fn a_log_without_a_key_hashes_nothing_and_goes_on_at_once() {
         assert_eq!(log.previous_head(), None);
         assert_eq!(log.durability().position(), log.appended_position());
     }
-    assert_eq!(
-        log.certify(head(3), ReplicationEpoch(1)).1,
-        Certificate::NONE
-    );
-    assert_eq!(
-        log.info(SegmentId(1)).unwrap().sealed,
-        Some(Certificate::NONE)
-    );
+    assert_eq!(log.certify(head(3), ReplicationEpoch(1)).1, Certificate::NONE);
+    assert_eq!(log.info(SegmentId(1)).unwrap().sealed, Some(Certificate::NONE));
 }
 
 #[test]
@@ -233,11 +188,7 @@ fn a_full_log_and_a_group_over_a_segment_are_refused() {
         }
     };
     assert_eq!((refused, log.segment_count()), (AppendError::Full, 2));
-    assert_eq!(
-        log.append(&[object(&[1; 2000])], 1),
-        Err(AppendError::Full),
-        "over the budget"
-    );
+    assert_eq!(log.append(&[object(&[1; 2000])], 1), Err(AppendError::Full), "over the budget");
 }
 
 #[test]

@@ -14,11 +14,7 @@ fn call(store: &Store, connection: &mut Connection, op: Op, key: &[u8], value: &
         connection.send(store, &[ask(op, key, value)]);
         make_durable(store);
         connection.release(store);
-        let reply = connection
-            .replies()
-            .into_values()
-            .next()
-            .expect("all is durable");
+        let reply = connection.replies().into_values().next().expect("all is durable");
         if reply.status != Status::RetryLater {
             return reply;
         }
@@ -54,10 +50,7 @@ fn a_full_master_refuses_writes_and_removes_everything() {
             assert!(store.stats().used <= full.memory);
         }
         let empty = store.stats();
-        assert_eq!(
-            (empty.objects, empty.live, empty.payload, empty.reserved),
-            (0, 0, 0, 0)
-        );
+        assert_eq!((empty.objects, empty.live, empty.payload, empty.reserved), (0, 0, 0, 0));
         for n in 0..written {
             let read = call(&store, &mut connection, Op::Read, &n.to_le_bytes(), b"");
             assert_eq!(read.status, Status::Absent);
@@ -71,13 +64,7 @@ fn a_refused_write_leaves_the_old_object() {
     let mut connection = Connection::default();
     fill(&store, &mut connection, &[7; 100]);
     let large = vec![8; 3000];
-    let refused = call(
-        &store,
-        &mut connection,
-        Op::Write,
-        &3u32.to_le_bytes(),
-        &large,
-    );
+    let refused = call(&store, &mut connection, Op::Write, &3u32.to_le_bytes(), &large);
     assert_eq!(refused, Reply::new(Status::OutOfMemory, 0, b""));
     let read = call(&store, &mut connection, Op::Read, &3u32.to_le_bytes(), b"");
     assert_eq!(read, Reply::new(Status::Ok, 1, &[7; 100]));
@@ -116,13 +103,7 @@ fn figures_are_those_of_the_objects() {
     call(&store, &mut connection, Op::Write, b"a", b"12345");
     call(&store, &mut connection, Op::Write, b"bc", b"");
     call(&store, &mut connection, Op::Write, b"a", b"123");
-    call(
-        &store,
-        &mut connection,
-        Op::Increment,
-        b"n",
-        &1i64.to_le_bytes(),
-    );
+    call(&store, &mut connection, Op::Increment, b"n", &1i64.to_le_bytes());
     call(&store, &mut connection, Op::Write, b"gone", b"x");
     call(&store, &mut connection, Op::Remove, b"gone", b"");
     let stats = store.stats();
@@ -148,10 +129,7 @@ fn too_small_a_budget_is_refused() {
         first_segment: SegmentId(1),
     };
     let error = Store::new(config).expect_err("no room for index and segments");
-    assert!(
-        matches!(error, StoreError::TooSmall { memory: 65536, .. }),
-        "{error}"
-    );
+    assert!(matches!(error, StoreError::TooSmall { memory: 65536, .. }), "{error}");
 }
 
 #[derive(Clone, Debug)]

@@ -55,23 +55,9 @@ fn step() -> impl Strategy<Value = Step> {
     ];
     let operate = (0..3usize, op, 0..6u8, value(), rules()).prop_map(
         |(connection, op, key, value, rules)| {
-            let value = if matches!(op, Op::Write | Op::Increment) {
-                value
-            } else {
-                Vec::new()
-            };
-            let rules = if op == Op::Read {
-                RejectRules::default()
-            } else {
-                rules
-            };
-            Step::Operate {
-                connection,
-                op,
-                key,
-                value,
-                rules,
-            }
+            let value = if matches!(op, Op::Write | Op::Increment) { value } else { Vec::new() };
+            let rules = if op == Op::Read { RejectRules::default() } else { rules };
+            Step::Operate { connection, op, key, value, rules }
         },
     );
     prop_oneof![8 => operate, 2 => any::<u8>().prop_map(Step::Progress), 1 => Just(Step::Close)]
@@ -103,9 +89,8 @@ impl Model {
         let number = version.map_or(0, |version| version.0);
         if op == Op::Read {
             let absent = (Reply::new(Status::Absent, 0, b""), false);
-            return current.map_or(absent, |(_, value)| {
-                (Reply::new(Status::Ok, number, &value), false)
-            });
+            return current
+                .map_or(absent, |(_, value)| (Reply::new(Status::Ok, number, &value), false));
         }
         let operand = <[u8; 8]>::try_from(value).map(i64::from_le_bytes);
         if op == Op::Increment && operand.is_err() {
@@ -116,8 +101,7 @@ impl Model {
         }
         let next = version.map_or(self.safe_version.max(1), |version| version.0 + 1);
         let mut put = |value: &[u8]| {
-            self.objects
-                .insert(key.to_vec(), (Version(next), value.to_vec()));
+            self.objects.insert(key.to_vec(), (Version(next), value.to_vec()));
         };
         match op {
             Op::Write => {
@@ -180,13 +164,7 @@ impl Run {
 
     fn step(&mut self, step: &Step) {
         match step {
-            Step::Operate {
-                connection,
-                op,
-                key,
-                value,
-                rules,
-            } => {
+            Step::Operate { connection, op, key, value, rules } => {
                 self.operate(*connection, *op, &[*key], value, *rules);
             }
             Step::Progress(share) => self.progress(*share),
@@ -198,25 +176,11 @@ impl Run {
     fn operate(&mut self, number: usize, op: Op, key: &[u8], value: &[u8], rules: RejectRules) {
         let before = self.store.writer().log().appended_position();
         let connection = &mut self.connections[number];
-        let id = connection.send(
-            &self.store,
-            &[Ask {
-                op,
-                key,
-                value,
-                rules,
-            }],
-        )[0];
+        let id = connection.send(&self.store, &[Ask { op, key, value, rules }])[0];
         let after = self.store.writer().log().appended_position();
         let replies = connection.replies();
-        if replies
-            .get(&id)
-            .is_some_and(|reply| reply.status == Status::RetryLater)
-        {
-            assert!(
-                self.store.writer().log().previous_head().is_some(),
-                "rolling over"
-            );
+        if replies.get(&id).is_some_and(|reply| reply.status == Status::RetryLater) {
+            assert!(self.store.writer().log().previous_head().is_some(), "rolling over");
             assert_eq!(before, after, "what was refused changed nothing");
             return;
         }
@@ -236,9 +200,7 @@ impl Run {
 
     fn take(&mut self, number: usize, replies: BTreeMap<u32, Reply>) {
         for (id, reply) in replies {
-            let expected = self.expected[number]
-                .remove(&id)
-                .expect("an answer to what was asked");
+            let expected = self.expected[number].remove(&id).expect("an answer to what was asked");
             assert_eq!(reply, expected.reply);
             let durable = self.store.durability().position();
             assert!(expected.from <= durable, "{reply:?} shown at {durable:?}");
@@ -262,19 +224,13 @@ impl Run {
         let id = log.previous_head().unwrap_or(log.head());
         let length = log.info(id).unwrap().length;
         let durable = log.durability().position();
-        let from = if durable.segment() == id {
-            durable.offset()
-        } else {
-            0
-        };
+        let from = if durable.segment() == id { durable.offset() } else { 0 };
         let to = from + (length - from) * u32::from(share) / 255;
         let Some(active) = log.active_end(id) else {
             return;
         };
         let groups = self.model.history.iter().map(|(end, _)| *end);
-        let ends = groups
-            .filter(|end| end.segment() == id)
-            .map(LogPosition::offset);
+        let ends = groups.filter(|end| end.segment() == id).map(LogPosition::offset);
         if let Some(end) = ends.chain([active]).filter(|end| *end <= to).max() {
             log.set_durable(id, end);
         }
@@ -289,10 +245,7 @@ impl Run {
 
     fn check_log(&self) {
         let durable = self.store.durability().position();
-        assert_eq!(
-            replay(&self.store, durable),
-            self.model.durable_state(durable)
-        );
+        assert_eq!(replay(&self.store, durable), self.model.durable_state(durable));
         let everything = self.store.writer().log().appended_position();
         assert_eq!(replay(&self.store, everything), self.model.objects);
     }
@@ -303,11 +256,7 @@ impl Run {
         self.check_replies();
         let unanswered: BTreeSet<_> = self.expected.iter().flat_map(BTreeMap::keys).collect();
         assert!(unanswered.is_empty(), "never answered: {unanswered:?}");
-        assert!(
-            self.connections
-                .iter()
-                .all(|connection| !connection.session.holds())
-        );
+        assert!(self.connections.iter().all(|connection| !connection.session.holds()));
         self.check_log();
         assert_eq!(self.store.stats().objects, self.model.objects.len() as u64);
     }
@@ -334,32 +283,18 @@ proptest! {
 fn a_miss_waits_for_the_removal_that_it_saw() {
     let store = store(true, 8 << 10, 4);
     let mut connection = Connection::default();
-    assert_eq!(
-        connection.read(&store, b"k"),
-        Some(Reply::new(Status::Absent, 0, b""))
-    );
+    assert_eq!(connection.read(&store, b"k"), Some(Reply::new(Status::Absent, 0, b"")));
     assert_eq!(connection.write(&store, b"k", b"v"), None);
     make_durable(&store);
-    assert_eq!(
-        connection.read(&store, b"k"),
-        Some(Reply::new(Status::Ok, 1, b"v"))
-    );
+    assert_eq!(connection.read(&store, b"k"), Some(Reply::new(Status::Ok, 1, b"v")));
     assert_eq!(connection.remove(&store, b"k"), None);
-    assert_eq!(
-        connection.read(&store, b"k"),
-        None,
-        "the removal may not survive"
-    );
+    assert_eq!(connection.read(&store, b"k"), None, "the removal may not survive");
     assert_eq!(connection.remove(&store, b"k"), None);
     connection.release(&store);
     assert_eq!(connection.replies().len(), 1, "only the write is durable");
     make_durable(&store);
     connection.release(&store);
-    let replies: Vec<_> = connection
-        .replies()
-        .into_values()
-        .map(|reply| reply.status)
-        .collect();
+    let replies: Vec<_> = connection.replies().into_values().map(|reply| reply.status).collect();
     assert_eq!(replies, [Status::Ok, Status::Absent, Status::Ok]);
 }
 
@@ -373,10 +308,6 @@ fn versions_of_a_key_go_on_after_its_removal() {
     assert_eq!(version(connection.write(&store, b"other", b"1")), 1);
     assert_eq!(version(connection.remove(&store, b"k")), 2);
     assert_eq!(version(connection.write(&store, b"k", b"3")), 3);
-    assert_eq!(
-        version(connection.write(&store, b"new", b"1")),
-        3,
-        "safe for all keys"
-    );
+    assert_eq!(version(connection.write(&store, b"new", b"1")), 3, "safe for all keys");
     assert_eq!(version(connection.write(&store, b"other", b"2")), 2);
 }

@@ -14,10 +14,7 @@ use crate::durable::make_durable;
 use crate::support::{TABLE, ask, store};
 use crate::transactions::{decide, locks, plain, prepare_item};
 
-const SHRINKS: Shrinks = Shrinks {
-    memory: true,
-    table: true,
-};
+const SHRINKS: Shrinks = Shrinks { memory: true, table: true };
 /// A quarter of it is the margin for locks, and an eighth the most debt.
 const SEGMENT: u32 = 16 << 10;
 
@@ -68,18 +65,12 @@ fn remove(store: &Store, key: &[u8]) {
 fn a_full_master_admits_a_bounded_growth_for_transactions_that_shrink() {
     let store = full();
     let clients = &mut (1..);
-    assert_eq!(
-        add(&store, clients, 400, Shrinks::default()),
-        Status::OutOfMemory
-    );
+    assert_eq!(add(&store, clients, 400, Shrinks::default()), Status::OutOfMemory);
     let admitted = (0..10).filter(|_| add(&store, clients, 400, SHRINKS) == Status::Ok);
     assert_eq!(admitted.count(), 4, "2 KiB, at 456 bytes each");
     // What is removed repays the debt, also while the master stays full.
     remove(&store, &0_u32.to_le_bytes());
-    assert_eq!(
-        add(&store, clients, 400, Shrinks::default()),
-        Status::OutOfMemory
-    );
+    assert_eq!(add(&store, clients, 400, Shrinks::default()), Status::OutOfMemory);
     let admitted = (0..10).filter(|_| add(&store, clients, 400, SHRINKS) == Status::Ok);
     assert_eq!(admitted.count(), 2);
 }
@@ -108,10 +99,7 @@ fn a_margin_that_other_locks_have_taken_is_a_conflict_and_no_lack_of_memory() {
     let overwrite = |client, key: u32| prepare(&store, client, &key.to_le_bytes(), 900, SHRINKS);
     assert!((0..4).all(|key| overwrite(1 + u64::from(key), key) == Status::Ok));
     assert_eq!(overwrite(5, 4), Status::Rejected);
-    assert_eq!(
-        prepare(&store, 6, b"large", 5_000, SHRINKS),
-        Status::OutOfMemory
-    );
+    assert_eq!(prepare(&store, 6, b"large", 5_000, SHRINKS), Status::OutOfMemory);
     decide(&store, 1, &0_u32.to_le_bytes(), Decision::Abort);
     assert_eq!(overwrite(7, 4), Status::Ok);
 }
@@ -125,14 +113,8 @@ fn a_table_far_above_its_quota_admits_a_bounded_growth_for_transactions_that_shr
     let mut access = Access::default();
     access.set_quota(TABLE, Some(100)).unwrap();
     store.set_access(access.clone());
-    let of_other_table = Shrinks {
-        table: false,
-        ..SHRINKS
-    };
-    assert_eq!(
-        add(&store, clients, 1, of_other_table),
-        Status::QuotaExceeded
-    );
+    let of_other_table = Shrinks { table: false, ..SHRINKS };
+    assert_eq!(add(&store, clients, 1, of_other_table), Status::QuotaExceeded);
     assert!((0..4).all(|_| add(&store, clients, LEN, SHRINKS) == Status::Ok));
     store.set_access(access);
     assert_eq!(add(&store, clients, 1, SHRINKS), Status::QuotaExceeded);
@@ -155,21 +137,12 @@ fn a_measure_tells_the_length_also_of_a_locked_key() {
     let store = store(true, 4_096, 8);
     plain(&store, Op::Write, b"k", &[0; 300]);
     assert!(locks(&store, 1, b"k", Change::Remove, b""));
-    let watch = Watch {
-        purpose: WatchPurpose::Measure,
-        ..Watch::default()
-    };
+    let watch = Watch { purpose: WatchPurpose::Measure, ..Watch::default() };
     let mut item = Vec::new();
     watch.write(&mut item);
     assert_eq!(Watch::since(&item), ProtocolVersion::V14);
-    assert_eq!(
-        plain(&store, Op::Watch, b"k", &item).value,
-        300_u32.to_le_bytes()
-    );
-    assert_eq!(
-        plain(&store, Op::Watch, b"none", &item).status,
-        Status::Absent
-    );
+    assert_eq!(plain(&store, Op::Watch, b"k", &item).value, 300_u32.to_le_bytes());
+    assert_eq!(plain(&store, Op::Watch, b"none", &item).status, Status::Absent);
 }
 
 planted::caught! {

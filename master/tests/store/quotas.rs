@@ -19,10 +19,7 @@ fn limit(store: &Store, bytes: u64) {
 fn write(store: &Store, key: u8, bytes: usize) -> Status {
     let (key, value, rules) = ([key], vec![0; bytes - 1], RejectRules::default());
     let owned = store.tablets().owned(TABLE, &key).unwrap();
-    store
-        .writer()
-        .write(&store.pin(), owned, &value, rules)
-        .status
+    store.writer().write(&store.pin(), owned, &value, rules).status
 }
 
 #[test]

@@ -64,9 +64,7 @@ pub(crate) fn request(last: KeyHash) -> Vec<u8> {
 /// The keys of the first page of the hashes up to `last`, and whether it is the only page.
 fn page_of(store: &Store, last: KeyHash) -> Result<(String, bool), Status> {
     let reply = plain(store, Op::Range, &[0; 8], &request(last));
-    (reply.status == Status::Ok)
-        .then_some(())
-        .ok_or(reply.status)?;
+    (reply.status == Status::Ok).then_some(()).ok_or(reply.status)?;
     let (RangeHeader { until, .. }, objects) = postcards::decode_front(&reply.value).unwrap();
     let (mut reader, mut keys) = (Reader(objects), String::new());
     while let Some(one) = SortedObject::read(&mut reader).unwrap() {
@@ -96,10 +94,7 @@ fn an_index_answers_when_it_is_built_and_follows_every_change() {
     assert_eq!(page(&store), Ok(("ac".into(), true)));
     index(&store, false);
     build(&store);
-    assert_eq!(
-        (page(&store), store.stats().index),
-        (Err(Status::NoIndex), unindexed)
-    );
+    assert_eq!((page(&store), store.stats().index), (Err(Status::NoIndex), unindexed));
 }
 
 #[test]
@@ -121,10 +116,7 @@ fn a_page_ends_before_what_a_lock_is_about_to_add_change_or_remove() {
 fn a_page_has_only_the_hashes_that_it_covers() {
     let hash = |key: &&str| KeyHasher::default().hash(TABLE, key.as_bytes());
     let lowest = ["a", "b", "c"].into_iter().min_by_key(hash).unwrap();
-    assert_eq!(
-        page_of(&indexed(), hash(&lowest)),
-        Ok((lowest.into(), true))
-    );
+    assert_eq!(page_of(&indexed(), hash(&lowest)), Ok((lowest.into(), true)));
 }
 
 #[test]
@@ -132,10 +124,7 @@ fn a_page_waits_for_the_change_that_took_an_object_out_of_it() {
     let (store, mut reader) = (indexed(), Connection::default());
     assert_eq!(Connection::default().write(&store, b"a", b"no JSON"), None);
     let request = request(KeyHash(u64::MAX));
-    assert_eq!(
-        reader.try_call(&store, ask(Op::Range, &[0; 8], &request)),
-        None
-    );
+    assert_eq!(reader.try_call(&store, ask(Op::Range, &[0; 8], &request)), None);
     make_durable(&store);
     reader.release(&store);
     assert_eq!(reader.replies()[&0].status, Status::Ok);
@@ -145,23 +134,16 @@ fn a_page_waits_for_the_change_that_took_an_object_out_of_it() {
 fn an_index_that_does_not_fit_leaves_nothing_behind_and_is_built_when_there_is_room() {
     let store = store(true, 16 << 10, 16);
     let settled = |op, key| settle(&store, op, key);
-    let full = (0..)
-        .find(|key| settled(Op::Write, *key) != Status::Ok)
-        .unwrap();
+    let full = (0..).find(|key| settled(Op::Write, *key) != Status::Ok).unwrap();
     (0..full / 10).for_each(|key| assert_eq!(settled(Op::Remove, key), Status::Ok));
     let unindexed = store.stats().index;
     index(&store, true);
     build(&store);
-    assert_eq!(
-        (page(&store), store.stats().index),
-        (Err(Status::NoRoomForIndex), unindexed)
-    );
+    assert_eq!((page(&store), store.stats().index), (Err(Status::NoRoomForIndex), unindexed));
     (full / 10..full - 10).for_each(|key| assert_eq!(settled(Op::Remove, key), Status::Ok));
     build(&store);
     assert_eq!(page(&store).unwrap().0.len(), 10 * 100);
-    let fits = (0..)
-        .find(|key| settled(Op::Write, *key) != Status::Ok)
-        .unwrap();
+    let fits = (0..).find(|key| settled(Op::Write, *key) != Status::Ok).unwrap();
     assert!(fits < full * 2 / 3, "{fits} of {full}");
 }
 
@@ -197,10 +179,7 @@ fn an_index_gives_way_to_a_restore_and_not_to_a_write() {
     build(&store);
     assert_eq!(page(&store), Err(Status::NoRoomForIndex));
     let report = store.index_report();
-    assert_eq!(
-        (report.bytes, report.waiting),
-        (0, vec![(TABLE, "by n".to_owned())])
-    );
+    assert_eq!((report.bytes, report.waiting), (0, vec![(TABLE, "by n".to_owned())]));
     assert!(!store.review_indexes(), "it is tried again and again");
     for key in 10..full * 3 / 2 {
         assert_eq!(settle(&store, Op::Remove, key), Status::Ok);

@@ -40,14 +40,8 @@ fn state(store: &Store) -> (u64, Option<u128>) {
 }
 
 fn if_version(op: Op, value: &[u8], version: u64) -> Ask<'_> {
-    let rules = RejectRules {
-        unless_version: Some(Version(version)),
-        ..RejectRules::default()
-    };
-    Ask {
-        rules,
-        ..ask(op, b"k", value)
-    }
+    let rules = RejectRules { unless_version: Some(Version(version)), ..RejectRules::default() };
+    Ask { rules, ..ask(op, b"k", value) }
 }
 
 #[test]
@@ -64,14 +58,7 @@ fn an_increment_sets_a_deadline_only_where_there_is_none() {
 fn a_write_keeps_the_deadline_of_a_living_object_and_obeys_its_rules() {
     let store = store(true, 4_096, 8);
     at(&store, 0, Some(100), ask(Op::Write, b"k", b"a"));
-    let swap = |now, version| {
-        at(
-            &store,
-            now,
-            None,
-            if_version(Op::WriteKeepingTtl, b"b", version),
-        )
-    };
+    let swap = |now, version| at(&store, now, None, if_version(Op::WriteKeepingTtl, b"b", version));
     assert_eq!(swap(50, 7), Reply::new(Status::Rejected, 1, b""));
     assert_eq!(swap(50, 1), Reply::new(Status::Ok, 2, b""));
     assert_eq!(state(&store), (2, Some(100)));
@@ -157,11 +144,7 @@ fn a_touch_needs_both_rights_and_a_restore_needs_an_operator() {
         (3, Rights::WRITE, Status::Denied, Status::Denied),
     ] {
         let mut access = Access::default();
-        let change = AccessChange {
-            scope: Scope::default(),
-            rights: lacking,
-            granted: false,
-        };
+        let change = AccessChange { scope: Scope::default(), rights: lacking, granted: false };
         access.change(&change).unwrap();
         store.set_access(access);
         let mut client = Connection {
@@ -176,10 +159,7 @@ fn a_touch_needs_both_rights_and_a_restore_needs_an_operator() {
         client.client = ClientId(id);
         for (op, expected) in [(Op::WriteKeepingTtl, write), (Op::Touch, touch)] {
             client.rpc = RpcId(1);
-            assert_eq!(
-                call(&store, &mut client, ask(op, b"k", b"v")).status,
-                expected
-            );
+            assert_eq!(call(&store, &mut client, ask(op, b"k", b"v")).status, expected);
         }
     }
 }

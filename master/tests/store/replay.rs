@@ -54,10 +54,9 @@ pub(crate) fn log_of(store: &Store, master: ServerId) -> Vec<ProvedSegment> {
         .map(|id| {
             let info = log.info(id).unwrap();
             let (claim, certificate) = match info.sealed {
-                Some(sealed) => (
-                    Claim::closed(CLUSTER, master, id, info.kind, info.length),
-                    sealed,
-                ),
+                Some(sealed) => {
+                    (Claim::closed(CLUSTER, master, id, info.kind, info.length), sealed)
+                }
                 None => {
                     let open = Claim {
                         epoch: EPOCH,
@@ -136,10 +135,9 @@ pub(crate) fn assert_tombstones_name_their_segments(store: &Store) {
     let mut dead = Vec::new();
     let everything = LogPosition(u64::MAX);
     each_entry(store, everything, |end, entry| match entry {
-        Entry::Object(object) => stands
-            .entry((object.key.to_vec(), object.version))
-            .or_default()
-            .push(end.segment()),
+        Entry::Object(object) => {
+            stands.entry((object.key.to_vec(), object.version)).or_default().push(end.segment())
+        }
         Entry::Tombstone(one) => dead.push((one.key.to_vec(), one.version, one.segment)),
         _ => {}
     });
@@ -155,9 +153,7 @@ pub(crate) fn assert_tombstones_name_their_segments(store: &Store) {
 fn write(store: &Store, key: &[u8]) -> Version {
     make_durable(store);
     let (guard, tablets) = (store.pin(), store.tablets());
-    let answer = store
-        .writer()
-        .write(&guard, owned(&tablets, key), b"v", RejectRules::default());
+    let answer = store.writer().write(&guard, owned(&tablets, key), b"v", RejectRules::default());
     assert_eq!(answer.status, Status::Ok);
     answer.version
 }
@@ -180,11 +176,7 @@ fn a_tablet_that_came_back_does_not_bring_what_an_earlier_stay_left() {
     let everything = empty(50);
     recover(&everything, &[lost(whole(TABLE), LogPosition::ZERO)], &log);
     everything.take_tablets(&[whole(TABLE)]).unwrap();
-    assert_eq!(
-        objects_of(&everything, &keys).len(),
-        2,
-        "the log does hold it"
-    );
+    assert_eq!(objects_of(&everything, &keys).len(), 2, "the log does hold it");
 }
 
 /// SAFETY 21.
@@ -199,9 +191,7 @@ fn an_object_superseded_in_replay_gets_a_tombstone_of_the_recovery_masters_own_s
     write(&master, b"k");
     make_durable(&master);
     let (guard, tablets) = (master.pin(), master.tablets());
-    let removed = master
-        .writer()
-        .remove(&guard, owned(&tablets, b"k"), RejectRules::default());
+    let removed = master.writer().remove(&guard, owned(&tablets, b"k"), RejectRules::default());
     assert_eq!(removed.version, Version(2));
     let log = log_of(&master, MASTER);
     let target = empty(60);
@@ -226,11 +216,7 @@ fn an_object_superseded_in_replay_gets_a_tombstone_of_the_recovery_masters_own_s
         _ => {}
     });
     assert_eq!(killed.len(), 2, "one for each object of k: {killed:?}");
-    assert!(
-        killed
-            .iter()
-            .all(|(_, segment)| *segment >= finished.takeover.segment())
-    );
+    assert!(killed.iter().all(|(_, segment)| *segment >= finished.takeover.segment()));
 }
 
 #[test]
@@ -243,9 +229,7 @@ fn a_replay_without_memory_gives_up_and_leaves_nothing() {
     let target = empty(6);
     let before = target.stats();
     let mut replay = begin(&target, &[lost(whole(TABLE), LogPosition::ZERO)]);
-    let failed = log
-        .iter()
-        .try_for_each(|segment| replay_segment(&mut replay, &target, segment));
+    let failed = log.iter().try_for_each(|segment| replay_segment(&mut replay, &target, segment));
     assert_eq!(failed, Err(ReplayError::OutOfMemory));
     assert!(target.stats().objects > 0);
     target.end_replay(replay.id());
@@ -265,9 +249,7 @@ fn a_range_that_was_never_here_needs_no_sweep() {
     source.take_tablets(&[whole(other)]).unwrap();
     let owned = source.tablets();
     let owned = owned.owned(other, b"k").unwrap();
-    source
-        .writer()
-        .write(&source.pin(), owned, b"v", Default::default());
+    source.writer().write(&source.pin(), owned, b"v", Default::default());
     let store = store(true, 1 << 20, 8);
     let mut connection = Connection::default();
     for key in 0..10_000u32 {
@@ -299,9 +281,8 @@ fn a_range_that_was_never_here_needs_no_sweep() {
 #[test]
 fn remembered_tombstones_are_in_the_account() {
     let master = store(true, SEGMENT, 50);
-    let changes: Vec<_> = (0..200)
-        .flat_map(|n| [Change::Write(n, vec![]), Change::Remove(n)])
-        .collect();
+    let changes: Vec<_> =
+        (0..200).flat_map(|n| [Change::Write(n, vec![]), Change::Remove(n)]).collect();
     change(&master, &changes);
     let log = log_of(&master, MASTER);
     let target = empty(40);
@@ -311,32 +292,22 @@ fn remembered_tombstones_are_in_the_account() {
     replay_segment(&mut replay, &target, log.last().unwrap()).unwrap();
     assert!(target.stats().used > used);
     target.end_replay(replay.id());
-    assert_eq!(
-        target.stats().used % u64::from(SEGMENT),
-        used % u64::from(SEGMENT)
-    );
+    assert_eq!(target.stats().used % u64::from(SEGMENT), used % u64::from(SEGMENT));
 }
 
 #[test]
 fn a_served_range_is_not_replayed_into_and_one_under_replay_is_not_taken() {
     let target = empty(20);
-    let half = |first: u64, last| TabletGrant {
-        table: TABLE,
-        first: KeyHash(first),
-        last: KeyHash(last),
-    };
+    let half =
+        |first: u64, last| TabletGrant { table: TABLE, first: KeyHash(first), last: KeyHash(last) };
     target.take_tablets(&[half(0, 99)]).unwrap();
     let served = target.begin_replay(&[lost(half(50, 200), LogPosition::ZERO)]);
     assert_eq!(served.err(), Some(ReplayError::Served(half(50, 200))));
     let mut replay = begin(&target, &[lost(half(100, 200), LogPosition::ZERO)]);
-    target
-        .take_tablets(&[half(100, 200)])
-        .expect_err("it is not finished");
+    target.take_tablets(&[half(100, 200)]).expect_err("it is not finished");
     let began = finish(&mut replay, &target).takeover;
     write_elsewhere(&target);
-    target
-        .take_tablets(&[half(100, 150)])
-        .expect_err("only a part of it");
+    target.take_tablets(&[half(100, 150)]).expect_err("only a part of it");
     assert_eq!(target.take_tablets(&[half(100, 200)]), Ok(vec![began]));
     target.end_replay(replay.id());
     assert!(target.tablets().owns_range(TABLE, KeyHash(0), KeyHash(200)));
@@ -348,9 +319,7 @@ fn write_elsewhere(store: &Store) {
     store.take_tablets(&[whole(table)]).unwrap();
     let (guard, tablets) = (store.pin(), store.tablets());
     let owned = tablets.owned(table, b"k").unwrap();
-    let answer = store
-        .writer()
-        .write(&guard, owned, b"v", RejectRules::default());
+    let answer = store.writer().write(&guard, owned, b"v", RejectRules::default());
     assert_eq!(answer.status, Status::Ok);
 }
 
@@ -403,10 +372,7 @@ fn a_table_dropped_after_its_replay_finished_leaves_what_was_replayed_of_others(
     let Finished { takeover, .. } = replay.finish(&target).unwrap().unwrap();
     target.drop_tables(&[OTHER]);
     while target.sweep(64) {}
-    let recovered = |table, takeover| RecoveredTablet {
-        range: whole(table),
-        takeover,
-    };
+    let recovered = |table, takeover| RecoveredTablet { range: whole(table), takeover };
     assert_eq!(
         target.take_recovered(&[recovered(OTHER, takeover)]),
         Err(NotTaken::NotReplayed(whole(OTHER)))
@@ -416,10 +382,7 @@ fn a_table_dropped_after_its_replay_finished_leaves_what_was_replayed_of_others(
         Err(NotTaken::NotReplayed(whole(TABLE))),
         "it began elsewhere"
     );
-    assert_eq!(
-        target.take_recovered(&[recovered(TABLE, takeover)]),
-        Ok(vec![takeover])
-    );
+    assert_eq!(target.take_recovered(&[recovered(TABLE, takeover)]), Ok(vec![takeover]));
     assert_eq!(target.stats().objects, 1);
 }
 
@@ -456,25 +419,13 @@ fn a_log_that_names_the_last_version_takes_none_from_others() {
         key: b"last",
         value: b"v",
     };
-    let removed = Tombstone {
-        table: TABLE,
-        version: last,
-        segment: SegmentId(1),
-        key: b"removed",
-    };
-    let entries = [
-        NewEntry::Object(object),
-        NewEntry::Tombstone(removed),
-        NewEntry::SafeVersion(last),
-    ];
+    let removed = Tombstone { table: TABLE, version: last, segment: SegmentId(1), key: b"removed" };
+    let entries =
+        [NewEntry::Object(object), NewEntry::Tombstone(removed), NewEntry::SafeVersion(last)];
     let log = log_of(&store(true, SEGMENT, 4), MASTER);
     let recovery_master = empty(20);
     let tablets = [lost(whole(TABLE), LogPosition::ZERO)];
-    recover(
-        &recovery_master,
-        &tablets,
-        &[with_entries(&log[0], &entries)],
-    );
+    recover(&recovery_master, &tablets, &[with_entries(&log[0], &entries)]);
     recovery_master.take_tablets(&[whole(TABLE)]).unwrap();
     let mut connection = Connection::default();
     let mut call = |op, key: &[u8]| {

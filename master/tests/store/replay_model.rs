@@ -53,16 +53,14 @@ fn plan() -> impl Strategy<Value = Plan> {
         prop::collection::vec(0..12usize, 0..3),
         any::<bool>(),
     )
-        .prop_map(
-            |(first_stay, changes, cut, orders, given_up_after, same_master)| Plan {
-                first_stay,
-                changes,
-                cut: cut.max(1),
-                orders,
-                given_up_after,
-                same_master,
-            },
-        )
+        .prop_map(|(first_stay, changes, cut, orders, given_up_after, same_master)| Plan {
+            first_stay,
+            changes,
+            cut: cut.max(1),
+            orders,
+            given_up_after,
+            same_master,
+        })
 }
 
 fn key(number: u8) -> Vec<u8> {

@@ -15,14 +15,8 @@ use crate::replay::{empty, log_of, lost, recover};
 use crate::support::{Ask, Connection, MASTER, Reply, TABLE, ask, segments, store, whole};
 
 fn restoring<'a>(key: &'a [u8], value: &'a [u8], version: u64) -> Ask<'a> {
-    let rules = RejectRules {
-        unless_version: Some(Version(version)),
-        ..RejectRules::default()
-    };
-    Ask {
-        rules,
-        ..ask(Op::Restore, key, value)
-    }
+    let rules = RejectRules { unless_version: Some(Version(version)), ..RejectRules::default() };
+    Ask { rules, ..ask(Op::Restore, key, value) }
 }
 
 fn run(store: &Store, ask: Ask<'_>) -> (Status, u64) {
@@ -56,11 +50,8 @@ fn a_restore_applies_only_above_the_keys_version_and_raises_the_safe_version() {
 #[test]
 fn a_restore_runs_once_and_brings_its_kind_and_an_absolute_deadline() {
     let (store, number) = (store(true, 4_096, 8), 9i64.to_le_bytes());
-    let mut client = Connection {
-        client: ClientId(1),
-        wall: WallTime(400),
-        ..Connection::default()
-    };
+    let mut client =
+        Connection { client: ClientId(1), wall: WallTime(400), ..Connection::default() };
     let mut again = |store: &Store| {
         client.rpc = RpcId(1);
         (client.gives.ttl, client.gives.counter) = (Some(Duration::from_micros(1_000)), true);
@@ -91,10 +82,7 @@ fn no_restore_is_acknowledged_that_a_tombstone_would_kill() {
         let (recovery_master, tablet) = (empty(40), lost(whole(TABLE), LogPosition::ZERO));
         recover(&recovery_master, &[tablet], &log_of(store, id));
         recovery_master.take_tablets(&[whole(TABLE)]).unwrap();
-        assert_eq!(
-            run(&recovery_master, ask(Op::Read, b"k", b"")),
-            (Status::Ok, 6)
-        );
+        assert_eq!(run(&recovery_master, ask(Op::Read, b"k", b"")), (Status::Ok, 6));
     }
 }
 
@@ -122,10 +110,7 @@ fn an_object_that_expires_during_a_restore_keeps_only_its_own_key_out() {
     assert_eq!(run(&store, ask(Op::Read, b"k", b"")), (Status::Absent, 0));
     assert_eq!(restore(&store, b"other", 2), (Status::Ok, 2));
     assert_eq!(restore(&store, b"k", 50), (Status::Rejected, 0));
-    assert_eq!(
-        restore(&recovered(&store), b"k", 50),
-        (Status::BelowRemoval, 50)
-    );
+    assert_eq!(restore(&recovered(&store), b"k", 50), (Status::BelowRemoval, 50));
 }
 
 #[test]
@@ -185,14 +170,8 @@ fn a_version_that_a_restore_skipped_over_stays_dead_through_cleaning() {
     for _ in 0..20 {
         fill(b"churn", 10);
         let recovery_master = recovered(&store);
-        assert_eq!(
-            run(&recovery_master, ask(Op::Read, b"gone", b"")),
-            (Status::Absent, 0)
-        );
-        assert_eq!(
-            run(&recovery_master, ask(Op::Read, b"kept", b"")),
-            (Status::Ok, 900)
-        );
+        assert_eq!(run(&recovery_master, ask(Op::Read, b"gone", b"")), (Status::Absent, 0));
+        assert_eq!(run(&recovery_master, ask(Op::Read, b"kept", b"")), (Status::Ok, 900));
     }
     assert!(!segments(&store).contains(&restored_in));
 }

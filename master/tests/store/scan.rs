@@ -20,12 +20,7 @@ fn spot(key: &[u8]) -> Spot {
 
 pub(crate) fn cursor(range: (u64, u64), at: Spot, after: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    ScanCursor {
-        hashes: vec![KeyHash(range.0)..=KeyHash(range.1)],
-        at,
-        after,
-    }
-    .write(&mut bytes);
+    ScanCursor { hashes: vec![KeyHash(range.0)..=KeyHash(range.1)], at, after }.write(&mut bytes);
     bytes
 }
 
@@ -58,11 +53,7 @@ fn read_page(bytes: &[u8]) -> Page {
     while let Some(object) = ScanObject::read(&mut reader).unwrap() {
         objects.push((object.key.to_vec(), object.value.to_vec()));
     }
-    Page {
-        until,
-        objects,
-        len: bytes.len(),
-    }
+    Page { until, objects, len: bytes.len() }
 }
 
 /// Scans a range to its end; between pages, `meanwhile` may change the store.
@@ -101,9 +92,7 @@ fn write(store: &Store, table: TableId, n: u32, value: &[u8]) {
     let key = n.to_le_bytes();
     let tablets = store.tablets();
     let owned = tablets.owned(table, &key).unwrap();
-    let answer = store
-        .writer()
-        .write(&store.pin(), owned, value, Default::default());
+    let answer = store.writer().write(&store.pin(), owned, value, Default::default());
     assert_eq!(answer.status, Status::Ok);
 }
 
@@ -144,10 +133,7 @@ fn objects_that_stay_are_shown_once_while_others_come_and_go_and_the_index_grows
             }
         }
     });
-    assert!(
-        store.stats().index > before,
-        "the index has grown meanwhile"
-    );
+    assert!(store.stats().index > before, "the index has grown meanwhile");
     let shown = keys(&shown);
     let mut connection = Connection::default();
     for n in 0..6000u32 {
@@ -185,22 +171,13 @@ fn a_page_is_held_until_the_newest_object_and_removal_on_it_are_durable() {
         connection.replies()
     };
     let id = connection.send(&store, &[ask(Op::Scan, b"", &all)])[0];
-    assert!(
-        scan(&mut connection).is_empty(),
-        "the object is not durable"
-    );
+    assert!(scan(&mut connection).is_empty(), "the object is not durable");
     make_durable(&store);
-    assert_eq!(
-        read_page(&scan(&mut connection)[&id].value).objects.len(),
-        1
-    );
+    assert_eq!(read_page(&scan(&mut connection)[&id].value).objects.len(), 1);
 
     let removal = connection.send(&store, &[ask(Op::Remove, &1u32.to_le_bytes(), b"")])[0];
     let id = connection.send(&store, &[ask(Op::Scan, b"", &all)])[0];
-    assert!(
-        scan(&mut connection).is_empty(),
-        "the removal is not durable"
-    );
+    assert!(scan(&mut connection).is_empty(), "the removal is not durable");
     make_durable(&store);
     let replies = scan(&mut connection);
     assert_eq!(replies[&removal].status, Status::Ok);
@@ -224,16 +201,9 @@ fn a_scan_of_a_sparse_table_gives_way_to_others() {
     let store = with_one_among(30_000);
     let mut connection = Connection::default();
     let all = everything();
-    let ids = connection.send(
-        &store,
-        &[ask(Op::Scan, b"", &all), ask(Op::Read, b"absent", b"")],
-    );
+    let ids = connection.send(&store, &[ask(Op::Scan, b"", &all), ask(Op::Read, b"absent", b"")]);
     let replies = connection.replies();
-    assert_eq!(
-        replies.keys().copied().collect::<Vec<_>>(),
-        [ids[1]],
-        "the read went first"
-    );
+    assert_eq!(replies.keys().copied().collect::<Vec<_>>(), [ids[1]], "the read went first");
     assert!(connection.session.holds());
     let shown = scan(&store, EVERYTHING, |_, _| ());
     assert_eq!(shown, [(5u32.to_le_bytes().to_vec(), b"five".to_vec())]);
@@ -261,33 +231,21 @@ fn a_first_object_over_the_page_has_a_page_of_its_own() {
 #[test]
 fn scans_that_cannot_be_are_refused() {
     let store = store(false, 64 << 10, 4);
-    let tablet = |first, last| TabletGrant {
-        table: TableId(9),
-        first: KeyHash(first),
-        last: KeyHash(last),
-    };
+    let tablet =
+        |first, last| TabletGrant { table: TableId(9), first: KeyHash(first), last: KeyHash(last) };
     store.take_tablets(&[tablet(0, 99)]).unwrap();
     let mut connection = Connection::default();
     let status = |connection: &mut Connection, cursor: &[u8]| {
         connection.call(&store, ask(Op::Scan, b"", cursor)).status
     };
     assert_eq!(status(&mut connection, b"short"), Status::Invalid);
-    assert_eq!(
-        status(&mut connection, &cursor((5, 4), Spot(0), b"")),
-        Status::Invalid
-    );
+    assert_eq!(status(&mut connection, &cursor((5, 4), Spot(0), b"")), Status::Invalid);
     store.drop_tables(&[TABLE]);
     assert_eq!(status(&mut connection, &everything()), Status::WrongServer);
     let all = everything();
-    let asks: Vec<_> = (0..MAX_SCANS + 3)
-        .map(|_| ask(Op::Scan, b"", &all))
-        .collect();
+    let asks: Vec<_> = (0..MAX_SCANS + 3).map(|_| ask(Op::Scan, b"", &all)).collect();
     connection.send(&store, &asks);
     let put_off = |status: &Status| *status == Status::RetryLater;
-    let statuses: Vec<_> = connection
-        .replies()
-        .into_values()
-        .map(|reply| reply.status)
-        .collect();
+    let statuses: Vec<_> = connection.replies().into_values().map(|reply| reply.status).collect();
     assert_eq!(statuses.iter().filter(|status| put_off(status)).count(), 3);
 }

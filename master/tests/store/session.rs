@@ -83,14 +83,8 @@ fn the_largest_value_can_be_written_and_read() {
     let store = large_store();
     let mut connection = Connection::default();
     let value = vec![9; MAX_VALUE];
-    assert_eq!(
-        connection.write(&store, b"k", &value).unwrap().status,
-        Status::Ok
-    );
-    assert_eq!(
-        connection.read(&store, b"k"),
-        Some(Reply::new(Status::Ok, 1, &value))
-    );
+    assert_eq!(connection.write(&store, b"k", &value).unwrap().status, Status::Ok);
+    assert_eq!(connection.read(&store, b"k"), Some(Reply::new(Status::Ok, 1, &value)));
 }
 
 #[test]
@@ -104,11 +98,7 @@ fn answers_past_what_a_connection_may_have_unsent_are_put_off() {
     assert!(connection.out.len() < MAX_UNSENT + MAX_VALUE + 50 * 20 + 4096);
     let replies = connection.replies();
     assert_eq!(replies.len(), 50);
-    assert!(
-        replies
-            .values()
-            .any(|reply| reply.status == Status::RetryLater)
-    );
+    assert!(replies.values().any(|reply| reply.status == Status::RetryLater));
     assert!(replies.values().any(|reply| reply.status == Status::Ok));
 }
 
@@ -124,11 +114,7 @@ fn held_answers_are_bounded_and_a_connection_with_so_many_is_full() {
     connection.send(&store, &asks);
     let replies = connection.replies();
     assert_eq!(replies.len(), MAX_ITEMS);
-    assert!(
-        replies
-            .values()
-            .all(|reply| reply.status == Status::RetryLater)
-    );
+    assert!(replies.values().all(|reply| reply.status == Status::RetryLater));
     make_durable(&store);
     connection.release(&store);
     assert_eq!(connection.replies().len(), MAX_IN_FLIGHT_ITEMS);
@@ -150,11 +136,7 @@ fn without_the_master_lease_nothing_that_was_looked_up_goes_out() {
         &mut connection.out
     ));
     connection.release(&store);
-    let statuses: Vec<_> = connection
-        .replies()
-        .into_values()
-        .map(|reply| reply.status)
-        .collect();
+    let statuses: Vec<_> = connection.replies().into_values().map(|reply| reply.status).collect();
     assert_eq!(statuses, [Status::Ok, Status::Absent]);
 }
 
@@ -164,29 +146,19 @@ fn a_closed_gate_refuses_mutations_and_lets_reads_through() {
     let mut connection = Connection::default();
     connection.write(&store, b"k", b"v").unwrap();
     let before = store.writer().log().appended_position();
-    for (gate, status) in [
-        (Gate::NotReady, Status::RetryLater),
-        (Gate::NotEnoughBackups, Status::NotEnoughBackups),
-    ] {
+    for (gate, status) in
+        [(Gate::NotReady, Status::RetryLater), (Gate::NotEnoughBackups, Status::NotEnoughBackups)]
+    {
         store.set_write_gate(gate);
         let refused = Some(Reply::new(status, 0, b""));
         assert_eq!(connection.write(&store, b"k", b"w"), refused);
         assert_eq!(connection.remove(&store, b"k"), refused);
-        assert_eq!(
-            connection.try_call(&store, ask(Op::Increment, b"n", &[0; 8])),
-            refused
-        );
-        assert_eq!(
-            connection.read(&store, b"k"),
-            Some(Reply::new(Status::Ok, 1, b"v"))
-        );
+        assert_eq!(connection.try_call(&store, ask(Op::Increment, b"n", &[0; 8])), refused);
+        assert_eq!(connection.read(&store, b"k"), Some(Reply::new(Status::Ok, 1, b"v")));
     }
     assert_eq!(store.writer().log().appended_position(), before);
     store.set_write_gate(Gate::Open);
-    assert_eq!(
-        connection.write(&store, b"k", b"w"),
-        Some(Reply::new(Status::Ok, 2, b""))
-    );
+    assert_eq!(connection.write(&store, b"k", b"w"), Some(Reply::new(Status::Ok, 2, b"")));
 }
 
 #[test]
@@ -234,27 +206,16 @@ fn a_payload_that_cannot_be_read_is_an_error_and_leaves_whole_envelopes() {
     data::set_count(&mut payload, start, 40);
     for cut in 0..payload.len() {
         let mut connection = Connection::default();
-        let mut batch = connection
-            .session
-            .begin(&store, WallClock::STOPPED, &mut connection.out);
-        batch
-            .run_envelope(&header(), &payload[..cut])
-            .expect_err("cut short");
+        let mut batch = connection.session.begin(&store, WallClock::STOPPED, &mut connection.out);
+        batch.run_envelope(&header(), &payload[..cut]).expect_err("cut short");
         drop(batch);
         let replies = connection.replies();
-        assert!(
-            replies
-                .values()
-                .all(|reply| reply.status == Status::Ok || cut < payload.len())
-        );
+        assert!(replies.values().all(|reply| reply.status == Status::Ok || cut < payload.len()));
     }
     payload.push(0);
     let (mut session, mut out) = (DataSession::new(None), Vec::new());
     let mut batch = session.begin(&store, WallClock::STOPPED, &mut out);
-    assert_eq!(
-        batch.run_envelope(&header(), &payload),
-        Err(DataError::Trailing)
-    );
+    assert_eq!(batch.run_envelope(&header(), &payload), Err(DataError::Trailing));
 }
 
 #[test]
@@ -284,11 +245,7 @@ fn several_envelopes_make_one_batch_and_leave_the_writer_unlocked() {
     assert_eq!(store.stats().objects, 1, "the lock is free again");
     batch.end(|| MasterLease::Held);
     let (envelope, len) = envelope::parse(&out).unwrap().unwrap();
-    assert_eq!(
-        (len, envelope.payload.len()),
-        (out.len(), 2 * 20),
-        "answered in one envelope"
-    );
+    assert_eq!((len, envelope.payload.len()), (out.len(), 2 * 20), "answered in one envelope");
 }
 
 #[test]
@@ -304,23 +261,14 @@ fn a_lease_that_does_not_come_back_sends_readers_elsewhere_and_keeps_writers_wai
     let ids = connection.send_under(&store, MasterLease::Lost, &asks);
     let gone = || MasterLease::Gone;
     let released = |connection: &mut Connection| {
-        connection
-            .session
-            .release(&store, WallClock::STOPPED, gone, &mut connection.out)
+        connection.session.release(&store, WallClock::STOPPED, gone, &mut connection.out)
     };
-    assert!(
-        !released(&mut connection),
-        "the write is not durable, and comes first"
-    );
+    assert!(!released(&mut connection), "the write is not durable, and comes first");
     make_durable(&store);
     assert!(released(&mut connection));
     let replies = connection.replies();
     let status = |at: usize| replies[&ids[at]].status;
-    assert_eq!(
-        status(0),
-        Status::Ok,
-        "what its backups have needs no lease"
-    );
+    assert_eq!(status(0), Status::Ok, "what its backups have needs no lease");
     assert_eq!(
         [status(1), status(2), status(3)],
         [Status::WrongServer; 3],
@@ -338,12 +286,7 @@ fn a_write_without_backups_is_never_sent_elsewhere_once_it_is_done() {
     let ids = connection.send_under(&store, MasterLease::Gone, &asks);
     let gone = || MasterLease::Gone;
     let out = &mut connection.out;
-    assert!(
-        !connection
-            .session
-            .release(&store, WallClock::STOPPED, gone, out),
-        "it was done"
-    );
+    assert!(!connection.session.release(&store, WallClock::STOPPED, gone, out), "it was done");
     connection.release(&store);
     assert_eq!(connection.replies()[&ids[0]].status, Status::Ok);
 }

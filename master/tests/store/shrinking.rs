@@ -56,9 +56,7 @@ fn a_segment_of_tombstones_stays_as_long_as_their_objects() {
     let store = store(true, SEGMENT, 80);
     (0..2_000).for_each(|key| change(&store, TABLE, key, VALUE));
     let (removed, kept): (Vec<u32>, _) = (0..2_000).partition(|key| key % 10 == 0);
-    removed
-        .iter()
-        .for_each(|key| change(&store, TABLE, *key, None));
+    removed.iter().for_each(|key| change(&store, TABLE, *key, None));
     // Whichever segment is chosen, none may leave with a tombstone that is needed.
     while store.clean(Some(1_000)) != Cleaned::Rests {
         all_is_durable(&store);
@@ -71,9 +69,7 @@ fn a_quiet_master_packs_its_sparse_segments_and_then_rests() {
     let store = store(true, SEGMENT, 80);
     (0..2_000).for_each(|key| change(&store, TABLE, key, VALUE));
     let (kept, removed): (Vec<u32>, Vec<u32>) = (0..2_000).partition(|key| key % 20 == 0);
-    removed
-        .iter()
-        .for_each(|key| change(&store, TABLE, *key, None));
+    removed.iter().for_each(|key| change(&store, TABLE, *key, None));
     shrink(&store);
     assert!(segments(&store) > 30);
     rest(&store);

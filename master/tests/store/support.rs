@@ -42,11 +42,7 @@ pub(crate) fn store(replicated: bool, segment_size: u32, segments: u64) -> Store
 }
 
 pub(crate) fn whole(table: TableId) -> TabletGrant {
-    TabletGrant {
-        table,
-        first: KeyHash(0),
-        last: KeyHash(u64::MAX),
-    }
+    TabletGrant { table, first: KeyHash(0), last: KeyHash(u64::MAX) }
 }
 
 /// An answer as a client gets it.
@@ -59,11 +55,7 @@ pub(crate) struct Reply {
 
 impl Reply {
     pub(crate) fn new(status: Status, version: u64, value: &[u8]) -> Self {
-        Self {
-            status,
-            version: Version(version),
-            value: value.to_vec(),
-        }
+        Self { status, version: Version(version), value: value.to_vec() }
     }
 }
 
@@ -111,12 +103,7 @@ pub(crate) struct Ask<'a> {
 }
 
 pub(crate) fn ask<'a>(op: Op, key: &'a [u8], value: &'a [u8]) -> Ask<'a> {
-    Ask {
-        op,
-        key,
-        value,
-        rules: RejectRules::default(),
-    }
+    Ask { op, key, value, rules: RejectRules::default() }
 }
 
 impl Connection {
@@ -152,12 +139,7 @@ impl Connection {
         let start = data::begin_request(&mut payload, self.lease(), self.ack);
         let mut ids = Vec::new();
         for ask in asks {
-            let Ask {
-                op,
-                key,
-                value,
-                rules,
-            } = *ask;
+            let Ask { op, key, value, rules } = *ask;
             let id = self.next_id;
             self.next_id += 1;
             Item {
@@ -182,10 +164,7 @@ impl Connection {
 
     pub(crate) fn release(&mut self, store: &Store) {
         let wall = WallClock(&|| self.wall);
-        while self
-            .session
-            .release(store, wall, || MasterLease::Held, &mut self.out)
-        {}
+        while self.session.release(store, wall, || MasterLease::Held, &mut self.out) {}
     }
 
     /// All answers that have come, by item.
@@ -199,21 +178,9 @@ impl Connection {
             let mut reader = Reader(envelope.payload);
             while let Some(item) = ResponseItem::read(&mut reader).unwrap() {
                 self.told = item.attributes;
-                let ResponseItem {
-                    status,
-                    version,
-                    value,
-                    ..
-                } = item;
-                let reply = Reply {
-                    status,
-                    version,
-                    value: value.to_vec(),
-                };
-                assert!(
-                    replies.insert(item.id, reply).is_none(),
-                    "item answered twice"
-                );
+                let ResponseItem { status, version, value, .. } = item;
+                let reply = Reply { status, version, value: value.to_vec() };
+                assert!(replies.insert(item.id, reply).is_none(), "item answered twice");
             }
             rest = &rest[len..];
         }
@@ -247,12 +214,7 @@ impl Connection {
 }
 
 pub(crate) fn header() -> Header {
-    Header::new(
-        Kind::DataRequest,
-        77,
-        Party::server(MASTER),
-        Party::client(ClientId(9)),
-    )
+    Header::new(Kind::DataRequest, 77, Party::server(MASTER), Party::client(ClientId(9)))
 }
 
 /// The bytes of a segment.
@@ -296,9 +258,7 @@ pub(crate) fn replay(store: &Store, until: LogPosition) -> Objects {
     let mut newest: BTreeMap<Vec<u8>, (Version, Option<Vec<u8>>)> = BTreeMap::new();
     each_entry(store, until, |_, entry| match entry {
         Entry::Object(object) => {
-            let known = newest
-                .get(object.key)
-                .map_or(Version(0), |(version, _)| *version);
+            let known = newest.get(object.key).map_or(Version(0), |(version, _)| *version);
             assert_ne!(known, object.version, "a version of a key was used twice");
             if object.version > known {
                 let value = Some(object.value.to_vec());
@@ -306,9 +266,7 @@ pub(crate) fn replay(store: &Store, until: LogPosition) -> Objects {
             }
         }
         Entry::Tombstone(dead) => {
-            let known = newest
-                .get(dead.key)
-                .map_or(Version(0), |(version, _)| *version);
+            let known = newest.get(dead.key).map_or(Version(0), |(version, _)| *version);
             if dead.version >= known {
                 newest.insert(dead.key.to_vec(), (dead.version, None));
             }

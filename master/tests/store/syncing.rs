@@ -22,11 +22,8 @@ impl OnDisks {
         let store = store(true, 4_096, 8);
         make_durable(&store);
         store.durability().meet_disks();
-        let client = Connection {
-            client: ClientId(CLIENT),
-            rpc: RpcId(1),
-            ..Connection::default()
-        };
+        let client =
+            Connection { client: ClientId(CLIENT), rpc: RpcId(1), ..Connection::default() };
         Self { store, client }
     }
 
@@ -43,12 +40,7 @@ impl OnDisks {
         (0..peer_count).for_each(|hash| write_peer(&mut peers, TableId(2), KeyHash(hash)));
         let mut item = Vec::new();
         Priority::default().write(&mut item);
-        let intent = Intent {
-            change: Change::Write,
-            index: 0,
-            peers: &peers,
-            value: b"new",
-        };
+        let intent = Intent { change: Change::Write, index: 0, peers: &peers, value: b"new" };
         intent.write(&mut item);
         self.is_answered_unsynced(ask(Op::Prepare, b"k", &item))
     }

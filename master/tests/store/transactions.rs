@@ -22,10 +22,7 @@ pub(crate) fn participant(client: u64, key: &[u8]) -> Participant {
     Participant {
         table: TABLE,
         hash: KeyHasher::default().hash(TABLE, key),
-        transaction: TransactionId {
-            client: ClientId(client),
-            first: RpcId(1),
-        },
+        transaction: TransactionId { client: ClientId(client), first: RpcId(1) },
         index: 0,
     }
 }
@@ -37,12 +34,7 @@ pub(crate) fn prepare_item(change: Change, value: &[u8], shrinks: Shrinks) -> Ve
     let prepare = Prepare {
         priority: Priority::default(),
         shrinks,
-        intent: Intent {
-            change,
-            index: 0,
-            peers: &peers,
-            value,
-        },
+        intent: Intent { change, index: 0, peers: &peers, value },
     };
     prepare.write(&mut item);
     item
@@ -81,17 +73,10 @@ fn watch(store: &Store, key: &[u8]) -> Reply {
 const NOW: WallTime = WallTime(10_000_000);
 
 fn reserve(store: &Store, key: &[u8], priority: Priority) -> Reply {
-    let watch = Watch {
-        priority,
-        hold: Duration::from_millis(100),
-        purpose: WatchPurpose::Read,
-    };
+    let watch = Watch { priority, hold: Duration::from_millis(100), purpose: WatchPurpose::Read };
     let mut item = Vec::new();
     watch.write(&mut item);
-    let mut client = Connection {
-        wall: NOW,
-        ..Connection::default()
-    };
+    let mut client = Connection { wall: NOW, ..Connection::default() };
     call(store, &mut client, ask(Op::Watch, key, &item))
 }
 
@@ -112,17 +97,10 @@ fn a_key_that_is_locked_for_a_change_is_not_read_scanned_or_changed() {
     let mut scanner = Connection::default();
     scanner.send(&store, &[ask(Op::Scan, b"", &everything())]);
     (0..100).for_each(|_| scanner.release(&store));
-    assert_eq!(
-        scanner.replies()[&0].value.len(),
-        8,
-        "a page without objects"
-    );
+    assert_eq!(scanner.replies()[&0].value.len(), 8, "a page without objects");
     assert!(!locks(&store, 2, b"k", Change::Read, b""));
     decide(&store, 1, b"k", Decision::Commit);
-    assert_eq!(
-        plain(&store, Op::Read, b"k", b""),
-        Reply::new(Status::Ok, 2, b"new")
-    );
+    assert_eq!(plain(&store, Op::Read, b"k", b""), Reply::new(Status::Ok, 2, b"new"));
 }
 
 #[test]
@@ -132,10 +110,7 @@ fn readers_share_a_lock_that_keeps_writers_out() {
     assert_eq!(plain(&store, Op::Read, b"k", b"").value, b"old");
     assert!(!locks(&store, 3, b"k", Change::Remove, b""));
     decide(&store, 1, b"k", Decision::Abort);
-    assert_eq!(
-        plain(&store, Op::Write, b"k", b"").status,
-        Status::RetryLater
-    );
+    assert_eq!(plain(&store, Op::Write, b"k", b"").status, Status::RetryLater);
     decide(&store, 2, b"k", Decision::Commit);
     assert_eq!(plain(&store, Op::Write, b"k", b"").version, Version(2));
 }
@@ -147,15 +122,9 @@ fn a_locked_key_does_not_expire() {
     call(&store, &mut client, ask(Op::Write, b"k", b"short"));
     assert!(locks(&store, 1, b"k", Change::Read, b""));
     client.wall = WallTime(2_000_000);
-    assert_eq!(
-        call(&store, &mut client, ask(Op::Read, b"k", b"")).status,
-        Status::RetryLater
-    );
+    assert_eq!(call(&store, &mut client, ask(Op::Read, b"k", b"")).status, Status::RetryLater);
     decide(&store, 1, b"k", Decision::Commit);
-    assert_eq!(
-        call(&store, &mut client, ask(Op::Read, b"k", b"")).status,
-        Status::Absent
-    );
+    assert_eq!(call(&store, &mut client, ask(Op::Read, b"k", b"")).status, Status::Absent);
 }
 
 #[test]
@@ -179,41 +148,24 @@ fn locks_and_commit_records_outlive_cleaning_and_crashes_and_a_commit_applies_on
     assert!(segments(&store)[0] > SegmentId(1), "the lock was copied");
     let store = recovered(&store);
     assert_eq!(vote(&store, 1, b"k"), Some(Vote::Locked));
-    assert!(
-        locks(&store, 1, b"k", Change::Write, b"new"),
-        "the saved vote"
-    );
+    assert!(locks(&store, 1, b"k", Change::Write, b"new"), "the saved vote");
     decide(&store, 1, b"k", Decision::Commit);
     assert_eq!(plain(&store, Op::Write, b"k", b"later").status, Status::Ok);
     let store = recovered(&store);
     assert_eq!(vote(&store, 1, b"k"), Some(Vote::Committed));
-    assert_eq!(
-        store.records_before(u64::MAX),
-        [(participant(1, b"k"), RecordKind::Commit)]
-    );
-    for decision in [
-        Decision::Commit,
-        Decision::Abort,
-        Decision::Forget,
-        Decision::Commit,
-    ] {
+    assert_eq!(store.records_before(u64::MAX), [(participant(1, b"k"), RecordKind::Commit)]);
+    for decision in [Decision::Commit, Decision::Abort, Decision::Forget, Decision::Commit] {
         decide(&store, 1, b"k", decision);
         assert_eq!(plain(&store, Op::Read, b"k", b"").value, b"later");
     }
-    assert_eq!(
-        (store.next_record(), recovered(&store).next_record()),
-        (None, None)
-    );
+    assert_eq!((store.next_record(), recovered(&store).next_record()), (None, None));
 }
 
 #[test]
 fn the_token_of_a_miss_changes_when_the_key_has_come_and_gone() {
     let store = filled();
     let miss = watch(&store, b"none");
-    assert_eq!(
-        (miss.status, &watch(&store, b"none")),
-        (Status::Absent, &miss)
-    );
+    assert_eq!((miss.status, &watch(&store, b"none")), (Status::Absent, &miss));
     plain(&store, Op::Write, b"none", b"v");
     plain(&store, Op::Remove, b"none", b"");
     assert_ne!(watch(&store, b"none"), miss);
@@ -230,10 +182,7 @@ fn a_commit_is_not_refused_when_memory_has_filled_since_its_prepare() {
         }
     };
     assert!((0..10_000).any(|key| write(&key) == Status::OutOfMemory));
-    assert_eq!(
-        prepare(&store, 2, b"more", Change::Write, &[1; 999]).status,
-        Status::OutOfMemory
-    );
+    assert_eq!(prepare(&store, 2, b"more", Change::Write, &[1; 999]).status, Status::OutOfMemory);
     decide(&store, 1, b"large", Decision::Commit);
     assert_eq!(plain(&store, Op::Read, b"large", b"").value, [1; 1_000]);
 }
@@ -244,17 +193,11 @@ fn a_lock_holds_its_share_of_the_quota() {
     access.set_quota(TABLE, Some(100)).unwrap();
     store.set_access(access);
     assert!(locks(&store, 1, b"a", Change::Write, &[0; 60]));
-    assert_eq!(
-        prepare(&store, 2, b"b", Change::Write, &[0; 60]).status,
-        Status::QuotaExceeded
-    );
+    assert_eq!(prepare(&store, 2, b"b", Change::Write, &[0; 60]).status, Status::QuotaExceeded);
     decide(&store, 1, b"a", Decision::Abort);
     assert!(locks(&store, 3, b"b", Change::Write, &[0; 60]));
     decide(&store, 3, b"b", Decision::Commit);
-    assert_eq!(
-        plain(&store, Op::Write, b"c", &[0; 35]).status,
-        Status::QuotaExceeded
-    );
+    assert_eq!(plain(&store, Op::Write, b"c", &[0; 35]).status, Status::QuotaExceeded);
     assert_eq!(plain(&store, Op::Write, b"c", &[0; 34]).status, Status::Ok);
 }
 
@@ -284,11 +227,7 @@ fn the_oldest_that_wants_a_key_goes_first_by_its_clients_clock_unless_that_is_fa
     assert_eq!(place(9, 1), None);
     assert_eq!(place(3_001, 1), Some(4));
     assert_eq!(place(4, 6), Some(3));
-    assert_eq!(
-        watch(&store, b"k").status,
-        Status::Ok,
-        "a first try does not wait"
-    );
+    assert_eq!(watch(&store, b"k").status, Status::Ok, "a first try does not wait");
 }
 
 #[test]
@@ -301,14 +240,8 @@ fn a_plain_write_that_comes_again_late_is_still_before_younger_transactions() {
     };
     assert_eq!(write(WallTime(NOW.0 - 50_000)), Status::RetryLater);
     decide(&store, 1, b"k", Decision::Commit);
-    let (ticket, age) = (
-        Priority::ticket(WallTime(NOW.0 - 9_000), 0),
-        Duration::from_millis(9),
-    );
-    assert_eq!(
-        reserve(&store, b"k", Priority { ticket, age }).status,
-        Status::RetryLater
-    );
+    let (ticket, age) = (Priority::ticket(WallTime(NOW.0 - 9_000), 0), Duration::from_millis(9));
+    assert_eq!(reserve(&store, b"k", Priority { ticket, age }).status, Status::RetryLater);
     assert_eq!(write(NOW), Status::Ok);
     assert_eq!(write(WallTime(NOW.0 + 11_000)), Status::RetryLater);
 }

@@ -37,11 +37,7 @@ fn document(n: usize) -> Vec<u8> {
 fn add_indexes(store: &Store) {
     let mut all = Indexes::default();
     for at in 0..MAX_INDEXES_PER_TABLE {
-        let name = if at == 0 {
-            "n".into()
-        } else {
-            format!("f{at}")
-        };
+        let name = if at == 0 { "n".into() } else { format!("f{at}") };
         let index = format!("by {name}");
         let is_numeric = false;
         (all.add(TABLE, &index, SortedBy::Field { name, is_numeric })).unwrap();
@@ -99,12 +95,7 @@ fn in_turns(store: &Store, client: &mut Connection, asks: &[Ask<'_>]) -> u64 {
         assert!(batch.is_spent() || done.is_none());
         batch.end(|| MasterLease::Held);
         assert!(client.out.len() as u64 <= MOST);
-        answered.extend(
-            client
-                .replies()
-                .into_iter()
-                .map(|(id, one)| (id, one.status)),
-        );
+        answered.extend(client.replies().into_iter().map(|(id, one)| (id, one.status)));
         done.is_some()
     });
     assert_eq!(answered.len(), asks.len());
@@ -215,11 +206,7 @@ fn one_walk_builds_all_indexes_and_stops_within_a_bucket() {
 fn a_replay_of_small_tombstones_for_large_documents_goes_in_steps() {
     let dead = indexed(true);
     for key in keys() {
-        call(
-            &dead,
-            &mut Connection::default(),
-            ask(Op::Remove, &key, b""),
-        );
+        call(&dead, &mut Connection::default(), ask(Op::Remove, &key, b""));
     }
     let store = empty(true);
     store.drop_tables(&[TABLE]);
@@ -247,11 +234,7 @@ fn the_cleaner_moves_documents_in_steps_and_parses_none() {
     let store = indexed(true);
     let dead = vec![0; DOCUMENT];
     for _ in 0..2 * DOCUMENTS {
-        call(
-            &store,
-            &mut Connection::default(),
-            ask(Op::Write, b"dead", &dead),
-        );
+        call(&store, &mut Connection::default(), ask(Op::Write, b"dead", &dead));
     }
     make_durable(&store);
     let before = store.stats().cleaning.relocated;

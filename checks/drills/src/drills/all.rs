@@ -75,24 +75,14 @@ impl AllArgs {
         let mut reports = Vec::new();
         for words in wanted {
             let mut done = Vec::new();
-            let times = if *words == DRILLS[0] {
-                self.crashes
-            } else {
-                self.rounds
-            };
+            let times = if *words == DRILLS[0] { self.crashes } else { self.rounds };
             for seed in round.seed..round.seed + u64::from(times) {
                 // In JSON mode the timeline of the single drill prints nothing.
                 let timeline = Timeline::new(Printer::new(true));
-                let one = Round {
-                    timeline,
-                    seed,
-                    ..round
-                };
+                let one = Round { timeline, seed, ..round };
                 match Box::pin(self.run_one(words, one)).await {
                     Ok(report) => done.push(report),
-                    Err(why) => round
-                        .timeline
-                        .print(format_args!("{words}, seed {seed}: {why}")),
+                    Err(why) => round.timeline.print(format_args!("{words}, seed {seed}: {why}")),
                 }
             }
             let (report, _) = Report::of_rounds(round.seed, &done);
@@ -100,18 +90,13 @@ impl AllArgs {
             report["command"] = (*words).into();
             report["rounds"] = times.into();
             let passed = &report["rounds_passed"];
-            round
-                .timeline
-                .print(format_args!("{words}: {passed} of {times} passed"));
+            round.timeline.print(format_args!("{words}: {passed} of {times} passed"));
             reports.push(report);
         }
         if reports.is_empty() {
             return Err(Failure::usage("--only: no drill has that in its name"));
         }
-        round.timeline.print(format_args!(
-            "all of them:\n{}",
-            table(&reports, SHOWN).trim_end()
-        ));
+        round.timeline.print(format_args!("all of them:\n{}", table(&reports, SHOWN).trim_end()));
         let sum = |name: &str| reports.iter().filter_map(|one| one[name].as_u64()).sum();
         let (rounds, passed): (u64, u64) = (sum("rounds"), sum("rounds_passed"));
         let mut report = Report::new("all");

@@ -62,9 +62,7 @@ impl ChurnArgs {
         let usual = if self.kill { FILLED_WITH_KILLS } else { 0.9 };
         let share = self.utilization.unwrap_or(usual);
         if !(0.0..=1.0).contains(&share) {
-            return Err(Failure::usage(
-                "--utilization: expected a share from 0 to 1",
-            ));
+            return Err(Failure::usage("--utilization: expected a share from 0 to 1"));
         }
         // Any `taken_over` above 0 selects the longer deadline. The room comes from loading less.
         let mut setup = self.common.setup(0, 1)?;

@@ -78,11 +78,7 @@ async fn replace_leader(testbed: &mut Testbed) -> Result<Duration, Failure> {
     };
     let what = format!("{} leads: under {}", new.status.leader, new.ballot);
     timeline.note(new.at, what);
-    timeline.part(Part {
-        name: "without a leader",
-        from: killed,
-        to: new.at,
-    });
+    timeline.part(Part { name: "without a leader", from: killed, to: new.at });
     cluster.restart_dead_coordinators().await?;
     let decided = cluster.all_caught_up().await?.decided;
     let what = format!("{leader} is back: it knows slot {decided}");

@@ -132,9 +132,7 @@ impl CrashArgs {
         if let Some(mut churn) = churn {
             let clients = churn.finish().await?;
             testbed.report.add(facts! { churn_clients: clients.done });
-            testbed
-                .report
-                .check(facts! { churn_failed: clients.failed });
+            testbed.report.check(facts! { churn_failed: clients.failed });
         }
         let tally = testbed.read_back().await?;
         // Failures are expected on tablets that stay down for lack of memory.
@@ -208,10 +206,8 @@ impl CrashArgs {
         victims: Vec<(usize, u64)>,
         fits: bool,
     ) -> Result<FaultOutcome, Failure> {
-        let mut victims: Vec<DrillFault> = victims
-            .iter()
-            .map(|(at, _)| DrillFault::Server(*at))
-            .collect();
+        let mut victims: Vec<DrillFault> =
+            victims.iter().map(|(at, _)| DrillFault::Server(*at)).collect();
         let together = if self.at_once { victims.len() } else { 1 };
         let mut all = FaultOutcome::default();
         while !victims.is_empty() {
@@ -250,9 +246,7 @@ impl CrashArgs {
         let status = testbed.cluster.leader().await?.status;
         let down = Down::of(&status, &testbed.cluster.gone);
         let excused = if fits { 0 } else { down.count() };
-        testbed
-            .report
-            .add(facts! { puts: puts.wanted, tablets_down: excused });
+        testbed.report.add(facts! { puts: puts.wanted, tablets_down: excused });
         testbed.report.check(facts! {
             puts_failed: puts.failed,
             tablets_unserved: down.count() - excused,

@@ -91,10 +91,7 @@ impl DiskDrillArgs {
         goes_on(&load).await?;
         let mut crashes = watchers::new_crashes(&site.access).await;
         let victim = site.first_server() + random.below(site.cluster.servers.len() as u64) as usize;
-        let (id, pid) = (
-            site.process(victim).announcement.id,
-            site.process(victim).pid(),
-        );
+        let (id, pid) = (site.process(victim).announcement.id, site.process(victim).pid());
         let machine = &mut site.machines[victim];
         match kind {
             BadDisk::Full => machine.fill_disk()?,
@@ -104,9 +101,7 @@ impl DiskDrillArgs {
             BadDisk::Frozen => machine.freeze_disk()?,
         }
         let (start, before) = (Instant::now(), load.acknowledged());
-        round
-            .timeline
-            .print(format_args!("the disk of server {id} is bad"));
+        round.timeline.print(format_args!("the disk of server {id} is bad"));
         let may_crash = kind == BadDisk::Frozen;
         let warning = until_warned(&site, id, may_crash).await?;
         let noticed = start.elapsed();

@@ -122,11 +122,8 @@ impl ExpiringKeys {
 
     /// Writes a random key, or changes its time to live.
     async fn change_one(&mut self) -> Result<(), Failure> {
-        let (at, most, persists) = (
-            self.below(KEYS),
-            TTLS[self.below(TTLS.len())],
-            self.below(4) == 0,
-        );
+        let (at, most, persists) =
+            (self.below(KEYS), TTLS[self.below(TTLS.len())], self.below(4) == 0);
         let mut ttl = Duration::from_millis(self.random.draw() % most);
         let (key, asked) = (&self.keys[at], clock::wall());
         let value = if let Some(TimedObject { value, .. }) = self.objects[at] {

@@ -215,10 +215,7 @@ impl Busy {
         let mut lines = text.lines();
         let fields = lines.next()?.strip_prefix("cpu ")?.split_whitespace();
         // user nice system idle iowait irq softirq steal; guests are in user already.
-        let ticks: Vec<u64> = fields
-            .take(8)
-            .map_while(|field| field.parse().ok())
-            .collect();
+        let ticks: Vec<u64> = fields.take(8).map_while(|field| field.parse().ok()).collect();
         let (idle, wait) = (ticks.get(3)?, ticks.get(4)?);
         let all = ticks.iter().sum();
         Some(Self {
@@ -252,14 +249,8 @@ mod tests {
 
     #[test]
     fn a_change_of_the_leader_is_counted_and_loses_no_counts() {
-        let ballot = |round| Ballot {
-            round,
-            peer: PeerId(1),
-        };
-        let counted = |reports| SuspicionCounts {
-            reports,
-            ..SuspicionCounts::default()
-        };
+        let ballot = |round| Ballot { round, peer: PeerId(1) };
+        let counted = |reports| SuspicionCounts { reports, ..SuspicionCounts::default() };
         let mut seen = DetectorFigures::default();
         seen.count(ballot(1), counted(3));
         seen.count(ballot(1), counted(5));

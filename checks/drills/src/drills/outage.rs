@@ -77,9 +77,7 @@ async fn resume(testbed: &mut Testbed, client: &Client) -> Result<Facts, Failure
     });
     cluster.restart_dead_coordinators().await?;
     let leader = cluster.leader().await?.at.duration_since(began);
-    testbed
-        .timeline
-        .note(Instant::now(), "coordinators started");
+    testbed.timeline.note(Instant::now(), "coordinators started");
     let (spare, enlisted) = enlisting.await??;
     let created = creating.await??;
     let changed = lose_backups(testbed, client).await?;
@@ -89,10 +87,7 @@ async fn resume(testbed: &mut Testbed, client: &Client) -> Result<Facts, Failure
         one.entry.state == ServerState::Up || gone.contains(&one.entry.server.0)
     };
     let all_up = |status: &ClusterStatus| status.servers.iter().all(is_up);
-    testbed
-        .cluster
-        .until("every other server is up", all_up)
-        .await?;
+    testbed.cluster.until("every other server is up", all_up).await?;
     Ok(facts! {
         leader_ms: ms(leader),
         enlist_ms: ms(enlisted),
@@ -112,15 +107,8 @@ async fn lose_backups(testbed: &mut Testbed, client: &Client) -> Result<Duration
         }
         let killed = Instant::now();
         let id = testbed.cluster.kill_server(at).await?;
-        testbed
-            .timeline
-            .note(killed, format_args!("backup {id} killed"));
-        for probe in testbed
-            .workload
-            .shared
-            .groups
-            .iter()
-            .filter_map(|group| group.probes.first())
+        testbed.timeline.note(killed, format_args!("backup {id} killed"));
+        for probe in testbed.workload.shared.groups.iter().filter_map(|group| group.probes.first())
         {
             table.write(probe, b"after the outage").await?;
         }

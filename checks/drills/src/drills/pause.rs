@@ -41,9 +41,7 @@ pub struct PauseArgs {
 impl PauseArgs {
     /// Runs the drill.
     pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
-        let setup = self
-            .common
-            .setup(SECONDS + self.seconds, self.common.size.0)?;
+        let setup = self.common.setup(SECONDS + self.seconds, self.common.size.0)?;
         let mut testbed = Testbed::begin("pause", round, setup).await?;
         let timeline = testbed.timeline;
         let victim = ServerId(testbed.cluster.servers[0].announcement.id);
@@ -74,10 +72,7 @@ impl PauseArgs {
         testbed.cluster.gone.insert(victim.0);
         let gone = &testbed.cluster.gone;
         let is_served = |status: &_| Down::of(status, gone).is_empty();
-        let status = testbed
-            .cluster
-            .until("others have its tablets", is_served)
-            .await?;
+        let status = testbed.cluster.until("others have its tablets", is_served).await?;
         let down = Down::of(&status, gone).count();
         testbed.workload.progress(|_| true).await?;
 
@@ -92,9 +87,7 @@ impl PauseArgs {
             failed_on_its_tablets: own.failed,
             tablets_down: down,
         });
-        testbed
-            .report
-            .check(facts! { answers_after_fence: answers });
+        testbed.report.check(facts! { answers_after_fence: answers });
         // A write that the stopped server held may or may not have been applied.
         testbed.end(tally.excuse(own.uncertain, own.uncertain))
     }
@@ -117,9 +110,7 @@ async fn until_fenced(cluster: &Cluster, known: u64) -> Result<(), Failure> {
         let mut living = living.filter(|one| one.entry.state != ServerState::Crashed);
         living.all(|one| (one.heartbeat.as_ref()).is_some_and(|report| report.list.0 > known))
     };
-    let status = cluster
-        .until("every living server knows of the crash", is_known)
-        .await?;
+    let status = cluster.until("every living server knows of the crash", is_known).await?;
     tokio::time::sleep(Duration::from_micros(status.settings.lease_us.into())).await;
     Ok(())
 }

@@ -65,9 +65,7 @@ impl RejoinArgs {
             rejoined_ms: ms(rejoined),
             tables: TABLES,
         });
-        testbed
-            .report
-            .check(facts! { leaders_elected_by_it: voted });
+        testbed.report.check(facts! { leaders_elected_by_it: voted });
         expected.report(&mut testbed.report);
         testbed.finish().await
     }
@@ -77,10 +75,8 @@ impl RejoinArgs {
 async fn roles(cluster: &Cluster) -> Result<(u32, Vec<u32>), Failure> {
     let status = cluster.all_caught_up().await?;
     let members = status.coordinators.iter().map(|one| one.peer);
-    let mut followers: Vec<u32> = members
-        .filter(|peer| *peer != status.leader)
-        .map(|peer| peer.0)
-        .collect();
+    let mut followers: Vec<u32> =
+        members.filter(|peer| *peer != status.leader).map(|peer| peer.0).collect();
     let wiped = followers.remove(0);
     followers.push(status.leader.0);
     Ok((wiped, followers))

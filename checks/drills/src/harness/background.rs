@@ -106,13 +106,11 @@ where
             });
         }
         let all = running.join_all().await;
-        Ok(all
-            .into_iter()
-            .fold(RepeatCounts::default(), |sum, one| RepeatCounts {
-                done: sum.done + one.done,
-                failed: sum.failed + one.failed,
-                slowest: sum.slowest.max(one.slowest),
-            }))
+        Ok(all.into_iter().fold(RepeatCounts::default(), |sum, one| RepeatCounts {
+            done: sum.done + one.done,
+            failed: sum.failed + one.failed,
+            slowest: sum.slowest.max(one.slowest),
+        }))
     })
 }
 

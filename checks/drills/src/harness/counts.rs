@@ -117,11 +117,7 @@ impl Tally {
 
     /// Subtracts failures that the drill expects.
     pub(crate) fn excuse(self, failed: u64, uncertain: u64) -> Self {
-        Self {
-            failed: self.failed - failed,
-            uncertain: self.uncertain - uncertain,
-            ..self
-        }
+        Self { failed: self.failed - failed, uncertain: self.uncertain - uncertain, ..self }
     }
 
     /// Adds the tally to a report.
@@ -164,11 +160,7 @@ mod tests {
             assert_eq!(both[name], 2);
             assert_eq!(both["slowest_read_ms"], 3.0);
             let others = named.iter().filter(|(other, _)| *other != finding);
-            assert!(
-                others
-                    .map(|(_, name)| &both[*name])
-                    .all(|count| *count == 0)
-            );
+            assert!(others.map(|(_, name)| &both[*name]).all(|count| *count == 0));
         }
     }
 }

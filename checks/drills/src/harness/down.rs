@@ -23,11 +23,7 @@ impl Down {
         let down = tablets
             .filter(|one| one.state != TabletState::Normal || gone.contains(&one.owner.0))
             .copied();
-        Self {
-            counts: down.collect(),
-            tablets: Vec::new(),
-            recoveries: status.recoveries.clone(),
-        }
+        Self { counts: down.collect(), tablets: Vec::new(), recoveries: status.recoveries.clone() }
     }
 
     /// Finds the counted tablets in the map, for [`Down::has`].
@@ -105,11 +101,7 @@ mod tests {
             moments: RecoveryMoments::default(),
         };
         Down {
-            counts: vec![TabletCount {
-                owner: tablet.owner,
-                state: tablet.state,
-                count: 1,
-            }],
+            counts: vec![TabletCount { owner: tablet.owner, state: tablet.state, count: 1 }],
             tablets: vec![tablet],
             recoveries: vec![report],
         }

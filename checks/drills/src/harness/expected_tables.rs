@@ -153,9 +153,7 @@ impl ExpectedTables {
             if self.dropped.get(name) == Some(&id) {
                 self.find_lost(format_args!("{name} ({id}) was dropped and is there"));
             } else {
-                self.find_twice(format_args!(
-                    "{name} ({id}) exists, but no command created it"
-                ));
+                self.find_twice(format_args!("{name} ({id}) exists, but no command created it"));
             }
         }
         let given = u64::from(last.0.saturating_sub(first.0).saturating_sub(1));
@@ -178,11 +176,7 @@ mod tests {
     }
 
     fn table(of: &str, id: u32) -> MappedTable {
-        MappedTable {
-            table: TableId(id),
-            name: name(of),
-            tablets: Vec::new(),
-        }
+        MappedTable { table: TableId(id), name: name(of), tablets: Vec::new() }
     }
 
     /// a and b were made, a dropped.
@@ -219,18 +213,12 @@ mod tests {
         assert_eq!(closed(&[table("b", 3), table("a", 2)], 4), (0, 1));
         let mut expected = expected();
         expected.created(&name("a"), TableId(2));
-        assert_eq!(
-            expected.lost, 1,
-            "a is made anew under the id of the dropped one"
-        );
+        assert_eq!(expected.lost, 1, "a is made anew under the id of the dropped one");
     }
 
     #[test]
     fn a_command_without_an_answer_may_have_run_or_not() {
-        for (tables, last) in [
-            (vec![table("b", 3)], 4),
-            (vec![table("b", 3), table("c", 4)], 5),
-        ] {
+        for (tables, last) in [(vec![table("b", 3)], 4), (vec![table("b", 3), table("c", 4)], 5)] {
             let mut expected = expected();
             expected.unanswered(&name("c"), "no answer");
             expected.close(&tables, TableId(1), TableId(last));

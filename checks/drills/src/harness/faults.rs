@@ -169,9 +169,8 @@ impl Testbed {
         if let Some(stale_restart) = faults.stale_restart {
             watch.restart_stale(stale_restart).await?;
         }
-        let (served, down) = watch
-            .until_served(faults.while_recovering, faults.may_stay_down)
-            .await?;
+        let (served, down) =
+            watch.until_served(faults.while_recovering, faults.may_stay_down).await?;
         let mut healed = None;
         if faults.heal {
             healed = Some(watch.until_healed(known).await?);
@@ -249,10 +248,7 @@ impl RecoveryWatch<'_> {
     fn watch_crash(&mut self, id: u64, is_backup: bool, keys: Option<&KeyGroup>) {
         let mut reads = JoinSet::new();
         if let Some(group) = keys {
-            reads.spawn(read_again(
-                self.testbed.access.clone(),
-                group.probes.clone(),
-            ));
+            reads.spawn(read_again(self.testbed.access.clone(), group.probes.clone()));
         }
         self.crashes.push(WatchedCrash {
             id,
@@ -289,10 +285,7 @@ impl RecoveryWatch<'_> {
                 continue;
             }
             let down = Down::of(&led.status, &self.testbed.cluster.gone);
-            let all_detected = self
-                .crashes
-                .iter()
-                .all(|one| one.steps.detected().is_some());
+            let all_detected = self.crashes.iter().all(|one| one.steps.detected().is_some());
             if all_detected && (down.is_empty() || self.gives_up(&down, may_stay_down)) {
                 self.note_served(&led, &down);
                 if next.is_empty() {
@@ -307,11 +300,7 @@ impl RecoveryWatch<'_> {
                 return Err(Failure::new(what));
             }
             // A fault that is still to come must not miss the recovery.
-            let pause = if next.is_empty() {
-                WATCH_EVERY
-            } else {
-                ASK_EVERY
-            };
+            let pause = if next.is_empty() { WATCH_EVERY } else { ASK_EVERY };
             // A large status is expensive: use at most half of the leader's time.
             tokio::time::sleep(pause.max(asked.elapsed())).await;
         }
@@ -426,10 +415,7 @@ impl WatchedCrash {
             recover: healed.duration_since(self.killed),
             served: Duration::ZERO,
             unavailable: Duration::ZERO,
-            parts: vec![
-                part("detect", self.killed, detected),
-                part("copy", detected, healed),
-            ],
+            parts: vec![part("detect", self.killed, detected), part("copy", detected, healed)],
         }
     }
 }

@@ -129,13 +129,7 @@ mod tests {
 
     #[test]
     fn one_of_four_fits_into_the_others_up_to_two_thirds() {
-        for (used, fits) in [
-            (38, true),
-            (77, true),
-            (84, true),
-            (92, false),
-            (103, false),
-        ] {
+        for (used, fits) in [(38, true), (77, true), (84, true), (92, false), (103, false)] {
             assert_eq!(memory(used).holds(&[2]), fits, "{used}");
         }
         assert!(!memory(64).holds(&[1, 2, 3]));

@@ -36,10 +36,7 @@ impl DrillFront {
         read.map_err(|_| Failure::new(format!("no front listens after {PATIENCE:?}")))??;
         let announcement = Announcement::parse(&line);
         let announcement = announcement.ok_or_else(|| Failure::new("the front did not start"))?;
-        Ok(Self {
-            process,
-            address: announcement.address,
-        })
+        Ok(Self { process, address: announcement.address })
     }
 
     /// Where it listens.

@@ -63,12 +63,7 @@ impl Metadata {
             }
             Ok(all)
         });
-        Ok(Self {
-            client,
-            first,
-            answered,
-            background,
-        })
+        Ok(Self { client, first, answered, background })
     }
 
     /// Waits until some more commands were answered.
@@ -196,10 +191,7 @@ impl MetadataTask {
             Err(error) => return self.expected.failed(format_args!("a new client: {error}")),
         };
         let is_there = |name: &str, id| tables.iter().any(|one| one.name == name && one.id == id);
-        let missed = self
-            .expected
-            .live()
-            .filter(|(name, id)| !is_there(name, **id));
+        let missed = self.expected.live().filter(|(name, id)| !is_there(name, **id));
         let missed: Vec<String> = missed.map(|(name, _)| name.clone()).collect();
         self.expected.answered();
         missed.iter().for_each(|name| self.expected.missed(name));

@@ -87,21 +87,13 @@ impl TrackedObject {
             return ReadVerdict::Wrong;
         }
         self.seen.fetch_max(sequence, SeqCst);
-        if sequence < floor {
-            ReadVerdict::Stale
-        } else {
-            ReadVerdict::Fine
-        }
+        if sequence < floor { ReadVerdict::Stale } else { ReadVerdict::Fine }
     }
 
     /// The first attempted removal at or after `floor`, or else the last removal before `floor`.
     fn removal(&self, floor: u64) -> u64 {
         let next = floor.next_multiple_of(REMOVAL_EVERY);
-        if next <= self.attempted() {
-            next
-        } else {
-            floor / REMOVAL_EVERY * REMOVAL_EVERY
-        }
+        if next <= self.attempted() { next } else { floor / REMOVAL_EVERY * REMOVAL_EVERY }
     }
 }
 
@@ -122,11 +114,7 @@ mod tests {
         let floor = record.floor();
         assert_eq!((floor, record.begin()), (1, 2));
         assert_eq!(record.judge(floor, Written(1)), ReadVerdict::Fine);
-        assert_eq!(
-            record.judge(floor, Written(2)),
-            ReadVerdict::Fine,
-            "it may have run"
-        );
+        assert_eq!(record.judge(floor, Written(2)), ReadVerdict::Fine, "it may have run");
         assert_eq!(record.judge(floor, Written(3)), ReadVerdict::Wrong);
         assert_eq!(record.judge(floor, Absent), ReadVerdict::Stale);
         assert_eq!(record.judge(floor, Foreign), ReadVerdict::Wrong);
@@ -139,24 +127,12 @@ mod tests {
         let record = written(7);
         assert_eq!(record.judge(7, Absent), ReadVerdict::Stale);
         assert!(removes(record.begin()));
-        assert_eq!(
-            record.judge(7, Absent),
-            ReadVerdict::Fine,
-            "it may have run"
-        );
+        assert_eq!(record.judge(7, Absent), ReadVerdict::Fine, "it may have run");
         assert_eq!(record.floor(), 8);
         assert_eq!(record.judge(8, Written(7)), ReadVerdict::Stale);
-        assert_eq!(
-            record.judge(8, Written(8)),
-            ReadVerdict::Wrong,
-            "it wrote nothing"
-        );
+        assert_eq!(record.judge(8, Written(8)), ReadVerdict::Wrong, "it wrote nothing");
         record.acknowledge(record.begin());
-        assert_eq!(
-            record.judge(record.floor(), Absent),
-            ReadVerdict::Stale,
-            "9 is there"
-        );
+        assert_eq!(record.judge(record.floor(), Absent), ReadVerdict::Stale, "9 is there");
     }
 
     #[test]

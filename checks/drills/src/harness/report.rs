@@ -46,11 +46,7 @@ pub(crate) struct Report {
 impl Report {
     /// An empty report for the drill with this name.
     pub(crate) fn new(drill: &'static str) -> Self {
-        Self {
-            drill,
-            lines: Vec::new(),
-            checks: Vec::new(),
-        }
+        Self { drill, lines: Vec::new(), checks: Vec::new() }
     }
 
     /// Adds facts that belong together: people read them on one line.
@@ -67,9 +63,7 @@ impl Report {
     /// A fact, if it is known.
     pub(crate) fn get(&self, name: &str) -> Option<&Value> {
         let mut facts = self.lines.iter().flatten();
-        facts
-            .find(|(known, _)| *known == name)
-            .map(|(_, value)| value)
+        facts.find(|(known, _)| *known == name).map(|(_, value)| value)
     }
 
     /// A time in milliseconds; 0 if it is not known.
@@ -122,10 +116,7 @@ impl Report {
         if found.is_empty() {
             return Ok(());
         }
-        Err(Failure::new(format_args!(
-            "the drill failed these checks: {}",
-            found.join(", ")
-        )))
+        Err(Failure::new(format_args!("the drill failed these checks: {}", found.join(", "))))
     }
 
     /// Combines rounds: sums of counts, maxima of times, and the other facts of the round with the
@@ -294,16 +285,10 @@ mod tests {
         let rounds = [round(100.0, 0), round(300.0, 1), round(200.0, 0)];
         let (all, table) = Report::of_rounds(5, &rounds);
         let json = all.json();
-        assert_eq!(
-            (&json["lost_writes"], &json["seed"]),
-            (&1.into(), &5.into())
-        );
+        assert_eq!((&json["lost_writes"], &json["seed"]), (&1.into(), &5.into()));
         assert_eq!(json["unavailable_ms"], 300.0);
         assert_eq!(json["median_ms"]["unavailable"], 200.0);
-        assert_eq!(
-            (&json["rounds"], &json["rounds_passed"]),
-            (&3.into(), &2.into())
-        );
+        assert_eq!((&json["rounds"], &json["rounds_passed"]), (&3.into(), &2.into()));
         assert_eq!(json["each"][1]["passed"], false);
         assert_eq!(json["each"][2]["seed"], 7);
         assert_eq!(table.lines().count(), 4);

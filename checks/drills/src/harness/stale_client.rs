@@ -40,30 +40,21 @@ impl StaleClient {
         let address: Address = address.parse().map_err(Failure::new)?;
         let link = open(&address, server).await;
         let caller = link.ok_or_else(|| Failure::new("cannot connect to the server"))?;
-        let requests = [
-            request(Op::Read, table, key, b""),
-            request(Op::Write, table, key, b"by an old map"),
-        ];
+        let requests =
+            [request(Op::Read, table, key, b""), request(Op::Write, table, key, b"by an old map")];
         for request in requests.iter().rev() {
             if !serves(&caller, request, PATIENCE).await {
                 return Err(Failure::new("the server does not serve its own key"));
             }
         }
-        Ok(Self {
-            address,
-            server,
-            requests,
-            caller,
-            asked: JoinSet::new(),
-        })
+        Ok(Self { address, server, requests, caller, asked: JoinSet::new() })
     }
 
     /// Sends a read and a write, and does not wait for the answers.
     pub(crate) fn ask(&mut self) {
         for request in self.requests.clone() {
             let caller = self.caller.clone();
-            self.asked
-                .spawn(async move { serves(&caller, &request, PATIENCE).await });
+            self.asked.spawn(async move { serves(&caller, &request, PATIENCE).await });
         }
     }
 

@@ -13,15 +13,8 @@ use super::picture::Part;
 /// The number of steps that the coordinator reports.
 const STEPS: usize = 6;
 /// The names of the intervals before each step, and before the end.
-const PARTS: [&str; STEPS + 1] = [
-    "detect",
-    "fence",
-    "end",
-    "plan",
-    "replay",
-    "commit",
-    "first_read",
-];
+const PARTS: [&str; STEPS + 1] =
+    ["detect", "fence", "end", "plan", "replay", "commit", "first_read"];
 /// The timeline's text for each step.
 const TEXTS: [&str; STEPS] = [
     "detected: declared crashed",
@@ -125,10 +118,7 @@ mod tests {
         let killed = Instant::now();
         let after = |ms: u64| killed + Duration::from_millis(ms);
         let mut steps = RecoverySteps::default();
-        let moments = RecoveryMoments {
-            fenced_us: Some(5_000),
-            ..<_>::default()
-        };
+        let moments = RecoveryMoments { fenced_us: Some(5_000), ..<_>::default() };
         let news = steps.record(after(110), &report(10_000, moments));
         assert_eq!(news.len(), 2, "{news:?}");
         let moments = RecoveryMoments {
@@ -141,10 +131,7 @@ mod tests {
         let news = steps.record(after(300), &report(200_000, moments));
         assert_eq!(news.len(), 3, "{news:?}");
         let parts = steps.parts(killed, after(250));
-        let took: Vec<_> = parts
-            .iter()
-            .map(|part| (part.to - part.from).as_millis())
-            .collect();
+        let took: Vec<_> = parts.iter().map(|part| (part.to - part.from).as_millis()).collect();
         assert_eq!(took, [100, 5, 0, 4, 71, 70, 0]);
         let nothing = RecoverySteps::default().parts(killed, after(70));
         let sum: Duration = nothing.iter().map(|part| part.to - part.from).sum();
@@ -157,10 +144,7 @@ mod tests {
         let mut steps = RecoverySteps::default();
         steps.record(at, &report(1_000_000, RecoveryMoments::default()));
         let detected = steps.detected();
-        steps.record(
-            at + Duration::from_secs(1),
-            &report(7_000, RecoveryMoments::default()),
-        );
+        steps.record(at + Duration::from_secs(1), &report(7_000, RecoveryMoments::default()));
         assert_eq!(steps.detected(), detected);
     }
 }

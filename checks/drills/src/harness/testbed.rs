@@ -135,10 +135,7 @@ impl Testbed {
             cluster.set_aside_last().await?;
         }
         timeline.print("cluster ready");
-        let access = ClusterAccess {
-            addresses: cluster.addresses.clone(),
-            ..setup.clients
-        };
+        let access = ClusterAccess { addresses: cluster.addresses.clone(), ..setup.clients };
         let workload = VerifiedWorkload::start(&access, &setup.data, setup.deadline).await?;
         let bytes = workload.shared.bytes;
         timeline.print(format_args!("{} loaded, workload runs", Size(bytes)));
@@ -170,8 +167,7 @@ impl Testbed {
         }
         let shared = &self.workload.shared;
         let read = read_back(&self.access, shared, &self.down).await?;
-        self.timeline
-            .print(format_args!("{read} objects read back"));
+        self.timeline.print(format_args!("{read} objects read back"));
         Ok(shared.tally(|_| true))
     }
 
@@ -196,8 +192,7 @@ impl Testbed {
             let what = (self.report.drill, self.report.ms("unavailable_ms"));
             let gone = &self.cluster.gone;
             let affected = |group: &super::workload::KeyGroup| gone.contains(&group.owner.0);
-            self.timeline
-                .draw(path, what, &self.workload.shared, affected)?;
+            self.timeline.draw(path, what, &self.workload.shared, affected)?;
         }
         Ok(self.report)
     }

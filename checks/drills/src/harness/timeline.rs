@@ -36,11 +36,7 @@ struct Recording {
 impl Timeline {
     /// A timeline that starts now.
     pub(crate) fn new(output: Printer) -> Self {
-        Self {
-            start: Instant::now(),
-            output,
-            recording: Box::leak(Box::default()),
-        }
+        Self { start: Instant::now(), output, recording: Box::leak(Box::default()) }
     }
 
     /// Prints a line with the time since the start.
@@ -48,9 +44,7 @@ impl Timeline {
         if !self.output.is_json() {
             let at = self.start.elapsed().as_secs_f64();
             // The drill continues when standard output is closed.
-            let _ = self
-                .output
-                .line(format!("{at:8.3} s  {what}"), &Value::Null);
+            let _ = self.output.line(format!("{at:8.3} s  {what}"), &Value::Null);
         }
     }
 

@@ -64,11 +64,7 @@ pub(crate) fn length(sizes: &RangeInclusive<usize>, random: &mut SplitMix) -> us
 /// The mean of such lengths.
 pub(crate) fn mean(sizes: &RangeInclusive<usize>) -> f64 {
     let (least, most) = (*sizes.start() as f64, *sizes.end() as f64);
-    if most > least {
-        (most - least) / (most / least).ln()
-    } else {
-        least
-    }
+    if most > least { (most - least) / (most / least).ln() } else { least }
 }
 
 /// A random element. `among` must not be empty.

@@ -39,9 +39,7 @@ pub fn replay(segments: &[VerifiedSegment<'_>], counts: &EntryFilter<'_>) -> Rep
     for segment in segments {
         let id = segment.claim().segment;
         for (at, entry) in segment.entries() {
-            replayed.take(&entry, |place| {
-                counts(place, LogPosition::new(id, at as u32))
-            });
+            replayed.take(&entry, |place| counts(place, LogPosition::new(id, at as u32)));
         }
     }
     replayed
@@ -50,16 +48,12 @@ pub fn replay(segments: &[VerifiedSegment<'_>], counts: &EntryFilter<'_>) -> Rep
 impl Replayed {
     fn take(&mut self, entry: &Entry<'_>, counts: impl Fn(&TableKey) -> bool) {
         let (place, state, value) = match entry {
-            Entry::Object(o) => (
-                (o.table, o.key.to_vec()),
-                KeyState::present(o.version),
-                o.value.to_vec(),
-            ),
-            Entry::Tombstone(t) => (
-                (t.table, t.key.to_vec()),
-                KeyState::removed(t.version),
-                Vec::new(),
-            ),
+            Entry::Object(o) => {
+                ((o.table, o.key.to_vec()), KeyState::present(o.version), o.value.to_vec())
+            }
+            Entry::Tombstone(t) => {
+                ((t.table, t.key.to_vec()), KeyState::removed(t.version), Vec::new())
+            }
             Entry::SafeVersion(version) => {
                 self.safe = self.safe.max(*version);
                 return;
@@ -83,10 +77,7 @@ impl Replayed {
                 }
             }
         }
-        let last = self
-            .keys
-            .entry(place)
-            .or_insert((KeyState::INITIAL, Vec::new()));
+        let last = self.keys.entry(place).or_insert((KeyState::INITIAL, Vec::new()));
         if state > last.0 {
             *last = (state, value);
         }
@@ -104,9 +95,7 @@ impl Replayed {
     /// The last state of a key.
     #[must_use]
     pub fn state(&self, place: &TableKey) -> KeyState {
-        self.keys
-            .get(place)
-            .map_or(KeyState::INITIAL, |(state, _)| *state)
+        self.keys.get(place).map_or(KeyState::INITIAL, |(state, _)| *state)
     }
 }
 
@@ -123,12 +112,8 @@ pub fn named_state(operation: &RecordedOp) -> Option<KeyState> {
         Observed::Found { version, .. } | Observed::Written { version } => {
             Some(KeyState::present(*version))
         }
-        Observed::Removed {
-            version: Some(version),
-        } => Some(KeyState::removed(*version)),
-        Observed::Rejected {
-            version: Some(version),
-        } => Some(KeyState::present(*version)),
+        Observed::Removed { version: Some(version) } => Some(KeyState::removed(*version)),
+        Observed::Rejected { version: Some(version) } => Some(KeyState::present(*version)),
         _ => None,
     }
 }
@@ -191,21 +176,13 @@ pub fn check_key(
         && replayed.lacks(told, place)
         && !(state.version().is_none() && may_be_removed(operations, told, replayed))
     {
-        return Err(Discrepancy::Lost {
-            place: place.clone(),
-            replayed: state,
-            told,
-        });
+        return Err(Discrepancy::Lost { place: place.clone(), replayed: state, told });
     }
     let Some(version) = state.version() else {
         return Ok(());
     };
     let value = &replayed.keys[place].1;
-    let is_written = || {
-        operations
-            .iter()
-            .any(|one| one.action.value() == Some(value))
-    };
+    let is_written = || operations.iter().any(|one| one.action.value() == Some(value));
     let mut explained = false;
     for operation in operations {
         let known = match (operation.action.effect(), &operation.outcome) {
@@ -216,22 +193,15 @@ pub fn check_key(
                 (*created == version).then(is_written)
             }
             (Effect::Copies, Observed::Unknown) => is_written().then_some(true),
-            (
-                _,
-                Observed::Found {
-                    version: seen,
-                    value,
-                },
-            ) => (*seen == version).then_some(value == &replayed.keys[place].1),
+            (_, Observed::Found { version: seen, value }) => {
+                (*seen == version).then_some(value == &replayed.keys[place].1)
+            }
             _ => None,
         };
         match known {
             Some(true) => explained = true,
             Some(false) => {
-                return Err(Discrepancy::WrongValue {
-                    place: place.clone(),
-                    state,
-                });
+                return Err(Discrepancy::WrongValue { place: place.clone(), state });
             }
             None => explained |= may_have_made(operation, value),
         }
@@ -239,10 +209,7 @@ pub fn check_key(
     if explained {
         check_absences(place, operations, state)
     } else {
-        Err(Discrepancy::Invented {
-            place: place.clone(),
-            state,
-        })
+        Err(Discrepancy::Invented { place: place.clone(), state })
     }
 }
 
@@ -252,9 +219,7 @@ fn may_be_removed(operations: &[RecordedOp], told: KeyState, replayed: &Replayed
     let removes = |operation: &RecordedOp| {
         operation.is_open() && operation.action.effect() == Effect::Removes
     };
-    let unused = told
-        .version()
-        .is_some_and(|version| version < replayed.safe);
+    let unused = told.version().is_some_and(|version| version < replayed.safe);
     unused && operations.iter().any(removes)
 }
 
@@ -274,11 +239,8 @@ fn check_absences(
     operations: &[RecordedOp],
     state: KeyState,
 ) -> Result<(), Discrepancy> {
-    let seen = operations
-        .iter()
-        .filter(|o| named_state(o) == Some(state))
-        .map(|o| o.returned)
-        .min();
+    let seen =
+        operations.iter().filter(|o| named_state(o) == Some(state)).map(|o| o.returned).min();
     let Some(seen) = seen else { return Ok(()) };
     let absent_later = operations.iter().any(|operation| {
         let absent = matches!(
@@ -290,10 +252,7 @@ fn check_absences(
         absent && operation.invoked > seen
     });
     if absent_later {
-        return Err(Discrepancy::CameBack {
-            place: place.clone(),
-            state,
-        });
+        return Err(Discrepancy::CameBack { place: place.clone(), state });
     }
     Ok(())
 }

@@ -79,9 +79,7 @@ impl Gaps {
             named.told = depends(since, until);
             named.follows =
                 named.fewest(&model, &Sums::of_none(std::iter::empty()), false) == Some(0);
-            since = those
-                .map(|known| known.operation.invoked)
-                .fold(since, u64::max);
+            since = those.map(|known| known.operation.invoked).fold(since, u64::max);
             model = named.model;
             gaps.named.push(named);
         }
@@ -137,9 +135,7 @@ impl NamedState {
             state,
             model: KeyModel {
                 low: version,
-                object: state
-                    .version()
-                    .map(|_| (Some(version), Fingerprint::Unseen)),
+                object: state.version().map(|_| (Some(version), Fingerprint::Unseen)),
             },
             version,
             number: None,

@@ -99,16 +99,10 @@ impl GroupWatch {
 
     fn agrees(&mut self, process: ProcessId, slot: u64, state: &State) {
         let mut hasher = FixedState::with_seed(7).build_hasher();
-        hasher.write(&postcards::encode(&(
-            state.cluster_version(),
-            state,
-            state.moves(),
-        )));
+        hasher.write(&postcards::encode(&(state.cluster_version(), state, state.moves())));
         let hash = hasher.finish();
         if *self.states.entry(slot).or_insert(hash) != hash {
-            self.find(format!(
-                "{process:?} disagrees on the state after slot {slot}"
-            ));
+            self.find(format!("{process:?} disagrees on the state after slot {slot}"));
         }
         if self.newest.is_none() || slot > self.slot() {
             self.newest = Some((slot, Arc::new(state.clone())));

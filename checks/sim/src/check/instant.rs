@@ -65,12 +65,8 @@ impl CutInstant {
         self.record_databases(history, cut, &mut objects);
         let of_bank = objects.extract_if(.., |(_, name), _| bank::key_of(name).is_some());
         let of_bank = BTreeMap::from_iter(of_bank.map(|((_, name), (object, _))| (name, object)));
-        let account = |key| {
-            (
-                key,
-                Account::of(&mut history.tries, key, of_bank.get(&bank::name(key))),
-            )
-        };
+        let account =
+            |key| (key, Account::of(&mut history.tries, key, of_bank.get(&bank::name(key))));
         let read = Vec::from_iter(Business::Audit.keys().into_iter().map(account));
         bank::audit(&mut history.tries, self.stamps.0, &read);
         (history.tries).record_reads(self.stamps, bank::dependencies(&read));
@@ -122,10 +118,7 @@ impl CutInstant {
             }
         }
         if has_any {
-            history
-                .redis
-                .borrow_mut()
-                .record_snapshot(self.of_fronts, &databases);
+            history.redis.borrow_mut().record_snapshot(self.of_fronts, &databases);
         }
     }
 

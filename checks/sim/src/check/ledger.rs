@@ -133,11 +133,7 @@ impl Ledger {
             let holds = |old: &&Tablet| {
                 old.table == tablet.table && (old.first..=old.last).contains(&tablet.first)
             };
-            if let Some(old) = before
-                .iter()
-                .find(holds)
-                .filter(|old| old.owner != tablet.owner)
-            {
+            if let Some(old) = before.iter().find(holds).filter(|old| old.owner != tablet.owner) {
                 let (from, is_move) = (old.owner, old.state == TabletState::Normal);
                 let ends = if is_move { &self.appended } else { &self.ends };
                 self.handovers.push(Handover {

@@ -141,22 +141,14 @@ impl MasterRecord {
             && info.kind == SegmentKind::Head
             && !info.closed
             && info.epoch >= recorded.unwrap_or_default()
-            && self
-                .floor
-                .is_none_or(|floor| (info.segment, info.epoch) >= floor)
+            && self.floor.is_none_or(|floor| (info.segment, info.epoch) >= floor)
     }
 }
 
 fn verified<'a>(record: &MasterRecord, replica: &FoundReplica<'a>) -> Option<VerifiedSegment<'a>> {
     let info = &replica.info;
     let claim = if info.closed {
-        Claim::closed(
-            record.cluster,
-            record.master,
-            info.segment,
-            info.kind,
-            info.length,
-        )
+        Claim::closed(record.cluster, record.master, info.segment, info.kind, info.length)
     } else {
         Claim {
             cluster: record.cluster,
@@ -169,9 +161,7 @@ fn verified<'a>(record: &MasterRecord, replica: &FoundReplica<'a>) -> Option<Ver
         }
     };
     let contents = replica.contents.get(..info.length as usize)?;
-    UnverifiedSegment::new(claim, info.certificate, contents)
-        .verify(&record.key)
-        .ok()
+    UnverifiedSegment::new(claim, info.certificate, contents).verify(&record.key).ok()
 }
 
 fn is_closed(record: &MasterRecord, replica: &FoundReplica<'_>, segment: SegmentId) -> bool {
@@ -205,11 +195,7 @@ fn keep<'a>(
 }
 
 fn read_head(segment: VerifiedSegment<'_>) -> Head<'_> {
-    let mut head = Head {
-        segment,
-        active: false,
-        digest: None,
-    };
+    let mut head = Head { segment, active: false, digest: None };
     for (_, entry) in segment.entries() {
         match entry {
             Entry::Digest(digest) => head.digest = Some(digest.iter().collect()),
@@ -247,9 +233,5 @@ fn closed_segment<'a>(
             None => bad.push((replica.backup, info.segment)),
         }
     }
-    Err(Unrecoverable::Missing {
-        head,
-        segment: item.segment,
-        length: item.length,
-    })
+    Err(Unrecoverable::Missing { head, segment: item.segment, length: item.length })
 }

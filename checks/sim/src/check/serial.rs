@@ -58,10 +58,7 @@ pub struct Tries {
 
 impl Default for Tries {
     fn default() -> Self {
-        let mut tries = Self {
-            all: Vec::new(),
-            wrongs: Vec::new(),
-        };
+        let mut tries = Self { all: Vec::new(), wrongs: Vec::new() };
         tries.record_reads((0, 0), Vec::new());
         tries
     }
@@ -96,10 +93,7 @@ impl Tries {
             reads: one.reads.iter().copied().map(earlier).collect(),
             ..one.clone()
         };
-        Self {
-            all: self.all.iter().map(reduce).collect(),
-            wrongs: self.wrongs.clone(),
-        }
+        Self { all: self.all.iter().map(reduce).collect(), wrongs: self.wrongs.clone() }
     }
 
     /// Adds a try that has begun.
@@ -145,10 +139,7 @@ impl Tries {
         let mut successors = BTreeMap::new();
         for &number in &committed {
             let RecordedTry { reads, writes, .. } = &self.all[number];
-            for read in reads
-                .iter()
-                .filter(|read| writes.iter().any(|one| one.0 == read.0))
-            {
+            for read in reads.iter().filter(|read| writes.iter().any(|one| one.0 == read.0)) {
                 if let Some(other) = successors.insert(*read, number) {
                     return Err(format!(
                         "tries {other} and {number} both overwrote key and try {read:?}"
@@ -190,10 +181,7 @@ impl Tries {
         self.wrongs.first().cloned().map_or(Ok(()), Err)?;
         let before = self.graph()?;
         let mut followers = vec![0_usize; before.len()];
-        before
-            .iter()
-            .flatten()
-            .for_each(|(node, _)| followers[*node] += 1);
+        before.iter().flatten().for_each(|(node, _)| followers[*node] += 1);
         let mut last = Vec::from_iter((0..before.len()).filter(|node| followers[*node] == 0));
         while let Some(node) = last.pop() {
             for (earlier, _) in &before[node] {
@@ -203,11 +191,8 @@ impl Tries {
         }
         // Each node that is left comes before another that is left.
         let left = (0..before.len()).filter(|node| followers[*node] > 0);
-        let edges = left.flat_map(|node| {
-            before[node]
-                .iter()
-                .map(move |(from, why)| (*from, (node, *why)))
-        });
+        let edges =
+            left.flat_map(|node| before[node].iter().map(move |(from, why)| (*from, (node, *why))));
         let after = BTreeMap::from_iter(edges);
         let (Some(mut node), mut path) = (after.keys().next().copied(), Vec::new()) else {
             return Ok(());
@@ -216,15 +201,10 @@ impl Tries {
             path.push(node);
             node = after[&node].0;
         }
-        let cycle = path
-            .iter()
-            .skip_while(|one| **one != node)
-            .filter(|one| **one < self.all.len());
+        let cycle =
+            path.iter().skip_while(|one| **one != node).filter(|one| **one < self.all.len());
         let steps = Vec::from_iter(cycle.map(|one| format!("try {one} ({:?})", after[one].1)));
-        Err(format!(
-            "these tries each come before the next: {}",
-            steps.join(", ")
-        ))
+        Err(format!("these tries each come before the next: {}", steps.join(", ")))
     }
 }
 
@@ -269,10 +249,7 @@ mod tests {
         let both: &[_] = &[(0, 0), (1, 0)];
         let write = |outcome| (1, outcome, both, &[0, 1][..]);
         let read = |invoked, reads| (invoked, Committed(9), reads, &[][..]);
-        let skew = [
-            (1, Committed(3), both, &[0][..]),
-            (2, Committed(4), both, &[1]),
-        ];
+        let skew = [(1, Committed(3), both, &[0][..]), (2, Committed(4), both, &[1])];
         assert!(judge(&skew).unwrap_err().contains("ReadBefore"));
         assert!(judge(&[write(Committed(3)), write(Committed(4))]).is_err());
         assert_eq!(judge(&[write(Committed(3)), write(Unknown)]), Ok(()));

@@ -25,17 +25,11 @@ impl Sums {
     pub(super) fn of_none(all: impl Iterator<Item = i64> + Clone) -> Self {
         let small = all.filter(|number| number.unsigned_abs() <= LARGE);
         let least = small.clone().min().unwrap_or(0);
-        let (count, width) = small.fold((0, 1), |(count, width), number| {
-            (count + 1, width + (number - least) as usize)
-        });
+        let (count, width) = small
+            .fold((0, 1), |(count, width), number| (count + 1, width + (number - least) as usize));
         let mut by_count = vec![vec![0; width.div_ceil(64)]; count + 1];
         by_count[0][0] = 1;
-        Self {
-            least,
-            by_count,
-            large: BTreeMap::new(),
-            small: 0,
-        }
+        Self { least, by_count, large: BTreeMap::new(), small: 0 }
     }
 
     /// How many numbers were added.
@@ -107,16 +101,9 @@ mod tests {
         let mut sums = Sums::of_none(numbers.iter().copied());
         numbers.iter().for_each(|number| sums.add(*number));
         for wanted in -20..300 {
-            for sum in [
-                wanted,
-                wanted + i128::from(i64::MAX),
-                wanted - 1 - (1 << 63),
-            ] {
+            for sum in [wanted, wanted + i128::from(i64::MAX), wanted - 1 - (1 << 63)] {
                 let tried = (0..1_u32 << numbers.len()).filter(|chosen| {
-                    let chosen = numbers
-                        .iter()
-                        .enumerate()
-                        .filter(|(at, _)| chosen >> at & 1 == 1);
+                    let chosen = numbers.iter().enumerate().filter(|(at, _)| chosen >> at & 1 == 1);
                     chosen.map(|(_, number)| i128::from(*number)).sum::<i128>() == sum
                 });
                 let counts = tried.map(|chosen| chosen.count_ones() as usize);

@@ -102,10 +102,7 @@ impl<'a> KeyPath<'a> {
                 self.keep(newer)?;
             }
             let replayed = replayed.map(|one| (one.state, one.value));
-            let last = self
-                .kept
-                .last_key_value()
-                .map(|(one, value)| (*one, *value));
+            let last = self.kept.last_key_value().map(|(one, value)| (*one, *value));
             let exists = |(state, _): &(KeyState, _)| state.version().is_some();
             if replayed.filter(exists) != last.filter(exists) && (has_all || replayed.is_some()) {
                 let [replayed, last] = [replayed, last].map(|one| one.map(|(state, _)| state));
@@ -117,10 +114,8 @@ impl<'a> KeyPath<'a> {
             from = handover.replayed;
         }
         let owner = handovers.last().map(|last| last.tablet.owner);
-        let owner = owner.or(changes
-            .iter()
-            .min_by_key(|one| one.arrived)
-            .map(|first| first.master));
+        let owner =
+            owner.or(changes.iter().min_by_key(|one| one.arrived).map(|first| first.master));
         of(owner.unwrap_or_default(), from).try_for_each(|change| self.keep(change))
     }
 
@@ -132,10 +127,9 @@ impl<'a> KeyPath<'a> {
     fn check_version(&self, change: &LoggedChange<'_>) -> Result<(), String> {
         let highest = self.kept.keys().next_back().max(self.lost.last());
         match (change.state.version(), highest) {
-            (Some(version), Some(highest)) if change.state <= *highest => Err(format!(
-                "{:?} gave out version {version} after {highest:?}",
-                change.master
-            )),
+            (Some(version), Some(highest)) if change.state <= *highest => {
+                Err(format!("{:?} gave out version {version} after {highest:?}", change.master))
+            }
             _ => Ok(()),
         }
     }
@@ -219,12 +213,8 @@ fn renumber(operation: &mut RecordedOp, versions: &[Version]) -> Result<(), Stri
     }
     if let Observed::Found { version, .. }
     | Observed::Written { version }
-    | Observed::Removed {
-        version: Some(version),
-    }
-    | Observed::Rejected {
-        version: Some(version),
-    } = &mut operation.outcome
+    | Observed::Removed { version: Some(version) }
+    | Observed::Rejected { version: Some(version) } = &mut operation.outcome
     {
         *version = rank(version).ok_or_else(|| format!("no log has version {version}"))?;
     }

@@ -43,12 +43,10 @@ fn known(operations: &[RecordedOp]) -> Vec<SearchOp<'_>> {
         .filter(|o| o.is_open() || o.outcome != Observed::Unknown)
         .collect();
     sorted.sort_by_key(|operation| operation.invoked);
-    let seen = sorted
-        .iter()
-        .filter_map(|operation| match &operation.outcome {
-            Observed::Found { value, version } => Some((value, *version)),
-            _ => None,
-        });
+    let seen = sorted.iter().filter_map(|operation| match &operation.outcome {
+        Observed::Found { value, version } => Some((value, *version)),
+        _ => None,
+    });
     let seen: BTreeMap<&Vec<u8>, Version> = seen.collect();
     let mut writers: BTreeMap<&Vec<u8>, usize> = BTreeMap::new();
     for operation in &sorted {
@@ -75,9 +73,7 @@ fn known(operations: &[RecordedOp]) -> Vec<SearchOp<'_>> {
         };
         let unique = written.filter(is_alone);
         let seen_at = unique.and_then(|value| seen.get(value).copied());
-        let others = seen
-            .values()
-            .filter(|other| is_copied && Some(**other) < seen_at);
+        let others = seen.values().filter(|other| is_copied && Some(**other) < seen_at);
         all.push(SearchOp {
             twin: None,
             operation,
@@ -217,10 +213,7 @@ impl<'a> Searcher<'a> {
             let Some(model) = apply(known, &configuration.model) else {
                 continue;
             };
-            let mut next = Configuration {
-                done: configuration.done.clone(),
-                model,
-            };
+            let mut next = Configuration { done: configuration.done.clone(), model };
             next.done[index / 64] |= 1 << (index % 64);
             if !operation.is_open() && model == configuration.model {
                 return vec![next];
@@ -268,17 +261,12 @@ fn apply(known: &SearchOp<'_>, model: &KeyModel) -> Option<KeyModel> {
             }
             _ => None,
         },
-        Observed::Removed {
-            version: Some(version),
-        } => {
+        Observed::Removed { version: Some(version) } => {
             let Invocation::Remove { rules } = &operation.action else {
                 return None;
             };
             let model = at_version(model, *version)?;
-            (!rules.reject(Some(*version))).then_some(KeyModel {
-                low: model.low,
-                object: None,
-            })
+            (!rules.reject(Some(*version))).then_some(KeyModel { low: model.low, object: None })
         }
         Observed::Rejected { version } => rejected(&operation.action, model, *version),
         Observed::Overflow => {
@@ -287,11 +275,10 @@ fn apply(known: &SearchOp<'_>, model: &KeyModel) -> Option<KeyModel> {
             };
             number(model)?.checked_add(*by).is_none().then_some(*model)
         }
-        Observed::NotACounter => matches!(
-            model.object,
-            Some((_, Fingerprint::Bytes(_) | Fingerprint::Unseen))
-        )
-        .then_some(*model),
+        Observed::NotACounter => {
+            matches!(model.object, Some((_, Fingerprint::Bytes(_) | Fingerprint::Unseen)))
+                .then_some(*model)
+        }
     }
 }
 
@@ -312,10 +299,7 @@ fn at_version(model: &KeyModel, version: Version) -> Option<KeyModel> {
         Some(known) => known == version.0,
         None => version.0 >= model.low,
     };
-    fits.then(|| KeyModel {
-        low: model.low.max(version.0),
-        object: Some((Some(version.0), held)),
-    })
+    fits.then(|| KeyModel { low: model.low.max(version.0), object: Some((Some(version.0), held)) })
 }
 
 /// The rules let the operation through; a version they ask for becomes known.
@@ -335,18 +319,13 @@ fn write(model: &KeyModel, version: Version, held: Fingerprint) -> Option<KeyMod
         Some((Some(known), _)) => version.0 == known + 1,
         _ => version.0 > model.low,
     };
-    fits.then_some(KeyModel {
-        low: version.0,
-        object: Some((Some(version.0), held)),
-    })
+    fits.then_some(KeyModel { low: version.0, object: Some((Some(version.0), held)) })
 }
 
 /// A restore takes any version that the key has not reached.
 fn restore(model: &KeyModel, version: Version, held: Fingerprint) -> Option<KeyModel> {
-    (version.0 > model.low).then_some(KeyModel {
-        low: version.0,
-        object: Some((Some(version.0), held)),
-    })
+    (version.0 > model.low)
+        .then_some(KeyModel { low: version.0, object: Some((Some(version.0), held)) })
 }
 
 /// The number that an increment adds to.
@@ -367,10 +346,7 @@ fn increment(model: &KeyModel, by: i64, version: Version, held: Fingerprint) -> 
 fn apply_open(known: &SearchOp<'_>, model: &KeyModel) -> Option<KeyModel> {
     let written = |held, model: KeyModel| {
         let known = model.object.and_then(|(known, _)| known);
-        KeyModel {
-            low: model.low + 1,
-            object: Some((known.map(|known| known + 1), held)),
-        }
+        KeyModel { low: model.low + 1, object: Some((known.map(|known| known + 1), held)) }
     };
     match &known.operation.action {
         Invocation::Read => None,
@@ -385,10 +361,7 @@ fn apply_open(known: &SearchOp<'_>, model: &KeyModel) -> Option<KeyModel> {
         Invocation::Restore { version, .. } => restore(model, *version, known.writes?),
         Invocation::Remove { rules } => {
             let model = allowed(model, rules)?;
-            model.object.is_some().then_some(KeyModel {
-                low: model.low,
-                object: None,
-            })
+            model.object.is_some().then_some(KeyModel { low: model.low, object: None })
         }
         Invocation::Increment { by } => {
             let sum = number(model)?.checked_add(*by)?;

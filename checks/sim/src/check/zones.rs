@@ -114,11 +114,7 @@ struct Zone {
 
 impl Default for Zone {
     fn default() -> Self {
-        Self {
-            begun: None,
-            min_return: u64::MAX,
-            max_invoke: 0,
-        }
+        Self { begun: None, min_return: u64::MAX, max_invoke: 0 }
     }
 }
 
@@ -179,9 +175,9 @@ impl<'a> States<'a> {
                 self.values.insert(*version, value.clone());
                 self.change(KeyState::present(*version), operation)
             }
-            Observed::Removed {
-                version: Some(version),
-            } => self.change(KeyState::removed(*version), operation),
+            Observed::Removed { version: Some(version) } => {
+                self.change(KeyState::removed(*version), operation)
+            }
             Observed::Rejected { version } => self.add_rejected(operation, *version),
             Observed::Absent if operation.action.rejects(None) => Err(Violation::Rules(Version(0))),
             Observed::Absent | Observed::Removed { version: None } => {
@@ -239,12 +235,8 @@ impl<'a> States<'a> {
             Observed::Found { version, value } if seen.action == Invocation::Read => {
                 (*version, Some(value))
             }
-            Observed::Rejected {
-                version: Some(version),
-            }
-            | Observed::Removed {
-                version: Some(version),
-            } => (*version, None),
+            Observed::Rejected { version: Some(version) }
+            | Observed::Removed { version: Some(version) } => (*version, None),
             _ => return Ok(()),
         };
         match (self.values.get(&version), value) {
@@ -253,14 +245,9 @@ impl<'a> States<'a> {
             }
             (Some(_), _) => Ok(()),
             (None, value) => {
-                let explained = all
-                    .iter()
-                    .any(|other| could_have_made(other, value, seen.returned));
-                if explained {
-                    Ok(())
-                } else {
-                    Err(Violation::NeverWritten(version))
-                }
+                let explained =
+                    all.iter().any(|other| could_have_made(other, value, seen.returned));
+                if explained { Ok(()) } else { Err(Violation::NeverWritten(version)) }
             }
         }
     }
@@ -272,16 +259,10 @@ impl<'a> States<'a> {
             let begun = zone.begun.map_or(latest.0, |(invoked, _)| invoked);
             let ended = zone.begun.map_or(u64::MAX, |(_, returned)| returned);
             if zone.min_return.min(ended) < latest.0 {
-                return Err(Violation::BackInTime {
-                    earlier: latest.1,
-                    later: *state,
-                });
+                return Err(Violation::BackInTime { earlier: latest.1, later: *state });
             }
             if zone.min_return < begun {
-                return Err(Violation::BackInTime {
-                    earlier: *state,
-                    later: *state,
-                });
+                return Err(Violation::BackInTime { earlier: *state, later: *state });
             }
             latest = latest.max((begun, *state)).max((zone.max_invoke, *state));
         }
@@ -398,17 +379,13 @@ impl<'a> States<'a> {
 /// The highest state that was reached before `stamp`; `reached` is by falling state and stamp.
 fn lookup(reached: &[(u64, KeyState)], stamp: u64) -> KeyState {
     let at = reached.partition_point(|(returned, _)| *returned >= stamp);
-    reached
-        .get(at)
-        .map_or(KeyState::INITIAL, |(_, state)| *state)
+    reached.get(at).map_or(KeyState::INITIAL, |(_, state)| *state)
 }
 
 /// The lowest state that was asked for after `stamp`; `asked` is by growing state and stamp.
 fn upper(asked: &[(u64, KeyState)], stamp: u64) -> KeyState {
     let at = asked.partition_point(|(invoked, _)| *invoked <= stamp);
-    asked
-        .get(at)
-        .map_or(KeyState(u64::MAX), |(_, state)| *state)
+    asked.get(at).map_or(KeyState(u64::MAX), |(_, state)| *state)
 }
 
 fn could_have_made(operation: &RecordedOp, value: Option<&Vec<u8>>, before: u64) -> bool {

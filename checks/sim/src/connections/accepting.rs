@@ -89,9 +89,7 @@ impl Connections {
         match judged {
             None => {
                 let bytes = bytes.to_vec();
-                return self
-                    .pending
-                    .push(ConnectionEvent::Request { inbound, bytes });
+                return self.pending.push(ConnectionEvent::Request { inbound, bytes });
             }
             Some(Parting::Told(_)) => self.close_inbound(context, inbound),
             Some(Parting::Refuse(refusal)) => self.refuse_inbound(context, inbound, &refusal),

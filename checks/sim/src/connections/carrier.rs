@@ -38,18 +38,13 @@ impl LinkCarrier for OutboundCarrier {
     fn send(&self, build: impl FnOnce(&mut Vec<u8>)) -> bool {
         let (outbound, mut bytes) = (self.outbound, Vec::new());
         build(&mut bytes);
-        let send = OutboundAction::Send {
-            connection: outbound,
-            bytes,
-        };
+        let send = OutboundAction::Send { connection: outbound, bytes };
         self.queue.0.lock().push_back(send);
         true
     }
 
     fn close(&self) {
-        let close = OutboundAction::Close {
-            connection: self.outbound,
-        };
+        let close = OutboundAction::Close { connection: self.outbound };
         self.queue.0.lock().push_back(close);
     }
 }

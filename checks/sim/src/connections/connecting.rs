@@ -22,10 +22,7 @@ impl Connections {
         to: Party,
     ) -> OutboundId {
         self.last_plain += 1;
-        let outbound = OutboundId {
-            space: PLAIN_SPACE,
-            number: self.last_plain,
-        };
+        let outbound = OutboundId { space: PLAIN_SPACE, number: self.last_plain };
         self.make(context, outbound, addresses, to);
         outbound
     }
@@ -37,10 +34,7 @@ impl Connections {
         addresses: Vec<String>,
         to: Party,
     ) {
-        assert!(
-            !self.outbound.contains_key(&outbound),
-            "no connection is made twice"
-        );
+        assert!(!self.outbound.contains_key(&outbound), "no connection is made twice");
         self.try_next(context, outbound, Reach::new(addresses, to), to);
     }
 
@@ -86,11 +80,7 @@ impl Connections {
             Ok(address) => {
                 let connection = context.connect(&address);
                 self.ends.insert(connection, Endpoint::Connecting(outbound));
-                let state = OutboundState {
-                    reach,
-                    to,
-                    connection,
-                };
+                let state = OutboundState { reach, to, connection };
                 self.outbound.insert(outbound, state);
             }
             Err(end) => self.pending.push(ConnectionEvent::Down { outbound, end }),
@@ -132,19 +122,11 @@ impl Connections {
             return;
         };
         let outbound = *outbound;
-        let to = self
-            .outbound
-            .get(&outbound)
-            .map_or(Party::NONE, |outbound| outbound.to);
+        let to = self.outbound.get(&outbound).map_or(Party::NONE, |outbound| outbound.to);
         let (nonce, mut out) = (context.rng.bytes(), Vec::new());
         let handshake = Handshake::connect(&self.identity, Proved::Trusted, to, nonce, &mut out);
         context.send(connection, &out);
-        self.shake(
-            context,
-            connection,
-            HandshakeSide::Connecting(outbound),
-            handshake,
-        );
+        self.shake(context, connection, HandshakeSide::Connecting(outbound), handshake);
     }
 
     pub(super) fn is_up(
@@ -154,8 +136,7 @@ impl Connections {
         opened: &Opened,
     ) {
         let expect = Expect::made(opened.local, opened.peer);
-        self.ends
-            .insert(connection, Endpoint::Outbound { outbound, expect });
+        self.ends.insert(connection, Endpoint::Outbound { outbound, expect });
         self.pending.push(ConnectionEvent::Up {
             outbound,
             local: opened.local,
@@ -177,8 +158,7 @@ impl Connections {
         assert!(count <= 1, "the network carries one envelope");
         if count == 1 {
             let bytes = bytes.to_vec();
-            self.pending
-                .push(ConnectionEvent::Received { outbound, bytes });
+            self.pending.push(ConnectionEvent::Received { outbound, bytes });
         }
         if let Some(end) = end {
             if let Some(refusal) = end.refusal_to_send() {

@@ -29,9 +29,7 @@ pub(crate) fn server(id: u64) -> Party {
 
 /// A server of our cluster.
 pub(crate) fn ours(id: u64) -> Identity {
-    Identity::new(None)
-        .with_cluster(OURS)
-        .with_party(server(id))
+    Identity::new(None).with_cluster(OURS).with_party(server(id))
 }
 
 pub(crate) fn enveloped(kind: Kind, to: Party, from: Party) -> Vec<u8> {
@@ -121,10 +119,7 @@ impl Rig {
         process: ProcessId,
         act: impl FnOnce(&mut Connections, &mut Context<'_>) -> R,
     ) -> R {
-        let mut node = self
-            .processes
-            .remove(&process)
-            .expect("it is a test process");
+        let mut node = self.processes.remove(&process).expect("it is a test process");
         let result = act(&mut node.connections, &mut self.context(process));
         self.processes.insert(process, node);
         result
@@ -196,28 +191,17 @@ impl Rig {
         if self.strangers.contains_key(&process) {
             return self.with_stranger(process, StrangerNode::timer);
         }
-        let news = self.with(process, |connections, context| {
-            connections.handle_tick(context)
-        });
+        let news = self.with(process, |connections, context| connections.handle_tick(context));
         self.hear(process, news);
     }
 
     fn set_timers(&mut self) {
-        let rig = self
-            .processes
-            .iter()
-            .map(|(p, node)| (p, node.connections.next_timeout()));
-        let strangers = self
-            .strangers
-            .iter()
-            .map(|(p, node)| (p, node.next_timeout()));
+        let rig = self.processes.iter().map(|(p, node)| (p, node.connections.next_timeout()));
+        let strangers = self.strangers.iter().map(|(p, node)| (p, node.next_timeout()));
         for (process, due) in rig.chain(strangers) {
             let due = due.map(|shown| self.bodies[process].0.when(shown));
             if let Some(due) = due.filter(|due| self.events.next_at().is_none_or(|at| *due < at)) {
-                let timer = Event::Timer {
-                    process: *process,
-                    number: 0,
-                };
+                let timer = Event::Timer { process: *process, number: 0 };
                 self.events.at(due, timer);
             }
         }
@@ -226,9 +210,7 @@ impl Rig {
     fn give(&mut self, event: NetEvent) {
         let at = event.at();
         if self.processes.contains_key(&at) {
-            let news = self.with(at, |connections, context| {
-                connections.handle(context, &event)
-            });
+            let news = self.with(at, |connections, context| connections.handle(context, &event));
             self.hear(at, news);
         } else if self.strangers.contains_key(&at) {
             self.with_stranger(at, |node, context| node.net(context, &event));
@@ -245,19 +227,15 @@ impl Rig {
 
     /// What a process has heard since this was asked last.
     pub(crate) fn heard(&mut self, process: ProcessId) -> Vec<ConnectionEvent> {
-        let node = self
-            .processes
-            .get_mut(&process)
-            .expect("it is a test process");
+        let node = self.processes.get_mut(&process).expect("it is a test process");
         std::mem::take(&mut node.heard)
     }
 
     /// Has `from` make a connection to addresses, and lets time pass.
     pub(crate) fn connect(&mut self, from: ProcessId, addresses: &[u32], to: Party) -> OutboundId {
         let addresses = addresses.iter().map(u32::to_string).collect();
-        let outbound = self.with(from, |connections, context| {
-            connections.connect(context, addresses, to)
-        });
+        let outbound =
+            self.with(from, |connections, context| connections.connect(context, addresses, to));
         self.pass(Duration::from_millis(50));
         outbound
     }
@@ -266,12 +244,7 @@ impl Rig {
     pub(crate) fn end(&mut self, from: ProcessId, addresses: &[u32], to: Party) -> OutboundEnd {
         let outbound = self.connect(from, addresses, to);
         match &self.heard(from)[..] {
-            [
-                ConnectionEvent::Down {
-                    outbound: down,
-                    end,
-                },
-            ] if *down == outbound => end.clone(),
+            [ConnectionEvent::Down { outbound: down, end }] if *down == outbound => end.clone(),
             other => panic!("expected its end, heard {other:?}"),
         }
     }

@@ -67,16 +67,9 @@ pub(super) enum Endpoint {
     /// The network has not answered yet.
     Connecting(OutboundId),
     /// The handshake is under way.
-    Handshaking {
-        side: HandshakeSide,
-        handshake: Box<Handshake>,
-        until: Micros,
-    },
+    Handshaking { side: HandshakeSide, handshake: Box<Handshake>, until: Micros },
     /// Made by this process, and open.
-    Outbound {
-        outbound: OutboundId,
-        expect: Expect,
-    },
+    Outbound { outbound: OutboundId, expect: Expect },
     /// Accepted, from a known peer.
     Inbound { peer: Party },
 }

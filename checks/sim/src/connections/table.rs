@@ -53,18 +53,13 @@ impl Connections {
     /// Performs a core's request to connect, send or close.
     pub fn perform(&mut self, context: &mut Context<'_>, output: OutboundAction) {
         match output {
-            OutboundAction::Connect {
-                connection: outbound,
-                addresses,
-                to,
-            } => self.make(context, outbound, addresses, to),
-            OutboundAction::Send {
-                connection: outbound,
-                bytes,
-            } => self.send(context, outbound, &bytes),
-            OutboundAction::Close {
-                connection: outbound,
-            } => self.close(context, outbound),
+            OutboundAction::Connect { connection: outbound, addresses, to } => {
+                self.make(context, outbound, addresses, to)
+            }
+            OutboundAction::Send { connection: outbound, bytes } => {
+                self.send(context, outbound, &bytes)
+            }
+            OutboundAction::Close { connection: outbound } => self.close(context, outbound),
         }
     }
 
@@ -73,13 +68,13 @@ impl Connections {
     pub fn handle(&mut self, context: &mut Context<'_>, event: &NetEvent) -> Vec<ConnectionEvent> {
         match event {
             NetEvent::Opened { connection, .. } => self.network_answered(context, *connection),
-            NetEvent::Failed {
-                connection, why, ..
-            } => self.network_failed(context, *connection, *why),
+            NetEvent::Failed { connection, why, .. } => {
+                self.network_failed(context, *connection, *why)
+            }
             NetEvent::Accepted { connection, .. } => self.accept(context, *connection),
-            NetEvent::Deliver {
-                connection, bytes, ..
-            } => self.deliver(context, *connection, bytes),
+            NetEvent::Deliver { connection, bytes, .. } => {
+                self.deliver(context, *connection, bytes)
+            }
             NetEvent::Broken { connection, .. } => self.broken(context, *connection),
         }
         std::mem::take(&mut self.pending)
@@ -138,19 +133,13 @@ impl Connections {
     ) {
         let until = context.now + HANDSHAKE_DEADLINE;
         self.deadlines.insert((until, connection));
-        let end = Endpoint::Handshaking {
-            side,
-            handshake: Box::new(handshake),
-            until,
-        };
+        let end = Endpoint::Handshaking { side, handshake: Box::new(handshake), until };
         self.ends.insert(connection, end);
     }
 
     fn deliver(&mut self, context: &mut Context<'_>, connection: ConnectionId, bytes: &[u8]) {
         match self.ends.get_mut(&connection) {
-            Some(Endpoint::Handshaking {
-                side, handshake, ..
-            }) => {
+            Some(Endpoint::Handshaking { side, handshake, .. }) => {
                 let (side, mut out) = (*side, Vec::new());
                 let outcome = handshake.handle(bytes, &mut out);
                 context.send(connection, &out);

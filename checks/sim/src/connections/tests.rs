@@ -24,12 +24,7 @@ fn pair(seed: u64) -> (Rig, ProcessId, ProcessId) {
 
 fn closed(heard: &[ConnectionEvent]) -> &str {
     match heard {
-        [
-            ConnectionEvent::Down {
-                end: OutboundEnd::Closed(why),
-                ..
-            },
-        ] => why,
+        [ConnectionEvent::Down { end: OutboundEnd::Closed(why), .. }] => why,
         other => panic!("expected an end, heard {other:?}"),
     }
 }
@@ -38,12 +33,7 @@ fn closed(heard: &[ConnectionEvent]) -> &str {
 fn both_sides_hear_of_a_connection_and_of_what_comes_on_it() {
     let (mut rig, one, two) = pair(1);
     let outbound = rig.connect(one, &[2], server(2));
-    let up = ConnectionEvent::Up {
-        outbound,
-        local: server(1),
-        peer: server(2),
-        cluster: OURS,
-    };
+    let up = ConnectionEvent::Up { outbound, local: server(1), peer: server(2), cluster: OURS };
     assert_eq!(rig.heard(one), [up]);
     let [ConnectionEvent::Accepted { inbound, peer, .. }] = rig.heard(two)[..] else {
         panic!("a connection was to be accepted")
@@ -52,16 +42,10 @@ fn both_sides_hear_of_a_connection_and_of_what_comes_on_it() {
 
     let bytes = enveloped(Kind::Order, server(2), server(1));
     rig.send(one, outbound, &bytes);
-    assert_eq!(
-        rig.heard(two),
-        [ConnectionEvent::Request { inbound, bytes }]
-    );
+    assert_eq!(rig.heard(two), [ConnectionEvent::Request { inbound, bytes }]);
     let bytes = enveloped(Kind::OrderReply, server(1), server(2));
     rig.send_inbound(two, inbound, &bytes);
-    assert_eq!(
-        rig.heard(one),
-        [ConnectionEvent::Received { outbound, bytes }]
-    );
+    assert_eq!(rig.heard(one), [ConnectionEvent::Received { outbound, bytes }]);
 
     rig.with(one, |connections, context| {
         connections.close(context, outbound);
@@ -82,25 +66,16 @@ fn addresses_are_tried_in_turn() {
         matches!(rig.heard(one)[..], [ConnectionEvent::Up { outbound: up, .. }] if up == outbound)
     );
     assert_eq!(rig.heard(two).len(), 1);
-    assert_eq!(
-        rig.heard(ProcessId(3)),
-        [],
-        "a refused peer is not reported"
-    );
+    assert_eq!(rig.heard(ProcessId(3)), [], "a refused peer is not reported");
     assert_eq!(rig.end(one, &[9, 3], server(2)), OutboundEnd::Nobody);
-    assert!(matches!(
-        rig.end(one, &[], server(2)),
-        OutboundEnd::Unclear(_)
-    ));
+    assert!(matches!(rig.end(one, &[], server(2)), OutboundEnd::Unclear(_)));
 }
 
 #[test]
 fn the_process_at_an_address_decides_how_a_connection_ends() {
     let (mut rig, one, two) = pair(1);
     rig.add(3, Identity::new(None).with_cluster(OURS));
-    let stranger = Identity::new(None)
-        .with_cluster(OTHER)
-        .with_party(server(2));
+    let stranger = Identity::new(None).with_cluster(OTHER).with_party(server(2));
     rig.add(4, stranger);
     // An older life of the one that is looked for.
     assert_eq!(rig.end(one, &[2], server(5)), OutboundEnd::Nobody);
@@ -117,16 +92,12 @@ fn the_process_at_an_address_decides_how_a_connection_ends() {
 fn a_connect_that_is_swallowed_proves_nothing() {
     let (mut rig, one, two) = pair(1);
     let until = rig.now() + Duration::from_secs(1);
-    rig.network
-        .cut(&mut rig.events, one, two, Direction::Both, until);
+    rig.network.cut(&mut rig.events, one, two, Direction::Both, until);
     let outbound = rig.connect(one, &[2], server(2));
     assert_eq!(rig.heard(one), []);
     rig.pass(Duration::from_millis(200));
     let unclear = OutboundEnd::Unclear("no answer".to_owned());
-    let down = |outbound| ConnectionEvent::Down {
-        outbound,
-        end: unclear.clone(),
-    };
+    let down = |outbound| ConnectionEvent::Down { outbound, end: unclear.clone() };
     assert_eq!(rig.heard(one), [down(outbound)]);
     // Nor does a listener whose backlog is full.
     let until = rig.now() + Duration::from_secs(2);
@@ -151,10 +122,7 @@ fn a_silent_peer_is_given_up() {
         matches!(&heard[..], [ConnectionEvent::Down { outbound: down, end: OutboundEnd::Unclear(_) }] if *down == outbound),
         "{heard:?}"
     );
-    assert!(rig.raw.contains(&NetEvent::Broken {
-        connection,
-        at: silent
-    }));
+    assert!(rig.raw.contains(&NetEvent::Broken { connection, at: silent }));
     assert!(rig.network.connections_of(one).is_empty());
 }
 
@@ -189,11 +157,7 @@ fn what_is_not_served_is_refused_and_both_hear_of_the_end() {
 #[test]
 fn envelopes_for_or_from_others_end_the_connection_on_either_side() {
     let (mut rig, one, two) = pair(1);
-    for (to, from) in [
-        (server(9), server(1)),
-        (server(2), server(9)),
-        (server(2), Party::NONE),
-    ] {
+    for (to, from) in [(server(9), server(1)), (server(2), server(9)), (server(2), Party::NONE)] {
         let (outbound, inbound) = rig.joined(one, two);
         rig.send(one, outbound, &enveloped(Kind::Order, to, from));
         let peer = server(1);
@@ -219,17 +183,11 @@ fn a_process_that_enlists_after_a_connection_was_made_is_heard_on_it() {
     for to in [Party::NONE, server(2)] {
         let bytes = enveloped(Kind::Order, to, server(1));
         rig.send(one, outbound, &bytes);
-        assert_eq!(
-            rig.heard(two),
-            [ConnectionEvent::Request { inbound, bytes }]
-        );
+        assert_eq!(rig.heard(two), [ConnectionEvent::Request { inbound, bytes }]);
     }
     let bytes = enveloped(Kind::OrderReply, server(1), Party::NONE);
     rig.send_inbound(two, inbound, &bytes);
-    assert_eq!(
-        rig.heard(one),
-        [ConnectionEvent::Received { outbound, bytes }]
-    );
+    assert_eq!(rig.heard(one), [ConnectionEvent::Received { outbound, bytes }]);
 }
 
 #[test]
@@ -263,9 +221,8 @@ fn a_connection_that_is_closed_while_it_is_made_is_not_heard_of() {
     for moments in 0..8 {
         let (mut rig, one, two) = pair(moments);
         let addresses = vec!["2".to_owned()];
-        let outbound = rig.with(one, |connections, context| {
-            connections.connect(context, addresses, server(2))
-        });
+        let outbound = rig
+            .with(one, |connections, context| connections.connect(context, addresses, server(2)));
         rig.pass(Duration::from_micros(60 * moments));
         let before = rig.heard(one);
         rig.with(one, |connections, context| {
@@ -277,10 +234,7 @@ fn a_connection_that_is_closed_while_it_is_made_is_not_heard_of() {
         let heard = rig.heard(two);
         assert!(matches!(
             &heard[..],
-            [] | [
-                ConnectionEvent::Accepted { .. },
-                ConnectionEvent::Gone { .. }
-            ]
+            [] | [ConnectionEvent::Accepted { .. }, ConnectionEvent::Gone { .. }]
         ));
         let nowhere = rig.with(one, |connections, context| {
             let outbound = connections.connect(context, Vec::new(), server(2));
@@ -296,11 +250,8 @@ fn bytes_on_a_half_open_connection_are_swallowed_until_the_notice() {
     let (mut rig, one, two) = pair(1);
     let (outbound, inbound) = rig.joined(one, two);
     let notice = rig.now() + Duration::from_secs(20);
-    let connection = rig.with(one, |connections, _| {
-        connections.connection(outbound).unwrap()
-    });
-    rig.network
-        .leave_half_open(&mut rig.events, connection, two, notice);
+    let connection = rig.with(one, |connections, _| connections.connection(outbound).unwrap());
+    rig.network.leave_half_open(&mut rig.events, connection, two, notice);
     rig.send(one, outbound, &enveloped(Kind::Order, server(2), server(1)));
     let peer = server(1);
     assert_eq!(rig.heard(two), [ConnectionEvent::Gone { inbound, peer }]);
@@ -336,14 +287,8 @@ const ANSWERS: ProcessId = ProcessId(2);
 
 impl Asking {
     fn new(seed: u64) -> Self {
-        let made = OutboundRules {
-            rest: Duration::from_millis(5),
-            max_waiting: 4,
-        };
-        let rules = CallRules {
-            patience: Duration::from_millis(300),
-            max_in_flight: 4,
-        };
+        let made = OutboundRules { rest: Duration::from_millis(5), max_waiting: 4 };
+        let rules = CallRules { patience: Duration::from_millis(300), max_in_flight: 4 };
         Self {
             rig: pair(seed).0,
             calls: Calls::new(3, made, rules),
@@ -395,12 +340,7 @@ impl Asking {
         for event in self.rig.heard(ASKS) {
             let now = self.now();
             match event {
-                ConnectionEvent::Up {
-                    outbound,
-                    local,
-                    peer,
-                    ..
-                } => {
+                ConnectionEvent::Up { outbound, local, peer, .. } => {
                     self.calls.handle_up(outbound, local, peer);
                 }
                 ConnectionEvent::Received { outbound, bytes } => {
@@ -430,9 +370,7 @@ impl Asking {
 
     /// The network does something bad now and then.
     fn fault(&mut self, draw: u64) {
-        let Rig {
-            network, events, ..
-        } = &mut self.rig;
+        let Rig { network, events, .. } = &mut self.rig;
         for connection in network.connections_between(ASKS, ANSWERS) {
             match draw % 23 {
                 0 => network.sever(events, connection, (50, 2_000)),
@@ -462,8 +400,5 @@ fn calls_end_once_whatever_the_network_does() {
         lost += asking.lost;
         late += asking.late;
     }
-    assert!(
-        answered > 500 && lost > 50 && late > 20,
-        "{answered} {lost} {late}"
-    );
+    assert!(answered > 500 && lost > 50 && late > 20, "{answered} {lost} {late}");
 }

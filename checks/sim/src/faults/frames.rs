@@ -72,9 +72,8 @@ impl Faults {
             return None;
         };
         let all = (0..frames.geometry().frames()).map(Area::Frame);
-        let changed: Vec<Area> = all
-            .filter(|area| frames.bytes(*area) != older.bytes(*area))
-            .collect();
+        let changed: Vec<Area> =
+            all.filter(|area| frames.bytes(*area) != older.bytes(*area)).collect();
         let percent = *self.rng.choose(&[5, 30, 100]);
         let mut count = 0;
         for area in changed {
@@ -84,9 +83,7 @@ impl Faults {
             }
         }
         let address = world.machines[machine].address.clone();
-        world.say(format_args!(
-            "-- {count} frames of {address} are as they were"
-        ));
+        world.say(format_args!("-- {count} frames of {address} are as they were"));
         Some(())
     }
 
@@ -123,10 +120,7 @@ pub fn spoil(world: &mut World, rng: &mut Rng, master: ServerId) {
     let mut copies: BTreeMap<SegmentId, Vec<(usize, ReplicaInfo)>> = BTreeMap::new();
     for held in inspect::held(world, master) {
         for (info, _) in held.replicas {
-            copies
-                .entry(info.segment)
-                .or_default()
-                .push((held.machine, info));
+            copies.entry(info.segment).or_default().push((held.machine, info));
         }
     }
     let mut count = 0;

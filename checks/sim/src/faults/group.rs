@@ -115,10 +115,7 @@ impl Faults {
         let time = self.rng.micros(100_000..3_000_000);
         let ways = [GroupOutage::Kill, GroupOutage::Pause, GroupOutage::Cut];
         let how = *self.rng.choose(&ways);
-        world.say(format_args!(
-            "-- the group is lost for {} ms",
-            time.as_millis()
-        ));
+        world.say(format_args!("-- the group is lost for {} ms", time.as_millis()));
         for machine in &all {
             let Some(process) = world.machines[*machine].process else {
                 continue;

@@ -16,9 +16,7 @@ impl Faults {
 
     pub(super) fn sever(&mut self, world: &mut World) -> Option<()> {
         let machine = self.pick(world, |_, _| true)?;
-        let connections = world
-            .network
-            .connections_of(world.machines[machine].process?);
+        let connections = world.network.connections_of(world.machines[machine].process?);
         if connections.is_empty() {
             return None;
         }
@@ -27,9 +25,7 @@ impl Faults {
         let late = *self.rng.choose(&[100, 2_000, 50_000]);
         for connection in connections {
             if all || connection == one {
-                world
-                    .network
-                    .sever(&mut world.events, connection, (0, late));
+                world.network.sever(&mut world.events, connection, (0, late));
             }
         }
         world.say(format_args!(
@@ -50,11 +46,7 @@ impl Faults {
     pub(super) fn cut(&mut self, world: &mut World) -> Option<()> {
         let (one, two) = self.pair(world)?;
         let time = self.apart(world, one, two);
-        let direction = if self.rng.percent(50) {
-            Direction::OneWay
-        } else {
-            Direction::Both
-        };
+        let direction = if self.rng.percent(50) { Direction::OneWay } else { Direction::Both };
         self.cut_pair(world, one, two, direction, time)
     }
 
@@ -68,14 +60,9 @@ impl Faults {
     ) -> Option<()> {
         let (from, to) = (process(world, one)?, process(world, two)?);
         let until = world.events.now() + time;
-        world
-            .network
-            .cut(&mut world.events, from, to, direction, until);
+        world.network.cut(&mut world.events, from, to, direction, until);
         let (one, two) = (&world.machines[one].address, &world.machines[two].address);
-        let text = format!(
-            "-- cut {one} to {two}, {direction:?}, {} ms",
-            time.as_millis()
-        );
+        let text = format!("-- cut {one} to {two}, {direction:?}, {} ms", time.as_millis());
         world.say(format_args!("{text}"));
         Some(())
     }
@@ -135,10 +122,7 @@ impl Faults {
         let until = world.events.now() + time;
         world.network.fill_backlog(process(world, machine)?, until);
         let address = world.machines[machine].address.clone();
-        world.say(format_args!(
-            "-- {address} takes no connections for {} ms",
-            time.as_millis()
-        ));
+        world.say(format_args!("-- {address} takes no connections for {} ms", time.as_millis()));
         Some(())
     }
 }

@@ -10,15 +10,11 @@ impl Faults {
     /// Kills a master, sometimes together with another master, a backup or both.
     pub(super) fn kill_master(&mut self, world: &mut World) -> Option<()> {
         let mut dying = vec![self.pick(world, is_master)?];
-        for (percent, wanted) in [
-            (self.pairs, is_master as fn(&World, usize) -> bool),
-            (40, World::has_frames),
-        ] {
+        for (percent, wanted) in
+            [(self.pairs, is_master as fn(&World, usize) -> bool), (40, World::has_frames)]
+        {
             if self.rng.percent(percent) {
-                dying.extend(
-                    self.pick(world, wanted)
-                        .filter(|also| !dying.contains(also)),
-                );
+                dying.extend(self.pick(world, wanted).filter(|also| !dying.contains(also)));
             }
         }
         while !dying.is_empty() && !self.may_lose(world, &dying) {
@@ -30,11 +26,7 @@ impl Faults {
             return None;
         }
         for machine in dying {
-            let death = if self.rng.percent(30) {
-                Death::PowerLoss
-            } else {
-                Death::Kill
-            };
+            let death = if self.rng.percent(30) { Death::PowerLoss } else { Death::Kill };
             self.kill_and_restart(world, machine, death)?;
         }
         Some(())
@@ -48,10 +40,7 @@ impl Faults {
             return None;
         }
         world.say(format_args!("-- everything is killed"));
-        let all: Vec<usize> = world
-            .server_machines()
-            .chain(world.coordinator_machines())
-            .collect();
+        let all: Vec<usize> = world.server_machines().chain(world.coordinator_machines()).collect();
         for machine in all {
             if let Some(process) = process(world, machine) {
                 world.kill(process, Death::Kill);

@@ -85,11 +85,7 @@ impl Faults {
     pub fn new(mut rng: Rng, most_lost: usize) -> Self {
         let share = rng.below(20..101);
         let rare = |fault| {
-            let rare = [
-                Fault::KillAllBackups,
-                Fault::LoseMaster,
-                Fault::KillEverything,
-            ];
+            let rare = [Fault::KillAllBackups, Fault::LoseMaster, Fault::KillEverything];
             rare.contains(&fault)
         };
         let enabled = (kinds::ALL.into_iter())
@@ -126,12 +122,8 @@ impl Faults {
     /// Whether masters die.
     #[must_use]
     pub fn kills_masters(&self) -> bool {
-        let kills = [
-            Fault::KillMaster,
-            Fault::LoseMaster,
-            Fault::KillEverything,
-            Fault::SpoilReplicas,
-        ];
+        let kills =
+            [Fault::KillMaster, Fault::LoseMaster, Fault::KillEverything, Fault::SpoilReplicas];
         self.enabled.iter().any(|fault| kills.contains(fault))
     }
 
@@ -243,9 +235,8 @@ impl Faults {
         if !down(world).is_empty() || self.done.contains_key(&Fault::KillAllBackups) {
             return None;
         }
-        let backups: Vec<usize> = (world.server_machines())
-            .filter(|m| is_backup_only(world, *m))
-            .collect();
+        let backups: Vec<usize> =
+            (world.server_machines()).filter(|m| is_backup_only(world, *m)).collect();
         for machine in backups {
             let bytes = self.rng.index(200);
             world.kill_while_storing(process(world, machine)?, bytes);

@@ -39,10 +39,7 @@ impl Faults {
                 Dying::Backup => self.a_backup_dies(world, reached.machine),
             };
             if died.is_some() {
-                world.say(format_args!(
-                    "-- the {role:?} died when {:?}",
-                    reached.point
-                ));
+                world.say(format_args!("-- the {role:?} died when {:?}", reached.point));
                 *self.struck.entry((reached.point, *role)).or_default() += 1;
                 return;
             }

@@ -28,12 +28,8 @@ const ALL: [Fault; 7] = [
 ];
 
 /// The rare faults that harm no server.
-const OF_THE_GROUP: [Fault; 4] = [
-    Fault::ReplaceCoordinator,
-    Fault::HalfOpen,
-    Fault::FullBacklog,
-    Fault::Strangers,
-];
+const OF_THE_GROUP: [Fault; 4] =
+    [Fault::ReplaceCoordinator, Fault::HalfOpen, Fault::FullBacklog, Fault::Strangers];
 
 /// The rare faults that remain in a run.
 #[derive(Debug)]
@@ -48,12 +44,7 @@ pub(crate) struct RareFaults {
 impl RareFaults {
     /// No rare faults.
     pub(super) fn none() -> Self {
-        Self {
-            rng: Rng::new(0),
-            enabled: Vec::new(),
-            left: 0,
-            group_only: false,
-        }
+        Self { rng: Rng::new(0), enabled: Vec::new(), left: 0, group_only: false }
     }
 
     /// Draws the number of rare faults of a run, which may be zero.
@@ -65,12 +56,7 @@ impl RareFaults {
             true => 0,
             false => rng.below(1..MOST + 1),
         };
-        Self {
-            rng,
-            enabled: all.iter().copied().filter(may).collect(),
-            left,
-            group_only,
-        }
+        Self { rng, enabled: all.iter().copied().filter(may).collect(), left, group_only }
     }
 
     /// The time until the next rare fault, if any remain.

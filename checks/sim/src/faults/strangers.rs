@@ -24,9 +24,8 @@ impl Faults {
         let state = inspect::recorded(world)?;
         let ours = state.constants()?.cluster;
         let listens = world.coordinator_machines().chain(world.server_machines());
-        let visits: Vec<String> = listens
-            .map(|machine| world.machines[machine].address.clone())
-            .collect();
+        let visits: Vec<String> =
+            listens.map(|machine| world.machines[machine].address.clone()).collect();
         for _ in 0..self.rng.below(1..4) {
             let dead = Party::server(self.one_dead(&state, |_| true).unwrap_or(NOBODY));
             let behaviour = *self.rng.choose(&[
@@ -43,9 +42,8 @@ impl Faults {
                 Behaviour::Hello => self.another_cluster(),
                 _ => ours,
             };
-            let identity = Identity::new(None)
-                .with_cluster(cluster)
-                .with_party(Party::client(VISITOR));
+            let identity =
+                Identity::new(None).with_cluster(cluster).with_party(Party::client(VISITOR));
             let rest = *self.rng.choose(&[20, 50, 300]);
             let rest = Duration::from_millis(rest);
             world.add_stranger(StrangerConfig {
@@ -71,9 +69,9 @@ impl Faults {
         let owner = last_at(&state, &address).unwrap_or(NOBODY);
         let older = self.one_dead(&state, |server| server != owner);
         let identity = match older {
-            Some(older) if self.rng.percent(50) => Identity::new(None)
-                .with_cluster(ours)
-                .with_party(Party::server(older)),
+            Some(older) if self.rng.percent(50) => {
+                Identity::new(None).with_cluster(ours).with_party(Party::server(older))
+            }
             // The server id matches, but the cluster does not.
             _ => Identity::new(None)
                 .with_cluster(self.another_cluster())

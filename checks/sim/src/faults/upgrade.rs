@@ -37,12 +37,7 @@ pub(crate) struct Upgrade {
 
 impl Upgrade {
     pub(crate) fn new(rng: Rng, of_servers: bool) -> Self {
-        Self {
-            rng,
-            of_servers,
-            gone_back: BTreeSet::new(),
-            has_asked: false,
-        }
+        Self { rng, of_servers, gone_back: BTreeSet::new(), has_asked: false }
     }
 
     /// Draws the time until the next step.
@@ -53,11 +48,7 @@ impl Upgrade {
     /// Takes one step, if it is allowed now.
     pub(crate) fn step(&mut self, faults: &mut Faults, world: &mut World) {
         // The old release makes the cluster.
-        if world
-            .group
-            .state()
-            .is_none_or(|state| state.constants().is_none())
-        {
+        if world.group.state().is_none_or(|state| state.constants().is_none()) {
             return;
         }
         let machines = world.coordinator_machines();
@@ -76,8 +67,7 @@ impl Upgrade {
             self.replace(faults, world, machine, NEW);
         }
         let asks = old.is_empty() || self.rng.percent(if old.len() <= 2 { 40 } else { 3 });
-        self.gone_back
-            .retain(|machine| is_coordinator(world, *machine));
+        self.gone_back.retain(|machine| is_coordinator(world, *machine));
         if asks
             && self.gone_back.is_empty()
             && world.cluster_version() < NEW

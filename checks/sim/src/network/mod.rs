@@ -113,11 +113,7 @@ pub struct Delays {
 
 impl Default for Delays {
     fn default() -> Self {
-        Self {
-            usual: (20, 120),
-            late_per_mille: 20,
-            late: (500, 5_000),
-        }
+        Self { usual: (20, 120), late_per_mille: 20, late: (500, 5_000) }
     }
 }
 
@@ -134,13 +130,7 @@ struct Pipe {
 
 impl Pipe {
     fn new(now: Micros) -> Self {
-        Self {
-            sent: 0,
-            delivered: 0,
-            last: now,
-            lost_from: u64::MAX,
-            late_until: Micros(0),
-        }
+        Self { sent: 0, delivered: 0, last: now, lost_from: u64::MAX, late_until: Micros(0) }
     }
 }
 
@@ -210,11 +200,7 @@ impl Network {
         let now = events.now();
         let connection = ConnectionId(self.next);
         self.next += 1;
-        let failed = |why| NetEvent::Failed {
-            connection,
-            at: from,
-            why,
-        };
+        let failed = |why| NetEvent::Failed { connection, at: from, why };
         let Some(to) = to else {
             let delay = self.delay(now, from, from);
             events.at(now + delay, failed(ConnectFailure::PortRefuses).into());
@@ -225,10 +211,7 @@ impl Network {
         // A full backlog drops connection requests silently, as the kernel does.
         let is_full = self.full.get(&to).is_some_and(|until| *until > now);
         if is_full || back > now + CONNECT_TIMEOUT {
-            events.at(
-                now + CONNECT_TIMEOUT,
-                failed(ConnectFailure::NoAnswer).into(),
-            );
+            events.at(now + CONNECT_TIMEOUT, failed(ConnectFailure::NoAnswer).into());
             return connection;
         }
         self.connections.insert(
@@ -241,14 +224,7 @@ impl Network {
             },
         );
         events.at(there, NetEvent::Accepted { connection, at: to }.into());
-        events.at(
-            back,
-            NetEvent::Opened {
-                connection,
-                at: from,
-            }
-            .into(),
-        );
+        events.at(back, NetEvent::Opened { connection, at: from }.into());
         connection
     }
 
@@ -298,13 +274,7 @@ impl Network {
         pipe.sent += 1;
         events.at(
             pipe.last,
-            NetEvent::Deliver {
-                connection,
-                at: to,
-                number,
-                bytes: bytes.to_vec(),
-            }
-            .into(),
+            NetEvent::Deliver { connection, at: to, number, bytes: bytes.to_vec() }.into(),
         );
     }
 
@@ -312,16 +282,12 @@ impl Network {
     pub fn happens(&mut self, event: &NetEvent) -> bool {
         match event {
             NetEvent::Failed { .. } => true,
-            NetEvent::Opened { connection, at } | NetEvent::Accepted { connection, at } => self
-                .connections
-                .get(connection)
-                .is_some_and(|known| !known.told[known.side(*at)]),
-            NetEvent::Deliver {
-                connection,
-                at,
-                number,
-                ..
-            } => self.arrives(*connection, *at, *number),
+            NetEvent::Opened { connection, at } | NetEvent::Accepted { connection, at } => {
+                self.connections.get(connection).is_some_and(|known| !known.told[known.side(*at)])
+            }
+            NetEvent::Deliver { connection, at, number, .. } => {
+                self.arrives(*connection, *at, *number)
+            }
             NetEvent::Broken { connection, at } => self.learns(*connection, *at),
         }
     }

@@ -15,12 +15,7 @@ fn message(number: u64) -> Vec<u8> {
 }
 
 fn correlation(bytes: &[u8]) -> u64 {
-    envelope::parse(bytes)
-        .unwrap()
-        .unwrap()
-        .0
-        .header
-        .correlation
+    envelope::parse(bytes).unwrap().unwrap().0.header.correlation
 }
 
 struct Pair {
@@ -30,10 +25,7 @@ struct Pair {
 
 impl Pair {
     fn new(seed: u64) -> Self {
-        Self {
-            network: Network::new(Rng::new(seed), Delays::default()),
-            events: Events::default(),
-        }
+        Self { network: Network::new(Rng::new(seed), Delays::default()), events: Events::default() }
     }
 
     fn connect(&mut self) -> ConnectionId {
@@ -41,8 +33,7 @@ impl Pair {
     }
 
     fn send(&mut self, connection: ConnectionId, from: ProcessId, number: u64) {
-        self.network
-            .send(&mut self.events, connection, from, &message(number));
+        self.network.send(&mut self.events, connection, from, &message(number));
     }
 
     fn next(&mut self) -> Option<NetEvent> {
@@ -90,8 +81,7 @@ fn a_break_loses_a_suffix_and_tells_both_ends() {
         for number in 0..10 {
             pair.send(connection, A, number);
         }
-        pair.network
-            .sever(&mut pair.events, connection, (10_000, 10_000));
+        pair.network.sever(&mut pair.events, connection, (10_000, 10_000));
         pair.send(connection, A, 99);
         let mut told = Vec::new();
         let mut seen = Vec::new();
@@ -130,8 +120,7 @@ fn a_cut_in_one_direction_holds_only_that_direction_back() {
     let mut pair = Pair::new(1);
     let connection = pair.connect();
     while pair.next().is_some() {}
-    pair.network
-        .cut(&mut pair.events, A, B, Direction::OneWay, Micros(1_000_000));
+    pair.network.cut(&mut pair.events, A, B, Direction::OneWay, Micros(1_000_000));
     pair.send(connection, A, 1);
     pair.send(connection, B, 2);
     let mut seen = Vec::new();
@@ -174,27 +163,17 @@ fn a_full_backlog_answers_no_connect_until_it_is_served() {
     let events: Vec<_> = std::iter::from_fn(|| pair.next()).collect();
     assert!(matches!(events[0], NetEvent::Accepted { at: A, .. }));
     assert!(matches!(events[1], NetEvent::Opened { at: B, .. }));
-    pair.events.at(
-        Micros(300_000),
-        NetEvent::Broken {
-            connection: ConnectionId(99),
-            at: A,
-        },
-    );
+    pair.events.at(Micros(300_000), NetEvent::Broken { connection: ConnectionId(99), at: A });
     assert_eq!(pair.next(), None);
     let served = pair.connect();
-    let accepted = NetEvent::Accepted {
-        connection: served,
-        at: B,
-    };
+    let accepted = NetEvent::Accepted { connection: served, at: B };
     assert_eq!(pair.next(), Some(accepted));
 }
 
 #[test]
 fn a_connect_that_a_cut_swallows_is_not_answered() {
     let mut pair = Pair::new(1);
-    pair.network
-        .cut(&mut pair.events, A, B, Direction::Both, Micros(1_000_000));
+    pair.network.cut(&mut pair.events, A, B, Direction::Both, Micros(1_000_000));
     pair.connect();
     assert_eq!(
         pair.next().and_then(|event| connect_failure(&event)),
@@ -209,16 +188,12 @@ fn the_other_end_of_a_half_open_connection_learns_of_it_late() {
         let mut pair = Pair::new(seed);
         let connection = pair.connect();
         while pair.next().is_some() {}
-        let (now, notice) = (
-            pair.events.now(),
-            pair.events.now() + Duration::from_secs(30),
-        );
+        let (now, notice) = (pair.events.now(), pair.events.now() + Duration::from_secs(30));
         for number in 0..3 {
             pair.send(connection, A, number);
             pair.send(connection, B, number);
         }
-        pair.network
-            .leave_half_open(&mut pair.events, connection, B, notice);
+        pair.network.leave_half_open(&mut pair.events, connection, B, notice);
         let mut heard = Vec::new();
         while let Some(event) = pair.next() {
             heard.push((pair.events.now(), event));
@@ -236,8 +211,7 @@ fn repairing_tells_of_a_half_open_connection() {
     let connection = pair.connect();
     while pair.next().is_some() {}
     let never = Micros(u64::MAX);
-    pair.network
-        .leave_half_open(&mut pair.events, connection, A, never);
+    pair.network.leave_half_open(&mut pair.events, connection, A, never);
     pair.network.heal(&mut pair.events);
     let told = std::iter::from_fn(|| pair.next()).take(2);
     let told = told.map(|event| event.at());

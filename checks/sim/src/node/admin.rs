@@ -29,12 +29,7 @@ impl AdminNode {
         let (identity, coordinators) =
             (Identity::new(None).speaking(release), coordinators.to_vec());
         Self {
-            asking: Asking::new(
-                ID_SPACE,
-                identity.clone(),
-                coordinators,
-                Sequencing::AwaitsLease,
-            ),
+            asking: Asking::new(ID_SPACE, identity.clone(), coordinators, Sequencing::AwaitsLease),
             connections: Connections::new(identity, &[]),
             books,
         }
@@ -69,17 +64,11 @@ impl AdminNode {
         let now = context.now;
         for event in events {
             match event {
-                ConnectionEvent::Up {
-                    outbound,
-                    local,
-                    peer,
-                    cluster,
-                } => {
+                ConnectionEvent::Up { outbound, local, peer, cluster } => {
                     self.asking.handle_up(now, outbound, (local, peer), cluster);
                 }
                 ConnectionEvent::Received { outbound, bytes } => {
-                    self.asking
-                        .handle_received(now, outbound, &delivered(&bytes));
+                    self.asking.handle_received(now, outbound, &delivered(&bytes));
                 }
                 ConnectionEvent::Down { outbound, end } => {
                     self.asking.handle_down(now, outbound, &end);

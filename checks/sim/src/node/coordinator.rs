@@ -58,11 +58,7 @@ impl CoordinatorNode {
         let identity = Identity::new(None)
             .speaking(config.core.newest)
             .with_party(Party::coordinator(config.core.peer));
-        let setup = Config {
-            incarnation: disk.incarnation,
-            entropy,
-            ..config.core.clone()
-        };
+        let setup = Config { incarnation: disk.incarnation, entropy, ..config.core.clone() };
         let core = Coordinator::new(now, setup, disk.stored())
             .expect("a coordinator reads its disk")
             .partitioning_by(Some(config.partition_bytes), 1)
@@ -131,10 +127,7 @@ impl CoordinatorNode {
     }
 
     pub(super) fn next_timeout(&self) -> Option<Micros> {
-        let due = [
-            self.frontend.next_timeout(),
-            self.connections.next_timeout(),
-        ];
+        let due = [self.frontend.next_timeout(), self.connections.next_timeout()];
         due.into_iter().flatten().min()
     }
 
@@ -152,9 +145,7 @@ impl CoordinatorNode {
             ClusterId::default(),
             self.connections.identity().newest(),
         );
-        let taken = self
-            .frontend
-            .handle_envelope(context.now, session, &delivered(&bytes));
+        let taken = self.frontend.handle_envelope(context.now, session, &delivered(&bytes));
         if let Err(refusal) = taken {
             context.say(format_args!("refuses an operator: {refusal}"));
         }
@@ -179,27 +170,17 @@ impl CoordinatorNode {
     fn handle_events(&mut self, context: &mut Context<'_>, events: Vec<ConnectionEvent>) {
         for event in events {
             match event {
-                ConnectionEvent::Up {
-                    outbound,
-                    local,
-                    peer,
-                    ..
-                } => self.frontend.handle_outbound_up(outbound, local, peer),
+                ConnectionEvent::Up { outbound, local, peer, .. } => {
+                    self.frontend.handle_outbound_up(outbound, local, peer)
+                }
                 ConnectionEvent::Received { outbound, bytes } => {
                     let envelope = delivered(&bytes);
-                    self.frontend
-                        .handle_received(context.now, outbound, &envelope);
+                    self.frontend.handle_received(context.now, outbound, &envelope);
                 }
                 ConnectionEvent::Down { outbound, end } => {
-                    self.frontend
-                        .handle_outbound_down(context.now, outbound, &end);
+                    self.frontend.handle_outbound_down(context.now, outbound, &end);
                 }
-                ConnectionEvent::Accepted {
-                    inbound,
-                    peer,
-                    cluster,
-                    version,
-                } => {
+                ConnectionEvent::Accepted { inbound, peer, cluster, version } => {
                     let session = SessionId(inbound.0);
                     (self.frontend).open_session(session, peer, Proved::Trusted, cluster, version);
                 }
@@ -221,9 +202,7 @@ impl CoordinatorNode {
         self.perform(context);
         while let Some((session, bytes)) = self.next_request() {
             let now = context.now;
-            let taken = self
-                .frontend
-                .handle_envelope(now, session, &delivered(&bytes));
+            let taken = self.frontend.handle_envelope(now, session, &delivered(&bytes));
             self.perform(context);
             if let Err(refusal) = taken {
                 let inbound = ConnectionId(session.0);

@@ -52,12 +52,7 @@ pub(super) struct DiskWork {
 
 impl DiskWork {
     pub(super) fn new(disk: FrameDisk) -> Self {
-        Self {
-            disk,
-            syncing: None,
-            loading: None,
-            next: None,
-        }
+        Self { disk, syncing: None, loading: None, next: None }
     }
 
     /// A disk that is no longer slow ends its running work in its usual time.

@@ -262,11 +262,7 @@ impl Liar {
         };
         if let Some((info, contents)) = other.filter(|_| offset == 0) {
             let (master, segment) = name;
-            replica = ReplicaInfo {
-                master,
-                segment,
-                ..info
-            };
+            replica = ReplicaInfo { master, segment, ..info };
             bytes = contents;
         }
         if self.lies(Lie::Forges) {

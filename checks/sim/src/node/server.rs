@@ -237,13 +237,8 @@ impl ServerNode {
     pub(super) fn next_timeout(&self) -> Option<Micros> {
         let connections = self.connections.next_timeout();
         let replays = (!self.replays.replayers.is_empty()).then_some(self.replays.next);
-        let all = [
-            self.core.next_timeout(),
-            connections,
-            replays,
-            self.cleaning.next,
-            self.sends_at,
-        ];
+        let all =
+            [self.core.next_timeout(), connections, replays, self.cleaning.next, self.sends_at];
         let next = all.into_iter().flatten().min().filter(|_| !self.stopped);
         let disk = self.disk.as_ref().and_then(DiskWork::next_timeout);
         next.into_iter().chain(disk).min()
@@ -254,9 +249,7 @@ impl ServerNode {
             return self.work_disk(context);
         }
         let events = self.connections.handle_tick(context);
-        events
-            .into_iter()
-            .for_each(|one| self.handle_event(context, one));
+        events.into_iter().for_each(|one| self.handle_event(context, one));
         self.core.handle_tick(context.now);
         self.act(context);
     }
@@ -264,9 +257,7 @@ impl ServerNode {
     pub(super) fn net(&mut self, context: &mut Context<'_>, event: &NetEvent) {
         if !self.stopped {
             let events = self.connections.handle(context, event);
-            events
-                .into_iter()
-                .for_each(|one| self.handle_event(context, one));
+            events.into_iter().for_each(|one| self.handle_event(context, one));
             self.act(context);
         }
     }
@@ -274,20 +265,15 @@ impl ServerNode {
     fn handle_event(&mut self, context: &mut Context<'_>, event: ConnectionEvent) {
         let now = context.now;
         match event {
-            ConnectionEvent::Up {
-                outbound,
-                local,
-                peer,
-                cluster,
-            } => {
+            ConnectionEvent::Up { outbound, local, peer, cluster } => {
                 let carrier = || Some(self.queued.over(outbound));
                 (self.core).handle_up(now, outbound, (local, peer), cluster, carrier);
             }
             ConnectionEvent::Received { outbound, bytes } => self.receive(now, outbound, &bytes),
             ConnectionEvent::Down { outbound, end } => self.core.handle_down(now, outbound, &end),
-            ConnectionEvent::Accepted {
-                inbound, version, ..
-            } => _ = self.accepted.insert(inbound, (now, version)),
+            ConnectionEvent::Accepted { inbound, version, .. } => {
+                _ = self.accepted.insert(inbound, (now, version))
+            }
             ConnectionEvent::Request { inbound, bytes } => self.request(context, inbound, &bytes),
             ConnectionEvent::Gone { inbound, .. } => self.gone(inbound),
         }
@@ -417,10 +403,7 @@ impl ServerNode {
             let Some(action) = self.queued.pop() else {
                 break;
             };
-            if let OutboundAction::Close {
-                connection: outbound,
-            } = action
-            {
+            if let OutboundAction::Close { connection: outbound } = action {
                 let end = OutboundEnd::Closed("it was closed here".to_owned());
                 self.core.handle_down(context.now, outbound, &end);
             }
@@ -492,9 +475,7 @@ impl ServerNode {
     /// Checks that a server stops as crashed only if the coordinators decided so.
     fn judge_end(&self, context: &mut Context<'_>, end: &ServerEnd) {
         let state = context.group.state();
-        let found = state
-            .as_ref()
-            .and_then(|state| state.servers().by_id(self.server()));
+        let found = state.as_ref().and_then(|state| state.servers().by_id(self.server()));
         if matches!(end, ServerEnd::Crashed) && found.is_some_and(|found| !found.is_crashed()) {
             let server = self.server();
             (context.group).find(format!("{server:?} stops as crashed without a decision"));

@@ -24,10 +24,7 @@ pub(super) struct SessionLinks {
 
 impl SessionLinks {
     pub(super) fn new(identity: Identity) -> Self {
-        Self {
-            outbound: BTreeMap::new(),
-            connections: Connections::new(identity, &[]),
-        }
+        Self { outbound: BTreeMap::new(), connections: Connections::new(identity, &[]) }
     }
 
     /// Sends the close requests and closes all connections.
@@ -106,8 +103,7 @@ impl SessionLinks {
             while let Some(request) = session.poll_connect() {
                 let (to, addresses) = (request.party(), request.addresses);
                 let outbound = self.connections.connect(context, addresses, to);
-                self.outbound
-                    .insert(outbound, (at, request.target, request.number));
+                self.outbound.insert(outbound, (at, request.target, request.number));
             }
             while let Some(outbound) = session.pop_closed() {
                 self.outbound.remove(&outbound);

@@ -216,9 +216,7 @@ impl SnapshotNode {
                 _ if cut.tables.is_empty() => Ok(()),
                 _ => Err("no master was paused".to_owned()),
             };
-            let wrong = recorded
-                .err()
-                .map(|why| format!("a snapshot is wrong: {why}"));
+            let wrong = recorded.err().map(|why| format!("a snapshot is wrong: {why}"));
             self.wrongs.extend(wrong);
         }
         self.outcomes.push(SnapshotOutcome {
@@ -233,12 +231,9 @@ impl RunningSnapshot {
     fn handle_events(&mut self, now: Micros, events: Vec<ConnectionEvent>) {
         for event in events {
             match event {
-                ConnectionEvent::Up {
-                    outbound,
-                    local,
-                    peer,
-                    cluster,
-                } => self.taker.handle_up(now, outbound, (local, peer), cluster),
+                ConnectionEvent::Up { outbound, local, peer, cluster } => {
+                    self.taker.handle_up(now, outbound, (local, peer), cluster)
+                }
                 ConnectionEvent::Received { outbound, bytes } => {
                     let Envelope { header, payload } = delivered(&bytes);
                     let payload = &mut payload.to_vec();

@@ -53,9 +53,7 @@ impl RunClients {
             cancels_per_mille: *rng.choose(&[1, 3, 10]),
             held_per_mille: *rng.choose(&[5, 30]),
             expiring_per_mille: *rng.fork(10).choose(&[50, 150, 300]),
-            operations: *rng
-                .fork(11)
-                .choose(&[ProtocolVersion::V12, ProtocolVersion::NEWEST]),
+            operations: *rng.fork(11).choose(&[ProtocolVersion::V12, ProtocolVersion::NEWEST]),
         };
         Self {
             mix,
@@ -79,9 +77,8 @@ impl RunClients {
     /// Starts all clients. Returns their machines, permanent clients first.
     pub(super) fn start_all(&mut self, world: &mut World) -> Vec<usize> {
         let steps = self.rng.below(50..500);
-        let stay: Vec<_> = (0..self.rng.below(2..5))
-            .map(|_| self.start_one(world, steps))
-            .collect();
+        let stay: Vec<_> =
+            (0..self.rng.below(2..5)).map(|_| self.start_one(world, steps)).collect();
         let short_lived = match self.rng.percent(10) {
             true => self.rng.below(6..12),
             false => self.rng.below(1..4),
@@ -116,9 +113,7 @@ impl RunClients {
         let number = self.next;
         self.next += 1;
         let deadline =
-            *self
-                .rng
-                .choose(&[Duration::from_millis(500), Duration::from_secs(3), PATIENT]);
+            *self.rng.choose(&[Duration::from_millis(500), Duration::from_secs(3), PATIENT]);
         let config = ClientConfig {
             number,
             tables: self.tables,
@@ -129,11 +124,7 @@ impl RunClients {
         };
         let steps = steps as usize;
         let operations = self.mix.operations.min(world.releases.usual);
-        let mix = Mix {
-            steps,
-            operations,
-            ..self.mix
-        };
+        let mix = Mix { steps, operations, ..self.mix };
         let rng = self.rng.fork(100 + u64::from(number));
         (config, Workload::new(rng, number, mix))
     }
@@ -147,9 +138,7 @@ impl RunClients {
             let (Some(table), Some(_)) = (table, process) else {
                 continue;
             };
-            let writes: Vec<_> = (0..self.more.below(0..8))
-                .map(|_| self.one_in(table))
-                .collect();
+            let writes: Vec<_> = (0..self.more.below(0..8)).map(|_| self.one_in(table)).collect();
             world.instruct_client(client, writes);
         }
     }

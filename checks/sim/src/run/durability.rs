@@ -34,11 +34,7 @@ impl Run {
                     && let Some(record) = inspect::master_record(&state, server)
                 {
                     let (lost, since) = (self.world.wiped.clone(), self.world.losses.len());
-                    let dead = CrashedMaster {
-                        record,
-                        lost,
-                        since,
-                    };
+                    let dead = CrashedMaster { record, lost, since };
                     self.dead.insert(server, dead);
                     if !self.quiet && self.power.is_none() {
                         self.faults.crash_decided(&mut self.world, server);
@@ -135,25 +131,18 @@ impl Run {
     ) {
         let server = coordinator.servers().by_id(master);
         let tablets = inspect::tablets(coordinator, master);
-        self.world
-            .say(format_args!("-- {server:?} with {tablets:?}"));
+        self.world.say(format_args!("-- {server:?} with {tablets:?}"));
         let machines: Vec<usize> = self.world.server_machines().collect();
         for machine in machines {
-            if self
-                .world
-                .server(machine)
-                .is_some_and(|n| n.server() == master)
-            {
+            if self.world.server(machine).is_some_and(|n| n.server() == master) {
                 let placement = inspect::placement(&self.world, machine);
-                self.world
-                    .say(format_args!("-- {master:?} counts on {placement:?}"));
+                self.world.say(format_args!("-- {master:?} counts on {placement:?}"));
             }
         }
         for held in held {
             let infos: Vec<_> = held.replicas.iter().map(|(i, _)| brief(i)).collect();
             let (machine, text) = (held.machine, infos.join(", "));
-            self.world
-                .say(format_args!("-- machine {machine} holds {text}"));
+            self.world.say(format_args!("-- machine {machine} holds {text}"));
         }
     }
 }

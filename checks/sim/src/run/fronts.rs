@@ -33,10 +33,7 @@ pub(super) struct RunFronts {
 
 impl RunFronts {
     fn start(&mut self, world: &mut World, deadline: Duration) -> usize {
-        let config = FrontConfig {
-            deadline,
-            node_bytes: self.node_bytes,
-        };
+        let config = FrontConfig { deadline, node_bytes: self.node_bytes };
         let machine = world.add_front(config, Rng::new(self.rng.bits()));
         self.machines.push(machine);
         machine

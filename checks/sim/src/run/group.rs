@@ -18,15 +18,13 @@ impl Run {
     /// Repairs the disks and gives the group work: a new server and more tables.
     pub(super) fn group_must_work(&mut self) {
         for machine in self.world.coordinator_machines().collect::<Vec<_>>() {
-            self.world
-                .with_coordinator(machine, CoordinatorNode::repair_disk);
+            self.world.with_coordinator(machine, CoordinatorNode::repair_disk);
         }
         let (master, backup) = (false, true);
         let machine = (self.world).add_server(Roles { master, backup }, self.frames, 0);
         self.joined = Some(machine);
         for admin in self.admins.clone() {
-            self.world
-                .instruct_admin(admin, |books| books.more_rounds(2));
+            self.world.instruct_admin(admin, |books| books.more_rounds(2));
         }
     }
 
@@ -58,10 +56,7 @@ impl Run {
             if let Some(admin) = self.world.admin(*machine)
                 && !admin.is_idle()
             {
-                lacking.push(format!(
-                    "{} is not done",
-                    self.world.machines[*machine].address
-                ));
+                lacking.push(format!("{} is not done", self.world.machines[*machine].address));
             }
         }
         let newest = self.world.group.slot();

@@ -262,8 +262,7 @@ impl Run {
                 self.world.schedule(next, DriverStep::Check);
             }
             DriverStep::ReplaceClients if !self.quiet => {
-                self.people
-                    .fill(&mut self.world, &self.clients, &self.admins);
+                self.people.fill(&mut self.world, &self.clients, &self.admins);
                 let next = now + self.people.replace_short_lived(&mut self.world);
                 self.world.schedule(next, DriverStep::ReplaceClients);
             }

@@ -99,14 +99,7 @@ impl Run {
     /// Sends the next request, or adds a server. When the faults are over, it ends all drains and the
     /// balancing.
     pub(super) fn step_moves(&mut self) {
-        let Some(RunMoves {
-            rng,
-            machine,
-            gap,
-            joins_left,
-            ..
-        }) = &mut self.moves
-        else {
+        let Some(RunMoves { rng, machine, gap, joins_left, .. }) = &mut self.moves else {
             return;
         };
         let (state, world) = (inspect::recorded(&self.world), &mut self.world);
@@ -136,16 +129,9 @@ impl Run {
 
     pub(super) fn moves_lack(&self) -> Option<String> {
         let state = inspect::recorded(&self.world)?;
-        let operator = self
-            .moves
-            .as_ref()
-            .and_then(|moves| self.world.admin(moves.machine?));
+        let operator = self.moves.as_ref().and_then(|moves| self.world.admin(moves.machine?));
         let is_busy = operator.is_some_and(|books| !books.is_idle()) || undo(&state).is_some();
-        let open = state
-            .moves()
-            .open()
-            .next()
-            .map(|one| format!("{one:?} is open"));
+        let open = state.moves().open().next().map(|one| format!("{one:?} is open"));
         open.or(is_busy.then(|| "drains or balancing go on".to_owned()))
     }
 
@@ -162,14 +148,8 @@ impl Run {
 }
 
 fn undo(state: &State) -> Option<Request> {
-    let undrain = |&server| Request::SetDraining {
-        server,
-        drains: false,
-    };
-    let stop = state
-        .moves()
-        .is_balancing()
-        .then_some(Request::SetBalancing(false));
+    let undrain = |&server| Request::SetDraining { server, drains: false };
+    let stop = state.moves().is_balancing().then_some(Request::SetBalancing(false));
     stop.or(state.moves().draining().first().map(undrain))
 }
 
@@ -178,26 +158,15 @@ fn draw(rng: &mut Rng, state: &State) -> Option<Request> {
     let server = rng.pick(&Vec::from_iter(living.map(|(id, _)| id)))?;
     match rng.index(20) {
         0 => {
-            return Some(Request::SetDraining {
-                server,
-                drains: true,
-            });
+            return Some(Request::SetDraining { server, drains: true });
         }
         1 => {
-            return Some(
-                rng.choose(&[Request::SetBalancing(true), Request::BalanceOnce])
-                    .clone(),
-            );
+            return Some(rng.choose(&[Request::SetBalancing(true), Request::BalanceOnce]).clone());
         }
         2 | 3 => return undo(state),
         _ => {}
     }
-    let tablets = Vec::from_iter(
-        state
-            .tables()
-            .iter()
-            .flat_map(|one| one.table.tablets.clone()),
-    );
+    let tablets = Vec::from_iter(state.tables().iter().flat_map(|one| one.table.tablets.clone()));
     let from = rng.pick(&tablets)?.owner;
     let mut ranges = Vec::new();
     for tablet in tablets.iter().filter(|tablet| tablet.owner == from) {
@@ -211,8 +180,6 @@ fn draw(rng: &mut Rng, state: &State) -> Option<Request> {
         };
         ranges.push(TabletGrant { table, first, last });
     }
-    let to = rng.pick(&Vec::from_iter(
-        state.takers().into_iter().filter(|to| *to != from),
-    ))?;
+    let to = rng.pick(&Vec::from_iter(state.takers().into_iter().filter(|to| *to != from)))?;
     Some(Request::BeginMove { ranges, from, to })
 }

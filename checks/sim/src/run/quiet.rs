@@ -80,8 +80,7 @@ impl Run {
         }
         self.report.held_up |= !down.is_empty();
         if !down.is_empty() {
-            self.world
-                .say(format_args!("-- a liar holds up: {}", down.join("; ")));
+            self.world.say(format_args!("-- a liar holds up: {}", down.join("; ")));
         }
         self.world.reset_liar();
         false
@@ -145,11 +144,8 @@ impl Run {
         lacking.extend(self.down(&coordinator));
         let masters = inspect::living_masters(&self.world, &coordinator);
         for (machine, server) in &masters {
-            let stats = self
-                .world
-                .master(*machine)
-                .map(|master| master.stats())
-                .unwrap_or_default();
+            let stats =
+                self.world.master(*machine).map(|master| master.stats()).unwrap_or_default();
             if stats.under_replicated > 0 {
                 lacking.push(format!(
                     "{server:?} has {} segments that lack a replica of {:?}",
@@ -182,10 +178,7 @@ impl Run {
                 tablets.owns_range(tablet.table, tablet.first, tablet.last)
             })
         };
-        let kept = state
-            .tables()
-            .iter()
-            .filter(|record| record.dropping.is_none());
+        let kept = state.tables().iter().filter(|record| record.dropping.is_none());
         for tablet in kept.flat_map(|record| &record.table.tablets) {
             let served = tablet.state == TabletState::Normal && is_there(tablet);
             if !served && !excused(tablet.owner) {
@@ -221,10 +214,7 @@ impl Run {
                     true => "write",
                     false => "read",
                 };
-                Some(format!(
-                    "the last {what} of {key} failed: {:?}",
-                    last.outcome
-                ))
+                Some(format!("the last {what} of {key} failed: {:?}", last.outcome))
             })
             .collect();
         if let Some(first) = lost.first() {
@@ -286,16 +276,11 @@ impl Run {
             let Some(backup) = node.backup() else {
                 continue;
             };
-            let count = wanted
-                .iter()
-                .filter(|(b, _, _)| *b == node.server())
-                .count();
+            let count = wanted.iter().filter(|(b, _, _)| *b == node.server()).count();
             let used = backup.stats().used as usize;
             if used != count {
                 let server = node.server();
-                lost.push(format!(
-                    "{server:?} has {used} frames in use for {count} replicas"
-                ));
+                lost.push(format!("{server:?} has {used} frames in use for {count} replicas"));
             }
         }
         lost
@@ -306,9 +291,8 @@ impl Run {
         let Some(coordinator) = inspect::recorded(&self.world) else {
             return;
         };
-        let dead: Vec<_> = (self.dead.keys())
-            .flat_map(|dead| inspect::tablets(&coordinator, *dead))
-            .collect();
+        let dead: Vec<_> =
+            (self.dead.keys()).flat_map(|dead| inspect::tablets(&coordinator, *dead)).collect();
         let Some(first) = self.clients.first().copied() else {
             return;
         };
@@ -323,9 +307,8 @@ impl Run {
         // Enough overwrites that every head rolls over and something can be cleaned, then a look at
         // everything.
         let segment = self.world.config.settings.segment_size as usize;
-        let masters = (self.world.server_machines())
-            .filter(|m| inspect::is_master(&self.world, *m))
-            .count();
+        let masters =
+            (self.world.server_machines()).filter(|m| inspect::is_master(&self.world, *m)).count();
         let writes = masters * LAST_SEGMENTS * segment / LAST_VALUE;
         let mut steps = Vec::new();
         for number in 0..writes {
@@ -342,8 +325,7 @@ impl Run {
         steps.extend(reads);
         // From now on the cleaners free all dead entries.
         for machine in self.world.server_machines().collect::<Vec<_>>() {
-            self.world
-                .with_server(machine, |node, context| node.clean_all(context.now));
+            self.world.with_server(machine, |node, context| node.clean_all(context.now));
         }
         self.world.instruct_client(first, steps);
     }

@@ -48,12 +48,7 @@ impl Run {
         let object = |((_, key), operations): (&TableKey, &[RecordedOp])| {
             let mut parts =
                 operations.rsplit(|one| matches!(one.outcome, Observed::Removed { .. }));
-            let mut changes = parts
-                .next()
-                .into_iter()
-                .flatten()
-                .rev()
-                .map(|one| &one.action);
+            let mut changes = parts.next().into_iter().flatten().rev().map(|one| &one.action);
             let value = changes.find_map(|change| match change.effect() {
                 Effect::Sets(value) => Some(value.len()),
                 Effect::Adds(_) => Some(size_of::<i64>()),

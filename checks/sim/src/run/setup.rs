@@ -128,10 +128,7 @@ impl Run {
             slot: 0,
             dead: BTreeMap::new(),
             decisions: Decisions::default(),
-            report: RunReport {
-                seed: options.seed,
-                ..RunReport::default()
-            },
+            report: RunReport { seed: options.seed, ..RunReport::default() },
             world,
         };
         run.schedule_all(&mut rng, options, is_gentle);
@@ -154,23 +151,13 @@ impl Run {
         let (group_only, beyond) = (self.group_only, self.beyond);
         // A separate stream, so that forcing a crash point does not shift other draws.
         let mut chance = rng.fork(6);
-        let chosen = chance
-            .percent(30)
-            .then(|| *chance.choose(CrashPoint::kinds().0));
-        let chosen = self
-            .moves
-            .as_mut()
-            .and_then(RunMoves::draw_point)
-            .or(chosen);
+        let chosen = chance.percent(30).then(|| *chance.choose(CrashPoint::kinds().0));
+        let chosen = self.moves.as_mut().and_then(RunMoves::draw_point).or(chosen);
         if let Some(point) = options.crash_at.or(chosen.filter(|_| !group_only)) {
             self.faults.strike_at(point);
         }
         // Before the first fault, a leader is elected and the clients create their tables.
-        let calm = if group_only {
-            3_000
-        } else {
-            *rng.choose(&[300, 1_500])
-        };
+        let calm = if group_only { 3_000 } else { *rng.choose(&[300, 1_500]) };
         let calm = Duration::from_millis(calm);
         let active = match self.faults.strikes_at_points() {
             // Long enough for recoveries to come to their end.
@@ -185,10 +172,8 @@ impl Run {
         self.world.schedule(start + calm, DriverStep::Upgrade);
         self.world.schedule(start + calm, DriverStep::Fault);
         self.world.schedule(start + calm, DriverStep::Check);
-        self.world
-            .schedule(start + calm, DriverStep::ReplaceClients);
-        self.world
-            .schedule(start + calm + active, DriverStep::Quiet);
+        self.world.schedule(start + calm, DriverStep::ReplaceClients);
+        self.world.schedule(start + calm + active, DriverStep::Quiet);
         self.await_rare_fault(start + calm);
         // A separate stream, so that forcing a liar does not shift other draws.
         let mut chance = Rng::new(options.seed).fork(84);
@@ -283,9 +268,7 @@ fn add_servers(rng: &mut Rng, world: &mut World, crowded: bool, mixed: bool) -> 
     let masters = both.into_iter().map(|backup| (true, backup));
     let mut releases = Rng::new(seed).fork(87);
     for (master, backup) in masters.chain((0..spare).map(|_| (false, true))) {
-        world
-            .releases
-            .draw(&mut releases, if mixed { 70 } else { 0 });
+        world.releases.draw(&mut releases, if mixed { 70 } else { 0 });
         world.add_server(Roles { master, backup }, frames, memory);
     }
     frames

@@ -32,10 +32,7 @@ fn has_records(world: &World, state: &State) -> bool {
 impl Run {
     /// What tellers and masters have yet to end. Locks may stay while a tablet is down.
     pub(super) fn transactions_lack(&self) -> Option<String> {
-        let mut tellers = self
-            .clients
-            .iter()
-            .filter_map(|one| self.world.teller(*one));
+        let mut tellers = self.clients.iter().filter_map(|one| self.world.teller(*one));
         if tellers.any(|teller| !teller.is_idle()) {
             return Some("a teller has not ended".to_owned());
         }
@@ -77,10 +74,7 @@ impl Run {
             true => tries.without_single_changes().check(),
             false => tries.check(),
         };
-        let failure = self
-            .world
-            .teller(self.clients[0])
-            .and_then(|one| one.failure.clone());
+        let failure = self.world.teller(self.clients[0]).and_then(|one| one.failure.clone());
         if let Err(why) = verdict {
             self.find(&format!("transactions: {why}"));
         } else if let Some(error) =

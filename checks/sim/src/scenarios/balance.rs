@@ -49,10 +49,7 @@ pub(super) fn balance_follows_joins_and_drains_and_keeps_the_map_small(lines: Li
         masters.extend([stage.add_master()?, stage.add_master()?]);
         stage.settle()?;
         let each = Vec::from_iter(masters.iter().map(|one| stage.objects(*one)));
-        ensure(
-            each.iter().all(|one| one.abs_diff(67) <= 12),
-            &format!("they have {each:?}"),
-        )?;
+        ensure(each.iter().all(|one| one.abs_diff(67) <= 12), &format!("they have {each:?}"))?;
         for leaves in [masters.remove(round % 2), masters.remove(1)] {
             let (server, drains) = (stage.server_of(leaves), true);
             stage.ask(Request::SetDraining { server, drains })?;
@@ -60,10 +57,7 @@ pub(super) fn balance_follows_joins_and_drains_and_keeps_the_map_small(lines: Li
             stage.kill(leaves);
         }
         let tablets = stage.takeovers()?.len();
-        ensure(
-            tablets <= 24,
-            &format!("round {round} leaves {tablets} tablets"),
-        )?;
+        ensure(tablets <= 24, &format!("round {round} leaves {tablets} tablets"))?;
     }
     ensure(stage.status()?.recovered.is_empty(), "nothing is recovered")?;
     (0..270).try_for_each(|key| stage.reads(&format!("k{key}"), &"x".repeat(800)))?;
@@ -82,10 +76,7 @@ pub(super) fn balance_comes_to_rest_with_large_objects(lines: Lines) -> Played {
         masters.extend([stage.add_master()?, stage.add_master()?]);
         stage.settle()?;
         let each = Vec::from_iter(masters.iter().map(|one| stage.objects(*one)));
-        ensure(
-            each.iter().all(|one| one.abs_diff(12) <= 5),
-            &format!("they have {each:?}"),
-        )?;
+        ensure(each.iter().all(|one| one.abs_diff(12) <= 5), &format!("they have {each:?}"))?;
         keys.iter().try_for_each(|key| stage.reads(key, &value))?;
         stage.close()?;
     }
@@ -107,10 +98,7 @@ pub(super) fn balance_moves_hot_keys_and_says_when_it_cannot(lines: Lines) -> Pl
     let before = stage.moves()?.moves;
     stage.heat(&keys[..5], 4_500);
     let after = stage.moves()?;
-    ensure(
-        after.moves.last() != before.last() && after.is_even,
-        "a range has moved",
-    )?;
+    ensure(after.moves.last() != before.last() && after.is_even, "a range has moved")?;
     let has_a_part = after.rates.len() == 2 && after.rates.iter().all(|(_, rate)| *rate > 2_000);
     ensure(has_a_part, &format!("the rates are {:?}", after.rates))
 }
@@ -120,10 +108,7 @@ pub(super) fn balance_gives_a_new_backup_its_share_with_k_copies_throughout(
 ) -> Played {
     let mut stage = ScenarioStage::balancing(3, lines)?;
     stage.overwrite(200, 200)?;
-    let new = stage
-        .world
-        .add_twin(stage.backups[0])
-        .ok_or("it is a server")?;
+    let new = stage.world.add_twin(stage.backups[0]).ok_or("it is a server")?;
     stage.backups.push(new);
     let used =
         |stage: &ScenarioStage, one| stage.world.backup(one).map_or(0, |one| one.stats().used);

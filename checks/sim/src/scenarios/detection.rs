@@ -13,15 +13,8 @@ use crate::trace::Lines;
 /// The leader's suspicion counters for the server on a machine.
 fn counted(stage: &ScenarioStage, machine: usize) -> Result<SuspicionCounts, String> {
     let leader = stage.leader()?;
-    let server = stage
-        .world
-        .server(machine)
-        .ok_or("the server does not run")?
-        .server();
-    let node = stage
-        .world
-        .coordinator(leader)
-        .ok_or("the leader does not run")?;
+    let server = stage.world.server(machine).ok_or("the server does not run")?.server();
+    let node = stage.world.coordinator(leader).ok_or("the leader does not run")?;
     Ok(node.core().suspected(server))
 }
 
@@ -80,10 +73,7 @@ pub(super) fn detection_one_that_hangs_is_told_of_by_others_and_dies_by_the_lead
     let process = stage.process(hangs);
     // Probe targets are random, so one pause may go unnoticed.
     let is_told_of = (0..4).any(|_| is_told_of(&mut stage, hangs).is_ok_and(|told| told));
-    ensure(
-        is_told_of,
-        "no report made the leader suspect the hanging server",
-    )?;
+    ensure(is_told_of, "no report made the leader suspect the hanging server")?;
     // Each stall that the server survives makes the leader more patient.
     for pause in [600, 1_500] {
         stage.world.pause(process, Duration::from_millis(pause));
@@ -115,10 +105,7 @@ pub(super) fn detection_one_that_is_killed_is_dead_within_half_a_second(lines: L
     let killed = stage.backups[1];
     stage.kill(killed);
     stage.pass(500);
-    ensure(
-        dead(&stage)?.len() == 1,
-        "it is declared crashed within 500 ms",
-    )?;
+    ensure(dead(&stage)?.len() == 1, "it is declared crashed within 500 ms")?;
     stage.write("k", "after")?;
     stage.close()
 }

@@ -8,10 +8,7 @@ use super::{Played, ScenarioStage};
 use crate::trace::Lines;
 use crate::world::{Death, MachineRole};
 
-const BACKUP: Roles = Roles {
-    master: false,
-    backup: true,
-};
+const BACKUP: Roles = Roles { master: false, backup: true };
 const FRAMES: u32 = 64;
 const MEMORY: u64 = 480 << 10;
 
@@ -106,16 +103,10 @@ pub(super) fn copyset_replicas_leave_the_backups_that_drop_out(lines: Lines) -> 
     stage.roll()?;
     stage.pass(3_000);
     let master = stage.world.master(stage.master).ok_or("it runs")?;
-    ensure(
-        master.backups().len() == COPYSET_SIZE,
-        "the others are let go",
-    )?;
+    ensure(master.backups().len() == COPYSET_SIZE, "the others are let go")?;
     let backups = stage.backups.iter().filter_map(|m| stage.world.backup(*m));
     let frames: u32 = backups.map(|backup| backup.stats().used).sum();
-    ensure(
-        frames == 2 * master.stats().segments,
-        "no frame is left behind",
-    )?;
+    ensure(frames == 2 * master.stats().segments, "no frame is left behind")?;
     stage.survives_and(&[], 1)?;
     stage.close()
 }
@@ -127,10 +118,7 @@ pub(super) fn copyset_grows_when_its_frames_run_short(lines: Lines) -> Played {
         stage.roll()?;
         stage.pass(100);
     }
-    ensure(
-        links(&stage) == Some(2 * COPYSET_SIZE),
-        "the master uses all backups",
-    )?;
+    ensure(links(&stage) == Some(2 * COPYSET_SIZE), "the master uses all backups")?;
     stage.close()
 }
 
@@ -148,10 +136,7 @@ pub fn a_rack_is_lost(servers: usize, racks: usize, lines: Lines) -> Result<Stri
     let added: Vec<usize> = (3..servers).map(|_| add(&mut stage)).collect();
     stage.pass(2_500);
     let state = stage.state()?;
-    let ready = state
-        .servers()
-        .iter()
-        .filter(|(_, one)| one.is_ready_master());
+    let ready = state.servers().iter().filter(|(_, one)| one.is_ready_master());
     ensure(ready.count() == added.len() + 1, "all servers are up")?;
     stage.fill_segments(8)?;
 
@@ -159,45 +144,24 @@ pub fn a_rack_is_lost(servers: usize, racks: usize, lines: Lines) -> Result<Stri
     let (n, rack) = (servers as u64, stage.rack_of(stage.master).len() as u64);
     let mut report = format!("{servers} servers; a quiet second: {quiet:?} envelopes and bytes");
     let mut check = |what: &str, (changes, seconds): (u64, u64), sent: (u64, u64)| {
-        let extra = (
-            sent.0.saturating_sub(seconds * quiet.0),
-            sent.1.saturating_sub(seconds * quiet.1),
-        );
+        let extra =
+            (sent.0.saturating_sub(seconds * quiet.0), sent.1.saturating_sub(seconds * quiet.1));
         report += &format!("; {what}: {extra:?} more");
-        let most = (
-            COST_OF_A_CHANGE.0 * n * changes,
-            COST_OF_A_CHANGE.1 * n * changes,
-        );
+        let most = (COST_OF_A_CHANGE.0 * n * changes, COST_OF_A_CHANGE.1 * n * changes);
         let is_cheap = extra.0 <= most.0 && extra.1 <= most.1;
-        ensure(
-            is_cheap,
-            &format!("{what} costs {extra:?}, at most {most:?}"),
-        )
+        ensure(is_cheap, &format!("{what} costs {extra:?}, at most {most:?}"))
     };
-    check(
-        "a join",
-        (1, 1),
-        stage.leader_sends(1, |stage| _ = add(stage)),
-    )?;
+    check("a join", (1, 1), stage.leader_sends(1, |stage| _ = add(stage)))?;
     let mut lost = Ok(());
-    let victim = added
-        .iter()
-        .find(|one| !stage.rack_of(stage.master).contains(one));
+    let victim = added.iter().find(|one| !stage.rack_of(stage.master).contains(one));
     let victim = *victim.ok_or("there are several racks")?;
-    check(
-        "a crash",
-        (1, 1),
-        stage.leader_sends(1, |stage| stage.kill(victim)),
-    )?;
+    check("a crash", (1, 1), stage.leader_sends(1, |stage| stage.kill(victim)))?;
     let sent = stage.leader_sends(3, |stage| lost = stage.outlives_its_rack());
     lost?;
     check("a rack", (rack, 3), sent)?;
 
     let masters = added.iter().filter_map(|one| stage.world.master(*one));
-    let links = masters
-        .map(|master| master.backups().len())
-        .max()
-        .unwrap_or(0);
+    let links = masters.map(|master| master.backups().len()).max().unwrap_or(0);
     ensure(links <= COPYSET_SIZE + 4, "masters use few backups")?;
     stage.write("new", "after the loss")?;
     stage.no_violations()?;

@@ -30,10 +30,7 @@ pub(super) fn safety_37_a_read_that_races_a_drop_calls_nothing_absent(lines: Lin
     let statuses: Vec<_> = answers.into_iter().map(|(status, _)| status).collect();
     let mut expected = vec![Status::WrongServer; KEYS];
     expected[0] = Status::Ok;
-    ensure(
-        statuses == expected,
-        &format!("the reads after the stall were answered {statuses:?}"),
-    )
+    ensure(statuses == expected, &format!("the reads after the stall were answered {statuses:?}"))
 }
 
 /// *The same in the last step of a page, which then lacks objects.*
@@ -99,9 +96,7 @@ fn work(
     let master = stage.world.server(stage.master);
     let master = master.and_then(|node| node.core.master().cloned());
     let master = master.ok_or("no master")?;
-    let now = stage
-        .world
-        .with_server(stage.master, |_, context| context.wall());
+    let now = stage.world.with_server(stage.master, |_, context| context.wall());
     let now: WallTime = now.ok_or("no master")?;
     let stall = RefCell::new((stage, None));
     let wall = || {
@@ -132,10 +127,8 @@ fn work(
 fn request(stage: &ScenarioStage, op: Op, items: &[(&[u8], &[u8])]) -> Vec<u8> {
     let mut request = Vec::new();
     let start = data::begin_request(&mut request, ClientLease::NONE, RpcId(0));
-    let attributes = Attributes {
-        ttl: (op == Op::Write).then_some(Duration::from_secs(3_600)),
-        counter: false,
-    };
+    let attributes =
+        Attributes { ttl: (op == Op::Write).then_some(Duration::from_secs(3_600)), counter: false };
     for (id, &(key, value)) in (0..).zip(items) {
         Item {
             op,

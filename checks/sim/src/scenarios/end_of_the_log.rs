@@ -43,10 +43,7 @@ pub(super) fn safety_11_no_third_head_and_nothing_acknowledged_before_the_old_on
         stage.survives_and(&[], 1)?;
     }
     stage.until("all are answered", ScenarioStage::idle)?;
-    ensure(
-        stage.head() > SegmentId(head.0 + 2),
-        "the log has rolled over",
-    )?;
+    ensure(stage.head() > SegmentId(head.0 + 2), "the log has rolled over")?;
     stage.survives_and(&[], 1)?;
     stage.close()
 }
@@ -94,10 +91,7 @@ pub(super) fn safety_13_open_replicas_below_the_floor_never_count(lines: Lines) 
     let held = stage.held();
     let came_back = (held.iter().filter(|held| held.machine == gone))
         .any(|held| (held.replicas.iter()).any(|(i, _)| i.segment == head && !i.closed));
-    ensure(
-        came_back,
-        "the old head's open replica is still in its frame",
-    )?;
+    ensure(came_back, "the old head's open replica is still in its frame")?;
     for machine in stage.backups.clone() {
         stage.survives(&[machine])?;
     }
@@ -155,9 +149,7 @@ pub(super) fn safety_15_a_kill_at_any_byte_leaves_what_was_acknowledged(lines: L
         stage.write("k", "first")?;
         stage.write("k", "second")?;
         for machine in stage.backups.clone() {
-            stage
-                .world
-                .kill_while_storing(stage.process(machine), bytes);
+            stage.world.kill_while_storing(stage.process(machine), bytes);
         }
         stage.begin_write(0, "k", "third");
         stage.until("both backups are dead", |stage| {

@@ -58,10 +58,7 @@ pub(super) fn safety_06_a_restarted_backup_is_not_the_one_before(lines: Lines) -
     let held = stage.held();
     let taken = (held.iter().filter(|held| held.machine == restarted))
         .any(|held| held.replicas.iter().any(|(info, _)| !info.inherited));
-    ensure(
-        !taken,
-        "the restarted backup took bytes that were meant for the one before",
-    )?;
+    ensure(!taken, "the restarted backup took bytes that were meant for the one before")?;
     stage.world.start(stage.coordinator);
     stage.until("the write is answered", ScenarioStage::idle)?;
     stage.pass(1_000);

@@ -121,10 +121,7 @@ pub(super) fn group_another_leader_goes_on_with_an_epoch_change(lines: Lines) ->
         "within 2 s another leader has recorded the change, and the write is answered",
     )?;
     let epoch = stage.record()?.epochs.get(&head).copied();
-    ensure(
-        epoch.is_some_and(|epoch| epoch.0 > 1),
-        "the change of the head's backups is recorded",
-    )?;
+    ensure(epoch.is_some_and(|epoch| epoch.0 > 1), "the change of the head's backups is recorded")?;
     stage.survives_and(&[lost], 0)?;
     stage.close()
 }
@@ -142,10 +139,7 @@ pub(super) fn group_a_leader_that_wakes_up_answers_nothing_stale(lines: Lines) -
         stage.pass(sleep + 50);
         stage.group_is_sound()?;
         stage.until_admin_is_idle(admin, "all tables are made and dropped")?;
-        ensure(
-            sleep < 1_000 || stage.state()?.ballot() > ballot,
-            "another has led meanwhile",
-        )?;
+        ensure(sleep < 1_000 || stage.state()?.ballot() > ballot, "another has led meanwhile")?;
         stage.close()?;
     }
     Ok(())
@@ -198,14 +192,9 @@ pub(super) fn group_a_retried_drop_does_not_hit_the_table_made_since(lines: Line
     let late = stage.now() + Duration::from_millis(2_000);
     stage.until_admin_is_idle(admin, "it is dropped")?;
     let process = stage.process(admin);
-    stage
-        .world
-        .instruct_admin(admin, |books| books.more_rounds(1));
+    stage.world.instruct_admin(admin, |books| books.more_rounds(1));
     stage.until("it is made again", |stage| {
-        stage
-            .world
-            .admin(admin)
-            .is_some_and(|admin| admin.table().is_some())
+        stage.world.admin(admin).is_some_and(|admin| admin.table().is_some())
     })?;
     ensure(stage.now() < late, "the first drop is still on its way")?;
     stage.world.with(process, |node, context| {
@@ -240,10 +229,7 @@ pub(super) fn group_orders_under_a_lower_ballot_are_refused(lines: Lines) -> Pla
     stage.until_admin_is_idle(admin, "another leader has made the table and dropped it")?;
     stage.pass(2_500);
     for server in [master, backup] {
-        let node = stage
-            .world
-            .server(server)
-            .ok_or("the server does not run")?;
+        let node = stage.world.server(server).ok_or("the server does not run")?;
         ensure(
             node.watch.stale_orders() > 0,
             &format!("machine {server} has refused the late order"),

@@ -18,10 +18,7 @@ fn replace(stage: &mut ScenarioStage, lost: usize, by: u32) -> Played {
     stage.kill(lost);
     let newcomer = stage.world.add_newcomer(lost, PeerId(by));
     let newcomer = newcomer.ok_or("it is no coordinator")?;
-    let request = Request::ReplaceCoordinator {
-        lost: gone,
-        by: PeerId(by),
-    };
+    let request = Request::ReplaceCoordinator { lost: gone, by: PeerId(by) };
     for _ in 0..200 {
         stage.pass(50);
         let node = stage.world.coordinator(newcomer);
@@ -29,9 +26,7 @@ fn replace(stage: &mut ScenarioStage, lost: usize, by: u32) -> Played {
             return Ok(());
         }
         let leader = stage.leader()?;
-        stage
-            .world
-            .with_coordinator(leader, |node, context| node.ask(context, &request));
+        stage.world.with_coordinator(leader, |node, context| node.ask(context, &request));
     }
     Err("the replacement never became a member".into())
 }
@@ -77,10 +72,7 @@ pub(super) fn safety_28_a_moved_coordinator_is_found_once_one_other_was_told(
     let told = stage.leader()?;
     let others = stage.coordinators.iter().copied();
     let others: Vec<usize> = others.filter(|machine| *machine != told).collect();
-    let peer = stage
-        .world
-        .coordinator(others[0])
-        .ok_or("it does not run")?;
+    let peer = stage.world.coordinator(others[0]).ok_or("it does not run")?;
     let peer = peer.core().peer_id();
     for machine in &others {
         stage.kill(*machine);
@@ -98,9 +90,7 @@ pub(super) fn safety_28_a_moved_coordinator_is_found_once_one_other_was_told(
         let member = node.group()?.member(paxos::PeerId(peer.0))?;
         Some(member.address == address)
     };
-    stage.until("the group has its address", |stage| {
-        recorded(stage, told) == Some(true)
-    })?;
+    stage.until("the group has its address", |stage| recorded(stage, told) == Some(true))?;
     stage.world.start(others[1]);
     stage.until("the last coordinator learns the address", |stage| {
         recorded(stage, others[1]) == Some(true)
@@ -108,9 +98,7 @@ pub(super) fn safety_28_a_moved_coordinator_is_found_once_one_other_was_told(
     stage.pass(1_000);
     stage.kill(told);
     stage.pass(3_000);
-    stage.until("the two others go on", |stage| {
-        stage.world.leader().is_some()
-    })?;
+    stage.until("the two others go on", |stage| stage.world.leader().is_some())?;
     changes_backups(stage)
 }
 
@@ -121,17 +109,11 @@ pub(super) fn safety_30_a_copy_of_a_coordinators_directory_takes_part_in_nothing
     let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k0", "before")?;
     let original = stage.leader()?;
-    let disk = stage
-        .world
-        .copy_journal(original)
-        .ok_or("it has no journal")?;
+    let disk = stage.world.copy_journal(original).ok_or("it has no journal")?;
     let copy = stage.world.start_journal(original, disk);
     let copy = copy.ok_or("it is no coordinator")?;
     stage.pass(2_500);
-    ensure(
-        stage.world.coordinator(copy).is_none(),
-        "the copy has ended",
-    )?;
+    ensure(stage.world.coordinator(copy).is_none(), "the copy has ended")?;
     ensure(stage.leader()? == original, "the original leads on")?;
     works_for(&mut stage, 1_000)?;
     stage.close()
@@ -143,10 +125,7 @@ pub(super) fn safety_30_copies_of_a_servers_directory_kill_nobody(lines: Lines) 
     stage.write("k0", "before")?;
     let original = stage.backups[0];
     for _ in 0..2 {
-        let frames = stage
-            .world
-            .copy_frames(original)
-            .ok_or("it has no frames")?;
+        let frames = stage.world.copy_frames(original).ok_or("it has no frames")?;
         stage.world.start_frames(original, frames);
     }
     stage.pass(3_000);

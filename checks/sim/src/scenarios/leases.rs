@@ -18,9 +18,7 @@ const LONG: u64 = 60_000;
 /// replaced; acknowledgements from before wait in its sockets, and so do questions.
 pub(super) fn safety_01_a_zombie_that_wakes_up_answers_nothing(lines: Lines) -> Played {
     // The moments lie between two renewals of the lease.
-    (0..25)
-        .step_by(6)
-        .try_for_each(|moment| wake_a_zombie(lines, moment))
+    (0..25).step_by(6).try_for_each(|moment| wake_a_zombie(lines, moment))
 }
 
 fn wake_a_zombie(lines: Lines, pause_after_ms: u64) -> Played {
@@ -44,20 +42,14 @@ pub(super) fn safety_01_a_master_cut_off_from_all_but_a_client_stops_answering(
     let mut stage = ScenarioStage::serving(4, lines)?;
     stage.isolate(stage.master, LONG);
     stage.ask_reads(200, 1_000);
-    ensure(
-        stage.found("k") >= 1,
-        "it answers as long as its lease lasts",
-    )?;
+    ensure(stage.found("k") >= 1, "it answers as long as its lease lasts")?;
     stage.ask_reads(5_000, 2_000);
     stage.no_violations()?;
     stage.until_fenced()?;
     let before = stage.found("k");
     stage.ask_reads(2_000, 2_000);
     stage.no_violations()?;
-    ensure(
-        stage.found("k") == before,
-        "a read was answered by a master that is cut off",
-    )
+    ensure(stage.found("k") == before, "a read was answered by a master that is cut off")
 }
 
 /// A grant arrives late. The lease counts from the time of the request.
@@ -223,10 +215,7 @@ pub(super) fn safety_08_without_a_coordinator_everything_goes_on(lines: Lines) -
     stage.world.start(stage.coordinator);
     stage.pass(5_000);
     ensure(
-        stage
-            .world
-            .server(stage.master)
-            .is_some_and(|n| !n.stopped()),
+        stage.world.server(stage.master).is_some_and(|n| !n.stopped()),
         "the master is not taken for dead",
     )?;
     stage.write("k", "after")?;
@@ -294,8 +283,7 @@ impl ScenarioStage {
     /// Reads of a key that were answered.
     fn found(&self, key: &str) -> usize {
         let all = self.operations(key).iter();
-        all.filter(|op| matches!(op.outcome, Observed::Found { .. }))
-            .count()
+        all.filter(|op| matches!(op.outcome, Observed::Found { .. })).count()
     }
 
     /// Cuts a machine off from all others except the clients.
@@ -315,9 +303,7 @@ impl ScenarioStage {
     }
 
     fn declare_dead(&mut self) -> Played {
-        self.decided("the master is declared crashed", |server| {
-            server.is_crashed()
-        })
+        self.decided("the master is declared crashed", |server| server.is_crashed())
     }
 
     fn decided(
@@ -328,10 +314,7 @@ impl ScenarioStage {
         let (coordinator, id) = (self.coordinator, self.master_id());
         self.until(what, |stage| {
             // As a reader would, keep the lease in use. A resting master has no grants to outwait.
-            let master = stage
-                .world
-                .server(stage.master)
-                .and_then(ServerNode::master);
+            let master = stage.world.server(stage.master).and_then(ServerNode::master);
             let _lease = master.map(|master| master.lease(stage.now()));
             let node = stage.world.coordinator(coordinator);
             node.is_some_and(|n| n.core().state().servers().by_id(id).is_none_or(&holds))

@@ -6,9 +6,7 @@ use crate::rng::Rng;
 use crate::trace::Lines;
 
 pub(super) fn lies(stage: &mut ScenarioStage, machine: usize, way: Lie) {
-    stage
-        .world
-        .with_server(machine, |node, _| node.lie(Rng::new(1), Some(way)));
+    stage.world.with_server(machine, |node, _| node.lie(Rng::new(1), Some(way)));
 }
 
 /// *A backup says to one master after the other that it was declared crashed.*

@@ -29,10 +29,7 @@ impl ScenarioStage {
     }
 
     fn is_frozen(&self) -> bool {
-        let (master, all) = (
-            self.world.master(self.master),
-            (KeyHash(0), KeyHash(u64::MAX)),
-        );
+        let (master, all) = (self.world.master(self.master), (KeyHash(0), KeyHash(u64::MAX)));
         master.is_some_and(|one| one.store().tablets().is_frozen(self.table(), all.0, all.1))
     }
 
@@ -140,10 +137,7 @@ pub(super) fn safety_58_a_frozen_range_is_not_taken_for_recovered(lines: Lines) 
         team: Vec::new(),
     };
     let reply = stage.order_late(stage.master, OrderCommand::Recover(order))?;
-    ensure(
-        reply == OrderReply::NotReady,
-        &format!("it answers {reply:?}"),
-    )
+    ensure(reply == OrderReply::NotReady, &format!("it answers {reply:?}"))
 }
 
 pub(super) fn safety_59_a_call_runs_once_across_a_move(lines: Lines) -> Played {
@@ -167,16 +161,10 @@ pub(super) fn safety_60_late_orders_change_nothing(lines: Lines) -> Played {
     let id = stage.begin_move(range, source, target)?;
     stage.until_moved(id)?;
     let reply = stage.order_late(source, OrderCommand::TakeTablets(vec![range]))?;
-    ensure(
-        reply == OrderReply::Taken(vec![None]),
-        "it takes no empty tablet",
-    )?;
+    ensure(reply == OrderReply::Taken(vec![None]), "it takes no empty tablet")?;
 
     let what = stage.move_report(id).ok_or("it is remembered")?.what;
-    let late = OrderCommand::Move(Move {
-        stage: MoveStage::Copying,
-        ..what
-    });
+    let late = OrderCommand::Move(Move { stage: MoveStage::Copying, ..what });
     stage.move_table(target, source)?;
     stage.order_late(source, late.clone())?;
     stage.order_late(target, late)?;
@@ -207,10 +195,7 @@ pub(super) fn safety_62_a_range_that_comes_back_is_merged_and_revives_nothing(
     for (quarter, tablets) in [(1, 3), (0, 3), (3, 4), (2, 4)] {
         let id = stage.begin_move(stage.quarters(quarter, quarter), stage.master, target)?;
         stage.until_moved(id)?;
-        ensure(
-            stage.takeovers()?.len() == tablets,
-            "each move keeps its takeover",
-        )?;
+        ensure(stage.takeovers()?.len() == tablets, "each move keeps its takeover")?;
     }
     stage.remove("x")?;
     stage.move_table(target, stage.master)?;
@@ -259,13 +244,8 @@ pub(super) fn safety_63_a_rescue_finds_the_end_of_a_move(lines: Lines) -> Played
 fn rescue_after_a_move(commits: bool, deaf: usize, victim: usize, lines: Lines) -> Played {
     let (mut stage, target) = ScenarioStage::with_group(3, 3, lines)?.with_target()?;
     let (masters, leader) = ([stage.master, target], stage.leader()?);
-    let mut others = Vec::from_iter(
-        stage
-            .coordinators
-            .iter()
-            .copied()
-            .filter(|one| *one != leader),
-    );
+    let mut others =
+        Vec::from_iter(stage.coordinators.iter().copied().filter(|one| *one != leader));
     let survivor = others.pop().ok_or("there are three")?;
     let id = stage.begin_move(stage.quarters(0, 3), stage.master, target)?;
     stage.until("the freeze", ScenarioStage::is_frozen)?;
@@ -274,9 +254,7 @@ fn rescue_after_a_move(commits: bool, deaf: usize, victim: usize, lines: Lines) 
         stage.cut(target, leader, Direction::OneWay, 20);
         let (server, drains) = (stage.server_of(target), true);
         let request = Request::SetDraining { server, drains };
-        stage
-            .world
-            .with_coordinator(leader, |node, context| node.ask(context, &request));
+        stage.world.with_coordinator(leader, |node, context| node.ask(context, &request));
     } else if deaf == 1 {
         stage.until("the commit", |stage| stage.is_committed(id))?;
     }
@@ -314,25 +292,15 @@ pub(super) fn move_names_the_new_owner_to_a_client_without_a_map(lines: Lines) -
 pub(super) fn move_divides_the_quota(lines: Lines) -> Played {
     let (mut stage, target) = ScenarioStage::new(3, lines)?.with_target()?;
     let (table, quota) = (stage.table(), 60_000);
-    stage.ask(Request::SetQuota {
-        table,
-        bytes: Some(quota),
-    })?;
+    stage.ask(Request::SetQuota { table, bytes: Some(quota) })?;
     let id = stage.begin_move(stage.quarters(2, 3), stage.master, target)?;
     stage.until_moved(id)?;
     for key in 0..200 {
         stage.answer(&format!("more{key}"), Invocation::write("x".repeat(800)))?;
     }
     let masters = [stage.master, target].map(|one| stage.world.master(one));
-    let used: u64 = masters
-        .iter()
-        .flatten()
-        .map(|one| one.store().table_bytes(table))
-        .sum();
-    ensure(
-        (quota - 2_000..=quota).contains(&used),
-        &format!("the table has {used} bytes"),
-    )
+    let used: u64 = masters.iter().flatten().map(|one| one.store().table_bytes(table)).sum();
+    ensure((quota - 2_000..=quota).contains(&used), &format!("the table has {used} bytes"))
 }
 
 pub(super) fn move_without_room_is_refused_and_leaves_nothing(lines: Lines) -> Played {
@@ -348,10 +316,7 @@ pub(super) fn move_without_room_is_refused_and_leaves_nothing(lines: Lines) -> P
     stage.pass(5_000);
     let (kept, moved) = (stage.objects(stage.master), stage.objects(target));
     ensure(kept + moved == keys.len() as u64, "no object is left twice")?;
-    ensure(
-        kept.abs_diff(moved) * 10 < kept + moved,
-        "the masters are even",
-    )?;
+    ensure(kept.abs_diff(moved) * 10 < kept + moved, "the masters are even")?;
     stage.overwrite(keys.len() + 50, keys.len() + 50)?;
     stage.close()
 }
@@ -363,10 +328,7 @@ pub(super) fn move_waits_for_every_coordinator(lines: Lines) -> Played {
     stage.kill(*follower.ok_or("there are three")?);
     let id = stage.begin_move(stage.quarters(0, 3), stage.master, target)?;
     let why = stage.until_closed(id)?.unwrap_or_default();
-    ensure(
-        why.contains("does not follow"),
-        &format!("it ends with {why:?}"),
-    )?;
+    ensure(why.contains("does not follow"), &format!("it ends with {why:?}"))?;
     stage.close()
 }
 
@@ -374,10 +336,7 @@ pub(super) fn drain_empties_a_master_and_a_backup_with_k_copies_throughout(lines
     let (mut stage, target) = ScenarioStage::new(3, lines)?.with_target()?;
     let drain = |stage: &mut ScenarioStage, machine| {
         let server = stage.server_of(machine);
-        let answer = stage.ask(Request::SetDraining {
-            server,
-            drains: true,
-        })?;
+        let answer = stage.ask(Request::SetDraining { server, drains: true })?;
         Ok::<_, String>(answer == Answer::Noted)
     };
     let (backup, other, source) = (stage.backups[0], stage.backups[1], stage.master);
@@ -387,11 +346,7 @@ pub(super) fn drain_empties_a_master_and_a_backup_with_k_copies_throughout(lines
         stage.survives_and(&[], 1)?;
         stage.pass(10);
         ensure(round < 500, "the replicas leave")?;
-        if stage
-            .world
-            .backup(backup)
-            .is_some_and(|one| one.stats().used == 0)
-        {
+        if stage.world.backup(backup).is_some_and(|one| one.stats().used == 0) {
             break;
         }
     }

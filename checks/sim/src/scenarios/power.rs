@@ -267,10 +267,7 @@ pub(super) fn safety_47_a_new_backup_does_not_make_old_writes_young(lines: Lines
         stage.kill(backup);
     }
     stage.pass(sync_every / 2);
-    ensure(
-        !stage.answered("second"),
-        "the write waits for the new disk",
-    )?;
+    ensure(!stage.answered("second"), "the write waits for the new disk")?;
     stage.stall_only(&[]);
     stage.reads("second", "too late")?;
     stage.close()
@@ -286,10 +283,7 @@ pub(super) fn safety_47_a_slow_disk_seals_within_its_battery(lines: Lines) -> Pl
         stage.pass(3);
         for backup in &stage.backups {
             let now = stage.world.shown(*backup);
-            let report = stage
-                .world
-                .backup(*backup)
-                .map(|mut one| one.disk_report(now));
+            let report = stage.world.backup(*backup).map(|mut one| one.disk_report(now));
             let fits = report.is_some_and(|report| report.unwritten <= slow.rate);
             ensure(fits, "the unwritten bytes fit the battery")?;
         }
@@ -446,10 +440,7 @@ pub(super) fn safety_48_a_server_that_enlists_too_late_is_not_awaited(lines: Lin
     stage.power_on_without(&[master]);
     stage.until("a loss is named", |stage| !stage.power_losses().is_empty())?;
     let late = Enlist {
-        roles: Roles {
-            master: false,
-            backup: true,
-        },
+        roles: Roles { master: false, backup: true },
         replaces: Some(former),
         ..Enlist::server([7; 16], "gone:1")
     };

@@ -67,10 +67,7 @@ impl ScenarioStage {
     fn set_draining(&mut self, machine: usize, drains: bool) -> Played {
         let server = self.server_of(machine);
         let answer = self.ask(Request::SetDraining { server, drains })?;
-        ensure(
-            answer == Answer::Noted,
-            &format!("it is answered {answer:?}"),
-        )
+        ensure(answer == Answer::Noted, &format!("it is answered {answer:?}"))
     }
 
     fn until_drained(&mut self, machine: usize) -> Played {
@@ -135,27 +132,16 @@ impl ScenarioStage {
 pub(super) fn safety_76_a_domain_without_frames_is_not_promised(lines: Lines) -> Played {
     let mut plans = servers_in("aabbc");
     plans[4].frames = 8;
-    let objects = Objects {
-        count: 100,
-        bytes: 1_600,
-    };
-    let promise = ScenarioStage::of_servers(&plans, lines)?
-        .shown_domains()?
-        .promise;
-    ensure(
-        promise.survived.domains == 2,
-        &format!("at first: {promise:?}"),
-    )?;
+    let objects = Objects { count: 100, bytes: 1_600 };
+    let promise = ScenarioStage::of_servers(&plans, lines)?.shown_domains()?.promise;
+    ensure(promise.survived.domains == 2, &format!("at first: {promise:?}"))?;
     for first in 0..3 {
         let mut stage = ScenarioStage::with_objects(&plans, objects, lines)?;
         let shown = stage.shown_domains()?;
         let each = stage.machines_by_domain(&shown).into_iter().cycle();
         let lost = each.skip(first).take(shown.promise.survived.domains);
         stage.outlives(&Vec::from_iter(lost.flatten()), objects)?;
-        let wanted = Losses {
-            servers: 2,
-            domains: 1,
-        };
+        let wanted = Losses { servers: 2, domains: 1 };
         let is_explained = matches!(shown.promise.shortfall, Some(Shortfall::SharedDomain(_)));
         ensure(
             shown.promise.survived == wanted && is_explained,
@@ -166,38 +152,24 @@ pub(super) fn safety_76_a_domain_without_frames_is_not_promised(lines: Lines) ->
 }
 
 pub(super) fn safety_76_a_crashed_backup_is_no_copy(lines: Lines) -> Played {
-    let objects = Objects {
-        count: 40,
-        bytes: 800,
-    };
+    let objects = Objects { count: 40, bytes: 800 };
     let mut stage = ScenarioStage::new(2, lines)?;
     stage.write_objects(0..objects.count, objects.bytes)?;
-    ensure(
-        stage.shown_domains()?.promise.survived.servers == 2,
-        "there are three copies",
-    )?;
+    ensure(stage.shown_domains()?.promise.survived.servers == 2, "there are three copies")?;
     // The new backup has no replica yet, and the master can neither give it one nor count again.
     let crashed = stage.server_of(stage.backups[0]);
     stage.world.add_twin(stage.backups[0]);
     stage.pass(100);
     stage.destroy(&[stage.backups[0]]);
     stage.until("the crash is decided", |stage| {
-        stage
-            .state()
-            .is_ok_and(|state| state.living(crashed).is_err())
+        stage.state().is_ok_and(|state| state.living(crashed).is_err())
     })?;
     stage.pause(stage.master, std::time::Duration::from_millis(300));
     let promise = stage.shown_domains()?.promise;
-    ensure(
-        promise.survived.servers == 1,
-        &format!("after the crash: {promise:?}"),
-    )?;
+    ensure(promise.survived.servers == 1, &format!("after the crash: {promise:?}"))?;
     stage.pass(2_000);
     let promise = stage.shown_domains()?.promise;
-    ensure(
-        promise.survived.servers == 2,
-        &format!("after healing: {promise:?}"),
-    )?;
+    ensure(promise.survived.servers == 2, &format!("after healing: {promise:?}"))?;
     stage.outlives(&[stage.master, stage.backups[1]], objects)
 }
 
@@ -210,15 +182,10 @@ pub(super) fn safety_76_a_drained_server_is_no_room_for_a_recovery(lines: Lines)
     stage.set_draining(drained, true)?;
     stage.until_drained(drained)?;
     let advice = format!("`ramkeep undrain {}`", stage.server_of(drained));
-    let objects = Objects {
-        count: stage.fill()?.len(),
-        bytes: 800,
-    };
+    let objects = Objects { count: stage.fill()?.len(), bytes: 800 };
     stage.pass(300);
     let shortages = stage.status()?.shortages;
-    let warning = shortages
-        .iter()
-        .find(|one| one.kind == ShortageKind::Memory);
+    let warning = shortages.iter().find(|one| one.kind == ShortageKind::Memory);
     let warning = warning.ok_or("room is promised that no recovery uses")?;
     ensure(warning.text.contains(&advice), &warning.text)?;
     let mut machines = stage.backups.iter().copied();
@@ -226,9 +193,7 @@ pub(super) fn safety_76_a_drained_server_is_no_room_for_a_recovery(lines: Lines)
     stage.destroy(&Vec::from_iter(fullest));
     stage.pass(3_000);
     let recoveries = stage.status()?.recoveries;
-    let is_explained = recoveries
-        .iter()
-        .any(|one| one.stuck && one.phase.contains(&advice));
+    let is_explained = recoveries.iter().any(|one| one.stuck && one.phase.contains(&advice));
     ensure(is_explained, &format!("the recoveries are {recoveries:?}"))?;
     stage.set_draining(drained, false)?;
     stage.serves_again(objects)
@@ -258,10 +223,7 @@ pub(super) fn safety_76_drawn_clusters_survive_the_promised_losses(lines: Lines)
     let play = |seed| {
         let mut rng = Rng::new(seed);
         let plans = draw_servers(&mut rng);
-        let objects = Objects {
-            count: rng.below(20..60) as usize,
-            bytes: 1_600,
-        };
+        let objects = Objects { count: rng.below(20..60) as usize, bytes: 1_600 };
         let mut stage = ScenarioStage::with_objects(&plans, objects, lines)?;
         // The promise is taken while copies are on their way.
         match rng.below(0..3) {
@@ -278,9 +240,7 @@ pub(super) fn safety_76_drawn_clusters_survive_the_promised_losses(lines: Lines)
         };
         stage.outlives(&lost, objects)
     };
-    SEEDS
-        .into_iter()
-        .try_for_each(|seed| play(seed).map_err(|why| format!("seed {seed}: {why}")))
+    SEEDS.into_iter().try_for_each(|seed| play(seed).map_err(|why| format!("seed {seed}: {why}")))
 }
 
 /// Writes batches until there are `most` objects, or `status` shows a shortage. Returns the stage,
@@ -303,10 +263,7 @@ fn fill_while_promised(
         stage.set_draining(last, true)?;
         stage.until_drained(last)?;
     }
-    let mut objects = Objects {
-        count: 0,
-        bytes: rng.below(1_000..4_200) as usize,
-    };
+    let mut objects = Objects { count: 0, bytes: rng.below(1_000..4_200) as usize };
     while objects.count < most {
         let are_taken = stage.write_objects(objects.count..objects.count + BATCH, objects.bytes)?;
         stage.pass(60);
@@ -328,16 +285,11 @@ pub(super) fn safety_76_drawn_clusters_recover_in_the_promised_room(lines: Lines
         stage.destroy(&Vec::from_iter(fullest));
         stage.serves_again(objects)
     };
-    SEEDS
-        .into_iter()
-        .try_for_each(|seed| play(seed).map_err(|why| format!("seed {seed}: {why}")))
+    SEEDS.into_iter().try_for_each(|seed| play(seed).map_err(|why| format!("seed {seed}: {why}")))
 }
 
 pub(super) fn drain_says_that_it_lacks_backups(lines: Lines) -> Played {
-    let objects = Objects {
-        count: 40,
-        bytes: 800,
-    };
+    let objects = Objects { count: 40, bytes: 800 };
     let mut stage = ScenarioStage::with_objects(&servers_in("abcd"), objects, lines)?;
     let draining = stage.backups[3];
     stage.set_draining(draining, true)?;
@@ -354,10 +306,7 @@ pub(super) fn drain_says_that_it_lacks_backups(lines: Lines) -> Played {
 pub(super) fn drain_says_that_it_lacks_frames(lines: Lines) -> Played {
     let mut plans = servers_in("abcd");
     plans[2].frames = 8;
-    let objects = Objects {
-        count: 80,
-        bytes: 1_600,
-    };
+    let objects = Objects { count: 80, bytes: 1_600 };
     let mut stage = ScenarioStage::with_objects(&plans, objects, lines)?;
     let draining = stage.backups[3];
     stage.set_draining(draining, true)?;

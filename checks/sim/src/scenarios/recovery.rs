@@ -58,11 +58,7 @@ pub(super) fn safety_05_what_a_zombie_writes_is_not_taken(lines: Lines) -> Playe
     }
     stage.until("the crash is decided", |stage| is_crashed(stage, id))?;
     for number in 0..40 {
-        stage.begin_write(
-            0,
-            "k",
-            &format!("to the zombie, or its recovery master {number}"),
-        );
+        stage.begin_write(0, "k", &format!("to the zombie, or its recovery master {number}"));
         stage.pass(20);
     }
     stage.until_served_by(recovery_master)?;
@@ -244,10 +240,7 @@ fn a_recovery_master_dies_at_once(slowness: u64, lines: Lines) -> Played {
     for machine in stage.backups.clone() {
         let until = stage.now() + std::time::Duration::from_secs(20);
         let backup = stage.process(machine);
-        stage
-            .world
-            .network
-            .slow_down(process, backup, slowness, until);
+        stage.world.network.slow_down(process, backup, slowness, until);
     }
     let server = stage.server_of(recovery_master);
     stage.until("it owns the tablets", |stage| stage.owns(server))?;
@@ -270,9 +263,7 @@ pub(super) fn safety_18_a_plan_outlives_leaders(lines: Lines) -> Played {
     let id = stage.kill_master();
     // The recovery master cannot fetch replicas for now.
     stage.cut_from_backups(recovery_master, Direction::Both, 6_000);
-    stage.until("a plan is decided", |stage| {
-        decided_end(stage, id).is_some()
-    })?;
+    stage.until("a plan is decided", |stage| decided_end(stage, id).is_some())?;
     let end = decided_end(&stage, id);
     for _ in 0..2 {
         let leader = stage.leader()?;
@@ -339,9 +330,7 @@ pub(super) fn safety_19_a_lost_tail_does_not_grow_while_backups_are_silent(lines
     ensure(answer == Answer::Noted, &format!("{answer:?}"))?;
     stage.pass(15_000);
     for machine in stage.backups.clone() {
-        stage
-            .world
-            .with_server(machine, |node, _| node.stop_lying());
+        stage.world.with_server(machine, |node, _| node.stop_lying());
     }
     stage.until_served_by(recovery_master)?;
     stage.reads("old", "in the first segment")
@@ -369,9 +358,7 @@ pub(super) fn safety_20_what_an_abandoned_try_left_does_not_count(lines: Lines) 
     // All copies of the oldest segment are damaged: it is replayed last, and can't be.
     flip_all(&mut stage, id, oldest);
     let began = stage.appended(recovery_master);
-    stage.until("something is replayed", |stage| {
-        stage.appended(recovery_master) > began
-    })?;
+    stage.until("something is replayed", |stage| stage.appended(recovery_master) > began)?;
     stage.pass(1_500);
     ensure(!stage.is_served(), "a segment is damaged everywhere")?;
     let left = stage.appended(recovery_master);
@@ -412,10 +399,7 @@ pub(super) fn safety_27_damage_is_named_and_tried_once(lines: Lines) -> Played {
         ensure(!stage.is_served(), "a segment is damaged everywhere")?;
         ensure(
             stage.written(recovery_master) == left,
-            &format!(
-                "it was tried again: {left:?} to {:?}",
-                stage.written(recovery_master)
-            ),
+            &format!("it was tried again: {left:?} to {:?}", stage.written(recovery_master)),
         )?;
         let leader = stage.leader()?;
         stage.kill(leader);
@@ -467,10 +451,7 @@ pub(super) fn safety_21_what_was_removed_stays_removed_over_two_recoveries(lines
     stage.reads("kept", "v2")?;
     let highest = stage.highest("k");
     stage.write("k", "anew")?;
-    ensure(
-        stage.highest("k") > highest,
-        "its new version is above all that were removed",
-    )?;
+    ensure(stage.highest("k") > highest, "its new version is above all that were removed")?;
     stage.close()
 }
 

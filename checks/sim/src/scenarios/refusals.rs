@@ -26,10 +26,7 @@ pub(super) fn refusal_a_quota_holds_through_a_recovery(lines: Lines) -> Played {
     ensure(stage.fill()?.len() == 10, "ten objects fit as before")?;
     let client = stage.world.client(stage.clients[0]).ok_or("no client")?;
     let refusals = vec![Error::QuotaExceeded.to_string(); 2];
-    ensure(
-        client.complaints == refusals,
-        "the quota refused both times",
-    )?;
+    ensure(client.complaints == refusals, "the quota refused both times")?;
     stage.close()
 }
 

@@ -20,16 +20,10 @@ pub(super) fn safety_02_a_miss_waits_for_the_removal_that_it_saw(lines: Lines) -
     stage.pass(5);
     stage.begin(1, "k", Invocation::Read);
     stage.pass(5);
-    ensure(
-        !stage.answered("k"),
-        "the read was answered before the removal is durable",
-    )?;
+    ensure(!stage.answered("k"), "the read was answered before the removal is durable")?;
     stage.survives_and(&[], 1)?;
     stage.until("both are answered", ScenarioStage::idle)?;
-    ensure(
-        stage.last("k").outcome == Observed::Absent,
-        "the read sees the removal in the end",
-    )?;
+    ensure(stage.last("k").outcome == Observed::Absent, "the read sees the removal in the end")?;
     stage.survives_and(&[], 1)?;
     stage.close()
 }
@@ -41,9 +35,8 @@ pub(super) fn safety_03_stale_copy_of_a_tried_epoch_is_never_the_end(lines: Line
     stage.write("k", "before")?;
     let head = stage.head();
     let first = stage.backups_of(head);
-    let others: Vec<usize> = (stage.backups.iter().copied())
-        .filter(|m| !first.contains(m))
-        .collect();
+    let others: Vec<usize> =
+        (stage.backups.iter().copied()).filter(|m| !first.contains(m)).collect();
     // C and D get what they are sent, but their acknowledgements don't come back: the first that
     // is tried is given up, with a copy of its epoch.
     for machine in &others {
@@ -55,19 +48,13 @@ pub(super) fn safety_03_stale_copy_of_a_tried_epoch_is_never_the_end(lines: Line
     stage.write("l", "after the change")?;
     let record = stage.record()?;
     let recorded = record.epochs.get(&head).copied().unwrap_or_default();
-    ensure(
-        recorded > ReplicationEpoch(1),
-        "a change of the head's backups was recorded",
-    )?;
+    ensure(recorded > ReplicationEpoch(1), "a change of the head's backups was recorded")?;
     let held = stage.held();
     let stale = (held.iter()).any(|held| {
         (held.replicas.iter())
             .any(|(info, _)| info.segment == head && !info.closed && info.epoch < recorded)
     });
-    ensure(
-        stale,
-        "somebody holds a copy of an epoch that was tried or outdated",
-    )?;
+    ensure(stale, "somebody holds a copy of an epoch that was tried or outdated")?;
     stage.survives_and(&[first[0]], 1)?;
     stage.survives_and(&[], 1)?;
     stage.close()
@@ -110,9 +97,7 @@ pub(super) fn safety_03_late_bytes_of_an_older_epoch_change_nothing(lines: Lines
     let head = stage.head();
     let first = stage.backups_of(head);
     stage.begin_write(0, "k", "under way");
-    stage.until("it is on its way to the backups", |stage| {
-        stage.master_has(1)
-    })?;
+    stage.until("it is on its way to the backups", |stage| stage.master_has(1))?;
     stage.sever_late(stage.master, first[1], 100);
     stage.kill(first[0]);
     stage.pass(80);

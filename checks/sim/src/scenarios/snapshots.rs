@@ -22,10 +22,7 @@ const KEYS: usize = 16;
 
 /// An order whose store takes so many milliseconds for a segment.
 fn slow(milliseconds: u64) -> SnapshotOrder {
-    SnapshotOrder {
-        store_takes: Duration::from_millis(milliseconds),
-        ..SnapshotOrder::PLAIN
-    }
+    SnapshotOrder { store_takes: Duration::from_millis(milliseconds), ..SnapshotOrder::PLAIN }
 }
 
 impl ScenarioStage {
@@ -183,10 +180,8 @@ pub(super) fn safety_53_a_slow_store_slows_writes_and_gets_every_segment(lines: 
     for replicas in [0, 2] {
         let mut stage = ScenarioStage::with(replicas, 3, lines)?;
         let keys = stage.nearly_fill()?;
-        let operator = stage.begin_snapshot(SnapshotOrder {
-            write_delay: Duration::from_secs(1),
-            ..slow(15)
-        });
+        let operator =
+            stage.begin_snapshot(SnapshotOrder { write_delay: Duration::from_secs(1), ..slow(15) });
         stage.write_until(keys, |stage| stage.has_ended(operator))?;
         let delayed = stage.completes(operator)?.delayed;
         ensure(!delayed.is_zero(), "writes have waited for the store")?;
@@ -202,10 +197,7 @@ pub(super) fn safety_53_a_store_that_hangs_fails_the_snapshot_and_no_write(lines
     let order = slow(60_000);
     let operator = stage.begin_snapshot(order);
     let longest = stage.write_until(keys, |stage| stage.has_ended(operator))?;
-    ensure(
-        longest < order.write_delay + PROMISED,
-        "the delay is bounded",
-    )?;
+    ensure(longest < order.write_delay + PROMISED, "the delay is bounded")?;
     let (server, refusal) = (stage.master_id(), SnapshotRefusal::TooSlow);
     let expected = TakeError::Interrupted(Obstacle::Refused { server, refusal });
     let result = stage.outcome(operator)?.result;
@@ -223,10 +215,7 @@ pub(super) fn safety_53_a_killed_operator_leaves_nothing_behind(lines: Lines) ->
     let (next, began) = (stage.begin_snapshot(SnapshotOrder::PLAIN), stage.now());
     stage.completes(next)?;
     let limit = MAX_SNAPSHOT_SILENCE + Duration::from_secs(1);
-    ensure(
-        stage.now().since(began) < limit,
-        "the master forgets in time",
-    )?;
+    ensure(stage.now().since(began) < limit, "the master forgets in time")?;
     ensure(!stage.is_exporting(stage.master), "nothing is held")?;
     stage.close()
 }
@@ -235,10 +224,7 @@ pub(super) fn safety_53_a_killed_operator_leaves_nothing_behind(lines: Lines) ->
 pub(super) fn safety_54_corrupt_memory_is_not_stored(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     stage.overwrite(40, 40)?;
-    let operator = stage.begin_snapshot(SnapshotOrder {
-        meets_rot: true,
-        ..SnapshotOrder::PLAIN
-    });
+    let operator = stage.begin_snapshot(SnapshotOrder { meets_rot: true, ..SnapshotOrder::PLAIN });
     let outcome = stage.outcome(operator)?;
     let is_named = matches!(outcome.result, Err(TakeError::Corrupt { .. }));
     ensure(is_named && outcome.fetched == 0, "the corruption is found")?;
@@ -248,9 +234,7 @@ pub(super) fn safety_54_corrupt_memory_is_not_stored(lines: Lines) -> Played {
     };
     ensure(rotten(&stage) == 1, "the master learns of it")?;
     stage.until("the segment is repaired", |stage| rotten(stage) == 0)?;
-    stage
-        .world
-        .order_snapshots(operator, &[SnapshotOrder::PLAIN]);
+    stage.world.order_snapshots(operator, &[SnapshotOrder::PLAIN]);
     stage.completes(operator)?;
     stage.close()
 }
@@ -283,10 +267,7 @@ pub(super) fn snapshot_a_later_one_fetches_only_new_segments(lines: Lines) -> Pl
 /// *Two operators begin at once. Later one takes longer than the other's patience.*
 pub(super) fn snapshot_two_at_once_take_turns_or_one_is_refused(lines: Lines) -> Played {
     let (mut stage, _) = ScenarioStage::with_two_masters(lines)?;
-    let both = [
-        stage.begin_snapshot(slow(20)),
-        stage.begin_snapshot(slow(20)),
-    ];
+    let both = [stage.begin_snapshot(slow(20)), stage.begin_snapshot(slow(20))];
     for operator in both {
         stage.completes(operator)?;
     }
@@ -303,10 +284,7 @@ pub(super) fn snapshot_a_drop_changes_nothing_and_a_crash_fails_it(lines: Lines)
     let mut stage = ScenarioStage::new(3, lines)?;
     stage.overwrite(40, 40)?;
     let (name, once) = ("dropped".to_owned(), None);
-    stage.ask(Request::CreateTable {
-        name: name.clone(),
-        once,
-    })?;
+    stage.ask(Request::CreateTable { name: name.clone(), once })?;
     let operator = stage.begin_snapshot(slow(100));
     stage.until_copying(operator)?;
     stage.ask(Request::DropTable { name, once })?;

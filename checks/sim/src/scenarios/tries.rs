@@ -61,15 +61,11 @@ pub(super) fn safety_36_a_late_order_leaves_a_finished_replay_alone(lines: Lines
     })?;
     stage.pass(1_000);
     stage.kill(between);
-    stage.until(
-        "the recovery master has replayed that master's log",
-        |stage| {
-            let tries =
-                (stage.world.master(recovery_master)).map(|master| master.recoveries().held());
-            let mut tries = tries.into_iter().flatten();
-            tries.any(|held| held.id.master == id && held.takeover.is_some())
-        },
-    )?;
+    stage.until("the recovery master has replayed that master's log", |stage| {
+        let tries = (stage.world.master(recovery_master)).map(|master| master.recoveries().held());
+        let mut tries = tries.into_iter().flatten();
+        tries.any(|held| held.id.master == id && held.takeover.is_some())
+    })?;
 
     let waits = stage.state()?.recoveries().by_master(dead).is_some();
     ensure(waits, "a partition of the first master is stuck")?;
@@ -118,9 +114,7 @@ fn starve_the_try_of(
     dead: ServerId,
 ) -> Result<Partition, String> {
     let by = stage.server_of(machine);
-    stage.until("the master has a partition", |stage| {
-        partition_of(stage, dead, by).is_some()
-    })?;
+    stage.until("the master has a partition", |stage| partition_of(stage, dead, by).is_some())?;
     stage.pause(machine, Duration::from_millis(30));
     stage.pass(20);
     for backup in stage.backups.clone() {
@@ -155,8 +149,5 @@ fn order_for(stage: &ScenarioStage, master: ServerId, part: &Partition) -> Optio
         last: None,
         team: Vec::new(),
     };
-    Some(Order {
-        ballot: state.ballot(),
-        command: OrderCommand::Recover(order),
-    })
+    Some(Order { ballot: state.ballot(), command: OrderCommand::Recover(order) })
 }

@@ -50,10 +50,7 @@ impl ScenarioStage {
         self.pass(500);
         self.is_sound()?;
         let version = self.world.cluster_version();
-        ensure(
-            version == expected,
-            &format!("the cluster is at version {version}"),
-        )
+        ensure(version == expected, &format!("the cluster is at version {version}"))
     }
 
     /// Starts one more backup, of the old release.
@@ -155,10 +152,7 @@ pub(super) fn safety_40_an_old_server_that_enlists_first_voids_the_raise(lines: 
     stage.slow_down_decisions();
     let (list, early) = (stage.state()?.list_version(), stage.add_old_server());
     stage.pass(20);
-    ensure(
-        stage.state()?.list_version() == list,
-        "it is decided already",
-    )?;
+    ensure(stage.state()?.list_version() == list, "it is decided already")?;
     stage.finish(OLD)?;
     ensure(stage.server_of(early) != ServerId(0), "it has not joined")?;
     stage.close()
@@ -200,20 +194,12 @@ pub(super) fn safety_41_a_new_operation_waits_for_the_raise(lines: Lines) -> Pla
         stage.pass(100);
         stage.is_sound()?;
         let outcome = &stage.last("k").outcome;
-        ensure(
-            *outcome == expected,
-            &format!("it was answered {outcome:?}"),
-        )
+        ensure(*outcome == expected, &format!("it was answered {outcome:?}"))
     };
     restore(&mut stage, Observed::Failed)?;
     stage.replace_all(NEW)?;
     restore(&mut stage, Observed::Failed)?;
     stage.finish(NEW)?;
-    restore(
-        &mut stage,
-        Observed::Written {
-            version: Version(7),
-        },
-    )?;
+    restore(&mut stage, Observed::Written { version: Version(7) })?;
     stage.close()
 }

@@ -41,10 +41,7 @@ pub(super) fn windows_of_several_clients_move_on_after_a_pause(lines: Lines) -> 
 }
 
 fn rate_comes_back(clients: u32, lines: Lines, fail: fn(&mut ScenarioStage)) -> Played {
-    let mut load = DeepLoad {
-        stage: stage_with(clients, lines)?,
-        begun: 0,
-    };
+    let mut load = DeepLoad { stage: stage_with(clients, lines)?, begun: 0 };
     load.run(MEASURED / 2);
     let before = load.run(MEASURED);
     ensure(before > OPEN_CALLS as u64, "the clients are busy")?;
@@ -120,11 +117,7 @@ fn stage_with(clients: u32, lines: Lines) -> Result<ScenarioStage, String> {
             suspect_us: 400_000,
             segment_size: 512 << 10,
         },
-        delays: Delays {
-            usual: (DELAY, DELAY + 1),
-            late_per_mille: 0,
-            late: (0, 0),
-        },
+        delays: Delays { usual: (DELAY, DELAY + 1), late_per_mille: 0, late: (0, 0) },
         sync: vec![(500, 600)],
         partition_bytes: 1 << 30,
         snapshot_after: SNAPSHOT_AFTER,

@@ -125,11 +125,8 @@ impl StrangerNode {
     }
 
     fn complain(&mut self, what: std::fmt::Arguments<'_>) {
-        let StrangerConfig {
-            number, behaviour, ..
-        } = &self.config;
-        self.wrongs
-            .push(format!("stranger {number}, {behaviour:?}, {what}"));
+        let StrangerConfig { number, behaviour, .. } = &self.config;
+        self.wrongs.push(format!("stranger {number}, {behaviour:?}, {what}"));
     }
 
     /// Accepts a connection that was meant for another process.

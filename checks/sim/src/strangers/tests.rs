@@ -17,9 +17,7 @@ const VICTIM: ProcessId = ProcessId(1);
 const STRANGER: ProcessId = ProcessId(9);
 
 fn client() -> Identity {
-    Identity::new(None)
-        .with_cluster(OURS)
-        .with_party(Party::client(ClientId(9)))
+    Identity::new(None).with_cluster(OURS).with_party(Party::client(ClientId(9)))
 }
 
 fn config(identity: Identity, behaviour: Behaviour) -> StrangerConfig {
@@ -45,9 +43,7 @@ fn visited(victim: Identity, stranger: StrangerConfig) -> (StrangerNode, Vec<Con
 
 #[test]
 fn strangers_are_sent_away_before_a_process_hears_of_them() {
-    let other = Identity::new(None)
-        .with_cluster(OTHER)
-        .with_party(server(5));
+    let other = Identity::new(None).with_cluster(OTHER).with_party(server(5));
     let strangers = [
         (other, Behaviour::Hello),
         (client(), Behaviour::ForAnother(server(4))),
@@ -57,11 +53,7 @@ fn strangers_are_sent_away_before_a_process_hears_of_them() {
     for (identity, behaviour) in strangers {
         let (node, heard) = visited(ours(1), config(identity, behaviour));
         assert_eq!(node.wrongs, [] as [String; 0]);
-        let few = if behaviour == Behaviour::Silent {
-            5
-        } else {
-            100
-        };
+        let few = if behaviour == Behaviour::Silent { 5 } else { 100 };
         assert!(node.ended.0 > few, "{behaviour:?} {:?}", node.ended);
         assert_eq!(node.ended.0, node.ended.1, "{behaviour:?}");
         assert_eq!(heard, [], "{behaviour:?}");
@@ -70,36 +62,24 @@ fn strangers_are_sent_away_before_a_process_hears_of_them() {
 
 #[test]
 fn an_accepted_stranger_that_misbehaves_is_disconnected_without_a_request() {
-    let strangers = [
-        Behaviour::AsAnother(server(5)),
-        Behaviour::ToAnother(server(4)),
-        Behaviour::WrongKinds,
-    ];
+    let strangers =
+        [Behaviour::AsAnother(server(5)), Behaviour::ToAnother(server(4)), Behaviour::WrongKinds];
     for behaviour in strangers {
         let (node, heard) = visited(ours(1), config(client(), behaviour));
         assert_eq!(node.wrongs, [] as [String; 0]);
         assert!(node.ended.0 > 100 && node.ended.0 == node.ended.1);
-        let requests = heard
-            .iter()
-            .any(|h| matches!(h, ConnectionEvent::Request { .. }));
+        let requests = heard.iter().any(|h| matches!(h, ConnectionEvent::Request { .. }));
         assert!(!requests && heard.len() as u64 / 2 >= node.ended.0);
     }
     // What a process serves it is to judge itself.
     let (_, heard) = visited(ours(1), config(client(), Behaviour::Garbage));
-    assert!(
-        heard
-            .iter()
-            .any(|h| matches!(h, ConnectionEvent::Request { .. }))
-    );
+    assert!(heard.iter().any(|h| matches!(h, ConnectionEvent::Request { .. })));
 }
 
 #[test]
 fn another_key_shows_to_both_sides() {
-    let keyed = |seed| {
-        Identity::new(Some(SharedKey([seed; 32])))
-            .with_cluster(OURS)
-            .with_party(server(1))
-    };
+    let keyed =
+        |seed| Identity::new(Some(SharedKey([seed; 32]))).with_cluster(OURS).with_party(server(1));
     let (node, heard) = visited(keyed(1), config(keyed(2), Behaviour::Hello));
     assert_eq!(node.wrongs, [] as [String; 0]);
     assert!(node.ended.1 > 100);
@@ -123,13 +103,9 @@ fn of_those_who_know_no_cluster_yet_only_coordinators_let_others_in() {
 #[test]
 fn a_stranger_at_an_address_is_not_taken_for_the_one_looked_for() {
     let older = ours(3);
-    let other = Identity::new(None)
-        .with_cluster(OTHER)
-        .with_party(server(4));
-    let ends = [
-        (older, OutboundEnd::Nobody),
-        (other, OutboundEnd::Refused(Refusal::Cluster(OTHER))),
-    ];
+    let other = Identity::new(None).with_cluster(OTHER).with_party(server(4));
+    let ends =
+        [(older, OutboundEnd::Nobody), (other, OutboundEnd::Refused(Refusal::Cluster(OTHER)))];
     for (identity, expected) in ends {
         let mut rig = Rig::new(3);
         rig.add(VICTIM.0, ours(1));
@@ -153,11 +129,7 @@ fn answers_of_wrong_kinds_reach_who_asked_for_whoever_is_there() {
     let outbound = rig.connect(VICTIM, &[STRANGER.0], Party::NONE);
     let up = rig.heard(VICTIM);
     assert!(matches!(up[..], [ConnectionEvent::Up { peer, .. }] if peer == server(3)));
-    rig.send(
-        VICTIM,
-        outbound,
-        &enveloped(Kind::Order, server(3), server(1)),
-    );
+    rig.send(VICTIM, outbound, &enveloped(Kind::Order, server(3), server(1)));
     let [ConnectionEvent::Received { bytes, .. }] = &rig.heard(VICTIM)[..] else {
         panic!("it answers")
     };
@@ -169,16 +141,8 @@ fn answers_of_wrong_kinds_reach_who_asked_for_whoever_is_there() {
 fn strangers_find_planted_faults() {
     let other = Identity::new(None).with_cluster(OTHER);
     for (mutant, identity, behaviour) in [
-        (
-            ramkeep_rpc::mutants::HELLO_ANY_CLUSTER,
-            other,
-            Behaviour::Hello,
-        ),
-        (
-            ramkeep_backup::mutants::IGNORE_SERVER_ID,
-            client(),
-            Behaviour::ForAnother(server(4)),
-        ),
+        (ramkeep_rpc::mutants::HELLO_ANY_CLUSTER, other, Behaviour::Hello),
+        (ramkeep_backup::mutants::IGNORE_SERVER_ID, client(), Behaviour::ForAnother(server(4))),
     ] {
         let (node, _) = planted::with(mutant, || visited(ours(1), config(identity, behaviour)));
         assert!(!node.wrongs.is_empty(), "{mutant:?}");

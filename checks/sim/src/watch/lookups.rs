@@ -18,8 +18,7 @@ impl WatchedRequests {
             return;
         };
         while let Ok(Some(item)) = items.next_item() {
-            self.0
-                .insert((envelope.header.correlation, item.id), item.op);
+            self.0.insert((envelope.header.correlation, item.id), item.op);
         }
     }
 

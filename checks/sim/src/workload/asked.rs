@@ -33,14 +33,7 @@ impl AskedOp {
     ) -> Self {
         let invoked = history.tick();
         let ticket = history.invoke_at(invoked, client, &place, action.clone());
-        Self {
-            place,
-            action,
-            is_newer,
-            client,
-            invoked,
-            ticket,
-        }
+        Self { place, action, is_newer, client, invoked, ticket }
     }
 
     /// The client operation.

@@ -24,10 +24,7 @@ pub(crate) fn name(key: u64) -> Vec<u8> {
 
 /// The key with this name.
 pub(crate) fn key_of(name: &[u8]) -> Option<u64> {
-    str::from_utf8(name.strip_prefix(b"bank-")?)
-        .ok()?
-        .parse()
-        .ok()
+    str::from_utf8(name.strip_prefix(b"bank-")?).ok()?.parse().ok()
 }
 
 /// The value of a key.
@@ -66,9 +63,7 @@ impl Account {
         if writes.is_some_and(|all| all.contains(&(key, value.to_vec()))) {
             return account;
         }
-        tries
-            .wrongs
-            .push(format!("nobody wrote {text} to key {key}"));
+        tries.wrongs.push(format!("nobody wrote {text} to key {key}"));
         Self::default()
     }
 }
@@ -94,11 +89,9 @@ impl Business {
         let other = (one + rng.below(1..ACCOUNTS)) % ACCOUNTS;
         match rng.below(0..10) {
             0..=2 => Self::Transfer(one, other, rng.below(1..30) as i64),
-            3 | 4 => Self::Append(
-                (0..ACCOUNTS)
-                    .filter(|key| *key == one || rng.percent(30))
-                    .collect(),
-            ),
+            3 | 4 => {
+                Self::Append((0..ACCOUNTS).filter(|key| *key == one || rng.percent(30)).collect())
+            }
             5 | 6 => Self::Skew(one % 2, 1 - one % 2),
             7 => Self::PassToken,
             _ => Self::Audit,
@@ -146,17 +139,13 @@ pub(crate) fn dependencies(read: &[(u64, Account)]) -> Vec<(u64, TryNumber)> {
 pub(crate) fn audit(tries: &mut Tries, invoked: u64, read: &[(u64, Account)]) {
     use crate::check::serial::TryOutcome::Committed;
     let total: i64 = read.iter().map(|(_, one)| one.balance).sum();
-    let tokens = read
-        .iter()
-        .filter(|(key, one)| *key >= ACCOUNTS && one.writer() != 0)
-        .count();
+    let tokens = read.iter().filter(|(key, one)| *key >= ACCOUNTS && one.writer() != 0).count();
     let was_made = tries.all.iter().any(|one| {
         matches!(one.outcome, Committed(stamp) if stamp < invoked)
             && one.writes.iter().any(|(key, _)| *key >= ACCOUNTS)
     });
     if total != 0 || tokens > 1 || (was_made && tokens == 0) {
-        (tries.wrongs).push(format!(
-            "an audit found the total {total} and {tokens} tokens: {read:?}"
-        ));
+        (tries.wrongs)
+            .push(format!("an audit found the total {total} and {tokens} tokens: {read:?}"));
     }
 }

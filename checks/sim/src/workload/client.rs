@@ -242,10 +242,9 @@ impl ClientBooks {
             let place = |key: &[u8]| self.place(key).expect("all tables are known");
             let what = match step.clone() {
                 ClientStep::Key(key, action) => (place(&key), action),
-                ClientStep::Following(key, action) => (
-                    place(&key),
-                    following(context.history, &place(&key), action),
-                ),
+                ClientStep::Following(key, action) => {
+                    (place(&key), following(context.history, &place(&key), action))
+                }
                 ClientStep::Doomed(place, action) => {
                     doomed = true;
                     (place, action)
@@ -427,26 +426,22 @@ impl ClientBooks {
 
     fn outcome(&mut self, result: Result<Told, Error>) -> Observed {
         match result {
-            Ok(Told::Read(Some(object))) => Observed::Found {
-                version: object.version,
-                value: object.value.to_vec(),
-            },
+            Ok(Told::Read(Some(object))) => {
+                Observed::Found { version: object.version, value: object.value.to_vec() }
+            }
             Ok(Told::Read(None) | Told::TtlSet(None)) => Observed::Absent,
             Ok(Told::Written(version) | Told::TtlSet(Some(version))) => {
                 Observed::Written { version }
             }
             Ok(Told::Removed(version)) => Observed::Removed { version },
-            Ok(Told::Incremented { value, version }) => Observed::Found {
-                version,
-                value: value.to_le_bytes().to_vec(),
-            },
+            Ok(Told::Incremented { value, version }) => {
+                Observed::Found { version, value: value.to_le_bytes().to_vec() }
+            }
             Ok(Told::Page(_) | Told::Answer(_)) => Observed::Unknown,
             Err(Error::Rejected { version }) => Observed::Rejected { version },
             Err(Error::NotACounter) => Observed::NotACounter,
             Err(Error::Overflow) => Observed::Overflow,
-            Err(Error::Timeout {
-                maybe_applied: true,
-            }) => Observed::Unknown,
+            Err(Error::Timeout { maybe_applied: true }) => Observed::Unknown,
             Err(error) => {
                 self.judge(&error);
                 Observed::Failed
@@ -474,9 +469,7 @@ impl ClientBooks {
 
 fn not_started(error: NotStarted) -> Error {
     match error {
-        NotStarted::Full => Error::Timeout {
-            maybe_applied: false,
-        },
+        NotStarted::Full => Error::Timeout { maybe_applied: false },
         NotStarted::Refused(error) => error,
     }
 }

@@ -26,33 +26,22 @@ pub(super) fn operation<'a>(
             value: NewValue::Bytes(value),
             reject: reject(rules),
         },
-        Invocation::Write { value, rules } => AnyOperation::Basic(Operation::Write {
-            table,
-            key,
-            value,
-            reject: reject(rules),
-        }),
-        Invocation::Remove { rules } => AnyOperation::Basic(Operation::Remove {
-            table,
-            key,
-            reject: reject(rules),
-        }),
-        &Invocation::Increment { by: delta } if is_newer => AnyOperation::IncrementFor {
-            table,
-            key,
-            delta,
-            ttl,
-        },
+        Invocation::Write { value, rules } => {
+            AnyOperation::Basic(Operation::Write { table, key, value, reject: reject(rules) })
+        }
+        Invocation::Remove { rules } => {
+            AnyOperation::Basic(Operation::Remove { table, key, reject: reject(rules) })
+        }
+        &Invocation::Increment { by: delta } if is_newer => {
+            AnyOperation::IncrementFor { table, key, delta, ttl }
+        }
         &Invocation::Increment { by: delta } => Operation::Increment { table, key, delta }.into(),
         Invocation::Expire { rules } if is_newer && *rules == RejectRules::default() => {
             AnyOperation::Touch { table, key, ttl }
         }
-        Invocation::Expire { rules } => AnyOperation::ExpireWith {
-            table,
-            key,
-            ttl: Some(ttl),
-            reject: reject(rules),
-        },
+        Invocation::Expire { rules } => {
+            AnyOperation::ExpireWith { table, key, ttl: Some(ttl), reject: reject(rules) }
+        }
         Invocation::Restore { value, version } => AnyOperation::Restore {
             table,
             key,
@@ -65,9 +54,7 @@ fn reject(rules: &RejectRules) -> Reject {
     match rules {
         rules if rules.exists => Reject::exists(),
         rules if rules.absent => Reject::absent(),
-        rules => rules
-            .unless_version
-            .map_or_else(Reject::never, Reject::unless_version),
+        rules => rules.unless_version.map_or_else(Reject::never, Reject::unless_version),
     }
 }
 

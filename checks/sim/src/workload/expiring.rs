@@ -48,12 +48,7 @@ impl ExpiringCall {
             terms.len() - 1
         });
         all[object].is_rewritten |= is_newer && term.is_none();
-        Self {
-            object,
-            term,
-            is_newer,
-            asked,
-        }
+        Self { object, term, is_newer, asked }
     }
 
     /// The client operation of the call.
@@ -63,18 +58,12 @@ impl ExpiringCall {
         let value = NewValue::Bytes(key);
         let is_created = matches!(life.terms[0].fate, TermFate::Set(..));
         match self.term.map(|term| (term, life.terms[term].ttl)) {
-            None if self.is_newer && is_created => AnyOperation::PutKeepingTtl {
-                table,
-                key,
-                value,
-                reject: Reject::absent(),
-            },
-            Some((0, Some(ttl))) if self.is_newer => AnyOperation::IncrementFor {
-                table,
-                key,
-                delta: 1,
-                ttl,
-            },
+            None if self.is_newer && is_created => {
+                AnyOperation::PutKeepingTtl { table, key, value, reject: Reject::absent() }
+            }
+            Some((0, Some(ttl))) if self.is_newer => {
+                AnyOperation::IncrementFor { table, key, delta: 1, ttl }
+            }
             Some((_, Some(ttl))) if self.is_newer => AnyOperation::Touch { table, key, ttl },
             None => Operation::Read { table, key }.into(),
             Some((0, ttl)) => AnyOperation::Basic(Operation::Put {
@@ -103,10 +92,7 @@ impl ExpiringCall {
                     TermFate::Set(new.version, answered)
                 }
                 // A touch that was sent again may show a later state than the one that it made.
-                Ok(Told::Read(_))
-                | Err(Error::Timeout {
-                    maybe_applied: true,
-                }) => TermFate::Open,
+                Ok(Told::Read(_)) | Err(Error::Timeout { maybe_applied: true }) => TermFate::Open,
                 _ => TermFate::Void,
             };
         }
@@ -115,10 +101,6 @@ impl ExpiringCall {
             Ok(Told::TtlSet(None)) | Err(Error::Rejected { version: None }) => None,
             _ => return,
         };
-        life.sightings.push(Sighting {
-            asked,
-            answered,
-            found,
-        });
+        life.sightings.push(Sighting { asked, answered, found });
     }
 }

@@ -216,13 +216,8 @@ impl Workload {
         let key = format!("hot{}", self.rng.below(0..self.mix.hot)).into_bytes();
         let action = match self.rng.below(0..20) {
             0..=7 => Invocation::Read,
-            8..=16 => Invocation::Write {
-                value: self.value(),
-                rules: self.rules(),
-            },
-            _ => Invocation::Remove {
-                rules: self.rules(),
-            },
+            8..=16 => Invocation::Write { value: self.value(), rules: self.rules() },
+            _ => Invocation::Remove { rules: self.rules() },
         };
         ClientStep::Key(key, action)
     }
@@ -236,10 +231,7 @@ impl Workload {
         };
         let action = match self.newer.below(0..10) {
             0 => Invocation::Read,
-            1..=3 => Invocation::Write {
-                value: self.value(),
-                rules,
-            },
+            1..=3 => Invocation::Write { value: self.value(), rules },
             4..=8 => Invocation::Expire { rules },
             _ => Invocation::Restore {
                 value: self.value(),
@@ -254,12 +246,10 @@ impl Workload {
         let action = match self.rng.below(0..8) {
             0 => Invocation::Read,
             1 => Invocation::remove(),
-            2 if self.rng.percent(20) => Invocation::Increment {
-                by: *self.rng.choose(&[i64::MIN, i64::MAX, i64::MAX / 2]),
-            },
-            _ => Invocation::Increment {
-                by: self.rng.below(1..100) as i64 - 30,
-            },
+            2 if self.rng.percent(20) => {
+                Invocation::Increment { by: *self.rng.choose(&[i64::MIN, i64::MAX, i64::MAX / 2]) }
+            }
+            _ => Invocation::Increment { by: self.rng.below(1..100) as i64 - 30 },
         };
         ClientStep::Key(key, action)
     }

@@ -55,10 +55,7 @@ impl WorkloadScan {
                 self.twice.extend(before.map(|_| place));
                 continue;
             }
-            let found = Observed::Found {
-                version: object.version,
-                value: object.value.to_vec(),
-            };
+            let found = Observed::Found { version: object.version, value: object.value.to_vec() };
             if self.found.insert(place.clone(), found).is_some() {
                 self.twice.push(place);
             }

@@ -84,11 +84,7 @@ impl TableBooks {
     /// The books of a new admin, which first opens a client lease.
     #[must_use]
     pub fn new(config: AdminConfig, nonce: [u8; 16]) -> Self {
-        Self {
-            config,
-            nonce,
-            ..Self::default()
-        }
+        Self { config, nonce, ..Self::default() }
     }
 
     /// Whether it has done all it was to do.
@@ -280,10 +276,7 @@ impl TableBooks {
                 let mut tables = map.tables.iter();
                 let found = tables.find(|table| table.name == name).map(|t| t.table);
                 if found != self.table {
-                    return Err(format!(
-                        "its table is {:?}, the map has {found:?}",
-                        self.table
-                    ));
+                    return Err(format!("its table is {:?}, the map has {found:?}", self.table));
                 }
                 self.round = match self.round {
                     AdminStep::LookForIt => AdminStep::Drop,

@@ -114,9 +114,7 @@ impl World {
     pub(crate) fn instruct_teller(&mut self, machine: usize, scripted: &[Business]) {
         if self.teller(machine).is_some() {
             self.with_teller(machine, |teller| {
-                teller
-                    .iter_mut()
-                    .for_each(|one| one.only(scripted.to_vec()));
+                teller.iter_mut().for_each(|one| one.only(scripted.to_vec()));
             });
         }
     }

@@ -26,11 +26,7 @@ impl World {
             }
             let until = self.events.now() + time;
             self.events.at(until, Event::Resume(process));
-            self.say(format_args!(
-                "-- process {} pauses for {} ms",
-                process.0,
-                time.as_millis()
-            ));
+            self.say(format_args!("-- process {} pauses for {} ms", process.0, time.as_millis()));
         }
     }
 
@@ -69,10 +65,7 @@ impl World {
         };
         self.network.process_gone(&mut self.events, process, notice);
         let address = self.machines[machine].address.clone();
-        self.say(format_args!(
-            "-- {address}: {death:?} of process {}",
-            process.0
-        ));
+        self.say(format_args!("-- {address}: {death:?} of process {}", process.0));
         let disk = match running.node {
             SimNode::Coordinator(node) => {
                 self.group.gone(process);
@@ -169,7 +162,6 @@ impl World {
     /// Whether the process on a machine is about to be killed in a store.
     #[must_use]
     pub fn is_dying(&self, machine: usize) -> bool {
-        self.running(machine)
-            .is_some_and(|running| running.dies_after.is_some())
+        self.running(machine).is_some_and(|running| running.dies_after.is_some())
     }
 }

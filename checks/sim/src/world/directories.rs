@@ -90,9 +90,7 @@ impl World {
                 let (peer, incarnation) = (config.core.peer, disk.incarnation);
                 let (owner, address) = (JournalOwner { peer, incarnation }, place.address.clone());
                 let rescued = rescue(&[RescueSeat { owner, address }], disk.stored());
-                let Rescue {
-                    snapshot, records, ..
-                } = rescued.map_err(|why| why.to_string())?;
+                let Rescue { snapshot, records, .. } = rescued.map_err(|why| why.to_string())?;
                 let snapshot = Some(snapshot);
                 disk.rewrite(Stored { snapshot, records });
             } else {
@@ -116,10 +114,7 @@ impl World {
 
     /// Starts a server with `frames` and the configuration of `original`, at a new address.
     pub fn start_frames(&mut self, original: usize, frames: MemoryStore) -> usize {
-        let (boot, role) = (
-            self.machines[original].boot,
-            self.machines[original].role.clone(),
-        );
+        let (boot, role) = (self.machines[original].boot, self.machines[original].role.clone());
         let address = format!("copy{}", self.machines.len());
         self.add(role, address, Disk::Frames(frames), boot)
     }
@@ -149,10 +144,8 @@ impl World {
         let newcomer = self.add_newcomer(lost, by)?;
         // Client machines are never restarted.
         self.machines[lost].role = MachineRole::Client;
-        let (old, new) = (
-            self.machines[lost].address.clone(),
-            self.machines[newcomer].address.clone(),
-        );
+        let (old, new) =
+            (self.machines[lost].address.clone(), self.machines[newcomer].address.clone());
         self.say(format_args!("-- {old} is lost, {new} is to take its place"));
         let named = self.coordinators.iter_mut().filter(|named| **named == old);
         named.for_each(|named| named.clone_from(&new));
@@ -264,10 +257,7 @@ mod tests {
         let mut world = world();
         world.add_coordinators(1);
         let memory = SEGMENTS * u64::from(world.config.settings.segment_size);
-        let roles = Roles {
-            master: false,
-            backup: true,
-        };
+        let roles = Roles { master: false, backup: true };
         let machines = [(); 2].map(|()| world.add_server(roles, FRAMES, memory));
         pass(&mut world, 2);
         let [original, other] = machines;

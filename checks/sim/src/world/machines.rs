@@ -62,22 +62,14 @@ impl World {
     pub fn add_server(&mut self, roles: Roles, frames: u32, memory: u64) -> usize {
         let address = format!("server{}", self.machines.len());
         let boot = BootId(self.rng.bytes());
-        let disk = if roles.backup {
-            Disk::Frames(self.empty_frames(frames, boot))
-        } else {
-            Disk::None
-        };
+        let disk =
+            if roles.backup { Disk::Frames(self.empty_frames(frames, boot)) } else { Disk::None };
         let config = ServerConfig {
             roles,
             coordinators: self.coordinators.clone(),
             memory,
             boot,
-            domain: self
-                .domains
-                .iter()
-                .cycle()
-                .nth(self.machines.len())
-                .cloned(),
+            domain: self.domains.iter().cycle().nth(self.machines.len()).cloned(),
             nonce: [0; 16],
             seed: 0,
             reconnect: self.config.reconnect,
@@ -88,9 +80,7 @@ impl World {
 
     /// Adds a server's machine like `original`, with empty frames, and starts it.
     pub fn add_twin(&mut self, original: usize) -> Option<usize> {
-        let frames = self
-            .copy_frames(original)
-            .map_or(0, |all| all.geometry().frames());
+        let frames = self.copy_frames(original).map_or(0, |all| all.geometry().frames());
         let MachineRole::Server(config) = &self.machines[original].role else {
             return None;
         };

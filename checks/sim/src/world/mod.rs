@@ -395,8 +395,7 @@ impl World {
             .filter(|_| matches!(event, NetEvent::Deliver { .. }));
         if let Some(bytes) = dies {
             // Nothing that it sends from here on arrives, and its next stores are cut short.
-            self.network
-                .process_gone(&mut self.events, process, (50, 2_000));
+            self.network.process_gone(&mut self.events, process, (50, 2_000));
             self.with(process, |node, _| {
                 if let SimNode::Server(server) = node
                     && let Some(mut backup) = server.backup()
@@ -421,9 +420,7 @@ impl World {
         if running.timer.1.is_some_and(|at| at <= self.events.now()) && running.rest.ticked() {
             let address = &self.machines[running.machine].address;
             let now = self.events.now().0 as f64 / 1000.0;
-            self.wrongs.push(format!(
-                "{address}: its timer is always due (at {now:.3} ms)"
-            ));
+            self.wrongs.push(format!("{address}: its timer is always due (at {now:.3} ms)"));
         }
     }
 

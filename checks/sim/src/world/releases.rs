@@ -68,9 +68,7 @@ impl World {
     #[must_use]
     pub fn cluster_version(&self) -> ProtocolVersion {
         let state = self.group.state();
-        state
-            .map(|state| state.cluster_version())
-            .unwrap_or_default()
+        state.map(|state| state.cluster_version()).unwrap_or_default()
     }
 
     /// The release of the process on a machine.
@@ -99,10 +97,7 @@ impl World {
             && let Ok(Some((envelope, _))) = envelope::parse(bytes)
             && let Some(needed) = since(&envelope).filter(|needed| *needed > running.release)
         {
-            let (address, kind) = (
-                &self.machines[running.machine].address,
-                envelope.header.kind,
-            );
+            let (address, kind) = (&self.machines[running.machine].address, envelope.header.kind);
             self.wrongs.push(format!(
                 "{address} speaks version {}, and is sent a {kind:?} of version {needed}",
                 running.release

@@ -54,14 +54,8 @@ fn random_step(
 ) -> (Invocation, Observed) {
     let current = object.as_ref().map(|(version, _)| Version(*version));
     let rules = match rng.below(0..6) {
-        0 => RejectRules {
-            exists: true,
-            ..RejectRules::default()
-        },
-        1 => RejectRules {
-            absent: true,
-            ..RejectRules::default()
-        },
+        0 => RejectRules { exists: true, ..RejectRules::default() },
+        1 => RejectRules { absent: true, ..RejectRules::default() },
         2 => RejectRules {
             unless_version: Some(Version(rng.below(1..highest.saturating_add(2)))),
             ..RejectRules::default()
@@ -72,19 +66,15 @@ fn random_step(
         0 | 1 => (
             Invocation::Read,
             match object {
-                Some((version, value)) => Observed::Found {
-                    version: Version(*version),
-                    value: value.clone(),
-                },
+                Some((version, value)) => {
+                    Observed::Found { version: Version(*version), value: value.clone() }
+                }
                 None => Observed::Absent,
             },
         ),
         2 => {
             let value = vec![index as u8];
-            let action = Invocation::Write {
-                value: value.clone(),
-                rules,
-            };
+            let action = Invocation::Write { value: value.clone(), rules };
             if rules.reject(current) {
                 return (action, Observed::Rejected { version: current });
             }
@@ -113,12 +103,8 @@ fn counter_step(
 ) -> (Invocation, Observed) {
     let action = match rng.below(0..10) {
         0 | 1 => Invocation::Read,
-        2 => Invocation::Remove {
-            rules: RejectRules::default(),
-        },
-        _ => Invocation::Increment {
-            by: *rng.choose(&[1, 1, 2, 3, 5, -1, -4, 70, i64::MAX]),
-        },
+        2 => Invocation::Remove { rules: RejectRules::default() },
+        _ => Invocation::Increment { by: *rng.choose(&[1, 1, 2, 3, 5, -1, -4, 70, i64::MAX]) },
     };
     // Now and then a version is left out where there is no object.
     let skipped = u64::from(object.is_none() && rng.percent(20));
@@ -161,21 +147,13 @@ fn the_checkers_agree_with_trying_all_orders_of_expires_and_restores() {
         let mut rng = Rng::new(seed);
         let mut operations = history_of(&mut rng, 8, renewed_step);
         let mut opened = operations.clone();
-        for operation in opened
-            .iter_mut()
-            .filter(|one| one.action.mutates())
-            .step_by(2)
-        {
+        for operation in opened.iter_mut().filter(|one| one.action.mutates()).step_by(2) {
             (operation.outcome, operation.returned) = (Observed::Unknown, u64::MAX);
         }
         assert_eq!(check_key(&opened), Ok(()), "seed {seed}: {opened:#?}");
         damage(&mut rng, &mut operations);
         let slow = search(&operations, 1_000_000) == SearchResult::Linearizable;
-        assert_eq!(
-            zones::check(&operations).is_ok(),
-            slow,
-            "seed {seed}: {operations:#?}"
-        );
+        assert_eq!(zones::check(&operations).is_ok(), slow, "seed {seed}: {operations:#?}");
     }
 }
 
@@ -224,11 +202,7 @@ fn the_fast_checker_and_the_search_agree() {
         let count = 3 + rng.index(9);
         let mut operations = random_history(&mut rng, count);
         assert_eq!(search(&operations, 1_000_000), SearchResult::Linearizable);
-        assert_eq!(
-            zones::check(&operations),
-            Ok(()),
-            "seed {seed}: {operations:#?}"
-        );
+        assert_eq!(zones::check(&operations), Ok(()), "seed {seed}: {operations:#?}");
         damage(&mut rng, &mut operations);
         let fast = zones::check(&operations);
         let slow = search(&operations, 1_000_000);
@@ -257,11 +231,7 @@ fn opening_an_operation_never_makes_a_good_history_bad() {
                 operation.returned = u64::MAX;
             }
         }
-        assert_eq!(
-            check_key(&operations),
-            Ok(()),
-            "seed {seed}: {operations:#?}"
-        );
+        assert_eq!(check_key(&operations), Ok(()), "seed {seed}: {operations:#?}");
     }
 }
 
@@ -299,10 +269,7 @@ fn carried_out(
 ) -> (Option<(u64, Vec<u8>)>, Observed) {
     let current = object.as_ref().map(|(version, _)| Version(*version));
     let found = |object: &Option<(u64, Vec<u8>)>| match object.clone() {
-        Some((version, value)) => Observed::Found {
-            version: Version(version),
-            value,
-        },
+        Some((version, value)) => Observed::Found { version: Version(version), value },
         None => Observed::Absent,
     };
     match &one.action {
@@ -315,12 +282,9 @@ fn carried_out(
             (object.clone(), outcome)
         }
         Invocation::Expire { .. } => match object.clone() {
-            Some((_, value)) => (
-                Some((version, value)),
-                Observed::Written {
-                    version: Version(version),
-                },
-            ),
+            Some((_, value)) => {
+                (Some((version, value)), Observed::Written { version: Version(version) })
+            }
             None => (None, Observed::Absent),
         },
         Invocation::Restore { version, .. } if current >= Some(*version) => {
@@ -331,17 +295,13 @@ fn carried_out(
             (Some((version.0, value.clone())), outcome)
         }
         Invocation::Write { value, .. } => {
-            let outcome = Observed::Written {
-                version: Version(version),
-            };
+            let outcome = Observed::Written { version: Version(version) };
             (Some((version, value.clone())), outcome)
         }
         Invocation::Remove { .. } => (None, Observed::Removed { version: current }),
         Invocation::Read => (object.clone(), found(object)),
         Invocation::Increment { by } => {
-            let number = object
-                .as_ref()
-                .map_or(Some(0), |(_, value)| zones::counter(value));
+            let number = object.as_ref().map_or(Some(0), |(_, value)| zones::counter(value));
             let Some(number) = number else {
                 return (object.clone(), Observed::NotACounter);
             };
@@ -383,10 +343,7 @@ fn agree_with_all_orders(seeds: u64, random_step: Step) {
         let all = any_order(&operations, &None, 0);
         let found = search(&operations, 1_000_000);
         let agree = all == (found == SearchResult::Linearizable);
-        assert!(
-            agree,
-            "seed {seed}: {all} against {found:?}: {operations:#?}"
-        );
+        assert!(agree, "seed {seed}: {all} against {found:?}: {operations:#?}");
         match all {
             true => accepted += 1,
             false => refused += 1,
@@ -427,11 +384,7 @@ fn many_open_increments_over_several_gaps_are_decided() {
             }
         }
         let found = search(&operations, 10_000);
-        assert_eq!(
-            found,
-            SearchResult::Linearizable,
-            "seed {seed}: {operations:#?}"
-        );
+        assert_eq!(found, SearchResult::Linearizable, "seed {seed}: {operations:#?}");
         accepted += 1;
         // What is read last was never there.
         let seen = |one: &&mut RecordedOp| matches!(one.outcome, Observed::Found { .. });
@@ -442,11 +395,7 @@ fn many_open_increments_over_several_gaps_are_decided() {
             *value = 1_000_000_i64.to_le_bytes().to_vec();
         }
         let found = search(&operations, 10_000);
-        assert_eq!(
-            found,
-            SearchResult::NotLinearizable,
-            "seed {seed}: {operations:#?}"
-        );
+        assert_eq!(found, SearchResult::NotLinearizable, "seed {seed}: {operations:#?}");
         refused += 1;
     }
     assert!(accepted > 100 && refused > 100, "{accepted} {refused}");

@@ -103,10 +103,7 @@ impl Task {
             TaskStage::ComputingUntil(_) => self.commit(rig)?,
             TaskStage::Committing => {
                 let ended = results.remove(0).map(drop);
-                match self
-                    .attempt
-                    .settle(now, true, ended, || (rig.wall(), random))?
-                {
+                match self.attempt.settle(now, true, ended, || (rig.wall(), random))? {
                     Some(fetches) => self.fetch(rig, TaskStage::Reserving, fetches),
                     None => return Ok(Some(())),
                 }
@@ -133,10 +130,8 @@ impl Task {
 
     fn commit(&mut self, rig: &mut Rig) -> Result<(), Error> {
         for (key, value) in self.body.changes {
-            let object = value.map(|value| NewObject {
-                value: NewValue::Bytes(value.as_bytes()),
-                ttl: None,
-            });
+            let object = value
+                .map(|value| NewObject { value: NewValue::Bytes(value.as_bytes()), ttl: None });
             self.attempt.put(TABLE, key.as_bytes(), object);
         }
         let Ending::Commit(prepares) = self.attempt.ending(rig.now)? else {
@@ -173,12 +168,7 @@ impl Crowd {
                 Poll::Pending => continue,
                 Poll::Ready(Ok(())) => self.commits += 1,
                 Poll::Ready(Err(error)) => {
-                    assert_eq!(
-                        error,
-                        Error::Timeout {
-                            maybe_applied: false
-                        }
-                    );
+                    assert_eq!(error, Error::Timeout { maybe_applied: false });
                     assert!(error.to_string().contains("conflicts"), "{error}");
                     self.timeouts += 1;
                 }
@@ -210,10 +200,8 @@ fn with_short_deadlines_the_rate_of_hot_keys_holds_and_only_the_excess_fails() {
         (0..1_000).for_each(|_| crowd.step(&mut rig));
         crowd
     });
-    let counts = format!(
-        "{} and {} commits, {} timeouts",
-        long.commits, short.commits, short.timeouts
-    );
+    let counts =
+        format!("{} and {} commits, {} timeouts", long.commits, short.commits, short.timeouts);
     println!("{counts}");
     assert!(long.commits > 200 && long.timeouts == 0, "{counts}");
     assert!(short.timeouts > 0, "{counts}");
@@ -231,40 +219,20 @@ fn a_closure_of_seconds_commits_in_its_second_run_beside_younger_ones() {
 #[test]
 fn above_a_quota_a_transaction_that_reads_nothing_commits_if_it_shrinks_and_the_cluster_knows_how()
 {
-    let blind = |changes| Body {
-        reads: &[],
-        takes: Duration::ZERO,
-        changes,
-    };
+    let blind = |changes| Body { reads: &[], takes: Duration::ZERO, changes };
     let refused = Err(Error::QuotaExceeded);
-    for (version, renamed) in [
-        (ProtocolVersion::V13, refused.clone()),
-        (ProtocolVersion::V14, Ok(1)),
-    ] {
+    for (version, renamed) in
+        [(ProtocolVersion::V13, refused.clone()), (ProtocolVersion::V14, Ok(1))]
+    {
         let mut rig = Rig::new(version);
         assert_eq!(run(&mut rig, blind(&[("old", Some("value"))]), 0), Ok(1));
         let mut access = Access::default();
         access.set_quota(TABLE, Some(1)).unwrap();
         rig.store.set_access(access);
-        assert_eq!(
-            run(
-                &mut rig,
-                blind(&[("old", None), ("new", Some("longer"))]),
-                0
-            ),
-            refused
-        );
-        assert_eq!(
-            run(&mut rig, blind(&[("old", None), ("new", Some("less"))]), 0),
-            renamed
-        );
+        assert_eq!(run(&mut rig, blind(&[("old", None), ("new", Some("longer"))]), 0), refused);
+        assert_eq!(run(&mut rig, blind(&[("old", None), ("new", Some("less"))]), 0), renamed);
         (0..5).for_each(|_| rig.step());
-        let bytes = if renamed.is_ok() {
-            "newless"
-        } else {
-            "oldvalue"
-        }
-        .len();
+        let bytes = if renamed.is_ok() { "newless" } else { "oldvalue" }.len();
         assert_eq!(rig.store.table_bytes(TABLE), bytes as u64);
         assert_eq!(rig.store.next_record(), None, "no lock is left");
     }

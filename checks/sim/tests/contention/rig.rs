@@ -19,11 +19,7 @@ pub(crate) const TABLE: TableId = TableId(1);
 const STEP: Duration = Duration::from_millis(1);
 const CLUSTER: ClusterId = ClusterId([1; 16]);
 const MASTER: ServerId = ServerId(1);
-const WHOLE: TabletGrant = TabletGrant {
-    table: TABLE,
-    first: KeyHash(0),
-    last: KeyHash(u64::MAX),
-};
+const WHOLE: TabletGrant = TabletGrant { table: TABLE, first: KeyHash(0), last: KeyHash(u64::MAX) };
 
 pub(crate) struct Rig {
     pub(crate) session: ClientSession<()>,
@@ -44,31 +40,15 @@ fn map() -> TabletMap {
     };
     TabletMap {
         version: MapVersion(1),
-        tables: vec![MappedTable {
-            table: TABLE,
-            name: "t".to_owned(),
-            tablets: vec![tablet],
-        }],
-        owners: vec![TabletOwner {
-            server: MASTER,
-            addresses: vec!["s:1".to_owned()],
-            name: None,
-        }],
+        tables: vec![MappedTable { table: TABLE, name: "t".to_owned(), tablets: vec![tablet] }],
+        owners: vec![TabletOwner { server: MASTER, addresses: vec!["s:1".to_owned()], name: None }],
         ..TabletMap::default()
     }
 }
 
 fn respond(correlation: u64, answer: Answer, out: &mut Vec<u8>) {
-    let ballot = Ballot {
-        round: 1,
-        peer: PeerId(1),
-    };
-    let header = Header::new(
-        Kind::CoordinatorResponse,
-        correlation,
-        Party::NONE,
-        Party::NONE,
-    );
+    let ballot = Ballot { round: 1, peer: PeerId(1) };
+    let header = Header::new(Kind::CoordinatorResponse, correlation, Party::NONE, Party::NONE);
     let start = envelope::begin(out, header);
     out.extend(postcards::encode(&Response::new(ballot, answer)));
     envelope::seal(out, start);
@@ -137,9 +117,7 @@ impl Rig {
             let wall = self.wall();
             let clock = || wall;
             let mut batch = self.connection.begin(&self.store, WallClock(&clock), out);
-            batch
-                .run_envelope(&request.header, request.payload)
-                .unwrap();
+            batch.run_envelope(&request.header, request.payload).unwrap();
             return batch.end(|| MasterLease::Held);
         }
         let answer = match postcards::decode(request.payload).unwrap() {

@@ -48,26 +48,11 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         master::LOCKED_KEY_EXPIRES,
         "master/tests/store/transactions.rs: tellers give no times to live",
     ),
-    (
-        master::MISS_FORGETS_REMOVALS,
-        "master/tests/store/transactions.rs",
-    ),
-    (
-        master::COMMIT_NEEDS_ROOM,
-        "master/tests/store/transactions.rs",
-    ),
-    (
-        master::DROP_IGNORES_LOCKS,
-        "master/tests/store/transactions.rs: tellers drop no tables",
-    ),
-    (
-        master::RESERVE_NOTHING,
-        "master/tests/store/transactions.rs: no result depends on them",
-    ),
-    (
-        master::INDEX_KEEPS_OLD_VALUE,
-        "master/tests/store/ranges.rs",
-    ),
+    (master::MISS_FORGETS_REMOVALS, "master/tests/store/transactions.rs"),
+    (master::COMMIT_NEEDS_ROOM, "master/tests/store/transactions.rs"),
+    (master::DROP_IGNORES_LOCKS, "master/tests/store/transactions.rs: tellers drop no tables"),
+    (master::RESERVE_NOTHING, "master/tests/store/transactions.rs: no result depends on them"),
+    (master::INDEX_KEEPS_OLD_VALUE, "master/tests/store/ranges.rs"),
     (master::RANGE_SHOWS_UNOWNED, "master/tests/store/ranges.rs"),
     (master::RANGE_BEFORE_DURABLE, "master/tests/store/ranges.rs"),
     (master::RANGE_OF_UNBUILT, "master/tests/store/ranges.rs"),
@@ -111,10 +96,7 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         coordinator::KILL_THE_ORIGINAL,
         "coordinator/tests/core/claims.rs: no seed starts a copy beside its original, a scenario does",
     ),
-    (
-        coordinator::START_COPIES,
-        "coordinator/src/frontend/tests/moved.rs: as above",
-    ),
+    (coordinator::START_COPIES, "coordinator/src/frontend/tests/moved.rs: as above"),
     (
         master::DROP_LIVE_COMPLETIONS,
         "master/tests/store/calls.rs: a client rarely asks again for so old a result",
@@ -123,82 +105,37 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         master::LEAVE_BEFORE_SURVIVORS,
         "master/tests/store/cleaning_model.rs: every possible end of a log is recovered there",
     ),
-    (
-        master::FREE_BEFORE_DURABLE,
-        "master/tests/store/cleaning_model.rs",
-    ),
-    (
-        master::RELOCATE_OVER_TAKEOVER,
-        "master/tests/store/cleaning.rs",
-    ),
+    (master::FREE_BEFORE_DURABLE, "master/tests/store/cleaning_model.rs"),
+    (master::RELOCATE_OVER_TAKEOVER, "master/tests/store/cleaning.rs"),
     (
         master::RESTORE_BELOW_REMOVAL,
         "master/tests/store/restore.rs: no simulated client removes a key that is restored",
     ),
-    (
-        master::RELOCATE_THE_DEAD,
-        "master/tests/store/cleaning_model.rs",
-    ),
-    (
-        master::DROP_LIVE_TOMBSTONES,
-        "master/tests/store/cleaning.rs",
-    ),
+    (master::RELOCATE_THE_DEAD, "master/tests/store/cleaning_model.rs"),
+    (master::DROP_LIVE_TOMBSTONES, "master/tests/store/cleaning.rs"),
     (master::FIRST_DIGEST_COUNTS, "master/tests/recovery/main.rs"),
-    (
-        master::FORGET_NEW_SURVIVORS,
-        "master/tests/store/cleaning_model.rs",
-    ),
-    (
-        master::DIGEST_FORGETS_SURVIVOR,
-        "master/tests/store/cleaning_model.rs",
-    ),
-    (
-        master::SHOW_COPIES_UNASKED,
-        "master/tests/store/cleaning_model.rs",
-    ),
-    (
-        master::SURVIVOR_BELOW_SOURCE,
-        "master/tests/store/cleaning.rs",
-    ),
-    (
-        master::SURVIVOR_ABOVE_HEAD,
-        "master/tests/store/cleaning_model.rs",
-    ),
-    (
-        master::SURVIVOR_MOVES_DURABLE,
-        "master/tests/store/cleaning_model.rs",
-    ),
-    (
-        master::RELOCATE_UNVERIFIED,
-        "master/tests/store/corruption.rs",
-    ),
-    (
-        master::HEAD_WAITS_FOR_SURVIVOR,
-        "master/tests/store/cleaning.rs",
-    ),
-    (
-        master::UNREAD_WITH_TOMBSTONES,
-        "master/tests/store/shrinking.rs",
-    ),
+    (master::FORGET_NEW_SURVIVORS, "master/tests/store/cleaning_model.rs"),
+    (master::DIGEST_FORGETS_SURVIVOR, "master/tests/store/cleaning_model.rs"),
+    (master::SHOW_COPIES_UNASKED, "master/tests/store/cleaning_model.rs"),
+    (master::SURVIVOR_BELOW_SOURCE, "master/tests/store/cleaning.rs"),
+    (master::SURVIVOR_ABOVE_HEAD, "master/tests/store/cleaning_model.rs"),
+    (master::SURVIVOR_MOVES_DURABLE, "master/tests/store/cleaning_model.rs"),
+    (master::RELOCATE_UNVERIFIED, "master/tests/store/corruption.rs"),
+    (master::HEAD_WAITS_FOR_SURVIVOR, "master/tests/store/cleaning.rs"),
+    (master::UNREAD_WITH_TOMBSTONES, "master/tests/store/shrinking.rs"),
     (
         coordinator::ESTIMATE_AGAIN,
         "coordinator/tests/core/room.rs: a simulated master's last report is seldom far off",
     ),
     (master::FILL_THE_RESERVE, "master/tests/store/cleaning.rs"),
     (master::SURVIVOR_IS_HEAD, "master/src/replication/tests"),
-    (
-        master::KEEP_NO_NEW_SURVIVORS,
-        "master/src/replication/tests",
-    ),
+    (master::KEEP_NO_NEW_SURVIVORS, "master/src/replication/tests"),
     (
         master::SURVIVORS_OUT_OF_TURN,
         "master/src/replication/tests: one seed in thousands runs so short of frames",
     ),
     (master::FREE_ONLY_ONCE, "master/src/replication/tests"),
-    (
-        master::RELOCATE_ROT,
-        "master/tests/store/corruption.rs: no memory rots here",
-    ),
+    (master::RELOCATE_ROT, "master/tests/store/corruption.rs: no memory rots here"),
     (
         master::GROW_WITHOUT_FRAMES,
         "master/tests/store/cleaning.rs: few runs fill their frames with what is dead",
@@ -207,22 +144,10 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         coordinator::RESCUE_FORGETS,
         "coordinator/tests/core/rescue.rs: no run loses most coordinators for good",
     ),
-    (
-        coordinator::RESCUE_KEEPS_GENERATION,
-        "coordinator/tests/core/rescue.rs: as above",
-    ),
-    (
-        coordinator::RESCUE_KEEPS_VERSIONS,
-        "coordinator/tests/core/rescue.rs: as above",
-    ),
-    (
-        coordinator::RESCUE_REUSES_SERVER_IDS,
-        "coordinator/tests/core/rescue.rs: as above",
-    ),
-    (
-        coordinator::RESCUE_REUSES_TRIES,
-        "coordinator/tests/core/rescue.rs: as above",
-    ),
+    (coordinator::RESCUE_KEEPS_GENERATION, "coordinator/tests/core/rescue.rs: as above"),
+    (coordinator::RESCUE_KEEPS_VERSIONS, "coordinator/tests/core/rescue.rs: as above"),
+    (coordinator::RESCUE_REUSES_SERVER_IDS, "coordinator/tests/core/rescue.rs: as above"),
+    (coordinator::RESCUE_REUSES_TRIES, "coordinator/tests/core/rescue.rs: as above"),
     (
         coordinator::FOUND_UNASKED,
         "coordinator/tests/core/lost_disks.rs: no run loses the disks of all coordinators",
@@ -231,10 +156,7 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         coordinator::HIDE_THE_GROUP,
         "coordinator/src/frontend/tests: no seed replaces coordinators, a scenario does",
     ),
-    (
-        coordinator::HEAR_ANY_PEER,
-        "coordinator/src/frontend/tests: no simulated coordinator lies",
-    ),
+    (coordinator::HEAR_ANY_PEER, "coordinator/src/frontend/tests: no simulated coordinator lies"),
     (
         master::PROMISE_NOTHING,
         "master/tests/recovery/main.rs: few logs of few objects are replayed side by side",
@@ -267,10 +189,7 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         coordinator::NAME_WHAT_IS_NEW,
         "coordinator/src/core/recovery/end/tests: few runs lose two segments one after the other",
     ),
-    (
-        coordinator::END_IGNORES_FLOOR,
-        "coordinator/src/core/recovery/end/tests: as above",
-    ),
+    (coordinator::END_IGNORES_FLOOR, "coordinator/src/core/recovery/end/tests: as above"),
     (
         coordinator::TAKE_LATE_RECOVERED,
         "coordinator/tests/apply: a server that is given up seldom answers once more",
@@ -288,18 +207,12 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         "coordinator/tests/core/damage.rs: what all copies lack is beyond the promise of a seed",
     ),
     (master::FIRST_DAMAGE_ONLY, "master/tests/recovery: as above"),
-    (
-        master::REPLAY_BEFORE_PROOF,
-        "master/tests/recovery: as above",
-    ),
+    (master::REPLAY_BEFORE_PROOF, "master/tests/recovery: as above"),
     (
         coordinator::PLANS_OF_OTHERS_ARE_UNKNOWN,
         "coordinator/tests/core/budgets.rs: a simulated recovery comes to its end, or everything is repaired",
     ),
-    (
-        coordinator::STUCK_PLANS_TAKE_FRAMES,
-        "coordinator/tests/core/budgets.rs: as above",
-    ),
+    (coordinator::STUCK_PLANS_TAKE_FRAMES, "coordinator/tests/core/budgets.rs: as above"),
     (
         coordinator::UNWANTED_TRIES_STAY,
         "coordinator/tests/apply/tries.rs: what stays does no harm but for the memory that it takes",
@@ -308,10 +221,7 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         coordinator::DECIDED_TRIES_ARE_OVER,
         "coordinator/tests/apply/tries.rs: a report seldom comes between",
     ),
-    (
-        master::OLD_VERDICTS_END_TRIES,
-        "master/tests/recovery: as above",
-    ),
+    (master::OLD_VERDICTS_END_TRIES, "master/tests/recovery: as above"),
     (
         coordinator::NEWCOMERS_HAVE_HEARD_NOTHING,
         "coordinator/tests/core/newcomers.rs: a simulated server that dies is not back before it is found dead",
@@ -320,10 +230,7 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         master::RECOVERED_BEFORE_TOLD,
         "master/tests/recovery: few clients of a simulated cluster live at a time",
     ),
-    (
-        coordinator::FIRST_CLIENTS_ONLY,
-        "coordinator/tests/apply/clients.rs: as above",
-    ),
+    (coordinator::FIRST_CLIENTS_ONLY, "coordinator/tests/apply/clients.rs: as above"),
     (
         master::RESTART_ON_NEWS,
         "master/tests/recovery: few leases end while a simulated log is replayed",
@@ -344,10 +251,7 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         coordinator::ORDERS_ONE_BY_ONE,
         "coordinator/tests/core/orders.rs: what comes one by one comes later, and not wrong",
     ),
-    (
-        master::SEND_WITHOUT_LEASE,
-        "master/tests/store/direct.rs: simulated values are small",
-    ),
+    (master::SEND_WITHOUT_LEASE, "master/tests/store/direct.rs: simulated values are small"),
     (
         master::SERVE_ENDED_CLIENTS,
         "master/tests/store/calls.rs: no simulated client outlives its lease",
@@ -360,68 +264,29 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         server::FORGET_LOST_FETCH,
         "crates/server/tests/planted_faults.rs: another try mostly hides it, and no seed below 300 shows it",
     ),
-    (
-        control::JOIN_ON_ANY_WORD,
-        "crates/control/tests/planted_faults.rs: a scripted test",
-    ),
-    (
-        control::ONLY_LEARN_COORDINATORS,
-        "crates/control/tests/planted_faults.rs: a scripted test",
-    ),
+    (control::JOIN_ON_ANY_WORD, "crates/control/tests/planted_faults.rs: a scripted test"),
+    (control::ONLY_LEARN_COORDINATORS, "crates/control/tests/planted_faults.rs: a scripted test"),
     (
         control::REDIRECT_WITHOUT_REST,
         "crates/control/tests/planted_faults.rs: random groups and a scripted test",
     ),
-    (
-        control::FORGET_EARLIER_SEND,
-        "crates/control/tests/planted_faults.rs: as above",
-    ),
-    (
-        control::TAKE_OLD_BALLOT,
-        "crates/control/tests/planted_faults.rs: as above",
-    ),
-    (
-        control::RESEND_AS_ANOTHER,
-        "crates/control/tests/planted_faults.rs: as above",
-    ),
-    (
-        control::TAKE_OLD_CORRELATION,
-        "crates/control/tests/planted_faults.rs: as above",
-    ),
-    (
-        master::OVERDRAW_WITHOUT_END,
-        "master/tests/store/overdraft.rs: no teller lies",
-    ),
+    (control::FORGET_EARLIER_SEND, "crates/control/tests/planted_faults.rs: as above"),
+    (control::TAKE_OLD_BALLOT, "crates/control/tests/planted_faults.rs: as above"),
+    (control::RESEND_AS_ANOTHER, "crates/control/tests/planted_faults.rs: as above"),
+    (control::TAKE_OLD_CORRELATION, "crates/control/tests/planted_faults.rs: as above"),
+    (master::OVERDRAW_WITHOUT_END, "master/tests/store/overdraft.rs: no teller lies"),
     (
         master::RESERVE_FOR_EVER,
         "master/tests/store/fairness.rs: no result depends on a reservation",
     ),
-    (
-        master::READERS_STARVE,
-        "master/tests/store/fairness.rs: no result depends on a pause",
-    ),
+    (master::READERS_STARVE, "master/tests/store/fairness.rs: no result depends on a pause"),
     (
         ramkeep_client::mutants::CHILD_USES_CLIENT,
         "client/tests/forks.rs: no simulated process forks",
     ),
-    (
-        ramkeep_resp::mutants::GATHER_IGNORES_STAMPS,
-        "crates/resp/tests/wholes/loading.rs",
-    ),
-    (
-        ramkeep_resp::mutants::DAMAGE_UNCHECKED,
-        "crates/resp/tests/wholes/loading.rs",
-    ),
-    (
-        ramkeep_resp::mutants::STORE_WITHOUT_LEASE,
-        "crates/resp/tests/wholes/loading.rs",
-    ),
-    (
-        ramkeep_resp::mutants::COLLECT_UNSYNCED,
-        "crates/resp/tests/wholes/loading.rs",
-    ),
-    (
-        ramkeep_resp::mutants::REPAIR_OVERWRITES,
-        "crates/resp/tests/wholes/checking.rs",
-    ),
+    (ramkeep_resp::mutants::GATHER_IGNORES_STAMPS, "crates/resp/tests/wholes/loading.rs"),
+    (ramkeep_resp::mutants::DAMAGE_UNCHECKED, "crates/resp/tests/wholes/loading.rs"),
+    (ramkeep_resp::mutants::STORE_WITHOUT_LEASE, "crates/resp/tests/wholes/loading.rs"),
+    (ramkeep_resp::mutants::COLLECT_UNSYNCED, "crates/resp/tests/wholes/loading.rs"),
+    (ramkeep_resp::mutants::REPAIR_OVERWRITES, "crates/resp/tests/wholes/checking.rs"),
 ];

@@ -19,10 +19,7 @@ pub(crate) const OF_FRONTS: &[(Mutant, &str, u64)] = &[
 fn seeds_catch_the_faults_of_fronts() {
     for &(mutant, words, first) in OF_FRONTS {
         let findings = |seed, mutant| {
-            let options = Options {
-                fronts: true,
-                ..options(seed, mutant)
-            };
+            let options = Options { fronts: true, ..options(seed, mutant) };
             run(options).findings.concat()
         };
         let mut seeds = first..first + SEEDS;

@@ -38,10 +38,7 @@ fn are_synced(processes: &[Process], age: Duration, replicas: usize) -> bool {
     let is_behind = |disk: &&DiskReport| {
         disk.state != DiskState::Failed && Duration::from_micros(disk.lag_us) > age
     };
-    let behind: Vec<_> = servers()
-        .filter_map(Process::disk)
-        .filter(is_behind)
-        .collect();
+    let behind: Vec<_> = servers().filter_map(Process::disk).filter(is_behind).collect();
     servers().all(|one| one.report.is_some())
         && behind.len() < replicas.max(1)
         && behind.iter().all(|disk| disk.state == DiskState::Slow)

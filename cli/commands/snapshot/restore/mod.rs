@@ -131,9 +131,9 @@ impl RestoreArgs {
                 Err(Failure::usage("--as needs exactly one --table"))
             }
             Some(name) if !is_table_name(name) => Err(Error::InvalidTableName.into()),
-            Some(name) if is_staging(name) => Err(Failure::usage(
-                "--as names a table that a restore would drop as unfinished",
-            )),
+            Some(name) if is_staging(name) => {
+                Err(Failure::usage("--as names a table that a restore would drop as unfinished"))
+            }
             _ => Ok(()),
         }
     }
@@ -161,13 +161,7 @@ impl<'a> Target<'a> {
     async fn connect(connect: &'a ConnectArgs, output: Printer) -> Result<Self, Failure> {
         let coordinators = CoordinatorClient::of(connect)?;
         let cluster = admit(&coordinators).await?;
-        Ok(Self {
-            connect,
-            cluster,
-            client: connect.client().await?,
-            coordinators,
-            output,
-        })
+        Ok(Self { connect, cluster, client: connect.client().await?, coordinators, output })
     }
 
     async fn table_names(&self) -> Result<BTreeSet<String>, Failure> {

@@ -65,11 +65,7 @@ async fn write_batch(
     let results = staged.table.multi_restore(&items).await;
     let result = results.into_iter().try_for_each(|one| one.map(drop));
     target.explain(staged.wanted.name, result).await?;
-    Ok(Written {
-        objects: items.len(),
-        bytes,
-        expired: batch.objects.len() - items.len(),
-    })
+    Ok(Written { objects: items.len(), bytes, expired: batch.objects.len() - items.len() })
 }
 
 /// `None` if the object has expired.

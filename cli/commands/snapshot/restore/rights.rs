@@ -126,11 +126,7 @@ fn change(
     rights: Rights,
     granted: bool,
 ) -> AccessChange {
-    AccessChange {
-        scope: Scope { user, table },
-        rights,
-        granted,
-    }
+    AccessChange { scope: Scope { user, table }, rights, granted }
 }
 
 fn not_blocked(access: &Access, manifest: &Manifest) -> impl Iterator<Item = Holder> {

@@ -17,11 +17,8 @@ const FREEING_PAUSE: Duration = Duration::from_millis(500);
 /// Fails if a master has no room for an even share of the objects, and gains none.
 pub(super) async fn check(target: &Target<'_>, usage: Usage) -> Result<(), Failure> {
     let _activity = Activity::new("waiting for the masters to free memory");
-    let restored = MasterStats {
-        live: usage.log_bytes,
-        objects: usage.objects,
-        ..MasterStats::default()
-    };
+    let restored =
+        MasterStats { live: usage.log_bytes, objects: usage.objects, ..MasterStats::default() };
     let mut before = None;
     loop {
         let rooms = rooms(target).await?;

@@ -43,11 +43,7 @@ pub(super) struct Staging<'a> {
 
 impl<'a> Staging<'a> {
     pub(super) fn new(target: &'a Target<'a>, wanted: &'a [Wanted<'a>]) -> Result<Self, Failure> {
-        Ok(Self {
-            target,
-            wanted,
-            run: getrandom::u32()?,
-        })
+        Ok(Self { target, wanted, run: getrandom::u32()? })
     }
 
     /// The name of a wanted table while it is filled.

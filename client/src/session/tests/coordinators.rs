@@ -30,10 +30,7 @@ fn hold_lease(bench: &mut Bench, lease: ClientLease) {
         bench.pass(Duration::ZERO);
         asked = bench.asked();
     }
-    let open = asked
-        .into_iter()
-        .find(is_open)
-        .expect("a lease is asked for");
+    let open = asked.into_iter().find(is_open).expect("a lease is asked for");
     bench.answer_at(open.1, 1, lease_answer(lease));
 }
 
@@ -113,10 +110,7 @@ fn refusals_become_errors_to_act_on() {
     let cases = [
         (Refused::NoSuchTable, Error::TableNotFound),
         (Refused::TableName, Error::InvalidTableName),
-        (
-            Refused::Limit("tables".into()),
-            Error::LimitReached("tables".into()),
-        ),
+        (Refused::Limit("tables".into()), Error::LimitReached("tables".into())),
     ];
     for (refused, error) in cases {
         let mut bench = leased(1);
@@ -135,11 +129,7 @@ fn mutations_wait_for_the_client_lease_and_are_numbered() {
     drop_table(&mut bench);
     let asked = bench.asked();
     let onces: Vec<_> = asked.iter().map(|ask| once(&ask.2)).collect();
-    let number = |sequence, acked| Once {
-        lease: LEASE,
-        sequence,
-        acked,
-    };
+    let number = |sequence, acked| Once { lease: LEASE, sequence, acked };
     assert_eq!(onces, [number(1, 1), number(2, 1)]);
     bench.answer_at(asked[0].1, 1, table_answer());
     assert!(matches!(bench.result(making), Some(Ok(_))));
@@ -164,10 +154,7 @@ fn a_mutation_refused_with_its_lease_is_made_anew_if_it_was_sent_once() {
     let mut bench = leased(1);
     let op = create(&mut bench);
     bench.answer(Answer::Refused(Refused::Unknown));
-    assert_eq!(
-        (bench.result(op), bench.session.client()),
-        (None, ClientId(0))
-    );
+    assert_eq!((bench.result(op), bench.session.client()), (None, ClientId(0)));
     hold_lease(&mut bench, lease(6));
     bench.pass(Duration::from_millis(1));
     let request = bench.answer(table_answer());
@@ -216,10 +203,7 @@ fn at_the_deadline_a_request_says_whether_it_was_sent() {
     let unsent = create(&mut bench);
     bench.pass(Duration::from_secs(5));
     let reason = "coordinator c:0: no connection in time".to_owned();
-    assert_eq!(
-        bench.result(unsent),
-        Some(Err(Error::Unavailable { reason }))
-    );
+    assert_eq!(bench.result(unsent), Some(Err(Error::Unavailable { reason })));
     bench.let_through(Target::Coordinator(0));
     let sent = create(&mut bench);
     bench.pass(Duration::from_millis(128));

@@ -125,10 +125,7 @@ fn an_operation_that_waited_for_a_recovery_in_vain_says_so() {
     let Some(Err(Error::Unavailable { reason })) = bench.result(op) else {
         panic!("it was not applied, and that is known");
     };
-    assert!(
-        reason.contains("being recovered") && reason.contains("server 1"),
-        "{reason}"
-    );
+    assert!(reason.contains("being recovered") && reason.contains("server 1"), "{reason}");
 }
 
 #[test]
@@ -152,10 +149,7 @@ fn an_operation_begun_before_the_first_map_goes_to_the_owner_of_its_key() {
 #[test]
 fn an_unknown_table_is_not_found_only_by_a_map_asked_for_since() {
     let mut bench = Bench::fresh(1);
-    let unknown = Operation::Read {
-        table: TableId(9),
-        key: b"k",
-    };
+    let unknown = Operation::Read { table: TableId(9), key: b"k" };
     let op = bench.start(unknown);
     bench.answer_map(map(1, ONE, TWO));
     assert_eq!(bench.result(op), None, "that map was asked for before");
@@ -259,26 +253,14 @@ fn reads_and_unsent_operations_go_out_again_after_a_broken_connection() {
     assert!(bench.sent().is_empty(), "the connection rests for a moment");
     bench.pass(Duration::from_millis(5));
     let seen = bench.sent();
-    assert_eq!(
-        seen.iter().map(|seen| seen.op).collect::<Vec<_>>(),
-        [Op::Read, Op::Write]
-    );
-    assert_eq!(
-        seen[0].id, first.id,
-        "the broken connection owes nothing any more"
-    );
+    assert_eq!(seen.iter().map(|seen| seen.op).collect::<Vec<_>>(), [Op::Read, Op::Write]);
+    assert_eq!(seen[0].id, first.id, "the broken connection owes nothing any more");
     bench.respond(
         ONE,
-        &[
-            answer(seen[0].id, Status::Ok, 1, b"v"),
-            answer(seen[1].id, Status::Ok, 2, b""),
-        ],
+        &[answer(seen[0].id, Status::Ok, 1, b"v"), answer(seen[1].id, Status::Ok, 2, b"")],
     );
     assert_eq!(bench.result(reading), Some(Ok(object(b"v", 1))));
-    assert_eq!(
-        bench.result(writing),
-        Some(Ok(Outcome::Written(Version(2))))
-    );
+    assert_eq!(bench.result(writing), Some(Ok(Outcome::Written(Version(2)))));
 }
 
 #[test]
@@ -325,10 +307,7 @@ fn a_deadline_tells_whether_the_operation_was_sent() {
     assert_eq!(bench.result(sent_write), Some(Err(MAYBE)));
     assert_eq!(bench.result(sent_read), Some(Err(NOT)));
     let reason = "server 2: broken".to_owned();
-    assert_eq!(
-        bench.result(unsent_write),
-        Some(Err(Error::Unavailable { reason }))
-    );
+    assert_eq!(bench.result(unsent_write), Some(Err(Error::Unavailable { reason })));
     bench.let_through(Target::Server(TWO));
     bench.sent();
     bench.drain();
@@ -375,11 +354,7 @@ fn a_malformed_answer_closes_the_connection() {
 fn an_answer_that_fits_no_such_question_closes_the_connection() {
     let mut bench = Bench::new();
     let (key, other) = (key(false, 0), key(false, 1));
-    let counter = Operation::Increment {
-        table: TABLE,
-        key: &key,
-        delta: 1,
-    };
+    let counter = Operation::Increment { table: TABLE, key: &key, delta: 1 };
     let wrong = bench.start(counter);
     let id = bench.sent()[0].id;
     let bystander = bench.start(read(&other));
@@ -409,10 +384,7 @@ fn a_page_out_of_order_is_not_taken() {
         .write(&mut page);
     }
     let from = crate::position::ScanPosition::default();
-    let op = bench.start(Operation::Scan {
-        table: TABLE,
-        from: &from,
-    });
+    let op = bench.start(Operation::Scan { table: TABLE, from: &from });
     bench.respond_to_last(Status::Ok, 0, &page);
     assert!(matches!(bench.result(op), Some(Err(Error::Protocol(_)))));
 }
@@ -435,10 +407,7 @@ fn a_server_that_left_the_map_is_forgotten() {
     bench.session.refresh_map();
     bench.drain();
     bench.answer_map(smaller);
-    assert_eq!(
-        bench.closed,
-        [Target::Server(TWO), Target::Server(ServerId(3))]
-    );
+    assert_eq!(bench.closed, [Target::Server(TWO), Target::Server(ServerId(3))]);
 }
 
 #[test]
@@ -458,10 +427,7 @@ fn a_server_that_owes_answers_for_long_has_the_map_asked_for() {
     let seen = bench.sent();
     let ops: Vec<_> = seen.iter().map(|seen| (seen.server, seen.op)).collect();
     assert_eq!(ops, [(ServerId(3), Op::Read), (ServerId(3), Op::Write)]);
-    let answers = [
-        answer(seen[0].id, Status::Ok, 1, b"v"),
-        answer(seen[1].id, Status::Ok, 2, b""),
-    ];
+    let answers = [answer(seen[0].id, Status::Ok, 1, b"v"), answer(seen[1].id, Status::Ok, 2, b"")];
     bench.respond(ServerId(3), &answers);
     assert_eq!(bench.result(reading), Some(Ok(object(b"v", 1))));
     assert!(matches!(bench.result(writing), Some(Ok(_))));

@@ -23,18 +23,8 @@ fn newer(key: &[u8]) -> [AnyOperation<'_>; 4] {
     let (table, ttl, value, reject) = (TABLE, TTL, NewValue::Bytes(b"v"), Reject::never());
     let (delta, object) = (1, RestoredObject::new(value, Version(1)));
     [
-        AnyOperation::IncrementFor {
-            table,
-            key,
-            delta,
-            ttl,
-        },
-        AnyOperation::PutKeepingTtl {
-            table,
-            key,
-            value,
-            reject,
-        },
+        AnyOperation::IncrementFor { table, key, delta, ttl },
+        AnyOperation::PutKeepingTtl { table, key, value, reject },
         AnyOperation::Touch { table, key, ttl },
         AnyOperation::Restore { table, key, object },
     ]
@@ -47,18 +37,10 @@ fn a_cluster_of_version_12_gets_no_newer_item_and_all_others() {
         let op = bench.start_any(operation);
         let (table, key, ttl) = (TABLE, &key[..], Some(TTL));
         let reject = Reject::unless_version(Version(1));
-        let other = bench.start_any(AnyOperation::ExpireWith {
-            table,
-            key,
-            ttl,
-            reject,
-        });
+        let other = bench.start_any(AnyOperation::ExpireWith { table, key, ttl, reject });
         assert_eq!(bench.items.len(), 1);
         assert_eq!(bench.respond_to_last(Status::Ok, 2, b"").op, Op::Expire);
-        assert_eq!(
-            bench.result(other),
-            Some(Ok(Outcome::TtlSet(Some(Version(2)))))
-        );
+        assert_eq!(bench.result(other), Some(Ok(Outcome::TtlSet(Some(Version(2))))));
         assert_eq!(bench.result(op), None);
         bench.answer(Answer::Map(None));
         let error = bench.result(op).unwrap().unwrap_err();
@@ -74,10 +56,7 @@ fn a_client_learns_of_the_raise_with_one_request_and_then_asks_no_more() {
     let [first, others @ ..] = newer(&key);
     bench.start_any(first);
     assert!(bench.sent().is_empty());
-    let ballot = Ballot {
-        round: 1,
-        peer: PeerId(1),
-    };
+    let ballot = Ballot { round: 1, peer: PeerId(1) };
     let raised = Response::new(ballot, Answer::ClusterVersion(ProtocolVersion::V13));
     let kind = Kind::CoordinatorResponse;
     bench.receive(Target::Coordinator(0), kind, 0, &postcards::encode(&raised));
@@ -86,10 +65,7 @@ fn a_client_learns_of_the_raise_with_one_request_and_then_asks_no_more() {
         bench.start_any(operation);
     }
     let sent: Vec<Op> = bench.sent().iter().map(|seen| seen.op).collect();
-    assert_eq!(
-        sent,
-        [Op::Increment, Op::WriteKeepingTtl, Op::Touch, Op::Restore]
-    );
+    assert_eq!(sent, [Op::Increment, Op::WriteKeepingTtl, Op::Touch, Op::Restore]);
     assert!(bench.asked().is_empty());
 }
 

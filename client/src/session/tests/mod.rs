@@ -35,10 +35,7 @@ const SEED: HashSeed = HashSeed([7; 16]);
 const HASHER: KeyHasher = KeyHasher::new(SEED);
 
 const fn lease(client: u64) -> ClientLease {
-    ClientLease {
-        client: ClientId(client),
-        seal: LeaseSeal(!client),
-    }
+    ClientLease { client: ClientId(client), seal: LeaseSeal(!client) }
 }
 
 /// An item as the server saw it.
@@ -128,20 +125,13 @@ impl Bench {
     fn let_through(&mut self, target: Target) {
         self.held.remove(&target);
         let held_requests = std::mem::take(&mut self.held_requests);
-        let request = held_requests
-            .into_iter()
-            .rfind(|request| request.target == target);
+        let request = held_requests.into_iter().rfind(|request| request.target == target);
         self.connect(&request.expect("a connection was requested"));
     }
 
     fn connect(&mut self, request: &Connect) {
         assert_eq!(request.addresses.len(), 1);
-        self.session.connected(
-            request.target,
-            request.number,
-            request.target,
-            ClusterId([1; 16]),
-        );
+        self.session.connected(request.target, request.number, request.target, ClusterId([1; 16]));
         self.links.insert(request.target, request.number);
     }
 
@@ -180,13 +170,10 @@ impl Bench {
     fn send(&mut self, target: Target, number: u64) {
         assert_eq!(self.links.get(&target), Some(&number));
         let mut bytes = Vec::new();
-        self.session
-            .fill(self.now, target, &mut bytes, MAX_LINK_UNSENT);
+        self.session.fill(self.now, target, &mut bytes, MAX_LINK_UNSENT);
         let mut rest = &bytes[..];
         while let Some((envelope, length)) = envelope::parse(rest).unwrap() {
-            let Header {
-                kind, correlation, ..
-            } = envelope.header;
+            let Header { kind, correlation, .. } = envelope.header;
             self.record(target, kind, correlation, envelope.payload);
             rest = &rest[length..];
         }
@@ -291,10 +278,7 @@ impl Bench {
     /// Answers what went out under this correlation, from where it went.
     fn answer_at(&mut self, correlation: u64, round: u64, answer: Answer) {
         let peer = self.sent_to[&correlation];
-        let ballot = Ballot {
-            round,
-            peer: PeerId(1),
-        };
+        let ballot = Ballot { round, peer: PeerId(1) };
         let payload = postcards::encode(&Response::new(ballot, answer));
         let kind = Kind::CoordinatorResponse;
         self.receive(Target::Coordinator(peer), kind, correlation, &payload);
@@ -350,13 +334,7 @@ impl Bench {
 }
 
 fn answer(id: u32, status: Status, version: u64, value: &[u8]) -> ResponseItem<'_> {
-    ResponseItem {
-        id,
-        status,
-        version: Version(version),
-        value,
-        attributes: Attributes::NONE,
-    }
+    ResponseItem { id, status, version: Version(version), value, attributes: Attributes::NONE }
 }
 
 fn map(version: u64, low: ServerId, high: ServerId) -> TabletMap {
@@ -401,12 +379,7 @@ fn read(key: &[u8]) -> Operation<'_> {
 }
 
 fn write<'a>(key: &'a [u8], value: &'a [u8]) -> Operation<'a> {
-    Operation::Write {
-        table: TABLE,
-        key,
-        value,
-        reject: Reject::never(),
-    }
+    Operation::Write { table: TABLE, key, value, reject: Reject::never() }
 }
 
 fn object(value: &'static [u8], version: u64) -> Outcome {
@@ -418,9 +391,5 @@ fn object(value: &'static [u8], version: u64) -> Outcome {
     }))
 }
 
-const MAYBE: Error = Error::Timeout {
-    maybe_applied: true,
-};
-const NOT: Error = Error::Timeout {
-    maybe_applied: false,
-};
+const MAYBE: Error = Error::Timeout { maybe_applied: true };
+const NOT: Error = Error::Timeout { maybe_applied: false };

@@ -27,60 +27,25 @@ fn operations_go_to_the_owner_of_their_key_and_bring_back_its_answer() {
 fn each_operation_understands_its_answers() {
     let mut bench = Bench::new();
     let key = key(false, 0);
-    let remove = Operation::Remove {
-        table: TABLE,
-        key: &key,
-        reject: Reject::never(),
-    };
-    let increment = Operation::Increment {
-        table: TABLE,
-        key: &key,
-        delta: -5,
-    };
+    let remove = Operation::Remove { table: TABLE, key: &key, reject: Reject::never() };
+    let increment = Operation::Increment { table: TABLE, key: &key, delta: -5 };
     let rejected = |version| Err(Error::Rejected { version });
     let minus_five = &(-5_i64).to_le_bytes()[..];
-    let incremented = Outcome::Incremented {
-        value: -5,
-        version: Version(9),
-    };
+    let incremented = Outcome::Incremented { value: -5, version: Version(9) };
     let put = write(&key, b"v");
     let cases = [
-        (
-            read(&key),
-            Status::Absent,
-            0,
-            &b""[..],
-            Ok(Outcome::Read(None)),
-        ),
-        (
-            remove,
-            Status::Ok,
-            7,
-            b"",
-            Ok(Outcome::Removed(Some(Version(7)))),
-        ),
+        (read(&key), Status::Absent, 0, &b""[..], Ok(Outcome::Read(None))),
+        (remove, Status::Ok, 7, b"", Ok(Outcome::Removed(Some(Version(7))))),
         (remove, Status::Ok, 0, b"", Ok(Outcome::Removed(None))),
         (remove, Status::Absent, 0, b"", Ok(Outcome::Removed(None))),
         (increment, Status::Ok, 9, minus_five, Ok(incremented)),
-        (
-            increment,
-            Status::NotACounter,
-            9,
-            b"",
-            Err(Error::NotACounter),
-        ),
+        (increment, Status::NotACounter, 9, b"", Err(Error::NotACounter)),
         (increment, Status::Overflow, 9, b"", Err(Error::Overflow)),
         (increment, Status::Crowded, 0, b"", Err(Error::Crowded)),
         (put, Status::Rejected, 2, b"", rejected(Some(Version(2)))),
         (put, Status::Rejected, 0, b"", rejected(None)),
         (put, Status::OutOfMemory, 0, b"", Err(Error::OutOfMemory)),
-        (
-            put,
-            Status::NotEnoughBackups,
-            0,
-            b"",
-            Err(Error::NotEnoughBackups),
-        ),
+        (put, Status::NotEnoughBackups, 0, b"", Err(Error::NotEnoughBackups)),
     ];
     for (operation, status, version, value, expected) in cases {
         let op = bench.start(operation);
@@ -119,10 +84,8 @@ fn operations_begun_together_leave_in_one_envelope_per_server_and_in_order() {
     bench.drain();
     assert_eq!(bench.envelopes, [(ONE, 10), (TWO, 10)]);
     let seen: Vec<_> = bench.sent().into_iter().map(|seen| seen.key).collect();
-    let expected: Vec<_> = (keys.iter().step_by(2))
-        .chain(keys.iter().skip(1).step_by(2))
-        .cloned()
-        .collect();
+    let expected: Vec<_> =
+        (keys.iter().step_by(2)).chain(keys.iter().skip(1).step_by(2)).cloned().collect();
     assert_eq!(seen, expected);
 }
 
@@ -137,13 +100,7 @@ fn answers_may_come_in_any_order_and_in_several_envelopes() {
     bench.drain();
     let ids: Vec<_> = bench.sent().iter().map(|seen| seen.id).collect();
     bench.respond(ONE, &[answer(ids[2], Status::Ok, 3, b"c")]);
-    bench.respond(
-        ONE,
-        &[
-            answer(ids[1], Status::Ok, 2, b"b"),
-            answer(ids[0], Status::Ok, 1, b"a"),
-        ],
-    );
+    bench.respond(ONE, &[answer(ids[1], Status::Ok, 2, b"b"), answer(ids[0], Status::Ok, 1, b"a")]);
     let results = ops.map(|op| bench.result(op).unwrap().unwrap());
     assert_eq!(results, [object(b"a", 1), object(b"b", 2), object(b"c", 3)]);
 }
@@ -202,10 +159,7 @@ fn the_operations_under_way_are_limited() {
 fn a_caller_that_waits_for_room_is_woken_by_a_cancel_and_by_its_deadline() {
     let mut bench = Bench::new();
     let op = bench.start(read(&key(false, 0)));
-    let (waker, deadline) = (
-        std::task::Waker::noop(),
-        bench.now + Duration::from_micros(1),
-    );
+    let (waker, deadline) = (std::task::Waker::noop(), bench.now + Duration::from_micros(1));
     let session = &mut bench.session;
     session.wait_for_room(waker, deadline);
     assert_eq!(session.next_timeout(), Some(deadline));
@@ -256,10 +210,7 @@ fn answers_that_no_call_waits_for_are_ignored() {
     bench.respond(ONE, &[answer(id ^ 0x8000_0001, Status::Ok, 1, b"no")]);
     bench.respond(TWO, &[answer(id, Status::Ok, 1, b"another server's")]);
     assert_eq!(bench.result(op), None);
-    let twice = [
-        answer(id, Status::Ok, 2, b"yes"),
-        answer(id, Status::Ok, 3, b"again"),
-    ];
+    let twice = [answer(id, Status::Ok, 2, b"yes"), answer(id, Status::Ok, 3, b"again")];
     bench.respond(ONE, &twice);
     assert_eq!(bench.result(op), Some(Ok(object(b"yes", 2))));
     assert_eq!((bench.done.len(), bench.closed.len()), (0, 0));
@@ -296,11 +247,7 @@ fn mutations_carry_growing_rpc_ids_and_wait_for_a_client_lease() {
     let request = bench.answer(Answer::ClientLease { lease, lease_us });
     assert_eq!(request, Request::OpenClientLease { nonce: [7; 16] });
     assert_eq!(bench.session.client(), lease.client);
-    let calls: Vec<_> = bench
-        .sent()
-        .iter()
-        .map(|seen| (seen.lease, seen.rpc))
-        .collect();
+    let calls: Vec<_> = bench.sent().iter().map(|seen| (seen.lease, seen.rpc)).collect();
     assert_eq!(calls, [(lease, RpcId(1)), (lease, RpcId(2))]);
     bench.pass(Duration::from_secs(20));
     let (_, _, request) = bench.asked().pop().unwrap();
@@ -317,13 +264,7 @@ fn a_scan_goes_through_each_tablet_to_its_end() {
         for key in keys {
             let version = Version(1);
             let value = b"v";
-            ScanObject {
-                version,
-                key,
-                value,
-                attributes: Attributes::NONE,
-            }
-            .write(&mut page);
+            ScanObject { version, key, value, attributes: Attributes::NONE }.write(&mut page);
         }
         page
     };
@@ -339,20 +280,14 @@ fn a_scan_goes_through_each_tablet_to_its_end() {
     let (end, full) = (Spot(u64::MAX), HASHER.hash(TABLE, &keys[1]).spot());
     let (seen, first) = scan(&mut bench, &begin, page(full, &keys[..2]));
     let asked = ScanCursor::read(&seen.value).unwrap().hashes;
-    assert_eq!(
-        (seen.server, asked),
-        (ONE, vec![KeyHash(0)..=KeyHash(HALF)])
-    );
+    assert_eq!((seen.server, asked), (ONE, vec![KeyHash(0)..=KeyHash(HALF)]));
     assert_eq!(first.objects.len(), 2);
     let next = first.next.unwrap();
     let place = (next.cursor().at, next.cursor().after);
     assert_eq!(place, (full, &keys[1][..]));
     let (_, second) = scan(&mut bench, &next, page(end, &keys[2..]));
     let next = second.next.unwrap();
-    assert_eq!(
-        (next.hash(), next.cursor().at),
-        (KeyHash(HALF + 1), Spot(0))
-    );
+    assert_eq!((next.hash(), next.cursor().at), (KeyHash(HALF + 1), Spot(0)));
     let (seen, last) = scan(&mut bench, &next, page(end, &[]));
     assert_eq!((seen.server, last.objects.len(), last.next), (TWO, 0, None));
 }

@@ -25,10 +25,7 @@ pub async fn stamp(
     key: &[u8],
 ) -> Result<Stamp, Error> {
     transaction.read(table, key).await?;
-    transaction
-        .attempt
-        .stamp(table.id(), key)
-        .ok_or(Error::Conflict)
+    transaction.attempt.stamp(table.id(), key).ok_or(Error::Conflict)
 }
 
 /// See [`Attempt::check_every_read`](crate::internal::Attempt::check_every_read).

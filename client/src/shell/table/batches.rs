@@ -25,10 +25,7 @@ impl Table {
         keys: &[K],
     ) -> Result<Vec<Option<Object>>, Error> {
         let table = self.id;
-        let operation = |index: usize| Operation::Read {
-            table,
-            key: keys[index].as_ref(),
-        };
+        let operation = |index: usize| Operation::Read { table, key: keys[index].as_ref() };
         let results = self.run_each(keys.len(), operation, read_outcome);
         results.await.into_iter().collect()
     }

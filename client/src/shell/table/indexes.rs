@@ -95,21 +95,13 @@ impl Table {
     pub async fn indexes(&self) -> Result<Vec<IndexInfo>, Error> {
         let info = |(name, by): (&str, &SortedBy)| match by {
             SortedBy::Key => None,
-            SortedBy::Field {
-                name: field,
-                is_numeric,
-            } => Some(IndexInfo {
+            SortedBy::Field { name: field, is_numeric } => Some(IndexInfo {
                 name: name.to_owned(),
                 field: field.clone(),
                 is_numeric: *is_numeric,
             }),
         };
-        Ok(self
-            .all_indexes()
-            .await?
-            .of(self.id)
-            .filter_map(info)
-            .collect())
+        Ok(self.all_indexes().await?.of(self.id).filter_map(info).collect())
     }
 
     /// Whether the table has [`Table::range`].
@@ -134,12 +126,7 @@ impl Table {
 
     async fn set_index(&self, name: &str, by: Option<SortedBy>) -> Result<(), Error> {
         check_index(name, by.as_ref()).map_err(Error::InvalidIndex)?;
-        let request = Request::SetIndex {
-            table: self.id,
-            name: name.to_owned(),
-            by,
-            once: None,
-        };
+        let request = Request::SetIndex { table: self.id, name: name.to_owned(), by, once: None };
         self.ask(request).await.map(drop)
     }
 

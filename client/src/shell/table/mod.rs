@@ -59,13 +59,7 @@ impl Table {
         deadline: Duration,
     ) -> Self {
         let shard = shards.next();
-        Self {
-            shards,
-            shard,
-            id,
-            name,
-            deadline,
-        }
+        Self { shards, shard, id, name, deadline }
     }
 
     /// Its name.
@@ -83,10 +77,7 @@ impl Table {
     /// A clone of this table whose operations have another deadline.
     #[must_use]
     pub fn with_deadline(&self, deadline: Duration) -> Self {
-        Self {
-            deadline,
-            ..self.clone()
-        }
+        Self { deadline, ..self.clone() }
     }
 
     /// The object of a key; `None` if there is none.
@@ -154,12 +145,7 @@ impl Table {
         reject: Reject,
     ) -> Result<Version, Error> {
         let (table, key, value) = (self.id, key.as_ref(), value.as_ref());
-        let operation = Operation::Write {
-            table,
-            key,
-            value,
-            reject,
-        };
+        let operation = Operation::Write { table, key, value, reject };
         written_outcome(self.run(operation).await)
     }
 
@@ -178,8 +164,7 @@ impl Table {
         ttl: Duration,
     ) -> Result<Version, Error> {
         let (value, ttl) = (NewValue::Bytes(value.as_ref()), Some(ttl));
-        self.put(key, NewObject { value, ttl }, Reject::never())
-            .await
+        self.put(key, NewObject { value, ttl }, Reject::never()).await
     }
 
     /// Sets a key's value, kind and time to live, unless `reject` applies.
@@ -196,12 +181,7 @@ impl Table {
         reject: Reject,
     ) -> Result<Version, Error> {
         let (table, key) = (self.id, key.as_ref());
-        let operation = Operation::Put {
-            table,
-            key,
-            object,
-            reject,
-        };
+        let operation = Operation::Put { table, key, object, reject };
         written_outcome(self.run(operation).await)
     }
 
@@ -237,12 +217,7 @@ impl Table {
         reject: Reject,
     ) -> Result<Version, Error> {
         let (table, key) = (self.id, key.as_ref());
-        let operation = AnyOperation::PutKeepingTtl {
-            table,
-            key,
-            value,
-            reject,
-        };
+        let operation = AnyOperation::PutKeepingTtl { table, key, value, reject };
         written_outcome(self.run(operation).await)
     }
 
@@ -346,12 +321,7 @@ impl Table {
         ttl: Duration,
     ) -> Result<i64, Error> {
         let (table, key) = (self.id, key.as_ref());
-        let operation = AnyOperation::IncrementFor {
-            table,
-            key,
-            delta,
-            ttl,
-        };
+        let operation = AnyOperation::IncrementFor { table, key, delta, ttl };
         sum_outcome(self.run(operation).await)
     }
 
@@ -362,12 +332,7 @@ impl Table {
         reject: Reject,
     ) -> Result<Option<Version>, Error> {
         let table = self.id;
-        let operation = AnyOperation::ExpireWith {
-            table,
-            key,
-            ttl,
-            reject,
-        };
+        let operation = AnyOperation::ExpireWith { table, key, ttl, reject };
         match self.run(operation).await? {
             Outcome::TtlSet(version) => Ok(version),
             other => Err(unexpected(&other)),

@@ -75,18 +75,10 @@ fn swap<'a>(
     let reject = old.map_or_else(Reject::exists, |old| Reject::unless_version(old.version));
     match old {
         Some(old) if old.is_counter => Err(Error::IsACounter),
-        Some(old) if old.ttl.is_some() => Ok(AnyOperation::PutKeepingTtl {
-            table,
-            key,
-            value: NewValue::Bytes(value),
-            reject,
-        }),
-        _ => Ok(AnyOperation::Basic(Operation::Write {
-            table,
-            key,
-            value,
-            reject,
-        })),
+        Some(old) if old.ttl.is_some() => {
+            Ok(AnyOperation::PutKeepingTtl { table, key, value: NewValue::Bytes(value), reject })
+        }
+        _ => Ok(AnyOperation::Basic(Operation::Write { table, key, value, reject })),
     }
 }
 

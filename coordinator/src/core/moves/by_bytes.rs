@@ -123,8 +123,7 @@ impl<'a> Shares<'a> {
     /// Whether all are near their shares, however far apart in time their reports may be. A move that
     /// has just ended changes two masters, which looks like such a skew.
     pub(super) fn are_near(&self) -> bool {
-        self.staying()
-            .all(|one| self.excess(one).max(self.lack(one)) <= 2 * self.slack(one))
+        self.staying().all(|one| self.excess(one).max(self.lack(one)) <= 2 * self.slack(one))
     }
 
     /// The largest move that leaves both masters well within their slack.
@@ -139,11 +138,7 @@ impl<'a> Shares<'a> {
     /// # Errors
     /// If a move is due, and no master can take it.
     pub(super) fn next_move(&self, balances: bool) -> Result<Option<WantedMove>, String> {
-        match self
-            .masters
-            .iter()
-            .find(|one| one.drains && one.has_tablets)
-        {
+        match self.masters.iter().find(|one| one.drains && one.has_tablets) {
             Some(source) => self.drain(source).map(Some),
             None if balances => self.even_out(),
             None => Ok(None),
@@ -194,11 +189,7 @@ impl<'a> Shares<'a> {
         if target.fits() < bytes.min(self.usual_slack(target) / 2) {
             return Err("no master has room for a move: add a server".to_owned());
         }
-        Ok(Some(WantedMove::new(
-            source,
-            target,
-            bytes.min(target.fits()),
-        )))
+        Ok(Some(WantedMove::new(source, target, bytes.min(target.fits()))))
     }
 }
 
@@ -213,11 +204,7 @@ pub(super) mod tests {
     pub(crate) fn master(id: u64, capacity: u64, live: u64) -> MasterFill {
         MasterFill {
             server: ServerId(id),
-            stats: MasterStats {
-                live,
-                room: capacity - live,
-                ..MasterStats::default()
-            },
+            stats: MasterStats { live, room: capacity - live, ..MasterStats::default() },
             change: 0,
             shrinks: false,
             drains: false,
@@ -290,11 +277,7 @@ pub(super) mod tests {
 
     #[test]
     fn nothing_moves_to_a_master_that_has_swept_a_dropped_table_first() {
-        let swept = MasterFill {
-            change: GIB / 2,
-            shrinks: true,
-            ..master(0, GIB, 0)
-        };
+        let swept = MasterFill { change: GIB / 2, shrinks: true, ..master(0, GIB, 0) };
         let next = shares(&[swept, master(1, GIB, GIB / 2)]).next_move(true);
         assert_eq!(next.unwrap_err(), "server 0 is freeing memory");
     }
@@ -302,20 +285,12 @@ pub(super) mod tests {
     #[test]
     fn a_cluster_without_room_for_a_move_says_so() {
         let fills = [master(0, GIB, GIB), master(1, GIB, GIB / 100 * 85)];
-        assert!(
-            shares(&fills)
-                .next_move(true)
-                .unwrap_err()
-                .contains("add a server")
-        );
+        assert!(shares(&fills).next_move(true).unwrap_err().contains("add a server"));
     }
 
     #[test]
     fn a_drain_without_another_master_says_so() {
-        let alone = MasterFill {
-            drains: true,
-            ..master(7, GIB, GIB / 2)
-        };
+        let alone = MasterFill { drains: true, ..master(7, GIB, GIB / 2) };
         let why = shares(&[alone]).next_move(false).unwrap_err();
         assert!(why.contains("`ramkeep undrain 7`"), "{why}");
     }

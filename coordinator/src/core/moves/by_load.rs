@@ -48,8 +48,7 @@ impl Traffic {
         let is_due = self.next_count <= now && shares.staying().nth(1).is_some();
         if is_due {
             self.next_count = now + pause;
-            self.counts
-                .retain(|_, one| now.since(one.at) < pause * STALE_COUNTS);
+            self.counts.retain(|_, one| now.since(one.at) < pause * STALE_COUNTS);
         }
         is_due
     }
@@ -57,29 +56,15 @@ impl Traffic {
     pub(super) fn counted(&mut self, now: Micros, server: ServerId, operations: u64) {
         let rate = self.counts.get(&server).and_then(|last| {
             let served = operations.saturating_sub(last.operations);
-            served
-                .saturating_mul(1_000_000)
-                .checked_div(now.0.saturating_sub(last.at.0))
+            served.saturating_mul(1_000_000).checked_div(now.0.saturating_sub(last.at.0))
         });
-        self.counts.insert(
-            server,
-            MasterCount {
-                at: now,
-                operations,
-                rate,
-            },
-        );
+        self.counts.insert(server, MasterCount { at: now, operations, rate });
     }
 
     /// The rates that are fresh, if counts come after `pause`.
     pub(super) fn rates(&self, now: Micros, pause: Duration) -> Vec<(ServerId, u64)> {
-        let fresh = self
-            .counts
-            .iter()
-            .filter(|(_, one)| now.since(one.at) < pause * STALE_COUNTS);
-        fresh
-            .filter_map(|(server, one)| Some((*server, one.rate?)))
-            .collect()
+        let fresh = self.counts.iter().filter(|(_, one)| now.since(one.at) < pause * STALE_COUNTS);
+        fresh.filter_map(|(server, one)| Some((*server, one.rate?))).collect()
     }
 
     pub(super) fn has_hot_master(&self) -> bool {
@@ -91,10 +76,7 @@ impl Traffic {
     pub(super) fn next_move(&mut self, shares: &Shares<'_>) -> Option<(WantedMove, u16)> {
         let last = self.hottest.take();
         let rate = |one: &MasterFill| self.counts.get(&one.server)?.rate;
-        let rated: Option<Vec<_>> = shares
-            .staying()
-            .map(|one| Some((rate(one)?, one)))
-            .collect();
+        let rated: Option<Vec<_>> = shares.staying().map(|one| Some((rate(one)?, one))).collect();
         let rated = rated?;
         let all: u128 = rated.iter().map(|(rate, _)| u128::from(*rate)).sum();
         let mean = all.checked_div(rated.len() as u128)? as u64;
@@ -103,13 +85,10 @@ impl Traffic {
         if most < HOT_RATE || most / HOT_PERCENT < mean / 100 {
             return None;
         }
-        let counts = last
-            .filter(|(server, _)| *server == source.server)
-            .map_or(0, |last| last.1);
+        let counts = last.filter(|(server, _)| *server == source.server).map_or(0, |last| last.1);
         self.hottest = Some((source.server, counts.saturating_add(1)));
         let per_mille = u128::from((most - mean).min(mean - least)) * 1_000 / u128::from(most);
-        self.has_hot_master()
-            .then(|| (shares.keeping_even(source, target), per_mille as u16))
+        self.has_hot_master().then(|| (shares.keeping_even(source, target), per_mille as u16))
     }
 }
 
@@ -143,11 +122,7 @@ mod tests {
     #[test]
     fn nothing_moves_for_little_load_a_small_difference_or_a_peak_that_wanders() {
         let wanders = [[90_000, 0, 0], [0, 90_000, 0]].repeat(6);
-        for seconds in [
-            &[[9_000, 0, 0]; 12],
-            &[[56_000, 32_000, 32_000]; 12],
-            &wanders[..],
-        ] {
+        for seconds in [&[[9_000, 0, 0]; 12], &[[56_000, 32_000, 32_000]; 12], &wanders[..]] {
             assert_eq!(moves(seconds), [None; 12]);
         }
     }

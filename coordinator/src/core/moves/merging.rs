@@ -21,26 +21,16 @@ pub(super) struct MergeRound {
 
 impl Coordinator {
     pub(super) fn ask_for_merges(&mut self) {
-        let (map, last) = (
-            self.state.map_version(),
-            &mut self.leader.moves.planner.merging,
-        );
+        let (map, last) = (self.state.map_version(), &mut self.leader.moves.planner.merging);
         if last.map == map && self.now < last.again {
             return;
         }
         (last.map, last.again) = (map, self.now + MERGE_AGAIN);
         let mut runs: BTreeMap<ServerId, Vec<TabletGrant>> = BTreeMap::new();
         for record in self.state.tables().iter() {
-            for run in record
-                .table
-                .tablets
-                .chunk_by(|one, next| one.owner == next.owner)
-            {
+            for run in record.table.tablets.chunk_by(|one, next| one.owner == next.owner) {
                 if let [first, .., last] = run {
-                    let span = TabletGrant {
-                        last: last.last,
-                        ..grant(first)
-                    };
+                    let span = TabletGrant { last: last.last, ..grant(first) };
                     runs.entry(first.owner).or_default().push(span);
                 }
             }
@@ -60,10 +50,7 @@ impl Coordinator {
         at: LogPosition,
     ) {
         tablets.retain(|one| {
-            let mapped = self
-                .state
-                .table(one.range.table)
-                .map(|record| &record.table.tablets);
+            let mapped = self.state.table(one.range.table).map(|record| &record.table.tablets);
             mapped.is_some_and(|all| {
                 takeover_of(all, &one.range).is_some()
                     && all.iter().all(|part| grant(part) != one.range)

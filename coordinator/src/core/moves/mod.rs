@@ -45,13 +45,7 @@ struct MoveWatch {
 
 impl MoveWatch {
     fn new(now: Micros, one: &Move, announces: Option<Slot>) -> Self {
-        let Move {
-            id,
-            from,
-            to,
-            stage,
-            ..
-        } = *one;
+        let Move { id, from, to, stage, .. } = *one;
         tracing::info!(%id, %from, %to, ?stage, ranges = one.ranges.len(), "move");
         Self {
             stage,
@@ -92,12 +86,7 @@ pub(super) struct MoveWork {
 impl Coordinator {
     /// When there is more to do for moves.
     pub(super) fn moves_due(&self) -> Option<Micros> {
-        let polls = self
-            .leader
-            .moves
-            .watches
-            .values()
-            .flat_map(MoveWatch::polls);
+        let polls = self.leader.moves.watches.values().flat_map(MoveWatch::polls);
         polls.map(|(_, at)| at).chain(self.plan_due()).min()
     }
 
@@ -119,36 +108,27 @@ impl Coordinator {
     fn coordinator_without(&self, slot: Slot) -> Option<String> {
         let mut members = self.consensus.node().members().into_iter();
         let peer = members.find(|one| one.decided < Some(slot))?.member.id.0;
-        Some(format!(
-            "coordinator {peer} does not follow: start or replace it"
-        ))
+        Some(format!("coordinator {peer} does not follow: start or replace it"))
     }
 
     fn advance_move(&mut self, one: &Move) {
         let (now, id) = (self.now, one.id);
         let is_doubted = self.state.moves().doubted().any(|other| other.id == id);
         let known = self.leader.moves.watches.remove(&id);
-        let mut watch = known
-            .filter(|watch| watch.stage == one.stage)
-            .unwrap_or_else(|| {
-                let is_new = one.stage == MoveStage::Copying && !is_doubted;
-                MoveWatch::new(now, one, is_new.then(|| self.consensus.node().decided()))
-            });
-        watch
-            .polls
-            .retain(|server, _| self.state.living(*server).is_ok());
-        watch
-            .loser
-            .take_if(|loser| !watch.polls.contains_key(loser));
+        let mut watch = known.filter(|watch| watch.stage == one.stage).unwrap_or_else(|| {
+            let is_new = one.stage == MoveStage::Copying && !is_doubted;
+            MoveWatch::new(now, one, is_new.then(|| self.consensus.node().decided()))
+        });
+        watch.polls.retain(|server, _| self.state.living(*server).is_ok());
+        watch.loser.take_if(|loser| !watch.polls.contains_key(loser));
         let lagging = (watch.announces)
             .and_then(|(slot, until)| Some((self.coordinator_without(slot)?, until)));
         let end = match lagging {
             _ if watch.is_proposing => None,
             // Its ranges may be frozen, so it cannot wait for the former leader to follow again.
-            _ if watch.announces.is_some() && !self.leader.moves.has_begun => Some(abort(
-                id,
-                "another coordinator has become the leader".to_owned(),
-            )),
+            _ if watch.announces.is_some() && !self.leader.moves.has_begun => {
+                Some(abort(id, "another coordinator has become the leader".to_owned()))
+            }
             Some((why, until)) if until <= now => Some(abort(id, why)),
             Some(_) => {
                 watch.poll_all_at(now + MOVE_POLL);

@@ -133,25 +133,17 @@ impl Coordinator {
         if self.owes_default() {
             return self.propose(&Command::BalanceByDefault, Origin::Own);
         }
-        let (fills, lagging) = (
-            self.fills(),
-            self.coordinator_without(self.leader.moves.planner.slot),
-        );
+        let (fills, lagging) =
+            (self.fills(), self.coordinator_without(self.leader.moves.planner.slot));
         let segment_size = self.segment_size();
         let planner = &mut self.leader.moves.planner;
         (planner.slot, planner.lagging) = (self.consensus.node().decided(), lagging);
         planner.list = self.state.list_version();
         let Ok(fills) = fills else { return };
-        if fills
-            .iter()
-            .any(|one| planner.awaited.contains(&one.server))
-        {
+        if fills.iter().any(|one| planner.awaited.contains(&one.server)) {
             return;
         }
-        planner.live = fills
-            .iter()
-            .map(|one| (one.server, one.stats.live))
-            .collect();
+        planner.live = fills.iter().map(|one| (one.server, one.stats.live)).collect();
         let shares = planner.settling.look(&fills, segment_size);
         match shares.next_move(self.state.moves().is_balancing()) {
             Ok(Some(wanted)) => self.ask_for_bytes(wanted),
@@ -179,11 +171,7 @@ impl Coordinator {
             planner.wanted = Some(wanted);
             let may_split = planner.cut == Cut::Anywhere;
             let drains = self.state.moves().draining().contains(&wanted.from);
-            let bytes = if planner.cut == Cut::Nowhere && drains {
-                u64::MAX
-            } else {
-                wanted.bytes
-            };
+            let bytes = if planner.cut == Cut::Nowhere && drains { u64::MAX } else { wanted.bytes };
             self.order(wanted.from, OrderCommand::Offer { bytes, may_split });
         }
     }
@@ -254,10 +242,7 @@ impl Coordinator {
                 has_failed: last.is_some_and(|one| one.why.is_some() && one.what.to == server),
             })
         };
-        servers
-            .filter(|(_, one)| one.is_ready_master())
-            .map(fill)
-            .collect()
+        servers.filter(|(_, one)| one.is_ready_master()).map(fill).collect()
     }
 
     /// A master has named ranges to give away.
@@ -281,10 +266,7 @@ impl Coordinator {
         planner.settling.begin(wanted, planner.is_for_load);
         // The end of the move brings the next look forward.
         planner.next_look = self.now + MOVE_AGAIN;
-        self.propose(
-            &Command::BeginMove { ranges, from, to },
-            Origin::PlannedMove,
-        );
+        self.propose(&Command::BeginMove { ranges, from, to }, Origin::PlannedMove);
     }
 
     pub(in crate::core) fn planned_move_decided(&mut self, outcome: &CommandOutcome) {
@@ -305,10 +287,8 @@ impl Coordinator {
     pub(super) fn report_plans(&self, moves: Vec<MoveReport>) -> MovesReport {
         let (decided, planner) = (self.state.moves(), &self.leader.moves.planner);
         let fills = self.fills();
-        let next = |balances| {
-            self.shares(fills.as_ref().map_err(Clone::clone)?)
-                .next_move(balances)
-        };
+        let next =
+            |balances| self.shares(fills.as_ref().map_err(Clone::clone)?).next_move(balances);
         let failure = || planner.failure.as_ref().map(|one| one.why.clone());
         let is_free = decided.open().next().is_none();
         let are_near = fills.as_ref().is_ok_and(|all| self.shares(all).are_near());
@@ -319,19 +299,13 @@ impl Coordinator {
             Ok(None) => failure().filter(|_| planner.traffic.has_hot_master()),
         };
         let obstacles = Vec::from_iter(obstacle.into_iter().chain(self.drain_obstacle()));
-        let default = if self.owes_default() {
-            Balancing::On
-        } else {
-            Balancing::Off
-        };
+        let default = if self.owes_default() { Balancing::On } else { Balancing::Off };
         MovesReport {
             moves,
             draining: decided.draining().iter().copied().collect(),
             balancing: decided.balancing().unwrap_or(default),
             is_even: is_free && are_near && next(true) == Ok(None),
-            rates: planner
-                .traffic
-                .rates(self.now, self.heartbeat_interval() * COUNT_HEARTBEATS),
+            rates: planner.traffic.rates(self.now, self.heartbeat_interval() * COUNT_HEARTBEATS),
             obstacle: (!obstacles.is_empty()).then(|| obstacles.join("; ")),
         }
     }

@@ -46,11 +46,7 @@ impl RecoveryProgress {
         // A share with very many tablets has several partitions, and counts once.
         let shares = self.allotted.as_ref().map(|plan| plan.shares.len());
         let is_split = shares.is_some_and(|shares| shares < record.partitions.len());
-        for part in record
-            .partitions
-            .iter()
-            .filter(|part| self.is_replaying(part, view))
-        {
+        for part in record.partitions.iter().filter(|part| self.is_replaying(part, view)) {
             if is_split && all.shares.iter().any(|share| share.by == part.by) {
                 continue;
             }
@@ -86,10 +82,7 @@ impl RecoveryProgress {
         if let Some(allotted) = &self.allotted {
             let own = allotted.shares.iter().find(|share| share.by == part.by);
             let any = own.or(allotted.shares.first())?;
-            return Some(Allotment {
-                by: part.by,
-                ..*any
-            });
+            return Some(Allotment { by: part.by, ..*any });
         }
         let said = self.replays.get(&part.attempt).map(|replay| &replay.said);
         let Some(TryStatus::Replays { of: of @ 1.., .. }) = said else {

@@ -66,11 +66,7 @@ impl Coordinator {
     fn carry_out(&mut self, acts: Vec<RecoveryEffect>) {
         for act in acts {
             match act {
-                RecoveryEffect::Ask {
-                    server,
-                    token,
-                    request,
-                } => {
+                RecoveryEffect::Ask { server, token, request } => {
                     let addresses = self.state.living(server).map(|s| s.addresses.clone());
                     self.outputs.push_back(CoreOutput::Ask {
                         server,
@@ -109,11 +105,7 @@ impl Coordinator {
             let finder = &mut progress.finder;
             search.answered(self.now, &dead, finder, server, token, answer);
             for (backup, segment) in finder.aside() {
-                self.leader.damaged.note(DamagedReplica {
-                    backup,
-                    master,
-                    segment,
-                });
+                self.leader.damaged.note(DamagedReplica { backup, master, segment });
             }
             self.dirty = true;
         }

@@ -64,10 +64,7 @@ struct EndedRecovery {
 impl Recoveries {
     /// Resets all recoveries when leadership changes.
     pub(super) fn forget(&mut self) {
-        *self = Self {
-            questions: self.questions.anew(),
-            ..Self::default()
-        };
+        *self = Self { questions: self.questions.anew(), ..Self::default() };
     }
 
     /// Keeps a crashed server's last heartbeat, which gives the size of its data.
@@ -100,10 +97,7 @@ impl Recoveries {
         }
         self.reports.retain(|master, _| counts.contains_key(master));
         for (master, (down, lost)) in counts {
-            let progress = self
-                .active
-                .entry(master)
-                .or_insert_with(|| RecoveryProgress::new(now));
+            let progress = self.active.entry(master).or_insert_with(|| RecoveryProgress::new(now));
             progress.count(down, lost);
             if let Some(Obstacle::Stuck(_)) = progress.obstacle {
                 // A backup or a master may have come.
@@ -120,11 +114,7 @@ impl Recoveries {
 
     fn last_report(&self, master: ServerId) -> Option<LastReport> {
         let stats = self.reports.get(&master)?.master?;
-        Some(LastReport {
-            reserved: stats.reserved,
-            objects: stats.objects,
-            unused: stats.unused,
-        })
+        Some(LastReport { reserved: stats.reserved, objects: stats.objects, unused: stats.unused })
     }
 
     /// The order for a try, if the try is current. It carries the next page of ended client leases.
@@ -164,13 +154,8 @@ impl Recoveries {
             }
         }
         self.questions.forget_the_dead(view);
-        let mut round = RecoveryRound {
-            view,
-            questions: &mut self.questions,
-            room,
-            budget,
-            acts: Vec::new(),
-        };
+        let mut round =
+            RecoveryRound { view, questions: &mut self.questions, room, budget, acts: Vec::new() };
         for (master, progress) in &mut self.active {
             progress.advance(*master, self.reports.get(master), &mut round);
         }

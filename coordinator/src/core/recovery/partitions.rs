@@ -69,13 +69,7 @@ impl Candidate {
 /// The best candidates first.
 pub(super) fn rank(candidates: &mut [Candidate]) {
     candidates.sort_by_key(|one| {
-        (
-            one.copied == 0,
-            one.busy,
-            Reverse(one.holds()),
-            Reverse(one.free),
-            one.server,
-        )
+        (one.copied == 0, one.busy, Reverse(one.holds()), Reverse(one.free), one.server)
     });
 }
 
@@ -105,15 +99,11 @@ pub(super) fn choose(
     partition_bytes: Option<u64>,
 ) -> Vec<Share> {
     let with_cores = candidates.iter().filter(|one| !one.lacks_cores).count();
-    let by_size = bytes
-        .div_ceil(PARTITION_BYTES)
-        .max(objects.div_ceil(PARTITION_OBJECTS));
+    let by_size = bytes.div_ceil(PARTITION_BYTES).max(objects.div_ceil(PARTITION_OBJECTS));
     let wanted =
         partition_bytes.map_or(by_size.min(with_cores as u64), |size| bytes.div_ceil(size));
     let most = candidates.len().min(MAX_PARTITIONS);
-    let least = usize::try_from(wanted)
-        .unwrap_or(usize::MAX)
-        .clamp(1, most.max(1));
+    let least = usize::try_from(wanted).unwrap_or(usize::MAX).clamp(1, most.max(1));
     let fits = |count: &usize| {
         let share = bytes.div_ceil(*count as u64);
         let chosen = candidates.iter().filter(|one| one.holds() >= share);
@@ -124,10 +114,7 @@ pub(super) fn choose(
     };
     let share = bytes.div_ceil(count as u64);
     let chosen = candidates.iter().filter(|one| one.holds() >= share);
-    let even = |one: &Candidate| Share {
-        by: one.server,
-        weight: 1,
-    };
+    let even = |one: &Candidate| Share { by: one.server, weight: 1 };
     chosen.map(even).take(count).collect()
 }
 
@@ -141,12 +128,7 @@ fn by_room(candidates: &[Candidate], bytes: u64) -> Vec<Share> {
     };
     let none = sum(room) == 0;
     let with_room = candidates.iter().filter(|one| room(one) > 0 || none);
-    with_room
-        .map(|one| Share {
-            by: one.server,
-            weight: room(one).max(1),
-        })
-        .collect()
+    with_room.map(|one| Share { by: one.server, weight: room(one).max(1) }).collect()
 }
 
 /// Cuts the tablets that are down into a share for each of `masters`, in one or more commands.
@@ -283,10 +265,7 @@ mod tests {
     }
 
     fn shares(ids: &[u64]) -> Vec<Share> {
-        let even = |id: &u64| Share {
-            by: ServerId(*id),
-            weight: 1,
-        };
+        let even = |id: &u64| Share { by: ServerId(*id), weight: 1 };
         ids.iter().map(even).collect()
     }
 
@@ -296,11 +275,7 @@ mod tests {
         assert_eq!(choose(&plenty, 1 << 20, 1, None), shares(&[1]));
         assert_eq!(choose(&plenty, 3 * PARTITION_BYTES, 1, None).len(), 3);
         assert_eq!(choose(&plenty, 1, 4 * PARTITION_OBJECTS, None).len(), 4);
-        assert_eq!(
-            choose(&plenty, u64::MAX / 2, 1, None).len(),
-            5,
-            "all there are"
-        );
+        assert_eq!(choose(&plenty, u64::MAX / 2, 1, None).len(), 5, "all there are");
         assert_eq!(choose(&[], 1, 1, None), shares(&[]));
     }
 
@@ -331,11 +306,8 @@ mod tests {
 
     #[test]
     fn shares_are_even_and_tile_every_tablet() {
-        let down = [
-            tablet(1, 0, (1 << 62) - 1),
-            tablet(1, 3 << 62, u64::MAX),
-            tablet(2, 0, u64::MAX),
-        ];
+        let down =
+            [tablet(1, 0, (1 << 62) - 1), tablet(1, 3 << 62, u64::MAX), tablet(2, 0, u64::MAX)];
         let masters = shares(&[1, 2, 3]);
         let sizes = BTreeMap::from([(TableId(1), 4), (TableId(2), 1)]);
         let plans = plan(&down, &masters, &sizes, 1_000);
@@ -361,10 +333,7 @@ mod tests {
             own.sort_unstable();
             assert_eq!(own.first().map(|g| g.first), Some(tablet.first));
             assert_eq!(own.last().map(|g| g.last), Some(tablet.last));
-            assert!(
-                own.windows(2)
-                    .all(|two| two[0].last.0 + 1 == two[1].first.0)
-            );
+            assert!(own.windows(2).all(|two| two[0].last.0 + 1 == two[1].first.0));
         }
     }
 
@@ -373,10 +342,7 @@ mod tests {
         let (gib, table) = (1_u64 << 30, tablet(1, 0, u64::MAX));
         let weights = [gib, 2 * gib, 5 * gib, u64::MAX / 1_000];
         for count in [3, 4] {
-            let weigh = |(by, weight): (u64, &u64)| Share {
-                by: ServerId(by),
-                weight: *weight,
-            };
+            let weigh = |(by, weight): (u64, &u64)| Share { by: ServerId(by), weight: *weight };
             let masters: Vec<_> = (0..).zip(&weights[..count]).map(weigh).collect();
             let sum: u128 = masters.iter().map(|share| u128::from(share.weight)).sum();
             let pieces = cut(&table, &[&table], &masters);
@@ -405,24 +371,13 @@ mod tests {
 
     #[test]
     fn very_many_tablets_take_several_commands() {
-        let down: Vec<_> = (1..=12_000)
-            .map(|table| tablet(table, 0, u64::MAX))
-            .collect();
+        let down: Vec<_> = (1..=12_000).map(|table| tablet(table, 0, u64::MAX)).collect();
         let sizes = (1..=12_000).map(|table| (TableId(table), 1)).collect();
         let plans = plan(&down, &shares(&[1, 2]), &sizes, 1_000);
         assert!(plans.len() > 3);
-        let per: Vec<usize> = plans
-            .iter()
-            .map(|parts| parts.iter().map(|(grants, _)| grants.len()).sum())
-            .collect();
-        assert!(
-            per.iter().all(|given| *given <= MAX_PLANNED_TABLETS),
-            "{per:?}"
-        );
-        assert_eq!(
-            per.iter().sum::<usize>(),
-            13_000,
-            "as many cuts as there is room for"
-        );
+        let per: Vec<usize> =
+            plans.iter().map(|parts| parts.iter().map(|(grants, _)| grants.len()).sum()).collect();
+        assert!(per.iter().all(|given| *given <= MAX_PLANNED_TABLETS), "{per:?}");
+        assert_eq!(per.iter().sum::<usize>(), 13_000, "as many cuts as there is room for");
     }
 }

@@ -158,12 +158,7 @@ impl RecoveryProgress {
     }
 
     pub(super) fn new(now: Micros) -> Self {
-        Self {
-            since: now,
-            refused: now,
-            again: now,
-            ..Self::default()
-        }
+        Self { since: now, refused: now, again: now, ..Self::default() }
     }
 
     /// Updates the counts of unplanned tablets (`down`) and of all waiting tablets (`lost`).
@@ -187,8 +182,7 @@ impl RecoveryProgress {
         let mut old = std::mem::take(&mut self.replays);
         for part in parts {
             let replay = old.remove(&part.attempt);
-            self.replays
-                .insert(part.attempt, replay.unwrap_or_default());
+            self.replays.insert(part.attempt, replay.unwrap_or_default());
         }
         match record {
             Some(_) if self.moments.planned.is_none() => {

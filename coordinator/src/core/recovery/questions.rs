@@ -59,11 +59,7 @@ impl RecoveryRound<'_> {
         self.questions.tokens += 1;
         let token = self.questions.tokens;
         self.questions.asked.insert(token, (master, server));
-        self.acts.push(RecoveryEffect::Ask {
-            server,
-            token,
-            request,
-        });
+        self.acts.push(RecoveryEffect::Ask { server, token, request });
         Some(token)
     }
 
@@ -75,10 +71,7 @@ impl RecoveryRound<'_> {
 impl Questions {
     /// An empty set that continues the sequence of tokens.
     pub(super) fn anew(&self) -> Self {
-        Self {
-            tokens: self.tokens,
-            ..Self::default()
-        }
+        Self { tokens: self.tokens, ..Self::default() }
     }
 
     /// Removes an answered question. Returns the crashed master that it was about.
@@ -88,7 +81,6 @@ impl Questions {
 
     /// Removes the questions to crashed backups.
     pub(super) fn forget_the_dead(&mut self, view: &RecoveryView<'_>) {
-        self.asked
-            .retain(|_, (_, server)| view.backups.contains_key(server));
+        self.asked.retain(|_, (_, server)| view.backups.contains_key(server));
     }
 }

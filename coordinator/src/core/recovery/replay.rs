@@ -102,9 +102,7 @@ impl Coordinator {
         replay.said = TryStatus::Cannot(why);
         progress.distrust_estimates();
         let duty = Duty::Recover(id);
-        self.leader
-            .duties
-            .put_off(server, duty, self.now + ASK_AGAIN);
+        self.leader.duties.put_off(server, duty, self.now + ASK_AGAIN);
         self.dirty = true;
     }
 }

@@ -86,17 +86,13 @@ impl Coordinator {
     /// The logs that wait only for the acceptance of what a power failure cut off.
     #[must_use]
     pub fn power_losses(&self) -> Vec<PowerLoss> {
-        let cut = self
-            .recoveries
-            .active
-            .iter()
-            .filter_map(|(master, progress)| {
-                let (master, loss) = (*master, progress.missing.clone()?);
-                Some(PowerLoss {
-                    accept: AcceptedLoss { master, loss },
-                    kept_until_us: progress.power_cut?.kept_until.map(|time| time.0),
-                })
-            });
+        let cut = self.recoveries.active.iter().filter_map(|(master, progress)| {
+            let (master, loss) = (*master, progress.missing.clone()?);
+            Some(PowerLoss {
+                accept: AcceptedLoss { master, loss },
+                kept_until_us: progress.power_cut?.kept_until.map(|time| time.0),
+            })
+        });
         cut.take(MAX_REPORTS).collect()
     }
 

@@ -124,20 +124,14 @@ impl<'v> RecoveryView<'v> {
 
     /// That advice for frames.
     fn frames_advice(&self, used: &[ServerId]) -> String {
-        let has_frames = |one| {
-            self.backup_stats(one)
-                .is_some_and(|all| all.used < all.frames)
-        };
+        let has_frames = |one| self.backup_stats(one).is_some_and(|all| all.used < all.frames);
         self.undrain_advice(has_frames, used)
     }
 
     /// Bytes of a segment, and copies of each.
     fn shape(&self) -> (u64, u64) {
         self.state.settings().map_or((1, 0), |settings| {
-            (
-                u64::from(settings.segment_size).max(1),
-                u64::from(settings.replicas),
-            )
+            (u64::from(settings.segment_size).max(1), u64::from(settings.replicas))
         })
     }
 
@@ -165,9 +159,8 @@ impl<'v> RecoveryView<'v> {
         let (_, copies) = self.shape();
         let backups = self.usable_backups(&[by]);
         // Only replays may use the frames that are reserved for recoveries.
-        let others = self.frames_of(&backups, |stats| {
-            stats.frames.saturating_sub(stats.used + stats.kept)
-        });
+        let others =
+            self.frames_of(&backups, |stats| stats.frames.saturating_sub(stats.used + stats.kept));
         let with_frames = others.iter().filter(|free| **free > 0).count() as u64;
         let there = others.len() as u64;
         let (kind, text) = if there < copies {
@@ -188,12 +181,7 @@ impl<'v> RecoveryView<'v> {
         } else {
             return None;
         };
-        Some(Shortage {
-            kind,
-            server: by,
-            is_now: true,
-            text,
-        })
+        Some(Shortage { kind, server: by, is_now: true, text })
     }
 
     /// The current shortages, and for each kind the worst one that a master's death would cause.
@@ -204,9 +192,7 @@ impl<'v> RecoveryView<'v> {
         let servers = self.state.servers().iter();
         let living = servers.filter(|(_, one)| one.roles.master && !one.is_crashed());
         let masters: Vec<ServerId> = living.map(|(id, _)| id).collect();
-        let mut all: Vec<_> = (masters.iter())
-            .filter_map(|by| self.lacks_backups(*by))
-            .collect();
+        let mut all: Vec<_> = (masters.iter()).filter_map(|by| self.lacks_backups(*by)).collect();
         let known = |id: &ServerId| Some((*id, self.master_stats(*id)?));
         let deaths: Vec<_> = masters.iter().filter_map(known).collect();
         let kinds: [(ShortageKind, DeathImpact<'v>); 3] = [
@@ -221,9 +207,8 @@ impl<'v> RecoveryView<'v> {
             });
             let lacking: Vec<_> = lacking.collect();
             let count = lacking.len();
-            let worst = lacking
-                .into_iter()
-                .max_by_key(|(how_much, id, _)| (*how_much, Reverse(*id)));
+            let worst =
+                lacking.into_iter().max_by_key(|(how_much, id, _)| (*how_much, Reverse(*id)));
             all.extend(worst.map(|(_, server, text)| {
                 let who = match count {
                     1 => format!("{server:?}"),
@@ -232,12 +217,7 @@ impl<'v> RecoveryView<'v> {
                 };
                 let text = format!("if {who} crashes, {text}");
                 let is_now = false;
-                Shortage {
-                    kind,
-                    server,
-                    is_now,
-                    text,
-                }
+                Shortage { kind, server, is_now, text }
             }));
         }
         all
@@ -318,9 +298,7 @@ impl<'v> RecoveryView<'v> {
         let backups = self.shared_backups(&[master]);
         let free = self.free_frames_of(&backups);
         let segments = (stats.live + stats.unused).div_ceil(segment) + 1;
-        let held = self
-            .backup_stats(master)
-            .map_or(0, |stats| u64::from(stats.used));
+        let held = self.backup_stats(master).map_or(0, |stats| u64::from(stats.used));
         let needed = segments * copies + held;
         let lack = if placeable(&free, copies) < segments || free.iter().sum::<u64>() < needed {
             format!("the other backups have only {free:?} free")
@@ -366,9 +344,7 @@ mod tests {
             if free[copies as usize - 1] == 0 {
                 return placed;
             }
-            free[..copies as usize]
-                .iter_mut()
-                .for_each(|free| *free -= 1);
+            free[..copies as usize].iter_mut().for_each(|free| *free -= 1);
         }
         unreachable!()
     }

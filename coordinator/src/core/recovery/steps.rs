@@ -123,11 +123,7 @@ impl RecoveryProgress {
         }
         match looked {
             Looked::Waits => {}
-            Looked::Stuck(Stuck {
-                why,
-                missing,
-                power_cut,
-            }) => {
+            Looked::Stuck(Stuck { why, missing, power_cut }) => {
                 (self.missing, self.power_cut) = (missing, power_cut);
                 if let Some(command) = self.accept_power_loss(master, view) {
                     self.end_search();
@@ -193,9 +189,7 @@ fn reassign(progress: &mut RecoveryProgress, master: ServerId, round: &mut Recov
             tracing::warn!(%master, why = %lacks.text, "a replay waits");
         }
         replay.starves = lacks.map(|_| replay.starves.unwrap_or(view.now));
-        let starved = replay
-            .starves
-            .is_some_and(|since| since + STARVED_WAIT <= view.now);
+        let starved = replay.starves.is_some_and(|since| since + STARVED_WAIT <= view.now);
         // After a failure, check the log first: no master can replay a damaged log.
         let is_known = match replay.cannot() {
             true => progress.checked,
@@ -214,9 +208,7 @@ fn reassign(progress: &mut RecoveryProgress, master: ServerId, round: &mut Recov
         if starved {
             candidates.retain(|one| one.copied > 0);
         }
-        let mut fresh = candidates
-            .iter()
-            .filter(|one| !failed.contains(&one.server));
+        let mut fresh = candidates.iter().filter(|one| !failed.contains(&one.server));
         let mut next = fresh.next();
         if next.is_none() && (!lives || replay.tries >= TRIES << progress.turns) {
             failed.clear();
@@ -228,11 +220,7 @@ fn reassign(progress: &mut RecoveryProgress, master: ServerId, round: &mut Recov
         let Some(next) = next else { continue };
         replay.proposed = true;
         progress.proposed += 1;
-        let command = Command::AssignRecovery {
-            master,
-            attempt: part.attempt,
-            by: next.server,
-        };
+        let command = Command::AssignRecovery { master, attempt: part.attempt, by: next.server };
         round.propose(master, command);
     }
 }
@@ -249,9 +237,6 @@ pub(super) fn crashed_log(state: &State, master: ServerId) -> Option<CrashedLog>
         floor: found.floor,
         epochs: epochs.map(|(id, recorded)| (*id, recorded.epoch)).collect(),
         accepted: state.losses().of(master).cloned(),
-        decided: state
-            .recoveries()
-            .by_master(master)
-            .map(|record| record.end),
+        decided: state.recoveries().by_master(master).map(|record| record.end),
     })
 }

@@ -55,9 +55,7 @@ impl RecoveryView<'_> {
         // id left the former owner's there, so two may name that. The one that is back is the heir.
         let (away, mut heirs) = (servers.away(), BTreeMap::new());
         for (id, server) in servers.iter() {
-            let heir = server
-                .replaces
-                .map(|former| heirs.entry(former).or_insert(id));
+            let heir = server.replaces.map(|former| heirs.entry(former).or_insert(id));
             if let Some(heir) = heir.filter(|heir| away.contains(*heir)) {
                 *heir = id;
             }

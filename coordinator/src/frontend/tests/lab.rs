@@ -125,8 +125,7 @@ impl Lab {
     /// Another coordinator comes, which is not of the group yet.
     pub(super) fn join_group(&mut self) -> PeerId {
         let members = u32::try_from(self.frontends.len()).unwrap();
-        self.frontends
-            .push(Frontend::new(core(members + 1, members)));
+        self.frontends.push(Frontend::new(core(members + 1, members)));
         PeerId(members + 1)
     }
 
@@ -228,8 +227,7 @@ impl Lab {
                         cluster,
                         ProtocolVersion::NEWEST,
                     );
-                    self.peer_sessions
-                        .insert((at, connection), (other, session));
+                    self.peer_sessions.insert((at, connection), (other, session));
                 }
                 None => up = false,
             }
@@ -256,9 +254,7 @@ impl Lab {
     /// Ends the connections between two coordinators, as their sockets do.
     pub(super) fn part(&mut self, one: usize, two: usize) {
         let ours = |(at, to): (usize, usize)| (at, to) == (one, two) || (at, to) == (two, one);
-        let over = self
-            .peer_sessions
-            .extract_if(.., |(at, _), (to, _)| ours((*at, *to)));
+        let over = self.peer_sessions.extract_if(.., |(at, _), (to, _)| ours((*at, *to)));
         let over: Vec<_> = over.collect();
         let end = OutboundEnd::Closed("reset".into());
         for ((at, connection), (to, session)) in over {
@@ -327,21 +323,12 @@ impl Lab {
     pub(super) fn join(&mut self, nonce: u8) -> ServerId {
         let session = self.session(Party::NONE);
         let asked = self.ask(session, &enlist(nonce, vec![format!("server-{nonce}")]));
-        let Some((
-            _,
-            Answer::EnlistedWithDomains {
-                server,
-                changes: list,
-                ..
-            },
-        )) = self.answer(asked)
+        let Some((_, Answer::EnlistedWithDomains { server, changes: list, .. })) =
+            self.answer(asked)
         else {
             panic!("not enlisted");
         };
-        let report = Heartbeat {
-            list: list.version,
-            ..Heartbeat::of(server)
-        };
+        let report = Heartbeat { list: list.version, ..Heartbeat::of(server) };
         self.ask(session, &Request::Heartbeat(report));
         server
     }
@@ -372,8 +359,7 @@ impl Lab {
         let header = order.header.reply(Kind::OrderReply);
         envelope::append(&mut bytes, header, &postcards::encode(&reply));
         let now = self.now;
-        self.leads()
-            .handle_received(now, connection, &parsed(&bytes));
+        self.leads().handle_received(now, connection, &parsed(&bytes));
     }
 
     /// The connection to a server ends.
@@ -399,10 +385,7 @@ impl Lab {
 }
 
 pub(super) fn enlist(nonce: u8, addresses: Vec<String>) -> Request {
-    Request::Enlist(Enlist {
-        addresses,
-        ..Enlist::server([nonce; 16], String::new())
-    })
+    Request::Enlist(Enlist { addresses, ..Enlist::server([nonce; 16], String::new()) })
 }
 
 /// The authenticated identity of a process with a certificate.

@@ -27,9 +27,7 @@ use crate::limits::MAX_ADDRESSES;
 use lab::{Lab, certified, core_that, parsed, request};
 
 const LEASE: Request = Request::OpenClientLease { nonce: [1; 16] };
-const MAP: Request = Request::Map {
-    known: MapVersion(0),
-};
+const MAP: Request = Request::Map { known: MapVersion(0) };
 
 /// The order to take a table's tablets, once a server was sent one.
 fn take_order(lab: &Lab, server: ServerId) -> Option<Vec<u8>> {
@@ -38,9 +36,7 @@ fn take_order(lab: &Lab, server: ServerId) -> Option<Vec<u8>> {
         let envelope = parsed(bytes);
         envelope.header.kind == Kind::Order
             && matches!(
-                postcards::decode::<Order>(envelope.payload)
-                    .unwrap()
-                    .command,
+                postcards::decode::<Order>(envelope.payload).unwrap().command,
                 OrderCommand::TakeTablets(_)
             )
     };
@@ -48,10 +44,7 @@ fn take_order(lab: &Lab, server: ServerId) -> Option<Vec<u8>> {
 }
 
 fn create() -> Request {
-    Request::CreateTable {
-        name: "t".into(),
-        once: None,
-    }
+    Request::CreateTable { name: "t".into(), once: None }
 }
 
 /// Gives a session all of `bytes`, as a connection does that sends its answers whenever no more is
@@ -90,9 +83,7 @@ fn answers_of_one_connection_are_bounded_and_all_are_given() {
         lab.ask(anyone, &lab::enlist(nonce, addresses));
     }
     let session = lab.session(Party::NONE);
-    let servers = Request::Servers {
-        known: ListVersion(0),
-    };
+    let servers = Request::Servers { known: ListVersion(0) };
     let bytes = request(1, Party::NONE, &servers).repeat(200);
     let (largest, taken) = largest_out(&mut lab, session, &bytes);
     assert!(largest > MAX_UNSENT, "more than one connection may have");
@@ -132,10 +123,7 @@ fn an_answer_that_fits_no_envelope_is_refused() {
     let session = lab.session(Party::NONE);
     let frontend = lab.leads();
     let bytes = request(7, Party::NONE, &LEASE);
-    let token = frontend
-        .callers
-        .ask(session, &parsed(&bytes).header)
-        .unwrap();
+    let token = frontend.callers.ask(session, &parsed(&bytes).header).unwrap();
     let ballot = frontend.core().ballot();
     let answer = Answer::Refused(Refused::Invalid("x".repeat(MAX_PAYLOAD)));
     let payload = super::callers::encode(&Response::new(ballot, answer));
@@ -202,9 +190,7 @@ fn why(frontend: &mut Frontend) -> String {
     );
     let now = Micros(2_000_000);
     let bytes = request(1, Party::NONE, &MAP);
-    frontend
-        .handle_envelope(now, session, &parsed(&bytes))
-        .unwrap();
+    frontend.handle_envelope(now, session, &parsed(&bytes)).unwrap();
     while let Some(output) = frontend.poll_output(|| now) {
         let FrontendOutput::Reply { bytes, .. } = output else {
             continue;
@@ -222,11 +208,7 @@ fn why(frontend: &mut Frontend) -> String {
 fn one_with_an_empty_directory_says_what_it_waits_for_and_what_leads_out() {
     let mut frontend = Frontend::new(core_that(2, 3, false));
     let said = why(&mut frontend);
-    for part in [
-        "its directory is empty",
-        "coordinator-1, coordinator-3",
-        "--new-cluster",
-    ] {
+    for part in ["its directory is empty", "coordinator-1, coordinator-3", "--new-cluster"] {
         assert!(said.contains(part), "{said}");
     }
 }
@@ -242,11 +224,7 @@ fn the_last_of_a_group_says_who_is_missing_and_what_leads_out() {
     lab.until(|lab| !lab.frontends[leader].core().leads());
     lab.until(|lab| lab.frontends[leader].why_no_leader().is_some());
     let said = lab.frontends[leader].why_no_leader().unwrap();
-    for part in [
-        "2 of the 3",
-        "does not answer",
-        "ramkeep coordinator rescue",
-    ] {
+    for part in ["2 of the 3", "does not answer", "ramkeep coordinator rescue"] {
         assert!(said.contains(part), "{said}");
     }
 }
@@ -264,23 +242,14 @@ fn an_answer_is_not_given_once_the_lease_it_counts_by_has_ended() {
     lab.late = Duration::from_secs(1);
     let asked = lab.ask(session, &MAP);
     let answer = lab.answer(asked);
-    assert!(
-        matches!(
-            answer,
-            Some((_, Answer::Refused(Refused::NotLeader { .. })))
-        ),
-        "{answer:?}"
-    );
+    assert!(matches!(answer, Some((_, Answer::Refused(Refused::NotLeader { .. })))), "{answer:?}");
 }
 
 #[test]
 fn an_answer_goes_to_the_session_that_asked_or_nowhere() {
     let mut lab = Lab::new(1);
-    let (asks, leaves, comes) = (
-        lab.session(Party::NONE),
-        lab.session(Party::NONE),
-        lab.session(Party::NONE),
-    );
+    let (asks, leaves, comes) =
+        (lab.session(Party::NONE), lab.session(Party::NONE), lab.session(Party::NONE));
     lab.stuck = true;
     let (kept, lost) = (lab.ask(asks, &LEASE), lab.ask(leaves, &LEASE));
     let now = lab.now;
@@ -368,10 +337,8 @@ fn nothing_leaves_after_the_end() {
     let leader = lab.leader();
     let lost = (0..3).find(|at| *at != leader).unwrap();
     let session = lab.session(Party::NONE);
-    let replace = Request::ReplaceCoordinator {
-        lost: PeerId(u32::try_from(lost).unwrap() + 1),
-        by: joins,
-    };
+    let replace =
+        Request::ReplaceCoordinator { lost: PeerId(u32::try_from(lost).unwrap() + 1), by: joins };
     lab.until(|lab| !lab.leads_ref().core().node().learners().is_empty());
     let replaced = lab.ask(session, &replace);
     lab.until(|lab| lab.answer(replaced).is_some());
@@ -392,10 +359,7 @@ fn nothing_leaves_after_the_end() {
     let bytes = request(1, Party::NONE, &MAP);
     gone.handle_envelope(now, session, &parsed(&bytes)).unwrap();
     gone.handle_tick(now);
-    assert_eq!(
-        (gone.poll_output(|| now), gone.next_timeout()),
-        (None, None)
-    );
+    assert_eq!((gone.poll_output(|| now), gone.next_timeout()), (None, None));
 }
 
 planted::caught! {

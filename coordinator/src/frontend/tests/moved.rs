@@ -16,11 +16,7 @@ fn stored() -> Stored {
     let (mut stored, mut was) = (Stored::default(), core(1, 1));
     while !was.leads() {
         match was.poll_output() {
-            Some(CoreOutput::Persist(DiskJob {
-                seq,
-                snapshot: None,
-                records,
-            })) => {
+            Some(CoreOutput::Persist(DiskJob { seq, snapshot: None, records })) => {
                 stored.records.extend(records);
                 was.handle_persisted(NOW, seq);
             }
@@ -44,34 +40,20 @@ fn elsewhere() -> (Frontend, OutboundId) {
     let mut frontend = Frontend::new(core_from(1, 1, false, "elsewhere", stored()));
     let mut asks = outputs(&mut frontend, NOW);
     asks.retain(|output| !matches!(output, FrontendOutput::KnowCluster(_)));
-    let [
-        FrontendOutput::Outbound(OutboundAction::Connect {
-            connection,
-            addresses,
-            to,
-        }),
-    ] = &asks[..]
+    let [FrontendOutput::Outbound(OutboundAction::Connect { connection, addresses, to })] =
+        &asks[..]
     else {
         panic!("{asks:?}");
     };
-    assert_eq!(
-        (&addresses[..], *to),
-        (&["coordinator-1".to_owned()][..], me())
-    );
+    assert_eq!((&addresses[..], *to), (&["coordinator-1".to_owned()][..], me()));
     (frontend, *connection)
 }
 
 fn takes_part(frontend: &mut Frontend, now: Micros) -> bool {
     frontend.handle_tick(now);
     let outputs = outputs(frontend, now);
-    assert!(
-        !outputs
-            .iter()
-            .any(|output| matches!(output, FrontendOutput::End(_)))
-    );
-    outputs
-        .iter()
-        .any(|output| matches!(output, FrontendOutput::Persist(_)))
+    assert!(!outputs.iter().any(|output| matches!(output, FrontendOutput::End(_))));
+    outputs.iter().any(|output| matches!(output, FrontendOutput::Persist(_)))
 }
 
 #[test]
@@ -88,10 +70,7 @@ fn a_copy_of_a_coordinators_directory_ends_while_its_original_answers() {
     let (mut frontend, connection) = elsewhere();
     frontend.handle_outbound_down(NOW, connection, &OutboundEnd::Refused(Refusal::Busy));
     let ends = outputs(&mut frontend, NOW);
-    assert!(matches!(
-        ends[..],
-        [FrontendOutput::End(FrontendEnd::Copy(_))]
-    ));
+    assert!(matches!(ends[..], [FrontendOutput::End(FrontendEnd::Copy(_))]));
 }
 
 #[test]
@@ -129,17 +108,11 @@ fn a_frontend_that_lacks_a_moved_coordinator_names_its_new_address_and_the_remed
     }
     let session = lab.session(Party::coordinator(PeerId(moved)));
     let message = paxos::Envelope {
-        group: lab.frontends[leader]
-            .core()
-            .node()
-            .group()
-            .map(|group| group.id),
+        group: lab.frontends[leader].core().node().group().map(|group| group.id),
         from: paxos::PeerId(moved),
         incarnation: Incarnation([moved as u8; 16]),
         to: paxos::PeerId(leader as u32 + 1),
-        body: Body::Moved {
-            address: "elsewhere".to_owned(),
-        },
+        body: Body::Moved { address: "elsewhere".to_owned() },
     };
     lab.say(session, &message).unwrap();
     lab.until(|lab| !lab.frontends[leader].core().leads());

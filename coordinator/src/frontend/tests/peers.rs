@@ -21,9 +21,7 @@ fn message(to: u32, mark: u16) -> paxos::Envelope {
         from: paxos::PeerId(1),
         incarnation: Incarnation([1; 16]),
         to: paxos::PeerId(to),
-        body: Body::Fresh {
-            asker: Incarnation(asker),
-        },
+        body: Body::Fresh { asker: Incarnation(asker) },
     }
 }
 
@@ -93,10 +91,7 @@ fn what_waits_for_a_connection_is_bounded() {
     assert!(peers.handle_up(connection, ME, peer));
     let sent: Vec<paxos::Envelope> = std::iter::from_fn(|| peers.poll_output())
         .map(|output| match output {
-            OutboundAction::Send {
-                connection: on,
-                bytes,
-            } if on == connection => {
+            OutboundAction::Send { connection: on, bytes } if on == connection => {
                 let envelope = parsed(&bytes);
                 let header = envelope.header;
                 assert_eq!((header.kind, header.to), (Kind::Group, peer));
@@ -143,11 +138,7 @@ fn only_who_is_at_none_of_its_addresses_is_gone() {
     let connection = connects(&mut peers)[0];
     let unclear = OutboundEnd::Unclear("slow".into());
     assert_eq!(peers.handle_down(NOW, connection, &unclear), None);
-    assert_eq!(
-        nobody(&mut peers, NOW, connection),
-        None,
-        "of an older life"
-    );
+    assert_eq!(nobody(&mut peers, NOW, connection), None, "of an older life");
 }
 
 #[test]
@@ -156,12 +147,7 @@ fn a_coordinator_at_another_address_gets_another_connection() {
     let both = vec!["likely".to_owned(), "less so".to_owned()];
     peers.send(NOW, both.clone(), &message(7, 0));
     let connect = peers.poll_output();
-    let Some(OutboundAction::Connect {
-        connection,
-        addresses,
-        to,
-    }) = connect
-    else {
+    let Some(OutboundAction::Connect { connection, addresses, to }) = connect else {
         panic!("{connect:?}");
     };
     // A connection tries the last first.
@@ -171,10 +157,7 @@ fn a_coordinator_at_another_address_gets_another_connection() {
     assert_eq!(peers.poll_output(), None);
 
     peers.send(NOW + Duration::from_millis(1), at("moved"), &message(7, 2));
-    assert_eq!(
-        peers.poll_output(),
-        Some(OutboundAction::Close { connection })
-    );
+    assert_eq!(peers.poll_output(), Some(OutboundAction::Close { connection }));
     assert_eq!(connects(&mut peers).len(), 1);
     assert!(!peers.handle_up(connection, ME, to));
 

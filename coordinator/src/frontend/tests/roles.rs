@@ -12,9 +12,7 @@ pub(super) fn a_coordinator_speaks_for_itself_only() {
         from: paxos::PeerId(from),
         incarnation: Incarnation([from.to_le_bytes()[0]; 16]),
         to: paxos::PeerId(leader),
-        body: Body::Fresh {
-            asker: Incarnation([2; 16]),
-        },
+        body: Body::Fresh { asker: Incarnation([2; 16]) },
     };
     let session = lab.session(Party::coordinator(PeerId(others[0])));
     assert_eq!(lab.say(session, &message(others[0])), Ok(()));
@@ -28,14 +26,8 @@ pub(super) fn a_coordinator_speaks_for_itself_only() {
 
 #[test]
 fn what_a_role_may_not_ask_is_refused() {
-    let drop_table = Request::DropTable {
-        name: "t".into(),
-        once: None,
-    };
-    let replace = Request::ReplaceCoordinator {
-        lost: PeerId(2),
-        by: PeerId(4),
-    };
+    let drop_table = Request::DropTable { name: "t".into(), once: None };
+    let replace = Request::ReplaceCoordinator { lost: PeerId(2), by: PeerId(4) };
     let enlist = lab::enlist(1, vec!["server-1".into()]);
     let report = Request::Heartbeat(Heartbeat::of(ServerId(1)));
     let mut lab = Lab::new(3);
@@ -96,16 +88,10 @@ fn no_server_speaks_for_another() {
     let one = enlist(0, 1, "one", None).unwrap();
     let two = enlist(1, 2, "two", None).unwrap();
     let impostors = [(3, "one", None), (4, "two", Some(one))];
-    assert_eq!(
-        impostors.map(|(nonce, name, old)| enlist(1, nonce, name, old)),
-        [None; 2]
-    );
+    assert_eq!(impostors.map(|(nonce, name, old)| enlist(1, nonce, name, old)), [None; 2]);
     for (server, is_heard) in [(two, true), (one, false)] {
         let asked = lab.ask(sessions[1], &Request::Heartbeat(Heartbeat::of(server)));
-        let heard = matches!(
-            lab.answer(asked),
-            Some((_, Answer::HeardWithChanges { .. }))
-        );
+        let heard = matches!(lab.answer(asked), Some((_, Answer::HeardWithChanges { .. })));
         assert_eq!(heard, is_heard, "{server}");
     }
 }
@@ -117,9 +103,7 @@ fn a_lease_is_good_for_the_name_alone_that_it_was_given_to() {
         let proved = name.map(|name| certified(Role::Client, name));
         lab.answer_to(proved.unwrap_or(Proved::Trusted), request)
     };
-    let Answer::ClientLease { lease, .. } = ask(Some("alice"), &LEASE) else {
-        panic!("no lease")
-    };
+    let Answer::ClientLease { lease, .. } = ask(Some("alice"), &LEASE) else { panic!("no lease") };
     let renew = Request::RenewClientLease { lease };
     for (name, may) in [(Some("alice"), true), (Some("bob"), false), (None, true)] {
         let refused = ask(name, &renew) == Answer::Refused(Refused::Unknown);

@@ -55,8 +55,7 @@ fn a_closed_connection_of_a_server_has_it_probed_from_whichever_side_it_was_open
 fn until_asked(lab: &mut Lab, dead: ServerId, asked: ServerId) {
     let question = |lab: &Lab| {
         let sent = lab.servers[&asked].unanswered.iter();
-        sent.rev()
-            .any(|bytes| parsed(bytes).header.kind == Kind::BackupRequest)
+        sent.rev().any(|bytes| parsed(bytes).header.kind == Kind::BackupRequest)
     };
     for _ in 0..1_000 {
         lab.step();
@@ -99,36 +98,18 @@ pub(super) fn a_question_that_is_lost_is_asked_again() {
         lab.step();
     }
     let sent = &lab.servers[&backup].unanswered;
-    assert!(
-        sent.iter()
-            .all(|bytes| parsed(bytes).header.kind == Kind::Order)
-    );
+    assert!(sent.iter().all(|bytes| parsed(bytes).header.kind == Kind::Order));
     until_asked(&mut lab, dead, backup);
 }
 
 /// Fills the queue of orders to a server.
 fn crowd(lab: &mut Lab, server: ServerId) {
     let (now, frontend) = (lab.now, lab.leads());
-    let addresses = frontend
-        .core()
-        .state()
-        .living(server)
-        .unwrap()
-        .addresses
-        .clone();
-    let probe = Order {
-        ballot: frontend.core().ballot(),
-        command: OrderCommand::Probe,
-    };
+    let addresses = frontend.core().state().living(server).unwrap().addresses.clone();
+    let probe = Order { ballot: frontend.core().ballot(), command: OrderCommand::Probe };
     for _ in 0..100 {
         let server_request = ServerRequest::Order(Box::new(probe.command.clone()));
-        frontend.send(
-            now,
-            server,
-            &addresses,
-            &postcards::encode(&probe),
-            server_request,
-        );
+        frontend.send(now, server, &addresses, &postcards::encode(&probe), server_request);
     }
     lab.settle();
 }
@@ -142,18 +123,12 @@ pub(super) fn an_order_without_room_leaves_as_soon_as_there_is_room() {
     crowd(&mut lab, server);
     let session = lab.session(Party::NONE);
     let created = lab.ask(session, &create());
-    assert!(
-        take_order(&lab, server).is_none(),
-        "there is no room for it"
-    );
+    assert!(take_order(&lab, server).is_none(), "there is no room for it");
     let now = lab.now;
     lab.leads().handle_tick(now);
     lab.settle();
     let due = lab.leads().next_timeout();
-    assert!(
-        due.is_none_or(|due| due > lab.now),
-        "it waits without hurry"
-    );
+    assert!(due.is_none_or(|due| due > lab.now), "it waits without hurry");
     // No time passes: only room comes.
     lab.obey(server);
     assert!(take_order(&lab, server).is_some());
@@ -183,13 +158,8 @@ fn there_is_no_connection_to_a_server_that_is_declared_crashed() {
     let mut lab = Lab::new(1);
     let (dead, other) = (lab.join(1), lab.join(2));
     lab.until(|lab| lab.servers.len() == 2);
-    let mut frontend_keys = lab
-        .leads()
-        .server_requests
-        .outbound()
-        .keys()
-        .copied()
-        .collect::<Vec<_>>();
+    let mut frontend_keys =
+        lab.leads().server_requests.outbound().keys().copied().collect::<Vec<_>>();
     assert_eq!(frontend_keys, [dead, other]);
     lab.servers.get_mut(&dead).unwrap().dead = true;
     lab.end_connection(dead, &OutboundEnd::Closed("reset".into()));
@@ -197,12 +167,6 @@ fn there_is_no_connection_to_a_server_that_is_declared_crashed() {
         lab.step();
         lab.obey(other);
     }
-    frontend_keys = lab
-        .leads()
-        .server_requests
-        .outbound()
-        .keys()
-        .copied()
-        .collect();
+    frontend_keys = lab.leads().server_requests.outbound().keys().copied().collect();
     assert_eq!(frontend_keys, [other]);
 }

@@ -18,10 +18,7 @@ const PRIVATE: u32 = 0o600;
 const MAX_FILE: u64 = 2 << 30;
 
 pub(super) fn io_at<T>(path: &Path, outcome: io::Result<T>) -> Result<T, FilesError> {
-    outcome.map_err(|error| FilesError::Io {
-        path: path.to_owned(),
-        error,
-    })
+    outcome.map_err(|error| FilesError::Io { path: path.to_owned(), error })
 }
 
 /// Options that create a file for its owner only, and do not follow a symbolic link.
@@ -51,11 +48,7 @@ pub(super) fn make_directory(directory: &Path) -> Result<(), FilesError> {
 /// Holds the directory for this process alone.
 pub(super) fn lock(directory: &Path) -> Result<File, FilesError> {
     let path = directory.join(LOCK);
-    let file = private()
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .open(&path);
+    let file = private().write(true).create(true).truncate(false).open(&path);
     let file = io_at(&path, file)?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(file),
@@ -135,10 +128,7 @@ pub(super) struct Directory {
 
 impl Directory {
     pub(super) fn open(path: &Path) -> Result<Self, FilesError> {
-        Ok(Self {
-            path: path.to_owned(),
-            file: io_at(path, File::open(path))?,
-        })
+        Ok(Self { path: path.to_owned(), file: io_at(path, File::open(path))? })
     }
 
     /// Writes and syncs a whole file that nothing depends on yet.
@@ -146,11 +136,7 @@ impl Directory {
         let path = self.path.join(name);
         let write = || {
             killable(1, |_| Ok(()))?;
-            let file = private()
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .open(&path)?;
+            let file = private().write(true).create(true).truncate(true).open(&path)?;
             file.set_permissions(Permissions::from_mode(PRIVATE))?;
             killable(bytes.len(), |len| file.write_all_at(&bytes[..len], 0))?;
             sync(|| file.sync_all())?;

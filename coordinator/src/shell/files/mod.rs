@@ -60,9 +60,7 @@ pub struct DirectoryContents {
 pub fn is_blank(directory: &Path) -> Result<bool, FilesError> {
     let path = directory.join(JOURNAL);
     let Some(bytes) = disk::read(&path)? else {
-        return Ok(![SNAPSHOT, SNAPSHOT_NEW]
-            .iter()
-            .any(|file| directory.join(file).exists()));
+        return Ok(![SNAPSHOT, SNAPSHOT_NEW].iter().any(|file| directory.join(file).exists()));
     };
     let read = bad(&path, journal::read(&bytes))?;
     Ok(read.after == 0 && read.records.is_empty())

@@ -107,10 +107,7 @@ fn damage_before_the_end_is_refused_and_left_alone() {
     let mut bytes = std::fs::read(&path).unwrap();
     bytes[HEADER_LEN + 20] ^= 0x40;
     std::fs::write(&path, &bytes).unwrap();
-    assert!(matches!(
-        open(directory.path()),
-        Err(FilesError::Bad { .. })
-    ));
+    assert!(matches!(open(directory.path()), Err(FilesError::Bad { .. })));
     assert_eq!(std::fs::read(&path).unwrap(), bytes);
 }
 
@@ -133,15 +130,9 @@ fn after_an_error_nothing_more_is_written() {
     let (mut files, _) = open(directory.path()).unwrap();
     files.append(&records(1)[0]).unwrap();
     let too_long = vec![0; crate::limits::MAX_RECORD + 1];
-    assert!(matches!(
-        files.append(&too_long),
-        Err(FilesError::Bad { .. })
-    ));
+    assert!(matches!(files.append(&too_long), Err(FilesError::Bad { .. })));
     assert!(matches!(files.append(b"more"), Err(FilesError::Failed(_))));
-    assert!(matches!(
-        files.snapshot(b"state", &[]),
-        Err(FilesError::Failed(_))
-    ));
+    assert!(matches!(files.snapshot(b"state", &[]), Err(FilesError::Failed(_))));
     drop(files);
     assert_eq!(kept(directory.path()), records(1));
 }
@@ -158,16 +149,10 @@ fn lost_and_foreign_files_are_refused() {
     let snapshot = directory.path().join(SNAPSHOT);
     let bytes = std::fs::read(&snapshot).unwrap();
     std::fs::remove_file(&snapshot).unwrap();
-    assert!(matches!(
-        open(directory.path()),
-        Err(FilesError::Missing(_))
-    ));
+    assert!(matches!(open(directory.path()), Err(FilesError::Missing(_))));
     std::fs::write(&snapshot, bytes).unwrap();
     std::fs::remove_file(directory.path().join(JOURNAL)).unwrap();
-    assert!(matches!(
-        open(directory.path()),
-        Err(FilesError::Missing(_))
-    ));
+    assert!(matches!(open(directory.path()), Err(FilesError::Missing(_))));
 }
 
 /// A step of a process, and all that it has reported as kept when the step is through.
@@ -181,11 +166,7 @@ fn steps() -> Vec<Step> {
     let first = || records(2);
     let long = vec![9; 3 * SPACE_AHEAD];
     let retained = || vec![b"kept".to_vec(), b"too".to_vec()];
-    let step = |name, work, snapshot, records| Step {
-        name,
-        work,
-        done: (snapshot, records),
-    };
+    let step = |name, work, snapshot, records| Step { name, work, done: (snapshot, records) };
     vec![
         step("append", |f| f.append(&records(1)[0]), None, records(1)),
         step("append again", |f| f.append(&records(2)[1]), None, first()),
@@ -273,10 +254,7 @@ fn a_kill_at_any_byte_loses_nothing_that_was_reported() {
             let at = format!("{}, killed after {bytes} bytes", step.name);
             let (mut files, found) = open(left).expect(&at);
             let found = held(found);
-            assert!(
-                found == after || (!through && found == before),
-                "{at}: {found:?}"
-            );
+            assert!(found == after || (!through && found == before), "{at}: {found:?}");
             if !bytes.is_multiple_of(9) && !through {
                 return;
             }
@@ -316,10 +294,7 @@ fn a_wiped_directory_is_another_one() {
         std::fs::remove_file(file.unwrap().path()).unwrap();
     }
     let (files, recovered) = Files::open(directory.path(), PEER, [6; 16]).unwrap();
-    assert_eq!(
-        (files.incarnation(), recovered),
-        ([6; 16], DirectoryContents::default())
-    );
+    assert_eq!((files.incarnation(), recovered), ([6; 16], DirectoryContents::default()));
 }
 
 /// Bytes that a disk writes as a whole.
@@ -350,11 +325,7 @@ fn a_machine_that_fails_keeps_any_sectors_of_the_last_record_and_no_hole() {
         let found = kept_after_failure(directory.path());
         let whole = left[..HEADER_LEN + 3 * (RECORD_HEADER_LEN + 9) + record.len() + 16]
             == after[..HEADER_LEN + 3 * (RECORD_HEADER_LEN + 9) + record.len() + 16];
-        let expected = if whole {
-            [records(3), vec![record.clone()]].concat()
-        } else {
-            records(3)
-        };
+        let expected = if whole { [records(3), vec![record.clone()]].concat() } else { records(3) };
         assert_eq!(found, expected, "sectors {kept:b}");
     }
 }
@@ -365,11 +336,7 @@ fn kept_after_failure(directory: &Path) -> Vec<Vec<u8>> {
 
 #[test]
 fn files_of_a_newer_version_are_refused_as_such_and_left_alone() {
-    for (name, renamed) in [
-        (JOURNAL, JOURNAL),
-        (SNAPSHOT, SNAPSHOT),
-        (SNAPSHOT, SNAPSHOT_NEW),
-    ] {
+    for (name, renamed) in [(JOURNAL, JOURNAL), (SNAPSHOT, SNAPSHOT), (SNAPSHOT, SNAPSHOT_NEW)] {
         let directory = tempfile::tempdir().unwrap();
         let (mut files, _) = open(directory.path()).unwrap();
         files.snapshot(b"state", &records(2)).unwrap();

@@ -13,10 +13,7 @@ fn a_floor_is_recorded_when_it_changed_and_only_then() {
         world.answer(Request::Heartbeat(report.clone()));
     }
     assert_eq!(world.only().persists, before + 1);
-    assert_eq!(
-        world.state().servers().by_id(server).unwrap().floor,
-        report.floor
-    );
+    assert_eq!(world.state().servers().by_id(server).unwrap().floor, report.floor);
 }
 
 #[test]
@@ -32,10 +29,7 @@ fn a_server_speaks_for_itself_only() {
     let own = world.ask_from(ALONE, Party::server(one), record(one));
     assert_eq!(world.given(own), Some(Answer::EpochRecorded));
     let foreign = world.ask_from(ALONE, Party::server(one), record(other));
-    assert!(matches!(
-        world.given(foreign),
-        Some(Answer::Refused(Refused::Invalid(_)))
-    ));
+    assert!(matches!(world.given(foreign), Some(Answer::Refused(Refused::Invalid(_)))));
 }
 
 #[test]
@@ -45,28 +39,15 @@ fn a_coordinator_whose_ballot_was_overtaken_says_nothing_more() {
     let waits = world.create("t");
     let ours = world.core(ALONE).ballot();
     world.tell(server, &OrderCommand::Probe, OrderReply::StaleBallot(ours));
-    assert!(
-        world.core(ALONE).leads(),
-        "an old order met this very leader"
-    );
-    let higher = Ballot {
-        round: ours.round + 5,
-        peer: PeerId(2),
-    };
-    world.tell(
-        server,
-        &OrderCommand::Probe,
-        OrderReply::StaleBallot(higher),
-    );
+    assert!(world.core(ALONE).leads(), "an old order met this very leader");
+    let higher = Ballot { round: ours.round + 5, peer: PeerId(2) };
+    world.tell(server, &OrderCommand::Probe, OrderReply::StaleBallot(higher));
     let told = world.given(waits);
     assert!(
         matches!(told, Some(Answer::Refused(Refused::NotLeader { .. }))),
         "who waits is told: {told:?}"
     );
-    assert!(matches!(
-        world.answer(Request::Status),
-        Answer::Refused(Refused::NotLeader { .. })
-    ));
+    assert!(matches!(world.answer(Request::Status), Answer::Refused(Refused::NotLeader { .. })));
     world.only().orders.clear();
     world.run(10_000);
     assert!(world.only().orders.is_empty());
@@ -76,16 +57,9 @@ fn a_coordinator_whose_ballot_was_overtaken_says_nothing_more() {
 fn no_server_deposes_a_leader_by_itself() {
     let mut world = World::alone();
     let servers = [world.up(1), world.up(2), world.up(3)];
-    let higher = Ballot {
-        round: world.core(ALONE).ballot().round + 5,
-        peer: PeerId(2),
-    };
+    let higher = Ballot { round: world.core(ALONE).ballot().round + 5, peer: PeerId(2) };
     for (server, leads) in [(servers[0], true), (servers[0], true), (servers[1], false)] {
-        world.tell(
-            server,
-            &OrderCommand::Probe,
-            OrderReply::StaleBallot(higher),
-        );
+        world.tell(server, &OrderCommand::Probe, OrderReply::StaleBallot(higher));
         assert_eq!(world.core(ALONE).leads(), leads, "{server}");
     }
 }
@@ -96,10 +70,7 @@ fn a_client_lease_lasts_while_it_is_renewed() {
     let (lease, left) = (world.lease(1), world.lease(2));
     let length = CLIENT_LEASE.as_millis() as u64;
     world.run(length / 2);
-    assert_eq!(
-        world.answer(Request::RenewClientLease { lease }),
-        Answer::Noted
-    );
+    assert_eq!(world.answer(Request::RenewClientLease { lease }), Answer::Noted);
     world.run(length * 3 / 4);
     assert!(world.state().clients().holds(lease.client));
     assert!(!world.state().clients().holds(left.client));
@@ -107,10 +78,7 @@ fn a_client_lease_lasts_while_it_is_renewed() {
     assert_eq!(world.answer(renew), Answer::Refused(Refused::Unknown));
     world.restart();
     world.run(length / 2);
-    assert!(
-        world.state().clients().holds(lease.client),
-        "its time starts afresh"
-    );
+    assert!(world.state().clients().holds(lease.client), "its time starts afresh");
 }
 
 #[test]

@@ -22,9 +22,7 @@ use crate::world::*;
 impl World {
     fn orders(&mut self, kind: fn(&OrderCommand) -> bool) -> Vec<(ServerId, OrderCommand)> {
         let orders = self.orders_of(ALONE, kind).into_iter();
-        orders
-            .map(|(server, order)| (server, order.command))
-            .collect()
+        orders.map(|(server, order)| (server, order.command)).collect()
     }
 
     fn only(&mut self) -> &mut Machine {
@@ -49,10 +47,7 @@ impl World {
 }
 
 fn heartbeat(server: ServerId, list: ListVersion) -> Heartbeat {
-    Heartbeat {
-        list,
-        ..Heartbeat::of(server)
-    }
+    Heartbeat { list, ..Heartbeat::of(server) }
 }
 
 fn is_probe(command: &OrderCommand) -> bool {
@@ -70,11 +65,7 @@ fn nothing_is_answered_before_it_is_on_the_disk() {
     let token = world.ask(enlist(1));
     assert!(world.only().answers.is_empty());
     world.restart();
-    assert_eq!(
-        world.state().servers().iter().count(),
-        0,
-        "it never happened"
-    );
+    assert_eq!(world.state().servers().iter().count(), 0, "it never happened");
     let answer = world.answer(enlist(1));
     assert!(matches!(answer, Answer::Enlisted { .. }));
     assert!(world.given(token).is_none());
@@ -118,11 +109,7 @@ fn what_is_over_a_limit_never_reaches_the_journal() {
     let before = world.only().persists;
     let long = "n".repeat(MAX_TABLE_NAME + 1);
     let hides = "t\u{1b}[2J";
-    for request in [
-        create(&long, None),
-        drop_table(&long, None),
-        create(hides, None),
-    ] {
+    for request in [create(&long, None), drop_table(&long, None), create(hides, None)] {
         let answer = world.answer(request);
         assert_eq!(answer, Answer::Refused(Refused::TableName));
     }
@@ -131,10 +118,7 @@ fn what_is_over_a_limit_never_reaches_the_journal() {
         vec!["127.0.0.1:1".to_owned(); MAX_ADDRESSES + 1],
         vec!["a".repeat(MAX_ADDRESS + 1)],
     ] {
-        let request = Enlist {
-            addresses,
-            ..enlistment(2)
-        };
+        let request = Enlist { addresses, ..enlistment(2) };
         let answer = world.answer(Request::Enlist(request));
         assert!(matches!(answer, Answer::Refused(Refused::Invalid(_))));
     }
@@ -173,10 +157,7 @@ fn a_table_is_answered_when_all_owners_serve_it() {
     world.obey_alone(&orders[1]);
     let table = table_of(world.given(token));
     for tablet in &table.tablets {
-        assert_eq!(
-            (tablet.state, tablet.takeover),
-            (TabletState::Normal, LogPosition(42))
-        );
+        assert_eq!((tablet.state, tablet.takeover), (TabletState::Normal, LogPosition(42)));
     }
     assert_eq!(table_of(world.given(again)), table);
     let third = world.create("t");
@@ -202,18 +183,10 @@ fn a_restart_during_an_assignment_goes_on_with_it() {
     world.run(100);
     let again = world.orders(is_take);
     assert!(!again.is_empty());
-    assert!(
-        again.iter().all(|order| *order == orders[1]),
-        "only what is left"
-    );
+    assert!(again.iter().all(|order| *order == orders[1]), "only what is left");
     world.obey_alone(&orders[1]);
     let token = world.create("t");
-    assert!(
-        table_of(world.given(token))
-            .tablets
-            .iter()
-            .all(|t| t.state == TabletState::Normal)
-    );
+    assert!(table_of(world.given(token)).tablets.iter().all(|t| t.state == TabletState::Normal));
     world.run(5_000);
     assert_eq!(world.orders(is_take), []);
 }
@@ -249,22 +222,13 @@ fn a_table_is_dropped_when_every_owner_has_let_go() {
     assert!(world.given(dropped).is_none());
     world.restart();
     world.run(100);
-    assert!(
-        world
-            .orders(is_drop)
-            .iter()
-            .all(|(server, _)| *server == servers[1])
-    );
+    assert!(world.orders(is_drop).iter().all(|(server, _)| *server == servers[1]));
     let (dropped, created) = (world.drop_table("t"), (created, world.create("t")).1);
     world.tell(servers[1], &orders[1].1, OrderReply::Done);
     assert_eq!(world.given(dropped), Some(Answer::Dropped));
     world.obey(ALONE, is_take);
     let table = table_of(world.given(created));
-    assert_eq!(
-        table.table,
-        TableId(2),
-        "a table of the same name is another table"
-    );
+    assert_eq!(table.table, TableId(2), "a table of the same name is another table");
 }
 
 #[test]
@@ -307,18 +271,11 @@ fn a_take_that_comes_after_the_drop_is_undone() {
     world.create("t");
     let (_, take) = world.orders(is_take)[0].clone();
     world.drop_table("t");
-    world.tell(
-        server,
-        &OrderCommand::DropTables(vec![TableId(1)]),
-        OrderReply::Done,
-    );
+    world.tell(server, &OrderCommand::DropTables(vec![TableId(1)]), OrderReply::Done);
     assert!(world.state().table(TableId(1)).is_none());
     world.only().orders.clear();
     world.tell(server, &take, done(&take));
-    assert_eq!(
-        world.orders(is_drop),
-        [(server, OrderCommand::DropTables(vec![TableId(1)]))]
-    );
+    assert_eq!(world.orders(is_drop), [(server, OrderCommand::DropTables(vec![TableId(1)]))]);
 }
 
 #[test]
@@ -330,12 +287,7 @@ fn a_silent_server_is_probed_and_declared_crashed() {
     world.alive.remove(&silent);
     world.run(650);
     assert_eq!(world.state_of(silent), ServerState::Up);
-    assert!(
-        world
-            .orders(is_probe)
-            .iter()
-            .all(|(server, _)| *server == silent)
-    );
+    assert!(world.orders(is_probe).iter().all(|(server, _)| *server == silent));
     world.run(300);
     assert_eq!(world.state_of(silent), ServerState::Crashed);
     assert_eq!(world.state_of(other), ServerState::Up);
@@ -346,10 +298,7 @@ fn a_silent_server_is_probed_and_declared_crashed() {
     world.only().orders.clear();
     world.run(3_000);
     assert!(
-        world.machines[&ALONE]
-            .orders
-            .iter()
-            .all(|(server, _)| *server != silent),
+        world.machines[&ALONE].orders.iter().all(|(server, _)| *server != silent),
         "nobody talks to it"
     );
 }
@@ -361,11 +310,7 @@ fn a_false_suspicion_is_cleared_by_any_answer() {
     let other = world.up(2);
     world.alive.remove(&server);
     for _ in 0..100 {
-        world.ask(Request::Suspect {
-            server,
-            by: other,
-            symptom: Symptom::Silent,
-        });
+        world.ask(Request::Suspect { server, by: other, symptom: Symptom::Silent });
         world.input(ALONE, |core, now| core.handle_link_down(now, server));
         world.run(100);
         for (probed, command) in world.orders(is_probe) {
@@ -412,11 +357,7 @@ fn nobody_is_dead_for_a_pause_of_the_coordinator() {
     let server = world.up(1);
     world.alive.clear();
     world.run(2_300);
-    assert_eq!(
-        world.state_of(server),
-        ServerState::Up,
-        "about to be decided"
-    );
+    assert_eq!(world.state_of(server), ServerState::Up, "about to be decided");
     world.now = Micros(world.now.0 + 60_000_000);
     world.input(ALONE, Coordinator::handle_tick);
     world.run(1_000);
@@ -435,10 +376,7 @@ fn servers_are_told_of_each_new_list_until_they_have_it() {
     world.only().orders.clear();
     world.run(1_500);
     assert!(
-        world
-            .orders(is_update)
-            .iter()
-            .all(|(server, _)| *server == second),
+        world.orders(is_update).iter().all(|(server, _)| *server == second),
         "its heartbeats said that the first has it"
     );
 }
@@ -448,10 +386,7 @@ fn a_heartbeat_brings_the_list_to_one_who_lacks_it() {
     let mut world = World::alone();
     let server = world.up(1);
     let report = heartbeat(server, ListVersion(0));
-    let Answer::Heard {
-        list: Some(list), ..
-    } = world.answer(Request::Heartbeat(report))
-    else {
+    let Answer::Heard { list: Some(list), .. } = world.answer(Request::Heartbeat(report)) else {
         panic!("no list");
     };
     let mut whole = world.state().server_list();

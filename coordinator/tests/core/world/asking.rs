@@ -19,11 +19,7 @@ impl World {
         self.input(peer, |core, now| {
             core.handle_request(
                 now,
-                (
-                    from,
-                    &Proved::Trusted,
-                    ramkeep_wire::ProtocolVersion::NEWEST,
-                ),
+                (from, &Proved::Trusted, ramkeep_wire::ProtocolVersion::NEWEST),
                 token,
                 request,
             );
@@ -168,12 +164,7 @@ pub fn done(command: &OrderCommand) -> OrderReply {
 
 pub fn enlistment(nonce: u8) -> Enlist {
     let address = format!("127.0.0.1:{}", 7_200 + u16::from(nonce));
-    Enlist {
-        frames: 8,
-        memory: 1 << 26,
-        name: None,
-        ..Enlist::server([nonce; 16], address)
-    }
+    Enlist { frames: 8, memory: 1 << 26, name: None, ..Enlist::server([nonce; 16], address) }
 }
 
 pub fn enlist(nonce: u8) -> Request {
@@ -181,17 +172,11 @@ pub fn enlist(nonce: u8) -> Request {
 }
 
 pub fn create(name: &str, once: Option<Once>) -> Request {
-    Request::CreateTable {
-        name: name.into(),
-        once,
-    }
+    Request::CreateTable { name: name.into(), once }
 }
 
 pub fn drop_table(name: &str, once: Option<Once>) -> Request {
-    Request::DropTable {
-        name: name.into(),
-        once,
-    }
+    Request::DropTable { name: name.into(), once }
 }
 
 pub fn table_of(answer: Option<Answer>) -> MappedTable {

@@ -36,11 +36,7 @@ impl Log {
     pub fn segment(self, id: u64, named: &[&Segment]) -> Segment {
         let id = SegmentId(id);
         let mut items: Vec<_> = named.iter().map(|old| old.item()).collect();
-        items.push(DigestItem {
-            segment: id,
-            length: 0,
-            certificate: Certificate::NONE,
-        });
+        items.push(DigestItem { segment: id, length: 0, certificate: Certificate::NONE });
         let header = SegmentHeader {
             kind: SegmentKind::Head,
             cluster: self.cluster,
@@ -48,12 +44,7 @@ impl Log {
             segment: id,
             size: 1 << 16,
         };
-        let empty = Segment {
-            log: self,
-            id,
-            bytes: Vec::new(),
-            ends: Vec::new(),
-        };
+        let empty = Segment { log: self, id, bytes: Vec::new(), ends: Vec::new() };
         let begun = empty.and(&NewEntry::SegmentHeader(header));
         begun.and(&NewEntry::Digest(&items))
     }
@@ -87,33 +78,16 @@ impl Segment {
 
     fn item(&self) -> DigestItem {
         let (info, _) = self.closed();
-        DigestItem {
-            segment: self.id,
-            length: info.length,
-            certificate: info.certificate,
-        }
+        DigestItem { segment: self.id, length: info.length, certificate: info.certificate }
     }
 
     fn replica(&self, length: usize, epoch: u32, closed: bool) -> Replica {
-        let Log {
-            cluster,
-            master,
-            key,
-            boot,
-        } = self.log;
+        let Log { cluster, master, key, boot } = self.log;
         let (segment, kind, bytes) = (self.id, SegmentKind::Head, &self.bytes[..length]);
         let (length, epoch) = (length as u32, ReplicationEpoch(epoch));
         let claim = match closed {
             true => Claim::closed(cluster, master, segment, kind, length),
-            false => Claim {
-                cluster,
-                master,
-                segment,
-                kind,
-                epoch,
-                length,
-                closed,
-            },
+            false => Claim { cluster, master, segment, kind, epoch, length, closed },
         };
         let mut certifier = Certifier::new(&key);
         certifier.update(bytes);

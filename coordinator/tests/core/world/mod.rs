@@ -113,10 +113,7 @@ impl World {
 
     /// One coordinator, which leads, and servers that answer by themselves.
     pub fn with_servers() -> Self {
-        Self {
-            mail: Some(VecDeque::new()),
-            ..Self::alone()
-        }
+        Self { mail: Some(VecDeque::new()), ..Self::alone() }
     }
 
     /// A group of three that has a leader.
@@ -267,11 +264,7 @@ impl World {
 
     /// The receiver of requests: the lone coordinator, or the leader.
     fn speaker(&self) -> Option<u32> {
-        if self.is_alone() {
-            Some(ALONE)
-        } else {
-            self.find_leader()
-        }
+        if self.is_alone() { Some(ALONE) } else { self.find_leader() }
     }
 
     /// The members that run and don't lead.

@@ -33,11 +33,7 @@ impl World {
         let machine = self.machines.get_mut(&peer).unwrap();
         let core = machine.core.as_ref().expect("it runs");
         match output {
-            CoreOutput::Persist(DiskJob {
-                seq,
-                snapshot,
-                records,
-            }) => {
+            CoreOutput::Persist(DiskJob { seq, snapshot, records }) => {
                 machine.persists += usize::from(snapshot.is_none());
                 let write = match snapshot {
                     Some(snapshot) => Write::Snapshot(snapshot, records),
@@ -52,21 +48,13 @@ impl World {
                     self.wire.push_back((Micros(now.0 + TRIP), message));
                 }
             }
-            CoreOutput::Reply {
-                token,
-                response,
-                until,
-            } => {
+            CoreOutput::Reply { token, response, until } => {
                 assert!(!alone || until.is_none_or(|until| until > now), "alone");
                 assert!(response.ballot >= core.state().ballot());
                 assert!(self.answered.insert(token), "answered twice");
                 machine.answers.insert(token, (response, until));
             }
-            CoreOutput::ReplyMap {
-                token,
-                known,
-                until,
-            } => {
+            CoreOutput::ReplyMap { token, known, until } => {
                 assert!(!alone || until.is_none_or(|until| until > now), "alone");
                 assert!(self.answered.insert(token), "answered twice");
                 let response = core.map_response(known);
@@ -79,12 +67,7 @@ impl World {
                     None => machine.orders.push((server, order)),
                 }
             }
-            CoreOutput::Ask {
-                server,
-                token,
-                request,
-                ..
-            } => {
+            CoreOutput::Ask { server, token, request, .. } => {
                 // A test that answers orders itself asks for no more.
                 if let Some(mail) = &mut self.mail {
                     mail.push_back(Mail::Question(server, token, request));
@@ -108,10 +91,7 @@ impl World {
         match write {
             Write::Records(records) => machine.disk.records.extend(records),
             Write::Snapshot(snapshot, records) => {
-                machine.disk = Stored {
-                    snapshot: Some(snapshot),
-                    records,
-                };
+                machine.disk = Stored { snapshot: Some(snapshot), records };
             }
         }
         if let Some(core) = &mut machine.core {
@@ -185,10 +165,7 @@ impl World {
                 self.input(peer, Coordinator::handle_tick);
                 let core = self.machines[&peer].core.as_ref();
                 let due = core.and_then(Coordinator::next_timeout);
-                assert!(
-                    due.is_none_or(|due| due > self.now),
-                    "its timer never rests"
-                );
+                assert!(due.is_none_or(|due| due > self.now), "its timer never rests");
             }
         }
     }

@@ -72,8 +72,7 @@ impl Fake {
             let until = Micros(now.0 + GRANT_US);
             self.fenced.entry(entry.server).or_insert(until);
             if entry.recovered {
-                self.replicas
-                    .retain(|(info, _)| info.master != entry.server);
+                self.replicas.retain(|(info, _)| info.master != entry.server);
             }
         }
     }
@@ -156,10 +155,7 @@ impl World {
             }
             OrderCommand::ChangeServers(changes) => {
                 assert!(changes.since <= fake.list, "changes across a gap");
-                let known = ServerList {
-                    version: changes.since,
-                    ..ServerList::default()
-                };
+                let known = ServerList { version: changes.since, ..ServerList::default() };
                 fake.learn(&changes.applied_to(&known).unwrap(), now);
                 OrderReply::Done
             }
@@ -178,14 +174,8 @@ impl World {
             Behaviour::Cannot(_) | Behaviour::CannotProve(_) | Behaviour::CannotFor(_)
         );
         let nothing = recovery.end == LogEnd::NOTHING || cannot;
-        assert!(
-            nothing || holders.count() > 0,
-            "its replicas are freed too early"
-        );
-        assert_eq!(
-            recovery.key,
-            self.state().servers().by_id(recovery.master).unwrap().key
-        );
+        assert!(nothing || holders.count() > 0, "its replicas are freed too early");
+        assert_eq!(recovery.key, self.state().servers().by_id(recovery.master).unwrap().key);
         let fake = self.server(server);
         fake.recoveries.push(recovery.clone());
         let polls = fake.polls.entry((recovery.master, recovery.attempt));
@@ -212,24 +202,16 @@ impl World {
             Behaviour::CannotFor(master) if *master == recovery.master => {
                 OrderReply::CannotRecover("its log can't be replayed".into())
             }
-            Behaviour::Takes(bytes) if needs(recovery, *bytes) > fake.free => OrderReply::NoRoom {
-                needs: needs(recovery, *bytes),
-                room: fake.free,
-            },
+            Behaviour::Takes(bytes) if needs(recovery, *bytes) > fake.free => {
+                OrderReply::NoRoom { needs: needs(recovery, *bytes), room: fake.free }
+            }
             _ if *polls > POLLS && !goes => {
                 let position = |at| LogPosition(1_000 + at as u64);
                 OrderReply::Recovered((0..recovery.tablets.len()).map(position).collect())
             }
-            _ => OrderReply::Recovering {
-                segments: *polls,
-                of: POLLS,
-                bytes: 0,
-            },
+            _ => OrderReply::Recovering { segments: *polls, of: POLLS, bytes: 0 },
         };
-        if !matches!(
-            reply,
-            OrderReply::Recovered(_) | OrderReply::Recovering { .. }
-        ) {
+        if !matches!(reply, OrderReply::Recovered(_) | OrderReply::Recovering { .. }) {
             fake.failed.insert(name, reply.clone());
         }
         reply
@@ -256,10 +238,7 @@ impl World {
             let wait_us = until.0 - self.now.0;
             return Some((BackupResponse::NotYet { wait_us }, Vec::new()));
         }
-        let own = fake
-            .replicas
-            .iter()
-            .filter(|(info, _)| info.master == *master);
+        let own = fake.replicas.iter().filter(|(info, _)| info.master == *master);
         match request {
             BackupRequest::Inventory { after, .. } => {
                 let after = after.unwrap_or(SegmentId(0));
@@ -268,12 +247,7 @@ impl World {
                 page.sort_unstable_by_key(|info| info.segment);
                 Some((BackupResponse::Inventory(page), Vec::new()))
             }
-            BackupRequest::Fetch {
-                segment,
-                offset,
-                length,
-                ..
-            } => {
+            BackupRequest::Fetch { segment, offset, length, .. } => {
                 // In small pieces, as if it were large.
                 let (info, bytes) = own.into_iter().find(|(info, _)| info.segment == *segment)?;
                 let start = *offset as usize;
@@ -328,10 +302,7 @@ impl World {
     pub(super) fn report(&self, server: ServerId) -> Heartbeat {
         match self.servers.get(&server) {
             Some(fake) => fake.report(server),
-            None => Heartbeat {
-                list: self.state().list_version(),
-                ..Heartbeat::of(server)
-            },
+            None => Heartbeat { list: self.state().list_version(), ..Heartbeat::of(server) },
         }
     }
 
@@ -356,30 +327,19 @@ impl World {
 
     fn join_and_listen(&mut self, nonce: u8, replaces: Option<ServerId>) -> ServerId {
         let (server, list) = self.join(nonce, replaces);
-        let order = Order {
-            ballot: self.core(ALONE).ballot(),
-            command: OrderCommand::UpdateServers(list),
-        };
+        let order =
+            Order { ballot: self.core(ALONE).ballot(), command: OrderCommand::UpdateServers(list) };
         self.order(server, &order);
         server
     }
 
     fn join(&mut self, nonce: u8, replaces: Option<ServerId>) -> (ServerId, ServerList) {
-        let request = Request::Enlist(Enlist {
-            replaces,
-            boot: BOOT,
-            memory: 1 << 30,
-            ..enlistment(nonce)
-        });
+        let request =
+            Request::Enlist(Enlist { replaces, boot: BOOT, memory: 1 << 30, ..enlistment(nonce) });
         let Answer::Enlisted { server, list, .. } = self.answer(request) else {
             panic!("refused");
         };
-        let fake = Fake {
-            free: 1 << 30,
-            frames: 1_000,
-            kept: 0,
-            ..Fake::default()
-        };
+        let fake = Fake { free: 1 << 30, frames: 1_000, kept: 0, ..Fake::default() };
         self.servers.insert(server, fake);
         (server, list)
     }

@@ -54,12 +54,7 @@ impl StagedFiles {
                 staged.push((file, path));
             }
         }
-        Ok(Self {
-            directory: directory.to_owned(),
-            files: staged,
-            new_directory,
-            replaces,
-        })
+        Ok(Self { directory: directory.to_owned(), files: staged, new_directory, replaces })
     }
 
     /// Whether the directory has files already.

@@ -48,10 +48,7 @@ pub struct Host {
 
 impl Host {
     /// This machine, not reachable from others.
-    const LOOPBACK: Self = Self {
-        ip: Ipv4Addr::LOCALHOST,
-        namespace: None,
-    };
+    const LOOPBACK: Self = Self { ip: Ipv4Addr::LOCALHOST, namespace: None };
 }
 
 /// Checks the flags and creates the directories. `hosts` says where the processes run,
@@ -66,10 +63,7 @@ pub fn plan_cluster(
     let coordinator_ports = coordinator_ports(args)?;
     let server_ports = server_ports(args)?;
     let root = ClusterDirectory::open(args.data.as_deref(), bytes_of_frames(args))?;
-    let mut hosts = hosts
-        .iter()
-        .cloned()
-        .chain(std::iter::repeat(Host::LOOPBACK));
+    let mut hosts = hosts.iter().cloned().chain(std::iter::repeat(Host::LOOPBACK));
     let coordinator_at: Vec<(u32, Host, u16)> = (1..)
         .zip(hosts.by_ref())
         .zip(coordinator_ports)
@@ -87,20 +81,11 @@ pub fn plan_cluster(
             .flag("--listen", format!("{}:{port}", host.ip))
             .flag("--id", id.to_string())
             .flag("--peers", &peers)
-            .optional(
-                "--partition-size",
-                args.partition_size.map(|size| size.0.to_string()),
-            )
+            .optional("--partition-size", args.partition_size.map(|size| size.0.to_string()))
             .flag("--replicas", args.replicas.to_string())
             .flag("--lease", format_duration(args.lease).to_string())
-            .flag(
-                "--suspect-after",
-                format_duration(args.suspect_after).to_string(),
-            )
-            .flag(
-                "--backup-wait",
-                format_duration(args.backup_wait).to_string(),
-            );
+            .flag("--suspect-after", format_duration(args.suspect_after).to_string())
+            .flag("--backup-wait", format_duration(args.backup_wait).to_string());
         coordinators.push(one);
     }
     let masters = (1..=args.servers).map(|n| (ProcessRole::Server, n));
@@ -183,11 +168,9 @@ fn check_none_is_left_out(args: &UpArgs) -> Result<(), Failure> {
     let Some(data) = &args.data else {
         return Ok(());
     };
-    for (role, asked) in [
-        ("coordinator", args.coordinators),
-        ("server", args.servers),
-        ("backup", args.backups),
-    ] {
+    for (role, asked) in
+        [("coordinator", args.coordinators), ("server", args.servers), ("backup", args.backups)]
+    {
         let exists = |n: &u32| data.join(format!("{role}-{n}")).is_dir();
         if let Some(had) = (asked + 1..=MAX_PROCESSES).rfind(exists) {
             return Err(Failure::usage(format_args!(
@@ -303,9 +286,7 @@ fn coordinator_ports(args: &UpArgs) -> Result<Vec<u16>, Failure> {
     if args.port == 0 {
         return free_ports(args.coordinators as usize);
     }
-    let ports: Vec<u16> = (args.port..=u16::MAX)
-        .take(args.coordinators as usize)
-        .collect();
+    let ports: Vec<u16> = (args.port..=u16::MAX).take(args.coordinators as usize).collect();
     for &port in &ports {
         machine::await_port((Ipv4Addr::LOCALHOST, port).into()).map_err(|error| {
             match error.kind() {
@@ -322,9 +303,8 @@ fn coordinator_ports(args: &UpArgs) -> Result<Vec<u16>, Failure> {
 
 /// Finds distinct free ports. Coordinators must know each other's ports before they start.
 fn free_ports(count: usize) -> Result<Vec<u16>, Failure> {
-    let held: std::io::Result<Vec<TcpListener>> = (0..count)
-        .map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
-        .collect();
+    let held: std::io::Result<Vec<TcpListener>> =
+        (0..count).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect();
     let ports = held.and_then(|held| held.iter().map(|l| Ok(l.local_addr()?.port())).collect());
     ports.map_err(|error| Failure::new(format_args!("no free port to listen on: {error}")))
 }
@@ -397,10 +377,7 @@ fn makes_cluster(args: &UpArgs) -> Result<bool, Failure> {
                 journals |= !files::is_blank(&path).map_err(Failure::new)?;
             }
             Some(("server" | "backup", _)) => {
-                frames |= std::fs::read_dir(&path)
-                    .map_err(unreadable)?
-                    .next()
-                    .is_some();
+                frames |= std::fs::read_dir(&path).map_err(unreadable)?.next().is_some();
             }
             _ => {}
         }
@@ -439,10 +416,7 @@ mod tests {
     #[test]
     fn more_copies_than_other_processes_are_refused() {
         assert!(check(&args("--servers 3 --replicas 2")).is_ok());
-        assert!(matches!(
-            check(&args("--servers 2 --replicas 2")),
-            Err(Failure::Usage(_))
-        ));
+        assert!(matches!(check(&args("--servers 2 --replicas 2")), Err(Failure::Usage(_))));
         assert!(check(&args("--servers 1 --backups 2 --replicas 2")).is_ok());
         assert!(check(&args("--servers 1 --replicas 0")).is_ok());
     }
@@ -482,25 +456,15 @@ mod tests {
             .iter()
             .chain(&plan.servers)
             .filter_map(|planned| {
-                let at = planned
-                    .arguments
-                    .iter()
-                    .position(|argument| argument == "--data")?;
+                let at = planned.arguments.iter().position(|argument| argument == "--data")?;
                 planned.arguments.get(at + 1)
             })
             .collect();
         assert_eq!(directories.len(), 6);
-        assert!(
-            directories
-                .iter()
-                .all(|directory| std::path::Path::new(directory).is_dir())
-        );
+        assert!(directories.iter().all(|directory| std::path::Path::new(directory).is_dir()));
         assert!(plan.servers[2].arguments.contains(&"--no-master".into()));
         let kept: Vec<_> = directories.into_iter().cloned().collect();
         drop(plan);
-        assert!(
-            kept.iter()
-                .all(|directory| !std::path::Path::new(directory).exists())
-        );
+        assert!(kept.iter().all(|directory| !std::path::Path::new(directory).exists()));
     }
 }

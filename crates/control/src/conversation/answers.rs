@@ -72,8 +72,7 @@ impl<O: PartialEq> Conversation<O> {
 
     /// The leader answers, but the request did nothing and must be made again later.
     fn later(&mut self, now: Micros, at: usize, reason: &str) {
-        self.peers
-            .set_last_error(format!("the coordinator: {reason}"));
+        self.peers.set_last_error(format!("the coordinator: {reason}"));
         let ask = &mut self.asks[at];
         ask.last_did_nothing();
         ask.attempts += 1;

@@ -110,10 +110,7 @@ impl<O> OpenRequest<O> {
 
     /// The outcome of the request if it ends without an answer.
     pub(super) fn unanswered(&self, reason: Option<String>) -> Unanswered {
-        Unanswered {
-            maybe_applied: self.unsettled > 0 && !is_question(&self.request),
-            reason,
-        }
+        Unanswered { maybe_applied: self.unsettled > 0 && !is_question(&self.request), reason }
     }
 
     /// The result for the owner. `None` for a probe.
@@ -124,12 +121,7 @@ impl<O> OpenRequest<O> {
         let Requester::Owner(owner) = self.asker else {
             return None;
         };
-        Some(Answered {
-            owner,
-            request: self.request,
-            sent: self.latest,
-            outcome,
-        })
+        Some(Answered { owner, request: self.request, sent: self.latest, outcome })
     }
 }
 

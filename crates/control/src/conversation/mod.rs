@@ -179,11 +179,7 @@ impl<O: PartialEq> Conversation<O> {
         let correlation = self.next_correlation;
         self.next_correlation += 1;
         let ask = &mut self.asks[at];
-        ask.sent = Some(Sent {
-            peer,
-            correlation,
-            at: now,
-        });
+        ask.sent = Some(Sent { peer, correlation, at: now });
         ask.latest = now;
         ask.unsettled += 1;
         payload.extend_from_slice(&postcards::encode(&ask.request));
@@ -203,11 +199,7 @@ impl<O: PartialEq> Conversation<O> {
             ask.once = Some((lease, self.sequences.give()));
         }
         if let Some((lease, sequence)) = ask.once {
-            *once = Some(Once {
-                lease,
-                sequence: sequence.0,
-                acked: self.sequences.ack().0 + 1,
-            });
+            *once = Some(Once { lease, sequence: sequence.0, acked: self.sequences.ack().0 + 1 });
         }
     }
 
@@ -328,12 +320,7 @@ impl<O: PartialEq> Conversation<O> {
         let peers = (self.peers.next_timeout()).filter(|_| !self.asks.is_empty());
         let asks = self.asks.iter().flat_map(|ask| {
             let waits = ask.sent.is_none() && ask.not_before > Micros(0);
-            [
-                ask.silent_at(),
-                ask.again_at(),
-                waits.then_some(ask.not_before),
-                ask.deadline,
-            ]
+            [ask.silent_at(), ask.again_at(), waits.then_some(ask.not_before), ask.deadline]
         });
         asks.chain([peers, self.probe_at()]).flatten().min()
     }

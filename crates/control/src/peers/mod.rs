@@ -114,11 +114,7 @@ impl Peers {
     fn add(&mut self, address: String) -> &mut KnownPeer {
         let number = self.numbers;
         self.numbers += 1;
-        self.all.push(KnownPeer {
-            number,
-            address,
-            ..KnownPeer::default()
-        });
+        self.all.push(KnownPeer { number, address, ..KnownPeer::default() });
         self.all.last_mut().expect("it was just put there")
     }
 
@@ -276,11 +272,7 @@ impl Peers {
             peer.silent = false;
         }
         match &response.answer {
-            Answer::Refused(Refused::NotLeader {
-                leader,
-                coordinators,
-                why,
-            }) => {
+            Answer::Refused(Refused::NotLeader { leader, coordinators, why }) => {
                 // Do not record a follower's ballot: it may belong to a failed election.
                 let leader = leader.as_deref().filter(|_| !stale);
                 for address in coordinators.iter().map(String::as_str).chain(leader) {
@@ -350,13 +342,11 @@ impl Peers {
         }
         let named = |peer: &KnownPeer| facts.coordinators.contains(&peer.address);
         let current = self.current;
-        self.all
-            .iter_mut()
-            .for_each(|peer| peer.member = named(peer));
+        self.all.iter_mut().for_each(|peer| peer.member = named(peer));
         if !mutants::ONLY_LEARN_COORDINATORS.is_planted() {
-            let gone = self.all.extract_if(.., |peer| {
-                !peer.member && !peer.configured && peer.number != current
-            });
+            let gone = self
+                .all
+                .extract_if(.., |peer| !peer.member && !peer.configured && peer.number != current);
             self.gone.extend(gone.map(|peer| peer.number));
         }
         for address in facts.coordinators.iter().take(MAX_COORDINATORS) {

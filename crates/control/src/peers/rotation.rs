@@ -67,19 +67,11 @@ impl Peers {
         if self.left >= in_turn.count() && !mutants::REDIRECT_WITHOUT_REST.is_planted() {
             self.left = 0;
             self.rests += 1;
-            let longest = if self.answered {
-                ELECTION_REST
-            } else {
-                LONGEST_REST
-            };
+            let longest = if self.answered { ELECTION_REST } else { LONGEST_REST };
             self.answered = false;
             let doubled = FIRST_REST * 2_u32.pow((self.rests - 1).min(MAX_DOUBLINGS));
             let alone = self.foreign.is_some() && doubled == LONGEST_REST;
-            let rest = if alone {
-                FOREIGN_REST
-            } else {
-                doubled.min(longest)
-            };
+            let rest = if alone { FOREIGN_REST } else { doubled.min(longest) };
             self.resting = Some(now + rest);
         }
     }

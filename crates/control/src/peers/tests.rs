@@ -7,10 +7,7 @@ use ramkeep_wire::PeerId;
 const NOW: Micros = Micros(1_000_000);
 
 fn peers() -> Peers {
-    Peers::new(
-        Identity::new(None),
-        ["a", "b", "c"].map(str::to_owned).to_vec(),
-    )
+    Peers::new(Identity::new(None), ["a", "b", "c"].map(str::to_owned).to_vec())
 }
 
 fn under(round: u64, answer: Answer) -> Response {
@@ -132,9 +129,5 @@ fn one_alone_is_asked_again_after_each_rest() {
     let until = peers.next_timeout().unwrap();
     peers.tick(until);
     assert_eq!(peers.ready(until), Some(0));
-    assert!(
-        Peers::new(Identity::new(None), Vec::new())
-            .ready(NOW)
-            .is_none()
-    );
+    assert!(Peers::new(Identity::new(None), Vec::new()).ready(NOW).is_none());
 }

@@ -94,11 +94,7 @@ impl Coordinators {
         request: &Request,
         time: Duration,
     ) -> Result<Response, Unanswered> {
-        let extra = if is_slow(request) {
-            SLOW_PATIENCE
-        } else {
-            Duration::ZERO
-        };
+        let extra = if is_slow(request) { SLOW_PATIENCE } else { Duration::ZERO };
         let has_connected = async {
             tokio::time::sleep(time).await;
             self.shared.has_connected.load(Ordering::Acquire)
@@ -138,10 +134,7 @@ impl SharedConversation {
     async fn wait_for(&self, request: &Request, time: Duration) -> Result<Response, Unanswered> {
         let (answer, mut answered) = oneshot::channel();
         let owner = self.begin(answer);
-        let _waiter = AnswerGuard {
-            shared: self,
-            owner,
-        };
+        let _waiter = AnswerGuard { shared: self, owner };
         let asked = self.step(|state, now| {
             let deadline = Some(now + time);
             state.asking.ask(now, owner, request.clone(), deadline)
@@ -217,11 +210,7 @@ impl OutboundHandler for ConversationHandler {
         if let Some(shared) = self.0.upgrade() {
             shared.has_connected.store(true, Ordering::Release);
         }
-        self.step(|state, now| {
-            state
-                .asking
-                .handle_up(now, connection, (local, peer), cluster)
-        });
+        self.step(|state, now| state.asking.handle_up(now, connection, (local, peer), cluster));
     }
 
     fn received(&self, connection: OutboundId, envelope: &Envelope<'_>) {

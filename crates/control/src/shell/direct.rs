@@ -32,23 +32,13 @@ impl Direct {
     /// To the process at this address. Connects when it is first asked.
     #[must_use]
     pub fn new(address: Address, identity: Identity) -> Self {
-        Self {
-            address,
-            identity,
-            mode: PollMode::Never,
-            patience: PATIENCE,
-            caller: None,
-        }
+        Self { address, identity, mode: PollMode::Never, patience: PATIENCE, caller: None }
     }
 
     /// Sets the poll mode and the timeout.
     #[must_use]
     pub fn waiting(self, mode: PollMode, patience: Duration) -> Self {
-        Self {
-            mode,
-            patience,
-            ..self
-        }
+        Self { mode, patience, ..self }
     }
 
     /// The coordinator's address.

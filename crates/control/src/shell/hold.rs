@@ -36,10 +36,7 @@ impl CrashHold {
     pub fn start(addresses: Vec<Address>, identity: Identity) -> Self {
         let (granted, mut task) = (Arc::new(SetOnce::new()), JoinSet::new());
         task.spawn(ask_all(addresses, identity, granted.clone()));
-        Self {
-            granted,
-            _task: task,
-        }
+        Self { granted, _task: task }
     }
 
     /// Whether a leader has granted the hold. Waits for that for at most `patience`.

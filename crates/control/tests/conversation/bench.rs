@@ -82,9 +82,7 @@ impl Bench {
     pub(crate) fn ask_within(&mut self, request: Request, time: Duration) -> u32 {
         self.next += 1;
         let deadline = Some(self.now + time);
-        self.talk
-            .ask(self.now, self.next, request, deadline)
-            .unwrap();
+        self.talk.ask(self.now, self.next, request, deadline).unwrap();
         self.drain();
         self.next
     }
@@ -97,8 +95,7 @@ impl Bench {
     pub(crate) fn answer_at(&mut self, peer: usize, correlation: u64, round: u64, answer: Answer) {
         let mut response = led(round, answer);
         response.group = self.facts.take();
-        self.talk
-            .handle_response(self.now, peer, correlation, response);
+        self.talk.handle_response(self.now, peer, correlation, response);
         self.drain();
     }
 
@@ -161,18 +158,11 @@ pub(crate) fn map_after(version: u64) -> Request {
 
 pub(crate) fn map(version: u64) -> Answer {
     let version = MapVersion(version);
-    Answer::Map(Some(TabletMap {
-        version,
-        ..TabletMap::default()
-    }))
+    Answer::Map(Some(TabletMap { version, ..TabletMap::default() }))
 }
 
 pub(crate) fn table() -> Answer {
-    Answer::Table(MappedTable {
-        table: TableId(1),
-        name: "t".into(),
-        tablets: Vec::new(),
-    })
+    Answer::Table(MappedTable { table: TableId(1), name: "t".into(), tablets: Vec::new() })
 }
 
 pub(crate) fn not_leader(leader: Option<&str>, coordinators: &[&str]) -> Answer {
@@ -184,10 +174,7 @@ pub(crate) fn not_leader(leader: Option<&str>, coordinators: &[&str]) -> Answer 
 }
 
 pub(crate) const fn lease(client: u64) -> ClientLease {
-    ClientLease {
-        client: ClientId(client),
-        seal: LeaseSeal(!client),
-    }
+    ClientLease { client: ClientId(client), seal: LeaseSeal(!client) }
 }
 
 pub(crate) fn once(request: &Request) -> Once {
@@ -198,8 +185,5 @@ pub(crate) fn once(request: &Request) -> Once {
 }
 
 pub(crate) fn maybe(reason: Option<&str>) -> Option<Result<Answer, Unanswered>> {
-    Some(Err(Unanswered {
-        maybe_applied: true,
-        reason: reason.map(str::to_owned),
-    }))
+    Some(Err(Unanswered { maybe_applied: true, reason: reason.map(str::to_owned) }))
 }

@@ -160,19 +160,14 @@ fn a_coordinator_that_does_not_accept_connections_in_time_is_given_up() {
     bench.talk.link_down(bench.now, 1, "broken");
     bench.pass(Duration::from_millis(500));
     let peers: Vec<_> = bench.asked().iter().map(|ask| ask.0).collect();
-    assert!(
-        !peers.is_empty() && peers.iter().all(|peer| *peer == 1),
-        "{peers:?}"
-    );
+    assert!(!peers.is_empty() && peers.iter().all(|peer| *peer == 1), "{peers:?}");
 }
 
 #[test]
 fn what_waits_for_a_connection_wants_no_ticks_meanwhile() {
     let mut bench = Bench::leased(1);
     bench.ask(create());
-    bench.answer(Answer::Refused(
-        ramkeep_wire::coordinator::Refused::NoMaster,
-    ));
+    bench.answer(Answer::Refused(ramkeep_wire::coordinator::Refused::NoMaster));
     bench.talk.connecting(0);
     bench.pass(Duration::from_millis(100));
     assert!(bench.asked().is_empty());
@@ -229,10 +224,7 @@ fn an_answer_says_when_it_was_asked_and_under_which_ballot() {
     let (peer, correlation, _) = bench.asked().remove(0);
     bench.answer_at(peer, correlation, 3, map(1));
     let answered = bench.done.remove(0);
-    let ballot = Ballot {
-        round: 3,
-        peer: PeerId(1),
-    };
+    let ballot = Ballot { round: 3, peer: PeerId(1) };
     assert_eq!(answered.outcome, Ok(led(3, map(1))));
     assert_eq!(answered.sent, begin, "when it left for the second");
     assert_eq!(bench.talk.peers().ballot(), ballot);

@@ -9,10 +9,7 @@ use crate::bench::{Bench, SECOND, map, map_after, not_leader};
 
 fn facts(generation: u32, coordinators: &[&str]) -> Option<GroupFacts> {
     let coordinators = coordinators.iter().map(|&one| one.to_owned()).collect();
-    Some(GroupFacts {
-        generation,
-        coordinators,
-    })
+    Some(GroupFacts { generation, coordinators })
 }
 
 /// Asks for the map, and attaches these facts to the answer.
@@ -59,14 +56,9 @@ pub(crate) fn known_after_many_replacements() -> usize {
     let mut bench = Bench::new(1, Sequencing::AsGiven);
     for generation in 0..200 {
         let others = [generation, generation + 1].map(|n| format!("x:{n}"));
-        told(
-            &mut bench,
-            facts(generation, &["c:0", &others[0], &others[1]]),
-        );
+        told(&mut bench, facts(generation, &["c:0", &others[0], &others[1]]));
     }
-    (0..1_000)
-        .filter(|n| bench.talk.peers().address(*n).is_some())
-        .count()
+    (0..1_000).filter(|n| bench.talk.peers().address(*n).is_some()).count()
 }
 
 #[test]

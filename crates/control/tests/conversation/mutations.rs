@@ -109,10 +109,7 @@ fn what_one_that_leads_no_more_was_asked_may_have_been_applied() {
     let owner = bench.ask_within(create(), Duration::from_micros(500));
     bench.answer(not_leader(None, &[]));
     bench.pass(Duration::from_micros(500));
-    assert_eq!(
-        bench.result(owner),
-        maybe(Some("coordinator c:0: it does not lead"))
-    );
+    assert_eq!(bench.result(owner), maybe(Some("coordinator c:0: it does not lead")));
 }
 
 #[test]
@@ -125,11 +122,7 @@ fn mutations_wait_for_the_client_lease_and_are_numbered() {
     bench.drain();
     let asked = bench.asked();
     let onces: Vec<_> = asked.iter().map(|ask| once(&ask.2)).collect();
-    let number = |sequence, acked| Once {
-        lease: LEASE,
-        sequence,
-        acked,
-    };
+    let number = |sequence, acked| Once { lease: LEASE, sequence, acked };
     assert_eq!(onces, [number(1, 1), number(2, 1)]);
     bench.answer_at(0, asked[0].1, 1, table());
     assert_eq!(bench.result(making), Some(Ok(table())));
@@ -139,11 +132,7 @@ fn mutations_wait_for_the_client_lease_and_are_numbered() {
 
 #[test]
 fn what_the_asker_numbered_stays_as_it_is() {
-    let given = Once {
-        lease: lease(9),
-        sequence: 40,
-        acked: 40,
-    };
+    let given = Once { lease: lease(9), sequence: 40, acked: 40 };
     for once in [Some(given), None] {
         let name = "t".to_owned();
         let request = Request::DropTable { name, once };

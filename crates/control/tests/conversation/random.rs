@@ -77,11 +77,7 @@ fn ballot(round: u64) -> Ballot {
 }
 
 fn table_of(name: &str) -> Answer {
-    Answer::Table(MappedTable {
-        table: TableId(1),
-        name: name.to_owned(),
-        tablets: Vec::new(),
-    })
+    Answer::Table(MappedTable { table: TableId(1), name: name.to_owned(), tablets: Vec::new() })
 }
 
 impl World {
@@ -272,11 +268,7 @@ impl World {
             why: None,
         };
         let round = self.below(usize::try_from(self.round).unwrap() + 2);
-        Response {
-            ballot: ballot(round as u64),
-            group: None,
-            answer: Answer::Refused(refused),
-        }
+        Response { ballot: ballot(round as u64), group: None, answer: Answer::Refused(refused) }
     }
 
     /// The leader runs a request, once.
@@ -296,8 +288,7 @@ impl World {
         }
         *self.made.entry(name.parse().unwrap()).or_default() += 1;
         let answer = table_of(name);
-        self.results
-            .insert((once.lease.client, once.sequence), answer.clone());
+        self.results.insert((once.lease.client, once.sequence), answer.clone());
         answer
     }
 
@@ -306,8 +297,7 @@ impl World {
             return;
         };
         if self.connections[peer].1 == life {
-            self.talk
-                .handle_response(self.now, peer, correlation, response);
+            self.talk.handle_response(self.now, peer, correlation, response);
         }
     }
 
@@ -394,10 +384,8 @@ impl World {
     }
 
     fn check(&mut self) -> Result<(), String> {
-        if let Some((owner, _)) = self
-            .deadlines
-            .iter()
-            .find(|(_, at)| **at + Duration::from_millis(1) < self.now)
+        if let Some((owner, _)) =
+            self.deadlines.iter().find(|(_, at)| **at + Duration::from_millis(1) < self.now)
         {
             return Err(format!("{owner} is not over at its deadline"));
         }
@@ -406,9 +394,7 @@ impl World {
         }
         let wrong = |owner: &u64| self.over.get(owner) == Some(&false);
         if let Some(owner) = self.made.keys().find(|owner| wrong(owner)) {
-            return Err(format!(
-                "{owner} was applied, and it was said that it was not"
-            ));
+            return Err(format!("{owner} was applied, and it was said that it was not"));
         }
         Ok(())
     }

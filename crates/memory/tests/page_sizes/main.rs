@@ -119,10 +119,8 @@ fn huge_pages_are_asked_for_only_where_they_have_2_mib() {
 #[test]
 fn regions_that_share_pages_keep_their_bytes() {
     with_each_page_size(|_| {
-        for (size, place) in [
-            (BLOCK, env!("CARGO_TARGET_TMPDIR")),
-            ((2 << 20) + BLOCK, "/dev/shm"),
-        ] {
+        for (size, place) in [(BLOCK, env!("CARGO_TARGET_TMPDIR")), ((2 << 20) + BLOCK, "/dev/shm")]
+        {
             let folder = tempfile::tempdir_in(place).unwrap();
             let path = folder.path().join("frames");
             let file = SharedFile::open(&path, 3 * size).unwrap();
@@ -146,10 +144,7 @@ fn a_region_reserves_all_pages_that_a_write_to_it_can_touch() {
         let folder = tempfile::tempdir_in("/dev/shm").unwrap();
         let path = folder.path().join("frames");
         let file = SharedFile::open(&path, 4 * page).unwrap();
-        file.region(2 * page - 1..2 * page + 1)
-            .unwrap()
-            .reserve()
-            .unwrap();
+        file.region(2 * page - 1..2 * page + 1).unwrap().reserve().unwrap();
         assert!(allocated(&File::open(&path).unwrap()) >= 2 * page);
     });
 }

@@ -105,19 +105,10 @@ pub fn status(
 ) -> Result<String, fmt::Error> {
     let mut metrics = Metrics::of_cluster();
     metrics.cluster(status, ballot, version, (power_losses, domains));
-    let living = || {
-        status
-            .servers
-            .iter()
-            .filter(|one| one.entry.state != ServerState::Crashed)
-    };
+    let living = || status.servers.iter().filter(|one| one.entry.state != ServerState::Crashed);
     let reports = || living().filter_map(|one| Some((one.entry.server, one.heartbeat.as_ref()?)));
-    metrics.masters(&Vec::from_iter(
-        reports().filter_map(|(id, one)| Some((id, one.master?))),
-    ));
-    metrics.backups(&Vec::from_iter(
-        reports().filter_map(|(id, one)| Some((id, one.backup?))),
-    ));
+    metrics.masters(&Vec::from_iter(reports().filter_map(|(id, one)| Some((id, one.master?)))));
+    metrics.backups(&Vec::from_iter(reports().filter_map(|(id, one)| Some((id, one.backup?)))));
     metrics.disks(processes);
     metrics.certificates(certificates);
     metrics.processes(processes);
@@ -185,14 +176,11 @@ impl Metrics {
         self.count("process_version", "Newest version that the process speaks")
             .set(versions.filter_map(|one| Some((of(one), one.version?.0.into()))));
         let help = "Log lines that the process could not write, since its start";
-        self.count("process_dropped_lines", help)
-            .set(each(|one| one.dropped_lines));
+        self.count("process_dropped_lines", help).set(each(|one| one.dropped_lines));
         let help = "Audit lines that the process could not write, since its start";
-        self.count("process_dropped_audit_lines", help)
-            .set(each(|one| one.dropped_audit_lines));
+        self.count("process_dropped_audit_lines", help).set(each(|one| one.dropped_audit_lines));
         let help = "1 if the data directory of the process was removed or replaced";
-        self.count("process_lost_files", help)
-            .set(each(|one| one.has_lost_files.into()));
+        self.count("process_lost_files", help).set(each(|one| one.has_lost_files.into()));
     }
 
     fn servers(&mut self, status: &ClusterStatus) {
@@ -208,9 +196,7 @@ impl Metrics {
 
     fn masters(&mut self, masters: &[(ServerId, MasterStats)]) {
         let each = |figure: fn(MasterStats) -> u64| {
-            masters
-                .iter()
-                .map(move |(id, stats)| (label("server", id), figure(*stats)))
+            masters.iter().map(move |(id, stats)| (label("server", id), figure(*stats)))
         };
         for (name, help, figure) in MASTER_BYTES {
             self.bytes(name, help).set(each(figure));
@@ -219,15 +205,12 @@ impl Metrics {
             self.count(name, help).set(each(figure));
         }
         let help = "Time that mutations waited for the cleaner";
-        self.seconds("cleaner_waited", help)
-            .set(each(|one| one.cleaning.waited_us));
+        self.seconds("cleaner_waited", help).set(each(|one| one.cleaning.waited_us));
     }
 
     fn backups(&mut self, backups: &[(ServerId, BackupStats)]) {
         for (name, help, figure) in BACKUP_COUNTS {
-            let each = backups
-                .iter()
-                .map(|(id, stats)| (label("server", id), figure(*stats)));
+            let each = backups.iter().map(|(id, stats)| (label("server", id), figure(*stats)));
             self.count(name, help).set(each);
         }
     }
@@ -258,8 +241,7 @@ impl Metrics {
                 (with("by", limit_flag(limit)), is_so.into())
             }));
         }
-        self.count("disk_state", "1 for the state that the disk is in")
-            .set(states);
+        self.count("disk_state", "1 for the state that the disk is in").set(states);
         let help = "1 for the setting that has slowed masters down in the last seconds";
         self.count("disk_limited", help).set(limits);
     }
@@ -281,8 +263,7 @@ impl Metrics {
         let help = "1 for a resource that is short now, or would be after a crash of the server";
         self.count(NAME, help).set(each("after_crash"));
         if self.has_twins() {
-            self.count("shortage", &deprecated(NAME, None))
-                .set(each("should_it_die"));
+            self.count("shortage", &deprecated(NAME, None)).set(each("should_it_die"));
         }
     }
 
@@ -321,11 +302,7 @@ impl Metrics {
     fn recoveries(&mut self, status: &ClusterStatus) {
         let under_way = || status.recoveries.iter();
         let of = |master: u64| label("master", &master);
-        self.single(
-            "recoveries",
-            "Recoveries under way",
-            under_way().count() as u64,
-        );
+        self.single("recoveries", "Recoveries under way", under_way().count() as u64);
         self.single(
             "recoveries_stuck",
             "Recoveries that can't go on without something that is missing",

@@ -82,10 +82,8 @@ impl EncodeMetric for Histograms {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
         for (labels, Latencies { buckets, sum_us }) in &self.0 {
             // The encoder writes the largest number as infinity.
-            let bounds = LATENCY_BOUNDS_US
-                .iter()
-                .map(|us| *us as f64 / MICROS)
-                .chain([f64::INFINITY]);
+            let bounds =
+                LATENCY_BOUNDS_US.iter().map(|us| *us as f64 / MICROS).chain([f64::INFINITY]);
             let (sum, count) = (*sum_us as f64 / MICROS, buckets.iter().sum());
             let buckets = Vec::from_iter(bounds.zip(buckets.iter().copied()));
             encoder
@@ -116,18 +114,12 @@ impl Metrics {
     /// Gauges with their deprecated twins, as OpenMetrics.
     pub(super) fn of_cluster() -> Self {
         let registry = Registry::with_prefix(PREFIX);
-        Self {
-            registry,
-            is_of_process: false,
-        }
+        Self { registry, is_of_process: false }
     }
 
     /// Gauges, counters and histograms, in Prometheus's own text format.
     pub(super) fn of_process() -> Self {
-        Self {
-            is_of_process: true,
-            ..Self::of_cluster()
-        }
+        Self { is_of_process: true, ..Self::of_cluster() }
     }
 
     pub(super) fn has_twins(&self) -> bool {
@@ -142,15 +134,11 @@ impl Metrics {
         unit: Option<&Unit>,
         metric: &(impl Metric + Clone),
     ) {
-        let twin = TWINS
-            .iter()
-            .find(|(new, _)| *new == name && self.has_twins());
+        let twin = TWINS.iter().find(|(new, _)| *new == name && self.has_twins());
         let twin = twin.map(|(_, old)| (*old, deprecated(name, unit)));
         for (name, help) in [(name, help.to_owned())].into_iter().chain(twin) {
             match unit.cloned() {
-                Some(unit) => self
-                    .registry
-                    .register_with_unit(name, help, unit, metric.clone()),
+                Some(unit) => self.registry.register_with_unit(name, help, unit, metric.clone()),
                 None => self.registry.register(name, help, metric.clone()),
             }
         }
@@ -165,26 +153,17 @@ impl Metrics {
         divisor: f64,
     ) -> Labelled {
         if self.is_of_process && CUMULATIVE.contains(&name) {
-            return Labelled {
-                divisor,
-                ..self.counter_of(name, help, unit)
-            };
+            return Labelled { divisor, ..self.counter_of(name, help, unit) };
         }
         let family = Family::default();
         self.register(name, help, unit, &family);
-        Labelled {
-            family: LabelledFamily::Gauges(family),
-            divisor,
-        }
+        Labelled { family: LabelledFamily::Gauges(family), divisor }
     }
 
     fn counter_of(&mut self, name: &str, help: &str, unit: Option<&Unit>) -> Labelled {
         let family = Family::default();
         self.register(name, help, unit, &family);
-        Labelled {
-            family: LabelledFamily::Counters(family),
-            divisor: 1.0,
-        }
+        Labelled { family: LabelledFamily::Counters(family), divisor: 1.0 }
     }
 
     pub(super) fn counter(&mut self, name: &str, help: &str) -> Labelled {
@@ -218,11 +197,7 @@ impl Metrics {
     pub(super) fn text(&self) -> Result<String, fmt::Error> {
         let mut text = String::new();
         encode(&mut text, &self.registry)?;
-        Ok(if self.is_of_process {
-            as_prometheus_text(&text)
-        } else {
-            text
-        })
+        Ok(if self.is_of_process { as_prometheus_text(&text) } else { text })
     }
 }
 
@@ -274,15 +249,10 @@ mod tests {
     #[test]
     fn a_process_exports_counters_and_cumulative_buckets() {
         let mut metrics = Metrics::of_process();
-        metrics
-            .seconds("cleaner_waited", "Time")
-            .set([(label("server", &7), 500_000)]);
+        metrics.seconds("cleaner_waited", "Time").set([(label("server", &7), 500_000)]);
         let mut buckets = vec![0; LATENCY_BOUNDS_US.len() + 1];
         (buckets[1], buckets[LATENCY_BOUNDS_US.len()]) = (3, 1);
-        let latencies = Latencies {
-            buckets,
-            sum_us: 11_000_000,
-        };
+        let latencies = Latencies { buckets, sum_us: 11_000_000 };
         metrics.histograms("took", "Time", vec![(label("kind", &"read"), latencies)]);
         assert_has(
             &metrics,

@@ -52,11 +52,7 @@ pub fn coordinator(
     if let Some(view) = cluster {
         let beside = (&view.power_losses[..], view.domains.as_ref());
         metrics.cluster(&view.status, view.ballot, view.version, beside);
-        metrics.single(
-            "client_leases",
-            "Client leases that are open",
-            group.client_leases,
-        );
+        metrics.single("client_leases", "Client leases that are open", group.client_leases);
         view.moves.iter().for_each(|moves| metrics.moves(moves));
     }
     metrics.text()
@@ -75,36 +71,22 @@ pub fn front(process: &Process, report: &FrontReport) -> Result<String, fmt::Err
         .set((report.errors.iter()).map(|(code, count)| (label("code", code), *count)));
     let (buckets, sum_us) = (report.durations.into(), report.duration_us);
     let all = vec![(label("role", &process.role), Latencies { buckets, sum_us })];
-    metrics.histograms(
-        "resp_command_duration",
-        "From a command's turn to its reply",
-        all,
-    );
-    metrics.single(
-        "resp_connections",
-        "Open connections of Redis clients",
-        report.connections,
-    );
+    metrics.histograms("resp_command_duration", "From a command's turn to its reply", all);
+    metrics.single("resp_connections", "Open connections of Redis clients", report.connections);
     for (name, help, count) in [
         (
             "resp_connections_opened",
             "Connections that Redis clients have opened",
             report.connections_opened,
         ),
-        (
-            "resp_refused",
-            "Connections and logins that were refused",
-            report.refused,
-        ),
+        ("resp_refused", "Connections and logins that were refused", report.refused),
         (
             "resp_collections_freed",
             "Large collections whose parts this front has removed",
             report.collected,
         ),
     ] {
-        metrics
-            .counter(name, help)
-            .set([(label("role", &process.role), count)]);
+        metrics.counter(name, help).set([(label("role", &process.role), count)]);
     }
     metrics.text()
 }
@@ -112,10 +94,7 @@ pub fn front(process: &Process, report: &FrontReport) -> Result<String, fmt::Err
 impl Metrics {
     fn own(&mut self, process: &Process) {
         self.processes(std::slice::from_ref(process));
-        let certificates = process
-            .report
-            .iter()
-            .flat_map(|report| &report.certificates);
+        let certificates = process.report.iter().flat_map(|report| &report.certificates);
         let mut certificates = Vec::from_iter(certificates.map(|(holder, at)| (&holder[..], *at)));
         certificates.sort_by_key(|(_, at)| *at);
         self.certificates(&certificates);
@@ -126,33 +105,16 @@ impl Metrics {
             |name, value: &str| -> Labels { [label("server", &id), label(name, &value)].concat() };
         let operations = traffic.operations.iter().map(|&(op, status, count)| {
             let kind = with("kind", operation_name(op));
-            (
-                [kind, label("result", &status_name(status))].concat(),
-                count,
-            )
+            ([kind, label("result", &status_name(status))].concat(), count)
         });
-        self.counter("operations", "Operations by their kind and result")
-            .set(operations);
+        self.counter("operations", "Operations by their kind and result").set(operations);
         let both = |name, each: [(&str, &_); 2]| {
-            each.map(|(value, latencies)| (with(name, value), Clone::clone(latencies)))
-                .to_vec()
+            each.map(|(value, latencies)| (with(name, value), Clone::clone(latencies))).to_vec()
         };
-        let kinds = both(
-            "kind",
-            [("read", &traffic.reads), ("write", &traffic.writes)],
-        );
-        self.histograms(
-            "operation_duration",
-            "From an operation's arrival to its reply",
-            kinds,
-        );
-        let stages = both(
-            "stage",
-            [
-                ("execute", &traffic.executing),
-                ("replicate", &traffic.replicating),
-            ],
-        );
+        let kinds = both("kind", [("read", &traffic.reads), ("write", &traffic.writes)]);
+        self.histograms("operation_duration", "From an operation's arrival to its reply", kinds);
+        let stages =
+            both("stage", [("execute", &traffic.executing), ("replicate", &traffic.replicating)]);
         self.histograms(
             "write_stage_duration",
             "The stages of writes that wait for backups",
@@ -161,19 +123,12 @@ impl Metrics {
         let own = |value| [(label("server", &id), value)];
         self.count("client_connections", "Open connections of clients")
             .set(own(traffic.connections));
-        self.counter(
-            "client_connections_opened",
-            "Connections that clients have opened",
-        )
-        .set(own(traffic.connections_opened));
-        self.counter(
-            "lease_waits",
-            "Times that replies waited for the master lease",
-        )
-        .set(own(traffic.lease_waits));
+        self.counter("client_connections_opened", "Connections that clients have opened")
+            .set(own(traffic.connections_opened));
+        self.counter("lease_waits", "Times that replies waited for the master lease")
+            .set(own(traffic.lease_waits));
         let indexes = &traffic.indexes;
-        self.bytes("sorted_index", "Memory of sorted indexes")
-            .set(own(indexes.bytes));
+        self.bytes("sorted_index", "Memory of sorted indexes").set(own(indexes.bytes));
         self.count("sorted_indexes_waiting", "Sorted indexes that lack memory")
             .set(own(indexes.waiting.len() as u64));
     }
@@ -183,43 +138,18 @@ impl Metrics {
             let name = label("table", names.get(table)?);
             Some(([label("server", &id), name].concat(), *bytes))
         });
-        self.bytes(
-            "table",
-            "Keys and values of the largest tables on this server",
-        )
-        .set(named);
+        self.bytes("table", "Keys and values of the largest tables on this server").set(named);
     }
 
     fn paxos(&mut self, id: u64, group: &GroupReport) {
-        let (own, counters) = (
-            |value| [(label("coordinator", &id), value)],
-            &group.counters,
-        );
-        self.count("paxos_leads", "1 while this coordinator leads")
-            .set(own(group.leads.into()));
-        self.count("paxos_applied_slot", "Last slot that it has applied")
-            .set(own(group.applied));
+        let (own, counters) = (|value| [(label("coordinator", &id), value)], &group.counters);
+        self.count("paxos_leads", "1 while this coordinator leads").set(own(group.leads.into()));
+        self.count("paxos_applied_slot", "Last slot that it has applied").set(own(group.applied));
         for (name, help, value) in [
-            (
-                "paxos_commands",
-                "Commands of its own that were decided",
-                counters.commands,
-            ),
-            (
-                "paxos_elections",
-                "Times that it asked to lead",
-                counters.elections,
-            ),
-            (
-                "paxos_accepts_resent",
-                "Accept messages that it sent again",
-                counters.accepts_resent,
-            ),
-            (
-                "paxos_journal_syncs",
-                "Syncs of its journal",
-                counters.syncs,
-            ),
+            ("paxos_commands", "Commands of its own that were decided", counters.commands),
+            ("paxos_elections", "Times that it asked to lead", counters.elections),
+            ("paxos_accepts_resent", "Accept messages that it sent again", counters.accepts_resent),
+            ("paxos_journal_syncs", "Syncs of its journal", counters.syncs),
         ] {
             self.counter(name, help).set(own(value));
         }
@@ -239,11 +169,7 @@ impl Metrics {
                 "1 while the leader balances",
                 (report.balancing != Balancing::Off).into(),
             ),
-            (
-                "masters_even",
-                "1 if all masters have their share",
-                report.is_even.into(),
-            ),
+            ("masters_even", "1 if all masters have their share", report.is_even.into()),
             (
                 "servers_draining",
                 "Servers that drain, or are drained",

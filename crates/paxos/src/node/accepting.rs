@@ -34,13 +34,8 @@ impl Node {
             self.become_follower(None);
         }
         let (accepted, next) = self.acceptor.report(slot, self.sizes.page_bytes);
-        let body = Body::Promise {
-            ballot,
-            from: slot,
-            accepted,
-            next,
-            trimmed: self.acceptor.trimmed,
-        };
+        let body =
+            Body::Promise { ballot, from: slot, accepted, next, trimmed: self.acceptor.trimmed };
         self.send_after_disk(from, body);
     }
 
@@ -66,10 +61,7 @@ impl Node {
             return false;
         }
         self.become_follower(Some(from));
-        self.grant = Some(Grant {
-            to: Some(from),
-            until: self.now + self.setup.timing.grant(),
-        });
+        self.grant = Some(Grant { to: Some(from), until: self.now + self.setup.timing.grant() });
         true
     }
 
@@ -120,11 +112,7 @@ impl Node {
 
     /// Puts an entry into the log and the journal.
     pub(super) fn store_entry(&mut self, slot: Slot, ballot: Ballot, entry: Entry) {
-        self.record(Record::Accepted {
-            slot,
-            ballot,
-            entry: entry.clone(),
-        });
+        self.record(Record::Accepted { slot, ballot, entry: entry.clone() });
         self.acceptor.log.insert(slot, Accepted { ballot, entry });
     }
 
@@ -143,11 +131,7 @@ impl Node {
             self.promise_ballot(ballot);
         }
         self.learn_commit(from, ballot, commit);
-        let body = Body::HeartbeatAck {
-            ballot,
-            stamp,
-            decided: self.told_decided(),
-        };
+        let body = Body::HeartbeatAck { ballot, stamp, decided: self.told_decided() };
         self.send_after_promise(from, body);
     }
 }

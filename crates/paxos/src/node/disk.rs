@@ -99,8 +99,7 @@ impl Node {
             // Entries accepted below the snapshot may never have been decided.
             snapshot.slot.next()
         } else {
-            self.acceptor
-                .kept_from(snapshot.slot, self.sizes.kept_bytes)
+            self.acceptor.kept_from(snapshot.slot, self.sizes.kept_bytes)
         };
         let retained = self.retained(&snapshot, from);
         self.actions.push_back(Action::SaveSnapshot {

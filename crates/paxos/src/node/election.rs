@@ -62,10 +62,9 @@ impl Node {
             if old.leads {
                 self.actions.push_back(Action::Deposed);
             }
-            let lost = lost.into_iter().map(|(token, maybe_decided)| Action::Lost {
-                token,
-                maybe_decided,
-            });
+            let lost = lost
+                .into_iter()
+                .map(|(token, maybe_decided)| Action::Lost { token, maybe_decided });
             self.actions.extend(lost);
         }
         self.role = NodeRole::Follower;
@@ -108,10 +107,7 @@ impl Node {
     }
 
     fn next_ballot(&self) -> Ballot {
-        Ballot {
-            round: self.highest_round() + 1,
-            peer: self.setup.me,
-        }
+        Ballot { round: self.highest_round() + 1, peer: self.setup.me }
     }
 
     /// Whether a message has an impossibly high round.
@@ -124,16 +120,11 @@ impl Node {
     fn start_pre_vote(&mut self) {
         let ballot = self.next_ballot();
         self.stats.elections += 1;
-        let changed = self
-            .group
-            .as_ref()
-            .is_some_and(|group| group.generation > 0);
+        let changed = self.group.as_ref().is_some_and(|group| group.generation > 0);
         if changed && matches!(self.role, NodeRole::Asking(_)) {
             // The last pre-vote failed. The others may know an older group, with another address
             // for this peer.
-            self.others()
-                .into_iter()
-                .for_each(|peer| self.tell_group(peer));
+            self.others().into_iter().for_each(|peer| self.tell_group(peer));
         }
         self.leader = None;
         self.role = NodeRole::Asking(Poll {
@@ -151,14 +142,7 @@ impl Node {
             && !self.granted_to_other(from)
             && !self.leads_with_quorum();
         let decided = self.learning.decided;
-        self.send(
-            from,
-            Body::PreVoted {
-                ballot,
-                yes,
-                decided,
-            },
-        );
+        self.send(from, Body::PreVoted { ballot, yes, decided });
         if ballot <= self.acceptor.promised {
             let promised = self.acceptor.promised;
             self.send(from, Body::Nack { ballot, promised });
@@ -271,10 +255,7 @@ impl Node {
         leader.reports.insert(from, report);
         self.open_early();
         if let Some(from_slot) = next {
-            let body = Body::Prepare {
-                ballot,
-                from: from_slot,
-            };
+            let body = Body::Prepare { ballot, from: from_slot };
             self.send(from, body);
         }
     }

@@ -42,10 +42,8 @@ impl Node {
     }
 
     fn ask_to_join(&mut self) {
-        let body = Body::Join {
-            address: self.setup.address.clone(),
-            decided: self.learning.decided,
-        };
+        let body =
+            Body::Join { address: self.setup.address.clone(), decided: self.learning.decided };
         self.broadcast(&body);
     }
 
@@ -54,9 +52,7 @@ impl Node {
         let me = self.setup.me;
         let is_founder = self.setup.peers.iter().map(|(id, _)| *id).min() == Some(me);
         let others = self.named_others();
-        let all_fresh = others
-            .iter()
-            .all(|id| self.formation.fresh.contains_key(id));
+        let all_fresh = others.iter().all(|id| self.formation.fresh.contains_key(id));
         if !self.setup.founds || !is_founder || !all_fresh || self.group.is_some() {
             return;
         }
@@ -70,11 +66,7 @@ impl Node {
             });
         }
         members.sort_by_key(|member| member.id);
-        let group = Group {
-            id: GroupId(self.setup.seed),
-            generation: 0,
-            members,
-        };
+        let group = Group { id: GroupId(self.setup.seed), generation: 0, members };
         if !group.is_valid() {
             return;
         }

@@ -70,14 +70,7 @@ pub(super) struct Leader {
 
 impl Leader {
     pub(super) fn new(ballot: Ballot, now: Time, next: Slot) -> Self {
-        Self {
-            ballot,
-            since: now,
-            next,
-            heartbeat_due: now,
-            retry_due: now,
-            ..Self::default()
-        }
+        Self { ballot, since: now, next, heartbeat_due: now, retry_due: now, ..Self::default() }
     }
 
     /// Whether a quorum of this group has promised and sent complete reports.
@@ -169,11 +162,7 @@ impl Leader {
 
 /// Whether more than half of the members are in a set.
 pub(super) fn quorum(group: &Group, is_in: impl Fn(PeerId) -> bool) -> bool {
-    let count = group
-        .members
-        .iter()
-        .filter(|member| is_in(member.id))
-        .count();
+    let count = group.members.iter().filter(|member| is_in(member.id)).count();
     let enough = if mutants::HALF_IS_ENOUGH.is_planted() {
         group.members.len() / 2
     } else {

@@ -147,11 +147,7 @@ impl Node {
         if leader.ballot != ballot || stamp > now {
             return;
         }
-        let since = if mutants::LEASE_FROM_RECEIPT.is_planted() {
-            now
-        } else {
-            stamp
-        };
+        let since = if mutants::LEASE_FROM_RECEIPT.is_planted() { now } else { stamp };
         let progress = leader.progress.entry(from).or_default();
         progress.granted = progress.granted.max(Some(since));
         progress.decided = progress.decided.max(decided);

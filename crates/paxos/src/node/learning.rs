@@ -49,11 +49,7 @@ impl Node {
             Entry::Reconfigure(group) => Some(group.clone()),
             _ => None,
         };
-        self.actions.push_back(Action::Apply {
-            slot,
-            entry,
-            tokens,
-        });
+        self.actions.push_back(Action::Apply { slot, entry, tokens });
         if let Some(group) = group {
             self.record_regrouped(slot);
             self.regroup(slot, group);
@@ -104,14 +100,7 @@ impl Node {
         if slot > self.acceptor.trimmed {
             let entries = self.page_from(slot);
             let first = slot;
-            return self.send(
-                from,
-                Body::Page {
-                    first,
-                    entries,
-                    decided,
-                },
-            );
+            return self.send(from, Body::Page { first, entries, decided });
         }
         let Some(saved) = &self.learning.saved else {
             return;
@@ -121,10 +110,7 @@ impl Node {
             _ => 0,
         };
         let start = usize::try_from(offset).unwrap_or(usize::MAX);
-        let end = saved
-            .state
-            .len()
-            .min(start.saturating_add(self.sizes.page_bytes));
+        let end = saved.state.len().min(start.saturating_add(self.sizes.page_bytes));
         let body = Body::SnapshotPage {
             slot: saved.slot,
             group: saved.group.clone(),
@@ -163,23 +149,11 @@ impl Node {
         }
         let before = (self.learning.decided, self.partial_len());
         match body {
-            Body::Page {
-                first,
-                entries,
-                decided,
-            } => {
+            Body::Page { first, entries, decided } => {
                 self.learning.known = self.learning.known.max(decided);
                 self.take_page(first, entries);
             }
-            Body::SnapshotPage {
-                slot,
-                group,
-                total,
-                crc,
-                offset,
-                bytes,
-                decided,
-            } => {
+            Body::SnapshotPage { slot, group, total, crc, offset, bytes, decided } => {
                 self.learning.known = self.learning.known.max(decided);
                 self.take_snapshot_page((slot, group), (total, crc), offset, &bytes);
             }
@@ -218,12 +192,7 @@ impl Node {
         if slot <= self.learning.decided.max(self.learning.saving) || total > MAX_SNAPSHOT {
             return;
         }
-        let fresh = || Partial {
-            slot,
-            total,
-            crc,
-            bytes: Vec::new(),
-        };
+        let fresh = || Partial { slot, total, crc, bytes: Vec::new() };
         let mut partial = self.learning.partial.take().unwrap_or_else(fresh);
         if (partial.slot, partial.total, partial.crc) != (slot, total, crc) {
             partial = fresh();

@@ -93,11 +93,8 @@ impl Node {
         if behind > self.sizes.caught_up {
             return Err(ReplaceError::Behind(by, behind));
         }
-        let member = Member {
-            id: by,
-            incarnation: learner.incarnation,
-            address: learner.address.clone(),
-        };
+        let member =
+            Member { id: by, incarnation: learner.incarnation, address: learner.address.clone() };
         self.begin_change(out, member)
     }
 
@@ -152,19 +149,11 @@ impl Node {
             self.learners.insert(from, learner);
             self.forget_learners();
         }
-        let body = Body::Heartbeat {
-            ballot,
-            commit: self.learning.decided,
-            stamp: self.now,
-        };
+        let body = Body::Heartbeat { ballot, commit: self.learning.decided, stamp: self.now };
         self.send(from, body);
         let near = decided.0.saturating_add(self.sizes.caught_up) >= self.learning.decided.0;
         if wiped && near && from != self.setup.me {
-            let by = Member {
-                id: from,
-                incarnation,
-                address,
-            };
+            let by = Member { id: from, incarnation, address };
             // If another change is under way, the learner asks again.
             let _ = self.begin_change(from, by);
         }
@@ -195,10 +184,7 @@ impl Node {
 
     fn forget_learners(&mut self) {
         while self.learners.len() > MAX_LEARNERS {
-            let oldest = self
-                .learners
-                .iter()
-                .min_by_key(|(_, learner)| learner.heard);
+            let oldest = self.learners.iter().min_by_key(|(_, learner)| learner.heard);
             let Some(id) = oldest.map(|(id, _)| *id) else {
                 return;
             };

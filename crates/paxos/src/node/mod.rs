@@ -115,12 +115,8 @@ impl Node {
     /// When [`Node::handle_timeout`] is due.
     #[must_use]
     pub fn next_timeout(&self) -> Option<Time> {
-        let due = [
-            self.formation.due,
-            self.election_due,
-            self.leading_due(),
-            self.learning.fetch_due,
-        ];
+        let due =
+            [self.formation.due, self.election_due, self.leading_due(), self.learning.fetch_due];
         due.into_iter().flatten().min()
     }
 
@@ -138,9 +134,7 @@ impl Node {
         let known = self.leader;
         let outcome = match &mut self.role {
             NodeRole::Leading(leader) if leader.leads => leader.enqueue(command, token),
-            _ => Err(ProposeError::NotLeader(
-                known.filter(|id| *id != self.setup.me),
-            )),
+            _ => Err(ProposeError::NotLeader(known.filter(|id| *id != self.setup.me))),
         };
         self.finish_input();
         outcome
@@ -154,11 +148,7 @@ impl Node {
         if slot > self.learning.decided || slot <= self.learning.saved_slot() {
             return;
         }
-        let snapshot = Snapshot {
-            slot,
-            group: group.clone(),
-            state,
-        };
+        let snapshot = Snapshot { slot, group: group.clone(), state };
         self.save(snapshot, false);
         self.finish_input();
     }
@@ -237,13 +227,7 @@ impl Node {
         let learner = self.learners.get(&peer).map(|l| l.address.as_str());
         let has = |group: &'a Option<Group>| Some(group.as_ref()?.member(peer)?.address.as_str());
         let caller = self.callers.get(&peer).map(|(_, address)| address.as_str());
-        let known = [
-            learner,
-            has(&self.newer),
-            has(&self.group),
-            self.named(peer),
-            caller,
-        ];
+        let known = [learner, has(&self.newer), has(&self.group), self.named(peer), caller];
         let mut addresses: Vec<&str> = Vec::new();
         for address in known.into_iter().flatten() {
             if !addresses.contains(&address) {
@@ -336,10 +320,9 @@ impl Node {
             Body::Called { member, address } => {
                 self.hear_called((from, incarnation), member, address);
             }
-            Body::Learn {
-                from: slot,
-                snapshot,
-            } if self.may_learn(from, incarnation) => self.learn(from, slot, snapshot),
+            Body::Learn { from: slot, snapshot } if self.may_learn(from, incarnation) => {
+                self.learn(from, slot, snapshot)
+            }
             Body::Page { .. } | Body::SnapshotPage { .. }
                 if self.is_member_of_group(from, incarnation) || self.learns_from(from) =>
             {
@@ -358,18 +341,12 @@ impl Node {
             }
             Body::PreVote { ballot } => self.pre_vote(from, ballot),
             Body::Prepare { ballot, from: slot } => self.prepare(from, ballot, slot),
-            Body::Accept {
-                ballot,
-                first,
-                entries,
-                commit,
-                stamp,
-            } => self.accept(from, ballot, (first, entries), commit, stamp),
-            Body::Heartbeat {
-                ballot,
-                commit,
-                stamp,
-            } => self.heartbeat(from, ballot, commit, stamp),
+            Body::Accept { ballot, first, entries, commit, stamp } => {
+                self.accept(from, ballot, (first, entries), commit, stamp)
+            }
+            Body::Heartbeat { ballot, commit, stamp } => {
+                self.heartbeat(from, ballot, commit, stamp)
+            }
             answer if self.is_member_of_group(from, incarnation) => self.answer(from, answer),
             _ => {}
         }
@@ -378,34 +355,18 @@ impl Node {
     /// Handles a member's answer.
     fn answer(&mut self, from: PeerId, body: Body) {
         match body {
-            Body::PreVoted {
-                ballot,
-                yes,
-                decided,
-            } => self.pre_voted(from, ballot, yes, decided),
-            Body::Promise {
-                ballot,
-                from: first,
-                accepted,
-                next,
-                trimmed,
-            } => self.promise(from, ballot, first, accepted, (next, trimmed)),
+            Body::PreVoted { ballot, yes, decided } => self.pre_voted(from, ballot, yes, decided),
+            Body::Promise { ballot, from: first, accepted, next, trimmed } => {
+                self.promise(from, ballot, first, accepted, (next, trimmed))
+            }
             Body::Nack { ballot, promised } => self.nack(ballot, promised),
-            Body::Accepted {
-                ballot,
-                first,
-                last,
-                stamp,
-                decided,
-            } => {
+            Body::Accepted { ballot, first, last, stamp, decided } => {
                 self.granted(from, ballot, stamp, decided);
                 self.accepted(from, ballot, first, last);
             }
-            Body::HeartbeatAck {
-                ballot,
-                stamp,
-                decided,
-            } => self.granted(from, ballot, stamp, decided),
+            Body::HeartbeatAck { ballot, stamp, decided } => {
+                self.granted(from, ballot, stamp, decided)
+            }
             _ => {}
         }
     }

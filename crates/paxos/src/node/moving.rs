@@ -89,10 +89,7 @@ impl Node {
         let Some(member) = self.member(peer) else {
             return;
         };
-        let moved = Member {
-            address,
-            ..member.clone()
-        };
+        let moved = Member { address, ..member.clone() };
         if self.leads().is_some() {
             let _ = self.begin_change(peer, moved);
         }

@@ -52,14 +52,9 @@ impl Node {
         sizes: Sizes,
         stored: Stored,
     ) -> Result<Self, RestoreError> {
-        let seed = setup
-            .seed
-            .chunks_exact(8)
-            .fold(u64::from(setup.me.0), |seed, chunk| {
-                chunk
-                    .iter()
-                    .fold(seed, |seed, byte| seed.rotate_left(8) ^ u64::from(*byte))
-            });
+        let seed = setup.seed.chunks_exact(8).fold(u64::from(setup.me.0), |seed, chunk| {
+            chunk.iter().fold(seed, |seed, byte| seed.rotate_left(8) ^ u64::from(*byte))
+        });
         let mut node = Self {
             rng: SplitMix(seed),
             setup,
@@ -89,10 +84,7 @@ impl Node {
         node.load(stored)?;
         node.formation.due = Some(now);
         if begun && !node.is_whole_group() && !mutants::FORGET_GRANT.is_planted() {
-            node.grant = Some(Grant {
-                to: None,
-                until: now + node.setup.timing.grant(),
-            });
+            node.grant = Some(Grant { to: None, until: now + node.setup.timing.grant() });
         }
         if node.is_whole_group() {
             node.election_due = Some(now);
@@ -124,9 +116,7 @@ impl Node {
         }
         decided = decided.max(noted);
         let first = self.acceptor.log.keys().next().copied();
-        let kept = self
-            .acceptor
-            .kept_from(self.learning.decided, self.sizes.kept_bytes);
+        let kept = self.acceptor.kept_from(self.learning.decided, self.sizes.kept_bytes);
         self.acceptor.trimmed = Slot(kept.0 - 1);
         if self.group.is_none() && first.is_some() {
             return Err(RestoreError::NoGroup);
@@ -162,11 +152,7 @@ impl Node {
             // This was accepted while a snapshot covering the slot was being saved. It may never
             // have been decided, but every entry below a snapshot is treated as decided.
             Record::Accepted { slot, .. } if slot <= *noted => {}
-            Record::Accepted {
-                slot,
-                ballot,
-                entry,
-            } => {
+            Record::Accepted { slot, ballot, entry } => {
                 // This raises no promise: a vote follows its own `Promised` record, and a learned
                 // entry promises nothing.
                 self.acceptor.log.insert(slot, Accepted { ballot, entry });

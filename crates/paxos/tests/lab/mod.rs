@@ -95,11 +95,7 @@ impl Lab {
             me: PeerId(id),
             incarnation: Incarnation([peer.incarnation; 16]),
             address: peer.at.clone(),
-            peers: peer
-                .named
-                .iter()
-                .map(|id| (PeerId(*id), peer.names(*id)))
-                .collect(),
+            peers: peer.named.iter().map(|id| (PeerId(*id), peer.names(*id))).collect(),
             timing: paxos::limits::Timing::default(),
             founds: true,
             seed: [id as u8 + 16 * peer.incarnation; 16],
@@ -181,27 +177,18 @@ impl Lab {
             match action {
                 Action::Send(_) => {}
                 Action::Persist { seq, records } => peer.unsynced.push((seq, None, records)),
-                Action::SaveSnapshot {
-                    seq,
-                    snapshot,
-                    records,
-                } => peer.unsynced.push((seq, Some(snapshot), records)),
+                Action::SaveSnapshot { seq, snapshot, records } => {
+                    peer.unsynced.push((seq, Some(snapshot), records))
+                }
                 Action::Restore(snapshot) => {
                     peer.applied.clear();
                     peer.restored = Some(snapshot);
                 }
-                Action::Apply {
-                    slot,
-                    entry,
-                    tokens,
-                } => {
+                Action::Apply { slot, entry, tokens } => {
                     peer.applied.push((slot, entry));
                     peer.done.extend(tokens);
                 }
-                Action::Lost {
-                    token,
-                    maybe_decided,
-                } => peer.lost.push((token, maybe_decided)),
+                Action::Lost { token, maybe_decided } => peer.lost.push((token, maybe_decided)),
                 Action::Removed => peer.removed = true,
                 Action::Leads(_) | Action::Deposed => {}
             }
@@ -285,8 +272,7 @@ impl Lab {
 
     pub(crate) fn propose(&mut self, id: u32, text: &str, token: u64) {
         let command = Bytes::copy_from_slice(text.as_bytes());
-        self.input(id, |node, now| node.propose(now, command, token))
-            .unwrap();
+        self.input(id, |node, now| node.propose(now, command, token)).unwrap();
     }
 
     /// The commands that a peer has applied, in order.
@@ -340,8 +326,7 @@ pub(crate) fn decided_in_the_new_group_before_another_leads() -> (Vec<String>, V
     let mut lab = Lab::led_by_1(3);
     lab.add(4, vec![1, 2, 3]);
     lab.pass(500, &[1, 2, 3, 4], |_| true);
-    lab.input(1, |node, now| node.replace(now, PeerId(3), PeerId(4)))
-        .unwrap();
+    lab.input(1, |node, now| node.replace(now, PeerId(3), PeerId(4))).unwrap();
     lab.run(among(&[1, 3, 4]));
     lab.propose(1, "x", 1);
     lab.run(among(&[1, 4]));

@@ -36,10 +36,7 @@ impl<'r> Args<'r> {
     /// All arguments of a request.
     #[must_use]
     pub fn new(command: &Command, request: &'r [Bytes]) -> Self {
-        Self {
-            name: command.name,
-            rest: &request[1..],
-        }
+        Self { name: command.name, rest: &request[1..] }
     }
 
     /// The next argument.
@@ -58,10 +55,8 @@ impl<'r> Args<'r> {
 
     /// Takes the next argument if it is this option.
     pub fn takes(&mut self, option: &str) -> bool {
-        let is_it = self
-            .rest
-            .first()
-            .is_some_and(|word| word.eq_ignore_ascii_case(option.as_bytes()));
+        let is_it =
+            self.rest.first().is_some_and(|word| word.eq_ignore_ascii_case(option.as_bytes()));
         self.rest = &self.rest[usize::from(is_it)..];
         is_it
     }
@@ -82,9 +77,7 @@ impl<'r> Args<'r> {
 
     /// The count that may end a request.
     pub(super) fn last_count(&mut self) -> Ran<Option<u64>> {
-        (!self.rest.is_empty())
-            .then(|| self.at_least(0, NOT_POSITIVE))
-            .transpose()
+        (!self.rest.is_empty()).then(|| self.at_least(0, NOT_POSITIVE)).transpose()
     }
 
     pub(super) fn float(&mut self) -> Ran<f64> {
@@ -92,9 +85,7 @@ impl<'r> Args<'r> {
     }
 
     pub(super) fn db(&mut self) -> Ran<u8> {
-        let db = u8::try_from(self.integer()?)
-            .ok()
-            .filter(|db| *db < DATABASES);
+        let db = u8::try_from(self.integer()?).ok().filter(|db| *db < DATABASES);
         Ok(db.ok_or("DB index is out of range")?)
     }
 
@@ -114,9 +105,7 @@ impl<'r> Args<'r> {
     /// One of two options: false for the first.
     pub(super) fn either(&mut self, first: &str, second: &str) -> Ran<bool> {
         let is_second = self.takes(second);
-        Ok((is_second || self.takes(first))
-            .then_some(is_second)
-            .ok_or(SYNTAX)?)
+        Ok((is_second || self.takes(first)).then_some(is_second).ok_or(SYNTAX)?)
     }
 
     /// Checks that nothing is left.

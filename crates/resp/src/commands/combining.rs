@@ -101,9 +101,7 @@ fn union(
     sources: &mut Sources,
     fold: impl Fn(Option<f64>, usize, &[u8]) -> f64,
 ) -> Ran<Combined> {
-    let members = each(&mut sources.distinct, |one| {
-        one.members(keyspace, 0..u64::MAX)
-    })?;
+    let members = each(&mut sources.distinct, |one| one.members(keyspace, 0..u64::MAX))?;
     let steps = Vec::from_iter(members.iter().map(|all| {
         let steps = all.iter().map(|one| MEMBER_STEPS + one.key.len());
         steps.sum::<usize>()

@@ -14,10 +14,7 @@ pub(super) struct TimeUnit {
 impl TimeUnit {
     pub(super) fn of_command(name: &str) -> Self {
         let millis = if name.starts_with('p') { 1 } else { 1_000 };
-        Self {
-            millis,
-            is_absolute: name.ends_with("at") || name.ends_with("time"),
-        }
+        Self { millis, is_absolute: name.ends_with("at") || name.ends_with("time") }
     }
 
     pub(super) fn of_option(option: &str) -> Option<Self> {
@@ -25,8 +22,7 @@ impl TimeUnit {
     }
 
     pub(super) fn deadline(self, time: i64, now: i64) -> Option<i64> {
-        time.checked_mul(self.millis)?
-            .checked_add(if self.is_absolute { 0 } else { now })
+        time.checked_mul(self.millis)?.checked_add(if self.is_absolute { 0 } else { now })
     }
 }
 
@@ -57,29 +53,15 @@ pub(super) fn expire(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let Some(old) = keyspace.get(key)?.filter(applies) else {
         return Ok(false.into());
     };
-    keyspace
-        .set(
-            key,
-            Some(StoredValue {
-                expires: Some(new),
-                ..old
-            }),
-        )
-        .map(|()| true.into())
+    keyspace.set(key, Some(StoredValue { expires: Some(new), ..old })).map(|()| true.into())
 }
 
 /// Also `PTTL`, `EXPIRETIME` and `PEXPIRETIME`.
 pub(super) fn ttl(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let TimeUnit {
-        millis,
-        is_absolute,
-    } = TimeUnit::of_command(args.name);
+    let TimeUnit { millis, is_absolute } = TimeUnit::of_command(args.name);
     let since = if is_absolute { 0 } else { keyspace.now };
     let left = |at: i64| (at - since).max(0).saturating_add(millis / 2) / millis;
-    Ok(keyspace
-        .get(args.word()?)?
-        .map_or(-2, |object| object.expires.map_or(-1, left))
-        .into())
+    Ok(keyspace.get(args.word()?)?.map_or(-2, |object| object.expires.map_or(-1, left)).into())
 }
 
 pub(super) fn persist(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
@@ -87,13 +69,5 @@ pub(super) fn persist(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let Some(old) = keyspace.get(key)?.filter(|old| old.expires.is_some()) else {
         return Ok(false.into());
     };
-    keyspace
-        .set(
-            key,
-            Some(StoredValue {
-                expires: None,
-                ..old
-            }),
-        )
-        .map(|()| true.into())
+    keyspace.set(key, Some(StoredValue { expires: None, ..old })).map(|()| true.into())
 }

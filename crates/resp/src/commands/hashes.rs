@@ -40,11 +40,7 @@ pub(super) fn hset(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
             Ok((old.is_none() || args.name != "hsetnx").then(|| new.clone()))
         })?;
     }
-    let reply = if args.name == "hmset" {
-        Reply::OK
-    } else {
-        (hash.len() - before).into()
-    };
+    let reply = if args.name == "hmset" { Reply::OK } else { (hash.len() - before).into() };
     hash.save(keyspace).map(|()| reply)
 }
 
@@ -66,10 +62,7 @@ pub(super) fn hgetall(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     Ok(match args.name {
         "hkeys" => Reply::list(all.map(|one| one.key)),
         "hvals" => Reply::list(all.map(|one| value(one.value))),
-        _ => Reply::Map(
-            all.map(|one| (one.key.into(), value(one.value).into()))
-                .collect(),
-        ),
+        _ => Reply::Map(all.map(|one| (one.key.into(), value(one.value).into())).collect()),
     })
 }
 
@@ -78,8 +71,7 @@ pub(super) fn hincrby(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let mut hash = Collection::open(keyspace, key, KeyType::Hash)?;
     update(keyspace, &mut hash, field, |old| {
         total = sum(
-            old.map_or(Some(0), |old| integer(&old))
-                .ok_or("hash value is not an integer")?,
+            old.map_or(Some(0), |old| integer(&old)).ok_or("hash value is not an integer")?,
             total,
         )?;
         Ok(Some(total.to_string().into()))

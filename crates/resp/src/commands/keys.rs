@@ -31,9 +31,7 @@ pub(super) fn exists(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
 }
 
 pub(super) fn kind(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let name = keyspace
-        .get(args.word()?)?
-        .map_or("none", |object| object.kind().name());
+    let name = keyspace.get(args.word()?)?.map_or("none", |object| object.kind().name());
     Ok(Reply::Status(name.into()))
 }
 
@@ -52,11 +50,7 @@ pub(super) fn rename(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
         }
         keyspace.set(from, None)?;
     }
-    Ok(if overwrites {
-        Reply::OK
-    } else {
-        is_done.into()
-    })
+    Ok(if overwrites { Reply::OK } else { is_done.into() })
 }
 
 /// Returns whether it has copied.
@@ -125,42 +119,22 @@ pub(super) fn object(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 }
 
 fn whole(db: u8) -> KeyListing {
-    KeyListing {
-        db,
-        enough: u64::MAX,
-        ..KeyListing::default()
-    }
+    KeyListing { db, enough: u64::MAX, ..KeyListing::default() }
 }
 
 pub(super) fn keys(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let pattern = Some(Pattern::new(args.word()?).into());
-    let mut keys = keyspace
-        .listing(KeyListing {
-            pattern,
-            ..whole(keyspace.db)
-        })?
-        .keys;
+    let mut keys = keyspace.listing(KeyListing { pattern, ..whole(keyspace.db) })?.keys;
     keys.sort_unstable();
     Ok(Reply::list(keys))
 }
 
 pub(super) fn dbsize(keyspace: &mut Keyspace, _: Args<'_>) -> Ran {
-    Ok(keyspace
-        .listing(KeyListing {
-            counts: true,
-            ..whole(keyspace.db)
-        })?
-        .count
-        .into())
+    Ok(keyspace.listing(KeyListing { counts: true, ..whole(keyspace.db) })?.count.into())
 }
 
 pub(super) fn scan(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
-    let ScanOptions {
-        cursor,
-        pattern,
-        kind,
-        ..
-    } = ScanOptions::read(args)?;
+    let ScanOptions { cursor, pattern, kind, .. } = ScanOptions::read(args)?;
     let found = keyspace.listing(KeyListing {
         db: keyspace.db,
         cursor,
@@ -174,11 +148,7 @@ pub(super) fn scan(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
 pub(super) fn randomkey(keyspace: &mut Keyspace, _: Args<'_>) -> Ran {
     let start = keyspace.random.u64(..1 << KeyListing::CURSOR_BITS);
     for cursor in [start, 0] {
-        let found = keyspace.listing(KeyListing {
-            cursor,
-            enough: 1,
-            ..whole(keyspace.db)
-        })?;
+        let found = keyspace.listing(KeyListing { cursor, enough: 1, ..whole(keyspace.db) })?;
         if let Some(key) = keyspace.random.choice(found.keys) {
             return Ok(key.into());
         }
@@ -195,17 +165,12 @@ pub(super) fn flush(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
         Ok((
             db,
             keyspace
-                .listing(KeyListing {
-                    enough: MAX_TRANSACTION_KEYS as u64 + 1,
-                    ..whole(db)
-                })?
+                .listing(KeyListing { enough: MAX_TRANSACTION_KEYS as u64 + 1, ..whole(db) })?
                 .keys,
         ))
     })?;
     for (db, keys) in found {
-        keyspace.within(db, |keyspace| {
-            keys.iter().try_for_each(|key| keyspace.set(key, None))
-        })?;
+        keyspace.within(db, |keyspace| keys.iter().try_for_each(|key| keyspace.set(key, None)))?;
     }
     Ok(Reply::OK)
 }

@@ -10,13 +10,9 @@ use crate::protocol::Reply;
 fn common(keyspace: &mut Keyspace, one: &[u8], other: &[u8]) -> Ran<Vec<[usize; 2]>> {
     let width = other.len() + 1;
     if (one.len() + 1) * width > MAX_LCS_CELLS {
-        return Err(
-            format!("the product of the lengths for LCS is at most {MAX_LCS_CELLS}").into(),
-        );
+        return Err(format!("the product of the lengths for LCS is at most {MAX_LCS_CELLS}").into());
     }
-    keyspace
-        .meter
-        .take((one.len() + 1) * width, size_of::<u32>())?;
+    keyspace.meter.take((one.len() + 1) * width, size_of::<u32>())?;
     let mut lengths = vec![0_u32; (one.len() + 1) * width];
     for (row, mine) in (1..).zip(one) {
         for (at, theirs) in (row * width + 1..).zip(other) {
@@ -43,9 +39,7 @@ fn common(keyspace: &mut Keyspace, one: &[u8], other: &[u8]) -> Ran<Vec<[usize; 
 
 pub(super) fn lcs(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let mut string = || {
-        let text = keyspace
-            .get(args.word()?)?
-            .map(|object| object.contents(KeyType::String));
+        let text = keyspace.get(args.word()?)?.map(|object| object.contents(KeyType::String));
         Ran::Ok(
             text.transpose()
                 .map_err(|_| "The specified keys must contain string values")?
@@ -67,20 +61,14 @@ pub(super) fn lcs(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let runs = places.chunk_by(|later, earlier| *later == earlier.map(|at| at + 1));
     let runs = runs.filter(|run| run.len() as i64 >= shortest).map(|run| {
         let ends = [0, 1].map(|side| Reply::list([run[run.len() - 1][side], run[0][side]]));
-        Reply::list(
-            ends.into_iter()
-                .chain(has_lengths.then(|| run.len().into())),
-        )
+        Reply::list(ends.into_iter().chain(has_lengths.then(|| run.len().into())))
     });
     match (counts, locates) {
         (true, true) => Err("If you want both the length and indexes, please just use IDX.".into()),
         (true, false) => Ok(places.len().into()),
-        (false, true) => Ok(Reply::fields([
-            ("matches", Reply::list(runs)),
-            ("len", places.len().into()),
-        ])),
-        (false, false) => Ok(Reply::Bulk(
-            places.iter().rev().map(|[at, _]| one[*at]).collect(),
-        )),
+        (false, true) => {
+            Ok(Reply::fields([("matches", Reply::list(runs)), ("len", places.len().into())]))
+        }
+        (false, false) => Ok(Reply::Bulk(places.iter().rev().map(|[at, _]| one[*at]).collect())),
     }
 }

@@ -12,10 +12,7 @@ use crate::protocol::Reply;
 const FIRST_SEARCHED: u64 = 256;
 
 pub(super) fn entries<'e>(elements: impl IntoIterator<Item = &'e Bytes>) -> Vec<Entry> {
-    let entry = |value: &Bytes| Entry {
-        key: Bytes::new(),
-        value: value.clone(),
-    };
+    let entry = |value: &Bytes| Entry { key: Bytes::new(), value: value.clone() };
     elements.into_iter().map(entry).collect()
 }
 
@@ -41,16 +38,12 @@ fn pop_from(
     count: u64,
 ) -> Ran<Vec<Bytes>> {
     let (len, count) = (list.len(), count.min(list.len()));
-    let mut taken = list.splice(
-        keyspace,
-        if is_right { len - count..len } else { 0..count },
-        Vec::new(),
-    )?;
+    let mut taken =
+        list.splice(keyspace, if is_right { len - count..len } else { 0..count }, Vec::new())?;
     if is_right {
         taken.reverse();
     }
-    list.save(keyspace)
-        .map(|()| taken.into_iter().map(|one| one.value).collect())
+    list.save(keyspace).map(|()| taken.into_iter().map(|one| one.value).collect())
 }
 
 /// The ranks of up to `count` elements that are `wanted`, among the first `most` from one end.
@@ -64,16 +57,10 @@ fn search(
     let (len, most, mut done, mut found) = (list.len(), most.min(list.len()), 0, Vec::new());
     while done < most && (found.len() as u64) < count {
         let until = most.min(FIRST_SEARCHED.max(4 * done));
-        let ranks = if is_right {
-            len - until..len - done
-        } else {
-            done..until
-        };
+        let ranks = if is_right { len - until..len - done } else { done..until };
         let all = ranks.clone().zip(list.range(keyspace, ranks)?);
-        let mut here = Vec::from_iter(
-            all.filter(|(_, one)| one.value == wanted)
-                .map(|(rank, _)| rank),
-        );
+        let mut here =
+            Vec::from_iter(all.filter(|(_, one)| one.value == wanted).map(|(rank, _)| rank));
         if is_right {
             here.reverse();
         }
@@ -132,13 +119,7 @@ pub(super) fn lmove(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let source = Collection::open(keyspace, from, KeyType::List)?;
     if from == to && source.len() == 1 {
         // Without its element the list would lose its deadline.
-        return lindex(
-            keyspace,
-            Args {
-                name: "lindex",
-                rest: &[from.clone(), "0".into()],
-            },
-        );
+        return lindex(keyspace, Args { name: "lindex", rest: &[from.clone(), "0".into()] });
     }
     let mut taken = pop_from(keyspace, source, from_right, 1)?;
     if !taken.is_empty() {
@@ -159,17 +140,12 @@ pub(super) fn lrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 pub(super) fn lindex(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let mut list = open(keyspace, &mut args)?;
     let at = if list.len() == 0 { 0 } else { args.integer()? };
-    Ok(list
-        .range(keyspace, ranks(at, at, list.len()))?
-        .pop()
-        .map(|one| one.value)
-        .into())
+    Ok(list.range(keyspace, ranks(at, at, list.len()))?.pop().map(|one| one.value).into())
 }
 
 pub(super) fn lset(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let mut list = Some(open(keyspace, &mut args)?)
-        .filter(|list| list.len() > 0)
-        .ok_or("no such key")?;
+    let mut list =
+        Some(open(keyspace, &mut args)?).filter(|list| list.len() > 0).ok_or("no such key")?;
     let at = args.integer()?;
     let ranks = Some(ranks(at, at, list.len()))
         .filter(|ranks| !ranks.is_empty())
@@ -212,13 +188,8 @@ fn or_all(count: u64) -> u64 {
 pub(super) fn lrem(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let (key, count, element) = (args.word()?, args.integer()?, args.word()?);
     let mut list = Collection::open(keyspace, key, KeyType::List)?;
-    let mut found = search(
-        keyspace,
-        &mut list,
-        element,
-        (count < 0, u64::MAX),
-        or_all(count.unsigned_abs()),
-    )?;
+    let mut found =
+        search(keyspace, &mut list, element, (count < 0, u64::MAX), or_all(count.unsigned_abs()))?;
     found.sort_unstable();
     for at in found.iter().rev() {
         list.splice(keyspace, *at..at + 1, Vec::new())?;
@@ -233,9 +204,7 @@ pub(super) fn lpos(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     while let Some(option) = args.option() {
         match option.as_str() {
             "rank" => {
-                rank = Some(args.integer()?)
-                    .filter(|rank| *rank != 0)
-                    .ok_or(NO_RANK)?;
+                rank = Some(args.integer()?).filter(|rank| *rank != 0).ok_or(NO_RANK)?;
             }
             "count" => count = Some(or_all(args.at_least(0, "COUNT can't be negative")?)),
             "maxlen" => most = or_all(args.at_least(0, "MAXLEN can't be negative")?),
@@ -245,10 +214,8 @@ pub(super) fn lpos(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     if rank == i64::MIN {
         return Err("value is out of range".into());
     }
-    let (mut list, skipped) = (
-        Collection::open(keyspace, key, KeyType::List)?,
-        rank.unsigned_abs() - 1,
-    );
+    let (mut list, skipped) =
+        (Collection::open(keyspace, key, KeyType::List)?, rank.unsigned_abs() - 1);
     let found = search(
         keyspace,
         &mut list,
@@ -257,9 +224,5 @@ pub(super) fn lpos(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
         skipped.saturating_add(count.unwrap_or(1)),
     )?;
     let mut found = found.into_iter().skip(skipped as usize);
-    Ok(if count.is_some() {
-        Reply::list(found)
-    } else {
-        found.next().into()
-    })
+    Ok(if count.is_some() { Reply::list(found) } else { found.next().into() })
 }

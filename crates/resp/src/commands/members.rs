@@ -25,9 +25,7 @@ pub(super) struct ScanOptions {
 
 impl ScanOptions {
     pub(super) fn read(mut args: Args<'_>) -> Ran<Self> {
-        let cursor = str::from_utf8(args.word()?)
-            .ok()
-            .and_then(|text| text.parse().ok());
+        let cursor = str::from_utf8(args.word()?).ok().and_then(|text| text.parse().ok());
         let mut options = Self {
             cursor: cursor.ok_or("invalid cursor")?,
             count: USUAL_COUNT,
@@ -77,20 +75,14 @@ pub(super) fn in_order(
     mut members: Vec<Entry>,
 ) -> Ran<Vec<Entry>> {
     let taken = keyspace.meter.taken();
-    keyspace
-        .meter
-        .take(members.len(), size_of::<(Option<i64>, Entry, usize)>())?;
+    keyspace.meter.take(members.len(), size_of::<(Option<i64>, Entry, usize)>())?;
     members.sort_by_cached_key(|one| match kind {
-        KeyType::Hash => (
-            Some(Collection::unnumbered(one.value.clone()).0 as i64),
-            Bytes::new(),
-            Bytes::new(),
-        ),
-        _ => (
-            integer(&one.key).filter(|_| kind == KeyType::Set),
-            one.value.clone(),
-            one.key.clone(),
-        ),
+        KeyType::Hash => {
+            (Some(Collection::unnumbered(one.value.clone()).0 as i64), Bytes::new(), Bytes::new())
+        }
+        _ => {
+            (integer(&one.key).filter(|_| kind == KeyType::Set), one.value.clone(), one.key.clone())
+        }
     });
     keyspace.meter.free_since(taken);
     Ok(members)
@@ -103,10 +95,7 @@ pub(super) fn len(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 
 /// `HEXISTS` and `SISMEMBER`.
 pub(super) fn has(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    Ok(open(keyspace, &mut args)?
-        .get(keyspace, args.word()?)?
-        .is_some()
-        .into())
+    Ok(open(keyspace, &mut args)?.get(keyspace, args.word()?)?.is_some().into())
 }
 
 /// `HDEL` and `SREM`.
@@ -138,16 +127,14 @@ pub(super) fn scan(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     if let Some(pattern) = &options.pattern {
         found = fitting(keyspace, found, &Pattern::new(pattern))?;
     }
-    let words = in_order(keyspace, kind, found)?
-        .into_iter()
-        .flat_map(|Entry { key, value }| {
-            let value = match kind {
-                KeyType::Hash => Some(Collection::unnumbered(value).1),
-                KeyType::SortedSet => Some(float_text(score_of(&value)).into()),
-                _ => None,
-            };
-            [Some(key), value]
-        });
+    let words = in_order(keyspace, kind, found)?.into_iter().flat_map(|Entry { key, value }| {
+        let value = match kind {
+            KeyType::Hash => Some(Collection::unnumbered(value).1),
+            KeyType::SortedSet => Some(float_text(score_of(&value)).into()),
+            _ => None,
+        };
+        [Some(key), value]
+    });
     Ok(scan_reply(next, words.flatten()))
 }
 
@@ -184,21 +171,14 @@ pub(super) fn sample(
         let member = collection.members(keyspace, rank..rank + 1)?.pop();
         Ok(member.unwrap_or_default())
     })?;
-    let bytes = found
-        .iter()
-        .map(|one| one.key.len() + one.value.len())
-        .sum::<usize>();
-    (bytes <= MAX_MADE_REPLY)
-        .then_some(found)
-        .ok_or_else(too_large)
+    let bytes = found.iter().map(|one| one.key.len() + one.value.len()).sum::<usize>();
+    (bytes <= MAX_MADE_REPLY).then_some(found).ok_or_else(too_large)
 }
 
 /// `HRANDFIELD`, `SRANDMEMBER` and `ZRANDMEMBER`.
 pub(super) fn random(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let (kind, key) = (kind_of(&args), args.word()?);
-    let count = (!args.rest.is_empty())
-        .then(|| args.integer())
-        .transpose()?;
+    let count = (!args.rest.is_empty()).then(|| args.integer()).transpose()?;
     let has_values = match kind {
         KeyType::Hash => args.takes("withvalues"),
         _ => kind == KeyType::SortedSet && args.takes("withscores"),

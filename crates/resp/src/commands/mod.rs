@@ -134,9 +134,7 @@ pub fn shown(word: &[u8]) -> String {
 #[must_use]
 pub fn unsupported(name: &[u8]) -> Option<&'static str> {
     let has_it = |(_, names): &&(&str, &str)| {
-        names
-            .split(' ')
-            .any(|one| name.eq_ignore_ascii_case(one.as_bytes()))
+        names.split(' ').any(|one| name.eq_ignore_ascii_case(one.as_bytes()))
     };
     UNSUPPORTED.iter().find(has_it).map(|(group, _)| *group)
 }
@@ -160,9 +158,7 @@ impl Command {
     pub fn keys_of<'r>(&self, request: &'r [Bytes]) -> impl Iterator<Item = &'r Bytes> + use<'r> {
         let counted = |at: usize| {
             let count = integer(&request[at]).and_then(|count| usize::try_from(count).ok());
-            request[at + 1..]
-                .get(..count.unwrap_or(0))
-                .unwrap_or_default()
+            request[at + 1..].get(..count.unwrap_or(0)).unwrap_or_default()
         };
         let (target, keys, step) = match self.keys {
             Keys::None => (None, &[][..], 1),

@@ -45,21 +45,14 @@ pub(super) fn smembers(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 }
 
 pub(super) fn spop(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    Args {
-        rest: args.rest.get(2..).unwrap_or_default(),
-        ..args
-    }
-    .end()?;
+    Args { rest: args.rest.get(2..).unwrap_or_default(), ..args }.end()?;
     let (key, count) = (args.word()?, args.last_count()?);
     let mut set = Collection::open(keyspace, key, KeyType::Set)?;
     let mut taken = sample(keyspace, &mut set, count.unwrap_or(1) as i64)?;
     if taken.len() as u64 == set.len() {
         set.clear();
     }
-    set.remove_all(
-        keyspace,
-        &Vec::from_iter(taken.iter().map(|one| one.key.clone())),
-    )?;
+    set.remove_all(keyspace, &Vec::from_iter(taken.iter().map(|one| one.key.clone())))?;
     set.save(keyspace)?;
     Ok(if count.is_some() {
         reply(keyspace, taken)?
@@ -91,13 +84,7 @@ fn combined(keyspace: &mut Keyspace, name: &str, keys: &[Bytes]) -> Ran<Vec<Entr
     })?;
     let combination = Combination::of_command(name);
     let all = combination.apply(keyspace, sources.without_repeats(), |_, _, _| 0.0)?;
-    Ok(all
-        .into_iter()
-        .map(|(key, _)| Entry {
-            key,
-            value: Bytes::new(),
-        })
-        .collect())
+    Ok(all.into_iter().map(|(key, _)| Entry { key, value: Bytes::new() }).collect())
 }
 
 pub(super) fn combine(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
@@ -108,12 +95,8 @@ pub(super) fn combine(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
 pub(super) fn store(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let target = Collection::new(args.word()?, KeyType::Set);
     let members = combined(keyspace, args.name, args.rest)?;
-    let entries = members
-        .iter()
-        .map(|one| Collection::entry(&one.key, Bytes::new()));
-    target
-        .fill(keyspace, entries)
-        .map(|()| members.len().into())
+    let entries = members.iter().map(|one| Collection::entry(&one.key, Bytes::new()));
+    target.fill(keyspace, entries).map(|()| members.len().into())
 }
 
 /// The `LIMIT` that may end `SINTERCARD` and `ZINTERCARD`.
@@ -122,20 +105,12 @@ pub(super) fn limit(mut args: Args<'_>) -> Ran<usize> {
     while args.takes("limit") {
         limit = args.at_least(0, "LIMIT can't be negative")?;
     }
-    args.end().map(|()| {
-        if limit == 0 {
-            usize::MAX
-        } else {
-            limit as usize
-        }
-    })
+    args.end().map(|()| if limit == 0 { usize::MAX } else { limit as usize })
 }
 
 pub(super) fn sintercard(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let count = args.at_least(1, "numkeys should be greater than 0")?;
-    let (keys, limit) = (
-        args.words(count, "Number of keys can't be greater than number of args")?,
-        limit(args)?,
-    );
+    let (keys, limit) =
+        (args.words(count, "Number of keys can't be greater than number of args")?, limit(args)?);
     Ok(combined(keyspace, args.name, keys)?.len().min(limit).into())
 }

@@ -50,11 +50,9 @@ impl<'r> SortPattern<'r> {
         let (key, field) = match self {
             Self::Nothing => return Ok(None),
             Self::Element => return Ok(Some(element.clone())),
-            Self::Key {
-                before,
-                after,
-                field,
-            } => (Bytes::from([before, element, after].concat()), field),
+            Self::Key { before, after, field } => {
+                (Bytes::from([before, element, after].concat()), field)
+            }
         };
         Ok(match (keyspace.get(&key)?, field) {
             (Some(object), None) => object.contents(KeyType::String).ok(),
@@ -81,15 +79,10 @@ fn elements(keyspace: &mut Keyspace, key: &Bytes) -> Ran<Vec<Bytes>> {
             let members = in_order(keyspace, kind, members)?;
             members.into_iter().map(|one| one.key).collect()
         }
-        KeyType::SortedSet => between(keyspace, &mut source, all)?
-            .into_iter()
-            .map(|(member, _)| member)
-            .collect(),
-        _ => source
-            .range(keyspace, all)?
-            .into_iter()
-            .map(|one| one.value)
-            .collect(),
+        KeyType::SortedSet => {
+            between(keyspace, &mut source, all)?.into_iter().map(|(member, _)| member).collect()
+        }
+        _ => source.range(keyspace, all)?.into_iter().map(|one| one.value).collect(),
     })
 }
 
@@ -141,13 +134,9 @@ pub(super) fn sort(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
         gets.push(SortPattern::Element);
     }
     let chosen = all.iter().skip(offset as usize).take(count as usize);
-    keyspace
-        .meter
-        .take(chosen.len(), gets.len() * FOUND_BYTES)?;
+    keyspace.meter.take(chosen.len(), gets.len() * FOUND_BYTES)?;
     let wanted = chosen.flat_map(|element| gets.iter().map(move |pattern| (pattern, element)));
-    let found = each(wanted, |(pattern, element)| {
-        pattern.look_up(keyspace, element)
-    })?;
+    let found = each(wanted, |(pattern, element)| pattern.look_up(keyspace, element))?;
     let Some(target) = target else {
         return Ok(Reply::list(found));
     };

@@ -24,8 +24,7 @@ pub struct SetOptions {
 
 fn deadline(args: &mut Args<'_>, unit: TimeUnit, now: i64) -> Ran<i64> {
     let time = Some(args.integer()?).filter(|time| *time > 0);
-    time.and_then(|time| unit.deadline(time, now))
-        .ok_or_else(|| invalid_time(args))
+    time.and_then(|time| unit.deadline(time, now)).ok_or_else(|| invalid_time(args))
 }
 
 impl SetOptions {
@@ -55,9 +54,8 @@ impl SetOptions {
                 _ => return Err(SYNTAX.into()),
             }
         }
-        options.expires = time
-            .map(|(unit, mut args)| deadline(&mut args, unit, now))
-            .transpose()?;
+        options.expires =
+            time.map(|(unit, mut args)| deadline(&mut args, unit, now)).transpose()?;
         Ok(options)
     }
 }
@@ -71,17 +69,13 @@ pub(super) fn set(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let options = SetOptions::read(args, keyspace.now)?;
     let looks = options.gets || options.has_no_time || options.needs_key.is_some();
     let old = if looks { keyspace.get(key)? } else { None };
-    let is_done = options
-        .needs_key
-        .is_none_or(|needs_key| needs_key == old.is_some());
+    let is_done = options.needs_key.is_none_or(|needs_key| needs_key == old.is_some());
     let reply = match options.gets {
         true => keyspace.string(key)?.0.into(),
         false => is_done.then_some(Reply::OK).into(),
     };
     if is_done {
-        let kept = old
-            .and_then(|old| old.expires)
-            .filter(|_| options.has_no_time);
+        let kept = old.and_then(|old| old.expires).filter(|_| options.has_no_time);
         keyspace.set_string(key, value, options.expires.or(kept))?;
     }
     Ok(reply)
@@ -97,9 +91,7 @@ pub fn setex_deadline(args: &mut Args<'_>, now: i64) -> Ran<i64> {
 
 pub(super) fn setex(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let (key, expires) = (args.word()?, setex_deadline(&mut args, keyspace.now)?);
-    keyspace
-        .set_string(key, args.word()?, Some(expires))
-        .map(|()| Reply::OK)
+    keyspace.set_string(key, args.word()?, Some(expires)).map(|()| Reply::OK)
 }
 
 /// Also `GETDEL`.
@@ -121,23 +113,11 @@ pub(super) fn getex(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     if options.as_ref().is_err_and(|error| *error == SYNTAX.into())
         || keyspace.string(key)?.0.is_some()
     {
-        let SetOptions {
-            expires,
-            has_no_time,
-            ..
-        } = options?;
-        let (old, changes) = (
-            keyspace.get(key)?.unwrap_or_default(),
-            has_no_time || expires.is_some(),
-        );
+        let SetOptions { expires, has_no_time, .. } = options?;
+        let (old, changes) =
+            (keyspace.get(key)?.unwrap_or_default(), has_no_time || expires.is_some());
         if changes && old.expires != expires {
-            keyspace.set(
-                key,
-                Some(StoredValue {
-                    expires,
-                    ..old.clone()
-                }),
-            )?;
+            keyspace.set(key, Some(StoredValue { expires, ..old.clone() }))?;
         }
         return Ok(old.contents(KeyType::String)?.into());
     }
@@ -146,9 +126,7 @@ pub(super) fn getex(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 
 pub(super) fn mget(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
     let all = keyspace.get_all(args.rest)?.into_iter();
-    Ok(Reply::list(
-        all.map(|object| object?.contents(KeyType::String).ok()),
-    ))
+    Ok(Reply::list(all.map(|object| object?.contents(KeyType::String).ok())))
 }
 
 pub(super) fn mset(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
@@ -171,18 +149,11 @@ pub(super) fn append(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let key = args.word()?;
     let (old, expires) = keyspace.string(key)?;
     let new = Bytes::from([&old.unwrap_or_default()[..], args.word()?].concat());
-    keyspace
-        .set_string(key, &new, expires)
-        .map(|()| new.len().into())
+    keyspace.set_string(key, &new, expires).map(|()| new.len().into())
 }
 
 pub(super) fn strlen(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    Ok(keyspace
-        .string(args.word()?)?
-        .0
-        .unwrap_or_default()
-        .len()
-        .into())
+    Ok(keyspace.string(args.word()?)?.0.unwrap_or_default().len().into())
 }
 
 pub(super) fn getrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
@@ -221,11 +192,7 @@ pub(super) fn setrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 /// If that is no integer.
 pub fn increment_of(mut args: Args<'_>) -> Ran<(&Bytes, i64)> {
     let key = args.word()?;
-    let amount = if args.rest.is_empty() {
-        1
-    } else {
-        args.integer()?
-    };
+    let amount = if args.rest.is_empty() { 1 } else { args.integer()? };
     match args.name.starts_with("decr") {
         true => Ok((key, amount.checked_neg().ok_or("decrement would overflow")?)),
         false => Ok((key, amount)),
@@ -233,28 +200,18 @@ pub fn increment_of(mut args: Args<'_>) -> Ran<(&Bytes, i64)> {
 }
 
 pub(super) fn sum(one: i64, other: i64) -> Ran<i64> {
-    Ok(one
-        .checked_add(other)
-        .ok_or("increment or decrement would overflow")?)
+    Ok(one.checked_add(other).ok_or("increment or decrement would overflow")?)
 }
 
 pub(super) fn finite_sum(one: &[u8], other: &[u8]) -> Ran<Bytes> {
-    Ok(float_sum(one, other)
-        .ok_or("increment would produce NaN or Infinity")?
-        .into())
+    Ok(float_sum(one, other).ok_or("increment would produce NaN or Infinity")?.into())
 }
 
 pub(super) fn incr(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
     let (key, amount) = increment_of(args)?;
     let (old, expires) = keyspace.string(key)?;
-    let new = sum(
-        old.map_or(Some(0), |old| integer(&old))
-            .ok_or(NOT_AN_INTEGER)?,
-        amount,
-    )?;
-    keyspace
-        .set(key, Some(StoredValue::counter(new, expires)))
-        .map(|()| new.into())
+    let new = sum(old.map_or(Some(0), |old| integer(&old)).ok_or(NOT_AN_INTEGER)?, amount)?;
+    keyspace.set(key, Some(StoredValue::counter(new, expires))).map(|()| new.into())
 }
 
 pub(super) fn incrbyfloat(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {

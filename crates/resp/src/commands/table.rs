@@ -165,10 +165,7 @@ pub const GROUPS: &[(&str, &[Command])] = &[
 
 /// The other commands of Redis 7, by the names of their groups.
 pub const UNSUPPORTED: &[(&str, &str)] = &[
-    (
-        "blocking commands",
-        "blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin",
-    ),
+    ("blocking commands", "blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin"),
     (
         "pub/sub",
         "psubscribe publish pubsub punsubscribe spublish ssubscribe subscribe sunsubscribe unsubscribe",
@@ -178,10 +175,7 @@ pub const UNSUPPORTED: &[(&str, &str)] = &[
         "xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread xreadgroup xrevrange \
         xsetid xtrim",
     ),
-    (
-        "bitmaps",
-        "bitcount bitfield bitfield_ro bitop bitpos getbit setbit",
-    ),
+    ("bitmaps", "bitcount bitfield bitfield_ro bitop bitpos getbit setbit"),
     ("HyperLogLog", "pfadd pfcount pfdebug pfmerge pfselftest"),
     (
         "geospatial indexes",

@@ -85,9 +85,8 @@ async fn pass<H: FrontHost>(front: &FrontCore<H>) -> Result<(), Error> {
         });
         let mut entries = Vec::from_iter(entries);
         entries.sort_by_key(|(db, _)| *db);
-        for some in entries
-            .chunk_by(|one, other| one.0 == other.0)
-            .flat_map(|of_db| of_db.chunks(AT_ONCE))
+        for some in
+            entries.chunk_by(|one, other| one.0 == other.0).flat_map(|of_db| of_db.chunks(AT_ONCE))
         {
             let listed = Vec::from_iter(some.iter().map(|(_, one)| one));
             match front.databases.existing(some[0].0).await? {
@@ -116,9 +115,7 @@ async fn let_expire<H: FrontHost>(
 
 fn is_in_use(own: Option<&Registration>, object: Option<Object>) -> bool {
     !mutants::COLLECT_USED.is_planted()
-        && own
-            .zip(object)
-            .is_some_and(|(own, object)| own.is_used_by(&stored(object, 0)))
+        && own.zip(object).is_some_and(|(own, object)| own.is_used_by(&stored(object, 0)))
 }
 
 async fn look_at<H: FrontHost>(
@@ -134,17 +131,10 @@ async fn look_at<H: FrontHost>(
     let owners =
         Vec::from_iter(parts.map(|((id, ..), part)| Registration::read(*id, &part?.value)));
     let keys = Vec::from_iter(
-        owners
-            .iter()
-            .zip(&firsts)
-            .map(|(own, first)| own.as_ref().map_or(first, |own| &own.key)),
+        owners.iter().zip(&firsts).map(|(own, first)| own.as_ref().map_or(first, |own| &own.key)),
     );
     // The reads of a transaction find the gaps between the locks of a hot key sooner.
-    let objects = front
-        .host
-        .transaction()
-        .multi_read(&table.handle, &keys)
-        .await?;
+    let objects = front.host.transaction().multi_read(&table.handle, &keys).await?;
     let took = front.host.now().since(began);
     for (((id, key, entry), own), object) in listed.iter().zip(&owners).zip(objects) {
         let has_waited = entry.ttl.is_some_and(|ttl| ttl + GRACE < FOREIGN_LASTS);

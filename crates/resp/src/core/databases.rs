@@ -55,19 +55,12 @@ pub(super) fn stored(object: Object, asked: i64) -> StoredValue {
 
 /// What to write now.
 pub(super) fn new_object<'a>(host: &impl FrontHost, object: &'a StoredValue) -> NewObject<'a> {
-    let left = |at: i64| {
-        at.saturating_mul(1_000)
-            .saturating_sub(wall_micros(host))
-            .max(1) as u64
-    };
+    let left = |at: i64| at.saturating_mul(1_000).saturating_sub(wall_micros(host)).max(1) as u64;
     let value = match object.value.first_chunk() {
         Some(number) if object.is_counter => NewValue::Counter(i64::from_le_bytes(*number)),
         _ => NewValue::Bytes(&object.value),
     };
-    NewObject {
-        value,
-        ttl: object.expires.map(|at| Duration::from_micros(left(at))),
-    }
+    NewObject { value, ttl: object.expires.map(|at| Duration::from_micros(left(at))) }
 }
 
 impl<H: FrontHost> Databases<H> {
@@ -113,9 +106,7 @@ impl<H: FrontHost> Databases<H> {
     }
 
     fn keep(&self, db: u8, table: HostTable<H>) -> Rc<HostTable<H>> {
-        self.tables.borrow_mut()[usize::from(db)]
-            .insert(Rc::new(table))
-            .clone()
+        self.tables.borrow_mut()[usize::from(db)].insert(Rc::new(table)).clone()
     }
 
     /// The table of a database, if there is one.
@@ -143,10 +134,10 @@ impl<H: FrontHost> Databases<H> {
         self.check(user, (db, table.as_ref().map(|table| table.id)), wanted)?;
         match table {
             Some(table) => Ok(table),
-            None => Ok(self.keep(
-                db,
-                Box::pin(HostTable::open(&self.host, &table_name(db), true)).await?,
-            )),
+            None => {
+                Ok(self
+                    .keep(db, Box::pin(HostTable::open(&self.host, &table_name(db), true)).await?))
+            }
         }
     }
 
@@ -164,10 +155,7 @@ impl<H: FrontHost> Databases<H> {
     /// Whether the cluster refuses this name.
     pub fn is_blocked(&self, name: &str) -> bool {
         let holder = Holder::User(name.to_owned());
-        self.access
-            .borrow()
-            .as_ref()
-            .is_none_or(|access| access.blocked().contains(&holder))
+        self.access.borrow().as_ref().is_none_or(|access| access.blocked().contains(&holder))
     }
 
     fn check(
@@ -195,9 +183,7 @@ impl<H: FrontHost> Databases<H> {
                 "NOPERM User {name} has no permissions to {wanted} table {}; see `ramkeep user {name}`",
                 table_name(db)
             ))),
-            None => Err(CommandFault::Refused(format!(
-                "NOPERM User {name} is blocked"
-            ))),
+            None => Err(CommandFault::Refused(format!("NOPERM User {name} is blocked"))),
         }
     }
 }

@@ -40,11 +40,7 @@ impl<H: FrontHost> Try<'_, H> {
         if needs.keys.is_empty() && parts.is_empty() && needs.listing.is_none() {
             return Ok(());
         }
-        self.read(
-            needs.keys.into_iter().map(|place| (place, None)).collect(),
-            true,
-        )
-        .await?;
+        self.read(needs.keys.into_iter().map(|place| (place, None)).collect(), true).await?;
         self.read(parts, false).await?;
         if let Some(listing) = needs.listing {
             self.check_wanted()?;
@@ -94,8 +90,7 @@ impl<H: FrontHost> Try<'_, H> {
                     }
                     _ => {}
                 }
-                self.keyspace
-                    .supply(place.clone(), object.map(|object| stored(object, asked)));
+                self.keyspace.supply(place.clone(), object.map(|object| stored(object, asked)));
             }
             self.keyspace.meter.check()?;
             if self.keyspace.bytes().0 > MAX_READ {
@@ -110,10 +105,7 @@ impl<H: FrontHost> Try<'_, H> {
         table: &HostTable<H>,
         listing: &KeyListing,
     ) -> Result<ListedKeys, CommandFault> {
-        let mut found = ListedKeys {
-            cursor: listing.cursor,
-            ..ListedKeys::default()
-        };
+        let mut found = ListedKeys { cursor: listing.cursor, ..ListedKeys::default() };
         loop {
             let (objects, next) = self.in_time(table.scan_step(found.cursor)).await?;
             let listed = objects.into_iter().try_for_each(|(key, object)| {

@@ -15,11 +15,7 @@ impl<H: FrontHost> FrontCore<H> {
         let mut tables = Vec::new();
         for db in databases {
             if self.databases.existing(db).await?.is_some() {
-                tables.push(
-                    self.databases
-                        .open(user, db, Rights::READ.with(Rights::WRITE))
-                        .await?,
-                );
+                tables.push(self.databases.open(user, db, Rights::READ.with(Rights::WRITE)).await?);
             }
         }
         for table in tables {
@@ -28,10 +24,7 @@ impl<H: FrontHost> FrontCore<H> {
                 let objects;
                 (objects, next) = table.scan_step(cursor).await?;
                 let keys = Vec::from_iter(
-                    objects
-                        .iter()
-                        .map(|(key, _)| key)
-                        .filter(|key| client_key(key).is_some()),
+                    objects.iter().map(|(key, _)| key).filter(|key| client_key(key).is_some()),
                 );
                 table.multi_remove(&keys).await?;
             }

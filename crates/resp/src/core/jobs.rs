@@ -69,21 +69,14 @@ impl Step {
 
     /// Its memory.
     pub fn size(&self) -> usize {
-        self.request
-            .iter()
-            .map(|word| word.len() + WORD_BYTES)
-            .sum()
+        self.request.iter().map(|word| word.len() + WORD_BYTES).sum()
     }
 }
 
 impl AtomicJob {
     /// A single command.
     pub fn of(db: u8, step: Step) -> Self {
-        Self {
-            db,
-            steps: vec![step],
-            watched: Vec::new(),
-        }
+        Self { db, steps: vec![step], watched: Vec::new() }
     }
 
     /// Whether it only walks through the keys of databases. That holds no key, and takes as long as they
@@ -95,8 +88,6 @@ impl AtomicJob {
 
     /// The steps before its first `SELECT`.
     pub fn steps_in_db(&self) -> impl Iterator<Item = &Step> {
-        self.steps
-            .iter()
-            .take_while(|step| step.command.name != "select")
+        self.steps.iter().take_while(|step| step.command.name != "select")
     }
 }

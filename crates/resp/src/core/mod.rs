@@ -47,10 +47,7 @@ pub struct FrontLimits {
 
 impl Default for FrontLimits {
     fn default() -> Self {
-        Self {
-            deadline: Duration::from_secs(10),
-            work_memory: DEFAULT_WORK_MEMORY,
-        }
+        Self { deadline: Duration::from_secs(10), work_memory: DEFAULT_WORK_MEMORY }
     }
 }
 

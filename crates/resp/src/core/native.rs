@@ -85,18 +85,11 @@ impl Native {
         let key = &self.0[..];
         match self.1 {
             NativeAction::Get => Operation::Read { table, key },
-            NativeAction::Set(ref object, reject) => Operation::Put {
-                table,
-                key,
-                object: new_object(host, object),
-                reject,
-            },
+            NativeAction::Set(ref object, reject) => {
+                Operation::Put { table, key, object: new_object(host, object), reject }
+            }
             NativeAction::Add(delta) => Operation::Increment { table, key, delta },
-            NativeAction::Remove => Operation::Remove {
-                table,
-                key,
-                reject: Reject::never(),
-            },
+            NativeAction::Remove => Operation::Remove { table, key, reject: Reject::never() },
         }
     }
 }
@@ -104,9 +97,9 @@ impl Native {
 fn reply(result: Result<Outcome, Error>) -> Option<Reply> {
     Some(match result {
         Ok(Outcome::Read(None)) | Err(Error::Rejected { .. }) => Reply::Null,
-        Ok(Outcome::Read(Some(object))) => stored(object, 0)
-            .contents(KeyType::String)
-            .map_or_else(Reply::from, Reply::from),
+        Ok(Outcome::Read(Some(object))) => {
+            stored(object, 0).contents(KeyType::String).map_or_else(Reply::from, Reply::from)
+        }
         Ok(Outcome::Incremented { value, .. }) => value.into(),
         Ok(Outcome::Removed(version)) => version.is_some().into(),
         Ok(_) => Reply::OK,
@@ -124,10 +117,7 @@ impl<H: FrontHost> FrontCore<H> {
         db: u8,
         all: &[Native],
     ) -> Vec<Option<Reply>> {
-        let rights = all
-            .iter()
-            .map(Native::rights)
-            .fold(Rights::NONE, Rights::with);
+        let rights = all.iter().map(Native::rights).fold(Rights::NONE, Rights::with);
         match self.databases.open(user, db, rights).await {
             Ok(table) => {
                 let operation = |at: usize| all[at].operation(&*self.host, table.id);

@@ -35,10 +35,7 @@ impl PartCache {
             .get(place)
             .filter(|value| has_stamp(value, stamp) || mutants::CACHE_IGNORES_STAMPS.is_planted())?
             .clone();
-        Some(StoredValue {
-            value,
-            ..StoredValue::default()
-        })
+        Some(StoredValue { value, ..StoredValue::default() })
     }
 
     pub(super) fn keep(&self, place: &Place, value: &Bytes) {
@@ -50,11 +47,7 @@ impl PartCache {
             self.bytes.set(0);
         }
         // A copy, which holds no larger buffer.
-        let old = self
-            .parts
-            .borrow_mut()
-            .insert(place.clone(), Bytes::copy_from_slice(value));
-        self.bytes
-            .update(|bytes| bytes + size(value) - old.as_ref().map_or(0, size));
+        let old = self.parts.borrow_mut().insert(place.clone(), Bytes::copy_from_slice(value));
+        self.bytes.update(|bytes| bytes + size(value) - old.as_ref().map_or(0, size));
     }
 }

@@ -84,9 +84,7 @@ impl<H: FrontHost, A: FnMut(&'static str, Reply)> Pipeline<'_, H, A> {
         let (commands, batch): (Vec<&'static Command>, Vec<_>) = batch.into_iter().unzip();
         let replies = self.front.run_natively(self.user, *self.db, &batch).await;
         drop(window);
-        let requests = [first.request]
-            .into_iter()
-            .chain(requests.drain(..batch.len() - 1));
+        let requests = [first.request].into_iter().chain(requests.drain(..batch.len() - 1));
         for ((command, request), reply) in commands.into_iter().zip(requests).zip(replies) {
             match reply {
                 Some(reply) => (self.answer)(command.name, reply),

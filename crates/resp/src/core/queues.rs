@@ -37,9 +37,7 @@ pub(super) struct Queues(RefCell<HashMap<Place, VecDeque<WaitingJobs>>>);
 
 fn first_key(jobs: &[AtomicJob]) -> Option<Place> {
     jobs.iter().find_map(|job| {
-        let key = job
-            .steps_in_db()
-            .find_map(|step| step.command.keys_of(&step.request).next())?;
+        let key = job.steps_in_db().find_map(|step| step.command.keys_of(&step.request).next())?;
         (key.len() <= MAX_KEY).then(|| (job.db, Bytes::copy_from_slice(key)))
     })
 }
@@ -111,11 +109,7 @@ impl<H: FrontHost> FrontCore<H> {
         jobs: Vec<SubmittedJob>,
     ) -> Results {
         let (results, ended) = oneshot::channel();
-        let waiting = WaitingJobs {
-            user: user.clone(),
-            jobs,
-            results,
-        };
+        let waiting = WaitingJobs { user: user.clone(), jobs, results };
         match self.queues.0.borrow_mut().entry(place) {
             Entry::Occupied(mut queue) => queue.get_mut().push_back(waiting),
             Entry::Vacant(free) => {
@@ -140,12 +134,7 @@ impl<H: FrontHost> FrontCore<H> {
                 let first = jobs.len() - count;
                 one.jobs = jobs.split_off(first);
                 if results.len() <= first {
-                    self.queues
-                        .0
-                        .borrow_mut()
-                        .entry(place.clone())
-                        .or_default()
-                        .push_front(one);
+                    self.queues.0.borrow_mut().entry(place.clone()).or_default().push_front(one);
                     continue;
                 }
                 let own = results.split_off(first);

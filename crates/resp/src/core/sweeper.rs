@@ -42,17 +42,10 @@ async fn sweep_if_due<H: FrontHost>(
     db: u8,
     table: &HostTable<H>,
 ) -> Result<(), CommandFault> {
-    let registry = front
-        .databases
-        .open(&User::Trusted, REGISTRY, Rights::WRITE)
-        .await?;
+    let registry = front.databases.open(&User::Trusted, REGISTRY, Rights::WRITE).await?;
     let note = format!("swept-{db}");
     let marks = [mark(&*front.host, table), mark(&*front.host, &registry)].concat();
-    if registry
-        .read(note.as_bytes())
-        .await?
-        .is_some_and(|noted| noted.value == marks)
-    {
+    if registry.read(note.as_bytes()).await?.is_some_and(|noted| noted.value == marks) {
         return Ok(());
     }
     let mut next = Some(0);
@@ -62,10 +55,7 @@ async fn sweep_if_due<H: FrontHost>(
         (objects, next) = table.scan_step(cursor).await?;
         for id in objects.iter().filter_map(|(key, _)| registered_id(key)) {
             // Without a mark, because its key may still be on its way.
-            match registry
-                .write(&Registration::listing(db, id), b"", Reject::exists())
-                .await
-            {
+            match registry.write(&Registration::listing(db, id), b"", Reject::exists()).await {
                 Ok(()) | Err(Error::Rejected { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -76,10 +66,7 @@ async fn sweep_if_due<H: FrontHost>(
     let noting = Operation::Put {
         table: registry.id,
         key: note.as_bytes(),
-        object: NewObject {
-            value: NewValue::Bytes(&marks),
-            ttl: Some(SWEEP_LASTS),
-        },
+        object: NewObject { value: NewValue::Bytes(&marks), ttl: Some(SWEEP_LASTS) },
         reject: Reject::never(),
     };
     registry.run(noting).await?;

@@ -60,32 +60,20 @@ impl<H: FrontHost> HostTable<H> {
         &self,
         keys: &[K],
     ) -> Result<Vec<Option<Object>>, Error> {
-        let read = |at: usize| Operation::Read {
-            table: self.id,
-            key: keys[at].as_ref(),
-        };
+        let read = |at: usize| Operation::Read { table: self.id, key: keys[at].as_ref() };
         let results = self.run_all(keys.len(), read).await;
         results.into_iter().map(object_of).collect()
     }
 
     /// Sets a key's value, which does not expire.
     pub async fn write(&self, key: &[u8], value: &[u8], reject: Reject) -> Result<(), Error> {
-        let write = Operation::Write {
-            table: self.id,
-            key,
-            value,
-            reject,
-        };
+        let write = Operation::Write { table: self.id, key, value, reject };
         self.run(write).await.map(drop)
     }
 
     /// Lets a key's object expire after `ttl`.
     pub async fn expire(&self, key: &[u8], ttl: Duration) -> Result<(), Error> {
-        let expire = Operation::Expire {
-            table: self.id,
-            key,
-            ttl: Some(ttl),
-        };
+        let expire = Operation::Expire { table: self.id, key, ttl: Some(ttl) };
         self.run(expire).await.map(drop)
     }
 

@@ -36,10 +36,7 @@ fn flushed_by(job: &AtomicJob) -> Option<std::ops::Range<u8>> {
 }
 
 fn is_full(fault: &CommandFault) -> bool {
-    matches!(
-        fault,
-        CommandFault::Cluster(Error::OutOfMemory | Error::QuotaExceeded)
-    )
+    matches!(fault, CommandFault::Cluster(Error::OutOfMemory | Error::QuotaExceeded))
 }
 
 fn is_too_large(fault: &CommandFault) -> bool {
@@ -86,11 +83,7 @@ impl<H: FrontHost> FrontCore<H> {
         }
         let (first, second) = jobs.split_at(jobs.len() / 2);
         let mut all = Box::pin(self.run_first(user, first)).await;
-        let replies = all
-            .iter()
-            .flatten()
-            .flatten()
-            .flat_map(|(replies, _)| replies);
+        let replies = all.iter().flatten().flatten().flat_map(|(replies, _)| replies);
         let goes_on = all.len() == first.len()
             && fault != CommandFault::Slow
             && replies.map(Reply::size).sum::<usize>() <= GROUP_REPLIES;
@@ -160,17 +153,13 @@ impl<H: FrontHost> FrontCore<H> {
         db: u8,
         keys: &[Bytes],
     ) -> Result<Vec<Watched>, CommandFault> {
-        let places = keys
-            .iter()
-            .map(|key| Ok((db, Bytes::copy_from_slice(&object_key(key)?))));
+        let places = keys.iter().map(|key| Ok((db, Bytes::copy_from_slice(&object_key(key)?))));
         let places = places.collect::<Result<Vec<Place>, Stop>>()?;
         let deadline = Some(self.host.now() + self.deadline);
         let look = async || {
             let mut transaction = self.host.transaction();
             let mut one = Try::new(self, user, &mut transaction, deadline)?;
-            places
-                .iter()
-                .for_each(|place| one.keyspace.want(place.clone()));
+            places.iter().for_each(|place| one.keyspace.want(place.clone()));
             one.fetch().await?;
             let mut all = Vec::new();
             for place in &places {

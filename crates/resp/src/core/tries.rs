@@ -81,9 +81,8 @@ impl<'a, H: FrontHost> Try<'a, H> {
         jobs: &'a [SubmittedJob],
     ) -> Result<Vec<Done>, CommandFault> {
         for SubmittedJob { job, .. } in jobs {
-            let reading = job
-                .steps_in_db()
-                .filter(|step| step.command.effect != KeyEffect::Replaces);
+            let reading =
+                job.steps_in_db().filter(|step| step.command.effect != KeyEffect::Replaces);
             let keys = reading.flat_map(|step| step.command.keys_of(&step.request));
             let places = keys.filter_map(|key| Some((job.db, object_key(key).ok()?)));
             for place in places.chain(job.watched.iter().map(|(place, _)| place.clone())) {
@@ -155,8 +154,7 @@ impl<'a, H: FrontHost> Try<'a, H> {
         db: u8,
         rights: Rights,
     ) -> Result<Rc<HostTable<H>>, CommandFault> {
-        self.in_time(self.front.databases.open(user, db, rights))
-            .await
+        self.in_time(self.front.databases.open(user, db, rights)).await
     }
 
     /// Runs a command on data.
@@ -194,20 +192,13 @@ impl<'a, H: FrontHost> Try<'a, H> {
             if let (ObjectChange::Put(part), None) = (change, client_key(key)) {
                 self.front.parts.keep(place, &part.value);
             }
-            let user = if *db == REGISTRY {
-                &User::Trusted
-            } else {
-                self.user
-            };
+            let user = if *db == REGISTRY { &User::Trusted } else { self.user };
             let table = self.table(user, *db, Rights::WRITE).await?;
             match change {
                 _ if *db == REGISTRY => {
                     let listed = self.table(user, key[0], Rights::WRITE).await?;
                     let mark = collector::mark(host, &listed);
-                    let entry = NewObject {
-                        value: NewValue::Bytes(&mark),
-                        ttl: None,
-                    };
+                    let entry = NewObject { value: NewValue::Bytes(&mark), ttl: None };
                     self.transaction.put(&table.handle, key, Some(entry));
                 }
                 ObjectChange::Remove => self.transaction.put(&table.handle, key, None),

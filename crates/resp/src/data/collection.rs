@@ -51,11 +51,7 @@ impl Registration {
     #[must_use]
     pub fn read(id: u64, value: &Bytes) -> Option<Self> {
         let bound = u32::from_be_bytes(*value.first_chunk()?);
-        (value.len() > 4).then(|| Self {
-            id,
-            bound,
-            key: value.slice(4..),
-        })
+        (value.len() > 4).then(|| Self { id, bound, key: value.slice(4..) })
     }
 
     /// The value of the part.
@@ -102,10 +98,7 @@ pub(super) fn member_key(member: &[u8]) -> Vec<u8> {
 }
 
 pub(super) fn bound(tree: &Tree) -> u32 {
-    tree.parts
-        .max(FIRST_BOUND)
-        .checked_next_power_of_two()
-        .unwrap_or(u32::MAX)
+    tree.parts.max(FIRST_BOUND).checked_next_power_of_two().unwrap_or(u32::MAX)
 }
 
 impl Collection {
@@ -132,16 +125,11 @@ impl Collection {
     }
 
     fn of(key: &Bytes, kind: KeyType, object: Option<&StoredValue>) -> Ran<Self> {
-        let mut opened = Self {
-            is_changed: false,
-            ..Self::new(key, kind)
-        };
+        let mut opened = Self { is_changed: false, ..Self::new(key, kind) };
         if let Some(object) = object {
             let mut contents = object.contents(kind)?;
-            (opened.expires, opened.added) = (
-                object.expires,
-                read_number(&mut contents).ok_or_else(damaged)?,
-            );
+            (opened.expires, opened.added) =
+                (object.expires, read_number(&mut contents).ok_or_else(damaged)?);
             opened.tree = Tree::read(contents).ok_or_else(damaged)?;
             opened.registered = (opened.tree.id, bound(&opened.tree));
         }
@@ -171,11 +159,7 @@ impl Collection {
             keyspace.set_part((keyspace.db, part_key(self.tree.id, 0)), Some(value));
             keyspace.set_part((REGISTRY, key), Some(Vec::new()));
         }
-        let object = StoredValue {
-            value: value.into(),
-            is_counter: false,
-            expires: self.expires,
-        };
+        let object = StoredValue { value: value.into(), is_counter: false, expires: self.expires };
         keyspace.set(&self.key, (self.len() > 0).then_some(object))
     }
 
@@ -191,11 +175,8 @@ impl Collection {
     /// Puts the same elements under a key of the database `db`.
     pub(crate) fn copy_to(&mut self, keyspace: &mut Keyspace, db: u8, key: &Bytes) -> Ran<()> {
         let all = self.range(keyspace, 0..u64::MAX)?;
-        let mut copy = Self {
-            expires: self.expires,
-            added: self.added,
-            ..Self::new(key, self.kind)
-        };
+        let mut copy =
+            Self { expires: self.expires, added: self.added, ..Self::new(key, self.kind) };
         keyspace.within(db, |keyspace| {
             copy.tree.splice(keyspace, 0..0, all)?;
             copy.save(keyspace)
@@ -240,7 +221,7 @@ impl Collection {
     ) -> Ran<Vec<Entry>> {
         if new.iter().any(|entry| entry.value.len() > MAX_ELEMENT) {
             return Err(
-                format!("an element of a list or a hash has at most {MAX_ELEMENT} bytes").into(),
+                format!("an element of a list or a hash has at most {MAX_ELEMENT} bytes").into()
             );
         }
         if ranks.is_empty() && new.is_empty() {
@@ -258,10 +239,7 @@ impl Collection {
         value: Option<Bytes>,
     ) -> Ran<Option<Bytes>> {
         let (at, old) = self.rank(keyspace, &key)?;
-        let new = Vec::from_iter(value.map(|value| Entry {
-            key: key.into(),
-            value,
-        }));
+        let new = Vec::from_iter(value.map(|value| Entry { key: key.into(), value }));
         self.splice(keyspace, at..at + u64::from(old.is_some()), new)?;
         Ok(old)
     }
@@ -295,10 +273,7 @@ impl Collection {
 
     /// The entry of a member.
     pub(crate) fn entry(member: &[u8], value: Bytes) -> Entry {
-        Entry {
-            key: member_key(member).into(),
-            value,
-        }
+        Entry { key: member_key(member).into(), value }
     }
 
     /// Puts entries with different keys into an empty one, and saves it.
@@ -308,9 +283,7 @@ impl Collection {
         new: impl Iterator<Item = Entry>,
     ) -> Ran<()> {
         let mut entries = each(new, |entry| {
-            keyspace
-                .meter
-                .take(1, size_of::<Entry>() + entry.key.len())?;
+            keyspace.meter.take(1, size_of::<Entry>() + entry.key.len())?;
             Ok(entry)
         })?;
         entries.sort_unstable_by(|one, other| one.key.cmp(&other.key));
@@ -349,32 +322,21 @@ impl Collection {
         count: u64,
     ) -> Ran<(Vec<Entry>, u64)> {
         let rank_of = |one: &mut Self, keyspace: &mut Keyspace, spot: u64| {
-            Ran::Ok(
-                one.rank(keyspace, &(spot.min(1 << 31) as u32).to_be_bytes())?
-                    .0,
-            )
+            Ran::Ok(one.rank(keyspace, &(spot.min(1 << 31) as u32).to_be_bytes())?.0)
         };
         let first = rank_of(self, keyspace, cursor)?;
         let count = if self.is_packed() { u64::MAX } else { count };
-        let last = self
-            .members(keyspace, first..first.saturating_add(count))?
-            .pop();
+        let last = self.members(keyspace, first..first.saturating_add(count))?.pop();
         let next = last.map_or(u64::MAX, |last| u64::from(spot(&last.key)) + 1);
         let end = rank_of(self, keyspace, next)?;
-        Ok((
-            self.members(keyspace, first..end)?,
-            if end < self.len() { next } else { 0 },
-        ))
+        Ok((self.members(keyspace, first..end)?, if end < self.len() { next } else { 0 }))
     }
 
     /// The value under which a hash keeps a field. `old` is the one that the field has.
     pub(crate) fn numbered(&mut self, old: Option<&Bytes>, value: &[u8]) -> Bytes {
         self.added += u64::from(old.is_none());
         let mut stored = Vec::with_capacity(value.len() + 3);
-        write_number(
-            &mut stored,
-            old.map_or(self.added, |old| Self::unnumbered(old.clone()).0),
-        );
+        write_number(&mut stored, old.map_or(self.added, |old| Self::unnumbered(old.clone()).0));
         stored.extend_from_slice(value);
         stored.into()
     }

@@ -42,13 +42,7 @@ impl KeyType {
     /// The type of an object with this value.
     #[must_use]
     pub fn of(value: &[u8]) -> Self {
-        let all = [
-            Self::String,
-            Self::Hash,
-            Self::List,
-            Self::Set,
-            Self::SortedSet,
-        ];
+        let all = [Self::String, Self::Hash, Self::List, Self::Set, Self::SortedSet];
         match value.strip_prefix(MARK) {
             Some([code, ..]) => *all.get(usize::from(*code)).unwrap_or(&Self::Unknown),
             _ => Self::String,
@@ -83,11 +77,7 @@ fn escaped(bytes: &Bytes) -> Bytes {
 /// # Errors
 /// If it is too long.
 pub fn object_key(key: &Bytes) -> Ran<Bytes> {
-    let key = if key.is_empty() || key.starts_with(MARK) {
-        escaped(key)
-    } else {
-        key.clone()
-    };
+    let key = if key.is_empty() || key.starts_with(MARK) { escaped(key) } else { key.clone() };
     (key.len() <= MAX_KEY)
         .then_some(key)
         .ok_or_else(|| format!("a key has at most {MAX_KEY} bytes").into())
@@ -106,14 +96,7 @@ pub fn client_key(key: &Bytes) -> Option<Bytes> {
 /// The key of a part of a large collection.
 #[must_use]
 pub fn part_key(collection: u64, part: u32) -> Bytes {
-    [
-        MARK,
-        &[PART],
-        &collection.to_be_bytes(),
-        &part.to_be_bytes(),
-    ]
-    .concat()
-    .into()
+    [MARK, &[PART], &collection.to_be_bytes(), &part.to_be_bytes()].concat().into()
 }
 
 /// The id of the collection and the number of the part, if this is the key of one.
@@ -144,17 +127,9 @@ impl StoredValue {
     /// # Errors
     /// If it is too long.
     pub fn string(text: &Bytes, expires: Option<i64>) -> Ran<Self> {
-        let value = if text.starts_with(MARK) {
-            escaped(text)
-        } else {
-            text.clone()
-        };
+        let value = if text.starts_with(MARK) { escaped(text) } else { text.clone() };
         Self::check_length(value.len())?;
-        Ok(Self {
-            value,
-            is_counter: false,
-            expires,
-        })
+        Ok(Self { value, is_counter: false, expires })
     }
 
     /// Refuses the length of a string that no object can hold.
@@ -170,11 +145,7 @@ impl StoredValue {
     /// A counter, which reads as its decimal text.
     #[must_use]
     pub fn counter(number: i64, expires: Option<i64>) -> Self {
-        Self {
-            value: Bytes::copy_from_slice(&number.to_le_bytes()),
-            is_counter: true,
-            expires,
-        }
+        Self { value: Bytes::copy_from_slice(&number.to_le_bytes()), is_counter: true, expires }
     }
 
     /// The front of a collection's value.
@@ -198,15 +169,11 @@ impl StoredValue {
                 "WRONGTYPE Operation against a key holding the wrong kind of value".to_owned(),
             ));
         }
-        Ok(
-            match (self.value.first_chunk(), self.value.strip_prefix(MARK)) {
-                (Some(number), _) if self.is_counter => {
-                    i64::from_le_bytes(*number).to_string().into()
-                }
-                (_, Some([_, ..])) => self.value.slice(MARK.len() + 1..),
-                _ => self.value.clone(),
-            },
-        )
+        Ok(match (self.value.first_chunk(), self.value.strip_prefix(MARK)) {
+            (Some(number), _) if self.is_counter => i64::from_le_bytes(*number).to_string().into(),
+            (_, Some([_, ..])) => self.value.slice(MARK.len() + 1..),
+            _ => self.value.clone(),
+        })
     }
 }
 

@@ -144,11 +144,7 @@ impl GatheredParts {
         for leaf in self.tree(root)?.into_iter().filter(|one| one.level == 0) {
             entries.extend(self.node(leaf)?.entries);
         }
-        Some(CollectionContents {
-            kind: root.kind,
-            added: root.added,
-            entries,
-        })
+        Some(CollectionContents { kind: root.kind, added: root.added, entries })
     }
 
     /// Begins to follow the free lists. `None` if the collection is not whole, or the root's own list is

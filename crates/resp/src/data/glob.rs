@@ -34,10 +34,7 @@ pub struct PatternSteps {
 
 impl Default for PatternSteps {
     fn default() -> Self {
-        Self {
-            allowed: PATTERN_STEPS,
-            spent: 0,
-        }
+        Self { allowed: PATTERN_STEPS, spent: 0 }
     }
 }
 
@@ -230,9 +227,6 @@ mod tests {
     fn a_pattern_that_tries_too_much_again_is_refused() {
         let key = "a".repeat(60_000);
         assert_eq!(fits(format!("{}b", "a*".repeat(50)), &key), Ok(false));
-        assert_eq!(
-            fits(format!("*{}b", &key[..30_000]), &key),
-            Err(too_costly())
-        );
+        assert_eq!(fits(format!("*{}b", &key[..30_000]), &key), Err(too_costly()));
     }
 }

@@ -315,11 +315,7 @@ impl Keyspace {
     }
 
     fn known(&self, place: &Place) -> Option<Option<StoredValue>> {
-        self.changes
-            .objects
-            .get(place)
-            .or_else(|| self.read.get(place))
-            .cloned()
+        self.changes.objects.get(place).or_else(|| self.read.get(place)).cloned()
     }
 
     /// The object of a key in the selected database.
@@ -380,10 +376,8 @@ impl Keyspace {
 
     /// Sets or removes an object that no client names.
     pub(super) fn set_part(&mut self, place: Place, value: Option<Vec<u8>>) {
-        let object = value.map(|value| StoredValue {
-            value: value.into(),
-            ..StoredValue::default()
-        });
+        let object =
+            value.map(|value| StoredValue { value: value.into(), ..StoredValue::default() });
         self.change(place, object);
     }
 

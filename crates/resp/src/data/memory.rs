@@ -95,11 +95,7 @@ impl WorkMemory {
     /// So many bytes, all free.
     #[must_use]
     pub fn new(limit: usize) -> Self {
-        Self(Rc::new(MemoryAccount {
-            limit,
-            used: Cell::new(0),
-            awaited: Cell::new(0),
-        }))
+        Self(Rc::new(MemoryAccount { limit, used: Cell::new(0), awaited: Cell::new(0) }))
     }
 
     /// The sum of all charges.
@@ -129,10 +125,7 @@ impl WorkMemory {
     /// A charge of no bytes.
     #[must_use]
     pub fn charge(&self) -> Charge {
-        Charge {
-            memory: self.clone(),
-            bytes: 0,
-        }
+        Charge { memory: self.clone(), bytes: 0 }
     }
 
     /// A window of up to `wanted` objects, which fit even if all awaited objects are of the largest size.
@@ -143,10 +136,7 @@ impl WorkMemory {
         let free = fitting.saturating_sub(self.0.awaited.get());
         let objects = wanted.min(free).max(1);
         self.0.awaited.update(|awaited| awaited + objects);
-        ReadWindow {
-            memory: self.clone(),
-            objects,
-        }
+        ReadWindow { memory: self.clone(), objects }
     }
 }
 

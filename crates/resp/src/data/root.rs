@@ -97,11 +97,7 @@ impl CollectionRoot {
     /// What its part 0 says, if `key` is the key of its object.
     #[must_use]
     pub fn registration(&self, key: &Bytes) -> Registration {
-        Registration {
-            id: self.tree.id,
-            bound: self.bound(),
-            key: key.clone(),
-        }
+        Registration { id: self.tree.id, bound: self.bound(), key: key.clone() }
     }
 
     /// The same collection without the free numbers that parts list. Those parts have no stamps, so
@@ -135,11 +131,7 @@ impl CollectionContents {
         let keyed = |(number, value): (u32, Vec<u8>)| (part_key(tree.id, number), value.into());
         BuiltCollection {
             parts: (1..).zip(parts).map(keyed).collect(),
-            root: CollectionRoot {
-                kind: self.kind,
-                added: self.added,
-                tree,
-            },
+            root: CollectionRoot { kind: self.kind, added: self.added, tree },
         }
     }
 }

@@ -72,28 +72,17 @@ pub fn salvage(
     let is_there = |child| parts.node(child).is_some();
     let was_inverted = inverted.tree.root.children().any(is_there);
     let root = if was_inverted { &inverted } else { root };
-    let mut walk = TreeWalk {
-        parts,
-        certain: Vec::new(),
-        gaps: Vec::new(),
-        used: BTreeSet::new(),
-    };
+    let mut walk = TreeWalk { parts, certain: Vec::new(), gaps: Vec::new(), used: BTreeSet::new() };
     walk.descend(root.tree.root.clone(), &Bytes::new(), None);
-    let mut damage = CollectionDamage {
-        elements: root.elements(),
-        ..CollectionDamage::default()
-    };
+    let mut damage = CollectionDamage { elements: root.elements(), ..CollectionDamage::default() };
     let entries = match root.kind {
         KeyType::List => walk.list(&mut damage),
         kind => walk.members(kind, &mut damage),
     };
     let fields = entries.iter().filter(|_| root.kind == KeyType::Hash);
     let places = fields.filter_map(|field| read_number(&mut &field.value[..]));
-    let contents = CollectionContents {
-        kind: root.kind,
-        added: places.fold(root.added, u64::max),
-        entries,
-    };
+    let contents =
+        CollectionContents { kind: root.kind, added: places.fold(root.added, u64::max), entries };
     (contents, damage)
 }
 

@@ -84,11 +84,7 @@ impl Child {
     /// The value of its entry.
     fn value(self) -> Bytes {
         let number = self.number.to_be_bytes();
-        let fields = [
-            &number[..],
-            &self.count.to_be_bytes(),
-            &self.stamp.to_be_bytes(),
-        ];
+        let fields = [&number[..], &self.count.to_be_bytes(), &self.stamp.to_be_bytes()];
         fields.concat().into()
     }
 }
@@ -117,25 +113,13 @@ impl TreeNode {
 
     /// Its entry in its parent, if it is the part with this number.
     fn entry(&self, number: u32) -> Entry {
-        let child = Child {
-            stamp: self.stamp,
-            number,
-            level: self.level,
-            count: self.count(),
-        };
-        Entry {
-            key: self.entries[0].key.clone(),
-            value: child.value(),
-        }
+        let child = Child { stamp: self.stamp, number, level: self.level, count: self.count() };
+        Entry { key: self.entries[0].key.clone(), value: child.value() }
     }
 
     /// A leaf has none.
     pub(super) fn children(&self) -> impl DoubleEndedIterator<Item = Child> {
-        let count = if self.level == 0 {
-            0
-        } else {
-            self.entries.len()
-        };
+        let count = if self.level == 0 { 0 } else { self.entries.len() };
         (0..count).map(|at| self.child(at))
     }
 
@@ -149,15 +133,10 @@ impl TreeNode {
     }
 
     fn read(mut bytes: Bytes) -> Option<Self> {
-        let (level, mut entries) = (
-            read_number(&mut bytes).filter(|level| *level < 64)?,
-            Vec::new(),
-        );
+        let (level, mut entries) =
+            (read_number(&mut bytes).filter(|level| *level < 64)?, Vec::new());
         while !bytes.is_empty() {
-            entries.push(Entry {
-                key: read_bytes(&mut bytes)?,
-                value: read_bytes(&mut bytes)?,
-            });
+            entries.push(Entry { key: read_bytes(&mut bytes)?, value: read_bytes(&mut bytes)? });
         }
         let is_child = |entry: &Entry| entry.value.len() == 20 && entry.value[4..7] == [0; 3];
         (level == 0 || (!entries.is_empty() && entries.iter().all(is_child))).then_some(Self {
@@ -184,12 +163,7 @@ impl TreeNode {
         // Each value of an inner node has these 20 bytes.
         let mut value = &self.entries[at].value[..];
         let (number, count, stamp) = (value.get_u32(), value.get_u64(), value.get_u64());
-        Child {
-            stamp,
-            number,
-            level: self.level - 1,
-            count,
-        }
+        Child { stamp, number, level: self.level - 1, count }
     }
 
     /// The elements below its first `entries`.
@@ -206,26 +180,14 @@ impl TreeNode {
 
     /// Divides it into nodes of about equal size.
     fn split(self, node_bytes: usize) -> Vec<Self> {
-        let (level, size) = (
-            self.level,
-            self.entries.iter().map(Entry::size).sum::<usize>(),
-        );
-        let (target, fewest) = (
-            size.div_ceil(size.div_ceil(node_bytes).max(1)),
-            1 + usize::from(level > 0),
-        );
+        let (level, size) = (self.level, self.entries.iter().map(Entry::size).sum::<usize>());
+        let (target, fewest) =
+            (size.div_ceil(size.div_ceil(node_bytes).max(1)), 1 + usize::from(level > 0));
         let (mut pieces, mut bytes) = (Vec::<Self>::new(), 0);
         for entry in self.entries {
             let is_full = bytes >= target || bytes + entry.size() > node_bytes;
-            if pieces
-                .last()
-                .is_none_or(|last| is_full && last.entries.len() >= fewest)
-            {
-                pieces.push(Self {
-                    stamp: 0,
-                    level,
-                    entries: Vec::new(),
-                });
+            if pieces.last().is_none_or(|last| is_full && last.entries.len() >= fewest) {
+                pieces.push(Self { stamp: 0, level, entries: Vec::new() });
                 bytes = 0;
             }
             bytes += entry.size();
@@ -250,10 +212,7 @@ impl Tree {
         random: &mut Rng,
     ) -> (Self, Vec<Vec<u8>>) {
         let mut parts = Vec::new();
-        let mut root = TreeNode {
-            entries,
-            ..TreeNode::default()
-        };
+        let mut root = TreeNode { entries, ..TreeNode::default() };
         loop {
             let level = root.level + 1;
             let mut pieces = root.split(node_bytes);
@@ -266,10 +225,7 @@ impl Tree {
                 };
                 return (tree, parts);
             }
-            root = TreeNode {
-                level,
-                ..TreeNode::default()
-            };
+            root = TreeNode { level, ..TreeNode::default() };
             for mut node in pieces {
                 node.stamp = random.u64(..);
                 parts.push(node.to_part());
@@ -279,10 +235,7 @@ impl Tree {
     }
 
     pub(super) fn read(mut bytes: Bytes) -> Option<Self> {
-        let mut tree = Self {
-            id: read_number(&mut bytes)?,
-            ..Self::default()
-        };
+        let mut tree = Self { id: read_number(&mut bytes)?, ..Self::default() };
         if tree.id != 0 {
             tree.parts = read_number(&mut bytes)?.try_into().ok()?;
             (tree.more_free, tree.free) = read_free(&mut bytes)?;
@@ -292,10 +245,7 @@ impl Tree {
     }
 
     fn write_free(&self, out: &mut Vec<u8>) {
-        for number in [self.more_free, self.free.len() as u32]
-            .iter()
-            .chain(&self.free)
-        {
+        for number in [self.more_free, self.free.len() as u32].iter().chain(&self.free) {
             write_number(out, (*number).into());
         }
     }
@@ -342,9 +292,7 @@ impl Tree {
 
     /// Counts so many steps for each level.
     fn work(&self, keyspace: &mut Keyspace, steps: usize) -> Ran<()> {
-        Ok(keyspace
-            .meter
-            .work((self.root.level as usize + 1) * steps)?)
+        Ok(keyspace.meter.work((self.root.level as usize + 1) * steps)?)
     }
 
     fn load(&mut self, keyspace: &mut Keyspace, child: Child) -> Ran<()> {
@@ -378,10 +326,7 @@ impl Tree {
                 let found = node.entries.get(at).filter(|entry| entry.key == key);
                 return Ok((before + at as u64, found.map(|entry| entry.value.clone())));
             }
-            let at = node
-                .entries
-                .partition_point(|entry| *entry.key <= *key)
-                .saturating_sub(1);
+            let at = node.entries.partition_point(|entry| *entry.key <= *key).saturating_sub(1);
             let child = node.child(at);
             (number, before) = (Some(child.number), before + node.count_before(at));
             self.load(keyspace, child)?;
@@ -404,13 +349,11 @@ impl Tree {
                 }
             }
             level = each(children, |(child, first)| {
-                self.load(keyspace, child)
-                    .map(|()| (Some(child.number), first))
+                self.load(keyspace, child).map(|()| (Some(child.number), first))
             })?;
         }
-        let all = level
-            .into_iter()
-            .flat_map(|(number, first)| (first..).zip(&self.node(number).entries));
+        let all =
+            level.into_iter().flat_map(|(number, first)| (first..).zip(&self.node(number).entries));
         let count = ranks.end.min(self.len()).saturating_sub(ranks.start) as usize;
         keyspace.meter.take(count, size_of::<Entry>())?;
         let mut found = Vec::with_capacity(count);
@@ -436,21 +379,13 @@ impl Tree {
             return Err(damaged());
         }
         let mut root = std::mem::take(&mut self.root);
-        self.splice_below(
-            keyspace,
-            &mut root,
-            (ranks.start, old.len() as u64),
-            &mut new,
-        )?;
+        self.splice_below(keyspace, &mut root, (ranks.start, old.len() as u64), &mut new)?;
         loop {
             let level = root.level;
             let mut pieces = root.split(keyspace.node_bytes);
             if pieces.len() > 1 {
-                root = TreeNode {
-                    stamp: 0,
-                    level: level + 1,
-                    entries: self.store(keyspace, pieces)?,
-                };
+                root =
+                    TreeNode { stamp: 0, level: level + 1, entries: self.store(keyspace, pieces)? };
                 continue;
             }
             root = pieces.pop().unwrap_or_default();
@@ -481,8 +416,7 @@ impl Tree {
         new: &mut Vec<Entry>,
     ) -> Ran<()> {
         if node.level == 0 {
-            node.entries
-                .splice(start as usize..(start + left) as usize, new.drain(..));
+            node.entries.splice(start as usize..(start + left) as usize, new.drain(..));
             return Ok(());
         }
         let mut at = 0;

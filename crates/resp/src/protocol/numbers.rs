@@ -29,9 +29,7 @@ pub fn float_text(number: f64) -> String {
 /// A float with at most so many significant digits, as `%g` prints it in C.
 #[must_use]
 pub fn rounded_text(number: f64, digits: usize) -> String {
-    let rounded = format!("{number:.*e}", digits - 1)
-        .parse()
-        .unwrap_or(number);
+    let rounded = format!("{number:.*e}", digits - 1).parse().unwrap_or(number);
     match rounded.is_finite() && rounded.abs() >= 10_f64.powi(digits as i32) {
         true => with_exponent(&format!("{rounded:e}")),
         false => float_text(rounded),
@@ -54,13 +52,9 @@ pub fn float_sum(one: &[u8], other: &[u8]) -> Option<String> {
             text => text.to_owned(),
         };
         let (whole, part) = text.split_once('.').unwrap_or((&text, ""));
-        format!("{whole}{part:0<DECIMALS$.DECIMALS$}")
-            .parse::<i128>()
-            .ok()
+        format!("{whole}{part:0<DECIMALS$.DECIMALS$}").parse::<i128>().ok()
     };
-    let Some(sum) = scaled(one)
-        .zip(scaled(other))
-        .and_then(|(one, other)| one.checked_add(other))
+    let Some(sum) = scaled(one).zip(scaled(other)).and_then(|(one, other)| one.checked_add(other))
     else {
         let sum = float(one)? + float(other)?;
         return sum.is_finite().then(|| sum.to_string());
@@ -76,10 +70,7 @@ pub fn float_sum(one: &[u8], other: &[u8]) -> Option<String> {
 fn floats_are_printed_and_added_as_in_redis() {
     let texts = [0.1, -3.0, 1e17, 1.5e-7, f64::NEG_INFINITY].map(float_text);
     assert_eq!(texts, ["0.1", "-3", "1e+17", "1.5e-07", "-inf"]);
-    assert_eq!(
-        [1.0 / 3.0, 1e15].map(|one| rounded_text(one, 14)),
-        ["0.33333333333333", "1e+15"]
-    );
+    assert_eq!([1.0 / 3.0, 1e15].map(|one| rounded_text(one, 14)), ["0.33333333333333", "1e+15"]);
     let sums = [
         ("0.1", ".2"),
         ("5e3", "-5000"),

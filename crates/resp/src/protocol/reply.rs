@@ -118,11 +118,7 @@ impl Reply {
 
     /// A map whose names are fixed.
     pub fn fields(all: impl IntoIterator<Item = (&'static str, Self)>) -> Self {
-        Self::Map(
-            all.into_iter()
-                .map(|(name, value)| (name.into(), value))
-                .collect(),
-        )
+        Self::Map(all.into_iter().map(|(name, value)| (name.into(), value)).collect())
     }
 
     /// About the bytes that it takes when it is written.
@@ -145,10 +141,9 @@ impl Reply {
             Self::Error(text) | Self::Text(text) => text.len(),
             Self::Double(_) => HEAD_BYTES,
             Self::Array(items) | Self::Set(items) => items.iter().map(|one| one.sum(each)).sum(),
-            Self::Map(pairs) | Self::Pairs(pairs) => pairs
-                .iter()
-                .map(|(one, other)| one.sum(each) + other.sum(each))
-                .sum(),
+            Self::Map(pairs) | Self::Pairs(pairs) => {
+                pairs.iter().map(|(one, other)| one.sum(each) + other.sum(each)).sum()
+            }
             Self::Integer(_) | Self::Boolean(_) | Self::Null | Self::NullArray => 0,
         }
     }

@@ -33,10 +33,7 @@ pub fn write_request(request: &[Bytes], out: &mut Vec<u8>) {
 /// The first line without its end, and its whole length. `None` until it is complete.
 pub(super) fn line(input: &[u8]) -> Result<Option<(&[u8], usize)>, String> {
     match input.iter().take(MAX_LINE).position(|byte| *byte == b'\n') {
-        Some(end) => Ok(Some((
-            input[..end].strip_suffix(b"\r").unwrap_or(&input[..end]),
-            end + 1,
-        ))),
+        Some(end) => Ok(Some((input[..end].strip_suffix(b"\r").unwrap_or(&input[..end]), end + 1))),
         None if input.len() < MAX_LINE => Ok(None),
         None => Err(match input[0] {
             b'*' => "too big mbulk count string",
@@ -120,9 +117,7 @@ impl RequestParser {
         };
         match integer(size).map(usize::try_from) {
             Some(Ok(size)) if size <= most.saturating_sub(self.bytes) => Ok(size),
-            Some(Ok(_)) => Err(format!(
-                "invalid bulk length: a request has at most {most} bytes"
-            )),
+            Some(Ok(_)) => Err(format!("invalid bulk length: a request has at most {most} bytes")),
             _ => Err("invalid bulk length".to_owned()),
         }
     }
@@ -132,10 +127,7 @@ impl RequestParser {
 fn inline(mut rest: &[u8]) -> Option<Request> {
     let mut words = Vec::new();
     while let text @ [_, ..] = rest.trim_ascii_start() {
-        let plain = text
-            .iter()
-            .take_while(|byte| !b" \t\r\"'".contains(byte))
-            .count();
+        let plain = text.iter().take_while(|byte| !b" \t\r\"'".contains(byte)).count();
         let mut word = text[..plain].to_vec();
         rest = match &text[plain..] {
             [quote @ (b'"' | b'\''), inside @ ..] => quoted(*quote, inside, &mut word)?,
@@ -160,10 +152,7 @@ fn quoted<'a>(quote: u8, mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [
             }
             (b'\'', [b'\\', b'\'', ..]) => (b'\'', 2),
             (_, [end, after @ ..]) if *end == quote => {
-                return after
-                    .first()
-                    .is_none_or(u8::is_ascii_whitespace)
-                    .then_some(after);
+                return after.first().is_none_or(u8::is_ascii_whitespace).then_some(after);
             }
             _ => (*rest.first()?, 1),
         };
@@ -207,15 +196,9 @@ mod tests {
     fn what_is_nested_malformed_or_too_large_is_refused_before_its_bytes_come() {
         for (input, why) in [
             (&b"*1\r\n*1\r\n"[..], "expected '$', got '*'"),
-            (
-                b"*1\r\n$1000\r\n",
-                "invalid bulk length: a request has at most 1000 bytes",
-            ),
+            (b"*1\r\n$1000\r\n", "invalid bulk length: a request has at most 1000 bytes"),
             (b"*1\r\n$-1\r\n", "invalid bulk length"),
-            (
-                b"*32\r\n",
-                "invalid multibulk length: a request has at most 31 words",
-            ),
+            (b"*32\r\n", "invalid multibulk length: a request has at most 31 words"),
             (b"get \"a\"b\n", "unbalanced quotes in request"),
             (&[b'a'; MAX_LINE], "too big inline request"),
         ] {

@@ -69,19 +69,12 @@ fn poll_receive(
     if input.capacity() - input.len() < READ_BYTES / 4 {
         input.reserve(READ_BYTES);
     }
-    pin!(stream.read_buf(input))
-        .poll(cx)
-        .map_ok(|read| read > 0)
+    pin!(stream.read_buf(input)).poll(cx).map_ok(|read| read > 0)
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
     pub(super) fn new(stream: S) -> Self {
-        Self {
-            stream,
-            input: BytesMut::new(),
-            output: Vec::new(),
-            sent: 0,
-        }
+        Self { stream, input: BytesMut::new(), output: Vec::new(), sent: 0 }
     }
 
     /// Answers requests until one side ends. A client that has never logged in must do so by `deadline`.
@@ -113,15 +106,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
                 }
             }
             if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
-                return self
-                    .close_with(format!("NOAUTH no login within {LOGIN_PATIENCE:?}"))
-                    .await;
+                return self.close_with(format!("NOAUTH no login within {LOGIN_PATIENCE:?}")).await;
             }
             if !requests.is_empty() {
-                if !self
-                    .answer_all(&mut session, &mut requests, &mut unsent)
-                    .await?
-                {
+                if !self.answer_all(&mut session, &mut requests, &mut unsent).await? {
                     return self.close().await;
                 }
             } else if session.is_closing {
@@ -135,9 +123,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
                 let kept = parser.held() + session.rest();
                 received.force(kept + self.input.len());
                 let is_open = match deadline {
-                    Some(deadline) => timeout_at(deadline, self.receive(&mut unsent))
-                        .await
-                        .unwrap_or(Ok(true))?,
+                    Some(deadline) => {
+                        timeout_at(deadline, self.receive(&mut unsent)).await.unwrap_or(Ok(true))?
+                    }
                     None => self.receive_or_evict(memory, kept, &mut unsent).await?,
                 };
                 if !is_open {
@@ -304,11 +292,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
             self.send_more().await?;
         }
         timeout(UNREAD_PATIENCE, self.stream.shutdown()).await??;
-        let _ = timeout(
-            LINGER,
-            tokio::io::copy(&mut self.stream, &mut tokio::io::sink()),
-        )
-        .await;
+        let _ = timeout(LINGER, tokio::io::copy(&mut self.stream, &mut tokio::io::sink())).await;
         Ok(())
     }
 }

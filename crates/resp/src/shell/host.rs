@@ -101,11 +101,7 @@ impl FrontHost for ClientHost {
         body: impl AsyncFnOnce(&mut Transaction) -> Result<T, E> + Clone,
     ) -> Result<T, E> {
         let hurried = time.map(|time| self.client.with_deadline(time));
-        hurried
-            .as_ref()
-            .unwrap_or(&self.client)
-            .transact(body)
-            .await
+        hurried.as_ref().unwrap_or(&self.client).transact(body).await
     }
 
     async fn script(

@@ -44,10 +44,7 @@ pub(super) fn checked_name(name: &[u8]) -> Ran<String> {
 
 /// The error for a subcommand that is not among the `known`, or has a wrong number of arguments.
 pub(super) fn wrong_subcommand(name: &str, subcommand: &str, known: &str) -> Stop {
-    match known
-        .split(' ')
-        .any(|one| one.eq_ignore_ascii_case(subcommand))
-    {
+    match known.split(' ').any(|one| one.eq_ignore_ascii_case(subcommand)) {
         true => wrong_arity(&format!("{name}|{subcommand}")),
         false => format!(
             "unknown subcommand '{subcommand}'. Ramkeep's {} has only: {known}",
@@ -68,13 +65,8 @@ fn describe(command: &Command) -> Reply {
         (command.effect == KeyEffect::Reads && command.keys != Keys::None).then_some("readonly"),
         matches!(command.keys, Keys::Counted(_) | Keys::OfScript).then_some("movablekeys"),
     ];
-    let flags = Reply::Set(
-        flags
-            .into_iter()
-            .flatten()
-            .map(|flag| Reply::Status(flag.into()))
-            .collect(),
-    );
+    let flags =
+        Reply::Set(flags.into_iter().flatten().map(|flag| Reply::Status(flag.into())).collect());
     let known = [
         command.name.into(),
         i64::from(command.arity).into(),
@@ -84,11 +76,7 @@ fn describe(command: &Command) -> Reply {
         step.into(),
     ];
     // Categories, tips, key specifications and subcommands.
-    Reply::list(
-        known
-            .into_iter()
-            .chain(std::iter::repeat_n(Reply::Set(Vec::new()), 4)),
-    )
+    Reply::list(known.into_iter().chain(std::iter::repeat_n(Reply::Set(Vec::new()), 4)))
 }
 
 fn command(mut args: Args<'_>) -> Ran {
@@ -109,11 +97,7 @@ fn command(mut args: Args<'_>) -> Ran {
             Reply::list(keys.ok_or("The command has no key arguments")?)
         }
         _ => {
-            return Err(wrong_subcommand(
-                args.name,
-                &subcommand,
-                "COUNT DOCS GETKEYS INFO LIST",
-            ));
+            return Err(wrong_subcommand(args.name, &subcommand, "COUNT DOCS GETKEYS INFO LIST"));
         }
     })
 }
@@ -121,15 +105,9 @@ fn command(mut args: Args<'_>) -> Ran {
 /// Whether a setting only tunes how Redis lays a value out, which no reply shows.
 fn is_of_layout(name: &Bytes) -> bool {
     let name = name.to_ascii_lowercase();
-    [
-        "hash-max-",
-        "list-max-",
-        "set-max-",
-        "zset-max-",
-        "list-compress-",
-    ]
-    .iter()
-    .any(|front| name.starts_with(front.as_bytes()))
+    ["hash-max-", "list-max-", "set-max-", "zset-max-", "list-compress-"]
+        .iter()
+        .any(|front| name.starts_with(front.as_bytes()))
 }
 
 fn config(mut args: Args<'_>) -> Ran {
@@ -157,9 +135,7 @@ fn config(mut args: Args<'_>) -> Ran {
             }
             wanted.sort_unstable();
             let wanted = wanted.into_iter();
-            Ok(Reply::fields(
-                wanted.map(|(name, value)| (name, value.into())),
-            ))
+            Ok(Reply::fields(wanted.map(|(name, value)| (name, value.into()))))
         }
         ("set", pairs @ [_, _, ..]) if pairs.len() % 2 == 0 => {
             let holds = |pair: &[Bytes]| {
@@ -167,24 +143,16 @@ fn config(mut args: Args<'_>) -> Ran {
                     pair[0].eq_ignore_ascii_case(name.as_bytes()) && pair[1] == *value
                 })
             };
-            match pairs
-                .chunks(2)
-                .find(|pair| !is_of_layout(&pair[0]) && !holds(pair))
-            {
-                Some(pair) => Err(format!(
-                    "CONFIG SET failed: Ramkeep cannot change '{}'",
-                    shown(&pair[0])
-                )
-                .into()),
+            match pairs.chunks(2).find(|pair| !is_of_layout(&pair[0]) && !holds(pair)) {
+                Some(pair) => {
+                    Err(format!("CONFIG SET failed: Ramkeep cannot change '{}'", shown(&pair[0]))
+                        .into())
+                }
                 None => Ok(Reply::OK),
             }
         }
         ("resetstat", []) => Ok(Reply::OK),
-        _ => Err(wrong_subcommand(
-            args.name,
-            &subcommand,
-            "GET RESETSTAT SET",
-        )),
+        _ => Err(wrong_subcommand(args.name, &subcommand, "GET RESETSTAT SET")),
     }
 }
 
@@ -198,8 +166,7 @@ impl RespSession<'_> {
             "wait" => {
                 let (_, time) = (
                     args.integer()?,
-                    args.integer()
-                        .map_err(|_| "timeout is not an integer or out of range")?,
+                    args.integer().map_err(|_| "timeout is not an integer or out of range")?,
                 );
                 (time >= 0)
                     .then(|| i64::from(self.front.settings.replicas).into())
@@ -217,9 +184,7 @@ impl RespSession<'_> {
         match (subcommand.as_str(), args.rest) {
             ("id", []) => return Ok(self.id.into()),
             ("getname", []) => {
-                return Ok(Some(self.names[0].clone())
-                    .filter(|name| !name.is_empty())
-                    .into());
+                return Ok(Some(self.names[0].clone()).filter(|name| !name.is_empty()).into());
             }
             ("info", []) => return Ok(Reply::Text(self.client_info())),
             ("setname", [name]) => self.names[0] = checked_name(name)?,
@@ -241,22 +206,12 @@ impl RespSession<'_> {
     }
 
     fn client_info(&self) -> String {
-        let Self {
-            id,
-            ends: [theirs, ours],
-            names: [name, library, version],
-            db,
-            ..
-        } = self;
+        let Self { id, ends: [theirs, ours], names: [name, library, version], db, .. } = self;
         let user = match &self.user {
             Some(User::Client(name) | User::Operator(name)) => name,
             _ => "default",
         };
-        let resp = if self.protocol == Protocol::Resp3 {
-            3
-        } else {
-            2
-        };
+        let resp = if self.protocol == Protocol::Resp3 { 3 } else { 2 };
         format!(
             "id={id} addr={theirs} laddr={ours} name={name} db={db} user={user} resp={resp} lib-name={library} lib-ver={version}\n"
         )
@@ -264,15 +219,10 @@ impl RespSession<'_> {
 
     fn info(&self, wanted: &[Bytes]) -> Reply {
         let report = self.front.settings.report.lock();
-        let (version, pid, port) = (
-            env!("CARGO_PKG_VERSION"),
-            std::process::id(),
-            self.ends[1].port(),
-        );
-        let (uptime, commands) = (
-            self.front.started.elapsed().as_secs(),
-            report.commands.values().sum::<u64>(),
-        );
+        let (version, pid, port) =
+            (env!("CARGO_PKG_VERSION"), std::process::id(), self.ends[1].port());
+        let (uptime, commands) =
+            (self.front.started.elapsed().as_secs(), report.commands.values().sum::<u64>());
         let sections = [
             (
                 "Server",
@@ -306,16 +256,11 @@ impl RespSession<'_> {
             ("Replication", "role:master connected_slaves:0".to_owned()),
             ("Cluster", "cluster_enabled:0".to_owned()),
         ];
-        let is_named = |name: &str| {
-            wanted
-                .iter()
-                .any(|word| word.eq_ignore_ascii_case(name.as_bytes()))
-        };
+        let is_named =
+            |name: &str| wanted.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
         let wants_all =
             wanted.is_empty() || ["all", "default", "everything"].into_iter().any(is_named);
-        let shown = sections
-            .iter()
-            .filter(|(name, _)| wants_all || is_named(name));
+        let shown = sections.iter().filter(|(name, _)| wants_all || is_named(name));
         let texts = Vec::from_iter(
             shown.map(|(name, fields)| format!("# {name}\r\n{}\r\n", fields.replace(' ', "\r\n"))),
         );

@@ -66,14 +66,10 @@ async fn visit(
     identity: &Identity,
     id: u64,
 ) -> io::Result<()> {
-    let (ends, deadline) = (
-        [stream.peer_addr()?, stream.local_addr()?],
-        Instant::now() + LOGIN_PATIENCE,
-    );
+    let (ends, deadline) =
+        ([stream.peer_addr()?, stream.local_addr()?], Instant::now() + LOGIN_PATIENCE);
     stream.set_nodelay(true)?;
-    let probes = TcpKeepalive::new()
-        .with_time(PROBE_AFTER)
-        .with_interval(PROBE_AFTER / 3);
+    let probes = TcpKeepalive::new().with_time(PROBE_AFTER).with_interval(PROBE_AFTER / 3);
     SockRef::from(&stream).set_tcp_keepalive(&probes.with_retries(3))?;
     let (is_trusted, mut first) = (identity.admits_plainly(ends[0], ends[1]), [0]);
     match is_trusted {
@@ -84,43 +80,27 @@ async fn visit(
         return match is_trusted {
             true => {
                 RespConnection::new(stream)
-                    .converse(
-                        RespSession::new(front, id, ends, Some(User::Trusted)),
-                        deadline,
-                    )
+                    .converse(RespSession::new(front, id, ends, Some(User::Trusted)), deadline)
                     .await
             }
             false => refuse(front, stream, STRANGER).await,
         };
     }
     let Some(config) = identity.accepting_tls_of_operator().await else {
-        front.logins.warn(
-            ends[0],
-            "TLS needs a front with --certificate, from `ramkeep cert resp`",
-        );
+        front
+            .logins
+            .warn(ends[0], "TLS needs a front with --certificate, from `ramkeep cert resp`");
         return refuse(front, stream, STRANGER).await;
     };
     let shaken = timeout_at(deadline, TlsAcceptor::from(config).accept(stream)).await?;
     let stream = shaken.inspect_err(|error| {
         front.settings.report.lock().refused += 1;
-        front
-            .logins
-            .warn(ends[0], &format!("TLS has failed: {error}"));
+        front.logins.warn(ends[0], &format!("TLS has failed: {error}"));
     })?;
-    let certificate = stream
-        .get_ref()
-        .1
-        .peer_certificates()
-        .and_then(<[_]>::first);
+    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     let user = match certificate.and_then(ramkeep_rpc::tls::proved_by) {
-        Some(Proved::Certified {
-            role: Role::Client,
-            name,
-        }) => Some(User::Client(name.into())),
-        Some(Proved::Certified {
-            role: Role::Operator,
-            name,
-        }) => Some(User::Operator(name.into())),
+        Some(Proved::Certified { role: Role::Client, name }) => Some(User::Client(name.into())),
+        Some(Proved::Certified { role: Role::Operator, name }) => Some(User::Operator(name.into())),
         _ => None,
     };
     // TLS makes the future large, and most connections have none.

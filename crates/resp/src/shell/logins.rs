@@ -42,11 +42,7 @@ impl Logins {
     }
 
     pub(super) fn warn(&self, from: SocketAddr, why: &str) {
-        if self
-            .warned
-            .get()
-            .is_none_or(|last| last.elapsed() >= WARN_EVERY)
-        {
+        if self.warned.get().is_none_or(|last| last.elapsed() >= WARN_EVERY) {
             self.warned.set(Some(Instant::now()));
             tracing::warn!(%from, why, "a client is refused");
         }
@@ -58,11 +54,8 @@ impl Logins {
         if is_proven() {
             return true;
         }
-        let (_turn, name, password) = (
-            self.hashing.lock().await,
-            name.to_owned(),
-            password.to_vec(),
-        );
+        let (_turn, name, password) =
+            (self.hashing.lock().await, name.to_owned(), password.to_vec());
         let hash = move || passwords.verify(&name, &password);
         let is_right = is_proven() || tokio::task::spawn_blocking(hash).await.unwrap_or(false);
         self.proven.borrow_mut().extend(is_right.then_some(digest));
@@ -104,9 +97,7 @@ impl RespSession<'_> {
 
     fn wrong_password(&self) -> Stop {
         self.front.settings.report.lock().refused += 1;
-        self.front
-            .logins
-            .warn(self.ends[0], "its name or its password is wrong");
+        self.front.logins.warn(self.ends[0], "its name or its password is wrong");
         Stop::Error("WRONGPASS invalid username-password pair or user is disabled.".to_owned())
     }
 
@@ -116,9 +107,7 @@ impl RespSession<'_> {
             Ok(Some(2)) => Protocol::Resp2,
             Ok(Some(3)) => Protocol::Resp3,
             Ok(Some(_)) => {
-                return Err(Stop::Error(
-                    "NOPROTO unsupported protocol version".to_owned(),
-                ));
+                return Err(Stop::Error("NOPROTO unsupported protocol version".to_owned()));
             }
             Ok(None) => return Err("Protocol version is not an integer or out of range".into()),
         };
@@ -149,10 +138,7 @@ impl RespSession<'_> {
         Ok(Reply::fields([
             ("server", "redis".into()),
             ("version", REDIS_VERSION.into()),
-            (
-                "proto",
-                Reply::Integer(if protocol == Protocol::Resp3 { 3 } else { 2 }),
-            ),
+            ("proto", Reply::Integer(if protocol == Protocol::Resp3 { 3 } else { 2 })),
             ("id", self.id.into()),
             ("mode", "standalone".into()),
             ("role", "master".into()),

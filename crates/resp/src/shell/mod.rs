@@ -105,9 +105,6 @@ impl Front {
             Reply::Error(text) => Some(&text[..]),
             _ => None,
         };
-        self.settings
-            .report
-            .lock()
-            .count(name, error, began.elapsed());
+        self.settings.report.lock().count(name, error, began.elapsed());
     }
 }

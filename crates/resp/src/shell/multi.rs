@@ -124,11 +124,7 @@ impl RespSession<'_> {
         let own = queued.steps.iter().enumerate();
         let own = own.filter(|(_, step)| is_own(step));
         let own = Vec::from_iter(own.map(|(at, step)| (at, step.clone())));
-        let job = AtomicJob {
-            db: self.db,
-            steps: queued.steps,
-            watched,
-        };
+        let job = AtomicJob { db: self.db, steps: queued.steps, watched };
         let user = self.user.as_ref().expect("only logins run without a user");
         let (mut results, _) = self.front.core.submit(user, &self.caller, vec![job]).await;
         let done = results.remove(0);

@@ -21,11 +21,7 @@ struct Hashed {
 }
 
 /// What an unknown name is compared with, so that it takes as long as a known one.
-const NOBODY: Hashed = Hashed {
-    rounds: ROUNDS,
-    salt: [0; 16],
-    hash: [0; 32],
-};
+const NOBODY: Hashed = Hashed { rounds: ROUNDS, salt: [0; 16], hash: [0; 32] };
 
 /// The hashed passwords, by the names of their users. It is displayed as the text of its file.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -87,18 +83,9 @@ impl Passwords {
     pub fn set(&mut self, name: &str, password: &[u8]) -> Result<(), String> {
         let mut new = NOBODY;
         getrandom::fill(&mut new.salt).map_err(|error| error.to_string())?;
-        pbkdf2::derive(
-            PBKDF2_HMAC_SHA256,
-            new.rounds,
-            &new.salt,
-            password,
-            &mut new.hash,
-        );
+        pbkdf2::derive(PBKDF2_HMAC_SHA256, new.rounds, &new.salt, password, &mut new.hash);
         if self.by_user.insert(name.to_owned(), new).is_none() {
-            self.lines.push(FileLine {
-                user: Some(name.to_owned()),
-                comment: String::new(),
-            });
+            self.lines.push(FileLine { user: Some(name.to_owned()), comment: String::new() });
         }
         Ok(())
     }
@@ -119,10 +106,7 @@ impl Passwords {
     /// A quick digest of a login. It is another one after the password has changed.
     pub(super) fn digest(&self, name: &str, password: &[u8]) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new_keyed(&self.by_user.get(name).unwrap_or(&NOBODY).hash);
-        hasher
-            .update(&name.len().to_le_bytes())
-            .update(name.as_bytes())
-            .update(password);
+        hasher.update(&name.len().to_le_bytes()).update(name.as_bytes()).update(password);
         hasher.finalize().into()
     }
 }

@@ -67,10 +67,8 @@ impl<'f> RespSession<'f> {
             Ok(step) => step,
             Err((stop, request)) => return self.refuse(stop, &request, (began, out)),
         };
-        let (name, is_first) = (
-            step.command.name,
-            matches!(step.command.name, "auth" | "hello" | "quit" | "reset"),
-        );
+        let (name, is_first) =
+            (step.command.name, matches!(step.command.name, "auth" | "hello" | "quit" | "reset"));
         let reply = match (&self.user, &mut self.queued) {
             (None, _) if !is_first => Reply::Error("NOAUTH Authentication required.".to_owned()),
             (Some(user), _) if !is_first && self.front.core.databases.blocks(user) => {
@@ -78,10 +76,7 @@ impl<'f> RespSession<'f> {
                 Reply::Error("NOPERM this user is blocked".to_owned())
             }
             (_, Some(queued))
-                if !matches!(
-                    name,
-                    "exec" | "discard" | "multi" | "watch" | "quit" | "reset"
-                ) =>
+                if !matches!(name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset") =>
             {
                 queued.push(step)
             }
@@ -89,9 +84,7 @@ impl<'f> RespSession<'f> {
                 return self.run_pipeline(step, requests, (began, out)).await;
             }
             _ => match self.charge_replies([&step].into_iter()) {
-                Ok(_charge) => Box::pin(self.run_own(&step))
-                    .await
-                    .unwrap_or_else(Reply::from),
+                Ok(_charge) => Box::pin(self.run_own(&step)).await.unwrap_or_else(Reply::from),
                 Err(stop) => stop.into(),
             },
         };
@@ -106,10 +99,7 @@ impl<'f> RespSession<'f> {
     /// Answers a request that is no command.
     fn refuse(&mut self, stop: Stop, request: &[Bytes], to: (Instant, &mut Vec<u8>)) {
         // A page in a browser can post to this port, as the user who runs the browser.
-        if ["post", "host:"]
-            .iter()
-            .any(|word| request[0].eq_ignore_ascii_case(word.as_bytes()))
-        {
+        if ["post", "host:"].iter().any(|word| request[0].eq_ignore_ascii_case(word.as_bytes())) {
             self.front.logins.warn(self.ends[0], "it has sent HTTP");
             self.is_closing = true;
         }
@@ -144,10 +134,7 @@ impl<'f> RespSession<'f> {
 
     /// Runs a command of the connection.
     pub(super) async fn run_own(&mut self, step: &Step) -> Ran {
-        let (args, is_queueing) = (
-            Args::new(step.command, &step.request),
-            self.queued.is_some(),
-        );
+        let (args, is_queueing) = (Args::new(step.command, &step.request), self.queued.is_some());
         match args.name {
             "multi" if is_queueing => return Err("MULTI calls can not be nested".into()),
             "watch" if is_queueing => return Err("WATCH inside MULTI is not allowed".into()),

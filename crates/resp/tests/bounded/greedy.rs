@@ -60,12 +60,9 @@ impl Objects {
     /// A key of each type with many elements, one with long ones, and some strings.
     pub(crate) fn filled() -> Self {
         let mut objects = Self::default();
-        for [add, element] in [
-            ["hset h", " # v"],
-            ["rpush l", " #"],
-            ["sadd e", " #"],
-            ["zadd z", " # #"],
-        ] {
+        for [add, element] in
+            [["hset h", " # v"], ["rpush l", " #"], ["sadd e", " #"], ["zadd z", " # #"]]
+        {
             let many = (0..MEMBERS).map(|at| element.replace('#', &at.to_string()));
             objects.commit(&request(&format!("{add}{}", String::from_iter(many))));
         }
@@ -148,11 +145,7 @@ impl Objects {
 
 impl<'b> Greedy<'b> {
     pub(crate) fn new(bytes: &'b [u8]) -> Self {
-        Self {
-            bytes,
-            made_keys: 0,
-            long: long_text(),
-        }
+        Self { bytes, made_keys: 0, long: long_text() }
     }
 
     fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
@@ -189,11 +182,7 @@ impl<'b> Greedy<'b> {
     }
 
     fn words(&mut self, tokens: &str) -> Request {
-        Vec::from_iter(
-            tokens
-                .split_whitespace()
-                .filter_map(|token| self.word(token)),
-        )
+        Vec::from_iter(tokens.split_whitespace().filter_map(|token| self.word(token)))
     }
 
     /// A request of this shape, which still has `NEW` in it.

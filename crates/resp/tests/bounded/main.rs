@@ -22,10 +22,7 @@ const SEEDS: u64 = 4;
 const TOO_MUCH: Exceeded = Exceeded::Command(WORK_MEMORY / 2);
 
 fn capped_objects() -> Objects {
-    let cap = Rlimit {
-        current: Some(CAP),
-        maximum: Some(CAP),
-    };
+    let cap = Rlimit { current: Some(CAP), maximum: Some(CAP) };
     setrlimit(Resource::Data, cap).unwrap();
     assert!(Vec::<u8>::new().try_reserve(CAP as usize).is_err());
     Objects::filled()
@@ -38,10 +35,7 @@ fn every_command_on_data_has_a_shape() {
         names.split('|')
     });
     let on_data = commands::all().filter(|one| matches!(one.runner, Runner::Data(_)));
-    assert_eq!(
-        BTreeSet::from_iter(names),
-        BTreeSet::from_iter(on_data.map(|one| one.name))
-    );
+    assert_eq!(BTreeSet::from_iter(names), BTreeSet::from_iter(on_data.map(|one| one.name)));
 }
 
 #[test]
@@ -105,10 +99,7 @@ fn a_transaction_shrinks_if_what_it_removes_outweighs_what_it_adds() {
     let mut objects = capped_objects();
     // The removal of a short first key puts a long one into the parent.
     let fields = (0..40).map(|at| format!(" {}{at} v", "f".repeat(at % 2 * 700)));
-    objects.commit(&request(&format!(
-        "hset mixed{}",
-        String::from_iter(fields)
-    )));
+    objects.commit(&request(&format!("hset mixed{}", String::from_iter(fields))));
     let shrinks = |commands: &str| {
         let mut keyspace = Keyspace::new(0, 0, 1);
         for command in commands.split("; ") {
@@ -132,11 +123,7 @@ fn a_transaction_shrinks_if_what_it_removes_outweighs_what_it_adds() {
     ] {
         assert!(shrinks(commands), "{commands}");
     }
-    assert!(
-        (0..40)
-            .step_by(2)
-            .all(|at| shrinks(&format!("hdel mixed {at}")))
-    );
+    assert!((0..40).step_by(2).all(|at| shrinks(&format!("hdel mixed {at}"))));
     for commands in [
         "llen l",
         "rpush l x",

@@ -47,10 +47,7 @@ fn a_lost_leaf_takes_only_its_own_elements() {
     let mut list = stage.texts("LRANGE k 0 -1");
     lose(&stage, 3);
     let refused = format!("{:?}", stage.ask_anew("LRANGE k 0 -1"));
-    assert!(
-        refused.contains("`ramkeep resp check --repair`"),
-        "{refused}"
-    );
+    assert!(refused.contains("`ramkeep resp check --repair`"), "{refused}");
     let damage = repair(&stage);
     assert_eq!((damage.lost(), damage.uncertain), (9, 0));
     assert_eq!((damage.gaps.len(), damage.gaps[0].clone()), (1, 18..27));
@@ -87,10 +84,7 @@ fn either_entry_of_a_member_keeps_it_in_a_sorted_set() {
         let damage = repair(&stage);
         assert_eq!((damage.kept, damage.uncertain), (100, 0));
         assert_eq!(stage.texts("ZRANGE k 0 -1"), before);
-        assert_eq!(
-            stage.ask(&format!("ZRANK k {}", member(70))),
-            Reply::Integer(70)
-        );
+        assert_eq!(stage.ask(&format!("ZRANK k {}", member(70))), Reply::Integer(70));
         assert_eq!(stage.ask("ZCOUNT k 10 19"), Reply::Integer(10));
     }
 }
@@ -209,10 +203,7 @@ pub(crate) fn a_repair_beside_writers_keeps_each_answered_write() {
         }
         stage.front.host.step_tasks();
     });
-    assert!(matches!(
-        found.unwrap()[..],
-        [CollectionState::Repaired(..)]
-    ));
+    assert!(matches!(found.unwrap()[..], [CollectionState::Repaired(..)]));
     assert_eq!(stage.texts("LRANGE k 91 -1"), answered);
     stage.assert_sound();
 }

@@ -125,8 +125,7 @@ impl MapCluster {
     pub(crate) fn scan(&self, table: TableId) -> Vec<(Bytes, Object)> {
         let objects = self.objects.borrow();
         let keys = objects.keys().filter(|(of, _)| *of == table);
-        keys.filter_map(|key| Some((key.1.clone(), self.get(key)?)))
-            .collect()
+        keys.filter_map(|key| Some((key.1.clone(), self.get(key)?))).collect()
     }
 
     pub(crate) fn set(&self, key: MapKey, new: Option<(Bytes, Option<Duration>)>) {
@@ -165,24 +164,13 @@ impl MapCluster {
     fn apply(&self, operation: Operation<'_>) -> Result<Outcome, Error> {
         match operation {
             Operation::Read { table, key } => Ok(Outcome::Read(self.get(&map_key(table, key)))),
-            Operation::Write {
-                table,
-                key,
-                value,
-                reject,
-            } => {
-                let object = NewObject {
-                    value: NewValue::Bytes(value),
-                    ttl: None,
-                };
+            Operation::Write { table, key, value, reject } => {
+                let object = NewObject { value: NewValue::Bytes(value), ttl: None };
                 self.write(map_key(table, key), object, reject)
             }
-            Operation::Put {
-                table,
-                key,
-                object,
-                reject,
-            } => self.write(map_key(table, key), object, reject),
+            Operation::Put { table, key, object, reject } => {
+                self.write(map_key(table, key), object, reject)
+            }
             Operation::Remove { table, key, .. } => {
                 self.set(map_key(table, key), None);
                 Ok(Outcome::Removed(None))
@@ -192,10 +180,9 @@ impl MapCluster {
                 self.set(key.clone(), self.get(&key).map(|old| (old.value, ttl)));
                 Ok(Outcome::TtlSet(None))
             }
-            Operation::Scan { table, .. } => Ok(Outcome::Page(Box::new(Page {
-                objects: self.scan(table),
-                next: None,
-            }))),
+            Operation::Scan { table, .. } => {
+                Ok(Outcome::Page(Box::new(Page { objects: self.scan(table), next: None })))
+            }
             other => panic!("no front runs {other:?} here"),
         }
     }
@@ -203,10 +190,7 @@ impl MapCluster {
 
 impl MapHost {
     pub(crate) fn new(cluster: &Rc<MapCluster>) -> Self {
-        Self {
-            cluster: cluster.clone(),
-            tasks: RefCell::default(),
-        }
+        Self { cluster: cluster.clone(), tasks: RefCell::default() }
     }
 
     /// Lets the collector and the sweeper make one round trip each.
@@ -266,9 +250,7 @@ impl FrontHost for MapHost {
         operation: impl Fn(usize) -> Operation<'o>,
     ) -> Vec<Result<Outcome, Error>> {
         round_trip().await;
-        (0..count)
-            .map(|at| self.cluster.apply(operation(at)))
-            .collect()
+        (0..count).map(|at| self.cluster.apply(operation(at))).collect()
     }
 
     fn transaction(&self) -> MapTransaction {
@@ -329,11 +311,7 @@ impl MapTransaction {
         }
         let mut locked = Vec::from_iter(self.changes.keys().cloned());
         if !locked.is_empty() {
-            locked.extend(
-                self.read
-                    .into_keys()
-                    .filter(|key| !self.changes.contains_key(key)),
-            );
+            locked.extend(self.read.into_keys().filter(|key| !self.changes.contains_key(key)));
         }
         for (key, change) in self.changes {
             cluster.set(key, change);
@@ -374,10 +352,7 @@ impl HostTransaction for MapTransaction {
     }
 
     fn put_keeping_ttl(&mut self, table: &TableId, key: &[u8], value: NewValue<'_>) {
-        let ttl = self
-            .cluster
-            .get(&map_key(*table, key))
-            .and_then(|old| old.ttl);
+        let ttl = self.cluster.get(&map_key(*table, key)).and_then(|old| old.ttl);
         self.put(table, key, Some(NewObject { value, ttl }));
     }
 

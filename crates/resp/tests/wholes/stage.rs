@@ -54,11 +54,7 @@ impl Stage {
             front,
         };
         let (command, element) = add.split_once(' ').unwrap();
-        let words = |at: usize| {
-            element
-                .replace('#', &member(at))
-                .replace('%', &at.to_string())
-        };
+        let words = |at: usize| element.replace('#', &member(at)).replace('%', &at.to_string());
         let words = Vec::from_iter((0..elements).map(words));
         stage.ask(&format!("{command} k {}", words.join(" ")));
         stage.cluster.on_disks.take();
@@ -72,10 +68,7 @@ impl Stage {
 
     /// Asks a front that has no cache.
     pub(crate) fn ask_anew(&self, command: &str) -> Reply {
-        ask(
-            &FrontCore::new(MapHost::new(&self.cluster), FrontLimits::default()),
-            command,
-        )
+        ask(&FrontCore::new(MapHost::new(&self.cluster), FrontLimits::default()), command)
     }
 
     /// The texts of an array, by a front without a cache.
@@ -164,13 +157,8 @@ impl Stage {
     pub(crate) fn assert_sound(&self) {
         self.collect();
         assert_eq!(run(self.check(false)), Ok(Vec::new()));
-        let root = self
-            .root()
-            .and_then(|root| CollectionRoot::read(&root.value));
-        let ids = self
-            .objects()
-            .into_iter()
-            .filter_map(|(key, _)| part_of(&key));
+        let root = self.root().and_then(|root| CollectionRoot::read(&root.value));
+        let ids = self.objects().into_iter().filter_map(|(key, _)| part_of(&key));
         for (id, _) in ids {
             assert_eq!(Some(id), root.as_ref().map(CollectionRoot::id));
         }

@@ -17,11 +17,8 @@ use crate::protocol::receive::Batch;
 use crate::protocol::service::{Peer, Router, Session};
 use crate::protocol::wake::Wake;
 
-static HEALTH: Mutex<ProcessHealth> = Mutex::new(ProcessHealth {
-    dropped_lines: 0,
-    dropped_audit_lines: 0,
-    has_lost_files: false,
-});
+static HEALTH: Mutex<ProcessHealth> =
+    Mutex::new(ProcessHealth { dropped_lines: 0, dropped_audit_lines: 0, has_lost_files: false });
 
 /// Describes the disk under this process's frames.
 static DISK: OnceLock<Box<dyn Fn() -> DiskReport + Send + Sync>> = OnceLock::new();

@@ -16,9 +16,7 @@ pub(crate) struct LogThrottle {
 
 impl LogThrottle {
     pub(crate) const fn new() -> Self {
-        Self {
-            state: Mutex::new((Micros(0), 0)),
-        }
+        Self { state: Mutex::new((Micros(0), 0)) }
     }
 
     /// Counts an event. If a line is due, returns the number of events since the last line.

@@ -58,10 +58,7 @@ impl FromStr for Address {
         if host.is_empty() || host.contains(char::is_whitespace) {
             return Err(malformed());
         }
-        Ok(Self::Tcp {
-            host: host.to_owned(),
-            port,
-        })
+        Ok(Self::Tcp { host: host.to_owned(), port })
     }
 }
 
@@ -77,10 +74,7 @@ impl fmt::Display for Address {
 
 impl From<SocketAddr> for Address {
     fn from(address: SocketAddr) -> Self {
-        Self::Tcp {
-            host: address.ip().to_string(),
-            port: address.port(),
-        }
+        Self::Tcp { host: address.ip().to_string(), port: address.port() }
     }
 }
 
@@ -101,12 +95,7 @@ mod tests {
 
     #[test]
     fn addresses_survive_printing() {
-        for text in [
-            "127.0.0.1:7100",
-            "localhost:1",
-            "[::1]:7100",
-            "unix:/tmp/r.sock",
-        ] {
+        for text in ["127.0.0.1:7100", "localhost:1", "[::1]:7100", "unix:/tmp/r.sock"] {
             let address: Address = text.parse().expect(text);
             assert_eq!(address.to_string(), text);
         }
@@ -118,26 +107,12 @@ mod tests {
 
     #[test]
     fn what_is_no_address_is_refused() {
-        for text in [
-            "",
-            "host",
-            "host:",
-            ":80",
-            "host:70000",
-            "::1:80",
-            "[::1:80",
-            "unix:",
-            "a b:1",
-        ] {
-            assert!(
-                matches!(text.parse::<Address>(), Err(AddressError::Malformed(_))),
-                "{text}"
-            );
+        for text in
+            ["", "host", "host:", ":80", "host:70000", "::1:80", "[::1:80", "unix:", "a b:1"]
+        {
+            assert!(matches!(text.parse::<Address>(), Err(AddressError::Malformed(_))), "{text}");
         }
         let long = format!("{}:1", "h".repeat(MAX_ADDRESS));
-        assert_eq!(
-            long.parse::<Address>(),
-            Err(AddressError::TooLong(MAX_ADDRESS + 2))
-        );
+        assert_eq!(long.parse::<Address>(), Err(AddressError::TooLong(MAX_ADDRESS + 2)));
     }
 }

@@ -128,10 +128,7 @@ mod tests {
         bytes.extend(refusal_envelope(&Refusal::Stopping, theirs(), ours()));
         bytes.extend(&answer);
         let (count, end) = handed_over(&bytes);
-        assert_eq!(
-            (count, &end),
-            (1, &Some(Closed::Refused(Refusal::Stopping)))
-        );
+        assert_eq!((count, &end), (1, &Some(Closed::Refused(Refusal::Stopping))));
         assert_eq!(end.and_then(|end| end.refusal_to_send().cloned()), None);
 
         bytes = answer.clone();

@@ -25,11 +25,7 @@ impl<'a> DirectSender<'a> {
     /// not take. Never waits. Nothing that was in `out` can be changed or taken back afterwards.
     pub fn send(&self, out: &mut Vec<u8>, tail: &[u8]) {
         let left = self.left.take();
-        let sent = if left > 0 {
-            (self.socket)(out, tail)
-        } else {
-            0
-        };
+        let sent = if left > 0 { (self.socket)(out, tail) } else { 0 };
         // After a full socket, each further try would move the queued bytes for little gain.
         if sent == out.len() + tail.len() {
             self.left.set(left.saturating_sub(sent));
@@ -56,8 +52,7 @@ mod tests {
             let got = RefCell::new(Vec::new());
             let socket = |front: &[u8], back: &[u8]| {
                 let count = (front.len() + back.len()).min(room - got.borrow().len());
-                got.borrow_mut()
-                    .extend_from_slice(&[front, back].concat()[..count]);
+                got.borrow_mut().extend_from_slice(&[front, back].concat()[..count]);
                 count
             };
             let (sender, mut out) = (DirectSender::new(&socket, 250_000), Vec::new());

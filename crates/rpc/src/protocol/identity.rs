@@ -179,18 +179,10 @@ pub(crate) struct PartyInCluster {
 pub(crate) fn may_meet(connecting: PartyInCluster, accepting: PartyInCluster) -> Result<(), Apart> {
     let unknown = ClusterId::default();
     if connecting.cluster != unknown && accepting.cluster != unknown {
-        return if connecting.cluster == accepting.cluster {
-            Ok(())
-        } else {
-            Err(Apart::Cluster)
-        };
+        return if connecting.cluster == accepting.cluster { Ok(()) } else { Err(Apart::Cluster) };
     }
     let asks = accepting.party.as_coordinator().is_some() && connecting.party.as_server().is_none();
-    if asks || mutants::HELLO_UNKNOWN_CLUSTER.is_planted() {
-        Ok(())
-    } else {
-        Err(Apart::Unknown)
-    }
+    if asks || mutants::HELLO_UNKNOWN_CLUSTER.is_planted() { Ok(()) } else { Err(Apart::Unknown) }
 }
 
 /// Why two sides may not connect.

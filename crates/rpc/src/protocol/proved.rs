@@ -36,10 +36,7 @@ impl Proved {
     #[must_use]
     pub fn user(&self) -> Option<&str> {
         match self {
-            Self::Certified {
-                role: Role::Client,
-                name,
-            } => Some(name),
+            Self::Certified { role: Role::Client, name } => Some(name),
             _ => None,
         }
     }
@@ -49,14 +46,10 @@ impl Proved {
     #[must_use]
     pub fn holder(&self) -> Option<Holder> {
         match self {
-            Self::Certified {
-                role: Role::Client | Role::Operator,
-                name,
-            } => Some(Holder::User(name.clone())),
-            Self::Certified {
-                role: Role::Server,
-                name,
-            } => Some(Holder::Server(name.clone())),
+            Self::Certified { role: Role::Client | Role::Operator, name } => {
+                Some(Holder::User(name.clone()))
+            }
+            Self::Certified { role: Role::Server, name } => Some(Holder::Server(name.clone())),
             _ => None,
         }
     }
@@ -101,12 +94,7 @@ mod tests {
             (Role::Client, Party::client(ClientId(1))),
             (Role::Coordinator, Party::coordinator(PeerId(1))),
         ];
-        for role in [
-            Role::Server,
-            Role::Client,
-            Role::Coordinator,
-            Role::Operator,
-        ] {
+        for role in [Role::Server, Role::Client, Role::Coordinator, Role::Operator] {
             let name = "one".to_owned();
             let proved = Proved::Certified { role, name };
             assert!(proved.may_be(Party::NONE));

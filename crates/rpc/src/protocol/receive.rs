@@ -30,10 +30,7 @@ impl Expect {
     /// had not enlisted when it began to answer.
     #[must_use]
     pub fn made(local: Party, peer: Party) -> Self {
-        Self {
-            from_unknown: true,
-            ..Self::accepted(local, peer)
-        }
+        Self { from_unknown: true, ..Self::accepted(local, peer) }
     }
 
     /// Also refuses the kinds that the role in the peer's certificate may not send.
@@ -50,12 +47,7 @@ impl Expect {
     /// have enlisted since.
     #[must_use]
     pub fn accepted(local: Party, peer: Party) -> Self {
-        Self {
-            to: local,
-            from: peer,
-            from_unknown: false,
-            role: None,
-        }
+        Self { to: local, from: peer, from_unknown: false, role: None }
     }
 
     /// This process. Envelopes are addressed to it or to `NONE`.
@@ -80,14 +72,8 @@ impl Expect {
                 header.from, self.from
             )));
         }
-        if self
-            .role
-            .is_some_and(|role| !header.kind.may_come_from(role))
-        {
-            return Err(Refusal::Role(format!(
-                "{:?} from {:?}",
-                header.kind, self.from
-            )));
+        if self.role.is_some_and(|role| !header.kind.may_come_from(role)) {
+            return Err(Refusal::Role(format!("{:?} from {:?}", header.kind, self.from)));
         }
         Ok(())
     }
@@ -271,10 +257,7 @@ impl<'a> Iterator for Batch<'a> {
     #[inline]
     fn next(&mut self) -> Option<Envelope<'a>> {
         let header = self.header()?;
-        if self
-            .only
-            .is_some_and(|(table, service)| table[header.kind as usize] != service)
-        {
+        if self.only.is_some_and(|(table, service)| table[header.kind as usize] != service) {
             return None;
         }
         match envelope::verify(header, &self.bytes[self.at..][..self.needed]) {

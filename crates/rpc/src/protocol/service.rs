@@ -106,10 +106,7 @@ pub(crate) const NOT_ALLOWED: u8 = UNROUTED - 1;
 
 impl Default for Router {
     fn default() -> Self {
-        Self {
-            services: Vec::new(),
-            table: [UNROUTED; KIND_CODES],
-        }
+        Self { services: Vec::new(), table: [UNROUTED; KIND_CODES] }
     }
 }
 

@@ -35,9 +35,7 @@ pub(crate) fn member(key: Option<SharedKey>) -> Identity {
 }
 
 pub(crate) fn server_identity(key: Option<SharedKey>) -> Identity {
-    Identity::new(key)
-        .with_cluster(cluster(1))
-        .with_party(Party::server(ServerId(7)))
+    Identity::new(key).with_cluster(cluster(1)).with_party(Party::server(ServerId(7)))
 }
 
 pub(crate) fn loopback() -> Address {
@@ -54,11 +52,7 @@ pub(crate) struct Way {
 
 impl From<PollMode> for Way {
     fn from(mode: PollMode) -> Self {
-        Self {
-            mode,
-            encrypted: false,
-            transport: Transport::default(),
-        }
+        Self { mode, encrypted: false, transport: Transport::default() }
     }
 }
 
@@ -92,9 +86,7 @@ impl Session for Echo {
 pub(crate) fn echo_service(largest_out: &Arc<AtomicUsize>) -> Arc<dyn Service> {
     let largest_out = largest_out.clone();
     Arc::new(move |_peer: &Peer, _wake: Wake| -> Box<dyn Session> {
-        Box::new(Echo {
-            largest_out: largest_out.clone(),
-        })
+        Box::new(Echo { largest_out: largest_out.clone() })
     })
 }
 
@@ -113,9 +105,7 @@ pub(crate) struct Server {
 
 impl Server {
     pub(crate) fn start(way: impl Into<Way>) -> Self {
-        let Way {
-            mode, encrypted, ..
-        } = way.into();
+        let Way { mode, encrypted, .. } = way.into();
         Self::start_as(mode, &server_identity(encrypted.then(|| key(1))))
     }
 
@@ -125,9 +115,7 @@ impl Server {
     }
 
     pub(crate) fn routed(way: impl Into<Way>, router: Router) -> Self {
-        let Way {
-            mode, encrypted, ..
-        } = way.into();
+        let Way { mode, encrypted, .. } = way.into();
         let identity = server_identity(encrypted.then(|| key(1)));
         Self::serving(mode, &identity, router, Arc::default())
     }
@@ -163,9 +151,7 @@ impl Server {
     pub(crate) async fn link(&self, way: impl Into<Way>) -> Link {
         let way = way.into();
         let identity = self.peer_identity(way);
-        Link::connect(&self.address, &identity, Party::NONE, way.mode)
-            .await
-            .unwrap()
+        Link::connect(&self.address, &identity, Party::NONE, way.mode).await.unwrap()
     }
 }
 
@@ -185,15 +171,11 @@ impl Raw {
     pub(crate) fn open(address: &Address) -> Self {
         let mut raw = Self::silent(address);
         let hello = hello(Party::NONE);
-        raw.0
-            .write_all(&enveloped(Kind::Hello, &postcards::encode(&hello)))
-            .unwrap();
+        raw.0.write_all(&enveloped(Kind::Hello, &postcards::encode(&hello))).unwrap();
         let (header, _) = raw.receive().unwrap();
         assert_eq!(header.kind, Kind::Welcome);
         let proof = Proof { mac: [0; 32] };
-        raw.0
-            .write_all(&enveloped(Kind::Proof, &postcards::encode(&proof)))
-            .unwrap();
+        raw.0.write_all(&enveloped(Kind::Proof, &postcards::encode(&proof))).unwrap();
         raw
     }
 
@@ -233,12 +215,7 @@ impl Raw {
 }
 
 pub(crate) fn hello(to: Party) -> Hello {
-    Hello {
-        cluster: cluster(1),
-        from: Party::NONE,
-        to,
-        nonce: [3; 16],
-    }
+    Hello { cluster: cluster(1), from: Party::NONE, to, nonce: [3; 16] }
 }
 
 /// An envelope from nobody to anybody.

@@ -125,9 +125,7 @@ impl<C: LinkCarrier> DataConnection<C> {
         master.store().end_overdue_pause(clock);
         while !session.is_full() && out.len() <= room && is_data(batch) {
             let lease = &|| master.lease(clock());
-            let send = batch
-                .direct()
-                .map(|to| |out: &mut _, value: &_| to.send(out, value));
+            let send = batch.direct().map(|to| |out: &mut _, value: &_| to.send(out, value));
             let held = session.held_replies();
             let syncing = session.syncing_replies();
             let mut operations = session.begin(master.store(), wall, out);
@@ -145,14 +143,7 @@ impl<C: LinkCarrier> DataConnection<C> {
                 master.lease(ended)
             });
             let (ran, held) = (ended, session.held_replies() - held);
-            let mut timed = TimedBatch {
-                arrived,
-                ran,
-                reads,
-                mutations,
-                table,
-                held,
-            };
+            let mut timed = TimedBatch { arrived, ran, reads, mutations, table, held };
             if let Some(apart) = timed.split_off(session.syncing_replies() - syncing) {
                 self.syncing.add(&self.plane.meters, apart);
             }

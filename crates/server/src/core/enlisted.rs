@@ -86,9 +86,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     ) -> Self {
         let heartbeat = Duration::from_micros(settings.heartbeat_us.into());
         let lease = Duration::from_micros(settings.lease_us.into());
-        let renew = plane
-            .as_ref()
-            .and_then(|plane| plane.master().renew_every());
+        let renew = plane.as_ref().and_then(|plane| plane.master().renew_every());
         let links = OutboundRules {
             rest: config.reconnect,
             // Nothing is sent before a connection is there.
@@ -176,9 +174,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             for request in self.probes.handle_tick(now) {
                 let until = Some(now + TELL_PATIENCE);
                 // If the queue is full, a later probe sees the symptom again.
-                let _ = outlet
-                    .asking
-                    .ask(now, RequestPurpose::Suspicion, request, until);
+                let _ = outlet.asking.ask(now, RequestPurpose::Suspicion, request, until);
             }
             let is_calm = self.probes.is_calm() && self.master().is_none_or(|one| one.is_calm());
             // Even the longer pause ends within a lease that a reader gets meanwhile.
@@ -278,20 +274,14 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         self.next_report = now + self.report_every;
         let request = Request::Heartbeat(self.heartbeat(resident));
         let until = Some(now + ASK_PATIENCE);
-        let asked = outlet
-            .asking
-            .ask(now, RequestPurpose::Report, request, until);
+        let asked = outlet.asking.ask(now, RequestPurpose::Report, request, until);
         self.is_reporting = asked.is_ok();
     }
 
     fn heartbeat(&self, resident: u64) -> Heartbeat {
         let report = match self.master() {
             Some(master) => master.heartbeat(),
-            None => Heartbeat {
-                list: self.list.version,
-                ready: true,
-                ..Heartbeat::of(self.me)
-            },
+            None => Heartbeat { list: self.list.version, ready: true, ..Heartbeat::of(self.me) },
         };
         Heartbeat {
             backup: self.backup.as_ref().map(|backup| backup.lock().stats()),
@@ -306,9 +296,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         {
             let until = Some(now + ASK_PATIENCE);
             // Cannot fail: the loop checked that the queue has room.
-            let _ = outlet
-                .asking
-                .ask(now, RequestPurpose::Master, request, until);
+            let _ = outlet.asking.ask(now, RequestPurpose::Master, request, until);
         }
     }
 
@@ -322,9 +310,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         match response.map(|response| &response.answer) {
             Some(Answer::Refused(Refused::Crashed)) => self.is_crashed = true,
             Some(Answer::Refused(refused)) => self.refused(answered.owner, refused),
-            Some(Answer::Heard {
-                list: Some(list), ..
-            }) => self.take_list(list),
+            Some(Answer::Heard { list: Some(list), .. }) => self.take_list(list),
             Some(_) => {}
             None => tracing::debug!(asked = ?answered.owner, "no coordinator answers"),
         }
@@ -365,10 +351,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             let start = ServerOutput::StartReplay(id, Box::new(replayer));
             outlet.outputs.push_back(start);
         }
-        if self
-            .fetches
-            .handle_tick(now, master, self.backup.as_deref())
-        {
+        if self.fetches.handle_tick(now, master, self.backup.as_deref()) {
             outlet.pump();
         }
     }
@@ -401,9 +384,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                     && let Some(carrier) = carrier()
                 {
                     let master = plane.master();
-                    plane
-                        .links()
-                        .add(master, server, connection.number, carrier);
+                    plane.links().add(master, server, connection.number, carrier);
                     outlet.pump();
                 }
             }
@@ -424,8 +405,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             OutboundPurpose::Probes => self.probes.handle_received(connection, envelope),
             OutboundPurpose::Pulls => {
                 if let Some(master) = self.plane.as_ref().map(|plane| plane.master()) {
-                    self.pulls
-                        .handle_received(now, master, connection, envelope);
+                    self.pulls.handle_received(now, master, connection, envelope);
                     if self.pulls.advance(now, master) {
                         outlet.pump();
                     }

@@ -37,14 +37,8 @@ const MAX_IN_FLIGHT: usize = MAX_RECOVERIES * (MAX_ASKS + MAX_EXTRACTS) + 1;
 /// Requests to the backup of this server that are answered in one go, of a quarter of a MiB each.
 const OWN_AT_A_TIME: usize = 4;
 /// No pause before reconnecting: a recovery has its own delay before a retry.
-const OUTBOUND: OutboundRules = OutboundRules {
-    rest: Duration::ZERO,
-    max_waiting: MAX_IN_FLIGHT,
-};
-const CALLS: CallRules = CallRules {
-    patience: PATIENCE,
-    max_in_flight: MAX_IN_FLIGHT,
-};
+const OUTBOUND: OutboundRules = OutboundRules { rest: Duration::ZERO, max_waiting: MAX_IN_FLIGHT };
+const CALLS: CallRules = CallRules { patience: PATIENCE, max_in_flight: MAX_IN_FLIGHT };
 
 /// The purpose of a fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,9 +84,7 @@ impl Fetches {
 
     /// When there is more to do, if that can't wait for a tick.
     pub(super) fn next_timeout(&self) -> Option<Micros> {
-        (!self.own.is_empty())
-            .then_some(Micros(0))
-            .or(self.offer_at)
+        (!self.own.is_empty()).then_some(Micros(0)).or(self.offer_at)
     }
 
     /// Sends the next requests of recoveries and scrubbing. Returns whether the master needs a

@@ -53,21 +53,13 @@ pub enum OutboundPurpose {
 }
 
 impl OutboundPurpose {
-    const ALL: [Self; 6] = [
-        Self::Control,
-        Self::Links,
-        Self::Probes,
-        Self::Fetches,
-        Self::Pulls,
-        Self::Votes,
-    ];
+    const ALL: [Self; 6] =
+        [Self::Control, Self::Links, Self::Probes, Self::Fetches, Self::Pulls, Self::Votes];
 
     /// The purpose of one of this core's connections.
     #[must_use]
     pub fn of(connection: OutboundId) -> Option<Self> {
-        Self::ALL
-            .into_iter()
-            .find(|purpose| *purpose as u8 == connection.space)
+        Self::ALL.into_iter().find(|purpose| *purpose as u8 == connection.space)
     }
 }
 

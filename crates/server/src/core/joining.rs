@@ -47,11 +47,7 @@ impl Joining {
             memory: config.memory,
             name: name.map(str::to_owned),
         };
-        Self {
-            request: Some(Box::new(request)),
-            next_check: Micros(0),
-            told: Vec::new(),
-        }
+        Self { request: Some(Box::new(request)), next_check: Micros(0), told: Vec::new() }
     }
 
     /// Sends the request, and logs each reason for waiting once.
@@ -59,9 +55,7 @@ impl Joining {
         if let Some(request) = self.request.take() {
             let request = Request::Enlist(*request);
             // Cannot fail: this is the first request in the queue.
-            let _ = outlet
-                .asking
-                .ask(now, RequestPurpose::Enlistment, request, None);
+            let _ = outlet.asking.ask(now, RequestPurpose::Enlistment, request, None);
             self.next_check = now + ELECTION;
         }
         if now < self.next_check {
@@ -93,14 +87,9 @@ pub(super) fn adopt<S: FrameStore, C: LinkCarrier>(
     response: &Response,
 ) -> Result<Enlisted<S, C>, ServerEnd> {
     let (server, cluster, key, secrets, settings, list) = match &response.answer {
-        Answer::Enlisted {
-            server,
-            cluster,
-            key,
-            secrets,
-            settings,
-            list,
-        } => (*server, *cluster, *key, *secrets, settings, list),
+        Answer::Enlisted { server, cluster, key, secrets, settings, list } => {
+            (*server, *cluster, *key, *secrets, settings, list)
+        }
         // The server was enlisted, but was declared crashed before the answer reached it.
         Answer::Refused(Refused::Crashed) => return Err(ServerEnd::Crashed),
         Answer::Refused(refused) => return Err(ServerEnd::Refused(refused.clone())),

@@ -38,9 +38,7 @@ pub trait LinkCarrier: Clone {
     /// Sends one envelope whose bytes lie in two places.
     fn send_parts(&self, front: &[u8], back: &[u8]) -> bool {
         self.send(|out| {
-            [front, back]
-                .iter()
-                .for_each(|part| out.extend_from_slice(part));
+            [front, back].iter().for_each(|part| out.extend_from_slice(part));
         })
     }
     /// Closes the connection. The transport then reports the end to the core.
@@ -101,10 +99,7 @@ pub struct BackupLinks<C> {
 
 impl<C> Default for BackupLinks<C> {
     fn default() -> Self {
-        Self {
-            links: ArcSwap::new(LinkTable::of(Vec::new())),
-            changes: Mutex::default(),
-        }
+        Self { links: ArcSwap::new(LinkTable::of(Vec::new())), changes: Mutex::default() }
     }
 }
 
@@ -114,11 +109,7 @@ impl<C: LinkCarrier> BackupLinks<C> {
         let _one = self.changes.lock();
         self.take_out(master, |link| link.server == server);
         let mut links = self.links.load().to_vec();
-        links.push(BackupLink {
-            server,
-            number,
-            carrier,
-        });
+        links.push(BackupLink { server, number, carrier });
         self.links.store(LinkTable::of(links));
         master.link_up(server);
     }

@@ -99,9 +99,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
             }
             Kind::SnapshotRequest => enlisted.handle_snapshot(now, envelope, out)?,
             other => {
-                return Err(Refusal::Malformed(format!(
-                    "{other:?} is not a control request"
-                )));
+                return Err(Refusal::Malformed(format!("{other:?} is not a control request")));
             }
         }
         self.finish_input(now);
@@ -217,14 +215,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             server: self.me,
             list: self.list.version,
             master: master.map(|master| master.stats()),
-            backup: self
-                .backup
-                .as_ref()
-                .map(|backup| Backup::stats(&backup.lock())),
+            backup: self.backup.as_ref().map(|backup| Backup::stats(&backup.lock())),
             tablets: master.map_or(0, |master| master.tablets()),
-            table_bytes: master
-                .zip(table)
-                .map(|(master, table)| master.store().table_bytes(table)),
+            table_bytes: master.zip(table).map(|(master, table)| master.store().table_bytes(table)),
         }
     }
 }

@@ -107,10 +107,7 @@ impl<C: LinkCarrier> DataPlane<C> {
     pub fn handle_received(&self, now: Micros, number: u64, envelope: &Envelope<'_>) -> bool {
         let all = self.links.all();
         let from = all.numbered(number);
-        let take = |from| {
-            self.links
-                .handle_received(now, &self.master, from, envelope)
-        };
+        let take = |from| self.links.handle_received(now, &self.master, from, envelope);
         from.is_some_and(take)
     }
 

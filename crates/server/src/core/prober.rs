@@ -83,9 +83,7 @@ impl Prober {
     #[must_use]
     pub fn knows(&self, server: ServerId) -> bool {
         // The server list is ordered by id.
-        self.peers
-            .binary_search_by_key(&server, |peer| peer.0)
-            .is_ok()
+        self.peers.binary_search_by_key(&server, |peer| peer.0).is_ok()
     }
 
     /// Whether no probe waits for its answer.
@@ -102,9 +100,7 @@ impl Prober {
         self.version = list.version;
         let others = list.servers.iter().filter(|entry| entry.server != self.me);
         let living = others.filter(|entry| entry.state != ServerState::Crashed);
-        self.peers = living
-            .map(|entry| (entry.server, entry.addresses.clone()))
-            .collect();
+        self.peers = living.map(|entry| (entry.server, entry.addresses.clone())).collect();
         self.asked = self.asked.filter(|asked| self.knows(asked.server));
     }
 
@@ -142,17 +138,8 @@ impl Prober {
         let (server, addresses) = self.peers[(first + at) % all].clone();
         self.last += 1;
         let number = self.last;
-        self.asked = Some(OpenProbe {
-            number,
-            server,
-            since: now,
-            renewed: false,
-        });
-        self.steps.push_back(ProbeStep::Probe {
-            number,
-            server,
-            addresses,
-        });
+        self.asked = Some(OpenProbe { number, server, since: now, renewed: false });
+        self.steps.push_back(ProbeStep::Probe { number, server, addresses });
     }
 
     /// The server that was probed under this number has answered.
@@ -206,10 +193,7 @@ mod tests {
     fn entry(id: u64, state: ServerState) -> ServerEntry {
         ServerEntry {
             server: ServerId(id),
-            roles: Roles {
-                master: true,
-                backup: true,
-            },
+            roles: Roles { master: true, backup: true },
             addresses: vec![format!("server-{id}")],
             state,
             replaces: None,
@@ -251,11 +235,7 @@ mod tests {
                         probed.push(server);
                         answer(prober, number, server);
                     }
-                    ProbeStep::Tell(Request::Suspect {
-                        server,
-                        by,
-                        symptom,
-                    }) => {
+                    ProbeStep::Tell(Request::Suspect { server, by, symptom }) => {
                         assert_eq!(by, ME);
                         told.push((server, symptom));
                     }

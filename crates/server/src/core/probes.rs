@@ -19,14 +19,8 @@ use super::prober::{ProbeStep, Prober};
 /// A probe without an answer is abandoned after this time, long after [`Prober`] has noticed.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// At most one waiting probe for each server, and no pause before reconnecting.
-const OUTBOUND: OutboundRules = OutboundRules {
-    rest: Duration::ZERO,
-    max_waiting: 1,
-};
-const CALLS: CallRules = CallRules {
-    patience: PATIENCE,
-    max_in_flight: 1,
-};
+const OUTBOUND: OutboundRules = OutboundRules { rest: Duration::ZERO, max_waiting: 1 };
+const CALLS: CallRules = CallRules { patience: PATIENCE, max_in_flight: 1 };
 
 /// A prober and its connections.
 #[derive(Debug)]
@@ -37,10 +31,7 @@ pub(super) struct Probes {
 
 impl Probes {
     pub(super) fn new(id_space: u8, me: ServerId, seed: u64) -> Self {
-        Self {
-            prober: Prober::new(me, seed),
-            calls: Calls::new(id_space, OUTBOUND, CALLS),
-        }
+        Self { prober: Prober::new(me, seed), calls: Calls::new(id_space, OUTBOUND, CALLS) }
     }
 
     pub(super) fn calls(&mut self) -> &mut Calls<ServerId, u64> {
@@ -71,11 +62,9 @@ impl Probes {
         let mut told = Vec::new();
         while let Some(step) = self.prober.poll_step() {
             match step {
-                ProbeStep::Probe {
-                    number,
-                    server,
-                    addresses,
-                } => self.probe(now, number, server, &addresses),
+                ProbeStep::Probe { number, server, addresses } => {
+                    self.probe(now, number, server, &addresses)
+                }
                 ProbeStep::Tell(request) => told.push(request),
             }
         }

@@ -11,14 +11,8 @@ use ramkeep_rpc::outbound::{CallRules, Calls, OutboundEnd, OutboundId, OutboundR
 use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::{Micros, MoveId, Party, ServerId, postcards};
 
-const OUTBOUND: OutboundRules = OutboundRules {
-    rest: Duration::from_millis(10),
-    max_waiting: 1,
-};
-const CALLS: CallRules = CallRules {
-    patience: Duration::from_millis(500),
-    max_in_flight: 1,
-};
+const OUTBOUND: OutboundRules = OutboundRules { rest: Duration::from_millis(10), max_waiting: 1 };
+const CALLS: CallRules = CallRules { patience: Duration::from_millis(500), max_in_flight: 1 };
 
 /// The pull that is on its way.
 #[derive(Debug)]
@@ -30,10 +24,7 @@ pub(super) struct Pulls {
 
 impl Pulls {
     pub(super) fn new(id_space: u8) -> Self {
-        Self {
-            calls: Calls::new(id_space, OUTBOUND, CALLS),
-            source: None,
-        }
+        Self { calls: Calls::new(id_space, OUTBOUND, CALLS), source: None }
     }
 
     pub(super) fn calls(&mut self) -> &mut Calls<ServerId, MoveId> {

@@ -30,14 +30,8 @@ const TELL_AFTER: Duration = Duration::from_secs(5);
 /// The least time between two requests for the map.
 const MAP_PAUSE: Duration = Duration::from_millis(20);
 
-const OUTBOUND: OutboundRules = OutboundRules {
-    rest: Duration::from_millis(20),
-    max_waiting: 1,
-};
-const CALLS: CallRules = CallRules {
-    patience: Duration::from_millis(250),
-    max_in_flight: 1,
-};
+const OUTBOUND: OutboundRules = OutboundRules { rest: Duration::from_millis(20), max_waiting: 1 };
+const CALLS: CallRules = CallRules { patience: Duration::from_millis(250), max_in_flight: 1 };
 
 type RecordId = (Participant, RecordKind);
 
@@ -208,11 +202,7 @@ impl Resolver {
                 && let Some(peers) = store.peers_of(id.0, id.1)
             {
                 let peers = peers.into_iter().map(|one| (one, None)).collect();
-                let record = OldRecord {
-                    peers,
-                    found: now,
-                    within: store.await_sync(),
-                };
+                let record = OldRecord { peers, found: now, within: store.await_sync() };
                 self.records.insert(id, record);
                 if store.writer().has_spent(budget) {
                     // The next tick goes on.
@@ -230,14 +220,9 @@ impl Resolver {
             let peers = record.peers.iter_mut().enumerate();
             for (at, (peer, vote)) in peers.filter(|(_, (_, vote))| vote.is_none()) {
                 let tablet = self.map.tablet(peer);
-                let is_dropping = tablet
-                    .flatten()
-                    .is_some_and(|one| one.state == TabletState::Dropping);
-                let question = Question {
-                    record: *id,
-                    at,
-                    is_dropping,
-                };
+                let is_dropping =
+                    tablet.flatten().is_some_and(|one| one.state == TabletState::Dropping);
+                let question = Question { record: *id, at, is_dropping };
                 match tablet {
                     Some(Some(one)) if is_dropping && master.addresses_of(one.owner).is_empty() => {
                         *vote = Some(Vote::Gone);
@@ -255,10 +240,7 @@ impl Resolver {
 
     fn ask(&mut self, now: Micros, master: &Master, server: ServerId, mut all: Vec<Question>) {
         all.truncate(MAX_ITEMS);
-        let peers = Vec::from_iter(
-            all.iter()
-                .map(|one| self.records[&one.record].peers[one.at].0),
-        );
+        let peers = Vec::from_iter(all.iter().map(|one| self.records[&one.record].peers[one.at].0));
         if server == master.me() {
             return self.take_votes(server, all, votes_of(master, now, &peers));
         }
@@ -274,10 +256,8 @@ impl Resolver {
     }
 
     fn take_votes(&mut self, server: ServerId, questions: Vec<Question>, answer: Votes) {
-        self.map.is_wanted |= answer
-            .votes
-            .iter()
-            .any(|vote| matches!(vote, None | Some(Vote::Elsewhere)));
+        self.map.is_wanted |=
+            answer.votes.iter().any(|vote| matches!(vote, None | Some(Vote::Elsewhere)));
         let votes = questions.into_iter().zip(answer.votes);
         let votes = votes.filter_map(|(question, vote)| match vote? {
             Vote::Elsewhere => question.is_dropping.then_some((question, Vote::Gone)),
@@ -291,8 +271,7 @@ impl Resolver {
             early => {
                 // A master that is cut off from its backups may have been replaced.
                 self.map.is_wanted |= early.is_some();
-                self.early
-                    .insert(server, early.unwrap_or(EarlyVotes { at, votes }));
+                self.early.insert(server, early.unwrap_or(EarlyVotes { at, votes }));
                 return;
             }
         };
@@ -407,17 +386,10 @@ mod tests {
         resolver.records.insert(record, old);
         for &(vote, is_dropping, durable) in answers {
             let (votes, at, durable) = (vec![Some(vote)], LogPosition(9), LogPosition(durable));
-            let question = Question {
-                record,
-                at: 0,
-                is_dropping,
-            };
+            let question = Question { record, at: 0, is_dropping };
             resolver.take_votes(ServerId(1), vec![question], Votes { votes, at, durable });
         }
-        resolver
-            .records
-            .get_mut(&record)?
-            .decision(record, LogPosition::ZERO)
+        resolver.records.get_mut(&record)?.decision(record, LogPosition::ZERO)
     }
 
     #[test]
@@ -429,10 +401,7 @@ mod tests {
             within: LogPosition(9),
         };
         assert_eq!(record.decision(primary, LogPosition(8)), None);
-        assert_eq!(
-            record.decision(primary, LogPosition(9)),
-            Some(Decision::Commit)
-        );
+        assert_eq!(record.decision(primary, LogPosition(9)), Some(Decision::Commit));
     }
 
     #[test]
@@ -441,20 +410,14 @@ mod tests {
         assert_eq!(decision(&[gone(9)]), None);
         assert_eq!(decision(&[gone(9), gone(8)]), None);
         assert_eq!(decision(&[gone(8), gone(9)]), Some(Decision::Abort));
-        assert_eq!(
-            decision(&[(Vote::Committed, false, 9); 2]),
-            Some(Decision::Commit)
-        );
+        assert_eq!(decision(&[(Vote::Committed, false, 9); 2]), Some(Decision::Commit));
         assert_eq!(decision(&[(Vote::Locked, false, 9); 2]), None);
     }
 
     #[test]
     fn a_key_that_its_master_does_not_serve_is_gone_only_if_it_is_being_dropped() {
         assert_eq!(decision(&[(Vote::Elsewhere, false, 9); 2]), None);
-        assert_eq!(
-            decision(&[(Vote::Elsewhere, true, 9); 2]),
-            Some(Decision::Abort)
-        );
+        assert_eq!(decision(&[(Vote::Elsewhere, true, 9); 2]), Some(Decision::Abort));
     }
 
     planted::caught! {

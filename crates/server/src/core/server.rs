@@ -63,10 +63,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         let (control, coordinators) = (OutboundPurpose::Control as u8, config.coordinators.clone());
         let asking = Asking::new(control, identity.clone(), coordinators, Sequencing::AsGiven);
         Self {
-            outlet: Outlet {
-                asking,
-                outputs: VecDeque::new(),
-            },
+            outlet: Outlet { asking, outputs: VecDeque::new() },
             config,
             identity,
             backup,
@@ -81,12 +78,8 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
     /// clients.
     pub fn start(&mut self, now: Micros, addresses: Vec<String>) {
         let backup = self.backup.as_ref().map(|backup| backup.lock());
-        let joining = Joining::new(
-            &self.config,
-            backup.as_deref(),
-            addresses,
-            self.identity.name(),
-        );
+        let joining =
+            Joining::new(&self.config, backup.as_deref(), addresses, self.identity.name());
         drop(backup);
         self.life = Life::Joining(joining);
         self.handle_tick(now);
@@ -108,13 +101,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
                 asking.handle_up(now, connection, (local, peer), cluster);
             }
             (Some(purpose), Life::Enlisted(enlisted)) => {
-                enlisted.handle_up(
-                    &mut self.outlet,
-                    purpose,
-                    connection,
-                    (local, peer),
-                    carrier,
-                );
+                enlisted.handle_up(&mut self.outlet, purpose, connection, (local, peer), carrier);
             }
             _ => {}
         }
@@ -130,9 +117,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
     ) {
         match (OutboundPurpose::of(connection), &mut self.life) {
             (Some(OutboundPurpose::Control), _) => {
-                self.outlet
-                    .asking
-                    .handle_received(now, connection, envelope);
+                self.outlet.asking.handle_received(now, connection, envelope);
             }
             (Some(purpose), Life::Enlisted(enlisted)) => {
                 enlisted.handle_received(&mut self.outlet, now, purpose, connection, envelope);
@@ -178,10 +163,9 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
             return;
         }
         if let Some(theirs) = foreign {
-            self.outlet.outputs.push_back(ServerOutput::Foreign {
-                ours: self.identity.cluster(),
-                theirs,
-            });
+            self.outlet
+                .outputs
+                .push_back(ServerOutput::Foreign { ours: self.identity.cluster(), theirs });
         }
     }
 
@@ -272,10 +256,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
     /// Whether a request of the master, such as one to record new backups, waits for its answer.
     #[must_use]
     pub fn asks_for_a_record(&self) -> bool {
-        self.outlet
-            .asking
-            .conversation()
-            .is_sent(&RequestPurpose::Master)
+        self.outlet.asking.conversation().is_sent(&RequestPurpose::Master)
     }
 
     fn enlisted(&self) -> Option<&Enlisted<S, C>> {

@@ -24,13 +24,9 @@ impl Histogram {
     fn add(&self, from: Micros, to: Micros, count: u32) {
         if count > 0 {
             let took = to.0.saturating_sub(from.0);
-            let bucket = LATENCY_BOUNDS_US
-                .iter()
-                .take_while(|bound| **bound < took)
-                .count();
+            let bucket = LATENCY_BOUNDS_US.iter().take_while(|bound| **bound < took).count();
             self.buckets[bucket].fetch_add(count.into(), Relaxed);
-            self.sum_us
-                .fetch_add(took.saturating_mul(count.into()), Relaxed);
+            self.sum_us.fetch_add(took.saturating_mul(count.into()), Relaxed);
         }
     }
 
@@ -93,12 +89,7 @@ impl TimedBatch {
         }
         let mutations = self.mutations.min(u32::try_from(held).unwrap_or(u32::MAX));
         self.mutations -= mutations;
-        Some(Self {
-            reads: 0,
-            mutations,
-            held,
-            ..*self
-        })
+        Some(Self { reads: 0, mutations, held, ..*self })
     }
 }
 
@@ -123,18 +114,10 @@ impl BatchTimer {
         let held = u32::try_from(batch.held).unwrap_or(u32::MAX);
         let mutations = batch.mutations.min(held);
         let reads = batch.reads.min(held - mutations);
-        meters
-            .reads
-            .add(batch.arrived, batch.ran, batch.reads - reads);
-        meters
-            .writes
-            .add(batch.arrived, batch.ran, batch.mutations - mutations);
+        meters.reads.add(batch.arrived, batch.ran, batch.reads - reads);
+        meters.writes.add(batch.arrived, batch.ran, batch.mutations - mutations);
         if held > 0 {
-            self.held.push_back(TimedBatch {
-                reads,
-                mutations,
-                ..batch
-            });
+            self.held.push_back(TimedBatch { reads, mutations, ..batch });
         } else {
             meters.clients.answered(&self.client, &batch, batch.ran);
         }
@@ -147,9 +130,7 @@ impl BatchTimer {
             replies -= batch.held;
             meters.reads.add(batch.arrived, now, batch.reads);
             meters.writes.add(batch.arrived, now, batch.mutations);
-            meters
-                .executing
-                .add(batch.arrived, batch.ran, batch.mutations);
+            meters.executing.add(batch.arrived, batch.ran, batch.mutations);
             meters.replicating.add(batch.ran, now, batch.mutations);
             meters.clients.answered(&self.client, &batch, now);
         }

@@ -289,12 +289,7 @@ impl ServerShell {
             self.calm.clone(),
             self.populating.clone(),
         );
-        cleaning::clean(
-            &self.background,
-            plane,
-            self.threads.clone(),
-            self.calm.clone(),
-        );
+        cleaning::clean(&self.background, plane, self.threads.clone(), self.calm.clone());
         // The core emits `Adopt` only once.
         drop(self.plane.set(plane.clone()));
     }

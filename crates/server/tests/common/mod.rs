@@ -43,10 +43,7 @@ pub(crate) fn settings(segment_size: u32) -> Settings {
 pub(crate) fn entry(server: ServerId, state: ServerState, addresses: Vec<String>) -> ServerEntry {
     ServerEntry {
         server,
-        roles: Roles {
-            master: true,
-            backup: true,
-        },
+        roles: Roles { master: true, backup: true },
         addresses,
         state,
         replaces: None,
@@ -56,11 +53,7 @@ pub(crate) fn entry(server: ServerId, state: ServerState, addresses: Vec<String>
 }
 
 pub(crate) fn list(servers: Vec<ServerEntry>) -> ServerList {
-    ServerList {
-        version: ListVersion(1),
-        servers,
-        ..ServerList::default()
-    }
+    ServerList { version: ListVersion(1), servers, ..ServerList::default() }
 }
 
 /// The fake leader. It enlists every caller under the same server id.
@@ -92,11 +85,7 @@ impl Leader {
                     over: Vec::new(),
                 }
             }
-            Request::Suspect {
-                server,
-                by,
-                symptom,
-            } => {
+            Request::Suspect { server, by, symptom } => {
                 assert_eq!(by, self.server);
                 // The test may have dropped the receiver.
                 let _ = self.told.send((server, symptom));
@@ -147,12 +136,7 @@ impl Running {
     ) -> Self {
         let pool = WorkerPool::start(1, mode).unwrap();
         let (tell, told) = unbounded_channel();
-        let leader = Leader {
-            server,
-            settings,
-            list,
-            told: tell,
-        };
+        let leader = Leader { server, settings, list, told: tell };
         let open = move |_: &Peer, _: Wake| -> Box<dyn Session> { Box::new(leader.clone()) };
         let router = Router::new().route(&[Kind::CoordinatorRequest], Arc::new(open));
         let party = Party::coordinator(PeerId(1));
@@ -161,10 +145,7 @@ impl Running {
         let leader = pool.serve(&anywhere, &identity, router).unwrap();
         let options = ServerOptions {
             domain: None,
-            roles: Roles {
-                master: true,
-                backup: false,
-            },
+            roles: Roles { master: true, backup: false },
             coordinators: vec![leader.address().to_string()],
             memory,
             prefault: false,
@@ -176,13 +157,7 @@ impl Running {
         let addresses = vec![serving.address().to_string()];
         pool.runtime().spawn(shell.clone().run(addresses));
         assert_eq!(shell.joined().await, server);
-        let running = Self {
-            shell,
-            serving,
-            told,
-            _leader: leader,
-            _pool: pool,
-        };
+        let running = Self { shell, serving, told, _leader: leader, _pool: pool };
         running.serves().await;
         running
     }

@@ -18,11 +18,7 @@ use crate::stage::{BOTH, ME, Stage, list};
 use crate::{DEAD, OTHER, SECOND, TICK, broken};
 
 fn whole() -> TabletGrant {
-    TabletGrant {
-        table: TableId(1),
-        first: KeyHash(0),
-        last: KeyHash(u64::MAX),
-    }
+    TabletGrant { table: TableId(1), first: KeyHash(0), last: KeyHash(u64::MAX) }
 }
 
 /// An order to replay a log of which nothing but its end is known.
@@ -38,10 +34,7 @@ pub(crate) fn recovery() -> RecoveryOrder {
             certificate: Certificate::NONE,
         },
         attempt: 1,
-        tablets: vec![LostTablet {
-            range: whole(),
-            takeover: LogPosition::ZERO,
-        }],
+        tablets: vec![LostTablet { range: whole(), takeover: LogPosition::ZERO }],
         given_up: None,
         team: Vec::new(),
         last: None,
@@ -60,11 +53,7 @@ fn recovering() -> Stage {
 
 #[test]
 fn a_recovery_asks_over_connections_of_its_own_and_is_told_what_is_lost() {
-    let ends = [
-        OutboundEnd::Nobody,
-        broken(),
-        OutboundEnd::Unclear("slow".to_owned()),
-    ];
+    let ends = [OutboundEnd::Nobody, broken(), OutboundEnd::Unclear("slow".to_owned())];
     for end in ends {
         let mut stage = recovering();
         let asked = stage.take_connects(OutboundPurpose::Fetches);
@@ -78,19 +67,10 @@ fn a_recovery_asks_over_connections_of_its_own_and_is_told_what_is_lost() {
     let mut stage = recovering();
     let asked = stage.take_connects(OutboundPurpose::Fetches).remove(0);
     stage.up(asked.connection, asked.to);
-    let request = stage
-        .sent
-        .iter()
-        .find(|sent| sent.connection == asked.connection);
+    let request = stage.sent.iter().find(|sent| sent.connection == asked.connection);
     let request: BackupRequest = postcards::decode(&request.unwrap().payload).unwrap();
     let after = None;
-    assert_eq!(
-        request,
-        BackupRequest::Inventory {
-            master: DEAD,
-            after
-        }
-    );
+    assert_eq!(request, BackupRequest::Inventory { master: DEAD, after });
     stage.run(SECOND * 2);
     assert!(stage.closed.contains(&asked.connection));
     assert!(!stage.take_connects(OutboundPurpose::Fetches).is_empty());
@@ -102,11 +82,7 @@ fn answers_that_make_no_sense_end_the_connection() {
     let asked = stage.take_connects(OutboundPurpose::Fetches).remove(0);
     stage.up(asked.connection, asked.to);
     let sent = stage.sent.pop_back().unwrap();
-    stage.receive(
-        asked.connection,
-        sent.header.reply(Kind::BackupResponse),
-        b"?",
-    );
+    stage.receive(asked.connection, sent.header.reply(Kind::BackupResponse), b"?");
     assert!(stage.closed.contains(&asked.connection));
     stage.run(SECOND);
     assert!(!stage.take_connects(OutboundPurpose::Fetches).is_empty());
@@ -144,11 +120,7 @@ fn what_a_backup_answers_reaches_the_recovery() {
     stage.up(asked.connection, asked.to);
     let sent = stage.sent.pop_back().unwrap();
     let nothing = postcards::encode(&BackupResponse::Inventory(Vec::new()));
-    stage.receive(
-        asked.connection,
-        sent.header.reply(Kind::BackupResponse),
-        &nothing,
-    );
+    stage.receive(asked.connection, sent.header.reply(Kind::BackupResponse), &nothing);
     stage.run(TICK);
     let reply = stage.order(5, OrderCommand::Recover(recovery()));
     assert!(matches!(reply, OrderReply::CannotProve { .. }), "{reply:?}");

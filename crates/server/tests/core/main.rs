@@ -137,31 +137,18 @@ fn an_order_that_no_coordinator_has_reached_deposes_nobody() {
     }
     assert_eq!(stage.order(6, OrderCommand::Probe), OrderReply::Done);
     assert_eq!(status(&mut stage).list, ListVersion(1));
-    assert_eq!(
-        stage.order(6 + MAX_JUMP, OrderCommand::Probe),
-        OrderReply::Done
-    );
+    assert_eq!(stage.order(6 + MAX_JUMP, OrderCommand::Probe), OrderReply::Done);
 }
 
 #[test]
 fn only_a_coordinator_gives_orders_and_without_a_master_there_is_none_to_replay() {
     let mut stage = Stage::enlisted(ONLY_BACKUP, 0, list(1, &[]));
-    let refused = stage
-        .ask(Kind::Order, Party::server(OTHER), &[])
-        .unwrap_err();
+    let refused = stage.ask(Kind::Order, Party::server(OTHER), &[]).unwrap_err();
     assert!(matches!(refused, Refusal::Malformed(_)));
-    let refused = stage
-        .ask(Kind::Replicate, Party::server(OTHER), &[])
-        .unwrap_err();
+    let refused = stage.ask(Kind::Replicate, Party::server(OTHER), &[]).unwrap_err();
     assert!(matches!(refused, Refusal::Malformed(_)));
-    assert_eq!(
-        stage.order(5, OrderCommand::TakeTablets(Vec::new())),
-        OrderReply::NotReady
-    );
-    assert_eq!(
-        stage.order(5, OrderCommand::DropTables(vec![TableId(1)])),
-        OrderReply::Done
-    );
+    assert_eq!(stage.order(5, OrderCommand::TakeTablets(Vec::new())), OrderReply::NotReady);
+    assert_eq!(stage.order(5, OrderCommand::DropTables(vec![TableId(1)])), OrderReply::Done);
     let reply = stage.order(5, OrderCommand::Recover(recovery()));
     assert!(matches!(reply, OrderReply::CannotRecover(_)), "{reply:?}");
 }
@@ -197,16 +184,10 @@ fn what_does_not_fit_is_left_for_later() {
     let mut batch = Batch::new(&bytes);
     let mut out = vec![0; MAX_UNSENT];
     let now = stage.now;
-    stage
-        .core
-        .handle_requests(now, &mut batch, &mut out)
-        .unwrap();
+    stage.core.handle_requests(now, &mut batch, &mut out).unwrap();
     assert_eq!(batch.taken(), bytes.len() / 4, "the one that fills it");
     out.clear();
-    stage
-        .core
-        .handle_requests(now, &mut batch, &mut out)
-        .unwrap();
+    stage.core.handle_requests(now, &mut batch, &mut out).unwrap();
     assert_eq!(batch.taken(), bytes.len());
 }
 
@@ -240,10 +221,7 @@ fn a_server_declared_crashed_ends_and_does_nothing_more() {
         |stage| stage.list = list(2, &[(ME.0, Crashed)]),
         |stage| stage.refuses = Some(Refused::Crashed),
     ];
-    for (roles, tell) in [BOTH, ONLY_BACKUP]
-        .into_iter()
-        .flat_map(|r| told.map(|t| (r, t)))
-    {
+    for (roles, tell) in [BOTH, ONLY_BACKUP].into_iter().flat_map(|r| told.map(|t| (r, t))) {
         let mut stage = Stage::enlisted(roles, 0, list(1, &[(OTHER.0, Up)]));
         tell(&mut stage);
         stage.run(SECOND);
@@ -273,12 +251,7 @@ fn a_backup_that_says_it_was_declared_crashed_ends_no_server() {
         flags: 0,
         lease_us: 0,
     };
-    let header = Header::new(
-        Kind::ReplicateAck,
-        link.number(),
-        Party::server(ME),
-        Party::NONE,
-    );
+    let header = Header::new(Kind::ReplicateAck, link.number(), Party::server(ME), Party::NONE);
     let mut bytes = Vec::new();
     envelope::append(&mut bytes, header, &ack.to_bytes());
     stage.acknowledge(&link, &bytes);
@@ -288,10 +261,7 @@ fn a_backup_that_says_it_was_declared_crashed_ends_no_server() {
 
 #[test]
 fn reports_are_made_at_the_clusters_pace_or_as_the_lease_needs_them() {
-    let with_backups = Roles {
-        backup: false,
-        ..BOTH
-    };
+    let with_backups = Roles { backup: false, ..BOTH };
     for (roles, replicas, wanted) in [(ONLY_BACKUP, 2, 10), (with_backups, 2, 10), (BOTH, 0, 20)] {
         let mut stage = Stage::enlisted(roles, replicas, list(1, &[]));
         stage.core.set_resident(4_711);
@@ -317,9 +287,7 @@ fn a_master_keeps_one_connection_to_every_living_backup() {
     assert_eq!(to, [OTHER, ServerId(4)].map(Party::server));
     stage.run(SECOND);
     assert!(stage.take_connects(OutboundPurpose::Links).is_empty());
-    asked
-        .iter()
-        .for_each(|asked| stage.up(asked.connection, asked.to));
+    asked.iter().for_each(|asked| stage.up(asked.connection, asked.to));
     assert_eq!(stage.links().len(), 2);
     // One breaks, and is made again after a rest, under a higher number.
     let first = stage.links().remove(0);
@@ -335,10 +303,7 @@ fn a_master_keeps_one_connection_to_every_living_backup() {
     stage.down(asked[0].connection, &broken());
     stage.up(asked[0].connection, asked[0].to);
     let numbers: Vec<u64> = stage.links().iter().map(|link| link.number()).collect();
-    assert_eq!(
-        numbers,
-        [asked[1].connection.number, again.connection.number]
-    );
+    assert_eq!(numbers, [asked[1].connection.number, again.connection.number]);
     // Connections to crashed servers are closed.
     stage.list = list(2, &[(ME.0, Up), (OTHER.0, Crashed), (4, Up)]);
     stage.run(SECOND);
@@ -356,10 +321,7 @@ fn messages_of_all_sizes_are_certified() {
     let (plane, links) = (stage.core.plane().unwrap().clone(), stage.links());
     let writer = || plane.master().store().writer();
     for len in [100, 5_000, 100, 9_001] {
-        writer()
-            .log_mut()
-            .append(&[NewEntry::Verbatim(&vec![7; len])], 1)
-            .unwrap();
+        writer().log_mut().append(&[NewEntry::Verbatim(&vec![7; len])], 1).unwrap();
         plane.pump(stage.now);
         let mut last = Vec::new();
         for link in &links {
@@ -382,9 +344,7 @@ fn messages_of_all_sizes_are_certified() {
             }
             last.extend(state);
         }
-        let head = writer()
-            .log_mut()
-            .certify(SegmentId(1), ReplicationEpoch(1));
+        let head = writer().log_mut().certify(SegmentId(1), ReplicationEpoch(1));
         assert_eq!(last, vec![head; 2]);
     }
 }

@@ -18,11 +18,7 @@ use crate::{OTHER, SECOND, TICK, broken};
 fn symptoms(stage: &mut Stage) -> Vec<Symptom> {
     let requests = std::mem::take(&mut stage.requests);
     let told = requests.into_iter().filter_map(|request| match request {
-        Request::Suspect {
-            server: OTHER,
-            by: ME,
-            symptom,
-        } => Some(symptom),
+        Request::Suspect { server: OTHER, by: ME, symptom } => Some(symptom),
         Request::Suspect { .. } => panic!("{request:?}"),
         _ => None,
     });

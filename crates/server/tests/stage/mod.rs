@@ -34,14 +34,8 @@ pub(crate) const LEASE: Duration = Duration::from_millis(200);
 const SEGMENT: u32 = 64 << 10;
 pub(crate) const LEADER: Party = Party(2 << 62 | 1);
 
-pub(crate) const BOTH: Roles = Roles {
-    master: true,
-    backup: true,
-};
-pub(crate) const ONLY_BACKUP: Roles = Roles {
-    master: false,
-    backup: true,
-};
+pub(crate) const BOTH: Roles = Roles { master: true, backup: true };
+pub(crate) const ONLY_BACKUP: Roles = Roles { master: false, backup: true };
 
 /// Notes what a master sends to a backup.
 #[derive(Clone, Debug)]
@@ -227,11 +221,7 @@ impl Stage {
         match output {
             OutboundAction::Connect { connection, to, .. } => {
                 let room = OutboundPurpose::of(connection).unwrap();
-                self.connects.push(Asked {
-                    room,
-                    connection,
-                    to,
-                });
+                self.connects.push(Asked { room, connection, to });
                 match self.strangers {
                     _ if room != OutboundPurpose::Control => {}
                     None => self.up(connection, LEADER),
@@ -243,21 +233,14 @@ impl Stage {
             }
             OutboundAction::Close { connection } => self.closed.push(connection),
             OutboundAction::Send { connection, bytes } => {
-                assert_ne!(
-                    OutboundPurpose::of(connection),
-                    Some(OutboundPurpose::Links)
-                );
+                assert_ne!(OutboundPurpose::of(connection), Some(OutboundPurpose::Links));
                 let mut rest = &bytes[..];
                 while let Some((envelope, len)) = envelope::parse(rest).unwrap() {
                     let (header, payload) = (envelope.header, envelope.payload.to_vec());
                     rest = &rest[len..];
                     match header.kind {
                         Kind::CoordinatorRequest => self.lead(connection, header, &payload),
-                        _ => self.sent.push_back(Sent {
-                            connection,
-                            header,
-                            payload,
-                        }),
+                        _ => self.sent.push_back(Sent { connection, header, payload }),
                     }
                 }
             }
@@ -288,11 +271,7 @@ impl Stage {
         self.requests.push(request);
         let ballot = self.ballot;
         let payload = postcards::encode(&Response::new(ballot, answer));
-        self.receive(
-            connection,
-            header.reply(Kind::CoordinatorResponse),
-            &payload,
-        );
+        self.receive(connection, header.reply(Kind::CoordinatorResponse), &payload);
     }
 
     fn me(&self) -> Party {
@@ -301,18 +280,13 @@ impl Stage {
 
     /// A connection is there.
     pub(crate) fn up(&mut self, connection: OutboundId, peer: Party) {
-        let carrier = Notes {
-            connection,
-            sent: Arc::default(),
-            is_closed: Arc::default(),
-        };
+        let carrier = Notes { connection, sent: Arc::default(), is_closed: Arc::default() };
         let (now, me) = (self.now, self.me());
         let mut taken = None;
-        self.core
-            .handle_up(now, connection, (me, peer), CLUSTER, || {
-                taken = Some(carrier.clone());
-                Some(carrier)
-            });
+        self.core.handle_up(now, connection, (me, peer), CLUSTER, || {
+            taken = Some(carrier.clone());
+            Some(carrier)
+        });
         self.carriers.extend(taken);
         self.drain();
     }
@@ -351,19 +325,15 @@ impl Stage {
 
     /// Gives an order under the ballot of this round.
     pub(crate) fn order(&mut self, round: u64, command: OrderCommand) -> OrderReply {
-        let order = Order {
-            ballot: ballot(round),
-            command,
-        };
+        let order = Order { ballot: ballot(round), command };
         let reply = self.ask(Kind::Order, LEADER, &postcards::encode(&order));
         postcards::decode(&reply.unwrap()).unwrap()
     }
 
     /// The connections with this purpose that were requested since the last call.
     pub(crate) fn take_connects(&mut self, room: OutboundPurpose) -> Vec<Asked> {
-        let (taken, left) = std::mem::take(&mut self.connects)
-            .into_iter()
-            .partition(|asked| asked.room == room);
+        let (taken, left) =
+            std::mem::take(&mut self.connects).into_iter().partition(|asked| asked.room == room);
         self.connects = left;
         taken
     }

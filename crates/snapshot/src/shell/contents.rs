@@ -86,12 +86,8 @@ impl<'a> Contents<'a> {
         let survey = |log| (log, Survey::new(&cut, log, |id| tables.contains(&id.0)));
         let mut surveys = Vec::from_iter(cut.masters.iter().map(survey));
         surveys.sort_by_key(|(_, survey)| !survey.has_tablets());
-        let bytes = |log: &MasterCut| {
-            log.segments
-                .iter()
-                .map(|name| u64::from(name.length))
-                .sum::<u64>()
-        };
+        let bytes =
+            |log: &MasterCut| log.segments.iter().map(|name| u64::from(name.length)).sum::<u64>();
         let wanted = surveys.iter().filter(|(_, survey)| survey.has_tablets());
         let (mut done, mut total) = (0, wanted.map(|(log, _)| bytes(log)).sum());
         let mut logs = Vec::new();
@@ -154,10 +150,7 @@ impl<'a> Contents<'a> {
         let read = move |(file, live): (&'a SavedSegment, Arc<LiveObjects>)| async move {
             let (name, bytes) = (file.name(), read_segment(place, file).await?);
             let read = blocking(move || {
-                Ok(batches(
-                    |part| bytes.slice_ref(part),
-                    live.read(&name, &bytes)?,
-                ))
+                Ok(batches(|part| bytes.slice_ref(part), live.read(&name, &bytes)?))
             });
             let batches = read.await.map_err(|why| unreadable(place, file, why))?;
             Ok::<_, Error>(stream::iter(batches).map(Ok))

@@ -72,12 +72,7 @@ impl<'a> Draft<'a> {
         {
             earlier.clear();
         }
-        Ok(Self {
-            place,
-            label: Label { id, name },
-            earlier,
-            files: Mutex::default(),
-        })
+        Ok(Self { place, label: Label { id, name }, earlier, files: Mutex::default() })
     }
 
     /// Its id and name.

@@ -49,10 +49,7 @@ impl RunId {
 
     fn started(&self) -> Option<SystemTime> {
         let id = &self.0;
-        let (date, time) = (
-            [&id[..4], &id[4..6], &id[6..11]],
-            [&id[11..13], &id[13..15]],
-        );
+        let (date, time) = ([&id[..4], &id[4..6], &id[6..11]], [&id[11..13], &id[13..15]]);
         let text = format!("{}:{}.{}", date.join("-"), time.join(":"), &id[15..19]);
         humantime::parse_rfc3339(&text).ok()
     }

@@ -96,14 +96,9 @@ impl SavedIndex {
     fn of((name, by): (&str, &SortedBy)) -> Option<Self> {
         match by {
             SortedBy::Key => None,
-            SortedBy::Field {
-                name: field,
-                is_numeric,
-            } => Some(Self {
-                name: name.to_owned(),
-                field: field.clone(),
-                numeric: *is_numeric,
-            }),
+            SortedBy::Field { name: field, is_numeric } => {
+                Some(Self { name: name.to_owned(), field: field.clone(), numeric: *is_numeric })
+            }
         }
     }
 }
@@ -171,11 +166,7 @@ impl Manifest {
             quota: cut.access.quota(table.table),
             grants: grants.remove(&Some(table.table)).unwrap_or_default(),
             ordered: cut.indexes.get(table.table, BY_KEY).is_some(),
-            indexes: cut
-                .indexes
-                .of(table.table)
-                .filter_map(SavedIndex::of)
-                .collect(),
+            indexes: cut.indexes.of(table.table).filter_map(SavedIndex::of).collect(),
             tablets: table.tablets.iter().map(tablet).collect(),
         };
         let log = |log: &MasterCut| SavedLog {
@@ -324,9 +315,7 @@ impl<const N: usize> TryFrom<String> for Hex<N> {
         let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
         let bytes: Option<Vec<u8>> = (0..text.len()).step_by(2).map(byte).collect();
         let bytes = bytes.and_then(|bytes| bytes.try_into().ok());
-        bytes
-            .map(Self)
-            .ok_or_else(|| format!("expected {N} bytes in hexadecimal"))
+        bytes.map(Self).ok_or_else(|| format!("expected {N} bytes in hexadecimal"))
     }
 }
 
@@ -339,9 +328,7 @@ mod words {
     }
 
     pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Rights, D::Error> {
-        String::deserialize(from)?
-            .parse()
-            .map_err(de::Error::custom)
+        String::deserialize(from)?.parse().map_err(de::Error::custom)
     }
 }
 
@@ -352,11 +339,7 @@ mod tests {
 
     fn manifest(file: String) -> Manifest {
         let (log, segment, length) = (LogId([3; 16]), SegmentId(4), 5);
-        let name = SegmentName {
-            log,
-            segment,
-            length,
-        };
+        let name = SegmentName { log, segment, length };
         let table = |(id, name): (u32, &str)| MappedTable {
             table: TableId(id),
             name: name.to_owned(),
@@ -365,15 +348,10 @@ mod tests {
         let cut = Cut {
             cluster: ClusterId([1; 16]),
             hash_seed: HashSeed([2; 16]),
-            tables: [(1, ".restoring-000000010000-t"), (2, "t")]
-                .map(table)
-                .into(),
+            tables: [(1, ".restoring-000000010000-t"), (2, "t")].map(table).into(),
             access: Access::default(),
             indexes: Indexes::default(),
-            masters: vec![MasterCut {
-                master: ServerId(1),
-                segments: vec![name],
-            }],
+            masters: vec![MasterCut { master: ServerId(1), segments: vec![name] }],
         };
         let files = [(name, SavedSegment::new(name, file, blake3::hash(b"")))];
         let manifest = Manifest::new(&cut, SystemTime::UNIX_EPOCH, &files.into());

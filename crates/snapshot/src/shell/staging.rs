@@ -25,11 +25,7 @@ impl<'a> StagingName<'a> {
     #[must_use]
     pub fn new(run: u32, index: usize, target: &'a str) -> Self {
         let room = MAX_TABLE_NAME - Self::PREFIX.len() - DIGITS - 1;
-        Self {
-            run,
-            number: 2 * index,
-            target: &target[..target.floor_char_boundary(room)],
-        }
+        Self { run, number: 2 * index, target: &target[..target.floor_char_boundary(room)] }
     }
 
     /// The name for the table that this one replaces, in a cluster of version 13.
@@ -62,11 +58,7 @@ impl<'a> StagingName<'a> {
 
 impl fmt::Display for StagingName<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            run,
-            number,
-            target,
-        } = self;
+        let Self { run, number, target } = self;
         write!(f, "{}{run:08x}{number:04x}-{target}", Self::PREFIX)
     }
 }
@@ -91,12 +83,7 @@ mod tests {
         let name = StagingName::new(1, 0, &long);
         assert!(!name.is_replaced());
         assert!(name.to_string().len() <= MAX_TABLE_NAME);
-        for own in [
-            "t",
-            ".restoring-t",
-            ".restoring-+0000abc000b-t",
-            ".restoring-00000abc000bt",
-        ] {
+        for own in ["t", ".restoring-t", ".restoring-+0000abc000b-t", ".restoring-00000abc000bt"] {
             assert!(!is_staging(own), "{own}");
         }
     }

@@ -107,12 +107,7 @@ pub async fn take(
     writes.count().await;
     let report = report.map_err(|error| failed.unwrap_or(Error::Take(error)))?;
     let (cut, time) = taken.ok_or(Error::Take(TakeError::Cancelled))?;
-    Ok(Taken {
-        cut,
-        time,
-        copied,
-        report,
-    })
+    Ok(Taken { cut, time, copied, report })
 }
 
 /// A taker with its connections.

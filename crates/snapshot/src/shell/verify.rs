@@ -97,11 +97,7 @@ impl Verified {
         let (Error::Damaged { file, .. } | Error::TooNew { file, .. }) = &error else {
             return Err(error);
         };
-        self.findings.push(Finding {
-            file: file.clone(),
-            error,
-            snapshots,
-        });
+        self.findings.push(Finding { file: file.clone(), error, snapshots });
         Ok(())
     }
 }

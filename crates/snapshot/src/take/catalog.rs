@@ -36,12 +36,7 @@ pub(super) struct Catalog {
 impl Catalog {
     pub(super) fn new(identity: Identity, coordinators: Vec<String>) -> Self {
         Self {
-            asking: Asking::new(
-                ID_SPACE,
-                identity.clone(),
-                coordinators,
-                Sequencing::AsGiven,
-            ),
+            asking: Asking::new(ID_SPACE, identity.clone(), coordinators, Sequencing::AsGiven),
             identity,
             version: MapVersion::default(),
             hash_seed: HashSeed::default(),

@@ -149,13 +149,9 @@ impl Copying {
                 exporter.heard = now;
                 return self.go_on(now, masters, server);
             }
-            Ok((
-                SnapshotResponse::Next {
-                    segment: Some(segment),
-                    delayed_us,
-                },
-                _,
-            )) if exporter.arriving.is_none() && exporter.left.contains_key(&segment) => {
+            Ok((SnapshotResponse::Next { segment: Some(segment), delayed_us }, _))
+                if exporter.arriving.is_none() && exporter.left.contains_key(&segment) =>
+            {
                 (exporter.heard, exporter.due) = (now, Some(now + KEEP_ALIVE));
                 exporter.done.clear();
                 if exporter.next.replace(exporter.left[&segment]).is_none() {
@@ -185,10 +181,7 @@ impl Copying {
         masters: &mut Masters,
         server: ServerId,
     ) -> Result<Option<(SegmentName, Vec<u8>)>, TakeError> {
-        let exporter = self
-            .exporters
-            .get_mut(&server)
-            .expect("it has just answered");
+        let exporter = self.exporters.get_mut(&server).expect("it has just answered");
         let is_whole = |one: &mut Arriving| one.bytes.len() == one.name.length as usize;
         let whole = exporter.arriving.take_if(is_whole);
         if let Some(Arriving { name, bytes, .. }) = &whole {
@@ -220,10 +213,7 @@ impl Copying {
         let mut used: usize = self.buffered.iter().map(|one| one.length as usize).sum();
         let mut is_full = false;
         self.queue.retain(|server| {
-            let exporter = self
-                .exporters
-                .get_mut(server)
-                .expect("it has segments left");
+            let exporter = self.exporters.get_mut(server).expect("it has segments left");
             let name = exporter.next.expect("it has named one");
             let length = name.length as usize;
             is_full |= used > 0 && used + length > self.buffer;
@@ -233,11 +223,8 @@ impl Copying {
             used += length;
             self.buffered.insert(name);
             exporter.next = None;
-            exporter.arriving = Some(Arriving {
-                name,
-                bytes: Vec::with_capacity(length),
-                asked: 0,
-            });
+            exporter.arriving =
+                Some(Arriving { name, bytes: Vec::with_capacity(length), asked: 0 });
             exporter.ask(now, masters, *server);
             false
         });

@@ -178,11 +178,7 @@ impl Cutting {
     /// Returns whether the page can be a part of a log.
     fn add_page(&mut self, server: ServerId, log: LogId, page: &[(SegmentId, u32)]) -> bool {
         let all = self.segments.entry(server).or_default();
-        all.extend(page.iter().map(|&(segment, length)| SegmentName {
-            log,
-            segment,
-            length,
-        }));
+        all.extend(page.iter().map(|&(segment, length)| SegmentName { log, segment, length }));
         let fits = |one: &SegmentName| {
             one.segment < SegmentId::END && (1..=SEGMENT_SIZE).contains(&(one.length as usize))
         };

@@ -41,20 +41,11 @@ pub(super) struct Masters {
 impl Masters {
     pub(super) fn new(snapshot: [u8; 16]) -> Self {
         // The callers pace their requests, and bound their number.
-        let outbound = OutboundRules {
-            rest: Duration::ZERO,
-            max_waiting: usize::MAX,
-        };
-        let rules = CallRules {
-            patience: ANSWER_PATIENCE,
-            max_in_flight: usize::MAX,
-        };
+        let outbound = OutboundRules { rest: Duration::ZERO, max_waiting: usize::MAX };
+        let rules = CallRules { patience: ANSWER_PATIENCE, max_in_flight: usize::MAX };
         Self {
             calls: Calls::new(ID_SPACE, outbound, rules),
-            cut: CutId {
-                snapshot,
-                attempt: 0,
-            },
+            cut: CutId { snapshot, attempt: 0 },
             addresses: BTreeMap::new(),
             ending: BTreeSet::new(),
         }

@@ -55,11 +55,7 @@ fn check_length(name: &SegmentName, bytes: &[u8]) -> Result<(), ReadError> {
     if bytes.len() == name.length as usize {
         return Ok(());
     }
-    Err(ReadError::Length {
-        segment: name.segment,
-        expected: name.length,
-        found: bytes.len(),
-    })
+    Err(ReadError::Length { segment: name.segment, expected: name.length, found: bytes.len() })
 }
 
 fn visit<'a>(
@@ -112,11 +108,7 @@ pub(super) struct LocatedEntry {
 fn sizes(key_len: usize, value_len: usize, has_deadline: bool) -> [u64; 2] {
     let entry_len =
         entry::object_len(key_len, value_len) + usize::from(has_deadline) * entry::OPTIONAL_LEN;
-    [
-        key_len + value_len,
-        entry_len.max(entry::tombstone_len(key_len)),
-    ]
-    .map(|bytes| bytes as u64)
+    [key_len + value_len, entry_len.max(entry::tombstone_len(key_len))].map(|bytes| bytes as u64)
 }
 
 /// The first pass: sees every segment of one master once, in any order.
@@ -147,9 +139,7 @@ impl Survey {
         Self {
             master: master.master,
             hasher: KeyHasher::new(cut.hash_seed),
-            wanted: (tablets.iter().map(|one| one.table))
-                .filter(|table| wanted(*table))
-                .collect(),
+            wanted: (tablets.iter().map(|one| one.table)).filter(|table| wanted(*table)).collect(),
             tablets,
             records: BTreeMap::new(),
             left: master.segments.iter().copied().collect(),
@@ -246,11 +236,7 @@ impl Survey {
             offsets: BTreeMap::new(),
             sizes: [0; 2],
             safe_version: self.safe_version,
-            records: self
-                .records
-                .iter()
-                .filter_map(|one| self.saved(one))
-                .collect(),
+            records: self.records.iter().filter_map(|one| self.saved(one)).collect(),
             committed: Vec::new(),
         };
         for ((.., key), newest) in &self.keys {

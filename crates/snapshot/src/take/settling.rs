@@ -40,9 +40,7 @@ impl SavedRecord {
 
     /// The object that its commit writes.
     pub(super) fn written(&self) -> Option<Object<'_>> {
-        let lock = self
-            .lock()
-            .filter(|one| one.intent.change != Change::Remove)?;
+        let lock = self.lock().filter(|one| one.intent.change != Change::Remove)?;
         Some(Object {
             table: self.participant.table,
             // A record has the version that a new key would have got.

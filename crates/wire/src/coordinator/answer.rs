@@ -148,32 +148,19 @@ impl Answer {
     #[must_use]
     pub fn with_whole_list(self, known: &ServerList) -> Self {
         match self {
-            Self::EnlistedWithDomains {
-                server,
-                cluster,
-                key,
-                secrets,
-                settings,
-                changes,
-            } => Self::Enlisted {
-                server,
-                cluster,
-                key,
-                secrets,
-                settings,
-                list: changes.applied_to(known).unwrap_or_default(),
-            },
-            Self::HeardWithChanges {
-                changes,
-                lease_us,
-                ended,
-                over,
-            } => Self::Heard {
-                list: changes.applied_to(known),
-                lease_us,
-                ended,
-                over,
-            },
+            Self::EnlistedWithDomains { server, cluster, key, secrets, settings, changes } => {
+                Self::Enlisted {
+                    server,
+                    cluster,
+                    key,
+                    secrets,
+                    settings,
+                    list: changes.applied_to(known).unwrap_or_default(),
+                }
+            }
+            Self::HeardWithChanges { changes, lease_us, ended, over } => {
+                Self::Heard { list: changes.applied_to(known), lease_us, ended, over }
+            }
             other => other,
         }
     }
@@ -205,11 +192,7 @@ impl Response {
     #[must_use]
     pub fn new(ballot: Ballot, answer: Answer) -> Self {
         let group = None;
-        Self {
-            ballot,
-            answer,
-            group,
-        }
+        Self { ballot, answer, group }
     }
 
     /// Sets `group`, the last field, in an encoded response.

@@ -20,10 +20,7 @@ pub struct Roles {
 
 impl Roles {
     /// Owns tablets and holds replicas.
-    pub const BOTH: Self = Self {
-        master: true,
-        backup: true,
-    };
+    pub const BOTH: Self = Self { master: true, backup: true };
 }
 
 /// A request to join the cluster.

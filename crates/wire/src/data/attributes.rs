@@ -20,10 +20,7 @@ pub struct Attributes {
 
 impl Attributes {
     /// Plain bytes that never expire.
-    pub const NONE: Self = Self {
-        ttl: None,
-        counter: false,
-    };
+    pub const NONE: Self = Self { ttl: None, counter: false };
 
     /// Whether an object with these attributes can have this value.
     #[must_use]
@@ -55,9 +52,6 @@ impl Attributes {
     #[inline]
     pub(super) fn read(flags: u8, reader: &mut Reader<'_>) -> Result<Self, Short> {
         let micros = (flags & TTL != 0).then(|| reader.u64()).transpose()?;
-        Ok(Self {
-            ttl: micros.map(Duration::from_micros),
-            counter: flags & COUNTER != 0,
-        })
+        Ok(Self { ttl: micros.map(Duration::from_micros), counter: flags & COUNTER != 0 })
     }
 }

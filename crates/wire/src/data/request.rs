@@ -144,9 +144,7 @@ impl RejectRules {
     pub fn reject(&self, current: Option<Version>) -> bool {
         (self.exists && current.is_some())
             || (self.absent && current.is_none())
-            || self
-                .unless_version
-                .is_some_and(|wanted| current != Some(wanted))
+            || self.unless_version.is_some_and(|wanted| current != Some(wanted))
     }
 }
 
@@ -186,20 +184,12 @@ impl<'a> Items<'a> {
     /// Reads a request payload's header.
     pub fn read(payload: &'a [u8]) -> Result<Self, DataError> {
         let mut reader = Reader(payload);
-        let lease = ClientLease {
-            client: ClientId(reader.u64()?),
-            seal: LeaseSeal(reader.u64()?),
-        };
+        let lease = ClientLease { client: ClientId(reader.u64()?), seal: LeaseSeal(reader.u64()?) };
         let (ack, remaining) = (RpcId(reader.u64()?), reader.u32()?);
         if remaining as usize > MAX_ITEMS {
             return Err(DataError::Items(remaining));
         }
-        Ok(Self {
-            lease,
-            ack,
-            remaining,
-            reader,
-        })
+        Ok(Self { lease, ack, remaining, reader })
     }
 
     /// Items not read yet.
@@ -224,11 +214,7 @@ impl<'a> Items<'a> {
         place: &'p mut Option<Item<'a>>,
     ) -> Result<Option<&'p Item<'a>>, DataError> {
         if self.remaining == 0 {
-            return if self.reader.is_empty() {
-                Ok(None)
-            } else {
-                Err(DataError::Trailing)
-            };
+            return if self.reader.is_empty() { Ok(None) } else { Err(DataError::Trailing) };
         }
         self.remaining -= 1;
         Item::read_into(&mut self.reader, place).map(Some)
@@ -263,11 +249,7 @@ pub fn set_count(out: &mut [u8], start: usize, count: u32) {
 pub fn item_len(item: &Item<'_>) -> usize {
     ITEM_HEADER_LEN
         + if item.rpc.0 != 0 { 8 } else { 0 }
-        + if item.rules.unless_version.is_some() {
-            8
-        } else {
-            0
-        }
+        + if item.rules.unless_version.is_some() { 8 } else { 0 }
         + item.attributes.encoded_len()
         + item.key.len()
         + item.value.len()
@@ -346,16 +328,8 @@ impl<'a> Item<'a> {
         if value_len > op.max_value() || (key_len < MIN_KEY) != (op == Op::Scan) {
             return Err(DataError::Length);
         }
-        let rpc = if flags & flags::RPC != 0 {
-            RpcId(reader.u64()?)
-        } else {
-            RpcId(0)
-        };
-        let version = if flags & flags::VERSION != 0 {
-            Some(Version(reader.u64()?))
-        } else {
-            None
-        };
+        let rpc = if flags & flags::RPC != 0 { RpcId(reader.u64()?) } else { RpcId(0) };
+        let version = if flags & flags::VERSION != 0 { Some(Version(reader.u64()?)) } else { None };
         let rules = RejectRules {
             exists: flags & flags::IF_ABSENT != 0,
             absent: flags & flags::IF_EXISTS != 0,

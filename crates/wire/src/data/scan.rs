@@ -52,11 +52,7 @@ impl<'a> ScanCursor<'a> {
         if reader.0.len() > MAX_KEY {
             return Err(DataError::Length);
         }
-        Ok(Self {
-            hashes,
-            at,
-            after: reader.0,
-        })
+        Ok(Self { hashes, at, after: reader.0 })
     }
 }
 

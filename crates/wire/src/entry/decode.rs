@@ -63,11 +63,7 @@ pub fn entry_len(bytes: &[u8]) -> Result<usize, EntryError> {
     let mut reader = Reader(bytes);
     reader.u64()?;
     let len = HEADER_LEN + reader.u32()? as usize;
-    if len > SEGMENT_SIZE {
-        Err(EntryError::Length)
-    } else {
-        Ok(len)
-    }
+    if len > SEGMENT_SIZE { Err(EntryError::Length) } else { Ok(len) }
 }
 
 /// The entry at the front of `bytes` and its length; checksum and fields are verified.
@@ -119,11 +115,7 @@ fn read_verified(entry: &[u8]) -> Result<Entry<'_>, EntryError> {
         ACTIVE => Entry::Active(SegmentId(reader.u64()?)),
         other => return Err(EntryError::Type(other)),
     };
-    if reader.is_empty() {
-        Ok(value)
-    } else {
-        Err(EntryError::Length)
-    }
+    if reader.is_empty() { Ok(value) } else { Err(EntryError::Length) }
 }
 
 #[inline(always)]
@@ -139,23 +131,11 @@ fn read_object<'a>(
     let key = reader.take(key_len)?;
     let value = reader.take(reader.0.len())?;
     let counter = flags & FLAG_COUNTER != 0;
-    let most = if table.is_shadow() {
-        MAX_LOCK
-    } else {
-        MAX_VALUE
-    };
+    let most = if table.is_shadow() { MAX_LOCK } else { MAX_VALUE };
     if key.len() < MIN_KEY || value.len() > most || (counter && value.len() != COUNTER_LEN) {
         return Err(EntryError::Length);
     }
-    Ok(Object {
-        table,
-        version,
-        expiry,
-        counter,
-        replaces,
-        key,
-        value,
-    })
+    Ok(Object { table, version, expiry, counter, replaces, key, value })
 }
 
 fn read_tombstone<'a>(
@@ -168,12 +148,7 @@ fn read_tombstone<'a>(
     if key.len() < MIN_KEY {
         return Err(EntryError::Length);
     }
-    Ok(Tombstone {
-        table,
-        version,
-        segment,
-        key,
-    })
+    Ok(Tombstone { table, version, segment, key })
 }
 
 #[inline(always)]
@@ -190,11 +165,7 @@ fn read_completion(reader: &mut Reader<'_>, behind: usize) -> Result<Completion,
         table: TableId(reader.u32()?),
         hash: KeyHash(reader.u64()?),
         version: Version(reader.u64()?),
-        counter: if reader.is_empty() {
-            None
-        } else {
-            Some(i64::from_le_bytes(reader.array()?))
-        },
+        counter: if reader.is_empty() { None } else { Some(i64::from_le_bytes(reader.array()?)) },
     })
 }
 
@@ -222,9 +193,7 @@ fn read_digest<'a>(reader: &mut Reader<'a>) -> Result<Digest<'a>, EntryError> {
     if count > MAX_SEGMENTS_PER_LOG || reader.0.len() != count * DIGEST_ITEM {
         return Err(EntryError::Length);
     }
-    Ok(Digest {
-        items: reader.take(count * DIGEST_ITEM)?,
-    })
+    Ok(Digest { items: reader.take(count * DIGEST_ITEM)? })
 }
 
 /// The object at the front of `bytes`, without checking its checksum: for bytes that this process

@@ -48,11 +48,7 @@ impl NewEntry<'_> {
 
     /// Fills `buffer`, whose length must be [`NewEntry::encoded_len`].
     pub fn write(&self, buffer: &mut [u8]) {
-        assert_eq!(
-            buffer.len(),
-            self.encoded_len(),
-            "an entry fills its buffer exactly"
-        );
+        assert_eq!(buffer.len(), self.encoded_len(), "an entry fills its buffer exactly");
         if let Self::Verbatim(entry) = self {
             return buffer.copy_from_slice(entry);
         }
@@ -72,11 +68,7 @@ impl NewEntry<'_> {
         match self {
             Self::Object(o) => {
                 let expiry = if o.expiry.is_some() { FLAG_EXPIRY } else { 0 };
-                let replaces = if o.replaces.is_some() {
-                    FLAG_REPLACES
-                } else {
-                    0
-                };
+                let replaces = if o.replaces.is_some() { FLAG_REPLACES } else { 0 };
                 let counter = if o.counter { FLAG_COUNTER } else { 0 };
                 (OBJECT, expiry | replaces | counter, o.key.len() as u16)
             }

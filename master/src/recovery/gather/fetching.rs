@@ -67,9 +67,7 @@ impl Gather {
             return false;
         };
         let length = needed.length;
-        self.needed
-            .entry(segment)
-            .and_modify(|one| one.taken = true);
+        self.needed.entry(segment).and_modify(|one| one.taken = true);
         if let Some(backup) = self.inventory.backups.get_mut(&from) {
             backup.fetches += 1;
         }
@@ -87,10 +85,8 @@ impl Gather {
 
     pub(super) fn ask_again(&mut self, asked: FetchTarget) {
         if let FetchTarget::Bytes(segment, _) = asked
-            && let Some(fetch) = self
-                .fetches
-                .iter_mut()
-                .find(|fetch| fetch.claim.segment == segment)
+            && let Some(fetch) =
+                self.fetches.iter_mut().find(|fetch| fetch.claim.segment == segment)
         {
             fetch.asked = false;
         }
@@ -141,23 +137,14 @@ impl Gather {
         let closed = Claim::closed(self.cluster, self.master, segment, kind, length);
         let is_end = segment == self.end.segment;
         if is_end && !self.end.is_closed() {
-            Claim {
-                kind: SegmentKind::Head,
-                epoch: self.end.epoch,
-                closed: false,
-                ..closed
-            }
+            Claim { kind: SegmentKind::Head, epoch: self.end.epoch, closed: false, ..closed }
         } else {
             closed
         }
     }
 
     pub(super) fn give_up_fetch(&mut self, segment: SegmentId) {
-        if let Some(at) = self
-            .fetches
-            .iter()
-            .position(|fetch| fetch.claim.segment == segment)
-        {
+        if let Some(at) = self.fetches.iter().position(|fetch| fetch.claim.segment == segment) {
             self.fetches.swap_remove(at);
             self.release(segment);
         }
@@ -167,9 +154,7 @@ impl Gather {
         let inventory = &self.inventory;
         let is_given_up = |fetch: &mut Fetch| given_up(inventory, fetch);
         let fetches: Vec<_> = self.fetches.extract_if(.., is_given_up).collect();
-        fetches
-            .iter()
-            .for_each(|fetch| self.release(fetch.claim.segment));
+        fetches.iter().for_each(|fetch| self.release(fetch.claim.segment));
     }
 
     /// A segment is neither being fetched nor with the replayer any more.

@@ -81,9 +81,7 @@ impl Gather {
 
     fn failure(&self) -> OrderReply {
         let mut lost = self.lost.keys().copied();
-        let mut why = lost
-            .next()
-            .map_or_else(String::new, |one| self.describe_missing(one));
+        let mut why = lost.next().map_or_else(String::new, |one| self.describe_missing(one));
         match lost.count() {
             0 => {}
             more => why += &format!("; nor {more} more segments"),
@@ -113,10 +111,7 @@ impl Gather {
         }
         for (server, length, closed) in other {
             let state = if closed { "closed" } else { "open" };
-            add(
-                "a different copy on",
-                format!("{server:?} ({length} bytes, {state})"),
-            );
+            add("a different copy on", format!("{server:?} ({length} bytes, {state})"));
         }
         if !silent.is_empty() {
             add("no answer from its backups", format!("{silent:?}"));

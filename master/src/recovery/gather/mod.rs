@@ -219,8 +219,7 @@ impl Gather {
             }
         }
         let backups = &self.inventory.backups;
-        self.asks
-            .retain(|_, (server, _)| backups.contains_key(server));
+        self.asks.retain(|_, (server, _)| backups.contains_key(server));
     }
 
     pub(super) fn take_bad(&mut self) -> Vec<DamagedReplica> {
@@ -314,11 +313,7 @@ impl Gather {
             .find(|(_, backup)| !backup.complete && !backup.asked && backup.may_ask(now))?;
         backup.asked = true;
         let (server, after, master) = (*server, backup.after, self.master);
-        Some(self.ask(
-            server,
-            FetchTarget::Inventory,
-            BackupRequest::Inventory { master, after },
-        ))
+        Some(self.ask(server, FetchTarget::Inventory, BackupRequest::Inventory { master, after }))
     }
 
     /// Whether a replica, as its backup describes it, matches the needed segment.
@@ -348,10 +343,7 @@ impl Gather {
         }
         self.is_searched &= matches!(
             (asked, &answer),
-            (
-                FetchTarget::Bytes(..),
-                Some((BackupResponse::Bytes { .. }, _))
-            )
+            (FetchTarget::Bytes(..), Some((BackupResponse::Bytes { .. }, _)))
         );
         match (asked, answer) {
             (_, Some((BackupResponse::NotYet { wait_us }, _))) => {
@@ -505,11 +497,7 @@ impl Gather {
     /// Sets a damaged replica aside and notes it for the next report.
     pub(super) fn handle_bad(&mut self, segment: SegmentId, from: ServerId) {
         self.inventory.put_aside(segment, from);
-        self.bad.push(DamagedReplica {
-            backup: from,
-            master: self.master,
-            segment,
-        });
+        self.bad.push(DamagedReplica { backup: from, master: self.master, segment });
         self.fetches.retain(|fetch| fetch.claim.segment != segment);
         self.release(segment);
     }

@@ -77,9 +77,7 @@ fn segments_without_any_copy_left_come_first_even_while_a_master_is_recovered() 
     let heads = heads_on(&world);
     let segments = world.replication.segments.values();
     let both = segments.map(Replicated::backups);
-    let both = both
-        .into_iter()
-        .find(|both| heads.is_disjoint(&both.iter().copied().collect()));
+    let both = both.into_iter().find(|both| heads.is_disjoint(&both.iter().copied().collect()));
     for backup in both.expect("some segment is where no head is") {
         world.kill(backup);
     }

@@ -45,11 +45,7 @@ fn a_grant_counts_from_when_its_request_was_sent() {
     let mut world = World::new(2, 2);
     world.pump();
     let sent = world.now;
-    assert_eq!(
-        world.replication.lease_until(),
-        Micros(0),
-        "none is granted"
-    );
+    assert_eq!(world.replication.lease_until(), Micros(0), "none is granted");
     pass(&mut world, 700);
     exchange(&mut world, &[ServerId(1)]);
     assert_eq!(world.replication.lease_until(), Micros(0), "one is missing");
@@ -85,16 +81,12 @@ fn while_the_log_rolls_over_the_backups_of_both_heads_are_needed() {
             break new;
         }
     };
-    let fresh: Vec<ServerId> = (new.iter().copied())
-        .filter(|id| !old.contains(id))
-        .collect();
+    let fresh: Vec<ServerId> = (new.iter().copied()).filter(|id| !old.contains(id)).collect();
     assert_eq!(lease_left(&world) == 0, !fresh.is_empty());
     exchange(&mut world, &new);
     assert!(lease_left(&world) > 0, "the new ones have granted");
     // Only the old ones fall silent: the old head is not closed.
-    let old_only: Vec<ServerId> = (old.iter().copied())
-        .filter(|id| !new.contains(id))
-        .collect();
+    let old_only: Vec<ServerId> = (old.iter().copied()).filter(|id| !new.contains(id)).collect();
     let until = world.replication.lease_until();
     pass(&mut world, 400);
     world.pump();
@@ -161,10 +153,7 @@ fn one_that_may_live_is_not_left_out_for_want_of_another() {
     run(&mut world, 2_000, &[], true);
     world.break_link(ServerId(1));
     run(&mut world, 2 * u64::from(LEASE), &[], true);
-    assert!(
-        !world.recorded.contains_key(&FIRST),
-        "its copy still counts"
-    );
+    assert!(!world.recorded.contains_key(&FIRST), "its copy still counts");
     assert_eq!(lease_left(&world), 0, "and so does its grant");
     world.replication.link_up(ServerId(1));
     run(&mut world, 1_000, &[], true);

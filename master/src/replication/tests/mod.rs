@@ -158,11 +158,7 @@ fn sealed_survivor(world: &mut World) -> SegmentId {
 fn a_survivor_is_safe_once_all_its_backups_have_closed_it() {
     let mut world = World::new(2, 3);
     let survivor = sealed_survivor(&mut world);
-    assert_eq!(
-        world.replication.under_replicated(),
-        0,
-        "what it holds is elsewhere"
-    );
+    assert_eq!(world.replication.under_replicated(), 0, "what it holds is elsewhere");
     let on = world.replication.backups_of(survivor);
     world.deliver(on[0]);
     world.acknowledge(on[0]);
@@ -328,9 +324,7 @@ fn a_late_acknowledgement_says_nothing_of_a_later_replica() {
     for _ in 0..4 {
         world.pump();
         (1..=3).for_each(|id| world.deliver(ServerId(id)));
-        (1..=3)
-            .filter(|id| *id != slow.0)
-            .for_each(|id| world.acknowledge(ServerId(id)));
+        (1..=3).filter(|id| *id != slow.0).for_each(|id| world.acknowledge(ServerId(id)));
         if world
             .acks
             .get(&slow)
@@ -344,10 +338,7 @@ fn a_late_acknowledgement_says_nothing_of_a_later_replica() {
     world.settle();
     assert!(!world.replication.backups_of(SegmentId(1)).contains(&slow));
     let other = world.replication.backups_of(SegmentId(1))[0];
-    assert!(
-        !world.backups[&slow].held.contains_key(&SegmentId(1)),
-        "freed"
-    );
+    assert!(!world.backups[&slow].held.contains_key(&SegmentId(1)), "freed");
     world.kill(other);
     world.pump();
     let on = |world: &World| world.replication.backups_of(SegmentId(1));
@@ -378,15 +369,8 @@ fn impossible_acknowledgements_are_a_reason_to_replace_a_backup_and_nothing_else
     };
     for impossible in [
         ack,
-        ReplicateAck {
-            epoch: ReplicationEpoch(9),
-            length: HEADER,
-            ..ack
-        },
-        ReplicateAck {
-            status: ReplicateStatus::Gap,
-            ..ack
-        },
+        ReplicateAck { epoch: ReplicationEpoch(9), length: HEADER, ..ack },
+        ReplicateAck { status: ReplicateStatus::Gap, ..ack },
     ] {
         world.log.head().0 += 10;
         world.replication.handle_ack(world.now, on[0], &impossible);
@@ -396,11 +380,7 @@ fn impossible_acknowledgements_are_a_reason_to_replace_a_backup_and_nothing_else
         let head = *world.log.head();
         assert_eq!(head.0, head.3, "writes go on");
         // Back to where it was.
-        let other = world
-            .replication
-            .backups_of(SegmentId(1))
-            .into_iter()
-            .find(|id| *id != on[1]);
+        let other = world.replication.backups_of(SegmentId(1)).into_iter().find(|id| *id != on[1]);
         world.break_link(other.unwrap());
         world.settle();
         world.replication.link_up(other.unwrap());

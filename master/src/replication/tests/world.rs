@@ -41,16 +41,12 @@ pub(super) struct FakeLog {
 impl FakeLog {
     pub(super) fn new() -> Self {
         let mut log = Self::default();
-        log.segments
-            .insert(SegmentId(1), (HEADER, None, Some(HEADER), 0));
+        log.segments.insert(SegmentId(1), (HEADER, None, Some(HEADER), 0));
         log
     }
 
     pub(super) fn head(&mut self) -> &mut (u32, Option<Certificate>, Option<u32>, u32) {
-        self.segments
-            .values_mut()
-            .next_back()
-            .expect("a log has a head")
+        self.segments.values_mut().next_back().expect("a log has a head")
     }
 
     pub(super) fn roll_over(&mut self) -> bool {
@@ -58,12 +54,8 @@ impl FakeLog {
             return false;
         }
         let old = *self.segments.keys().next_back().expect("a log has a head");
-        self.head().1 = Some(Certificate {
-            algorithm: BLAKE3_KEYED,
-            hash: [9; 32],
-        });
-        self.segments
-            .insert(SegmentId(old.0 + 1), (HEADER, None, None, 0));
+        self.head().1 = Some(Certificate { algorithm: BLAKE3_KEYED, hash: [9; 32] });
+        self.segments.insert(SegmentId(old.0 + 1), (HEADER, None, None, 0));
         self.waiting = Some(old);
         true
     }
@@ -76,22 +68,12 @@ impl ReplicatedLog for FakeLog {
 
     fn segment(&self, id: SegmentId) -> Option<LogSegment> {
         let (length, sealed, ..) = *self.segments.get(&id)?;
-        Some(LogSegment {
-            kind: SegmentKind::Head,
-            length,
-            sealed,
-        })
+        Some(LogSegment { kind: SegmentKind::Head, length, sealed })
     }
 
     fn certify(&mut self, id: SegmentId, epoch: ReplicationEpoch) -> (u32, Certificate) {
         let hash = [epoch.0 as u8; 32];
-        (
-            self.segments[&id].0,
-            Certificate {
-                algorithm: BLAKE3_KEYED,
-                hash,
-            },
-        )
+        (self.segments[&id].0, Certificate { algorithm: BLAKE3_KEYED, hash })
     }
 
     fn set_durable(&mut self, id: SegmentId, length: u32) {
@@ -191,11 +173,7 @@ impl FakeBackup {
         if full && is_new && ack.status == ReplicateStatus::Done {
             self.held.remove(&message.segment);
             ack.status = ReplicateStatus::NoFrame;
-        } else if self
-            .held
-            .get(&message.segment)
-            .is_some_and(|h| h.certified > 0)
-        {
+        } else if self.held.get(&message.segment).is_some_and(|h| h.certified > 0) {
             self.inherited.remove(&message.segment);
         }
         if ack.status == ReplicateStatus::Done && message.has(flags::LEASE) {
@@ -226,9 +204,7 @@ impl World {
         let mut world = Self {
             log: FakeLog::new(),
             replication: Replication::new(config(replicas)),
-            backups: (1..=backups)
-                .map(|id| (ServerId(id), FakeBackup::default()))
-                .collect(),
+            backups: (1..=backups).map(|id| (ServerId(id), FakeBackup::default())).collect(),
             sent: BTreeMap::new(),
             acks: BTreeMap::new(),
             records: VecDeque::new(),
@@ -245,22 +221,21 @@ impl World {
 
     pub(super) fn pump(&mut self) {
         let (sent, records) = (&mut self.sent, &mut self.records);
-        self.replication
-            .pump(self.now, &mut self.log, &mut |output| match output {
-                ReplicationOutput::Replicate { to, message } => {
-                    let queue = sent.entry(to).or_default();
-                    queue.push_back(Sent::Replicate(message));
-                }
-                ReplicationOutput::RecordEpoch { segment, epoch, .. } => {
-                    records.push_back((segment, epoch));
-                }
-                ReplicationOutput::Free { to, segments } => {
-                    sent.entry(to).or_default().push_back(Sent::Free(segments));
-                }
-                ReplicationOutput::Keep { to, segments } => {
-                    sent.entry(to).or_default().push_back(Sent::Keep(segments));
-                }
-            });
+        self.replication.pump(self.now, &mut self.log, &mut |output| match output {
+            ReplicationOutput::Replicate { to, message } => {
+                let queue = sent.entry(to).or_default();
+                queue.push_back(Sent::Replicate(message));
+            }
+            ReplicationOutput::RecordEpoch { segment, epoch, .. } => {
+                records.push_back((segment, epoch));
+            }
+            ReplicationOutput::Free { to, segments } => {
+                sent.entry(to).or_default().push_back(Sent::Free(segments));
+            }
+            ReplicationOutput::Keep { to, segments } => {
+                sent.entry(to).or_default().push_back(Sent::Keep(segments));
+            }
+        });
     }
 
     pub(super) fn deliver(&mut self, to: ServerId) {
@@ -374,10 +349,7 @@ impl World {
             if *durable == 0 {
                 continue;
             }
-            assert!(
-                active_end.is_some_and(|end| *durable >= end),
-                "durable before active"
-            );
+            assert!(active_end.is_some_and(|end| *durable >= end), "durable before active");
             let floor = self.recorded.get(id).copied().unwrap_or_default();
             let counts = |held: &&Held| {
                 !held.bad && held.certified >= *durable && (held.closed || held.shown >= floor)
@@ -390,10 +362,7 @@ impl World {
                 .count();
             assert_eq!(stale, 0, "{id:?}: a short open replica of a valid epoch");
             let lost = self.lost.get(id).copied().unwrap_or(0);
-            assert!(
-                copies + lost >= replicas,
-                "{id:?}: {durable} bytes on {copies} backups only"
-            );
+            assert!(copies + lost >= replicas, "{id:?}: {durable} bytes on {copies} backups only");
         }
     }
 
@@ -446,8 +415,7 @@ impl World {
             ids.map(|id| (*server, *id))
         });
         let open = self.log.open_heads();
-        all.filter(|(server, id)| !open.contains(&Some(*id)) && !known(*server, *id))
-            .collect()
+        all.filter(|(server, id)| !open.contains(&Some(*id)) && !known(*server, *id)).collect()
     }
 }
 

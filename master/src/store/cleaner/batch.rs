@@ -82,12 +82,7 @@ impl RelocationBatch {
             let (entry, len) = read.expect("all of it was verified before its first entry moves");
             if let Some((hash, what)) = place(store.hasher(), &entry) {
                 store.index().prefetch(hash);
-                let candidate = LiveEntry {
-                    at,
-                    len,
-                    hash,
-                    what,
-                };
+                let candidate = LiveEntry { at, len, hash, what };
                 self.candidates.push(candidate);
             }
             at += len;
@@ -187,10 +182,9 @@ impl Writer {
                     let object = object_in_memory(entry).expect("it was parsed as an object");
                     return match (is_shown, kills(object.table, victim)) {
                         (true, true) => Some(NewEntry::Verbatim(entry)),
-                        (true, false) => Some(NewEntry::Object(Object {
-                            replaces: None,
-                            ..object
-                        })),
+                        (true, false) => {
+                            Some(NewEntry::Object(Object { replaces: None, ..object }))
+                        }
                         (false, true) => object.tombstone().map(NewEntry::Tombstone),
                         (false, false) => None,
                     };

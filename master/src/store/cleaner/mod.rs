@@ -107,24 +107,12 @@ impl Store {
     /// Does one step of cleaning, unless `free` segments are free for clients. `None` chooses a
     /// target that suits the log.
     pub fn clean(&self, free: Option<usize>) -> Cleaned {
-        self.cleaner.lock().step(
-            self,
-            Goal {
-                free,
-                shrinks: false,
-            },
-        )
+        self.cleaner.lock().step(self, Goal { free, shrinks: false })
     }
 
     /// As [`Self::clean`] with the log's own target. Beyond that, it keeps the log near its live data.
     pub fn clean_and_shrink(&self) -> Cleaned {
-        self.cleaner.lock().step(
-            self,
-            Goal {
-                free: None,
-                shrinks: true,
-            },
-        )
+        self.cleaner.lock().step(self, Goal { free: None, shrinks: true })
     }
 
     /// Lets a writer clean `owes` bytes (see [`Writer::owes_help`]). Returns at once if another
@@ -249,11 +237,7 @@ impl Cleaner {
         let head_waits = writer.log.frames.are_few() && writer.log.previous_head().is_some();
         let is_ahead = writer.log.unsafe_survivors() >= MOST_UNSAFE;
         if head_waits || is_ahead || writer.log.waits_for_export() {
-            return if is_needed {
-                Cleaned::Waits
-            } else {
-                Cleaned::Rests
-            };
+            return if is_needed { Cleaned::Waits } else { Cleaned::Rests };
         }
         let most = (clients / WAITING_PART).clamp(WAITING, MOST_WAITING);
         let choice = match is_needed {

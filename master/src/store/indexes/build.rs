@@ -160,10 +160,7 @@ impl Writer {
             }
             for &reference in &bucket {
                 let spot = self.spot_in(store, guard, table, reference, &spots)?;
-                objects.extend(
-                    spot.filter(|spot| *spot >= from)
-                        .map(|spot| (spot, reference)),
-                );
+                objects.extend(spot.filter(|spot| *spot >= from).map(|spot| (spot, reference)));
             }
             if !has_room && !objects.is_empty() {
                 let is_built_here =

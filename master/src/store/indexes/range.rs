@@ -105,14 +105,7 @@ impl Writer {
         if own.iter().any(|one| tablets.is_frozen(table, one.0, one.1)) {
             return Err(BUSY);
         }
-        let context = PageContext {
-            store,
-            guard,
-            table,
-            request,
-            own,
-            work: Cell::new(0),
-        };
+        let context = PageContext { store, guard, table, request, own, work: Cell::new(0) };
         let index = self.usable_index(table, request)?;
         let by = index.by.clone();
         let candidates = self.candidates(&context, index);
@@ -180,11 +173,7 @@ impl Writer {
             };
             let found = SortKeys::of([by].into_iter(), lock.key, lock.intent.value);
             context.charge(work::of_look(lock.key) + found.parsed);
-            coming.extend(
-                found
-                    .into_first()
-                    .filter(|_| lock.intent.change != Change::Remove),
-            );
+            coming.extend(found.into_first().filter(|_| lock.intent.change != Change::Remove));
         }
         let coming = coming.into_iter();
         let coming = coming.filter(|one| wanted.iter().any(|interval| interval.contains(one)));
@@ -219,9 +208,7 @@ impl Writer {
             context.charge(work::of_look(sort_key));
             visited += 1;
             sort_key.clone_into(&mut last);
-            let hash = self
-                .hasher
-                .hash(context.table, split(&index.by, sort_key).1);
+            let hash = self.hasher.hash(context.table, split(&index.by, sort_key).1);
             if context.owns(hash) {
                 found.bytes.extend_from_slice(sort_key);
                 found.ends.push(found.bytes.len());
@@ -282,12 +269,8 @@ impl Writer {
                     Err(_) => return at,
                 }
             };
-            let object = ScanObject {
-                version: object.version,
-                key,
-                value: object.value,
-                attributes,
-            };
+            let object =
+                ScanObject { version: object.version, key, value: object.value, attributes };
             SortedObject { prefix, object }.write(page);
         }
         candidates.hashes.len()

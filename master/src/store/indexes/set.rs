@@ -71,9 +71,7 @@ impl SortedSet {
     }
 
     fn leaf_of(&mut self, string: &[u8]) -> Option<(&[u8], &mut Vec<u8>)> {
-        let below = self
-            .leaves
-            .range_mut::<[u8], _>((Unbounded, Included(string)));
+        let below = self.leaves.range_mut::<[u8], _>((Unbounded, Included(string)));
         below.map(|(bound, leaf)| (&**bound, leaf)).next_back()
     }
 
@@ -179,9 +177,7 @@ impl SortedSet {
             let below = (Unbounded, end.map_or(Unbounded, Excluded));
             let leaves = self.leaves.range::<[u8], _>(below).rev();
             let all = leaves.flat_map(|(_, leaf)| Vec::from_iter(strings(leaf)).into_iter().rev());
-            let all = all
-                .map(|(_, string)| string)
-                .skip_while(|one| !is_below_end(one));
+            let all = all.map(|(_, string)| string).skip_while(|one| !is_below_end(one));
             return all.take_while(|one| *one >= first).all(visit);
         }
         let mut below = self.leaves.range::<[u8], _>((Unbounded, Included(first)));
@@ -258,11 +254,7 @@ mod tests {
             for number in 0..100_000_u64 {
                 set.insert(format!("{:020}", number * step % 100_000).as_bytes());
             }
-            assert!(
-                set.bytes() / 100_000 <= SortedSet::cost(20),
-                "{}",
-                set.bytes()
-            );
+            assert!(set.bytes() / 100_000 <= SortedSet::cost(20), "{}", set.bytes());
         }
     }
 }

@@ -332,14 +332,8 @@ mod tests {
     #[test]
     fn one_parse_gives_each_index_the_sort_key_that_it_gets_alone() {
         let value = br#"{"a":"10","b":2.5,"c":null,"a":"9"}"#;
-        let fields = [
-            ("a", true),
-            ("b", false),
-            ("a", false),
-            ("a", true),
-            ("c", false),
-            ("d", false),
-        ];
+        let fields =
+            [("a", true), ("b", false), ("a", false), ("a", true), ("c", false), ("d", false)];
         let mut all = Vec::from(fields.map(|(name, is_numeric)| by_field(name, is_numeric)));
         all.insert(2, SortedBy::Key);
         let together = SortKeys::of(all.iter(), b"k", value);
@@ -347,14 +341,8 @@ mod tests {
             assert_eq!(*found, sort_key(by, b"k", value), "{by:?}");
         }
         assert_eq!(together.keys.iter().flatten().count(), 5);
-        assert_eq!(
-            together.parsed as usize,
-            value.len() + r#""9"2.5"9"null"#.len()
-        );
-        assert_eq!(
-            SortKeys::of([&SortedBy::Key].into_iter(), b"k", value).parsed,
-            0
-        );
+        assert_eq!(together.parsed as usize, value.len() + r#""9"2.5"9"null"#.len());
+        assert_eq!(SortKeys::of([&SortedBy::Key].into_iter(), b"k", value).parsed, 0);
     }
 
     #[test]

@@ -50,10 +50,7 @@ impl Log {
         let named = self.digest().into_iter();
         let mut lengths: BTreeMap<_, _> = named.map(|one| (one.segment, one.length)).collect();
         lengths.insert(self.head.id, self.head.length());
-        self.export = Export {
-            lengths,
-            aside: BTreeMap::new(),
-        };
+        self.export = Export { lengths, aside: BTreeMap::new() };
     }
 
     /// Returns the export, so that its memory can be freed after the writer is unlocked.
@@ -112,11 +109,7 @@ impl Log {
     /// The bytes that the cleaner should copy aside now.
     pub(in crate::store) fn wanted_aside(&self) -> Option<CleanableSegment> {
         let id = self.held_source().filter(|_| self.may_copy_aside())?;
-        Some(CleanableSegment {
-            id,
-            slot: self.slot_of(id)?,
-            length: self.export.lengths[&id],
-        })
+        Some(CleanableSegment { id, slot: self.slot_of(id)?, length: self.export.lengths[&id] })
     }
 
     /// Keeps the copy of a segment, if the export still needs exactly these bytes.

@@ -18,9 +18,7 @@ pub(in crate::store) struct SizeClasses {
 
 impl SizeClasses {
     pub(super) fn of_segments(size: usize) -> Self {
-        Self {
-            small: (size / SMALL).max(1) as u64,
-        }
+        Self { small: (size / SMALL).max(1) as u64 }
     }
 
     /// The class of an entry; none if it is small.

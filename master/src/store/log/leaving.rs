@@ -32,11 +32,7 @@ pub(in crate::store) struct CleanableSegment {
 impl CleanableSegment {
     fn of(id: SegmentId, closed: &ClosedSegment) -> Self {
         let info = closed.info();
-        Self {
-            id,
-            slot: info.slot,
-            length: info.length,
-        }
+        Self { id, slot: info.slot, length: info.length }
     }
 }
 
@@ -86,8 +82,7 @@ impl Log {
     /// until the survivor is replicated.
     #[inline]
     pub(in crate::store) fn relocated(&self, survivor: &OpenSegment) {
-        self.durability
-            .relocated(survivor.slot(), survivor.length());
+        self.durability.relocated(survivor.slot(), survivor.length());
     }
 
     /// A survivor is closed on all its backups. Nothing happens if that is known already.
@@ -226,11 +221,7 @@ impl Log {
             return false;
         }
         self.leaving.steps.begun += 1;
-        self.leaving.sources.push_back(SourceSegment {
-            id,
-            within: None,
-            is_empty: false,
-        });
+        self.leaving.sources.push_back(SourceSegment { id, within: None, is_empty: false });
         true
     }
 

@@ -59,10 +59,7 @@ pub(super) struct Leaving {
 
 impl Leaving {
     pub(super) fn new(head: SegmentId) -> Self {
-        Self {
-            last: head,
-            ..Self::default()
-        }
+        Self { last: head, ..Self::default() }
     }
 
     /// A new head opens after this one: survivors from now on are above it.
@@ -76,12 +73,7 @@ impl Leaving {
 
     /// Sources that can leave by now.
     pub(super) fn ready(&self) -> usize {
-        let not_safe = self
-            .unsafe_yet
-            .first()
-            .copied()
-            .into_iter()
-            .chain(self.filling);
+        let not_safe = self.unsafe_yet.first().copied().into_iter().chain(self.filling);
         let first = not_safe.min().unwrap_or(SegmentId(u64::MAX));
         let is_ready = |source: &&SourceSegment| {
             let early = mutants::LEAVE_BEFORE_SURVIVORS.is_planted();

@@ -139,10 +139,7 @@ impl Log {
         let size = config.segment_size as usize;
         if size != memory.slot_size() || size > SEGMENT_SIZE || size < fixed_len(1) * 2 {
             let (segment_size, slot_size) = (config.segment_size, memory.slot_size());
-            return Err(LogError::Size {
-                segment_size,
-                slot_size,
-            });
+            return Err(LogError::Size { segment_size, slot_size });
         }
         let slots = memory.slots();
         let durability = Arc::new(Durability::new(slots));
@@ -151,10 +148,7 @@ impl Log {
         let key = config.key.as_ref();
         let max_segments = config.max_segments.min(most_segments(size)).min(slots);
         let mut log = Self {
-            config: LogConfig {
-                max_segments,
-                ..config
-            },
+            config: LogConfig { max_segments, ..config },
             memory,
             durability,
             slots: HashMap::from_iter([(first, appender.slot())]),
@@ -223,11 +217,7 @@ impl Log {
 
     /// All segments that are closed, sealed or the head; not the survivor that is being filled.
     pub fn segments(&self) -> impl Iterator<Item = SegmentId> + '_ {
-        self.closed
-            .keys()
-            .copied()
-            .chain(self.previous_head())
-            .chain([self.head.id])
+        self.closed.keys().copied().chain(self.previous_head()).chain([self.head.id])
     }
 
     /// How many segments the log has, with the survivor that is being filled.
@@ -261,8 +251,7 @@ impl Log {
         range: Range<u32>,
     ) -> Option<&'g [u8]> {
         let slot = self.info(id)?.slot;
-        self.memory
-            .slice(guard, slot, range.start as usize..range.end as usize)
+        self.memory.slice(guard, slot, range.start as usize..range.end as usize)
     }
 
     /// Length and certificate, under `epoch`, of all that is appended to one of the two heads; no
@@ -271,9 +260,7 @@ impl Log {
     /// # Panics
     /// If `id` is not one of the heads.
     pub fn certify(&mut self, id: SegmentId, epoch: ReplicationEpoch) -> (u32, Certificate) {
-        let LogConfig {
-            cluster, master, ..
-        } = self.config;
+        let LogConfig { cluster, master, .. } = self.config;
         let head = match &mut self.previous {
             Some(previous) if previous.id == id => previous,
             _ => &mut self.head,
@@ -301,10 +288,7 @@ impl Log {
     /// earlier positions durable. Ignores closed segments.
     pub fn set_durable(&mut self, id: SegmentId, length: u32) {
         if let Some(head) = self.open_head(id) {
-            assert!(
-                length <= head.length(),
-                "what was not appended can't be durable"
-            );
+            assert!(length <= head.length(), "what was not appended can't be durable");
             self.durability.head_is_durable(head.slot(), length);
         }
     }
@@ -315,8 +299,7 @@ impl Log {
         let Some(previous) = self.previous.take_if(|previous| previous.id == id) else {
             return;
         };
-        self.durability
-            .head_is_durable(previous.slot(), previous.length());
+        self.durability.head_is_durable(previous.slot(), previous.length());
         let (id, closed) = previous.close();
         self.closed.insert(id, closed);
         self.append_active(id);
@@ -385,11 +368,7 @@ impl Log {
     #[must_use]
     #[inline]
     pub(super) fn room(&self) -> usize {
-        let kept = if self.head.active_end.is_none() {
-            ACTIVE_LEN
-        } else {
-            0
-        };
+        let kept = if self.head.active_end.is_none() { ACTIVE_LEN } else { 0 };
         self.head.left().saturating_sub(kept)
     }
 
@@ -453,10 +432,7 @@ impl Log {
 
     #[inline]
     fn open_head(&self, id: SegmentId) -> Option<&OpenSegment> {
-        [Some(&self.head), self.previous.as_ref()]
-            .into_iter()
-            .flatten()
-            .find(|head| head.id == id)
+        [Some(&self.head), self.previous.as_ref()].into_iter().flatten().find(|head| head.id == id)
     }
 
     /// Opens a new head for a group of `len` bytes; the one that was the head is sealed before.
@@ -525,20 +501,11 @@ impl Log {
         let previous = self.previous.iter().map(|head| DigestItem {
             segment: head.id,
             length: head.length(),
-            certificate: head
-                .sealed
-                .expect("sealed before the next head's digest is written"),
+            certificate: head.sealed.expect("sealed before the next head's digest is written"),
         });
         let forgotten = mutants::DIGEST_FORGETS_SEGMENT.is_planted();
-        let own = DigestItem {
-            segment: self.head.id,
-            length: 0,
-            certificate: Certificate::NONE,
-        };
-        closed
-            .chain(previous.filter(|_| !forgotten))
-            .chain([own])
-            .collect()
+        let own = DigestItem { segment: self.head.id, length: 0, certificate: Certificate::NONE };
+        closed.chain(previous.filter(|_| !forgotten)).chain([own]).collect()
     }
 
     fn append_active(&mut self, previous: SegmentId) {
@@ -551,8 +518,7 @@ impl Log {
         let len = entries.iter().map(NewEntry::encoded_len).sum();
         self.head.append(entries, len);
         if !self.is_replicated() {
-            self.durability
-                .head_is_durable(self.head.slot(), self.head.length());
+            self.durability.head_is_durable(self.head.slot(), self.head.length());
         }
     }
 }

@@ -144,9 +144,7 @@ impl OpenSegment {
 
     /// Nothing more is appended: from now on it has the certificate of a closed segment.
     pub(in crate::store) fn seal(&mut self, config: &LogConfig, memory: &SegmentMemory) {
-        let LogConfig {
-            cluster, master, ..
-        } = *config;
+        let LogConfig { cluster, master, .. } = *config;
         let (id, kind) = (self.id, self.kind);
         let closed = |length| Claim::closed(cluster, master, id, kind, length);
         self.sealed = Some(self.certify(memory, closed));
@@ -154,14 +152,8 @@ impl OpenSegment {
 
     /// Closes a sealed segment that can no longer be the log's end.
     pub(super) fn close(self) -> (SegmentId, ClosedSegment) {
-        let certificate = self
-            .sealed
-            .expect("a segment is sealed before it is closed");
-        let closed = ClosedSegment {
-            kind: self.kind,
-            slot: self.appender.close(),
-            certificate,
-        };
+        let certificate = self.sealed.expect("a segment is sealed before it is closed");
+        let closed = ClosedSegment { kind: self.kind, slot: self.appender.close(), certificate };
         (self.id, closed)
     }
 }
@@ -177,10 +169,6 @@ impl ClosedSegment {
     }
 
     pub(super) fn digest_item(&self, segment: SegmentId) -> DigestItem {
-        DigestItem {
-            segment,
-            length: self.slot.written() as u32,
-            certificate: self.certificate,
-        }
+        DigestItem { segment, length: self.slot.written() as u32, certificate: self.certificate }
     }
 }

@@ -18,12 +18,8 @@ impl Mutation<'_> {
         let (hasher, memory) = (self.writer.hasher, self.writer.log.memory().clone());
         let object = Entries::new(&hasher, &memory, self.guard).object(old.reference);
         let object = object.expect("it was found under this guard");
-        let content = ObjectContent {
-            value: object.value,
-            counter: object.counter,
-            expiry,
-            version: None,
-        };
+        let content =
+            ObjectContent { value: object.value, counter: object.counter, expiry, version: None };
         self.write(content)
     }
 }

@@ -99,14 +99,7 @@ impl<'a> Mutation<'a> {
         owned: Owned<'a>,
         rules: RejectRules,
     ) -> Self {
-        Self {
-            current: writer.current(guard, owned),
-            writer,
-            call: None,
-            guard,
-            owned,
-            rules,
-        }
+        Self { current: writer.current(guard, owned), writer, call: None, guard, owned, rules }
     }
 
     /// Whether the rules refuse the mutation.

@@ -50,10 +50,8 @@ impl Mutation<'_> {
         };
         let lock = Lock {
             seen: self.current.map_or(Version(0), |old| old.version),
-            expiry: self.deadline(
-                intent.change,
-                item.attributes.ttl.map(|ttl| wall.now() + ttl),
-            )?,
+            expiry: self
+                .deadline(intent.change, item.attributes.ttl.map(|ttl| wall.now() + ttl))?,
             growth: growth as u32,
             counter: item.attributes.counter,
             key: self.owned.key(),
@@ -70,10 +68,7 @@ impl Mutation<'_> {
         let mut value = Vec::with_capacity(item.key.len() + item.value.len() + 32);
         lock.write(&mut value);
         let is_paid = writer.admit_lock(&participant, &lock, value.len(), prepare.shrinks)?;
-        let (owned, version) = (
-            Owned::of_record(&participant, &key),
-            writer.log.safe_version(),
-        );
+        let (owned, version) = (Owned::of_record(&participant, &key), writer.log.safe_version());
         let record = writer.new_record(owned, &value, is_paid);
         let completion = Some(call.completion(self.owned, version, None));
         let end = writer.append_object(self.guard, owned, record, None, completion)?;

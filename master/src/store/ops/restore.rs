@@ -34,10 +34,8 @@ impl Mutation<'_> {
         }
         let writer = &mut *self.writer;
         let key = self.owned.key();
-        let entry = account::stays(
-            key.len(),
-            object_len(key.len(), content.value.len()) + OPTIONAL_LEN,
-        );
+        let entry =
+            account::stays(key.len(), object_len(key.len(), content.value.len()) + OPTIONAL_LEN);
         writer.make_room(entry, SortedIndexes::most_for(key));
         writer.removals.remember_keys(self.owned.table());
         if version >= writer.log.safe_version() {

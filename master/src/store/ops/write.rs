@@ -74,11 +74,7 @@ impl Mutation<'_> {
             && !writer.quotas.allow(
                 table,
                 more,
-                writer
-                    .replays
-                    .ranges()
-                    .copied()
-                    .chain(writer.sweep.pending()),
+                writer.replays.ranges().copied().chain(writer.sweep.pending()),
             )
             && !(shrinks.table && writer.quotas.overdraw(table, more))
         {
@@ -86,12 +82,10 @@ impl Mutation<'_> {
         }
         if current.is_none() && writer.index.is_crowded(owned.hash()) {
             // The key's own records have its hash, and go soon.
-            return Err(RefusedOp(
-                match writer.transactions.records.has_any(owned.place()) {
-                    true => Status::RetryLater,
-                    false => Status::Crowded,
-                },
-            ));
+            return Err(RefusedOp(match writer.transactions.records.has_any(owned.place()) {
+                true => Status::RetryLater,
+                false => Status::Crowded,
+            }));
         }
         if writer.indexes.covers(table) && !(shrinks.memory && current.is_none()) {
             let old = current.map(|old| old.reference);
@@ -110,10 +104,8 @@ impl Mutation<'_> {
         let (writer, owned, current) = (&mut *self.writer, self.owned, self.current);
         let (table, value) = (owned.table(), content.value);
         assert!(value.len() <= MAX_VALUE, "no replay could read the object");
-        let next = current.map_or_else(
-            || writer.first_version(),
-            |old| writer.version_after(old.version),
-        );
+        let next =
+            current.map_or_else(|| writer.first_version(), |old| writer.version_after(old.version));
         let version = content.version.unwrap_or(next);
         if current.is_some_and(|old| old.version == version) {
             return Err(RefusedOp(Status::Overflow));
@@ -128,11 +120,7 @@ impl Mutation<'_> {
             value,
         });
         let completion = self.call.map(|call| call.completion(owned, version, sum));
-        let new = Appending {
-            entry,
-            value_len: value.len(),
-            is_paid,
-        };
+        let new = Appending { entry, value_len: value.len(), is_paid };
         let end = writer.append_object(self.guard, owned, new, current, completion)?;
         writer.deadlines.note(content.expiry);
         Ok(MutationAnswer {
@@ -152,10 +140,7 @@ impl Writer {
         value: &[u8],
         rules: RejectRules,
     ) -> MutationAnswer {
-        let content = ObjectContent {
-            value,
-            ..ObjectContent::default()
-        };
+        let content = ObjectContent { value, ..ObjectContent::default() };
         let written = Mutation::untracked(self, guard, owned, rules).write(content);
         written.unwrap_or_else(MutationAnswer::from)
     }
@@ -176,12 +161,10 @@ impl Writer {
     #[cold]
     fn over_quota(&self, table: TableId) -> RefusedOp {
         let (first, last) = (KeyHash(0), KeyHash(u64::MAX));
-        RefusedOp(
-            match self.sweep.is_pending(&TabletGrant { table, first, last }) {
-                true => Status::RetryLater,
-                false => Status::QuotaExceeded,
-            },
-        )
+        RefusedOp(match self.sweep.is_pending(&TabletGrant { table, first, last }) {
+            true => Status::RetryLater,
+            false => Status::QuotaExceeded,
+        })
     }
 
     /// The version that follows `old`. It skips those that a lost write may have had (SAFETY 49).
@@ -195,10 +178,6 @@ impl Writer {
     }
 
     fn first_version(&self) -> Version {
-        if mutants::REUSE_VERSION.is_planted() {
-            Version(1)
-        } else {
-            self.log.safe_version()
-        }
+        if mutants::REUSE_VERSION.is_planted() { Version(1) } else { self.log.safe_version() }
     }
 }

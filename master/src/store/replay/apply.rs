@@ -88,10 +88,7 @@ impl Replay {
             if before && !mutants::REPLAY_IGNORES_TAKEOVER.is_planted() {
                 continue;
             }
-            if chosen
-                .as_mut()
-                .is_some_and(|chosen| !chosen.has(segment.origin(at)))
-            {
+            if chosen.as_mut().is_some_and(|chosen| !chosen.has(segment.origin(at))) {
                 continue;
             }
             if self.batch.len() < AHEAD {
@@ -187,10 +184,7 @@ impl Replay {
             // The replaced version is not in this log.
             let entry = match object.replaces {
                 None => NewEntry::Verbatim(entry),
-                Some(_) => NewEntry::Object(Object {
-                    replaces: None,
-                    ..object
-                }),
+                Some(_) => NewEntry::Object(Object { replaces: None, ..object }),
             };
             writer.spend(self.id, takes, |writer| {
                 writer.replay_object(guard, owned, entry, &object, tombstones)
@@ -233,11 +227,7 @@ impl Writer {
             return Ok(false);
         }
         let entry = deadlines::kept_unless(mutants::REPLAY_FORGETS_EXPIRY, entry);
-        let new = Appending {
-            entry,
-            value_len: object.value.len(),
-            is_paid: false,
-        };
+        let new = Appending { entry, value_len: object.value.len(), is_paid: false };
         self.append_object(guard, owned, new, current, None)?;
         self.deadlines.note(object.expiry);
         if dead.is_some() {

@@ -64,10 +64,7 @@ impl Writer {
         let (first, last) = (hash, hash);
         let place = TabletGrant { table, first, last };
         let mut known = self.replays.known.iter();
-        match known
-            .find(|known| first_overlap(&known.ranges, &place).is_some())?
-            .phase
-        {
+        match known.find(|known| first_overlap(&known.ranges, &place).is_some())?.phase {
             ReplayPhase::Purging => None,
             ReplayPhase::Replaying(takeover) | ReplayPhase::Finished(takeover) => Some(takeover),
         }
@@ -83,11 +80,7 @@ impl Writer {
     pub(super) fn begin_replaying(&mut self, id: ReplayId) -> Option<LogPosition> {
         let now = self.log.appended_position();
         let known = self.replays.known_mut(id)?;
-        if known
-            .ranges
-            .iter()
-            .any(|range| self.sweep.is_pending(range))
-        {
+        if known.ranges.iter().any(|range| self.sweep.is_pending(range)) {
             return None;
         }
         known.phase = ReplayPhase::Replaying(now);
@@ -271,10 +264,7 @@ impl Writer {
 
     /// Removes the dropped tables from a finished replay and schedules their sweep.
     fn sweep_dropped(&mut self, id: ReplayId) {
-        let Some(RegisteredReplay {
-            ranges, dropped, ..
-        }) = self.replays.known_mut(id)
-        else {
+        let Some(RegisteredReplay { ranges, dropped, .. }) = self.replays.known_mut(id) else {
             return;
         };
         let is_dropped = |range: &mut TabletGrant| dropped.contains(&range.table);

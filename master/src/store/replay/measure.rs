@@ -33,11 +33,7 @@ impl Need {
     /// The most that `bytes` bytes of a log need. A report of its master lowers that.
     fn at_worst(bytes: u64, last: Option<LastReport>) -> Self {
         let more = |reported: u64| reported.saturating_add(reported / KEPT_FREE);
-        let most = LastReport {
-            reserved: u64::MAX,
-            objects: u64::MAX,
-            unused: u64::MAX,
-        };
+        let most = LastReport { reserved: u64::MAX, objects: u64::MAX, unused: u64::MAX };
         let last = last.map_or(most, |last| LastReport {
             reserved: more(last.reserved),
             objects: more(last.objects),
@@ -144,11 +140,7 @@ impl Replay {
             let tablet = place.and_then(|(table, hash)| self.tablets.tablet_of(table, hash));
             if tablet.is_some_and(|tablet| at_position >= tablet.takeover) {
                 let key = winners.key.fingerprint(table, key);
-                let found = Winner {
-                    version,
-                    at: at_position,
-                    takes,
-                };
+                let found = Winner { version, at: at_position, takes };
                 winners.note(key, found);
             }
         }

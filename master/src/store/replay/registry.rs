@@ -62,11 +62,11 @@ impl Replays {
         let overlapping = |known: &&RegisteredReplay| first_overlap(&known.ranges, grant).is_some();
         match self.known.iter().find(overlapping) {
             None => Ok(None),
-            Some(RegisteredReplay {
-                phase: ReplayPhase::Finished(at),
-                ranges,
-                ..
-            }) if ranges.binary_search(grant).is_ok() => Ok(Some(*at)),
+            Some(RegisteredReplay { phase: ReplayPhase::Finished(at), ranges, .. })
+                if ranges.binary_search(grant).is_ok() =>
+            {
+                Ok(Some(*at))
+            }
             Some(_) => Err(Overlap { grant: *grant }),
         }
     }

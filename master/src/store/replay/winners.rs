@@ -33,11 +33,7 @@ pub(super) struct Winners {
 
 impl Winners {
     pub(super) fn new(key: CertificateKey) -> Self {
-        Self {
-            key,
-            keys: BTreeMap::new(),
-            copies: Vec::new(),
-        }
+        Self { key, keys: BTreeMap::new(), copies: Vec::new() }
     }
 
     pub(super) fn note(&mut self, key: u128, found: Winner) {
@@ -72,10 +68,7 @@ impl Winners {
 
     pub(super) fn need(&self, calls: u64, scale: SizeClasses) -> Need {
         // Completions go into the log's free margin, as they did on the crashed master.
-        let mut need = Need {
-            beside: calls * calls::CALL_BYTES,
-            ..Need::default()
-        };
+        let mut need = Need { beside: calls * calls::CALL_BYTES, ..Need::default() };
         let mut objects = 0;
         for takes in self.keys.values().filter_map(|winner| winner.takes) {
             let takes = u64::from(takes.get());

@@ -42,13 +42,9 @@ impl OperationBatch<'_> {
         let writer = self.writer.as_mut().expect("it is locked");
         let may_write = self.peer.may(Op::Write, item.table);
         let watched = match self.tablets.owned_at(item.table, item.key, hash) {
-            Some(owned) => writer.watch(
-                (self.store, &self.guard),
-                owned,
-                watch,
-                may_write,
-                self.wall,
-            ),
+            Some(owned) => {
+                writer.watch((self.store, &self.guard), owned, watch, may_write, self.wall)
+            }
             None => Err(self.tablets.refusal(item.table, hash)),
         };
         match &watched {

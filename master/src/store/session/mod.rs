@@ -187,8 +187,7 @@ impl DataSession {
         let judged = lease();
         output.held.release(durability, judged, &mut output.replies);
         if !self.syncing.is_empty() {
-            self.syncing
-                .release(durability, judged, &mut output.replies);
+            self.syncing.release(durability, judged, &mut output.replies);
         }
         output.replies.seal();
         if !self.scans.is_empty() && !output.is_over() {
@@ -196,8 +195,7 @@ impl DataSession {
             if judged == MasterLease::Gone {
                 self.scans.refuse(&mut output);
             } else if judged == MasterLease::Held {
-                self.scans
-                    .step(store, &self.peer, &store.pin(), wall, &mut output);
+                self.scans.step(store, &self.peer, &store.pin(), wall, &mut output);
                 output.seal_or_hold(scanned, lease());
             }
         }
@@ -292,10 +290,7 @@ impl<'s> OperationBatch<'s> {
             self.store.prove(items.lease, self.peer.user())?;
             *self.lease = items.lease;
         }
-        self.caller = CallingClient {
-            client: items.lease.client,
-            ack: items.ack,
-        };
+        self.caller = CallingClient { client: items.lease.client, ack: items.ack };
         for _ in 0..done {
             items.next_into(&mut None)?;
         }
@@ -332,18 +327,11 @@ impl<'s> OperationBatch<'s> {
             (None, Some(lease))
         };
         if !self.scans.is_empty() && !self.output.is_over() {
-            self.scans.step(
-                self.store,
-                self.peer,
-                &self.guard,
-                self.wall,
-                &mut self.output,
-            );
+            self.scans.step(self.store, self.peer, &self.guard, self.wall, &mut self.output);
         }
         let lease = late.map_or(early, |judge| Some(judge()));
         self.ended = true;
-        self.output
-            .seal_or_hold(self.start, lease.unwrap_or(MasterLease::Gone));
+        self.output.seal_or_hold(self.start, lease.unwrap_or(MasterLease::Gone));
     }
 
     /// Whether so much waits that nothing more should be read from the connection.
@@ -433,8 +421,7 @@ impl<'s> OperationBatch<'s> {
                 self.answer_mutation(reply, item.id, &answer);
             }
         }
-        self.tally
-            .add(item.op, self.output.status, &self.store.counts);
+        self.tally.add(item.op, self.output.status, &self.store.counts);
     }
 
     #[inline]
@@ -486,10 +473,7 @@ impl<'s> OperationBatch<'s> {
             status: Status::Ok,
             version: object.version,
             value: object.value,
-            attributes: Attributes {
-                ttl: item.attributes.ttl,
-                counter: object.counter,
-            },
+            attributes: Attributes { ttl: item.attributes.ttl, counter: object.counter },
         };
         self.output.put(answer.shown, true, reply, &touched);
     }

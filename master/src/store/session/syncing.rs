@@ -28,10 +28,7 @@ impl OperationBatch<'_> {
         if !waits || !self.has_backups() {
             return self.answer_mutation(reply, item.id, &answer);
         }
-        let yes = ResponseItem {
-            version: answer.version,
-            ..response(item.id, Status::Ok, &[])
-        };
+        let yes = ResponseItem { version: answer.version, ..response(item.id, Status::Ok, &[]) };
         self.answer_when_synced(reply, &yes, answer.appended);
     }
 
@@ -39,9 +36,7 @@ impl OperationBatch<'_> {
     /// without a lock may have been committed by this master a moment ago.
     pub(super) fn commit_needs_sync(&self, participant: &Participant) -> bool {
         let is_alone = || {
-            let found = self
-                .store
-                .record(&self.guard, participant, RecordKind::Lock);
+            let found = self.store.record(&self.guard, participant, RecordKind::Lock);
             let lock = found.and_then(|found| Lock::read(found.object.value));
             lock.is_some_and(|lock| lock.intent.peers.is_empty())
         };

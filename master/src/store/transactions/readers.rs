@@ -70,11 +70,7 @@ pub(in crate::store) struct WaitingReaders {
 
 impl WaitingReaders {
     pub(super) fn new(filter: Arc<LockFilter>) -> Self {
-        Self {
-            all: BTreeMap::new(),
-            filter,
-            pruned: WallTerm::default(),
-        }
+        Self { all: BTreeMap::new(), filter, pruned: WallTerm::default() }
     }
 
     /// Whether a key gets no lock for a change now.

@@ -32,10 +32,7 @@ pub(in crate::store) struct LockFilter {
 
 impl Default for LockFilter {
     fn default() -> Self {
-        Self {
-            all: AtomicU32::new(0),
-            stripes: [const { AtomicU32::new(0) }; STRIPES],
-        }
+        Self { all: AtomicU32::new(0), stripes: [const { AtomicU32::new(0) }; STRIPES] }
     }
 }
 
@@ -101,10 +98,7 @@ fn span(table: TableId, first: KeyHash, last: KeyHash) -> RangeInclusive<RecordI
     let of = |hash, id: u64| Participant {
         table,
         hash,
-        transaction: TransactionId {
-            client: ClientId(id),
-            first: RpcId(id),
-        },
+        transaction: TransactionId { client: ClientId(id), first: RpcId(id) },
         index: id as u16,
     };
     (of(first, 0), RecordKind::Lock)..=(of(last, u64::MAX), RecordKind::Commit)
@@ -241,10 +235,7 @@ impl Records {
 
     /// The records whose numbers are below `number`.
     pub(super) fn older_than(&self, number: u64) -> impl Iterator<Item = &RecordId> {
-        let old = self
-            .known
-            .iter()
-            .filter(move |(_, one)| one.number < number);
+        let old = self.known.iter().filter(move |(_, one)| one.number < number);
         old.map(|(id, _)| id)
     }
 }

@@ -75,9 +75,7 @@ impl Reservation {
 fn began(of: Priority, writes: bool, now: WallTime) -> WallTime {
     let age = of.age.min(if writes { MAX_AGE } else { MAX_READER_AGE });
     let by_age = now.0.saturating_sub(age.as_micros() as u64);
-    let skew = of
-        .began()
-        .map_or(0, |claimed| i128::from(claimed.0) - i128::from(by_age));
+    let skew = of.began().map_or(0, |claimed| i128::from(claimed.0) - i128::from(by_age));
     WallTime(by_age.saturating_add_signed((skew % SKEW_STEP) as i64))
 }
 
@@ -123,11 +121,7 @@ impl Reservations {
         });
         let ahead = self.ahead(place, ticket, own.since, now);
         let has_turn = ahead == 0 && !claim.is_blocked;
-        let longest = if has_turn {
-            MAX_RESERVATION
-        } else {
-            MAX_WAITING_HOLD
-        };
+        let longest = if has_turn { MAX_RESERVATION } else { MAX_WAITING_HOLD };
         own.term = WallTerm::new(now, claim.hold.min(longest));
         if mutants::RESERVE_FOR_EVER.is_planted() {
             own.limit = None;

@@ -16,10 +16,7 @@ pub(super) struct WallTerm {
 
 impl WallTerm {
     pub(super) fn new(now: WallTime, length: Duration) -> Self {
-        Self {
-            began: now,
-            until: now + length,
-        }
+        Self { began: now, until: now + length }
     }
 
     pub(super) fn lasts(self, now: WallTime) -> bool {

@@ -24,8 +24,7 @@ impl Store {
     pub fn records_before(&self, number: u64) -> Vec<(Participant, RecordKind)> {
         let (writer, tablets) = (self.writer(), self.tablets());
         let old = writer.transactions.records.older_than(number).copied();
-        old.filter(|(one, _)| tablets.owned_at(one.table, &[], one.hash).is_some())
-            .collect()
+        old.filter(|(one, _)| tablets.owned_at(one.table, &[], one.hash).is_some()).collect()
     }
 
     /// The [peers](Participant::peers) that tell what becomes of a record, unless it has ended or

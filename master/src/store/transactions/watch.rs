@@ -27,10 +27,7 @@ pub(in crate::store) struct Absences {
 
 impl Default for Absences {
     fn default() -> Self {
-        Self {
-            removals: Box::new([0; STRIPES]),
-            takeovers: 0,
-        }
+        Self { removals: Box::new([0; STRIPES]), takeovers: 0 }
     }
 }
 

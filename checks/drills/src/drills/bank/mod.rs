@@ -89,12 +89,7 @@ impl Tellers {
     fn start_one(&mut self) -> Result<(), Failure> {
         let (told, number) = (self.told.clone(), self.told.lock().len());
         told.lock().push(Value::Null);
-        let arguments = [
-            "drill",
-            "teller",
-            &number.to_string(),
-            &self.accounts.to_string(),
-        ];
+        let arguments = ["drill", "teller", &number.to_string(), &self.accounts.to_string()];
         let mut command = Binary::OWN.command(&self.access, &arguments)?;
         let command = command.stdout(Stdio::piped()).stderr(Stdio::inherit());
         let mut child = command.kill_on_drop(true).spawn()?;
@@ -111,11 +106,7 @@ impl Tellers {
     }
 
     fn sum(&self, name: &str) -> u64 {
-        self.told
-            .lock()
-            .iter()
-            .filter_map(|one| one[name].as_u64())
-            .sum()
+        self.told.lock().iter().filter_map(|one| one[name].as_u64()).sum()
     }
 
     /// Waits until so many transfers are acknowledged.
@@ -126,9 +117,7 @@ impl Tellers {
             if self.sum("transfers") > progress.0 {
                 progress = (self.sum("transfers"), Instant::now());
             } else if progress.1.elapsed() > PATIENCE {
-                return Err(Failure::new(format!(
-                    "no transfer was made for {PATIENCE:?}"
-                )));
+                return Err(Failure::new(format!("no transfer was made for {PATIENCE:?}")));
             }
         }
         Ok(())
@@ -178,9 +167,7 @@ impl Auditor {
     }
 
     async fn audit(&self, audits: &mut Audits) -> Result<(), Error> {
-        let all = self
-            .client
-            .transact(async |tx| tx.multi_read(&self.table, &self.keys).await);
+        let all = self.client.transact(async |tx| tx.multi_read(&self.table, &self.keys).await);
         let all = Vec::from_iter(all.await?.iter().map(|one| balance(one.as_ref())));
         audits.done += 1;
         audits.wrong_totals += u64::from(all.iter().sum::<i64>() != OPENING * all.len() as i64);
@@ -194,10 +181,7 @@ async fn keep_auditing(
     accounts: u64,
     stop: Stop,
 ) -> Result<Audits, Failure> {
-    let (auditor, mut audits) = (
-        Auditor::connect(&access, accounts).await?,
-        Audits::default(),
-    );
+    let (auditor, mut audits) = (Auditor::connect(&access, accounts).await?, Audits::default());
     while !stop.is_set() {
         auditor.audit(&mut audits).await?;
         tokio::time::sleep(PACE).await;
@@ -214,19 +198,13 @@ impl BankArgs {
         let auditor = Auditor::connect(&access, accounts).await?;
         let counts = auditor.client.create_table(COUNTS).await?;
         auditor.open_accounts().await?;
-        let mut tellers = Tellers {
-            access: access.clone(),
-            accounts,
-            running: Vec::new(),
-            told: Arc::default(),
-        };
+        let mut tellers =
+            Tellers { access: access.clone(), accounts, running: Vec::new(), told: Arc::default() };
         (0..self.tellers).try_for_each(|_| tellers.start_one())?;
         let mut auditing = Background::start(move |stop| keep_auditing(access, accounts, stop));
         let (mut audits, mut longest) = (Audits::default(), Duration::ZERO);
         for kill in 0..self.kills {
-            tellers
-                .reach((kill + 1) * self.transfers / (self.kills + 1))
-                .await?;
+            tellers.reach((kill + 1) * self.transfers / (self.kills + 1)).await?;
             let at = (kill % testbed.cluster.servers.len() as u64) as usize;
             testbed.crash(at).await?;
             testbed.cluster.servers[at].restart().await?;
@@ -264,15 +242,8 @@ impl BankArgs {
 
 /// Moves a quarter of the accounts to the server with this index, as soon as it takes them.
 async fn move_quarter(testbed: &mut Testbed, at: usize) -> Result<(), Failure> {
-    let (to, quarter) = (
-        testbed.cluster.servers[at].announcement.id,
-        testbed.random.draw() % 4,
-    );
-    let range = format!(
-        "{:016x}-{:016x}",
-        quarter << 62,
-        quarter << 62 | u64::MAX >> 2
-    );
+    let (to, quarter) = (testbed.cluster.servers[at].announcement.id, testbed.random.draw() % 4);
+    let range = format!("{:016x}-{:016x}", quarter << 62, quarter << 62 | u64::MAX >> 2);
     let arguments = ["move", ACCOUNTS, "--range", &range, "--to", &to.to_string()];
     let began = Instant::now();
     loop {
@@ -288,11 +259,8 @@ async fn move_quarter(testbed: &mut Testbed, at: usize) -> Result<(), Failure> {
 
 /// The acknowledged transfers that the tellers' counts lack.
 async fn lost(counts: &Table, acknowledged: &[Value]) -> Result<u64, Failure> {
-    let mut left = Vec::from_iter(
-        acknowledged
-            .iter()
-            .map(|one| one["transfers"].as_u64().unwrap_or(0)),
-    );
+    let mut left =
+        Vec::from_iter(acknowledged.iter().map(|one| one["transfers"].as_u64().unwrap_or(0)));
     let mut all = counts.scan();
     while let Some((key, count)) = all.next().await.transpose()? {
         let teller = String::from_utf8_lossy(&key)

@@ -51,12 +51,7 @@ impl Crowd {
             let mut all = JoinSet::new();
             for number in 0..clients {
                 let turns = (coming.clone(), going.clone());
-                all.spawn(run_client(
-                    addresses.clone(),
-                    number,
-                    counted.clone(),
-                    turns,
-                ));
+                all.spawn(run_client(addresses.clone(), number, counted.clone(), turns));
             }
             stop.wait().await;
             going.add_permits(AT_ONCE);
@@ -70,11 +65,7 @@ impl Crowd {
             }
             Ok(written)
         });
-        Self {
-            clients,
-            background,
-            seen,
-        }
+        Self { clients, background, seen }
     }
 
     /// Waits until all clients have tried to connect. Returns (connected, refused).

@@ -58,9 +58,7 @@ impl ClientsArgs {
         let mut crowd = Crowd::start(&testbed.cluster.addresses, clients);
         let (held, refused) = crowd.complete().await;
         let connected = began.elapsed();
-        timeline.print(format_args!(
-            "{held} clients are connected, {refused} could not"
-        ));
+        timeline.print(format_args!("{held} clients are connected, {refused} could not"));
 
         // Connect for each request, as `ramkeep status` does.
         let addresses = testbed.cluster.addresses.clone();

@@ -47,19 +47,12 @@ impl FrameFile {
     /// Opens the frame file in a backup's directory.
     pub(super) fn open(directory: &Path) -> Result<Self, Failure> {
         let path = directory.join(FRAME_FILE);
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .open(&path)
-            .map_err(unusable)?;
+        let file = OpenOptions::new().read(true).write(true).open(&path).map_err(unusable)?;
         let mut area = vec![0; SUPERBLOCK_AREA];
         file.read_exact_at(&mut area, 0).map_err(unusable)?;
         let (superblock, _) = Superblock::choose(&area)
             .map_err(|error| Failure::new(error).within(path.display()))?;
-        Ok(Self {
-            file,
-            geometry: superblock.geometry,
-        })
+        Ok(Self { file, geometry: superblock.geometry })
     }
 
     /// The complete replicas of that master.
@@ -67,9 +60,7 @@ impl FrameFile {
         let mut found = Vec::new();
         let mut page = vec![0; HEADER];
         for frame in 0..self.geometry.frames() {
-            self.file
-                .read_exact_at(&mut page, self.at(frame))
-                .map_err(unusable)?;
+            self.file.read_exact_at(&mut page, self.at(frame)).map_err(unusable)?;
             let state = FrameHeader::read(&page, self.geometry.segment_size()).state;
             if let Some((slot, _)) = state.filter(|(slot, _)| slot.master == master) {
                 found.push(FramedReplica { frame, slot });
@@ -100,25 +91,18 @@ impl FrameFile {
     /// Copies a frame as it is.
     pub(super) fn save(&self, held: &FramedReplica) -> Result<SavedFrame, Failure> {
         let mut bytes = vec![0; self.geometry.frame_len()];
-        self.file
-            .read_exact_at(&mut bytes, self.at(held.frame))
-            .map_err(unusable)?;
+        self.file.read_exact_at(&mut bytes, self.at(held.frame)).map_err(unusable)?;
         // The backup may have rewritten both slots meanwhile, so check the header of the copy.
         let header = FrameHeader::read(&bytes[..HEADER], self.geometry.segment_size());
         if header.state.is_none() {
             return Err(Failure::new("a frame was freed while it was copied"));
         }
-        Ok(SavedFrame {
-            frame: held.frame,
-            bytes,
-        })
+        Ok(SavedFrame { frame: held.frame, bytes })
     }
 
     /// Restores a frame from its saved copy.
     pub(super) fn bring_back(&self, saved: &SavedFrame) -> Result<(), Failure> {
-        self.file
-            .write_all_at(&saved.bytes, self.at(saved.frame))
-            .map_err(unusable)
+        self.file.write_all_at(&saved.bytes, self.at(saved.frame)).map_err(unusable)
     }
 
     fn at(&self, frame: u32) -> u64 {
@@ -154,10 +138,7 @@ mod tests {
             boot: BootId([2; 16]),
             kind: SegmentKind::Head,
             closed: true,
-            certificate: Certificate {
-                algorithm: 1,
-                hash: [3; 32],
-            },
+            certificate: Certificate { algorithm: 1, hash: [3; 32] },
         };
         let mut bytes = vec![0; geometry.file_len()];
         let put = |bytes: &mut [u8], at: usize, what: &[u8]| {
@@ -176,22 +157,16 @@ mod tests {
         let file = FrameFile::open(directory.path()).unwrap();
         assert!(file.replicas_of(ServerId(8)).unwrap().is_empty());
         let held = file.replicas_of(ServerId(7)).unwrap();
-        let [held] = &held[..] else {
-            panic!("{held:?}")
-        };
+        let [held] = &held[..] else { panic!("{held:?}") };
         assert_eq!((held.slot.segment, held.slot.closed), (SegmentId(3), true));
         let saved = file.save(held).unwrap();
         file.damage(held, &mut SplitMix(1)).unwrap();
         let after = file.save(held).unwrap();
-        let changed: Vec<usize> = (0..saved.bytes.len())
-            .filter(|at| saved.bytes[*at] != after.bytes[*at])
-            .collect();
+        let changed: Vec<usize> =
+            (0..saved.bytes.len()).filter(|at| saved.bytes[*at] != after.bytes[*at]).collect();
         assert_eq!(changed.len() as u64, FLIPS);
         let certified = HEADER..HEADER + LENGTH as usize;
-        assert!(
-            changed.iter().all(|at| certified.contains(at)),
-            "{changed:?}"
-        );
+        assert!(changed.iter().all(|at| certified.contains(at)), "{changed:?}");
         file.bring_back(&saved).unwrap();
         assert_eq!(file.save(held).unwrap().bytes, saved.bytes);
     }

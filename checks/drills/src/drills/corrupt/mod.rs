@@ -126,9 +126,7 @@ impl CorruptArgs {
             }
         };
         if self.copies != CopiesToDamage::Stale && chosen.is_empty() {
-            return Err(Failure::new(
-                "there was nothing to damage; use a larger --size",
-            ));
+            return Err(Failure::new("there was nothing to damage; use a larger --size"));
         }
         let mut damaged = BTreeSet::new();
         for replica in chosen {
@@ -180,9 +178,7 @@ impl CorruptArgs {
         let segments = replicas.iter().map(|one| one.held.slot.segment);
         let mut chosen = Vec::new();
         for segment in segments.collect::<BTreeSet<SegmentId>>() {
-            let copies = replicas
-                .iter()
-                .filter(|one| one.held.slot.segment == segment);
+            let copies = replicas.iter().filter(|one| one.held.slot.segment == segment);
             let mut copies: Vec<&VictimReplica> = copies.collect();
             let epochs: BTreeSet<_> = copies.iter().map(|one| one.held.slot.epoch).collect();
             if copies.len() == usize::from(self.common.replicas) && epochs.len() == 1 {
@@ -348,11 +344,7 @@ mod tests {
     use super::*;
 
     fn replica(segment: u64) -> DamagedReplica {
-        DamagedReplica {
-            backup: ServerId(2),
-            master: ServerId(1),
-            segment: SegmentId(segment),
-        }
+        DamagedReplica { backup: ServerId(2), master: ServerId(1), segment: SegmentId(segment) }
     }
 
     #[test]

@@ -130,9 +130,7 @@ impl CutArgs {
         let sides = cuts.iter().filter_map(|cut| cut["sides"].as_array());
         let sides: Vec<&Value> = sides.flatten().collect();
         let text = table(&sides, ["cut", "name", "first_ms", "all_ms"]);
-        testbed
-            .timeline
-            .print(format_args!("went on:\n{}", text.trim_end()));
+        testbed.timeline.print(format_args!("went on:\n{}", text.trim_end()));
         let went_on = sides.iter().filter_map(|side| side["all_ms"].as_f64());
         let went_on: Vec<f64> = went_on.collect();
         let within = self.within.map_or(f64::MAX, ms);
@@ -279,10 +277,9 @@ impl Cut {
                 let mut members = cluster.coordinators.iter();
                 let index = members.position(|one| one.announcement.id == leader);
                 let host = 1 + index.unwrap_or_default();
-                for (side, running) in [
-                    sides::commands(&testbed.access),
-                    sides::coordinator(&testbed.access, leader)?,
-                ] {
+                for (side, running) in
+                    [sides::commands(&testbed.access), sides::coordinator(&testbed.access, leader)?]
+                {
                     sides.push(side);
                     beside.push(running);
                 }
@@ -290,12 +287,7 @@ impl Cut {
                 (host, all.filter(|one| *one != host).collect())
             }
         };
-        Ok(Damage {
-            directions: self.directions(host, &peers),
-            servers,
-            sides,
-            beside,
-        })
+        Ok(Damage { directions: self.directions(host, &peers), servers, sides, beside })
     }
 
     fn directions(self, host: usize, peers: &[usize]) -> Vec<HostPair> {
@@ -332,11 +324,7 @@ mod tests {
 
     #[test]
     fn a_one_way_cut_drops_one_direction_of_each_link() {
-        let cut = |way| Cut {
-            link: CutLink::Server,
-            way,
-            time: Duration::from_secs(3),
-        };
+        let cut = |way| Cut { link: CutLink::Server, way, time: Duration::from_secs(3) };
         let directions = |way| cut(way).directions(1, &[2, 3]);
         assert_eq!(directions(CutDirection::Out), [[1, 2], [1, 3]]);
         assert_eq!(directions(CutDirection::In), [[2, 1], [3, 1]]);

@@ -40,23 +40,15 @@ impl NamespaceNetwork {
     /// Creates a network with this many hosts, and moves this thread into its middle.
     pub(super) fn make(hosts: usize) -> Result<Self, Failure> {
         if hosts > MAX_HOSTS {
-            return Err(Failure::usage(format_args!(
-                "at most {MAX_HOSTS} processes"
-            )));
+            return Err(Failure::usage(format_args!("at most {MAX_HOSTS} processes")));
         }
         let middle = Namespace::make()?;
         middle.enter()?;
         ip(["link set lo up".to_owned()])?;
         std::fs::write(FORWARD, "1").map_err(|error| {
-            Failure::new(format_args!(
-                "cannot enable packet forwarding ({FORWARD}): {error}"
-            ))
+            Failure::new(format_args!("cannot enable packet forwarding ({FORWARD}): {error}"))
         })?;
-        let mut network = Self {
-            middle,
-            hosts: Vec::new(),
-            undo: Vec::new(),
-        };
+        let mut network = Self { middle, hosts: Vec::new(), undo: Vec::new() };
         for number in 1..=hosts {
             let host = network.join(number)?;
             network.hosts.push(host);
@@ -70,10 +62,7 @@ impl NamespaceNetwork {
         let (near, far) = (address(1), address(2));
         let host = Namespace::make()?;
         ip([
-            format!(
-                "link add host{number} type veth peer name middle netns {}",
-                host.path()
-            ),
+            format!("link add host{number} type veth peer name middle netns {}", host.path()),
             format!("address add {near}/30 dev host{number}"),
             format!("link set host{number} up"),
         ])?;
@@ -85,10 +74,7 @@ impl NamespaceNetwork {
                 format!("route add default via {near}"),
             ])
         })??;
-        Ok(Host {
-            ip: far,
-            namespace: Some(host),
-        })
+        Ok(Host { ip: far, namespace: Some(host) })
     }
 
     /// Drops all packets in these directions from now on.
@@ -98,10 +84,8 @@ impl NamespaceNetwork {
             format!("from {from} to {to} blackhole")
         };
         let rules: Vec<String> = directions.iter().map(rule).collect();
-        self.undo
-            .extend(rules.iter().map(|rule| format!("rule del {rule}")));
-        self.middle
-            .within(|| ip(rules.iter().map(|rule| format!("rule add {rule}"))))?
+        self.undo.extend(rules.iter().map(|rule| format!("rule del {rule}")));
+        self.middle.within(|| ip(rules.iter().map(|rule| format!("rule add {rule}"))))?
     }
 
     /// Removes all cuts.
@@ -125,10 +109,7 @@ impl NamespaceNetwork {
             bound.map_err(|error| Failure::new(format_args!("cannot ping: {error}")))
         };
         let [from, to] = direction.map(|host| &self.hosts[host]);
-        Ok(Pinger {
-            from: socket(from, 0)?,
-            to: socket(to, PING_PORT)?,
-        })
+        Ok(Pinger { from: socket(from, 0)?, to: socket(to, PING_PORT)? })
     }
 }
 
@@ -179,9 +160,7 @@ fn ip(commands: impl IntoIterator<Item = String>) -> Result<(), Failure> {
         // If this write fails, `ip` has ended and explains why on standard error.
         let _ = input.write_all(words.as_bytes());
     }
-    let done = child
-        .wait_with_output()
-        .map_err(|error| why(&error.to_string()))?;
+    let done = child.wait_with_output().map_err(|error| why(&error.to_string()))?;
     if done.status.success() {
         return Ok(());
     }

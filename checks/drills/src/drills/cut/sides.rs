@@ -29,13 +29,7 @@ pub(super) struct CutSide {
 
 impl CutSide {
     fn new(name: String, read: impl Fn() -> Vec<u64> + 'static) -> Self {
-        Self {
-            name,
-            read: Box::new(read),
-            before: Vec::new(),
-            first: None,
-            all: None,
-        }
+        Self { name, read: Box::new(read), before: Vec::new(), first: None, all: None }
     }
 
     /// The tasks on the keys that this server owns.
@@ -57,11 +51,7 @@ impl CutSide {
     /// Checks which counters have grown since the end of the cut.
     pub(super) fn update(&mut self) {
         let (now, read) = (Instant::now(), (self.read)());
-        let mut went_on = self
-            .before
-            .iter()
-            .zip(&read)
-            .map(|(before, now)| now > before);
+        let mut went_on = self.before.iter().zip(&read).map(|(before, now)| now > before);
         if self.first.is_none() && went_on.clone().any(|on| on) {
             self.first = Some(now);
         }

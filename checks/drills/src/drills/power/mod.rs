@@ -152,9 +152,7 @@ impl PowerArgs {
             }
         }
         let text = table(series.each(), SHOWN);
-        round
-            .timeline
-            .print(format_args!("all rounds:\n{}", text.trim_end()));
+        round.timeline.print(format_args!("all rounds:\n{}", text.trim_end()));
         let ages = series.each().iter();
         let ages = ages.filter_map(|one| one["oldest_lost_ms"].as_f64());
         let oldest = ages.fold(0.0, f64::max);
@@ -191,13 +189,7 @@ impl PowerArgs {
             (_, 3) => Some(Resting::Accounts),
             _ => None,
         };
-        PowerStory {
-            name,
-            warning,
-            acceptor,
-            resting,
-            setup,
-        }
+        PowerStory { name, warning, acceptor, resting, setup }
     }
 
     async fn run_one(&self, story: &PowerStory, round: Round<'_>) -> Result<Report, Failure> {
@@ -241,8 +233,7 @@ impl PowerArgs {
         }
         let (count, all) = (outage.machines.len(), site.machines.len());
         timeline.print(format_args!("{count} of {all} machines have rebooted"));
-        site.start_again(|| within(self.stagger, &mut random))
-            .await?;
+        site.start_again(|| within(self.stagger, &mut random)).await?;
         timeline.print("all processes run");
         let back = restart::until_served(&site).await?;
         back.report(story.acceptor, outage.cut, &mut report);

@@ -62,11 +62,7 @@ impl Warning {
                 }
             }
             let cut = site.cut_power(&machines).await?;
-            return Ok(PowerCut {
-                began: cut,
-                cut,
-                machines,
-            });
+            return Ok(PowerCut { began: cut, cut, machines });
         }
         let mut crashes = watchers::new_crashes(&site.access).await;
         let (began, start) = (SystemTime::now(), Instant::now());
@@ -87,21 +83,14 @@ impl Warning {
             processes_stuck: if is_on_battery { 0 } else { running },
             recoveries_at_stop: crashes.finish().await?.len(),
         });
-        Ok(PowerCut {
-            began,
-            cut,
-            machines,
-        })
+        Ok(PowerCut { began, cut, machines })
     }
 
     async fn give(self, site: &mut Site, random: &mut SplitMix) -> Result<(), Failure> {
         let signal = match self {
             Self::None => return Ok(()),
             Self::Shutdown => {
-                return Binary::OWN
-                    .json(&site.access, &["shutdown"])
-                    .await
-                    .map(drop);
+                return Binary::OWN.json(&site.access, &["shutdown"]).await.map(drop);
             }
             Self::Term => Signal::TERM,
             Self::Power | Self::Battery(_) => Signal::POWER,

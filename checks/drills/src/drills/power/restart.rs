@@ -95,8 +95,7 @@ impl Comeback {
         for loss in losses {
             let until = Duration::from_micros(loss.kept_until_us.unwrap_or(0));
             self.unnamed += u64::from(loss.kept_until_us.is_none());
-            self.kept_until
-                .insert(loss.accept.master, SystemTime::UNIX_EPOCH + until);
+            self.kept_until.insert(loss.accept.master, SystemTime::UNIX_EPOCH + until);
         }
     }
 

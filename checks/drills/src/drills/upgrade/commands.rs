@@ -160,10 +160,7 @@ impl OldCommands {
     }
 
     fn judge_object(&self, printed: &Value) -> Result<(), Finding> {
-        let (key, value) = (
-            printed["key"].as_str().unwrap_or_default(),
-            &printed["value"],
-        );
+        let (key, value) = (printed["key"].as_str().unwrap_or_default(), &printed["value"]);
         let version = printed["version"].as_u64().unwrap_or_default();
         match self.objects.get(key) {
             _ if self.doubtful.iter().any(|one| one == key) => Ok(()),

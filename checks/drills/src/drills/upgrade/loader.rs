@@ -86,12 +86,8 @@ impl OldLoader {
         let rows = (0..BATCH).map(|row| format!("{}\n", json!({ "row": row, "batch": self.fed })));
         let rows: String = rows.collect();
         let written = self.input.write_all(rows.as_bytes()).await;
-        written.map_err(|error| {
-            (
-                Finding::Failed,
-                format!("the process takes no input: {error}"),
-            )
-        })?;
+        written
+            .map_err(|error| (Finding::Failed, format!("the process takes no input: {error}")))?;
         let began = Instant::now();
         loop {
             tokio::time::sleep(LOOK_EVERY).await;

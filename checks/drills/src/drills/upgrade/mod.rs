@@ -94,14 +94,7 @@ impl UpgradeDrill {
         let metadata = Metadata::start(&testbed.access).await?;
         let processes = testbed.cluster.coordinators.len() + testbed.cluster.servers.len();
         versions.check_unfinished(processes).await?;
-        Ok(Self {
-            testbed,
-            old,
-            old_clients,
-            metadata,
-            versions,
-            replacements: Vec::new(),
-        })
+        Ok(Self { testbed, old, old_clients, metadata, versions, replacements: Vec::new() })
     }
 
     /// Waits until clients of every kind have had more answers.

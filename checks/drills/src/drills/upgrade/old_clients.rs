@@ -48,11 +48,8 @@ impl OldClients {
     pub(super) async fn start(old: &Binary, access: &ClusterAccess) -> Result<Self, Failure> {
         let mut commands = OldCommands::begin(old, access).await?;
         let mut loader = OldLoader::begin(old, access).await?;
-        let mut clients = Self {
-            shared: Arc::default(),
-            turn: Arc::default(),
-            tasks: JoinSet::new(),
-        };
+        let mut clients =
+            Self { shared: Arc::default(), turn: Arc::default(), tasks: JoinSet::new() };
         let (shared, turn) = (clients.shared.clone(), clients.turn.clone());
         clients.tasks.spawn(async move {
             while !shared.stops.load(Relaxed) {

@@ -95,10 +95,7 @@ impl VersionChecks {
             return self.check_finished().await;
         }
         if old_processes > 0 {
-            match Binary::OWN
-                .run(&self.access, &["upgrade", "finish"])
-                .await?
-            {
+            match Binary::OWN.run(&self.access, &["upgrade", "finish"]).await? {
                 CommandEnd::Failed { message, .. } if message.contains("is upgraded") => {
                     self.finishes_refused += 1;
                 }
@@ -128,9 +125,7 @@ impl VersionChecks {
         {
             tokio::time::sleep(TRY_EVERY).await;
         }
-        let finished = Binary::OWN
-            .json(&self.access, &["upgrade", "finish"])
-            .await?;
+        let finished = Binary::OWN.json(&self.access, &["upgrade", "finish"]).await?;
         if finished["cluster_version"] != self.newest {
             self.find(format_args!("`finish` printed {finished}"));
         }
@@ -152,14 +147,11 @@ impl VersionChecks {
         }
         let counted = self.increment().await;
         let found = self.table.read(COUNTER).await?;
-        let is_right = found
-            .as_ref()
-            .is_some_and(|one| one.counter() == Some(self.sum) && one.ttl.is_some());
+        let is_right =
+            found.as_ref().is_some_and(|one| one.counter() == Some(self.sum) && one.ttl.is_some());
         if counted != Ok(self.sum) || !is_right {
             let sum = self.sum;
-            self.find(format_args!(
-                "increment {sum}: {counted:?}, and then {found:?}"
-            ));
+            self.find(format_args!("increment {sum}: {counted:?}, and then {found:?}"));
         }
         Ok(())
     }

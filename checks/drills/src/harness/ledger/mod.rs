@@ -69,11 +69,7 @@ impl LedgerLoad {
             }
             Ok(running.join_all().await)
         });
-        Ok(Self {
-            acknowledged,
-            running: Some(writers),
-            stopped: Vec::new(),
-        })
+        Ok(Self { acknowledged, running: Some(writers), stopped: Vec::new() })
     }
 
     /// The changes that were acknowledged so far.

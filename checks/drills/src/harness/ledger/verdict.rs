@@ -75,11 +75,7 @@ pub(crate) struct Excuse {
 impl Excuse {
     /// No change may be lost.
     pub(crate) fn none() -> Self {
-        Self {
-            cut: SystemTime::now(),
-            window: None,
-            kept_until: BTreeMap::new(),
-        }
+        Self { cut: SystemTime::now(), window: None, kept_until: BTreeMap::new() }
     }
 
     /// The time that the cluster names for a first owner. Its keys may have moved to any master.

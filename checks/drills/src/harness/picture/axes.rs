@@ -15,36 +15,19 @@ pub(super) struct Scale {
 impl Scale {
     /// `from` is at the pixel `start`, `to` at `end`.
     pub(super) fn linear(from: f64, to: f64, start: f64, end: f64) -> Self {
-        Self {
-            from,
-            to,
-            start,
-            end,
-            log: false,
-        }
+        Self { from, to, start, end, log: false }
     }
 
     /// As [`Scale::linear`], by powers of ten. Both ends are above 0.
     pub(super) fn log(from: f64, to: f64, start: f64, end: f64) -> Self {
-        Self {
-            log: true,
-            ..Self::linear(from.log10(), to.log10(), start, end)
-        }
+        Self { log: true, ..Self::linear(from.log10(), to.log10(), start, end) }
     }
 
     /// The pixel of a value.
     pub(super) fn pixel(&self, value: f64) -> f64 {
-        let value = if self.log {
-            value.max(1e-9).log10()
-        } else {
-            value
-        };
+        let value = if self.log { value.max(1e-9).log10() } else { value };
         let span = self.to - self.from;
-        let part = if span > 0.0 {
-            (value - self.from) / span
-        } else {
-            0.0
-        };
+        let part = if span > 0.0 { (value - self.from) / span } else { 0.0 };
         self.start + part.clamp(0.0, 1.0) * (self.end - self.start)
     }
 }
@@ -114,18 +97,12 @@ mod tests {
     #[test]
     fn ticks_are_round_and_within() {
         let texts = |first, last| -> Vec<String> {
-            ticks(first, last, 5)
-                .into_iter()
-                .map(|(_, text)| text)
-                .collect()
+            ticks(first, last, 5).into_iter().map(|(_, text)| text).collect()
         };
         assert_eq!(texts(-1.0, 4.0), ["-1", "0", "1", "2", "3", "4"]);
         assert_eq!(texts(0.0, 0.9), ["0.0", "0.2", "0.4", "0.6", "0.8"]);
         assert_eq!(texts(0.0, 4_200.0), ["0", "1000", "2000", "3000", "4000"]);
-        let decades: Vec<f64> = decades(0.3, 840.0)
-            .into_iter()
-            .map(|(value, _)| value)
-            .collect();
+        let decades: Vec<f64> = decades(0.3, 840.0).into_iter().map(|(value, _)| value).collect();
         assert_eq!(decades, [0.1, 1.0, 10.0, 100.0, 1_000.0]);
     }
 

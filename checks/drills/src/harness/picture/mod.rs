@@ -49,18 +49,11 @@ pub(crate) fn save(scene: &Scene<'_>, path: &Path) -> Result<(), Failure> {
 fn draw(scene: &Scene<'_>) -> Option<String> {
     let (from, to) = span(scene.marks)?;
     let zero = scene.marks.iter().map(|mark| mark.at).min()?;
-    let mut frame = TimeAxis {
-        time: Scale::linear(0.0, 1.0, LEFT, RIGHT),
-        zero,
-    };
+    let mut frame = TimeAxis { time: Scale::linear(0.0, 1.0, LEFT, RIGHT), zero };
     let (first, last) = (frame.seconds(from), frame.seconds(to));
     frame.time = Scale::linear(first, last, LEFT, RIGHT);
     let windows = windows(scene, from, to);
-    let last_panel = if scene.bytes.is_empty() {
-        LOWER
-    } else {
-        LOWEST
-    };
+    let last_panel = if scene.bytes.is_empty() { LOWER } else { LOWEST };
     let (top, bottom) = (UPPER.0, last_panel.1);
     let height = bottom + 48.0 + legend_height(scene);
     let mut svg = head(scene.title, height);
@@ -141,10 +134,7 @@ fn time_axis(svg: &mut String, frame: &TimeAxis, (first, last): (f64, f64), bott
         );
     }
     let (x, y) = ((LEFT + RIGHT) / 2.0, bottom + 36.0);
-    let _ = writeln!(
-        svg,
-        "<text class=\"middle soft\" x=\"{x}\" y=\"{y}\">seconds</text>"
-    );
+    let _ = writeln!(svg, "<text class=\"middle soft\" x=\"{x}\" y=\"{y}\">seconds</text>");
 }
 
 /// Lines down through all panels, with slanted labels that are moved apart.
@@ -207,9 +197,7 @@ fn legend(svg: &mut String, scene: &Scene<'_>, top: f64) {
 }
 
 fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('"', "&quot;")
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('"', "&quot;")
 }
 
 #[cfg(test)]
@@ -235,19 +223,11 @@ mod tests {
             group: (ms % 2) as u16,
         };
         let samples: Vec<LatencySample> = (0..900).map(sample).collect();
-        let marks = [(0, "server 1 killed"), (200, "a < b & \"c\"")].map(|(ms, name)| Mark {
-            at: at(ms),
-            name: name.into(),
-        });
-        let parts = [Part {
-            name: "detect",
-            from: at(0),
-            to: at(200),
-        }];
-        let bytes = [(0, 7), (400, 7), (500, 9), (900, 9)].map(|(ms, id)| LiveBytes {
-            at: at(ms),
-            masters: vec![(1, 5 << 20), (id, 3 << 20)],
-        });
+        let marks = [(0, "server 1 killed"), (200, "a < b & \"c\"")]
+            .map(|(ms, name)| Mark { at: at(ms), name: name.into() });
+        let parts = [Part { name: "detect", from: at(0), to: at(200) }];
+        let bytes = [(0, 7), (400, 7), (500, 9), (900, 9)]
+            .map(|(ms, id)| LiveBytes { at: at(ms), masters: vec![(1, 5 << 20), (id, 3 << 20)] });
         let svg = draw(&Scene {
             title: "a drill",
             marks: &marks,

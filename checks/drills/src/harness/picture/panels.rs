@@ -49,10 +49,7 @@ pub(super) fn latency(svg: &mut String, frame: &TimeAxis, windows: &Windows) {
     let least = known().map(|[p50, ..]| p50).fold(1.0, f64::min);
     let most = known().map(|[.., max]| max).fold(1.0, f64::max);
     let ticks = decades(least, most);
-    let ends = (
-        ticks.first().map_or(0.1, |one| one.0),
-        ticks.last().map_or(1.0, |one| one.0),
-    );
+    let ends = (ticks.first().map_or(0.1, |one| one.0), ticks.last().map_or(1.0, |one| one.0));
     let scale = Scale::log(ends.0, ends.1, bottom, top);
     grid(svg, &scale, ticks, (top, bottom));
     axis_title(svg, "latency, ms", (top, bottom));
@@ -111,10 +108,7 @@ pub(super) fn bytes(
     let note = "data that is moving counts at both servers";
     let (x, base) = (RIGHT - CHARACTER * note.len() as f64, top + 16.0);
     backdrop(svg, x, top);
-    let _ = writeln!(
-        svg,
-        "<text class=\"soft\" x=\"{x:.1}\" y=\"{base}\">{note}</text>"
-    );
+    let _ = writeln!(svg, "<text class=\"soft\" x=\"{x:.1}\" y=\"{base}\">{note}</text>");
 }
 
 /// A server's band at one moment, in pixels.
@@ -137,9 +131,7 @@ fn corners(points: &[(f64, f64)]) -> String {
 fn place_of_name(band: &[BandSlice]) -> Option<(f64, f64)> {
     let room_from = |first: usize| {
         let left = band[first].x;
-        let count = band[first..]
-            .iter()
-            .position(|one| one.x >= left + NAME_WIDTH)?;
+        let count = band[first..].iter().position(|one| one.x >= left + NAME_WIDTH)?;
         let under = &band[first..=first + count];
         let top = under.iter().map(|one| one.top).fold(f64::MIN, f64::max);
         let bottom = under.iter().map(|one| one.bottom).fold(f64::MAX, f64::min);
@@ -147,10 +139,8 @@ fn place_of_name(band: &[BandSlice]) -> Option<(f64, f64)> {
     };
     let places = (0..band.len()).filter_map(room_from);
     let (left, top, height) = places.max_by(|one, other| one.2.total_cmp(&other.2))?;
-    (height >= NAME_HEIGHT).then_some((
-        left + NAME_WIDTH / 2.0,
-        top + (height + NAME_HEIGHT) / 2.0 - 1.0,
-    ))
+    (height >= NAME_HEIGHT)
+        .then_some((left + NAME_WIDTH / 2.0, top + (height + NAME_HEIGHT) / 2.0 - 1.0))
 }
 
 fn grid(svg: &mut String, scale: &Scale, ticks: Vec<(f64, String)>, (top, bottom): (f64, f64)) {
@@ -163,10 +153,8 @@ fn grid(svg: &mut String, scale: &Scale, ticks: Vec<(f64, String)>, (top, bottom
              <text class=\"end\" x=\"{at}\" y=\"{base:.1}\">{text}</text>"
         );
     }
-    let _ = writeln!(
-        svg,
-        "<path class=\"axis\" d=\"M{LEFT} {top}V{bottom}H{RIGHT}\" fill=\"none\"/>"
-    );
+    let _ =
+        writeln!(svg, "<path class=\"axis\" d=\"M{LEFT} {top}V{bottom}H{RIGHT}\" fill=\"none\"/>");
 }
 
 fn axis_title(svg: &mut String, text: &str, (top, bottom): (f64, f64)) {

@@ -32,11 +32,7 @@ pub(super) struct Windows {
 /// The scene's samples from `from` to `to`.
 pub(super) fn windows(scene: &Scene<'_>, from: Instant, to: Instant) -> Windows {
     let span = to.duration_since(from);
-    let mut width = if span <= NARROW_UP_TO {
-        NARROW
-    } else {
-        2 * NARROW
-    };
+    let mut width = if span <= NARROW_UP_TO { NARROW } else { 2 * NARROW };
     width = width.max(span / MAX_WINDOWS);
     // Drop a partial last window: its throughput would look too low.
     let count = (span.as_secs_f64() / width.as_secs_f64() + 1e-6).floor() as u32;

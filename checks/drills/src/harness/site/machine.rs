@@ -59,12 +59,7 @@ impl DrillMachine {
     /// directory must be in a temporary `ClusterDirectory`.
     pub(crate) fn make(planned: &mut Planned, bytes: u64) -> Result<Self, Failure> {
         let name = format!("ramkeep-drill-{:016x}", getrandom::u64()?);
-        let cgroup = Path::new(if has_cgroups_1() {
-            CGROUPS_1
-        } else {
-            CGROUPS_2
-        })
-        .join(name);
+        let cgroup = Path::new(if has_cgroups_1() { CGROUPS_1 } else { CGROUPS_2 }).join(name);
         let image = new_image()?;
         image.set_len(bytes)?;
         let machine = Self {
@@ -180,10 +175,7 @@ impl DrillMachine {
 
     fn limit(&self, device: &str, rate: Option<u64>) -> io::Result<()> {
         let (file, limit) = match (has_cgroups_1(), rate) {
-            (true, _) => (
-                "blkio.throttle.write_bps_device",
-                rate.unwrap_or(0).to_string(),
-            ),
+            (true, _) => ("blkio.throttle.write_bps_device", rate.unwrap_or(0).to_string()),
             (false, Some(rate)) => ("io.max", format!("wbps={rate}")),
             (false, None) => ("io.max", "wbps=max".to_owned()),
         };

@@ -109,15 +109,9 @@ impl Site {
         }
         let cluster = Cluster::start(plan, |_| {}).await?;
         cluster.stop_balancing().await?;
-        let access = ClusterAccess {
-            addresses: cluster.addresses.clone(),
-            ..ClusterAccess::default()
-        };
-        Ok(Self {
-            machines,
-            cluster,
-            access,
-        })
+        let access =
+            ClusterAccess { addresses: cluster.addresses.clone(), ..ClusterAccess::default() };
+        Ok(Self { machines, cluster, access })
     }
 
     /// The number of the first server's machine.
@@ -136,8 +130,7 @@ impl Site {
     /// The machines whose processes run.
     pub(crate) fn running(&mut self) -> Vec<usize> {
         let all = 0..self.machines.len();
-        all.filter(|at| self.process(*at).ended().is_none())
-            .collect()
+        all.filter(|at| self.process(*at).ended().is_none()).collect()
     }
 
     /// Cuts the power of these machines at once, and returns the time just before that.
@@ -200,12 +193,7 @@ impl Site {
 
 impl Drop for Site {
     fn drop(&mut self) {
-        for process in self
-            .cluster
-            .coordinators
-            .iter()
-            .chain(&self.cluster.servers)
-        {
+        for process in self.cluster.coordinators.iter().chain(&self.cluster.servers) {
             // It fails only for a process that has ended.
             let _ = process.signal(Signal::KILL);
         }

@@ -26,9 +26,7 @@ pub(super) fn counter(found: Option<&Object>) -> ReadValue {
         return ReadValue::Sum(0);
     };
     let bytes = object.value.as_ref().try_into();
-    bytes.map_or(ReadValue::Foreign, |bytes| {
-        ReadValue::Sum(u64::from_le_bytes(bytes))
-    })
+    bytes.map_or(ReadValue::Foreign, |bytes| ReadValue::Sum(u64::from_le_bytes(bytes)))
 }
 
 /// Judges a read that began when the record's floor was `floor`. An older value is `if_old`.

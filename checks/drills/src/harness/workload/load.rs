@@ -150,9 +150,7 @@ pub(super) fn groups(
             names.filter(|name| owner(0, name) == Some(group.owner))
         };
         let counters = own("counter").take(TASKS_PER_SERVER as usize);
-        group.counters = counters
-            .map(|name| (name, TrackedObject::default()))
-            .collect();
+        group.counters = counters.map(|name| (name, TrackedObject::default())).collect();
         group.probes = own("probe").take(PROBES).collect();
     }
     Ok(groups)

@@ -50,12 +50,8 @@ impl VerifiedWorkload {
     ) -> Result<Self, Failure> {
         let client = access.connect().await?.with_deadline(LOAD_DEADLINE);
         let (spread, tables) = Spread::make(access, &client, data.tables).await?;
-        let loader = Loader {
-            client: client.clone(),
-            spread: spread.clone(),
-            tables,
-            data: data.clone(),
-        };
+        let loader =
+            Loader { client: client.clone(), spread: spread.clone(), tables, data: data.clone() };
         let records = loader.load().await?;
         let objects = records.len() as u64;
         let map = client.tablet_map().await?;
@@ -83,11 +79,7 @@ impl VerifiedWorkload {
         let done = |group: &KeyGroup| group.counts.tally().operations;
         let groups = self.shared.groups.iter().filter(|group| wanted(group));
         let before: Vec<(&KeyGroup, u64)> = groups.map(|group| (group, done(group))).collect();
-        let is_done = || {
-            before
-                .iter()
-                .all(|(one, count)| done(one) >= count + PROGRESS_STEP)
-        };
+        let is_done = || before.iter().all(|(one, count)| done(one) >= count + PROGRESS_STEP);
         until("progress of the workload", PACE, is_done).await
     }
 

@@ -125,8 +125,6 @@ impl WorkloadState {
     /// The combined tally of the wanted groups.
     pub(crate) fn tally(&self, wanted: impl Fn(&KeyGroup) -> bool) -> Tally {
         let groups = self.groups.iter().filter(|group| wanted(group));
-        groups.fold(Tally::default(), |tally, group| {
-            tally.and(group.counts.tally())
-        })
+        groups.fold(Tally::default(), |tally, group| tally.and(group.counts.tally()))
     }
 }

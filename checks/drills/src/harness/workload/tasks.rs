@@ -97,10 +97,7 @@ impl WorkloadTask {
         let took = began.elapsed();
         let what = format_args!("{what} after {took:.1?}: {error}");
         self.group().counts.find(Finding::Failed, what);
-        if let Error::Timeout {
-            maybe_applied: true,
-        } = error
-        {
+        if let Error::Timeout { maybe_applied: true } = error {
             self.group().counts.uncertain();
         }
     }
@@ -181,10 +178,8 @@ impl WorkloadTask {
         let done = done.map(|version| version.map(Some));
         let gone = table.multi_remove(&keys).await;
         let mut doubtful = Vec::new();
-        for ((number, sequence), done) in written
-            .into_iter()
-            .zip(done)
-            .chain(removed.into_iter().zip(gone))
+        for ((number, sequence), done) in
+            written.into_iter().zip(done).chain(removed.into_iter().zip(gone))
         {
             let counts = &self.group().counts;
             match done {
@@ -256,17 +251,11 @@ impl WorkloadTask {
     async fn remove(&self, number: u64, known: KnownKey, rule: Reject) -> Result<KnownKey, Error> {
         let removed = self.table(number).remove_with(key(number), rule).await?;
         if removed != known.exists.then_some(known.version) {
-            let what = format_args!(
-                "{} removed at {removed:?}, not {:?}",
-                key(number),
-                known.version
-            );
+            let what =
+                format_args!("{} removed at {removed:?}, not {:?}", key(number), known.version);
             self.group().counts.find(Finding::Wrong, what);
         }
-        Ok(KnownKey {
-            exists: false,
-            ..known
-        })
+        Ok(KnownKey { exists: false, ..known })
     }
 
     /// Checks that a conditional write is rejected with the known version.
@@ -327,14 +316,12 @@ impl WorkloadTask {
             let began = Instant::now();
             let done = match counter {
                 Some((name, record)) => {
-                    self.read_one(&self.tables[0], record, name, check::counter)
-                        .await
+                    self.read_one(&self.tables[0], record, name, check::counter).await
                 }
                 None => {
                     let seen = |found: Option<&Object>| check::object(&shared, number, found);
                     let record = &shared.records[number as usize].0;
-                    self.read_one(self.table(number), record, &key(number), seen)
-                        .await
+                    self.read_one(self.table(number), record, &key(number), seen).await
                 }
             };
             match done {

@@ -26,9 +26,7 @@ impl RedisHistory {
             expected[transfer.to as usize] += transfer.amount;
         }
         if balances != expected {
-            return Err(format!(
-                "the balances are {balances:?} instead of {expected:?}"
-            ));
+            return Err(format!("the balances are {balances:?} instead of {expected:?}"));
         }
         let is_due =
             |one: &SentCommand| matches!(one.intent, Intent::Transfer(_)) && one.precedes(reader);

@@ -150,11 +150,8 @@ fn elements(reply: &Reply) -> Result<Vec<Element>, String> {
         let (number, at) = str::from_utf8(text).ok()?.split_once('.')?;
         Some((number.parse().ok()?, at.parse().ok()?))
     };
-    let all = leaves(reply)
-        .into_iter()
-        .filter(|leaf| **leaf != Reply::Null);
-    all.map(|leaf| element(leaf).ok_or_else(|| format!("nobody wrote {leaf:?}")))
-        .collect()
+    let all = leaves(reply).into_iter().filter(|leaf| **leaf != Reply::Null);
+    all.map(|leaf| element(leaf).ok_or_else(|| format!("nobody wrote {leaf:?}"))).collect()
 }
 
 impl RedisHistory {
@@ -198,8 +195,7 @@ impl RedisHistory {
             (Some("ERR no such key"), Intent::Rename(_)) => CommandFate::Refused,
             (Some(text), _) if text.starts_with("OOM") => {
                 self.counts.full += 1;
-                self.stuck
-                    .extend(intent.needs_no_memory().then(|| told(text)));
+                self.stuck.extend(intent.needs_no_memory().then(|| told(text)));
                 CommandFate::Refused
             }
             (Some(text), _) if text.contains("may or may not have been applied") => return,

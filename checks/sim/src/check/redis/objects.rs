@@ -18,11 +18,8 @@ pub struct RedisObjects(BTreeMap<Place, StoredValue>);
 impl RedisObjects {
     /// Adds an object.
     pub fn insert(&mut self, place: Place, object: Object) {
-        let stored = StoredValue {
-            value: object.value,
-            is_counter: object.is_counter,
-            expires: None,
-        };
+        let stored =
+            StoredValue { value: object.value, is_counter: object.is_counter, expires: None };
         self.0.insert(place, stored);
     }
 
@@ -30,12 +27,7 @@ impl RedisObjects {
     pub(super) fn answer(&self, intent: Intent) -> Reply {
         let mut keyspace = Keyspace::new(intent.db(), 0, 0);
         let requests = intent.requests(0);
-        Reply::Array(
-            requests
-                .iter()
-                .map(|one| self.run(&mut keyspace, one))
-                .collect(),
-        )
+        Reply::Array(requests.iter().map(|one| self.run(&mut keyspace, one)).collect())
     }
 
     fn run(&self, keyspace: &mut Keyspace, request: &Request) -> Reply {
@@ -70,10 +62,7 @@ impl RedisObjects {
     /// # Errors
     /// The collections that are gone and have parts.
     pub fn check_owners(&self, loads: usize) -> Result<(), String> {
-        let parts = self
-            .0
-            .keys()
-            .filter_map(|(db, key)| Some((*db, part_of(key)?)));
+        let parts = self.0.keys().filter_map(|(db, key)| Some((*db, part_of(key)?)));
         let unowned = parts.filter(|&(db, part)| self.has_owner(db, part) != Some(true));
         let gone = BTreeSet::from_iter(unowned.map(|(db, (id, _))| (db, id)));
         let is_leased = |&(db, id): &(u8, u64)| {
@@ -85,9 +74,7 @@ impl RedisObjects {
                 let entry =
                     |&(db, id): &(u8, u64)| self.0.get(&(REGISTRY, Registration::listing(db, id)));
                 let entries = Vec::from_iter(gone.iter().map(entry));
-                Err(format!(
-                    "parts of {gone:?} have no owner; the registry has {entries:?}"
-                ))
+                Err(format!("parts of {gone:?} have no owner; the registry has {entries:?}"))
             }
         }
     }

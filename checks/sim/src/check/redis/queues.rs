@@ -42,14 +42,9 @@ impl RedisHistory {
 
     /// Each element that a client has got by a pop, with that pop.
     fn popped(&self) -> impl Iterator<Item = (Element, &SentCommand)> {
-        let pops = self
-            .done()
-            .filter(|(_, one, _)| matches!(one.intent, Intent::Pop(..)));
+        let pops = self.done().filter(|(_, one, _)| matches!(one.intent, Intent::Pop(..)));
         pops.flat_map(|(_, pop, reply)| {
-            elements(reply)
-                .into_iter()
-                .flatten()
-                .map(move |one| (one, pop))
+            elements(reply).into_iter().flatten().map(move |one| (one, pop))
         })
     }
 
@@ -85,11 +80,7 @@ impl RedisHistory {
         for (number, command) in self.commands.iter().enumerate() {
             match command.intent {
                 Intent::Push(count) if command.precedes(reader) => {
-                    missing.extend(
-                        (0..count)
-                            .map(|at| (number, at))
-                            .filter(|one| !is_known(one)),
-                    );
+                    missing.extend((0..count).map(|at| (number, at)).filter(|one| !is_known(one)));
                 }
                 Intent::Pop(_, count) if command.fate == CommandFate::Open => {
                     unanswered += count * u64::from(command.may_precede(reader));
@@ -99,9 +90,9 @@ impl RedisHistory {
         }
         match missing.len() as u64 <= unanswered {
             true => Ok(()),
-            false => Err(format!(
-                "{missing:?} are gone, and pops without a reply explain {unanswered}"
-            )),
+            false => {
+                Err(format!("{missing:?} are gone, and pops without a reply explain {unanswered}"))
+            }
         }
     }
 }

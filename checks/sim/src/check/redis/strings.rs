@@ -37,11 +37,7 @@ impl RedisHistory {
         has_lost: bool,
     ) -> Result<(), String> {
         for (counter, value) in shown(reader, reply) {
-            let all = || {
-                self.commands
-                    .iter()
-                    .filter(|one| incremented(one) == Some(counter))
-            };
+            let all = || self.commands.iter().filter(|one| incremented(one) == Some(counter));
             let is_in_line = |one: &SentCommand| {
                 one.connection == reader.connection
                     && one.began <= reader.began
@@ -52,9 +48,7 @@ impl RedisHistory {
             let least = all().filter(is_due).count() as i64;
             let most = all().filter(|one| one.may_precede(reader)).count() as i64;
             if !(least..=most).contains(&value) {
-                return Err(format!(
-                    "counter {counter} is {value} instead of {least} to {most}"
-                ));
+                return Err(format!("counter {counter} is {value} instead of {least} to {most}"));
             }
         }
         Ok(())
@@ -81,9 +75,7 @@ impl RedisHistory {
             let wrote = numbers(reply)[0] as usize;
             let source = self.source(wrote, &self.commands[number + 1]);
             let is_known = source == Some(Intent::SetSide(side));
-            is_known
-                .then_some(wrote)
-                .ok_or_else(|| format!("nobody wrote {reply:?}"))
+            is_known.then_some(wrote).ok_or_else(|| format!("nobody wrote {reply:?}"))
         };
         let due = set(1, second)? - 1;
         let is_older =

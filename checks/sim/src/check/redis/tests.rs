@@ -45,12 +45,7 @@ fn an_element_is_popped_once_or_remains_unless_its_pop_has_no_reply() {
 fn a_power_failure_may_take_back_a_push_but_no_transfer() {
     let lost_push = played(&[(Intent::Push(1), "1"), (QUEUES, "")]);
     assert_eq!(lost_push.check(true), Ok(()));
-    let transfer = Intent::Transfer(BankTransfer {
-        from: 0,
-        to: 1,
-        amount: 5,
-        is_script: false,
-    });
+    let transfer = Intent::Transfer(BankTransfer { from: 0, to: 1, amount: 5, is_script: false });
     let survives = |noted_and_balances: &str| {
         let bank = noted_and_balances.to_owned() + &" 0".repeat(ACCOUNTS as usize - 2);
         let history = played(&[(transfer, ""), (Intent::Look(Section::Bank), &bank)]);
@@ -76,10 +71,6 @@ fn an_album_is_in_a_state_that_it_once_had() {
 fn damage_and_a_pop_that_is_refused_for_memory_are_noted() {
     let damaged = played(&[(QUEUES, "ERR the collection is damaged")]);
     assert_eq!(damaged.wrongs.len(), 1);
-    assert!(
-        played(&[(Intent::Pop(0, 1), "OOM")])
-            .first_stuck()
-            .is_some()
-    );
+    assert!(played(&[(Intent::Pop(0, 1), "OOM")]).first_stuck().is_some());
     assert!(played(&[(Intent::Push(1), "OOM")]).first_stuck().is_none());
 }

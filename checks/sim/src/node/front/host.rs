@@ -23,9 +23,7 @@ use super::transaction::SimTransaction;
 use crate::context::Context;
 use crate::rng::Rng;
 
-const LATE: Error = Error::Timeout {
-    maybe_applied: false,
-};
+const LATE: Error = Error::Timeout { maybe_applied: false };
 
 type FrontSession = ClientSession<OutboundId>;
 type OpResult = Result<Outcome, Error>;
@@ -150,11 +148,7 @@ impl SimHost {
                 NotStarted::Full => unreachable!("a simulated front has few operations"),
             })
         };
-        let mut running = HostCall {
-            host: self,
-            call,
-            begun: (0..count).map(begin).collect(),
-        };
+        let mut running = HostCall { host: self, call, begun: (0..count).map(begin).collect() };
         poll_fn(|cx| {
             let session = &mut self.state().session;
             if !session.is_over(call) {

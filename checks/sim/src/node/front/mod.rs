@@ -43,17 +43,10 @@ impl FrontNode {
     pub fn new(coordinators: &[String], config: FrontConfig, mut rng: Rng) -> Self {
         let identity = Identity::new(None);
         let session = ClientSession::new(identity.clone(), coordinators.to_vec(), rng.bytes());
-        let limits = FrontLimits {
-            deadline: config.deadline,
-            ..FrontLimits::default()
-        };
+        let limits = FrontLimits { deadline: config.deadline, ..FrontLimits::default() };
         let core = FrontCore::new(SimHost::new(session, config, rng), limits);
         core.begin_collecting();
-        Self {
-            core,
-            links: SessionLinks::new(identity),
-            tasks: FrontTasks::default(),
-        }
+        Self { core, links: SessionLinks::new(identity), tasks: FrontTasks::default() }
     }
 
     /// Adds a client, and lets it act.

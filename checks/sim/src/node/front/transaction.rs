@@ -23,21 +23,15 @@ impl Drop for SimTransaction {
 
 impl SimTransaction {
     pub(super) fn new(host: SimHost, deadline: Micros) -> Self {
-        Self {
-            attempt: Attempt::new(host.now()).until(deadline),
-            host,
-        }
+        Self { attempt: Attempt::new(host.now()).until(deadline), host }
     }
 
     async fn run(&self, all: &[EncodedOperation], deadline: Micros) -> Vec<Result<Outcome, Error>> {
-        self.host
-            .run_until(deadline, all.len(), |at| &all[at])
-            .await
+        self.host.run_until(deadline, all.len(), |at| &all[at]).await
     }
 
     async fn fetch(&self, all: &[EncodedOperation]) -> Vec<Result<Outcome, Error>> {
-        self.run(all, self.attempt.read_deadline(self.host.now()))
-            .await
+        self.run(all, self.attempt.read_deadline(self.host.now())).await
     }
 
     /// Ends a try, with or without its changes. Returns false if the next try has begun.
@@ -61,9 +55,8 @@ impl SimTransaction {
     async fn end(&mut self) -> Result<(), Error> {
         match self.attempt.ending(self.host.now())? {
             Ending::Validate(checks) => {
-                let mut results = checks
-                    .iter()
-                    .zip(self.run(&checks, self.attempt.deadline()).await);
+                let mut results =
+                    checks.iter().zip(self.run(&checks, self.attempt.deadline()).await);
                 results.try_for_each(|(check, result)| self.attempt.validate(check, result))
             }
             Ending::Commit(prepares) => {

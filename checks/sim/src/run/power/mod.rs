@@ -116,11 +116,7 @@ impl PowerPlan {
     /// Prepares a world that has no machines yet.
     pub(super) fn equip(&mut self, world: &mut World, has_moves: bool) {
         self.has_moves = has_moves;
-        let kinds = if self.options.sync_every.is_zero() {
-            2
-        } else {
-            4
-        };
+        let kinds = if self.options.sync_every.is_zero() { 2 } else { 4 };
         let draw = |_| FrameDisk {
             options: self.options,
             latency: *self.rng.choose(&LATENCIES[..kinds]),
@@ -134,13 +130,9 @@ impl PowerPlan {
 
     /// Schedules the first steps, in a world that has its servers.
     pub(super) fn begin(&mut self, world: &mut World) {
-        self.operator = world.add_admin(AdminConfig {
-            number: u32::MAX,
-            ..AdminConfig::default()
-        });
-        let backups: Vec<usize> = (world.server_machines())
-            .filter(|machine| world.has_frames(*machine))
-            .collect();
+        self.operator = world.add_admin(AdminConfig { number: u32::MAX, ..AdminConfig::default() });
+        let backups: Vec<usize> =
+            (world.server_machines()).filter(|machine| world.has_frames(*machine)).collect();
         let has_others = world.config.settings.replicas > 1 && self.scrapped == 0;
         if self.kind == PowerKind::BadDisk || (has_others && self.rng.percent(30)) {
             self.bad = self.rng.pick(&backups);
@@ -165,9 +157,7 @@ impl PowerPlan {
     fn stops(&self) -> &'static [Stop] {
         use Stop::{InMidSeal, OnBattery, Orderly, Sudden};
         match self.kind == PowerKind::Sudden || self.options.sync_every.is_zero() {
-            true => &[
-                Sudden, Sudden, Sudden, Sudden, InMidSeal, Orderly, OnBattery,
-            ],
+            true => &[Sudden, Sudden, Sudden, Sudden, InMidSeal, Orderly, OnBattery],
             false => &[Orderly, OnBattery],
         }
     }

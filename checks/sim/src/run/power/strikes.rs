@@ -133,11 +133,7 @@ impl PowerPlan {
     fn episode(&mut self, run: &mut Run) {
         let world = &mut run.world;
         // A server that is enlisted and dies before its new directory names it stays away for ever.
-        let is_new = |machine| {
-            world
-                .backup(machine)
-                .is_some_and(|one| one.cluster().is_none())
-        };
+        let is_new = |machine| world.backup(machine).is_some_and(|one| one.cluster().is_none());
         if world.server_machines().any(is_new) {
             return self.plan(world, POLL, PowerStep::Episode);
         }
@@ -213,10 +209,7 @@ impl PowerPlan {
     }
 
     fn kill(&mut self, world: &mut World, machine: usize) {
-        if let Some(process) = world.machines[machine]
-            .process
-            .filter(|_| !is_new(world, machine))
-        {
+        if let Some(process) = world.machines[machine].process.filter(|_| !is_new(world, machine)) {
             world.kill(process, Death::Kill);
             let after = self.rng.micros(1_000..700_000);
             self.plan(world, after, PowerStep::Return(machine));
@@ -238,10 +231,7 @@ impl PowerPlan {
                 (world.network).cut(&mut world.events, process, other, direction, until);
             }
             _ => {
-                world.say(format_args!(
-                    "-- connections of process {} break",
-                    process.0
-                ));
+                world.say(format_args!("-- connections of process {} break", process.0));
                 for connection in world.network.connections_of(process) {
                     if self.rng.percent(50) {
                         (world.network).sever(&mut world.events, connection, (0, 2_000));
@@ -257,9 +247,7 @@ impl PowerPlan {
         use DiskTrouble::{Fails, Slow, Stalls};
         let mut troubles = Vec::new();
         if let Some(bad) = self.bad {
-            let trouble = *self
-                .rng
-                .choose(&[Slow(10), Slow(100), Stalls, Stalls, Fails]);
+            let trouble = *self.rng.choose(&[Slow(10), Slow(100), Stalls, Stalls, Fails]);
             troubles.push((bad, trouble, *self.rng.choose(&[500_000, 6_000_000])));
         }
         if self.kind == PowerKind::Sudden && self.scrapped == 0 && self.rng.percent(40) {
@@ -294,11 +282,7 @@ impl PowerPlan {
         let mut last = Duration::ZERO;
         for machine in cluster(world) {
             let is_coordinator = inspect::is_coordinator(world, machine);
-            if !(self.rng).percent(if is_coordinator {
-                of_coordinators
-            } else {
-                of_servers
-            }) {
+            if !(self.rng).percent(if is_coordinator { of_coordinators } else { of_servers }) {
                 continue;
             }
             let stops = self.rng.micros(0..stagger);
@@ -349,11 +333,8 @@ impl PowerPlan {
 /// Whether a backup waits for its first id. If it stopped, it would count as away for good, which is
 /// a limit in `docs/design/power.md`.
 fn is_new(world: &World, machine: usize) -> bool {
-    let node = world
-        .server(machine)
-        .filter(|node| node.server() == ServerId(0));
-    node.and_then(|node| node.backup())
-        .is_some_and(|backup| backup.replaces().is_none())
+    let node = world.server(machine).filter(|node| node.server() == ServerId(0));
+    node.and_then(|node| node.backup()).is_some_and(|backup| backup.replaces().is_none())
 }
 
 /// The machines of coordinators and servers.

@@ -74,9 +74,7 @@ impl PowerPlan {
         let (world, lacks_backups) = (&run.world, !loss.accept.loss.dead.is_empty());
         if self.kind != PowerKind::Sudden {
             if !lacks_backups {
-                run.find(&format!(
-                    "nothing was lost, but the leader asks for {loss:?}"
-                ));
+                run.find(&format!("nothing was lost, but the leader asks for {loss:?}"));
             }
             return false;
         }

@@ -106,9 +106,7 @@ impl ScenarioStage {
     #[must_use]
     pub fn appended(&self, machine: usize) -> LogPosition {
         let master = self.world.master(machine);
-        master.map_or(LogPosition::ZERO, |master| {
-            master.store().writer().log().appended_position()
-        })
+        master.map_or(LogPosition::ZERO, |master| master.store().writer().log().appended_position())
     }
 
     pub(in crate::scenarios) fn answer(
@@ -156,21 +154,17 @@ impl ScenarioStage {
     /// The highest version that an answer named of a key.
     #[must_use]
     pub fn highest(&self, key: &str) -> Option<Version> {
-        let versions = self
-            .operations(key)
-            .iter()
-            .filter_map(|o| match &o.outcome {
-                Observed::Written { version } | Observed::Found { version, .. } => Some(*version),
-                _ => None,
-            });
+        let versions = self.operations(key).iter().filter_map(|o| match &o.outcome {
+            Observed::Written { version } | Observed::Found { version, .. } => Some(*version),
+            _ => None,
+        });
         versions.max()
     }
 
     /// Sends a request to the coordinators and waits for the answer.
     pub fn ask(&mut self, request: Request) -> Result<Answer, String> {
         let machine = self.add_admin(0, 0);
-        self.world
-            .instruct_admin(machine, |books| books.ask_for(request));
+        self.world.instruct_admin(machine, |books| books.ask_for(request));
         self.until("the coordinators answer", |stage| {
             let admin = stage.world.admin(machine);
             admin.is_some_and(|admin| admin.answer().is_some())

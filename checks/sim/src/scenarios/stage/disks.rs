@@ -39,11 +39,8 @@ impl ScenarioStage {
     /// From now on, no sync ends on these machines. All other disks work.
     pub fn stall_only(&mut self, machines: &[usize]) {
         for backup in self.backups.clone() {
-            let trouble = machines
-                .contains(&backup)
-                .then_some(DiskTrouble::StallsSyncs);
-            self.world
-                .change_disk(backup, |disk| disk.trouble = trouble);
+            let trouble = machines.contains(&backup).then_some(DiskTrouble::StallsSyncs);
+            self.world.change_disk(backup, |disk| disk.trouble = trouble);
         }
     }
 

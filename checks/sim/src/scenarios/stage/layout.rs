@@ -17,11 +17,7 @@ pub(in crate::scenarios) struct ServerPlan {
 impl ServerPlan {
     /// A server of the usual size.
     pub(in crate::scenarios) fn in_domain(domain: char) -> Self {
-        Self {
-            domain,
-            frames: FRAMES,
-            segments: 60,
-        }
+        Self { domain, frames: FRAMES, segments: 60 }
     }
 }
 
@@ -44,9 +40,7 @@ impl ScenarioStage {
         stage.add_servers(plans)?;
         let client = add_scripted_client(&mut stage.world, 0);
         stage.clients.push(client);
-        stage.until("the client knows its table", |stage| {
-            stage.table_of(client).is_some()
-        })?;
+        stage.until("the client knows its table", |stage| stage.table_of(client).is_some())?;
         stage.pass(300);
         Ok(stage)
     }

@@ -123,11 +123,7 @@ impl ScenarioStage {
                 suspect_us: 400_000,
                 segment_size: SEGMENT,
             },
-            delays: Delays {
-                usual: (50, 60),
-                late_per_mille: 0,
-                late: (0, 0),
-            },
+            delays: Delays { usual: (50, 60), late_per_mille: 0, late: (0, 0) },
             sync: vec![(500, 600)],
             partition_bytes,
             snapshot_after: SNAPSHOT_AFTER,
@@ -139,26 +135,13 @@ impl ScenarioStage {
     fn within(mut world: World, group: u32, backups: usize, frames: u32) -> Result<Self, String> {
         let coordinators = world.add_coordinators(group);
         let coordinator = coordinators[0];
-        let roles = |master| Roles {
-            master,
-            backup: !master,
-        };
+        let roles = |master| Roles { master, backup: !master };
         let memory = 60 * u64::from(SEGMENT);
         let master = world.add_server(roles(true), 1, memory);
-        let backups = (0..backups)
-            .map(|_| world.add_server(roles(false), frames, memory))
-            .collect();
-        let clients = (0..2)
-            .map(|number| add_scripted_client(&mut world, number))
-            .collect();
-        let mut stage = Self {
-            world,
-            coordinators,
-            coordinator,
-            master,
-            backups,
-            clients,
-        };
+        let backups =
+            (0..backups).map(|_| world.add_server(roles(false), frames, memory)).collect();
+        let clients = (0..2).map(|number| add_scripted_client(&mut world, number)).collect();
+        let mut stage = Self { world, coordinators, coordinator, master, backups, clients };
         stage.until("the clients know their table", |stage| {
             stage.clients.iter().all(|c| stage.table_of(*c).is_some())
         })?;
@@ -214,17 +197,13 @@ impl ScenarioStage {
 
     /// Runs until an admin has finished its rounds.
     pub fn until_admin_is_idle(&mut self, admin: usize, what: &str) -> Played {
-        self.until(what, |stage| {
-            stage.world.admin(admin).is_some_and(TableBooks::is_idle)
-        })
+        self.until(what, |stage| stage.world.admin(admin).is_some_and(TableBooks::is_idle))
     }
 
     /// The process on a machine.
     #[must_use]
     pub fn process(&self, machine: usize) -> ProcessId {
-        self.world.machines[machine]
-            .process
-            .expect("the script uses only running machines")
+        self.world.machines[machine].process.expect("the script uses only running machines")
     }
 
     /// Kills the process on a machine.
@@ -428,12 +407,7 @@ impl ScenarioStage {
 
     /// Adds an admin that creates and drops `rounds` tables.
     pub fn add_admin(&mut self, rounds: u32, think: u64) -> usize {
-        self.world.add_admin(AdminConfig {
-            leases: 0,
-            number: 0,
-            think,
-            rounds,
-        })
+        self.world.add_admin(AdminConfig { leases: 0, number: 0, think, rounds })
     }
 
     /// Operations of clients that failed.

@@ -26,12 +26,7 @@ fn step(request: Request) -> Step {
 impl RedisConnection {
     pub(super) fn new(front: Rc<FrontCore<SimHost>>, history: SharedRedisHistory) -> Self {
         let id = history.borrow_mut().tick();
-        Self {
-            front,
-            history,
-            id,
-            caller: Rc::default(),
-        }
+        Self { front, history, id, caller: Rc::default() }
     }
 
     fn begin(&self, intent: Intent) -> usize {
@@ -83,10 +78,7 @@ impl RedisConnection {
             steps: intent.requests(number).into_iter().map(step).collect(),
             watched,
         };
-        let (mut results, _) = self
-            .front
-            .submit(&User::Trusted, &self.caller, vec![job])
-            .await;
+        let (mut results, _) = self.front.submit(&User::Trusted, &self.caller, vec![job]).await;
         let reply = match results.remove(0) {
             Ok(Some((replies, _))) => Reply::Array(replies),
             Ok(None) => Reply::NullArray,

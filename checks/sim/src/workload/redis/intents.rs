@@ -67,9 +67,7 @@ impl Section {
     /// All of them.
     pub fn all() -> impl Iterator<Item = Self> {
         let albums = (0..ALBUMS).map(Self::Album);
-        [Self::Queues, Self::Bank, Self::Counters]
-            .into_iter()
-            .chain(albums)
+        [Self::Queues, Self::Bank, Self::Counters].into_iter().chain(albums)
     }
 }
 
@@ -196,21 +194,12 @@ fn look(section: Section) -> Vec<String> {
         Section::Bank => vec![
             "SMEMBERS transfers".into(),
             format!("HMGET balances {}", joined(0..FIRST_SCORE, plain)),
-            format!(
-                "ZMSCORE scores {}",
-                joined(FIRST_SCORE..FIRST_STRING, plain)
-            ),
-            format!(
-                "MGET {}",
-                joined(FIRST_STRING..ACCOUNTS, |at| format!("balance{at}"))
-            ),
+            format!("ZMSCORE scores {}", joined(FIRST_SCORE..FIRST_STRING, plain)),
+            format!("MGET {}", joined(FIRST_STRING..ACCOUNTS, |at| format!("balance{at}"))),
         ],
         Section::Counters => vec![
             format!("MGET {}", joined(0..STRING_COUNTERS, counter_key)),
-            format!(
-                "HMGET counters {}",
-                joined(STRING_COUNTERS..COUNTERS, plain)
-            ),
+            format!("HMGET counters {}", joined(STRING_COUNTERS..COUNTERS, plain)),
         ],
         Section::Album(album) => vec![match AlbumKind::of(album) {
             AlbumKind::List => format!("LRANGE album{album} 0 -1"),

@@ -139,11 +139,7 @@ impl RedisClient {
         let mut intents = vec![Intent::Add(counter)];
         for _ in 0..*self.rng.choose(&[0, 0, 1, 5]) {
             let other = self.rng.below(0..COUNTERS);
-            let all = [
-                Intent::Add(counter),
-                Intent::Add(other),
-                Intent::Count(counter),
-            ];
+            let all = [Intent::Add(counter), Intent::Add(other), Intent::Count(counter)];
             intents.push(*self.rng.choose(&all));
         }
         self.connection.pipeline(&intents).await;

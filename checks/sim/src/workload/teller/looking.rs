@@ -27,11 +27,7 @@ pub(super) struct Swap {
 impl Swap {
     pub(super) fn new(context: &mut Context<'_>, key: u64) -> Self {
         let (invoked, write) = (context.history.tick(), None);
-        Self {
-            key,
-            invoked,
-            write,
-        }
+        Self { key, invoked, write }
     }
 
     pub(super) fn step<L: Clone>(
@@ -39,11 +35,8 @@ impl Swap {
         desk: &mut Desk<'_, '_, L>,
         result: Option<OpResult>,
     ) -> Result<JobStep, Error> {
-        let (table, key, stamp) = (
-            desk.table(self.key),
-            &name(self.key),
-            desk.context.history.tick(),
-        );
+        let (table, key, stamp) =
+            (desk.table(self.key), &name(self.key), desk.context.history.tick());
         let Some(result) = result else {
             return Ok(desk.begin(Operation::Read { table, key }));
         };
@@ -67,12 +60,7 @@ impl Swap {
         (tries.all[number].reads, tries.all[number].writes) =
             (reads, vec![(self.key, value.clone())]);
         let reject = object.map_or_else(Reject::exists, |one| Reject::unless_version(one.version));
-        Ok(desk.begin(Operation::Write {
-            table,
-            key,
-            value,
-            reject,
-        }))
+        Ok(desk.begin(Operation::Write { table, key, value, reject }))
     }
 }
 
@@ -92,12 +80,7 @@ impl Listing {
         let mut reader =
             RangeReader::new(tables[0], index.unwrap_or(BY_KEY), (Unbounded, Unbounded));
         reader.request.is_reversed = rng.percent(50);
-        Self {
-            index,
-            reader,
-            invoked: context.history.tick(),
-            found: Vec::new(),
-        }
+        Self { index, reader, invoked: context.history.tick(), found: Vec::new() }
     }
 
     pub(super) fn step<L: Clone>(
@@ -150,9 +133,7 @@ impl Listing {
             (_, false) => {}
         }
         if !places.is_sorted_by(|one, next| one < next) {
-            tries
-                .wrongs
-                .push(format!("{:?} gave {places:?}", self.index));
+            tries.wrongs.push(format!("{:?} gave {places:?}", self.index));
         }
         // An account whose balance changes may be passed over.
         for key in (u64::from(self.index.is_none())..ACCOUNTS).step_by(2) {

@@ -67,10 +67,7 @@ impl<L: Clone> Desk<'_, '_, L> {
 
     fn begin<'o>(&mut self, operation: impl Into<AnyOperation<'o>>) -> JobStep {
         let (now, call) = (self.context.now, self.call);
-        (self.begun).push(
-            self.session
-                .begin_any(now, call, operation.into(), self.deadline),
-        );
+        (self.begun).push(self.session.begin_any(now, call, operation.into(), self.deadline));
         JobStep::Waits
     }
 
@@ -80,12 +77,7 @@ impl<L: Clone> Desk<'_, '_, L> {
     }
 
     fn set_index(&mut self, name: &str, by: Option<SortedBy>) -> JobStep {
-        self.ask(Request::SetIndex {
-            table: self.tables[0],
-            name: name.to_owned(),
-            by,
-            once: None,
-        })
+        self.ask(Request::SetIndex { table: self.tables[0], name: name.to_owned(), by, once: None })
     }
 }
 
@@ -190,22 +182,11 @@ impl Teller {
                 },
             };
         let (call, tables) = (session.open(true), self.tables.clone());
-        let mut desk = Desk {
-            context,
-            session,
-            tables: &tables,
-            call,
-            deadline,
-            begun: Vec::new(),
-        };
+        let mut desk =
+            Desk { context, session, tables: &tables, call, deadline, begun: Vec::new() };
         match self.step(&mut desk, &mut job, results) {
             Ok(JobStep::Waits) => {
-                self.running = Some(RunningJob {
-                    job,
-                    call,
-                    deadline,
-                    begun: desk.begun,
-                });
+                self.running = Some(RunningJob { job, call, deadline, begun: desk.begun });
             }
             ended => {
                 session.close(call);
@@ -243,9 +224,7 @@ impl Teller {
                 let deadline = context.now + if is_hurried { HURRIED } else { DEADLINE };
                 let business = scripted.unwrap_or_else(|| Business::draw(rng));
                 let is_slow = rng.percent(50);
-                Job::Transact(Box::new(Transacting::new(
-                    context, business, is_slow, deadline,
-                )))
+                Job::Transact(Box::new(Transacting::new(context, business, is_slow, deadline)))
             }
         })
     }
@@ -274,10 +253,9 @@ impl Teller {
                 Ok(desk.set_index(BY_BALANCE, exists.then(|| by_field(BY_BALANCE))))
             }
             Job::Setup(number) => Ok(match (TABLES.get(*number), *number == TABLES.len()) {
-                (Some(&name), _) => desk.ask(Request::CreateTable {
-                    name: name.to_owned(),
-                    once: None,
-                }),
+                (Some(&name), _) => {
+                    desk.ask(Request::CreateTable { name: name.to_owned(), once: None })
+                }
                 (None, true) => desk.set_index(BY_KEY, Some(SortedBy::Key)),
                 (None, false) => desk.set_index(BY_KIND, Some(by_field(BY_KIND))),
             }),

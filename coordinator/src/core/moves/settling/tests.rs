@@ -50,10 +50,7 @@ impl Cluster {
     /// came last leaves first.
     fn carry_out(&mut self, wanted: WantedMove) {
         let from = wanted.from.0 as usize;
-        let owned: u64 = self.ranges[from]
-            .iter()
-            .map(|one| one.end - one.start)
-            .sum();
+        let owned: u64 = self.ranges[from].iter().map(|one| one.end - one.start).sum();
         let hashes = u128::from(owned) * u128::from(wanted.bytes) / u128::from(self.live(from));
         let mut left = (hashes as u64).max(1);
         while left > 0

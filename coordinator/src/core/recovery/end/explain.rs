@@ -20,30 +20,18 @@ impl Finder {
             return String::new();
         };
         let is_damaged = self.aside().any(|(_, segment)| segment == first.segment);
-        let what = if is_damaged {
-            "has only damaged copies"
-        } else {
-            "is missing"
-        };
+        let what = if is_damaged { "has only damaged copies" } else { "is missing" };
         let mut why = format!("{:?} of {} bytes {what}", first.segment, first.length);
         if missing.len() > 1 {
             why += &format!(" (and {} more segments)", missing.len() - 1);
         }
         let damaged = |held: &HeldReplica| self.aside().any(|one| one == (held.by, first.segment));
-        let other = shown
-            .iter()
-            .find(|held| held.replica.segment == first.segment && !damaged(held));
+        let other =
+            shown.iter().find(|held| held.replica.segment == first.segment && !damaged(held));
         if let Some(held) = other {
-            let state = if held.replica.closed {
-                "closed"
-            } else {
-                "open"
-            };
+            let state = if held.replica.closed { "closed" } else { "open" };
             let length = held.replica.length;
-            why += &format!(
-                "; {:?} has a different copy ({state}, {length} bytes)",
-                held.by
-            );
+            why += &format!("; {:?} has a different copy ({state}, {length} bytes)", held.by);
         }
         if let Some(by) = gone.held.get(&first.segment) {
             why += &format!("; {by:?}, which crashed, held it");

@@ -101,11 +101,7 @@ pub(super) struct PowerCut {
 
 impl From<&str> for Stuck {
     fn from(why: &str) -> Self {
-        Self {
-            why: why.into(),
-            missing: None,
-            power_cut: None,
-        }
+        Self { why: why.into(), missing: None, power_cut: None }
     }
 }
 
@@ -171,10 +167,7 @@ impl CrashedLog {
             accepted.tail.is_some_and(is_left) && loss.dead.iter().all(covers)
         };
         loss.tail.is_none_or(covers_tail)
-            && loss
-                .segments
-                .iter()
-                .all(|one| accepted.segments.contains(one))
+            && loss.segments.iter().all(|one| accepted.segments.contains(one))
     }
 
     fn gave_up(&self, segment: SegmentId) -> bool {
@@ -189,9 +182,7 @@ impl CrashedLog {
             && !replica.closed
             && (recorded.is_none_or(|epoch| replica.epoch >= *epoch)
                 || mutants::END_IGNORES_EPOCH.is_planted())
-            && (self
-                .floor
-                .is_none_or(|floor| (replica.segment, replica.epoch) >= floor)
+            && (self.floor.is_none_or(|floor| (replica.segment, replica.epoch) >= floor)
                 || mutants::END_IGNORES_FLOOR.is_planted())
             && !held.is_from_before_boot()
     }
@@ -317,8 +308,7 @@ impl Finder {
             Err(error) => {
                 tracing::warn!(backup = %held.by, master = %dead.master,
                     segment = %replica.segment, %error, "a replica is damaged: set aside");
-                self.aside
-                    .insert((held.by, replica.segment), proved(replica));
+                self.aside.insert((held.by, replica.segment), proved(replica));
                 false
             }
         }
@@ -457,9 +447,7 @@ impl Finder {
         }
         let is_there = |item: &DigestItem| sound.contains(&named(item));
         let own = last.map(|(replica, _)| replica.segment);
-        let digest = last
-            .into_iter()
-            .flat_map(|(_, facts)| facts.digest.iter().flatten());
+        let digest = last.into_iter().flat_map(|(_, facts)| facts.digest.iter().flatten());
         let others = digest.filter(|item| Some(item.segment) != own);
         let (there, missing): (Vec<&DigestItem>, Vec<_>) = others.partition(|item| is_there(item));
         let mut unproved = missing.iter().filter_map(|item| unread.get(&named(item)));
@@ -484,9 +472,7 @@ impl Finder {
         let loss = Loss {
             dead: gone.backups.clone(),
             segments,
-            tail: no_end
-                .is_some()
-                .then(|| LogPosition::new(end.segment, end.length)),
+            tail: no_end.is_some().then(|| LogPosition::new(end.segment, end.length)),
         };
         if dead.has_given_up(&loss) {
             return FinderStep::Found(found(end, &there));
@@ -531,11 +517,7 @@ fn end_of(replica: &ReplicaInfo) -> LogEnd {
     LogEnd {
         segment: replica.segment,
         length: replica.length,
-        epoch: if replica.closed {
-            LogEnd::NOTHING.epoch
-        } else {
-            replica.epoch
-        },
+        epoch: if replica.closed { LogEnd::NOTHING.epoch } else { replica.epoch },
         certificate: replica.certificate,
     }
 }

@@ -46,9 +46,7 @@ impl Finder {
         if away >= usize::from(dead.replicas) && !mutants::PREFIX_WITHOUT_BACKUPS.is_planted() {
             return None;
         }
-        let floor = dead
-            .floor
-            .filter(|_| !mutants::PREFIX_BELOW_FLOOR.is_planted());
+        let floor = dead.floor.filter(|_| !mutants::PREFIX_BELOW_FLOOR.is_planted());
         let floor = floor.map_or(SegmentId(0), |floor| floor.0);
         let mut heads: BTreeMap<SegmentId, Vec<&HeldReplica>> = BTreeMap::new();
         for held in shown.iter().filter(|held| held.replica.segment >= floor) {
@@ -72,15 +70,9 @@ impl Finder {
                     0 => CUT_SHORT.to_owned(),
                     _ => format!("{CUT_SHORT}; {}", maybe_with(gone)),
                 };
-                let power_cut = Some(PowerCut {
-                    kept_until: kept_until(&replicas),
-                    awaits_backups: away > 0,
-                });
-                return Some(FinderStep::Stuck(Stuck {
-                    why,
-                    missing: loss,
-                    power_cut,
-                }));
+                let power_cut =
+                    Some(PowerCut { kept_until: kept_until(&replicas), awaits_backups: away > 0 });
+                return Some(FinderStep::Stuck(Stuck { why, missing: loss, power_cut }));
             }
         }
         None

@@ -61,10 +61,7 @@ struct Question {
 
 impl Question {
     fn due(at: Micros) -> Self {
-        Self {
-            asked: None,
-            due: at,
-        }
+        Self { asked: None, due: at }
     }
 
     /// Asks if it is time to.
@@ -167,8 +164,7 @@ impl EndSearch {
         for (server, listing) in listings.extract_if(.., |server, _| !backups.contains_key(server))
         {
             let shown = listing.replicas.iter();
-            gone.held
-                .extend(shown.map(|replica| (replica.segment, server)));
+            gone.held.extend(shown.map(|replica| (replica.segment, server)));
         }
         if let Some(reading) = &self.reading
             && !backups.contains_key(&reading.held.by)
@@ -198,10 +194,7 @@ impl EndSearch {
 
     /// Whether every living backup has sent its inventory or may be skipped.
     fn judge_listings(&mut self, now: Micros) -> bool {
-        let open = self
-            .listings
-            .values()
-            .filter(|listing| listing.is_awaited());
+        let open = self.listings.values().filter(|listing| listing.is_awaited());
         let patience = open.map(|listing| match listing.living {
             Living { is_new: true, .. } => Some(self.begins + NEWCOMER_WAIT),
             Living { refuses: true, .. } if !mutants::WAIT_FOR_THE_SILENT.is_planted() => {
@@ -210,9 +203,8 @@ impl EndSearch {
             // This backup may still acknowledge the dead master's writes.
             _ => None,
         });
-        let waited_for: Vec<_> = patience
-            .filter(|until| until.is_none_or(|until| now < until))
-            .collect();
+        let waited_for: Vec<_> =
+            patience.filter(|until| until.is_none_or(|until| now < until)).collect();
         self.leaves_out = waited_for.iter().flatten().min().copied();
         waited_for.is_empty()
     }
@@ -312,9 +304,7 @@ impl EndSearch {
         let reading = self.reading.iter().filter(|_| self.listed);
         let reading = reading.map(|reading| reading.question);
         let open = listings.chain(reading).filter(|q| q.asked.is_none());
-        open.map(|question| question.due)
-            .chain(self.leaves_out)
-            .min()
+        open.map(|question| question.due).chain(self.leaves_out).min()
     }
 
     /// Describes what the search waits for, for `status`.
@@ -446,11 +436,7 @@ impl ReplicaRead {
                 self.bytes.extend_from_slice(&bytes);
                 self.fails_since = None;
                 self.question = Question::due(now);
-                if bytes.len() == left {
-                    ReadProgress::Whole
-                } else {
-                    ReadProgress::On
-                }
+                if bytes.len() == left { ReadProgress::Whole } else { ReadProgress::On }
             }
             Some(_) => ReadProgress::Changed,
         }

@@ -25,11 +25,7 @@ fn dead() -> CrashedLog {
 
 /// One that was there when M crashed, and has heard of it.
 fn there() -> Living {
-    Living {
-        boot: BootId([0; 16]),
-        refuses: true,
-        is_new: false,
-    }
+    Living { boot: BootId([0; 16]), refuses: true, is_new: false }
 }
 
 fn closed(segment: u64) -> ReplicaInfo {
@@ -78,8 +74,7 @@ impl Bench {
         };
         let (finder, gone) = (&self.finder, &mut self.gone);
         let (now, backups) = (self.now, &self.backups);
-        self.search
-            .look(now, &dead(), backups, finder, gone, &mut ask)
+        self.search.look(now, &dead(), backups, finder, gone, &mut ask)
     }
 
     /// The answer to the only question since the last one.
@@ -88,8 +83,7 @@ impl Bench {
         let (token, server, request) = self.asked.remove(0);
         let answer = response.map(|response| (response, Vec::new()));
         let finder = &mut self.finder;
-        self.search
-            .answered(self.now, &dead(), finder, server, token, answer);
+        self.search.answered(self.now, &dead(), finder, server, token, answer);
         request
     }
 
@@ -122,17 +116,10 @@ fn an_inventory_comes_in_pages_and_the_shorter_one_is_the_last() {
 
 #[test]
 fn a_page_that_makes_no_sense_is_not_taken() {
-    let of_another = ReplicaInfo {
-        master: B,
-        ..closed(1)
-    };
+    let of_another = ReplicaInfo { master: B, ..closed(1) };
     let too_many = (1..=MAX_INVENTORY as u64 + 1).map(closed).collect();
-    for page in [
-        vec![closed(2), closed(1)],
-        vec![closed(1), closed(1)],
-        vec![of_another],
-        too_many,
-    ] {
+    for page in [vec![closed(2), closed(1)], vec![closed(1), closed(1)], vec![of_another], too_many]
+    {
         let mut bench = Bench::new();
         bench.waits();
         bench.answer(Some(BackupResponse::Inventory(page)));
@@ -166,10 +153,7 @@ fn a_late_answer_to_an_earlier_question_is_not_listened_to() {
     bench.waits();
     let (token, ..) = bench.asked.remove(0);
     bench.backups.clear();
-    assert!(
-        matches!(bench.look(), Looked::Stuck(_)),
-        "no backup is running"
-    );
+    assert!(matches!(bench.look(), Looked::Stuck(_)), "no backup is running");
     bench.backups.insert(B, there());
     bench.waits();
     let late = Some((BackupResponse::Inventory(vec![closed(1)]), Vec::new()));
@@ -182,11 +166,7 @@ fn a_late_answer_to_an_earlier_question_is_not_listened_to() {
 fn a_backup_that_enlisted_after_the_crash_is_asked_once_it_refuses_and_awaited_only_so_long() {
     let newcomer = ServerId(3);
     let mut bench = Bench::new();
-    let unheard = Living {
-        refuses: false,
-        is_new: true,
-        ..there()
-    };
+    let unheard = Living { refuses: false, is_new: true, ..there() };
     bench.backups.insert(newcomer, unheard);
     bench.waits();
     bench.answer(Some(BackupResponse::Inventory(vec![closed(1)])));
@@ -202,21 +182,13 @@ fn a_backup_that_enlisted_after_the_crash_is_asked_once_it_refuses_and_awaited_o
     assert_eq!(stuck.missing, None, "it may have what is missing");
     // Another search does not begin with that.
     bench.search = EndSearch::new(bench.now, LEASE);
-    bench.backups.insert(
-        newcomer,
-        Living {
-            refuses: true,
-            ..unheard
-        },
-    );
+    bench.backups.insert(newcomer, Living { refuses: true, ..unheard });
     bench.waits();
     assert_eq!(bench.asked.len(), 2);
     for (token, server, _) in std::mem::take(&mut bench.asked) {
         let page = Some((BackupResponse::Inventory(Vec::new()), Vec::new()));
         let (now, finder) = (bench.now, &mut bench.finder);
-        bench
-            .search
-            .answered(now, &dead(), finder, server, token, page);
+        bench.search.answered(now, &dead(), finder, server, token, page);
     }
     let Looked::Stuck(stuck) = bench.look() else {
         panic!("all have shown what they hold");
@@ -233,9 +205,7 @@ fn a_living_backup_that_shows_nothing_is_left_out_once_it_refuses_the_dead_maste
     let (token, server, _) = bench.asked.remove(0);
     let page = Some((BackupResponse::Inventory(vec![closed(1)]), Vec::new()));
     let finder = &mut bench.finder;
-    bench
-        .search
-        .answered(NOW, &dead(), finder, server, token, page);
+    bench.search.answered(NOW, &dead(), finder, server, token, page);
     bench.now = NOW + LEASE + SILENT_WAIT;
     bench.backups.get_mut(&silent).unwrap().refuses = false;
     bench.waits();
@@ -249,18 +219,12 @@ fn a_living_backup_that_shows_nothing_is_left_out_once_it_refuses_the_dead_maste
 
 #[test]
 fn a_backup_is_skipped_only_if_it_sends_no_part_for_the_whole_wait() {
-    let replica = ReplicaInfo {
-        length: SEGMENT_SIZE as u32,
-        ..closed(1)
-    };
+    let replica = ReplicaInfo { length: SEGMENT_SIZE as u32, ..closed(1) };
     let (by, boot) = (B, there().boot);
     let mut read = ReplicaRead::of(NOW, HeldReplica { by, boot, replica }, false);
     let mut answer = |waits: u32, part: Option<usize>| {
         let response = BackupResponse::Bytes { replica, length: 0 };
-        read.answered(
-            NOW + SILENT_WAIT * waits,
-            part.map(|len| (response, vec![0; len])),
-        )
+        read.answered(NOW + SILENT_WAIT * waits, part.map(|len| (response, vec![0; len])))
     };
     for (waits, part) in [(1, None), (2, Some(MAX_REPLICATE_BYTES)), (3, None)] {
         assert!(matches!(answer(waits, part), ReadProgress::On));
@@ -271,28 +235,16 @@ fn a_backup_is_skipped_only_if_it_sends_no_part_for_the_whole_wait() {
 
 #[test]
 fn a_backup_that_invents_heads_is_skipped_after_a_few() {
-    let certificate = Certificate {
-        algorithm: 1,
-        hash: [7; 32],
-    };
-    let invented = |id| ReplicaInfo {
-        length: 0,
-        certificate,
-        ..closed(id)
-    };
+    let certificate = Certificate { algorithm: 1, hash: [7; 32] };
+    let invented = |id| ReplicaInfo { length: 0, certificate, ..closed(id) };
     let mut bench = Bench::new();
     bench.waits();
-    bench.answer(Some(BackupResponse::Inventory(
-        (1..=99).map(invented).collect(),
-    )));
+    bench.answer(Some(BackupResponse::Inventory((1..=99).map(invented).collect())));
     for replica in (96..=99).rev().map(invented) {
         bench.waits();
         bench.answer(Some(BackupResponse::Bytes { replica, length: 0 }));
     }
-    let Looked::Stuck(Stuck {
-        why, missing: None, ..
-    }) = bench.look()
-    else {
+    let Looked::Stuck(Stuck { why, missing: None, .. }) = bench.look() else {
         panic!("it reads on, or reports a loss");
     };
     assert!(why.contains("server-2 does not send"), "{why}");
@@ -303,17 +255,10 @@ fn a_reading_that_waits_for_another_backups_inventory_is_not_due() {
     let mut bench = Bench::new();
     bench.waits();
     bench.answer(Some(BackupResponse::Inventory(vec![closed(1)])));
-    let held = HeldReplica {
-        by: B,
-        boot: BootId([0; 16]),
-        replica: closed(1),
-    };
+    let held = HeldReplica { by: B, boot: BootId([0; 16]), replica: closed(1) };
     bench.search.reading = Some(ReplicaRead::of(NOW, held, false));
     bench.waits();
-    let another = Living {
-        refuses: false,
-        ..there()
-    };
+    let another = Living { refuses: false, ..there() };
     bench.backups.insert(ServerId(3), another);
     bench.waits();
     bench.answer(None);
@@ -323,9 +268,7 @@ fn a_reading_that_waits_for_another_backups_inventory_is_not_due() {
     let (token, server, _) = bench.asked.remove(0);
     let page = Some((BackupResponse::Inventory(Vec::new()), Vec::new()));
     let (now, finder) = (bench.now, &mut bench.finder);
-    bench
-        .search
-        .answered(now, &dead(), finder, server, token, page);
+    bench.search.answered(now, &dead(), finder, server, token, page);
     bench.waits();
     bench.pass();
     bench.waits();

@@ -12,35 +12,19 @@ use crate::protocol::numbers::float;
 
 /// The sources that a request names. Plain sets count too.
 fn sources(keyspace: &mut Keyspace, args: &mut Args<'_>) -> Ran<Sources> {
-    let count = u64::try_from(args.integer()?)
-        .ok()
-        .filter(|count| *count > 0);
+    let count = u64::try_from(args.integer()?).ok().filter(|count| *count > 0);
     let count = count
         .ok_or_else(|| format!("at least 1 input key is needed for '{}' command", args.name))?;
     Sources::open(keyspace, args.words(count, SYNTAX)?, |keyspace, key| {
-        let is_set = keyspace
-            .get(key)?
-            .is_some_and(|object| object.kind() == KeyType::Set);
-        Collection::open(
-            keyspace,
-            key,
-            if is_set {
-                KeyType::Set
-            } else {
-                KeyType::SortedSet
-            },
-        )
+        let is_set = keyspace.get(key)?.is_some_and(|object| object.kind() == KeyType::Set);
+        Collection::open(keyspace, key, if is_set { KeyType::Set } else { KeyType::SortedSet })
     })
 }
 
 pub(in crate::commands) fn zintercard(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let sources = sources(keyspace, &mut args)?.without_repeats();
     let limit = limit(args)?;
-    Ok(Combination::Intersection
-        .apply(keyspace, sources, |_, _, _| 0.0)?
-        .len()
-        .min(limit)
-        .into())
+    Ok(Combination::Intersection.apply(keyspace, sources, |_, _, _| 0.0)?.len().min(limit).into())
 }
 
 fn or_zero(score: f64) -> f64 {
@@ -48,19 +32,12 @@ fn or_zero(score: f64) -> f64 {
 }
 
 pub(in crate::commands) fn combine(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let target = args
-        .name
-        .ends_with("store")
-        .then(|| args.word())
-        .transpose()?;
+    let target = args.name.ends_with("store").then(|| args.word()).transpose()?;
     let combination = Combination::of_command(args.name);
     let sources = sources(keyspace, &mut args)?;
     let sum = |one, other| or_zero(one + other);
-    let (mut weights, mut aggregate, mut has_scores) = (
-        vec![1.0; sources.count()],
-        sum as fn(f64, f64) -> f64,
-        false,
-    );
+    let (mut weights, mut aggregate, mut has_scores) =
+        (vec![1.0; sources.count()], sum as fn(f64, f64) -> f64, false);
     while let Some(option) = args.option() {
         match (option.as_str(), combination != Combination::Difference) {
             ("withscores", _) if target.is_none() => has_scores = true,

@@ -28,9 +28,7 @@ fn sortable(score: f64) -> u64 {
 
 /// The score in the value of a member. That of a plain set has 1.
 pub(super) fn score_of(value: &[u8]) -> f64 {
-    let bits = value
-        .first_chunk()
-        .map_or(sortable(1.0), |bytes| u64::from_be_bytes(*bytes));
+    let bits = value.first_chunk().map_or(sortable(1.0), |bytes| u64::from_be_bytes(*bytes));
     f64::from_bits(bits ^ if bits >> 63 == 0 { u64::MAX } else { 1 << 63 })
 }
 
@@ -45,10 +43,7 @@ fn rank_of(
     sortable: u64,
     member: &[u8],
 ) -> Ran<u64> {
-    Ok(set
-        .rank(keyspace, &by_score(sortable, member))?
-        .0
-        .saturating_sub(set.len()))
+    Ok(set.rank(keyspace, &by_score(sortable, member))?.0.saturating_sub(set.len()))
 }
 
 /// The members with these ranks, the lowest score first.
@@ -58,10 +53,8 @@ pub(super) fn between(
     ranks: Range<u64>,
 ) -> Ran<Vec<Scored>> {
     let (len, end) = (set.len(), ranks.end.min(set.len()));
-    let keys = set
-        .range(keyspace, len + ranks.start.min(end)..len + end)?
-        .into_iter()
-        .map(|one| one.key);
+    let keys =
+        set.range(keyspace, len + ranks.start.min(end)..len + end)?.into_iter().map(|one| one.key);
     Ok(keys
         .filter(|key| key.len() >= SCORE_END)
         .map(|key| (key.slice(SCORE_END..), score_of(&key[1..])))
@@ -75,13 +68,9 @@ fn prepare<'m>(
     members: impl Iterator<Item = (&'m Bytes, Option<f64>)>,
 ) -> Ran<()> {
     let fetched = each(members, |(member, new)| {
-        let old = set
-            .get(keyspace, member)
-            .map(|old| old.map(|old| score_of(&old)));
+        let old = set.get(keyspace, member).map(|old| old.map(|old| score_of(&old)));
         let rank = |score: Ran<Option<f64>>| {
-            score?
-                .map(|score| rank_of(keyspace, set, sortable(score), member))
-                .transpose()
+            score?.map(|score| rank_of(keyspace, set, sortable(score), member)).transpose()
         };
         each([old, Ok(new)], rank)
     });
@@ -104,11 +93,7 @@ fn set_score(
         set.set_entry(keyspace, by_score(sortable(score_of(old)), member), None)?;
     }
     if let Some(score) = score {
-        set.set_entry(
-            keyspace,
-            by_score(sortable(score), member),
-            Some(Bytes::new()),
-        )?;
+        set.set_entry(keyspace, by_score(sortable(score), member), Some(Bytes::new()))?;
     }
     Ok(old.is_some())
 }
@@ -120,9 +105,7 @@ fn remove_all<'m>(
     members: impl Iterator<Item = &'m Bytes> + Clone,
 ) -> Ran<u64> {
     prepare(keyspace, set, members.clone().map(|member| (member, None)))?;
-    members
-        .map(|member| set_score(keyspace, set, member, None).map(u64::from))
-        .sum()
+    members.map(|member| set_score(keyspace, set, member, None).map(u64::from)).sum()
 }
 
 /// Fills an empty set, and saves it. Returns its size.
@@ -140,10 +123,7 @@ fn fill(keyspace: &mut Keyspace, set: Collection, members: &[Scored]) -> Ran {
 fn reply(members: Vec<Scored>, has_scores: bool) -> Reply {
     match has_scores {
         true => Reply::Pairs(
-            members
-                .into_iter()
-                .map(|(member, score)| (member.into(), score.into()))
-                .collect(),
+            members.into_iter().map(|(member, score)| (member.into(), score.into())).collect(),
         ),
         false => Reply::list(members.into_iter().map(|(member, _)| member)),
     }
@@ -174,16 +154,12 @@ fn add_options(args: &mut Args<'_>) -> Ran<[bool; 6]> {
 /// Also `ZINCRBY`.
 pub(super) fn zadd(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let (key, [nx, xx, gt, lt, counts_changes, adds]) = (args.word()?, add_options(&mut args)?);
-    let pairs = each(0..args.rest.len() / 2, |_| {
-        Ok((args.float()?, args.word()?))
-    })?;
+    let pairs = each(0..args.rest.len() / 2, |_| Ok((args.float()?, args.word()?)))?;
     let mut set = Collection::open(keyspace, key, KeyType::SortedSet)?;
     prepare(
         keyspace,
         &mut set,
-        pairs
-            .iter()
-            .map(|(score, member)| (*member, (!adds).then_some(*score))),
+        pairs.iter().map(|(score, member)| (*member, (!adds).then_some(*score))),
     )?;
     let (mut count, mut last) = (0_u64, None);
     for (score, member) in pairs {
@@ -201,8 +177,7 @@ pub(super) fn zadd(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
             count += u64::from(old.is_none() || counts_changes);
         }
     }
-    set.save(keyspace)
-        .map(|()| if adds { last.into() } else { count.into() })
+    set.save(keyspace).map(|()| if adds { last.into() } else { count.into() })
 }
 
 pub(super) fn zrem(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
@@ -214,14 +189,8 @@ pub(super) fn zrem(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 /// Also `ZMSCORE`.
 pub(super) fn zscore(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let found = open(keyspace, &mut args)?.get_all(keyspace, args.rest)?;
-    let mut scores = found
-        .into_iter()
-        .map(|value| value.map(|value| score_of(&value)));
-    Ok(if args.name == "zmscore" {
-        Reply::list(scores)
-    } else {
-        scores.next().flatten().into()
-    })
+    let mut scores = found.into_iter().map(|value| value.map(|value| score_of(&value)));
+    Ok(if args.name == "zmscore" { Reply::list(scores) } else { scores.next().flatten().into() })
 }
 
 /// Also `ZREVRANK`.
@@ -230,23 +199,11 @@ pub(super) fn zrank(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     args.end()?;
     let mut set = Collection::open(keyspace, key, KeyType::SortedSet)?;
     let Some(score) = set.get(keyspace, member)?.map(|value| score_of(&value)) else {
-        return Ok(if has_score {
-            Reply::NullArray
-        } else {
-            Reply::Null
-        });
+        return Ok(if has_score { Reply::NullArray } else { Reply::Null });
     };
     let rank = rank_of(keyspace, &mut set, sortable(score), member)?;
-    let rank = if args.name == "zrank" {
-        rank
-    } else {
-        set.len().saturating_sub(rank + 1)
-    };
-    Ok(if has_score {
-        Reply::Array(vec![rank.into(), score.into()])
-    } else {
-        rank.into()
-    })
+    let rank = if args.name == "zrank" { rank } else { set.len().saturating_sub(rank + 1) };
+    Ok(if has_score { Reply::Array(vec![rank.into(), score.into()]) } else { rank.into() })
 }
 
 /// Takes up to `count` members from one end, and saves the set.
@@ -260,11 +217,7 @@ fn pop_from(
     let mut taken = between(
         keyspace,
         &mut set,
-        if is_max {
-            len.saturating_sub(count)..len
-        } else {
-            0..count
-        },
+        if is_max { len.saturating_sub(count)..len } else { 0..count },
     )?;
     if is_max {
         taken.reverse();
@@ -274,21 +227,14 @@ fn pop_from(
 }
 
 pub(super) fn zpop(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    Args {
-        rest: args.rest.get(2..).unwrap_or_default(),
-        ..args
-    }
-    .end()?;
+    Args { rest: args.rest.get(2..).unwrap_or_default(), ..args }.end()?;
     let (key, count) = (args.word()?, args.last_count()?);
     let set = Collection::open(keyspace, key, KeyType::SortedSet)?;
     let taken = pop_from(keyspace, set, args.name == "zpopmax", count.unwrap_or(1))?;
     Ok(match count {
         Some(_) => reply(taken, true),
         None => Reply::Array(
-            taken
-                .into_iter()
-                .flat_map(|(member, score)| [member.into(), score.into()])
-                .collect(),
+            taken.into_iter().flat_map(|(member, score)| [member.into(), score.into()]).collect(),
         ),
     })
 }

@@ -63,9 +63,8 @@ impl By {
 /// The members below a name. As in Redis, the order by score is taken to be that by name.
 fn rank_of_name(keyspace: &mut Keyspace, set: &mut Collection, name: &[u8]) -> Ran<u64> {
     let mut open = 0..set.len();
-    let ends = each([0, open.end.saturating_sub(1)], |rank| {
-        between(keyspace, set, rank..rank + 1)
-    })?;
+    let ends =
+        each([0, open.end.saturating_sub(1)], |rank| between(keyspace, set, rank..rank + 1))?;
     if let [(_, lowest), (_, highest)] = ends.concat()[..]
         && lowest == highest
     {
@@ -89,8 +88,7 @@ impl MemberInterval {
             Self::Ranks([start, stop]) => return Ok(ranks(*start, *stop, len)),
             Self::Scores(scores) => each(scores, |score| rank_of(keyspace, set, *score, b""))?,
             Self::Names(names) => each(names, |name| {
-                name.as_ref()
-                    .map_or(Ok(len), |name| rank_of_name(keyspace, set, name))
+                name.as_ref().map_or(Ok(len), |name| rank_of_name(keyspace, set, name))
             })?,
         };
         let end = ends[1].min(len);
@@ -100,10 +98,8 @@ impl MemberInterval {
 
 /// The set and the range that a command's three arguments name.
 fn named(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran<(Collection, Range<u64>)> {
-    let (key, interval) = (
-        args.word()?,
-        By::of_command(args.name).interval([args.word()?, args.word()?])?,
-    );
+    let (key, interval) =
+        (args.word()?, By::of_command(args.name).interval([args.word()?, args.word()?])?);
     let mut set = Collection::open(keyspace, key, KeyType::SortedSet)?;
     interval.find(keyspace, &mut set).map(|ranks| (set, ranks))
 }
@@ -117,9 +113,8 @@ pub(in crate::commands) fn zremrange(keyspace: &mut Keyspace, args: Args<'_>) ->
     let (mut set, ranks) = named(keyspace, args)?;
     let (len, count) = (set.len(), ranks.end - ranks.start);
     if count == len || (count > len / 2 && !keyspace.is_frugal) {
-        let kept = each([0..ranks.start, ranks.end..len], |ranks| {
-            between(keyspace, &mut set, ranks)
-        })?;
+        let kept =
+            each([0..ranks.start, ranks.end..len], |ranks| between(keyspace, &mut set, ranks))?;
         set.clear();
         fill(keyspace, set, &kept.concat())?;
     } else {
@@ -132,9 +127,7 @@ pub(in crate::commands) fn zremrange(keyspace: &mut Keyspace, args: Args<'_>) ->
 
 /// `ZRANGE`, its older forms, and `ZRANGESTORE`.
 pub(in crate::commands) fn zrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let target = (args.name == "zrangestore")
-        .then(|| args.word())
-        .transpose()?;
+    let target = (args.name == "zrangestore").then(|| args.word()).transpose()?;
     let (key, mut bounds) = (args.word()?, [args.word()?, args.word()?]);
     let is_general = matches!(args.name, "zrange" | "zrangestore");
     let (mut by, mut is_reversed) = (By::of_command(args.name), args.name.starts_with("zrev"));
@@ -163,17 +156,11 @@ pub(in crate::commands) fn zrange(keyspace: &mut Keyspace, mut args: Args<'_>) -
         _ if is_reversed => bounds.reverse(),
         _ => {}
     }
-    let (interval, mut set) = (
-        by.interval(bounds)?,
-        Collection::open(keyspace, key, KeyType::SortedSet)?,
-    );
+    let (interval, mut set) =
+        (by.interval(bounds)?, Collection::open(keyspace, key, KeyType::SortedSet)?);
     let (len, mut all) = (set.len(), interval.find(keyspace, &mut set)?);
     let mirrored = |ranks: Range<u64>| {
-        if is_reversed {
-            len - ranks.end..len - ranks.start
-        } else {
-            ranks
-        }
+        if is_reversed { len - ranks.end..len - ranks.start } else { ranks }
     };
     if by != By::Rank {
         all = mirrored(all);
@@ -189,11 +176,7 @@ pub(in crate::commands) fn zrange(keyspace: &mut Keyspace, mut args: Args<'_>) -
         found.reverse();
     }
     match target {
-        Some(target) => fill(
-            keyspace,
-            Collection::new(target, KeyType::SortedSet),
-            &found,
-        ),
+        Some(target) => fill(keyspace, Collection::new(target, KeyType::SortedSet), &found),
         None => Ok(reply(found, has_scores)),
     }
 }

@@ -251,18 +251,10 @@ impl<H: FrontHost> TableCollections<H> {
             return Ok(());
         };
         // It names itself, and so a key that holds no collection.
-        let registration = Registration {
-            id,
-            bound: highest,
-            key: part_key(id, 0),
-        };
+        let registration = Registration { id, bound: highest, key: part_key(id, 0) };
         let first = (registration.key.clone(), registration.value().into());
         self.keep_parts(&[first]).await?;
-        match entry
-            .registry
-            .write(&entry.key, b"", Reject::exists())
-            .await
-        {
+        match entry.registry.write(&entry.key, b"", Reject::exists()).await {
             Err(Error::Rejected { .. }) => Ok(()),
             listed => listed,
         }

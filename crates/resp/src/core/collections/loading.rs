@@ -50,12 +50,7 @@ impl<H: FrontHost> TableCollections<H> {
             return Ok(whole(contents, Some(root)));
         }
         let (contents, damage) = salvage(&root, &parts);
-        Ok(AssembledCollection {
-            key,
-            contents,
-            damage: Some(damage),
-            borrowed: None,
-        })
+        Ok(AssembledCollection { key, contents, damage: Some(damage), borrowed: None })
     }
 
     /// Stores a collection that has elements. `publish` writes the value that it gets under the key, and

@@ -61,21 +61,12 @@ pub(super) struct CollectionReading {
 
 impl CollectionReading {
     pub(super) fn of(root: &CollectionRoot, parts: GatheredParts) -> Self {
-        Self {
-            id: Cell::new(root.id()),
-            parts: RefCell::new(parts),
-            fetched: Cell::new(0),
-        }
+        Self { id: Cell::new(root.id()), parts: RefCell::new(parts), fetched: Cell::new(0) }
     }
 }
 
 fn part_object(value: Bytes, version: Version) -> Object {
-    Object {
-        value,
-        version,
-        ttl: None,
-        is_counter: false,
-    }
+    Object { value, version, ttl: None, is_counter: false }
 }
 
 impl<H: FrontHost> TableCollections<H> {

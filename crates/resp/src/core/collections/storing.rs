@@ -42,10 +42,7 @@ struct StagedTree<H: FrontHost> {
 }
 
 fn lasting(value: &[u8]) -> NewObject<'_> {
-    NewObject {
-        value: NewValue::Bytes(value),
-        ttl: None,
-    }
+    NewObject { value: NewValue::Bytes(value), ttl: None }
 }
 
 /// How many of these parts the next commit takes. It takes several, and leaves several or none.
@@ -66,10 +63,7 @@ fn commit_length(parts: &[(Bytes, Bytes)]) -> usize {
 /// Whether a write that has failed so has certainly changed nothing.
 fn is_refusal(error: &Error) -> bool {
     error.is_safe_to_repeat()
-        || matches!(
-            error,
-            Error::Denied | Error::InvalidVersion | Error::BelowRemoval { .. }
-        )
+        || matches!(error, Error::Denied | Error::InvalidVersion | Error::BelowRemoval { .. })
 }
 
 impl<H: FrontHost> TableCollections<H> {

@@ -86,14 +86,8 @@ fn filling(kind: &CopyCommands, scratch: &Bytes, mut elements: Vec<Bytes>) -> Ve
             bytes = 0;
         }
         // An element may change a few parts, whatever its size.
-        bytes += element
-            .iter()
-            .map(Bytes::len)
-            .sum::<usize>()
-            .max(PIECE_BYTES / AT_ONCE / 2);
-        all.last_mut()
-            .expect("there is one")
-            .extend_from_slice(element);
+        bytes += element.iter().map(Bytes::len).sum::<usize>().max(PIECE_BYTES / AT_ONCE / 2);
+        all.last_mut().expect("there is one").extend_from_slice(element);
     }
     let job = |add| {
         vec![
@@ -165,11 +159,8 @@ impl Copier<'_> {
             steps: requests.into_iter().map(step).collect(),
             watched: Vec::new(),
         };
-        let results = self
-            .front
-            .core
-            .run(&User::Trusted, &Vec::from_iter(all.into_iter().map(job)))
-            .await;
+        let results =
+            self.front.core.run(&User::Trusted, &Vec::from_iter(all.into_iter().map(job))).await;
         let error = |reply: &Reply| match reply {
             Reply::Error(why) => Some(why.trim_start_matches("ERR ").to_owned()),
             _ => None,
@@ -190,11 +181,7 @@ impl Copier<'_> {
         keys.dedup();
         if !self.replaces {
             let mut known = self
-                .run(
-                    keys.iter()
-                        .map(|key| vec![request("EXISTS", [key])])
-                        .collect(),
-                )
+                .run(keys.iter().map(|key| vec![request("EXISTS", [key])]).collect())
                 .await?
                 .into_iter();
             for key in keys.extract_if(.., |_| known.next() == Some(Ok(vec![Reply::Integer(1)]))) {
@@ -231,8 +218,7 @@ impl Copier<'_> {
             .zip(&scratches)
             .zip(failures)
             .map(|((one, scratch), failure)| (one, scratch, failure));
-        self.finish(&Vec::from_iter(all.filter(|(one, ..)| one.whole.is_some())))
-            .await
+        self.finish(&Vec::from_iter(all.filter(|(one, ..)| one.whole.is_some()))).await
     }
 
     /// Returns why the key is left out, if it is.
@@ -272,17 +258,13 @@ impl Copier<'_> {
     /// Sets strings, gives collections their names, and tells of them.
     async fn finish(&mut self, all: &[(&Found, &Bytes, Option<Omission>)]) -> Result<(), String> {
         let job = |(one, scratch, failure): &(&Found, &Bytes, Option<Omission>)| {
-            let (deadline, clean) = (
-                one.expires.map(|at| Bytes::from(at.to_string())),
-                request("DEL", [*scratch]),
-            );
+            let (deadline, clean) =
+                (one.expires.map(|at| Bytes::from(at.to_string())), request("DEL", [*scratch]));
             if failure.is_some() {
                 return vec![clean];
             } else if one.kind.is_none() {
-                let mut set = request(
-                    "SET",
-                    [&one.key].into_iter().chain(one.whole.iter().flatten()),
-                );
+                let mut set =
+                    request("SET", [&one.key].into_iter().chain(one.whole.iter().flatten()));
                 set.extend((!self.replaces).then(|| "NX".into()));
                 set.extend(deadline.into_iter().flat_map(|at| ["PXAT".into(), at]));
                 return vec![set];
@@ -293,16 +275,12 @@ impl Copier<'_> {
             );
             vec![
                 timed,
-                request(
-                    if self.replaces { "RENAME" } else { "RENAMENX" },
-                    [*scratch, &one.key],
-                ),
+                request(if self.replaces { "RENAME" } else { "RENAMENX" }, [*scratch, &one.key]),
                 clean,
             ]
         };
-        for ((one, _, failure), replies) in all
-            .iter()
-            .zip(self.run(all.iter().map(job).collect()).await?)
+        for ((one, _, failure), replies) in
+            all.iter().zip(self.run(all.iter().map(job).collect()).await?)
         {
             let copied = match (failure, replies.as_deref()) {
                 (Some(Omission::Gone), _) => continue,

@@ -54,11 +54,9 @@ pub(super) fn words(reply: Reply) -> Result<Vec<Bytes>, String> {
     match reply {
         Reply::Bulk(word) => Ok(vec![word]),
         Reply::Null => Ok(Vec::new()),
-        Reply::Array(items) => Ok(items
-            .into_iter()
-            .map(words)
-            .collect::<Result<Vec<_>, _>>()?
-            .concat()),
+        Reply::Array(items) => {
+            Ok(items.into_iter().map(words).collect::<Result<Vec<_>, _>>()?.concat())
+        }
         Reply::Error(why) => Err(format!("Redis refuses to read it: {why}")),
         other => Err(format!("Redis has answered with {other:?}")),
     }
@@ -79,9 +77,7 @@ pub(super) fn keep_lasting_fields(pairs: &mut Vec<Bytes>, ttls: Reply) -> Result
     let ttls = match ttls {
         Reply::Array(ttls) if ttls.len() == pairs.len() / 2 => ttls,
         Reply::Error(why) => {
-            return Err(format!(
-                "Redis refuses to say whether its fields expire: {why}; {ADVICE}"
-            ));
+            return Err(format!("Redis refuses to say whether its fields expire: {why}; {ADVICE}"));
         }
         other => return Err(format!("Redis has answered HTTL with {other:?}")),
     };
@@ -126,9 +122,7 @@ impl RedisLink {
     ) -> Result<(Vec<Bytes>, Option<u64>), String> {
         scan.extend(request(&format!("{cursor} COUNT {AT_ONCE}"), []));
         let mut all = words(self.ask(scan).await?)?.into_iter();
-        let next = all
-            .next()
-            .and_then(|word| str::from_utf8(&word).ok()?.parse().ok());
+        let next = all.next().and_then(|word| str::from_utf8(&word).ok()?.parse().ok());
         Ok((
             all.collect(),
             Some(next.ok_or("Redis has answered a scan without a cursor")?)
@@ -148,10 +142,7 @@ impl RedisLink {
         }
         let end = from + AT_ONCE as u64;
         let ranks = [from, end - 1].map(|rank| Bytes::from(rank.to_string()));
-        let all = words(
-            self.ask(request("LRANGE", [key].into_iter().chain(&ranks)))
-                .await?,
-        )?;
+        let all = words(self.ask(request("LRANGE", [key].into_iter().chain(&ranks))).await?)?;
         let next = (all.len() == AT_ONCE).then_some(end);
         Ok((all, next))
     }
@@ -185,8 +176,7 @@ impl RedisLink {
         mut fail: impl FnMut(&[u8], String),
     ) -> Result<Vec<Found>, String> {
         let questions = Vec::from_iter(
-            keys.iter()
-                .flat_map(|key| [request("TYPE", [key]), request("PTTL", [key])]),
+            keys.iter().flat_map(|key| [request("TYPE", [key]), request("PTTL", [key])]),
         );
         let (now, answers, mut found) = (now_ms(), self.pipeline(&questions).await?, Vec::new());
         for (key, answers) in keys.into_iter().zip(answers.chunks(2)) {
@@ -211,23 +201,16 @@ impl RedisLink {
             }
         }
         let count = |one: &Found| request(one.kind.map_or("EXISTS", |kind| kind.count), [&one.key]);
-        let counts = self
-            .pipeline(&Vec::from_iter(found.iter().map(count)))
-            .await?;
+        let counts = self.pipeline(&Vec::from_iter(found.iter().map(count))).await?;
         let mut are_large = counts
             .iter()
             .map(|count| matches!(count, Reply::Integer(count) if *count > AT_ONCE as i64));
         let mut all = Vec::from_iter(found.extract_if(.., |_| are_large.next() == Some(true)));
-        let replies = self
-            .pipeline(&Vec::from_iter(found.iter().map(Found::read_whole)))
-            .await?;
+        let replies = self.pipeline(&Vec::from_iter(found.iter().map(Found::read_whole))).await?;
         for (one, reply) in found.into_iter().zip(replies) {
             match words(reply) {
                 Ok(whole) if whole.is_empty() => {}
-                Ok(whole) => all.push(Found {
-                    whole: Some(whole),
-                    ..one
-                }),
+                Ok(whole) => all.push(Found { whole: Some(whole), ..one }),
                 Err(why) => fail(&one.key, why),
             }
         }

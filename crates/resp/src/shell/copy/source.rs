@@ -46,9 +46,7 @@ pub(super) struct RedisLink {
 
 /// A request of words that are known, and then of others.
 pub(super) fn request<'w>(known: &str, others: impl IntoIterator<Item = &'w Bytes>) -> Request {
-    let known = known
-        .split(' ')
-        .map(|word| Bytes::copy_from_slice(word.as_bytes()));
+    let known = known.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes()));
     known.chain(others.into_iter().cloned()).collect()
 }
 
@@ -68,15 +66,10 @@ impl RedisSource {
     }
 
     pub(super) async fn connect(&self) -> Result<RedisLink, String> {
-        let dialed = timeout(PATIENCE, self.dial())
-            .await
-            .unwrap_or_else(|late| Err(late.into()));
+        let dialed = timeout(PATIENCE, self.dial()).await.unwrap_or_else(|late| Err(late.into()));
         let stream = dialed
             .map_err(|error| format!("cannot connect to {}:{}: {error}", self.host, self.port))?;
-        let mut link = RedisLink {
-            stream,
-            input: BytesMut::new(),
-        };
+        let mut link = RedisLink { stream, input: BytesMut::new() };
         if !self.login.is_empty() {
             link.ask(request("AUTH", &self.login)).await?;
         }
@@ -100,25 +93,12 @@ impl RedisLink {
 
     pub(super) async fn pipeline(&mut self, requests: &[Request]) -> Result<Vec<Reply>, String> {
         let broken = |error: std::io::Error| {
-            format!(
-                "the connection to Redis has failed: {error}{}",
-                advice(&error)
-            )
+            format!("the connection to Redis has failed: {error}{}", advice(&error))
         };
         let (mut out, mut replies) = (Vec::new(), Vec::with_capacity(requests.len()));
-        requests
-            .iter()
-            .for_each(|request| write_request(request, &mut out));
-        let sending = async {
-            self.stream
-                .write_all(&out)
-                .await
-                .and(self.stream.flush().await)
-        };
-        timeout(PATIENCE, sending)
-            .await
-            .unwrap_or_else(|late| Err(late.into()))
-            .map_err(broken)?;
+        requests.iter().for_each(|request| write_request(request, &mut out));
+        let sending = async { self.stream.write_all(&out).await.and(self.stream.flush().await) };
+        timeout(PATIENCE, sending).await.unwrap_or_else(|late| Err(late.into())).map_err(broken)?;
         while replies.len() < requests.len() {
             if let Some((reply, len)) = Reply::read(&self.input)? {
                 self.input.advance(len);
@@ -127,11 +107,7 @@ impl RedisLink {
             }
             self.input.reserve(READ_BYTES);
             let read = timeout(PATIENCE, self.stream.read_buf(&mut self.input)).await;
-            if read
-                .unwrap_or_else(|late| Err(late.into()))
-                .map_err(broken)?
-                == 0
-            {
+            if read.unwrap_or_else(|late| Err(late.into())).map_err(broken)? == 0 {
                 return Err(broken(std::io::ErrorKind::UnexpectedEof.into()));
             }
         }

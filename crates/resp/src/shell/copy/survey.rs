@@ -36,10 +36,7 @@ pub(super) async fn survey(source: &RedisSource) -> Result<Vec<SourceNode>, Stri
         true => vec![source.clone()],
         false => masters(&mut link, source, &info).await?,
     };
-    let node = |source| SourceNode {
-        source,
-        databases: databases.clone(),
-    };
+    let node = |source| SourceNode { source, databases: databases.clone() };
     Ok(sources.into_iter().map(node).collect())
 }
 
@@ -68,12 +65,7 @@ async fn refuse_a_sentinel(link: &mut RedisLink, info: &str) -> Result<(), Strin
             let pair = fields.chunks_exact(2).find(|pair| pair[0] == name);
             String::from_utf8_lossy(pair.map_or(&b"?"[..], |pair| &pair[1]))
         };
-        why += &format!(
-            "; {} is at {}:{}",
-            field("name"),
-            field("ip"),
-            field("port")
-        );
+        why += &format!("; {} is at {}:{}", field("name"), field("ip"), field("port"));
     }
     Err(why)
 }
@@ -82,13 +74,7 @@ async fn refuse_a_sentinel(link: &mut RedisLink, info: &str) -> Result<(), Strin
 async fn databases(link: &mut RedisLink, info: &str) -> Result<Vec<u8>, String> {
     // Each node of a cluster lists only its own databases.
     let is_listed = info.contains("# Keyspace") && !info.contains("cluster_enabled:1");
-    let number = |line: &str| {
-        line.strip_prefix("db")?
-            .split_once(":keys=")?
-            .0
-            .parse()
-            .ok()
-    };
+    let number = |line: &str| line.strip_prefix("db")?.split_once(":keys=")?.0.parse().ok();
     let all = match is_listed {
         true => info.lines().filter_map(number).collect(),
         false => try_databases(link).await?,

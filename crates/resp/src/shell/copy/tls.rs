@@ -48,10 +48,7 @@ impl SourceTls {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted.iter().cloned());
         let signed = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone());
-        let verifier = SourceVerifier {
-            trusted,
-            signed: signed.build()?,
-        };
+        let verifier = SourceVerifier { trusted, signed: signed.build()? };
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .dangerous()

@@ -81,15 +81,9 @@ fn message(error: &mlua::Error) -> String {
 }
 
 pub(super) fn compile(text: &[u8]) -> Ran<Vec<u8>> {
-    let compiled = Compiler::new()
-        .set_mutable_globals(["KEYS", "ARGV"])
-        .compile(text);
+    let compiled = Compiler::new().set_mutable_globals(["KEYS", "ARGV"]).compile(text);
     compiled.map_err(|error| {
-        format!(
-            "Error compiling script (new function): user_script:{}",
-            message(&error)
-        )
-        .into()
+        format!("Error compiling script (new function): user_script:{}", message(&error)).into()
     })
 }
 
@@ -126,11 +120,7 @@ impl Interpreter {
         let protocol = Rc::new(Cell::new(Protocol::Resp2));
         let chosen = protocol.clone();
         let choose = move |_: &Lua, is_resp3| {
-            chosen.set(if is_resp3 {
-                Protocol::Resp3
-            } else {
-                Protocol::Resp2
-            });
+            chosen.set(if is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 });
             Ok(())
         };
         let helpers = (
@@ -138,16 +128,10 @@ impl Interpreter {
             lua.create_function(choose)?,
             lua.create_function(|_, text: LuaString| Ok(sha1_hex(&text.as_bytes())))?,
             [helper(&lua, json::encode)?, helper(&lua, json::decode)?],
-            [
-                helper(&lua, message_pack::pack)?,
-                helper(&lua, message_pack::unpack)?,
-            ],
+            [helper(&lua, message_pack::pack)?, helper(&lua, message_pack::unpack)?],
             MAX_LIBRARY_STEPS as f64,
         );
-        let run = lua
-            .load(include_str!("library.lua"))
-            .set_name("=library")
-            .call(helpers)?;
+        let run = lua.load(include_str!("library.lua")).set_name("=library").call(helpers)?;
         let turn_ends = turn.clone();
         let watched = clock.clone();
         lua.set_interrupt(move |_| match (turn_ends.get(), Instant::now()) {
@@ -156,13 +140,7 @@ impl Interpreter {
             _ => Ok(VmState::Continue),
         });
         lua.set_memory_limit(lua.used_memory() + memory)?;
-        Ok(Self {
-            lua,
-            run,
-            turn,
-            clock,
-            protocol,
-        })
+        Ok(Self { lua, run, turn, clock, protocol })
     }
 
     /// Its memory.
@@ -187,9 +165,7 @@ impl Interpreter {
         [keys, others]: [&[Bytes]; 2],
     ) -> Result<ScriptRun<'_>, ScriptError> {
         let table = |words: &[Bytes]| {
-            self.lua
-                .create_sequence_from(words.iter().map(LuaString::wrap))
-                .map(Some)
+            self.lua.create_sequence_from(words.iter().map(LuaString::wrap)).map(Some)
         };
         self.set_arguments([table(keys)?, table(others)?])?;
         self.protocol.set(Protocol::Resp2);
@@ -220,12 +196,7 @@ impl ScriptRun<'_> {
         reply: Option<Reply>,
         turn: Instant,
     ) -> Result<ScriptProgress, ScriptError> {
-        let Interpreter {
-            lua,
-            clock,
-            protocol,
-            ..
-        } = self.interpreter;
+        let Interpreter { lua, clock, protocol, .. } = self.interpreter;
         let argument = match (self.script.take(), reply) {
             (Some(script), _) => (script, fastrand::i32(..)).into_lua_multi(lua)?,
             (_, Some(reply)) => values::to_lua(lua, reply, protocol.get())?.into_lua_multi(lua)?,
@@ -248,16 +219,12 @@ impl ScriptRun<'_> {
                 Err(_) if clock.is_over(Instant::now()) => Err(ScriptError::Time),
                 reply => Ok(ScriptProgress::Returns(reply.unwrap_or_else(Reply::from))),
             },
-            (false, text, line) => Err(
-                match text
-                    .as_string()
-                    .map(LuaString::to_string_lossy)
-                    .unwrap_or_default()
-                {
+            (false, text, line) => {
+                Err(match text.as_string().map(LuaString::to_string_lossy).unwrap_or_default() {
                     text if text.ends_with(NO_MEMORY) => ScriptError::Memory,
                     text => ScriptError::Raised(text, line.unwrap_or(0)),
-                },
-            ),
+                })
+            }
         }
     }
 }

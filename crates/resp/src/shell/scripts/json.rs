@@ -17,12 +17,7 @@ pub(super) const MAX_DECODED: usize = MAX_REQUEST / 4;
 
 pub(super) fn encode(lua: &Lua, arguments: MultiValue) -> Result<MultiValue> {
     let mut out = Vec::new();
-    write(
-        &lua.unpack_multi(arguments)?,
-        &mut out,
-        &mut ValueBudget::new(lua),
-        0,
-    )?;
+    write(&lua.unpack_multi(arguments)?, &mut out, &mut ValueBudget::new(lua), 0)?;
     lua.create_string(out)?.into_lua_multi(lua)
 }
 
@@ -59,9 +54,7 @@ fn write(value: &Value, out: &mut Vec<u8>, budget: &mut ValueBudget, depth: usiz
     match (value, number(value)) {
         (_, Some(number)) if number.is_finite() => out.extend(rounded_text(number, DIGITS).bytes()),
         (_, Some(_)) => {
-            return Err(Error::runtime(
-                "Cannot serialise number: must not be NaN or Inf",
-            ));
+            return Err(Error::runtime("Cannot serialise number: must not be NaN or Inf"));
         }
         (Value::String(text), _) => write_text(&text.as_bytes(), out, budget)?,
         (Value::Boolean(is_so), _) => out.extend(is_so.to_string().bytes()),
@@ -85,9 +78,7 @@ fn write_table(
 ) -> Result<()> {
     if let Some((len @ 1.., count)) = as_array(table)? {
         if len > (2 * count).max(10) {
-            return Err(Error::runtime(
-                "Cannot serialise table: excessively sparse array",
-            ));
+            return Err(Error::runtime("Cannot serialise table: excessively sparse array"));
         }
         for at in 1..=len {
             out.push(if at == 1 { b'[' } else { b',' });
@@ -130,10 +121,7 @@ pub(super) fn decode(lua: &Lua, arguments: MultiValue) -> Result<MultiValue> {
     let bytes = text.as_bytes();
     let mut parser = serde_json::Deserializer::from_slice(&bytes);
     let failure = Cell::new(None);
-    let builder = ValueBuilder {
-        lua,
-        failure: &failure,
-    };
+    let builder = ValueBuilder { lua, failure: &failure };
     let parsed = builder.deserialize(&mut parser);
     match parsed.and_then(|value| parser.end().map(|()| value)) {
         Ok(value) => value.into_lua_multi(lua),

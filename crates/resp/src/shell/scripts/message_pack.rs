@@ -13,9 +13,7 @@ pub(super) fn pack(lua: &Lua, arguments: MultiValue) -> Result<MultiValue> {
         return Err(Error::runtime("MessagePack pack needs input."));
     }
     let (mut out, mut budget) = (Vec::new(), ValueBudget::new(lua));
-    arguments
-        .into_iter()
-        .try_for_each(|value| write(&value, &mut out, &mut budget, 0))?;
+    arguments.into_iter().try_for_each(|value| write(&value, &mut out, &mut budget, 0))?;
     lua.create_string(out)?.into_lua_multi(lua)
 }
 
@@ -43,9 +41,7 @@ fn write(value: &Value, out: &mut Vec<u8>, budget: &mut ValueBudget, depth: usiz
                 encode::write_map_len(out, table.pairs::<Value, Value>().count() as u32)
                     .map_err(Error::runtime)?;
                 table.for_each(|name: Value, value: Value| {
-                    [name, value]
-                        .iter()
-                        .try_for_each(|one| write(one, out, budget, depth + 1))
+                    [name, value].iter().try_for_each(|one| write(one, out, budget, depth + 1))
                 })?;
             }
         },
@@ -63,9 +59,7 @@ pub(super) fn unpack(lua: &Lua, arguments: MultiValue) -> Result<MultiValue> {
     while !rest.is_empty() && all.len() < MAX_RESULTS {
         all.push_back(read(lua, &mut rest, 0)?);
     }
-    rest.is_empty()
-        .then_some(all)
-        .ok_or_else(|| Error::runtime("too many values to unpack"))
+    rest.is_empty().then_some(all).ok_or_else(|| Error::runtime("too many values to unpack"))
 }
 
 fn incomplete() -> Error {

@@ -45,10 +45,7 @@ pub struct ScriptLimits {
 
 impl Default for ScriptLimits {
     fn default() -> Self {
-        Self {
-            time: Duration::from_secs(1),
-            memory: 64 << 20,
-        }
+        Self { time: Duration::from_secs(1), memory: 64 << 20 }
     }
 }
 
@@ -114,10 +111,7 @@ impl Scripts {
     }
 
     fn find(&self, sha: &[u8]) -> Option<Rc<Script>> {
-        self.known
-            .borrow()
-            .get(&commands::shown(sha).to_ascii_lowercase())
-            .cloned()
+        self.known.borrow().get(&commands::shown(sha).to_ascii_lowercase()).cloned()
     }
 
     fn forget(&self) {
@@ -150,9 +144,7 @@ impl Scripts {
             self.forget();
         }
         self.known_bytes.update(|known| known + bytes);
-        self.known
-            .borrow_mut()
-            .insert(script.sha.clone(), script.clone());
+        self.known.borrow_mut().insert(script.sha.clone(), script.clone());
         Ok(script)
     }
 
@@ -168,14 +160,10 @@ impl Scripts {
                 let _ = args.takes("sync") || args.takes("async");
                 args.end().map(|()| self.forget()).map(|()| Reply::OK)
             }
-            ("kill", []) => Err(Stop::Error(
-                "NOTBUSY No scripts in execution right now.".to_owned(),
-            )),
-            _ => Err(wrong_subcommand(
-                args.name,
-                &subcommand,
-                "EXISTS FLUSH KILL LOAD",
-            )),
+            ("kill", []) => {
+                Err(Stop::Error("NOTBUSY No scripts in execution right now.".to_owned()))
+            }
+            _ => Err(wrong_subcommand(args.name, &subcommand, "EXISTS FLUSH KILL LOAD")),
         }
     }
 
@@ -199,9 +187,8 @@ impl Scripts {
 
 /// The command that a script calls.
 fn called(request: &Request, may_write: bool) -> Ran<&'static Command> {
-    let name = request
-        .first()
-        .ok_or("Please specify at least one argument for this redis lib call")?;
+    let name =
+        request.first().ok_or("Please specify at least one argument for this redis lib call")?;
     let command = commands::of(request).map_err(|unknown| match commands::named(name) {
         Some(_) => "Wrong number of args calling Redis command from script".into(),
         None if commands::unsupported(name).is_some() => unknown,
@@ -243,10 +230,7 @@ impl Try<'_, ClientHost> {
         let time_left = self.time_left().map(|left| left + ROUNDING);
         let mut charged = 0;
         let driven = self.drive(&interpreter, &call, &mut charged);
-        let ran = interpreter
-            .clock
-            .measure(limits.time, time_left, driven)
-            .await;
+        let ran = interpreter.clock.measure(limits.time, time_left, driven).await;
         self.keyspace.db = db;
         self.keyspace.meter.release(charged);
         scripts.give_back(interpreter);
@@ -258,9 +242,7 @@ impl Try<'_, ClientHost> {
         let overrun = match ran? {
             Ok(reply) => return Ok(reply),
             Err(ScriptError::Raised(text, line)) => {
-                return Ok(Reply::Error(format!(
-                    "{text} script: {sha}, on @user_script:{line}."
-                )));
+                return Ok(Reply::Error(format!("{text} script: {sha}, on @user_script:{line}.")));
             }
             Err(ScriptError::Time) => format!("{:?}; see --script-time", limits.time),
             Err(ScriptError::Memory) => format!("{} bytes; see --script-memory", limits.memory),

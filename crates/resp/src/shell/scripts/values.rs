@@ -55,9 +55,7 @@ impl ValueBudget {
 
 /// The number of a value that is one.
 pub(super) fn number(value: &Value) -> Option<f64> {
-    value
-        .as_number()
-        .or_else(|| value.as_integer().map(|whole| whole as f64))
+    value.as_number().or_else(|| value.as_integer().map(|whole| whole as f64))
 }
 
 pub(super) fn to_lua(lua: &Lua, reply: Reply, protocol: Protocol) -> mlua::Result<Value> {
@@ -81,21 +79,16 @@ pub(super) fn to_lua(lua: &Lua, reply: Reply, protocol: Protocol) -> mlua::Resul
         Reply::Double(number) if is_resp3 => wrapped("double", Value::Number(number)),
         Reply::Double(number) => float_text(number).into_lua(lua),
         Reply::Boolean(is_so) => Ok(Value::Boolean(is_so)),
-        Reply::Null | Reply::NullArray => Ok(if is_resp3 {
-            Value::Nil
-        } else {
-            Value::Boolean(false)
-        }),
+        Reply::Null | Reply::NullArray => {
+            Ok(if is_resp3 { Value::Nil } else { Value::Boolean(false) })
+        }
         Reply::Map(pairs) if is_resp3 => wrapped("map", filled(&mut pairs.into_iter())?),
-        Reply::Set(items) if is_resp3 => wrapped(
-            "set",
-            filled(&mut items.into_iter().map(|item| (item, Reply::Boolean(true))))?,
-        ),
-        Reply::Pairs(pairs) if is_resp3 => each(Reply::list(
-            pairs
-                .into_iter()
-                .map(|pair| Reply::list(<[_; 2]>::from(pair))),
-        )),
+        Reply::Set(items) if is_resp3 => {
+            wrapped("set", filled(&mut items.into_iter().map(|item| (item, Reply::Boolean(true))))?)
+        }
+        Reply::Pairs(pairs) if is_resp3 => {
+            each(Reply::list(pairs.into_iter().map(|pair| Reply::list(<[_; 2]>::from(pair)))))
+        }
         Reply::Map(pairs) | Reply::Pairs(pairs) => {
             each(Reply::list(pairs.into_iter().flat_map(<[_; 2]>::from)))
         }
@@ -118,16 +111,11 @@ fn stop(error: mlua::Error) -> Stop {
 
 /// The arguments of `redis.call`, from `table.pack`.
 pub(super) fn request(lua: &Lua, words: &Table) -> Ran<Request> {
-    let (count, mut budget) = (
-        words.raw_get::<usize>("n").map_err(stop)?,
-        ValueBudget::new(lua),
-    );
+    let (count, mut budget) = (words.raw_get::<usize>("n").map_err(stop)?, ValueBudget::new(lua));
     let word = |at: usize| {
         let value = words.raw_get::<Value>(at).map_err(stop)?;
         budget.spend(&value, 0).map_err(stop)?;
-        let text = value
-            .as_string()
-            .map(|text| Bytes::copy_from_slice(&text.as_bytes()));
+        let text = value.as_string().map(|text| Bytes::copy_from_slice(&text.as_bytes()));
         let word = text.or_else(|| number(&value).map(|number| float_text(number).into()));
         Ok(word.ok_or("Lua redis lib command arguments must be strings or integers")?)
     };
@@ -178,9 +166,8 @@ fn reply_below(
             _ => {}
         }
     }
-    let items = table
-        .sequence_values()
-        .map(|item| reply_below(&item?, protocol, budget, depth + 1));
+    let items =
+        table.sequence_values().map(|item| reply_below(&item?, protocol, budget, depth + 1));
     items.collect::<mlua::Result<_>>().map(Reply::Array)
 }
 

@@ -169,11 +169,8 @@ pub(crate) async fn connect(
     in_plain: bool,
 ) -> Result<Opened, HandshakeError> {
     within_deadline(async {
-        let proved = if in_plain {
-            Proved::Trusted
-        } else {
-            prove_connected(socket, identity).await?
-        };
+        let proved =
+            if in_plain { Proved::Trusted } else { prove_connected(socket, identity).await? };
         let mut out = Vec::new();
         let handshake = Handshake::connect(identity, proved, to, fresh_nonce()?, &mut out);
         exchange(socket, identity, handshake, out, in_plain).await
@@ -182,9 +179,7 @@ pub(crate) async fn connect(
 }
 
 async fn prove_connected(socket: &Socket, identity: &Identity) -> Result<Proved, HandshakeError> {
-    let credentials = identity
-        .credentials()
-        .ok_or(HandshakeError::NoCredentials)?;
+    let credentials = identity.credentials().ok_or(HandshakeError::NoCredentials)?;
     match tls::handshake(socket, credentials.connect().await, &[]).await {
         Ok(Some(proved)) => Ok(proved),
         Ok(None) => Err(HelloError::Refuse(without_role()).into()),
@@ -258,10 +253,7 @@ fn is_same_user(
     identity: &Identity,
     heard: &Result<Option<Opened>, HelloError>,
 ) -> io::Result<bool> {
-    let refused = matches!(
-        heard,
-        Err(HelloError::Refused(Refusal::Busy | Refusal::Stranger))
-    );
+    let refused = matches!(heard, Err(HelloError::Refused(Refusal::Busy | Refusal::Stranger)));
     match trusts(socket, identity) {
         Err(_) if refused => Ok(true),
         known => known,

@@ -35,9 +35,7 @@ impl Identity {
     ) -> Result<Self, CredentialsError> {
         if insecure {
             let is_alone = key_file.is_none() && certificate.is_none() && !everywhere;
-            return is_alone
-                .then(Self::insecure)
-                .ok_or(CredentialsError::Insecure);
+            return is_alone.then(Self::insecure).ok_or(CredentialsError::Insecure);
         }
         // A certificate replaces the shared key.
         let key_file = key_file.filter(|_| certificate.is_none());

@@ -60,11 +60,8 @@ fn owner_by_diag(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<u32
     // The kernel has answered when `send` returns.
     let mut answer = [0; 1_024];
     let (_, len) = rustix::net::recv(&socket, &mut answer, RecvFlags::DONTWAIT)?;
-    let word = |at: usize| {
-        Some(u32::from_ne_bytes(
-            answer[..len].get(at..at + 4)?.try_into().ok()?,
-        ))
-    };
+    let word =
+        |at: usize| Some(u32::from_ne_bytes(answer[..len].get(at..at + 4)?.try_into().ok()?));
     let is_one = u16::from_ne_bytes([answer[4], answer[5]]) == BY_FAMILY && answer[STATE] != LISTEN;
     let has_process = word(INODE).is_some_and(|inode| inode != 0);
     Ok(word(OWNER).filter(|_| is_one && has_process))
@@ -120,11 +117,7 @@ fn owner_by_proc(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<u32
 /// Parses an address of `/proc/net/tcp`: hexadecimal words in native byte order, and the port.
 fn address_in(field: &str) -> Option<SocketAddr> {
     let (ip, port) = field.split_once(':')?;
-    let word = |at: usize| {
-        u32::from_str_radix(ip.get(at..at + 8)?, 16)
-            .ok()
-            .map(u32::to_ne_bytes)
-    };
+    let word = |at: usize| u32::from_str_radix(ip.get(at..at + 8)?, 16).ok().map(u32::to_ne_bytes);
     let ip: IpAddr = match ip.len() {
         8 => word(0)?.into(),
         _ => {
@@ -133,10 +126,7 @@ fn address_in(field: &str) -> Option<SocketAddr> {
             octets.into()
         }
     };
-    Some(SocketAddr::new(
-        ip.to_canonical(),
-        u16::from_str_radix(port, 16).ok()?,
-    ))
+    Some(SocketAddr::new(ip.to_canonical(), u16::from_str_radix(port, 16).ok()?))
 }
 
 #[cfg(test)]
@@ -147,11 +137,9 @@ mod tests {
     #[test]
     fn the_owner_of_the_other_end_is_known_as_long_as_it_is_open() {
         let me = rustix::process::geteuid().as_raw();
-        for (listens, at) in [
-            ("127.0.0.1:0", "127.0.0.1"),
-            ("[::1]:0", "::1"),
-            ("[::]:0", "127.0.0.1"),
-        ] {
+        for (listens, at) in
+            [("127.0.0.1:0", "127.0.0.1"), ("[::1]:0", "::1"), ("[::]:0", "127.0.0.1")]
+        {
             let Ok(listener) = TcpListener::bind(listens) else {
                 continue; // no IPv6 here
             };
@@ -165,16 +153,8 @@ mod tests {
                 canonical(accepted.local_addr().unwrap()),
             );
             for (theirs, ours) in [(one, other), (other, one)] {
-                assert_eq!(
-                    owner_by_diag(theirs, ours).unwrap(),
-                    Some(me),
-                    "{theirs} {ours}"
-                );
-                assert_eq!(
-                    owner_by_proc(theirs, ours).unwrap(),
-                    Some(me),
-                    "{theirs} {ours}"
-                );
+                assert_eq!(owner_by_diag(theirs, ours).unwrap(), Some(me), "{theirs} {ours}");
+                assert_eq!(owner_by_proc(theirs, ours).unwrap(), Some(me), "{theirs} {ours}");
                 assert_eq!(owner(theirs, ours).unwrap(), Some(me));
             }
             calling.shutdown(std::net::Shutdown::Write).unwrap();

@@ -18,9 +18,7 @@ impl Identity {
     #[must_use]
     pub fn admits_plainly(&self, theirs: SocketAddr, ours: SocketAddr) -> bool {
         let owner = || same_user::owner(theirs, ours).ok().flatten();
-        let is_strict = self
-            .credentials()
-            .is_some_and(Credentials::are_used_everywhere);
+        let is_strict = self.credentials().is_some_and(Credentials::are_used_everywhere);
         self.is_insecure()
             || (!is_strict && owner().is_some_and(|user| same_user::is_mine(user, true)))
     }
@@ -34,13 +32,7 @@ impl Identity {
     #[must_use]
     pub fn is_operator(&self) -> bool {
         let proves = self.credentials().and_then(Credentials::proves);
-        matches!(
-            proves,
-            Some(Proved::Certified {
-                role: Role::Operator,
-                ..
-            })
-        )
+        matches!(proves, Some(Proved::Certified { role: Role::Operator, .. }))
     }
 
     /// The TLS that also accepts a peer without a certificate, who must then log in. `None` unless this

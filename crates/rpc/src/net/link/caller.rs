@@ -142,10 +142,7 @@ impl CallerState {
             return Err(CallError::Busy);
         }
         calls.insert(correlation, CallSlot::Waiting(None));
-        Ok(CallGuard {
-            inner: self,
-            correlation,
-        })
+        Ok(CallGuard { inner: self, correlation })
     }
 
     fn send(&self, append: impl FnOnce(&mut Vec<u8>)) -> Result<(), SendError> {
@@ -153,8 +150,7 @@ impl CallerState {
             return Ok(());
         };
         // A peer that closed may have said why.
-        self.link
-            .try_receive(&mut |envelope| self.dispatch(&envelope));
+        self.link.try_receive(&mut |envelope| self.dispatch(&envelope));
         match (error, self.link.closed_reason()) {
             (SendError::Closed(_), Some(reason)) => Err(reason.into()),
             (error, _) => Err(error),

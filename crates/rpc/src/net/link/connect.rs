@@ -76,13 +76,7 @@ impl ConnectError {
     /// Whether a process that looked for a coordinator has met a server.
     pub(crate) fn is_no_coordinator(&self) -> bool {
         use HandshakeError::NotACoordinator;
-        matches!(
-            self,
-            Self::Handshake {
-                error: NotACoordinator(_),
-                ..
-            }
-        )
+        matches!(self, Self::Handshake { error: NotACoordinator(_), .. })
     }
 
     /// Whether a retry will fail in the same way until the configuration changes.
@@ -94,22 +88,13 @@ impl ConnectError {
     /// Whether the peer was reached, so that another way to it would end the same.
     fn is_verdict(&self) -> bool {
         use HandshakeError::{Hello, Tls};
-        matches!(
-            self,
-            Self::Handshake {
-                error: Hello(_) | Tls(_),
-                ..
-            }
-        )
+        matches!(self, Self::Handshake { error: Hello(_) | Tls(_), .. })
     }
 
     /// Of the failures at several addresses, the one with the highest rank is reported.
     fn rank(&self) -> u8 {
         match self {
-            Self::Handshake {
-                error: HandshakeError::NoCredentials,
-                ..
-            } => 0,
+            Self::Handshake { error: HandshakeError::NoCredentials, .. } => 0,
             Self::Io { error, .. } => match error.kind() {
                 io::ErrorKind::TimedOut => 3,
                 io::ErrorKind::ConnectionRefused => 2,
@@ -132,12 +117,7 @@ impl Link {
         to: Party,
         mode: PollMode,
     ) -> Result<Self, ConnectError> {
-        let connector = Connector {
-            address,
-            identity,
-            to,
-            mode,
-        };
+        let connector = Connector { address, identity, to, mode };
         // A coordinator admits a process that does not know its cluster yet.
         let seeks_cluster = identity.cluster() == ClusterId::default()
             && [to, identity.party()].map(Party::as_server) == [None; 2];
@@ -179,10 +159,7 @@ impl Connector<'_> {
         let mut failures = Vec::new();
         while !tries.is_empty() {
             let first_end = poll_fn(|cx| {
-                let mut polled = tries
-                    .iter_mut()
-                    .map(|one| one.as_mut().poll(cx))
-                    .enumerate();
+                let mut polled = tries.iter_mut().map(|one| one.as_mut().poll(cx)).enumerate();
                 let ended = polled.find_map(|(at, poll)| match poll {
                     Poll::Ready(end) => Some((at, end)),
                     Poll::Pending => None,
@@ -219,18 +196,14 @@ impl Connector<'_> {
             None => self.identity.transport(),
         };
         for transport in fastest.local_ones() {
-            match self
-                .by_endpoint(Endpoint::Ip(at, transport), is_local)
-                .await
-            {
+            match self.by_endpoint(Endpoint::Ip(at, transport), is_local).await {
                 Err(error) if !error.is_verdict() => {
                     tracing::trace!(%transport, %error, "trying the next transport");
                 }
                 end => return end,
             }
         }
-        self.by_endpoint(Endpoint::Ip(at, Transport::Tcp), is_local)
-            .await
+        self.by_endpoint(Endpoint::Ip(at, Transport::Tcp), is_local).await
     }
 
     async fn by_endpoint(&self, at: Endpoint<'_>, is_local: bool) -> Result<Link, ConnectError> {
@@ -262,10 +235,7 @@ impl Connector<'_> {
 
     /// A client reports a failure to its caller. Servers and coordinators only try again.
     fn logs_failures(&self) -> bool {
-        matches!(
-            self.identity.party().role(),
-            Role::Server | Role::Coordinator
-        )
+        matches!(self.identity.party().role(), Role::Server | Role::Coordinator)
     }
 
     fn unresolved(&self, error: LookupError) -> ConnectError {

@@ -58,13 +58,7 @@ impl OutboundDriver {
     /// No connections yet. Their tasks run on `runtime`.
     #[must_use]
     pub fn new(identity: Identity, mode: PollMode, runtime: Handle) -> Self {
-        Self {
-            identity,
-            mode,
-            runtime,
-            worker: None,
-            outbound: Arc::default(),
-        }
+        Self { identity, mode, runtime, worker: None, outbound: Arc::default() }
     }
 
     /// No connections yet. Their envelopes are handled on `worker`, so that they wake no other
@@ -80,11 +74,9 @@ impl OutboundDriver {
     /// Carries out one output of a core.
     pub fn perform(&self, output: OutboundAction, handler: &Arc<impl OutboundHandler>) {
         match output {
-            OutboundAction::Connect {
-                connection,
-                addresses,
-                to,
-            } => self.connect(connection, addresses, to, handler.clone()),
+            OutboundAction::Connect { connection, addresses, to } => {
+                self.connect(connection, addresses, to, handler.clone())
+            }
             OutboundAction::Send { connection, bytes } => self.send(connection, &bytes),
             OutboundAction::Close { connection } => self.close(connection),
         }
@@ -109,9 +101,7 @@ impl OutboundDriver {
         // Hold the lock until the connection is in the table, because the task may start at once.
         let mut outbound = self.outbound.lock();
         let reach = Reach::new(addresses, to);
-        let task = self
-            .runtime
-            .spawn(self.clone().run(connection, reach, to, handler));
+        let task = self.runtime.spawn(self.clone().run(connection, reach, to, handler));
         outbound.insert(connection, Outbound::Connecting(task.abort_handle()));
     }
 
@@ -144,10 +134,7 @@ impl OutboundDriver {
     ) {
         let end = match self.reach(reach, to).await {
             Ok(link) => {
-                let worker = self
-                    .worker
-                    .as_ref()
-                    .map(|on| (on, link.take_over_flushing()));
+                let worker = self.worker.as_ref().map(|on| (on, link.take_over_flushing()));
                 if !self.is_up(connection, &link) {
                     return;
                 }
@@ -179,9 +166,7 @@ impl OutboundDriver {
     fn is_up(&self, connection: OutboundId, link: &Link) -> bool {
         let mut outbound = self.outbound.lock();
         let known = outbound.get_mut(&connection);
-        known
-            .map(|known| *known = Outbound::Up(link.clone()))
-            .is_some()
+        known.map(|known| *known = Outbound::Up(link.clone())).is_some()
     }
 
     async fn reach(&self, mut reach: Reach, to: Party) -> Result<Link, OutboundEnd> {
@@ -198,9 +183,7 @@ impl OutboundDriver {
     }
 
     async fn try_address(&self, text: &str, to: Party) -> Result<Link, Attempt> {
-        let address: Address = text
-            .parse()
-            .map_err(|error| Attempt::Failed(format!("{error}")))?;
+        let address: Address = text.parse().map_err(|error| Attempt::Failed(format!("{error}")))?;
         let link = Link::connect(&address, &self.identity, to, self.mode).await;
         link.map_err(|error| attempt(&error))
     }

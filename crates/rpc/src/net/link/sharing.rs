@@ -268,10 +268,7 @@ impl Link {
         if inner.flushing.load(Ordering::Relaxed) && !has_worker {
             // The caller may be polling on the thread that the flushing task needs. That task
             // meets any error again.
-            let _ = inner
-                .send
-                .try_lock()
-                .map(|mut queue| queue.flush(&inner.socket));
+            let _ = inner.send.try_lock().map(|mut queue| queue.flush(&inner.socket));
         }
         let is_empty = inner.socket.stream().is_empty() && !inner.socket.has_left();
         if is_empty || inner.closed.get().is_some() {
@@ -367,12 +364,7 @@ impl SharedLink {
     /// Sends the rest of the queue as the socket takes it.
     async fn flush_all(self: Arc<Self>) {
         while self.closed.get().is_none() && self.broken.get().is_none() {
-            match self
-                .socket
-                .writable()
-                .await
-                .and_then(|()| self.flush_some())
-            {
+            match self.socket.writable().await.and_then(|()| self.flush_some()) {
                 Ok(0) => return,
                 Ok(_) => {}
                 Err(error) => drop(self.break_off(&error)),

@@ -65,9 +65,7 @@ async fn sleep<T>(
         if event.as_mut().poll(cx).is_ready() {
             return Poll::Ready(None);
         }
-        late.as_mut()
-            .poll(cx)
-            .map(|()| Some(Err(CallError::Deadline)))
+        late.as_mut().poll(cx).map(|()| Some(Err(CallError::Deadline)))
     })
     .await
 }

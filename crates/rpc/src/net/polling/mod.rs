@@ -152,9 +152,7 @@ mod tests {
             now += gap;
             pace.traffic(Micros(now));
         }
-        (now..now + 1_000)
-            .take_while(|at| pace.keeps_on(Micros(*at)))
-            .count()
+        (now..now + 1_000).take_while(|at| pace.keeps_on(Micros(*at))).count()
     }
 
     #[test]

@@ -82,11 +82,7 @@ impl Poller {
 
     /// Polls `rings` for a while, then calls [`Watched::let_go`].
     pub(crate) fn watch(&self, rings: Arc<dyn Watched>, what: Awaited) {
-        self.waits.lock().push(RingWait {
-            rings,
-            what,
-            empty_looks: 0,
-        });
+        self.waits.lock().push(RingWait { rings, what, empty_looks: 0 });
         self.note_work();
     }
 

@@ -100,10 +100,7 @@ mod tests {
             pace.traffic(Micros(now.0 + 5));
             pace.keeps_on(*now)
         };
-        turns
-            .filter(polls)
-            .map(|now| charge(TIME_SLICE, now.0))
-            .count()
+        turns.filter(polls).map(|now| charge(TIME_SLICE, now.0)).count()
     }
 
     #[test]

@@ -378,23 +378,14 @@ impl EventSource for Connection {
             self.wait_for_turn();
             return NextTurn::Soon;
         }
-        NextTurn::When {
-            bytes: reads && !left,
-            room: self.out.unsent() > 0,
-        }
+        NextTurn::When { bytes: reads && !left, room: self.out.unsent() > 0 }
     }
 
     fn leave(mut self: Box<Self>) {
         self.drop_requests();
-        let reason = self
-            .ending
-            .take()
-            .map_or(CloseReason::Evicted, |reason| *reason);
+        let reason = self.ending.take().map_or(CloseReason::Evicted, |reason| *reason);
         tokio::spawn(async move {
-            self.socket
-                .stream()
-                .rings()
-                .inspect(|rings| rings.join_runtime());
+            self.socket.stream().rings().inspect(|rings| rings.join_runtime());
             self.end(reason).await;
         });
     }

@@ -88,10 +88,7 @@ impl Listener {
             Self::Unix(listener) => {
                 let (stream, _) = listener.accept().await?;
                 let peer = stream.peer_cred()?;
-                Ok((
-                    Unwatched::Unix(stream.into_std()?, peer),
-                    Source::User(peer.uid()),
-                ))
+                Ok((Unwatched::Unix(stream.into_std()?, peer), Source::User(peer.uid())))
             }
             Self::Beside(listener, transport) => {
                 let (stream, _) = listener.accept().await?;
@@ -119,21 +116,15 @@ pub(crate) fn check_bind(address: SocketAddr, knows_others: bool) -> Result<(), 
 }
 
 fn bind(address: &Address, knows_others: bool) -> Result<(Listener, Address), BindError> {
-    let failed = |error| BindError::Io {
-        address: address.clone(),
-        error,
-    };
+    let failed = |error| BindError::Io { address: address.clone(), error };
     match address {
         Address::Tcp { host, port } => {
             let resolved = (host.as_str(), *port).to_socket_addrs();
             let resolved = resolved.and_then(|mut all| {
-                all.next()
-                    .ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))
+                all.next().ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))
             });
-            let at = resolved.map_err(|error| BindError::Resolve {
-                address: address.clone(),
-                error,
-            })?;
+            let at =
+                resolved.map_err(|error| BindError::Resolve { address: address.clone(), error })?;
             check_bind(at, knows_others)?;
             let listener = bind_tcp(at).map_err(failed)?;
             let bound = listener.local_addr().map_err(failed)?;
@@ -214,10 +205,7 @@ impl WorkerPool {
             return serving;
         };
         for transport in serving.shared.identity.transport().local_ones() {
-            match transport
-                .beside(address)
-                .and_then(|name| UnixListener::bind_addr(&name))
-            {
+            match transport.beside(address).and_then(|name| UnixListener::bind_addr(&name)) {
                 Ok(listener) => self.accept(&mut serving, Listener::Beside(listener, transport)),
                 Err(error) => {
                     tracing::warn!(%address, %transport, %error, "cannot offer this transport: local peers use a slower one");
@@ -232,15 +220,13 @@ impl WorkerPool {
             Address::Unix(path) => Some(Unlink(path.clone())),
             Address::Tcp { .. } => None,
         };
-        serving
-            .accepting
-            .push(self.runtime().spawn(accept_all(Accept {
-                listener,
-                shared: serving.shared.clone(),
-                workers: self.workers.clone(),
-                turn: self.next.clone(),
-                _unlink: unlink,
-            })));
+        serving.accepting.push(self.runtime().spawn(accept_all(Accept {
+            listener,
+            shared: serving.shared.clone(),
+            workers: self.workers.clone(),
+            turn: self.next.clone(),
+            _unlink: unlink,
+        })));
     }
 }
 
@@ -301,9 +287,7 @@ impl Accept {
         let worker = &self.workers[turn % self.workers.len()];
         let shared = self.shared.clone();
         let on = worker.clone();
-        worker
-            .runtime
-            .spawn(Connection::serve(socket, turn as u64, shared, on, permit));
+        worker.runtime.spawn(Connection::serve(socket, turn as u64, shared, on, permit));
     }
 
     /// A permit for the new connection, if slots and file descriptors allow it.
@@ -358,18 +342,10 @@ mod tests {
     fn without_a_key_only_loopback_is_listened_at() {
         for text in ["0.0.0.0:1", "[::]:1", "192.0.2.7:1", "[2001:db8::1]:1"] {
             let address = text.parse().expect(text);
-            assert!(matches!(
-                check_bind(address, false),
-                Err(BindError::NotLoopback(_))
-            ));
+            assert!(matches!(check_bind(address, false), Err(BindError::NotLoopback(_))));
             assert!(check_bind(address, true).is_ok());
         }
-        for text in [
-            "127.0.0.1:1",
-            "127.8.9.1:1",
-            "[::1]:1",
-            "[::ffff:127.0.0.1]:1",
-        ] {
+        for text in ["127.0.0.1:1", "127.8.9.1:1", "[::1]:1", "[::ffff:127.0.0.1]:1"] {
             assert!(check_bind(text.parse().expect(text), false).is_ok());
         }
     }

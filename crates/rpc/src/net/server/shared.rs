@@ -114,11 +114,7 @@ pub(super) struct Unread {
 impl Unread {
     /// Starts at zero.
     pub(super) fn new(permit: &ConnectionPermit) -> Self {
-        Self {
-            shared: permit.shared.clone(),
-            used: permit.used.clone(),
-            bytes: 0,
-        }
+        Self { shared: permit.shared.clone(), used: permit.used.clone(), bytes: 0 }
     }
 
     /// Sets this client's bytes of unsent and of held replies.
@@ -186,12 +182,7 @@ impl ListenerState {
         let wake = Wake::new();
         let mut slots = shared.slots.lock();
         let (id, used) = slots.take(now, source, &wake, are_scarce)?;
-        Some(ConnectionPermit {
-            shared: shared.clone(),
-            id,
-            used,
-            wake,
-        })
+        Some(ConnectionPermit { shared: shared.clone(), id, used, wake })
     }
 
     /// Evicts one client that does not read. `unread` is the total of all clients.

@@ -196,8 +196,7 @@ impl ConnectionSlots {
 
     /// The connection among `ids` that was idle longest.
     fn idlest<'a>(&self, now: Micros, ids: impl Iterator<Item = &'a SlotId>) -> Option<SlotId> {
-        ids.copied()
-            .max_by_key(|id| (self.taken[id].idle(now), Reverse(*id)))
+        ids.copied().max_by_key(|id| (self.taken[id].idle(now), Reverse(*id)))
     }
 
     /// Evicts an unauthenticated connection, if there is one.
@@ -385,11 +384,7 @@ mod tests {
         let (_, stays) = come(&mut slots, NOW, Role::Client).unwrap();
         assert!(!stays, "all clients have just moved something");
         let members = [Role::Server, Role::Coordinator, Role::Operator];
-        for role in members
-            .into_iter()
-            .cycle()
-            .take(MAX_PROVED - MAX_CONNECTIONS)
-        {
+        for role in members.into_iter().cycle().take(MAX_PROVED - MAX_CONNECTIONS) {
             assert!(come(&mut slots, NOW, role).unwrap().1);
         }
         assert_eq!(that_leave(&clients), []);
@@ -400,9 +395,8 @@ mod tests {
     #[test]
     fn silent_connections_keep_no_server_out() {
         let (mut slots, _clients) = full();
-        let silent: Vec<_> = (0..RESERVED_CONNECTIONS)
-            .map(|_| take(&mut slots, HERE, false).unwrap())
-            .collect();
+        let silent: Vec<_> =
+            (0..RESERVED_CONNECTIONS).map(|_| take(&mut slots, HERE, false).unwrap()).collect();
         for _ in 0..3 {
             assert!(come(&mut slots, NOW, Role::Server).unwrap().1);
         }
@@ -417,9 +411,8 @@ mod tests {
     fn a_source_that_floods_evicts_only_its_own_connections() {
         let mut slots = ConnectionSlots::default();
         let honest = take(&mut slots, Source::User(2), false).unwrap();
-        let flood: Vec<_> = (0..20)
-            .map(|number| take(&mut slots, HERE, number >= 10).unwrap())
-            .collect();
+        let flood: Vec<_> =
+            (0..20).map(|number| take(&mut slots, HERE, number >= 10).unwrap()).collect();
         assert_eq!(that_leave(&flood), (0..10).collect::<Vec<_>>());
         assert!(slots.prove(honest.id, NOW, trusted(Role::Server)));
     }
@@ -483,15 +476,8 @@ mod tests {
 
     #[test]
     fn one_name_that_takes_every_slot_keeps_nobody_out() {
-        let roles = [
-            Role::Client,
-            Role::Operator,
-            Role::Server,
-            Role::Coordinator,
-        ];
-        for (greedy, files) in roles
-            .into_iter()
-            .flat_map(|role| [(role, 100), (role, usize::MAX)])
+        let roles = [Role::Client, Role::Operator, Role::Server, Role::Coordinator];
+        for (greedy, files) in roles.into_iter().flat_map(|role| [(role, 100), (role, usize::MAX)])
         {
             let mut slots = ConnectionSlots::default();
             let more = |open| enter(&mut slots, greedy, "greedy", open >= files);
@@ -501,9 +487,7 @@ mod tests {
             let honest = roles.map(|role| enter(&mut slots, role, "honest", are_scarce).unwrap());
             assert!(enter(&mut slots, greedy, "greedy", are_scarce).is_none());
             assert_eq!(that_leave(&honest), []);
-            held.iter()
-                .chain(&honest)
-                .for_each(|one| slots.give_back(one.id));
+            held.iter().chain(&honest).for_each(|one| slots.give_back(one.id));
             assert_eq!((slots.proved, slots.clients, slots.leaving), (0, 0, 0));
             assert!(slots.tenants.is_empty());
         }
@@ -515,9 +499,7 @@ mod tests {
         let mut all = Vec::new();
         let mut begin = |role, name, now, total| {
             let one = enter(&mut slots, role, name, false).unwrap();
-            one.used
-                .unhandled
-                .store(MAX_UNHANDLED / 4, Ordering::Relaxed);
+            one.used.unhandled.store(MAX_UNHANDLED / 4, Ordering::Relaxed);
             slots.evict_unhandled(now, one.id, total);
             all.push(one);
             that_leave(&all)

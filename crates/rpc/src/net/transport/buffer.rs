@@ -38,11 +38,7 @@ impl ReceiveBuffer {
     /// A buffer that already holds `first`.
     pub(crate) fn new(first: &[u8]) -> Self {
         assert!(first.len() <= RECEIVE_BUFFER);
-        Self {
-            bytes: first.to_vec(),
-            end: first.len(),
-            ..Self::default()
-        }
+        Self { bytes: first.to_vec(), end: first.len(), ..Self::default() }
     }
 
     /// Everything not consumed.

@@ -36,9 +36,7 @@ pub enum Transport {
 impl Transport {
     /// The transports other than TCP that this one allows, the fastest first.
     pub(crate) fn local_ones(self) -> impl Iterator<Item = Self> {
-        [Self::Shm, Self::Unix]
-            .into_iter()
-            .filter(move |one| *one <= self)
+        [Self::Shm, Self::Unix].into_iter().filter(move |one| *one <= self)
     }
 
     /// Where the process that listens at `address` offers this transport.

@@ -43,11 +43,7 @@ impl Outbox for SendQueue {
     /// full.
     #[inline]
     fn occupied(&self) -> usize {
-        if self.compacts() {
-            self.unsent()
-        } else {
-            self.bytes.len()
-        }
+        if self.compacts() { self.unsent() } else { self.bytes.len() }
     }
 
     #[inline]
@@ -62,22 +58,14 @@ impl Outbox for SendQueue {
 
 impl Default for SendQueue {
     fn default() -> Self {
-        Self {
-            bytes: Vec::new(),
-            sent: 0,
-            most: MAX_UNSENT,
-            kept: SEND_BUFFER,
-        }
+        Self { bytes: Vec::new(), sent: 0, most: MAX_UNSENT, kept: SEND_BUFFER }
     }
 }
 
 impl SendQueue {
     /// The queue of a connection that this process has made.
     pub(crate) fn of_link() -> Self {
-        Self {
-            kept: LINK_BUFFER,
-            ..Self::default()
-        }
+        Self { kept: LINK_BUFFER, ..Self::default() }
     }
 
     /// Sets the size above which the queue is full.
@@ -124,11 +112,7 @@ mod tests {
     use super::*;
 
     fn queue(len: usize, sent: usize) -> SendQueue {
-        SendQueue {
-            bytes: (0..len).map(|at| at as u8).collect(),
-            sent,
-            ..SendQueue::default()
-        }
+        SendQueue { bytes: (0..len).map(|at| at as u8).collect(), sent, ..SendQueue::default() }
     }
 
     #[test]

@@ -89,16 +89,8 @@ impl ShmStream {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut control = SendAncillaryBuffer::new(&mut space);
         control.push(SendAncillaryMessage::ScmRights(&files));
-        net::sendmsg(
-            &socket,
-            &[IoSlice::new(&[0])],
-            &mut control,
-            WITHOUT_WAITING,
-        )?;
-        Ok(Self::new(
-            rings,
-            WatchedSocket::new(socket, Interest::READABLE),
-        ))
+        net::sendmsg(&socket, &[IoSlice::new(&[0])], &mut control, WITHOUT_WAITING)?;
+        Ok(Self::new(rings, WatchedSocket::new(socket, Interest::READABLE)))
     }
 
     /// The connecting side: waits for the rings on `socket`.
@@ -268,9 +260,7 @@ impl DoorbellListener {
     async fn run(self) {
         let state = &self.0;
         while !state.ended.load(Ordering::Acquire)
-            && poll_fn(|cx| state.socket.poll(cx, Awaited::Bytes))
-                .await
-                .is_ok()
+            && poll_fn(|cx| state.socket.poll(cx, Awaited::Bytes)).await.is_ok()
         {
             state.hear_doorbells();
             state.wake_all();
@@ -312,10 +302,7 @@ impl ShmState {
     }
 
     fn wake_all(&self) {
-        let wakers = self
-            .sleepers
-            .iter()
-            .filter_map(|one| one.lock().waker.take());
+        let wakers = self.sleepers.iter().filter_map(|one| one.lock().waker.take());
         wakers.for_each(Waker::wake);
     }
 }
@@ -343,9 +330,7 @@ async fn trim_when_idle(stream: Weak<ShmState>) {
     let mut is_trimmed = |state: Arc<ShmState>| {
         let mut width = state.sending.lock();
         let written = state.rings.written();
-        let sent = before
-            .replace(written)
-            .map(|before| written.wrapping_sub(before));
+        let sent = before.replace(written).map(|before| written.wrapping_sub(before));
         if sent.is_some_and(|sent| sent < NARROW_BYTES as u64) {
             state.rings.trim();
         }
@@ -364,12 +349,7 @@ fn receive_file(socket: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let flags = RecvFlags::DONTWAIT | RecvFlags::CMSG_CLOEXEC;
-    net::recvmsg(
-        socket,
-        &mut [IoSliceMut::new(&mut [0])],
-        &mut control,
-        flags,
-    )?;
+    net::recvmsg(socket, &mut [IoSliceMut::new(&mut [0])], &mut control, flags)?;
     let file = control.drain().find_map(|message| match message {
         RecvAncillaryMessage::ScmRights(mut files) => files.next(),
         _ => None,

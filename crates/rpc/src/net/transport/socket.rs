@@ -21,10 +21,7 @@ pub(crate) struct Socket {
 
 impl From<Stream> for Socket {
     fn from(stream: Stream) -> Self {
-        Self {
-            stream,
-            channel: OnceLock::new(),
-        }
+        Self { stream, channel: OnceLock::new() }
     }
 }
 
@@ -53,11 +50,7 @@ impl Socket {
     /// Whether a read is worth a try, as far as events and rings tell.
     #[inline]
     pub(crate) fn may_have_bytes(&self) -> bool {
-        self.has_left()
-            || self
-                .stream
-                .rings()
-                .is_some_and(|rings| rings.has(Awaited::Bytes))
+        self.has_left() || self.stream.rings().is_some_and(|rings| rings.has(Awaited::Bytes))
     }
 
     /// Reads what is there.

@@ -106,11 +106,9 @@ impl Unwatched {
         match self {
             Self::Tcp(stream) => Stream::tcp(stream),
             Self::Unix(stream, peer) => Stream::unix(stream, peer),
-            Self::Shm(stream, peer) => Ok(Stream::shm(
-                ShmStream::offer(stream.into())?,
-                PollMode::Never,
-                peer,
-            )),
+            Self::Shm(stream, peer) => {
+                Ok(Stream::shm(ShmStream::offer(stream.into())?, PollMode::Never, peer))
+            }
         }
     }
 
@@ -175,10 +173,9 @@ impl Stream {
     /// forwards remote connections, so a process with credentials does not set `or_root`.
     pub(crate) fn is_of_same_user(&self, or_root: bool) -> io::Result<bool> {
         let owner = match &self.medium {
-            Medium::Tcp(socket) => same_user::owner(
-                peer_of(socket)?,
-                rustix::net::getsockname(socket)?.try_into()?,
-            )?,
+            Medium::Tcp(socket) => {
+                same_user::owner(peer_of(socket)?, rustix::net::getsockname(socket)?.try_into()?)?
+            }
             _ => self.peer.map(|peer| peer.uid()),
         };
         Ok(owner.is_some_and(|owner| same_user::is_mine(owner, or_root)))
@@ -300,8 +297,7 @@ impl Stream {
 
     /// Takes the stream from the runtime, for a worker. Call this on the runtime's one thread.
     pub(crate) fn leave_runtime(&self) {
-        self.rings()
-            .map_or_else(|| self.unwatch(), ShmStream::leave_runtime);
+        self.rings().map_or_else(|| self.unwatch(), ShmStream::leave_runtime);
     }
 
     /// Bytes may have arrived on a socket. Not for rings.
@@ -312,8 +308,7 @@ impl Stream {
 
     /// The peer has closed [`Self::fd`]. Reads go on until they find the end.
     pub(crate) fn note_end(&self) {
-        self.rings()
-            .map_or_else(|| self.note_arrival(), ShmStream::end);
+        self.rings().map_or_else(|| self.note_arrival(), ShmStream::end);
     }
 
     /// The rings, if this is shared memory.
@@ -337,9 +332,7 @@ fn watched(socket: OwnedFd) -> WatchedSocket {
 }
 
 fn peer_of(socket: &WatchedSocket) -> rustix::io::Result<SocketAddr> {
-    rustix::net::getpeername(socket)?
-        .ok_or(Errno::NOTCONN)?
-        .try_into()
+    rustix::net::getpeername(socket)?.ok_or(Errno::NOTCONN)?.try_into()
 }
 
 #[inline]

@@ -29,12 +29,7 @@ pub(crate) struct WatchedSocket {
 impl WatchedSocket {
     /// A socket of the current runtime.
     pub(crate) fn new(fd: OwnedFd, interest: Interest) -> Self {
-        Self {
-            events: Mutex::new(None),
-            fd,
-            interest,
-            runtime: Handle::current(),
-        }
+        Self { events: Mutex::new(None), fd, interest, runtime: Handle::current() }
     }
 
     /// Leaves `epoll` until the next wait. A task that waits now is not woken any more.

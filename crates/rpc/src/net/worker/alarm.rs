@@ -32,10 +32,8 @@ impl LoopAlarm {
         // The time zero turns the timer off.
         let at = due.0.checked_next_multiple_of(TIMER_MICROS);
         let at = at.and_then(|at| Duration::from_micros(at).try_into().ok());
-        let setting = Itimerspec {
-            it_interval: Timespec::default(),
-            it_value: at.unwrap_or_default(),
-        };
+        let setting =
+            Itimerspec { it_interval: Timespec::default(), it_value: at.unwrap_or_default() };
         time::timerfd_settime(&self.fd, TimerfdTimerFlags::ABSTIME, &setting)
             .expect("the timer is open and the time is valid");
     }

@@ -97,10 +97,8 @@ impl LoopEntry {
         let (Some(rings), NextTurn::When { bytes, room }) = (rings, self.next) else {
             return false;
         };
-        let mut awaited = bytes
-            .then_some(Awaited::Bytes)
-            .into_iter()
-            .chain(room.then_some(Awaited::Room));
+        let mut awaited =
+            bytes.then_some(Awaited::Bytes).into_iter().chain(room.then_some(Awaited::Room));
         match arms {
             true => rings.arm(awaited),
             false => awaited.any(|what| rings.has(what)),
@@ -424,8 +422,7 @@ impl EventLoop {
     fn give_turns(&mut self, keys: &[usize], work: &mut u64) -> (Micros, usize) {
         if keys.len() > 1 {
             for step in [PrefetchStep::Index, PrefetchStep::Data] {
-                keys.iter()
-                    .for_each(|key| self.entries[*key].source.prefetch(step));
+                keys.iter().for_each(|key| self.entries[*key].source.prefetch(step));
             }
         }
         let now = clock::now();
@@ -544,15 +541,7 @@ mod tests {
             let mut events = EventLoop::new(LoopInbox::new().unwrap()).unwrap();
             let (turns, taken) = mpsc::channel();
             for (key, turns) in vec![turns; 108].into_iter().enumerate() {
-                events.add(
-                    Box::new(EagerSource {
-                        key,
-                        bytes,
-                        work,
-                        turns,
-                    }),
-                    Wake::new(),
-                );
+                events.add(Box::new(EagerSource { key, bytes, work, turns }), Wake::new());
                 events.entries[key].make_ready(key, &mut events.ready);
             }
             (0..3).for_each(|_| events.run_round(&mut Vec::new(), until));

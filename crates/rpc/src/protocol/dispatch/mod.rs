@@ -77,12 +77,7 @@ impl Dispatch {
         let table = router.table_for(peer.proved.role(peer.party));
         Self {
             router,
-            sessions: ServiceSessions {
-                table,
-                peer,
-                wake,
-                by_service: Default::default(),
-            },
+            sessions: ServiceSessions { table, peer, wake, by_service: Default::default() },
             left: false,
         }
     }

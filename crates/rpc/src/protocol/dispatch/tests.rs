@@ -111,11 +111,7 @@ impl Stage {
             number: 1,
             accepted: Micros(0),
         };
-        Self {
-            dispatch: Dispatch::new(Arc::new(router), peer, Wake::new()),
-            log,
-            out: Vec::new(),
-        }
+        Self { dispatch: Dispatch::new(Arc::new(router), peer, Wake::new()), log, out: Vec::new() }
     }
 
     fn handle(&mut self, bytes: &[u8]) -> Dispatched {
@@ -140,11 +136,7 @@ impl Stage {
 }
 
 fn done(taken: usize) -> Dispatched {
-    Dispatched {
-        taken,
-        needed: HEADER,
-        outcome: Ok(true),
-    }
+    Dispatched { taken, needed: HEADER, outcome: Ok(true) }
 }
 
 /// What is needed of the next envelope while nothing of it is there.
@@ -152,9 +144,7 @@ const HEADER: usize = envelope::HEADER_LEN;
 
 fn all_of(requests: &[(Kind, &str)]) -> Vec<u8> {
     let bytes = requests.iter();
-    bytes
-        .flat_map(|(kind, text)| sent(*kind, text.as_bytes()))
-        .collect()
+    bytes.flat_map(|(kind, text)| sent(*kind, text.as_bytes())).collect()
 }
 
 impl Outbox for Vec<u8> {
@@ -181,26 +171,15 @@ fn envelopes_are_offered_in_order_in_runs_of_one_service() {
         (Kind::BackupRequest, "4"),
     ]);
     assert_eq!(stage.handle(&bytes), done(bytes.len()));
-    let offered = [
-        ("orders", "1"),
-        ("orders", "2"),
-        ("data", "3"),
-        ("orders", "4"),
-    ];
-    assert_eq!(
-        stage.offered(),
-        offered.map(|(name, p)| (name, p.to_owned()))
-    );
+    let offered = [("orders", "1"), ("orders", "2"), ("data", "3"), ("orders", "4")];
+    assert_eq!(stage.offered(), offered.map(|(name, p)| (name, p.to_owned())));
     assert_eq!(stage.answers(), ["1", "2", "3", "4"]);
     assert!(!stage.dispatch.left() && !stage.dispatch.holds());
 }
 
 #[test]
 fn bytes_that_are_not_whole_wait_for_the_rest() {
-    let bytes = all_of(&[
-        (Kind::BackupRequest, "first"),
-        (Kind::BackupRequest, "second"),
-    ]);
+    let bytes = all_of(&[(Kind::BackupRequest, "first"), (Kind::BackupRequest, "second")]);
     for cut in 0..bytes.len() {
         let mut stage = Stage::new("orders", "data");
         let first = stage.handle(&bytes[..cut]);
@@ -218,18 +197,10 @@ fn what_came_before_the_end_is_handled() {
     let ends: [(Vec<u8>, Parting); 5] = [
         (
             sent(Kind::DataResponse, b""),
-            Parting::Refuse(Refusal::Malformed(
-                "DataResponse is not served here".to_owned(),
-            )),
+            Parting::Refuse(Refusal::Malformed("DataResponse is not served here".to_owned())),
         ),
-        (
-            refusal_envelope(&Refusal::Stopping, theirs(), ours()),
-            Parting::Told(Refusal::Stopping),
-        ),
-        (
-            sent(Kind::BackupRequest, b"refuse"),
-            Parting::Refuse(Refusal::Busy),
-        ),
+        (refusal_envelope(&Refusal::Stopping, theirs(), ours()), Parting::Told(Refusal::Stopping)),
+        (sent(Kind::BackupRequest, b"refuse"), Parting::Refuse(Refusal::Busy)),
         (
             {
                 let mut bytes = Vec::new();
@@ -305,11 +276,7 @@ fn a_session_that_takes_nothing_of_a_batch_must_have_a_reason() {
     let taken = all_of(&[(Kind::Replicate, "hold")]).len();
     assert_eq!((first.taken, first.outcome), (taken, Ok(true)));
     let rest = &bytes[taken..];
-    let waits = Dispatched {
-        taken: 0,
-        needed: 0,
-        outcome: Ok(false),
-    };
+    let waits = Dispatched { taken: 0, needed: 0, outcome: Ok(false) };
     assert_eq!(stage.handle(rest), waits, "a reply is held");
     stage.dispatch.poll(NOW, &mut stage.out);
     assert_eq!(stage.handle(rest), done(rest.len()));

@@ -77,12 +77,7 @@ impl Handshake {
         nonce: [u8; 16],
         out: &mut Vec<u8>,
     ) -> Self {
-        let hello = Hello {
-            cluster: identity.cluster(),
-            from: identity.party(),
-            to,
-            nonce,
-        };
+        let hello = Hello { cluster: identity.cluster(), from: identity.party(), to, nonce };
         let ours = identity.newest();
         append_naming(out, Kind::Hello, (hello.from, to), ours, &hello);
         let key = identity.key().cloned();
@@ -93,20 +88,12 @@ impl Handshake {
     /// The side that accepts. `proved` and `nonce` as for [`Self::connect`].
     #[must_use]
     pub fn accept(identity: &Identity, proved: Proved, nonce: [u8; 16]) -> Self {
-        let state = HandshakeState::AwaitHello(AwaitHello {
-            identity: identity.clone(),
-            nonce,
-        });
+        let state = HandshakeState::AwaitHello(AwaitHello { identity: identity.clone(), nonce });
         Self::new(identity, proved, state)
     }
 
     fn new(identity: &Identity, proved: Proved, state: HandshakeState) -> Self {
-        Self {
-            identity: identity.clone(),
-            proved,
-            received: Vec::new(),
-            state,
-        }
+        Self { identity: identity.clone(), proved, received: Vec::new(), state }
     }
 
     /// Handles received bytes and appends the answer to `out`. `None`: more bytes are needed.
@@ -129,12 +116,7 @@ impl Handshake {
                     return Ok(None);
                 }
                 Ok(Some(HandshakeStep::Await(state))) => self.state = state,
-                Ok(Some(HandshakeStep::Open {
-                    peer,
-                    local,
-                    cluster,
-                    version,
-                })) => {
+                Ok(Some(HandshakeStep::Open { peer, local, cluster, version })) => {
                     return Ok(Some(Opened {
                         peer,
                         local,
@@ -204,10 +186,7 @@ impl Handshake {
         if self.proved.may_be(said) && !is_listed {
             return refuse(Refusal::Unlisted(said));
         }
-        refuse(Refusal::Role(format!(
-            "{said:?} with the certificate of {}",
-            self.proved
-        )))
+        refuse(Refusal::Role(format!("{said:?} with the certificate of {}", self.proved)))
     }
 }
 

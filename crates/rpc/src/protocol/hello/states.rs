@@ -22,12 +22,7 @@ pub(super) enum HandshakeState {
 /// What follows from an envelope.
 pub(super) enum HandshakeStep {
     Await(HandshakeState),
-    Open {
-        peer: Party,
-        local: Party,
-        cluster: ClusterId,
-        version: ProtocolVersion,
-    },
+    Open { peer: Party, local: Party, cluster: ClusterId, version: ProtocolVersion },
 }
 
 impl HandshakeState {
@@ -61,10 +56,7 @@ impl AwaitHello {
         if header.from != hello.from || header.to != hello.to {
             return refuse(Refusal::Malformed("hello unlike its header".to_owned()));
         }
-        let accepting = One {
-            party: local,
-            cluster,
-        };
+        let accepting = One { party: local, cluster };
         match may_meet(connecting(&hello), accepting) {
             Err(Apart::Cluster) if mutants::HELLO_ANY_CLUSTER.is_planted() => {}
             Err(apart) => return refuse(apart.refusal(cluster)),
@@ -74,12 +66,7 @@ impl AwaitHello {
             return refuse(Refusal::Party(local));
         }
         let key = self.identity.key().cloned();
-        let mut welcome = Welcome {
-            cluster,
-            party: local,
-            nonce: self.nonce,
-            mac: [0; 32],
-        };
+        let mut welcome = Welcome { cluster, party: local, nonce: self.nonce, mac: [0; 32] };
         let theirs = named_by(header, self.identity.newest());
         let ours = match theirs {
             ProtocolVersion::V12 => theirs,
@@ -88,12 +75,7 @@ impl AwaitHello {
         let versions = [theirs, ours];
         welcome.mac = mac(key.as_ref(), Side::Accepting, (&hello, &welcome), versions);
         append_naming(out, Kind::Welcome, (local, hello.from), ours, &welcome);
-        let state = AwaitProof {
-            key,
-            hello,
-            welcome,
-            versions,
-        };
+        let state = AwaitProof { key, hello, welcome, versions };
         Ok(HandshakeStep::Await(HandshakeState::AwaitProof(state)))
     }
 }
@@ -120,19 +102,14 @@ impl AwaitWelcome {
         if !bool::from(expected(Side::Accepting).ct_eq(&welcome.mac)) {
             return refuse(Refusal::Key);
         }
-        let accepting = One {
-            party: welcome.party,
-            cluster: welcome.cluster,
-        };
+        let accepting = One { party: welcome.party, cluster: welcome.cluster };
         if let Err(apart) = may_meet(connecting(&hello), accepting) {
             return refuse(apart.refusal(hello.cluster));
         }
         if !is_for(welcome.party, hello.to) {
             return refuse(Refusal::Party(welcome.party));
         }
-        let proof = Proof {
-            mac: expected(Side::Connecting),
-        };
+        let proof = Proof { mac: expected(Side::Connecting) };
         append(out, Kind::Proof, hello.from, hello.to, &proof);
         Ok(HandshakeStep::Open {
             peer: welcome.party,
@@ -156,12 +133,7 @@ pub(super) struct AwaitProof {
 impl AwaitProof {
     pub(super) fn handle(self, proof: &Proof) -> Result<HandshakeStep, HelloError> {
         let (hello, welcome, versions) = (&self.hello, &self.welcome, self.versions);
-        let expected = mac(
-            self.key.as_ref(),
-            Side::Connecting,
-            (hello, welcome),
-            versions,
-        );
+        let expected = mac(self.key.as_ref(), Side::Connecting, (hello, welcome), versions);
         if !bool::from(expected.ct_eq(&proof.mac)) {
             return refuse(Refusal::Key);
         }
@@ -183,8 +155,5 @@ fn named_by(header: &Header, ours: ProtocolVersion) -> ProtocolVersion {
 }
 
 fn connecting(hello: &Hello) -> One {
-    One {
-        party: hello.from,
-        cluster: hello.cluster,
-    }
+    One { party: hello.from, cluster: hello.cluster }
 }

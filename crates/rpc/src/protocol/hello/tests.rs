@@ -22,9 +22,7 @@ fn coordinator(id: u32) -> Party {
 }
 
 fn process(party: Party, cluster: ClusterId, key: Option<u8>) -> Identity {
-    Identity::new(key.map(|seed| SharedKey([seed; 32])))
-        .with_party(party)
-        .with_cluster(cluster)
+    Identity::new(key.map(|seed| SharedKey([seed; 32]))).with_party(party).with_cluster(cluster)
 }
 
 fn caller() -> Identity {
@@ -104,11 +102,7 @@ fn both_sides_know_each_other_in_the_end() {
             rest: Vec::new(),
         };
         assert_eq!(connected, Ok(opened.clone()));
-        let swapped = Opened {
-            peer: server(3),
-            local: server(7),
-            ..opened
-        };
+        let swapped = Opened { peer: server(3), local: server(7), ..opened };
         assert_eq!(accepted, Ok(swapped));
     }
 }
@@ -192,12 +186,7 @@ fn the_connecting_side_refuses_a_server_that_knows_no_cluster() {
     let (mut handshake, hello) = connect(&caller(), server(7));
     let (parsed, _) = envelope::parse(&hello).unwrap().unwrap();
     let hello: Hello = postcards::decode(parsed.payload).unwrap();
-    let mut welcome = Welcome {
-        cluster: UNKNOWN,
-        party: server(7),
-        nonce: [4; 16],
-        mac: [0; 32],
-    };
+    let mut welcome = Welcome { cluster: UNKNOWN, party: server(7), nonce: [4; 16], mac: [0; 32] };
     let key = SharedKey([1; 32]);
     let side = ramkeep_wire::hello::Side::Accepting;
     welcome.mac = ramkeep_wire::hello::mac(Some(&key), side, (&hello, &welcome), [V12; 2]);
@@ -237,12 +226,7 @@ fn the_connecting_side_refuses_a_welcome_of_another_process() {
     let (mut handshake, hello) = connect(&caller(), server(7));
     let (parsed, _) = envelope::parse(&hello).unwrap().unwrap();
     let hello: Hello = postcards::decode(parsed.payload).unwrap();
-    let mut welcome = Welcome {
-        cluster: OURS,
-        party: server(8),
-        nonce: [4; 16],
-        mac: [0; 32],
-    };
+    let mut welcome = Welcome { cluster: OURS, party: server(8), nonce: [4; 16], mac: [0; 32] };
     let key = SharedKey([1; 32]);
     let side = ramkeep_wire::hello::Side::Accepting;
     welcome.mac = ramkeep_wire::hello::mac(Some(&key), side, (&hello, &welcome), [V12; 2]);
@@ -276,10 +260,7 @@ fn a_proof_without_the_key_is_refused() {
 
 #[test]
 fn nobody_says_what_its_certificate_does_not() {
-    let certified = |role| Proved::Certified {
-        role,
-        name: "one".to_owned(),
-    };
+    let certified = |role| Proved::Certified { role, name: "one".to_owned() };
     for (role, is_served) in [(Role::Server, true), (Role::Client, false)] {
         let (mut one, hello) = connect(&caller(), server(7));
         let listener = listener();
@@ -287,18 +268,11 @@ fn nobody_says_what_its_certificate_does_not() {
         let mut two = Handshake::accept(&listener, certified(role), [4; 16]);
         let mut out = Vec::new();
         let answered = two.handle(&hello, &mut out);
-        assert_eq!(
-            answered.is_ok(),
-            is_served,
-            "a server says hello as {role:?}"
-        );
+        assert_eq!(answered.is_ok(), is_served, "a server says hello as {role:?}");
         if is_served {
             one.proved = certified(Role::Client);
             let refusal = refused(&mut one, &out);
-            assert!(
-                matches!(refusal, Refusal::Role(_)),
-                "a client says that it is a server"
-            );
+            assert!(matches!(refusal, Refusal::Role(_)), "a client says that it is a server");
         } else {
             assert!(matches!(refusal_in(&out), Refusal::Role(_)));
         }
@@ -307,12 +281,7 @@ fn nobody_says_what_its_certificate_does_not() {
 
 #[test]
 fn a_hello_unlike_its_header_is_refused() {
-    let hello = Hello {
-        cluster: OURS,
-        from: server(3),
-        to: server(7),
-        nonce: [3; 16],
-    };
+    let hello = Hello { cluster: OURS, from: server(3), to: server(7), nonce: [3; 16] };
     for (from, to) in [(server(3), Party::NONE), (server(4), server(7))] {
         let bytes = enveloped(Kind::Hello, from, to, &hello);
         let refusal = refused(&mut accept(&listener()), &bytes);
@@ -362,10 +331,7 @@ fn an_envelope_over_the_limit_is_refused_by_its_header() {
     let bytes = enveloped(Kind::Hello, server(3), server(7), &vec![1_u8; MAX_HELLO]);
     let mut handshake = accept(&listener());
     let mut out = Vec::new();
-    assert_eq!(
-        handshake.handle(&bytes[..HEADER_LEN - 1], &mut out),
-        Ok(None)
-    );
+    assert_eq!(handshake.handle(&bytes[..HEADER_LEN - 1], &mut out), Ok(None));
     let refusal = refused(&mut handshake, &bytes[HEADER_LEN - 1..HEADER_LEN]);
     assert!(matches!(refusal, Refusal::Malformed(_)));
 }
@@ -439,10 +405,7 @@ fn bytes_may_be_cut_anywhere() {
         assert_eq!(first.is_some(), cut == welcome.len());
         if first.is_none() {
             assert!(out.is_empty());
-            connecting
-                .handle(&welcome[cut..], &mut out)
-                .unwrap()
-                .unwrap();
+            connecting.handle(&welcome[cut..], &mut out).unwrap().unwrap();
         }
         assert_eq!(out, proof[..proof.len() - 9]);
     }

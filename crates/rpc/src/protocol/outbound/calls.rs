@@ -124,12 +124,7 @@ impl<K: Ord + Clone, T> Calls<K, T> {
         }
         self.last += 1;
         self.outbound.send(key, kind, self.last, payload);
-        let call = OutboundCall {
-            key: key.clone(),
-            kind,
-            until: now + self.rules.patience,
-            tag,
-        };
+        let call = OutboundCall { key: key.clone(), kind, until: now + self.rules.patience, tag };
         self.under_way.insert(self.last, call);
         Ok(())
     }
@@ -163,17 +158,9 @@ impl<K: Ord + Clone, T> Calls<K, T> {
         end: &OutboundEnd,
     ) -> Option<EndedCalls<K, T>> {
         let (key, was_up) = self.outbound.handle_down(now, connection)?;
-        let calls = if mutants::FORGET_LOST_CALLS.is_planted() {
-            Vec::new()
-        } else {
-            self.end_calls(&key)
-        };
-        Some(EndedCalls {
-            key,
-            was_up,
-            lost: CallLost::from(end),
-            calls,
-        })
+        let calls =
+            if mutants::FORGET_LOST_CALLS.is_planted() { Vec::new() } else { self.end_calls(&key) };
+        Some(EndedCalls { key, was_up, lost: CallLost::from(end), calls })
     }
 
     /// Closes the connection to a key and ends its calls, which are returned.

@@ -112,10 +112,7 @@ mod tests {
     fn absence_is_proved_only_if_every_address_proves_it() {
         assert_eq!(reach(&[nobody(), party(8)]), OutboundEnd::Nobody);
         let failed = Attempt::Failed("slow".to_owned());
-        assert!(matches!(
-            reach(&[nobody(), failed]),
-            OutboundEnd::Unclear(_)
-        ));
+        assert!(matches!(reach(&[nobody(), failed]), OutboundEnd::Unclear(_)));
         let nameless = Attempt::Refused(Refusal::Party(Party::NONE));
         assert!(matches!(reach(&[nameless]), OutboundEnd::Refused(_)));
         assert!(matches!(reach(&[party(7)]), OutboundEnd::Refused(_)));

@@ -23,11 +23,7 @@ enum OutboundState {
     /// Connecting, with the queued envelopes.
     Connecting(OutboundId, VecDeque<QueuedEnvelope>),
     /// Connected.
-    Up {
-        connection: OutboundId,
-        local: Party,
-        peer: Party,
-    },
+    Up { connection: OutboundId, local: Party, peer: Party },
     /// Ended; the next may be made from then on.
     Resting(Micros),
 }
@@ -84,10 +80,7 @@ impl<K: Ord + Clone> OutboundTable<K> {
             Some(OutboundState::Resting(_)) | None => {}
         }
         self.last += 1;
-        let connection = OutboundId {
-            space: self.id_space,
-            number: self.last,
-        };
+        let connection = OutboundId { space: self.id_space, number: self.last };
         let entry = OutboundEntry {
             addresses: addresses.to_vec(),
             state: OutboundState::Connecting(connection, VecDeque::new()),
@@ -150,17 +143,12 @@ impl<K: Ord + Clone> OutboundTable<K> {
     /// and the envelope is dropped.
     pub fn send(&mut self, key: &K, kind: Kind, correlation: u64, payload: &[u8]) -> bool {
         match self.entries.get_mut(key).map(|entry| &mut entry.state) {
-            Some(OutboundState::Up {
-                connection,
-                local,
-                peer,
-            }) => {
+            Some(OutboundState::Up { connection, local, peer }) => {
                 let header = Header::new(kind, correlation, *peer, *local);
                 let mut bytes = Vec::with_capacity(envelope::HEADER_LEN + payload.len());
                 envelope::append(&mut bytes, header, payload);
                 let connection = *connection;
-                self.outputs
-                    .push_back(OutboundAction::Send { connection, bytes });
+                self.outputs.push_back(OutboundAction::Send { connection, bytes });
                 true
             }
             Some(OutboundState::Connecting(_, waiting)) => {
@@ -168,11 +156,7 @@ impl<K: Ord + Clone> OutboundTable<K> {
                     waiting.pop_front();
                 }
                 let payload = payload.to_vec();
-                waiting.push_back(QueuedEnvelope {
-                    kind,
-                    correlation,
-                    payload,
-                });
+                waiting.push_back(QueuedEnvelope { kind, correlation, payload });
                 true
             }
             Some(OutboundState::Resting(_)) | None => false,
@@ -183,11 +167,7 @@ impl<K: Ord + Clone> OutboundTable<K> {
     /// stale.
     pub fn handle_up(&mut self, connection: OutboundId, local: Party, peer: Party) -> Option<K> {
         let key = self.keys.get(&connection)?.clone();
-        let state = OutboundState::Up {
-            connection,
-            local,
-            peer,
-        };
+        let state = OutboundState::Up { connection, local, peer };
         let before = std::mem::replace(&mut self.entries.get_mut(&key)?.state, state);
         if let OutboundState::Connecting(_, waiting) = before {
             for queued in waiting {

@@ -13,10 +13,7 @@ const REST: Duration = Duration::from_millis(50);
 const PATIENCE: Duration = Duration::from_secs(1);
 
 fn rules() -> OutboundRules {
-    OutboundRules {
-        rest: REST,
-        max_waiting: 3,
-    }
+    OutboundRules { rest: REST, max_waiting: 3 }
 }
 
 fn to(id: u64) -> (Vec<String>, Party) {
@@ -27,11 +24,7 @@ fn connect(outbound: &mut OutboundTable<u64>, id: u64) -> OutboundId {
     let (addresses, party) = to(id);
     assert!(outbound.ensure(NOW, &id, &addresses, party));
     let connection = outbound.connection(&id).unwrap();
-    let wanted = OutboundAction::Connect {
-        connection,
-        addresses,
-        to: party,
-    };
+    let wanted = OutboundAction::Connect { connection, addresses, to: party };
     assert_eq!(outbound.poll_output(), Some(wanted));
     connection
 }
@@ -71,10 +64,7 @@ fn one_of_an_older_life_is_not_looked_at() {
     assert!(outbound.ensure(NOW, &7, &moved, to(7).1));
     let new = outbound.connection(&7).unwrap();
     assert!(new.number > old.number);
-    assert_eq!(
-        outbound.poll_output(),
-        Some(OutboundAction::Close { connection: old })
-    );
+    assert_eq!(outbound.poll_output(), Some(OutboundAction::Close { connection: old }));
     assert_eq!(outbound.handle_down(NOW, old), None);
     assert_eq!(outbound.handle_up(old, ME, to(7).1), None);
     assert_eq!((outbound.key(old), outbound.key(new)), (None, Some(&7)));
@@ -105,10 +95,7 @@ fn answer(kind: Kind, correlation: u64) -> Vec<u8> {
 }
 
 fn calls() -> Calls<u64, &'static str> {
-    let rules_of_calls = CallRules {
-        patience: PATIENCE,
-        max_in_flight: 2,
-    };
+    let rules_of_calls = CallRules { patience: PATIENCE, max_in_flight: 2 };
     Calls::new(2, rules(), rules_of_calls)
 }
 

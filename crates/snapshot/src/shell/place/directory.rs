@@ -64,8 +64,7 @@ impl Directory {
 
     pub(super) async fn list(&self, folder: &str) -> Result<Vec<Listed>, Error> {
         let name = folder.to_owned();
-        self.run("list", folder, move |path| list(path, &name, true))
-            .await
+        self.run("list", folder, move |path| list(path, &name, true)).await
     }
 
     pub(super) async fn remove(&self, path: &str) -> Result<(), Error> {
@@ -133,11 +132,9 @@ fn list(path: &Path, name: &str, with_folders: bool) -> io::Result<Vec<Listed>> 
         let Some(entry) = found(entry)? else { break };
         let path = format!("{name}/{}", entry.file_name().to_string_lossy());
         match found(fs::metadata(entry.path()))? {
-            Some(data) if data.is_file() => files.push(Listed {
-                path,
-                bytes: data.len(),
-                written: data.modified()?,
-            }),
+            Some(data) if data.is_file() => {
+                files.push(Listed { path, bytes: data.len(), written: data.modified()? })
+            }
             Some(data) if data.is_dir() && with_folders => {
                 files.extend(list(&entry.path(), &path, false)?);
             }

@@ -47,11 +47,7 @@ impl JournalEntry {
             to: account(1 - side),
             amount: 1 + random.below(MAX_AMOUNT) as i64,
         };
-        Self {
-            tally,
-            transfer: transfers.then_some(transfer),
-            is_acknowledged: false,
-        }
+        Self { tally, transfer: transfers.then_some(transfer), is_acknowledged: false }
     }
 
     /// Each account that it changes, with what it adds.
@@ -110,11 +106,7 @@ mod tests {
     fn findings(kept: &[usize]) -> [u64; 3] {
         let entry = |amount, is_acknowledged| JournalEntry {
             tally: 0,
-            transfer: Some(Transfer {
-                from: 1,
-                to: 2,
-                amount,
-            }),
+            transfer: Some(Transfer { from: 1, to: 2, amount }),
             is_acknowledged,
         };
         let entries = [entry(5, true), entry(7, false)];

@@ -88,20 +88,16 @@ impl AccountLoad {
         for task in 0..TASKS {
             let access = access.clone();
             let random = SplitMix(seeds.draw());
-            load.native
-                .running
-                .push(Background::start(move |stop| async move {
-                    let writer = NativeAccounts::connect(&access).await?;
-                    Ok(run_task(writer, task, random, &stop).await)
-                }));
+            load.native.running.push(Background::start(move |stop| async move {
+                let writer = NativeAccounts::connect(&access).await?;
+                Ok(run_task(writer, task, random, &stop).await)
+            }));
             let address = load.front.address().to_owned();
             let random = SplitMix(seeds.draw());
-            load.hashes
-                .running
-                .push(Background::start(move |stop| async move {
-                    let writer = HashAccounts::connect(&address).await?;
-                    Ok(run_task(writer, task, random, &stop).await)
-                }));
+            load.hashes.running.push(Background::start(move |stop| async move {
+                let writer = HashAccounts::connect(&address).await?;
+                Ok(run_task(writer, task, random, &stop).await)
+            }));
         }
         Ok(load)
     }

@@ -34,20 +34,11 @@ fn without_a_head_the_end_is_the_newest_that_is_left_once_the_tail_is_given_up()
     let (s0, s1, _) = log();
     let all = [closed_at(&s0, D), closed_at(&s1, D)];
     let ends = |stored: &Stored| {
-        Some(LogPosition::new(
-            stored.held.replica.segment,
-            stored.held.replica.length,
-        ))
+        Some(LogPosition::new(stored.held.replica.segment, stored.held.replica.length))
     };
-    let after_s1 = |dead, segments| Loss {
-        tail: ends(&all[1]),
-        ..loss(dead, segments, true)
-    };
+    let after_s1 = |dead, segments| Loss { tail: ends(&all[1]), ..loss(dead, segments, true) };
     let tail = after_s1(&[A, B], &[]);
-    assert_eq!(
-        search_after_loss(&all, &[A, B], None),
-        Err(Some(tail.clone()))
-    );
+    assert_eq!(search_after_loss(&all, &[A, B], None), Err(Some(tail.clone())));
     let found = search_after_loss(&all, &[A, B], Some(tail.clone())).unwrap();
     assert_eq!(found.end.segment, SegmentId(S1));
     assert!(found.end.is_closed());
@@ -57,17 +48,11 @@ fn without_a_head_the_end_is_the_newest_that_is_left_once_the_tail_is_given_up()
     assert_eq!(longer.unwrap_err().unwrap().tail, ends(&all[0]));
     // One more may hold a head now: that it is dead was not asserted.
     let more = after_s1(&[A, B, C], &[]);
-    assert_eq!(
-        search_after_loss(&all, &[A, B, C], Some(tail.clone())),
-        Err(Some(more))
-    );
+    assert_eq!(search_after_loss(&all, &[A, B, C], Some(tail.clone())), Err(Some(more)));
     // A closed segment of its digest is missing, too.
     let both = after_s1(&[A, B], &[S0]);
     let one = [closed_at(&s1, D)];
-    assert_eq!(
-        search_after_loss(&one, &[A, B], Some(tail)),
-        Err(Some(both.clone()))
-    );
+    assert_eq!(search_after_loss(&one, &[A, B], Some(tail)), Err(Some(both.clone())));
     assert!(search_after_loss(&one, &[A, B], Some(both)).is_ok());
     // An open one from before a reboot may be the last that was written.
     let old = [closed_at(&s0, D), open_at(&s1, D, 1, 0).inherited(true)];
@@ -79,10 +64,7 @@ fn without_a_head_the_end_is_the_newest_that_is_left_once_the_tail_is_given_up()
 #[test]
 fn of_a_log_that_left_nothing_nothing_is_the_end_once_that_is_accepted() {
     let tail = loss(&[A, B], &[], true);
-    assert_eq!(
-        search_after_loss(&[], &[A, B], None),
-        Err(Some(tail.clone()))
-    );
+    assert_eq!(search_after_loss(&[], &[A, B], None), Err(Some(tail.clone())));
     let found = search_after_loss(&[], &[A, B], Some(tail.clone())).unwrap();
     assert_eq!((found.end, found.bytes), (LogEnd::NOTHING, 0));
     // Damaged replicas are nothing.

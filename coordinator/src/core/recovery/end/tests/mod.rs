@@ -24,12 +24,7 @@ const S1: u64 = 6;
 const S2: u64 = 7;
 
 /// M's log.
-const LOG: Log = Log {
-    cluster: CLUSTER,
-    master: M,
-    key: KEY,
-    boot: BOOT,
-};
+const LOG: Log = Log { cluster: CLUSTER, master: M, key: KEY, boot: BOOT };
 
 /// Says that the segment before was closed everywhere.
 fn active(previous: u64) -> NewEntry<'static> {
@@ -45,11 +40,7 @@ struct Stored {
 
 impl Stored {
     fn new(by: ServerId, (replica, bytes): Replica) -> Self {
-        let held = HeldReplica {
-            by,
-            boot: BOOT,
-            replica,
-        };
+        let held = HeldReplica { by, boot: BOOT, replica };
         Self { held, bytes }
     }
 
@@ -117,11 +108,7 @@ fn search_with(
 ) -> (Result<FoundEnd, Stuck>, [Vec<ServerId>; 2]) {
     let suspects: Vec<_> = suspects.iter().copied().map(SegmentId).collect();
     let shown: Vec<HeldReplica> = stored.iter().map(|stored| stored.held).collect();
-    let gone = Gone {
-        held: BTreeMap::new(),
-        backups: gone.to_vec(),
-        ..Gone::default()
-    };
+    let gone = Gone { held: BTreeMap::new(), backups: gone.to_vec(), ..Gone::default() };
     let mut finder = Finder::default();
     finder.suspects.add(&suspects);
     let [mut read, mut proved] = [Vec::new(), Vec::new()];
@@ -190,28 +177,17 @@ fn an_old_shorter_valid_copy_takes_nothing_away() {
     let (s0, s1, s2) = log();
     let old = open_at(&s1, A, 1, 3);
     let honest = open_at(&s1, B, 1, 0);
-    assert_eq!(
-        end(&dead(), &[old.clone(), honest.clone(), closed_at(&s0, A)]),
-        is(&honest)
-    );
+    assert_eq!(end(&dead(), &[old.clone(), honest.clone(), closed_at(&s0, A)]), is(&honest));
     // B has closed it meanwhile: so it ends as it was closed, and the next head was not active.
     let closed = closed_at(&s1, B);
-    let stored = [
-        old.clone(),
-        closed.clone(),
-        open_at(&s2, C, 1, 0),
-        closed_at(&s0, A),
-    ];
+    let stored = [old.clone(), closed.clone(), open_at(&s2, C, 1, 0), closed_at(&s0, A)];
     let (found, _) = search(&dead(), &stored);
     let found = found.unwrap();
     assert_eq!(found.end.certificate, closed.held.replica.certificate);
     assert!(found.end.is_closed());
     // Damaged ones are longest in vain.
     let bad = closed.damaged();
-    assert_eq!(
-        end(&dead(), &[old.clone(), bad, closed_at(&s0, A)]),
-        is(&old)
-    );
+    assert_eq!(end(&dead(), &[old.clone(), bad, closed_at(&s0, A)]), is(&old));
 }
 
 #[test]
@@ -221,10 +197,7 @@ fn a_decided_end_stays_while_somebody_holds_it_and_is_replaced_only_by_one_that_
     let all = [long.clone(), short.clone(), closed_at(&s0, B)];
     let (found, _) = search(&dead(), &all);
     let end_of = |found: Result<FoundEnd, String>| found.unwrap().end;
-    let decided = |end| CrashedLog {
-        decided: Some(end),
-        ..dead()
-    };
+    let decided = |end| CrashedLog { decided: Some(end), ..dead() };
     let first = end_of(found);
     assert_eq!(first.length, long.held.replica.length);
     assert_eq!(end_of(search(&decided(first), &all).0), first);
@@ -254,12 +227,7 @@ fn an_open_head_is_the_end_while_the_next_is_not_active() {
 fn a_head_is_the_end_once_the_one_before_is_closed_everywhere() {
     let (s0, s1, s2) = log();
     let open = open_at(&s2, C, 1, 0);
-    let stored = [
-        closed_at(&s1, A),
-        closed_at(&s1, B),
-        open.clone(),
-        closed_at(&s0, A),
-    ];
+    let stored = [closed_at(&s1, A), closed_at(&s1, B), open.clone(), closed_at(&s0, A)];
     assert_eq!(end(&dead(), &stored), is(&open));
 }
 
@@ -269,12 +237,7 @@ fn an_active_head_beats_every_older_open_one() {
     let (s0, s1, s2) = log();
     let s2 = s2.and(&active(S1)).with(5);
     let open = open_at(&s2, C, 1, 0);
-    let stored = [
-        open_at(&s1, A, 1, 2),
-        closed_at(&s1, B),
-        open.clone(),
-        closed_at(&s0, B),
-    ];
+    let stored = [open_at(&s1, A, 1, 2), closed_at(&s1, B), open.clone(), closed_at(&s0, B)];
     assert_eq!(end(&dead(), &stored), is(&open));
 }
 
@@ -300,22 +263,11 @@ fn a_segment_of_the_digest_must_be_there_closed_as_named() {
     let s2 = s2.and(&active(S1)).with(1);
     let head = open_at(&s2, C, 1, 0);
     let shorter = LOG.segment(S1, &[&s0]).and(&active(S0)).with(2);
-    let other = LOG
-        .segment(S1, &[&s0])
-        .and(&active(S0))
-        .with(2)
-        .and(&active(S0));
-    for wrong in [
-        open_at(&s1, A, 1, 0),
-        closed_at(&shorter, A),
-        closed_at(&other, A),
-    ] {
+    let other = LOG.segment(S1, &[&s0]).and(&active(S0)).with(2).and(&active(S0));
+    for wrong in [open_at(&s1, A, 1, 0), closed_at(&shorter, A), closed_at(&other, A)] {
         let stored = [head.clone(), wrong, closed_at(&s0, A)];
         let why = end(&dead(), &stored).unwrap_err();
-        assert!(
-            why.contains("segment-6") && why.contains("missing"),
-            "{why}"
-        );
+        assert!(why.contains("segment-6") && why.contains("missing"), "{why}");
         assert!(why.contains("server-2 has a different copy"), "{why}");
     }
     let stored = [head.clone(), closed_at(&s1, D), closed_at(&s0, A)];
@@ -328,18 +280,11 @@ fn a_missing_segment_is_named_with_who_may_have_it() {
     let head = open_at(&s1, A, 1, 0);
     let mut finder = Finder::default();
     finder.read(&dead(), &head.held, &head.bytes);
-    let mut gone = Gone {
-        held: BTreeMap::new(),
-        backups: vec![D],
-        ..Gone::default()
-    };
+    let mut gone = Gone { held: BTreeMap::new(), backups: vec![D], ..Gone::default() };
     let FinderStep::Stuck(Stuck { why, .. }) = finder.step(&dead(), &[head.held], &gone) else {
         panic!("found");
     };
-    assert!(
-        why.contains("segment-5") && why.contains("[server-5]"),
-        "{why}"
-    );
+    assert!(why.contains("segment-5") && why.contains("[server-5]"), "{why}");
     gone.held.insert(SegmentId(S0), C);
     let FinderStep::Stuck(Stuck { why, .. }) = finder.step(&dead(), &[head.held], &gone) else {
         panic!("found");
@@ -351,21 +296,13 @@ fn a_missing_segment_is_named_with_who_may_have_it() {
 fn a_replica_of_an_epoch_below_the_recorded_one_does_not_count() {
     // 3: A was replaced by C in epoch 2 and has less than was acknowledged since.
     let (s0, s1, _) = log();
-    let stored = [
-        open_at(&s1, A, 1, 3),
-        open_at(&s1, B, 2, 0),
-        open_at(&s1, C, 2, 1),
-        closed_at(&s0, B),
-    ];
+    let stored =
+        [open_at(&s1, A, 1, 3), open_at(&s1, B, 2, 0), open_at(&s1, C, 2, 1), closed_at(&s0, B)];
     assert_eq!(end(&recorded(S1, 2), &stored), is(&stored[1]));
     // A change that was not recorded before M died: both sets have all that was acknowledged.
     assert_eq!(end(&recorded(S1, 1), &stored[1..]), is(&stored[1]));
     // Whatever is longer.
-    let longer = [
-        open_at(&s1, A, 1, 0),
-        open_at(&s1, C, 2, 1),
-        closed_at(&s0, B),
-    ];
+    let longer = [open_at(&s1, A, 1, 0), open_at(&s1, C, 2, 1), closed_at(&s0, B)];
     assert_eq!(end(&recorded(S1, 2), &longer), is(&longer[1]));
     let (found, _) = search(&recorded(S1, 2), &stored[..1]);
     assert!(found.unwrap_err().contains("outdated"));
@@ -375,22 +312,11 @@ fn a_replica_of_an_epoch_below_the_recorded_one_does_not_count() {
 fn an_open_replica_below_the_floor_does_not_count() {
     // 13: the floor stands for epochs that are not kept any more.
     let (s0, s1, s2) = log();
-    let dead = CrashedLog {
-        floor: Some((SegmentId(S2), ReplicationEpoch(1))),
-        ..dead()
-    };
+    let dead = CrashedLog { floor: Some((SegmentId(S2), ReplicationEpoch(1))), ..dead() };
     let open = open_at(&s2, C, 1, 0);
-    let stored = [
-        open_at(&s1, A, 1, 0),
-        closed_at(&s1, B),
-        open.clone(),
-        closed_at(&s0, B),
-    ];
+    let stored = [open_at(&s1, A, 1, 0), closed_at(&s1, B), open.clone(), closed_at(&s0, B)];
     assert_eq!(end(&dead, &stored), is(&open));
-    let higher = CrashedLog {
-        floor: Some((SegmentId(S2), ReplicationEpoch(2))),
-        ..dead
-    };
+    let higher = CrashedLog { floor: Some((SegmentId(S2), ReplicationEpoch(2))), ..dead };
     assert!(end(&higher, &stored).is_err());
 }
 
@@ -422,23 +348,14 @@ fn a_replica_whose_certificate_does_not_fit_is_set_aside() {
     assert_eq!(found.unwrap().end.length as usize, good.bytes.len());
     assert_eq!(read, [A, B]);
     // With another master's key, or for another cluster, none of it fits.
-    let other = CrashedLog {
-        key: CertificateKey([8; 32]),
-        ..dead()
-    };
+    let other = CrashedLog { key: CertificateKey([8; 32]), ..dead() };
     assert!(end(&other, &stored).is_err());
 }
 
 #[test]
 fn a_suspect_is_there_once_a_copy_of_it_is_proved_and_missing_when_none_is() {
     let (s5, s6, s7) = log();
-    let rest = || {
-        [
-            closed_at(&s6, B),
-            open_at(&s7, B, 1, 0),
-            open_at(&s7, C, 1, 0),
-        ]
-    };
+    let rest = || [closed_at(&s6, B), open_at(&s7, B, 1, 0), open_at(&s7, C, 1, 0)];
     let with = |copies: [Stored; 2]| copies.into_iter().chain(rest()).collect::<Vec<_>>();
     let one = with([closed_at(&s5, B).damaged(), closed_at(&s5, C)]);
     let (found, [_, proved]) = search_with(&dead(), &one, &[], &[5]);
@@ -452,18 +369,11 @@ fn a_suspect_is_there_once_a_copy_of_it_is_proved_and_missing_when_none_is() {
     assert!(stuck.why.contains("only damaged copies"), "{stuck:?}");
     assert_eq!(proved.len(), 2);
     // What is given up is not read.
-    let accepting = CrashedLog {
-        accepted: Some(loss(&[], &[5], false)),
-        ..dead()
-    };
+    let accepting = CrashedLog { accepted: Some(loss(&[], &[5], false)), ..dead() };
     let (found, [_, proved]) = search_with(&accepting, &none, &[], &[5]);
     assert!(found.is_ok() && proved.is_empty());
     // What is lost beside it comes to it.
-    let both = [
-        closed_at(&s5, B).damaged(),
-        closed_at(&s6, B).damaged(),
-        open_at(&s7, C, 1, 0),
-    ];
+    let both = [closed_at(&s5, B).damaged(), closed_at(&s6, B).damaged(), open_at(&s7, C, 1, 0)];
     let (found, _) = search_with(&accepting, &both, &[], &[5, 6]);
     assert_eq!(found.unwrap_err().missing, Some(loss(&[], &[5, 6], false)));
 }

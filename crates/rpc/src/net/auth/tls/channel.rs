@@ -116,9 +116,7 @@ impl Channel {
             match incoming.fill(stream)? {
                 // Endless empty records would keep this thread busy.
                 Transferred::Bytes(_) if empty > MAX_EMPTY => {
-                    return Err(io::Error::other(
-                        "records without data, one after the other",
-                    ));
+                    return Err(io::Error::other("records without data, one after the other"));
                 }
                 Transferred::Bytes(count) if count > 0 => empty += count,
                 ended_or_blocked => return Ok(ended_or_blocked),

@@ -50,10 +50,7 @@ impl Configs {
         let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(in_file(&key_path))?;
         let members = certificates(&directory.join(AUTHORITY_FILE))?;
         let clients = directory.join(CLIENTS_FILE);
-        let clients = clients
-            .exists()
-            .then(|| certificates(&clients))
-            .transpose()?;
+        let clients = clients.exists().then(|| certificates(&clients)).transpose()?;
         let chain_path = directory.join(CERTIFICATE_FILE);
         let chain = certificates(&chain_path)?;
         let mut expiries = Vec::from_iter(CertificateExpiry::of_holder(&chain[0]));
@@ -67,10 +64,7 @@ impl Configs {
         }
         let clients = clients.unwrap_or_else(|| members.clone());
         match Self::new([members, clients], chain, key, seen) {
-            Ok(configs) => Ok(Self {
-                expiries: expiries.into(),
-                ..configs
-            }),
+            Ok(configs) => Ok(Self { expiries: expiries.into(), ..configs }),
             Err(error) => Err(match error.downcast_ref() {
                 Some(rustls::Error::InvalidCertificate(why)) => {
                     in_file(&chain_path)(format!("the certificate {}", refused(why)))
@@ -82,9 +76,8 @@ impl Configs {
 
     pub(super) fn of_key(key: &SharedKey) -> Self {
         /// What stands before the 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410, section 7).
-        const PKCS8: [u8; 16] = [
-            0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20,
-        ];
+        const PKCS8: [u8; 16] =
+            [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
         let secret = Zeroizing::new(key.derive("ramkeep certificate of a shared key v1"));
         let pkcs8 = PrivatePkcs8KeyDer::from([&PKCS8[..], &*secret].concat());
         let made = || -> Result<Self, Box<dyn Error>> {
@@ -93,12 +86,7 @@ impl Configs {
             let certificate = CertificateParams::new(names)?.self_signed(&pair)?;
             pair.zeroize();
             let chain = vec![certificate.der().clone()];
-            Self::new(
-                [chain.clone(), chain.clone()],
-                chain,
-                pkcs8.into(),
-                &SeenExpiries::default(),
-            )
+            Self::new([chain.clone(), chain.clone()], chain, pkcs8.into(), &SeenExpiries::default())
         };
         made().expect("any 32 bytes are a key, and what is made here is well-formed")
     }

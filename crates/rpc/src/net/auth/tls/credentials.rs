@@ -116,12 +116,7 @@ impl Credentials {
     /// Derives a self-signed certificate from the shared key. All holders of the key trust it.
     #[must_use]
     pub fn of_key(key: &SharedKey) -> Self {
-        Self::new(
-            Configs::of_key(key),
-            [None; 4],
-            None,
-            SeenExpiries::default(),
-        )
+        Self::new(Configs::of_key(key), [None; 4], None, SeenExpiries::default())
     }
 
     fn new(
@@ -130,11 +125,7 @@ impl Credentials {
         directory: Option<PathBuf>,
         seen: SeenExpiries,
     ) -> Self {
-        let last_look = LastLook {
-            began: Instant::now(),
-            loaded,
-            refused: None,
-        };
+        let last_look = LastLook { began: Instant::now(), loaded, refused: None };
         let shared = Reloading {
             directory,
             configs: Mutex::new(configs),
@@ -142,10 +133,7 @@ impl Credentials {
             looking_since: Mutex::new(None),
             seen,
         };
-        Self {
-            shared: Arc::new(shared),
-            everywhere: false,
-        }
+        Self { shared: Arc::new(shared), everywhere: false }
     }
 
     /// Uses TLS also with local processes of the same user, instead of plaintext.
@@ -260,9 +248,7 @@ impl Identity {
     /// # Errors
     /// When no thread can be started.
     pub fn watch_certificate(&self) -> io::Result<()> {
-        let own = self
-            .credentials()
-            .filter(|own| own.shared.directory.is_some());
+        let own = self.credentials().filter(|own| own.shared.directory.is_some());
         let weak = own.map(|own| Arc::downgrade(&own.shared));
         weak.map_or(Ok(()), |weak| spawn(move || Reloading::watch(&weak)))
     }
@@ -289,8 +275,5 @@ pub(crate) fn shared_key(path: &Path) -> Result<SharedKey, CredentialsError> {
 }
 
 pub(super) fn in_file<T: ToString>(path: &Path) -> impl Fn(T) -> CredentialsError {
-    |what| CredentialsError::File {
-        path: path.to_owned(),
-        what: what.to_string(),
-    }
+    |what| CredentialsError::File { path: path.to_owned(), what: what.to_string() }
 }

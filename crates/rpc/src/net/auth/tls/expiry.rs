@@ -55,9 +55,7 @@ impl CertificateExpiry {
     pub fn warning(&self, now: SystemTime) -> Option<String> {
         let (holder, at) = (&self.holder, date(self.at));
         match self.at.duration_since(now) {
-            Err(_) => Some(format!(
-                "the certificate of {holder} expired at {at}: renew it"
-            )),
+            Err(_) => Some(format!("the certificate of {holder} expired at {at}: renew it")),
             Ok(left) if left <= DAY * WARNING_DAYS => Some(format!(
                 "the certificate of {holder} expires within {WARNING_DAYS} days, at {at}: renew it"
             )),

@@ -73,12 +73,7 @@ impl PrivateKey {
         ];
         let fitting = |(scheme, algorithm)| Some((key.choose_scheme(&[scheme])?, algorithm));
         let (signer, algorithm) = schemes.into_iter().find_map(fitting).ok_or(KINDS)?;
-        Ok(Self {
-            public: public_key(&key.public_key().ok_or(KINDS)?)?,
-            der,
-            signer,
-            algorithm,
-        })
+        Ok(Self { public: public_key(&key.public_key().ok_or(KINDS)?)?, der, signer, algorithm })
     }
 
     /// Whether it is an Ed25519 key, which several TLS libraries lack.

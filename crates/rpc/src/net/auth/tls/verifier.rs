@@ -61,11 +61,7 @@ impl ConnectorVerifier {
         let by = |roots: &Arc<RootCertStore>| {
             WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build()
         };
-        Ok(Self {
-            is_mandatory: true,
-            members: by(members)?,
-            clients: by(clients)?,
-        })
+        Ok(Self { is_mandatory: true, members: by(members)?, clients: by(clients)? })
     }
 }
 
@@ -87,9 +83,7 @@ impl ClientCertVerifier for ConnectorVerifier {
     ) -> Result<ClientCertVerified, rustls::Error> {
         let proved = proved_by(certificate);
         let (right, other) = match proved {
-            Some(Proved::Certified {
-                role: Role::Client, ..
-            }) => (&self.clients, &self.members),
+            Some(Proved::Certified { role: Role::Client, .. }) => (&self.clients, &self.members),
             _ => (&self.members, &self.clients),
         };
         let verified = right.verify_client_cert(certificate, intermediates, now);
@@ -147,11 +141,7 @@ impl ListenerVerifier {
         let by = |roots: &Arc<RootCertStore>| {
             WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build()
         };
-        Ok(Self {
-            members: by(members)?,
-            clients: by(clients)?,
-            seen: seen.clone(),
-        })
+        Ok(Self { members: by(members)?, clients: by(clients)?, seen: seen.clone() })
     }
 
     fn remember(&self, certificate: &CertificateDer<'_>) {

@@ -48,9 +48,7 @@ pub(super) fn public_key(info: &[u8]) -> ASN1Result<Vec<u8>> {
 
 /// The elements of a sequence, each in DER.
 pub(super) fn elements(sequence: &[u8]) -> ASN1Result<Vec<Vec<u8>>> {
-    yasna::parse_der(sequence, |all| {
-        all.collect_sequence_of(|one| one.read_der())
-    })
+    yasna::parse_der(sequence, |all| all.collect_sequence_of(|one| one.read_der()))
 }
 
 /// The inverse of [`elements`].

@@ -26,21 +26,13 @@ const SOURCES: [&[Key]; 5] = [
     &[Key::AccessKeyId, Key::SecretAccessKey],
     &[Key::WebIdentityTokenFile, Key::RoleArn],
     &[Key::ContainerCredentialsRelativeUri],
-    &[
-        Key::ContainerCredentialsFullUri,
-        Key::ContainerAuthorizationTokenFile,
-    ],
+    &[Key::ContainerCredentialsFullUri, Key::ContainerAuthorizationTokenFile],
     &[Key::MetadataEndpoint],
 ];
 
 /// The settings that sign a request. `object_store` panics if one does not fit into a header.
-const IN_HEADERS: [Key; 5] = [
-    Key::AccessKeyId,
-    Key::SecretAccessKey,
-    Key::Token,
-    Key::Region,
-    Key::DefaultRegion,
-];
+const IN_HEADERS: [Key; 5] =
+    [Key::AccessKeyId, Key::SecretAccessKey, Key::Token, Key::Region, Key::DefaultRegion];
 
 #[derive(Clone, Debug)]
 pub(super) struct Bucket {
@@ -69,11 +61,7 @@ impl Bucket {
         drop(provider.install_default());
         let store = builder.build().map_err(|why| unusable(causes(&why)))?;
         let name = name.to_owned();
-        Ok(Self {
-            store,
-            name,
-            prefix,
-        })
+        Ok(Self { store, name, prefix })
     }
 
     /// Whether the prefix has an object. A whole bucket exists if it can be listed.
@@ -103,8 +91,7 @@ impl Bucket {
     pub(super) async fn put(&self, path: &str, bytes: Bytes) -> Result<(), Error> {
         let key = self.key(path);
         let put = self.store.put(&key, bytes.into()).await;
-        put.map(drop)
-            .map_err(|why| self.failure("write", &key, &why))
+        put.map(drop).map_err(|why| self.failure("write", &key, &why))
     }
 
     pub(super) async fn list(&self, folder: &str) -> Result<Vec<Listed>, Error> {
@@ -128,10 +115,7 @@ impl Bucket {
     }
 
     fn key(&self, path: &str) -> Path {
-        self.prefix
-            .parts()
-            .chain(Path::from(path).parts())
-            .collect()
+        self.prefix.parts().chain(Path::from(path).parts()).collect()
     }
 
     fn show(&self, key: &Path) -> String {
@@ -166,10 +150,7 @@ impl Bucket {
 fn configured(
     variables: impl Iterator<Item = (OsString, OsString)>,
 ) -> Result<AmazonS3Builder, Error> {
-    let mut limits = StallLimits {
-        silence: SILENCE,
-        limits_uploads: true,
-    };
+    let mut limits = StallLimits { silence: SILENCE, limits_uploads: true };
     let mut builder = AmazonS3Builder::new()
         .with_retry(retries())
         .with_disable_bulk_delete(true)

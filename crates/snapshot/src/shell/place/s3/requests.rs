@@ -32,11 +32,7 @@ const UPLOAD_RATE: f64 = (1 << 20) as f64;
 
 pub(super) fn retries() -> RetryConfig {
     RetryConfig {
-        backoff: BackoffConfig {
-            init_backoff: MIN_PAUSE,
-            max_backoff: MAX_PAUSE,
-            base: 3.0,
-        },
+        backoff: BackoffConfig { init_backoff: MIN_PAUSE, max_backoff: MAX_PAUSE, base: 3.0 },
         max_retries: (RETRY_WITHIN.as_millis() / MIN_PAUSE.as_millis()) as usize,
         retry_timeout: RETRY_WITHIN,
     }
@@ -96,10 +92,7 @@ impl WatchedClient {
                 let why = super::causes(&error);
                 self.warn(&why);
                 // `object_store` repeats a removal only after an error of this kind.
-                Err(HttpError::new(
-                    HttpErrorKind::Request,
-                    io::Error::other(why),
-                ))
+                Err(HttpError::new(HttpErrorKind::Request, io::Error::other(why)))
             }
         }
     }
@@ -112,20 +105,14 @@ impl WatchedClient {
         sent.unwrap_or_else(|_| {
             self.slowness.fetch_max(slowness.saturating_mul(2), Relaxed);
             let why = format!("no answer in {limit:.0?}; on a slow line, set AWS_TIMEOUT");
-            Err(HttpError::new(
-                HttpErrorKind::Timeout,
-                io::Error::other(why),
-            ))
+            Err(HttpError::new(HttpErrorKind::Timeout, io::Error::other(why)))
         })
     }
 
     /// Says once why the command waits.
     fn warn(&self, why: &str) {
         if !self.has_warned.swap(true, Relaxed) {
-            tracing::warn!(
-                why,
-                "a request to S3 failed; trying for up to {RETRY_WITHIN:?}"
-            );
+            tracing::warn!(why, "a request to S3 failed; trying for up to {RETRY_WITHIN:?}");
         }
     }
 }
