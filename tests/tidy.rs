@@ -292,7 +292,8 @@ fn every_test_that_the_page_on_security_names_is_there() {
     let tests: Vec<&str> = names.filter(|name| name.matches('_').count() > 2).collect();
     let all = sources();
     let is_there = |name: &str| {
-        let (test, story) = (format!("fn {name}("), format!("name: \"{name}\""));
+        let test = format!("fn {name}(");
+        let story = format!("name: \"{name}\"");
         all.iter().any(|source| source.text.contains(&test) || source.text.contains(&story))
     };
     let missing = tests.iter().filter(|name| !is_there(name));

@@ -39,7 +39,8 @@ impl<S: FrameStore> Backup<S> {
         out: &mut Vec<u8>,
         direct: Option<&DirectSender<'_>>,
     ) -> Result<(), Refusal> {
-        let (header, link) = (&envelope.header, connection.number);
+        let header = &envelope.header;
+        let link = connection.number;
         let own = self.server().map_or(Party::NONE, Party::server);
         let is_meant = own != Party::NONE && header.to == own;
         if !is_meant && !mutants::IGNORE_SERVER_ID.is_planted() {

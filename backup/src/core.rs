@@ -79,7 +79,7 @@ impl<S: FrameStore> Backup<S> {
         let (frames, found) = Frames::open(store, boot)?;
         let count = frames.geometry().frames() as usize;
         let mut backup = Self {
-            disk: (frames.store.is_on_disk()).then(|| Box::new(Disk::new(count))),
+            disk: frames.store.is_on_disk().then(|| Box::new(Disk::new(count))),
             frames,
             replicas: BTreeMap::new(),
             inherited: BTreeMap::new(),
@@ -219,7 +219,7 @@ impl<S: FrameStore> Backup<S> {
 
     /// Frees the frame `old` of a replica as soon as its copy in `new` is as safe.
     fn supersede(&mut self, name: ReplicaName, old: FrameId, new: FrameId) {
-        if !(self.disk.as_mut()).is_some_and(|disk| disk.supersede(name, old, new)) {
+        if !self.disk.as_mut().is_some_and(|disk| disk.supersede(name, old, new)) {
             self.release(old);
         }
     }

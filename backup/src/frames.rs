@@ -485,7 +485,7 @@ impl<S: FrameStore> Frames<S> {
             for slot in [1 - active, active] {
                 let slot = first + usize::from(slot) * CERTIFICATE_SLOT;
                 if self.slot_sequence(index, slot) != 0 {
-                    (self.store).store_release(Area::Frame(index), slot + SLOT_SEQUENCE, 0);
+                    self.store.store_release(Area::Frame(index), slot + SLOT_SEQUENCE, 0);
                 }
             }
         }

@@ -95,7 +95,8 @@ impl BackupConnection {
         let is_due = |held: &mut (u64, _, _)| synced.is_none_or(|synced| held.0 <= synced);
         while let Some((_, header, mut ack)) = self.held.pop_front_if(is_due) {
             if synced.is_none() {
-                (ack.status, ack.lease_us) = (ReplicateStatus::Refused, 0);
+                ack.status = ReplicateStatus::Refused;
+                ack.lease_us = 0;
                 ack.flags |= DiskState::Failed.to_flags();
             }
             envelope::append(out, header, &ack.to_bytes());

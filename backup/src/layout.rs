@@ -330,10 +330,13 @@ impl CertificateSlot {
         if sequence >= MAX_SEQUENCE {
             return Err(LayoutError::Impossible("sequence number"));
         }
-        let (master, segment) = (ServerId(reader.u64()?), SegmentId(reader.u64()?));
-        let (epoch, length) = (ReplicationEpoch(reader.u32()?), reader.u32()?);
+        let master = ServerId(reader.u64()?);
+        let segment = SegmentId(reader.u64()?);
+        let epoch = ReplicationEpoch(reader.u32()?);
+        let length = reader.u32()?;
         let boot = BootId(reader.array()?);
-        let (kind, flags) = (reader.u8()?, reader.u8()?);
+        let kind = reader.u8()?;
+        let flags = reader.u8()?;
         let certificate = Certificate::read(&mut reader)?;
         let has_more = bytes[SLOT_USED..SLOT_CRC].iter().any(|&byte| byte != 0);
         let kind = SegmentKind::from_code(kind).filter(|_| !has_more && flags & !FLAG_CLOSED == 0);
@@ -375,10 +378,8 @@ impl FrameHeader {
     #[must_use]
     pub fn read(page: &[u8], segment_size: u32) -> Self {
         let second = page.get(CERTIFICATE_SLOT..).unwrap_or_default();
-        let (a, b) = (
-            CertificateSlot::read(page, segment_size),
-            CertificateSlot::read(second, segment_size),
-        );
+        let a = CertificateSlot::read(page, segment_size);
+        let b = CertificateSlot::read(second, segment_size);
         let torn = |slot: &Result<CertificateSlot, LayoutError>| matches!(slot, Err(e) if *e != LayoutError::Empty);
         let damaged = torn(&a) || torn(&b);
         let state = match (a.ok(), b.ok()) {

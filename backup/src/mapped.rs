@@ -59,7 +59,8 @@ impl Spare {
     /// and in a full tmpfs a hole cannot be read.
     pub fn release(&mut self) {
         self.region.release(HEADER..self.region.len());
-        (self.prepared, self.is_released) = (false, true);
+        self.prepared = false;
+        self.is_released = true;
     }
 
     /// Whether the frame's memory is resident.
@@ -182,7 +183,8 @@ impl FrameStore for MappedStore {
         if !self.has_room(index) {
             self.region(area).reserve()?;
             let frame = &mut self.frames[index as usize];
-            (frame.has_room, frame.is_released) = (true, false);
+            frame.has_room = true;
+            frame.is_released = false;
         }
         Ok(())
     }

@@ -47,7 +47,8 @@ impl Frames<MappedStore> {
     }
 
     fn give_back(&mut self, spare: Spare) {
-        let (index, is_prepared) = (spare.index, spare.is_prepared());
+        let index = spare.index;
+        let is_prepared = spare.is_prepared();
         self.store.take_back(spare);
         self.lent -= 1;
         if is_prepared {

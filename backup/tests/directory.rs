@@ -55,7 +55,8 @@ fn exchange(
     }
     let mut out = Vec::new();
     session(backup, 1).handle_batch(Micros(5), &mut Batch::new(&bytes), &mut out)?;
-    let (mut replies, mut rest) = (Vec::new(), &out[..]);
+    let mut replies = Vec::new();
+    let mut rest = &out[..];
     while let Some((reply, len)) = envelope::parse(rest).unwrap() {
         assert_eq!(reply.header.correlation, 10 + replies.len() as u64);
         assert_eq!((reply.header.from, reply.header.to), (to, Party::server(MASTER)));
@@ -201,7 +202,8 @@ fn what_is_meant_for_another_server_is_refused() {
 fn no_earlier_connection_is_heard_whatever_it_says_of_itself() {
     let folder = tempfile::tempdir().unwrap();
     let backup = enlisted(folder.path(), BACKUP);
-    let (mut earlier, mut later) = (session(&backup, 1), session(&backup, 2));
+    let mut earlier = session(&backup, 1);
+    let mut later = session(&backup, 2);
     let mut segment = Segment::new(MASTER, 1);
     let (kind, payload) = replicate(segment.grow(10), 0, OPEN);
     let send = |session: &mut dyn Session, correlation| {
@@ -293,7 +295,10 @@ fn frames_of_a_newer_version_are_refused_as_such_and_left_alone() {
         // Either superblock, beside one that this build reads.
         |file, _| rewrite(&mut file[..80], 8, 2),
         |file, _| rewrite(&mut file[4096..][..80], 8, 2),
-        |file, _| (file[8], file[4096 + 8]) = (2, 2),
+        |file, _| {
+            file[8] = 2;
+            file[4096 + 8] = 2;
+        },
         // The kind, the flags and the reserved bytes of a certificate slot.
         |file, slot| rewrite(&mut file[slot..][..128], 48, 9),
         |file, slot| rewrite(&mut file[slot..][..128], 49, 2),

@@ -55,7 +55,7 @@ impl Machine {
     }
 
     fn send(&mut self, segment: &Segment, offset: u32, flags: u8) -> ReplicateAck {
-        (self.backup).handle_replicate(self.now, segment.master, &segment.message(offset, flags))
+        self.backup.handle_replicate(self.now, segment.master, &segment.message(offset, flags))
     }
 
     /// The length that the disk has of a replica.
@@ -92,7 +92,7 @@ impl Machine {
     fn fetch(&mut self, segment: &Segment) -> (BackupResponse, Vec<u8>) {
         let request =
             BackupRequest::Fetch { master: MASTER, segment: segment.id, offset: 0, length: SIZE };
-        let answer = (self.backup).handle_request(self.now, Party::server(MASTER), request);
+        let answer = self.backup.handle_request(self.now, Party::server(MASTER), request);
         (answer.response, answer.bytes.to_vec())
     }
 
@@ -118,7 +118,8 @@ fn every(sync_every: Duration) -> DiskOptions {
 /// Only messages for the newest heads ask for a lease.
 #[test]
 fn a_copy_that_heals_a_closed_head_has_no_time() {
-    let (mut machine, mut segment) = (Machine::new(every(SECOND)), Segment::new(MASTER, 1));
+    let mut machine = Machine::new(every(SECOND));
+    let mut segment = Segment::new(MASTER, 1);
     machine.send(segment.grow(700), 0, OPEN | flags::CLOSED);
     machine.sync();
     let replica = machine.reboot(|| false).replica(&segment).unwrap();
@@ -128,7 +129,8 @@ fn a_copy_that_heals_a_closed_head_has_no_time() {
 
 #[test]
 fn a_sudden_power_failure_leaves_the_checkpoint_and_its_time() {
-    let (mut machine, mut segment) = (Machine::new(every(SECOND)), Segment::new(MASTER, 1));
+    let mut machine = Machine::new(every(SECOND));
+    let mut segment = Segment::new(MASTER, 1);
     let ack = machine.send(segment.grow(700), 0, OPEN | flags::LEASE);
     assert_ne!(ack.flags & flags::UNSYNCED, 0);
     assert_eq!(machine.sync(), 0, "writes share a sync");
@@ -158,7 +160,8 @@ fn a_replica_that_cannot_change_proves_its_end_after_a_reboot() {
         machine
     };
     for stop in [seal, fence, Machine::restart] {
-        let (mut machine, mut segment) = (Machine::new(every(SECOND)), Segment::new(MASTER, 1));
+        let mut machine = Machine::new(every(SECOND));
+        let mut segment = Segment::new(MASTER, 1);
         machine.send(segment.grow(700), 0, OPEN);
         let mut machine = stop(machine);
         let late = machine.send(segment.grow(9), 700, MORE | flags::LEASE);
@@ -180,12 +183,15 @@ fn answer(
     segment: &Segment,
     flags: u8,
 ) -> Vec<u8> {
-    let (mut payload, mut bytes, mut out) = (Vec::new(), Vec::new(), Vec::new());
+    let mut payload = Vec::new();
+    let mut bytes = Vec::new();
+    let mut out = Vec::new();
     segment.message(0, flags).write(&mut payload);
-    let (to, from) = (Party::server(BACKUP), Party::server(MASTER));
+    let to = Party::server(BACKUP);
+    let from = Party::server(MASTER);
     envelope::append(&mut bytes, Header::new(Kind::Replicate, 1, to, from), &payload);
     let (envelope, _) = envelope::parse(&bytes).unwrap().unwrap();
-    (machine.backup.answer(machine.now, link, &envelope, &mut out, None)).unwrap();
+    machine.backup.answer(machine.now, link, &envelope, &mut out, None).unwrap();
     out
 }
 
@@ -198,7 +204,8 @@ fn released(machine: &Machine, link: &mut BackupConnection) -> Vec<ReplicateAck>
 
 #[test]
 fn with_an_interval_of_zero_acknowledgements_wait_for_their_sync() {
-    let (mut machine, mut segment) = (Machine::new(every(Duration::ZERO)), Segment::new(MASTER, 1));
+    let mut machine = Machine::new(every(Duration::ZERO));
+    let mut segment = Segment::new(MASTER, 1);
     let link = &mut BackupConnection::new(1);
     assert_eq!(answer(&mut machine, link, segment.grow(100), OPEN), []);
     assert!(machine.begin());
@@ -279,7 +286,8 @@ fn masters_are_held_back_at_half_of_what_the_battery_allows() {
 
 #[test]
 fn after_a_failed_sync_the_backup_goes_on_in_memory_and_says_so() {
-    let (mut machine, mut segment) = (Machine::new(every(SECOND)), Segment::new(MASTER, 1));
+    let mut machine = Machine::new(every(SECOND));
+    let mut segment = Segment::new(MASTER, 1);
     machine.send(segment.grow(100), 0, OPEN);
     assert_eq!(machine.synced(&segment), 0);
     assert!(machine.begin());
@@ -325,16 +333,18 @@ fn only_synced_closed_replicas_leave_ram_and_a_fetch_brings_them_back() {
 /// The last release reads only the certificate slots, and rewrites only those.
 #[test]
 fn a_frame_that_the_last_release_has_used_again_is_not_hidden_by_its_checkpoint() {
-    let (mut machine, mut first) = (Machine::new(every(SECOND)), Segment::new(MASTER, 1));
+    let mut machine = Machine::new(every(SECOND));
+    let mut first = Segment::new(MASTER, 1);
     machine.send(first.grow(100), 0, OPEN | CLOSE);
     machine.sync();
     let area = machine.backup.area_of(MASTER, first.id).unwrap();
 
-    let (mut old, mut second) = (backup(16), Segment::new(MASTER, 2));
+    let mut old = backup(16);
+    let mut second = Segment::new(MASTER, 2);
     send(&mut old, second.grow(300), 0, OPEN);
     let theirs = old.store().bytes(old.area_of(MASTER, second.id).unwrap());
     for range in [0..128, 2048..2176, 4096..theirs.len()] {
-        (machine.backup.store_mut()).write(area, range.start, &theirs[range]);
+        machine.backup.store_mut().write(area, range.start, &theirs[range]);
     }
     let mut machine = machine.reboot(|| true);
     assert_eq!(machine.replica(&first), None);
@@ -344,7 +354,8 @@ fn a_frame_that_the_last_release_has_used_again_is_not_hidden_by_its_checkpoint(
 
 #[test]
 fn replicas_without_a_stamp_get_their_checkpoints_only_in_their_cluster() {
-    let (mut old, mut segment) = (backup(16), Segment::new(MASTER, 1));
+    let mut old = backup(16);
+    let mut segment = Segment::new(MASTER, 1);
     send(&mut old, segment.grow(300), 0, OPEN);
     let mut store = old.into_store();
     store.put_on_disk();
@@ -362,7 +373,8 @@ fn replicas_without_a_stamp_get_their_checkpoints_only_in_their_cluster() {
 /// These bytes are stored data: they never change.
 #[test]
 fn a_header_page_has_its_checkpoints_and_stamps_at_their_places() {
-    let (mut machine, mut segment) = (Machine::new(every(SECOND)), Segment::new(MASTER, 1));
+    let mut machine = Machine::new(every(SECOND));
+    let mut segment = Segment::new(MASTER, 1);
     machine.send(segment.grow(100), 0, OPEN | flags::LEASE);
     machine.synced(&segment);
     machine.sync();
@@ -405,8 +417,10 @@ proptest! {
     fn what_was_reported_as_synced_outlives_kills_and_power_failures(
         events in prop::collection::vec(event(), 1..40),
     ) {
-        let (mut machine, mut segment) = (Machine::new(every(SECOND)), Segment::new(MASTER, 1));
-        let (mut synced, mut is_syncing) = (0, false);
+        let mut machine = Machine::new(every(SECOND));
+        let mut segment = Segment::new(MASTER, 1);
+        let mut synced = 0;
+        let mut is_syncing = false;
         machine.send(segment.grow(1), 0, OPEN);
         for event in events {
             match event {

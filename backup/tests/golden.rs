@@ -58,7 +58,8 @@ fn a_certificate_slot_has_its_golden_bytes() {
 
 #[test]
 fn no_flipped_bit_is_read_as_a_superblock_or_slot() {
-    let (superblock, slot) = (superblock().to_bytes(), slot().to_bytes());
+    let superblock = superblock().to_bytes();
+    let slot = slot().to_bytes();
     for bit in 0..superblock.len() * 8 {
         let mut bytes = superblock;
         bytes[bit / 8] ^= 1 << (bit % 8);
@@ -82,7 +83,8 @@ fn forged<const N: usize>(mut bytes: [u8; N], at: usize, field: &[u8]) -> [u8; N
 #[test]
 fn impossible_values_are_refused_by_name() {
     let reached = LayoutError::Impossible("sequence number");
-    let (too_far, most) = (MAX_SEQUENCE.to_le_bytes(), u64::MAX.to_le_bytes());
+    let too_far = MAX_SEQUENCE.to_le_bytes();
+    let most = u64::MAX.to_le_bytes();
     let superblocks: [(usize, &[u8], LayoutError); 10] = [
         (0, b"X", LayoutError::Foreign),
         (8, &[2], LayoutError::TooNew("a higher format")),

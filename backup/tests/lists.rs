@@ -75,7 +75,8 @@ fn a_forgotten_masters_replicas_are_freed_and_a_later_ones_are_not() {
 #[test]
 fn only_masters_of_the_list_get_frames() {
     let mut backup = backup(4);
-    let (unknown, only_backup) = (ServerId(6), ServerId(7));
+    let unknown = ServerId(6);
+    let only_backup = ServerId(7);
     let no_master = ServerEntry {
         roles: Roles { master: false, backup: true },
         ..entry(only_backup, ServerState::Up, false)

@@ -110,7 +110,9 @@ impl Model {
 impl Held {
     fn receive(&mut self, message: &Replicate<'_>, complete: bool) -> ReplicateStatus {
         use ReplicateStatus::*;
-        let (epoch, from, to) = (message.epoch.0, message.offset as usize, message.length as usize);
+        let epoch = message.epoch.0;
+        let from = message.offset as usize;
+        let to = message.length as usize;
         let closes = message.has(flags::CLOSED);
         if epoch < self.epoch {
             return StaleEpoch;

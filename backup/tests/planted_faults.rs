@@ -38,7 +38,8 @@ fn a_certificate_rewritten_in_place_is_lost_by_a_kill() {
 #[test]
 fn an_early_acknowledgement_is_lost_by_a_kill() {
     fn acknowledged_is_lost() -> bool {
-        let (mut running, mut segment) = (backup(1), Segment::new(MASTER, 1));
+        let mut running = backup(1);
+        let mut segment = Segment::new(MASTER, 1);
         let ack = send(&mut running, segment.grow(40), 0, OPEN);
         ack.status == ReplicateStatus::Done && inventory(&mut restart(running), MASTER).is_empty()
     }
@@ -49,7 +50,8 @@ fn an_early_acknowledgement_is_lost_by_a_kill() {
 #[test]
 fn a_stale_epoch_is_taken() {
     fn takes_stale() -> bool {
-        let (mut running, mut segment) = (backup(1), Segment::new(MASTER, 1));
+        let mut running = backup(1);
+        let mut segment = Segment::new(MASTER, 1);
         segment.epoch = ReplicationEpoch(2);
         send(&mut running, segment.grow(40), 0, OPEN);
         segment.epoch = ReplicationEpoch(1);
@@ -62,7 +64,8 @@ fn a_stale_epoch_is_taken() {
 #[test]
 fn a_copy_under_way_is_shown() {
     fn shows_copy() -> bool {
-        let (mut running, mut segment) = (backup(1), Segment::new(MASTER, 1));
+        let mut running = backup(1);
+        let mut segment = Segment::new(MASTER, 1);
         send(&mut running, segment.grow(40), 0, COPY);
         !inventory(&mut running, MASTER).is_empty()
     }
@@ -73,7 +76,8 @@ fn a_copy_under_way_is_shown() {
 #[test]
 fn a_fenced_master_is_heard() {
     fn hears_the_dead() -> bool {
-        let (mut running, mut segment) = (backup(1), Segment::new(MASTER, 1));
+        let mut running = backup(1);
+        let mut segment = Segment::new(MASTER, 1);
         send(&mut running, segment.grow(40), 0, OPEN);
         running.fence(MASTER);
         send(&mut running, segment.grow(40), 40, MORE).status == ReplicateStatus::Done

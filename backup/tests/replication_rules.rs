@@ -17,7 +17,8 @@ fn status(ack: &ReplicateAck) -> (ReplicateStatus, u32, u32, u8) {
 }
 
 fn opened(length: usize) -> (Memory, Segment) {
-    let (mut backup, mut segment) = (backup(4), Segment::new(MASTER, 1));
+    let mut backup = backup(4);
+    let mut segment = Segment::new(MASTER, 1);
     segment.grow(length);
     let ack = send(&mut backup, &segment, 0, OPEN);
     assert_eq!(status(&ack), (Done, 1, length as u32, flags::COMPLETE));
@@ -38,7 +39,8 @@ fn a_replica_opens_grows_and_closes() {
 
 #[test]
 fn what_was_not_opened_is_unknown() {
-    let (mut backup, mut segment) = (backup(1), Segment::new(MASTER, 1));
+    let mut backup = backup(1);
+    let mut segment = Segment::new(MASTER, 1);
     segment.grow(10);
     assert_eq!(status(&send(&mut backup, &segment, 0, MORE)), (Unknown, 0, 0, 0));
     assert_eq!(backup.stats().used, 0);
@@ -46,7 +48,8 @@ fn what_was_not_opened_is_unknown() {
 
 #[test]
 fn without_a_free_frame_no_replica_opens_and_others_go_on() {
-    let (mut backup, mut first) = (backup(1), Segment::new(MASTER, 1));
+    let mut backup = backup(1);
+    let mut first = Segment::new(MASTER, 1);
     first.grow(10);
     send(&mut backup, &first, 0, OPEN);
     let mut second = Segment::new(MASTER, 2);
@@ -93,7 +96,9 @@ fn masters_are_told_when_few_frames_are_left_and_may_still_clean() {
         let ack = send(&mut backup, &segment, 0, OPEN | more);
         (ack.status, ack.flags & flags::FEW_FRAMES != 0)
     };
-    let (head, survivor, cleans) = (SegmentKind::Head, SegmentKind::Survivor, flags::CLEANS);
+    let head = SegmentKind::Head;
+    let survivor = SegmentKind::Survivor;
+    let cleans = flags::CLEANS;
     // Four frames are reserved, and one more still counts as few.
     let told = (1..=12).map(|id| open(id, head, 0));
     let told: Vec<_> = told.map(|(status, few)| (status == Done, few)).collect();
@@ -109,7 +114,8 @@ fn masters_are_told_when_few_frames_are_left_and_may_still_clean() {
 
 #[test]
 fn without_memory_for_a_frame_no_replica_opens() {
-    let (mut backup, mut segment) = (backup(2), Segment::new(MASTER, 1));
+    let mut backup = backup(2);
+    let mut segment = Segment::new(MASTER, 1);
     backup.store_mut().limit_room(0);
     segment.grow(10);
     assert_eq!(send(&mut backup, &segment, 0, OPEN).status, NoFrame);
@@ -128,7 +134,9 @@ fn when_the_file_system_is_full_there_are_frames_left_to_clean_with() {
         let ack = send(backup, &segment, 0, OPEN | more);
         (ack.status, ack.flags & flags::FEW_FRAMES != 0)
     };
-    let (head, survivor, cleans) = (SegmentKind::Head, SegmentKind::Survivor, flags::CLEANS);
+    let head = SegmentKind::Head;
+    let survivor = SegmentKind::Survivor;
+    let cleans = flags::CLEANS;
     let told: Vec<_> = (1..=32).map(|id| open(&mut backup, id, head, 0)).collect();
     let opened = told.iter().take_while(|one| **one == (Done, false)).count();
     assert!(opened >= 20, "{told:?}");
@@ -204,7 +212,8 @@ fn an_epoch_adopted_without_a_certificate_is_not_complete() {
 
 #[test]
 fn a_copy_under_way_is_invisible_until_it_is_complete() {
-    let (mut backup, mut segment) = (backup(1), Segment::new(MASTER, 1));
+    let mut backup = backup(1);
+    let mut segment = Segment::new(MASTER, 1);
     segment.grow(1000);
     for (from, to) in [(0, 400), (400, 999)] {
         let ack = backup.handle_replicate(NOW, MASTER, &segment.part(from, to, COPY));
@@ -311,7 +320,8 @@ fn messages_that_make_no_sense_are_refused_and_take_no_frame() {
 
 #[test]
 fn a_full_segment_fits_its_frame() {
-    let (mut backup, mut segment) = (backup(2), Segment::new(MASTER, 1));
+    let mut backup = backup(2);
+    let mut segment = Segment::new(MASTER, 1);
     segment.grow(SIZE as usize);
     assert_eq!(send(&mut backup, &segment, 0, OPEN).length, SIZE);
     assert_eq!(proved(&mut backup, &segment).map(|i| i.length), Some(SIZE));
@@ -345,7 +355,8 @@ fn proved_length_after_wait(backup: &mut Memory, segment: &Segment) -> u32 {
 
 #[test]
 fn the_frames_allocated_in_advance_stay_while_a_recovery_is_stuck() {
-    let (mut backup, mut crashed) = (backup(200), Segment::new(ServerId(6), 1));
+    let mut backup = backup(200);
+    let mut crashed = Segment::new(ServerId(6), 1);
     send(&mut backup, crashed.grow(9), 0, OPEN);
     backup.fence(crashed.master);
     for id in 1..=30 {
@@ -371,9 +382,11 @@ fn a_large_part_that_leaves_from_its_frame_is_the_same_envelope() {
         offset: 7,
         length: 90_000,
     });
-    let (to, from) = (Party::server(BACKUP), Party::server(MASTER));
+    let to = Party::server(BACKUP);
+    let from = Party::server(MASTER);
     let header = Header::new(Kind::BackupRequest, 1, to, from);
-    let (request, mut copied) = (Envelope { header, payload }, Vec::new());
+    let request = Envelope { header, payload };
+    let mut copied = Vec::new();
     backup.answer(NOW, &mut BackupConnection::new(1), &request, &mut copied, None).unwrap();
     assert!(envelope::parse(&copied).is_ok_and(|whole| whole.is_some()));
     for room in [0, 20, 50_000, copied.len()] {
@@ -381,8 +394,10 @@ fn a_large_part_that_leaves_from_its_frame_is_the_same_envelope() {
             assert!([front, back].concat() == copied);
             room
         };
-        let (direct, mut out) = (ramkeep_rpc::DirectSender::new(&socket, 1), Vec::new());
-        (backup.answer(NOW, &mut BackupConnection::new(1), &request, &mut out, Some(&direct)))
+        let direct = ramkeep_rpc::DirectSender::new(&socket, 1);
+        let mut out = Vec::new();
+        backup
+            .answer(NOW, &mut BackupConnection::new(1), &request, &mut out, Some(&direct))
             .unwrap();
         assert!(out == copied[room..]);
     }

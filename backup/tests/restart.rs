@@ -14,7 +14,8 @@ use ramkeep_wire::replicate::ReplicateStatus::*;
 use ramkeep_wire::*;
 
 fn with_replica(length: usize) -> (Memory, Segment) {
-    let (mut running, mut segment) = (backup(3), Segment::new(MASTER, 1));
+    let mut running = backup(3);
+    let mut segment = Segment::new(MASTER, 1);
     segment.grow(length);
     send(&mut running, &segment, 0, OPEN);
     (running, segment)
@@ -34,7 +35,8 @@ fn a_restart_keeps_replicas_and_names_the_former_server() {
 
 #[test]
 fn a_copy_under_way_does_not_outlive_the_process() {
-    let (mut running, mut segment) = (backup(1), Segment::new(MASTER, 1));
+    let mut running = backup(1);
+    let mut segment = Segment::new(MASTER, 1);
     segment.grow(300);
     send(&mut running, &segment, 0, COPY);
     let mut found = restart(running);

@@ -68,7 +68,8 @@ fn check_one_of(
 fn a_kill_at_any_byte_leaves_the_last_complete_state() {
     let mut segment = Segment::new(MASTER, 1);
     let mut running = backup(2);
-    let (first, second) = (segment.grow(40).clone(), segment.grow(60).clone());
+    let first = segment.grow(40).clone();
+    let second = segment.grow(60).clone();
     let third = Segment { epoch: ReplicationEpoch(2), ..second.clone() };
     let fourth = {
         segment = third.clone();
@@ -112,7 +113,8 @@ fn a_kill_while_freeing_brings_no_older_state_back() {
 
 #[test]
 fn a_frame_used_again_never_shows_its_former_replica() {
-    let (mut old, mut new) = (Segment::new(MASTER, 1), Segment::new(MASTER, 2));
+    let mut old = Segment::new(MASTER, 1);
+    let mut new = Segment::new(MASTER, 2);
     let mut running = backup(1);
     old.grow(500);
     send(&mut running, &old, 0, OPEN);

@@ -26,7 +26,8 @@ fn claim(length: u32) -> Claim {
 /// Time to hash the appends of a whole segment, and to certify after each.
 fn fill(append: usize, contents: &[u8]) -> (Duration, Duration, u32) {
     let mut certifier = Certifier::new(&CertificateKey([7; 32]));
-    let (mut hashing, mut certifying) = (Duration::ZERO, Duration::ZERO);
+    let mut hashing = Duration::ZERO;
+    let mut certifying = Duration::ZERO;
     let mut appends = 0;
     for bytes in contents.chunks(append) {
         let start = Instant::now();
@@ -53,7 +54,8 @@ fn main() {
             .min_by_key(|(hashing, certifying, _)| *hashing + *certifying)
             .expect("there are five runs");
         let each = |total: Duration| total.as_nanos() as f64 / f64::from(appends) - read;
-        let (hash, certify) = (each(hashing), each(certifying));
+        let hash = each(hashing);
+        let certify = each(certifying);
         println!(
             "{append:12} | {hash:7.0} | {certify:10.0} | {:15.2} | {:.0}",
             (hash + certify) / append as f64,

@@ -67,7 +67,8 @@ fn run<S: FrameStore>(backup: &mut Backup<S>, segment: u64, append: usize) -> Be
     for payload in appends {
         apply(backup, payload)?;
     }
-    let (rest, count) = (start.elapsed(), appends.len() as u32);
+    let rest = start.elapsed();
+    let count = appends.len() as u32;
     Ok(Cost { first, rest, count })
 }
 

@@ -81,7 +81,8 @@ pub(crate) fn report(segments: u64) {
             )
         });
         let [redis, defragmented, memcached] = others;
-        let (name, share) = (workload.name, world.share() * 100.0);
+        let name = workload.name;
+        let share = world.share() * 100.0;
         let log = log * 100.0;
         println!("{name}  {log:4.1}  {share:7.1}  {redis:>7}  {defragmented:>19}  {memcached:>9}");
     }

@@ -36,7 +36,8 @@ fn measure(segments: u64, percent: u64, skewed: bool) {
     let before = world.store.stats().cleaning;
     let begin = cpu_time();
     overwrite(&mut world, keys, 2 * keys, skewed);
-    let (all, cleaning) = (cpu_time() - begin, world.cleaning);
+    let all = cpu_time() - begin;
+    let cleaning = world.cleaning;
     let stats = world.store.stats();
     let written = stats.cleaning.written - before.written;
     let relocated = stats.cleaning.relocated - before.relocated;
@@ -61,7 +62,8 @@ fn measure(segments: u64, percent: u64, skewed: bool) {
 /// The theoretical bytes copied per byte written, for uniform overwrites and oldest-first cleaning.
 /// If a share x of the oldest segment is live, then (1 - x) / -ln x of the log is live.
 fn copied(alive: f64) -> f64 {
-    let (mut least, mut most) = (0.0, 1.0);
+    let mut least = 0.0;
+    let mut most = 1.0;
     while most - least > 1e-6 {
         let x: f64 = (least + most) / 2.0;
         match (1.0 - x) / -x.ln() < alive {

@@ -64,7 +64,8 @@ impl CleanedStore {
 
     fn change(&self, number: u64, len: Option<usize>) -> Status {
         let key = key_of(number);
-        let (guard, tablets) = (self.store.pin(), self.store.tablets());
+        let guard = self.store.pin();
+        let tablets = self.store.tablets();
         let owned = tablets.owned(TABLE, &key).unwrap();
         let rules = RejectRules::default();
         let mut writer = self.store.writer();

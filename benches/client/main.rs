@@ -50,7 +50,8 @@ fn main() -> ExitCode {
 }
 
 fn compare(args: &ClientArgs) -> BenchResult<()> {
-    let (reads, rounds) = (usize::from(args.thousands) * CHUNK, args.rounds);
+    let reads = usize::from(args.thousands) * CHUNK;
+    let rounds = args.rounds;
     let shape = "--coordinators 1 --servers 1 --replicas 0";
     let cluster = BenchCluster::start(Cores::choose(false)?, shape)?;
     let echo = TcpListener::bind("127.0.0.1:0")?;
@@ -62,7 +63,8 @@ fn compare(args: &ClientArgs) -> BenchResult<()> {
     runtime.block_on(measure("one thread", &settings, echo_at, reads, rounds))?;
     let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(measure("two workers, main future", &settings, echo_at, reads, rounds))?;
-    let (name, moved) = ("two workers, task", settings.clone());
+    let name = "two workers, task";
+    let moved = settings.clone();
     let task = runtime.spawn(async move { measure(name, &moved, echo_at, reads, rounds).await });
     runtime.block_on(task)??;
     drop(runtime);
@@ -71,7 +73,8 @@ fn compare(args: &ClientArgs) -> BenchResult<()> {
 
 fn measure_blocking(settings: &Settings, echo_at: SocketAddr, count: usize) -> BenchResult<()> {
     let table = BlockingClient::connect_with(settings.clone())?.table("t")?;
-    let (mut echoes, mut reads) = (Vec::new(), Vec::new());
+    let mut echoes = Vec::new();
+    let mut reads = Vec::new();
     for _ in 0..count / CHUNK {
         echoes.extend(echo(echo_at)?.split_off(WARM_UP));
         for number in 0..CHUNK {
@@ -95,8 +98,10 @@ async fn measure(
     let client = settings.clone().connect().await?;
     let table = client.create_table("t").await?;
     table.write(KEY, VALUE).await?;
-    let (mut echoes, mut reads) = (Vec::new(), Vec::new());
-    let (mut of_tasks, mut of_batches) = (Vec::new(), Vec::new());
+    let mut echoes = Vec::new();
+    let mut reads = Vec::new();
+    let mut of_tasks = Vec::new();
+    let mut of_batches = Vec::new();
     for _ in 0..rounds {
         for _ in 0..count / CHUNK {
             echoes.extend(echo(echo_at)?.split_off(WARM_UP));

@@ -68,7 +68,8 @@ fn measure(args: ClusterLoadArgs) -> BenchResult<()> {
             }
         });
     }
-    let (seconds, more) = (args.seconds, args.flags.join(" "));
+    let seconds = args.seconds;
+    let more = args.flags.join(" ");
     print_head(&["load", "op/s", "servers' cores", "client's cores", "p50/p99, us"]);
     for (name, cluster, load) in LOADS {
         if !args.test.is_empty() && !args.test.iter().any(|words| has_words(name, words)) {

@@ -31,7 +31,9 @@ pub(crate) struct SyncCost {
 impl SyncCost {
     /// Prints a line. `blocks` says how the file's blocks were allocated.
     pub(crate) fn print(self, blocks: &str) {
-        let (p50, p99, per_s) = (self.p50_us, self.p99_us, self.per_s);
+        let p50 = self.p50_us;
+        let p99 = self.p99_us;
+        let per_s = self.per_s;
         println!(
             "4 KiB appended and fdatasync, blocks {blocks}: p50 {p50:.0} us, p99 {p99:.0} us, {per_s:.0}/s"
         );

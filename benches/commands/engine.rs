@@ -101,7 +101,8 @@ pub(crate) fn measure(
     let connections = connections?;
     let shared = connections.iter().cycle().take(outstanding.into());
     let workers = shared.map(|new_worker| new_worker()).collect();
-    let (own, servers) = ([std::process::id()], group.pids());
+    let own = [std::process::id()];
+    let servers = group.pids();
     let used = || Ok((cpu_time(&own)?, cpu_time(&servers)?, group.syncs()?));
     let (latency, [before, after]) = runtime.block_on(drive(workers, length, used))?;
     Ok(CommandSample {

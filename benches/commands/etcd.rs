@@ -29,7 +29,8 @@ impl<'r> Etcd<'r> {
     /// is as the defaults are.
     pub(crate) fn start(members: u8, runtime: &'r Runtime) -> BenchResult<Self> {
         let program = installed("etcd")?;
-        let (mut clients, mut peers) = (Vec::new(), Vec::new());
+        let mut clients = Vec::new();
+        let mut peers = Vec::new();
         for _ in 0..members {
             clients.push(free_address()?);
             peers.push(free_address()?);

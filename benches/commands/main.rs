@@ -76,7 +76,8 @@ fn compare(args: &CommandsArgs) -> BenchResult<()> {
     let (rounds, seconds) = if args.quick { (2, 1) } else { (5, 3) };
     let length = Duration::from_secs(args.seconds.unwrap_or(seconds).into());
 
-    let (mut disks, mut samples) = (Vec::new(), Vec::new());
+    let mut disks = Vec::new();
+    let mut samples = Vec::new();
     for _ in 0..args.rounds.unwrap_or(rounds) {
         disks.push(disk::measure(directory.path())?);
         turns.round(&args.outstanding, |group, outstanding| {

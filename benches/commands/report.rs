@@ -82,7 +82,9 @@ impl CommandsReport {
             println!("\nRamkeep over etcd   commands/s       p50");
         }
         for ratio in &self.ratios {
-            let (outstanding, commands, p50) = (ratio.outstanding, ratio.commands_per_s, ratio.p50);
+            let outstanding = ratio.outstanding;
+            let commands = ratio.commands_per_s;
+            let p50 = ratio.p50;
             println!("{outstanding:>11} {commands:>18.2}{p50:>10.2}");
         }
         self.print_counters();
@@ -201,7 +203,7 @@ mod tests {
         ];
         let report = CommandsReport::new(3, &[disk], &samples, Vec::new());
         let ratios: Vec<_> =
-            (report.ratios.iter()).map(|r| (r.outstanding, r.commands_per_s, r.p50)).collect();
+            report.ratios.iter().map(|r| (r.outstanding, r.commands_per_s, r.p50)).collect();
         assert_eq!(ratios, [(1, 2.0, 0.8), (16, 3.0, 0.6)]);
         let log = report.rows[0].leader_log.unwrap();
         assert!(

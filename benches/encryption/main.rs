@@ -41,12 +41,14 @@ fn compare(args: &EncryptionArgs) -> BenchResult<()> {
     let encrypted = BenchCluster::start(cores, &format!("{SHAPE} {tls}"))?;
     print_head(&["us per operation", "plain", "TLS", "ratio"]);
     for (name, workload, depth) in LOADS {
-        let (mut before, mut after) = (Vec::new(), Vec::new());
+        let mut before = Vec::new();
+        let mut after = Vec::new();
         for _ in 0..args.rounds {
             before.push(time(&plain, "--insecure", workload, depth)?);
             after.push(time(&encrypted, &tls, workload, depth)?);
         }
-        let (before, after) = (median(before), median(after));
+        let before = median(before);
+        let after = median(after);
         let times = after / before;
         println!("| {name} | {before:.2} | {after:.2} | {times:.2} |");
     }

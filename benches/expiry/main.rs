@@ -55,9 +55,11 @@ async fn measure(args: &ExpiryArgs, program: Option<&str>) -> BenchResult<()> {
     let pids = cluster.all_pids();
     let empty = Footprint::settled(&pids)?.total();
     let client = Client::connect(&cluster.coordinators).await?;
-    let (table, mut writers) = (client.create_table("expiry").await?, JoinSet::new());
+    let table = client.create_table("expiry").await?;
+    let mut writers = JoinSet::new();
     for first in 0..DEPTH {
-        let (table, value) = (table.clone(), vec![b'.'; args.value_size]);
+        let table = table.clone();
+        let value = vec![b'.'; args.value_size];
         let numbers = (first..args.objects).step_by(DEPTH as usize);
         writers.spawn(async move {
             for key in numbers.map(|number| format!("user{number:016}")) {

@@ -59,7 +59,8 @@ struct FailoverCounts {
 impl FailoverCounts {
     /// Calls a second during the next `time`.
     async fn rate(&self, time: Duration) -> f64 {
-        let (began, before) = (Instant::now(), self.done.load(Relaxed));
+        let began = Instant::now();
+        let before = self.done.load(Relaxed);
         sleep(time).await;
         (self.done.load(Relaxed) - before) as f64 / began.elapsed().as_secs_f64()
     }
@@ -83,7 +84,8 @@ fn run(args: &FailoverArgs) -> BenchResult<()> {
 async fn measure(args: &FailoverArgs, cluster: &BenchCluster, victim: Pid) -> BenchResult<()> {
     let observer = Client::connect(&cluster.coordinators).await?;
     let observed = observer.create_table("counters").await?;
-    let (counts, mut tasks) = (Arc::new(FailoverCounts::default()), Vec::new());
+    let counts = Arc::new(FailoverCounts::default());
+    let mut tasks = Vec::new();
     for number in 0..args.clients {
         let client = Client::connect(&cluster.coordinators).await?;
         let table = client.table("counters").await?;
@@ -114,7 +116,8 @@ async fn measure(args: &FailoverArgs, cluster: &BenchCluster, victim: Pid) -> Be
     for task in tasks {
         task.await?;
     }
-    let (settled, ratio) = (STEP * SETTLING_STEPS, after / before);
+    let settled = STEP * SETTLING_STEPS;
+    let ratio = after / before;
     println!("from {settled:?} after the recovery, over the rate before the failure: {ratio:.2}");
     match (counts.failed.load(Relaxed), counts.wrong.load(Relaxed)) {
         (0, 0) => Ok(()),

@@ -78,7 +78,8 @@ fn compare(args: &FootprintArgs) -> BenchResult<()> {
 }
 
 fn print_row(name: &str, objects: u64, ours: &[u32], theirs: &[u32]) -> BenchResult<()> {
-    let (ours, theirs) = (Footprint::settled(ours)?, Footprint::settled(theirs)?);
+    let ours = Footprint::settled(ours)?;
+    let theirs = Footprint::settled(theirs)?;
     let each = |all: Footprint| all.total().checked_div(objects).map(|bytes| bytes.to_string());
     println!(
         "| {name} | {} | {} | {} | {} | {} | {:.2} |",
@@ -99,7 +100,8 @@ fn write_all_keys(primary: SocketAddr, objects: u64) -> BenchResult<()> {
     stream.set_read_timeout(Some(PATIENCE))?;
     let value = ".".repeat(VALUE_BYTES);
     for first in (0..objects).step_by(BATCH as usize) {
-        let (mut out, mut expected) = (Vec::new(), Vec::new());
+        let mut out = Vec::new();
+        let mut expected = Vec::new();
         for number in first..objects.min(first + BATCH) {
             write!(out, "*3\r\n$3\r\nSET\r\n$20\r\nuser{number:016}\r\n")?;
             write!(out, "${VALUE_BYTES}\r\n{value}\r\n")?;

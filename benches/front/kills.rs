@@ -162,14 +162,13 @@ async fn drill(name: &str, store: &KilledStore, args: &KillArgs) -> BenchResult<
     tokio::join!(killing, join_all((0..CLIENTS).map(|client| work(store, client, &answers)))).0?;
     let connection = open(store.address(0).await?)?;
     while pop(&connection, &answers).await? {}
-    let (counted, total) = (
-        sum(&connection, "counter", COUNTERS).await?,
-        sum(&connection, "account", ACCOUNTS).await?,
-    );
+    let counted = sum(&connection, "counter", COUNTERS).await?;
+    let total = sum(&connection, "account", ACCOUNTS).await?;
     let Answers { increments, transfers, wrong_totals, failed, elements, longest_pause, .. } =
         answers.into_inner();
-    let (off, wrong, pushed) =
-        (counted - increments as i64, wrong_totals + u64::from(total != 0), elements.len());
+    let off = counted - increments as i64;
+    let wrong = wrong_totals + u64::from(total != 0);
+    let pushed = elements.len();
     let [lost, twice] = [0..1, 2..u32::MAX]
         .map(|pops| elements.values().filter(|counts| pops.contains(&counts[1])).count());
     println!(

@@ -93,7 +93,8 @@ async fn measure(
     load: FrontLoad,
     time: Duration,
 ) -> BenchResult<[f64; 2]> {
-    let ((_, command, lines, connections, depth), waits) = (load, !load.1.starts_with("GET"));
+    let (_, command, lines, connections, depth) = load;
+    let waits = !load.1.starts_with("GET");
     let pipeline = |number: usize| {
         let mut out = Vec::new();
         (0..depth).for_each(|at| encode(command, (number * depth + at) * 7_919 % KEYS, &mut out));
@@ -107,10 +108,12 @@ async fn measure(
             Vec::from_iter((first..first + PIPELINES).map(pipeline)),
         ));
     }
-    let (began, cpu) = (Instant::now(), cpu_time(pids)?);
+    let began = Instant::now();
+    let cpu = cpu_time(pids)?;
     let tasks = tasks.into_iter().map(|(mut stream, pipelines)| {
         tokio::spawn(async move {
-            let (mut buffer, mut done) = (vec![0; 16 << 10], 0);
+            let mut buffer = vec![0; 16 << 10];
+            let mut done = 0;
             for pipeline in pipelines.iter().cycle().take_while(|_| began.elapsed() < time) {
                 exchange(&mut stream, (pipeline, depth * lines + usize::from(waits)), &mut buffer)
                     .await?;
@@ -125,9 +128,11 @@ async fn measure(
 
 /// Runs a command for each number below `count`, in pipelines.
 async fn fill(address: SocketAddr, command: &str, count: usize) -> BenchResult<()> {
-    let (mut stream, mut buffer) = (open(address).await?, vec![0; 16 << 10]);
+    let mut stream = open(address).await?;
+    let mut buffer = vec![0; 16 << 10];
     for first in (0..count).step_by(200) {
-        let (keys, mut pipeline) = (first..count.min(first + 200), Vec::new());
+        let keys = first..count.min(first + 200);
+        let mut pipeline = Vec::new();
         keys.clone().for_each(|key| {
             encode(&command.replace("SCORE", &key.to_string()), key, &mut pipeline);
         });
@@ -202,8 +207,8 @@ pub(crate) async fn of_sizes() -> BenchResult<()> {
                 }
             }
         }
-        let ([few, some, many], names) =
-            (times.map(median), [add, remove].map(|one| one.split(' ').next().unwrap_or(one)));
+        let [few, some, many] = times.map(median);
+        let names = [add, remove].map(|one| one.split(' ').next().unwrap_or(one));
         println!("| {} | {few:.0} | {some:.0} | {many:.0} | {:.2} |", names.join(", "), many / few);
     }
     Ok(())

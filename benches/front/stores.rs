@@ -51,8 +51,9 @@ async fn until(what: &str, is_so: impl AsyncFn() -> BenchResult<bool>) -> BenchR
 
 impl KilledStore {
     fn new(cores: Cores, cluster: Option<BenchCluster>) -> BenchResult<Self> {
-        let (servers, processes, directory) =
-            (RefCell::default(), RefCell::default(), tempfile::tempdir_in("/dev/shm")?);
+        let servers = RefCell::default();
+        let processes = RefCell::default();
+        let directory = tempfile::tempdir_in("/dev/shm")?;
         Ok(Self {
             cores,
             addresses: Vec::new(),
@@ -143,10 +144,8 @@ impl KilledStore {
                     ask(primary, "INFO replication").await?.text()?.matches("state=online").count()
                         == 2;
                 for (at, sentinel) in self.addresses.iter().enumerate() {
-                    let (replicas, own) = (
-                        ask(*sentinel, "SENTINEL replicas store").await?,
-                        ask(*sentinel, "SENTINEL master store").await?,
-                    );
+                    let replicas = ask(*sentinel, "SENTINEL replicas store").await?;
+                    let own = ask(*sentinel, "SENTINEL master store").await?;
                     let well = replicas
                         .items()?
                         .iter()

@@ -85,7 +85,8 @@ async fn compare(settings: Settings) -> BenchResult<()> {
             }
         }
         let [polling, never] = times.map(|times| quantile(times, 0.5).as_secs_f64() * 1e3);
-        let (name, ratio) = (format!("{pattern:?}"), polling / never);
+        let name = format!("{pattern:?}");
+        let ratio = polling / never;
         println!("  {name:14} {polling:8.2} ms   never {never:8.2} ms   ratio {ratio:.2}");
     }
     Ok(())
@@ -98,7 +99,8 @@ fn quantile(mut times: Vec<Duration>, part: f64) -> Duration {
 
 /// Makes [`READS`] reads, and writes while their futures rest.
 async fn run(pattern: Pattern, table: &Table) -> BenchResult<Duration> {
-    let (start, read) = (Instant::now(), |_| table.read("k"));
+    let start = Instant::now();
+    let read = |_| table.read("k");
     let write = || table.write("k", [b'v'; 100]);
     match pattern {
         Pattern::OneByOne => {
@@ -144,7 +146,8 @@ async fn run(pattern: Pattern, table: &Table) -> BenchResult<Duration> {
 
 async fn timer_lateness(table: &Table) -> BenchResult<Duration> {
     let timer = tokio::spawn(async {
-        let (mut ticks, mut late) = (interval(PERIOD), Vec::new());
+        let mut ticks = interval(PERIOD);
+        let mut late = Vec::new();
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for _ in 0..TICKS {
             late.push(ticks.tick().await.elapsed());
@@ -159,7 +162,8 @@ async fn timer_lateness(table: &Table) -> BenchResult<Duration> {
 
 async fn cut_off(table: &Table) {
     let items: Vec<_> = (0..1_000_000_u32).map(|n| (n.to_le_bytes(), "v")).collect();
-    let (hasty, start) = (table.with_deadline(Duration::from_millis(50)), Instant::now());
+    let hasty = table.with_deadline(Duration::from_millis(50));
+    let start = Instant::now();
     let results = hasty.multi_write(&items).await;
     let took = start.elapsed();
     let [maybe, unsent] = [true, false].map(|maybe_applied| {
@@ -170,9 +174,11 @@ async fn cut_off(table: &Table) {
 }
 
 async fn in_a_crowd(table: &Table) -> BenchResult<()> {
-    let (stop, mut tasks) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
+    let stop = Arc::new(AtomicBool::new(false));
+    let mut tasks = JoinSet::new();
     for number in 0..10_000_u32 {
-        let (table, stop) = (table.clone(), stop.clone());
+        let table = table.clone();
+        let stop = stop.clone();
         tasks.spawn(async move {
             while !stop.load(Ordering::Relaxed) {
                 table.write([number as u8], &[1; 10_000]).await?;
@@ -181,7 +187,8 @@ async fn in_a_crowd(table: &Table) -> BenchResult<()> {
         });
     }
     tokio::time::sleep(Duration::from_millis(500)).await;
-    let (value, mut times) = (vec![2; 1 << 20], Vec::new());
+    let value = vec![2; 1 << 20];
+    let mut times = Vec::new();
     for _ in 0..TURNS {
         let start = Instant::now();
         table.write("large", &value).await?;

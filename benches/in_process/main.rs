@@ -79,7 +79,8 @@ fn report(name: &str, operations: u64, work: impl FnOnce()) {
     let begin = Instant::now();
     work();
     let seconds = begin.elapsed().as_secs_f64();
-    let (rate, each) = (operations as f64 / seconds / 1e6, seconds / operations as f64 * 1e9);
+    let rate = operations as f64 / seconds / 1e6;
+    let each = seconds / operations as f64 * 1e9;
     println!("{name:28} {rate:6.2} million/s {each:6.0} ns each");
 }
 
@@ -96,7 +97,8 @@ fn in_batches(store: &Store, work: Op, numbers: impl IntoIterator<Item = u64>) {
         if count == 0 {
             return;
         }
-        let (guard, tablets) = (store.pin(), store.tablets());
+        let guard = store.pin();
+        let tablets = store.tablets();
         let owned = keys.each_ref().map(|key| tablets.owned(TABLE, key).unwrap());
         store.prefetch(&guard, &owned[..count]);
         if work == Op::Read {

@@ -49,7 +49,8 @@ pub(crate) async fn measure(memory: u64, count: u32) -> BenchResult<()> {
     print_head(&[&title, "seconds", "worst round"]);
     let row = |name: &str, of: fn(&GrowthRound) -> Duration| {
         let seconds = || rounds.iter().map(|one| of(one).as_secs_f64());
-        let (middle, worst) = (median(seconds()), seconds().fold(0.0, f64::max));
+        let middle = median(seconds());
+        let worst = seconds().fold(0.0, f64::max);
         println!("| {name} | {middle:.2} | {worst:.2} |");
     };
     row("every tablet takes writes again", |one| one.writable);
@@ -62,7 +63,8 @@ async fn round(memory: u64) -> BenchResult<GrowthRound> {
     let directory = tempfile::tempdir_in("/dev/shm")?;
     // Dropped after the cluster, so that it does not recover them.
     let mut joined: Vec<Supervised> = Vec::new();
-    let (cores, flags) = (Cores::choose(false)?, format!("--memory {memory}MiB"));
+    let cores = Cores::choose(false)?;
+    let flags = format!("--memory {memory}MiB");
     let shape = format!("--servers {SERVERS} {flags}");
     let cluster = BenchCluster::start_unchanged(None, cores, &shape)?;
     let builder = Client::builder().coordinators(cluster.coordinators.clone());
@@ -71,7 +73,8 @@ async fn round(memory: u64) -> BenchResult<GrowthRound> {
     writer.fill().await?;
     let live_mib = writer.live().await?.iter().sum::<f64>() / MIB;
 
-    let (began, coordinators) = (Instant::now(), cluster.coordinators.join(","));
+    let began = Instant::now();
+    let coordinators = cluster.coordinators.join(",");
     for number in 0..SERVERS {
         let data = format!("{}/{number}", as_word(directory.path())?);
         let arguments = format!(
@@ -80,7 +83,8 @@ async fn round(memory: u64) -> BenchResult<GrowthRound> {
         );
         joined.push(spawn(cores, &program()?, &arguments)?);
     }
-    let (mut writable, mut even) = (None, None);
+    let mut writable = None;
+    let mut even = None;
     while began.elapsed() < GROWTH_PATIENCE {
         let takes_writes = writer.write_everywhere().await?;
         writable = takes_writes.then(|| writable.unwrap_or(began.elapsed()));
@@ -90,7 +94,8 @@ async fn round(memory: u64) -> BenchResult<GrowthRound> {
         }
         sleep(PROBE_EVERY).await;
     }
-    let (live, moves) = (writer.live().await?, cluster.run("balance status")?);
+    let live = writer.live().await?;
+    let moves = cluster.run("balance status")?;
     let state = format!("takes writes since {writable:?}, live bytes {live:?}, {moves}");
     Err(format!("the cluster has not settled in {GROWTH_PATIENCE:?}: {state}").into())
 }
@@ -142,7 +147,8 @@ impl NewObjects {
 
     /// Writes one object to each tablet. Returns whether all were stored.
     async fn write_everywhere(&mut self) -> BenchResult<bool> {
-        let (map, hasher) = (self.client.tablet_map().await?, self.client.key_hasher());
+        let map = self.client.tablet_map().await?;
+        let hasher = self.client.key_hasher();
         let mut keys = Vec::new();
         for tablet in map.iter().flat_map(|table| &table.tablets) {
             keys.push(loop {

@@ -59,9 +59,11 @@ pub(crate) fn value() -> Vec<u8> {
 
 /// Writes each key once.
 pub(crate) async fn fill(store: &impl MovingStore, keys: u64) -> BenchResult<()> {
-    let (client, mut writers) = (store.connect().await?, JoinSet::new());
+    let client = store.connect().await?;
+    let mut writers = JoinSet::new();
     for first in 0..FILL_DEPTH {
-        let (client, value) = (client.clone(), value());
+        let client = client.clone();
+        let value = value();
         writers.spawn(async move {
             for number in (first..keys).step_by(FILL_DEPTH as usize) {
                 client.write(&key(number), &value).await?;
@@ -101,7 +103,8 @@ impl MixedLoad {
         for _ in 0..CLIENTS {
             clients.push(store.connect().await?);
         }
-        let (began, apart) = (Instant::now(), Duration::from_secs(1) / rate);
+        let began = Instant::now();
+        let apart = Duration::from_secs(1) / rate;
         let count = CLIENTS * DEPTH;
         let seen = Arc::new(Mutex::new(Seen {
             waits: Vec::new(),
@@ -111,7 +114,8 @@ impl MixedLoad {
         }));
         let mut lanes = JoinSet::new();
         for (lane, client) in (0..count as usize).zip(clients.iter().cycle()) {
-            let (client, seen) = (client.clone(), seen.clone());
+            let client = client.clone();
+            let seen = seen.clone();
             lanes.spawn(async move {
                 let failure = run_lane(&client, &seen, lane, keys, apart * count).await;
                 seen.lock().failure = Some(failure);

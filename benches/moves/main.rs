@@ -119,7 +119,8 @@ async fn measure(args: &MovesArgs, name: &str, store: &impl MovingStore) -> Benc
         load.catch_up().await?;
         load.take_waits()?;
         sleep(QUIET).await;
-        let (quiet, began) = (load.take_waits()?, Instant::now());
+        let quiet = load.take_waits()?;
+        let began = Instant::now();
         let arrived = store.move_range(round % OWNERS, (round + 1) % OWNERS).await?;
         let took = began.elapsed();
         if (arrived as f64) < bytes as f64 * LEAST_ARRIVED {

@@ -37,7 +37,8 @@ impl MovingStore for RamkeepStore {
     }
 
     async fn move_range(&self, _: usize, to: usize) -> BenchResult<u64> {
-        let (last, id) = (MOVED_256THS - 1, to + 1);
+        let last = MOVED_256THS - 1;
+        let id = to + 1;
         let command = format!("move {TABLE} --range 0-{last:02x} --to {id}");
         let moved = self.0.run(&command)?;
         let moves = moved["moves"].as_array().into_iter().flatten();

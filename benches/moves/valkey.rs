@@ -67,9 +67,12 @@ impl MovingStore for ValkeyStore {
     }
 
     async fn move_range(&self, from: usize, to: usize) -> BenchResult<u64> {
-        let (source, target) = (&self.0.nodes[from], &self.0.nodes[to]);
-        let (had, began) = (keys(target).await?, Instant::now());
-        let (last, id) = (MOVED_SLOTS - 1, &target.id);
+        let source = &self.0.nodes[from];
+        let target = &self.0.nodes[to];
+        let had = keys(target).await?;
+        let began = Instant::now();
+        let last = MOVED_SLOTS - 1;
+        let id = &target.id;
         let command = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 {last} NODE {id}");
         source.admin.ask(&command).await?.text()?;
         while !has_migrated(source).await? {
@@ -94,7 +97,8 @@ pub(crate) struct ValkeyClient {
 
 impl ValkeyClient {
     async fn call(&self, key: &str, words: &[&[u8]]) -> BenchResult<Reply> {
-        let (slot, began) = (slot(key), Instant::now());
+        let slot = slot(key);
+        let began = Instant::now();
         while began.elapsed() < PATIENCE {
             let at = match slot < MOVED_SLOTS {
                 true => self.owner.load(Relaxed),

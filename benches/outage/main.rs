@@ -106,7 +106,10 @@ async fn run(args: &OutageArgs) -> BenchResult<()> {
         Fault::Hang => Signal::STOP,
     };
     for &size in &args.sizes {
-        let (mut own, mut other, mut valkey, mut floors) = (vec![], vec![], vec![], vec![]);
+        let mut own = vec![];
+        let mut other = vec![];
+        let mut valkey = vec![];
+        let mut floors = vec![];
         for _ in 0..args.rounds {
             let ramkeep = async |program| {
                 let (store, _cluster) = RamkeepStore::start(program, size, &args.up).await?;
@@ -134,7 +137,8 @@ async fn run(args: &OutageArgs) -> BenchResult<()> {
 /// The cells of a median and of its range.
 fn times(seconds: &[f64]) -> String {
     let all = || seconds.iter().copied();
-    let (least, most) = (all().fold(f64::MAX, f64::min), all().fold(0.0, f64::max));
+    let least = all().fold(f64::MAX, f64::min);
+    let most = all().fold(0.0, f64::max);
     format!("{:.2} | {least:.2}-{most:.2}", median(all()))
 }
 

@@ -76,7 +76,8 @@ async fn fill<S: FailingStore>(store: &Arc<S>, size: DataSize) -> BenchResult<()
     let value = Vec::from_iter((0..size.value_bytes).map(|_| random.below(256) as u8));
     let mut writers = JoinSet::new();
     for lane in 0..FILL_DEPTH {
-        let (store, value) = (store.clone(), value.clone());
+        let store = store.clone();
+        let value = value.clone();
         let count = (size.objects as usize).div_ceil(FILL_DEPTH);
         writers.spawn(async move {
             for key in keys(&*store, true, lane, FILL_DEPTH).take(count) {
@@ -138,14 +139,17 @@ pub(crate) async fn measure(
     // As in a cluster that has run for a while, backups have their stock of frames, and replicas
     // have caught up.
     Footprint::settled(store.pids())?;
-    let (waits, written) = (Arc::new(Mutex::default()), Arc::new(Mutex::default()));
+    let waits = Arc::new(Mutex::default());
+    let written = Arc::new(Mutex::default());
     let mut load = JoinSet::new();
-    let (reader, noted) = (store.clone(), waits.clone());
+    let reader = store.clone();
+    let noted = waits.clone();
     load.spawn(async move { read_others(&*reader, &noted).await });
     sleep(QUIET).await;
     let quiet_p99_ms = take_p99_ms(&waits);
     for lane in 0..WRITERS {
-        let (store, written) = (store.clone(), written.clone());
+        let store = store.clone();
+        let written = written.clone();
         load.spawn(async move { write_new(&*store, lane, &written).await });
     }
     sleep(WRITING).await;
@@ -158,7 +162,8 @@ pub(crate) async fn measure(
     // A signal takes effect a little later.
     sleep(PACE * 5).await;
     let found = try_join_all(probes.iter().map(|key| store.read(key))).await;
-    let (seconds, others_p99_ms) = (began.elapsed().as_secs_f64(), take_p99_ms(&waits));
+    let seconds = began.elapsed().as_secs_f64();
+    let others_p99_ms = take_p99_ms(&waits);
     // A stopped process would not end with its cluster. A killed one is gone already.
     if signal != Signal::KILL {
         kill_process(victim, Signal::KILL)?;

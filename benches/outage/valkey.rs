@@ -48,7 +48,8 @@ impl ValkeyStore {
         if primary != 0 {
             return nodes[primary].call(words).await;
         }
-        let (mut at, began) = (self.owner.load(Relaxed), Instant::now());
+        let mut at = self.owner.load(Relaxed);
+        let began = Instant::now();
         while began.elapsed() < PATIENCE {
             match timeout(SILENCE, nodes[at].call(words)).await {
                 Ok(Ok(Reply::Error(_)) | Err(_)) | Err(_) => sleep(RETRY).await,

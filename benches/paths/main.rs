@@ -116,7 +116,9 @@ fn time(case @ (name, _, _, batch, _): PathCase) {
     let clients = [2, 3, 4, 5].map(|client| requests(case, TIMED_BYTES, client));
     let rig = &filled(case, TIMED_BYTES, false);
     rig.master().store().populate();
-    let (mut one, mut two, mut waits) = (Vec::new(), Vec::new(), [Vec::new(), Vec::new()]);
+    let mut one = Vec::new();
+    let mut two = Vec::new();
+    let mut waits = [Vec::new(), Vec::new()];
     let len = clients[0].len() / ROUNDS;
     for round in 0..ROUNDS {
         let work = |client: usize| serve(rig, &clients[client][round * len..][..len]);
@@ -148,7 +150,8 @@ fn time(case @ (name, _, _, batch, _): PathCase) {
 
 /// Starts two jobs at the same moment, each on its own core. Returns the time of the slower one.
 fn on_two_cores(first: impl FnOnce() + Send, second: impl FnOnce() + Send) -> Duration {
-    let (allowed, ready) = (sched_getaffinity(None).unwrap(), AtomicUsize::new(0));
+    let allowed = sched_getaffinity(None).unwrap();
+    let ready = AtomicUsize::new(0);
     let run = |nth: usize, job: Box<dyn FnOnce() + '_>| {
         let mut cores = (0..CpuSet::MAX_CPU).filter(|core| allowed.is_set(*core));
         let mut own = CpuSet::new();
@@ -187,9 +190,11 @@ fn filled((name, _, backups, _, value): PathCase, bytes: usize, stores: bool) ->
 
 /// The envelopes of a client. Client 1 visits each key once, and the others choose at random.
 fn requests((_, writes, _, batch, value): PathCase, bytes: usize, client: u64) -> Vec<Vec<u8>> {
-    let (keys, value) = ((bytes / value) as u64, vec![7; value]);
+    let keys = (bytes / value) as u64;
+    let value = vec![7; value];
     let lease = LeaseSecret::default().lease(ClientId(client));
-    let (mut random, mut out) = (Random::default(), Vec::new());
+    let mut random = Random::default();
+    let mut out = Vec::new();
     let request = |first| {
         out.clear();
         envelope::begin(&mut out, Header::new(Kind::DataRequest, 1, Party::NONE, Party::NONE));
@@ -219,7 +224,8 @@ fn requests((_, writes, _, batch, value): PathCase, bytes: usize, client: u64) -
 #[inline(never)]
 fn serve(rig: &MasterRig, requests: &[Vec<u8>]) {
     const FIRST_STATUS: usize = HEADER_LEN + 4;
-    let (mut session, mut out) = (DataSession::new(None), Vec::new());
+    let mut session = DataSession::new(None);
+    let mut out = Vec::new();
     for request in requests {
         out.clear();
         rig.master_turn(&mut session, request, &mut out);

@@ -100,7 +100,8 @@ impl MasterRig {
     /// by its name.
     #[inline(never)]
     pub(crate) fn master_turn(&self, session: &mut DataSession, request: &[u8], out: &mut Vec<u8>) {
-        let (store, mut batch) = (self.master().store(), Batch::new(request));
+        let store = self.master().store();
+        let mut batch = Batch::new(request);
         let mut operations = session.begin(store, WallClock::STOPPED, out);
         while batch.peek().is_some() {
             let next = batch.next().unwrap();

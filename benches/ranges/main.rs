@@ -48,7 +48,8 @@ async fn run(&RangeArgs { objects }: &RangeArgs) -> BenchResult<()> {
             Footprint::settled(&cluster.pids("server"))?.total() as f64,
         ])
     };
-    let (before, began) = (used()?, Instant::now());
+    let before = used()?;
+    let began = Instant::now();
     cluster.run("table create bench --ordered")?;
     let seconds = began.elapsed().as_secs_f64();
     tokio::time::sleep(HEARTBEATS).await;
@@ -73,7 +74,8 @@ async fn run(&RangeArgs { objects }: &RangeArgs) -> BenchResult<()> {
         "bytes an object, counted and resident",
         "sorted in, s",
     ]);
-    let (objects, ratio) = (short(objects as f64), range / multi_read);
+    let objects = short(objects as f64);
+    let ratio = range / multi_read;
     println!(
         "| {objects} | {multi_read:.0} | {range:.0} | {ratio:.2} | {counted:.1}, {resident:.1} | {seconds:.1} |"
     );
@@ -83,7 +85,8 @@ async fn run(&RangeArgs { objects }: &RangeArgs) -> BenchResult<()> {
 /// The time to get the objects from the key `first` on.
 async fn measure(table: &Table, first: u64, is_range: bool) -> BenchResult<Duration> {
     let keys = Vec::from_iter((first..first + WANTED).map(key));
-    let (began, mut found) = (Instant::now(), 0);
+    let began = Instant::now();
+    let mut found = 0;
     if is_range {
         let mut range = table.range(&keys[0]..).limit(WANTED);
         while let Some((key, _)) = range.next().await.transpose()? {

@@ -197,9 +197,12 @@ impl InProcessBackups {
         let master = self.master(BEFORE, DEAD, DEAD_KEY);
         let store = master.store();
         store.take_tablets(&[whole()]).unwrap();
-        let (mut sent, mut unmeasured) = (LogPosition::ZERO, Duration::ZERO);
+        let mut sent = LogPosition::ZERO;
+        let mut unmeasured = Duration::ZERO;
         for n in 0..objects {
-            let (guard, tablets, key) = (store.pin(), store.tablets(), key_of(n));
+            let guard = store.pin();
+            let tablets = store.tablets();
+            let key = key_of(n);
             let owned = tablets.owned(TABLE, &key).unwrap();
             let written = store.writer().write(&guard, owned, &VALUE, RejectRules::default());
             assert_eq!(written.status, Status::Ok);

@@ -56,7 +56,8 @@ fn measure(name: &str, log: &[ClosedReplica], prove: bool) {
     while replay.purge(&store).unwrap() {}
     for ((replica, proved), contents) in log.iter().zip(&proved).zip(copies).rev() {
         if prove {
-            let (claim, certificate) = (replica.claim, replica.certificate);
+            let claim = replica.claim;
+            let certificate = replica.certificate;
             let proved = ProvedSegment::prove(claim, certificate, contents, &DEAD_KEY);
             run(&mut replay, &store, &proved.unwrap().segment());
         } else {

@@ -130,7 +130,9 @@ fn measure(args: &ReplicaMemoryArgs, frames: FramesIn) -> BenchResult<RamSample>
         args.seconds,
         cluster.coordinators.join(",")
     );
-    let (pids, mut peak, mut last) = (cluster.all_pids(), 0, Footprint::default());
+    let pids = cluster.all_pids();
+    let mut peak = 0;
+    let mut last = Footprint::default();
     let report = scope(|scope| {
         let load = scope.spawn(|| run(&program()?, &load));
         while !load.is_finished() {

@@ -123,15 +123,18 @@ impl EchoPeer {
         while let Some(&first) = bytes.first() {
             if self.seen < LENGTHS {
                 self.lengths[self.seen] = first;
-                (self.seen, bytes) = (self.seen + 1, &bytes[1..]);
+                self.seen = self.seen + 1;
+                bytes = &bytes[1..];
                 continue;
             }
             let lengths = u64::from_le_bytes(self.lengths);
             let missing = (lengths as u32 as usize).saturating_sub(self.seen);
             let taken = missing.min(bytes.len());
-            (self.seen, bytes) = (self.seen + taken, &bytes[taken..]);
+            self.seen = self.seen + taken;
+            bytes = &bytes[taken..];
             if taken == missing {
-                (self.seen, self.owed) = (0, self.owed + (lengths >> 32) as usize);
+                self.seen = 0;
+                self.owed += (lengths >> 32) as usize;
             }
         }
     }
@@ -139,7 +142,8 @@ impl EchoPeer {
 
 /// Bytes of Ramkeep's request and response for a batch of only reads or only writes.
 pub(crate) fn sizes(batch: RequestBatch, value_bytes: usize) -> (usize, usize) {
-    let (count, writes) = (batch.count as usize, batch.op == MeasuredOp::Set);
+    let count = batch.count as usize;
+    let writes = batch.op == MeasuredOp::Set;
     let (sent, returned) = match writes {
         true => (size_of::<RpcId>() + value_bytes, 0),
         false => (0, value_bytes),

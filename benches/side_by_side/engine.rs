@@ -222,7 +222,9 @@ impl LoadEngine {
     pub(crate) fn run(&mut self, limit: Limit) -> BenchResult<RunTotals> {
         let traffic = &mut self.traffic;
         traffic.latency.reset();
-        (traffic.sent, traffic.answered, traffic.end) = (0, 0, (None, limit.1));
+        traffic.sent = 0;
+        traffic.answered = 0;
+        traffic.end = (None, limit.1);
         let begin = Instant::now();
         for connection in &mut self.connections {
             traffic.now = Instant::now();
@@ -289,7 +291,8 @@ impl ProtocolConnection {
             self.take_replies(traffic)?;
         }
         if self.parsed == self.filled {
-            (self.parsed, self.filled) = (0, 0);
+            self.parsed = 0;
+            self.filled = 0;
             traffic.spare_inputs.push(take(&mut self.input));
         }
         self.send(traffic)?;

@@ -103,11 +103,13 @@ fn run(args: &SideBySideArgs) -> BenchResult<()> {
     files.current = files.maximum;
     setrlimit(Resource::Nofile, files)?;
     let tests = chosen(&args.test)?;
-    let (apart, shared) = (Cores::choose(!args.no_pin)?, Cores::choose(false)?);
+    let apart = Cores::choose(!args.no_pin)?;
+    let shared = Cores::choose(false)?;
     if !args.json && !args.markdown {
         println!("one server: {apart}; with two copies: {shared}");
     }
-    let (mut samples, mut outcome) = (Vec::new(), Ok(()));
+    let mut samples = Vec::new();
+    let mut outcome = Ok(());
     let needs = |Test { shape, .. }: &Test| (shape.op == MeasuredOp::DurableSet, shape.value_bytes);
     for ((is_durable, value_bytes), tests) in by_key(&tests, needs) {
         let setting = Setting {

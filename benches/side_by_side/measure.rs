@@ -62,7 +62,8 @@ pub(crate) fn load(system: &Contender, setting: Setting, effort: Effort) -> Benc
         0 => MeasuredOp::Set,
         _ => MeasuredOp::DurableSet,
     };
-    let (shape, keys) = (stream(write, setting.value_bytes), KeySequence::InOrder(0));
+    let shape = stream(write, setting.value_bytes);
+    let keys = KeySequence::InOrder(0);
     let mut engine = LoadEngine::new(shape, Wait::Yield, keys, || system.connect())?;
     let all = u64::from(effort.keys);
     if engine.run(Limit(Duration::MAX, all))?.operations < all {
@@ -133,9 +134,12 @@ pub(crate) fn measure<'a>(
 /// Copies each value once, out of or into as many objects as the systems have.
 pub(crate) fn memcpy(test: &Test, effort: Effort) -> Sample<'_> {
     let bytes = test.shape.value_bytes;
-    let (mut objects, mut value) = (vec![1_u8; effort.keys as usize * bytes], vec![2; bytes]);
+    let mut objects = vec![1_u8; effort.keys as usize * bytes];
+    let mut value = vec![2; bytes];
     let mut keys = KeySequence::random(effort.keys, 1);
-    let (begin, before, mut operations) = (Instant::now(), own_cpu_time(), 0);
+    let begin = Instant::now();
+    let before = own_cpu_time();
+    let mut operations = 0;
     while operations == 0 || begin.elapsed() < effort.each / WARM_UP {
         for _ in 0..effort.keys {
             let object = &mut objects[keys.draw() as usize * bytes..][..bytes];

@@ -38,7 +38,8 @@ pub(crate) fn start(
     (command, more_flags): (Option<&str>, &str),
     setting: Setting,
 ) -> BenchResult<Contender> {
-    let (replicas, memory) = (setting.replicas, setting.memory);
+    let replicas = setting.replicas;
+    let memory = setting.memory;
     let flags = format!(
         "--coordinators 1 --servers 1 --backups {replicas} --replicas {replicas} \
          --memory {memory} --prefault{more_flags}"
@@ -82,7 +83,8 @@ pub(crate) fn start(
 /// Connects, and performs the handshake of a cluster without a key.
 fn open(address: SocketAddr, to: Party, identity: &Identity) -> BenchResult<(TcpStream, Opened)> {
     let mut stream = connect(address)?;
-    let (mut out, mut chunk) = (Vec::new(), [0; MAX_HELLO]);
+    let mut out = Vec::new();
+    let mut chunk = [0; MAX_HELLO];
     // Without a key the nonce does not matter.
     let mut handshake = Handshake::connect(identity, Proved::Trusted, to, [0; 16], &mut out);
     loop {
@@ -221,7 +223,8 @@ mod tests {
 
     #[test]
     fn items_are_known_by_their_id_in_any_order_and_in_any_envelope() {
-        let (mut data, asked) = (protocol(), asked(&[5, 9]));
+        let mut data = protocol();
+        let asked = asked(&[5, 9]);
         let one = answer(&[(1, 9, Status::Ok), (0, 5, Status::Ok)]);
         let progress = data.parse(MeasuredOp::MultiGet, &one, &asked).unwrap();
         assert_eq!((progress.consumed, progress.completed), (one.len(), 2));
@@ -232,7 +235,8 @@ mod tests {
 
     #[test]
     fn a_wrong_value_and_a_refusal_end_the_run() {
-        let (mut data, asked) = (protocol(), asked(&[5, 9]));
+        let mut data = protocol();
+        let asked = asked(&[5, 9]);
         let wrong = data.parse(MeasuredOp::Get, &answer(&[(0, 9, Status::Ok)]), &asked);
         assert!(wrong.unwrap_err().to_string().ends_with("key number 5"));
         let absent = data.parse(MeasuredOp::Get, &answer(&[(0, 5, Status::Absent)]), &asked);
@@ -241,14 +245,17 @@ mod tests {
 
     #[test]
     fn a_request_that_is_put_off_is_counted_once() {
-        let (mut data, later) = (protocol(), answer(&[(0, 5, Status::RetryLater)]));
+        let mut data = protocol();
+        let later = answer(&[(0, 5, Status::RetryLater)]);
         data.parse(MeasuredOp::Get, &later, &asked(&[5])).unwrap();
         assert_eq!([data.take_put_off(), data.take_put_off()], [1, 0]);
     }
 
     #[test]
     fn the_echo_has_the_sizes_of_a_read_and_of_a_write_with_its_rpc_id() {
-        let (mut data, mut asked, mut out) = (protocol(), asked(&[5, 9]), Vec::new());
+        let mut data = protocol();
+        let mut asked = asked(&[5, 9]);
+        let mut out = Vec::new();
         let mut batch = RequestBatch { op: MeasuredOp::Get, first: 0, count: 2 };
         data.encode(batch, &asked, &mut out);
         let response = answer(&[(0, 5, Status::Ok), (1, 9, Status::Ok)]);

@@ -138,7 +138,8 @@ mod tests {
     fn replies_count_when_they_are_whole_wherever_they_are_cut() {
         let stream = [bulk(5), bulk(9)].concat();
         for cut in 0..stream.len() {
-            let (mut resp, asked) = (Resp::default(), asked(&[5, 9]));
+            let mut resp = Resp::default();
+            let asked = asked(&[5, 9]);
             let first = resp.parse(MeasuredOp::Get, &stream[..cut], &asked).unwrap();
             let rest = resp.parse(MeasuredOp::Get, &stream[first.consumed..], &asked).unwrap();
             assert_eq!(first.consumed + rest.consumed, stream.len());
@@ -167,7 +168,8 @@ mod tests {
 
     #[test]
     fn durable_writes_complete_only_with_the_wait() {
-        let (mut resp, asked) = (Resp::default(), asked(&[1, 2]));
+        let mut resp = Resp::default();
+        let asked = asked(&[1, 2]);
         let half = resp.parse(MeasuredOp::DurableSet, b"+OK\r\n+OK\r\n", &asked).unwrap();
         assert_eq!(half.completed, 0);
         let whole = resp.parse(MeasuredOp::DurableSet, b":2\r\n", &asked).unwrap();
@@ -193,7 +195,9 @@ mod tests {
 
     #[test]
     fn a_multi_get_is_one_request_of_many_keys() {
-        let (mut resp, asked, mut out) = (Resp::default(), asked(&[1, 2]), Vec::new());
+        let mut resp = Resp::default();
+        let asked = asked(&[1, 2]);
+        let mut out = Vec::new();
         resp.encode(
             RequestBatch { op: MeasuredOp::MultiGet, first: 0, count: 2 },
             &asked,

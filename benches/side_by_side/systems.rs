@@ -129,7 +129,8 @@ impl SystemsArgs {
             systems.push(memcached(setting)?);
         }
         for further in &self.also {
-            let (name, command) = (further.name, further.command.as_str());
+            let name = further.name;
+            let command = further.command.as_str();
             systems.push(match further.dialect {
                 Dialect::Ramkeep => ramkeep::start(name, (Some(command), ""), setting)?,
                 _ if setting.replicas > 0 => continue,

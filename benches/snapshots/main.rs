@@ -127,7 +127,8 @@ fn round(args: &SnapshotsArgs) -> BenchResult<([LoadedSpan; 3], Duration)> {
     let restore = began.elapsed();
     writers::check(&cluster.coordinators, &reached)?;
     sleep(HEARTBEATS);
-    let ([objects], written) = (cluster.memory(["objects"])?, keys + 2 * PAIRS as u64);
+    let [objects] = cluster.memory(["objects"])?;
+    let written = keys + 2 * PAIRS as u64;
     if objects as u64 != written {
         return Err(format!("the restore has {objects} of {written} objects").into());
     }

@@ -53,7 +53,8 @@ impl PairLoad {
             random: Random::default(),
         }));
         for writer in 0..PAIRS {
-            let (tables, counts) = (tables.clone(), counts.clone());
+            let tables = tables.clone();
+            let counts = counts.clone();
             runtime.spawn(async move {
                 let failure = count_up(writer, &tables, keys, &counts).await.err();
                 counts.lock().failure = failure;
@@ -88,7 +89,8 @@ async fn count_up(
     counts: &Mutex<PairCounts>,
 ) -> BenchResult<()> {
     let acknowledged = |in_second: u64| {
-        let (mut counts, now) = (counts.lock(), Instant::now());
+        let mut counts = counts.lock();
+        let now = Instant::now();
         counts.gap = counts.gap.max(now - counts.last[writer].0);
         counts.last[writer] = (now, in_second);
         counts.writes += 1;
@@ -117,7 +119,8 @@ pub(crate) async fn check(coordinators: &[String], reached: &[u64]) -> BenchResu
             let object = found.ok_or(format!("the restore lacks {writer} in {table}"))?;
             BenchResult::Ok(u64::from_le_bytes(object.value[..].try_into()?))
         };
-        let (a, b) = (number(TABLES[0]).await?, number(TABLES[1]).await?);
+        let a = number(TABLES[0]).await?;
+        let b = number(TABLES[1]).await?;
         if b < least || !(b..=b + 1).contains(&a) {
             return Err(format!(
                 "the restore is of no instant: writer {writer} has A = {a} and B = {b}, and had \

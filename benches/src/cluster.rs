@@ -156,7 +156,8 @@ impl BenchCluster {
 
 /// Those flags of `up` that a command needs too, to reach the cluster.
 fn credentials(flags: &str) -> String {
-    let (mut words, mut kept) = (flags.split_whitespace(), Vec::new());
+    let mut words = flags.split_whitespace();
+    let mut kept = Vec::new();
     while let Some(word) = words.next() {
         match word.split('=').next() {
             _ if word == "--key-file" => kept.extend([word].into_iter().chain(words.next())),

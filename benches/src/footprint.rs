@@ -69,7 +69,8 @@ impl Footprint {
 
 /// A process's share of the pages that it maps, without the files in `data`.
 fn mapped(smaps: &str, data: Option<&str>) -> u64 {
-    let (mut sum, mut is_data) = (0, false);
+    let mut sum = 0;
+    let mut is_data = false;
     for line in smaps.lines() {
         let is_field = line.split(' ').next().is_some_and(|word| word.ends_with(':'));
         if !is_field {

@@ -36,7 +36,8 @@ impl Reply {
         let Some(end) = input.windows(2).position(|pair| pair == b"\r\n") else {
             return Ok(None);
         };
-        let (head, mut rest) = (str::from_utf8(&input[..end])?, &input[end + 2..]);
+        let head = str::from_utf8(&input[..end])?;
+        let mut rest = &input[end + 2..];
         let reply = match head.split_at_checked(1) {
             Some(("+" | ":", text)) => Self::Bytes(text.into()),
             Some(("-", text)) => Self::Error(text.into()),
@@ -89,7 +90,8 @@ impl Reply {
 
     /// A text in an array of names and values.
     pub fn field(&self, name: &str) -> BenchResult<String> {
-        let (wanted, mut pairs) = (Self::Bytes(name.into()), self.items()?.chunks_exact(2));
+        let wanted = Self::Bytes(name.into());
+        let mut pairs = self.items()?.chunks_exact(2);
         let found = pairs.find(|pair| pair[0] == wanted);
         found.ok_or_else(|| format!("Valkey's answer has no {name}"))?[1].text()
     }
@@ -113,7 +115,8 @@ impl Connection {
     pub fn over(stream: std::net::TcpStream) -> BenchResult<Self> {
         stream.set_nodelay(true)?;
         stream.set_nonblocking(true)?;
-        let (stream, (sender, calls)) = (TcpStream::from_std(stream)?, mpsc::unbounded_channel());
+        let stream = TcpStream::from_std(stream)?;
+        let (sender, calls) = mpsc::unbounded_channel();
         // A failure drops the calls, and so reaches those who wait.
         tokio::spawn(serve(stream, calls));
         Ok(Self(sender))
@@ -143,7 +146,9 @@ impl Connection {
 
 /// Sends calls and hands out replies, until either side has ended.
 async fn serve(mut stream: TcpStream, mut calls: mpsc::UnboundedReceiver<Call>) -> BenchResult<()> {
-    let (mut input, mut output, mut waiting) = (BytesMut::new(), Vec::new(), VecDeque::new());
+    let mut input = BytesMut::new();
+    let mut output = Vec::new();
+    let mut waiting = VecDeque::new();
     loop {
         input.reserve(READ_BYTES);
         tokio::select! {

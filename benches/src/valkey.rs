@@ -55,8 +55,10 @@ pub fn slot(key: &str) -> usize {
 
 impl Node {
     async fn start(directory: &TempDir, flags: &str) -> BenchResult<Self> {
-        let (address, bus_port) = (free_address()?, free_address()?.port());
-        let (port, directory) = (address.port(), as_word(directory.path())?);
+        let address = free_address()?;
+        let bus_port = free_address()?.port();
+        let port = address.port();
+        let directory = as_word(directory.path())?;
         let arguments = format!(
             "{flags}--port {port} --bind 127.0.0.1 --dir {directory} --loglevel warning \
              --cluster-enabled yes --cluster-port {bus_port} --cluster-config-file {port}.conf \
@@ -92,7 +94,8 @@ impl ValkeyCluster {
     /// Starts the primaries with so many replicas each, and waits until all are in service. Each of
     /// the further `flags` ends with a space.
     pub async fn start(replicas: usize, flags: &str) -> BenchResult<Self> {
-        let (directory, mut nodes) = (tempfile::tempdir()?, Vec::new());
+        let directory = tempfile::tempdir()?;
+        let mut nodes = Vec::new();
         for _ in 0..PRIMARIES * (1 + replicas) {
             nodes.push(Node::start(&directory, flags).await?);
         }
@@ -103,7 +106,8 @@ impl ValkeyCluster {
                 commands.push(format!("CLUSTER ADDSLOTSRANGE {first} {last}"));
             }
             commands.extend(nodes[..at].iter().map(|other| {
-                let (port, bus_port) = (other.address.port(), other.bus_port);
+                let port = other.address.port();
+                let bus_port = other.bus_port;
                 format!("CLUSTER MEET 127.0.0.1 {port} {bus_port}")
             }));
             for command in commands {

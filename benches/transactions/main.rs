@@ -48,7 +48,8 @@ fn main() -> ExitCode {
 
 #[tokio::main(flavor = "current_thread")]
 async fn run(args: &TransactionArgs) -> BenchResult<()> {
-    let (cores, TransactionArgs { transport, servers, .. }) = (Cores::choose(false)?, args);
+    let cores = Cores::choose(false)?;
+    let TransactionArgs { transport, servers, .. } = args;
     let flags = format!("--replicas 2 --prefault --servers {servers} --transport {transport}");
     let cluster = BenchCluster::start(cores, &flags)?;
     let builder = Client::builder().coordinators(&cluster.coordinators);
@@ -80,7 +81,9 @@ async fn run(args: &TransactionArgs) -> BenchResult<()> {
         let [own, other] = rounds.each_ref().map(|all| median(all.iter().map(|one| one.rate)));
         let [fair, theirs] =
             rounds.each_ref().map(|all| median(all.iter().map(|one| one.fairness)));
-        let (ratio, own, other) = (own / other, short(own), short(other));
+        let ratio = own / other;
+        let own = short(own);
+        let other = short(other);
         println!(
             "| {accounts} accounts, {tasks} tasks | {own} | {other} | {ratio:.2} | {fair:.2}, redis {theirs:.2} |"
         );
@@ -90,7 +93,8 @@ async fn run(args: &TransactionArgs) -> BenchResult<()> {
 
 /// Pairs of keys whose masters differ.
 async fn pairs(client: &Client, table: &Table) -> BenchResult<Vec<[String; 2]>> {
-    let (map, hasher) = (client.tablet_map().await?, client.key_hasher());
+    let map = client.tablet_map().await?;
+    let hasher = client.key_hasher();
     let tablets = &map.iter().find(|one| one.table == table.id()).ok_or("no table")?.tablets;
     let owner = |key: &String| {
         let hash = hasher.hash(table.id(), key.as_bytes());

@@ -48,7 +48,8 @@ pub(crate) async fn in_ramkeep(
 /// Two round trips, as in Ramkeep.
 async fn in_redis(redis: &Connection, [from, to]: &[String; 2]) -> BenchResult<()> {
     loop {
-        let (watch, get) = (format!("WATCH {from} {to}"), format!("MGET {from} {to}"));
+        let watch = format!("WATCH {from} {to}");
+        let get = format!("MGET {from} {to}");
         let (_, found) = tokio::try_join!(biased; redis.ask(&watch), redis.ask(&get))?;
         let balance =
             |at: usize| BenchResult::Ok(found.items()?[at].text()?.parse().unwrap_or(0_i64));
@@ -84,7 +85,8 @@ impl Bank {
                 Self::Ramkeep(..) => None,
             });
         }
-        let (began, mut running) = (Instant::now(), JoinSet::new());
+        let began = Instant::now();
+        let mut running = JoinSet::new();
         for (mut state, redis) in (0..).zip(connections) {
             let bank = self.clone();
             running.spawn(async move {
@@ -105,8 +107,8 @@ impl Bank {
             });
         }
         let done: Vec<f64> = running.join_all().await.into_iter().collect::<Result<_, _>>()?;
-        let (all, fewest) =
-            (done.iter().sum::<f64>(), done.iter().copied().fold(f64::MAX, f64::min));
+        let all = done.iter().sum::<f64>();
+        let fewest = done.iter().copied().fold(f64::MAX, f64::min);
         Ok(Transfers {
             rate: all / began.elapsed().as_secs_f64(),
             fairness: fewest * tasks as f64 / all,

@@ -112,7 +112,9 @@ fn compare(args: &UtilizationArgs) -> BenchResult<()> {
 
 impl AgedCluster {
     fn start(args: &UtilizationArgs, program: Option<&str>, percent: u8) -> BenchResult<Self> {
-        let (replicas, memory, value) = (args.replicas, &args.memory, args.value_size);
+        let replicas = args.replicas;
+        let memory = &args.memory;
+        let value = args.value_size;
         let flags = format!(
             "--coordinators 1 --servers 1 --backups {replicas} --replicas {replicas} --memory {memory}"
         );
@@ -138,7 +140,8 @@ impl AgedCluster {
         let counters = ["cleaning/relocated", "cleaning/written", "cleaning/waited_ms"];
         let before = self.cluster.memory(counters)?;
         // With one seed for all, every measurement would overwrite the same keys.
-        let (load, seed) = (&self.load, before[1]);
+        let load = &self.load;
+        let seed = before[1];
         let report = self
             .cluster
             .run(&format!("bench {load} --no-fill --seconds {seconds} --seed {seed}"))?;

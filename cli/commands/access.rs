@@ -106,7 +106,8 @@ impl BlockArgs {
 impl ChangeArgs {
     /// Grants or revokes the rights, and prints the resulting rights.
     pub(crate) async fn run(&self, granted: bool, output: Printer) -> Result<(), Failure> {
-        let (who, table_name) = (self.who.user.as_deref(), self.scope.table.as_deref());
+        let who = self.who.user.as_deref();
+        let table_name = self.scope.table.as_deref();
 
         let client = self.connect.client().await?;
         let connect = &self.connect;
@@ -149,7 +150,8 @@ impl UserArgs {
 
     async fn show(&self, output: Printer) -> Result<(), Failure> {
         let coordinators = CoordinatorClient::of(&self.connect)?;
-        let (tables, access) = (coordinators.tables().await?, access(&coordinators).await?);
+        let tables = coordinators.tables().await?;
+        let access = access(&coordinators).await?;
         let is_meant = |who: &&Holder| self.name.as_deref().is_none_or(|name| name == who.name());
         let blocked: Vec<_> = access.blocked().iter().filter(is_meant).cloned().collect();
         let access = match &self.name {

@@ -127,7 +127,8 @@ impl InitArgs {
 impl MakeArgs {
     /// Prepares all certificates before it puts any in place.
     fn run(&self, role: Role, hosts: Vec<String>, output: Printer) -> Result<(), Failure> {
-        let (mut issuer, days) = (Issuer::read(&self.authority, role)?, self.days);
+        let mut issuer = Issuer::read(&self.authority, role)?;
+        let days = self.days;
         issuer.hosts = hosts;
         let directory = |name: &str| self.out.clone().unwrap_or_else(|| name.into());
         let mut seen = BTreeSet::new();

@@ -44,7 +44,8 @@ impl ShowArgs {
         // Every command that talks to a cluster has the flags of this one.
         settings.iter_mut().for_each(|one| one.command.clear());
         for (name, has_table) in layers.command_names() {
-            let (words, name) = (Vec::from_iter(name.iter().map(Into::into)), name.join(" "));
+            let words = Vec::from_iter(name.iter().map(Into::into));
+            let name = name.join(" ");
             // Values that are meant for other commands need not fit together in this one.
             let all = layers
                 .of_command(&words, |all| if has_table { check(all) } else { Ok(()) })
@@ -95,7 +96,8 @@ fn print(settings: &[Setting], note: &str, output: Printer) -> Result<(), Failur
     let mut objects = Vec::new();
     for one in settings {
         let value = (!one.values.is_empty()).then(|| one.values.join(","));
-        let (source, origin) = (one.source.kind(), one.source.origin());
+        let source = one.source.kind();
+        let origin = one.source.origin();
         objects.push(json!({
             "command": one.command,
             "name": one.name,

@@ -263,7 +263,8 @@ impl RunArgs {
         if self.parent.is_none() {
             machine::warn_if_in_memory(&config.directory);
         }
-        let (asked, kept) = (config.settings.clone(), running.settings());
+        let asked = config.settings.clone();
+        let kept = running.settings();
         tokio::spawn(async move { cluster::warn_of_ignored(&asked, kept.wait().await) });
         let http = http.map(|port| show(port, &running, config, credentials));
         let announcement = Announcement {
@@ -299,8 +300,11 @@ fn show(
         Address::Tcp { port: 0, .. } => running.address(),
         advertised => advertised,
     };
-    let (address, asker) = (own.to_string(), credentials.identity()?);
-    let (id, group, identity) = (config.peer, running.reporter(), config.identity.clone());
+    let address = own.to_string();
+    let asker = credentials.identity()?;
+    let id = config.peer;
+    let group = running.reporter();
+    let identity = config.identity.clone();
     port.serve(move || CoordinatorSite::new(id, address, group, identity, asker))
 }
 
@@ -342,7 +346,8 @@ impl ReplaceArgs {
     async fn run(&self, output: Printer) -> Result<(), Failure> {
         let coordinators = CoordinatorClient::of(&self.connect)?;
         self.replace(&coordinators).await?;
-        let (lost, by) = (self.lost, self.by);
+        let lost = self.lost;
+        let by = self.by;
         output.line(
             format!("coordinator {by} is in the place of coordinator {lost}"),
             &json!({ "lost": lost, "by": by }),

@@ -141,8 +141,10 @@ async fn take_back(connect: &ConnectArgs, table: &Table, name: &str) -> Result<(
 impl CreateIndexArgs {
     async fn run(&self, output: Printer) -> Result<(), Failure> {
         let IndexNameArgs { name, connect, .. } = &self.index;
-        let (table, began) = (connect.table(&self.index.table).await?, Instant::now());
-        let (field, of) = (self.field.as_ref().unwrap_or(name), table.name());
+        let table = connect.table(&self.index.table).await?;
+        let began = Instant::now();
+        let field = self.field.as_ref().unwrap_or(name);
+        let of = table.name();
         let before = connect.explain(of, table.indexes().await).await?;
         let is_new = before.iter().all(|one| one.name != *name);
         let made = match self.numeric {
@@ -171,7 +173,8 @@ impl CreateIndexArgs {
 
     /// A warning if some of the table's objects suggest that the index is not what was meant.
     async fn doubt(&self, table: &Table, field: &str) -> Option<(&'static str, String)> {
-        let (mut scan, mut values) = (table.scan(), Vec::new());
+        let mut scan = table.scan();
+        let mut values = Vec::new();
         while values.len() < SAMPLED
             && let Some(Ok((_, object))) = scan.next().await
         {
@@ -215,9 +218,11 @@ impl ListIndexesArgs {
             None => None,
         };
         let coordinators = CoordinatorClient::of(&self.connect)?;
-        let (tables, all) = (coordinators.tables().await?, coordinators.indexes().await?);
+        let tables = coordinators.tables().await?;
+        let all = coordinators.indexes().await?;
         let mut columns = Columns::new(["table", "index", "sorted by"]);
-        let (mut indexes, mut ordered) = (Vec::new(), Vec::new());
+        let mut indexes = Vec::new();
+        let mut ordered = Vec::new();
         for table in tables.iter().filter(|one| only.is_none_or(|id| id == one.table)) {
             for (name, by) in all.of(table.table) {
                 let by = match by {

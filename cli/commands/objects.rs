@@ -167,7 +167,8 @@ async fn put(args: &PutArgs, output: Printer) -> Result<(), Failure> {
         false => condition(args.if_version, args.if_exists),
     };
     let at = OpenedKey::open(&args.object, &args.connect).await?;
-    let (value, ttl) = (NewValue::Bytes(&value), args.ttl);
+    let value = NewValue::Bytes(&value);
+    let ttl = args.ttl;
     let written = match args.keep_ttl {
         true => at.table.put_keeping_ttl(at.key, value, reject).await,
         false => at.table.put(at.key, NewObject { value, ttl }, reject).await,
@@ -273,7 +274,8 @@ impl<'a> OpenedKey<'a> {
     /// Fails if the operation found no object.
     fn found<T>(&self, found: Option<T>) -> Result<T, Failure> {
         found.ok_or_else(|| {
-            let (table, key) = (self.table_name, escaped(self.key));
+            let table = self.table_name;
+            let key = escaped(self.key);
             FailureKind::NotFound.saying(format_args!("table {table} has no key {key}"))
         })
     }

@@ -54,7 +54,8 @@ impl RescueArgs {
         self.check_lost(&prepared).await?;
         let cluster = prepared.rescue.cluster;
         let confirmed = self.confirm.as_deref() == Some(&cluster.to_string());
-        let (text, report) = (text(&prepared, confirmed), report(&prepared, confirmed));
+        let text = text(&prepared, confirmed);
+        let report = report(&prepared, confirmed);
         if confirmed {
             prepared.carry_out().map_err(Failure::new)?;
             return Ok(output.line(text, &report)?);

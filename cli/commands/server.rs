@@ -302,7 +302,8 @@ async fn serve(
     progress: &mut StartProgress,
     output: Printer,
 ) -> Result<ServerExit, Failure> {
-    let (backup, identity) = (sealer.backup.clone(), &sealer.identity);
+    let backup = sealer.backup.clone();
+    let identity = &sealer.identity;
     let shell = ServerShell::new(args.options()?, backup, identity.clone(), pool.first_worker())
         .map_err(Failure::new)?;
     progress.listening = listen(args, pool, identity, &shell.router())?;
@@ -340,8 +341,10 @@ fn show(
     let Some(port) = args.http.bind(identity)? else {
         return Ok(None);
     };
-    let (shell, identity) = (shell.clone(), identity.clone());
-    let (coordinators, asker) = (args.options()?.coordinators, args.credentials.identity()?);
+    let shell = shell.clone();
+    let identity = identity.clone();
+    let coordinators = args.options()?.coordinators;
+    let asker = args.credentials.identity()?;
     let site = move || ServerSite { shell, identity, leader: Leader::new(&coordinators, asker) };
     port.serve(site).map(Some)
 }
@@ -389,7 +392,8 @@ async fn open_backup(
     }
     let mut early = None;
     if let Some(found) = superblock(&args.data) {
-        let (coordinators, identity) = (args.coordinators()?, args.credentials.identity()?);
+        let coordinators = args.coordinators()?;
+        let identity = args.credentials.identity()?;
         tokio::select! {
             () = growth::until_safe(&found, geometry, &coordinators, &identity) => {}
             signal = signals.next() => {

@@ -58,7 +58,8 @@ async fn learn(
     if link.version() < Kind::ReportRequest.since() {
         return None;
     }
-    let (caller, question) = (Caller::new(link), postcards::encode(&with_machine));
+    let caller = Caller::new(link);
+    let question = postcards::encode(&with_machine);
     let asked = clock::wall();
     let answer = caller.call(Kind::ReportRequest, &question, patience).await;
     process.report = ProcessReport::read(&answer.ok()?).ok();

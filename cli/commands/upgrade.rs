@@ -159,7 +159,8 @@ impl Versions {
                 version.unwrap_or_else(|| "no answer".to_owned()),
             ]);
         }
-        let (cluster, next) = (self.cluster, self.next_step());
+        let cluster = self.cluster;
+        let next = self.next_step();
         format!("cluster version {cluster}; this program speaks version {TARGET}\n{table}{next}")
     }
 

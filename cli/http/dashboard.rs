@@ -35,7 +35,8 @@ pub(super) struct Dashboard {
 
 impl Dashboard {
     pub(super) fn new(asker: Identity) -> Self {
-        let (began, last) = (Instant::now(), Mutex::default());
+        let began = Instant::now();
+        let last = Mutex::default();
         Self { asker, began, last }
     }
 

@@ -25,8 +25,8 @@ impl Site for FrontSite {
     }
 
     async fn page(&self, path: &str) -> Option<Page> {
-        let (process, report) =
-            (own_process("resp", 0, &self.identity), self.report.lock().clone());
+        let process = own_process("resp", 0, &self.identity);
+        let report = self.report.lock().clone();
         (path == "/metrics").then(|| metrics_page(scrape::front(&process, &report)))
     }
 }

@@ -35,7 +35,8 @@ pub(crate) async fn until_safe(
     if wanted == found.geometry || !identity.join(cluster) {
         return;
     }
-    let (began, mut logged) = (Instant::now(), BTreeSet::new());
+    let began = Instant::now();
+    let mut logged = BTreeSet::new();
     loop {
         let mut reasons = Vec::new();
         for address in coordinators {

@@ -58,12 +58,15 @@ pub(super) struct Choices {
 impl Choices {
     /// `typed` is what `root` makes of the command line alone.
     pub(super) fn make(root: &Command, typed: &ArgMatches, file: &ConfigFile) -> Self {
-        let (mut path, mut command, mut matches) = (Vec::new(), root, typed);
+        let mut path = Vec::new();
+        let mut command = root;
+        let mut matches = typed;
         while let Some((name, below)) = matches.subcommand()
             && let Some(found) = command.find_subcommand(name)
         {
             path.push(name.to_owned());
-            (command, matches) = (found, below);
+            command = found;
+            matches = below;
         }
         let prefix = path.join(".") + ".";
         let common = root.get_arguments().map(|arg| (arg, ""));
@@ -87,7 +90,8 @@ impl Choices {
             let wins = |one: &Choice| one.outranks(weak) && one.excludes(weak, &command);
             if self.flags.iter().any(wins) {
                 let lost = &mut self.flags[at];
-                (lost.source, lost.strength) = (SettingSource::Default, Strength::Unset);
+                lost.source = SettingSource::Default;
+                lost.strength = Strength::Unset;
                 lost.values.clear();
             }
         }

@@ -28,7 +28,8 @@ impl ConfigFile {
         let table = text.parse().map_err(|error: toml::de::Error| {
             let before = error.span().and_then(|span| text.get(..span.start));
             let line = before.unwrap_or_default().matches('\n').count() + 1;
-            let (what, hint) = (error.message(), hint(text.lines().nth(line - 1)));
+            let what = error.message();
+            let hint = hint(text.lines().nth(line - 1));
             Failure::usage(format_args!("{shown} is not TOML: line {line}: {what}{hint}"))
         })?;
         let mut file = Self { path: path.to_owned(), values: BTreeMap::new() };

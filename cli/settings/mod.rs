@@ -96,10 +96,10 @@ pub(crate) struct Layers {
 impl Layers {
     /// Reads the configuration file for the flags of `command`.
     pub(crate) fn read(command: Command, arguments: Vec<OsString>) -> Result<Self, Failure> {
-        let (mut keys, mut variables) = (BTreeSet::new(), BTreeSet::new());
+        let mut keys = BTreeSet::new();
+        let mut variables = BTreeSet::new();
         for (path, one) in commands(&command, &[]) {
-            for (arg, long) in (one.get_arguments()).filter_map(|arg| Some((arg, arg.get_long()?)))
-            {
+            for (arg, long) in one.get_arguments().filter_map(|arg| Some((arg, arg.get_long()?))) {
                 keys.insert([&path[..], &[long]].concat().join("."));
                 keys.extend(takes_top_level_key(arg).then(|| long.to_owned()));
                 variables.extend(variable(arg));
@@ -130,7 +130,8 @@ impl Layers {
     pub(crate) fn warn_of_unknown_variables(&self, output: Printer) {
         for (name, value) in std::env::vars_os() {
             let is_known = self.variables.contains(&name);
-            let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
+            let name = name.to_string_lossy();
+            let value = value.to_string_lossy();
             // Kubernetes sets these for each service whose name begins with `ramkeep`.
             let is_of_service = name.contains("_SERVICE_")
                 || name.contains("_PORT_")
@@ -236,7 +237,8 @@ fn with_origins(failure: Failure, settings: &[Setting]) -> Failure {
     let message = failure.to_string();
     let named = settings.iter().filter(|one| one.is_named_in(&message));
     let origins = named.filter_map(|Setting { name, source, .. }| {
-        let (kind, origin) = (source.kind(), source.origin()?);
+        let kind = source.kind();
+        let origin = source.origin()?;
         Some(format!("--{name} comes from the {kind} {origin}"))
     });
     let new = origins.filter(|origin| !message.contains(origin));
@@ -266,7 +268,7 @@ fn lenient(command: Command) -> Command {
 
 /// The same parser, but it requires no argument.
 fn undemanding(command: Command) -> Command {
-    let groups: Vec<Id> = (command.get_groups().map(|group| group.get_id().clone())).collect();
+    let groups: Vec<Id> = command.get_groups().map(|group| group.get_id().clone()).collect();
     let command = groups
         .iter()
         .fold(command, |command, id| command.mut_group(id, |group| group.required(false)));

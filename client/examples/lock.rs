@@ -28,7 +28,8 @@ impl<'a> Lock<'a> {
     /// Waits until the lock is free, and takes it for `ttl`. After an error the lock may be taken
     /// without a holder; it then expires.
     async fn acquire(locks: &'a Table, name: &'a str, ttl: Duration) -> Result<Self, Error> {
-        let (value, ttl) = (NewValue::Bytes(b""), Some(ttl));
+        let value = NewValue::Bytes(b"");
+        let ttl = Some(ttl);
         let lock = NewObject { value, ttl };
         loop {
             if let Some(token) = unless_rejected(locks.put(name, lock, Reject::exists()).await)? {
@@ -76,7 +77,8 @@ impl Resource {
 }
 
 async fn show(client: Client) -> Result<(), Error> {
-    let (locks, mut gate) = (client.create_table("locks").await?, Resource::default());
+    let locks = client.create_table("locks").await?;
+    let mut gate = Resource::default();
     let mut ann = Lock::acquire(&locks, "gate", MINUTE).await?;
     assert!(gate.accepts(ann.token));
     assert!(ann.renew(Duration::from_millis(100)).await?);
@@ -120,7 +122,8 @@ mod tests {
         let cluster = Cluster::start().await?;
         let client = cluster.client().with_deadline(MINUTE);
         let locks = client.create_table("locks").await?;
-        let (is_held, tokens) = (Cell::new(false), RefCell::new(Vec::new()));
+        let is_held = Cell::new(false);
+        let tokens = RefCell::new(Vec::new());
         let contend = async || {
             for turn in 0..5 {
                 let mut lock = Lock::acquire(&locks, "gate", 10 * MINUTE).await?;

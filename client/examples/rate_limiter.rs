@@ -66,7 +66,8 @@ mod tests {
         let mut users = JoinSet::new();
         for (requests, number) in vec![requests; 100].into_iter().zip(1..) {
             users.spawn(async move {
-                let (user, window) = (number.to_string(), Duration::from_micros(200 * number));
+                let user = number.to_string();
+                let window = Duration::from_micros(200 * number);
                 let mut allowed = 0;
                 // This takes at least three windows.
                 while allowed <= 2 * LIMIT {

@@ -188,7 +188,8 @@ fn derived<'a>(operation: AnyOperation<'a>, buffer: &'a mut [u8; 8]) -> Item<'a>
             Item { op: Op::WriteKeepingTtl, ..basic(put(table, key, value, None, reject), buffer) }
         }
         AnyOperation::Touch { table, key, ttl } => {
-            let (op, ttl) = (Op::Touch, Some(ttl));
+            let op = Op::Touch;
+            let ttl = Some(ttl);
             let expire = basic(Operation::Expire { table, key, ttl }, buffer);
             Item { op, ..expire }
         }
@@ -224,7 +225,8 @@ fn basic<'a>(operation: Operation<'a>, buffer: &'a mut [u8; 8]) -> Item<'a> {
             let value = match object.value {
                 NewValue::Bytes(bytes) => bytes,
                 NewValue::Counter(number) => {
-                    (*buffer, attributes.counter) = (number.to_le_bytes(), true);
+                    *buffer = number.to_le_bytes();
+                    attributes.counter = true;
                     &buffer[..]
                 }
             };
@@ -294,7 +296,8 @@ fn outcome_of(
     item: &ResponseItem<'_>,
     read_page: impl FnOnce() -> Result<Page, &'static str>,
 ) -> Result<Outcome, &'static str> {
-    let (is_absent, version) = (item.status == Status::Absent, some(item.version));
+    let is_absent = item.status == Status::Absent;
+    let version = some(item.version);
     Ok(match op {
         Op::Read | Op::Touch | Op::Watch if item.value.len() > MAX_VALUE => {
             return Err("a value over its limit");
@@ -319,7 +322,7 @@ fn outcome_of(
             Outcome::Written(version.ok_or("a write without a version")?)
         }
         Op::Increment => {
-            let value = (item.value.try_into()).map_err(|_| "a counter that is not 8 bytes")?;
+            let value = item.value.try_into().map_err(|_| "a counter that is not 8 bytes")?;
             let version = version.ok_or("a counter without a version")?;
             let value = i64::from_le_bytes(value);
             Outcome::Incremented { value, version }

@@ -163,7 +163,10 @@ impl ScanPosition {
             false => Some(until),
         };
         match place {
-            Some(at) => (group.at, group.after) = (at, key),
+            Some(at) => {
+                group.at = at;
+                group.after = key;
+            }
             None => drop(self.groups.pop()),
         }
         (!self.groups.is_empty()).then_some(self)
@@ -187,7 +190,8 @@ mod tests {
 
     #[test]
     fn tablets_that_move_while_they_are_scanned_go_on_where_they_were() {
-        let (end, none) = (Spot(u64::MAX), Bytes::new());
+        let end = Spot(u64::MAX);
+        let none = Bytes::new();
         let mut position = ScanPosition::default();
         position.divide(|_| [ranges([(0, 99)]), ranges([(100, u64::MAX)])]);
         let mut position = position.go_on(Spot(7), Bytes::from_static(b"k")).unwrap();

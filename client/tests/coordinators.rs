@@ -174,7 +174,7 @@ async fn a_client_that_knows_a_follower_only_finds_the_leader() {
     group.elect(2);
     let client = group.client(&[0]).await;
     client.create_table("t").await.unwrap();
-    let asked: BTreeSet<_> = (group.world.lock().asked.iter()).map(|ask| ask.0).collect();
+    let asked: BTreeSet<_> = group.world.lock().asked.iter().map(|ask| ask.0).collect();
     assert_eq!(asked, [0, 2].into(), "the one that was named, at once");
 }
 

@@ -90,7 +90,8 @@ async fn futures_that_rest_keep_no_slots_from_others() {
     cluster.order(&[Fault::Silence]);
     let patient = table.with_deadline(2 * PATIENCE);
     let _never_answered = begun(patient.read("k")).await;
-    let (keys, mut resting) = (vec!["k"; 4_096], Vec::new());
+    let keys = vec!["k"; 4_096];
+    let mut resting = Vec::new();
     for _ in 0..MAX_PENDING / keys.len() {
         resting.push(begun(table.multi_read(&keys)).await);
     }
@@ -163,9 +164,11 @@ async fn a_large_write_gets_its_turn_among_many_small_ones() {
     const TASKS: usize = 10_000;
     let cluster = Cluster::start(1);
     let table = table(&cluster, PollMode::Adaptive).await;
-    let (written, mut tasks) = (Arc::new(AtomicUsize::new(0)), JoinSet::new());
+    let written = Arc::new(AtomicUsize::new(0));
+    let mut tasks = JoinSet::new();
     for _ in 0..TASKS {
-        let (table, written) = (table.clone(), written.clone());
+        let table = table.clone();
+        let written = written.clone();
         tasks.spawn(async move {
             while written.load(SeqCst) < 4 * TASKS {
                 table.write("small", &[1; 10_000]).await.unwrap();
@@ -188,7 +191,8 @@ fn a_runtime_that_is_only_busy_keeps_its_connections() {
     let mut builder = Builder::new_multi_thread();
     let runtime = builder.worker_threads(1).enable_all().build().unwrap();
     let table = runtime.block_on(table(&cluster, PollMode::Never));
-    let (connections, (started, start)) = (cluster.connections(), std::sync::mpsc::channel());
+    let connections = cluster.connections();
+    let (started, start) = std::sync::mpsc::channel();
     runtime.spawn(async move {
         started.send(()).unwrap();
         std::thread::sleep(Duration::from_millis(500));

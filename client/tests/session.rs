@@ -50,7 +50,11 @@ async fn tables_are_made_found_listed_and_dropped() {
     let again = client.create_table("t").await.unwrap();
     let found = client.table("t").await.unwrap();
     assert_eq!((table.id(), table.id()), (again.id(), found.id()));
-    let names: Vec<_> = (client.tables().await.unwrap().into_iter())
+    let names: Vec<_> = client
+        .tables()
+        .await
+        .unwrap()
+        .into_iter()
         .map(|table| (table.name, table.tablets))
         .collect();
     assert_eq!(names, [("t".to_owned(), 2)]);
@@ -291,7 +295,8 @@ async fn more_operations_than_may_be_under_way_wait_for_their_turn() {
     let calls = MAX_PENDING / keys.len() + 3;
     let tasks: Vec<_> = (0..calls)
         .map(|_| {
-            let (table, keys) = (table.clone(), keys.clone());
+            let table = table.clone();
+            let keys = keys.clone();
             tokio::spawn(async move { table.multi_read(&keys).await.unwrap().len() })
         })
         .collect();

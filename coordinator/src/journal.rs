@@ -171,7 +171,9 @@ fn record_crc(len: u32, index: u64, payload: &[u8]) -> u32 {
 /// The whole record at the front of `bytes`, if one is there.
 fn record(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut reader = Reader(bytes);
-    let (len, crc, index) = (reader.u32().ok()?, reader.u32().ok()?, reader.u64().ok()?);
+    let len = reader.u32().ok()?;
+    let crc = reader.u32().ok()?;
+    let index = reader.u64().ok()?;
     let payload = reader.0.get(..len as usize)?;
     let fits = payload.len() <= MAX_RECORD && record_crc(len, index, payload) == crc;
     fits.then_some((index, payload))
@@ -240,7 +242,8 @@ fn read_opening(
     }
     let mut reader = Reader(&bytes[8..]);
     let mut opening = || {
-        let (peer, reserved) = (PeerId(reader.u32()?), reader.u32()?);
+        let peer = PeerId(reader.u32()?);
+        let reserved = reader.u32()?;
         let incarnation = reader.array()?;
         let owner = JournalOwner { peer, incarnation };
         Ok::<_, ramkeep_wire::bytes::Short>((reserved, owner, reader.u64()?))

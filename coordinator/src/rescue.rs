@@ -124,7 +124,8 @@ impl AcceptedTail {
 pub fn rescue(seats: &[RescueSeat], mut stored: Stored) -> Result<Rescue, RescueError> {
     let survivor = seats.first().ok_or(RescueError::Group)?;
     let accepted = AcceptedTail::of(&stored);
-    let (decided, mut last) = (accepted.decided, accepted.last());
+    let decided = accepted.decided;
+    let mut last = accepted.last();
     if mutants::RESCUE_FORGETS.is_planted() {
         last = decided;
     }
@@ -139,7 +140,8 @@ pub fn rescue(seats: &[RescueSeat], mut stored: Stored) -> Result<Rescue, Rescue
     }
     stored.records.push(Record::Decided(last));
     let core = load(survivor, stored)?;
-    let (node, mut state) = (core.node(), core.state().clone());
+    let node = core.node();
+    let mut state = core.state().clone();
     let cluster = state.constants().ok_or(RescueError::Nothing)?.cluster;
     let was = node.group().cloned().ok_or(RescueError::Nothing)?;
     if !node.is_member() {

@@ -49,7 +49,8 @@ fn fill_request(request: &mut Vec<u8>, op: Op, round: u32, calls: &mut u64) {
             _ => &[],
         };
         *calls += 1;
-        let (rpc, rules) = (RpcId(*calls), RejectRules::default());
+        let rpc = RpcId(*calls);
+        let rules = RejectRules::default();
         Item { op, id, table: TABLE, rpc, rules, key: &key, value, attributes: Attributes::NONE }
             .write(request);
     }
@@ -65,7 +66,8 @@ fn round(store: &Store, session: &mut DataSession, request: &[u8], out: &mut Vec
     batch.end(|| MasterLease::Held);
     {
         let mut writer = store.writer();
-        let (head, end) = (writer.log().head(), writer.log().appended_position());
+        let head = writer.log().head();
+        let end = writer.log().appended_position();
         writer.log_mut().set_durable(head, end.offset());
     }
     session.release(store, WallClock::STOPPED, || MasterLease::Held, out);
@@ -75,7 +77,9 @@ fn round(store: &Store, session: &mut DataSession, request: &[u8], out: &mut Vec
 #[test]
 fn operations_allocate_nothing_once_buffers_have_grown() {
     let store = store();
-    let (mut session, mut out, mut request) = (DataSession::new(None), Vec::new(), Vec::new());
+    let mut session = DataSession::new(None);
+    let mut out = Vec::new();
+    let mut request = Vec::new();
     let mut calls = 0;
     for op in [Op::Write, Op::Read, Op::Remove, Op::Read, Op::Increment] {
         for number in 0..ROUNDS {

@@ -136,7 +136,8 @@ fn an_acknowledgement_of_a_replaced_connection_is_not_heard() {
 
 #[test]
 fn a_head_without_a_frame_is_full_memory_and_one_without_a_backup_is_not() {
-    let (master, backup) = (master_with(1), ServerId(2));
+    let master = master_with(1);
+    let backup = ServerId(2);
     told(&master, 1, &[(1, Up), (2, Up)]);
     master.link_up(backup);
     pump(&master);

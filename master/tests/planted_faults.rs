@@ -51,7 +51,8 @@ fn answer(store: &Store, op: Op, value: &[u8], lease: impl FnOnce() -> MasterLea
     .write(&mut request);
     data::set_count(&mut request, start, 1);
     let header = Header::new(Kind::DataRequest, 1, Party::NONE, Party::NONE);
-    let (mut session, mut out) = (DataSession::new(None), Vec::new());
+    let mut session = DataSession::new(None);
+    let mut out = Vec::new();
     let mut batch = session.begin(store, WallClock::STOPPED, &mut out);
     batch.run_envelope(&header, &request).unwrap();
     batch.end(lease);

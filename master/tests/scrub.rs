@@ -70,7 +70,8 @@ impl Sink for Sent {
         };
         bytes.extend_from_slice(&message.bytes[repeated..]);
         if message.has(flags::COMPLETE) {
-            (info.length, info.epoch) = (message.length, message.epoch);
+            info.length = message.length;
+            info.epoch = message.epoch;
             info.certificate = message.certificate;
             info.closed |= message.has(flags::CLOSED);
         }
@@ -152,7 +153,8 @@ impl World {
 
     fn write(&self, number: u64) {
         let store = self.master.store();
-        let (guard, tablets) = (store.pin(), store.tablets());
+        let guard = store.pin();
+        let tablets = store.tablets();
         let key = number.to_le_bytes();
         let owned = tablets.owned(TABLE, &key).unwrap();
         let value = vec![number as u8; 100_000];
@@ -191,7 +193,8 @@ impl World {
             return Some(self.master.handle_scrubbed(Some(&answer)));
         };
         let part = &bytes[offset as usize..(offset + length) as usize];
-        let (replica, length) = (*replica, part.len() as u32);
+        let replica = *replica;
+        let length = part.len() as u32;
         let answer = (BackupResponse::Bytes { replica, length }, part);
         Some(self.master.handle_scrubbed(Some(&answer)))
     }
@@ -341,7 +344,8 @@ fn a_segment_whose_memory_rots_is_written_anew_from_a_replica() {
         let _ = world.master.clean(Some(usize::MAX / 2));
     }
     let store = world.master.store();
-    let (guard, tablets) = (store.pin(), store.tablets());
+    let guard = store.pin();
+    let tablets = store.tablets();
     assert!(store.writer().log().info(segment).is_none(), "it has left");
     for number in 0..written {
         let key = number.to_le_bytes();

@@ -66,9 +66,11 @@ impl Bench {
             memory: (72 << 10) + 24 * u64::from(segment_size),
             seed,
         });
-        let (master, first, last) = (master.unwrap(), KeyHash(0), KeyHash(u64::MAX));
+        let master = master.unwrap();
+        let first = KeyHash(0);
+        let last = KeyHash(u64::MAX);
         let table = TABLE;
-        (master.store().take_tablets(&[TabletGrant { table, first, last }])).unwrap();
+        master.store().take_tablets(&[TabletGrant { table, first, last }]).unwrap();
         Self {
             master,
             now: Micros(1),
@@ -92,7 +94,7 @@ impl Bench {
         };
         let asked = Request::Heartbeat(self.master.heartbeat());
         let response = Response::new(Ballot::default(), heard);
-        (self.master).handle_answer(self.now, self.now, &asked, Some(&response));
+        self.master.handle_answer(self.now, self.now, &asked, Some(&response));
         self.master.pump(self.now, &mut NoBackups);
     }
 
@@ -102,8 +104,9 @@ impl Bench {
     }
 
     fn ask_for_bytes(&self, step: SnapshotStep) -> (SnapshotResponse, Vec<u8>) {
-        let (cut, mut out) = (self.cut, Vec::new());
-        (self.master).handle_snapshot(self.now, &SnapshotRequest { cut, step }, &mut out);
+        let cut = self.cut;
+        let mut out = Vec::new();
+        self.master.handle_snapshot(self.now, &SnapshotRequest { cut, step }, &mut out);
         let (response, bytes) = postcards::decode_front(&out).unwrap();
         (response, bytes.to_vec())
     }
@@ -148,8 +151,11 @@ impl Bench {
 
     /// Writes a value of `len` bytes, or removes the key if that is 0.
     fn mutate(&mut self, key: u8, len: usize) -> Status {
-        let (store, key) = (self.master.store(), [key]);
-        let (guard, tablets, rules) = (store.pin(), store.tablets(), RejectRules::default());
+        let store = self.master.store();
+        let key = [key];
+        let guard = store.pin();
+        let tablets = store.tablets();
+        let rules = RejectRules::default();
         let owned = tablets.owned(TABLE, &key).unwrap();
         let answer = match len {
             0 => store.writer().remove(&guard, owned, rules),
@@ -210,7 +216,8 @@ fn a_pause_that_ends_by_itself_counts_only_if_the_log_has_not_grown() {
 #[test]
 fn nothing_is_shown_without_the_lease_or_out_of_turn() {
     let bench = Bench::without_lease(8 << 10, 1);
-    let (segment, out_of_turn) = (SegmentId(1), Refused(SnapshotRefusal::OutOfTurn));
+    let segment = SegmentId(1);
+    let out_of_turn = Refused(SnapshotRefusal::OutOfTurn);
     assert_eq!(bench.ask(Pause), Refused(SnapshotRefusal::Forgotten));
     bench.steps([PREPARE]);
     assert_eq!(bench.ask(Resume), out_of_turn);
@@ -277,7 +284,8 @@ fn an_eighth_of_the_log_is_copied_aside_then_the_cleaner_waits() {
     for key in 0..200 {
         assert_eq!(bench.mutate(key % 100, 20_000), Status::Ok);
     }
-    let (lengths, objects) = (bench.cut(), bench.objects.clone());
+    let lengths = bench.cut();
+    let objects = bench.objects.clone();
     let gone = |bench: &Bench| bench.master.store().writer().log().cleaner_steps().gone;
     bench.clean(500);
     assert_eq!((gone(&bench), bench.master.clean(Some(100))), (3, Cleaned::Waits));
@@ -314,7 +322,8 @@ proptest! {
         during in happenings(),
     ) {
         let mut bench = Bench::new(8 << 10);
-        let (mut cut, mut segments) = (None, Vec::new());
+        let mut cut = None;
+        let mut segments = Vec::new();
         for part in [before, during] {
             for happening in part {
                 match (happening, &cut) {

@@ -160,7 +160,7 @@ impl Members {
         };
         let crashed = self.crashed.and_then(report);
         crashed.is_none_or(|one| one.entry.recovered)
-            && (self.servers.iter()).all(|server| report(server.id).is_some_and(serves))
+            && self.servers.iter().all(|server| report(server.id).is_some_and(serves))
     }
 }
 

@@ -25,7 +25,8 @@ fn open_files() -> Vec<PathBuf> {
 
 #[tokio::test]
 async fn no_thread_port_or_file_outlives_a_cluster() {
-    let (before, own_files) = (threads_and_descriptors(), open_files());
+    let before = threads_and_descriptors();
+    let own_files = open_files();
 
     let cluster = Cluster::start().await.unwrap();
     let table = cluster.client().create_table("t").await.unwrap();

@@ -76,7 +76,9 @@ fn lies(from: u32) -> Vec<Body> {
 
 /// The messages that accept, confirm and transfer entries, with extreme values.
 fn lies_about_entries(ballot: Ballot, group: Group, entries: &[Entry]) -> Vec<Body> {
-    let (slot, stamp, last) = (Slot(u64::MAX), Time(u64::MAX), Slot(u64::MAX));
+    let slot = Slot(u64::MAX);
+    let stamp = Time(u64::MAX);
+    let last = Slot(u64::MAX);
     let with_ballot = |entry: &Entry| (ballot, entry.clone());
     vec![
         Body::Accept { ballot, first: slot, entries: entries.to_vec(), commit: slot, stamp },

@@ -225,7 +225,8 @@ fn a_peer_with_a_wrong_hello_is_told_so_and_closed() {
     let target = Target::start();
     let mut noise = Noise(0x5eed);
     for member in target.members() {
-        let (to, nobody) = (member.party(), Party::NONE);
+        let to = member.party();
+        let nobody = Party::NONE;
         let good = hello(to, nobody, cluster_of(member));
         for _ in 0..20 {
             let len = noise.next() as usize % 3_000 + 4;
@@ -366,8 +367,10 @@ fn greedy(to: Party, from: Party, table: TableId, count: u32) -> Vec<u8> {
     let start = envelope::begin(&mut out, Header::new(Kind::DataRequest, 7, to, from));
     let items = data::begin_request(&mut out, ClientLease::NONE, RpcId(0));
     for id in 0..count {
-        let (key, value) = (&b"big"[..], &b""[..]);
-        let (rpc, rules) = (RpcId(0), RejectRules::default());
+        let key = &b"big"[..];
+        let value = &b""[..];
+        let rpc = RpcId(0);
+        let rules = RejectRules::default();
         Item { op: Op::Read, id, table, rpc, rules, key, value, attributes: Attributes::NONE }
             .write(&mut out);
     }
@@ -449,7 +452,8 @@ fn a_client_that_asks_for_much_and_reads_nothing_keeps_nobody_waiting() {
     target.assert_unharmed("the greedy");
     // A client that reads late gets an answer to every request, though not always the object.
     for (mut stream, envelopes, items) in greedy_ones {
-        let (mut answers, mut bytes) = (0, 0);
+        let mut answers = 0;
+        let mut bytes = 0;
         while answers < envelopes * items {
             let payload = read_response(&mut stream);
             bytes += payload.len();
@@ -479,7 +483,8 @@ fn many_clients_that_read_nothing_cost_little_more_than_a_few() {
     let has_it = |server: &&Member| read_response(&mut ask(server)).len() > MAX_VALUE;
     let server = servers.find(has_it).unwrap();
     let before = resident(server);
-    let (mut stalled, mut peak) = (Vec::new(), 0);
+    let mut stalled = Vec::new();
+    let mut peak = 0;
     for _ in 0..STALLED {
         stalled.push(ask(server));
         peak = peak.max(resident(server));
@@ -501,7 +506,8 @@ fn requests_too_large_to_make_sense_do_not_fill_a_coordinator() {
     let request = enveloped(Kind::CoordinatorRequest, coordinator.party(), from, &request);
     let askers: Vec<_> = (0..4)
         .map(|_| {
-            let (mut stream, request) = (greeted(coordinator, from), request.clone());
+            let mut stream = greeted(coordinator, from);
+            let request = request.clone();
             std::thread::spawn(move || {
                 for _ in 0..32 {
                     stream.write_all(&request).unwrap();

@@ -30,7 +30,8 @@ fn aliases(text: &str) -> Vec<&str> {
 fn entries(path: &str) -> Vec<(String, String)> {
     let help = run(&format!("{path} -h"));
     assert!(help.status.success(), "{help:?}");
-    let (mut entries, mut heading) = (Vec::<(String, String)>::new(), "");
+    let mut entries = Vec::<(String, String)>::new();
+    let mut heading = "";
     for line in str::from_utf8(&help.stdout).unwrap().lines() {
         let text = line.trim_start();
         match line.len() - text.len() {

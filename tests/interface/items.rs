@@ -20,7 +20,9 @@ fn first_word(text: &str) -> &str {
 
 /// The public items of a source file. Methods and variants are written as `Type::name`.
 fn items_of(source: &str) -> Vec<String> {
-    let (mut items, mut owner, mut is_enum) = (Vec::new(), "", false);
+    let mut items = Vec::new();
+    let mut owner = "";
+    let mut is_enum = false;
     let source = source.split("\n#[cfg(test)]\nmod tests {").next().unwrap();
     for list in source.split("\npub use ").skip(1) {
         let paths = list.split(';').next().unwrap().split(',');
@@ -30,19 +32,24 @@ fn items_of(source: &str) -> Vec<String> {
     }
     let mut is_in_macro = false;
     for line in source.lines() {
-        let (inner, is_top) = (line.trim_start(), !line.starts_with(' '));
+        let inner = line.trim_start();
+        let is_top = !line.starts_with(' ');
         let words = inner.split(' ');
         let skipped = ["async", "const", "static", "fn", "block_on", "identity"];
         let mut words = words.filter(|word| !skipped.contains(word));
         match (words.next(), words.next()) {
-            (Some("}"), None) => (is_enum, is_in_macro) = (is_enum && !is_top, false),
+            (Some("}"), None) => {
+                is_enum = is_enum && !is_top;
+                is_in_macro = false;
+            }
             (Some("blocking!" | "on_table!"), _) => is_in_macro = true,
             _ if line.starts_with("impl") => {
                 owner = first_word(line.trim_end_matches(" {").rsplit(' ').next().unwrap());
             }
             (Some("pub"), Some("use" | "mod")) => {}
             (Some("pub"), Some(kind @ ("struct" | "enum" | "trait" | "type"))) => {
-                (owner, is_enum) = (first_word(words.next().unwrap()), kind == "enum");
+                owner = first_word(words.next().unwrap());
+                is_enum = kind == "enum";
                 items.push(owner.to_owned());
             }
             (Some("pub"), Some(name)) if name.starts_with('$') => {}

@@ -175,7 +175,8 @@ impl Reader {
         let flags = "--port 0 --servers 2 --backups 1 --replicas 1 --memory 32MiB --poll never";
         let up =
             format!("up --json {flags} --replica-memory 16MiB --authority authority --data data");
-        let (up, mut servers) = (Supervised::start(&mut self.command(&up)).unwrap(), Vec::new());
+        let up = Supervised::start(&mut self.command(&up)).unwrap();
+        let mut servers = Vec::new();
         loop {
             let event = self.note("up", &up.line().unwrap());
             if let Some(all) = event["coordinators"].as_array() {

@@ -54,7 +54,8 @@ fn run_examples(name: &str) {
             .output()
             .unwrap();
         let printed = String::from_utf8(ran.stdout).unwrap();
-        let (expected, printed) = (expected.trim_end(), printed.trim_end());
+        let expected = expected.trim_end();
+        let printed = printed.trim_end();
         let is_right = match command.starts_with("ramkeep status |") {
             true => without_figures(expected) == without_figures(printed),
             false => expected.is_empty() || fits(expected, printed),

@@ -31,12 +31,16 @@ fn add(name: String, commands: &mut BTreeMap<String, Command>) {
     let usage = help.lines().find(|line| line.starts_with("Usage:"));
     let mut command =
         Command { is_group: usage.unwrap().ends_with("<COMMAND>"), ..Command::default() };
-    let (mut heading, mut flag) = ("", "");
+    let mut heading = "";
+    let mut flag = "";
     for line in help.lines() {
         let text = line.trim_start();
         let mut words = text.split([' ', '[', '=']);
         match (line.len() - text.len(), heading) {
-            (0, _) => (heading, flag) = (line, ""),
+            (0, _) => {
+                heading = line;
+                flag = "";
+            }
             (2, "Commands:") => match words.next().unwrap() {
                 "help" => {}
                 below => add(format!("{name} {below}").trim().to_owned(), commands),

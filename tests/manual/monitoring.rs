@@ -40,7 +40,8 @@ fn a_healthy_cluster_prints_the_listed_fields_and_only_listed_metrics() {
     let text = page::read("monitoring");
     let cluster = Cluster::start(&["--coordinators", "1", "--poll", "never"]);
     let exported = cluster.run(&["status", "--prometheus"]).stdout();
-    let printed: BTreeSet<&str> = (exported.lines())
+    let printed: BTreeSet<&str> = exported
+        .lines()
         .filter_map(|line| line.strip_prefix("# TYPE ramkeep_")?.split(' ').next())
         .collect();
     assert!(printed.contains("servers"), "{exported}");

@@ -13,7 +13,8 @@ const USABLE: &str = "usable = (M - 6 S) × 31/32 × (1 - 45 M / S²)";
 
 /// The formula [`USABLE`].
 fn usable(memory: u64) -> f64 {
-    let (m, s) = (memory as f64, f64::from(segment_size_for(memory)));
+    let m = memory as f64;
+    let s = f64::from(segment_size_for(memory));
     (m - 6.0 * s) * 31.0 / 32.0 * (1.0 - 45.0 * m / (s * s))
 }
 

@@ -27,7 +27,8 @@ async fn killing_one_backup_during_writes_fails_none_and_loses_none() {
         if number == BEFORE {
             cluster.of_role("backup")[1].kill();
         }
-        let (key, value) = (format!("key {}", number % 500), format!("value {number}"));
+        let key = format!("key {}", number % 500);
+        let value = format!("value {number}");
         table.write(key.as_bytes(), value.as_bytes()).await.unwrap();
         acknowledged.insert(key, value);
     }
@@ -122,7 +123,8 @@ pub(crate) fn restarted(arguments: &[String]) -> Vec<String> {
 #[test]
 fn a_backup_whose_frames_are_cut_off_says_so_and_ends() {
     let directory = tempfile::tempdir().unwrap();
-    let (data, log) = (directory.path().join("data"), directory.path().join("log"));
+    let data = directory.path().join("data");
+    let log = directory.path().join("log");
     let cluster = Cluster::start(&["--servers", "1", "--backups", "1", "--replicas", "1"]);
     cluster.json(&["table", "create", "t"]);
     let mut backup = Apart::start_logging(

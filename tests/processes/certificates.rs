@@ -88,7 +88,7 @@ impl Office {
         let tail = signing.public_key_raw().iter().rev().take(8);
         let tail: String = tail.map(|byte| format!("{byte:02x}")).collect();
         let mut issuer = CertificateParams::default();
-        (issuer.distinguished_name).push(DnType::CommonName, format!("Ramkeep authority {tail}"));
+        issuer.distinguished_name.push(DnType::CommonName, format!("Ramkeep authority {tail}"));
         let key = KeyPair::generate_for(&PKCS_ED25519).unwrap();
         let mut params = CertificateParams::new(names).unwrap();
         params.not_after = (SystemTime::now() + life).into();
@@ -276,7 +276,8 @@ fn a_wrong_name_is_not_blamed_on_the_authority() {
         office.await_log("c1", logged);
         assert!(!office.read("c1.log").contains("Unknown"));
     };
-    let (no_role, not_given) = ("names no role", "a name that its authority may not give");
+    let no_role = "names no role";
+    let not_given = "a name that its authority may not give";
     for (key_file, names, words) in [
         ("clients-key.pem", vec!["odd.example".to_owned()], no_role),
         ("clients-key.pem", names(Role::Operator, "odd"), not_given),

@@ -113,7 +113,8 @@ fn a_server_says_itself_how_it_is_also_without_a_coordinator() {
         let address = cluster.of_role(role)[0].address.clone();
         cluster.json(&["status", "--server", &address])
     };
-    let (server, backup) = (asked("server"), asked("backup"));
+    let server = asked("server");
+    let backup = asked("backup");
     assert_eq!(server["master"]["objects"], 1);
     assert_eq!(server["tablets"], 1);
     assert!(server["backup"]["frames"].as_u64().unwrap() > 0);
@@ -130,7 +131,8 @@ fn a_scan_shows_every_object_once() {
     cluster.json(&["table", "create", "t"]);
     let mut wanted = BTreeMap::new();
     for number in 0..40 {
-        let (key, value) = (format!("key-{number}"), format!("value {number}"));
+        let key = format!("key-{number}");
+        let value = format!("value {number}");
         cluster.json(&["put", "t", &key, &value]);
         wanted.insert(key, value);
     }

@@ -52,7 +52,8 @@ fn a_cluster_started_again_with_the_files_of_a_killed_one_has_all_that_it_had() 
     let servers = status["servers"].as_array().unwrap();
     for server in servers {
         let id = server["id"].as_u64().unwrap();
-        let (state, replaces) = (&server["state"], server["replaces"].as_u64());
+        let state = &server["state"];
+        let replaces = server["replaces"].as_u64();
         if old.contains(&id) {
             assert_eq!((state, replaces), (&"crashed".into(), None), "{server}");
         } else {
@@ -150,7 +151,8 @@ fn what_is_lost_keeps_tablets_down_until_an_operator_names_it_and_the_rest_is_in
 /// Checks what a stuck recovery reports as missing, and that other losses are refused.
 fn assert_only_the_exact_loss_is_accepted(cluster: &Cluster, one: &Value, gone: &[u64]) {
     assert_eq!(one["stuck"], true, "{one}");
-    let (master, missing) = (one["master"].as_u64().unwrap(), &one["missing"]);
+    let master = one["master"].as_u64().unwrap();
+    let missing = &one["missing"];
     let others: Vec<u64> = gone.iter().copied().filter(|id| *id != master).collect();
     assert_eq!(missing["dead"], serde_json::json!(others), "{one}");
     let right = words(&missing["accept"]);

@@ -86,7 +86,8 @@ fn a_configuration_file_with_a_slip_is_refused() {
 fn without_a_key_a_process_refuses_to_be_reached_from_other_machines() {
     let directory = tempfile::tempdir().unwrap();
     let of = |role: &str| directory.path().join(role).to_str().unwrap().to_owned();
-    let (coordinator, server) = (of("coordinator"), of("server"));
+    let coordinator = of("coordinator");
+    let server = of("server");
     for arguments in [
         &["coordinator", "--id", "1", "--listen", "0.0.0.0:0", "--data", &coordinator][..],
         &["server", "--listen", "0.0.0.0:0", "--data", &server, "--memory", "64MiB"],

@@ -30,9 +30,11 @@ struct Silent {
 
 impl Silent {
     fn crowd(member: &Member, count: usize) -> Self {
-        let (opened, over) = (Arc::<AtomicUsize>::default(), Arc::<AtomicBool>::default());
+        let opened = Arc::<AtomicUsize>::default();
+        let over = Arc::<AtomicBool>::default();
         let at: SocketAddr = member.address.parse().unwrap();
-        let (counts, ends) = (opened.clone(), over.clone());
+        let counts = opened.clone();
+        let ends = over.clone();
         let thread = thread::spawn(move || {
             let mut all: Vec<TcpStream> = Vec::new();
             while !ends.load(Ordering::Relaxed) {

@@ -28,8 +28,8 @@ fn the_commands_of_the_deployment_page_work() {
     let blocks = PAGE.split("```").filter_map(|b| b.strip_prefix("sh\n"));
     let script: String = blocks.collect();
     let ran = run(&script);
-    let (stdout, stderr) =
-        (String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
+    let stdout = String::from_utf8_lossy(&ran.stdout);
+    let stderr = String::from_utf8_lossy(&ran.stderr);
     assert!(ran.status.success(), "{stderr}");
     let refused = run("grep 'was refused' *.log").stdout;
     assert_eq!(String::from_utf8_lossy(&refused), "");

@@ -25,7 +25,8 @@ async fn a_whole_domain_of_three_is_lost_and_no_object() {
     let alone = cluster.run(&["status"]).stdout();
     assert!(alone.contains("All servers are in one failure domain"), "{alone}");
 
-    let (data, coordinators) = (tempfile::tempdir().unwrap(), cluster.addresses.join(","));
+    let data = tempfile::tempdir().unwrap();
+    let coordinators = cluster.addresses.join(",");
     let start = |(number, domain): (usize, &str)| {
         let data = format!("--data={}/{number}", data.path().display());
         let flags = ["--listen=127.0.0.1:0", "--memory=64MiB", &data, "--domain", domain];

@@ -137,7 +137,8 @@ fn a_server_that_was_stopped_beyond_its_lease_serves_nothing_when_it_wakes() {
     assert_none(&report, &["answers_after_fence"]);
     assert_none(&report, &["tablets_down"]);
     assert!(report["detect_ms"].as_f64() > Some(0.0), "{report}");
-    let (old, new) = (report["server"].as_u64(), report["came_back_as"].as_u64());
+    let old = report["server"].as_u64();
+    let new = report["came_back_as"].as_u64();
     assert!(new > old, "it is a new server: {report}");
 }
 

@@ -48,7 +48,8 @@ impl ExampleShell {
 
     /// Adds a server to the cluster.
     fn server(&self, cluster: &Cluster, flags: &str) -> Apart {
-        let (data, to) = (self.path("server"), &cluster.coordinators);
+        let data = self.path("server");
+        let to = &cluster.coordinators;
         let line = format!("server --listen 127.0.0.1:0 --data {data} --coordinators {to} {flags}");
         Apart::start(&line.split(' ').collect::<Vec<_>>())
     }

@@ -90,7 +90,8 @@ fn utf16(text: &str) -> Vec<u8> {
 #[test]
 fn a_json_array_loads_as_its_elements_in_any_layout() {
     let load = Loader::start();
-    let (one, two) = (r#"{"id":7,"a":[1.10,{}]}"#, r#"{"id":8,"a":" ]\\\", "}"#);
+    let one = r#"{"id":7,"a":[1.10,{}]}"#;
+    let two = r#"{"id":8,"a":" ]\\\", "}"#;
     for file in [
         format!("[{one},{two}]"),
         format!("[\n {one},\n {two}\n]\n"),
@@ -249,7 +250,8 @@ fn a_key_finds_its_column_in_any_case_unless_two_match() {
     let row = r#"{"ID":"1","name":"a"}"#;
     load.gives("a.csv --key id", "ID,name\n1,a\n", &[("1", row)], "");
     load.gives("a.csv --key NAME,id", "ID,name\n1,a\n", &[("a,1", row)], "");
-    let (file, row) = ("ID,id\n1,2\n", r#"{"ID":"1","id":"2"}"#);
+    let file = "ID,id\n1,2\n";
+    let row = r#"{"ID":"1","id":"2"}"#;
     load.gives("a.csv --key id", file, &[("2", row)], "");
     load.refuses("a.csv --key Id", file, "\"ID\" or \"id\"", 0);
 }
@@ -279,7 +281,8 @@ fn a_title_above_the_heading_names_the_flag_that_skips_it() {
 #[test]
 fn other_encodings_and_gzip_load() {
     let load = Loader::start();
-    let (windows, text) = (b"id;name\r\n1;caf\xe9 \x80\r\n", "id\tname\r\n1\tcafé €\r\n");
+    let windows = b"id;name\r\n1;caf\xe9 \x80\r\n";
+    let text = "id\tname\r\n1\tcafé €\r\n";
     let marked = utf16(&format!("\u{feff}{text}"));
     load.refuses("a.csv", windows, "--encoding windows-1252", 0);
     load.refuses("a.json", b"[\"\xe9\"]", "--encoding windows-1252", 0);

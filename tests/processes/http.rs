@@ -27,7 +27,8 @@ struct Shown {
 
 impl Shown {
     fn start(line: &str) -> Self {
-        let (mut command, data) = (ramkeep(), tempfile::tempdir().unwrap());
+        let mut command = ramkeep();
+        let data = tempfile::tempdir().unwrap();
         command.args(line.split(' ')).arg("--data").arg(data.path().join("d"));
         command.args(["--json", "--listen=127.0.0.1:0", "--http=127.0.0.1:0"]);
         let process = Supervised::start(&mut command).unwrap();
@@ -43,7 +44,8 @@ impl Shown {
 
     /// The status code and the body.
     fn request(&self, line: &str, host: &str) -> (u16, String) {
-        let (mut stream, mut answer) = (TcpStream::connect(&self.http).unwrap(), String::new());
+        let mut stream = TcpStream::connect(&self.http).unwrap();
+        let mut answer = String::new();
         write!(stream, "{line} HTTP/1.1\r\nHost: {host}\r\n\r\n").unwrap();
         stream.read_to_string(&mut answer).unwrap();
         let (head, body) = answer.split_once("\r\n\r\n").unwrap();
@@ -75,7 +77,8 @@ impl Drop for Shown {
 /// A coordinator and two servers, with one replica.
 fn cluster() -> [Shown; 3] {
     let coordinator = Shown::start("coordinator --new-cluster --replicas=1 --suspect-after=5s");
-    let (one, two) = (coordinator.server(), coordinator.server());
+    let one = coordinator.server();
+    let two = coordinator.server();
     let all = [coordinator, one, two];
     all.iter().rev().for_each(Shown::await_ready);
     all
@@ -211,7 +214,8 @@ impl Drop for Prometheus {
 #[tokio::test]
 #[ignore = "needs prometheus and promtool"]
 async fn prometheus_scrapes_every_role_and_the_most_tables_stay_small() {
-    let (all, folder) = (cluster(), tempfile::tempdir().unwrap());
+    let all = cluster();
+    let folder = tempfile::tempdir().unwrap();
     let targets = Vec::from_iter(all.iter().map(|one| &one.http));
     let job = format!("- {{ job_name: ramkeep, static_configs: [{{ targets: {targets:?} }}] }}");
     let prometheus = Prometheus::start(folder.path(), &job);

@@ -59,7 +59,8 @@ impl Drop for Log {
 #[test]
 fn a_copy_of_a_whole_cluster_refuses_to_start_beside_its_original() {
     let directory = tempfile::tempdir().unwrap();
-    let (original, copied) = (directory.path().join("d"), directory.path().join("d2"));
+    let original = directory.path().join("d");
+    let copied = directory.path().join("d2");
     let running = cluster(&original);
     copy(&original, &copied);
     let data = copied.to_str().unwrap();
@@ -78,7 +79,8 @@ fn a_copy_of_a_whole_cluster_refuses_to_start_beside_its_original() {
 #[test]
 fn a_copy_of_a_servers_directory_is_refused_while_the_original_runs() {
     let directory = tempfile::tempdir().unwrap();
-    let (original, copied) = (directory.path().join("d"), directory.path().join("s"));
+    let original = directory.path().join("d");
+    let copied = directory.path().join("s");
     let mut running = cluster(&original);
     copy(&original.join("server-1"), &copied);
     let server = [
@@ -221,7 +223,8 @@ fn a_newcomer_with_much_to_learn_takes_the_place_of_a_lost_coordinator() {
     let before = flags(lost.pid);
     lost.kill();
     let home = directory.path().join("new");
-    let (address, id) = (free_address(), "4".to_owned());
+    let address = free_address();
+    let id = "4".to_owned();
     let peers = value_of(&before, "--peers").replace("2=", "4=");
     let changed = [
         ("--id", id),
@@ -269,7 +272,8 @@ fn a_moved_coordinator_is_found_by_all_once_one_of_them_is_told() {
     // Two of three coordinators stop, and one of them restarts at another address.
     coordinators[1].kill();
     coordinators[2].kill();
-    let (from, to) = (running.addresses[2].clone(), free_address());
+    let from = running.addresses[2].clone();
+    let to = free_address();
     let home = directory.path().join("moved");
     std::fs::rename(data.join("coordinator-3"), &home).unwrap();
     let peers = value_of(&flags[0], "--peers").replace(&format!("3={from}"), &format!("3={to}"));

@@ -115,7 +115,7 @@ fn a_cluster_that_an_indexed_table_has_filled_starts_again_and_can_lose_a_server
 #[test]
 fn one_batch_removes_large_indexed_documents_each_once() -> Result<(), Error> {
     let cluster = ramkeep_testkit::Cluster::start_blocking()?;
-    let client = (cluster.blocking_client()).with_deadline(Duration::from_secs(120));
+    let client = cluster.blocking_client().with_deadline(Duration::from_secs(120));
     let table = client.create_table("t")?;
     for name in ["a", "b", "c", "d", "e", "f", "g", "n"] {
         table.create_index(name, name)?;

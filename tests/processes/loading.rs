@@ -66,7 +66,8 @@ fn files_of_other_systems_give_the_same_objects() {
             check(flags, &file, "2", value);
         }
     }
-    let (file, value) = (b"a,b\n\"x,y\",\"\"\"\r\n\"", r#"{"a":"x,y","b":"\"\r\n"}"#);
+    let file = b"a,b\n\"x,y\",\"\"\"\r\n\"";
+    let value = r#"{"a":"x,y","b":"\"\r\n"}"#;
     check("csv", file, "x,y", value);
     check("csv --key a,a", file, r#""x,y","x,y""#, value);
     check("csv --delimiter tab", b"a,b\tc\n1\t2", "1", r#"{"a,b":"1","c":"2"}"#);
@@ -74,7 +75,8 @@ fn files_of_other_systems_give_the_same_objects() {
 
 #[test]
 fn a_bad_row_is_named_and_the_rows_before_it_are_stored() {
-    let (cluster, directory) = (alone(), tempfile::tempdir().unwrap());
+    let cluster = alone();
+    let directory = tempfile::tempdir().unwrap();
     let load = |flags: &str, file: &[u8]| {
         let path = directory.path().join("rows");
         std::fs::write(&path, file).unwrap();
@@ -110,7 +112,8 @@ fn a_bad_row_is_named_and_the_rows_before_it_are_stored() {
 
 #[test]
 fn an_export_is_loaded_back_with_bytes_counters_and_times_to_live() {
-    let (cluster, directory) = (alone(), tempfile::tempdir().unwrap());
+    let cluster = alone();
+    let directory = tempfile::tempdir().unwrap();
     let binary = r#"{"key_base64":"/wA=","value_base64":"/go=","version":9}"#;
     run(&cluster, "load - -t t --json", binary).json();
     // In JSON this value is longer than a value may be.

@@ -61,7 +61,8 @@ async fn full_memory_has_room_again_for_as_much_as_is_removed_or_dropped() {
         }
         client.drop_table("t").await.unwrap();
     }
-    let (least, most) = (fits.iter().min().unwrap(), fits.iter().max().unwrap());
+    let least = fits.iter().min().unwrap();
+    let most = fits.iter().max().unwrap();
     assert!(*least > 1_000 && least * 10 > most * 9, "{fits:?}");
 }
 
@@ -77,7 +78,8 @@ async fn a_quiet_cluster_gives_the_memory_of_a_dropped_table_back_and_takes_it_a
     let kept = client.create_table("kept").await.unwrap();
     assert_eq!(write(&kept, 0).await, BATCH as usize);
     fill(&client.create_table("t").await.unwrap()).await;
-    let (logs, all) = (resident("RssAnon"), resident("VmRSS"));
+    let logs = resident("RssAnon");
+    let all = resident("VmRSS");
     client.drop_table("t").await.unwrap();
     let began = Instant::now();
     // The logs give back at least half of their memory, and the frames some of theirs.

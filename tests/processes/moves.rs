@@ -25,7 +25,8 @@ fn value(key: u32) -> Vec<u8> {
 
 /// Counts until it is stopped, and checks each answer.
 async fn count(table: Table, counter: u32, stops: Arc<AtomicBool>) -> i64 {
-    let (key, mut expected) = (format!("n{counter}"), 0);
+    let key = format!("n{counter}");
+    let mut expected = 0;
     while !stops.load(Ordering::Relaxed) {
         expected += 1;
         assert_eq!(table.increment(&key, 1).await.unwrap(), expected);

@@ -112,7 +112,8 @@ fn serve_names() {
     std::thread::spawn(move || {
         let mut query = [0; 512];
         while let Ok((len, from)) = socket.recv_from(&mut query) {
-            let (socket, query) = (socket.try_clone().unwrap(), query[..len].to_vec());
+            let socket = socket.try_clone().unwrap();
+            let query = query[..len].to_vec();
             std::thread::spawn(move || answer(&query).map(|bytes| socket.send_to(&bytes, from)));
         }
     });

@@ -34,10 +34,13 @@ async fn counters_are_what_was_acknowledged_after_a_server_was_killed_under_incr
     let killed = Arc::new(AtomicI64::new(0));
     let callers: Vec<_> = (0..CALLERS)
         .map(|caller| {
-            let (table, done, killed) = (table.clone(), done.clone(), killed.clone());
+            let table = table.clone();
+            let done = done.clone();
+            let killed = killed.clone();
             tokio::spawn(async move {
                 let mut sums = [0; COUNTERS];
-                let (mut number, mut left) = (caller, AFTER);
+                let mut number = caller;
+                let mut left = AFTER;
                 while left > 0 {
                     table.increment(&counter(number), 1).await.unwrap();
                     sums[number % COUNTERS] += 1;
@@ -96,9 +99,12 @@ async fn thousands_of_open_calls_go_on_after_a_failover_and_count_once() {
     let done = Arc::new(AtomicI64::new(0));
     let recovers = Arc::new(AtomicI64::new(0));
     let count = |task: i64| {
-        let (table, done, recovers) = (table.clone(), done.clone(), recovers.clone());
+        let table = table.clone();
+        let done = done.clone();
+        let recovers = recovers.clone();
         tokio::spawn(async move {
-            let (mut sum, mut left) = (0, ROUNDS);
+            let mut sum = 0;
+            let mut left = ROUNDS;
             while left > 0 {
                 sum += 1;
                 assert_eq!(table.increment(task.to_le_bytes(), 1).await, Ok(sum));

@@ -15,7 +15,7 @@ fn keys(range: impl Iterator<Item = <BlockingRange as Iterator>::Item>) -> Vec<S
 #[test]
 fn ranges_come_in_order_both_ways_and_go_on_after_a_position_and_a_crash() -> Result<(), Error> {
     let cluster = ramkeep_testkit::Cluster::start_blocking()?;
-    let client = (cluster.blocking_client()).with_deadline(Duration::from_secs(60));
+    let client = cluster.blocking_client().with_deadline(Duration::from_secs(60));
     let table = client.create_table("t")?;
     let all = Vec::from_iter((0..2_000).map(|number| format!("k{number:04}")));
     let values = (0..).map(|number| format!(r#"{{"rest":{}}}"#, number % 100));
@@ -46,7 +46,8 @@ fn ranges_come_in_order_both_ways_and_go_on_after_a_position_and_a_crash() -> Re
 
 #[test]
 fn a_loaded_file_is_found_by_its_columns_also_after_a_move_and_a_restore() {
-    let (cluster, place) = (Cluster::start(&["--coordinators", "1"]), tempfile::tempdir().unwrap());
+    let cluster = Cluster::start(&["--coordinators", "1"]);
+    let place = tempfile::tempdir().unwrap();
     let run = |line: &str| cluster.run(&line.split(' ').collect::<Vec<_>>());
     let keys = |line: &str| {
         let done = run(line);

@@ -104,9 +104,12 @@ async fn contended_updates_increments_and_touches_count_once_when_their_server_i
         table.write_for(text, "0", HOUR).await.unwrap();
         table.write(session, "value").await.unwrap();
     }
-    let (rounds, killed) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+    let rounds = Arc::new(AtomicU64::new(0));
+    let killed = Arc::new(AtomicBool::new(false));
     let caller = |_| {
-        let (table, rounds, killed) = (table.clone(), rounds.clone(), killed.clone());
+        let table = table.clone();
+        let rounds = rounds.clone();
+        let killed = killed.clone();
         tokio::spawn(async move {
             let mut left = 8;
             while left > 0 {

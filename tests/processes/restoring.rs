@@ -35,7 +35,8 @@ fn a_load_that_was_cut_short_fails_and_is_completed_by_the_next() {
     // Falling versions, in several batches.
     let lines = (0..1_500).map(|n| line(&format!("key {n}"), "value", 9_000 - n));
     let lines: Vec<String> = lines.collect();
-    let (whole, before) = (lines.concat(), lines[..700].concat().len());
+    let whole = lines.concat();
+    let before = lines[..700].concat().len();
     let inside = load(&cluster, "t", &[], &whole[..before + 9]);
     inside.assert_failed(5, "line 701: the input ends without a line break");
     inside.assert_failed(5, "700 restored, 0 there already");

@@ -217,7 +217,8 @@ fn nobody_gets_in_without_a_certificate_where_all_is_encrypted() {
 
 /// What each attack on a process of this role begins with: one message that would do harm.
 fn forged(member: &Member) -> Vec<(Kind, Vec<u8>)> {
-    let (round, peer) = (u64::MAX, 2);
+    let round = u64::MAX;
+    let peer = 2;
     if member.role == "coordinator" {
         let leads = paxos::Body::Heartbeat {
             ballot: paxos::Ballot { round, peer: paxos::PeerId(peer) },

@@ -122,7 +122,8 @@ fn config_show_refuses_what_the_command_would_refuse() {
 #[test]
 fn a_configuration_file_is_read_as_any_editor_saves_it() {
     let text = "# Zürich\n[up]\ndata = 'café'\n";
-    let (marked, windows) = (format!("\u{feff}{text}"), text.replace('\n', "\r\n"));
+    let marked = format!("\u{feff}{text}");
+    let windows = text.replace('\n', "\r\n");
     let utf16 = |text: &str, bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {
         text.encode_utf16().flat_map(bytes).collect()
     };

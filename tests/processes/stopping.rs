@@ -263,7 +263,7 @@ fn tmpfs_is_one_note_and_flags_without_effect_are_named() {
     // The server warns before it has joined.
     await_that("a note on all four servers", || {
         let status = cluster.run(&["status"]);
-        (status.stdout()).contains("note: the replicas on servers 1, 2, 3, 4 are")
+        status.stdout().contains("note: the replicas on servers 1, 2, 3, 4 are")
     });
     let status = cluster.run(&["status"]);
     let text = status.stdout();

@@ -99,7 +99,8 @@ fn a_command_keeps_its_exit_code_when_standard_error_fails() {
 #[test]
 fn a_process_warns_when_its_data_directory_is_removed_or_replaced() {
     let directory = tempfile::tempdir().unwrap();
-    let (data, log) = (directory.path().join("d"), directory.path().join("log"));
+    let data = directory.path().join("d");
+    let log = directory.path().join("log");
     let flags = [&SMALL[..], &["--data", data.to_str().unwrap()]].concat();
     let cluster = Cluster::start_logging(&flags, File::create(&log).unwrap().into());
     let has_said = |process: &str, words: &str| {

@@ -26,7 +26,8 @@ fn number(object: &Option<Object>) -> i64 {
 fn a_transaction_reads_its_own_changes_and_commits_them_in_all_tables() -> Result<(), Error> {
     let cluster = Cluster::start_blocking()?;
     let client = cluster.blocking_client().with_deadline(PATIENT);
-    let (one, other) = (client.create_table("one")?, client.create_table("other")?);
+    let one = client.create_table("one")?;
+    let other = client.create_table("other")?;
     one.write_for("n", "41", HOUR)?;
     one.write("gone", "v")?;
     other.write_for("kept", "v", HOUR)?;
@@ -99,7 +100,8 @@ async fn on_two_hot_keys_every_task_gets_through_and_all_changes_count_once() ->
     let (cluster, client, table) = start().await;
     let mut tasks = JoinSet::new();
     for task in 0..16 {
-        let (client, table) = (client.clone(), table.clone());
+        let client = client.clone();
+        let table = table.clone();
         tasks.spawn(async move {
             for _ in 0..20 {
                 if task == 0 {
@@ -123,7 +125,8 @@ async fn on_two_hot_keys_every_task_gets_through_and_all_changes_count_once() ->
 
 #[tokio::test]
 async fn a_dropped_table_or_one_of_another_cluster_fails_the_whole_commit() -> Result<(), Error> {
-    let ((_cluster, client, table), (_other, _, foreign)) = (start().await, start().await);
+    let (_cluster, client, table) = start().await;
+    let (_other, _, foreign) = start().await;
     let dropped = client.create_table("dropped").await?;
     client.drop_table("dropped").await?;
     let commit = async |other| {
@@ -142,9 +145,11 @@ async fn a_dropped_table_or_one_of_another_cluster_fails_the_whole_commit() -> R
 async fn a_drop_beside_transactions_ends_and_tears_none_in_other_tables() -> Result<(), Error> {
     let (_cluster, client, table) = start().await;
     for _ in 0..4 {
-        let (dropped, mut tasks) = (client.create_table("dropped").await?, JoinSet::new());
+        let dropped = client.create_table("dropped").await?;
+        let mut tasks = JoinSet::new();
         for task in 0..4_u8 {
-            let (client, tables) = (client.clone(), [dropped.clone(), table.clone()]);
+            let client = client.clone();
+            let tables = [dropped.clone(), table.clone()];
             tasks.spawn(async move {
                 let transfer = async |tx: &mut ramkeep_client::Transaction| {
                     tx.write(&tables[0], [task, 0], "v");

@@ -42,7 +42,8 @@ fn a_busy_client_and_its_key_are_found() {
     let cluster = Cluster::start(&SMALL);
     assert_eq!(cluster.json(&["clients"])["connections"], 0);
     let client = BlockingClient::connect(&cluster.addresses).unwrap();
-    let (table, is_over) = (client.create_table("t").unwrap(), AtomicBool::new(false));
+    let table = client.create_table("t").unwrap();
+    let is_over = AtomicBool::new(false);
     table.write("hot\x1b[2J", "v").unwrap();
     std::thread::scope(|scope| {
         let _end = EndOfLoad(&is_over);
@@ -126,7 +127,8 @@ fn top_draws_on_a_terminal_and_gives_it_back() {
     script.args(["60", "script", "--quiet", "--command", &line, "/dev/null"]);
     script.env("RAMKEEP_COORDINATORS", &cluster.coordinators);
     let mut child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let (mut screen, mut seen) = (child.stdout.take().unwrap(), Vec::new());
+    let mut screen = child.stdout.take().unwrap();
+    let mut seen = Vec::new();
     while !seen.ends_with(b"second") {
         let mut byte = [0];
         screen.read_exact(&mut byte).unwrap();
@@ -181,7 +183,8 @@ fn the_doctor_finds_servers_that_would_not_fit() {
 #[test]
 fn a_server_tells_systemd_that_it_listens_before_its_cluster_is_there() {
     let directory = tempfile::tempdir().unwrap();
-    let (socket, log) = (directory.path().join("notify"), directory.path().join("log"));
+    let socket = directory.path().join("notify");
+    let log = directory.path().join("log");
     let systemd = UnixDatagram::bind(&socket).unwrap();
     systemd.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
     // It accepts no connection.

@@ -92,7 +92,8 @@ impl Archive {
         let mut packed = GzDecoder::new(File::open(path).unwrap());
         packed.read_to_end(&mut bytes).unwrap();
         let number = |reader: &mut Reader<'_>| reader.u32().unwrap() as usize;
-        let (reader, mut archive) = (&mut Reader(&bytes), Self::default());
+        let reader = &mut Reader(&bytes);
+        let mut archive = Self::default();
         while !reader.is_empty() {
             let name_len = number(reader);
             let name = String::from_utf8(reader.take(name_len).unwrap().to_vec()).unwrap();

@@ -45,7 +45,8 @@ pub(crate) fn record(binary: &Path, release: &Path) {
 /// and adds none of its own.
 fn state_made_by(binary: &Path, commands: &[Command]) -> Vec<u8> {
     let mut commands: Vec<_> = commands.iter().map(postcards::encode).collect();
-    let (name, by) = ("x".repeat(SNAPSHOT_AFTER), Default::default());
+    let name = "x".repeat(SNAPSHOT_AFTER);
+    let by = Default::default();
     commands.push(postcards::encode(&Command::DropTable { name, by }));
     let members = (1..=3).map(|id| paxos::Member {
         id: paxos::PeerId(id.into()),
@@ -65,10 +66,12 @@ fn state_made_by(binary: &Path, commands: &[Command]) -> Vec<u8> {
         },
         Record::Decided(Slot(1)),
     ];
-    let (peer, incarnation) = (PeerId(1), [1; 16]);
+    let peer = PeerId(1);
+    let incarnation = [1; 16];
     let mut file = journal::header(JournalOwner { peer, incarnation }, 0);
     journal::append_record(&mut file, 1, &postcards::encode(&records)).unwrap();
-    let (mut testbed, mut directory) = (Testbed::new(binary, ""), Archive::default());
+    let mut testbed = Testbed::new(binary, "");
+    let mut directory = Archive::default();
     directory.add("coordinator-1/journal", &file);
     directory.unpack(testbed.root());
     testbed.start("coordinator-1", "");

@@ -45,7 +45,8 @@ pub(crate) fn observe(testbed: &Testbed) -> Value {
         let table = json!({ "id": table["id"], "quota": quota, "objects": objects(testbed, name) });
         tables.insert(name.to_owned(), table);
     }
-    let (users, status) = (testbed.json("user"), testbed.json("status"));
+    let users = testbed.json("user");
+    let status = testbed.json("status");
     json!({
         "cluster": status["cluster"],
         "settings": status["settings"],
@@ -57,7 +58,9 @@ pub(crate) fn observe(testbed: &Testbed) -> Value {
 
 /// The objects of a table. A deadline is the earliest and the latest time that the scan allows.
 pub(crate) fn objects(testbed: &Testbed, table: &str) -> Vec<Value> {
-    let (before, mut objects, after) = (now_ms(), testbed.lines(&["scan", table], &[]), now_ms());
+    let before = now_ms();
+    let mut objects = testbed.lines(&["scan", table], &[]);
+    let after = now_ms();
     for object in objects.iter_mut().map(|one| one.as_object_mut().unwrap()) {
         if let Some(ttl) = object.remove("ttl_ms").and_then(|ttl| ttl.as_u64()) {
             let deadline = json!([before + ttl - 1, after + ttl + 1]);
@@ -114,7 +117,7 @@ pub(crate) fn date_to_boot(directory: &Path, boot: BootId) -> Vec<SegmentKind> {
 pub(crate) fn shows(found: &Value, expected: &Value) -> bool {
     match (found, expected) {
         (Value::Object(_), Value::Object(fields)) => {
-            (fields.iter()).all(|(name, field)| shows(&found[name], field))
+            fields.iter().all(|(name, field)| shows(&found[name], field))
         }
         (Value::Array(found), Value::Array(expected)) => {
             found.len() == expected.len() && found.iter().zip(expected).all(|(a, b)| shows(a, b))
@@ -137,7 +140,8 @@ fn assert_same_objects(name: &str, found: &[Value], expected: &[Value]) {
 fn assert_holds(testbed: &Testbed, expected: &Value) {
     let found = observe(testbed);
     for what in ["cluster", "settings", "rights", "blocked"] {
-        let (found, expected) = (&found[what], &expected[what]);
+        let found = &found[what];
+        let expected = &expected[what];
         assert!(shows(found, expected), "{what}: {found} is not {expected}");
     }
     let [found, expected] = [&found, expected].map(|all| all["tables"].as_object().unwrap());

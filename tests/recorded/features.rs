@@ -48,7 +48,7 @@ fn digest(lines: &[String]) -> Value {
 fn observe_tables(testbed: &Testbed) -> Value {
     let of_table = |table: &str| {
         let mut objects = objects(testbed, table);
-        for deadline in (objects.iter_mut()).filter_map(|one| one.get_mut("deadline_ms")) {
+        for deadline in objects.iter_mut().filter_map(|one| one.get_mut("deadline_ms")) {
             *deadline = json!("some");
         }
         (table.to_owned(), Value::from(objects))

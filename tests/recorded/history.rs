@@ -197,7 +197,8 @@ fn cause_cleaning(testbed: &Testbed) -> &'static str {
 /// the journal that this snapshot replaces.
 fn cause_snapshot(testbed: &Testbed) -> Vec<u8> {
     const AT_ONCE: u64 = 40;
-    let (own, link) = (testbed.root().join(COORDINATORS[0]), testbed.root().join("link"));
+    let own = testbed.root().join(COORDINATORS[0]);
+    let link = testbed.root().join("link");
     fs::hard_link(own.join("journal"), &link).unwrap();
     let leader = eventually("a leader", || testbed.json("status")["leader"].as_u64()).unwrap();
     let socket = format!("coordinator-{leader}.behind");
@@ -215,7 +216,8 @@ fn cause_snapshot(testbed: &Testbed) -> Vec<u8> {
     let hello = Hello { cluster: ClusterId::default(), from: nobody, to: nobody, nonce: [1; 16] };
     exchange(Kind::Hello, postcards::encode(&hello), 1, 1);
     exchange(Kind::Proof, postcards::encode(&Proof { mac: [0; 32] }), 1, 0);
-    let (name, once) = ("x".repeat(MAX_TABLE_NAME), None);
+    let name = "x".repeat(MAX_TABLE_NAME);
+    let once = None;
     let request = postcards::encode(&Request::DropTable { name, once });
     while !own.join("snapshot").exists() {
         exchange(Kind::CoordinatorRequest, request.clone(), AT_ONCE, AT_ONCE);

@@ -39,12 +39,14 @@ fn rewrite_payload(kind: Kind, payload: &[u8]) -> (Vec<u8>, String) {
         Kind::Refusal => postcard::<Refusal>(payload, first_word),
         Kind::DataRequest => data_request(payload),
         Kind::DataResponse => {
-            let (mut bytes, items) = (Vec::new(), response_items(payload));
+            let mut bytes = Vec::new();
+            let items = response_items(payload);
             items.iter().for_each(|item| item.write(&mut bytes));
             (bytes, first_word(&items[0].status))
         }
         Kind::Replicate => {
-            let (mut bytes, message) = (Vec::new(), Replicate::read(payload).unwrap());
+            let mut bytes = Vec::new();
+            let message = Replicate::read(payload).unwrap();
             message.write(&mut bytes);
             (bytes, format!("{:?} {}", message.kind, message.flags))
         }
@@ -108,7 +110,9 @@ fn first_word(value: &impl Debug) -> String {
 }
 
 fn data_request(payload: &[u8]) -> (Vec<u8>, String) {
-    let (mut items, mut bytes, mut op) = (Items::read(payload).unwrap(), Vec::new(), None);
+    let mut items = Items::read(payload).unwrap();
+    let mut bytes = Vec::new();
+    let mut op = None;
     data::begin_request(&mut bytes, items.lease, items.ack);
     data::set_count(&mut bytes, 0, items.remaining().try_into().unwrap());
     while let Some(item) = items.next_item().unwrap() {
@@ -136,7 +140,8 @@ pub(crate) fn in_hours(ttl: Duration) -> Duration {
 /// A page of a scan, with each time to live [`in_hours`].
 pub(crate) fn page_in_hours(page: &[u8]) -> Vec<u8> {
     let (until, objects) = page.split_at(size_of::<u64>());
-    let (mut reader, mut page) = (Reader(objects), until.to_vec());
+    let mut reader = Reader(objects);
+    let mut page = until.to_vec();
     while let Some(mut object) = ScanObject::read(&mut reader).unwrap() {
         object.attributes.ttl = object.attributes.ttl.map(in_hours);
         object.write(&mut page);

@@ -54,7 +54,8 @@ pub(crate) fn read_transcript(bytes: &[u8]) -> Vec<Passed> {
     let mut next = || {
         let len = reader.u8().ok()?.into();
         let callee = String::from_utf8(reader.take(len).unwrap().to_vec()).unwrap();
-        let (connection, is_from_caller) = (reader.u32().unwrap(), reader.u8().unwrap() == 1);
+        let connection = reader.u32().unwrap();
+        let is_from_caller = reader.u8().unwrap() == 1;
         let len = reader.u32().unwrap() as usize;
         Some(Passed {
             callee,
@@ -85,7 +86,8 @@ impl Relay {
         }
         let callee = front.file_stem().unwrap().to_str().unwrap().to_owned();
         let listener = UnixListener::bind(front).unwrap();
-        let (relay, behind) = (self.clone(), behind.to_owned());
+        let relay = self.clone();
+        let behind = behind.to_owned();
         thread::spawn(move || {
             for caller in listener.incoming().map(Result::unwrap) {
                 if let Ok(called) = UnixStream::connect(&behind) {
@@ -102,8 +104,10 @@ impl Relay {
             *connections
         };
         for (from, to, is_from_caller) in [(caller, called, true), (called, caller, false)] {
-            let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
-            let (relay, callee) = (self.clone(), callee.to_owned());
+            let mut from = from.try_clone().unwrap();
+            let mut to = to.try_clone().unwrap();
+            let relay = self.clone();
+            let callee = callee.to_owned();
             thread::spawn(move || {
                 while let Some(bytes) = receive(&mut from) {
                     relay.0.lock().passed.push(Passed {

@@ -118,7 +118,8 @@ fn enlist(number: u32, addresses: usize) -> Command {
 }
 
 fn create(number: u32) -> Command {
-    let (name, by) = (format!("t{number}"), Principal::default());
+    let name = format!("t{number}");
+    let by = Principal::default();
     Command::CreateTable { name, by }
 }
 
@@ -149,7 +150,8 @@ fn recoveries(script: &mut Script) {
     for owner in [master, a, b] {
         script.take_tablets(owner);
     }
-    let (segment, epoch) = (SegmentId(64), ReplicationEpoch(2));
+    let segment = SegmentId(64);
+    let epoch = ReplicationEpoch(2);
     script.until_refused(1_025, |number| Command::RecordEpoch {
         master,
         segment: SegmentId(number.into()),
@@ -160,14 +162,17 @@ fn recoveries(script: &mut Script) {
     script.must(Command::DeclareCrashed { server: master });
     script.must(Command::Fenced { server: master });
 
-    let (lost, end) = (script.tablets_of(master), LogEnd::NOTHING);
+    let lost = script.tablets_of(master);
+    let end = LogEnd::NOTHING;
     let plan = |parts| Command::PlanRecovery { master, end, parts };
-    let (mut low, mut high) = (lost[0], lost[0]);
+    let mut low = lost[0];
+    let mut high = lost[0];
     low.last = KeyHash(low.first.0 + 1_000);
     high.first = KeyHash(low.last.0 + 1);
     script.must(plan(vec![(vec![low], a), (vec![high, lost[1]], b)]));
     script.must(Command::GiveBackPartition { master, attempt: 2 });
-    let (attempt, by) = (1, c);
+    let attempt = 1;
+    let by = c;
     script.must(Command::AssignRecovery { master, attempt, by });
     script.must(Command::PartitionRecovered { master, attempt: 3, by, taken: taken(&[low]) });
     script.take_tablets(c);
@@ -175,7 +180,9 @@ fn recoveries(script: &mut Script) {
     let loss = Loss { dead: Vec::new(), segments: vec![segment], tail: Some(LogPosition::ZERO) };
     script.must(Command::AcceptLoss(AcceptedLoss { master, loss }));
     script.must(plan(vec![(vec![high, lost[2]], a)]));
-    let (name, by, table) = ("t2".to_owned(), Principal::default(), TableId(2));
+    let name = "t2".to_owned();
+    let by = Principal::default();
+    let table = TableId(2);
     script.must(Command::DropTable { name, by });
     script.must(Command::TableDropped { table, owner: a });
     let tables = vec![table];

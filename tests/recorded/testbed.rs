@@ -147,7 +147,8 @@ impl Testbed {
     /// The lines that a command prints. It must succeed.
     pub(crate) fn lines(&self, words: &[impl AsRef<OsStr>], input: &[u8]) -> Vec<Value> {
         let output = self.run(words, input);
-        let (command, why) = (words[0].as_ref(), String::from_utf8_lossy(&output.stderr));
+        let command = words[0].as_ref();
+        let why = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{command:?}: {why}");
         let lines = serde_json::Deserializer::from_slice(&output.stdout).into_iter();
         lines.map(Result::unwrap).collect()

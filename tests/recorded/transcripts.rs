@@ -97,7 +97,8 @@ fn pair_stage(binary: &Path) -> Testbed {
 }
 
 pub(crate) fn record_client(binary: &Path, release: &Path) {
-    let (mut testbed, mut archive) = (pair_stage(binary), Archive::default());
+    let mut testbed = pair_stage(binary);
+    let mut archive = Archive::default();
     // The directory has the cluster's secrets, so seals and hashes are the same in every run.
     let settings = "--new-cluster --replicas 0 --lease 5s --suspect-after 60s";
     testbed.start("coordinator-1", settings);
@@ -177,11 +178,13 @@ fn a_backup_answers_an_old_master_as_the_old_backup_did() {
         let server = hello.to.as_server().unwrap();
         backup.assign(hello.cluster, server, LEASE_US).unwrap();
 
-        let (mut answers, mut compared) = (std::collections::VecDeque::new(), 0);
+        let mut answers = std::collections::VecDeque::new();
+        let mut compared = 0;
         for one in &transcript {
             let envelope = one.envelope();
             if ramkeep_backup::KINDS.contains(&envelope.header.kind) {
-                let (now, mut answer) = (Micros(60_000_000), Vec::new());
+                let now = Micros(60_000_000);
+                let mut answer = Vec::new();
                 backup
                     .answer(now, &mut BackupConnection::new(1), &envelope, &mut answer, None)
                     .unwrap();
@@ -245,7 +248,8 @@ impl Replayed {
         let Envelope { header, payload } = *answer;
         let payload = match header.kind {
             Kind::Welcome => {
-                let (welcome, nonce) = (postcards::decode(payload).unwrap(), [0; 16]);
+                let welcome = postcards::decode(payload).unwrap();
+                let nonce = [0; 16];
                 format!("{:?}", Welcome { nonce, ..welcome })
             }
             Kind::CoordinatorResponse => {
@@ -290,7 +294,8 @@ fn processes_answer_an_old_client_as_the_old_processes_did() {
         let mut testbed = pair_stage(TODAY.as_ref());
         archive.unpack(testbed.root());
         start_pair(&mut testbed);
-        let (mut connections, mut compared) = (BTreeMap::new(), 0);
+        let mut connections = BTreeMap::new();
+        let mut compared = 0;
         for one in read_transcript(&archive.file("transcript")) {
             let connection = connections.entry(one.connection);
             let connection = connection.or_insert_with(|| Replayed {

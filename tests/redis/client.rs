@@ -52,7 +52,8 @@ impl<S: Read + Write> Connection<S> {
     pub(crate) fn receive(&mut self) -> Option<Value> {
         let mut line = String::new();
         self.0.read_line(&mut line).ok().filter(|read| *read > 0)?;
-        let (kind, text) = (line.chars().next()?, line[1..].trim_end_matches("\r\n"));
+        let kind = line.chars().next()?;
+        let text = line[1..].trim_end_matches("\r\n");
         Some(match (kind, text.parse::<usize>()) {
             ('$' | '*', Err(_)) => Value(kind, "\0".to_owned(), Vec::new()),
             ('$' | '=', Ok(len)) => {

@@ -90,7 +90,8 @@ fn a_reader_never_sees_parts_of_different_times() {
                 writer.ask(&format!("MULTI; HINCRBY {from} -{round}; HINCRBY {to} {round}; EXEC"));
             }
         });
-        let (mut reader, mut looks) = (connect(&other.member.address), 0);
+        let mut reader = connect(&other.member.address);
+        let mut looks = 0;
         while !writing.is_finished() || looks < 3 {
             let all = reader.call(&["HVALS", "accounts"]);
             assert_eq!(
@@ -106,8 +107,10 @@ fn a_reader_never_sees_parts_of_different_times() {
 
 #[test]
 fn a_database_that_is_restored_alone_loses_its_parts_too() {
-    let ((cluster, address), place) = (cluster(), tempfile::tempdir().unwrap());
-    let (mut redis, place) = (connect(&address), place.path().to_str().unwrap());
+    let (cluster, address) = cluster();
+    let place = tempfile::tempdir().unwrap();
+    let mut redis = connect(&address);
+    let place = place.path().to_str().unwrap();
     fill(&mut redis, "RPUSH list", element);
     cluster.json(&["snapshot", "create", place]);
     cluster.json(&["snapshot", "restore", place, "--table", "db0", "--as", "db5"]);

@@ -48,7 +48,8 @@ fn strings_and_counters_are_the_objects_of_the_native_client() {
 fn watch_notices_every_change_through_another_front() {
     let (cluster, address) = cluster();
     let other = front(&cluster, &[]);
-    let (mut one, mut two) = (connect(&address), connect(&other.member.address));
+    let mut one = connect(&address);
+    let mut two = connect(&other.member.address);
     let exec = "MULTI; INCR done; EXEC";
     for change in [
         "SET k 1; DEL k",
@@ -81,8 +82,8 @@ fn watch_notices_every_change_through_another_front() {
 fn no_client_sees_half_a_command_or_a_pipeline_out_of_order() {
     let (cluster, address) = cluster();
     let other = front(&cluster, &[]);
-    let (keys, is_over) =
-        (Vec::from_iter((0..6).map(|at| format!("k{at}"))), AtomicBool::new(false));
+    let keys = Vec::from_iter((0..6).map(|at| format!("k{at}")));
+    let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| {
             let mut writer = connect(&address);
@@ -96,7 +97,8 @@ fn no_client_sees_half_a_command_or_a_pipeline_out_of_order() {
             }
             is_over.store(true, Relaxed);
         });
-        let (mut reader, mut looks) = (connect(&other.member.address), 0);
+        let mut reader = connect(&other.member.address);
+        let mut looks = 0;
         while !is_over.load(Relaxed) || looks < 10 {
             let gets = Vec::from_iter(
                 keys.iter().rev().take(2 + looks % 5).map(|key| format!("GET {key}")),
@@ -125,7 +127,8 @@ fn an_unordered_pipeline_keeps_the_order_of_its_replies_and_of_each_key() {
 #[test]
 fn a_scan_brings_each_key_once_and_a_flush_removes_more_than_a_transaction_can() {
     let (cluster, address) = cluster();
-    let (mut redis, value) = (connect(&address), "v".repeat(300));
+    let mut redis = connect(&address);
+    let value = "v".repeat(300);
     for first in (0..5_000).step_by(500) {
         redis.ask(&format!(
             "MSET{}",
@@ -136,7 +139,9 @@ fn a_scan_brings_each_key_once_and_a_flush_removes_more_than_a_transaction_can()
         "SADD keyset {value}a {value}b {value}c {value}d {value}e {value}f {value}g {value}h"
     ));
     let mut scan = |options: &str| {
-        let (mut cursor, mut keys, mut steps) = ("0".to_owned(), Vec::new(), 0);
+        let mut cursor = "0".to_owned();
+        let mut keys = Vec::new();
+        let mut steps = 0;
         while steps == 0 || cursor != "0" {
             let mut reply = redis
                 .call(&Vec::from_iter(
@@ -144,7 +149,8 @@ fn a_scan_brings_each_key_once_and_a_flush_removes_more_than_a_transaction_can()
                 ))
                 .2;
             keys.extend(reply.pop().unwrap().2);
-            (cursor, steps) = (reply.pop().unwrap().1, steps + 1);
+            cursor = reply.pop().unwrap().1;
+            steps = steps + 1;
             assert!(cursor.parse::<u64>().unwrap() < 1 << 53);
         }
         assert!(steps > 1 && BTreeSet::from_iter(&keys).len() == keys.len());

@@ -53,7 +53,8 @@ fn what_is_too_large_nested_or_foreign_ends_its_connection_with_the_reason() {
 #[test]
 fn a_client_may_send_a_long_pipeline_before_it_reads_but_not_leave_replies_unread() {
     let (_cluster, address) = cluster();
-    let (mut redis, value) = (connect(&address), "v".repeat(100_000));
+    let mut redis = connect(&address);
+    let value = "v".repeat(100_000);
     redis.send(&encode(&["ECHO", &value]).repeat(200));
     assert!((0..200).all(|_| redis.receive().unwrap().1.len() == value.len()));
 
@@ -69,7 +70,8 @@ fn a_client_may_send_a_long_pipeline_before_it_reads_but_not_leave_replies_unrea
 #[test]
 fn large_replies_end_a_shared_transaction_and_too_large_ones_fail_theirs() {
     let (_cluster, address) = cluster();
-    let (mut one, mut two) = (connect(&address), connect(&address));
+    let mut one = connect(&address);
+    let mut two = connect(&address);
     one.call(&["SET", "large", &"v".repeat(1 << 20)]);
     let pair = [encode(&["GET", "large"]), encode(&["INCR", "count"])].concat();
     one.send(&pair.repeat(20));
@@ -91,7 +93,8 @@ fn large_replies_end_a_shared_transaction_and_too_large_ones_fail_theirs() {
 }
 
 fn page(address: &str, path: &str) -> String {
-    let (mut stream, mut page) = (dial(address), String::new());
+    let mut stream = dial(address);
+    let mut page = String::new();
     write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
     stream.read_to_string(&mut page).unwrap();
     page
@@ -103,7 +106,8 @@ fn free_address() -> String {
 
 #[test]
 fn a_front_has_probes_and_the_metrics_of_the_manual_and_answers_before_it_stops() {
-    let ((cluster, _), http) = (cluster(), free_address());
+    let (cluster, _) = cluster();
+    let http = free_address();
     let mut other: Apart = front(&cluster, &["--http", &http, "--script-time", "2s"]);
     await_that("it is ready", || page(&http, "/readyz").ends_with("ready\n"));
     let mut redis = connect(&other.member.address);
@@ -136,7 +140,8 @@ fn a_front_has_probes_and_the_metrics_of_the_manual_and_answers_before_it_stops(
 #[test]
 fn a_front_that_cannot_start_says_why() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let (address, nowhere) = (taken.local_addr().unwrap(), free_address());
+    let address = taken.local_addr().unwrap();
+    let nowhere = free_address();
     let resp = ["resp", "--listen", &address.to_string(), "--coordinators", &nowhere];
     run(&[&resp[..], &["--passwords", "file"]].concat()).assert_failed(2, "--passwords needs TLS");
     let done = run(&[

@@ -15,9 +15,10 @@ use crate::support::{Connection, cluster, connect, encode, objects, redis};
 #[test]
 #[ignore = "needs redis-server"]
 fn a_redis_is_copied_whole_and_what_cannot_be_is_named() {
-    let ((cluster, address), (_redis, source)) =
-        (cluster(), redis(&["--requirepass", "p@ss word"]));
-    let (mut ours, mut theirs) = (connect(&address), connect(&source));
+    let (cluster, address) = cluster();
+    let (_redis, source) = redis(&["--requirepass", "p@ss word"]);
+    let mut ours = connect(&address);
+    let mut theirs = connect(&source);
     theirs.call(&["AUTH", "p@ss word"]);
     theirs.eval(
         "for at = 1, 1000 do

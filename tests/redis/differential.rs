@@ -36,21 +36,20 @@ fn replies(of: &mut Connection, all: &[Drawn], is_multi: bool) -> Vec<Value> {
 #[test]
 #[ignore = "needs redis-server"]
 fn random_commands_get_the_replies_of_redis() {
-    let ((_cluster, ours), (_redis, theirs)) = (cluster(), redis(&[]));
+    let (_cluster, ours) = cluster();
+    let (_redis, theirs) = redis(&[]);
     let seeds = std::env::var("REDIS_SEEDS").unwrap_or_else(|_| "0..24".to_owned());
     let (first, end) = seeds.split_once("..").unwrap();
     let mut differences = Vec::new();
     'seeds: for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
-        let (mut both, mut generator) =
-            ([&ours, &theirs].map(|address| connect(address)), Generator::new(seed));
+        let mut both = [&ours, &theirs].map(|address| connect(address));
+        let mut generator = Generator::new(seed);
         both.iter_mut()
             .for_each(|one| drop(one.ask(&format!("FLUSHALL; HELLO {}", 2 + seed / 4 % 2))));
         for round in 0..ROUNDS {
             let count = generator.random.choice([1, 1, 1, 3, 8, 20]).unwrap();
-            let (all, is_multi) = (
-                Vec::from_iter((0..count).map(|_| generator.command())),
-                generator.random.u8(..4) == 0,
-            );
+            let all = Vec::from_iter((0..count).map(|_| generator.command()));
+            let is_multi = generator.random.u8(..4) == 0;
             let [ours, theirs] = both.each_mut().map(|one| replies(one, &all, is_multi));
             if let Some(at) =
                 (0..ours.len().max(theirs.len())).find(|at| ours.get(*at) != theirs.get(*at))
@@ -99,16 +98,17 @@ const SCRIPTS: &[&str] = &[
 #[test]
 #[ignore = "needs redis-server"]
 fn scripts_get_the_replies_of_redis() {
-    let ((_cluster, ours), (_redis, theirs)) = (cluster(), redis(&[]));
-    let (mut both, mut differences) =
-        ([&ours, &theirs].map(|address| connect(address)), Vec::new());
+    let (_cluster, ours) = cluster();
+    let (_redis, theirs) = redis(&[]);
+    let mut both = [&ours, &theirs].map(|address| connect(address));
+    let mut differences = Vec::new();
     for (protocol, script) in ["2", "3"]
         .into_iter()
         .flat_map(|protocol| SCRIPTS.iter().map(move |script| (protocol, script)))
     {
         let [ours, theirs] = both.each_mut().map(|one| {
-            let (_, sha) =
-                (one.call(&["HELLO", protocol]), one.call(&["SCRIPT", "LOAD", script]).1);
+            one.call(&["HELLO", protocol]);
+            let sha = one.call(&["SCRIPT", "LOAD", script]).1;
             one.call(&["EVALSHA", &sha, "1", "key", "41", "b"])
         });
         differences.extend(

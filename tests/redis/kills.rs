@@ -11,9 +11,11 @@ fn increments_transfers_and_pops_run_once_through_two_fronts_while_servers_die()
     let cluster = Cluster::start(&["--coordinators", "1", "--servers", "5", "--poll", "never"]);
     let fronts = [(); 2].map(|()| front(&cluster, &["--deadline", "25s"]));
     let addresses = fronts.each_ref().map(|one| &one.member.address);
-    let (rounds, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
+    let rounds = AtomicU64::new(0);
+    let is_over = AtomicBool::new(false);
     let work = |at: usize| {
-        let (mut redis, mut popped) = (connect(addresses[at % 2]), Vec::new());
+        let mut redis = connect(addresses[at % 2]);
+        let mut popped = Vec::new();
         while !is_over.load(Relaxed) {
             let round = rounds.fetch_add(1, Relaxed);
             let [counter, from, to] = [round, round * 3, round * 5 + 1].map(|number| number % 8);

@@ -123,7 +123,8 @@ fn no_redis_client_gets_in_without_a_certificate_or_a_password() {
 #[test]
 fn a_password_is_stored_hashed_and_ends_without_a_restart() {
     let guarded = Guarded::start();
-    let (mut bob, file) = (guarded.connect(None), at(guarded.directory.path(), "passwords"));
+    let mut bob = guarded.connect(None);
+    let file = at(guarded.directory.path(), "passwords");
     bob.refuses("AUTH bob wrong", "WRONGPASS");
     assert!(bob.call(&["AUTH", "open sesame"]).1.starts_with("WRONGPASS"));
     assert_eq!(bob.call(&["HELLO", "3", "AUTH", "bob", "open sesame"]).0, '%');
@@ -142,7 +143,8 @@ fn a_password_is_stored_hashed_and_ends_without_a_restart() {
 #[test]
 fn a_redis_client_has_the_rights_of_its_name_in_every_kind_of_command() {
     let guarded = Guarded::start();
-    let (mut ada, mut bob) = (guarded.connect(Some(Path::new("ada"))), guarded.connect(None));
+    let mut ada = guarded.connect(Some(Path::new("ada")));
+    let mut bob = guarded.connect(None);
     bob.call(&["AUTH", "bob", "open sesame"]);
     assert_eq!(ada.ask("SET a 0; SELECT 1; SET a 1; SELECT 0"), "+OK; +OK; +OK; +OK");
     let cluster = &guarded.cluster;
@@ -209,7 +211,8 @@ fn a_redis_client_that_may_not_write_holds_no_key() {
 #[test]
 fn a_redis_client_has_its_rights_on_a_table_that_has_replaced_its_database() {
     let guarded = Guarded::start();
-    let (mut ada, cluster) = (guarded.connect(Some(Path::new("ada"))), &guarded.cluster);
+    let mut ada = guarded.connect(Some(Path::new("ada")));
+    let cluster = &guarded.cluster;
     assert_eq!(ada.ask("SET a 1"), "+OK");
     cluster.json(&["revoke", "all", "--everyone", "--all-tables"]);
     await_that("the right has ended", || ada.ask("GET a").starts_with("-NOPERM"));

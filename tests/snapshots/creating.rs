@@ -13,12 +13,16 @@ use crate::support::{Place, Running, client, cluster, dump, fill};
 #[test]
 fn a_writer_that_writes_a_before_b_never_has_b_without_a() {
     const WRITERS: u64 = 3;
-    let (source, place) = (cluster(3, 1), Place::new());
+    let source = cluster(3, 1);
+    let place = Place::new();
     let table = client(&source).create_table("t").unwrap();
-    let (is_over, written) = (AtomicBool::new(false), AtomicU64::new(0));
+    let is_over = AtomicBool::new(false);
+    let written = AtomicU64::new(0);
     let taken = thread::scope(|scope| {
         for writer in 0..WRITERS {
-            let (table, is_over, written) = (&table, &is_over, &written);
+            let table = &table;
+            let is_over = &is_over;
+            let written = &written;
             scope.spawn(move || {
                 for number in (0..).take_while(|_| !is_over.load(Relaxed)) {
                     table.write(format!("{writer} {number}"), "v").unwrap();
@@ -53,7 +57,9 @@ fn a_writer_that_writes_a_before_b_never_has_b_without_a() {
 
 #[test]
 fn a_later_snapshot_copies_little_and_outlives_the_one_that_it_shares_with() {
-    let (source, other, place) = (cluster(1, 0), cluster(1, 0), Place::new());
+    let source = cluster(1, 0);
+    let other = cluster(1, 0);
+    let place = Place::new();
     let table = fill(&source, "t", 160);
     let first = place.run_on(&source, "create --name first").json();
     assert_eq!(first["copied_bytes"], first["bytes"]);
@@ -61,7 +67,7 @@ fn a_later_snapshot_copies_little_and_outlives_the_one_that_it_shares_with() {
         let mode = |path: &std::path::Path| path.metadata().unwrap().permissions().mode() & 0o777;
         assert_eq!((mode(&path), mode(path.parent().unwrap())), (0o600, 0o700));
     }
-    (place.run_on(&source, "create --name first")).assert_failed(3, "has that name");
+    place.run_on(&source, "create --name first").assert_failed(3, "has that name");
     assert_eq!(place.run_on(&other, "create").json()["bytes"], 0);
     table.remove("0").unwrap();
     let second = place.run_on(&source, "create").json();
@@ -74,7 +80,7 @@ fn a_later_snapshot_copies_little_and_outlives_the_one_that_it_shares_with() {
     assert_eq!(pruned["removed"], serde_json::json!([first["id"]]));
     assert_eq!(pruned["kept"], 2, "one of each cluster");
     place.run("verify").json();
-    (place.run_on(&other, "restore --replace")).assert_failed(2, "several clusters");
+    place.run_on(&other, "restore --replace").assert_failed(2, "several clusters");
     assert_eq!(place.run_on(&other, "restore").json()["objects"], 159);
     assert_eq!(dump(&other), dump(&source));
     let id = second["id"].as_str().unwrap();
@@ -84,7 +90,8 @@ fn a_later_snapshot_copies_little_and_outlives_the_one_that_it_shares_with() {
 
 #[test]
 fn a_create_loses_no_file_to_a_prune_or_fails() {
-    let (source, place) = (cluster(1, 0), Place::new());
+    let source = cluster(1, 0);
+    let place = Place::new();
     fill(&source, "t", 80);
     place.run_on(&source, "create --name a").json();
     let gate = Gate::at(&place.last_large_segment());
@@ -104,14 +111,15 @@ fn a_create_loses_no_file_to_a_prune_or_fails() {
     let held = gate.await_reader();
     place.run("prune --keep 1 --unfinished-for 0s").json();
     held.release();
-    (create.wait()).assert_failed(3, "a prune took this snapshot for interrupted");
+    create.wait().assert_failed(3, "a prune took this snapshot for interrupted");
     assert_eq!(place.listed(), (vec!["complete".into()], 0));
     place.run("verify").json();
 }
 
 #[test]
 fn two_creates_at_once_both_make_a_snapshot() {
-    let (source, place) = (cluster(2, 0), Place::new());
+    let source = cluster(2, 0);
+    let place = Place::new();
     fill(&source, "t", 80);
     for create in [(); 2].map(|()| place.start_on(&source, "create")) {
         create.wait().json();
@@ -135,7 +143,7 @@ fn a_killed_create_is_no_snapshot_and_can_be_repeated() {
     let place = (0..10).find_map(kill).unwrap();
     assert_eq!(place.listed(), (vec![], 1));
     place.run("verify").assert_failed(1, "there is no snapshot");
-    (place.run_on(&source, "restore")).assert_failed(1, "there is no snapshot");
+    place.run_on(&source, "restore").assert_failed(1, "there is no snapshot");
     let whole = place.run_on(&source, "create").json();
     place.run("verify").json();
     assert_eq!(place.run("prune --keep 1").json()["freed_bytes"], 0);
@@ -146,17 +154,18 @@ fn a_killed_create_is_no_snapshot_and_can_be_repeated() {
 
 #[test]
 fn a_place_that_is_full_or_cannot_be_written_keeps_nothing() {
-    let (source, place) = (cluster(1, 0), Place::new());
+    let source = cluster(1, 0);
+    let place = Place::new();
     fill(&source, "t", 80);
     let mut limited = Command::new("sh");
     limited.args(["-c", r#"ulimit -f 100; exec "$@""#, "sh"]);
     limited.arg(ramkeep().get_program()).args(place.arguments("create"));
     limited.env("RAMKEEP_COORDINATORS", &source.coordinators);
-    (Running::start(&mut limited).wait()).assert_failed(5, "File too large");
+    Running::start(&mut limited).wait().assert_failed(5, "File too large");
     assert_eq!(place.files(""), [] as [std::path::PathBuf; 0]);
 
     fs::write(place.path.join("snapshots"), "").unwrap();
-    (place.run_on(&source, "create")).assert_failed(5, "Not a directory");
+    place.run_on(&source, "create").assert_failed(5, "Not a directory");
     fs::remove_file(place.path.join("snapshots")).unwrap();
     place.run_on(&source, "create").json();
     place.run("verify").json();

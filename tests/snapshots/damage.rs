@@ -11,14 +11,16 @@ fn damaged(bytes: &[u8]) -> Vec<Option<Vec<u8>>> {
         bytes[at] ^= 1;
         bytes
     };
-    let (last, longer) = (bytes.len() - 1, [bytes, &[0]].concat());
+    let last = bytes.len() - 1;
+    let longer = [bytes, &[0]].concat();
     let all = [flipped(0), flipped(last), bytes[..last].to_vec(), longer, Vec::new()];
     all.into_iter().map(Some).chain([None]).collect()
 }
 
 #[test]
 fn verify_names_each_file_that_is_damaged_or_missing() {
-    let (source, place) = (cluster(2, 0), Place::new());
+    let source = cluster(2, 0);
+    let place = Place::new();
     let table = client(&source).create_table("t").unwrap();
     for round in 0..2 {
         for key in 0..30 {
@@ -49,7 +51,8 @@ fn verify_names_each_file_that_is_damaged_or_missing() {
 
 #[test]
 fn a_damaged_file_is_not_restored_or_shared() {
-    let (source, place) = (cluster(1, 0), Place::new());
+    let source = cluster(1, 0);
+    let place = Place::new();
     fill(&source, "t", 80);
     place.run_on(&source, "create --name old").json();
     let file = place.last_large_segment();
@@ -77,12 +80,14 @@ fn a_damaged_file_is_not_restored_or_shared() {
 
 #[test]
 fn an_unreadable_manifest_is_not_passed_over() {
-    let (source, place) = (cluster(1, 0), Place::new());
+    let source = cluster(1, 0);
+    let place = Place::new();
     fill(&source, "t", 1);
     for line in ["create", "create --name last"] {
         place.run_on(&source, line).json();
     }
-    let (files, manifest) = (place.files(""), place.files("snapshots").pop().unwrap());
+    let files = place.files("");
+    let manifest = place.files("snapshots").pop().unwrap();
     let later = "{\"format\":2}\n";
     let later = format!("{{\"blake3\":\"{}\"}}\n{later}", blake3::hash(later.as_bytes()));
     for (text, state, words) in [
@@ -91,7 +96,7 @@ fn an_unreadable_manifest_is_not_passed_over() {
     ] {
         fs::write(&manifest, text).unwrap();
         assert_eq!(place.listed().0, ["complete", state]);
-        (place.run_on(&source, "restore --replace")).assert_failed(5, words);
+        place.run_on(&source, "restore --replace").assert_failed(5, words);
         for done in ["verify", "prune --keep 1"].map(|line| place.run(line)) {
             assert!(done.code() != 0 && done.stderr().contains(words), "{done:?}");
         }

@@ -21,7 +21,8 @@ pub(crate) struct Held {
 
 impl Gate {
     pub(crate) fn at(path: &Path) -> Self {
-        let (path, bytes) = (path.to_owned(), fs::read(path).unwrap());
+        let bytes = fs::read(path).unwrap();
+        let path = path.to_owned();
         fs::remove_file(&path).unwrap();
         mkfifoat(CWD, &path, Mode::RUSR | Mode::WUSR).unwrap();
         Self { path, bytes }

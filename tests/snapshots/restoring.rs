@@ -16,7 +16,8 @@ use crate::support::{
 
 #[test]
 fn another_topology_gets_objects_versions_deadlines_counters_rights_and_quotas() {
-    let (source, place) = (cluster(3, 2), Place::new());
+    let source = cluster(3, 2);
+    let place = Place::new();
     fill_sample(&source);
     let large = fill(&source, "large", 40);
     large.write(vec![b'k'; 65_535], vec![1; 1 << 20]).unwrap();
@@ -42,7 +43,8 @@ fn a_recorded_snapshot_of_each_format_is_restored() {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/snapshots/golden");
     // For a new format: RECORD_SNAPSHOT=format-N. What is recorded never changes.
     if let Some(name) = std::env::var_os("RECORD_SNAPSHOT") {
-        let (source, folder) = (cluster(2, 1), golden.join(name));
+        let source = cluster(2, 1);
+        let folder = golden.join(name);
         fs::create_dir(&folder).unwrap();
         fill_sample(&source);
         source.json(&["snapshot", "create", folder.to_str().unwrap()]);
@@ -62,8 +64,10 @@ fn a_recorded_snapshot_of_each_format_is_restored() {
 
 #[test]
 fn a_table_that_exists_is_kept_unless_it_is_to_be_replaced() {
-    let (live, place) = (cluster(2, 1), Place::new());
-    let (client, table) = (client(&live), fill(&live, "t", 4));
+    let live = cluster(2, 1);
+    let place = Place::new();
+    let client = client(&live);
+    let table = fill(&live, "t", 4);
     fill(&live, "other", 1);
     live.json(&["grant", "read", "--user", "bob", "--table", "t"]);
     let saved = objects(&client, "t");
@@ -106,9 +110,11 @@ fn halfway(place: &Place, target: &Cluster) -> (Running, Held) {
     let file = place.last_large_segment();
     let first = Gate::at(&file);
     let restore = place.start_on(target, "restore");
-    let (verifying, second) = (first.await_reader(), Gate::at(&file));
+    let verifying = first.await_reader();
+    let second = Gate::at(&file);
     verifying.release();
-    let (held, client) = (second.await_reader(), client(target));
+    let held = second.await_reader();
+    let client = client(target);
     await_that("objects are written", || {
         let names = table_names(&client);
         let table = client.table(&names[0]).unwrap();
@@ -119,7 +125,9 @@ fn halfway(place: &Place, target: &Cluster) -> (Running, Held) {
 
 #[test]
 fn an_interrupted_restore_shows_no_table_and_can_be_repeated() {
-    let (source, target, place) = (cluster(1, 0), cluster(2, 1), Place::new());
+    let source = cluster(1, 0);
+    let target = cluster(2, 1);
+    let place = Place::new();
     fill(&source, "t", 100);
     place.run_on(&source, "create").json();
     let client = client(&target);
@@ -153,11 +161,13 @@ fn an_interrupted_restore_shows_no_table_and_can_be_repeated() {
 
 #[test]
 fn a_cluster_that_is_too_small_says_so_and_gets_no_table() {
-    let (source, target, place) = (cluster(1, 0), cluster(1, 0), Place::new());
+    let source = cluster(1, 0);
+    let target = cluster(1, 0);
+    let place = Place::new();
     fill(&source, "t", 450);
     fill(&target, "there", 450);
     place.run_on(&source, "create").json();
-    (place.run_on(&target, "restore")).assert_failed(5, "the cluster is too small");
+    place.run_on(&target, "restore").assert_failed(5, "the cluster is too small");
     assert_eq!(table_names(&client(&target)), ["there"]);
     client(&target).drop_table("there").unwrap();
     assert_eq!(place.run_on(&target, "restore").json()["objects"], 450);
@@ -165,7 +175,8 @@ fn a_cluster_that_is_too_small_says_so_and_gets_no_table() {
 
 #[test]
 fn only_operators_create_and_restore() {
-    let (directory, place) = (tempfile::tempdir().unwrap(), Place::new());
+    let directory = tempfile::tempdir().unwrap();
+    let place = Place::new();
     let at = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
     let authority = ["--authority", &at("authority")];
     run(&[&["cert", "init", "--json"][..], &authority].concat()).json();
@@ -192,7 +203,8 @@ fn a_restored_table_gets_its_name_only_when_it_is_on_the_disks() {
     let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let data = data.path().to_str().unwrap();
     let flags = ["--coordinators", "1", "--servers", "3", "--sync-every", "4s", "--data", data];
-    let (cluster, place) = (Cluster::start_with(64 << 20, &flags, Stdio::inherit()), Place::new());
+    let cluster = Cluster::start_with(64 << 20, &flags, Stdio::inherit());
+    let place = Place::new();
     client(&cluster).create_table("t").unwrap().write("key", "value").unwrap();
     place.run_on(&cluster, "create").json();
     place.run_on(&cluster, "restore --replace").json();

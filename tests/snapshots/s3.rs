@@ -100,7 +100,9 @@ mod seaweed {
     #[test]
     #[ignore = "needs `weed` of SeaweedFS in PATH"]
     fn snapshots_are_created_shared_pruned_verified_and_restored() {
-        let (weed, source, target) = (Weed::start(), cluster(2, 1), cluster(1, 0));
+        let weed = Weed::start();
+        let source = cluster(2, 1);
+        let target = cluster(1, 0);
         fill_sample(&source);
         let table = fill(&source, "large", 200);
         let run = |cluster, line| weed.run(cluster, "secret", line);
@@ -115,7 +117,8 @@ mod seaweed {
         }
         let pruned = run(&source, "prune --keep 1").json();
         assert_eq!(pruned["removed"][0], first["id"]);
-        let (list, verified) = (run(&source, "list").json(), run(&source, "verify").json());
+        let list = run(&source, "list").json();
+        let verified = run(&source, "verify").json();
         assert_eq!(list["snapshots"][0]["state"], "complete");
         assert_eq!(list["bytes"], verified["bytes"]);
         run(&target, "restore").json();

@@ -87,7 +87,9 @@ pub(crate) fn objects(client: &BlockingClient, table: &str) -> Vec<String> {
             0..300 => object.value.escape_ascii().to_string(),
             _ => blake3::hash(&object.value).to_string(),
         };
-        let (key, version, is_counter) = (key.escape_ascii(), object.version.0, object.is_counter);
+        let key = key.escape_ascii();
+        let version = object.version.0;
+        let is_counter = object.is_counter;
         format!("{key} = {value}, version {version}, counter {is_counter}, until {minute:?}")
     }));
     lines.sort();
@@ -102,7 +104,8 @@ pub(crate) fn table_names(client: &BlockingClient) -> Vec<String> {
 
 /// All that a snapshot of the cluster must keep.
 pub(crate) fn dump(cluster: &Cluster) -> String {
-    let (client, mut text) = (client(cluster), String::new());
+    let client = client(cluster);
+    let mut text = String::new();
     for name in table_names(&client) {
         let quota = &cluster.json(&["table", "quota", &name])["quota_bytes"];
         writeln!(text, "table {name}, quota {quota}").unwrap();

@@ -108,7 +108,8 @@ fn a_cluster_of_4e6cfb2_arrives_with_every_key_value_and_version() {
     assert_eq!(new.json(&["incr", "visits", "down"])["value"], -2);
     assert_eq!(new.json(&["get", "bytes", "eight"])["value"], "12345678");
     let (key, (_, highest)) = before["rows"].iter().max_by_key(|one| one.1.1).unwrap();
-    let (key, condition) = (str::from_utf8(key).unwrap(), format!("--if-version={highest}"));
+    let key = str::from_utf8(key).unwrap();
+    let condition = format!("--if-version={highest}");
     let swapped = new.json(&["put", "rows", key, "swapped", &condition])["version"].as_u64();
     assert!(swapped > Some(*highest), "{swapped:?}");
     new.json(&["rm", "rows", key]);

@@ -17,7 +17,8 @@ pub(crate) fn commands(heading: &str) -> String {
 /// Runs a script in an empty directory, and checks the lines marked `# prints:`.
 pub(crate) fn run(script: &str, old: &Ramkeep, variables: &[(&str, &str)]) {
     let directory = tempfile::tempdir().unwrap();
-    let (new, path) = (Ramkeep::new(), std::env::var("PATH").unwrap());
+    let new = Ramkeep::new();
+    let path = std::env::var("PATH").unwrap();
     let mut shell = without_settings("timeout");
     shell.args([PATIENCE, "bash", "-exc", script]);
     shell.env("PATH", format!("{}:{path}", new.0.parent().unwrap().display()));

@@ -23,7 +23,8 @@ fn fingerprint(directory: &Path) -> BTreeMap<PathBuf, (u64, u32)> {
             files.extend(fingerprint(&path));
             continue;
         }
-        let (file, mut start) = (File::open(&path).unwrap(), Vec::new());
+        let file = File::open(&path).unwrap();
+        let mut start = Vec::new();
         let len = file.metadata().unwrap().len();
         std::io::copy(&mut std::io::Read::take(file, COMPARED), &mut start).unwrap();
         files.insert(path, (len, crc32c(&start)));
@@ -41,8 +42,10 @@ fn assert_refused(command: &mut Command, words: &[&str]) {
 #[test]
 #[ignore = "builds 4e6cfb2 from the git history"]
 fn directories_of_4e6cfb2_are_refused_with_the_steps_and_still_open_with_their_binary() {
-    let (old, new) = (Ramkeep::of_commit("4e6cfb2"), Ramkeep::new());
-    let (data, logs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let old = Ramkeep::of_commit("4e6cfb2");
+    let new = Ramkeep::new();
+    let data = tempfile::tempdir().unwrap();
+    let logs = tempfile::tempdir().unwrap();
     let flag = |name: &str| format!("--data={}", data.path().join(name).display());
     let start_old = || old.up(&[SMALL[0], SMALL[1], &flag("")]);
     let cluster = start_old();

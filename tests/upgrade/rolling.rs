@@ -81,7 +81,8 @@ fn upgrade(commit: &str, first_port: u32, before: &str, after: &str) {
     let addresses = ports.map(|port| format!("127.0.0.1:{port}"));
     let mut free = addresses.filter(|address| TcpListener::bind(address).is_ok());
     let [a, b, c] = [(); 3].map(|()| free.next().unwrap());
-    let (coordinators, peers) = (format!("{a},{b},{c}"), format!("1={a},2={b},3={c}"));
+    let coordinators = format!("{a},{b},{c}");
+    let peers = format!("1={a},2={b},3={c}");
     let servers = Vec::from_iter(free.take(4)).join(",");
     let variables =
         [("RAMKEEP_COORDINATORS", &*coordinators), ("PEERS", &*peers), ("SERVERS", &*servers)];

@@ -297,7 +297,7 @@ impl<S: FrameStore> Backup<S> {
         let mut write = |states: &[(FrameId, FrameState)]| {
             for (frame, state) in states {
                 let mark = state.mark(now, wall);
-                (self.frames).checkpoint(*frame, &state.identity, &state.certified, mark);
+                self.frames.checkpoint(*frame, &state.identity, &state.certified, mark);
             }
         };
         let due = disk.batches.begin(closes);
@@ -386,7 +386,7 @@ impl<S: FrameStore> Backup<S> {
     /// Whether [`Self::poll_evict`] will have a frame later, without a wake.
     #[must_use]
     pub fn evicts_soon(&self) -> bool {
-        (self.disk.as_ref()).is_some_and(|disk| disk.residence.is_crowded())
+        self.disk.as_ref().is_some_and(|disk| disk.residence.is_crowded())
     }
 
     /// The disk, for `status`.
@@ -396,7 +396,8 @@ impl<S: FrameStore> Backup<S> {
             return DiskReport { is_in_memory: true, ..DiskReport::default() };
         };
         let us = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-        let (backlog, options) = (disk.batches.backlog(now), disk.pace.options);
+        let backlog = disk.batches.backlog(now);
+        let options = disk.pace.options;
         DiskReport {
             is_in_memory: false,
             state: disk.state(now),

@@ -118,16 +118,16 @@ impl Pace {
 
     fn set_budgets(&mut self) {
         let within = |time: Duration| (self.rate() as f64 * time.as_secs_f64()) as u64;
-        (self.in_interval, self.in_battery) = (
-            within(self.options.sync_every),
-            within(self.options.battery).min(self.sustained as u64),
-        );
+        self.in_interval = within(self.options.sync_every);
+        self.in_battery = within(self.options.battery).min(self.sustained as u64);
     }
 
     /// The limit that a backlog has reached, the strictest first.
     #[inline]
     pub(super) fn limit(&self, backlog: Backlog) -> Option<DiskLimit> {
-        let (bytes, lag, options) = (backlog.bytes.saturating_mul(2), backlog.lag, &self.options);
+        let bytes = backlog.bytes.saturating_mul(2);
+        let lag = backlog.lag;
+        let options = &self.options;
         if (bytes > self.in_battery || lag * 2 > options.battery)
             && !mutants::IGNORE_BATTERY.is_planted()
         {

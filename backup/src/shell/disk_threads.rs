@@ -130,7 +130,7 @@ impl DiskWork {
             if let Err(error) = &read {
                 tracing::error!(%error, "a replica cannot be read from the disk of --data");
             }
-            (self.core.lock()).handle_loaded(clock::now(), frame, read.is_ok());
+            self.core.lock().handle_loaded(clock::now(), frame, read.is_ok());
         } else {
             return match core.evicts_soon() {
                 true => EVICT_EVERY,

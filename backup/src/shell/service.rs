@@ -110,7 +110,8 @@ impl BackupService {
                 let mut core = self.shared.core.lock();
                 (core.is_synced(), core.disk_report(clock::now()))
             };
-            let (bytes, waited) = (report.unwritten, began.elapsed());
+            let bytes = report.unwritten;
+            let waited = began.elapsed();
             match report.error {
                 Some(error) => return Err(SealError::Failed(error)),
                 None if is_synced => return Ok(()),
@@ -169,7 +170,8 @@ impl Session for BackupSession {
         while out.len() <= MAX_UNSENT && !self.connection.is_full() {
             let Some(envelope) = batch.next() else { break };
             let mut core = self.shared.core.lock();
-            let (free, lacked) = (core.free_frames(), core.lacks_room());
+            let free = core.free_frames();
+            let lacked = core.lacks_room();
             let held = self.connection.holds();
             core.answer(now, &mut self.connection, &envelope, out, batch.direct())?;
             if !held {
@@ -188,7 +190,8 @@ impl Session for BackupSession {
     }
 
     fn poll(&mut self, _now: Micros, out: &mut Vec<u8>) -> bool {
-        let (core, before) = (self.shared.core.lock(), out.len());
+        let core = self.shared.core.lock();
+        let before = out.len();
         self.connection.release(&core, out);
         self.wait_for_sync();
         out.len() > before

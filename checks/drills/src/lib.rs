@@ -101,7 +101,8 @@ impl DrillArgs {
         else {
             return self.round(round).await?.end("", output);
         };
-        let (count, first) = (rounds.rounds, rounds.seed.map_or(random, u64::from));
+        let count = rounds.rounds;
+        let first = rounds.seed.map_or(random, u64::from);
         let mut reports = Vec::new();
         for number in 1..=count {
             let seed = first + u64::from(number) - 1;

@@ -68,7 +68,9 @@ impl Lab {
             entropy: [1; 32],
         };
         let core = Coordinator::new(now, config, Stored::default()).expect("an empty disk");
-        let (frontend, sessions, answers) = (Frontend::new(core), 0, 0);
+        let frontend = Frontend::new(core);
+        let sessions = 0;
+        let answers = 0;
         let mut lab = Self { frontend, now, sessions, answers };
         while !lab.frontend.core().leads() {
             lab.step();

@@ -401,7 +401,8 @@ fn write_item(out: &mut Vec<u8>, ask: &FuzzedItem, id: u32) -> ObjectName {
             Op::Increment
         }
         FuzzedOp::Scan { hash, until, after } => {
-            let (first, last) = (KeyHash(*hash), KeyHash(*until));
+            let first = KeyHash(*hash);
+            let last = KeyHash(*until);
             ScanCursor { hashes: vec![first..=last], at: first.spot(), after }.write(&mut value);
             Op::Scan
         }
@@ -423,7 +424,8 @@ fn write_item(out: &mut Vec<u8>, ask: &FuzzedItem, id: u32) -> ObjectName {
 
 /// The items of all envelopes in `out`, which must be whole.
 fn answers(out: &[u8]) -> Vec<(u32, ModelAnswer)> {
-    let (mut answers, mut at) = (Vec::new(), 0);
+    let mut answers = Vec::new();
+    let mut at = 0;
     while at < out.len() {
         let (envelope, len) = envelope::parse(&out[at..]).expect("sealed").expect("whole");
         let header = envelope.header;
@@ -440,7 +442,8 @@ fn answers(out: &[u8]) -> Vec<(u32, ModelAnswer)> {
 /// Any bytes as a payload, on a store of their own.
 fn raw(bytes: &[u8]) {
     let store = store(false);
-    let (mut session, mut out) = (DataSession::new(None), Vec::new());
+    let mut session = DataSession::new(None);
+    let mut out = Vec::new();
     let header = Header::new(Kind::DataRequest, 7, Party::NONE, Party::NONE);
     let mut batch = session.begin(&store, WallClock::STOPPED, &mut out);
     // Refused or not: what was answered is whole.

@@ -215,7 +215,8 @@ fn request(op: Op, key: &[u8], value: &[u8]) -> Vec<u8> {
         Header::new(Kind::DataRequest, 1, Party::server(SERVER), Party::client(ClientId(1)));
     let start = envelope::begin(&mut out, header);
     let items = data::begin_request(&mut out, LeaseSecret::default().lease(ClientId(1)), RpcId(0));
-    let (table, rules) = (TableId(1), RejectRules::default());
+    let table = TableId(1);
+    let rules = RejectRules::default();
     Item { op, id: 1, table, rpc: RpcId(0), rules, key, value, attributes: Attributes::NONE }
         .write(&mut out);
     data::set_count(&mut out, items, 1);

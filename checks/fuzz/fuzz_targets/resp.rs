@@ -11,7 +11,9 @@ const MOST: usize = 4 << 10;
 
 /// The requests in these bytes when they come in such pieces, and whether an error has ended them.
 fn parse(input: &[u8], piece: usize) -> (Vec<Request>, bool) {
-    let (mut parser, mut buffer, mut all) = (RequestParser::default(), BytesMut::new(), Vec::new());
+    let mut parser = RequestParser::default();
+    let mut buffer = BytesMut::new();
+    let mut all = Vec::new();
     for piece in input.chunks(piece) {
         buffer.extend_from_slice(piece);
         loop {

@@ -21,7 +21,8 @@ enum RingStep {
 
 fuzz_target!(|steps: Vec<RingStep>| {
     let (rings, file) = Rings::create().expect("memory");
-    let (file, mut bytes) = (File::from(file), vec![0; 2 * RING_BYTES]);
+    let file = File::from(file);
+    let mut bytes = vec![0; 2 * RING_BYTES];
     for step in steps {
         let (was_ready, len, moved) = match step {
             RingStep::Send(len) => {

@@ -61,7 +61,8 @@ fuzz_target!(|steps: Vec<ServerInput>| {
 
 /// Refused or answered, now or later.
 fn say(stage: &mut Stage, kind: Kind, from: Party, payload: &[u8]) {
-    let (mut bytes, mut out) = (Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut out = Vec::new();
     envelope::append(&mut bytes, Header::new(kind, 1, Party::server(ME), from), payload);
     let mut batch = Batch::new(&bytes);
     let _ = stage.core.handle_requests(stage.now, &mut batch, &mut out);

@@ -139,14 +139,15 @@ impl GroupWorld {
             return self.fail(Check::Agreement, format!("snapshot {slot} is damaged"));
         };
         let truth = self.truth.decided.get(&slot);
-        let (fits, holds) =
-            (truth.is_some_and(|truth| truth.1 == machine.history), machine.slot == slot.0);
+        let fits = truth.is_some_and(|truth| truth.1 == machine.history);
+        let holds = machine.slot == slot.0;
         let peer = self.peers.get_mut(&id).expect("peers are never removed");
         let forward = slot.0 > peer.machine.slot;
         if peer.machine.slot > 0 {
             self.counts.installs += 1;
         }
-        (peer.machine, peer.snapshot_at) = (machine, slot.0);
+        peer.machine = machine;
+        peer.snapshot_at = slot.0;
         self.trace(|_| format!("{id} is set to slot {slot}"));
         if !fits || !holds {
             self.fail(Check::Agreement, format!("peer {id} is set to another slot {slot}"));
@@ -306,7 +307,8 @@ impl GroupWorld {
     /// Checks that the sender's disk has everything that a message promises.
     fn check_message(&mut self, id: PeerId, envelope: &Envelope) {
         let peer = &self.peers[&id];
-        let (view, life) = (&peer.disk.view, peer.life);
+        let view = &peer.disk.view;
+        let life = peer.life;
         let decided = peer.node.as_ref().map_or(Slot(0), Node::decided);
         let covered = match &envelope.body {
             Body::Prepare { ballot, .. }

@@ -12,7 +12,8 @@ use crate::world::{GroupEvent, GroupWorld};
 impl GroupWorld {
     pub(crate) fn client(&mut self, number: u32) {
         let at = number as usize;
-        let (now, calm) = (self.now, self.calm);
+        let now = self.now;
+        let calm = self.calm;
         let mut client = self.clients[at].clone();
         if !client.waits {
             // After the faults end, a client stops once it has one result.
@@ -107,7 +108,8 @@ impl GroupWorld {
 
     /// The outcome of a proposal is unknown, so its client soon retries at a random peer.
     pub(crate) fn lost(&mut self, number: u32, sequence: u64) {
-        let (now, soon) = (self.now, self.dice.between(1, 20) * MILLI);
+        let now = self.now;
+        let soon = self.dice.between(1, 20) * MILLI;
         let client = &mut self.clients[number as usize];
         if client.waits && sequence == client.known + 1 {
             client.target = None;

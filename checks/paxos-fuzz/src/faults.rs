@@ -168,7 +168,8 @@ impl GroupWorld {
         let (out, by) = self.replacing?;
         let mut group = self.truth.last_group()?.clone();
         let member = group.members.iter_mut().find(|member| member.id == out)?;
-        (member.id, member.incarnation) = (by, self.replacing_by);
+        member.id = by;
+        member.incarnation = self.replacing_by;
         Some(group)
     }
 

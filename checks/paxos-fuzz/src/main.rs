@@ -143,7 +143,8 @@ fn report(low: u64, high: u64, begun: Instant, total: Total) -> ExitCode {
 }
 
 fn worker(next: &AtomicU64, high: u64, total: &Total) {
-    let (mut counts, mut findings) = (Counts::default(), Vec::new());
+    let mut counts = Counts::default();
+    let mut findings = Vec::new();
     loop {
         let seed = next.fetch_add(1, Ordering::Relaxed);
         if seed >= high {

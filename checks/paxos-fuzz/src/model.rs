@@ -192,7 +192,8 @@ impl ModelState {
         };
         for id in 1..=3 {
             let durable = vec![Record::Group(group())];
-            let (node, now) = (start(PeerId(id), Time(0), &durable)?, Time(0));
+            let node = start(PeerId(id), Time(0), &durable)?;
+            let now = Time(0);
             let process =
                 Process { node, now, durable, queue: VecDeque::new(), applied: Vec::new() };
             state.peers.push((0, Rc::new(process)));

@@ -141,7 +141,8 @@ impl GroupWorld {
 
     pub(crate) fn trace(&self, line: impl FnOnce(&Self) -> String) {
         if self.trace {
-            let (seconds, micros) = (self.now / 1_000_000, self.now % 1_000_000);
+            let seconds = self.now / 1_000_000;
+            let micros = self.now % 1_000_000;
             println!("{seconds}.{micros:06} {}", line(self));
         }
     }
@@ -190,7 +191,8 @@ impl GroupWorld {
     }
 
     fn deliver(&mut self, envelope: Envelope) {
-        let (from, to) = (envelope.from, envelope.to);
+        let from = envelope.from;
+        let to = envelope.to;
         let peer = &self.peers[&to];
         if !peer.is_up() {
             self.counts.lost += 1;
@@ -241,7 +243,9 @@ impl GroupWorld {
         peer.new_clock(&mut self.dice);
         peer.machine = ToyMachine::default();
         peer.snapshot_at = 0;
-        (peer.tick_at, peer.disk_busy, peer.dies_after) = (None, false, None);
+        peer.tick_at = None;
+        peer.disk_busy = false;
+        peer.dies_after = None;
         peer.paused_until = 0;
         peer.proposals.clear();
         peer.written = peer.disk.view.promised;
@@ -254,7 +258,8 @@ impl GroupWorld {
             founds: true,
             seed: self.dice.bytes(),
         };
-        let (promised, known) = (peer.disk.view.promised, peer.disk.view.known());
+        let promised = peer.disk.view.promised;
+        let known = peer.disk.view.known();
         let stored = peer.disk.stored();
         let node = Node::with_sizes(peer.clock(self.now), setup, self.plan.sizes, stored);
         self.trace(|_| format!("{id} starts"));

@@ -16,7 +16,8 @@ pub struct Clock {
 
 // The fastest and the slowest clock differ by just less than the bound that leases assume.
 const _: () = {
-    let (fast, slow) = (1_000_000 + MAX_DRIFT_PPM, 1_000_000 - MAX_DRIFT_PPM);
+    let fast = 1_000_000 + MAX_DRIFT_PPM;
+    let slow = 1_000_000 - MAX_DRIFT_PPM;
     assert!((fast - slow) * (CLOCK_RATE_PARTS as i64) < slow);
     assert!((fast - slow + 200) * (CLOCK_RATE_PARTS as i64) > slow);
 };

@@ -118,14 +118,17 @@ impl Decisions {
     /// the crashed master.
     pub fn new_points(&mut self, state: &State) -> Vec<(CrashPoint, ServerId)> {
         let mut points = Vec::new();
-        let (mut waiting, mut owners) = (BTreeMap::new(), BTreeMap::new());
+        let mut waiting = BTreeMap::new();
+        let mut owners = BTreeMap::new();
         for tablet in state.tables().iter().flat_map(|record| &record.table.tablets) {
             let place = (tablet.table, tablet.first.0);
             owners.insert(place, tablet.owner);
             if matches!(tablet.state, TabletState::Down | TabletState::Recovering) {
                 let planned = state.recoveries().by_master(tablet.owner).is_some();
                 waiting.insert(tablet.owner, planned);
-            } else if (self.owners.get(&place))
+            } else if self
+                .owners
+                .get(&place)
                 .is_some_and(|before| *before != tablet.owner && self.waiting.contains_key(before))
             {
                 points.push((CrashPoint::Committed, tablet.owner));
@@ -145,7 +148,8 @@ impl Decisions {
             masters: self.most.masters.max(waiting.len()),
             partitions: self.most.partitions.max(partitions.unwrap_or(0)),
         };
-        (self.waiting, self.owners) = (waiting, owners);
+        self.waiting = waiting;
+        self.owners = owners;
         points
     }
 }

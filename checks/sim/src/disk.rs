@@ -154,7 +154,8 @@ impl CoordinatorDisk {
 
     /// Simulates a kill: keeps a random prefix of the pending writes.
     pub fn crash(&mut self, rng: &mut Rng) {
-        (self.syncing, self.slow) = (None, 1);
+        self.syncing = None;
+        self.slow = 1;
         let steps = |job: &DiskJob| match job.snapshot {
             Some(_) => 1,
             None => job.records.len(),

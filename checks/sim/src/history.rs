@@ -54,7 +54,8 @@ pub enum Invocation {
 impl Invocation {
     /// An unconditional write.
     pub(crate) fn write(value: impl Into<Vec<u8>>) -> Self {
-        let (value, rules) = (value.into(), RejectRules::default());
+        let value = value.into();
+        let rules = RejectRules::default();
         Self::Write { value, rules }
     }
 
@@ -266,7 +267,8 @@ impl History {
     ) {
         let ticket = self.invoke_at(invoked, client, place, Invocation::Read);
         let operation = &mut self.operations[ticket.key][ticket.operation];
-        (operation.returned, operation.outcome) = (returned, outcome);
+        operation.returned = returned;
+        operation.outcome = outcome;
     }
 
     /// Returns a new stamp.

@@ -90,7 +90,9 @@ pub fn shortfall(state: &State, master: ServerId) -> usize {
 /// The tablets that a master owns, or owned when it died, except those of dropped tables.
 #[must_use]
 pub fn tablets(state: &State, owner: ServerId) -> Vec<Tablet> {
-    (state.tables().iter())
+    state
+        .tables()
+        .iter()
         .filter(|record| record.dropping.is_none())
         .flat_map(|record| &record.table.tablets)
         .filter(|tablet| tablet.owner == owner)
@@ -316,7 +318,8 @@ pub fn full_masters(world: &World, state: &State) -> Vec<ServerId> {
     let least = 3 * u64::from(world.config.settings.segment_size);
     let replicas = usize::from(world.config.settings.replicas);
     // The backups with spare frames.
-    let backups = (world.server_machines())
+    let backups = world
+        .server_machines()
         .filter_map(|machine| Some((machine, world.server(machine)?.backup()?)))
         .filter(|(_, backup)| !backup.has_few_frames());
     let spare: Vec<usize> = backups.map(|(machine, _)| machine).collect();

@@ -179,7 +179,8 @@ mod tests {
                 ttl: Some(Duration::from_millis(left)),
                 is_counter: false,
             });
-            let (asked, answered) = (Micros(ms * 1_000), Micros(ms * 1_000 + 1));
+            let asked = Micros(ms * 1_000);
+            let answered = Micros(ms * 1_000 + 1);
             life.sightings.push(Sighting { asked, answered, found });
         }
         life.check().err().unwrap_or_default()

@@ -318,7 +318,8 @@ impl Totals {
             "within the promise: {some} seeds with a master to recover, {several} with several at a time, \
              {shared} with a log in several partitions"
         );
-        let (mixed, raised) = (self.mixed, self.raised);
+        let mixed = self.mixed;
+        let raised = self.raised;
         println!("mixed versions in {mixed} seeds; the cluster version rose in {raised} of them");
         let (committed, aborted) = self.moves;
         println!(

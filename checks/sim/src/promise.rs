@@ -65,7 +65,8 @@ pub fn lost(world: &World, state: &State, master: ServerId, losses: &BTreeSet<us
     };
     let down = inspect::down(world).into_iter();
     Lost {
-        down: (down.filter(|machine| world.has_frames(*machine)))
+        down: down
+            .filter(|machine| world.has_frames(*machine))
             .filter(|machine| elsewhere(machine) && !is_counted(machine))
             .collect(),
         gone: gone.filter(elsewhere).count(),
@@ -143,7 +144,8 @@ fn running(world: &World, stays: impl Fn(usize) -> bool) -> BTreeSet<ServerId> {
         let mut doomed = world.doomed.iter();
         doomed.any(|(one, until)| *one == server && *until > now)
     };
-    (world.server_machines())
+    world
+        .server_machines()
         .filter(|machine| stays(*machine) && !world.is_dying(*machine))
         .filter_map(|machine| world.server(machine))
         .filter(|node| !node.stopped() && !is_doomed(node.server()))

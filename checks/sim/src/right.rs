@@ -22,7 +22,8 @@ impl World {
         let Some(SimNode::Server(node)) = self.node_mut(process) else {
             return;
         };
-        let (told, wrongs) = (node.watch.take_told(), node.watch.take_wrongs());
+        let told = node.watch.take_told();
+        let wrongs = node.watch.take_wrongs();
         let master = node.server();
         self.wrongs.extend(wrongs);
         if !told {

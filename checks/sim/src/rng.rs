@@ -120,7 +120,8 @@ mod tests {
 
     #[test]
     fn a_forked_stream_leaves_the_first_alone() {
-        let (mut one, mut two) = (Rng::new(3), Rng::new(3));
+        let mut one = Rng::new(3);
+        let mut two = Rng::new(3);
         let mut fork = one.fork(1);
         fork.bits();
         assert_eq!(one.bits(), two.bits());

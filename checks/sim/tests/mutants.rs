@@ -73,7 +73,7 @@ fn every_planted_fault_is_caught() {
     let has_own = |mutant: &&Mutant| own.iter().any(|(one, _)| one == *mutant);
     let needs_tellers = |mutant: &&Mutant| OF_TRANSACTIONS.iter().any(|(one, _)| one == *mutant);
     let needs_fronts = |mutant: &&Mutant| OF_FRONTS.iter().any(|(one, ..)| one == *mutant);
-    let here = (all.iter()).filter(|one| {
+    let here = all.iter().filter(|one| {
         !is_elsewhere(one) && !has_own(one) && !needs_tellers(one) && !needs_fronts(one)
     });
     // A fault is planted in one thread.

@@ -19,7 +19,8 @@ fn options(seed: u64, lines: Lines) -> Options {
 #[test]
 fn a_seed_gives_the_same_bytes_twice() {
     let seed = 3;
-    let (one, two) = (play(seed, Lines::No), play(seed, Lines::Last(50)));
+    let one = play(seed, Lines::No);
+    let two = play(seed, Lines::Last(50));
     assert!(one.events > 500, "the seed did something");
     assert_eq!(one.trace, two.trace);
     assert_eq!(
@@ -33,7 +34,10 @@ fn a_seed_gives_the_same_bytes_twice() {
 
 #[test]
 fn nothing_is_found_in_the_first_seeds() {
-    let (mut operations, mut refused, mut recoveries, mut faults) = (0, 0, 0, 0);
+    let mut operations = 0;
+    let mut refused = 0;
+    let mut recoveries = 0;
+    let mut faults = 0;
     for seed in 0..SEEDS {
         let report = play(seed, Lines::No);
         assert_eq!(report.findings, Vec::<String>::new(), "seed {seed}");

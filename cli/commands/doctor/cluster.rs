@@ -65,7 +65,8 @@ pub(super) fn processes(view: &ClusterView, processes: &[Process]) -> Vec<Findin
 }
 
 pub(super) fn copies(view: &ClusterView) -> Vec<Finding> {
-    let (status, mut findings) = (&view.status, Vec::new());
+    let status = &view.status;
+    let mut findings = Vec::new();
     if up_servers(view).next().is_none() {
         findings.push((Problem, "no server is up: start some".to_owned()));
     }
@@ -81,7 +82,8 @@ pub(super) fn copies(view: &ClusterView) -> Vec<Finding> {
         findings.push((severity, format!("the recovery of server {} {how}", one.master)));
     }
     for one in up_servers(view) {
-        let (id, stats) = (one.entry.server, one.heartbeat.as_ref().and_then(|one| one.master));
+        let id = one.entry.server;
+        let stats = one.heartbeat.as_ref().and_then(|one| one.master);
         let (lacking, corrupt) = stats.map_or((0, 0), |one| (one.under_replicated, one.rotten));
         if lacking > 0 {
             let text = format!(

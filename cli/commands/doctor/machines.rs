@@ -37,7 +37,8 @@ impl Machine {
 pub(super) fn limits(machines: &[Machine]) -> Vec<Finding> {
     let short = machines.iter().filter(|one| one.report.files_allowed < one.report.files_needed);
     let findings = short.map(|Machine { process, report, .. }| {
-        let (allowed, needed) = (report.files_allowed, report.files_needed);
+        let allowed = report.files_allowed;
+        let needed = report.files_needed;
         let text = format!(
             "{process} may open {allowed} files, and all its connections would need {needed}: \
              raise its hard limit (LimitNOFILE, ulimit -Hn), and restart it"

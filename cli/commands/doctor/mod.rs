@@ -53,7 +53,8 @@ impl DoctorArgs {
         let credentials = &self.connect.credentials;
         let coordinators = CoordinatorClient::of(&self.connect)?;
         let view = crate::http::view(&coordinators).await?;
-        let (identity, listeners) = (credentials.identity()?, listeners(&view.status));
+        let identity = credentials.identity()?;
+        let listeners = listeners(&view.status);
         identity.join(view.status.cluster);
         let addresses = listeners.iter().filter_map(|(_, at)| at.parse().ok());
         let certificates = Certificates::collect(credentials, addresses).await?;
@@ -85,12 +86,15 @@ fn report(
     checks: impl IntoIterator<Item = (&'static str, Vec<Finding>)>,
     output: Printer,
 ) -> Result<(), Failure> {
-    let (mut lines, mut objects, mut failed) = (Vec::new(), Vec::new(), Vec::new());
+    let mut lines = Vec::new();
+    let mut objects = Vec::new();
+    let mut failed = Vec::new();
     for (check, mut findings) in checks {
         findings.sort_by_key(|(severity, _)| std::cmp::Reverse(*severity));
         let worst = findings.first().map(|(severity, _)| *severity);
         failed.extend((worst == Some(Severity::Problem)).then_some(check));
-        let (result, count) = (Severity::name(worst), findings.len());
+        let result = Severity::name(worst);
+        let count = findings.len();
         lines.push(format!("{result:<8} {check}"));
         let shown = findings.iter().take(MAX_FINDINGS_SHOWN);
         lines.extend(shown.map(|(_, text)| format!("         - {}", one_line(text))));

@@ -10,7 +10,8 @@ use super::{InspectArgs, Servers, age, client_cells, unexpected};
 
 pub(crate) async fn clients(args: &InspectArgs, output: Printer) -> Result<(), Failure> {
     let mut servers = Servers::connect(&args.connect, output).await?;
-    let (mut all, mut total) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut total = 0;
     for (server, answer) in servers.ask(output, |_| InspectRequest::Clients).await? {
         let InspectResponse::Clients { open, busiest } = answer else {
             return Err(unexpected(server));

@@ -48,7 +48,8 @@ impl Servers {
     /// Warns of recoveries, because their keys and clients show nowhere.
     async fn connect(args: &ConnectArgs, output: Printer) -> Result<Self, Failure> {
         let coordinators = CoordinatorClient::of(args)?;
-        let (status, identity) = (coordinators.status().await?, args.credentials.identity()?);
+        let status = coordinators.status().await?;
+        let identity = args.credentials.identity()?;
         let mut states = status.servers.iter().map(|one| one.entry.state);
         if !states.any(|state| state == ServerState::Up) {
             return Err(FailureKind::Unavailable.saying("no server is up: see `ramkeep doctor`"));
@@ -79,7 +80,8 @@ impl Servers {
             let request = request(server);
             async move { (server, async { call(caller?, request).await }.await) }
         });
-        let (mut answers, mut failures) = (Vec::new(), Vec::new());
+        let mut answers = Vec::new();
+        let mut failures = Vec::new();
         for (server, outcome) in join_all(asked).await {
             match outcome {
                 Ok((caller, answer)) => {
@@ -125,8 +127,8 @@ async fn call(
     request: InspectRequest,
 ) -> Result<(Caller, InspectResponse), Failure> {
     let question = postcards::encode(&request);
-    let answer = (caller.call(Kind::InspectRequest, &question, SERVER_PATIENCE).await)
-        .map_err(call_failed)?;
+    let answer =
+        caller.call(Kind::InspectRequest, &question, SERVER_PATIENCE).await.map_err(call_failed)?;
     Ok((caller, postcards::decode(&answer).map_err(Failure::new)?))
 }
 

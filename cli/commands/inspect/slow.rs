@@ -15,7 +15,8 @@ pub(crate) async fn slow(args: &InspectArgs, output: Printer) -> Result<(), Fail
         };
         all.extend(batches.into_iter().map(|one| (server, one)));
     }
-    let (total, tables) = (all.len(), servers.table_names().await?);
+    let total = all.len();
+    let tables = servers.table_names().await?;
     all.sort_by_key(|(_, one)| one.age_us);
     all.truncate(args.rows);
     let mut columns = Columns::new([
@@ -35,7 +36,8 @@ pub(crate) async fn slow(args: &InspectArgs, output: Printer) -> Result<(), Fail
         let [executing, waiting] =
             [one.executing_us, one.waiting_us].map(|us| format!("{:.1} ms", us as f64 / 1e3));
         let [reads, writes] = [one.reads, one.writes].map(|count| count.to_string());
-        let (ago, table) = (age(one.age_us), tables.text(one.table));
+        let ago = age(one.age_us);
+        let table = tables.text(one.table);
         columns.row([
             ago,
             server.to_string(),
@@ -59,7 +61,8 @@ pub(crate) async fn slow(args: &InspectArgs, output: Printer) -> Result<(), Fail
             "name": one.client.certified,
         }));
     }
-    let (shown, slow_ms) = (all.len(), SLOW_US / 1_000);
+    let shown = all.len();
+    let slow_ms = SLOW_US / 1_000;
     let text = match total {
         0 => format!("no running master has taken {slow_ms} ms for an answer"),
         _ => format!(

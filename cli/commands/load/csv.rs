@@ -147,7 +147,8 @@ impl CsvFile {
     }
 
     fn read_first_rows(&mut self, heading: &SplitRecord) -> Result<(), String> {
-        let (mut rows, mut error) = (Vec::new(), None);
+        let mut rows = Vec::new();
+        let mut error = None;
         while rows.len() < FIRST_ROWS
             && let Some(row) = self.row().map_err(|why| error = Some(why)).ok().flatten()
         {
@@ -199,7 +200,8 @@ impl CsvFile {
             && let Some(line) = self.lines.peek(0)?
             && tsv::opens_a_quote(&line.bytes)
         {
-            let (line, ambiguities) = (line.number, &self.ambiguities);
+            let line = line.number;
+            let ambiguities = &self.ambiguities;
             self.dialect.quotes =
                 tsv::quotes(&mut self.lines, line, self.dialect, columns, ambiguities);
             self.quotes_are_open = false;
@@ -234,7 +236,8 @@ impl CsvFile {
 
     /// Says that a row has the wrong number of fields, and names the likely causes.
     fn misfit(&self, record: &SplitRecord) -> String {
-        let (line, columns) = (record.line, self.columns.len());
+        let line = record.line;
+        let columns = self.columns.len();
         let fields = record.width().max(record.fields.len().min(columns));
         let hides_quote = |field: &Field| field.is_padded() && field.text.trim().starts_with('"');
         let advice = if self.dialect.quotes == Quotes::Text {

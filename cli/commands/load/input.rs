@@ -116,7 +116,7 @@ impl<R: BufRead> Read for Transcoded<R> {
             let bytes = self.input.fill_buf()?;
             let last = bytes.is_empty();
             let (result, read, written) =
-                (self.decoder).decode_to_utf8_without_replacement(bytes, out, last);
+                self.decoder.decode_to_utf8_without_replacement(bytes, out, last);
             self.input.consume(read);
             match result {
                 DecoderResult::Malformed(..) => self.state = Transcoding::Malformed,

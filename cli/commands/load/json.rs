@@ -127,8 +127,11 @@ impl JsonValues {
 
     /// Takes one value: as it is written, and without white space between its tokens.
     fn value(&mut self) -> Result<(Vec<u8>, Vec<u8>), String> {
-        let (mut written, mut compact) = (Vec::new(), Vec::new());
-        let (mut depth, mut in_string, mut escaped) = (0_usize, false, false);
+        let mut written = Vec::new();
+        let mut compact = Vec::new();
+        let mut depth = 0_usize;
+        let mut in_string = false;
+        let mut escaped = false;
         while written.len() <= MAX_LINE
             && let Some(byte) = self.peek()?
         {

@@ -132,7 +132,8 @@ fn open(path: &Path) -> Result<(Box<dyn Read>, ProgressBar), Failure> {
 }
 
 fn report(output: Printer, table: &str, loaded: &Loaded, elapsed: Duration) -> Result<(), Failure> {
-    let (stored, replaced) = (loaded.stored(), loaded.rows - loaded.stored());
+    let stored = loaded.stored();
+    let replaced = loaded.rows - loaded.stored();
     if let Some(line) = loaded.first_repeat {
         let message = format!(
             "{replaced} of {} rows replaced an earlier row with the same key, first on line \

@@ -99,16 +99,23 @@ impl Dialect {
         let Some(first) = lines.peek(before)?.map(|line| line.number) else {
             return Ok(None);
         };
-        let (trims, quotes) = (self.spaces == Spaces::Trim, self.quotes == Quotes::Csv);
-        let (mut fields, mut field) = (Vec::new(), Field::default());
-        let (mut state, mut opened, mut taken, mut bytes) = (Plain, first, 0, 0);
+        let trims = self.spaces == Spaces::Trim;
+        let quotes = self.quotes == Quotes::Csv;
+        let mut fields = Vec::new();
+        let mut field = Field::default();
+        let mut state = Plain;
+        let mut opened = first;
+        let mut taken = 0;
+        let mut bytes = 0;
         loop {
             let line = lines.peek(before + taken)?;
             let line = line.ok_or_else(|| bad_quote(opened, "never closes"))?;
             for one in line.text()?.chars() {
                 match (state, one) {
                     (Plain, '"') if quotes && field.text.is_empty() => {
-                        (state, opened, field.is_quoted) = (Quoted, line.number, true);
+                        state = Quoted;
+                        opened = line.number;
+                        field.is_quoted = true;
                     }
                     (Quoted, '"') => state = AfterQuote,
                     (Plain | AfterQuote | Closed, _) if one == self.delimiter => {
@@ -128,7 +135,8 @@ impl Dialect {
                     }
                 }
             }
-            (taken, bytes) = (taken + 1, bytes + line.bytes.len() + line.end.len());
+            taken = taken + 1;
+            bytes = bytes + line.bytes.len() + line.end.len();
             if state != Quoted {
                 break;
             }

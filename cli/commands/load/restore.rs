@@ -62,7 +62,9 @@ impl<'a> Restore<'a> {
 
     /// Prints the counts.
     pub(super) fn report(&self, output: Printer, elapsed: Duration) -> Result<(), Failure> {
-        let (table, rows, bytes) = (self.table.name(), self.restored + self.present, self.bytes);
+        let table = self.table.name();
+        let rows = self.restored + self.present;
+        let bytes = self.bytes;
         if rows == 0 {
             let message = "the input has no lines; a scan that fails at once prints none either, \
                            so check its exit code";
@@ -108,7 +110,10 @@ impl<'a> Restore<'a> {
         large: &mut CollectionRows<'_>,
         bar: &ProgressBar,
     ) -> Result<(), Failure> {
-        let (mut batch, mut keys, mut bytes, mut end) = (Vec::new(), HashSet::new(), 0, Ok(()));
+        let mut batch = Vec::new();
+        let mut keys = HashSet::new();
+        let mut bytes = 0;
+        let mut end = Ok(());
         for one in rows.map_while(|row| row.map_err(|why| end = Err(why)).ok()) {
             // The writes of a batch run in any order, so a batch has each key once.
             let is_full = batch.len() == BATCH_ROWS || bytes >= BATCH_BYTES || large.is_full();
@@ -220,7 +225,8 @@ impl<'a> Restore<'a> {
         let items =
             batch.iter().map(|one| (&one.row.key, restored(one, one.row.object().value, now)));
         let results = self.table.multi_restore(&items.collect::<Vec<_>>()).await;
-        let (mut rejected, mut failed) = (Vec::new(), None);
+        let mut rejected = Vec::new();
+        let mut failed = None;
         for ((one, result), before) in batch.iter().zip(results).zip(before) {
             match result {
                 Ok(_) => {
@@ -281,7 +287,8 @@ fn restored<'v>(one: &VersionedRow, value: NewValue<'v>, now: SystemTime) -> Res
 
 /// Why the table lacks a row that it has rejected. `found` is the object of the row's key.
 fn conflict(one: &VersionedRow, found: Option<&Object>) -> Option<Failure> {
-    let (wanted, version) = (one.row.object(), one.version);
+    let wanted = one.row.object();
+    let version = one.version;
     let what = match found {
         None if wanted.ttl.is_some() => return None,
         None => format!("was removed at version {version} or above"),

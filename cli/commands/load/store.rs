@@ -51,7 +51,9 @@ impl Loaded {
         large: &mut CollectionRows<'_>,
         bar: &ProgressBar,
     ) -> Result<(), Failure> {
-        let (mut batch, mut bytes, mut end) = (Vec::new(), 0, Ok(()));
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        let mut end = Ok(());
         for row in rows.map_while(|row| row.map_err(|why| end = Err(why)).ok()) {
             if large.is_ready(&row.key) {
                 self.write_all(connect, table, &mut batch, large).await?;
@@ -138,7 +140,8 @@ impl Loaded {
         batch: &[Row],
     ) -> Result<(), Failure> {
         // The writes of a batch run in any order, so each key is sent once, with its last value.
-        let (mut indexes, mut items) = (HashMap::new(), Vec::new());
+        let mut indexes = HashMap::new();
+        let mut items = Vec::new();
         for row in batch {
             let index = *indexes.entry(&row.key).or_insert(items.len());
             match items.get_mut(index) {

@@ -90,7 +90,8 @@ impl TextLines {
         let end = loop {
             let buffer = self.input.fill_buf()?;
             let at = buffer.iter().position(|byte| matches!(byte, b'\n' | b'\r'));
-            let (len, end) = (at.unwrap_or(buffer.len()), at.map(|at| buffer[at]));
+            let len = at.unwrap_or(buffer.len());
+            let end = at.map(|at| buffer[at]);
             bytes.extend_from_slice(&buffer[..len]);
             self.input.consume(len + usize::from(end.is_some()));
             if bytes.len() > MAX_LINE {

@@ -36,7 +36,8 @@ pub(super) fn delimiter(
 ) -> Result<char, String> {
     if let Some(heading) = lines.peek(0)?.filter(|line| !line.bytes.contains(&b'\t'))
         && let (line, Ok(Some(delimiter))) = (heading.number, delimiter_of(heading))
-        && (trial(lines, Dialect { delimiter, ..dialect }, None).fails_after)
+        && trial(lines, Dialect { delimiter, ..dialect }, None)
+            .fails_after
             .is_none_or(|fit| fit > 1)
     {
         let what = format!(
@@ -84,7 +85,9 @@ pub(super) fn quotes(
 }
 
 fn trial(lines: &mut TextLines, dialect: Dialect, mut columns: Option<usize>) -> QuotesTrial {
-    let (mut trial, mut before, mut bytes) = (QuotesTrial::default(), 0, 0);
+    let mut trial = QuotesTrial::default();
+    let mut before = 0;
+    let mut bytes = 0;
     while bytes < TRIAL_BYTES {
         let record = match dialect.split(lines, before) {
             Ok(None) => break,
@@ -103,7 +106,8 @@ fn trial(lines: &mut TextLines, dialect: Dialect, mut columns: Option<usize>) ->
             trial.stray |= !field.is_quoted;
         }
         trial.spans |= record.lines > 1;
-        (before, bytes) = (before + record.lines, bytes + record.bytes);
+        before = before + record.lines;
+        bytes = bytes + record.bytes;
     }
     trial
 }

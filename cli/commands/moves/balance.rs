@@ -51,7 +51,8 @@ impl BalanceArgs {
         if matches!(self, Self::Now { no_wait: false, .. }) {
             until_even(&coordinators, output).await?;
         }
-        let (status, report) = (coordinators.status().await?, coordinators.moves().await?);
+        let status = coordinators.status().await?;
+        let report = coordinators.moves().await?;
         Ok(output.line(text(&status, &report).trim_end(), &progress::json(&status, &report))?)
     }
 }
@@ -87,7 +88,8 @@ fn text(status: &ClusterStatus, report: &MovesReport) -> String {
         Balancing::On => "on",
     };
     let evenness = if report.is_even { "even" } else { "not even" };
-    let (progress, masters) = (progress::text(status, report), masters(status, report));
+    let progress = progress::text(status, report);
+    let masters = masters(status, report);
     let text = format!("Balancing is {setting}; the masters are {evenness}\n{progress}\n{masters}");
     let mut columns = Columns::new(["move", "from", "to", "sent", "state"]);
     for one in &report.moves {

@@ -36,7 +36,8 @@ async fn warn_of_domains(
     server: ServerId,
     output: Printer,
 ) -> Result<(), Failure> {
-    let (status, each) = (coordinators.status().await?, coordinators.domains().await?);
+    let status = coordinators.status().await?;
+    let each = coordinators.domains().await?;
     let survived = |draining: &[ServerId]| {
         let domains = Domains::of(&status, each.as_deref().unwrap_or_default(), draining, &[]);
         domains.promise.possible.domains
@@ -55,13 +56,15 @@ async fn warn_of_domains(
 
 impl DrainArgs {
     pub(crate) async fn run(&self, output: Printer) -> Result<(), Failure> {
-        let (server, drains) = (ServerId(self.server.id), true);
+        let server = ServerId(self.server.id);
+        let drains = true;
         let coordinators = connect(&self.server.connect).await?;
         coordinators.ask(&Request::SetDraining { server, drains }).await?;
         warn_of_domains(&coordinators, server, output).await?;
         let mut waiting = Waiting::new(output, "draining");
         loop {
-            let (status, moves) = (coordinators.status().await?, coordinators.moves().await?);
+            let status = coordinators.status().await?;
+            let moves = coordinators.moves().await?;
             if !moves.draining.contains(&server) {
                 let why = format!("server {server} has crashed, or was undrained");
                 return Err(FailureKind::Unavailable.saying(why));
@@ -85,7 +88,8 @@ impl DrainArgs {
 
 impl UndrainArgs {
     pub(crate) async fn run(&self, output: Printer) -> Result<(), Failure> {
-        let (server, drains) = (ServerId(self.id), false);
+        let server = ServerId(self.id);
+        let drains = false;
         let coordinators = connect(&self.connect).await?;
         coordinators.ask(&Request::SetDraining { server, drains }).await?;
         let text = format!("server {server} takes tablets and replicas");

@@ -33,7 +33,8 @@ struct Waiting {
 
 impl Waiting {
     fn new(output: Printer, topic: &'static str) -> Self {
-        let (told, tell_at) = (String::new(), Instant::now() + TELL_AFTER);
+        let told = String::new();
+        let tell_at = Instant::now() + TELL_AFTER;
         Self { output, topic, told, tell_at }
     }
 
@@ -41,7 +42,8 @@ impl Waiting {
     async fn pause(&mut self, reason: String) {
         if reason != self.told && self.tell_at <= Instant::now() {
             self.output.warn(self.topic, &reason);
-            (self.told, self.tell_at) = (reason, Instant::now() + TELL_AFTER);
+            self.told = reason;
+            self.tell_at = Instant::now() + TELL_AFTER;
         }
         tokio::time::sleep(POLL).await;
     }

@@ -46,7 +46,9 @@ pub(crate) fn text(status: &ClusterStatus, report: &MovesReport) -> String {
         None => format!("Draining: server {server} is drained, and can be stopped\n"),
     });
     let open = report.moves.iter().filter(|one| !one.is_closed).map(|one| {
-        let (from, to, sent) = (one.what.from, one.what.to, Size(one.bytes));
+        let from = one.what.from;
+        let to = one.what.to;
+        let sent = Size(one.bytes);
         format!("Moving: from server {from} to server {to}, {sent} so far\n")
     });
     let obstacle = report.obstacle.iter();

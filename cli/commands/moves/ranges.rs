@@ -58,7 +58,8 @@ impl MoveArgs {
     /// Moves the pieces of one owner after those of the other.
     pub(crate) async fn run(&self, output: Printer) -> Result<(), Failure> {
         let table = self.connect.table(&self.table).await?.id();
-        let (coordinators, to) = (connect(&self.connect).await?, ServerId(self.to));
+        let coordinators = connect(&self.connect).await?;
+        let to = ServerId(self.to);
         if coordinators.moves().await?.balancing != Balancing::Off {
             output.warn(
                 "balancing",
@@ -90,7 +91,8 @@ impl MoveArgs {
                 break;
             }
         }
-        let (name, bytes) = (printable(&self.table), Size(made.iter().map(|one| one.bytes).sum()));
+        let name = printable(&self.table);
+        let bytes = Size(made.iter().map(|one| one.bytes).sum());
         let text = match made.first() {
             None => format!("server {to} has that range of table {name} already"),
             Some(one) if self.no_wait => {
@@ -105,7 +107,8 @@ impl MoveArgs {
     /// What the target lacks of the range, with its owners.
     fn pieces(&self, tablets: &[Tablet]) -> Vec<(ServerId, TabletGrant)> {
         let piece = |tablet: &Tablet| {
-            let (first, last) = (tablet.first.max(self.range.0), tablet.last.min(self.range.1));
+            let first = tablet.first.max(self.range.0);
+            let last = tablet.last.min(self.range.1);
             let range = TabletGrant { table: tablet.table, first, last };
             (first <= last && tablet.owner.0 != self.to).then_some((tablet.owner, range))
         };

@@ -29,7 +29,8 @@ pub(super) async fn accept_all(connect: &ConnectArgs, output: Printer) -> Result
         true => Ok(()),
         false => bar.suspend(|| output.line(power_loss_text(loss) + "; accepted", &Value::Null)),
     };
-    let (mut moved, mut before) = (Instant::now(), Vec::new());
+    let mut moved = Instant::now();
+    let mut before = Vec::new();
     let (status, is_settled) = loop {
         let status = coordinators.status().await?;
         let listed = coordinators.power_losses(&status).await?;
@@ -42,7 +43,8 @@ pub(super) async fn accept_all(connect: &ConnectArgs, output: Printer) -> Result
         }
         let now: Vec<_> = status.recoveries.iter().map(|one| one.master).collect();
         if now != before {
-            (moved, before) = (Instant::now(), now);
+            moved = Instant::now();
+            before = now;
         }
         let is_quiet = listed.is_empty() && !is_searching(&status);
         let has_stuck = status.recoveries.iter().any(|one| one.stuck);
@@ -104,7 +106,8 @@ fn report(accepted: &[PowerLoss], status: &ClusterStatus, output: Printer) -> Re
         count => format!("the losses of {count} servers are accepted"),
     };
     for one in &stuck {
-        let (master, why) = (one.master, &one.phase);
+        let master = one.master;
+        let why = &one.phase;
         text += &format!("\nthe recovery of server {master} is still stuck: {why}");
     }
     if !accepted.is_empty() {

@@ -78,7 +78,9 @@ fn login(url: &Url) -> Vec<Vec<u8>> {
     let decoded = |text| Vec::from_iter(percent_decode_str(text));
     let user = Some(decoded(url.username())).filter(|user| !user.is_empty());
     let user = user.or_else(|| Some(parameter(url, "username")?.into_bytes()));
-    let password = (url.password().map(decoded))
+    let password = url
+        .password()
+        .map(decoded)
         .or_else(|| Some(parameter(url, "password")?.into_bytes()))
         .or_else(|| Some(std::env::var_os(PASSWORD_VARIABLE)?.into_encoded_bytes()));
     user.into_iter().chain(password).collect()
@@ -107,7 +109,7 @@ impl CopyArgs {
             }),
             _ => return Err(wrong()),
         };
-        if (url.query_pairs()).any(|pair| !PARAMETERS.contains(&&*pair.0)) {
+        if url.query_pairs().any(|pair| !PARAMETERS.contains(&&*pair.0)) {
             let known = PARAMETERS.join(", ");
             let why = format!("the URL's parameters are ignored, except for {known}");
             output.warn("ignored", &why);
@@ -128,8 +130,8 @@ impl CopyArgs {
         let options = CopyOptions { replaces: self.replace, persists_fields: self.persist_fields };
         let began = Instant::now();
         let front = Front::new(self.connect.client().await?, FrontSettings::default());
-        let (bar, mut counts) =
-            (ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear), [0_u64; 3]);
+        let bar = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
+        let mut counts = [0_u64; 3];
         let mut tell = |db, key: &[u8], copied| {
             match copied {
                 Copied::Done => counts[0] += 1,
@@ -148,7 +150,8 @@ impl CopyArgs {
         };
         let ended = front.copy(&source, options, &mut tell).await;
         drop(bar);
-        let ([copied, kept, failed], seconds) = (counts, began.elapsed().as_secs_f64());
+        let [copied, kept, failed] = counts;
+        let seconds = began.elapsed().as_secs_f64();
         ended.map_err(|why| {
             Failure::new(why).because(format_args!(
                 "{copied} keys were copied; mend that, and run the copy again"

@@ -107,7 +107,8 @@ impl Follower {
     async fn reach(&mut self, connect: &ConnectArgs) -> Result<(Client, Access, u8), Failure> {
         loop {
             let reached = async {
-                let (client, status) = (connect.client().await?, self.coordinators.status().await?);
+                let client = connect.client().await?;
+                let status = self.coordinators.status().await?;
                 Ok((client, access(&self.coordinators).await?, status.settings.replicas))
             };
             match reached.await {
@@ -194,8 +195,8 @@ impl FrontArgs {
         if let Some(parent) = self.parent {
             process::die_with(parent, Signal::KILL)?;
         }
-        let (identity, mut signals) =
-            (connect.credentials.watched_identity()?, StopSignals::listen()?);
+        let identity = connect.credentials.watched_identity()?;
+        let mut signals = StopSignals::listen()?;
         if self.passwords.is_some() && !identity.is_operator() {
             return Err(Failure::usage(
                 "--passwords needs TLS: give the front a --certificate from `ramkeep cert resp`",
@@ -207,7 +208,8 @@ impl FrontArgs {
         let site =
             FrontSite { identity: identity.clone(), report: Arc::default(), lack: lack.clone() };
         let listener = self.bind(&identity)?;
-        let (port, served) = (self.http.bind(&identity)?, site.clone());
+        let port = self.http.bind(&identity)?;
+        let served = site.clone();
         let http = port.map(|port| port.serve(|| served)).transpose()?;
         systemd::ready("waiting for the cluster");
         let mut follower = Follower {

@@ -96,7 +96,8 @@ fn read_password(input: impl BufRead) -> Result<Vec<u8>, Failure> {
 
 impl PasswordArgs {
     pub(super) fn run(&self, output: Printer) -> Result<(), Failure> {
-        let (name, failed) = (&self.name, |why: io::Error| unusable(&self.passwords, why));
+        let name = &self.name;
+        let failed = |why: io::Error| unusable(&self.passwords, why);
         let password = (!self.remove).then(|| typed_password(output)).transpose()?;
         let file = self
             .passwords

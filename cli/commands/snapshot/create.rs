@@ -44,7 +44,8 @@ fn write_delay(text: &str) -> Result<Duration, String> {
 
 impl CreateArgs {
     pub(super) async fn run(&self, output: Printer) -> Result<(), Failure> {
-        let (start, place) = (Instant::now(), self.place.open()?);
+        let start = Instant::now();
+        let place = self.place.open()?;
         let cluster = admit(&CoordinatorClient::of(&self.connect)?).await?;
         let mut signals = StopSignals::listen()?;
         let activity = Activity::new("looking for the previous snapshot");
@@ -62,7 +63,8 @@ impl CreateArgs {
                 });
             }
         };
-        let (label, activity) = (draft.label().clone(), Activity::new("writing the manifest"));
+        let label = draft.label().clone();
+        let activity = Activity::new("writing the manifest");
         let manifest = draft.publish(&taken.cut, taken.time).await;
         drop(activity);
         let manifest = manifest.map_err(failure)?;

@@ -8,7 +8,8 @@ use super::clusters::warn_of_several;
 use super::{Activity, PlaceArgs, count, failure};
 
 pub(super) async fn run(place: &PlaceArgs, output: Printer) -> Result<(), Failure> {
-    let (place, activity) = (place.open()?, Activity::new("reading the manifests"));
+    let place = place.open()?;
+    let activity = Activity::new("reading the manifests");
     place.check_exists().await.map_err(failure)?;
     let catalog = Catalog::survey(&place).await.map_err(failure)?;
     let incomplete = catalog.incomplete(&place).await.map_err(failure)?;
@@ -41,7 +42,8 @@ pub(super) async fn run(place: &PlaceArgs, output: Printer) -> Result<(), Failur
     let mut text = match snapshots.len() {
         0 => format!("no snapshots in {place}"),
         all => {
-            let (all, bytes) = (count(all, "snapshot"), Size(catalog.bytes()));
+            let all = count(all, "snapshot");
+            let bytes = Size(catalog.bytes());
             format!("{columns}{all} in {bytes} of files")
         }
     };
@@ -77,6 +79,7 @@ pub(super) fn snapshot_json(label: &Label, manifest: Option<&Manifest>) -> Value
 }
 
 pub(super) fn describe(run: &Unfinished) -> String {
-    let (work, id) = (run.work, &run.id);
+    let work = run.work;
+    let id = &run.id;
     format!("the {work} {id} is unfinished: it still runs or was interrupted")
 }

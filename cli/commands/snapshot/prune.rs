@@ -37,7 +37,8 @@ impl PruneArgs {
             (None, Some(wanted)) => Selection::One(wanted),
             _ => return Err(Failure::usage("give either --keep or --snapshot")),
         };
-        let (place, activity) = (self.place.open()?, Activity::new("pruning"));
+        let place = self.place.open()?;
+        let activity = Activity::new("pruning");
         let pruned = prune(&place, selection, self.unfinished_for).await;
         drop(activity);
         let pruned = pruned.map_err(failure)?;

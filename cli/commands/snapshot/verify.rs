@@ -20,7 +20,8 @@ pub(crate) struct VerifyArgs {
 
 impl VerifyArgs {
     pub(super) async fn run(&self, output: Printer) -> Result<(), Failure> {
-        let (place, activity) = (self.place.open()?, Activity::counting("verifying"));
+        let place = self.place.open()?;
+        let activity = Activity::counting("verifying");
         let progress = |done, total| activity.show(done, total);
         let verified = verify(&place, self.snapshot.as_deref(), &progress).await;
         drop(activity);
@@ -66,6 +67,7 @@ fn line(finding: &Finding) -> String {
 }
 
 fn finding_json(finding: &Finding) -> Value {
-    let (problem, snapshots) = (finding.error.to_string(), ids(&finding.snapshots));
+    let problem = finding.error.to_string();
+    let snapshots = ids(&finding.snapshots);
     json!({ "file": finding.file, "problem": problem, "snapshots": snapshots })
 }

@@ -76,7 +76,8 @@ pub(crate) fn in_memory_note(servers: &[(u64, &DiskReport)]) -> Option<String> {
 /// The worst problem of a disk, with what to do.
 pub(crate) fn problem(id: u64, disk: &DiskReport) -> Option<String> {
     let time = |us| format_duration(Duration::from_micros(us));
-    let (rate, lag_ms) = (Size(disk.rate), disk.lag_us / 1_000);
+    let rate = Size(disk.rate);
+    let lag_ms = disk.lag_us / 1_000;
     let slowed = |why: String, flag: &str| {
         format!(
             "slowed: masters wait for the disk of server {id}, which writes {rate}/s, {why}: use a \

@@ -22,7 +22,8 @@ pub(crate) fn warnings(processes: &[Process]) -> String {
             );
         }
         if report.dropped_lines > 0 {
-            let (all, audit) = (report.dropped_lines, report.dropped_audit_lines);
+            let all = report.dropped_lines;
+            let audit = report.dropped_audit_lines;
             text += &format!(
                 "warning: {process} has dropped {all} lines of its log, {audit} of them of the \
                  audit: see whether the log's disk is full, or its reader stuck\n"

@@ -59,7 +59,8 @@ pub(crate) async fn run(args: &StatusArgs, output: Printer) -> Result<(), Failur
 }
 
 async fn of_server(args: &StatusArgs, address: &Address, output: Printer) -> Result<(), Failure> {
-    let (credentials, deadline) = (&args.connect.credentials, args.connect.deadline);
+    let credentials = &args.connect.credentials;
+    let deadline = args.connect.deadline;
     let identity = credentials.identity()?;
     let status = servers::ask(address, &identity, None, deadline).await?;
     let party = Party::server(status.server);
@@ -78,9 +79,11 @@ async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
     let coordinators = CoordinatorClient::of(&args.connect)?;
     let mut view = crate::http::view(&coordinators).await?;
     let ClusterView { status, power_losses: cut, domains, moves, version, ballot } = &mut view;
-    let (version, ballot) = (*version, *ballot);
+    let version = *version;
+    let ballot = *ballot;
     let beside = (&cut[..], domains.as_ref());
-    let (identity, listed) = (credentials.identity()?, status.clone());
+    let identity = credentials.identity()?;
+    let listed = status.clone();
     let ((certificates, processes), ()) = tokio::join!(
         async {
             // The handshakes come first: they make a process load a renewed certificate.
@@ -144,7 +147,8 @@ fn print(
     json["certificates"] = certificates.json();
     json["processes"] = json::processes(processes);
     let insecure = if insecure { INSECURE } else { "" };
-    let (expiring, health) = (certificates.warnings(), health::warnings(processes));
+    let expiring = certificates.warnings();
+    let health = health::warnings(processes);
     let text = format!("{insecure}{expiring}{health}{}", text.trim_end());
     Ok(output.line(text, &json)?)
 }

@@ -84,7 +84,8 @@ pub(crate) fn notes(status: &ClusterStatus, cut: &[PowerLoss], all: bool) -> Str
     let others = status.recoveries.iter();
     let others = others.filter(|report| cut.iter().all(|one| one.accept.master != report.master));
     let missing = others.filter_map(|report| {
-        let (master, loss) = (report.master, report.missing.as_ref()?);
+        let master = report.master;
+        let loss = report.missing.as_ref()?;
         let command = accept_command(master, loss);
         let what = match loss.tail {
             Some(LogPosition::ZERO) => "All",

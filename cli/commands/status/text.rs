@@ -48,7 +48,8 @@ pub(super) fn status(
     } else if status.tables == 0 {
         text.push_str("No tables\n\n");
     } else {
-        let (tables, counts) = (status.tables, tablet_counts(status));
+        let tables = status.tables;
+        let counts = tablet_counts(status);
         let _ = writeln!(text, "Tables: {tables} (--all lists them)\n{counts}");
     }
     if !status.recoveries.is_empty() {

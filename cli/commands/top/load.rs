@@ -94,7 +94,8 @@ impl ClusterLoad {
         let mut columns = Columns::new(HEADINGS);
         self.servers.iter().for_each(|one| columns.row(one.cells()));
         let reasons = String::from_iter(self.verdict.reasons.iter().map(|one| format!("{one}\n")));
-        let (headline, throughput) = (self.headline(), self.throughput());
+        let headline = self.headline();
+        let throughput = self.throughput();
         format!("{headline}\n{reasons}\n{columns}{throughput} operations a second")
     }
 

@@ -104,7 +104,9 @@ impl Screen {
             Ok(load) => {
                 self.history.push_front(load.throughput());
                 self.history.truncate(MAX_HISTORY);
-                (self.load, self.taken, self.failure) = (load, Instant::now(), None);
+                self.load = load;
+                self.taken = Instant::now();
+                self.failure = None;
                 self.scroll(0);
             }
             Err(failure) => self.failure = Some(one_line(&failure.to_string())),
@@ -118,7 +120,8 @@ impl Screen {
 
     /// The verdict, or that it is old.
     fn heading(&self) -> Vec<Line<'_>> {
-        let (age, verdict) = (self.taken.elapsed(), &self.load.verdict);
+        let age = self.taken.elapsed();
+        let verdict = &self.load.verdict;
         if self.failure.is_some() || age > self.interval + LATE {
             let why = self.failure.as_deref().unwrap_or("waiting for the leader");
             let text = format!("These figures are {} s old: {why}", age.as_secs());

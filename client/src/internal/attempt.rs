@@ -203,7 +203,8 @@ impl Attempt {
         };
         let mut value = Vec::with_capacity(17);
         watch.write(&mut value);
-        let (op, (table, key)) = (Op::Watch, of.clone());
+        let op = Op::Watch;
+        let (table, key) = of.clone();
         EncodedOperation { op, table, key, value }
     }
 
@@ -316,7 +317,8 @@ impl Attempt {
         let size = |((_, key), one): (&(_, Bytes), &KeyUse)| {
             key.len() + one.pending.as_ref().map_or(0, |one| one.value.len())
         };
-        let (keys, bytes) = (used.clone().count(), used.clone().map(size).sum());
+        let keys = used.clone().count();
+        let bytes = used.clone().map(size).sum();
         if keys > MAX_TRANSACTION_KEYS || bytes > MAX_TRANSACTION_BYTES {
             return Err(Error::TransactionTooLarge { keys, bytes });
         }
@@ -446,7 +448,8 @@ impl Attempt {
 }
 
 fn planned(((table, key), one): (&(TableId, Bytes), &KeyUse)) -> PlannedKey {
-    let (version, pending) = (one.read().map(|seen| seen.version), one.pending.as_ref());
+    let version = one.read().map(|seen| seen.version);
+    let pending = one.pending.as_ref();
     PlannedKey {
         table: *table,
         key: key.clone(),

@@ -100,8 +100,8 @@ impl RangeReader {
             self.found.clear();
             self.until = None;
         }
-        let (mut by_owner, tablets) =
-            (BTreeMap::<_, HashRanges>::new(), session.tablets(self.table));
+        let mut by_owner = BTreeMap::<_, HashRanges>::new();
+        let tablets = session.tablets(self.table);
         for &(first, last) in &self.missing {
             let parts = tablets.iter().filter(|one| one.first <= last && first <= one.last);
             for tablet in parts {
@@ -115,7 +115,8 @@ impl RangeReader {
     }
 
     fn operation(&mut self, hashes: HashRanges) -> EncodedOperation {
-        let (share, wanted) = (share(&hashes), self.left.unwrap_or(self.wanted).min(MOST_WANTED));
+        let share = share(&hashes);
+        let wanted = self.left.unwrap_or(self.wanted).min(MOST_WANTED);
         let mean = wanted as f64 * share;
         let limit = (mean + MARGIN * (mean * (1.0 - share)).sqrt()).ceil() as u32;
         self.request.limit = limit.clamp(1, MAX_RANGE_PAGE as u32);

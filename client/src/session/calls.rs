@@ -74,7 +74,9 @@ impl<L: Clone> ClientSession<L> {
             CallId(calls.all.len() as u32 - 1)
         });
         let call = &mut calls.all[id.0 as usize];
-        (call.open, call.remaining, call.may_poll) = (true, 0, may_poll);
+        call.open = true;
+        call.remaining = 0;
+        call.may_poll = may_poll;
         id
     }
 
@@ -91,7 +93,8 @@ impl<L: Clone> ClientSession<L> {
     pub fn close(&mut self, call: CallId) {
         let closed = &mut self.calls.all[call.0 as usize];
         debug_assert!(closed.open);
-        (closed.open, closed.waker) = (false, None);
+        closed.open = false;
+        closed.waker = None;
         if closed.remaining > 0 {
             self.calls.waiting -= 1;
         }
@@ -172,7 +175,8 @@ mod tests {
 
     #[test]
     fn a_call_is_over_with_its_last_operation() {
-        let (mut session, mut wakes) = (session(), Vec::new());
+        let mut session = session();
+        let mut wakes = Vec::new();
         let call = session.open(true);
         session.calls.add(call);
         session.calls.add(call);

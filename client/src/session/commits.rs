@@ -125,8 +125,10 @@ impl<L: Clone> ClientSession<L> {
         let id = self.next_request();
         let lease = self.lease.held();
         let is_judged_whole = self.conversation.peers().cluster_version() >= ProtocolVersion::V14;
-        let (mut all, mut value, mut first) = (Vec::new(), Vec::new(), None);
-        (keys.iter()).for_each(|one| write_peer(&mut all, one.table, one.hash));
+        let mut all = Vec::new();
+        let mut value = Vec::new();
+        let mut first = None;
+        keys.iter().for_each(|one| write_peer(&mut all, one.table, one.hash));
         let (primary, others) = all.split_at(all.len() / keys.len());
         let plans = prepares.keys.iter().zip(prepares.shrinks());
         for ((index, (planned, shrinks)), key) in (0..).zip(plans).zip(&mut keys) {
@@ -224,9 +226,10 @@ impl<L: Clone> ClientSession<L> {
         (hash, lease): (KeyHash, ClientLease),
         deadline: Micros,
     ) -> OpId {
-        let op = (self.slots).begin(CallId::default(), item, hash, deadline, None);
+        let op = self.slots.begin(CallId::default(), item, hash, deadline, None);
         if let Some(slot) = self.slots.get_mut(op) {
-            (slot.step, slot.lease) = (Some(of), lease);
+            slot.step = Some(of);
+            slot.lease = lease;
         }
         self.wake_bound = self.wake_bound.min(deadline);
         self.dispatch(now, op);
@@ -277,11 +280,13 @@ impl<L: Clone> ClientSession<L> {
         if commit.decision.is_some() {
             return commit.take_receipt(step.result.is_ok());
         }
-        (key.prepare, key.may_be_locked) = (None, step.result.is_ok());
+        key.prepare = None;
+        key.may_be_locked = step.result.is_ok();
         match step.result {
             Ok(_) => {}
             Err(Error::Timeout { maybe_applied: true } | Error::Protocol(_)) => {
-                (commit.is_in_doubt, key.may_be_locked) = (true, true)
+                commit.is_in_doubt = true;
+                key.may_be_locked = true;
             }
             Err(Error::TableNotFound) if step.is_uncertain => commit.is_in_doubt = true,
             Err(error) => {
@@ -304,7 +309,8 @@ impl<L: Clone> ClientSession<L> {
     /// Ends the prepares that are left, and sends a decision to the keys that may need it.
     fn decide(&mut self, now: Micros, id: OpId, commit: &mut OpenCommit, decision: Decision) {
         let transaction = TransactionId { client: commit.lease.client, first: commit.first };
-        (commit.decision, commit.left) = (Some(decision), 0);
+        commit.decision = Some(decision);
+        commit.left = 0;
         for (index, key) in (0..).zip(&mut commit.keys) {
             if let Some(op) = key.prepare.take() {
                 let slot = self.slots.get(op);
@@ -315,9 +321,11 @@ impl<L: Clone> ClientSession<L> {
                 });
                 self.cancel(op);
             }
-            let (table, hash) = (key.table, key.hash);
+            let table = key.table;
+            let hash = key.hash;
             let participant = Participant { table, hash, transaction, index };
-            let (record, value) = (participant.key(RecordKind::Lock), [decision as u8]);
+            let record = participant.key(RecordKind::Lock);
+            let value = [decision as u8];
             let item = bare_item(Op::Decide, table, &record, &value);
             let has_room = self.slots.len() < MAX_PENDING
                 && self.slots.bytes() + data::item_len(&item) <= MAX_PENDING_BYTES;
@@ -338,7 +346,10 @@ mod tests {
     #[test]
     fn commit_records_are_dropped_only_when_every_key_has_the_decision_durably() {
         let decisions = |receipts: [bool; 2]| {
-            let (table, hash, prepare, may_be_locked) = (TableId(1), KeyHash(0), None, true);
+            let table = TableId(1);
+            let hash = KeyHash(0);
+            let prepare = None;
+            let may_be_locked = true;
             let mut commit = OpenCommit {
                 request: OpId::control(1),
                 second_chance: None,

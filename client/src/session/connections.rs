@@ -83,7 +83,7 @@ impl<L> ConnectionState<L> {
 impl<L: Clone> ClientSession<L> {
     /// All connections that are up.
     pub fn connections(&self) -> impl Iterator<Item = (Target, &OpenConnection<L>)> {
-        (self.states()).filter_map(|(target, state)| Some((target, state.up()?)))
+        self.states().filter_map(|(target, state)| Some((target, state.up()?)))
     }
 
     /// Whether `target` owes an answer.
@@ -99,7 +99,7 @@ impl<L: Clone> ClientSession<L> {
     /// The first connection after `after` on which an answer is owed.
     #[must_use]
     pub fn next_expecting(&self, after: Option<Target>) -> Option<(Target, &OpenConnection<L>)> {
-        (self.connections()).find(|(target, _)| Some(*target) > after && self.expects(*target))
+        self.connections().find(|(target, _)| Some(*target) > after && self.expects(*target))
     }
 
     /// The connection to this target, if it is up.
@@ -111,7 +111,7 @@ impl<L: Clone> ClientSession<L> {
     /// Whether the connection of this number is up, and the session has not given it up.
     #[inline]
     pub(crate) fn is_up(&self, target: Target, number: u64) -> bool {
-        (self.connection_to(target)).is_some_and(|up| up.number == number)
+        self.connection_to(target).is_some_and(|up| up.number == number)
     }
 
     /// Requests a new connection. Nothing is sent to the target until it is up or lost.
@@ -230,7 +230,8 @@ impl<L: Clone> ClientSession<L> {
                 Target::Coordinator(peer) => self.conversation.link_closed(peer),
                 Target::Server(id) => {
                     if let Some(server) = self.servers.get_mut(&id) {
-                        (server.resting_until, server.in_flight) = (None, 0);
+                        server.resting_until = None;
+                        server.in_flight = 0;
                     }
                     self.send_again(now, id);
                     self.list(id);
@@ -307,7 +308,8 @@ impl<L: Clone> ClientSession<L> {
 
     /// In the order of their targets.
     fn states(&self) -> impl Iterator<Item = (Target, &ConnectionState<L>)> {
-        let (servers, coordinators) = (self.servers.iter(), self.coordinators.iter());
+        let servers = self.servers.iter();
+        let coordinators = self.coordinators.iter();
         let servers = servers.map(|(id, server)| (Target::Server(*id), &server.connection));
         servers.chain(coordinators.map(|(peer, state)| (Target::Coordinator(*peer), state)))
     }
@@ -351,7 +353,9 @@ mod tests {
 
     #[test]
     fn events_of_a_connection_that_was_given_up_change_nothing() {
-        let (mut session, now, cluster) = (connecting(), Micros(0), ClusterId::default());
+        let mut session = connecting();
+        let now = Micros(0);
+        let cluster = ClusterId::default();
         assert_eq!(session.poll_connect().map(|first| first.number), Some(1));
         session.request_connection(now, TARGET);
         session.connected(TARGET, 1, 'a', cluster);

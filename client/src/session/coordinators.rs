@@ -113,7 +113,8 @@ impl<L: Clone> ClientSession<L> {
     pub fn close_request(&self) -> Option<(L, Vec<u8>)> {
         let lease = Some(self.lease.held()).filter(|lease| lease.is_some())?;
         let to = Target::Coordinator(self.conversation.peers().current());
-        let (link, mut bytes) = (self.connection_to(to)?.link.clone(), Vec::new());
+        let link = self.connection_to(to)?.link.clone();
+        let mut bytes = Vec::new();
         let request = postcards::encode(&Request::CloseClientLease { lease });
         envelope::append(&mut bytes, self.header(to), &request);
         Some((link, bytes))

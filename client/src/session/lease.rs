@@ -54,7 +54,8 @@ impl Lease {
             return None;
         }
         self.ask_at = self.renewal(now);
-        let (lease, nonce) = (self.held, self.nonce);
+        let lease = self.held;
+        let nonce = self.nonce;
         Some(if lease.is_some() {
             Request::RenewClientLease { lease }
         } else {

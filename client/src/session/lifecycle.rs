@@ -115,7 +115,8 @@ impl<L: Clone> ClientSession<L> {
     /// Whether the operation of this item may begin now.
     #[inline]
     pub(super) fn has_room(&self, item: &Item<'_>) -> bool {
-        let (count, bytes) = (self.slots.len(), self.slots.bytes() + data::item_len(item));
+        let count = self.slots.len();
+        let bytes = self.slots.bytes() + data::item_len(item);
         (!item.op.mutates() || self.rpcs.has_room())
             && count < MAX_PENDING
             && (bytes <= MAX_PENDING_BYTES || count == 0)

@@ -99,8 +99,8 @@ impl Routes {
         let owner = tablet(table, near).map(|tablet| tablet.owner);
         for tablet in &table.tablets {
             for range in hashes {
-                let (first, last) =
-                    (tablet.first.max(*range.start()), tablet.last.min(*range.end()));
+                let first = tablet.first.max(*range.start());
+                let last = tablet.last.min(*range.end());
                 if first > last {
                     continue;
                 }

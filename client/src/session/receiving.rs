@@ -121,7 +121,8 @@ impl<L: Clone> ClientSession<L> {
                 slot.attempts += 1;
                 // One redirect is followed between two maps: two servers may name each other.
                 let is_first = slot.refused_by.replace(server).is_none();
-                let (map, owner) = (self.ask_for_map(), ServerId(item.version.0));
+                let map = self.ask_for_map();
+                let owner = ServerId(item.version.0);
                 if !(is_first && owner != server && self.queue_for(owner, op)) {
                     self.wait(op, Awaited::Map(map), now + MAP_PATIENCE);
                 }

@@ -153,7 +153,8 @@ impl<L: Clone> ClientSession<L> {
             if slot.owed_by != Some(server) {
                 continue;
             }
-            let (phase, mutates) = (slot.phase, slot.op.mutates());
+            let phase = slot.phase;
+            let mutates = slot.op.mutates();
             self.slots.clear_owed(op);
             if phase != OperationPhase::Sent {
                 continue;
@@ -185,7 +186,9 @@ impl<L: Clone> ClientSession<L> {
 
     /// Forgets the servers that left the map, and routes their unanswered operations again.
     fn retire(&mut self, now: Micros) {
-        let gone: Vec<_> = (self.servers.iter())
+        let gone: Vec<_> = self
+            .servers
+            .iter()
             .filter(|(_, known)| known.addresses.is_empty())
             .map(|(server, _)| *server)
             .collect();

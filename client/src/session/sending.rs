@@ -101,7 +101,8 @@ impl<L: Clone> ClientSession<L> {
                 Header::new(Kind::CoordinatorRequest, correlation, Party::NONE, from)
             }
             Target::Server(server) => {
-                let (kind, party) = (Kind::DataRequest, Party::server(server));
+                let kind = Kind::DataRequest;
+                let party = Party::server(server);
                 Header::new(kind, self.next_correlation, party, from)
             }
         }
@@ -114,7 +115,8 @@ impl<L: Clone> ClientSession<L> {
         };
         let held = self.lease.held();
         let start = data::begin_request(payload, held, self.rpcs.ack());
-        let (mut count, mut envelope_lease) = (0, None);
+        let mut count = 0;
+        let mut envelope_lease = None;
         while known.is_ready() && count < MAX_ITEMS && payload.len() - start < MAX_BATCH_BYTES {
             let Some(&op) = known.queue.front() else {
                 break;
@@ -133,7 +135,8 @@ impl<L: Clone> ClientSession<L> {
             if slot.op.mutates() {
                 let lease = if slot.lease.is_some() { slot.lease } else { held };
                 if !lease.is_some() {
-                    let (awaited, until) = (Awaited::Lease, slot.deadline);
+                    let awaited = Awaited::Lease;
+                    let until = slot.deadline;
                     slot.phase = OperationPhase::Waiting { awaited, until };
                     known.queue.pop_front();
                     continue;

@@ -17,7 +17,9 @@ impl<L: Clone> ClientSession<L> {
         if now >= self.wake_bound {
             self.sweep(now);
         }
-        let up: Vec<_> = (self.servers.iter_mut())
+        let up: Vec<_> = self
+            .servers
+            .iter_mut()
             .filter_map(|(server, known)| known.tick(now).then_some(*server))
             .collect();
         for server in up {
@@ -67,7 +69,8 @@ impl<L: Clone> ClientSession<L> {
     #[inline]
     pub(super) fn sweep_if_cut_off(&mut self) {
         if self.cut_off.is_some() {
-            (self.wake_bound, self.attention) = (Micros(0), true);
+            self.wake_bound = Micros(0);
+            self.attention = true;
         }
     }
 
@@ -75,7 +78,7 @@ impl<L: Clone> ClientSession<L> {
     fn needs_coordinator(&self, slot: &OperationSlot) -> bool {
         match slot.phase {
             OperationPhase::Queued(server) => {
-                (self.servers.get(&server)).is_none_or(|known| known.last_error.is_some())
+                self.servers.get(&server).is_none_or(|known| known.last_error.is_some())
             }
             OperationPhase::Waiting { awaited, .. } => awaited != Awaited::Time,
             _ => false,
@@ -92,7 +95,9 @@ impl<L: Clone> ClientSession<L> {
         }
         let last_error = match slot.phase {
             OperationPhase::Sent => None,
-            OperationPhase::Queued(server) => (self.servers.get(&server))
+            OperationPhase::Queued(server) => self
+                .servers
+                .get(&server)
                 .and_then(|known| known.last_error.as_ref())
                 .map(|reason| format!("server {server}: {reason}")),
             _ => match self.routes.route(slot.table, slot.hash) {

@@ -103,13 +103,15 @@ impl Builder {
     /// The file with the cluster's shared key. Without it, and without a certificate, only
     /// processes of the same user on this machine can be talked to.
     pub fn key_file(mut self, path: impl Into<PathBuf>) -> Self {
-        (self.key_file, self.credentials_from) = (Some(path.into()), None);
+        self.key_file = Some(path.into());
+        self.credentials_from = None;
         self
     }
 
     /// The directory with a client's certificate, as `ramkeep cert client` makes it.
     pub fn certificate(mut self, directory: impl Into<PathBuf>) -> Self {
-        (self.certificate, self.credentials_from) = (Some(directory.into()), None);
+        self.certificate = Some(directory.into());
+        self.credentials_from = None;
         self
     }
 

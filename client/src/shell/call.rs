@@ -108,16 +108,18 @@ impl CallSubject<'_> {
     ) -> Option<Result<(OpId, Turn), Error>> {
         let session = &mut state.session;
         let call = session.open(false);
-        let begun =
-            match self {
-                _ if now >= deadline => Err(LATE.into()),
-                Self::Data(operation) => (session.begin_any(now, call, operation, deadline))
-                    .map(|op| (op, Turn::sending(call))),
-                Self::Commit(prepares) => (session.commit(now, call, prepares, deadline))
-                    .map(|op| (op, Turn::sending(call))),
-                Self::Control(request) => (session.ask(call, request.clone(), deadline))
-                    .map(|op| (op, Turn::asleep(call))),
-            };
+        let begun = match self {
+            _ if now >= deadline => Err(LATE.into()),
+            Self::Data(operation) => session
+                .begin_any(now, call, operation, deadline)
+                .map(|op| (op, Turn::sending(call))),
+            Self::Commit(prepares) => {
+                session.commit(now, call, prepares, deadline).map(|op| (op, Turn::sending(call)))
+            }
+            Self::Control(request) => {
+                session.ask(call, request.clone(), deadline).map(|op| (op, Turn::asleep(call)))
+            }
+        };
         match begun.inspect_err(|_| session.close(call)) {
             Ok(running) => Some(Ok(running)),
             Err(NotStarted::Refused(error)) => Some(Err(error)),
@@ -185,9 +187,10 @@ impl Future for SingleCall<'_> {
         let begun = this.running.is_none().then(clock::now);
         let mut state = this.shard.lock_own()?;
         if let Some(now) = begun {
-            let (subject, deadline) = (this.subject, *this.deadline.get_or_insert(now + this.time));
+            let subject = this.subject;
+            let deadline = *this.deadline.get_or_insert(now + this.time);
             let begin = |state: &mut ShardState| subject.begin(state, now, deadline);
-            match (this.admission).poll(&mut state, (now, deadline), cx, || subject.need(), begin) {
+            match this.admission.poll(&mut state, (now, deadline), cx, || subject.need(), begin) {
                 Poll::Ready(Ok(running)) => this.running = Some(running),
                 Poll::Ready(Err(error)) => return released(state, Poll::Ready(Err(error))),
                 Poll::Pending => return released(state, Poll::Pending),
@@ -311,18 +314,20 @@ impl BatchCall<'_> {
         };
         let mut begun_at = None;
         if self.running.is_none() {
-            let (now, deadline, begun) = (clock::now(), self.deadline, &mut self.begun);
-            let need = || (window(rest.clone()).map(Room::of)).fold(Room::NONE, Room::plus);
+            let now = clock::now();
+            let deadline = self.deadline;
+            let begun = &mut self.begun;
+            let need = || window(rest.clone()).map(Room::of).fold(Room::NONE, Room::plus);
             let begin = |state: &mut ShardState| {
                 let call = state.session.open(false);
-                (state.session).begin_many_any(now, call, window(rest.clone()), deadline, begun);
+                state.session.begin_many_any(now, call, window(rest.clone()), deadline, begun);
                 if begun.is_empty() {
                     state.session.close(call);
                     return None;
                 }
                 Some(Turn::sending(call))
             };
-            match (self.admission).poll(&mut state, (now, deadline), cx, need, begin) {
+            match self.admission.poll(&mut state, (now, deadline), cx, need, begin) {
                 Poll::Ready(turn) => self.running = Some(turn),
                 Poll::Pending => return released(state, Poll::Pending),
             }
@@ -376,7 +381,8 @@ pub(super) async fn run_batch<'o, O: Into<AnyOperation<'o>>, T>(
 
 /// Waits until the refresh of this number was answered.
 pub(super) async fn wait_for_map(shard: &Shard, number: u64, time: Duration) -> Result<(), Error> {
-    let (deadline, mut yields) = (clock::now() + time, 0);
+    let deadline = clock::now() + time;
+    let mut yields = 0;
     poll_fn(|cx| {
         let mut state = shard.lock_own()?;
         if state.session.has_map(number)? {

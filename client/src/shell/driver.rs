@@ -41,7 +41,8 @@ pub(super) fn drive_on_runtime(shard: &Arc<Shard>, runtime: &Handle) {
 /// Starts a shard's driver on a new thread, in place of its task. The thread ends when the shard is
 /// shut.
 pub(super) fn drive_on_thread(shard: &Arc<Shard>) -> io::Result<()> {
-    let (shard, (failed, failure)) = (shard.clone(), mpsc::channel());
+    let shard = shard.clone();
+    let (failed, failure) = mpsc::channel();
     let thread = std::thread::Builder::new().name("ramkeep-client".to_owned());
     thread.spawn(move || match Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => {
@@ -60,7 +61,8 @@ pub(super) fn drive_on_thread(shard: &Arc<Shard>) -> io::Result<()> {
 }
 
 async fn run(mut driver: DriverState) {
-    let (mut timer, mut set_for) = (pin!(sleep(Duration::ZERO)), Micros::NEVER);
+    let mut timer = pin!(sleep(Duration::ZERO));
+    let mut set_for = Micros::NEVER;
     poll_fn(|cx| {
         let Some(alarm) = driver.turn(cx) else {
             return Poll::Ready(());
@@ -128,7 +130,8 @@ impl DriverState {
         for (target, up) in watched {
             received |= receive_ready(shard, now, *target, up, cx);
         }
-        let (mut state, now) = (shard.lock(), clock::now());
+        let mut state = shard.lock();
+        let now = clock::now();
         shard.pump(&mut state, now);
         if !drives(&state, *place) {
             return None;
@@ -251,8 +254,10 @@ async fn connect(shard: Arc<Shard>, request: Connect) {
             }
         }
     }
-    let (now, mut state) = (clock::now(), shard.lock());
-    let (target, number) = (request.target, request.number);
+    let now = clock::now();
+    let mut state = shard.lock();
+    let target = request.target;
+    let number = request.number;
     let session = &mut state.session;
     if let Some(cluster) = failure.as_ref().and_then(ConnectError::other_cluster) {
         session.met_other_cluster(target, cluster);

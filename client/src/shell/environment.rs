@@ -62,8 +62,10 @@ fn coordinators(variables: Variables<'_>) -> Result<Vec<String>, Error> {
 }
 
 fn credentials(variables: Variables<'_>) -> Result<Builder, Error> {
-    let (key_file, certificate) = (path(variables, KEY_FILE)?, path(variables, CERTIFICATE)?);
-    let (encrypt, insecure) = (switch(variables, ENCRYPT)?, switch(variables, INSECURE)?);
+    let key_file = path(variables, KEY_FILE)?;
+    let certificate = path(variables, CERTIFICATE)?;
+    let encrypt = switch(variables, ENCRYPT)?;
+    let insecure = switch(variables, INSECURE)?;
     let set =
         [(KEY_FILE, key_file.is_some()), (CERTIFICATE, certificate.is_some()), (ENCRYPT, encrypt)];
     let first = set.iter().find(|(_, is_set)| *is_set).map(|(name, _)| *name);

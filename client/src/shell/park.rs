@@ -28,7 +28,7 @@ pub(super) fn is_blocking(waker: &Waker) -> bool {
 
 /// Runs `call` to its end on the calling thread.
 pub(super) fn block_on<T>(call: impl Future<Output = T>) -> T {
-    let waker = (UNPARKER.try_with(Waker::clone)).unwrap_or_else(|_| unparker());
+    let waker = UNPARKER.try_with(Waker::clone).unwrap_or_else(|_| unparker());
     let mut call = pin!(call);
     loop {
         match call.as_mut().poll(&mut Context::from_waker(&waker)) {

@@ -73,7 +73,8 @@ impl RoomQueue {
     /// Queues a caller at the place of its ticket.
     pub(super) fn join(&mut self, now: Micros, ticket: Ticket, need: Room, deadline: Micros) {
         if self.is_empty() {
-            (self.check_at, self.deadline) = (Some(now + CHECK_EVERY), deadline);
+            self.check_at = Some(now + CHECK_EVERY);
+            self.deadline = deadline;
             self.still_since = now;
         }
         self.deadline = self.deadline.min(deadline);
@@ -116,7 +117,8 @@ impl RoomQueue {
 
     /// Reserves room out of `free` for the first callers, and wakes them.
     pub(super) fn admit(&mut self, free: Room, mut wake: impl FnMut(Waker)) {
-        let (mut lacking, mut is_open) = (Room::NONE, [true; 3]);
+        let mut lacking = Room::NONE;
+        let mut is_open = [true; 3];
         while let Some(kind) = (0..is_open.len())
             .filter(|kind| is_open[*kind] && !self.waiting[*kind].is_empty())
             .min_by_key(|kind| self.waiting[*kind].keys().next())
@@ -125,7 +127,8 @@ impl RoomQueue {
             let need = first.get().need;
             let lacks = need.minus(free.minus(self.reserved));
             if lacks != Room::NONE || need.overlaps(lacking) {
-                (lacking, is_open[kind]) = (lacking.plus(lacks), false);
+                lacking = lacking.plus(lacks);
+                is_open[kind] = false;
                 continue;
             }
             let (ticket, mut waiter) = first.remove_entry();

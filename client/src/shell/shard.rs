@@ -307,7 +307,8 @@ impl Shard {
 
     /// Looks once at each socket on which an answer is owed. Returns whether anything happened.
     pub(super) fn receive(&self, state: &mut ShardGuard<'_>, now: Micros) -> bool {
-        let (mut received, mut after) = (false, None);
+        let mut received = false;
+        let mut after = None;
         while let Some((target, up)) = state.session.next_expecting(after) {
             let up = up.clone();
             received |= ShardGuard::unlocked(state, move || self.receive_from(now, target, &up));

@@ -154,7 +154,9 @@ impl Transaction {
     ) -> Result<Vec<Option<Object>>, Error> {
         let table = self.id_of(table)?;
         loop {
-            let (now, mut known, mut fetches) = (clock::now(), Vec::new(), Vec::new());
+            let now = clock::now();
+            let mut known = Vec::new();
+            let mut fetches = Vec::new();
             for key in keys {
                 match self.attempt.read(now, table, key.as_ref())? {
                     Ok(object) => known.push(object),
@@ -173,7 +175,8 @@ impl Transaction {
 
     /// Sets a key's value. The new object is plain bytes and does not expire.
     pub fn write(&mut self, table: &Table, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
-        let (value, ttl) = (NewValue::Bytes(value.as_ref()), None);
+        let value = NewValue::Bytes(value.as_ref());
+        let ttl = None;
         self.put(table, key, NewObject { value, ttl });
     }
 
@@ -185,7 +188,8 @@ impl Transaction {
         value: impl AsRef<[u8]>,
         ttl: Duration,
     ) {
-        let (value, ttl) = (NewValue::Bytes(value.as_ref()), Some(ttl));
+        let value = NewValue::Bytes(value.as_ref());
+        let ttl = Some(ttl);
         self.put(table, key, NewObject { value, ttl });
     }
 

@@ -43,7 +43,8 @@ enum TurnStage {
 impl Turn {
     /// A call that has queued operations for servers.
     pub(super) fn sending(call: CallId) -> Self {
-        let (stage, yields) = (TurnStage::Sending, 0);
+        let stage = TurnStage::Sending;
+        let yields = 0;
         Self { call, stage, yields }
     }
 

@@ -78,7 +78,8 @@ fn act(request: &Request, state: &State) -> Option<String> {
             renames(names, state) + ", and drop the tables that have those names"
         }
         Request::AcceptLoss(accepted) => {
-            let (master, loss) = (accepted.master, &accepted.loss);
+            let master = accepted.master;
+            let loss = &accepted.loss;
             format!("accept what is lost of server {master}'s log: {loss:?}")
         }
         Request::ReplaceCoordinator { lost, by } => {

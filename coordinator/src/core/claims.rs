@@ -91,7 +91,8 @@ impl Coordinator {
         let gone = |claim: &mut DirectoryClaim| state.living(claim.original).is_err();
         let granted: Vec<DirectoryClaim> = self.claims.extract_if(.., gone).collect();
         self.grant(granted);
-        let (now, ballot) = (self.now, self.ballot());
+        let now = self.now;
+        let ballot = self.ballot();
         for claim in self.claims.iter_mut().filter(|claim| claim.next <= now) {
             claim.next = now + ASK_EVERY;
             self.outputs.push_back(CoreOutput::Order {

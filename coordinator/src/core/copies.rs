@@ -83,7 +83,8 @@ impl Coordinator {
     /// Why replicas stay on a draining server, and what would end that.
     pub(super) fn drain_obstacle(&self) -> Option<String> {
         let drains = |(server, _): &(ServerId, _)| self.state.moves().draining().contains(server);
-        let (master, (draining, obstacle)) = (self.counts())
+        let (master, (draining, obstacle)) = self
+            .counts()
             .find_map(|(master, count)| Some((master, count.drain.filter(drains)?)))?;
         let replicas = self.state.settings()?.replicas;
         let why = match obstacle {

@@ -44,7 +44,8 @@ impl Coordinator {
                 self.persist(seq, Some(snapshot), records)
             }
             Action::Restore(snapshot) => {
-                let (slot, newest) = (snapshot.slot.0, self.config.newest);
+                let slot = snapshot.slot.0;
+                let newest = self.config.newest;
                 let read = State::from_bytes(&snapshot.state, newest);
                 self.state = read.map_err(|why| Unreadable { slot, why: why.0 })?;
                 self.regrouped = snapshot.slot.0;

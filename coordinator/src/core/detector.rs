@@ -262,7 +262,8 @@ mod tests {
 
     #[test]
     fn the_grace_grows_with_stalls_and_fades_again() {
-        let (mut grace, ms) = (Grace::default(), Duration::from_millis);
+        let mut grace = Grace::default();
+        let ms = Duration::from_millis;
         grace.stalled(Micros(0), ms(100));
         assert_eq!(grace.at(Micros(0), 2, 4), LEAST_GRACE);
         assert_eq!(grace.at(Micros(0), 3, 4), MOST_GRACE);

@@ -68,7 +68,9 @@ impl ListHistory {
             return;
         }
         if self.first == ListVersion(0) {
-            (self.first, self.access.0, self.indexes.0) = (version, version, version);
+            self.first = version;
+            self.access.0 = version;
+            self.indexes.0 = version;
         }
         if self.indexes.1 != *state.indexes() {
             self.indexes = (version, state.indexes().clone());
@@ -82,7 +84,7 @@ impl ListHistory {
                 self.servers.insert(id, (version, listed));
             }
         }
-        let gone = (self.servers).extract_if(.., |id, _| state.servers().by_id(*id).is_none());
+        let gone = self.servers.extract_if(.., |id, _| state.servers().by_id(*id).is_none());
         self.forgotten.extend(gone.map(|(id, _)| (version, id)));
         let beyond = self.forgotten.len().saturating_sub(FORGOTTEN_KEPT);
         if let Some((at, _)) = self.forgotten.drain(..beyond).next_back() {
@@ -147,13 +149,14 @@ mod tests {
     fn whole(state: &State) -> ServerList {
         let mut list = state.server_list();
         let all = state.servers().iter();
-        (list.domains).extend(all.map(|(id, one)| (id, state.domain_of(id, one))));
+        list.domains.extend(all.map(|(id, one)| (id, state.domain_of(id, one))));
         list
     }
 
     #[test]
     fn changes_give_the_whole_list_however_many_a_server_has_missed() {
-        let (mut state, mut history) = (cluster(), ListHistory::default());
+        let mut state = cluster();
+        let mut history = ListHistory::default();
         // Each server looks once in so many changes.
         let mut servers =
             [1, 7, 100, 3 * (FORGOTTEN_KEPT + 9)].map(|every| (every, ServerList::default()));
@@ -175,7 +178,8 @@ mod tests {
 
     #[test]
     fn changes_apply_to_no_list_before_their_start() {
-        let (mut state, mut history) = (cluster(), ListHistory::default());
+        let mut state = cluster();
+        let mut history = ListHistory::default();
         let mut lists = Vec::new();
         live_and_die(&mut state, 0, |state| {
             history.follow(state);

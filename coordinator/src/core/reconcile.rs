@@ -90,7 +90,8 @@ impl Coordinator {
 
     /// Living servers are watched, crashed ones are not.
     fn follow_servers(&mut self) {
-        let (state, now) = (&self.state, self.now);
+        let state = &self.state;
+        let now = self.now;
         let begins = self.leader.watches.is_empty();
         for (server, watch) in
             self.leader.watches.extract_if(.., |server, _| state.living(*server).is_err())
@@ -111,7 +112,8 @@ impl Coordinator {
     }
 
     fn follow_duties(&mut self) {
-        let (watches, now) = (&self.leader.watches, self.now);
+        let watches = &self.leader.watches;
+        let now = self.now;
         let soon = now + self.heartbeat_interval();
         self.leader.duties.follow(now, &self.state, |server| {
             let watch = watches.get(&server);
@@ -164,7 +166,8 @@ impl Coordinator {
         duty: Duty,
         tablets: impl Iterator<Item = (TabletGrant, Option<LogPosition>)>,
     ) {
-        let (mut taken, mut refused) = (BTreeMap::new(), 0);
+        let mut taken = BTreeMap::new();
+        let mut refused = 0;
         for (tablet, position) in tablets {
             let position = match position {
                 None if mutants::REFUSED_IS_TAKEN.is_planted() => Some(LogPosition::ZERO),
@@ -225,7 +228,8 @@ impl Coordinator {
     }
 
     fn judge(&mut self) {
-        let (now, after) = (self.now, self.suspect_after());
+        let now = self.now;
+        let after = self.suspect_after();
         let watches = &self.leader.watches;
         let suspected = watches.values().filter(|one| one.is_suspected()).count();
         let grace = self.leader.grace.at(now, suspected, watches.len());
@@ -317,12 +321,14 @@ impl Coordinator {
 
     fn give_orders(&mut self) {
         for (server, duty) in self.leader.duties.take_due(self.now) {
-            let (leader, state) = (&mut self.leader, &self.state);
+            let leader = &mut self.leader;
+            let state = &self.state;
             let changes = match (duty, leader.watches.get(&server)) {
                 (Duty::Update, Some(watch)) => leader.lists.changes(state, watch.confirmed),
                 _ => None,
             };
-            let order = (changes.map(OrderCommand::ChangeServers))
+            let order = changes
+                .map(OrderCommand::ChangeServers)
                 .or_else(|| leader.duties.order(state, &self.recoveries, server, duty));
             match order {
                 Some(command) => self.order(server, command),

@@ -299,7 +299,9 @@ impl Coordinator {
         else {
             return self.refuse(token, Refused::Crashed);
         };
-        let (cluster, key, settings) = (constants.cluster, found.key, constants.settings.clone());
+        let cluster = constants.cluster;
+        let key = found.key;
+        let settings = constants.settings.clone();
         // Only masters hash keys and judge leases.
         let secrets = match found.roles.master {
             true => constants.secrets,

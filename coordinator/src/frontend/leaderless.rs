@@ -43,7 +43,8 @@ impl Frontend {
             return Some("the group has not added this coordinator yet".to_owned());
         }
         if let (Some(at), Some(was)) = (node.has_moved_to(), group.member(setup.me)) {
-            let (me, was) = (setup.me, &was.address);
+            let me = setup.me;
+            let was = &was.address;
             return Some(format!(
                 "the group expects coordinator {me} at {was}, but its --peers say {at}. If you \
                  moved it, restart another coordinator with {me}={at} in --peers"
@@ -52,9 +53,10 @@ impl Frontend {
         let mut moved = Vec::new();
         let away = group.members.iter().filter(|member| member.id != setup.me);
         let away = away.filter_map(|member| {
-            let (id, at) = (member.id, &member.address);
+            let id = member.id;
+            let at = &member.address;
             if self.peers.is_up(PeerId(id.0)) {
-                return (node.has_called(id)).then(|| lost_its_directory(id, at));
+                return node.has_called(id).then(|| lost_its_directory(id, at));
             }
             if let Some(calls) = node.calls_from(id) {
                 moved.push(format!("{id}={calls}"));
@@ -68,14 +70,16 @@ impl Frontend {
             })
         });
         let away: Vec<String> = away.collect();
-        let (all, majority) = (group.members.len(), group.majority());
+        let all = group.members.len();
+        let majority = group.majority();
         if all - away.len() >= majority {
             return None;
         }
         let away = away.join(", ");
         let missing = format!("an election needs {majority} of the {all} coordinators: {away}.");
         if !moved.is_empty() {
-            let (me, moved) = (setup.me, moved.join(","));
+            let me = setup.me;
+            let moved = moved.join(",");
             return Some(format!(
                 "{missing} If you moved that coordinator and nothing runs at its old address, \
                  restart coordinator {me} with {moved} in --peers"
@@ -91,7 +95,8 @@ impl Frontend {
     pub(super) fn tell_moves(&mut self) {
         let node = self.core.node();
         for member in node.group().iter().flat_map(|group| &group.members) {
-            let (id, is_at) = (member.id, &member.address);
+            let id = member.id;
+            let is_at = &member.address;
             let Some(calls_from) = node.calls_from(id) else {
                 continue;
             };

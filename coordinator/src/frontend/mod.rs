@@ -214,7 +214,7 @@ impl Frontend {
     /// (SAFETY 30).
     fn check_cluster(&self, session: SessionId) -> Result<(), Refusal> {
         let unknown = ClusterId::default();
-        let ours = (self.core.state().constants()).map_or(unknown, |constants| constants.cluster);
+        let ours = self.core.state().constants().map_or(unknown, |constants| constants.cluster);
         let theirs = self.callers.cluster(session).unwrap_or(unknown);
         let differ = ours != unknown && theirs != unknown && ours != theirs;
         if differ && !mutants::KEEP_OLD_SESSIONS.is_planted() {
@@ -264,7 +264,8 @@ impl Frontend {
             let why = format!("{party:?} speaks for coordinator {}", message.from);
             return Err(Refusal::Malformed(why));
         }
-        let (peer, version) = (PeerId(message.from.0), self.callers.version(session));
+        let peer = PeerId(message.from.0);
+        let version = self.callers.version(session);
         self.core.handle_peer_version(now, peer, version);
         self.core.handle_message(now, message);
         Ok(())
@@ -401,7 +402,8 @@ impl Frontend {
     /// Starts to take part in the group: no original runs at the old address.
     fn finish_move_check(&mut self, now: Micros) {
         if let Some(moved) = self.moved.take() {
-            let (was, node) = (moved.address(), self.core.node());
+            let was = moved.address();
+            let node = self.core.node();
             match node.has_moved_to() {
                 Some(at) => tracing::info!(was, at, "this coordinator has moved"),
                 None => tracing::info!(

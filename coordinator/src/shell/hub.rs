@@ -154,8 +154,9 @@ impl Hub {
         let mut inner = self.inner.lock();
         inner.last += 1;
         let session = SessionId(inner.last);
-        let (party, proved) = (peer.party, peer.proved.clone());
-        (inner.frontend).open_session(session, party, proved, peer.cluster, peer.version);
+        let party = peer.party;
+        let proved = peer.proved.clone();
+        inner.frontend.open_session(session, party, proved, peer.cluster, peer.version);
         let entry = SessionEntry { outbox: outbox.clone(), wake };
         inner.sessions.insert(session, entry);
         (session, outbox)
@@ -257,9 +258,11 @@ impl Hub {
     /// Has `worker` tick the frontend when it is due.
     pub(super) fn start_timer(self: Arc<Self>, worker: &WorkerHandle) {
         worker.repeat(self.timer.clone(), move || {
-            let (mut inner, now) = (self.inner.lock(), clock::now());
+            let mut inner = self.inner.lock();
+            let now = clock::now();
             if inner.next_tick().is_some_and(|due| due <= now) {
-                (inner.armed, inner.ticked) = (Some(now), now);
+                inner.armed = Some(now);
+                inner.ticked = now;
                 inner.frontend.handle_tick(now);
                 self.carry_out(&mut inner);
             }

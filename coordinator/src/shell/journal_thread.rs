@@ -48,7 +48,8 @@ fn run(mut files: Files, jobs: &Receiver<JournalJob>, hub: &Arc<Hub>) -> Result<
     };
     while let Some(JournalJob::Persist(mut job)) = next.take().or_else(|| jobs.recv().ok()) {
         if let Some(snapshot) = &job.snapshot {
-            let (snapshot, records) = (postcards::encode(snapshot), encode_each(&job.records));
+            let snapshot = postcards::encode(snapshot);
+            let records = encode_each(&job.records);
             until_done(|| files.snapshot(&snapshot, &records), rest)?;
         } else {
             next = gather(&mut job, jobs);

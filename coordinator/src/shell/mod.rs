@@ -86,7 +86,7 @@ impl Running {
     pub fn start(config: &ShellConfig) -> Result<Self, ShellError> {
         let config = &with_port(config)?;
         let (core, files) = recover(config)?;
-        let identity = (config.identity.clone()).with_party(Party::coordinator(config.peer));
+        let identity = config.identity.clone().with_party(Party::coordinator(config.peer));
         let pool = WorkerPool::start(1, PollMode::Adaptive)?;
         let (hub, jobs) = Hub::new(Frontend::new(core), identity.clone(), &pool.first_worker());
         let kinds = [Kind::CoordinatorRequest, Kind::Group];

@@ -18,7 +18,7 @@ impl State {
     #[must_use]
     pub fn domains(&self) -> Vec<(ServerId, Domain)> {
         let living = self.servers.iter().filter(|(_, one)| !one.is_crashed());
-        (living.map(|(id, server)| (id, self.domain_of(id, server)))).collect()
+        living.map(|(id, server)| (id, self.domain_of(id, server))).collect()
     }
 
     pub(super) fn set_domain(&mut self, server: ServerId, name: &str) -> CommandOutcome {

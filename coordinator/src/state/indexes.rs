@@ -37,7 +37,7 @@ impl State {
                 }
                 (Some(_), None) => _ = state.indexes.retain(|of, one| (of, one) != (table, name)),
                 (None, Some(new)) => {
-                    (state.indexes.add(table, name, new.clone())).map_err(Refused::Limit)?;
+                    state.indexes.add(table, name, new.clone()).map_err(Refused::Limit)?;
                 }
             }
             state.list_changed();

@@ -37,7 +37,8 @@ impl State {
                 && parts.iter().all(has_stayed)
                 && parts.iter().map(|part| part.takeover).min() == Some(takeover)
             {
-                let (mut tablets, last) = (all.clone(), range.last);
+                let mut tablets = all.clone();
+                let last = range.last;
                 let one = Tablet { last, takeover, ..*first };
                 tablets.splice(start..end, [one]);
                 self.tables.set_tablets(range.table, tablets);

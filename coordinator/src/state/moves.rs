@@ -86,7 +86,8 @@ impl Moves {
                 && !self.doubted.contains(id)
                 && these(&one.what)
             {
-                (one.what.stage, one.why) = (MoveStage::Aborted, Some(why.to_owned()));
+                one.what.stage = MoveStage::Aborted;
+                one.why = Some(why.to_owned());
             }
         }
     }
@@ -173,7 +174,8 @@ impl State {
         to: ServerId,
     ) -> CommandOutcome {
         check_ranges(ranges)?;
-        let (id, stage) = (MoveId(self.moves.last.0 + 1), MoveStage::Copying);
+        let id = MoveId(self.moves.last.0 + 1);
+        let stage = MoveStage::Copying;
         let what = Move { id, ranges: merged(ranges), from, to, stage };
         for other in self.moves.open() {
             if (Move { id, ..other.clone() }) == what {
@@ -214,7 +216,8 @@ impl State {
         what: &Move,
         takeover: LogPosition,
     ) -> Result<Vec<(TableId, Vec<Tablet>)>, Refused> {
-        let (mut after, mut room) = (Vec::new(), self.tables.room().saturating_sub(KEPT_TABLETS));
+        let mut after = Vec::new();
+        let mut room = self.tables.room().saturating_sub(KEPT_TABLETS);
         // A commit that was lost has happened, whatever has become of the masters and the limits.
         let may_refuse = !self.moves.doubted.contains(&what.id);
         let state = match self.living(what.to) {
@@ -223,7 +226,8 @@ impl State {
         };
         for ranges in what.ranges.chunk_by(|one, other| one.table == other.table) {
             let record = self.table(ranges[0].table).ok_or(Refused::NoSuchTable)?;
-            let (name, before) = (&record.table.name, &record.table.tablets);
+            let name = &record.table.name;
+            let before = &record.table.tablets;
             if may_refuse && !record.is_normal() {
                 return Err(Refused::Limit(format!("table {name} is not served in full yet")));
             }
@@ -283,7 +287,8 @@ impl State {
                     self.tables.set_tablets(table, tablets);
                 }
                 self.moves.open.entry(id).and_modify(|one| {
-                    (one.what.stage, one.bytes) = (MoveStage::Committed(takeover), bytes);
+                    one.what.stage = MoveStage::Committed(takeover);
+                    one.bytes = bytes;
                 });
                 self.map_changed();
             }

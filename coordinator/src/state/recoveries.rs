@@ -326,7 +326,8 @@ impl State {
             return;
         }
         let own = self.tables.lost().filter(|tablet| tablet.owner == master);
-        let (mut waits, mut recovering) = (false, BTreeSet::new());
+        let mut waits = false;
+        let mut recovering = BTreeSet::new();
         for tablet in own {
             waits = true;
             if tablet.state == TabletState::Recovering {

@@ -358,7 +358,8 @@ pub(crate) fn check_renames(names: &[(TableId, String)]) -> Result<(), Refused> 
     if names.len() > MAX_RENAMED {
         return Err(Refused::Limit(format!("{MAX_RENAMED} tables at once")));
     }
-    let (mut tables, mut taken) = (BTreeSet::new(), BTreeSet::new());
+    let mut tables = BTreeSet::new();
+    let mut taken = BTreeSet::new();
     for (table, name) in names {
         if !is_table_name(name) {
             return Err(Refused::TableName);

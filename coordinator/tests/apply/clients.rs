@@ -22,7 +22,8 @@ fn the_end_of_each_lease_is_told_however_many_elder_clients_live() {
     for client in gone {
         decide(&mut state, &Command::ExpireClientLease { client });
     }
-    let (mut known, mut round) = (KnownEnded::default(), EndedRound::default());
+    let mut known = KnownEnded::default();
+    let mut round = EndedRound::default();
     // A few more than there are pages.
     for _ in 0..6 {
         let page = state.clients().ended_from(round.wants());

@@ -258,7 +258,8 @@ fn those_with_fewest_tablets_come_first() {
 #[test]
 fn nothing_is_done_for_the_dead() {
     let mut state = bootstrapped();
-    let (dead, other) = (up(&mut state, 1), up(&mut state, 2));
+    let dead = up(&mut state, 1);
+    let other = up(&mut state, 2);
     let joining = joined(&mut state, 3);
     let table = made(&mut state, "t");
     decide(&mut state, &epoch(dead, 1, 2, &[other]));
@@ -287,7 +288,8 @@ fn nothing_is_done_for_the_dead() {
 #[test]
 fn a_crashed_owners_tablets_are_down_and_stay_its_own() {
     let mut state = bootstrapped();
-    let (dead, _) = (up(&mut state, 1), up(&mut state, 2));
+    let dead = up(&mut state, 1);
+    up(&mut state, 2);
     let table = made(&mut state, "t");
     let version = state.map_version();
     crash(&mut state, dead);
@@ -300,7 +302,9 @@ fn a_crashed_owners_tablets_are_down_and_stay_its_own() {
 #[test]
 fn an_epoch_only_grows_and_the_same_one_may_be_said_again() {
     let mut state = bootstrapped();
-    let (master, b, c) = (up(&mut state, 1), up(&mut state, 2), up(&mut state, 3));
+    let master = up(&mut state, 1);
+    let b = up(&mut state, 2);
+    let c = up(&mut state, 3);
     assert_eq!(state.apply(&epoch(master, 7, 2, &[b])), Ok(Applied::Done));
     assert_eq!(state.apply(&epoch(master, 7, 2, &[b])), Ok(Applied::Done));
     assert_eq!(state.apply(&epoch(master, 7, 2, &[c])), Err(Refused::Epoch));
@@ -315,7 +319,8 @@ fn an_epoch_only_grows_and_the_same_one_may_be_said_again() {
 #[test]
 fn a_floor_only_rises_and_frees_the_epochs_below_it() {
     let mut state = bootstrapped();
-    let (master, b) = (up(&mut state, 1), up(&mut state, 2));
+    let master = up(&mut state, 1);
+    let b = up(&mut state, 2);
     for segment in 1..=4 {
         decide(&mut state, &epoch(master, segment, 2, &[b]));
     }
@@ -335,7 +340,8 @@ fn a_floor_only_rises_and_frees_the_epochs_below_it() {
 #[test]
 fn where_no_log_can_be_is_neither_a_floor_nor_an_epoch() {
     let mut state = bootstrapped();
-    let (master, b) = (up(&mut state, 1), up(&mut state, 2));
+    let master = up(&mut state, 1);
+    let b = up(&mut state, 2);
     let raise = |segment, epoch| Command::RaiseFloor {
         master,
         segment: SegmentId(segment),
@@ -358,7 +364,8 @@ fn where_no_log_can_be_is_neither_a_floor_nor_an_epoch() {
 #[test]
 fn a_table_is_gone_when_every_owner_let_go_or_is_fenced() {
     let mut state = bootstrapped();
-    let (one, two) = (up(&mut state, 1), up(&mut state, 2));
+    let one = up(&mut state, 1);
+    let two = up(&mut state, 2);
     let table = made(&mut state, "t");
     let drop = drop_once("t", None);
     decide(&mut state, &drop);
@@ -377,7 +384,8 @@ fn a_table_is_gone_when_every_owner_let_go_or_is_fenced() {
 #[test]
 fn tables_are_gone_together_when_their_owners_let_go_of_them_together() {
     let mut state = bootstrapped();
-    let (one, two) = (up(&mut state, 1), up(&mut state, 2));
+    let one = up(&mut state, 1);
+    let two = up(&mut state, 2);
     let tables: Vec<TableId> = ["a", "b", "c"].map(|name| made(&mut state, name)).into();
     for name in ["a", "b"] {
         decide(&mut state, &drop_once(name, None));

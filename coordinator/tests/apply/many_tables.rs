@@ -74,8 +74,10 @@ fn a_copy_is_right_although_tables_come_and_go_between_its_pages() {
     let mut copy = MapCopy::default();
     for number in [1, 3_000, 1_000] {
         assert!(copy.step(&state));
-        let (name, by) = (name(number as usize), Principal::default());
-        let (again, tables) = (create(&name), vec![TableId(number)]);
+        let name = name(number as usize);
+        let by = Principal::default();
+        let again = create(&name);
+        let tables = vec![TableId(number)];
         decide(&mut state, &Command::DropTable { name, by });
         decide(&mut state, &Command::TablesDropped { owner, tables });
         decide(&mut state, &again);

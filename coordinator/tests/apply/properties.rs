@@ -93,7 +93,8 @@ fn fitting(state: &State, command: &Command) -> Command {
             if parts.len() == 1 && *master == tablet.owner {
                 return command.clone();
             }
-            let (first, last) = (tablet.first.0, tablet.last.0);
+            let first = tablet.first.0;
+            let last = tablet.last.0;
             let middle = first + (last - first) / 2;
             let mut grants = vec![range(tablet.table, first, middle)];
             if middle < last {
@@ -190,7 +191,8 @@ proptest! {
     fn the_same_commands_give_the_same_bytes(
         commands in prop::collection::vec(any_command(), 0..120)
     ) {
-        let (mut one, mut other) = (bootstrapped(), bootstrapped());
+        let mut one = bootstrapped();
+        let mut other = bootstrapped();
         for command in &commands {
             let command = &fitting(&one, command);
             let outcome = one.apply(command);

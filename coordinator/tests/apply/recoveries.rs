@@ -29,7 +29,8 @@ pub(super) fn is_recovered(state: &State, server: ServerId) -> bool {
 #[test]
 fn the_partitions_of_a_plan_are_taken_over_one_by_one() {
     let (mut state, dead, [b, c], table) = crashed();
-    let (low, high) = (range(table, 0, 99), range(table, 100, u64::MAX));
+    let low = range(table, 0, 99);
+    let high = range(table, 100, u64::MAX);
     decide(&mut state, &plan(dead, 7, &[(&[low], b), (&[high], c)]));
     let old = LogPosition(77);
     let waits = (dead, TabletState::Recovering, old);
@@ -89,7 +90,8 @@ fn a_plan_tiles_whole_tablets_that_are_down() {
 fn nothing_is_freed_while_a_planned_tablet_waits() {
     let (mut state, dead, [b, c], table) = crashed();
     decide(&mut state, &Command::Fenced { server: dead });
-    let (low, high) = (range(table, 0, 99), range(table, 100, u64::MAX));
+    let low = range(table, 0, 99);
+    let high = range(table, 100, u64::MAX);
     decide(&mut state, &plan(dead, 7, &[(&[low], b), (&[high], c)]));
     assert!(!is_recovered(&state, dead), "nothing is replayed yet");
     decide(&mut state, &recovered(dead, 1, b, &[(low, 500)]));
@@ -157,7 +159,8 @@ fn a_crashed_server_without_tablets_is_recovered_once_it_is_fenced() {
 #[test]
 fn a_plan_whose_end_is_lost_is_given_up_and_another_end_can_be_decided() {
     let (mut state, dead, [b, c], table) = crashed();
-    let (low, high) = (range(table, 0, 99), range(table, 100, u64::MAX));
+    let low = range(table, 0, 99);
+    let high = range(table, 100, u64::MAX);
     let give_up = |number| Command::GiveUpPlan { master: dead, end: end(number) };
     assert_eq!(state.apply(&give_up(7)), Err(Refused::Unknown));
     decide(&mut state, &plan(dead, 7, &[(&[low], b), (&[high], c)]));
@@ -230,7 +233,8 @@ fn the_oldest_losses_are_forgotten_unless_a_tablet_waits() {
 #[test]
 fn a_plan_is_given_up_with_what_was_lost_after_it_and_no_try_is_numbered_twice() {
     let (mut state, dead, [b, c], table) = crashed();
-    let (low, high) = (range(table, 0, 99), range(table, 100, u64::MAX));
+    let low = range(table, 0, 99);
+    let high = range(table, 100, u64::MAX);
     decide(&mut state, &plan(dead, 7, &[(&[low], b), (&[high], c)]));
     decide(&mut state, &recovered(dead, 2, c, &[(high, 500)]));
     decide(&mut state, &accept(dead, &[], &[4], false));

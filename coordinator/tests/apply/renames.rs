@@ -12,8 +12,10 @@ fn rename(names: &[(TableId, &str)]) -> Command {
 fn two_tables_swap_names_once_and_a_cached_map_follows() {
     let mut state = bootstrapped();
     up(&mut state, 1);
-    let (a, b) = (made(&mut state, "a"), made(&mut state, "b"));
-    let (mut copy, known) = (Vec::new(), state.map_version());
+    let a = made(&mut state, "a");
+    let b = made(&mut state, "b");
+    let mut copy = Vec::new();
+    let known = state.map_version();
     state.tablet_map(MapVersion(0)).apply_to(&mut copy);
     let swap = rename(&[(a, "b"), (b, "a")]);
     decide(&mut state, &swap);
@@ -32,7 +34,8 @@ fn one_rename_that_is_refused_stops_all() {
     let mut state = bootstrapped();
     up(&mut state, 1);
     let [a, b, c] = ["a", "b", "c"].map(|name| made(&mut state, name));
-    let (name, by) = ("c".into(), Principal::default());
+    let name = "c".into();
+    let by = Principal::default();
     decide(&mut state, &Command::DropTable { name, by });
     let before = state.clone();
     for second in [(b, "c"), (b, "x"), (a, "y"), (c, "y"), (TableId(9), "y"), (b, "")] {

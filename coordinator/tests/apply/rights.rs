@@ -34,7 +34,8 @@ fn nobody_drops_a_table_without_the_right_though_it_is_made_just_now() {
     up(&mut state, 1);
     let taken = change(None, Rights::ADMIN, false, Principal::default());
     decide(&mut state, &taken);
-    let (name, drops) = ("t".to_owned(), |by| Command::DropTable { name: "t".into(), by });
+    let name = "t".to_owned();
+    let drops = |by| Command::DropTable { name: "t".into(), by };
     assert_eq!(state.apply(&drops(by("eve"))), Err(Refused::NoSuchTable));
     let makes = |by| Command::CreateTable { name: name.clone(), by };
     assert!(is_denied(&state.apply(&makes(by("eve")))));

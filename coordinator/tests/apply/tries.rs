@@ -13,7 +13,8 @@ fn held(master: ServerId, attempt: u32, at: Option<u64>) -> HeldTry {
 #[test]
 fn a_try_is_wanted_until_what_it_replayed_is_taken() {
     let (mut state, dead, [b, c], table) = crashed();
-    let (low, high) = (range(table, 0, 99), range(table, 100, u64::MAX));
+    let low = range(table, 0, 99);
+    let high = range(table, 100, u64::MAX);
     decide(&mut state, &plan(dead, 7, &[(&[low], b), (&[high], c)]));
     for at in [None, Some(500)] {
         assert!(state.wants_try(b, &held(dead, 1, at)), "{at:?}");

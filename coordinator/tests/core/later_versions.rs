@@ -20,7 +20,8 @@ fn is_too_new(world: &World, peer: u32, stored: Stored) {
 fn a_command_of_a_later_version_is_too_new() {
     let world = World::group();
     let peer = world.leader();
-    let (version, list) = (LATER, ListVersion(1));
+    let version = LATER;
+    let list = ListVersion(1);
     let raise = postcards::encode(&Command::RaiseVersion { version, list });
     for command in [raise, vec![100, 1, 2, 3]] {
         let mut stored = world.machines[&peer].disk.clone();
@@ -39,13 +40,15 @@ fn a_command_of_a_later_version_is_too_new() {
 #[test]
 fn a_snapshot_of_a_later_version_is_too_new_although_its_state_could_be_read() {
     let world = World::group();
-    let (peer, state) = (world.leader(), world.state());
+    let peer = world.leader();
+    let state = world.state();
     let node = world.core(peer).node();
     let snapshot = Snapshot {
         slot: node.decided(),
         group: node.group().unwrap().clone(),
         state: postcards::encode(&(LATER, state)).into(),
     };
-    let (snapshot, records) = (Some(snapshot), Vec::new());
+    let snapshot = Some(snapshot);
+    let records = Vec::new();
     is_too_new(&world, peer, Stored { snapshot, records });
 }

@@ -156,7 +156,7 @@ fn two_masters_that_crash_are_both_recovered() {
 /// M and B crash together. The most recoveries that were planned at a time until both are done.
 fn planned_together(frames: u32) -> usize {
     let (mut world, [m, b, ..], _) = cast();
-    (world.servers.values_mut()).for_each(|fake| fake.frames = frames);
+    world.servers.values_mut().for_each(|fake| fake.frames = frames);
     world.run(200);
     world.kill(m);
     world.kill(b);

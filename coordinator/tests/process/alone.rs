@@ -25,7 +25,8 @@ async fn state_of(caller: &mut Caller, server: ServerId) -> ServerState {
 }
 
 async fn create(caller: &mut Caller) -> Answer {
-    let (name, once) = ("t".into(), None);
+    let name = "t".into();
+    let once = None;
     let request = Request::CreateTable { name, once };
     caller.ask(&request).await.answer
 }
@@ -60,7 +61,8 @@ fn a_table_is_served_when_its_owner_has_taken_it_and_stays_through_a_restart() {
         };
         assert_eq!(map.tables, [table]);
         assert_eq!(state_of(&mut caller, id).await, ServerState::Up);
-        let (name, once) = ("t".into(), None);
+        let name = "t".into();
+        let once = None;
         let dropped = caller.ask(&Request::DropTable { name, once }).await;
         assert_eq!(dropped.answer, Answer::Dropped);
         assert_eq!(*server.orders.ballot.lock(), response.ballot);
@@ -137,7 +139,8 @@ fn what_is_no_request_closes_the_connection_and_nothing_else() {
     runtime().block_on(async {
         group.status().await;
         for payload in [&b""[..], &[0xff; 40], &[0; 100_000]] {
-            let (address, identity) = (&group.peers[0].1, Identity::new(None));
+            let address = &group.peers[0].1;
+            let identity = Identity::new(None);
             let link = Link::connect(address, &identity, Party::NONE, PollMode::Never).await;
             let caller = AnyCaller::new(link.unwrap());
             let answer = caller.call(Kind::CoordinatorRequest, payload, PATIENCE);

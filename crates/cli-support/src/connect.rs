@@ -69,7 +69,8 @@ impl ConnectArgs {
         let Err(Error::Unavailable { reason }) = result else {
             return result.map_err(|error| operation_failed(name, &error));
         };
-        let (addresses, identity) = (parse(&self.addresses())?, self.credentials.identity()?);
+        let addresses = parse(&self.addresses())?;
+        let identity = self.credentials.identity()?;
         Err(Diagnosis::make(&addresses, &identity, &reason).await.into())
     }
 }

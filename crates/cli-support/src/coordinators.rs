@@ -128,11 +128,14 @@ impl CoordinatorClient {
 
     /// All tables by id, from all pages of the tablet map.
     pub async fn tables(&self) -> Result<Vec<MappedTable>, Failure> {
-        let (mut tables, mut known, mut more) = (Vec::new(), MapVersion(0), true);
+        let mut tables = Vec::new();
+        let mut known = MapVersion(0);
+        let mut more = true;
         while more {
             match self.ask(&Request::Map { known }).await?.answer {
                 Answer::Map(Some(page)) if page.version > known => {
-                    (known, more) = (page.version, page.more);
+                    known = page.version;
+                    more = page.more;
                     page.apply_to(&mut tables);
                 }
                 other => return Err(Failure::unexpected(&other)),
@@ -212,7 +215,7 @@ pub async fn status(args: &ConnectArgs) -> Option<Box<ClusterStatus>> {
 
 /// Describes a full backup, if some master has too few others for its log.
 fn full_backup(status: &ClusterStatus) -> Option<String> {
-    let living = || (status.servers.iter()).filter_map(|report| report.heartbeat.as_ref());
+    let living = || status.servers.iter().filter_map(|report| report.heartbeat.as_ref());
     let mut masters = living().filter(|one| one.master.is_some());
     let (server, stats) = masters.find_map(|master| {
         let others = living().filter(|one| one.server != master.server);
@@ -225,7 +228,8 @@ fn full_backup(status: &ClusterStatus) -> Option<String> {
         true => ("a data disk is full", "make room below its --data"),
         false => ("the backups are full", "restart it with more --frames"),
     };
-    let (used, frames) = (stats.used, stats.frames);
+    let used = stats.used;
+    let frames = stats.frames;
     Some(format!(
         "{what}: server {server} uses {used} of the {frames} frames that it has room for, and \
          keeps the rest for cleaning and recovery; {advice}, remove objects or add servers"
@@ -240,7 +244,8 @@ fn fullest(status: &ClusterStatus) -> Option<String> {
     });
     let (server, stats) = masters.min_by_key(|(_, stats)| stats.room)?;
     let [live, index, memory] = [stats.live, stats.index, stats.memory].map(Size);
-    let (error, objects) = (Error::OutOfMemory, stats.objects);
+    let error = Error::OutOfMemory;
+    let objects = stats.objects;
     Some(format!(
         "{error}; server {server} has {live} in {objects} objects and {index} of index, of {memory}"
     ))

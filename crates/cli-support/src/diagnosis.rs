@@ -116,7 +116,8 @@ impl Diagnosis {
     pub(crate) async fn make(addresses: &[Address], identity: &Identity, reason: &str) -> Self {
         let mut tries = JoinSet::new();
         for address in addresses {
-            let (address, identity) = (address.clone(), identity.clone());
+            let address = address.clone();
+            let identity = identity.clone();
             tries.spawn(async move { (examine(&address, &identity).await, address.to_string()) });
         }
         let mut tries = tries.join_all().await;

@@ -74,7 +74,7 @@ impl DiskArgs {
             ("--replica-memory", memory),
         ];
         let changed = all.into_iter();
-        (changed.filter_map(|(flag, value)| Some((flag, value?)))).collect()
+        changed.filter_map(|(flag, value)| Some((flag, value?))).collect()
     }
 
     /// Warns of the changed flags, which have no effect for the reason `why`.

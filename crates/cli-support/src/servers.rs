@@ -21,7 +21,8 @@ const FIGURES_PATIENCE: Duration = Duration::from_millis(400);
 pub async fn update_figures(status: &mut ClusterStatus, identity: &Identity) {
     for (at, own) in ask_all(status, identity, None, FIGURES_PATIENCE).await {
         if let Some(heartbeat) = &mut status.servers[at].heartbeat {
-            (heartbeat.master, heartbeat.backup) = (own.master, own.backup);
+            heartbeat.master = own.master;
+            heartbeat.backup = own.backup;
         }
     }
 }
@@ -38,7 +39,8 @@ pub async fn ask_all(
     for (at, report) in status.servers.iter().enumerate() {
         let address = report.entry.addresses.first().map(|text| text.parse());
         if let (Some(Ok(address)), Some(_)) = (address, &report.heartbeat) {
-            let (identity, server) = (identity.clone(), report.entry.server);
+            let identity = identity.clone();
+            let server = report.entry.server;
             asked.spawn(async move {
                 let answer = timeout(patience, ask(&address, &identity, table, patience));
                 let own = answer.await.ok()?.ok()?;

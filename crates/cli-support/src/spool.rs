@@ -181,7 +181,9 @@ impl DroppedLines {
     /// A line of the log, which no filter holds back.
     fn report(self, output: &str) -> Vec<u8> {
         let now = humantime::format_rfc3339_micros(SystemTime::now());
-        let (lines, of_audit, pid) = (self.lines, self.of_audit, std::process::id());
+        let lines = self.lines;
+        let of_audit = self.of_audit;
+        let pid = std::process::id();
         let message = format!(
             "lines were dropped, because {output} was full, closed or not read dropped={lines} \
              of_audit={of_audit} pid={pid}"
@@ -363,7 +365,8 @@ mod tests {
             assert!(std::thread::spawn(|| panic!("the end")).join().is_err());
         });
         let mut lines = io::BufRead::lines(io::BufReader::new(process.stderr.take().unwrap()));
-        let (mut seen, mut counted) = (0, 0);
+        let mut seen = 0;
+        let mut counted = 0;
         let mut next = || lines.next().expect("the panic is told").unwrap();
         while let Some(line) = Some(next()).filter(|line| line != "the end") {
             seen += u64::from(line.starts_with("line "));

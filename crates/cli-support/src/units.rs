@@ -72,14 +72,16 @@ const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Parses the time over which a rate is measured, for clap.
 pub fn interval(text: &str) -> Result<Duration, String> {
-    let (interval, least) = (duration(text)?, humantime::format_duration(MIN_INTERVAL));
+    let interval = duration(text)?;
+    let least = humantime::format_duration(MIN_INTERVAL);
     let advice = || format!("at least {least} are needed");
     (interval >= MIN_INTERVAL).then_some(interval).ok_or_else(advice)
 }
 
 /// Parses a time to live, for clap.
 pub fn time_to_live(text: &str) -> Result<Duration, String> {
-    let (ttl, most) = (duration(text)?, humantime::format_duration(MAX_TTL));
+    let ttl = duration(text)?;
+    let most = humantime::format_duration(MAX_TTL);
     let advice = || format!("at most {most} are allowed; an object without a time to live stays");
     (ttl <= MAX_TTL).then_some(ttl).ok_or_else(advice)
 }

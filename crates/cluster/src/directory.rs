@@ -163,7 +163,8 @@ mod tests {
         let [piped, linked, theirs] =
             ["piped", "linked", "theirs"].map(|name| parent.path().join(format!("{PREFIX}{name}")));
         fs::create_dir(&piped).unwrap();
-        let (pipe, mode) = (rustix::fs::FileType::Fifo, 0o666.into());
+        let pipe = rustix::fs::FileType::Fifo;
+        let mode = 0o666.into();
         rustix::fs::mknodat(rustix::fs::CWD, piped.join(LOCK), pipe, mode, 0).unwrap();
         let elsewhere = tempfile::tempdir().unwrap();
         File::create(elsewhere.path().join(LOCK)).unwrap();

@@ -79,7 +79,9 @@ pub struct Announcement {
 impl Announcement {
     /// The text form.
     pub fn text(&self) -> String {
-        let (role, id, pid) = (self.role.name(), self.id, self.pid);
+        let role = self.role.name();
+        let id = self.id;
+        let pid = self.pid;
         let http = self.http.map(|at| format!("  http://{at}")).unwrap_or_default();
         format!("{role:<11} {id:>3}  pid {pid:<8} {}{http}", self.address)
     }

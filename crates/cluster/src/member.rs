@@ -233,7 +233,8 @@ impl ChildProcess {
             if timeout(STOP_PATIENCE, self.process.wait()).await.is_ok() {
                 return;
             }
-            let (server, seal) = (self.announcement.id, self.planned.longest_seal);
+            let server = self.announcement.id;
+            let seal = self.planned.longest_seal;
             if !seal.is_zero() {
                 tracing::warn!("waiting up to {seal:?} for server {server} to seal");
                 if timeout(seal, self.process.wait()).await.is_ok() {

@@ -54,8 +54,9 @@ impl RpcIds {
     /// The call's result is received, or given up for good.
     #[inline]
     pub fn finish(&mut self, id: RpcId) {
-        if let Some(flag) = (id.0.checked_sub(self.base))
-            .and_then(|at| self.outstanding.get_mut(usize::try_from(at).ok()?))
+        if let Some(flag) =
+            id.0.checked_sub(self.base)
+                .and_then(|at| self.outstanding.get_mut(usize::try_from(at).ok()?))
         {
             *flag = false;
         }

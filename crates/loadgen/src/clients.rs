@@ -29,7 +29,8 @@ pub(crate) struct BenchClient {
 impl BenchClient {
     /// Takes results, and starts and sends operations. Returns the time.
     fn turn(&mut self, measured: &mut Measured) -> Duration {
-        let (time, session) = (now(), &mut self.driver.session);
+        let time = now();
+        let session = &mut self.driver.session;
         self.operations.turn(session, &mut self.schedule, measured, time);
         self.driver.send(micros(time));
         self.due = self.operations.next_time(&mut self.schedule, time);
@@ -69,7 +70,8 @@ fn poll_all(clients: &mut [BenchClient], measured: &mut Measured, time: &mut Dur
     let until = *time + POLL_TURN * clients.len().div_ceil(100) as u32;
     let mut has_heard = false;
     while *time < until {
-        let (before, stamp) = (*time, micros(*time));
+        let before = *time;
+        let stamp = micros(*time);
         for client in &mut *clients {
             let came = client.driver.look(stamp);
             has_heard |= came;
@@ -90,7 +92,8 @@ async fn handle_events(clients: &mut [BenchClient], sleeps: bool) -> io::Result<
     for client in &mut *clients {
         client.driver.set_timer(if sleeps { client.due } else { Duration::MAX })?;
     }
-    let (polled_at, mut polls) = ((!sleeps).then(now), 0);
+    let polled_at = (!sleeps).then(now);
+    let mut polls = 0;
     poll_fn(|cx| {
         polls += 1;
         let mut is_over = !sleeps;
@@ -98,7 +101,8 @@ async fn handle_events(clients: &mut [BenchClient], sleeps: bool) -> io::Result<
             if polled_at.is_none_or(|time| client.driver.needs_runtime(time))
                 && client.driver.poll_events(cx).is_ready()
             {
-                (client.due, is_over) = (Duration::ZERO, true);
+                client.due = Duration::ZERO;
+                is_over = true;
             }
         }
         if is_over { Poll::Ready(()) } else { Poll::Pending }

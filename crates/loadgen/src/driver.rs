@@ -141,7 +141,9 @@ impl SessionDriver {
             let Poll::Ready((request, link)) = dialing.as_mut().poll(cx) else {
                 return true;
             };
-            let (now, target, number) = (event(), request.target, request.number);
+            let now = event();
+            let target = request.target;
+            let number = request.number;
             match link {
                 Ok(link) => {
                     session.connected(target, number, link.clone(), link.cluster());

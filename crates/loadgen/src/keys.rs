@@ -68,7 +68,8 @@ impl KeyChooser {
             Distribution::Zipfian | Distribution::Latest => zeta(items),
         };
         let eta = (1.0 - (2.0 / items as f64).powf(1.0 - THETA)) / (1.0 - zeta_of_two / zeta);
-        let (alpha, half_power) = (1.0 / (1.0 - THETA), 1.0 + 0.5f64.powf(THETA));
+        let alpha = 1.0 / (1.0 - THETA);
+        let half_power = 1.0 + 0.5f64.powf(THETA);
         Self { distribution, items, zeta, eta, alpha, half_power }
     }
 
@@ -124,7 +125,8 @@ mod tests {
     use super::*;
 
     fn counts(distribution: Distribution) -> Vec<u32> {
-        let (keys, mut random) = (KeyChooser::new(distribution, 1000), Random::new(1));
+        let keys = KeyChooser::new(distribution, 1000);
+        let mut random = Random::new(1);
         let mut counts = vec![0; 1000];
         for _ in 0..100_000 {
             counts[keys.choose(&mut random, 999) as usize] += 1;

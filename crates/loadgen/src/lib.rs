@@ -236,7 +236,8 @@ async fn busy_cores(time: &Range<Duration>, cluster: Option<&Cluster>) -> Vec<(&
             ("coordinators", cluster.and_then(|own| of(&own.coordinators))),
         ]
     };
-    let (before, after) = (used_at(time.start).await, used_at(time.end).await);
+    let before = used_at(time.start).await;
+    let after = used_at(time.end).await;
     let groups = before.into_iter().zip(after);
     let cores = groups.filter_map(|((who, before), (_, after))| {
         let used = after?.checked_sub(before?)?;

@@ -117,7 +117,8 @@ impl ClientOperations {
                     let taken = range.0.take(others.chain([last]).collect());
                     taken.map(|_| !range.0.is_over())
                 }
-                _ => (last.and_then(|outcome| self.after(&op, outcome)))
+                _ => last
+                    .and_then(|outcome| self.after(&op, outcome))
                     .map(|next| next.map(|next| op.request = next).is_some()),
             };
             match goes_on {

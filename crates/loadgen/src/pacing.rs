@@ -64,7 +64,8 @@ impl StartSchedule {
         };
         let warms_up = self.since < self.measured.start;
         if warms_up && self.intended(share).max(now) >= self.measured.start {
-            (self.since, self.started) = (self.measured.start, 0);
+            self.since = self.measured.start;
+            self.started = 0;
         }
         self.intended(share).min(self.measured.end)
     }

@@ -134,7 +134,8 @@ impl BenchReport {
     }
 
     fn rates(&self) -> Option<String> {
-        let (asked, done) = (self.rate?, self.throughput());
+        let asked = self.rate?;
+        let done = self.throughput();
         let started = self.measured.operations as f64 / self.seconds;
         Some(format!("asked {asked}/s, started {started:.0}/s, done {done:.0}/s"))
     }

@@ -84,7 +84,8 @@ impl AtomicArray {
     /// Makes the lines of `range` resident before they are used; ignores lines past the end. Only a
     /// hint. It may take milliseconds, which the first access then saves.
     pub fn populate(&self, range: Range<usize>) {
-        let (start, end) = (range.start.min(self.lines), range.end.min(self.lines));
+        let start = range.start.min(self.lines);
+        let end = range.end.min(self.lines);
         self.mapping.populate(start * size_of::<CacheLine>()..end * size_of::<CacheLine>());
     }
 

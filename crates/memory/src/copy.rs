@@ -24,12 +24,15 @@ fn copy_uncached(to: &mut [u8], from: &[u8]) {
     const LINE: usize = 64;
     assert_eq!(to.len(), from.len());
     let unaligned = to.as_ptr().addr().wrapping_neg() % LINE;
-    let ((head, to), (first, from)) = (to.split_at_mut(unaligned), from.split_at(unaligned));
+    let (head, to) = to.split_at_mut(unaligned);
+    let (first, from) = from.split_at(unaligned);
     head.copy_from_slice(first);
-    let ((lines, tail), (sources, last)) = (to.as_chunks_mut::<LINE>(), from.as_chunks::<LINE>());
+    let (lines, tail) = to.as_chunks_mut::<LINE>();
+    let (sources, last) = from.as_chunks::<LINE>();
     tail.copy_from_slice(last);
     for (line, source) in lines.iter_mut().zip(sources) {
-        let (line, source) = (line.as_mut_ptr(), source.as_ptr());
+        let line = line.as_mut_ptr();
+        let source = source.as_ptr();
         for at in (0..LINE).step_by(size_of::<__m128i>()) {
             // SAFETY: both lines have these 16 bytes, and `line` is aligned. Nothing accesses the
             // stored bytes until the fence below. x86_64 always has SSE2.

@@ -53,7 +53,8 @@ impl Mapping {
         #[cfg(target_os = "linux")]
         // In steps, because no other thread of the process can map or unmap anything meanwhile.
         for start in range.clone().step_by(HUGE_PAGE) {
-            let (advice, len) = (memmap2::Advice::PopulateWrite, HUGE_PAGE.min(range.end - start));
+            let advice = memmap2::Advice::PopulateWrite;
+            let len = HUGE_PAGE.min(range.end - start);
             let _unsupported = self.raw.advise_range(advice, start, len);
         }
     }

@@ -194,7 +194,9 @@ impl Rings {
     #[inline]
     pub fn send(&self, bytes: &[u8]) -> Result<usize, BrokenRing> {
         let (header, ring) = self.half(self.is_second);
-        let (written, used, is_wide) = (self.written(), self.outgoing()?, self.is_wide());
+        let written = self.written();
+        let used = self.outgoing()?;
+        let is_wide = self.is_wide();
         if used == 0 {
             self.origin.store(written, Ordering::Relaxed);
         }
@@ -207,7 +209,7 @@ impl Rings {
         unsafe { copy_nonoverlapping(bytes.as_ptr(), ring.add(at), count) };
         let written = written.wrapping_add(count as u64);
         header.sent.0.origin.store(origin, Ordering::Relaxed);
-        (header.sent.0.is_wide).store(is_wide.into(), Ordering::Relaxed);
+        header.sent.0.is_wide.store(is_wide.into(), Ordering::Relaxed);
         header.sent.0.written.store(written, Ordering::Release);
         self.written.store(written, Ordering::Relaxed);
         let touched = self.touched.load(Ordering::Relaxed).max(at + count);
@@ -291,9 +293,8 @@ impl Rings {
         let from = usize::from(self.is_second) * HALF + kept;
         // SAFETY: these whole pages lie in the ring, into which no reference points (invariant 2).
         // If the system refuses, they merely stay.
-        let _ = unsafe {
-            (self.map).unchecked_advise_range(UncheckedAdvice::Remove, from, HALF - kept)
-        };
+        let _ =
+            unsafe { self.map.unchecked_advise_range(UncheckedAdvice::Remove, from, HALF - kept) };
     }
 }
 

@@ -179,7 +179,7 @@ impl SegmentMemory {
         drop(free);
         // Harmless if the slot is claimed meanwhile: its contents do not change.
         let start = next as usize * self.inner.slot_size;
-        (self.inner.mapping).populate(start..start + self.inner.slot_size);
+        self.inner.mapping.populate(start..start + self.inner.slot_size);
         let mut free = self.inner.lock_free();
         if let Some(slot) = free.absent.pop_if(|slot| *slot == next) {
             free.reusable.insert(0, slot);
@@ -189,7 +189,8 @@ impl SegmentMemory {
 
     /// Makes all slots resident, as [`populate_next`](Self::populate_next) does with one.
     pub fn populate_all(&self) {
-        let (len, step) = (self.inner.mapping.len(), self.inner.slot_size);
+        let len = self.inner.mapping.len();
+        let step = self.inner.slot_size;
         for start in (0..len).step_by(step) {
             self.inner.mapping.populate(start..(start + step).min(len));
             std::thread::yield_now();

@@ -126,7 +126,8 @@ impl SharedFile {
             Err(TryLockError::WouldBlock) => return Err(SharedFileError::InUse),
             Err(TryLockError::Error(error)) => return Err(error.into()),
         }
-        let (found, wanted) = (file.metadata()?.len(), len as u64);
+        let found = file.metadata()?.len();
+        let wanted = len as u64;
         if found > wanted {
             return Err(SharedFileError::TooLong { found, wanted });
         }
@@ -195,7 +196,7 @@ impl SharedFile {
             self.inner.file.read_exact_at(part, start as u64)?;
         }
         let start = self.inner.within.start + range.start;
-        let _refused = (self.inner.map).advise_range(Advice::PopulateRead, start, range.len());
+        let _refused = self.inner.map.advise_range(Advice::PopulateRead, start, range.len());
         Ok(())
     }
 
@@ -205,7 +206,8 @@ impl SharedFile {
     /// If the range reaches past the file's end.
     pub fn evict(&self, range: Range<usize>) {
         assert!(range.end <= self.len());
-        let (pages, inner) = (pages::inside(&range), &self.inner);
+        let pages = pages::inside(&range);
+        let inner = &self.inner;
         let Some(len) = std::num::NonZeroU64::new(pages.len() as u64) else {
             return;
         };
@@ -248,7 +250,8 @@ fn file_system(file: &File) -> io::Result<u32> {
 fn map_aligned(file: &File, len: usize) -> io::Result<(MmapRaw, Range<usize>)> {
     let map = MmapOptions::new().len(len + HUGE_PAGE).map_raw(file)?;
     let skipped = map.as_ptr().addr().wrapping_neg() % HUGE_PAGE;
-    let (at, fd) = (map.as_mut_ptr().wrapping_add(skipped), file.as_raw_fd());
+    let at = map.as_mut_ptr().wrapping_add(skipped);
+    let fd = file.as_raw_fd();
     let access = libc::PROT_READ | libc::PROT_WRITE;
     let flags = libc::MAP_SHARED | libc::MAP_FIXED;
     // SAFETY: this replaces a part of `map`, to which nothing refers yet. `map` unmaps both.
@@ -296,8 +299,10 @@ impl Region {
         // A write to a page needs the disk's blocks under all of it, also those of a neighbour.
         let touched = pages::around(&(self.start..self.start + self.len));
         let end = touched.end.min(self.file.within.len());
-        let (start, len) = (touched.start as u64, (end - touched.start) as u64);
-        let (file, flags) = (&self.file.file, FallocateFlags::KEEP_SIZE);
+        let start = touched.start as u64;
+        let len = (end - touched.start) as u64;
+        let file = &self.file.file;
+        let flags = FallocateFlags::KEEP_SIZE;
         match rustix::fs::fallocate(file, flags, start, len) {
             // Writes to a detached file need no space.
             Err(_) if self.file.check_attached().is_err() => Ok(()),
@@ -324,7 +329,8 @@ impl Region {
     /// If the range reaches past the region's end.
     pub fn discard(&mut self, range: Range<usize>) {
         assert!(range.start <= range.end && range.end <= self.len);
-        let (file, start) = (&self.file.file, (self.start + range.start) as u64);
+        let file = &self.file.file;
+        let start = (self.start + range.start) as u64;
         // Zeroing locks out page faults in the whole file, so it is skipped where it is needless.
         let data = rustix::fs::seek(file, SeekFrom::Data(start));
         if data.is_ok_and(|data| data < start + range.len() as u64) {
@@ -348,7 +354,8 @@ impl Region {
         }
         let pages = pages::inside(&range);
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        let (start, len) = (pages.start as u64, pages.len() as u64);
+        let start = pages.start as u64;
+        let len = pages.len() as u64;
         let _refused = rustix::fs::fallocate(&self.file.file, flags, start, len);
     }
 

@@ -62,13 +62,14 @@ impl Detachable {
     /// `file` is open, and mapped at `start` from its first byte for `len` bytes, until this is dropped.
     pub(crate) unsafe fn new(file: &File, start: *mut u8, len: usize) -> Option<Self> {
         let claim = |entry: &&Entry| {
-            let claimed = (entry.start).compare_exchange(0, start.addr(), SeqCst, SeqCst);
+            let claimed = entry.start.compare_exchange(0, start.addr(), SeqCst, SeqCst);
             claimed.is_ok()
         };
         let detachable = Self(ENTRIES.iter().find(claim)?);
         let access = libc::PROT_READ | libc::PROT_WRITE;
         let flags = libc::MAP_PRIVATE | libc::MAP_NORESERVE;
-        let (anywhere, fd) = (std::ptr::null_mut(), file.as_raw_fd());
+        let anywhere = std::ptr::null_mut();
+        let fd = file.as_raw_fd();
         // SAFETY: a new mapping at an address that the system chooses.
         let spare = unsafe { libc::mmap(anywhere, len, access, flags, fd, 0) };
         if spare == libc::MAP_FAILED {
@@ -89,7 +90,8 @@ impl Detachable {
 
 impl Drop for Detachable {
     fn drop(&mut self) {
-        let (len, spare) = (self.0.len.swap(0, SeqCst), self.0.spare.swap(0, SeqCst));
+        let len = self.0.len.swap(0, SeqCst);
+        let spare = self.0.spare.swap(0, SeqCst);
         if spare != 0 {
             // SAFETY: `new` made this mapping, and nothing refers to it.
             unsafe { libc::munmap(spare as *mut c_void, len) };
@@ -140,7 +142,8 @@ extern "C" fn handle(signal: c_int, info: *mut libc::siginfo_t, _context: *mut c
 impl Entry {
     /// Makes `address` usable, if it is in this mapping and the file is whole.
     fn mend(&self, address: usize) -> bool {
-        let (start, len) = (self.start.load(SeqCst), self.len.load(SeqCst));
+        let start = self.start.load(SeqCst);
+        let len = self.len.load(SeqCst);
         if !(start..start + len).contains(&address) || self.is_truncated(len) {
             return false;
         }

@@ -23,15 +23,18 @@ proptest! {
     ) {
         let (sender, receiver, _) = pair();
         let pattern = (0..251).collect::<Vec<u8>>().repeat(2_402);
-        let (mut sent, mut received) = (0, 0);
+        let mut sent = 0;
+        let mut received = 0;
         for (step, len) in steps {
             let capacity = if sender.is_wide() { RING_BYTES } else { NARROW_BYTES };
-            let (has_room, has_bytes) = (sent - received < capacity, sent > received);
+            let has_room = sent - received < capacity;
+            let has_bytes = sent > received;
             prop_assert_eq!(sender.has(Awaited::Room), has_room);
             prop_assert_eq!(receiver.has(Awaited::Bytes), has_bytes);
             match step {
                 0..4 => {
-                    let (begin, end) = (sent, sent + len);
+                    let begin = sent;
+                    let end = sent + len;
                     while let count @ 1.. = sender.send(&pattern[sent % 251..][..end - sent]).unwrap() {
                         sent += count;
                     }

@@ -118,14 +118,16 @@ fn more_memories_than_a_thread_caches_work_side_by_side() {
 #[test]
 #[should_panic(expected = "guard of another memory")]
 fn the_guard_of_another_memory_is_refused() {
-    let (one, other) = (memory(1, 8), memory(1, 8));
+    let one = memory(1, 8);
+    let other = memory(1, 8);
     let _refused = one.slice(&other.pin(), Slot(0), 0..0);
 }
 
 #[test]
 #[should_panic(expected = "slot freed in another memory")]
 fn a_slot_of_another_memory_is_refused() {
-    let (one, other) = (memory(1, 8), memory(1, 8));
+    let one = memory(1, 8);
+    let other = memory(1, 8);
     one.free(other.claim().unwrap().close());
 }
 
@@ -186,7 +188,8 @@ fn readers_never_see_a_byte_change_while_slots_are_reused() {
     use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
     const SIZE: usize = 256;
     let memory = memory(3, SIZE);
-    let (newest, done) = (AtomicU32::new(0), AtomicBool::new(false));
+    let newest = AtomicU32::new(0);
+    let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for _ in 0..2 {
             scope.spawn(|| {

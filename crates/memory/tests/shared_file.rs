@@ -62,7 +62,8 @@ fn regions_never_overlap() {
     for (start, end) in [(0, 41), (40, 60), (45, 50), (59, 100), (0, 100), (90, 101), (5, 5)] {
         assert!(file.region(start..end).is_err(), "{start}..{end}");
     }
-    let (before, after) = (file.region(0..40).unwrap(), file.region(60..100).unwrap());
+    let before = file.region(0..40).unwrap();
+    let after = file.region(60..100).unwrap();
     drop(middle);
     let middle = file.region(50..60).unwrap();
     assert!(file.region(40..51).is_err());

@@ -31,7 +31,8 @@ pub fn largest_tables(processes: &[Process]) -> Vec<(TableId, u64)> {
 
 /// The page's figures. `processes` are the living servers, by id.
 pub fn json(view: &ClusterView, processes: &[Process], names: &BTreeMap<TableId, String>) -> Value {
-    let (status, verdict) = (&view.status, verdict(view, processes));
+    let status = &view.status;
+    let verdict = verdict(view, processes);
     let servers = view.shown_servers().map(|one| {
         let at = processes.binary_search_by_key(&one.entry.server.0, |process| process.id);
         server(view, one, at.ok().map(|at| &processes[at]))
@@ -39,9 +40,13 @@ pub fn json(view: &ClusterView, processes: &[Process], names: &BTreeMap<TableId,
     let tables = largest_tables(processes).into_iter();
     let tables =
         tables.filter_map(|(id, bytes)| Some(json!({ "name": names.get(&id)?, "bytes": bytes })));
-    let recoveries = (status.recoveries.iter())
+    let recoveries = status
+        .recoveries
+        .iter()
         .map(|one| json!({ "master": one.master.0, "phase": one.phase, "stuck": one.stuck }));
-    let recovered = (status.recovered.iter())
+    let recovered = status
+        .recovered
+        .iter()
         .map(|one| json!({ "master": one.master.0, "took_us": one.moments.committed_us }));
     let moves = view.moves.iter().flat_map(|report| &report.moves);
     json!({
@@ -73,12 +78,15 @@ fn coordinator(view: &ClusterView, one: &CoordinatorReport) -> Value {
 }
 
 fn one_move(one: &MoveReport) -> Value {
-    let (id, from, to) = (one.what.id.0, one.what.from.0, one.what.to.0);
+    let id = one.what.id.0;
+    let from = one.what.from.0;
+    let to = one.what.to.0;
     json!({ "id": id, "from": from, "to": to, "bytes": one.bytes, "closed": one.is_closed, "why": one.why })
 }
 
 fn server(view: &ClusterView, report: &ServerReport, process: Option<&Process>) -> Value {
-    let (id, heartbeat) = (report.entry.server, report.heartbeat.as_ref());
+    let id = report.entry.server;
+    let heartbeat = report.heartbeat.as_ref();
     let replicas = heartbeat.and_then(|one| one.backup).map(|backup| backup.used);
     let (state, level) = server_state(view, report, process);
     let mut domains = view.domains.iter().flat_map(|all| &all.servers);

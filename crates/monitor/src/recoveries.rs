@@ -113,7 +113,8 @@ mod tests {
             (Some(u64::MAX), "from 9999-12-31"),
             (None, "no backup noted a time"),
         ] {
-            let (master, loss) = (ServerId(3), Loss::default());
+            let master = ServerId(3);
+            let loss = Loss::default();
             let loss = PowerLoss { accept: AcceptedLoss { master, loss }, kept_until_us };
             assert!(power_loss_text(&loss).contains(words), "{loss:?}");
             let json = &power_losses(&[loss])[0];

@@ -51,7 +51,8 @@ pub struct Rates {
 impl Rates {
     /// Both reports are of one server, `apart` in time.
     pub fn between(old: &TrafficReport, new: &TrafficReport, apart: Duration) -> Self {
-        let (from, to) = (Served::of(old), Served::of(new));
+        let from = Served::of(old);
+        let to = Served::of(new);
         let rate =
             |from, to: u64| (to.saturating_sub(from) as f64 / apart.as_secs_f64()).ceil() as u64;
         Self {
@@ -68,7 +69,8 @@ impl Rates {
 fn p99(old: &Latencies, new: &Latencies) -> Option<u64> {
     let both = new.buckets.iter().zip(&old.buckets);
     let counts = Vec::from_iter(both.map(|(new, old)| new.saturating_sub(*old)));
-    let (wanted, mut seen) = ((counts.iter().sum::<u64>() * 99).div_ceil(100), 0);
+    let wanted = (counts.iter().sum::<u64>() * 99).div_ceil(100);
+    let mut seen = 0;
     let bucket = counts.iter().position(|count| {
         seen += count;
         seen >= wanted.max(1)
@@ -133,7 +135,8 @@ fn rates_and_percentiles_are_those_between_two_reports() {
         reads: Latencies { buckets: buckets.to_vec(), sum_us: 0 },
         ..TrafficReport::default()
     };
-    let (old, new) = (report(500, [0, 0, 500]), report(700, [190, 8, 502]));
+    let old = report(500, [0, 0, 500]);
+    let new = report(700, [190, 8, 502]);
     let expected = Rates { reads: 100, read_p99_us: Some(5), ..Rates::default() };
     assert_eq!(Rates::between(&old, &new, Duration::from_secs(2)), expected);
 }

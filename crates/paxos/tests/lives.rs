@@ -337,7 +337,8 @@ fn what_was_accepted_below_a_snapshot_is_not_taken_for_decided_after_a_restart()
     let peer = lab.peers.get_mut(&3).unwrap();
     for (_, snapshot, records) in std::mem::take(&mut peer.unsynced) {
         if snapshot.is_some() {
-            (peer.disk.snapshot, peer.disk.records) = (snapshot, Vec::new());
+            peer.disk.snapshot = snapshot;
+            peer.disk.records = Vec::new();
         }
         peer.disk.records.extend(records);
     }

@@ -94,7 +94,8 @@ fn a_peer_outside_the_group_neither_leads_nor_decides() {
     let promised = [1, 2, 3].map(|id| stranger.lab.node(id).promised());
     let decided = stranger.lab.node(2).decided();
     let ballot = Ballot { round: promised[0].round + 1, peer: PeerId(77) };
-    let (commit, stamp) = (decided.next(), Time(1));
+    let commit = decided.next();
+    let stamp = Time(1);
     let entries = vec![Entry::Noop];
     let orders = [
         Body::Prepare { ballot, from: Slot(1) },

@@ -22,7 +22,8 @@ struct Objects {
 impl Objects {
     fn run(&mut self, command: &str) -> Reply {
         let request = Vec::from_iter(command.split(' ').map(|word| Bytes::from(word.to_owned())));
-        (self.commands, self.cost) = (self.commands + 1, (0, 0));
+        self.commands = self.commands + 1;
+        self.cost = (0, 0);
         let mut keyspace = Keyspace::new(0, 0, self.commands);
         let reply = loop {
             match commands::of(&request).unwrap().run(&mut keyspace, &request) {
@@ -50,7 +51,8 @@ impl Objects {
 /// Objects of a release must be read by every later one, so these bytes never change.
 #[test]
 fn objects_have_the_bytes_of_the_format() {
-    let (mut objects, long) = (Objects::default(), "x".repeat(1_500));
+    let mut objects = Objects::default();
+    let long = "x".repeat(1_500);
     for command in [
         "HSET h f v",
         "RPUSH l a b",
@@ -101,10 +103,13 @@ proptest! {
     fn a_list_holds_what_a_queue_holds(
         steps in prop::collection::vec((0..6_u8, 1..150_usize, 0..1_000_usize), 1..50),
     ) {
-        let (mut objects, mut model, mut made) = (Objects::default(), VecDeque::<String>::new(), 0);
+        let mut objects = Objects::default();
+        let mut model = VecDeque::<String>::new();
+        let mut made = 0;
         for (kind, count, size) in steps {
             let new = Vec::from_iter((made..made + count).map(|at| format!("{at:0size$}")));
-            let (len, at) = (model.len(), size % model.len().max(1));
+            let len = model.len();
+            let at = size % model.len().max(1);
             made += count;
             objects.run(&match kind {
                 0 | 1 => format!("RPUSH l {}", new.join(" ")),

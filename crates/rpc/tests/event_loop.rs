@@ -27,7 +27,8 @@ const TRANSPORTS: [Transport; 3] = [Transport::Tcp, Transport::Unix, Transport::
 
 /// Keeps the worker busy until the result is dropped, so that events pile up.
 fn occupy(pool: &WorkerPool) -> Sender<()> {
-    let ((began, begun), (release, released)) = (channel(), channel::<()>());
+    let (began, begun) = channel();
+    let (release, released) = channel::<()>();
     pool.first_worker().repeat(Wake::new(), move || {
         began.send(()).unwrap();
         released.recv().unwrap_err();
@@ -88,10 +89,13 @@ fn a_call_that_is_always_due_starves_neither_connections_nor_timers() {
         worker.repeat(Wake::new(), move || is_busy.then_some(Micros(0)));
         let (tell, called) = channel();
         for gap in [7, 3].map(Duration::from_millis) {
-            let (tell, mut due, mut left) = (tell.clone(), Micros(0), 4);
+            let tell = tell.clone();
+            let mut due = Micros(0);
+            let mut left = 4;
             worker.repeat(Wake::new(), move || {
                 tell.send(clock::now() >= due).unwrap();
-                (due, left) = (clock::now() + gap, left - 1);
+                due = clock::now() + gap;
+                left = left - 1;
                 (left > 0).then_some(due)
             });
         }
@@ -103,7 +107,8 @@ fn a_call_that_is_always_due_starves_neither_connections_nor_timers() {
 #[test]
 fn each_wake_of_another_thread_gives_a_turn() {
     let pool = WorkerPool::start(1, PollMode::Never).unwrap();
-    let (wake, (tell, called)) = (Wake::new(), channel());
+    let wake = Wake::new();
+    let (tell, called) = channel();
     let call = move || tell.send(()).ok().map(|()| Micros(u64::MAX));
     pool.first_worker().repeat(wake.clone(), call);
     for _ in 0..5_000 {
@@ -139,8 +144,10 @@ fn connection_to(
 ) -> (impl Fn(&[u8]) + use<>, Receiver<Heard>) {
     let driver = OutboundDriver::on_worker(server.peer_identity(way), &pool.first_worker());
     let (tell, heard) = channel();
-    let (handler, connection) = (Arc::new(Payloads(tell)), OutboundId { space: 1, number: 1 });
-    let (addresses, to) = (vec![server.address.to_string()], Party::NONE);
+    let handler = Arc::new(Payloads(tell));
+    let connection = OutboundId { space: 1, number: 1 };
+    let addresses = vec![server.address.to_string()];
+    let to = Party::NONE;
     driver.perform(OutboundAction::Connect { connection, addresses, to }, &handler);
     assert_eq!(heard.recv_timeout(PATIENCE), Ok(Some(Vec::new())));
     let send = move |payload: &[u8]| {
@@ -154,7 +161,8 @@ fn connection_to(
 fn a_connection_on_a_worker_outlasts_many_sleeps_and_full_streams_and_ends_with_its_peer() {
     for (transport, encrypted) in TRANSPORTS.into_iter().flat_map(|by| [(by, false), (by, true)]) {
         let way = Way { mode: PollMode::Never, encrypted, transport };
-        let (server, pool) = (Server::start(way), WorkerPool::start(1, way.mode).unwrap());
+        let server = Server::start(way);
+        let pool = WorkerPool::start(1, way.mode).unwrap();
         let (send, heard) = connection_to(&server, &pool, way);
         let next = || heard.recv_timeout(PATIENCE).unwrap();
         // More doorbells than a socket holds.

@@ -62,7 +62,8 @@ fn a_peer_that_never_reads_is_not_read_from_for_ever() {
     let mut raw = Raw::open(&server.address);
     raw.0.set_write_timeout(Some(Duration::from_millis(300))).unwrap();
     let request = enveloped(Kind::StatusRequest, &[7; 60_000]);
-    let (mut pushed, mut whole) = (0, 0);
+    let mut pushed = 0;
+    let mut whole = 0;
     let mut cut = None;
     while cut.is_none() {
         assert!(pushed < SOCKETS, "the server takes requests without end");

@@ -212,7 +212,8 @@ async fn a_listener_with_the_certificate_of_a_client_or_operator_is_refused() {
 
 #[tokio::test]
 async fn another_authority_or_key_is_not_believed_by_either_side() {
-    let (ours, theirs) = (Authority::new("one"), Authority::new("one"));
+    let ours = Authority::new("one");
+    let theirs = Authority::new("one");
     // The client trusts the server, but the server does not trust the client.
     let mut believing = Authority::new("two");
     believing.pem.clone_from(&ours.pem);
@@ -241,10 +242,8 @@ async fn a_peer_that_falls_silent_in_the_handshake_holds_up_no_other() {
 
 /// A connection that starts a TLS handshake and then stays silent.
 fn begun(server: &Server) -> TcpStream {
-    let (listener, mut stream) = (
-        TcpListener::bind("127.0.0.1:0").unwrap(),
-        TcpStream::connect(server.address.as_ip().unwrap()).unwrap(),
-    );
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut stream = TcpStream::connect(server.address.as_ip().unwrap()).unwrap();
     let address: Address = listener.local_addr().unwrap().into();
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -252,7 +251,8 @@ fn begun(server: &Server) -> TcpStream {
         let connecting = Link::connect(&address, &identity, Party::NONE, PollMode::Never);
         runtime.unwrap().block_on(connecting).map(drop)
     });
-    let (mut first, mut bytes) = (listener.accept().unwrap().0, [0; 4_096]);
+    let mut first = listener.accept().unwrap().0;
+    let mut bytes = [0; 4_096];
     let len = first.read(&mut bytes).unwrap();
     stream.write_all(&bytes[..len]).unwrap();
     stream
@@ -287,7 +287,8 @@ async fn what_is_said_in_plain_to_who_speaks_tls_is_told_and_proves_nothing() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().into();
         std::thread::spawn(move || {
-            let (mut stream, mut bytes) = (listener.accept().unwrap().0, [0; 4_096]);
+            let mut stream = listener.accept().unwrap().0;
+            let mut bytes = [0; 4_096];
             let refusal = enveloped(Kind::Refusal, &postcards::encode(&refusal));
             let _ = stream.read(&mut bytes).unwrap();
             stream.write_all(&refusal).unwrap();
@@ -302,7 +303,8 @@ async fn what_is_said_in_plain_to_who_speaks_tls_is_told_and_proves_nothing() {
 
 #[tokio::test]
 async fn a_new_certificate_is_used_without_a_restart() {
-    let (old, new) = (Authority::new("old"), Authority::new("new"));
+    let old = Authority::new("old");
+    let new = Authority::new("new");
     let directory = tempfile::tempdir().unwrap();
     old.certify(Role::Server, directory.path());
     let credentials = Credentials::from_directory(directory.path()).unwrap();
@@ -321,7 +323,8 @@ fn nobody_starts_with_a_certificate_whose_time_is_over() {
     let directory = tempfile::tempdir().unwrap();
     let mut params = CertificateParams::new(names(Role::Server, "one")).unwrap();
     let day = |day| rcgen::date_time_ymd(2020, 1, day);
-    (params.not_before, params.not_after) = (day(1), day(2));
+    params.not_before = day(1);
+    params.not_after = day(2);
     Authority::new("ours").sign(&params, directory.path());
     let error = Credentials::from_directory(directory.path()).unwrap_err();
     assert!(error.to_string().contains("expired"), "{error}");
@@ -372,9 +375,11 @@ fn no_key_is_used_that_others_may_read_or_that_is_short() {
 /// them.
 fn relay(server: &Server, each: impl FnMut(&mut [u8]) + Clone + Send + 'static) -> Address {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (between, behind) = (listener.local_addr().unwrap(), server.address.as_ip().unwrap());
+    let between = listener.local_addr().unwrap();
+    let behind = server.address.as_ip().unwrap();
     std::thread::spawn(move || {
-        let (front, back) = (listener.accept().unwrap().0, TcpStream::connect(behind).unwrap());
+        let front = listener.accept().unwrap().0;
+        let back = TcpStream::connect(behind).unwrap();
         let answers = (back.try_clone().unwrap(), front.try_clone().unwrap());
         let sees = each.clone();
         std::thread::spawn(move || pass(answers, sees));
@@ -425,7 +430,8 @@ async fn nothing_changed_on_its_way_is_taken() {
     let places = (0..4_000).step_by(97);
     let asking = places.map(|kept| tokio::spawn(is_answered(relay(&server, changing(kept)))));
     let asking: Vec<_> = asking.collect();
-    let (mut answered, all) = (0, asking.len());
+    let mut answered = 0;
+    let all = asking.len();
     for one in asking {
         answered += usize::from(one.await.unwrap());
     }
@@ -496,7 +502,8 @@ fn believing(members: &str, clients: &str, by: &Authority, role: Role) -> Identi
 
 #[tokio::test]
 async fn the_authority_for_clients_signs_for_no_other_role() {
-    let (members, clients) = (Authority::new("members"), Authority::new("clients"));
+    let members = Authority::new("members");
+    let clients = Authority::new("clients");
     let signed = |by, role| believing(&members.pem, &clients.pem, by, role);
     let server = Server::start_as(PollMode::Never, &signed(&members, Role::Server));
     for role in [Role::Client, Role::Server, Role::Coordinator, Role::Operator] {
@@ -514,7 +521,8 @@ async fn the_authority_for_clients_signs_for_no_other_role() {
 
 #[tokio::test]
 async fn while_authorities_change_the_certificates_of_both_are_believed() {
-    let (old, new) = (Authority::new("old"), Authority::new("new"));
+    let old = Authority::new("old");
+    let new = Authority::new("new");
     let both = format!("{}{}", old.pem, new.pem);
     for server_by in [&old, &new] {
         let identity = believing(&both, &both, server_by, Role::Server);

@@ -32,7 +32,8 @@ fn grant(table: TableId) -> TabletGrant {
 
 /// A master without backups that serves two tables.
 async fn server(mode: PollMode) -> Running {
-    let (settings, list) = (common::settings(SEGMENT), ServerList::default());
+    let settings = common::settings(SEGMENT);
+    let list = ServerList::default();
     let running = Running::start(ServerId(1), settings, list, MEMORY, mode).await;
     let grants = vec![grant(FULL), grant(EMPTY)];
     let taken = running.order(OrderCommand::TakeTablets(grants));

@@ -67,7 +67,8 @@ impl Session for FakeBackup {
                     let (replica, bytes) = &self.0[&segment];
                     let end = bytes.len().min(offset as usize + length as usize);
                     let bytes = &bytes[offset as usize..end];
-                    let (replica, length) = (*replica, bytes.len() as u32);
+                    let replica = *replica;
+                    let length = bytes.len() as u32;
                     (BackupResponse::Bytes { replica, length }, bytes)
                 }
                 BackupRequest::Free { .. } | BackupRequest::Keep { .. } => {
@@ -99,7 +100,8 @@ fn crashed() -> (Copies, LogEnd) {
     })
     .unwrap();
     source.take_tablets(&[whole()]).unwrap();
-    let (guard, tablets) = (source.pin(), source.tablets());
+    let guard = source.pin();
+    let tablets = source.tablets();
     let mut writer = source.writer();
     for number in 0..OBJECTS {
         let key = number.to_le_bytes();
@@ -111,7 +113,8 @@ fn crashed() -> (Copies, LogEnd) {
         }
     }
     let log = writer.log_mut();
-    let (epoch, head) = (ReplicationEpoch(1), log.head());
+    let epoch = ReplicationEpoch(1);
+    let head = log.head();
     let (length, certificate) = log.certify(head, epoch);
     let ids: Vec<_> = log.segments().collect();
     let copies = ids.into_iter().map(|id| {
@@ -168,7 +171,8 @@ fn a_crashed_masters_tablet_is_fetched_replayed_and_served() {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().build().unwrap();
     let running = runtime.block_on(async {
-        let (settings, list) = (common::settings(SEGMENT), list(&backup));
+        let settings = common::settings(SEGMENT);
+        let list = list(&backup);
         let running = Running::start(ME, settings, list, MEMORY, PollMode::Never).await;
         let recovered = async {
             loop {
@@ -188,7 +192,8 @@ fn a_crashed_masters_tablet_is_fetched_replayed_and_served() {
         running
     });
     let store = running.shell.plane().unwrap().master().store();
-    let (guard, tablets) = (store.pin(), store.tablets());
+    let guard = store.pin();
+    let tablets = store.tablets();
     for number in 0..OBJECTS {
         let key = number.to_le_bytes();
         let read = store.read(&guard, tablets.owned(TABLE, &key).unwrap());

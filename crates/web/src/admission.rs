@@ -62,7 +62,8 @@ impl Admission {
 #[cfg(test)]
 #[test]
 fn only_addresses_and_known_names_are_hosts_and_only_local_users_are_plain() {
-    let (identity, hosts) = (Identity::new(None), vec!["db1.example".to_owned()]);
+    let identity = Identity::new(None);
+    let hosts = vec!["db1.example".to_owned()];
     let admission = Admission { identity, is_open: false, hosts };
     let check = |visitor, host: &str| {
         let headers = HeaderMap::from_iter([(HOST, host.parse().unwrap())]);

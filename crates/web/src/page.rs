@@ -24,7 +24,8 @@ pub struct Page {
 impl Page {
     /// A page that was found.
     pub fn new(content_type: &'static str, body: impl Into<Bytes>) -> Self {
-        let (status, body) = (StatusCode::OK, body.into());
+        let status = StatusCode::OK;
+        let body = body.into();
         Self { status, content_type, body }
     }
 

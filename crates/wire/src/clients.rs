@@ -80,7 +80,8 @@ impl KnownEnded {
     /// All that is known, as pages in their order.
     #[must_use]
     pub fn pages(&self) -> Vec<EndedClients> {
-        let (mut pages, mut from) = (Vec::new(), ClientId(0));
+        let mut pages = Vec::new();
+        let mut from = ClientId(0);
         while from < self.below {
             let page = EndedClients::page(from, self.living.range(from..).copied(), self.below);
             from = page.below;
@@ -152,7 +153,8 @@ mod tests {
     fn what_is_known_can_be_told_on_in_pages() {
         let below = ClientId(7 * MAX_CLIENTS_NAMED as u64);
         let living = (1..below.0).step_by(3).map(ClientId).collect();
-        let (known, mut told) = (KnownEnded { below, living }, KnownEnded::default());
+        let known = KnownEnded { below, living };
+        let mut told = KnownEnded::default();
         let pages = known.pages();
         assert!(pages.len() == 3 && pages.iter().all(|page| told.learn(page)));
         assert_eq!((told.below, told.living), (known.below, known.living));

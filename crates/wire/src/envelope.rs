@@ -352,7 +352,8 @@ mod tests {
         let lens = [0, 1, 255, 256, 4_097, 65_535, 70_000, MAX_PAYLOAD];
         for (kind, len) in Kind::ALL.iter().zip(lens.into_iter().cycle()) {
             let header = Header::new(*kind, 7, Party(8), Party(9));
-            let (mut whole, mut front) = (Vec::new(), Vec::new());
+            let mut whole = Vec::new();
+            let mut front = Vec::new();
             append(&mut whole, header, &payload[..len]);
             let plain = crc32c::crc32c(&[&whole[..12], &whole[16..]].concat());
             assert_eq!(whole[12..16], plain.to_le_bytes(), "{len}");

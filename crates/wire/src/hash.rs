@@ -96,7 +96,8 @@ impl KeyHasher {
     #[must_use]
     pub const fn new(seed: HashSeed) -> Self {
         let seed = u128::from_le_bytes(seed.0);
-        let (mut point, shift) = (seed as u64, (seed >> 64) as u64 ^ 0x6a09_e667_f3bc_c908);
+        let mut point = seed as u64;
+        let shift = (seed >> 64) as u64 ^ 0x6a09_e667_f3bc_c908;
         loop {
             point = point.wrapping_add(0xbb67_ae85_84ca_a73b);
             let exponent = point >> 3 | 1;
@@ -105,7 +106,8 @@ impl KeyHasher {
             }
             let k = power(exponent);
             let k2 = fold(times(k, k));
-            let (k3, k4) = (times(k, k2), times(k2, k2));
+            let k3 = times(k, k2);
+            let k4 = times(k2, k2);
             let k7 = fold(times(k3, k4));
             // With this bound no sum below overflows.
             if k7 < (1 << 60) - (1 << 56) {
@@ -150,8 +152,10 @@ impl KeyHasher {
     #[inline(never)]
     fn long(&self, mut key: &[u8]) -> u64 {
         let Self { k, k2, k7, .. } = *self;
-        let (k3, k4) = (fold(self.k3), fold(self.k4));
-        let (k5, k6) = (fold(times(k, self.k4)), fold(times(k2, self.k4)));
+        let k3 = fold(self.k3);
+        let k4 = fold(self.k4);
+        let k5 = fold(times(k, self.k4));
+        let k6 = fold(times(k2, self.k4));
         let mut sum = 0;
         while key.len() > SHORT {
             let next = product(k + word(key, 0), k6 + word(key, 7))
@@ -193,7 +197,8 @@ const fn is_coprime(exponent: u64) -> bool {
 
 /// The generator to this power.
 const fn power(mut exponent: u64) -> u64 {
-    let (mut result, mut square) = (1, GENERATOR);
+    let mut result = 1;
+    let mut square = GENERATOR;
     while exponent > 0 {
         if exponent & 1 == 1 {
             result = (product(result, square) % PRIME as u128) as u64;

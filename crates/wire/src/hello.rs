@@ -201,7 +201,9 @@ mod tests {
             nonce: [6; 16],
             mac: [0; 32],
         };
-        let (cluster, party, nonce) = (ClusterId([9; 16]), Party::NONE, [9; 16]);
+        let cluster = ClusterId([9; 16]);
+        let party = Party::NONE;
+        let nonce = [9; 16];
         let mut exchanges = vec![(hello.clone(), welcome.clone())];
         let others = [
             Hello { cluster, ..hello.clone() },

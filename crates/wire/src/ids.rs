@@ -134,7 +134,8 @@ pub struct Ballot {
 impl fmt::Display for Ballot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The upper half of a round counts the changes of the group's members.
-        let (generation, round) = (self.round >> 32, self.round & u64::from(u32::MAX));
+        let generation = self.round >> 32;
+        let round = self.round & u64::from(u32::MAX);
         match generation {
             0 => write!(f, "{round}.{}", self.peer),
             _ => write!(f, "{round}.{} of generation {generation}", self.peer),

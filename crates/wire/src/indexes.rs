@@ -65,7 +65,7 @@ impl Indexes {
 
     /// All, by table and name.
     pub fn iter(&self) -> impl Iterator<Item = (TableId, &str, &SortedBy)> {
-        (self.0.iter()).map(|((table, name), by)| (*table, name.as_str(), by))
+        self.0.iter().map(|((table, name), by)| (*table, name.as_str(), by))
     }
 
     /// Those of one table, by name.

@@ -103,7 +103,8 @@ impl<'a> Replicate<'a> {
         let mut reader = Reader(payload);
         let segment = SegmentId(reader.u64()?);
         let epoch = ReplicationEpoch(reader.u32()?);
-        let (offset, length) = (reader.u32()?, reader.u32()?);
+        let offset = reader.u32()?;
+        let length = reader.u32()?;
         let kind = reader.u8()?;
         let kind = SegmentKind::from_code(kind).ok_or(ReplicateError::Kind(kind))?;
         let flags = reader.u8()?;

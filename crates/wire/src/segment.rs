@@ -191,7 +191,8 @@ impl ProvedSegment {
     /// Takes an extract from the recovery master that proved the segment. Checks each entry's
     /// checksum: a replay copies entries as they are, and a bad one would spoil its new segment.
     pub fn from_extract(claim: Claim, contents: Vec<u8>) -> Result<Self, SegmentError> {
-        let (gap, mut offset) = (ORIGIN_LEN, 0);
+        let gap = ORIGIN_LEN;
+        let mut offset = 0;
         while offset < contents.len() {
             let len = entry::verify(contents.get(offset + gap..).unwrap_or_default());
             let len = len.map_err(|error| SegmentError::Entry { offset, error })?;

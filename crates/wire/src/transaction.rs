@@ -95,7 +95,8 @@ impl Participant {
         let places = (u16::from(self.index == 0)..).zip(peers.chunks_exact(PARTICIPANT_LEN));
         places.filter_map(move |(index, peer)| {
             let mut reader = Reader(peer);
-            let (table, hash) = (TableId(reader.u32().ok()?), KeyHash(reader.u64().ok()?));
+            let table = TableId(reader.u32().ok()?);
+            let hash = KeyHash(reader.u64().ok()?);
             Some(Self { table, hash, index, ..self })
         })
     }
@@ -162,7 +163,8 @@ impl<'a> Intent<'a> {
     pub fn read(mut reader: Reader<'a>) -> Option<Self> {
         use Change::{Read, Remove, Write, WriteKeepingTtl};
         let change = *[Read, Write, WriteKeepingTtl, Remove].get(usize::from(reader.u8().ok()?))?;
-        let (index, count) = (reader.u16().ok()?, usize::from(reader.u16().ok()?));
+        let index = reader.u16().ok()?;
+        let count = usize::from(reader.u16().ok()?);
         let peers = reader.take(count * PARTICIPANT_LEN).ok()?;
         let fits = count.max(index.into()) < MAX_TRANSACTION_KEYS
             && (index == 0 || count == 1)
@@ -204,8 +206,10 @@ impl<'a> Lock<'a> {
     #[must_use]
     pub fn read(value: &'a [u8]) -> Option<Self> {
         let mut reader = Reader(value);
-        let (seen, deadline) = (Version(reader.u64().ok()?), reader.u64().ok()?);
-        let (growth, counter) = (reader.u32().ok()?, reader.u8().ok()? != 0);
+        let seen = Version(reader.u64().ok()?);
+        let deadline = reader.u64().ok()?;
+        let growth = reader.u32().ok()?;
+        let counter = reader.u8().ok()? != 0;
         let key_len = reader.u16().ok()?;
         let lock = Self {
             seen,

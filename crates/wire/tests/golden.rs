@@ -185,10 +185,15 @@ fn data_items_keep_their_bytes() {
 
 #[test]
 fn a_counter_that_expires_keeps_its_bytes() {
-    let (id, table, version) = (3, TableId(4), Version(7));
-    let (key, value) = (&b"key"[..], &(-2i64).to_le_bytes()[..]);
+    let id = 3;
+    let table = TableId(4);
+    let version = Version(7);
+    let key = &b"key"[..];
+    let value = &(-2i64).to_le_bytes()[..];
     let attributes = Attributes { ttl: Some(std::time::Duration::from_secs(1)), counter: true };
-    let (mut request, mut response, mut page) = (Vec::new(), Vec::new(), Vec::new());
+    let mut request = Vec::new();
+    let mut response = Vec::new();
+    let mut page = Vec::new();
     let item = Item {
         op: Op::Write,
         id,

@@ -42,7 +42,8 @@ fn sample_request() -> Vec<u8> {
     let start = envelope::begin(&mut out, header);
     let request = data::begin_request(&mut out, LeaseSecret([8; 32]).lease(ClientId(1)), RpcId(1));
     for id in 0..3 {
-        let (key, value) = (&b"some key"[..], &b"some value"[..]);
+        let key = &b"some key"[..];
+        let value = &b"some value"[..];
         let rules = RejectRules { unless_version: Some(Version(1)), ..RejectRules::default() };
         let table = TableId(1);
         Item {
@@ -152,7 +153,8 @@ fn an_item_brings_nothing_that_its_operation_has_no_use_for() {
         Op::Touch,
         Op::Restore,
     ];
-    let (exists, absent) = (true, true);
+    let exists = true;
+    let absent = true;
     let rules = [
         RejectRules { exists, ..RejectRules::default() },
         RejectRules { absent, ..RejectRules::default() },
@@ -195,7 +197,8 @@ fn an_item_brings_nothing_that_its_operation_has_no_use_for() {
 #[test]
 fn reserved_bytes_that_are_not_zero_are_refused() {
     let mut out = Vec::new();
-    let (status, version) = (data::Status::Ok, Version(1));
+    let status = data::Status::Ok;
+    let version = Version(1);
     ResponseItem { id: 1, status, version, value: b"value", attributes: Attributes::NONE }
         .write(&mut out);
     for at in 5..8 {
@@ -287,8 +290,10 @@ fn an_entry_reads_back_as_written() {
 #[test]
 fn an_extract_with_a_damaged_entry_is_refused() {
     const ORIGIN_LEN: usize = 4;
-    let (cluster, master, segment, kind) =
-        (ClusterId([1; 16]), ServerId(2), SegmentId(3), SegmentKind::Head);
+    let cluster = ClusterId([1; 16]);
+    let master = ServerId(2);
+    let segment = SegmentId(3);
+    let kind = SegmentKind::Head;
     let entry = NewEntry::SegmentHeader(entry::SegmentHeader {
         kind,
         cluster,

@@ -130,7 +130,8 @@ impl Waited {
         if waits > self.waits {
             self.us += now.0.saturating_sub(self.looked.0);
         }
-        (self.looked, self.waits) = (now, waits);
+        self.looked = now;
+        self.waits = waits;
     }
 }
 

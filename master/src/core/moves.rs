@@ -23,7 +23,7 @@ impl Master {
     }
 
     pub(super) fn recall_move(&self, control: &mut ControlPlane, id: MoveId) -> OrderReply {
-        OrderReply::Recalled((self.mover.lock()).recall(id, |end| self.is_synced(control, end)))
+        OrderReply::Recalled(self.mover.lock().recall(id, |end| self.is_synced(control, end)))
     }
 
     fn is_synced(&self, control: &mut ControlPlane, end: LogPosition) -> bool {
@@ -36,7 +36,7 @@ impl Master {
     #[must_use]
     pub fn regains(&self, command: &OrderCommand) -> bool {
         let is_regained = |range: &TabletGrant| {
-            !(self.store.tablets()).owns_range(range.table, range.first, range.last)
+            !self.store.tablets().owns_range(range.table, range.first, range.last)
                 && self.store.has_released(range)
         };
         match command {

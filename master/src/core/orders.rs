@@ -82,7 +82,8 @@ impl Master {
         }
         // Learn of ended client leases before the replay: their completions may be gone already.
         self.store.clients_ended(&order.ended);
-        let (id, mut recoveries) = (order.id(), self.recoveries());
+        let id = order.id();
+        let mut recoveries = self.recoveries();
         let reply = recoveries.handle_order(&self.store, order, estimate, &control.list);
         // The crashed master's replicas are freed after this reply (SAFETY 46).
         let is_early = mutants::RECOVERED_UNSYNCED.is_planted()

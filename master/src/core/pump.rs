@@ -25,7 +25,8 @@ impl Master {
         }
         let control = &mut *lock_soon(&self.control);
         let mut writer = self.store.writer();
-        let (replication, outputs) = (&mut control.replication, &mut control.outputs);
+        let replication = &mut control.replication;
+        let outputs = &mut control.outputs;
         let mut collect = |output| outputs.push((output, Slot(0)));
         let moved = match replication.has_disks() {
             false => replication.pump(now, writer.log_mut(), &mut collect),
@@ -64,7 +65,8 @@ impl Master {
             }
         }
         // Before the writer is unlocked, so that no slot is freed and nobody hashes further.
-        let (guard, head) = (self.store.pin(), log.head());
+        let guard = self.store.pin();
+        let head = log.head();
         if let Some(certifier) = log.head_certifier() {
             let mut certifier = certifier.lock();
             drop(writer);

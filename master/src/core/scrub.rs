@@ -109,7 +109,8 @@ impl Master {
             return false;
         }
         let control = &mut *self.control.lock();
-        let (segment, backup) = (reading.claim.segment, reading.from);
+        let segment = reading.claim.segment;
+        let backup = reading.from;
         if !control.replication.is_closed_on(segment, backup) {
             return false;
         }

@@ -146,7 +146,8 @@ mod tests {
 
     #[test]
     fn a_replica_is_right_by_its_certificate_although_its_entries_are_unknown() {
-        let (key, kind) = (CertificateKey([7; 32]), SegmentKind::Head);
+        let key = CertificateKey([7; 32]);
+        let kind = SegmentKind::Head;
         let mut bytes = [0, 0, 0, 0, 40, 0, 0, 0, 0, 0, 0, 0];
         let sum = ramkeep_wire::checksum::crc32c(&bytes[4..]);
         bytes[..4].copy_from_slice(&sum.to_le_bytes());

@@ -76,7 +76,8 @@ impl SnapshotTry {
         if !were_refused {
             return None;
         }
-        let (since, last) = (now, now);
+        let since = now;
+        let last = now;
         let begun = is_cause.then_some(WritersWait { since, last, head });
         self.waiting = self.waiting.or(begun);
         let wait = self.waiting.as_mut()?;

@@ -149,7 +149,8 @@ impl Index {
     #[inline(always)]
     pub(crate) fn likely(&self, hash: KeyHash) -> Option<Reference> {
         let chain = self.chain(hash);
-        let (tag, mut line) = (chain.place.tag(hash), chain.first);
+        let tag = chain.place.tag(hash);
+        let mut line = chain.first;
         for _ in 0..LIKELY_BUCKETS {
             let found = line[..ENTRIES].iter().rfold(0, |found, word| {
                 let word = word.load(Ordering::Acquire);
@@ -222,7 +223,8 @@ impl Index {
     /// Faults in the buckets that the next splits write, so that the writer's lock need not wait.
     pub fn populate_buckets(&self, count: u64) {
         let growth = Growth::of_word(self.growth.load(Ordering::Acquire));
-        let (level, next) = (growth.level + 1, 2 * growth.split);
+        let level = growth.level + 1;
+        let next = 2 * growth.split;
         self.populate(level, next..next + count);
         self.populate(level + 1, 0..(next + count).saturating_sub(1 << level));
     }
@@ -302,7 +304,8 @@ impl Index {
     /// Goes through the words of a chain until `visit` gives something.
     #[inline]
     fn walk<R>(&self, chain: &Chain<'_>, mut visit: impl FnMut(u64) -> Option<R>) -> Option<R> {
-        let (mut line, mut meta) = (chain.first, chain.meta);
+        let mut line = chain.first;
+        let mut meta = chain.meta;
         loop {
             for word in &line[..ENTRIES] {
                 let found = visit(word.load(Ordering::Acquire));

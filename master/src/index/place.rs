@@ -119,7 +119,8 @@ impl BucketId {
 
     /// The two that replace this bucket.
     pub(super) fn children(self) -> [Self; 2] {
-        let (level, bucket) = (self.level + 1, self.bucket * 2);
+        let level = self.level + 1;
+        let bucket = self.bucket * 2;
         [Self { level, bucket }, Self { level, bucket: bucket + 1 }]
     }
 }

@@ -34,7 +34,9 @@ fn empty(max_buckets: usize) -> (Arc<Index>, IndexWriter) {
 }
 
 fn scan(index: &Index, hash_of: impl Fn(Reference) -> KeyHash) -> Vec<Reference> {
-    let (mut all, mut bucket, mut cursor) = (Vec::new(), Vec::new(), Spot(0));
+    let mut all = Vec::new();
+    let mut bucket = Vec::new();
+    let mut cursor = Spot(0);
     loop {
         let range = index.bucket_at(cursor, &mut bucket);
         assert!(range.contains(&cursor), "ranges leave nothing out");
@@ -52,7 +54,8 @@ fn check_chains(index: &Index) {
     let mut overflow_seen = 0;
     loop {
         let chain = index.chain_at(cursor);
-        let (mut line, mut next) = (chain.first, Overflow::linked(chain.meta));
+        let mut line = chain.first;
+        let mut next = Overflow::linked(chain.meta);
         loop {
             let full = line[..ENTRIES].iter().filter(|word| word.load(Ordering::Relaxed) != 0);
             let full = full.count();
@@ -164,13 +167,15 @@ proptest! {
 #[test]
 fn growing_to_two_million_entries_takes_at_most_16_bytes_per_entry_at_any_stage() {
     let (index, mut writer) = empty(1 << 24);
-    let (mut worst, mut at_worst) = (0.0, 0);
+    let mut worst = 0.0;
+    let mut at_worst = 0;
     for n in 0..2_000_000u64 {
         writer.insert(scramble(n), reference(n), &hash_of_number).unwrap();
         if n >= 100_000 {
             let per_entry = index.bytes() as f64 / (n + 1) as f64;
             if per_entry > worst {
-                (worst, at_worst) = (per_entry, n + 1);
+                worst = per_entry;
+                at_worst = n + 1;
             }
         }
     }
@@ -298,7 +303,8 @@ fn readers_find_what_stays_while_the_writer_works() {
     for n in 0..STABLE {
         writer.insert(scramble(n), reference(n), &hash_of_number).unwrap();
     }
-    let (done, scans) = (AtomicBool::new(false), AtomicU64::new(0));
+    let done = AtomicBool::new(false);
+    let scans = AtomicU64::new(0);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !done.load(Ordering::Relaxed) {

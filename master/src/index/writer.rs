@@ -279,11 +279,13 @@ impl IndexWriter {
 
     /// The last bucket of a chain, if it is an overflow bucket, and the bucket before it.
     fn last_two<'a>(&'a self, first: &'a CacheLine) -> (&'a CacheLine, Option<Overflow>) {
-        let (mut before, mut last) = (first, linked(first));
+        let mut before = first;
+        let mut last = linked(first);
         while let Some(overflow) = last {
             let line = self.index.overflow.line(overflow);
             let Some(next) = linked(line) else { break };
-            (before, last) = (line, Some(next));
+            before = line;
+            last = Some(next);
         }
         (before, last)
     }
@@ -477,7 +479,8 @@ impl IndexWriter {
             if self.touched > 0 {
                 self.index.level(ahead).release(0..self.touched as usize);
             }
-            (self.touched, self.released) = (1 << self.growth.level, next.split);
+            self.touched = 1 << self.growth.level;
+            self.released = next.split;
         }
         self.released = self.released.min(next.split);
         let unused = 2 * next.split + 2;

@@ -169,7 +169,8 @@ impl Target {
             return None;
         }
         self.step = TargetStep::Pulling;
-        let (part, is_ready) = (self.next, self.walked.is_some_and(is_synced));
+        let part = self.next;
+        let is_ready = self.walked.is_some_and(is_synced);
         Some(Pull { id, part, is_ready })
     }
 

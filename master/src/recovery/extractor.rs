@@ -40,7 +40,8 @@ impl Extractor {
             let len = entry::entry_len(rest).expect("the entry was read before");
             extract::append(extract, segment.origin(at), &rest[..len]);
         };
-        let (mut for_all, mut acks) = (Vec::new(), BTreeMap::new());
+        let mut for_all = Vec::new();
+        let mut acks = BTreeMap::new();
         for (at, entry) in segment.entries() {
             let owner = entry.place(hasher).and_then(|place| self.owner(place));
             if let Some(extract) = owner.and_then(|owner| extracts.get_mut(&owner)) {
@@ -68,7 +69,7 @@ impl Extractor {
     }
 
     fn owner(&self, (table, hash): (TableId, KeyHash)) -> Option<ServerId> {
-        let at = (self.0).partition_point(|(range, _)| (range.table, range.last) < (table, hash));
+        let at = self.0.partition_point(|(range, _)| (range.table, range.last) < (table, hash));
         let (range, by) = self.0.get(at)?;
         (range.table == table && range.first <= hash).then_some(*by)
     }
@@ -85,7 +86,8 @@ mod tests {
 
     #[test]
     fn an_extract_has_its_own_calls_all_safe_versions_and_the_highest_ack_id() {
-        let (table, member) = (TableId(1), ServerId(2));
+        let table = TableId(1);
+        let member = ServerId(2);
         let call = |ack, hash| {
             NewEntry::Completion(Completion {
                 client: ClientId(1),
@@ -110,7 +112,8 @@ mod tests {
         };
         let claim = Claim::closed(ClusterId([1; 16]), member, SegmentId(1), SegmentKind::Head, 0);
         let all = ProvedSegment::from_extract(claim, extract_of(&[0, 1, 2, 3, 4])).unwrap();
-        let (first, last) = (KeyHash(5), KeyHash(6));
+        let first = KeyHash(5);
+        let last = KeyHash(6);
         let extractor = Extractor(vec![(TabletGrant { table, first, last }, member)]);
         let mut extracts = Extracts::from([(member, Vec::new())]);
         extractor.extract(&KeyHasher::new(HashSeed::default()), &all.segment(), &mut extracts);

@@ -75,7 +75,8 @@ impl SourceBackup {
     }
 
     fn fails(&mut self, now: Micros, wait: Duration, patience: Duration) {
-        (self.retry_at, self.reads) = (now + wait, false);
+        self.retry_at = now + wait;
+        self.reads = false;
         let since = *self.failing_since.get_or_insert(now);
         self.lost = since + patience <= now;
     }
@@ -167,7 +168,8 @@ impl Inventory {
             let mut backups = self.backups.values();
             backups.any(|one| !one.is_settled() && one.is_new == is_new)
         };
-        let (old, new) = (open(false), open(true));
+        let old = open(false);
+        let new = open(true);
         if old || !new {
             self.waits_for_new = None;
             return !old;
@@ -178,7 +180,7 @@ impl Inventory {
     /// Whether a backup is left alone now, after a failure or at its own request, and not only
     /// while it reads from its disk.
     pub(super) fn rests(&self, server: ServerId, now: Micros) -> bool {
-        (self.backups.get(&server)).is_some_and(|backup| now < backup.retry_at && !backup.reads)
+        self.backups.get(&server).is_some_and(|backup| now < backup.retry_at && !backup.reads)
     }
 
     pub(super) fn is_lost(&self, server: ServerId) -> bool {

@@ -198,14 +198,15 @@ impl RecoveryMaster {
         let id = RecoveryId(self.last);
         let mut gather = Gather::new(self.cluster, &order);
         gather.take_list(list);
-        let (replay, replayer) = (replay.id(), Replayer::new(&order, estimate, replay));
+        let replay_id = replay.id();
+        let replayer = Replayer::new(&order, estimate, replay);
         let TryId { master, attempt } = order.id();
         tracing::info!(%master, tablets = order.tablets.len(), attempt, "replay begins");
         self.started.push_back((id, replayer));
         self.active.push_mut(Active {
             id,
             gather,
-            replay,
+            replay: replay_id,
             progress: TryState::Running,
             untold: advance_round(EndedRound::default(), &order.ended),
             order,

@@ -315,7 +315,8 @@ impl Replayer {
     ) -> Result<Stepped, ReplayError> {
         match supplied {
             Supplied::Replica(fetched, mut extracts) => self.prove(fetched, |this, proved| {
-                let (segment, mut stepped) = (proved.segment(), Stepped::Worked);
+                let segment = proved.segment();
+                let mut stepped = Stepped::Worked;
                 if !extracts.is_empty() {
                     this.extractor.extract(store.hasher(), &segment, &mut extracts);
                     let id = segment.claim().segment;
@@ -343,7 +344,8 @@ impl Replayer {
         fetched: Fetched,
         then: impl FnOnce(&mut Self, ProvedSegment) -> Result<Stepped, ReplayError>,
     ) -> Result<Stepped, ReplayError> {
-        let (claim, from) = (fetched.claim, fetched.from);
+        let claim = fetched.claim;
+        let from = fetched.from;
         let segment = claim.segment;
         self.work = ReplayerState::Idle;
         match ProvedSegment::prove(claim, fetched.certificate, fetched.contents, &self.key) {

@@ -238,7 +238,8 @@ impl Team {
             (true, false) => return ExtractReply::Later,
             (false, _) => {}
         }
-        let (segment, total) = (part.segment, part.total as usize);
+        let segment = part.segment;
+        let total = part.total as usize;
         let begun = member.arriving.remove(&segment);
         let offset = begun.as_ref().map_or(0, Vec::len);
         let is_expected = part.team == self.attempts

@@ -96,7 +96,8 @@ impl Copyset {
         ring.retain(|server| !self.drains(*server));
         ring.sort_by_cached_key(|server| place(*server).wrapping_sub(start));
         // No domain may crowd the others out, and the master's own comes last (invariant 1).
-        let (most, mut counts) = (self.size / self.replicas.max(1), BTreeMap::new());
+        let most = self.size / self.replicas.max(1);
+        let mut counts = BTreeMap::new();
         let (first, last): (Vec<_>, Vec<_>) = ring.into_iter().partition(|server| {
             self.living[server].is_none_or(|domain| {
                 let count = counts.entry(domain).or_insert(0);
@@ -185,9 +186,11 @@ mod tests {
     #[test]
     fn each_backup_serves_as_many_masters_and_a_join_changes_few_copysets() {
         let machines: Vec<usize> = (0..201).collect();
-        let (mut served, mut changed) = (BTreeMap::new(), 0);
+        let mut served = BTreeMap::new();
+        let mut changed = 0;
         for me in 1..=200 {
-            let (before, after) = (copyset(me, 2, &machines[..200]), copyset(me, 2, &machines));
+            let before = copyset(me, 2, &machines[..200]);
+            let after = copyset(me, 2, &machines);
             for member in before.members() {
                 *served.entry(*member).or_insert(0) += 1;
                 changed += usize::from(after.leaves_out(*member));

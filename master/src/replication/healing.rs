@@ -48,7 +48,8 @@ impl Replication {
         let active = self.active.iter().filter_map(|id| self.segments.get(id));
         let copied = active.filter(going_on);
         let (paced, bare): (Vec<_>, Vec<_>) = copied.partition(|segment| !segment.is_bare());
-        let (paced, bare) = (paced.len(), bare.len());
+        let paced = paced.len();
+        let bare = bare.len();
         self.begin(now, true, MAX_COPIES.saturating_sub(bare));
         if !self.is_recovering() {
             self.begin(now, false, MAX_PACED.saturating_sub(paced));

@@ -34,7 +34,7 @@ impl Replication {
         if self.backups.copyset.follow(backups, &list.domains, &list.draining) {
             self.examine_all();
         }
-        (self.newcomers).follow(self.backups.copyset.members(), list.is_balancing);
+        self.newcomers.follow(self.backups.copyset.members(), list.is_balancing);
     }
 
     /// The backups to keep a connection to.

@@ -524,7 +524,7 @@ impl Replication {
         };
         // A replica that leaves for a newcomer stays until it is replaced.
         let has_its_copies = |id| self.newcomers.copy.is_some_and(|(copied, _)| copied == id);
-        let known = |id| (self.segments.get(id)).filter(|one| !one.young && !has_its_copies(*id));
+        let known = |id| self.segments.get(id).filter(|one| !one.young && !has_its_copies(*id));
         let active = self.active.iter().filter_map(known);
         let exposed = self.spreading.exposed().filter_map(known);
         self.lacking.iter().filter_map(known).count()

@@ -167,8 +167,9 @@ impl Backups {
             DiskState::Good => self.disks.remove(&server),
             _ => {
                 let same = self.disks.get(&server).filter(|known| known.state == state);
-                let (since, said) = (same.map_or(now, |known| known.since), now);
-                (self.disks).insert(server, LaggingDisk { state, since, said })
+                let since = same.map_or(now, |known| known.since);
+                let said = now;
+                self.disks.insert(server, LaggingDisk { state, since, said })
             }
         };
         known.map_or(DiskState::Good, |known| known.state) != state
@@ -232,7 +233,8 @@ impl Backups {
         taken: impl Fn(ServerId) -> bool + Copy,
     ) -> Option<ServerId> {
         let rank = |id| {
-            let (disk, holders) = (self.disk(id), holders.iter().copied());
+            let disk = self.disk(id);
+            let holders = holders.iter().copied();
             (disk.max(DiskState::Late), self.copyset.copies_beside(id, holders), disk)
         };
         let best = self.spares(now, taken).map(rank).min()?;

@@ -146,13 +146,14 @@ impl Replication {
 
     /// Each move that would improve a segment: why, from which backup, and to which.
     fn moves_of(&self, segment: &Replicated) -> Vec<(Misplaced, ServerId, ServerId)> {
-        let (copyset, mut moves) = (&self.backups.copyset, Vec::new());
+        let copyset = &self.backups.copyset;
+        let mut moves = Vec::new();
         let holders = || segment.replicas.iter().map(|one| one.backup);
         for from in holders() {
             let beside =
                 |server| copyset.copies_beside(server, holders().filter(|one| *one != from));
-            let (now, is_left_out) =
-                (beside(from), segment.closed_everywhere && copyset.leaves_out(from));
+            let now = beside(from);
+            let is_left_out = segment.closed_everywhere && copyset.leaves_out(from);
             if now == 0 && !is_left_out && !copyset.drains(from) {
                 continue;
             }

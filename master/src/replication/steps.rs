@@ -86,8 +86,10 @@ impl Replicated {
         log: &mut impl ReplicatedLog,
         send: &mut impl FnMut(ReplicationOutput),
     ) {
-        let (id, info) = (rules.id, &rules.info);
-        let (paced, mut may_copy) = (self.is_paced(), rules.may_copy);
+        let id = rules.id;
+        let info = &rules.info;
+        let paced = self.is_paced();
+        let mut may_copy = rules.may_copy;
         let wanted = ReplicaGoal {
             length: info.length,
             epoch: self.wanted_epoch(),

@@ -75,7 +75,8 @@ impl Syncing {
 
     /// The next pump looks at the disks, before anything becomes durable.
     pub(super) fn look_at_once(&mut self) {
-        (self.waits, self.next_look) = (true, Micros(0));
+        self.waits = true;
+        self.next_look = Micros(0);
     }
 
     /// Whether the replicas that a segment has left behind must stay (invariant 3).
@@ -127,7 +128,7 @@ impl Replicated {
         let keeps_up = |one: &Replica| state(one) == DiskState::Good && !one.is_overdue();
         let is_in_time = |one: &Replica| one.synced.closed || keeps_up(one);
         !self.replicas.iter().any(is_in_time)
-            && (self.replicas.iter()).any(|one| state(one) < DiskState::Failed)
+            && self.replicas.iter().any(|one| state(one) < DiskState::Failed)
     }
 }
 
@@ -221,7 +222,8 @@ impl Replication {
         };
         let is_synced = segment.is_closed_on_disks(&self.backups);
         if segment.young && (is_synced || mutants::SURVIVOR_UNSYNCED.is_planted()) {
-            (segment.young, segment.was_synced) = (false, true);
+            segment.young = false;
+            segment.was_synced = true;
             log.survivor_closed(id);
         }
         let is_settled = is_synced && (is_next || segment.was_synced);
@@ -260,7 +262,7 @@ impl Replication {
         }
         let position = self.synced_position();
         self.syncing.position = position;
-        while (self.syncing.leaving.pop_front_if(|(at, _)| *at <= position)).is_some() {
+        while self.syncing.leaving.pop_front_if(|(at, _)| *at <= position).is_some() {
             self.orphans.due = true;
         }
         self.backups.forget_old_disk_states(now);
@@ -311,7 +313,8 @@ impl Replication {
         let (Some(segment), Some(info)) = (self.segments.get_mut(&id), log.segment(id)) else {
             return false;
         };
-        let (syncing, mut waits) = (&self.syncing, false);
+        let syncing = &self.syncing;
+        let mut waits = false;
         // The floor rises when a head's first bytes are synced.
         let wanted = syncing.wanted.max(LogPosition::new(id, 1));
         for replica in segment.replicas.iter_mut().filter(|one| one.acked.opened) {
@@ -328,7 +331,8 @@ impl Replication {
             }
             waits = true;
             if replica.asks_for_disk(now) {
-                let (to, message) = (replica.backup, question(id, info.kind, replica));
+                let to = replica.backup;
+                let message = question(id, info.kind, replica);
                 send(ReplicationOutput::Replicate { to, message });
             }
         }
@@ -366,7 +370,7 @@ impl Replication {
 
     fn has_sound_spare(&self, now: Micros, segment: &Replicated) -> bool {
         let is_failed = |backup| self.backups.disk(backup) == DiskState::Failed;
-        (self.backups).has_spare(now, |backup| segment.is_on(backup) || is_failed(backup))
+        self.backups.has_spare(now, |backup| segment.is_on(backup) || is_failed(backup))
     }
 }
 

@@ -134,7 +134,9 @@ impl SavedResult {
 
     /// Whether its key is in one of the sorted, disjoint `ranges`.
     fn is_in(&self, ranges: &[TabletGrant]) -> bool {
-        let (table, first, last) = (self.table, self.hash, self.hash);
+        let table = self.table;
+        let first = self.hash;
+        let last = self.hash;
         first_overlap(ranges, &TabletGrant { table, first, last }).is_some()
     }
 
@@ -431,7 +433,8 @@ impl Completions {
     /// The completion that makes a prepare vote no. `None` if the prepare cannot run any more, also
     /// after a crash.
     pub(super) fn veto(&mut self, participant: &Participant) -> Option<Completion> {
-        let (client, rpc) = (participant.transaction.client, participant.rpc());
+        let client = participant.transaction.client;
+        let rpc = participant.rpc();
         let index = self.enter(client, usize::MAX).ok()?;
         let calls = &mut self.calls[index];
         // The client has given out this rpc id, so it has finished all calls outside the window.

@@ -73,7 +73,8 @@ impl Tally {
 #[cfg(test)]
 #[test]
 fn every_operation_is_counted_once_under_its_kind_and_status() {
-    let (all, mut tally) = (OperationCounts::default(), Tally::default());
+    let all = OperationCounts::default();
+    let mut tally = Tally::default();
     let ops = || (0..=u8::MAX).filter_map(Op::from_code);
     let statuses = || (0..=u8::MAX).filter_map(Status::from_code);
     let mut expected = Vec::new();

@@ -116,7 +116,9 @@ impl Deadlines {
             return false;
         }
         if !self.is_urgent {
-            (self.is_urgent, self.at, self.freed) = (true, None, 0);
+            self.is_urgent = true;
+            self.at = None;
+            self.freed = 0;
         }
         true
     }
@@ -128,7 +130,8 @@ impl Deadlines {
             if self.is_urgent && self.freed <= live / WORTHWHILE_PART {
                 self.rests_until = now + URGENCY_REST;
             }
-            (self.earliest, self.is_urgent) = (self.left, false);
+            self.earliest = self.left;
+            self.is_urgent = false;
         }
     }
 }

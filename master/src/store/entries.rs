@@ -99,7 +99,7 @@ impl<'g> Entries<'g> {
     #[inline]
     pub(super) fn prefetch(self, reference: Reference) {
         for line in 0..PREFETCHED_LINES {
-            (self.memory).prefetch(reference.slot(), reference.offset() + line * LINE);
+            self.memory.prefetch(reference.slot(), reference.offset() + line * LINE);
         }
     }
 
@@ -121,7 +121,7 @@ impl<'g> Entries<'g> {
     #[inline]
     pub(super) fn prefetch_key(self, reference: Reference) {
         for offset in [0, SHORT_KEY_END] {
-            (self.memory).prefetch(reference.slot(), reference.offset() + offset);
+            self.memory.prefetch(reference.slot(), reference.offset() + offset);
         }
     }
 }

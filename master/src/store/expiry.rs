@@ -50,9 +50,12 @@ impl Store {
         if !may_append || !writer.deadlines.is_due(now) {
             return ExpiryStep::default();
         }
-        let (guard, tablets) = (self.pin(), self.tablets());
-        let (entries, before) = (self.entries(&guard), writer.account.objects);
-        let (mut bucket, mut is_stuck) = (Vec::new(), false);
+        let guard = self.pin();
+        let tablets = self.tablets();
+        let entries = self.entries(&guard);
+        let before = writer.account.objects;
+        let mut bucket = Vec::new();
+        let mut is_stuck = false;
         let budget = writer.budget();
         'buckets: for _ in 0..EXPIRY_BUCKETS {
             let spots = self.index().bucket_at(writer.deadlines.cursor(), &mut bucket);
@@ -114,7 +117,9 @@ impl Writer {
         owned: Owned<'_>,
         wall: WallClock<'_>,
     ) -> Result<(), RefusedOp> {
-        let (tablets, table, hash) = (store.tablets(), owned.table(), owned.hash());
+        let tablets = store.tablets();
+        let table = owned.table();
+        let hash = owned.hash();
         if tablets.owned_at(table, owned.key(), hash).is_none() {
             return Err(RefusedOp(tablets.refusal(table, hash).status));
         }

@@ -60,7 +60,8 @@ impl Store {
     /// Begins to note the changes in `ranges`. Returns false unless all of them are served here.
     pub(crate) fn begin_outflow(&self, ranges: &[TabletGrant]) -> bool {
         let mut writer = self.writer();
-        let (served, mut leaving) = (self.tablets(), Tablets::new(*self.hasher()));
+        let served = self.tablets();
+        let mut leaving = Tablets::new(*self.hasher());
         let are_served = ranges.iter().all(|range| {
             served.owns_range(range.table, range.first, range.last)
                 && leaving.take(*range, LogPosition::ZERO).is_ok()
@@ -87,10 +88,11 @@ impl Store {
         };
         // What waits for a repair is tried again with the next part.
         let _ = match walks {
-            true => (reading.changes(PART_BYTES / 2)).and_then(|()| reading.walk()),
+            true => reading.changes(PART_BYTES / 2).and_then(|()| reading.walk()),
             false => reading.changes(PART_BYTES),
         };
-        let (is_walked, behind) = (outflow.cursor.is_none(), outflow.behind);
+        let is_walked = outflow.cursor.is_none();
+        let behind = outflow.behind;
         writer.outflow = Some(outflow);
         parking_lot::MutexGuard::unlock_fair(writer);
         Some(OutflowProgress { is_walked, behind })
@@ -180,7 +182,8 @@ impl Reading<'_> {
                 Some(object) => self.put(object.reference),
                 None => {
                     // The replay names a segment of its own log.
-                    let (segment, key) = (SegmentId(1), &key[..]);
+                    let segment = SegmentId(1);
+                    let key = &key[..];
                     let dead = Tombstone { table, version, segment, key };
                     put_entry(self.part, &NewEntry::Tombstone(dead));
                     Ok(true)
@@ -205,7 +208,7 @@ impl Reading<'_> {
             let mut is_full = false;
             for &reference in &bucket {
                 let object = self.entries.object(reference);
-                (self.writer).charge(object.map_or(0, |one| work::of_look(one.key)));
+                self.writer.charge(object.map_or(0, |one| work::of_look(one.key)));
                 let place = object.map(|one| (one, self.writer.hasher.hash(one.table, one.key)));
                 // A corrupt key or table no longer hashes to its place in the index.
                 let Some((object, hash)) = place.filter(|(_, hash)| spots.contains(&hash.spot()))
@@ -215,7 +218,7 @@ impl Reading<'_> {
                 };
                 let leaves = self.outflow.ranges.tablet_of(object.table.base(), hash).is_some();
                 if leaves && !self.put(reference)? {
-                    (self.outflow).send_later(object.table, object.key, Version(0));
+                    self.outflow.send_later(object.table, object.key, Version(0));
                     is_full = true;
                 }
             }

@@ -238,7 +238,8 @@ impl HeldReplies {
     /// Takes whole envelopes back from the output, from `start` on.
     fn take_back(&mut self, out: &mut Vec<u8>, start: usize, claim: ReplyClaim) {
         if start < out.len() {
-            let (position, len) = (LogPosition::ZERO, out.len() - start);
+            let position = LogPosition::ZERO;
+            let len = out.len() - start;
             self.bytes.extend_from_slice(&out[start..]);
             self.replies.push_back(HeldReply { position, len, count: 1, header: None, claim });
             self.count += 1;

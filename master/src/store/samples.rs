@@ -24,7 +24,8 @@ pub(super) struct Sample {
 
 impl Sample {
     pub(super) fn new(op: Op, table: TableId, hash: KeyHash, whole: &[u8]) -> Self {
-        let (mut key, kept) = ([0; SAMPLED_KEY_BYTES], whole.len().min(SAMPLED_KEY_BYTES));
+        let mut key = [0; SAMPLED_KEY_BYTES];
+        let kept = whole.len().min(SAMPLED_KEY_BYTES);
         key[..kept].copy_from_slice(&whole[..kept]);
         Self { table, hash, op, key, key_len: whole.len() }
     }
@@ -69,7 +70,8 @@ impl Samples {
         groups.sort_by_key(|all| Reverse(all.len()));
         let estimate = |samples: usize| samples as u64 * taken * u64::from(SAMPLE_EVERY) / kept;
         let keys = groups.iter().take(MAX_HOT_KEYS).map(|all| {
-            let (first, writes) = (all[0], all.iter().filter(|one| one.op.mutates()).count());
+            let first = all[0];
+            let writes = all.iter().filter(|one| one.op.mutates()).count();
             HotKey {
                 table: first.table,
                 key: first.key[..first.key_len.min(SAMPLED_KEY_BYTES)].to_vec(),

@@ -244,7 +244,7 @@ impl OpenPage {
         let spots = wanted.map(|one| one.hash.spot());
         let first = spots.filter(|spot| *spot >= self.at).min();
         let is_refused = first == Some(self.at);
-        (writer.transactions).note_page(self.table, KeyHash(self.at.0), is_refused, wall);
+        writer.transactions.note_page(self.table, KeyHash(self.at.0), is_refused, wall);
         first
     }
 
@@ -308,7 +308,7 @@ impl OpenPage {
 
     fn has(&self, hash: KeyHash) -> bool {
         let range = self.hashes.partition_point(|range| *range.end() < hash);
-        (self.hashes.get(range)).is_some_and(|range| range.contains(&hash))
+        self.hashes.get(range).is_some_and(|range| range.contains(&hash))
     }
 
     /// Puts an object on the page if there is room; the first always has it.

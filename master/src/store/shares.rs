@@ -37,7 +37,8 @@ impl Store {
 
     /// The bytes of the entries in these owned ranges, and what they need besides.
     pub(crate) fn estimate(&self, ranges: &[TabletGrant]) -> (u64, LastReport) {
-        let (densities, stats) = (self.densities(), self.stats());
+        let densities = self.densities();
+        let stats = self.stats();
         let share_of = |one: &TabletGrant| Some(densities.get(&one.table)? * width(one) as f64);
         let share: f64 = ranges.iter().filter_map(share_of).sum();
         let part = |whole: u64| (whole as f64 * share) as u64;
@@ -50,7 +51,8 @@ impl Store {
     }
 
     fn sized_tablets(&self) -> Vec<SizedTablet> {
-        let (densities, live) = (self.densities(), self.stats().live as f64);
+        let densities = self.densities();
+        let live = self.stats().live as f64;
         let sized = |range: TabletGrant| {
             let density = densities.get(&range.table).copied().unwrap_or_default();
             ((density * width(&range) as f64 * live) as u64, range)
@@ -86,7 +88,8 @@ fn sum(tablets: &[SizedTablet]) -> u64 {
 
 /// The same part of each large table, and of the small ones together. `tablets` are sorted by table.
 fn choose(tablets: &[SizedTablet], bytes: u64, may_split: bool) -> Vec<TabletGrant> {
-    let (all, mut offered) = (sum(tablets), Vec::new());
+    let all = sum(tablets);
+    let mut offered = Vec::new();
     let is_large =
         |table: &&[SizedTablet]| may_split && bytes < all && sum(table) > all / LARGE_TABLE;
     let tables = tablets.chunk_by(|one, next| one.1.table == next.1.table);
@@ -96,7 +99,8 @@ fn choose(tablets: &[SizedTablet], bytes: u64, may_split: bool) -> Vec<TabletGra
         false => bytes,
     };
     for mut group in large.into_iter().map(<[_]>::to_vec).chain([small.concat()]) {
-        let (part, least) = (part(&group), bytes / (2 * LARGE_TABLE));
+        let part = part(&group);
+        let least = bytes / (2 * LARGE_TABLE);
         let least = if may_split { least.max(part / WORTH_A_SPLIT) } else { u64::MAX };
         group.sort_unstable();
         add_ranges(&group, part, least, &mut offered);
@@ -108,7 +112,8 @@ fn choose(tablets: &[SizedTablet], bytes: u64, may_split: bool) -> Vec<TabletGra
 /// Adds whole tablets, the largest first, and then the end of one more if that is above `least`.
 /// `tablets` are sorted by size.
 fn add_ranges(tablets: &[SizedTablet], bytes: u64, least: u64, offered: &mut Vec<TabletGrant>) {
-    let (mut left, mut too_large) = (bytes, None);
+    let mut left = bytes;
+    let mut too_large = None;
     for &(size, range) in tablets.iter().rev() {
         if size > left.saturating_add(bytes / (2 * WORTH_A_SPLIT)) {
             too_large = Some((size, range));
@@ -140,7 +145,9 @@ fn hottest_part(
     let fits = |first: KeyHash, last: KeyHash| {
         u128::from(last.0 - first.0) * u128::from(size) / width(&tablet) <= u128::from(bytes)
     };
-    let (mut from, mut count, mut best) = (0, 0, None);
+    let mut from = 0;
+    let mut count = 0;
+    let mut best = None;
     for (to, key) in keys.iter().enumerate() {
         count += key.len();
         while from <= to && (count > most || !fits(keys[from][0].1, key[0].1)) {
@@ -153,7 +160,8 @@ fn hottest_part(
     }
     let (count, from, to) = best?;
     // An end of the tablet saves a split.
-    let (mut first, mut last) = (keys[from][0].1, keys[to][0].1);
+    let mut first = keys[from][0].1;
+    let mut last = keys[to][0].1;
     if from == 0 && fits(tablet.first, last) {
         first = tablet.first;
     }
@@ -168,7 +176,9 @@ mod tests {
     use super::*;
 
     fn range(table: u32, first: u64, last: u64) -> TabletGrant {
-        let (table, first, last) = (TableId(table), KeyHash(first), KeyHash(last));
+        let table = TableId(table);
+        let first = KeyHash(first);
+        let last = KeyHash(last);
         TabletGrant { table, first, last }
     }
 

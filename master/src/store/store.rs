@@ -129,7 +129,8 @@ pub struct Store {
 
 /// The segments that a log with this memory can have.
 fn slots_for(memory: u64, segment_size: u64) -> u32 {
-    let (wanted, most) = (memory / segment_size, most_segments(segment_size as usize));
+    let wanted = memory / segment_size;
+    let most = most_segments(segment_size as usize);
     if wanted > most as u64 {
         tracing::warn!(
             memory,

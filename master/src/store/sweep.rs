@@ -108,7 +108,8 @@ impl Writer {
         if !self.transactions.records.is_empty() {
             bucket.sort_by_key(|one| entries.object(*one).is_some_and(|one| one.table.is_shadow()));
         }
-        let (mut waits, mut any) = (false, false);
+        let mut waits = false;
+        let mut any = false;
         let mut end = Some(*spots.end());
         for &reference in &bucket {
             if any && self.has_spent(budget) {
@@ -124,7 +125,9 @@ impl Writer {
                 waits |= self.log.set_rotten(self.log.segment_of(reference));
                 continue;
             };
-            let (table, first, last) = (object.table.base(), hash, hash);
+            let table = object.table.base();
+            let first = hash;
+            let last = hash;
             let is_swept = self.sweep.is_pending(&TabletGrant { table, first, last });
             if is_swept {
                 let found = LocatedObject { object, reference };

@@ -57,7 +57,8 @@ impl<'k> Owned<'k> {
 
     /// A record of a participant, which is owned if the participant's key is.
     pub(super) fn of_record(participant: &Participant, key: &'k RecordKey) -> Self {
-        let (table, hash) = (participant.table.shadow(), participant.hash);
+        let table = participant.table.shadow();
+        let hash = participant.hash;
         Self { table, hash, key }
     }
 }
@@ -160,7 +161,8 @@ impl Tablets {
 
     /// Divides hashes of a table into those that are owned and the others.
     pub(super) fn divide(&self, table: TableId, hashes: &HashRanges) -> (HashRanges, HashRanges) {
-        let (mut own, mut others) = (Vec::new(), Vec::new());
+        let mut own = Vec::new();
+        let mut others = Vec::new();
         for &(first, last) in hashes {
             let mut rest = Some(first);
             while let Some(first) = rest {
@@ -183,7 +185,9 @@ impl Tablets {
         if self.is_frozen(table, hash, hash) {
             return MutationAnswer::refused(Status::RetryLater);
         }
-        let ((ranges, target), first, last) = (&self.moved, hash, hash);
+        let (ranges, target) = &self.moved;
+        let first = hash;
+        let last = hash;
         let moved = first_overlap(ranges, &TabletGrant { table, first, last });
         MutationAnswer {
             version: Version(moved.map_or(0, |_| target.0)),
@@ -231,7 +235,7 @@ impl Tablets {
     /// The index of the first tablet that could overlap `range`.
     fn place_of(&self, range: &TabletGrant) -> usize {
         let start = (range.table, range.first);
-        (self.owned).partition_point(|owned| (owned.range.table, owned.range.last) < start)
+        self.owned.partition_point(|owned| (owned.range.table, owned.range.last) < start)
     }
 
     /// The first tablet that overlaps `range`.
@@ -272,7 +276,7 @@ impl Tablets {
         while let Some(&tablet) = self.overlapping(range) {
             let at = self.place_of(range);
             let left = tablet.range.without(range);
-            (self.owned).splice(at..=at, left.map(|range| OwnedTablet { range, ..tablet }));
+            self.owned.splice(at..=at, left.map(|range| OwnedTablet { range, ..tablet }));
         }
     }
 
@@ -283,7 +287,8 @@ impl Tablets {
                 one.range.table == next.range.table && one.range.last.0 + 1 == next.range.first.0;
             let merges = touch && may(one, next);
             if merges {
-                (one.range.last, one.takeover) = (next.range.last, one.takeover.min(next.takeover));
+                one.range.last = next.range.last;
+                one.takeover = one.takeover.min(next.takeover);
             }
             merges
         });

@@ -165,7 +165,9 @@ impl Writer {
         current: Option<CurrentObject>,
         completion: Option<NewEntry<'_>>,
     ) -> Result<LogPosition, RefusedOp> {
-        let (object, key_len, value_len) = (new.entry, owned.key().len(), new.value_len);
+        let object = new.entry;
+        let key_len = owned.key().len();
+        let value_len = new.value_len;
         let replaces = matches!(object, NewEntry::Object(object) if object.replaces.is_some());
         let len = object.encoded_len() - usize::from(replaces) * OPTIONAL_LEN;
         let frees = current.map_or(0, |old| account::stays(key_len, old.len));
@@ -233,7 +235,8 @@ impl Writer {
             self.charged += self.indexes.changed(table, old.as_ref(), new.as_ref());
             return;
         }
-        let (records, quotas) = (&mut self.transactions.records, &mut self.quotas);
+        let records = &mut self.transactions.records;
+        let quotas = &mut self.quotas;
         old.iter().for_each(|old| records.removed(old, quotas));
         new.iter().for_each(|new| records.added(new, quotas));
     }
@@ -332,7 +335,8 @@ impl Writer {
         tombstone_at: Reference,
         takes: usize,
     ) {
-        let (key_len, slot) = (owned.key().len(), old.reference.slot());
+        let key_len = owned.key().len();
+        let slot = old.reference.slot();
         let before = old.replaces.and_then(|segment| self.log.slot_of(segment));
         let usage = self.log.usage_mut();
         usage.remove_object(slot, old.len);

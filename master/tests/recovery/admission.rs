@@ -11,7 +11,8 @@ use crate::world::{self, Backup, World, crashed, crashed_after, key};
 pub(crate) fn what_does_not_fit_is_refused_before_anything_is_appended() {
     let (copies, mut order) = crashed();
     let mut world = World::with_room(6, [(2, Backup::with(&copies))]);
-    let (began, free) = (world.appended(), world.store.stats().room);
+    let began = world.appended();
+    let free = world.store.stats().room;
     for attempt in 1..4 {
         order.attempt = attempt;
         let reply = world.recover(&order);
@@ -53,7 +54,8 @@ fn with_an_estimate_a_log_that_is_larger_than_the_room_is_read_once() {
         world.succeed(&order);
         world.fetched_bytes
     };
-    let (bytes, objects) = (log / 7, world::OBJECTS);
+    let bytes = log / 7;
+    let objects = world::OBJECTS;
     let once = read(Some(Estimate { bytes, objects }));
     assert!(read(None) > once * 3 / 2, "{once} bytes");
     // What does not fit by the estimate may still fit when it is measured.
@@ -80,7 +82,8 @@ fn the_index_grows_before_the_first_entry_and_shrinks_if_the_entries_do_not_come
     let (copies, order) = crashed();
     let mut world = World::roomy([(2, Backup::with(&copies))]);
     let before = world.store.stats();
-    let (bytes, objects) = (2 << 20, 100_000);
+    let bytes = 2 << 20;
+    let objects = 100_000;
     let last = order.last.map(|last| LastReport { objects, ..last });
     let order = RecoveryOrder { last, ..order };
     world.estimate = Some(Estimate { bytes, objects });

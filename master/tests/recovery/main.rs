@@ -94,7 +94,8 @@ fn a_log_that_was_cleaned_is_recovered_at_any_moment() {
         let Some((copies, order)) = world::crashed_with(60, world::SEGMENT, times) else {
             continue;
         };
-        let (has, written) = (copies.len() as u64, u64::from(times) * world::OBJECTS);
+        let has = copies.len() as u64;
+        let written = u64::from(times) * world::OBJECTS;
         assert!(has < written / 15, "{written} objects in {has} segments");
         World::new([(2, Backup::with(&copies))]).succeed(&order);
         recovered += 1;
@@ -234,7 +235,8 @@ fn tablets_are_recovered_only_once_it_is_known_which_clients_have_ended() {
         let living = (from.max(1)..next.0).map(ClientId);
         EndedClients::page(ClientId(from), living, next)
     };
-    let (first, last) = (page(0), page(MAX_CLIENTS_NAMED as u64 + 1));
+    let first = page(0);
+    let last = page(MAX_CLIENTS_NAMED as u64 + 1);
     assert!(first.below < next && last.below == next);
     // The last one alone leaves a gap.
     for told in [last.clone(), first] {

@@ -27,7 +27,8 @@ fn halves(order: &RecoveryOrder) -> [RecoveryOrder; 2] {
     });
     [0, 1].map(|at| {
         let mut order = order.clone();
-        (order.attempt, order.team) = (team[at].attempt, team.to_vec());
+        order.attempt = team[at].attempt;
+        order.team = team.to_vec();
         order.tablets[0].range = half(at);
         order
     })
@@ -36,7 +37,8 @@ fn halves(order: &RecoveryOrder) -> [RecoveryOrder; 2] {
 /// The objects that a master serves after its recovery.
 fn found(world: &World, order: &RecoveryOrder) -> usize {
     world.store.take_tablets(&[order.tablets[0].range]).unwrap();
-    let (guard, tablets) = (world.store.pin(), world.store.tablets());
+    let guard = world.store.pin();
+    let tablets = world.store.tablets();
     let has = |number: &u64| {
         let key = key(*number);
         let owned = tablets.owned(TABLE, &key);
@@ -113,7 +115,8 @@ fn what_a_team_member_fails_to_supply_comes_from_the_backups() {
         // An empty extract would omit entries. It comes from a backup, or from another team.
         |to, _, part, _| HONESTLY(to, ServerId(2), ExtractPart { total: 0, ..part }, &[]),
         |to, from, mut part, _| {
-            (part.total, part.team) = (0, vec![1, 2, 3]);
+            part.total = 0;
+            part.team = vec![1, 2, 3];
             HONESTLY(to, from, part, &[])
         },
     ];

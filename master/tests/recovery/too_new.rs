@@ -15,7 +15,8 @@ fn append(copy: &mut Copy, entry: &NewEntry<'_>, order: &RecoveryOrder) {
     replica.length = bytes.len() as u32;
     let mut claim = Claim::closed(CLUSTER, DEAD, replica.segment, replica.kind, replica.length);
     if !replica.closed {
-        (claim.closed, claim.epoch) = (false, replica.epoch);
+        claim.closed = false;
+        claim.epoch = replica.epoch;
     }
     let mut certifier = Certifier::new(&order.key);
     certifier.update(bytes);
@@ -36,7 +37,8 @@ fn with_unknown_entry(at: usize) -> (Vec<Copy>, RecoveryOrder) {
     let digest: Vec<_> = copies.iter().map(item).collect();
     let head = copies.last_mut().unwrap();
     append(head, &NewEntry::Digest(&digest), &order);
-    (order.end.length, order.end.certificate) = (head.0.length, head.0.certificate);
+    order.end.length = head.0.length;
+    order.end.certificate = head.0.certificate;
     (copies, order)
 }
 

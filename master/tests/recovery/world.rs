@@ -81,7 +81,8 @@ pub(crate) fn crashed_with(
         let key = key(number);
         let owned = tablets.owned(TABLE, &key).unwrap();
         let value = [number as u8; VALUE];
-        let (guard, mut writer) = (source.pin(), source.writer());
+        let guard = source.pin();
+        let mut writer = source.writer();
         let written = writer.write(&guard, owned, &value, RejectRules::default());
         written.status == Status::Ok
     };
@@ -193,7 +194,8 @@ impl Backup {
                         let start = (*offset as usize).min(bytes.len());
                         let end = bytes.len().min(start + (*length as usize).min(self.page));
                         let part = bytes[start..end].to_vec();
-                        let (replica, length) = (*replica, part.len() as u32);
+                        let replica = *replica;
+                        let length = part.len() as u32;
                         (BackupResponse::Bytes { replica, length }, part)
                     }
                 }
@@ -291,7 +293,8 @@ impl World {
 
     /// Writes what the recovery master serves itself.
     pub(crate) fn write_other(&self, key: &[u8], len: usize) -> Status {
-        let (guard, tablets) = (self.store.pin(), self.store.tablets());
+        let guard = self.store.pin();
+        let tablets = self.store.tablets();
         let owned = tablets.owned(OTHER, key).unwrap();
         let value = vec![7; len];
         let mut writer = self.store.writer();
@@ -422,7 +425,8 @@ impl World {
             panic!("it was not recovered: {reply:?}");
         };
         assert_eq!(self.store.take_tablets(&[whole()]), Ok(positions));
-        let (guard, tablets) = (self.store.pin(), self.store.tablets());
+        let guard = self.store.pin();
+        let tablets = self.store.tablets();
         for number in 0..=OBJECTS {
             let key = key(number);
             let found = self.store.read(&guard, tablets.owned(TABLE, &key).unwrap()).object;

@@ -51,7 +51,8 @@ pub(crate) fn recovered(store: &Store) -> Store {
 }
 
 fn recovered_knowing(store: &Store, ended: &[EndedClients]) -> Store {
-    let (target, mut master) = (empty(200), MASTER);
+    let target = empty(200);
+    let mut master = MASTER;
     each_entry(store, LogPosition(u64::MAX), |_, entry| {
         if let Entry::SegmentHeader(header) = entry {
             master = header.master;
@@ -186,7 +187,8 @@ fn nothing_of_a_client_whose_lease_has_ended_runs() {
 
 /// The coordinator's report when only one lease up to `last` has ended.
 fn all_pages(last: u64, ended: ClientId) -> Vec<EndedClients> {
-    let (mut pages, mut round) = (Vec::new(), EndedRound::default());
+    let mut pages = Vec::new();
+    let mut round = EndedRound::default();
     while !round.is_complete() {
         let from = round.wants();
         let living = (from.0.max(1)..=last).map(ClientId);
@@ -201,7 +203,8 @@ fn all_pages(last: u64, ended: ClientId) -> Vec<EndedClients> {
 #[test]
 fn however_many_clients_live_those_that_have_ended_are_refused_and_forgotten() {
     let many = 5 * MAX_CLIENTS_NAMED as u64;
-    let (first, ended) = (store(true, SEGMENT, 20), ClientId(many - 10));
+    let first = store(true, SEGMENT, 20);
+    let ended = ClientId(many - 10);
     for client in [1, many, ended.0] {
         let client = ClientId(client);
         call_of(client, &first, 0, 1, ask(Op::Increment, b"n", ONE));

@@ -20,7 +20,8 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let (client, nth) = (0..2_usize, 0..8_usize);
+    let client = 0..2_usize;
+    let nth = 0..8_usize;
     let pair = (client.clone(), nth);
     prop_oneof![
         8 => (client, 0..4_u8, 0..3_u8).prop_map(|(client, op, key)| Step::Call { client, op, key }),
@@ -112,7 +113,8 @@ impl Model {
             Step::Call { client, op, key } => {
                 let rpc = self.next[client];
                 self.next[client] += 1;
-                let (key, reply) = ([key], None);
+                let key = [key];
+                let reply = None;
                 self.run(client, rpc, &SentCall { op, key, reply });
             }
             Step::Again { client, nth } => {

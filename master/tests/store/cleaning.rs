@@ -41,7 +41,8 @@ fn a_small_set_of_keys_is_overwritten_for_ever() {
         let store = store(replicated, 16 << 10, 4);
         let mut connection = Connection::default();
         for round in 0..20_000u32 {
-            let (key, value) = ((round % 97).to_le_bytes(), [round as u8; 100]);
+            let key = (round % 97).to_le_bytes();
+            let value = [round as u8; 100];
             connection.send(&store, &[ask(Op::Write, &key, &value)]);
             make_durable(&store);
             connection.release(&store);
@@ -55,7 +56,8 @@ fn a_small_set_of_keys_is_overwritten_for_ever() {
 
 #[test]
 fn a_head_closes_for_a_drain_while_a_survivor_is_open() {
-    let (store, mut random) = (store(true, SEGMENT, 60), Random(1));
+    let store = store(true, SEGMENT, 60);
+    let mut random = Random(1);
     let mut connection = Connection::default();
     let mut closed = 0;
     for round in 0..20_000 {
@@ -83,11 +85,14 @@ fn a_head_closes_for_a_drain_while_a_survivor_is_open() {
 fn writers_that_help_the_cleaner_need_not_wait() {
     let store = store(true, SEGMENT, 60);
     let mut random = Random(1);
-    let (mut waits, mut helped) = (0, 0);
+    let mut waits = 0;
+    let mut helped = 0;
     let keys = 2_000;
     for number in 0..20 * keys {
         let key = if number < keys { number } else { random.below(keys) };
-        let (guard, tablets, key) = (store.pin(), store.tablets(), key.to_le_bytes());
+        let guard = store.pin();
+        let tablets = store.tablets();
+        let key = key.to_le_bytes();
         let owned = owned(&tablets, &key);
         let mut writer = store.writer();
         let answer = writer.write(&guard, owned, &[7; 100], RejectRules::default());
@@ -171,13 +176,16 @@ fn what_fits_can_be_overwritten_whatever_stands_beside_it() {
 
 #[test]
 fn writers_that_outrun_the_cleaner_leave_it_room_to_work() {
-    let (store, mut connection) = (store(true, SEGMENT, 20), Connection::default());
+    let store = store(true, SEGMENT, 20);
+    let mut connection = Connection::default();
     // Every segment keeps some of these objects, so none can leave without a survivor.
     let is_refused = (0..10_000_u32).any(|number| {
         all_is_durable(&store);
         let key = (number * u32::from(number % 10 == 0)).to_le_bytes();
-        let (guard, tablets) = (store.pin(), store.tablets());
-        let (owned, rules) = (owned(&tablets, &key), RejectRules::default());
+        let guard = store.pin();
+        let tablets = store.tablets();
+        let owned = owned(&tablets, &key);
+        let rules = RejectRules::default();
         store.writer().write(&guard, owned, &[7; 100], rules).status == Status::RetryLater
     });
     assert!(is_refused);
@@ -235,7 +243,9 @@ fn what_a_replay_remembers_stops_no_writer() {
         (0..keys).for_each(|key| assert_eq!(write(key), Status::Ok));
         let mut replay = begin(&store, &[lost(whole(OTHER), LogPosition::ZERO)]);
         // Until there is no memory for what it remembers.
-        let (mut newest, mut at, mut steps) = (log.iter().rev(), 0, 0);
+        let mut newest = log.iter().rev();
+        let mut at = 0;
+        let mut steps = 0;
         let mut segment = newest.next().unwrap();
         while let Ok(step) = replay.step(&store, &segment.segment(), at) {
             (at, steps) = match step {
@@ -279,8 +289,11 @@ pub(crate) fn store_of_two_tables() -> Store {
 /// Writes, or removes if there is no value.
 pub(crate) fn change(store: &Store, table: TableId, key: u32, value: Option<&[u8]>) {
     make_durable(store);
-    let (guard, tablets, key) = (store.pin(), store.tablets(), key.to_le_bytes());
-    let (owned, rules) = (tablets.owned(table, &key).unwrap(), RejectRules::default());
+    let guard = store.pin();
+    let tablets = store.tablets();
+    let key = key.to_le_bytes();
+    let owned = tablets.owned(table, &key).unwrap();
+    let rules = RejectRules::default();
     let mut writer = store.writer();
     let answer = match value {
         Some(value) => writer.write(&guard, owned, value, rules),
@@ -376,8 +389,11 @@ fn a_log_does_not_grow_while_frames_are_short_and_something_is_dead() {
     };
     let write_uncleaned = |key: u32| {
         all_is_durable(&store);
-        let (guard, tablets, key) = (store.pin(), store.tablets(), key.to_le_bytes());
-        let (owned, rules) = (tablets.owned(OTHER, &key).unwrap(), RejectRules::default());
+        let guard = store.pin();
+        let tablets = store.tablets();
+        let key = key.to_le_bytes();
+        let owned = tablets.owned(OTHER, &key).unwrap();
+        let rules = RejectRules::default();
         store.writer().write(&guard, owned, &[8; 100], rules).status
     };
     let write = |key: u32| {

@@ -69,9 +69,11 @@ impl World {
     fn change(&mut self) {
         let key = vec![self.random.below(40) as u8; 1 + self.random.below(3) as usize];
         let value = vec![self.random.below(256) as u8; self.random.below(300) as usize];
-        let (guard, tablets) = (self.store.pin(), self.store.tablets());
+        let guard = self.store.pin();
+        let tablets = self.store.tablets();
         let mut writer = self.store.writer();
-        let (key_owned, rules) = (owned(&tablets, &key), RejectRules::default());
+        let key_owned = owned(&tablets, &key);
+        let rules = RejectRules::default();
         let removes = self.random.below(3) == 0;
         let answer = match removes {
             true => writer.remove(&guard, key_owned, rules),

@@ -20,9 +20,11 @@ fn value(key: u64, version: u64, len: usize) -> Vec<u8> {
 
 /// Reads all keys again and again; returns the reads whose answer could be shown.
 fn read_until(store: &Store, done: &AtomicBool, durable: &[AtomicU64]) -> u64 {
-    let (mut shown, mut newest) = (0, BTreeMap::<u64, u64>::new());
+    let mut shown = 0;
+    let mut newest = BTreeMap::<u64, u64>::new();
     while !done.load(Ordering::Acquire) {
-        let (guard, tablets) = (store.pin(), store.tablets());
+        let guard = store.pin();
+        let tablets = store.tablets();
         for number in 0..KEYS {
             let key = number.to_le_bytes();
             let before = durable[number as usize].load(Ordering::Acquire);
@@ -91,12 +93,14 @@ fn new_keys_are_found_while_the_index_grows_beside_readers() {
     const OBJECTS: u64 = 60_000;
     thread::scope(|scope| {
         for reader in 0..2u64 {
-            let (store, published) = (&store, &published);
+            let store = &store;
+            let published = &published;
             scope.spawn(move || {
                 let mut seed = reader;
                 loop {
                     let there = published.load(Ordering::Acquire);
-                    let (guard, tablets) = (store.pin(), store.tablets());
+                    let guard = store.pin();
+                    let tablets = store.tablets();
                     for _ in 0..there.min(1000) {
                         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                         let number = (seed >> 33) % there;

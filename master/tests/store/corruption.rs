@@ -19,13 +19,15 @@ fn a_rotten_segment_is_emptied_from_its_copy() {
     (0..100).for_each(|key| change(&store, OTHER, key, Some(&[7; 100])));
     let first = store.writer().log().segments().min().unwrap();
     let mut copy = contents(&store, first);
-    let (mut place, mut right) = (0, Vec::new());
+    let mut place = 0;
+    let mut right = Vec::new();
     each(&copy, |at, entry| {
         if let Entry::Object(object) = entry
             && object.table == TABLE
         {
             let entry = NewEntry::Object(Object { value: b"honest", ..object });
-            (place, right) = (at, vec![0; entry.encoded_len()]);
+            place = at;
+            right = vec![0; entry.encoded_len()];
             entry.write(&mut right);
         }
     });
@@ -40,7 +42,8 @@ fn a_rotten_segment_is_emptied_from_its_copy() {
         let _ = store.clean(Some(1_000));
         make_durable(&store);
     }
-    let (guard, tablets) = (store.pin(), store.tablets());
+    let guard = store.pin();
+    let tablets = store.tablets();
     let key = 1u32.to_le_bytes();
     let read = store.read(&guard, tablets.owned(TABLE, &key).unwrap());
     assert_eq!(read.object.unwrap().value, b"honest");

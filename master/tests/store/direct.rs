@@ -20,7 +20,8 @@ fn value(key: &[u8]) -> Vec<u8> {
 
 /// The last object has a time to live.
 fn filled(replicated: bool) -> Store {
-    let (store, mut connection) = (store(replicated, 8 << 20, 2), Connection::default());
+    let store = store(replicated, 8 << 20, 2);
+    let mut connection = Connection::default();
     for key in KEYS {
         connection.write(&store, key, &value(key));
     }
@@ -32,7 +33,8 @@ fn filled(replicated: bool) -> Store {
 /// Reads all keys under a lease that is held for so many `looks`. The socket takes `most` bytes of
 /// each send. Returns the connection with all its output, and the number of direct sends.
 fn read(store: &Store, looks: usize, most: usize) -> (Connection, usize) {
-    let (looked, sent) = (Cell::new(0), RefCell::new(Vec::<Vec<u8>>::new()));
+    let looked = Cell::new(0);
+    let sent = RefCell::new(Vec::<Vec<u8>>::new());
     let lease =
         &|| -> MasterLease { if looked.replace(looked.get() + 1) < looks { Held } else { Lost } };
     let send = &|out: &mut Vec<u8>, value: &[u8]| {
@@ -57,7 +59,8 @@ fn values(connection: &mut Connection) -> Vec<Vec<u8>> {
 
 #[test]
 fn what_was_looked_up_after_the_lease_ended_waits_wherever_the_socket_fills() {
-    let (store, all) = (filled(false), KEYS.map(value));
+    let store = filled(false);
+    let all = KEYS.map(value);
     for most in [0, 7, 100, 1_000, usize::MAX] {
         for (looks, early) in [(0, 0), (1, 2), (2, 4), (3, 4)] {
             let (mut connection, sends) = read(&store, looks, most);

@@ -32,7 +32,8 @@ fn write_for(store: &Store, client: &mut Connection, key: &[u8], value: &[u8]) -
 
 /// A store in which `k` expires at [`DEADLINE`].
 fn with_object() -> (Store, Connection) {
-    let (store, mut client) = (store(true, 4_096, 8), Connection::default());
+    let store = store(true, 4_096, 8);
+    let mut client = Connection::default();
     assert_eq!(write_for(&store, &mut client, b"k", b"5"), Status::Ok);
     (store, client)
 }
@@ -119,7 +120,9 @@ fn an_expire_that_is_sent_again_does_not_move_the_deadline() {
     let (store, mut client) = with_object();
     client.client = ClientId(1);
     for wall in [WallTime(10), WallTime(60)] {
-        (client.wall, client.rpc, client.gives.ttl) = (wall, RpcId(1), Some(TTL));
+        client.wall = wall;
+        client.rpc = RpcId(1);
+        client.gives.ttl = Some(TTL);
         let reply = call(&store, &mut client, ask(Op::Expire, b"k", b""));
         assert_eq!(reply, Reply::new(Status::Ok, 2, b""));
     }
@@ -136,7 +139,8 @@ fn a_deadline_outlives_cleaning_and_recovery_and_only_the_owner_acts_on_it() {
         make_durable(&dead);
     }
     assert!(!segments(&dead).contains(&first));
-    let (recovery_master, tablet) = (empty(40), lost(whole(TABLE), LogPosition::ZERO));
+    let recovery_master = empty(40);
+    let tablet = lost(whole(TABLE), LogPosition::ZERO);
     recover(&recovery_master, &[tablet], &log_of(&dead, MASTER));
     assert_eq!(remove_overdue(&recovery_master, DEADLINE), 0);
     recovery_master.take_tablets(&[whole(TABLE)]).unwrap();
@@ -146,7 +150,8 @@ fn a_deadline_outlives_cleaning_and_recovery_and_only_the_owner_acts_on_it() {
 
 #[test]
 fn writers_wait_for_a_master_that_is_full_of_overdue_objects() {
-    let (store, mut client) = (store(false, 64 << 10, 4), Connection::default());
+    let store = store(false, 64 << 10, 4);
+    let mut client = Connection::default();
     let write = |client: &mut Connection, number: u64| {
         write_for(&store, client, &number.to_le_bytes(), &[0; 1_000])
     };
@@ -164,7 +169,8 @@ fn writers_wait_for_a_master_that_is_full_of_overdue_objects() {
 
 #[test]
 fn one_renewed_deadline_does_not_hide_that_memory_is_full() {
-    let (store, mut client) = (store(false, 64 << 10, 4), Connection::default());
+    let store = store(false, 64 << 10, 4);
+    let mut client = Connection::default();
     write_for(&store, &mut client, b"k", b"v");
     let write = |client: &mut Connection, number: u64| {
         client.gives.ttl = None;

@@ -33,7 +33,8 @@ fn log(replicated: bool, segments: u32) -> Log {
 }
 
 fn object(value: &[u8]) -> NewEntry<'_> {
-    let (table, version) = (TableId(1), Version(1));
+    let table = TableId(1);
+    let version = Version(1);
     NewEntry::Object(Object {
         table,
         version,

@@ -160,7 +160,8 @@ proptest! {
         for step in steps {
             match step {
                 Step::Write { key: k, key_len, len } => {
-                    let (key, value) = (key(k, key_len), vec![1; usize::from(len)]);
+                    let key = key(k, key_len);
+                    let value = vec![1; usize::from(len)];
                     let reply = call(&store, &mut connection, Op::Write, &key, &value);
                     match reply.status {
                         Status::Ok => { alive.insert(key); }

@@ -17,7 +17,9 @@ fn limit(store: &Store, bytes: u64) {
 
 /// Writes an object of `bytes` bytes, its key included.
 fn write(store: &Store, key: u8, bytes: usize) -> Status {
-    let (key, value, rules) = ([key], vec![0; bytes - 1], RejectRules::default());
+    let key = [key];
+    let value = vec![0; bytes - 1];
+    let rules = RejectRules::default();
     let owned = store.tablets().owned(TABLE, &key).unwrap();
     store.writer().write(&store.pin(), owned, &value, rules).status
 }
@@ -46,7 +48,9 @@ fn the_share_of_a_quota_follows_tablets_and_replays() {
         first: KeyHash(first),
         last: KeyHash(first + u64::MAX / 2),
     };
-    let (crashed, living, upper) = (store(true, 4_096, 4), empty(20), half(1 << 63));
+    let crashed = store(true, 4_096, 4);
+    let living = empty(20);
+    let upper = half(1 << 63);
     limit(&living, 200);
     living.take_tablets(&[half(0)]).unwrap();
     let is_owned = |key: u8| living.tablets().owned(TABLE, &[key]).is_some();

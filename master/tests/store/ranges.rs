@@ -15,9 +15,11 @@ use crate::support::{Connection, TABLE, ask, store};
 use crate::transactions::{decide, locks, plain};
 
 fn index(store: &Store, exists: bool) {
-    let (mut all, name, is_numeric) = (Indexes::default(), "n".to_owned(), false);
+    let mut all = Indexes::default();
+    let name = "n".to_owned();
+    let is_numeric = false;
     if exists {
-        (all.add(TABLE, "by n", SortedBy::Field { name, is_numeric })).unwrap();
+        all.add(TABLE, "by n", SortedBy::Field { name, is_numeric }).unwrap();
     }
     store.set_indexes(&all);
 }
@@ -66,7 +68,8 @@ fn page_of(store: &Store, last: KeyHash) -> Result<(String, bool), Status> {
     let reply = plain(store, Op::Range, &[0; 8], &request(last));
     (reply.status == Status::Ok).then_some(()).ok_or(reply.status)?;
     let (RangeHeader { until, .. }, objects) = postcards::decode_front(&reply.value).unwrap();
-    let (mut reader, mut keys) = (Reader(objects), String::new());
+    let mut reader = Reader(objects);
+    let mut keys = String::new();
     while let Some(one) = SortedObject::read(&mut reader).unwrap() {
         keys += &String::from_utf8_lossy(one.object.key);
     }
@@ -121,7 +124,8 @@ fn a_page_has_only_the_hashes_that_it_covers() {
 
 #[test]
 fn a_page_waits_for_the_change_that_took_an_object_out_of_it() {
-    let (store, mut reader) = (indexed(), Connection::default());
+    let store = indexed();
+    let mut reader = Connection::default();
     assert_eq!(Connection::default().write(&store, b"a", b"no JSON"), None);
     let request = request(KeyHash(u64::MAX));
     assert_eq!(reader.try_call(&store, ask(Op::Range, &[0; 8], &request)), None);
@@ -157,7 +161,8 @@ fn full_with_index() -> (Store, u32) {
 
 /// Runs an operation on a long key until the answer is final.
 fn settle(store: &Store, op: Op, key: u32) -> Status {
-    let (name, value) = (format!("{key:0100}"), value(key));
+    let name = format!("{key:0100}");
+    let value = value(key);
     loop {
         let mut ask = ask(op, name.as_bytes(), &value);
         ask.rules.unless_version = (op == Op::Restore).then_some(Version(1 << 30));

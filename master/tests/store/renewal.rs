@@ -116,12 +116,13 @@ fn a_repeated_touch_shows_what_came_after_it_and_renews_nothing() {
 
 #[test]
 fn touches_of_a_large_value_wait_for_the_backups_and_copy_a_bounded_amount() {
-    let (store, mut client) = (store(true, 4 << 20, 8), Connection::default());
+    let store = store(true, 4 << 20, 8);
+    let mut client = Connection::default();
     let value = vec![7; MAX_VALUE];
     at(&store, 0, None, ask(Op::Write, b"k", &value));
     for version in 2..5 {
         let (payload, ids) = client.request(&[(); 20].map(|()| ask(Op::Touch, b"k", b"")));
-        let mut batch = (client.session).begin(&store, WallClock::STOPPED, &mut client.out);
+        let mut batch = client.session.begin(&store, WallClock::STOPPED, &mut client.out);
         assert_eq!(batch.run_items(&header(), &payload, 0), Ok(Some(1)));
         batch.end(|| MasterLease::Held);
         assert!(client.replies().is_empty());

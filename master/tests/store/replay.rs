@@ -117,7 +117,8 @@ pub(crate) fn recover(store: &Store, tablets: &[LostTablet], log: &[ProvedSegmen
 }
 
 pub(crate) fn objects_of(store: &Store, keys: &[Vec<u8>]) -> Objects {
-    let (guard, tablets) = (store.pin(), store.tablets());
+    let guard = store.pin();
+    let tablets = store.tablets();
     let mut found = Objects::new();
     for key in keys {
         if let Some(owned) = tablets.owned(TABLE, key)
@@ -152,7 +153,8 @@ pub(crate) fn assert_tombstones_name_their_segments(store: &Store) {
 
 fn write(store: &Store, key: &[u8]) -> Version {
     make_durable(store);
-    let (guard, tablets) = (store.pin(), store.tablets());
+    let guard = store.pin();
+    let tablets = store.tablets();
     let answer = store.writer().write(&guard, owned(&tablets, key), b"v", RejectRules::default());
     assert_eq!(answer.status, Status::Ok);
     answer.version
@@ -190,7 +192,8 @@ fn an_object_superseded_in_replay_gets_a_tombstone_of_the_recovery_masters_own_s
     }
     write(&master, b"k");
     make_durable(&master);
-    let (guard, tablets) = (master.pin(), master.tablets());
+    let guard = master.pin();
+    let tablets = master.tablets();
     let removed = master.writer().remove(&guard, owned(&tablets, b"k"), RejectRules::default());
     assert_eq!(removed.version, Version(2));
     let log = log_of(&master, MASTER);
@@ -317,7 +320,8 @@ fn a_served_range_is_not_replayed_into_and_one_under_replay_is_not_taken() {
 fn write_elsewhere(store: &Store) {
     let table = TableId(7);
     store.take_tablets(&[whole(table)]).unwrap();
-    let (guard, tablets) = (store.pin(), store.tablets());
+    let guard = store.pin();
+    let tablets = store.tablets();
     let owned = tablets.owned(table, b"k").unwrap();
     let answer = store.writer().write(&guard, owned, b"v", RejectRules::default());
     assert_eq!(answer.status, Status::Ok);

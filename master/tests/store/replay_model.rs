@@ -72,7 +72,8 @@ pub(crate) fn change(store: &Store, changes: &[Change]) -> BTreeMap<Vec<u8>, Ver
     let mut highest = BTreeMap::new();
     for change in changes {
         make_durable(store);
-        let (guard, tablets) = (store.pin(), store.tablets());
+        let guard = store.pin();
+        let tablets = store.tablets();
         let mut writer = store.writer();
         let rules = RejectRules::default();
         let (key, answer) = match change {
@@ -99,7 +100,7 @@ fn shuffled(log: &[ProvedSegment], seed: u64) -> Vec<&ProvedSegment> {
     let mut order: Vec<_> = log.iter().collect();
     let rank = |segment: &&ProvedSegment| {
         let id = segment.segment().claim().segment.0;
-        (id.wrapping_mul(seed | 1)).rotate_left(29) ^ seed
+        id.wrapping_mul(seed | 1).rotate_left(29) ^ seed
     };
     order.sort_by_key(rank);
     order

@@ -49,12 +49,14 @@ fn a_restore_applies_only_above_the_keys_version_and_raises_the_safe_version() {
 
 #[test]
 fn a_restore_runs_once_and_brings_its_kind_and_an_absolute_deadline() {
-    let (store, number) = (store(true, 4_096, 8), 9i64.to_le_bytes());
+    let store = store(true, 4_096, 8);
+    let number = 9i64.to_le_bytes();
     let mut client =
         Connection { client: ClientId(1), wall: WallTime(400), ..Connection::default() };
     let mut again = |store: &Store| {
         client.rpc = RpcId(1);
-        (client.gives.ttl, client.gives.counter) = (Some(Duration::from_micros(1_000)), true);
+        client.gives.ttl = Some(Duration::from_micros(1_000));
+        client.gives.counter = true;
         let reply = call(store, &mut client, restoring(b"k", &number, 8));
         assert_eq!(reply, Reply::new(Status::Ok, 8, b""));
         let read = call(store, &mut client, ask(Op::Read, b"k", b""));
@@ -79,7 +81,8 @@ fn no_restore_is_acknowledged_that_a_tombstone_would_kill() {
             assert_eq!(restore(store, b"k", version), (Status::BelowRemoval, 5));
         }
         assert_eq!(restore(store, b"k", 6), (Status::Ok, 6));
-        let (recovery_master, tablet) = (empty(40), lost(whole(TABLE), LogPosition::ZERO));
+        let recovery_master = empty(40);
+        let tablet = lost(whole(TABLE), LogPosition::ZERO);
         recover(&recovery_master, &[tablet], &log_of(store, id));
         recovery_master.take_tablets(&[whole(TABLE)]).unwrap();
         assert_eq!(run(&recovery_master, ask(Op::Read, b"k", b"")), (Status::Ok, 6));
@@ -88,10 +91,13 @@ fn no_restore_is_acknowledged_that_a_tombstone_would_kill() {
 
 #[test]
 fn a_new_table_takes_version_1_on_a_master_that_has_removed_high_versions() {
-    let (store, busy) = (store(true, 4_096, 8), TableId(2));
+    let store = store(true, 4_096, 8);
+    let busy = TableId(2);
     store.take_tablets(&[whole(busy)]).unwrap();
-    let (guard, tablets) = (store.pin(), store.tablets());
-    let (owned, rules) = (tablets.owned(busy, b"k").unwrap(), RejectRules::default());
+    let guard = store.pin();
+    let tablets = store.tablets();
+    let owned = tablets.owned(busy, b"k").unwrap();
+    let rules = RejectRules::default();
     for _ in 0..9 {
         store.writer().write(&guard, owned, b"v", rules);
         store.writer().remove(&guard, owned, rules);
@@ -104,7 +110,8 @@ fn a_new_table_takes_version_1_on_a_master_that_has_removed_high_versions() {
 
 #[test]
 fn an_object_that_expires_during_a_restore_keeps_only_its_own_key_out() {
-    let (store, mut client) = (store(true, 4_096, 8), Connection::default());
+    let store = store(true, 4_096, 8);
+    let mut client = Connection::default();
     client.gives.ttl = Some(Duration::ZERO);
     call(&store, &mut client, restoring(b"k", b"overdue", 50));
     assert_eq!(run(&store, ask(Op::Read, b"k", b"")), (Status::Absent, 0));
@@ -133,9 +140,11 @@ fn the_first_object_of_a_key_is_restored_below_the_removals_of_other_keys() {
 fn removed_keys_beyond_the_limit_count_for_the_whole_table() {
     let store = store(false, 1 << 20, 8);
     assert_eq!(restore(&store, b"k", 1), (Status::Ok, 1));
-    let (guard, tablets) = (store.pin(), store.tablets());
+    let guard = store.pin();
+    let tablets = store.tablets();
     for number in 0..MAX_REMOVED_KEYS {
-        let (key, rules) = (number.to_le_bytes(), RejectRules::default());
+        let key = number.to_le_bytes();
+        let rules = RejectRules::default();
         let owned = crate::support::owned(&tablets, &key);
         store.writer().write(&guard, owned, b"", rules);
         assert!(store.writer().remove(&guard, owned, rules).appended);

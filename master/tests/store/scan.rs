@@ -149,7 +149,8 @@ fn a_range_is_scanned_within_its_bounds() {
     for n in 0..5000u32 {
         write(&store, TABLE, n, b"v");
     }
-    let (first, last) = (1 << 62, 3 << 62);
+    let first = 1 << 62;
+    let last = 3 << 62;
     let shown = keys(&scan(&store, (first, last), |_, _| ()));
     for n in 0..5000u32 {
         let key = n.to_le_bytes();

@@ -21,7 +21,8 @@ fn nobody_writes_with_the_lease_of_another() {
         let mut request = Vec::new();
         let start = data::begin_request(&mut request, lease, RpcId(1));
         data::set_count(&mut request, start, 0);
-        let (mut session, mut out) = (DataSession::new(user), Vec::new());
+        let mut session = DataSession::new(user);
+        let mut out = Vec::new();
         let mut batch = session.begin(&store, WallClock::STOPPED, &mut out);
         let taken = batch.run_envelope(&header(), &request);
         let refused = Err(DataError::Lease(ClientId(3)));
@@ -189,7 +190,9 @@ fn a_payload_that_cannot_be_read_is_an_error_and_leaves_whole_envelopes() {
     let mut payload = Vec::new();
     let start = data::begin_request(&mut payload, ClientLease::NONE, RpcId(0));
     for id in 0..40u32 {
-        let (op, rpc, rules) = (Op::Write, RpcId(0), RejectRules::default());
+        let op = Op::Write;
+        let rpc = RpcId(0);
+        let rules = RejectRules::default();
         let key = id.to_le_bytes();
         Item {
             op,
@@ -213,7 +216,8 @@ fn a_payload_that_cannot_be_read_is_an_error_and_leaves_whole_envelopes() {
         assert!(replies.values().all(|reply| reply.status == Status::Ok || cut < payload.len()));
     }
     payload.push(0);
-    let (mut session, mut out) = (DataSession::new(None), Vec::new());
+    let mut session = DataSession::new(None);
+    let mut out = Vec::new();
     let mut batch = session.begin(&store, WallClock::STOPPED, &mut out);
     assert_eq!(batch.run_envelope(&header(), &payload), Err(DataError::Trailing));
 }
@@ -221,10 +225,13 @@ fn a_payload_that_cannot_be_read_is_an_error_and_leaves_whole_envelopes() {
 #[test]
 fn several_envelopes_make_one_batch_and_leave_the_writer_unlocked() {
     let store = store(false, 64 << 10, 4);
-    let (mut session, mut out) = (DataSession::new(None), Vec::new());
+    let mut session = DataSession::new(None);
+    let mut out = Vec::new();
     let mut payload = Vec::new();
     let start = data::begin_request(&mut payload, ClientLease::NONE, RpcId(0));
-    let (op, rpc, rules) = (Op::Write, RpcId(0), RejectRules::default());
+    let op = Op::Write;
+    let rpc = RpcId(0);
+    let rules = RejectRules::default();
     Item {
         op,
         id: 4,

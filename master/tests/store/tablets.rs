@@ -100,7 +100,8 @@ fn memory_that_a_dropped_table_gives_back_is_waited_for() {
     let tablets = store.tablets();
     let owned = tablets.owned(TableId(2), b"key").unwrap();
     let write = || {
-        let (guard, rules) = (store.pin(), Default::default());
+        let guard = store.pin();
+        let rules = Default::default();
         let answer = store.writer().write(&guard, owned, &[7; 1000], rules);
         answer.status
     };

@@ -29,7 +29,8 @@ pub(crate) fn participant(client: u64, key: &[u8]) -> Participant {
 
 /// The value of its prepare, with one peer in another table.
 pub(crate) fn prepare_item(change: Change, value: &[u8], shrinks: Shrinks) -> Vec<u8> {
-    let (mut item, mut peers) = (Vec::new(), Vec::new());
+    let mut item = Vec::new();
+    let mut peers = Vec::new();
     write_peer(&mut peers, TableId(2), KeyHash(7));
     let prepare = Prepare {
         priority: Priority::default(),
@@ -117,7 +118,8 @@ fn readers_share_a_lock_that_keeps_writers_out() {
 
 #[test]
 fn a_locked_key_does_not_expire() {
-    let (store, mut client) = (filled(), Connection::default());
+    let store = filled();
+    let mut client = Connection::default();
     client.gives.ttl = Some(Duration::from_secs(1));
     call(&store, &mut client, ask(Op::Write, b"k", b"short"));
     assert!(locks(&store, 1, b"k", Change::Read, b""));
@@ -189,7 +191,8 @@ fn a_commit_is_not_refused_when_memory_has_filled_since_its_prepare() {
 
 #[test]
 fn a_lock_holds_its_share_of_the_quota() {
-    let (store, mut access) = (filled(), Access::default());
+    let store = filled();
+    let mut access = Access::default();
     access.set_quota(TABLE, Some(100)).unwrap();
     store.set_access(access);
     assert!(locks(&store, 1, b"a", Change::Write, &[0; 60]));
@@ -232,7 +235,8 @@ fn the_oldest_that_wants_a_key_goes_first_by_its_clients_clock_unless_that_is_fa
 
 #[test]
 fn a_plain_write_that_comes_again_late_is_still_before_younger_transactions() {
-    let (store, mut writer) = (filled(), Connection::default());
+    let store = filled();
+    let mut writer = Connection::default();
     assert!(locks(&store, 1, b"k", Change::Write, b"new"));
     let mut write = |wall| {
         writer.wall = wall;
@@ -240,7 +244,8 @@ fn a_plain_write_that_comes_again_late_is_still_before_younger_transactions() {
     };
     assert_eq!(write(WallTime(NOW.0 - 50_000)), Status::RetryLater);
     decide(&store, 1, b"k", Decision::Commit);
-    let (ticket, age) = (Priority::ticket(WallTime(NOW.0 - 9_000), 0), Duration::from_millis(9));
+    let ticket = Priority::ticket(WallTime(NOW.0 - 9_000), 0);
+    let age = Duration::from_millis(9);
     assert_eq!(reserve(&store, b"k", Priority { ticket, age }).status, Status::RetryLater);
     assert_eq!(write(NOW), Status::Ok);
     assert_eq!(write(WallTime(NOW.0 + 11_000)), Status::RetryLater);

@@ -40,7 +40,7 @@ fn add_indexes(store: &Store) {
         let name = if at == 0 { "n".into() } else { format!("f{at}") };
         let index = format!("by {name}");
         let is_numeric = false;
-        (all.add(TABLE, &index, SortedBy::Field { name, is_numeric })).unwrap();
+        all.add(TABLE, &index, SortedBy::Field { name, is_numeric }).unwrap();
     }
     store.set_indexes(&all);
 }
@@ -87,7 +87,8 @@ fn assert_parsed_once(work: u64) {
 /// Runs an envelope in turns, as a server does. Every item must succeed once. Returns the work.
 fn in_turns(store: &Store, client: &mut Connection, asks: &[Ask<'_>]) -> u64 {
     let (payload, _) = client.request(asks);
-    let (mut done, mut answered) = (Some(0), Vec::new());
+    let mut done = Some(0);
+    let mut answered = Vec::new();
     let work = in_steps(store, || {
         let wall = WallClock(&|| client.wall);
         let mut batch = client.session.begin(store, wall, &mut client.out);
@@ -106,7 +107,8 @@ fn in_turns(store: &Store, client: &mut Connection, asks: &[Ask<'_>]) -> u64 {
 }
 
 fn for_each_key(store: &Store, op: Op, wall: WallTime) -> u64 {
-    let (keys, mut client) = (keys(), Connection::default());
+    let keys = keys();
+    let mut client = Connection::default();
     client.wall = wall;
     let asks = Vec::from_iter(keys.iter().map(|key| ask(op, key, b"")));
     in_turns(store, &mut client, &asks)
@@ -130,20 +132,22 @@ fn batches_that_copy_documents_or_meet_overdue_ones_take_turns() {
 
 #[test]
 fn reads_between_mutations_count_what_they_copy() {
-    let (store, keys) = (indexed(false), keys());
+    let store = indexed(false);
+    let keys = keys();
     let mut asks = vec![ask(Op::Write, b"first", b"")];
     asks.extend(keys.iter().map(|key| ask(Op::Read, key, b"")));
     asks.push(ask(Op::Write, b"last", b""));
     let mut client = Connection::default();
     let (payload, _) = client.request(&asks);
-    let mut batch = (client.session).begin(&store, WallClock::STOPPED, &mut client.out);
+    let mut batch = client.session.begin(&store, WallClock::STOPPED, &mut client.out);
     let done = batch.run_items(&header(), &payload, 0).unwrap();
     assert_eq!(done, Some(1 + MAX_WORK as usize / DOCUMENT));
 }
 
 #[test]
 fn decisions_spend_the_budget() {
-    let (store, keys) = (indexed(true), keys());
+    let store = indexed(true);
+    let keys = keys();
     for (client, key) in (1..).zip(&keys) {
         assert!(locks(&store, client, key, Change::Remove, b""));
     }
@@ -167,7 +171,8 @@ fn expiry_stops_within_a_bucket_and_hurries_on() {
 
 #[test]
 fn a_range_that_meets_overdue_documents_ends_its_page() {
-    let (store, mut client) = (indexed(false), Connection::default());
+    let store = indexed(false);
+    let mut client = Connection::default();
     client.wall = LATER;
     let request = request(KeyHash(u64::MAX));
     in_steps(&store, || {

@@ -98,7 +98,8 @@ impl AllArgs {
         }
         round.timeline.print(format_args!("all of them:\n{}", table(&reports, SHOWN).trim_end()));
         let sum = |name: &str| reports.iter().filter_map(|one| one[name].as_u64()).sum();
-        let (rounds, passed): (u64, u64) = (sum("rounds"), sum("rounds_passed"));
+        let rounds: u64 = sum("rounds");
+        let passed: u64 = sum("rounds_passed");
         let mut report = Report::new("all");
         report.add(facts! { rounds: rounds, drills: reports });
         report.check(facts! { rounds_failed: rounds - passed });

@@ -91,7 +91,8 @@ impl ChurnArgs {
 
     /// Prints the cluster's figures periodically, and kills servers with `--kill`.
     async fn watch(&self, testbed: &mut Testbed) -> Result<ChurnFigures, Failure> {
-        let (began, mut seen) = (Instant::now(), ChurnFigures::default());
+        let began = Instant::now();
+        let mut seen = ChurnFigures::default();
         let mut kill_at = KILL_EVERY;
         while began.elapsed() < self.time {
             tokio::time::sleep(POLL_EVERY.min(self.time.saturating_sub(began.elapsed()))).await;

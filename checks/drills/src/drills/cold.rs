@@ -101,7 +101,8 @@ impl Removed {
 
     /// Counts the objects that exist again, and those that reuse a version when they are written.
     async fn check(&self, table: &Table) -> Result<(u64, u64), Failure> {
-        let (mut revived, mut backwards) = (0, 0);
+        let mut revived = 0;
+        let mut backwards = 0;
         for some in self.0.chunks(BATCH) {
             let keys: Vec<&String> = some.iter().map(|(key, _)| key).collect();
             let found = table.multi_read(&keys).await?;

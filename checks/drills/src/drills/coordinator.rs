@@ -66,7 +66,8 @@ impl CoordinatorDrillArgs {
 /// Kills the leader, restarts it after the election, and waits until it has caught up. Returns the
 /// time without a leader.
 async fn replace_leader(testbed: &mut Testbed) -> Result<Duration, Failure> {
-    let (cluster, timeline) = (&mut testbed.cluster, testbed.timeline);
+    let cluster = &mut testbed.cluster;
+    let timeline = testbed.timeline;
     let leader = cluster.leader().await?.status.leader.0;
     let killed = Instant::now();
     cluster.coordinator(leader)?.kill().await?;

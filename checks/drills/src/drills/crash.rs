@@ -144,7 +144,8 @@ impl CrashArgs {
     }
 
     fn setup(&self) -> Result<DrillSetup, Failure> {
-        let (servers, kills) = (u64::from(self.common.servers), u64::from(self.kills));
+        let servers = u64::from(self.common.servers);
+        let kills = u64::from(self.kills);
         let left = match self.role {
             Victims::Server => servers - kills,
             Victims::Backup => servers,

@@ -75,7 +75,8 @@ impl DiskDrillArgs {
         let mut series = Series::default();
         for &kind in &self.kind {
             for seed in first..first + u64::from(self.rounds.rounds) {
-                let (name, timeline) = (format!("{kind:?}").to_lowercase(), round.timeline);
+                let name = format!("{kind:?}").to_lowercase();
+                let timeline = round.timeline;
                 timeline.print(format_args!("--kind {name} --seed {seed}"));
                 let outcome = Box::pin(self.run_one(kind, Round { seed, ..round })).await;
                 timeline.print(series.add(facts! { kind: name, seed: seed }, &outcome));
@@ -91,7 +92,8 @@ impl DiskDrillArgs {
         goes_on(&load).await?;
         let mut crashes = watchers::new_crashes(&site.access).await;
         let victim = site.first_server() + random.below(site.cluster.servers.len() as u64) as usize;
-        let (id, pid) = (site.process(victim).announcement.id, site.process(victim).pid());
+        let id = site.process(victim).announcement.id;
+        let pid = site.process(victim).pid();
         let machine = &mut site.machines[victim];
         match kind {
             BadDisk::Full => machine.fill_disk()?,
@@ -100,7 +102,8 @@ impl DiskDrillArgs {
             BadDisk::Shutdown => machine.shut_down_disk()?,
             BadDisk::Frozen => machine.freeze_disk()?,
         }
-        let (start, before) = (Instant::now(), load.acknowledged());
+        let start = Instant::now();
+        let before = load.acknowledged();
         round.timeline.print(format_args!("the disk of server {id} is bad"));
         let may_crash = kind == BadDisk::Frozen;
         let warning = until_warned(&site, id, may_crash).await?;
@@ -144,7 +147,8 @@ async fn until_warned(
     server: u64,
     may_crash: bool,
 ) -> Result<Option<String>, Failure> {
-    let (start, name) = (Instant::now(), format!("server {server}"));
+    let start = Instant::now();
+    let name = format!("server {server}");
     while start.elapsed() < NOTICE_PATIENCE {
         let mut status = command(None)?;
         status.args(["status", "--coordinators", &site.access.addresses.join(",")]);

@@ -44,9 +44,11 @@ impl ExpiryDrillArgs {
     pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         let setup = self.common.setup(0, self.common.size.0.max(1))?;
         let mut testbed = Testbed::begin("expiry", round, setup).await?;
-        let (access, seed) = (testbed.access.clone(), testbed.random.draw());
+        let access = testbed.access.clone();
+        let seed = testbed.random.draw();
         let mut watcher = Background::start(move |stop| watch(access, seed, stop));
-        let (began, mut killed) = (Instant::now(), 0);
+        let began = Instant::now();
+        let mut killed = 0;
         while killed == 0 || began.elapsed() < self.time {
             tokio::time::sleep(KILL_EVERY.min(self.time)).await;
             let at = killed % testbed.cluster.servers.len();
@@ -122,10 +124,12 @@ impl ExpiringKeys {
 
     /// Writes a random key, or changes its time to live.
     async fn change_one(&mut self) -> Result<(), Failure> {
-        let (at, most, persists) =
-            (self.below(KEYS), TTLS[self.below(TTLS.len())], self.below(4) == 0);
+        let at = self.below(KEYS);
+        let most = TTLS[self.below(TTLS.len())];
+        let persists = self.below(4) == 0;
         let mut ttl = Duration::from_millis(self.random.draw() % most);
-        let (key, asked) = (&self.keys[at], clock::wall());
+        let key = &self.keys[at];
+        let asked = clock::wall();
         let value = if let Some(TimedObject { value, .. }) = self.objects[at] {
             let changed = if persists {
                 ttl = Duration::MAX;
@@ -160,7 +164,8 @@ impl ExpiringKeys {
     }
 
     async fn scan(&self) -> Result<Vec<Option<Object>>, Failure> {
-        let (mut scan, mut found) = (self.table.scan(), HashMap::new());
+        let mut scan = self.table.scan();
+        let mut found = HashMap::new();
         while let Some((key, object)) = scan.next().await.transpose()? {
             found.insert(key, object);
         }

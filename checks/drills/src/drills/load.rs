@@ -98,7 +98,8 @@ impl LoadDrillArgs {
     /// Clients that read as fast as they can, and write a little.
     async fn start_clients(&self, access: &ClusterAccess) -> Result<[BenchRun; 2], Failure> {
         let [read, write] = ["read", "write"].map(str::parse::<OperationMix>);
-        let (read, write) = (read.map_err(Failure::new)?, write.map_err(Failure::new)?);
+        let read = read.map_err(Failure::new)?;
+        let write = write.map_err(Failure::new)?;
         let table = access.connect().await?.create_table(TABLE).await?;
         let reads = BenchPlan {
             coordinators: access.addresses.clone(),
@@ -130,7 +131,8 @@ impl LoadDrillArgs {
 
     /// Polls the leader's status while the load runs.
     async fn watch(&self, testbed: &Testbed) -> Result<DetectorFigures, Failure> {
-        let (began, mut printed) = (Instant::now(), 0);
+        let began = Instant::now();
+        let mut printed = 0;
         let mut seen = DetectorFigures::default();
         while began.elapsed() < self.time {
             tokio::time::sleep(POLL_EVERY.min(self.time.saturating_sub(began.elapsed()))).await;
@@ -138,7 +140,8 @@ impl LoadDrillArgs {
             seen.update(led.ballot, &led.status);
             if began.elapsed() >= self.time * (printed + 1) / REPORTS {
                 printed += 1;
-                let (dead, changes) = (seen.declared_dead, seen.leader_changes);
+                let dead = seen.declared_dead;
+                let changes = seen.leader_changes;
                 let line =
                     format!("{dead} servers declared crashed, {changes} changes of the leader");
                 testbed.timeline.print(line);
@@ -216,7 +219,8 @@ impl Busy {
         let fields = lines.next()?.strip_prefix("cpu ")?.split_whitespace();
         // user nice system idle iowait irq softirq steal; guests are in user already.
         let ticks: Vec<u64> = fields.take(8).map_while(|field| field.parse().ok()).collect();
-        let (idle, wait) = (ticks.get(3)?, ticks.get(4)?);
+        let idle = ticks.get(3)?;
+        let wait = ticks.get(4)?;
         let all = ticks.iter().sum();
         Some(Self {
             busy: all - idle - wait,

@@ -49,7 +49,8 @@ impl OutageArgs {
         for _ in 0..REPORTS {
             tokio::time::sleep(Duration::from_secs(self.seconds) / REPORTS).await;
             let tally = testbed.workload.shared.tally(|_| true);
-            let (done, failed) = (tally.operations, tally.failed);
+            let done = tally.operations;
+            let failed = tally.failed;
             timeline.print(format_args!("{done} operations, {failed} failed"));
         }
         testbed.workload.progress(|_| true).await?;
@@ -62,7 +63,8 @@ impl OutageArgs {
 
 /// Starts the coordinators, and measures how long things take to work again.
 async fn resume(testbed: &mut Testbed, client: &Client) -> Result<Facts, Failure> {
-    let (cluster, began) = (&mut testbed.cluster, Instant::now());
+    let cluster = &mut testbed.cluster;
+    let began = Instant::now();
     let Some(mut spare) = cluster.servers.pop() else {
         return Err(Failure::new("no backup was set aside"));
     };

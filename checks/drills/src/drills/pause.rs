@@ -108,7 +108,7 @@ async fn until_fenced(cluster: &Cluster, known: u64) -> Result<(), Failure> {
     let is_known = |status: &ClusterStatus| {
         let living = status.servers.iter();
         let mut living = living.filter(|one| one.entry.state != ServerState::Crashed);
-        living.all(|one| (one.heartbeat.as_ref()).is_some_and(|report| report.list.0 > known))
+        living.all(|one| one.heartbeat.as_ref().is_some_and(|report| report.list.0 > known))
     };
     let status = cluster.until("every living server knows of the crash", is_known).await?;
     tokio::time::sleep(Duration::from_micros(status.settings.lease_us.into())).await;

@@ -85,7 +85,8 @@ async fn roles(cluster: &Cluster) -> Result<(u32, Vec<u32>), Failure> {
 /// Erases a member, and restarts it with so few others that a majority would need its vote. Returns
 /// 1 if a leader was elected, or else 0.
 async fn lose_disk(testbed: &mut Testbed, wiped: u32, others: &[u32]) -> Result<u64, Failure> {
-    let (cluster, timeline) = (&mut testbed.cluster, testbed.timeline);
+    let cluster = &mut testbed.cluster;
+    let timeline = testbed.timeline;
     let quorum = cluster.coordinators.len() / 2 + 1;
     // The leader is killed too, so that an election is needed.
     for dead in [wiped].iter().chain(&others[quorum - 1..]) {

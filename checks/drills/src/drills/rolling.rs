@@ -45,7 +45,8 @@ impl RollingArgs {
         let mut drill = Resizing::begin("rolling", round, &self.flags, 0).await?;
         round.timeline.title("every process is restarted");
         drill.until_even().await?;
-        let (began, mut steps) = (Instant::now(), Vec::new());
+        let began = Instant::now();
+        let mut steps = Vec::new();
         let order = ReplacementOrder::CoordinatorsFirst;
         for index in order.members(&drill.testbed.cluster).await? {
             let from = Instant::now();
@@ -74,7 +75,8 @@ impl RollingArgs {
     }
 
     fn check(&self) -> Result<(), Failure> {
-        let (servers, replicas) = (self.flags.servers, u32::from(self.flags.replicas));
+        let servers = self.flags.servers;
+        let replicas = u32::from(self.flags.replicas);
         if servers < replicas + 2 {
             return Err(Failure::usage(format_args!(
                 "--servers: with {replicas} replicas a drain needs {} or more",
@@ -92,7 +94,8 @@ impl RollingArgs {
 }
 
 async fn restart_coordinator(drill: &mut Resizing, at: usize) -> Result<Value, Failure> {
-    let (cluster, index) = (&mut drill.testbed.cluster, MemberIndex::Coordinator(at));
+    let cluster = &mut drill.testbed.cluster;
+    let index = MemberIndex::Coordinator(at);
     let leader = cluster.leader().await?.status.leader;
     let was_leader = cluster.coordinators[at].announcement.id == u64::from(leader.0);
     let what = match was_leader {
@@ -105,7 +108,9 @@ async fn restart_coordinator(drill: &mut Resizing, at: usize) -> Result<Value, F
 }
 
 async fn restart_server(drill: &mut Resizing, at: usize) -> Result<Value, Failure> {
-    let (timeline, old, began) = (drill.testbed.timeline, drill.id(at), Instant::now());
+    let timeline = drill.testbed.timeline;
+    let old = drill.id(at);
+    let began = Instant::now();
     timeline.note(began, format_args!("server {old} drains"));
     drill.drain(&[old]).await?;
     let drained = Instant::now();

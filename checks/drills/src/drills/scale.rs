@@ -44,7 +44,8 @@ pub struct ScaleArgs {
 impl ScaleArgs {
     /// Runs the drill.
     pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
-        let (few, many) = (self.flags.servers, self.up_to);
+        let few = self.flags.servers;
+        let many = self.up_to;
         let replicas = u32::from(self.flags.replicas);
         if few <= replicas {
             return Err(Failure::usage(format_args!(
@@ -73,7 +74,8 @@ impl ScaleArgs {
 
 /// Starts the spare servers, and waits until all masters are even.
 async fn grow(drill: &mut Resizing) -> Result<Value, Failure> {
-    let (spares, began) = (std::mem::take(&mut drill.testbed.spares), Instant::now());
+    let spares = std::mem::take(&mut drill.testbed.spares);
+    let began = Instant::now();
     let what = format_args!("{} servers start", spares.len());
     drill.testbed.timeline.note(began, what);
     for planned in spares {
@@ -84,7 +86,8 @@ async fn grow(drill: &mut Resizing) -> Result<Value, Failure> {
 
 /// Drains and stops the oldest servers, and waits until the others are even.
 async fn shrink(drill: &mut Resizing, leaving: usize) -> Result<Value, Failure> {
-    let (timeline, began) = (drill.testbed.timeline, Instant::now());
+    let timeline = drill.testbed.timeline;
+    let began = Instant::now();
     timeline.note(began, format_args!("{leaving} servers drain"));
     let ids = Vec::from_iter((0..leaving).map(|at| drill.id(at)));
     // A stop aborts the moves that are under way, so the first one waits for the last drain.
@@ -107,7 +110,8 @@ async fn end_stage(
     from: Instant,
 ) -> Result<Value, Failure> {
     drill.until_even().await?;
-    let (timeline, to) = (drill.testbed.timeline, Instant::now());
+    let timeline = drill.testbed.timeline;
+    let to = Instant::now();
     let servers = drill.testbed.cluster.servers.len();
     timeline.note(to, format_args!("{servers} are even"));
     timeline.part(Part { name, from, to });

@@ -89,7 +89,8 @@ where
     Background::start(move |stop| async move {
         let mut running = JoinSet::new();
         for number in 0..loops {
-            let (once, stop) = (once.clone(), stop.clone());
+            let once = once.clone();
+            let stop = stop.clone();
             running.spawn(async move {
                 let mut times = RepeatCounts::default();
                 while !stop.is_set() {

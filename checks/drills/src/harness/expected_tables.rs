@@ -135,7 +135,8 @@ impl ExpectedTables {
     /// Compares with the tables that are there in the end, and with the ids given out between the
     /// table `first`, made before all others, and `last`, made after them.
     pub(crate) fn close(&mut self, tables: &[MappedTable], first: TableId, last: TableId) {
-        let there: BTreeMap<&str, TableId> = (tables.iter())
+        let there: BTreeMap<&str, TableId> = tables
+            .iter()
             .filter(|table| table.name.starts_with(PREFIX))
             .map(|table| (table.name.as_str(), table.table))
             .collect();

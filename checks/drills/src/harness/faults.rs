@@ -215,7 +215,8 @@ impl RecoveryWatch<'_> {
             }
             DrillFault::Hang(at) => {
                 let server = &self.testbed.cluster.servers[at];
-                let (id, is_backup) = (server.announcement.id, server.is_backup());
+                let id = server.announcement.id;
+                let is_backup = server.is_backup();
                 server.signal(Signal::STOP)?;
                 self.testbed.cluster.gone.insert(id);
                 timeline.note(self.since, format_args!("server {id} stopped"));
@@ -264,7 +265,8 @@ impl RecoveryWatch<'_> {
         let old = member.announcement.id;
         prepare(member.directory())?;
         member.restart().await?;
-        let (now, new) = (Instant::now(), member.announcement.id);
+        let now = Instant::now();
+        let new = member.announcement.id;
         let timeline = self.testbed.timeline;
         timeline.note(now, format_args!("server {old} back as server {new}"));
         Ok(())
@@ -435,6 +437,7 @@ async fn read_again(
     let read = reads.join_all().await;
     let read: Vec<Instant> = read.into_iter().collect::<Result<_, _>>()?;
     let now = Instant::now();
-    let (first, last) = (read.iter().min(), read.iter().max());
+    let first = read.iter().min();
+    let last = read.iter().max();
     Ok((*first.unwrap_or(&now), *last.unwrap_or(&now)))
 }

@@ -41,7 +41,8 @@ impl ClusterMemory {
 
     /// Whether the live data of the `dead` servers fits into the free memory of the others.
     pub(crate) fn holds(&self, dead: &[u64]) -> bool {
-        let (mut needed, mut free) = (0, 0);
+        let mut needed = 0;
+        let mut free = 0;
         for (id, one) in &self.0 {
             if dead.contains(id) {
                 needed += one.takes() + one.takes() * MARGIN_PERCENT / 100;

@@ -50,7 +50,8 @@ impl Metadata {
         let client = access.connect().await?;
         let first = client.create_table("before metadata").await?.id();
         let answered = Arc::new(AtomicU64::new(0));
-        let (access, count) = (access.clone(), answered.clone());
+        let access = access.clone();
+        let count = answered.clone();
         let background = Background::start(move |stop| async move {
             let mut tasks = JoinSet::new();
             for number in 0..TASKS {
@@ -268,7 +269,8 @@ impl RawCommands {
     }
 
     async fn create(&mut self, name: &str) -> Result<TableId, String> {
-        let (name, once) = (name.to_owned(), self.once().await?);
+        let name = name.to_owned();
+        let once = self.once().await?;
         match self.issue(Request::CreateTable { name, once }).await? {
             Answer::Table(table) => Ok(table.table),
             other => Err(format!("unexpected answer to CreateTable: {other:?}")),
@@ -276,7 +278,8 @@ impl RawCommands {
     }
 
     async fn drop_table(&mut self, name: &str) -> Result<bool, String> {
-        let (name, once) = (name.to_owned(), self.once().await?);
+        let name = name.to_owned();
+        let once = self.once().await?;
         match self.issue(Request::DropTable { name, once }).await? {
             Answer::Dropped => Ok(true),
             Answer::Refused(Refused::NoSuchTable) => Ok(false),

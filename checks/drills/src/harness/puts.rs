@@ -77,7 +77,8 @@ impl Puts {
 
 /// Keys that the tablet has.
 fn keys(hasher: KeyHasher, tablet: &Tablet) -> impl Iterator<Item = String> {
-    let (table, range) = (tablet.table, tablet.first..=tablet.last);
+    let table = tablet.table;
+    let range = tablet.first..=tablet.last;
     let keys = (0u64..).map(|number| format!("afterwards {number}"));
     let own = keys.filter(move |key| range.contains(&hasher.hash(table, key.as_bytes())));
     own.take(PUTS_PER_TABLET)

@@ -113,12 +113,14 @@ fn unsettled(cluster: &Cluster, status: &ClusterStatus, known: u64) -> Option<St
     let entries = status.servers.iter().map(|one| &one.entry);
     let up = entries.filter(|one| one.state == ServerState::Up);
     let up = up.filter(|one| !cluster.gone.contains(&one.server.0));
-    let (up, all) = (up.count(), cluster.servers.len());
+    let up = up.count();
+    let all = cluster.servers.len();
     if up < all {
         return Some(format!("{up} of {all} servers are up"));
     }
     if let Some(recovery) = status.recoveries.first() {
-        let (server, phase) = (recovery.master, &recovery.phase);
+        let server = recovery.master;
+        let phase = &recovery.phase;
         return Some(format!("server {server} is not recovered: {phase}"));
     }
     if status.count_tablets(|state| matches!(state, TabletState::Down | TabletState::Recovering))

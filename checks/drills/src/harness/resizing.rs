@@ -117,7 +117,8 @@ impl Resizing {
     ) -> Result<Self, Failure> {
         let began = Instant::now();
         let testbed = Testbed::begin(drill, round, flags.setup(spares)?).await?;
-        let (access, timeline) = (testbed.access.clone(), testbed.timeline);
+        let access = testbed.access.clone();
+        let timeline = testbed.timeline;
         let coordinators =
             CoordinatorClient::new(&access.addresses, access.credentials.identity()?)?;
         let is_drawn = flags.svg.is_some();

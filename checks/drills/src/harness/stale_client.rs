@@ -60,7 +60,8 @@ impl StaleClient {
 
     /// Sends a read and a write on a new connection to the same address.
     pub(crate) fn ask_anew(&mut self) {
-        let (address, server) = (self.address.clone(), self.server);
+        let address = self.address.clone();
+        let server = self.server;
         let requests = self.requests.clone();
         self.asked.spawn(async move {
             let Some(caller) = open(&address, server).await else {

@@ -56,14 +56,16 @@ pub(crate) fn sizes(text: &str) -> Result<RangeInclusive<usize>, String> {
 
 /// A random length with a log-uniform distribution.
 pub(crate) fn length(sizes: &RangeInclusive<usize>, random: &mut SplitMix) -> usize {
-    let (least, most) = (*sizes.start() as f64, *sizes.end() as f64);
+    let least = *sizes.start() as f64;
+    let most = *sizes.end() as f64;
     let share = random.draw() as f64 / u64::MAX as f64;
     (least * (most / least).powf(share)).round() as usize
 }
 
 /// The mean of such lengths.
 pub(crate) fn mean(sizes: &RangeInclusive<usize>) -> f64 {
-    let (least, most) = (*sizes.start() as f64, *sizes.end() as f64);
+    let least = *sizes.start() as f64;
+    let most = *sizes.end() as f64;
     if most > least { (most - least) / (most / least).ln() } else { least }
 }
 

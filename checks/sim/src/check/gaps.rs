@@ -62,11 +62,14 @@ impl Gaps {
             return gaps;
         }
         let depends = |since: u64, until: u64| {
-            let mut overflows = (operations.iter().map(|known| known.operation))
+            let mut overflows = operations
+                .iter()
+                .map(|known| known.operation)
                 .filter(|operation| operation.outcome == Observed::Overflow);
             overflows.any(|one| one.invoked <= until && one.returned >= since)
         };
-        let (mut model, mut since) = (KeyModel::default(), 0);
+        let mut model = KeyModel::default();
+        let mut since = 0;
         let states = by_state.chunk_by(|(one, _), (other, _)| one == other);
         let mut at = 0;
         for of_state in states {
@@ -96,13 +99,16 @@ impl Gaps {
         }
         let is_known = model.object.is_none_or(|(version, _)| version.is_some());
         let state = model.state();
-        let next = (self.named)
+        let next = self
+            .named
             .partition_point(|named| named.state < state || (is_known && named.state == state));
         let is_named = is_known && next > 0 && self.named[next - 1].state == state;
         let left = self.open.iter().filter(|open| !is_done(open.index));
         let mut sums = Sums::of_none(left.clone().filter_map(|open| open.by));
         let mut left = left.peekable();
-        let (mut removed, mut taken, mut from) = (false, 0, model);
+        let mut removed = false;
+        let mut taken = 0;
+        let mut from = model;
         for (at, named) in self.named.iter().enumerate().skip(next) {
             if at == next || !named.follows {
                 while let Some(open) = left.next_if(|open| open.invoked <= named.until) {

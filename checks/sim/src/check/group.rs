@@ -156,7 +156,8 @@ impl GroupWatch {
         };
         let led = self.newest.as_ref().map(|(_, state)| state.ballot());
         if from_state && led.is_some_and(|led| led > response.ballot) {
-            let (old, led) = (response.ballot, led.unwrap_or_default());
+            let old = response.ballot;
+            let led = led.unwrap_or_default();
             self.find(format!("{old} answers from its state although {led} leads"));
         }
     }

@@ -69,7 +69,7 @@ impl CutInstant {
             |key| (key, Account::of(&mut history.tries, key, of_bank.get(&bank::name(key))));
         let read = Vec::from_iter(Business::Audit.keys().into_iter().map(account));
         bank::audit(&mut history.tries, self.stamps.0, &read);
-        (history.tries).record_reads(self.stamps, bank::dependencies(&read));
+        history.tries.record_reads(self.stamps, bank::dependencies(&read));
         let lives = history.lifetimes.iter_mut();
         for life in lives.filter(|life| tables.contains(&life.table)) {
             let found = objects.remove(&(life.table, life.key.clone()));
@@ -129,7 +129,8 @@ impl CutInstant {
         store: &BTreeMap<SegmentName, Vec<u8>>,
     ) -> Result<BTreeMap<TableKey, (Object, bool)>, ReadError> {
         let bytes = |name: &SegmentName| store.get(name).ok_or(ReadError::Missing(name.segment));
-        let (mut objects, mut logs) = (BTreeMap::new(), Vec::new());
+        let mut objects = BTreeMap::new();
+        let mut logs = Vec::new();
         for master in &cut.masters {
             let mut survey = Survey::new(cut, master, |_| true);
             for name in &master.segments {

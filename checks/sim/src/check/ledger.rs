@@ -134,7 +134,8 @@ impl Ledger {
                 old.table == tablet.table && (old.first..=old.last).contains(&tablet.first)
             };
             if let Some(old) = before.iter().find(holds).filter(|old| old.owner != tablet.owner) {
-                let (from, is_move) = (old.owner, old.state == TabletState::Normal);
+                let from = old.owner;
+                let is_move = old.state == TabletState::Normal;
                 let ends = if is_move { &self.appended } else { &self.ends };
                 self.handovers.push(Handover {
                     from,

@@ -83,7 +83,8 @@ impl Sums {
 
 /// Computes `to |= from << by`. The result must fit in `to`.
 fn add_shifted(to: &mut [u64], from: &[u64], by: usize) {
-    let (words, bits) = (by / 64, by % 64);
+    let words = by / 64;
+    let bits = by % 64;
     let mut carried = 0;
     for (to, from) in to.iter_mut().skip(words).zip(from) {
         *to |= from << bits | carried;

@@ -45,7 +45,8 @@ pub struct TailVerdict {
 /// Follows each key through the logs of its owners, and checks what clients were told of it.
 #[must_use]
 pub fn check_tails(ledger: &Ledger, history: &History) -> TailVerdict {
-    let (changes, mut verdict) = (ledger.changes(), TailVerdict::default());
+    let changes = ledger.changes();
+    let mut verdict = TailVerdict::default();
     for (place, operations) in history.keys() {
         let moves = |one: &&Handover| {
             inspect::tablet_of(&ledger.hasher, std::slice::from_ref(&one.tablet), place).is_some()
@@ -81,7 +82,7 @@ impl<'a> KeyPath<'a> {
         tails: &mut BTreeMap<ServerId, LostTail>,
     ) -> Result<(), String> {
         let of = |master, from: LogPosition| {
-            (changes.iter()).filter(move |one| one.master == master && one.at >= from)
+            changes.iter().filter(move |one| one.master == master && one.at >= from)
         };
         let mut from = LogPosition::ZERO;
         for handover in handovers {
@@ -93,7 +94,8 @@ impl<'a> KeyPath<'a> {
                     false => self.lose(change, handover, tails)?,
                 }
             }
-            let (owner, takeover) = (handover.tablet.owner, handover.tablet.takeover);
+            let owner = handover.tablet.owner;
+            let takeover = handover.tablet.takeover;
             let replay = of(owner, takeover).filter(|one| one.at < handover.replayed);
             let replayed = replay.max_by_key(|one| one.state);
             // A source also sends changes that never reach its backups.
@@ -209,7 +211,7 @@ impl<'a> KeyPath<'a> {
 fn renumber(operation: &mut RecordedOp, versions: &[Version]) -> Result<(), String> {
     let rank = |version: &Version| Some(Version(versions.binary_search(version).ok()? as u64 + 1));
     if let Invocation::Write { rules, .. } | Invocation::Remove { rules } = &mut operation.action {
-        rules.unless_version = (rules.unless_version).map(|one| rank(&one).unwrap_or(JUMPED));
+        rules.unless_version = rules.unless_version.map(|one| rank(&one).unwrap_or(JUMPED));
     }
     if let Observed::Found { version, .. }
     | Observed::Written { version }

@@ -127,7 +127,7 @@ pub fn search(operations: &[RecordedOp], budget: usize) -> SearchResult {
             return SearchResult::GaveUp;
         }
         let is_done = |index| configuration.has(index);
-        if !(searcher.gaps).can_be_filled(&configuration.model, is_done) {
+        if !searcher.gaps.can_be_filled(&configuration.model, is_done) {
             continue;
         }
         for next in searcher.steps(&configuration) {
@@ -351,7 +351,8 @@ fn apply_open(known: &SearchOp<'_>, model: &KeyModel) -> Option<KeyModel> {
     match &known.operation.action {
         Invocation::Read => None,
         Invocation::Write { rules, .. } => {
-            let (model, held) = (allowed(model, rules)?, known.writes?);
+            let model = allowed(model, rules)?;
+            let held = known.writes?;
             match known.created {
                 Some(version) => write(&model, version, held),
                 None => (model.low >= known.after.0).then(|| written(held, model)),

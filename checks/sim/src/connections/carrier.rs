@@ -36,7 +36,8 @@ impl CarrierQueue {
 
 impl LinkCarrier for OutboundCarrier {
     fn send(&self, build: impl FnOnce(&mut Vec<u8>)) -> bool {
-        let (outbound, mut bytes) = (self.outbound, Vec::new());
+        let outbound = self.outbound;
+        let mut bytes = Vec::new();
         build(&mut bytes);
         let send = OutboundAction::Send { connection: outbound, bytes };
         self.queue.0.lock().push_back(send);

@@ -123,7 +123,8 @@ impl Connections {
         };
         let outbound = *outbound;
         let to = self.outbound.get(&outbound).map_or(Party::NONE, |outbound| outbound.to);
-        let (nonce, mut out) = (context.rng.bytes(), Vec::new());
+        let nonce = context.rng.bytes();
+        let mut out = Vec::new();
         let handshake = Handshake::connect(&self.identity, Proved::Trusted, to, nonce, &mut out);
         context.send(connection, &out);
         self.shake(context, connection, HandshakeSide::Connecting(outbound), handshake);
@@ -162,7 +163,8 @@ impl Connections {
         }
         if let Some(end) = end {
             if let Some(refusal) = end.refusal_to_send() {
-                let (from, to) = (expect.to(), expect.from());
+                let from = expect.to();
+                let to = expect.from();
                 let told = ramkeep_rpc::hello::refusal_envelope(refusal, from, to);
                 context.send(connection, &told);
             }

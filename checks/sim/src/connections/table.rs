@@ -140,7 +140,8 @@ impl Connections {
     fn deliver(&mut self, context: &mut Context<'_>, connection: ConnectionId, bytes: &[u8]) {
         match self.ends.get_mut(&connection) {
             Some(Endpoint::Handshaking { side, handshake, .. }) => {
-                let (side, mut out) = (*side, Vec::new());
+                let side = *side;
+                let mut out = Vec::new();
                 let outcome = handshake.handle(bytes, &mut out);
                 context.send(connection, &out);
                 match outcome {
@@ -150,7 +151,8 @@ impl Connections {
                 }
             }
             Some(Endpoint::Outbound { outbound, expect }) => {
-                let (outbound, expect) = (*outbound, *expect);
+                let outbound = *outbound;
+                let expect = *expect;
                 self.received(context, connection, outbound, expect, bytes);
             }
             Some(Endpoint::Inbound { peer }) => {

@@ -18,7 +18,8 @@ const MOMENT: Duration = Duration::from_millis(50);
 
 fn pair(seed: u64) -> (Rig, ProcessId, ProcessId) {
     let mut rig = Rig::new(seed);
-    let (one, two) = (rig.add(1, ours(1)), rig.add(2, ours(2)));
+    let one = rig.add(1, ours(1));
+    let two = rig.add(2, ours(2));
     (rig, one, two)
 }
 
@@ -177,7 +178,8 @@ fn envelopes_for_or_from_others_end_the_connection_on_either_side() {
 fn a_process_that_enlists_after_a_connection_was_made_is_heard_on_it() {
     let mut rig = Rig::new(1);
     let late = Identity::new(None).with_cluster(OURS);
-    let (one, two) = (rig.add(1, ours(1)), rig.add(2, late.clone()));
+    let one = rig.add(1, ours(1));
+    let two = rig.add(2, late.clone());
     let (outbound, inbound) = rig.joined(one, two);
     late.set_party(server(2));
     for to in [Party::NONE, server(2)] {
@@ -205,8 +207,8 @@ fn a_refusal_reaches_the_peer_before_the_close() {
     let (out, _) = rig.joined(two, one);
     rig.with(two, |connections, context| connections.stop(context));
     rig.pass(MOMENT);
-    let (down, gone): (Vec<_>, Vec<_>) = (rig.heard(one).into_iter())
-        .partition(|event| matches!(event, ConnectionEvent::Down { .. }));
+    let (down, gone): (Vec<_>, Vec<_>) =
+        rig.heard(one).into_iter().partition(|event| matches!(event, ConnectionEvent::Down { .. }));
     assert!(closed(&down).contains("stopping"), "{down:?}");
     assert!(matches!(gone[..], [ConnectionEvent::Gone { peer, .. }] if peer == server(2)));
     assert_eq!(rig.heard(two), []);
@@ -304,10 +306,11 @@ impl Asking {
     }
 
     fn ask(&mut self, tag: u64) {
-        let (now, to) = (self.now(), server(2));
+        let now = self.now();
+        let to = server(2);
         let payload = postcards::encode(&tag);
         let addresses = ["2".to_owned()];
-        let began = (self.calls).call(now, &0, &addresses, to, Kind::Order, &payload, tag);
+        let began = self.calls.call(now, &0, &addresses, to, Kind::Order, &payload, tag);
         if began.is_ok() {
             self.open.insert(tag);
         }
@@ -386,7 +389,9 @@ impl Asking {
 
 #[test]
 fn calls_end_once_whatever_the_network_does() {
-    let (mut answered, mut lost, mut late) = (0, 0, 0);
+    let mut answered = 0;
+    let mut lost = 0;
+    let mut late = 0;
     for seed in 0..60 {
         let mut asking = Asking::new(seed);
         for round in 0..60 {

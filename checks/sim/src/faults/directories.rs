@@ -25,7 +25,8 @@ impl Faults {
         self.earlier.take_if(|(of, ..)| *of == machine);
         self.restart_later(world, moved);
         self.restart_later(world, machine);
-        let (old, new) = (&world.machines[machine].address, &world.machines[moved].address);
+        let old = &world.machines[machine].address;
+        let new = &world.machines[moved].address;
         let text = format!("-- the directory of {old} moves to {new}");
         world.say(format_args!("{text}"));
         Some(())

@@ -58,10 +58,12 @@ impl Faults {
         direction: Direction,
         time: Duration,
     ) -> Option<()> {
-        let (from, to) = (process(world, one)?, process(world, two)?);
+        let from = process(world, one)?;
+        let to = process(world, two)?;
         let until = world.events.now() + time;
         world.network.cut(&mut world.events, from, to, direction, until);
-        let (one, two) = (&world.machines[one].address, &world.machines[two].address);
+        let one = &world.machines[one].address;
+        let two = &world.machines[two].address;
         let text = format!("-- cut {one} to {two}, {direction:?}, {} ms", time.as_millis());
         world.say(format_args!("{text}"));
         Some(())
@@ -80,7 +82,8 @@ impl Faults {
 
     pub(super) fn slow(&mut self, world: &mut World) -> Option<()> {
         let (one, two) = self.pair(world)?;
-        let (from, to) = (process(world, one)?, process(world, two)?);
+        let from = process(world, one)?;
+        let to = process(world, two)?;
         let factor = self.rng.below(5..80);
         let until = world.events.now() + self.rng.micros(10_000..1_000_000);
         world.network.slow_down(from, to, factor, until);
@@ -101,7 +104,7 @@ impl Faults {
             false => (other, machine),
         };
         let notice = world.events.now() + time;
-        (world.network).leave_half_open(&mut world.events, connection, gone, notice);
+        world.network.leave_half_open(&mut world.events, connection, gone, notice);
         let deceived = world.machines[deceived].address.clone();
         world.say(format_args!(
             "-- {deceived} is not told for {} ms that a connection is gone",

@@ -88,7 +88,8 @@ impl Faults {
             let rare = [Fault::KillAllBackups, Fault::LoseMaster, Fault::KillEverything];
             rare.contains(&fault)
         };
-        let enabled = (kinds::ALL.into_iter())
+        let enabled = kinds::ALL
+            .into_iter()
             .filter(|fault| rng.percent(if rare(*fault) { share / 6 } else { share }))
             .collect();
         let gap = *rng.choose(&[20_000, 60_000, 150_000, 400_000]);
@@ -236,7 +237,7 @@ impl Faults {
             return None;
         }
         let backups: Vec<usize> =
-            (world.server_machines()).filter(|m| is_backup_only(world, *m)).collect();
+            world.server_machines().filter(|m| is_backup_only(world, *m)).collect();
         for machine in backups {
             let bytes = self.rng.index(200);
             world.kill_while_storing(process(world, machine)?, bytes);

@@ -106,7 +106,9 @@ impl Faults {
 
     /// A server that was declared crashed.
     fn one_dead(&mut self, state: &State, wanted: impl Fn(ServerId) -> bool) -> Option<ServerId> {
-        let dead: Vec<ServerId> = (state.servers().iter())
+        let dead: Vec<ServerId> = state
+            .servers()
+            .iter()
             .filter(|(server, found)| found.is_crashed() && wanted(*server))
             .map(|(server, _)| server)
             .collect();
@@ -117,7 +119,9 @@ impl Faults {
 /// The last server that was at an address.
 fn last_at(state: &State, address: &str) -> Option<ServerId> {
     let is_there = |addresses: &[String]| addresses.iter().any(|known| known == address);
-    (state.servers().iter())
+    state
+        .servers()
+        .iter()
         .filter(|(_, found)| is_there(&found.addresses))
         .map(|(server, _)| server)
         .max()

@@ -154,7 +154,9 @@ impl Network {
         self.full.clear();
         let soon = events.now() + HEALED_AFTER;
         let held_up = |known: &VirtualConnection| known.pipes.iter().any(|pipe| pipe.last > soon);
-        let held_up: Vec<ConnectionId> = (self.connections.iter())
+        let held_up: Vec<ConnectionId> = self
+            .connections
+            .iter()
             .filter(|(_, known)| held_up(known))
             .map(|(id, _)| *id)
             .collect();

@@ -350,7 +350,8 @@ impl Network {
         let side = known.side(by);
         known.told[side] = true;
         known.broken = true;
-        let (at, when) = (known.ends[1 - side], known.pipes[side].last);
+        let at = known.ends[1 - side];
+        let when = known.pipes[side].last;
         events.at(when, NetEvent::Broken { connection, at }.into());
     }
 

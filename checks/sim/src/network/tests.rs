@@ -74,7 +74,8 @@ fn a_connection_keeps_its_order() {
 
 #[test]
 fn a_break_loses_a_suffix_and_tells_both_ends() {
-    let (mut lost, mut kept) = (false, false);
+    let mut lost = false;
+    let mut kept = false;
     for seed in 0..50 {
         let mut pair = Pair::new(seed);
         let connection = pair.connect();
@@ -188,7 +189,8 @@ fn the_other_end_of_a_half_open_connection_learns_of_it_late() {
         let mut pair = Pair::new(seed);
         let connection = pair.connect();
         while pair.next().is_some() {}
-        let (now, notice) = (pair.events.now(), pair.events.now() + Duration::from_secs(30));
+        let now = pair.events.now();
+        let notice = pair.events.now() + Duration::from_secs(30);
         for number in 0..3 {
             pair.send(connection, A, number);
             pair.send(connection, B, number);

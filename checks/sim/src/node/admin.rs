@@ -26,8 +26,8 @@ impl AdminNode {
     /// An admin that talks to these coordinators.
     #[must_use]
     pub fn new(coordinators: &[String], books: TableBooks, release: ProtocolVersion) -> Self {
-        let (identity, coordinators) =
-            (Identity::new(None).speaking(release), coordinators.to_vec());
+        let identity = Identity::new(None).speaking(release);
+        let coordinators = coordinators.to_vec();
         Self {
             asking: Asking::new(ID_SPACE, identity.clone(), coordinators, Sequencing::AwaitsLease),
             connections: Connections::new(identity, &[]),
@@ -44,7 +44,8 @@ impl AdminNode {
     }
 
     pub(super) fn next_timeout(&self) -> Option<Micros> {
-        let (books, asking) = (self.books.next_timeout(), self.asking.next_timeout());
+        let books = self.books.next_timeout();
+        let asking = self.asking.next_timeout();
         let all = [books, asking, self.connections.next_timeout()];
         all.into_iter().flatten().min()
     }

@@ -69,7 +69,7 @@ impl ClientNode {
         while self.books.act(context, &mut self.sessions) {
             self.links.pump(context, &mut self.sessions);
         }
-        while (self.teller.as_mut()).is_some_and(|one| one.act(context, &mut self.sessions[0])) {}
+        while self.teller.as_mut().is_some_and(|one| one.act(context, &mut self.sessions[0])) {}
         self.links.pump(context, &mut self.sessions);
     }
 }

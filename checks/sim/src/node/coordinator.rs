@@ -134,11 +134,12 @@ impl CoordinatorNode {
     /// Submits an operator's request and ignores the answer.
     pub fn ask(&mut self, context: &mut Context<'_>, request: &Request) {
         let session = SessionId(u64::MAX);
-        let (me, payload) = (Party::NONE, postcards::encode(request));
+        let me = Party::NONE;
+        let payload = postcards::encode(request);
         let header = Header::new(Kind::CoordinatorRequest, 1, me, me);
         let mut bytes = Vec::new();
         envelope::append(&mut bytes, header, &payload);
-        (self.frontend).open_session(
+        self.frontend.open_session(
             session,
             me,
             Proved::Trusted,
@@ -182,7 +183,7 @@ impl CoordinatorNode {
                 }
                 ConnectionEvent::Accepted { inbound, peer, cluster, version } => {
                     let session = SessionId(inbound.0);
-                    (self.frontend).open_session(session, peer, Proved::Trusted, cluster, version);
+                    self.frontend.open_session(session, peer, Proved::Trusted, cluster, version);
                 }
                 ConnectionEvent::Request { inbound, bytes } => {
                     let left = self.left.entry(SessionId(inbound.0)).or_default();
@@ -210,7 +211,8 @@ impl CoordinatorNode {
                 self.close(context, session);
             }
         }
-        let (now, core) = (context.events.now(), self.frontend.core());
+        let now = context.events.now();
+        let core = self.frontend.core();
         context.group.acted(now, context.clock, context.me, core);
     }
 

@@ -75,7 +75,8 @@ impl DiskWork {
         context: &mut Context<'_>,
         core: &mut Backup<MemoryStore>,
     ) -> bool {
-        let (now, loads) = (context.now, self.disk.trouble != Some(DiskTrouble::Stalls));
+        let now = context.now;
+        let loads = self.disk.trouble != Some(DiskTrouble::Stalls);
         let syncs = loads && self.disk.trouble != Some(DiskTrouble::StallsSyncs);
         let has_synced = self.syncing.take_if(|end| syncs && *end <= now).is_some();
         if has_synced && self.disk.trouble == Some(DiskTrouble::Fails) {

@@ -170,7 +170,7 @@ impl Liar {
         ]);
         ReplicateAck {
             status,
-            epoch: *(self.rng).choose(&[honest.epoch, ReplicationEpoch(u32::MAX)]),
+            epoch: *self.rng.choose(&[honest.epoch, ReplicationEpoch(u32::MAX)]),
             length: *self.rng.choose(&[honest.length, 0, u32::MAX]),
             flags: self.rng.bits() as u8,
             lease_us: self.lease(),
@@ -254,7 +254,7 @@ impl Liar {
         let other = match () {
             () if self.lies(Lie::Outdated) => self.earlier(name),
             () if self.lies(Lie::Splices) => {
-                let others: Vec<_> = (self.seen.keys()).filter(|one| **one != name).collect();
+                let others: Vec<_> = self.seen.keys().filter(|one| **one != name).collect();
                 let other = (!others.is_empty()).then(|| **self.rng.choose(&others));
                 other.and_then(|other| self.earlier(other))
             }

@@ -267,7 +267,7 @@ impl ServerNode {
         match event {
             ConnectionEvent::Up { outbound, local, peer, cluster } => {
                 let carrier = || Some(self.queued.over(outbound));
-                (self.core).handle_up(now, outbound, (local, peer), cluster, carrier);
+                self.core.handle_up(now, outbound, (local, peer), cluster, carrier);
             }
             ConnectionEvent::Received { outbound, bytes } => self.receive(now, outbound, &bytes),
             ConnectionEvent::Down { outbound, end } => self.core.handle_down(now, outbound, &end),
@@ -300,7 +300,9 @@ impl ServerNode {
     }
 
     fn request(&mut self, context: &mut Context<'_>, inbound: ConnectionId, bytes: &[u8]) {
-        let (now, envelope, mut out) = (context.now, delivered(bytes), Vec::new());
+        let now = context.now;
+        let envelope = delivered(bytes);
+        let mut out = Vec::new();
         let kind = envelope.header.kind;
         let answered = if DATA_KINDS.contains(&kind) {
             self.watch.asked(inbound, &envelope);
@@ -368,7 +370,8 @@ impl ServerNode {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {
                 // The world reads the next timeout after each event, so the timer needs no wake.
-                let (wake, timer) = (Wake::new(), Wake::new());
+                let wake = Wake::new();
+                let timer = Wake::new();
                 let peer = (&Proved::Trusted, "", self.accepted[&inbound].0);
                 let client = self.core.open_data(peer, wake.clone(), timer)?;
                 new.insert((client, wake))
@@ -478,7 +481,7 @@ impl ServerNode {
         let found = state.as_ref().and_then(|state| state.servers().by_id(self.server()));
         if matches!(end, ServerEnd::Crashed) && found.is_some_and(|found| !found.is_crashed()) {
             let server = self.server();
-            (context.group).find(format!("{server:?} stops as crashed without a decision"));
+            context.group.find(format!("{server:?} stops as crashed without a decision"));
         }
     }
 
@@ -488,7 +491,9 @@ impl ServerNode {
             return;
         };
         self.replays.next = now + self.replays.pace;
-        let (most, watch, mut told) = (self.replays.steps, &mut self.watch, false);
+        let most = self.replays.steps;
+        let watch = &mut self.watch;
+        let mut told = false;
         self.replays.replayers.retain_mut(|(id, replayer)| {
             for _ in 0..most {
                 match replayer.drive(*id, master.store(), || master.recoveries()) {
@@ -526,7 +531,8 @@ impl ServerNode {
 
     /// From now on the cleaner frees all that it can.
     pub fn clean_all(&mut self, now: Micros) {
-        (self.cleaning.free, self.cleaning.next) = (Some(1_000), Some(now));
+        self.cleaning.free = Some(1_000);
+        self.cleaning.next = Some(now);
     }
 
     /// From now on the cleaner works only when memory runs short.

@@ -101,7 +101,8 @@ impl SessionLinks {
                 self.connections.send(context, connection.link, &bytes);
             }
             while let Some(request) = session.poll_connect() {
-                let (to, addresses) = (request.party(), request.addresses);
+                let to = request.party();
+                let addresses = request.addresses;
                 let outbound = self.connections.connect(context, addresses, to);
                 self.outbound.insert(outbound, (at, request.target, request.number));
             }

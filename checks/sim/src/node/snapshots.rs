@@ -106,7 +106,8 @@ impl SnapshotNode {
 
     /// Replaces the snapshots that have not begun.
     pub fn order(&mut self, context: &mut Context<'_>, orders: &[SnapshotOrder]) {
-        (self.orders, self.begins_at) = (orders.iter().copied().collect(), None);
+        self.orders = orders.iter().copied().collect();
+        self.begins_at = None;
         self.act(context);
     }
 
@@ -189,7 +190,8 @@ impl SnapshotNode {
             ..TakeOptions::new(context.rng.bytes())
         };
         context.say(format_args!("begins a snapshot: {order:?}"));
-        let (identity, coordinators) = (Identity::new(None), self.coordinators.clone());
+        let identity = Identity::new(None);
+        let coordinators = self.coordinators.clone();
         self.running = Some(RunningSnapshot {
             order,
             taker: Taker::new(context.now, identity.clone(), coordinators, options),
@@ -244,7 +246,7 @@ impl RunningSnapshot {
                     {
                         *last ^= 1;
                     }
-                    (self.taker).handle_received(now, outbound, &Envelope { header, payload });
+                    self.taker.handle_received(now, outbound, &Envelope { header, payload });
                 }
                 ConnectionEvent::Down { outbound, end } => {
                     self.taker.handle_down(now, outbound, &end);

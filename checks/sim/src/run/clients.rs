@@ -71,7 +71,8 @@ impl RunClients {
 
     /// Leaves out what the checkers cannot judge after a loss: deadlines, and restored versions.
     pub(super) fn expect_losses(&mut self) {
-        (self.mix.expiring_per_mille, self.mix.operations) = (0, ProtocolVersion::V12);
+        self.mix.expiring_per_mille = 0;
+        self.mix.operations = ProtocolVersion::V12;
     }
 
     /// Starts all clients. Returns their machines, permanent clients first.

@@ -33,7 +33,8 @@ impl Run {
                     && !self.dead.contains_key(&server)
                     && let Some(record) = inspect::master_record(&state, server)
                 {
-                    let (lost, since) = (self.world.wiped.clone(), self.world.losses.len());
+                    let lost = self.world.wiped.clone();
+                    let since = self.world.losses.len();
                     let dead = CrashedMaster { record, lost, since };
                     self.dead.insert(server, dead);
                     if !self.quiet && self.power.is_none() {
@@ -88,7 +89,8 @@ impl Run {
         // new ones. A killed process returns with its frames, so check both with and without them.
         let without = inspect::down(&self.world).into_iter();
         let without = without.filter(|m| self.world.machines[*m].process.is_none());
-        let (without, none) = (without.collect(), BTreeSet::new());
+        let without = without.collect();
+        let none = BTreeSet::new();
         for (down, lost) in [(&without, lost.copies()), (&none, lost.for_good())] {
             let Some(more) = self.replicas.checked_sub(lost + 1) else {
                 continue;
@@ -141,7 +143,8 @@ impl Run {
         }
         for held in held {
             let infos: Vec<_> = held.replicas.iter().map(|(i, _)| brief(i)).collect();
-            let (machine, text) = (held.machine, infos.join(", "));
+            let machine = held.machine;
+            let text = infos.join(", ");
             self.world.say(format_args!("-- machine {machine} holds {text}"));
         }
     }

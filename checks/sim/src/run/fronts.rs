@@ -138,7 +138,7 @@ impl Run {
             let machine = fronts.start(&mut self.world, PATIENT);
             let history = self.world.history.redis.clone();
             history.borrow_mut().counts.audits += 1;
-            (self.world).add_redis_client(machine, |front| redis::audit(front, history));
+            self.world.add_redis_client(machine, |front| redis::audit(front, history));
         }
     }
 

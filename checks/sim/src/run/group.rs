@@ -20,8 +20,9 @@ impl Run {
         for machine in self.world.coordinator_machines().collect::<Vec<_>>() {
             self.world.with_coordinator(machine, CoordinatorNode::repair_disk);
         }
-        let (master, backup) = (false, true);
-        let machine = (self.world).add_server(Roles { master, backup }, self.frames, 0);
+        let master = false;
+        let backup = true;
+        let machine = self.world.add_server(Roles { master, backup }, self.frames, 0);
         self.joined = Some(machine);
         for admin in self.admins.clone() {
             self.world.instruct_admin(admin, |books| books.more_rounds(2));

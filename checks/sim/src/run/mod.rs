@@ -165,7 +165,9 @@ pub fn run(options: Options) -> RunReport {
     let play = || planted::with(options.mutant, || Run::new(options).finish_all());
     let ran = catch_unwind(AssertUnwindSafe(play));
     ran.unwrap_or_else(|panic| {
-        let text = (panic.downcast_ref::<String>().map(String::as_str))
+        let text = panic
+            .downcast_ref::<String>()
+            .map(String::as_str)
             .or_else(|| panic.downcast_ref::<&str>().copied())
             .unwrap_or("no message");
         RunReport {
@@ -280,7 +282,7 @@ impl Run {
                 if let Some(upgrade) = &mut self.upgrade {
                     faults::note_recovered(&mut self.world);
                     upgrade.step(&mut self.faults, &mut self.world);
-                    (self.world).schedule(now + upgrade.next_gap(), DriverStep::Upgrade);
+                    self.world.schedule(now + upgrade.next_gap(), DriverStep::Upgrade);
                 }
             }
             DriverStep::Quiet => {

@@ -57,7 +57,7 @@ impl RunMoves {
 
     /// The crash point of a move at which processes die, if the seed has one.
     pub(super) fn draw_point(&mut self) -> Option<CrashPoint> {
-        (self.rng.percent(40)).then(|| *self.rng.choose(CrashPoint::kinds().1))
+        self.rng.percent(40).then(|| *self.rng.choose(CrashPoint::kinds().1))
     }
 }
 
@@ -102,7 +102,8 @@ impl Run {
         let Some(RunMoves { rng, machine, gap, joins_left, .. }) = &mut self.moves else {
             return;
         };
-        let (state, world) = (inspect::recorded(&self.world), &mut self.world);
+        let state = inspect::recorded(&self.world);
+        let world = &mut self.world;
         let state = state.filter(|state| state.cluster_version() >= ProtocolVersion::V13);
         let request = state.and_then(|state| match self.quiet {
             true => undo(&state),
@@ -170,7 +171,9 @@ fn draw(rng: &mut Rng, state: &State) -> Option<Request> {
     let from = rng.pick(&tablets)?.owner;
     let mut ranges = Vec::new();
     for tablet in tablets.iter().filter(|tablet| tablet.owner == from) {
-        let (table, first, last) = (tablet.table, tablet.first, tablet.last);
+        let table = tablet.table;
+        let first = tablet.first;
+        let last = tablet.last;
         let third = (last.0 - first.0) / 3;
         let (first, last) = match rng.index(5) {
             0 => continue,

@@ -165,7 +165,7 @@ impl Run {
     fn not_served(&self, state: &State, unserved: &[(ServerId, bool)]) -> Vec<String> {
         let mut lacking = Vec::new();
         let excused =
-            |owner: ServerId| (unserved.iter()).any(|(dead, promised)| *dead == owner && !promised);
+            |owner: ServerId| unserved.iter().any(|(dead, promised)| *dead == owner && !promised);
         let is_there = |tablet: &Tablet| {
             let mut servers = self.world.server_machines();
             let owner = servers.find_map(|machine| {
@@ -194,7 +194,8 @@ impl Run {
         let Some(state) = inspect::recorded(&self.world) else {
             return;
         };
-        let full: Vec<Tablet> = (inspect::full_masters(&self.world, &state).into_iter())
+        let full: Vec<Tablet> = inspect::full_masters(&self.world, &state)
+            .into_iter()
             .flat_map(|owner| inspect::tablets(&state, owner))
             .collect();
         let hasher = inspect::hasher(&state);
@@ -206,7 +207,10 @@ impl Run {
             let may_fail = grows && inspect::tablet_of(&hasher, &full, place).is_some();
             operation.invoked > since && ended && !may_fail
         };
-        let lost: Vec<String> = (self.world.history.keys())
+        let lost: Vec<String> = self
+            .world
+            .history
+            .keys()
             .filter_map(|(place, operations)| {
                 let last = operations.iter().find(|one| failed(place, one))?;
                 let key = String::from_utf8_lossy(&place.1);
@@ -292,7 +296,7 @@ impl Run {
             return;
         };
         let dead: Vec<_> =
-            (self.dead.keys()).flat_map(|dead| inspect::tablets(&coordinator, *dead)).collect();
+            self.dead.keys().flat_map(|dead| inspect::tablets(&coordinator, *dead)).collect();
         let Some(first) = self.clients.first().copied() else {
             return;
         };
@@ -301,14 +305,17 @@ impl Run {
         };
         let hasher = inspect::hasher(&coordinator);
         let is_served = |place: &TableKey| inspect::tablet_of(&hasher, &dead, place).is_none();
-        let reads = (self.world.history.keys())
+        let reads = self
+            .world
+            .history
+            .keys()
             .filter(|(place, _)| client.tables().contains(&place.0) && is_served(place))
             .map(|(place, _)| ClientStep::Key(place.1.clone(), Invocation::Read));
         // Enough overwrites that every head rolls over and something can be cleaned, then a look at
         // everything.
         let segment = self.world.config.settings.segment_size as usize;
         let masters =
-            (self.world.server_machines()).filter(|m| inspect::is_master(&self.world, *m)).count();
+            self.world.server_machines().filter(|m| inspect::is_master(&self.world, *m)).count();
         let writes = masters * LAST_SEGMENTS * segment / LAST_VALUE;
         let mut steps = Vec::new();
         for number in 0..writes {

@@ -17,8 +17,8 @@ const OF_INDEX: u64 = 16;
 impl Run {
     /// Whether the living masters have memory for a dead master's tablets (see [`FITS`]).
     pub(super) fn fits(&self, state: &State, dead: ServerId) -> bool {
-        let Some(stats) = (self.dead.get(&dead))
-            .and_then(|dead| self.world.left.get(&dead.record.master).copied())
+        let Some(stats) =
+            self.dead.get(&dead).and_then(|dead| self.world.left.get(&dead.record.master).copied())
         else {
             return true;
         };
@@ -57,7 +57,11 @@ impl Run {
             value.map_or(0, |value| object_len(key.len(), value) as u64 + OF_INDEX)
         };
         // A recovery replays overdue objects too, so all of these may count.
-        let expiring = (self.world.history.lifetimes.iter())
+        let expiring = self
+            .world
+            .history
+            .lifetimes
+            .iter()
             .map(|life| (life.table, life.key.clone()))
             .filter(|place| inspect::tablet_of(&hasher, &tablets, place).is_some())
             .map(|(_, key)| {

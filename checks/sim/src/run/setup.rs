@@ -78,14 +78,15 @@ impl Run {
         let replicas = draw_replicas(&mut rng, options.seed);
         let group_only = rng.percent(10) && !options.power;
         let mut settings = settings(&mut rng, replicas);
-        let mut power = (options.power).then(|| PowerPlan::draw(options.seed, &mut settings));
-        let (replicas, kind) = (settings.replicas.into(), power.as_ref().map(|one| one.kind));
+        let mut power = options.power.then(|| PowerPlan::draw(options.seed, &mut settings));
+        let replicas = settings.replicas.into();
+        let kind = power.as_ref().map(|one| one.kind);
         let is_gentle = group_only || kind == Some(PowerKind::BadDisk);
         // Crowded runs recover several masters at a time, in several partitions.
         let crowded = !group_only && rng.percent(25);
         let mut world = new_world(&mut rng, options, settings, is_gentle, crowded);
         let moves = RunMoves::draw(options, &mut world);
-        (power.iter_mut()).for_each(|plan| plan.equip(&mut world, moves.is_some()));
+        power.iter_mut().for_each(|plan| plan.equip(&mut world, moves.is_some()));
         add_coordinators(&mut rng, &mut world, options.mixed);
         // Where only coordinators may be harmed, no server is replaced.
         let frames = add_servers(&mut rng, &mut world, crowded, options.mixed && !group_only);
@@ -107,7 +108,8 @@ impl Run {
         faults.rare = RareFaults::new(rng.fork(8), group_only, beyond);
         let mut run = Self {
             faults,
-            upgrade: (options.mixed)
+            upgrade: options
+                .mixed
                 .then(|| Upgrade::new(Rng::new(options.seed).fork(86), !group_only)),
             power,
             replicas,
@@ -148,7 +150,8 @@ impl Run {
 
     /// Chooses the crash point, and schedules the first steps and the end of the faults.
     fn schedule_steps(&mut self, rng: &mut Rng, options: Options) {
-        let (group_only, beyond) = (self.group_only, self.beyond);
+        let group_only = self.group_only;
+        let beyond = self.beyond;
         // A separate stream, so that forcing a crash point does not shift other draws.
         let mut chance = rng.fork(6);
         let chosen = chance.percent(30).then(|| *chance.choose(CrashPoint::kinds().0));
@@ -240,7 +243,8 @@ fn add_coordinators(rng: &mut Rng, world: &mut World, mixed: bool) {
 /// Starts masters and backups. With `mixed`, most are old. Returns the number of frames of each
 /// backup.
 fn add_servers(rng: &mut Rng, world: &mut World, crowded: bool, mixed: bool) -> u32 {
-    let (seed, replicas) = (world.config.seed, u64::from(world.config.settings.replicas));
+    let seed = world.config.seed;
+    let replicas = u64::from(world.config.settings.replicas);
     let segments = *Rng::new(seed).fork(79).choose(&ROOMS);
     let memory = INDEX + segments * u64::from(world.config.settings.segment_size);
     let masters = match crowded {

@@ -69,7 +69,7 @@ impl Run {
             && self.world.cluster_version() >= ProtocolVersion::V13
         {
             self.snapshots.is_last_due = true;
-            (self.world).order_snapshots(machine, &[SnapshotOrder::PLAIN]);
+            self.world.order_snapshots(machine, &[SnapshotOrder::PLAIN]);
         }
     }
 

@@ -50,7 +50,7 @@ impl Run {
 
     pub(super) fn begin_last_audit(&mut self) {
         if self.may_audit() {
-            (self.world).instruct_teller(self.clients[0], &[Business::Audit]);
+            self.world.instruct_teller(self.clients[0], &[Business::Audit]);
         }
     }
 

@@ -34,7 +34,7 @@ impl ScenarioStage {
     fn heat(&mut self, keys: &[String], milliseconds: usize) {
         let mut keys = keys.iter().cycle();
         for _ in 0..milliseconds / 2 {
-            (keys.by_ref().take(24)).for_each(|key| self.begin(0, key, Invocation::Read));
+            keys.by_ref().take(24).for_each(|key| self.begin(0, key, Invocation::Read));
             self.pass(2);
         }
     }
@@ -51,7 +51,8 @@ pub(super) fn balance_follows_joins_and_drains_and_keeps_the_map_small(lines: Li
         let each = Vec::from_iter(masters.iter().map(|one| stage.objects(*one)));
         ensure(each.iter().all(|one| one.abs_diff(67) <= 12), &format!("they have {each:?}"))?;
         for leaves in [masters.remove(round % 2), masters.remove(1)] {
-            let (server, drains) = (stage.server_of(leaves), true);
+            let server = stage.server_of(leaves);
+            let drains = true;
             stage.ask(Request::SetDraining { server, drains })?;
             stage.settle()?;
             stage.kill(leaves);
@@ -89,7 +90,8 @@ pub(super) fn balance_moves_hot_keys_and_says_when_it_cannot(lines: Lines) -> Pl
     stage.overwrite(200, 200)?;
     stage.settle()?;
     // Neighbours by hash, in the first master's tablet.
-    let (hasher, table) = (inspect::hasher(&*stage.state()?), stage.table());
+    let hasher = inspect::hasher(&*stage.state()?);
+    let table = stage.table();
     let mut keys = Vec::from_iter((0..200).map(|key| format!("k{key}")));
     keys.sort_by_key(|key| hasher.hash(table, key.as_bytes()));
     stage.heat(&keys[..1], 3_800);

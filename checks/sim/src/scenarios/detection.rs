@@ -25,12 +25,14 @@ pub(super) fn detection_a_cut_between_two_servers_kills_neither(lines: Lines) ->
     for (way, direction) in [Direction::OneWay, Direction::Both].into_iter().enumerate() {
         let mut stage = ScenarioStage::with_group(3, 4, lines)?;
         stage.write("k", "v")?;
-        let (one, two) = (stage.backups[0], stage.backups[1]);
+        let one = stage.backups[0];
+        let two = stage.backups[1];
         let before = counted(&stage, two)?;
         stage.cut(one, two, direction, CUT);
         stage.pass(CUT);
         let after = counted(&stage, two)?;
-        let (told, asked) = (after.reports - before.reports, after.probes - before.probes);
+        let told = after.reports - before.reports;
+        let asked = after.probes - before.probes;
         ensure(told >= 5, &format!("way {way}: only {told} reports"))?;
         ensure(
             (1..=2 * CUT / 100).contains(&asked),

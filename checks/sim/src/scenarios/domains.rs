@@ -51,7 +51,8 @@ impl ScenarioStage {
 
     /// The envelopes and bytes that the leader sends in `seconds` from the start of `act`.
     fn leader_sends(&mut self, seconds: u64, act: impl FnOnce(&mut Self)) -> (u64, u64) {
-        let (leader, began) = (self.process(self.coordinator), self.now());
+        let leader = self.process(self.coordinator);
+        let began = self.now();
         let before = self.world.network.sent[&leader];
         act(self);
         self.pass_us((began.0 + seconds * 1_000_000).saturating_sub(self.now().0));
@@ -141,7 +142,8 @@ pub fn a_rack_is_lost(servers: usize, racks: usize, lines: Lines) -> Result<Stri
     stage.fill_segments(8)?;
 
     let quiet = stage.leader_sends(1, |_| {});
-    let (n, rack) = (servers as u64, stage.rack_of(stage.master).len() as u64);
+    let n = servers as u64;
+    let rack = stage.rack_of(stage.master).len() as u64;
     let mut report = format!("{servers} servers; a quiet second: {quiet:?} envelopes and bytes");
     let mut check = |what: &str, (changes, seconds): (u64, u64), sent: (u64, u64)| {
         let extra =

@@ -105,7 +105,8 @@ fn work(
         now
     };
 
-    let (mut session, mut out) = (DataSession::new(None), Vec::new());
+    let mut session = DataSession::new(None);
+    let mut out = Vec::new();
     let mut batch = session.begin(master.store(), WallClock(&wall), &mut out);
     let header = Header::new(Kind::DataRequest, 1, Party::NONE, Party::NONE);
     let done = batch.run_envelope(&header, &request);
@@ -113,7 +114,8 @@ fn work(
     batch.end(|| MasterLease::Held);
     stall.into_inner().1.ok_or("the worker never stalled")??;
 
-    let (mut rest, mut answers) = (&out[..], Vec::new());
+    let mut rest = &out[..];
+    let mut answers = Vec::new();
     while let Ok(Some((reply, len))) = envelope::parse(rest) {
         let mut reader = Reader(reply.payload);
         while let Ok(Some(item)) = ResponseItem::read(&mut reader) {

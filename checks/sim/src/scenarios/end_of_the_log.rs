@@ -14,7 +14,8 @@ use crate::trace::Lines;
 use crate::world::Death;
 
 fn open_segments(held: &[HeldSegments]) -> BTreeSet<SegmentId> {
-    (held.iter().flat_map(|held| &held.replicas))
+    held.iter()
+        .flat_map(|held| &held.replicas)
         .filter(|(info, _)| !info.closed && !info.inherited)
         .map(|(info, _)| info.segment)
         .collect()
@@ -89,8 +90,10 @@ pub(super) fn safety_13_open_replicas_below_the_floor_never_count(lines: Lines) 
         "the floor has risen above the old head",
     )?;
     let held = stage.held();
-    let came_back = (held.iter().filter(|held| held.machine == gone))
-        .any(|held| (held.replicas.iter()).any(|(i, _)| i.segment == head && !i.closed));
+    let came_back = held
+        .iter()
+        .filter(|held| held.machine == gone)
+        .any(|held| held.replicas.iter().any(|(i, _)| i.segment == head && !i.closed));
     ensure(came_back, "the old head's open replica is still in its frame")?;
     for machine in stage.backups.clone() {
         stage.survives(&[machine])?;
@@ -108,17 +111,18 @@ pub(super) fn safety_14_pages_from_before_a_reboot_are_no_evidence(lines: Lines)
     let old = stage.world.copy_frames(machine);
     let old = old.ok_or("no backup runs on the machine")?;
     stage.write("k", "second")?;
-    let told = durable::told((stage.world.history).of(&(stage.table(), b"k".to_vec())));
+    let told = durable::told(stage.world.history.of(&(stage.table(), b"k".to_vec())));
     let told = told.ok_or("a write was answered")?;
     // The master is cut off for good, one backup is lost, the other one's machine boots anew.
     stage.world.kill(stage.process(machine), Death::PowerLoss);
     stage.world.put_frames(machine, old);
     let record = stage.record()?;
     let held = stage.held();
-    let held = (held.iter().find(|held| held.machine == machine)).ok_or("no frames found")?;
+    let held = held.iter().find(|held| held.machine == machine).ok_or("no frames found")?;
     let boot = stage.world.boot(machine);
     let found = |trusting: bool| -> Vec<FoundReplica<'_>> {
-        (held.replicas.iter())
+        held.replicas
+            .iter()
             .map(|(info, contents)| FoundReplica {
                 backup: stage.master_id(),
                 info: *info,
@@ -153,11 +157,10 @@ pub(super) fn safety_15_a_kill_at_any_byte_leaves_what_was_acknowledged(lines: L
         }
         stage.begin_write(0, "k", "third");
         stage.until("both backups are dead", |stage| {
-            (stage.backups.iter()).all(|m| stage.world.machines[*m].process.is_none())
+            stage.backups.iter().all(|m| stage.world.machines[*m].process.is_none())
         })?;
         for lost in stage.backups.clone() {
-            (stage.survives(&[lost]))
-                .map_err(|why| format!("killed after {bytes} bytes: {why}"))?;
+            stage.survives(&[lost]).map_err(|why| format!("killed after {bytes} bytes: {why}"))?;
         }
         stage.close()?;
     }

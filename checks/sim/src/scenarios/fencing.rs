@@ -11,7 +11,9 @@ use crate::trace::Lines;
 pub(super) fn safety_04_nothing_is_taken_from_the_dead(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(4, lines)?;
     stage.write("k", "v")?;
-    let (master, id, head) = (stage.master, stage.master_id(), stage.head());
+    let master = stage.master;
+    let id = stage.master_id();
+    let head = stage.head();
     // The master asks to record a change of its head's backups, then pauses. The request arrives
     // after the master is declared crashed.
     let lost = stage.backups_of(head)[0];
@@ -56,7 +58,9 @@ pub(super) fn safety_06_a_restarted_backup_is_not_the_one_before(lines: Lines) -
         "a write was acknowledged with a backup that is not the one it was meant for",
     )?;
     let held = stage.held();
-    let taken = (held.iter().filter(|held| held.machine == restarted))
+    let taken = held
+        .iter()
+        .filter(|held| held.machine == restarted)
         .any(|held| held.replicas.iter().any(|(info, _)| !info.inherited));
     ensure(!taken, "the restarted backup took bytes that were meant for the one before")?;
     stage.world.start(stage.coordinator);

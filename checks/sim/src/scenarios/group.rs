@@ -30,7 +30,8 @@ pub(super) fn none_is_dead(stage: &ScenarioStage) -> Played {
 /// Writes and reads for so long, a pair every 50 ms, of which none may fail.
 pub(super) fn works_for(stage: &mut ScenarioStage, milliseconds: u64) -> Played {
     for round in 0..milliseconds / 50 {
-        let (key, value) = (format!("k{}", round % 7), format!("{round}"));
+        let key = format!("k{}", round % 7);
+        let value = format!("{round}");
         stage.begin_write(0, &key, &value);
         stage.begin(1, "k0", Invocation::Read);
         stage.pass(50);
@@ -66,7 +67,8 @@ pub(super) fn safety_08_nobody_is_dead_for_silence_while_there_was_no_leader(
     // One server can't be reached when they come back: its silence before does not count.
     for machine in stage.coordinators.clone() {
         stage.world.start(machine);
-        let (server, coordinator) = (stage.backups[0], machine);
+        let server = stage.backups[0];
+        let coordinator = machine;
         stage.cut(server, coordinator, Direction::Both, 1_500);
     }
     stage.until("somebody leads", |stage| stage.world.leader().is_some())?;
@@ -86,7 +88,7 @@ pub(super) fn safety_08_a_group_that_was_cut_off_declares_nobody_dead(lines: Lin
     // The second client fetches the map too.
     stage.begin(1, "k0", Invocation::Read);
     stage.until("the read is answered", ScenarioStage::idle)?;
-    let others = (stage.backups.iter().copied()).chain([stage.master]);
+    let others = stage.backups.iter().copied().chain([stage.master]);
     let others: Vec<usize> = others.chain(stage.coordinators.clone()).collect();
     for machine in stage.coordinators.clone() {
         for other in &others {
@@ -167,7 +169,9 @@ pub(super) fn group_a_wiped_coordinator_is_taken_in_again(lines: Lines) -> Playe
     tables_can_be_made(&mut stage)?;
     stage.world.start(leader);
     stage.pass(2_000);
-    let states: Vec<_> = (stage.coordinators.iter())
+    let states: Vec<_> = stage
+        .coordinators
+        .iter()
         .filter_map(|m| stage.world.coordinator(*m))
         .map(|node| (node.core().node().decided(), node.core().state().clone()))
         .collect();
@@ -215,7 +219,8 @@ pub(super) fn group_orders_under_a_lower_ballot_are_refused(lines: Lines) -> Pla
     let mut stage = ScenarioStage::with_group(3, 4, lines)?;
     stage.write("k", "v")?;
     let leader = stage.leader()?;
-    let (master, backup) = (stage.master, stage.backups[0]);
+    let master = stage.master;
+    let backup = stage.backups[0];
     for server in [master, backup] {
         stage.cut(leader, server, Direction::OneWay, 1_900);
     }

@@ -311,7 +311,8 @@ impl ScenarioStage {
         what: &str,
         holds: impl Fn(&ramkeep_coordinator::state::Server) -> bool,
     ) -> Played {
-        let (coordinator, id) = (self.coordinator, self.master_id());
+        let coordinator = self.coordinator;
+        let id = self.master_id();
         self.until(what, |stage| {
             // As a reader would, keep the lease in use. A resting master has no grants to outwait.
             let master = stage.world.server(stage.master).and_then(ServerNode::master);

@@ -29,7 +29,8 @@ impl ScenarioStage {
     }
 
     fn is_frozen(&self) -> bool {
-        let (master, all) = (self.world.master(self.master), (KeyHash(0), KeyHash(u64::MAX)));
+        let master = self.world.master(self.master);
+        let all = (KeyHash(0), KeyHash(u64::MAX));
         master.is_some_and(|one| one.store().tablets().is_frozen(self.table(), all.0, all.1))
     }
 
@@ -124,7 +125,8 @@ pub(super) fn safety_58_only_a_decision_thaws_the_source(lines: Lines) -> Played
 pub(super) fn safety_58_a_frozen_range_is_not_taken_for_recovered(lines: Lines) -> Played {
     let (mut stage, target) = ScenarioStage::new(3, lines)?.with_target()?;
     stage.commit_unheard(target)?;
-    let (range, takeover) = (stage.quarters(0, 3), LogPosition::ZERO);
+    let range = stage.quarters(0, 3);
+    let takeover = LogPosition::ZERO;
     let order = RecoveryOrder {
         master: stage.server_of(target),
         key: CertificateKey([0; 32]),
@@ -142,7 +144,8 @@ pub(super) fn safety_58_a_frozen_range_is_not_taken_for_recovered(lines: Lines) 
 
 pub(super) fn safety_59_a_call_runs_once_across_a_move(lines: Lines) -> Played {
     let (mut stage, target) = ScenarioStage::new(3, lines)?.with_target()?;
-    let (client, before) = (stage.clients[0], stage.objects(stage.master));
+    let client = stage.clients[0];
+    let before = stage.objects(stage.master);
     stage.cut(stage.master, client, Direction::OneWay, 300);
     stage.begin(0, "n", Invocation::Increment { by: 1 });
     stage.until("it has run", |stage| stage.objects(stage.master) > before)?;
@@ -157,7 +160,8 @@ pub(super) fn safety_59_a_call_runs_once_across_a_move(lines: Lines) -> Played {
 
 pub(super) fn safety_60_late_orders_change_nothing(lines: Lines) -> Played {
     let (mut stage, target) = ScenarioStage::new(3, lines)?.with_target()?;
-    let (range, source) = (stage.quarters(0, 3), stage.master);
+    let range = stage.quarters(0, 3);
+    let source = stage.master;
     let id = stage.begin_move(range, source, target)?;
     stage.until_moved(id)?;
     let reply = stage.order_late(source, OrderCommand::TakeTablets(vec![range]))?;
@@ -243,7 +247,8 @@ pub(super) fn safety_63_a_rescue_finds_the_end_of_a_move(lines: Lines) -> Played
 /// target, and 2 neither.
 fn rescue_after_a_move(commits: bool, deaf: usize, victim: usize, lines: Lines) -> Played {
     let (mut stage, target) = ScenarioStage::with_group(3, 3, lines)?.with_target()?;
-    let (masters, leader) = ([stage.master, target], stage.leader()?);
+    let masters = [stage.master, target];
+    let leader = stage.leader()?;
     let mut others =
         Vec::from_iter(stage.coordinators.iter().copied().filter(|one| *one != leader));
     let survivor = others.pop().ok_or("there are three")?;
@@ -252,7 +257,8 @@ fn rescue_after_a_move(commits: bool, deaf: usize, victim: usize, lines: Lines) 
     stage.kill(survivor);
     if !commits {
         stage.cut(target, leader, Direction::OneWay, 20);
-        let (server, drains) = (stage.server_of(target), true);
+        let server = stage.server_of(target);
+        let drains = true;
         let request = Request::SetDraining { server, drains };
         stage.world.with_coordinator(leader, |node, context| node.ask(context, &request));
     } else if deaf == 1 {
@@ -291,7 +297,8 @@ pub(super) fn move_names_the_new_owner_to_a_client_without_a_map(lines: Lines) -
 
 pub(super) fn move_divides_the_quota(lines: Lines) -> Played {
     let (mut stage, target) = ScenarioStage::new(3, lines)?.with_target()?;
-    let (table, quota) = (stage.table(), 60_000);
+    let table = stage.table();
+    let quota = 60_000;
     stage.ask(Request::SetQuota { table, bytes: Some(quota) })?;
     let id = stage.begin_move(stage.quarters(2, 3), stage.master, target)?;
     stage.until_moved(id)?;
@@ -314,7 +321,8 @@ pub(super) fn move_without_room_is_refused_and_leaves_nothing(lines: Lines) -> P
     // The full master takes writes again, without being asked for a move.
     stage.ask(Request::SetBalancing(true))?;
     stage.pass(5_000);
-    let (kept, moved) = (stage.objects(stage.master), stage.objects(target));
+    let kept = stage.objects(stage.master);
+    let moved = stage.objects(target);
     ensure(kept + moved == keys.len() as u64, "no object is left twice")?;
     ensure(kept.abs_diff(moved) * 10 < kept + moved, "the masters are even")?;
     stage.overwrite(keys.len() + 50, keys.len() + 50)?;
@@ -339,7 +347,9 @@ pub(super) fn drain_empties_a_master_and_a_backup_with_k_copies_throughout(lines
         let answer = stage.ask(Request::SetDraining { server, drains: true })?;
         Ok::<_, String>(answer == Answer::Noted)
     };
-    let (backup, other, source) = (stage.backups[0], stage.backups[1], stage.master);
+    let backup = stage.backups[0];
+    let other = stage.backups[1];
+    let source = stage.master;
     ensure(drain(&mut stage, backup)?, "two backups stay")?;
     ensure(!drain(&mut stage, other)?, "one backup is too few")?;
     for round in 0.. {

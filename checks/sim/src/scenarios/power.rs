@@ -38,7 +38,7 @@ impl ScenarioStage {
     }
 
     fn clean_all(&mut self) {
-        (self.world).with_server(self.master, |node, context| node.clean_all(context.now));
+        self.world.with_server(self.master, |node, context| node.clean_all(context.now));
     }
 
     fn segments_gone(&self) -> u64 {
@@ -58,7 +58,7 @@ impl ScenarioStage {
     /// A cluster whose synced log has only garbage before its head, and whose cleaner rests.
     fn with_garbage(replicas: u8, backups: usize, lines: Lines) -> Result<Self, String> {
         let mut stage = Self::on_disks(disk(LENIENT), replicas, backups, lines)?;
-        (stage.world).with_server(stage.master, |node, _| node.clean_little());
+        stage.world.with_server(stage.master, |node, _| node.clean_little());
         stage.roll_with_garbage()?;
         stage.until_synced()?;
         stage.pass(20);
@@ -207,7 +207,8 @@ pub(super) fn safety_46_no_digest_names_an_unsynced_survivor(lines: Lines) -> Pl
     stage.clean_all();
     for number in 0..40 {
         // Only the disks of heads work.
-        let (mut others, head) = (stage.backups.clone(), stage.head());
+        let mut others = stage.backups.clone();
+        let head = stage.head();
         others.retain(|backup| !stage.backups_of(head).contains(backup));
         stage.write(&format!("cold{number}"), "to be moved")?;
         stage.overwrite(1, 1)?;
@@ -274,8 +275,10 @@ pub(super) fn safety_47_a_new_backup_does_not_make_old_writes_young(lines: Lines
 }
 
 pub(super) fn safety_47_a_slow_disk_seals_within_its_battery(lines: Lines) -> Played {
-    let (mut slow, battery) = (disk(LENIENT), Duration::from_secs(1));
-    (slow.rate, slow.options.battery) = (200_000, battery);
+    let mut slow = disk(LENIENT);
+    let battery = Duration::from_secs(1);
+    slow.rate = 200_000;
+    slow.options.battery = battery;
     let mut stage = ScenarioStage::on_disks(slow, 2, 2, lines)?;
     let ends = stage.now() + 3 * battery;
     while stage.now() < ends {
@@ -315,7 +318,7 @@ pub(super) fn safety_47_a_head_leaves_the_one_disk_at_its_budget(lines: Lines) -
     ensure(waited < Duration::from_secs(1), "writes wait only briefly")?;
     stage.until("the other disks have the writes", |stage| {
         let others = stage.backups.iter().filter(|backup| **backup != slow);
-        (others.filter_map(|m| stage.world.backup(*m))).all(|backup| backup.is_synced())
+        others.filter_map(|m| stage.world.backup(*m)).all(|backup| backup.is_synced())
     })?;
     stage.keeps_overwritten_key()
 }
@@ -324,7 +327,7 @@ pub(super) fn safety_09_reads_go_on_beside_a_backup_that_cannot_sync(lines: Line
     let mut stage = ScenarioStage::on_disks(disk(0), 2, 2, lines)?;
     stage.write("old", "synced")?;
     let broken = stage.backups[0];
-    (stage.world).change_disk(broken, |disk| disk.trouble = Some(DiskTrouble::Fails));
+    stage.world.change_disk(broken, |disk| disk.trouble = Some(DiskTrouble::Fails));
     stage.begin_write(1, "new", "on one disk");
     // The master tries the backup again several times.
     for _ in 0..40 {
@@ -366,7 +369,8 @@ pub(super) fn safety_48_an_older_loss_is_no_power_loss(lines: Lines) -> Played {
 pub(super) fn safety_48_no_prefix_while_all_backups_of_a_head_may_be_away(lines: Lines) -> Played {
     let mut stage = ScenarioStage::on_disks(disk(LENIENT), 1, 3, lines)?;
     stage.write("old", "synced")?;
-    let (first, mut others) = (stage.backups_of(stage.head()), stage.backups.clone());
+    let first = stage.backups_of(stage.head());
+    let mut others = stage.backups.clone();
     others.retain(|backup| !first.contains(backup));
     stage.stall_only(&others);
     while stage.backups_of(stage.head()) == first {
@@ -434,7 +438,8 @@ pub(super) fn safety_48_a_server_that_never_learned_its_id_is_not_awaited(lines:
 /// A server loses power while its request to enlist is under way, and its successor's comes first.
 pub(super) fn safety_48_a_server_that_enlists_too_late_is_not_awaited(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_old_key(1, 1, lines)?;
-    let (backup, master) = (stage.backups[0], stage.master);
+    let backup = stage.backups[0];
+    let master = stage.master;
     let former = stage.server_of(backup);
     stage.blackout(NONE);
     stage.power_on_without(&[master]);

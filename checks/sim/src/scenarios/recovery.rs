@@ -52,7 +52,8 @@ pub(super) fn safety_05_what_a_zombie_writes_is_not_taken(lines: Lines) -> Playe
     let mut stage = ScenarioStage::new(3, lines)?;
     let recovery_master = stage.add_master()?;
     stage.write("k", "before")?;
-    let (master, id) = (stage.master, stage.master_id());
+    let master = stage.master;
+    let id = stage.master_id();
     for machine in stage.coordinators.clone() {
         stage.cut(master, machine, Direction::Both, 8_000);
     }
@@ -200,7 +201,8 @@ pub(super) fn safety_16_a_damaged_copy_of_a_living_master_is_replaced(lines: Lin
     stage.roll()?;
     stage.roll()?;
     stage.pass(100);
-    let (master, holders) = (stage.master_id(), stage.backups_of(first));
+    let master = stage.master_id();
+    let holders = stage.backups_of(first);
     let [liar, honest] = holders[..] else {
         return Err(format!("it has two copies: {holders:?}"));
     };

@@ -14,7 +14,8 @@ use crate::workload::ClientStep;
 /// *A recovery master knows nothing of a quota, or does not count what it replays.*
 pub(super) fn refusal_a_quota_holds_through_a_recovery(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
-    let (table, bytes) = (stage.table(), Some(8_500));
+    let table = stage.table();
+    let bytes = Some(8_500);
     stage.ask(Request::SetQuota { table, bytes })?;
     ensure(stage.fill()?.len() == 10, "ten objects fit the quota")?;
     // The log gets dead objects, which must not count.
@@ -56,7 +57,8 @@ pub(super) fn refusal_full_backups_take_no_new_objects_until_some_are_removed(
 /// the writer is told that there is no such table.*
 pub(super) fn refusal_a_write_may_have_run_before_its_table_was_dropped(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
-    let (table, writer) = (stage.table(), stage.clients[1]);
+    let table = stage.table();
+    let writer = stage.clients[1];
     stage.begin_write(1, "k", "old");
     stage.until("the writer is connected", ScenarioStage::idle)?;
     stage.cut(stage.master, writer, Direction::OneWay, 1_000);

@@ -35,8 +35,7 @@ pub(super) fn safety_03_stale_copy_of_a_tried_epoch_is_never_the_end(lines: Line
     stage.write("k", "before")?;
     let head = stage.head();
     let first = stage.backups_of(head);
-    let others: Vec<usize> =
-        (stage.backups.iter().copied()).filter(|m| !first.contains(m)).collect();
+    let others: Vec<usize> = stage.backups.iter().copied().filter(|m| !first.contains(m)).collect();
     // C and D get what they are sent, but their acknowledgements don't come back: the first that
     // is tried is given up, with a copy of its epoch.
     for machine in &others {
@@ -50,8 +49,9 @@ pub(super) fn safety_03_stale_copy_of_a_tried_epoch_is_never_the_end(lines: Line
     let recorded = record.epochs.get(&head).copied().unwrap_or_default();
     ensure(recorded > ReplicationEpoch(1), "a change of the head's backups was recorded")?;
     let held = stage.held();
-    let stale = (held.iter()).any(|held| {
-        (held.replicas.iter())
+    let stale = held.iter().any(|held| {
+        held.replicas
+            .iter()
             .any(|(info, _)| info.segment == head && !info.closed && info.epoch < recorded)
     });
     ensure(stale, "somebody holds a copy of an epoch that was tried or outdated")?;
@@ -136,7 +136,7 @@ fn a_record_so_late(wait: u64, late: u64, lines: Lines) -> Played {
     stage.kill(first[0]);
     stage.until_change_is_requested()?;
     let tried = stage.backups_of(head);
-    let new = (tried.iter().copied()).find(|m| !first.contains(m));
+    let new = tried.iter().copied().find(|m| !first.contains(m));
     let new = new.ok_or("another backup took the place of the lost one")?;
     stage.sever_late(stage.master, stage.coordinator, late);
     stage.cut(stage.master, new, Direction::Both, 400);
@@ -201,7 +201,7 @@ pub(super) fn safety_10_suspicion_is_bounded(lines: Lines) -> Played {
         stage.begin_write(0, "k", &format!("{round}"));
         stage.pass(300);
     }
-    let epoch = (stage.record()?.epochs.get(&head).copied()).unwrap_or_default();
+    let epoch = stage.record()?.epochs.get(&head).copied().unwrap_or_default();
     ensure(
         epoch.0 <= CHANGES,
         &format!("{epoch:?} after twelve seconds of slow backups: too many changes"),

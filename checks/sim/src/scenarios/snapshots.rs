@@ -41,7 +41,7 @@ impl ScenarioStage {
     }
 
     fn has_ended(&self, operator: usize) -> bool {
-        (self.world.snapshot_taker(operator)).is_some_and(|taker| taker.is_idle())
+        self.world.snapshot_taker(operator).is_some_and(|taker| taker.is_idle())
     }
 
     fn outcome(&mut self, operator: usize) -> Result<SnapshotOutcome, String> {
@@ -57,7 +57,7 @@ impl ScenarioStage {
     }
 
     fn is_copying(&self, operator: usize) -> bool {
-        (self.world.snapshot_taker(operator)).is_some_and(|taker| taker.is_copying())
+        self.world.snapshot_taker(operator).is_some_and(|taker| taker.is_copying())
     }
 
     fn until_copying(&mut self, operator: usize) -> Played {
@@ -70,13 +70,14 @@ impl ScenarioStage {
     }
 
     fn is_exporting(&self, master: usize) -> bool {
-        (self.world.master(master)).is_some_and(|master| master.store().is_exporting())
+        self.world.master(master).is_some_and(|master| master.store().is_exporting())
     }
 
     /// Makes the network between two machines so many times slower, for a minute.
     fn slow_down(&mut self, one: usize, two: usize, factor: u64) {
         let until = self.now() + Duration::from_secs(60);
-        let (one, two) = (self.process(one), self.process(two));
+        let one = self.process(one);
+        let two = self.process(two);
         self.world.network.slow_down(one, two, factor, until);
     }
 
@@ -87,7 +88,8 @@ impl ScenarioStage {
         keys: usize,
         ends: impl Fn(&Self) -> bool,
     ) -> Result<Duration, String> {
-        let (mut longest, gives_up) = (Duration::ZERO, self.now() + Duration::from_secs(30));
+        let mut longest = Duration::ZERO;
+        let gives_up = self.now() + Duration::from_secs(30);
         for number in 0.. {
             if ends(self) {
                 break;
@@ -149,7 +151,8 @@ pub(super) fn safety_51_a_change_of_the_map_voids_the_try(lines: Lines) -> Playe
     stage.until("the master pauses", |stage| stage.is_pausing(stage.master))?;
     stage.until("it resumes", |stage| !stage.is_pausing(stage.master))?;
     stage.pause(operator, Duration::from_millis(200));
-    let (name, once) = ("later".to_owned(), None);
+    let name = "later".to_owned();
+    let once = None;
     stage.ask(Request::CreateTable { name, once })?;
     let report = stage.completes(operator)?;
     stage.close()?;
@@ -198,7 +201,8 @@ pub(super) fn safety_53_a_store_that_hangs_fails_the_snapshot_and_no_write(lines
     let operator = stage.begin_snapshot(order);
     let longest = stage.write_until(keys, |stage| stage.has_ended(operator))?;
     ensure(longest < order.write_delay + PROMISED, "the delay is bounded")?;
-    let (server, refusal) = (stage.master_id(), SnapshotRefusal::TooSlow);
+    let server = stage.master_id();
+    let refusal = SnapshotRefusal::TooSlow;
     let expected = TakeError::Interrupted(Obstacle::Refused { server, refusal });
     let result = stage.outcome(operator)?.result;
     ensure(result == Err(expected), "the operator learns why")?;
@@ -212,7 +216,8 @@ pub(super) fn safety_53_a_killed_operator_leaves_nothing_behind(lines: Lines) ->
     let killed = stage.begin_snapshot(slow(1_000));
     stage.until_copying(killed)?;
     stage.kill(killed);
-    let (next, began) = (stage.begin_snapshot(SnapshotOrder::PLAIN), stage.now());
+    let next = stage.begin_snapshot(SnapshotOrder::PLAIN);
+    let began = stage.now();
     stage.completes(next)?;
     let limit = MAX_SNAPSHOT_SILENCE + Duration::from_secs(1);
     ensure(stage.now().since(began) < limit, "the master forgets in time")?;
@@ -283,7 +288,8 @@ pub(super) fn snapshot_two_at_once_take_turns_or_one_is_refused(lines: Lines) ->
 pub(super) fn snapshot_a_drop_changes_nothing_and_a_crash_fails_it(lines: Lines) -> Played {
     let mut stage = ScenarioStage::new(3, lines)?;
     stage.overwrite(40, 40)?;
-    let (name, once) = ("dropped".to_owned(), None);
+    let name = "dropped".to_owned();
+    let once = None;
     stage.ask(Request::CreateTable { name: name.clone(), once })?;
     let operator = stage.begin_snapshot(slow(100));
     stage.until_copying(operator)?;

@@ -41,7 +41,8 @@ pub(super) fn safety_36_a_stalled_try_leaves_a_decided_replay_alone(lines: Lines
 /// still stuck.*
 pub(super) fn safety_36_a_late_order_leaves_a_finished_replay_alone(lines: Lines) -> Played {
     let mut stage = ScenarioStage::with_small_partitions(3, lines)?;
-    let (recovery_master, stuck) = (stage.add_master()?, stage.add_master()?);
+    let recovery_master = stage.add_master()?;
+    let stuck = stage.add_master()?;
     write_keys(&mut stage)?;
     // The leader sizes the partitions by the last heartbeat.
     stage.pass(200);
@@ -51,8 +52,9 @@ pub(super) fn safety_36_a_late_order_leaves_a_finished_replay_alone(lines: Lines
     let late = order_for(&stage, dead, &part).ok_or("the recovery is planned")?;
 
     // The master with the most room gets the next try.
-    let (master, backup) = (true, false);
-    let between = (stage.world).add_server(Roles { master, backup }, 1, 1 << 20);
+    let master = true;
+    let backup = false;
+    let between = stage.world.add_server(Roles { master, backup }, 1, 1 << 20);
     until_the_try_fails(&mut stage, recovery_master)?;
     let id = stage.server_of(between);
     stage.until("another master serves the range", |stage| {
@@ -62,7 +64,7 @@ pub(super) fn safety_36_a_late_order_leaves_a_finished_replay_alone(lines: Lines
     stage.pass(1_000);
     stage.kill(between);
     stage.until("the recovery master has replayed that master's log", |stage| {
-        let tries = (stage.world.master(recovery_master)).map(|master| master.recoveries().held());
+        let tries = stage.world.master(recovery_master).map(|master| master.recoveries().held());
         let mut tries = tries.into_iter().flatten();
         tries.any(|held| held.id.master == id && held.takeover.is_some())
     })?;
@@ -90,12 +92,12 @@ fn read_keys(stage: &mut ScenarioStage) -> Played {
 }
 
 fn stall_next_replayer(stage: &mut ScenarioStage, machine: usize) -> Played {
-    let stalls = (stage.world).with_server(machine, |node, _| node.stall_next_replayer());
+    let stalls = stage.world.with_server(machine, |node, _| node.stall_next_replayer());
     ensure(stalls.is_some(), "the master runs")
 }
 
 fn resume_replayer(stage: &mut ScenarioStage, machine: usize) -> Played {
-    let resumed = (stage.world).with_server(machine, ServerNode::resume_replayer);
+    let resumed = stage.world.with_server(machine, ServerNode::resume_replayer);
     ensure(resumed == Some(true), "a replayer was stalled")
 }
 
@@ -130,7 +132,7 @@ fn until_the_try_fails(stage: &mut ScenarioStage, machine: usize) -> Played {
         tries.is_some_and(|tries| tries.is_idle() && !tries.held().is_empty())
     })?;
     for backup in stage.backups.clone() {
-        (stage.world).with_server(backup, |node, _| node.stop_lying());
+        stage.world.with_server(backup, |node, _| node.stop_lying());
     }
     Ok(())
 }

@@ -55,7 +55,8 @@ impl ScenarioStage {
 
     /// Starts one more backup, of the old release.
     fn add_old_server(&mut self) -> usize {
-        let (master, backup) = (false, true);
+        let master = false;
+        let backup = true;
         self.world.releases.usual = OLD;
         self.world.add_server(Roles { master, backup }, 16, 0)
     }
@@ -68,7 +69,7 @@ impl ScenarioStage {
 
     /// Makes every decision take about 100 ms.
     fn slow_down_decisions(&mut self) {
-        (self.world).with_coordinator(self.coordinator, |node, _| node.disk_mut().slow_down(200));
+        self.world.with_coordinator(self.coordinator, |node, _| node.disk_mut().slow_down(200));
     }
 
     /// Makes and drops enough tables for several snapshots.
@@ -150,7 +151,8 @@ pub(super) fn safety_40_no_raise_while_a_server_is_old_and_no_old_server_after(
 pub(super) fn safety_40_an_old_server_that_enlists_first_voids_the_raise(lines: Lines) -> Played {
     let mut stage = replaced(1, lines)?;
     stage.slow_down_decisions();
-    let (list, early) = (stage.state()?.list_version(), stage.add_old_server());
+    let list = stage.state()?.list_version();
+    let early = stage.add_old_server();
     stage.pass(20);
     ensure(stage.state()?.list_version() == list, "it is decided already")?;
     stage.finish(OLD)?;
@@ -189,7 +191,8 @@ pub(super) fn safety_41_a_new_operation_waits_for_the_raise(lines: Lines) -> Pla
     stage.clients.push(add_scripted_client(&mut stage.world, 2));
     stage.pass(300);
     let restore = |stage: &mut ScenarioStage, expected: Observed| {
-        let (value, version) = (b"restored".to_vec(), Version(7));
+        let value = b"restored".to_vec();
+        let version = Version(7);
         stage.begin(2, "k", Invocation::Restore { value, version });
         stage.pass(100);
         stage.is_sound()?;

@@ -149,7 +149,8 @@ impl StrangerNode {
                 if header.kind == Kind::Hello {
                     *to = header.to;
                 }
-                let (to, mut out) = (*to, Vec::new());
+                let to = *to;
+                let mut out = Vec::new();
                 let outcome = handshake.handle(bytes, &mut out);
                 context.send(connection, &out);
                 match outcome {
@@ -183,7 +184,8 @@ impl StrangerNode {
         self.requests += 1;
         let me = self.config.identity.party();
         if to != Party::NONE && to != me {
-            let (from, kind) = (asked.from, asked.kind);
+            let from = asked.from;
+            let kind = asked.kind;
             self.complain(format_args!(
                 "the stranger {me:?}: {from:?} sent it a {kind:?} for {to:?}"
             ));

@@ -94,7 +94,8 @@ impl Visit {
             }
             _ => Party::NONE,
         };
-        let (nonce, mut out) = (context.rng.bytes(), Vec::new());
+        let nonce = context.rng.bytes();
+        let mut out = Vec::new();
         let proved = Proved::Trusted;
         let handshake = Handshake::connect(&config.identity, proved, to, nonce, &mut out);
         self.stage = VisitPhase::Handshaking(Box::new(handshake));

@@ -24,7 +24,8 @@ impl WatchedRequests {
 
     /// Whether the envelopes in `out` answer a lookup (SAFETY 1).
     pub(super) fn is_told(&mut self, out: &[u8]) -> bool {
-        let (mut rest, mut told) = (out, false);
+        let mut rest = out;
+        let mut told = false;
         while let Ok(Some((envelope, len))) = envelope::parse(rest) {
             let mut reader = Reader(envelope.payload);
             while let Ok(Some(item)) = ResponseItem::read(&mut reader) {

@@ -145,7 +145,8 @@ pub(crate) fn audit(tries: &mut Tries, invoked: u64, read: &[(u64, Account)]) {
             && one.writes.iter().any(|(key, _)| *key >= ACCOUNTS)
     });
     if total != 0 || tokens > 1 || (was_made && tokens == 0) {
-        (tries.wrongs)
+        tries
+            .wrongs
             .push(format!("an audit found the total {total} and {tokens} tokens: {read:?}"));
     }
 }

@@ -237,7 +237,8 @@ impl ClientBooks {
         number: usize,
         plan: &PlannedCall,
     ) -> &mut WorkloadCall {
-        let (mut doomed, mut asked) = (false, Vec::new());
+        let mut doomed = false;
+        let mut asked = Vec::new();
         for step in &plan.steps {
             let place = |key: &[u8]| self.place(key).expect("all tables are known");
             let what = match step.clone() {
@@ -260,7 +261,8 @@ impl ClientBooks {
             }
             asked.push(op);
         }
-        let (id, mut begun) = (session.open(true), Vec::new());
+        let id = session.open(true);
+        let mut begun = Vec::new();
         let deadline = context.now + self.config.deadline;
         let operations = asked.iter().map(AskedOp::operation);
         session.begin_many_any(context.now, id, operations, deadline, &mut begun);
@@ -278,7 +280,8 @@ impl ClientBooks {
         from: &ScanPosition,
         scan: Box<WorkloadScan>,
     ) -> &mut WorkloadCall {
-        let (id, deadline) = (session.open(true), context.now + self.config.deadline);
+        let id = session.open(true);
+        let deadline = context.now + self.config.deadline;
         let table = scan.table();
         let page = Operation::Scan { table, from };
         let begun = session.begin(context.now, id, page, deadline);
@@ -292,7 +295,8 @@ impl ClientBooks {
         session: &mut ClientSession<L>,
         number: usize,
     ) -> &mut WorkloadCall {
-        let (id, deadline) = (session.open(true), context.now + self.config.deadline);
+        let id = session.open(true);
+        let deadline = context.now + self.config.deadline;
         let call = ExpiringCall::begin(context, &self.tables, self.workload.draws_newer());
         context.say(format_args!("asks {call:?}"));
         let operation = call.operation(&context.history.lifetimes);
@@ -316,7 +320,9 @@ impl ClientBooks {
                 ops.for_each(|op| session.cancel(op));
                 session.close(call.id);
             } else if session.is_over(call.id) && call.held_until <= now {
-                let results: Vec<_> = (call.begun.into_iter())
+                let results: Vec<_> = call
+                    .begun
+                    .into_iter()
                     .map(|begun| begun.and_then(|op| session.take(op)))
                     .collect();
                 session.close(call.id);

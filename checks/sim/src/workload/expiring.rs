@@ -30,7 +30,8 @@ impl ExpiringCall {
     /// Draws a call and records its begin.
     pub(super) fn begin(context: &mut Context<'_>, tables: &[TableId], is_newer: bool) -> Self {
         let asked = context.events.now();
-        let (rng, all) = (&mut *context.rng, &mut context.history.lifetimes);
+        let rng = &mut *context.rng;
+        let all = &mut context.history.lifetimes;
         let among = if all.is_empty() || rng.percent(20) {
             all.push(Lifetime::new(*rng.choose(tables), all.len()));
             1
@@ -54,7 +55,8 @@ impl ExpiringCall {
     /// The client operation of the call.
     pub(super) fn operation<'a>(&self, all: &'a [Lifetime]) -> AnyOperation<'a> {
         let life = &all[self.object];
-        let (table, key) = (life.table, &life.key[..]);
+        let table = life.table;
+        let key = &life.key[..];
         let value = NewValue::Bytes(key);
         let is_created = matches!(life.terms[0].fate, TermFate::Set(..));
         match self.term.map(|term| (term, life.terms[term].ttl)) {
@@ -78,7 +80,8 @@ impl ExpiringCall {
 
     /// Records the result.
     pub(super) fn end(self, context: &mut Context<'_>, result: Result<Told, Error>) {
-        let (asked, answered) = (self.asked, context.events.now());
+        let asked = self.asked;
+        let answered = context.events.now();
         let life = &mut context.history.lifetimes[self.object];
         if let Some(term) = self.term {
             let term = &mut life.terms[term];

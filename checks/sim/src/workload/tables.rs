@@ -182,7 +182,8 @@ impl TableBooks {
         if now.since(self.renewed) >= RENEW {
             return Some(Request::RenewClientLease { lease });
         }
-        let (name, once) = (self.name(), None);
+        let name = self.name();
+        let once = None;
         let known = MapVersion(0);
         Some(match self.round {
             AdminStep::Make if self.rounds >= self.config.rounds => return None,

@@ -35,7 +35,8 @@ mod tests {
 
     /// Ticks until it is a finding, with what is due after each.
     fn ticks(mut due_after: impl FnMut(u32) -> Option<u64>) -> Option<u32> {
-        let (mut rest, now) = (TimerRest::default(), Micros(7));
+        let mut rest = TimerRest::default();
+        let now = Micros(7);
         (1..=3 * MOST).find(|tick| {
             let due = due_after(*tick).map(Micros);
             rest.look(due, now);

@@ -61,7 +61,8 @@ impl World {
         let mut config: CoordinatorConfig = config.clone();
         config.core.address = format!("copy{}", self.machines.len());
         let address = config.core.address.clone();
-        let (role, disk) = (MachineRole::Coordinator(config), Disk::Journal(disk));
+        let role = MachineRole::Coordinator(config);
+        let disk = Disk::Journal(disk);
         Some(self.add(role, address, disk, BootId::default()))
     }
 
@@ -87,8 +88,10 @@ impl World {
             if let (true, MachineRole::Coordinator(config), Disk::Journal(disk)) =
                 (machine == survivor, &place.role, &mut place.disk)
             {
-                let (peer, incarnation) = (config.core.peer, disk.incarnation);
-                let (owner, address) = (JournalOwner { peer, incarnation }, place.address.clone());
+                let peer = config.core.peer;
+                let incarnation = disk.incarnation;
+                let owner = JournalOwner { peer, incarnation };
+                let address = place.address.clone();
                 let rescued = rescue(&[RescueSeat { owner, address }], disk.stored());
                 let Rescue { snapshot, records, .. } = rescued.map_err(|why| why.to_string())?;
                 let snapshot = Some(snapshot);
@@ -114,7 +117,8 @@ impl World {
 
     /// Starts a server with `frames` and the configuration of `original`, at a new address.
     pub fn start_frames(&mut self, original: usize, frames: MemoryStore) -> usize {
-        let (boot, role) = (self.machines[original].boot, self.machines[original].role.clone());
+        let boot = self.machines[original].boot;
+        let role = self.machines[original].role.clone();
         let address = format!("copy{}", self.machines.len());
         self.add(role, address, Disk::Frames(frames), boot)
     }
@@ -127,7 +131,8 @@ impl World {
         };
         let mut config: CoordinatorConfig = config.clone();
         let address = format!("newcomer{}", peer.0);
-        (config.core.peer, config.core.address) = (peer, address.clone());
+        config.core.peer = peer;
+        config.core.address = address.clone();
         config.core.founds = false;
         self.releases.usual = self.machines[like].release;
         let takes = self.config.sync[0];
@@ -144,8 +149,8 @@ impl World {
         let newcomer = self.add_newcomer(lost, by)?;
         // Client machines are never restarted.
         self.machines[lost].role = MachineRole::Client;
-        let (old, new) =
-            (self.machines[lost].address.clone(), self.machines[newcomer].address.clone());
+        let old = self.machines[lost].address.clone();
+        let new = self.machines[newcomer].address.clone();
         self.say(format_args!("-- {old} is lost, {new} is to take its place"));
         let named = self.coordinators.iter_mut().filter(|named| **named == old);
         named.for_each(|named| named.clone_from(&new));
@@ -170,7 +175,8 @@ impl World {
     /// behind. Returns the new machine, not yet started.
     pub fn move_frames(&mut self, from: usize) -> Option<usize> {
         let place = &self.machines[from];
-        let (boot, role) = (place.boot, place.role.clone());
+        let boot = place.boot;
+        let role = place.role.clone();
         let Disk::Frames(frames) = &place.disk else {
             return None;
         };

@@ -18,7 +18,8 @@ impl World {
             return;
         };
         change(disk);
-        let (disk, address) = (*disk, place.address.clone());
+        let disk = *disk;
+        let address = place.address.clone();
         self.say(format_args!("-- {address} has {disk:?}"));
         self.with_server(machine, |node, context| node.change_disk(context, disk));
     }
@@ -79,7 +80,8 @@ impl World {
         let place = &mut self.machines[machine];
         assert!(place.process.is_none(), "the machine is off");
         // Client machines are never restarted.
-        (place.role, place.disk) = (MachineRole::Client, Disk::None);
+        place.role = MachineRole::Client;
+        place.disk = Disk::None;
     }
 
     /// Brings the ledger up to date after an input of `process`.
@@ -89,7 +91,8 @@ impl World {
         };
         let master = self.machine_of(process).and_then(|at| self.master(at));
         if let Some(master) = master {
-            let (me, store) = (master.me(), master.store());
+            let me = master.me();
+            let store = master.store();
             ledger.note_appended(me, store.writer().log().appended_position());
             let durable = store.durability().position();
             ledger.note_durable(me, durable, self.events.now(), &mut self.history);

@@ -97,7 +97,8 @@ impl World {
             && let Ok(Some((envelope, _))) = envelope::parse(bytes)
             && let Some(needed) = since(&envelope).filter(|needed| *needed > running.release)
         {
-            let (address, kind) = (&self.machines[running.machine].address, envelope.header.kind);
+            let address = &self.machines[running.machine].address;
+            let kind = envelope.header.kind;
             self.wrongs.push(format!(
                 "{address} speaks version {}, and is sent a {kind:?} of version {needed}",
                 running.release

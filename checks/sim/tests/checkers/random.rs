@@ -23,14 +23,16 @@ fn history_of(rng: &mut Rng, count: usize, random_step: Step) -> Vec<RecordedOp>
     let mut plan: Vec<(u64, usize, u8)> = Vec::new();
     for index in 0..count {
         let start = rng.below(0..count as u64 * 4) * 8;
-        let (run, end) = (rng.below(1..40), rng.below(1..40));
+        let run = rng.below(1..40);
+        let end = rng.below(1..40);
         plan.push((start * 64 + index as u64, index, 0));
         plan.push(((start + run) * 64 + index as u64, index, 1));
         plan.push(((start + run + end) * 64 + index as u64, index, 2));
     }
     plan.sort_unstable();
     let mut operations = vec![absent(0, 0); count];
-    let (mut object, mut highest): (Option<(u64, Vec<u8>)>, u64) = (None, 0);
+    let mut object: Option<(u64, Vec<u8>)> = None;
+    let mut highest: u64 = 0;
     for (stamp, (_, index, phase)) in plan.into_iter().enumerate() {
         let stamp = stamp as u64 + 1;
         match phase {
@@ -126,7 +128,8 @@ fn renewed_step(
         unless_version: rng.percent(30).then(|| Version(*highest + rng.below(0..2))),
         ..RejectRules::default()
     };
-    let (value, version) = (vec![index as u8], Version(rng.below(1..*highest + 3)));
+    let value = vec![index as u8];
+    let version = Version(rng.below(1..*highest + 3));
     let action = match rng.below(0..8) {
         0..=2 => Invocation::Read,
         3 | 4 => Invocation::Write { value, rules },
@@ -148,7 +151,8 @@ fn the_checkers_agree_with_trying_all_orders_of_expires_and_restores() {
         let mut operations = history_of(&mut rng, 8, renewed_step);
         let mut opened = operations.clone();
         for operation in opened.iter_mut().filter(|one| one.action.mutates()).step_by(2) {
-            (operation.outcome, operation.returned) = (Observed::Unknown, u64::MAX);
+            operation.outcome = Observed::Unknown;
+            operation.returned = u64::MAX;
         }
         assert_eq!(check_key(&opened), Ok(()), "seed {seed}: {opened:#?}");
         damage(&mut rng, &mut operations);
@@ -167,7 +171,8 @@ fn many_open_expires_writes_and_restores_are_decided() {
             let one = &mut operations[index];
             let is_lost = (outage..outage + 120).contains(&one.invoked) || rng.percent(3);
             if is_lost {
-                (one.outcome, one.returned) = (Observed::Unknown, u64::MAX);
+                one.outcome = Observed::Unknown;
+                one.returned = u64::MAX;
             }
             // Some never take effect.
             if is_lost && one.action.value().is_none() && rng.percent(50) {
@@ -181,12 +186,14 @@ fn many_open_expires_writes_and_restores_are_decided() {
 
 /// Changes one answer or one time.
 fn damage(rng: &mut Rng, operations: &mut [RecordedOp]) {
-    let (one, two) = (rng.index(operations.len()), rng.index(operations.len()));
+    let one = rng.index(operations.len());
+    let two = rng.index(operations.len());
     if rng.percent(50) && operations[one].action == operations[two].action {
         let outcome = operations[one].outcome.clone();
         operations[two].outcome = outcome;
     } else {
-        let (invoked, returned) = (operations[one].invoked, operations[one].returned);
+        let invoked = operations[one].invoked;
+        let returned = operations[one].returned;
         operations[one].invoked = operations[two].invoked;
         operations[one].returned = operations[two].returned;
         operations[two].invoked = invoked;
@@ -196,7 +203,8 @@ fn damage(rng: &mut Rng, operations: &mut [RecordedOp]) {
 
 #[test]
 fn the_fast_checker_and_the_search_agree() {
-    let (mut accepted, mut refused) = (0, 0);
+    let mut accepted = 0;
+    let mut refused = 0;
     for seed in 0..4_000 {
         let mut rng = Rng::new(seed);
         let count = 3 + rng.index(9);
@@ -326,7 +334,8 @@ fn the_search_agrees_with_trying_all_orders_of_a_counter() {
 }
 
 fn agree_with_all_orders(seeds: u64, random_step: Step) {
-    let (mut accepted, mut refused) = (0, 0);
+    let mut accepted = 0;
+    let mut refused = 0;
     for seed in 0..seeds {
         let mut rng = Rng::new(seed);
         let count = 3 + rng.index(4);
@@ -373,7 +382,8 @@ fn open_increments_and_removes_that_fill_a_gap_are_found() {
 /// all gaps together.
 #[test]
 fn many_open_increments_over_several_gaps_are_decided() {
-    let (mut accepted, mut refused) = (0, 0);
+    let mut accepted = 0;
+    let mut refused = 0;
     for seed in 0..200 {
         let mut rng = Rng::new(seed);
         let mut operations = history_of(&mut rng, 100, counter_step);

@@ -121,7 +121,7 @@ impl Task {
     fn fetch(&mut self, rig: &mut Rig, stage: TaskStage, fetches: Vec<EncodedOperation>) {
         let deadline = self.attempt.read_deadline(rig.now);
         for fetch in &fetches {
-            let begun = (rig.session).begin_any(rig.now, self.call, fetch.into(), deadline);
+            let begun = rig.session.begin_any(rig.now, self.call, fetch.into(), deadline);
             self.begun.push(begun);
         }
         self.stage = stage;
@@ -138,7 +138,7 @@ impl Task {
             unreachable!("every body changes a key");
         };
         let times = (rig.now, self.attempt.deadline());
-        (self.begun).push(prepares.begin(&mut rig.session, times, self.call));
+        self.begun.push(prepares.begin(&mut rig.session, times, self.call));
         self.stage = TaskStage::Committing;
         Ok(())
     }

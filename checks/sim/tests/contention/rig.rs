@@ -102,7 +102,7 @@ impl Rig {
             answers.push((target, connection.number, out));
         }
         while let Some(request) = self.session.poll_connect() {
-            (self.session).connected(request.target, request.number, (), CLUSTER);
+            self.session.connected(request.target, request.number, (), CLUSTER);
         }
         self.now = self.now + STEP;
         for (from, number, bytes) in answers {

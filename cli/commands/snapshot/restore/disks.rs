@@ -19,7 +19,8 @@ const ASK_PATIENCE: Duration = Duration::from_secs(1);
 /// does not answer is waited for until it is declared crashed.
 pub(super) async fn until_synced(target: &Target<'_>) -> Result<(), Failure> {
     let _activity = Activity::new("waiting for the backups to sync their disks");
-    let (began, identity) = (Instant::now(), target.connect.credentials.identity()?);
+    let began = Instant::now();
+    let identity = target.connect.credentials.identity()?;
     loop {
         let status = target.coordinators.status().await?;
         let age = began.elapsed();

@@ -79,7 +79,8 @@ struct Target<'a> {
 impl RestoreArgs {
     pub(super) async fn run(&self, output: Printer) -> Result<(), Failure> {
         self.check_new_name()?;
-        let (start, place) = (Instant::now(), self.place.open()?);
+        let start = Instant::now();
+        let place = self.place.open()?;
         let chosen = choose(&place, self.snapshot.as_deref()).await;
         let (label, manifest) = chosen.map_err(failure)?;
         let alternatives = Alternatives::find(self, &place, &manifest).await?;
@@ -95,7 +96,8 @@ impl RestoreArgs {
         let contents = read(&place, &manifest, &wanted).await?;
         alternatives.check_objects(&label, contents.usage().objects)?;
         let is_new = self.table.is_empty() && existing.iter().all(|name| is_staging(name));
-        let (mut signals, staging) = (StopSignals::listen()?, Staging::new(&target, &wanted)?);
+        let mut signals = StopSignals::listen()?;
+        let staging = Staging::new(&target, &wanted)?;
         staging.warn_of_two_steps(&existing);
         let fill = async {
             staging.drop_leftovers(&existing).await?;
@@ -177,8 +179,9 @@ impl<'a> Target<'a> {
                 "the unfinished copy of table {name} was dropped, perhaps by another restore of it"
             )),
             Err(error @ Error::Unavailable { .. }) => operation_failed(name, &error),
-            Err(error) => (write_failed(self.connect, name, &error).await)
-                .within(format_args!("table {name}")),
+            Err(error) => {
+                write_failed(self.connect, name, &error).await.within(format_args!("table {name}"))
+            }
         })
     }
 }

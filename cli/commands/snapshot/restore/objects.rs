@@ -55,7 +55,9 @@ async fn write_batch(
     staged: &Staged<'_>,
     batch: Batch,
 ) -> Result<Written, Failure> {
-    let (now, mut bytes, mut items) = (SystemTime::now(), 0, Vec::new());
+    let now = SystemTime::now();
+    let mut bytes = 0;
+    let mut items = Vec::new();
     for saved in &batch.objects {
         if let Some(object) = restored(saved, now) {
             bytes += (saved.key.len() + saved.value.len()) as u64;
@@ -92,7 +94,8 @@ pub(super) async fn reserve_versions(
     let version = Version(safe.0.saturating_sub(1).clamp(1, MAX_RESTORED_VERSION));
     let object = RestoredObject::new(NewValue::Bytes(b""), version).first_of_its_key();
     let tables = BTreeMap::from_iter(tables.iter().map(|one| (one.table.id(), one)));
-    let (hasher, mut owners) = (target.client.key_hasher(), BTreeSet::new());
+    let hasher = target.client.key_hasher();
+    let mut owners = BTreeSet::new();
     let map = target.coordinators.tables().await?;
     for tablet in map.iter().flat_map(|table| &table.tablets) {
         let Some(Staged { wanted, table }) = tables.get(&tablet.table) else {

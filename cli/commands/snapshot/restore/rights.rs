@@ -26,7 +26,8 @@ pub(super) async fn restore_for_tables(
 ) -> Result<(), Failure> {
     let _activity = Activity::new("restoring rights and quotas");
     let restore = async |staged: &Staged<'_>| {
-        let (table, saved) = (staged.table.id(), staged.wanted.saved);
+        let table = staged.table.id();
+        let saved = staged.wanted.saved;
         for grant in &saved.grants {
             let granted = change(grant.user.clone(), Some(table), grant.rights, true);
             let granted = target.client.change_access(granted).await;
@@ -67,7 +68,8 @@ pub(super) async fn restore_for_cluster(
             warn("a server of that name runs");
             continue;
         }
-        let (who, blocked) = (who.clone(), true);
+        let who = who.clone();
+        let blocked = true;
         let request = Request::Block { who, blocked };
         match target.coordinators.answer(&request).await?.answer {
             Answer::Refused(Refused::Invalid(why)) => warn(&why),
@@ -132,5 +134,5 @@ fn change(
 fn not_blocked(access: &Access, manifest: &Manifest) -> impl Iterator<Item = Holder> {
     let users = manifest.blocked_users.iter().cloned().map(Holder::User);
     let servers = manifest.blocked_servers.iter().cloned().map(Holder::Server);
-    (users.chain(servers)).filter(|who| !access.blocked().contains(who))
+    users.chain(servers).filter(|who| !access.blocked().contains(who))
 }

@@ -89,7 +89,8 @@ impl<'a> Staging<'a> {
     pub(super) async fn create(&self) -> Result<Vec<Staged<'a>>, Failure> {
         let _activity = Activity::new("making the tables");
         let create = |(index, wanted): (usize, &'a Wanted<'a>)| async move {
-            let (target, name) = (self.target, self.name(index).to_string());
+            let target = self.target;
+            let name = self.name(index).to_string();
             let created = target.client.create_table(&name).await;
             let table = target.explain(wanted.name, created).await?;
             Ok(Staged { wanted, table })
@@ -140,7 +141,7 @@ impl<'a> Staging<'a> {
             self.drop_all(replaced).await.map_err(|failure| {
                 let what =
                     "restored tables have their names, but the old ones may still take writes";
-                (failure.within(what)).because("drop those that `ramkeep doctor` names")
+                failure.within(what).because("drop those that `ramkeep doctor` names")
             })?;
         }
         Ok(())
@@ -149,7 +150,7 @@ impl<'a> Staging<'a> {
     async fn ask_for_names(&self, request: &Request) -> Result<(), Failure> {
         let asked = self.target.coordinators.ask(request).await;
         asked.map(drop).map_err(|failure| {
-            (failure.within("cannot give the restored tables their names")).because(
+            failure.within("cannot give the restored tables their names").because(
                 "what the coordinators have decided goes on by itself, and `ramkeep doctor` shows \
                  what is unfinished",
             )

@@ -5,12 +5,14 @@ use ramkeep_wire::coordinator::{Once, Refused};
 use super::*;
 
 fn create(bench: &mut Bench) -> OpId {
-    let (name, once) = ("t".into(), None);
+    let name = "t".into();
+    let once = None;
     bench.ask(Request::CreateTable { name, once })
 }
 
 fn drop_table(bench: &mut Bench) -> OpId {
-    let (name, once) = ("t".into(), None);
+    let name = "t".into();
+    let once = None;
     bench.ask(Request::DropTable { name, once })
 }
 

@@ -221,7 +221,8 @@ fn a_retried_mutation_that_is_not_answered_in_time_may_have_been_applied() {
 #[test]
 fn a_write_refused_with_its_lease_goes_out_under_the_next_unless_it_may_have_run() {
     let mut bench = Bench::new();
-    let (low, high) = (key(false, 0), key(true, 0));
+    let low = key(false, 0);
+    let high = key(true, 0);
     let surely_not = bench.start(write(&low, b"v"));
     let perhaps = bench.start(write(&high, b"v"));
     let seen = bench.sent();
@@ -236,7 +237,8 @@ fn a_write_refused_with_its_lease_goes_out_under_the_next_unless_it_may_have_run
     let is_open = |(_, _, ask): &(_, _, Request)| matches!(ask, Request::OpenClientLease { .. });
     let at = bench.asks.iter().position(is_open).unwrap();
     let (_, correlation, _) = bench.asks.remove(at);
-    let (lease, lease_us) = (lease(9), 60_000_000);
+    let lease = lease(9);
+    let lease_us = 60_000_000;
     bench.answer_at(correlation, 1, Answer::ClientLease { lease, lease_us });
     assert_eq!(bench.respond_to_last(Status::Ok, 1, b"").lease, lease);
     assert!(matches!(bench.result(surely_not), Some(Ok(_))));
@@ -294,7 +296,8 @@ fn a_broken_server_is_tried_again_without_the_coordinator() {
 #[test]
 fn a_deadline_tells_whether_the_operation_was_sent() {
     let mut bench = Bench::new();
-    let (low, high) = (key(false, 0), key(true, 0));
+    let low = key(false, 0);
+    let high = key(true, 0);
     bench.break_link(Target::Server(TWO));
     bench.hold(Target::Server(TWO));
     let second = Duration::from_secs(1);
@@ -353,7 +356,8 @@ fn a_malformed_answer_closes_the_connection() {
 #[test]
 fn an_answer_that_fits_no_such_question_closes_the_connection() {
     let mut bench = Bench::new();
-    let (key, other) = (key(false, 0), key(false, 1));
+    let other = key(false, 1);
+    let key = key(false, 0);
     let counter = Operation::Increment { table: TABLE, key: &key, delta: 1 };
     let wrong = bench.start(counter);
     let id = bench.sent()[0].id;
@@ -436,7 +440,8 @@ fn a_server_that_owes_answers_for_long_has_the_map_asked_for() {
 #[test]
 fn a_full_connection_does_not_hold_up_others() {
     let mut bench = Bench::new();
-    let (low, high) = (key(false, 0), key(true, 0));
+    let low = key(false, 0);
+    let high = key(true, 0);
     bench.session.full(bench.now, Target::Server(ONE));
     bench.start(write(&low, b"v"));
     bench.start(write(&high, b"v"));

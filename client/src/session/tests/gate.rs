@@ -10,7 +10,8 @@ const TTL: Duration = Duration::from_secs(1);
 
 impl Bench {
     fn start_any(&mut self, operation: AnyOperation<'_>) -> OpId {
-        let (call, deadline) = (self.session.open(true), self.now + 10 * TTL);
+        let call = self.session.open(true);
+        let deadline = self.now + 10 * TTL;
         let op = self.session.begin_any(self.now, call, operation, deadline);
         let op = op.unwrap();
         self.calls.insert(op, call);
@@ -20,8 +21,12 @@ impl Bench {
 }
 
 fn newer(key: &[u8]) -> [AnyOperation<'_>; 4] {
-    let (table, ttl, value, reject) = (TABLE, TTL, NewValue::Bytes(b"v"), Reject::never());
-    let (delta, object) = (1, RestoredObject::new(value, Version(1)));
+    let table = TABLE;
+    let ttl = TTL;
+    let value = NewValue::Bytes(b"v");
+    let reject = Reject::never();
+    let delta = 1;
+    let object = RestoredObject::new(value, Version(1));
     [
         AnyOperation::IncrementFor { table, key, delta, ttl },
         AnyOperation::PutKeepingTtl { table, key, value, reject },
@@ -32,10 +37,13 @@ fn newer(key: &[u8]) -> [AnyOperation<'_>; 4] {
 
 #[test]
 fn a_cluster_of_version_12_gets_no_newer_item_and_all_others() {
-    let (mut bench, key) = (Bench::new(), key(false, 0));
+    let mut bench = Bench::new();
+    let key = key(false, 0);
     for operation in newer(&key) {
         let op = bench.start_any(operation);
-        let (table, key, ttl) = (TABLE, &key[..], Some(TTL));
+        let table = TABLE;
+        let key = &key[..];
+        let ttl = Some(TTL);
         let reject = Reject::unless_version(Version(1));
         let other = bench.start_any(AnyOperation::ExpireWith { table, key, ttl, reject });
         assert_eq!(bench.items.len(), 1);
@@ -52,7 +60,8 @@ fn a_cluster_of_version_12_gets_no_newer_item_and_all_others() {
 
 #[test]
 fn a_client_learns_of_the_raise_with_one_request_and_then_asks_no_more() {
-    let (mut bench, key) = (Bench::new(), key(false, 0));
+    let mut bench = Bench::new();
+    let key = key(false, 0);
     let [first, others @ ..] = newer(&key);
     bench.start_any(first);
     assert!(bench.sent().is_empty());
@@ -71,7 +80,8 @@ fn a_client_learns_of_the_raise_with_one_request_and_then_asks_no_more() {
 
 #[test]
 fn an_operation_that_waits_for_the_version_in_vain_was_not_applied() {
-    let (mut bench, key) = (Bench::new(), key(false, 0));
+    let mut bench = Bench::new();
+    let key = key(false, 0);
     let op = bench.start_any(newer(&key)[0]);
     bench.pass(10 * TTL);
     assert!(bench.result(op).unwrap().unwrap_err().is_safe_to_repeat());

@@ -12,7 +12,8 @@ use crate::position::ScanPosition;
 #[test]
 fn operations_go_to_the_owner_of_their_key_and_bring_back_its_answer() {
     let mut bench = Bench::new();
-    let (low, high) = (key(false, 0), key(true, 0));
+    let low = key(false, 0);
+    let high = key(true, 0);
     let first = bench.start(read(&low));
     let seen = bench.respond_to_last(Status::Ok, 3, b"v");
     assert_eq!((seen.server, &seen.key), (ONE, &low));
@@ -57,7 +58,8 @@ fn each_operation_understands_its_answers() {
 #[test]
 fn limits_are_checked_before_anything_is_sent() {
     let mut bench = Bench::new();
-    let (long, huge) = (vec![b'k'; MAX_KEY + 1], vec![0; MAX_VALUE + 1]);
+    let long = vec![b'k'; MAX_KEY + 1];
+    let huge = vec![0; MAX_VALUE + 1];
     let cases = [
         (read(&long), Error::TooLarge),
         (write(b"k", &huge), Error::TooLarge),
@@ -85,7 +87,7 @@ fn operations_begun_together_leave_in_one_envelope_per_server_and_in_order() {
     assert_eq!(bench.envelopes, [(ONE, 10), (TWO, 10)]);
     let seen: Vec<_> = bench.sent().into_iter().map(|seen| seen.key).collect();
     let expected: Vec<_> =
-        (keys.iter().step_by(2)).chain(keys.iter().skip(1).step_by(2)).cloned().collect();
+        keys.iter().step_by(2).chain(keys.iter().skip(1).step_by(2)).cloned().collect();
     assert_eq!(seen, expected);
 }
 
@@ -159,7 +161,8 @@ fn the_operations_under_way_are_limited() {
 fn a_caller_that_waits_for_room_is_woken_by_a_cancel_and_by_its_deadline() {
     let mut bench = Bench::new();
     let op = bench.start(read(&key(false, 0)));
-    let (waker, deadline) = (std::task::Waker::noop(), bench.now + Duration::from_micros(1));
+    let waker = std::task::Waker::noop();
+    let deadline = bench.now + Duration::from_micros(1);
     let session = &mut bench.session;
     session.wait_for_room(waker, deadline);
     assert_eq!(session.next_timeout(), Some(deadline));
@@ -174,7 +177,8 @@ fn a_caller_that_waits_for_room_is_woken_by_a_cancel_and_by_its_deadline() {
 #[test]
 fn an_operation_is_not_sent_after_its_deadline() {
     let mut bench = Bench::new();
-    let (key, deadline) = (key(false, 0), bench.now + Duration::from_millis(1));
+    let key = key(false, 0);
+    let deadline = bench.now + Duration::from_millis(1);
     let op = bench.begin(read(&key), deadline).unwrap();
     bench.now = deadline;
     bench.drain();
@@ -243,7 +247,8 @@ fn mutations_carry_growing_rpc_ids_and_wait_for_a_client_lease() {
     bench.start(write(&key, b"1"));
     bench.start(write(&key, b"2"));
     assert!(bench.sent().is_empty(), "they wait");
-    let (lease, lease_us) = (LEASE, 60_000_000);
+    let lease = LEASE;
+    let lease_us = 60_000_000;
     let request = bench.answer(Answer::ClientLease { lease, lease_us });
     assert_eq!(request, Request::OpenClientLease { nonce: [7; 16] });
     assert_eq!(bench.session.client(), lease.client);
@@ -277,7 +282,8 @@ fn a_scan_goes_through_each_tablet_to_its_end() {
         (seen, *page)
     };
     let begin = ScanPosition::default();
-    let (end, full) = (Spot(u64::MAX), HASHER.hash(TABLE, &keys[1]).spot());
+    let end = Spot(u64::MAX);
+    let full = HASHER.hash(TABLE, &keys[1]).spot();
     let (seen, first) = scan(&mut bench, &begin, page(full, &keys[..2]));
     let asked = ScanCursor::read(&seen.value).unwrap().hashes;
     assert_eq!((seen.server, asked), (ONE, vec![KeyHash(0)..=KeyHash(HALF)]));

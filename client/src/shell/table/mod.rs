@@ -36,7 +36,8 @@ pub struct Table {
 
 impl Clone for Table {
     fn clone(&self) -> Self {
-        let (shards, name) = (self.shards.clone(), self.name.clone());
+        let shards = self.shards.clone();
+        let name = self.name.clone();
         Self::new(shards, self.id, name, self.deadline)
     }
 }
@@ -111,7 +112,8 @@ impl Table {
         key: impl AsRef<[u8]>,
         ttl: Duration,
     ) -> Result<Option<Object>, Error> {
-        let (table, key) = (self.id, key.as_ref());
+        let table = self.id;
+        let key = key.as_ref();
         read_outcome(self.run(AnyOperation::Touch { table, key, ttl }).await)
     }
 
@@ -144,7 +146,9 @@ impl Table {
         value: impl AsRef<[u8]>,
         reject: Reject,
     ) -> Result<Version, Error> {
-        let (table, key, value) = (self.id, key.as_ref(), value.as_ref());
+        let table = self.id;
+        let key = key.as_ref();
+        let value = value.as_ref();
         let operation = Operation::Write { table, key, value, reject };
         written_outcome(self.run(operation).await)
     }
@@ -163,7 +167,8 @@ impl Table {
         value: impl AsRef<[u8]>,
         ttl: Duration,
     ) -> Result<Version, Error> {
-        let (value, ttl) = (NewValue::Bytes(value.as_ref()), Some(ttl));
+        let value = NewValue::Bytes(value.as_ref());
+        let ttl = Some(ttl);
         self.put(key, NewObject { value, ttl }, Reject::never()).await
     }
 
@@ -180,7 +185,8 @@ impl Table {
         object: NewObject<'_>,
         reject: Reject,
     ) -> Result<Version, Error> {
-        let (table, key) = (self.id, key.as_ref());
+        let table = self.id;
+        let key = key.as_ref();
         let operation = Operation::Put { table, key, object, reject };
         written_outcome(self.run(operation).await)
     }
@@ -216,7 +222,8 @@ impl Table {
         value: NewValue<'_>,
         reject: Reject,
     ) -> Result<Version, Error> {
-        let (table, key) = (self.id, key.as_ref());
+        let table = self.id;
+        let key = key.as_ref();
         let operation = AnyOperation::PutKeepingTtl { table, key, value, reject };
         written_outcome(self.run(operation).await)
     }
@@ -287,7 +294,8 @@ impl Table {
         key: impl AsRef<[u8]>,
         reject: Reject,
     ) -> Result<Option<Version>, Error> {
-        let (table, key) = (self.id, key.as_ref());
+        let table = self.id;
+        let key = key.as_ref();
         removed_outcome(self.run(Operation::Remove { table, key, reject }).await)
     }
 
@@ -302,7 +310,8 @@ impl Table {
     /// Not cancel safe: if the future is dropped, the increment may still be applied, at most once.
     /// Calling again may therefore add `delta` a second time.
     pub async fn increment(&self, key: impl AsRef<[u8]>, delta: i64) -> Result<i64, Error> {
-        let (table, key) = (self.id, key.as_ref());
+        let table = self.id;
+        let key = key.as_ref();
         sum_outcome(self.run(Operation::Increment { table, key, delta }).await)
     }
 
@@ -320,7 +329,8 @@ impl Table {
         delta: i64,
         ttl: Duration,
     ) -> Result<i64, Error> {
-        let (table, key) = (self.id, key.as_ref());
+        let table = self.id;
+        let key = key.as_ref();
         let operation = AnyOperation::IncrementFor { table, key, delta, ttl };
         sum_outcome(self.run(operation).await)
     }

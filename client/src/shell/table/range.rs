@@ -165,7 +165,8 @@ impl Range {
     }
 
     fn fetch(&mut self) -> Pages {
-        let (shard, deadline) = (self.table.shard.clone(), self.table.deadline);
+        let shard = self.table.shard.clone();
+        let deadline = self.table.deadline;
         let all = self.reader.operations(&shard.lock().session);
         Box::pin(
             async move { run_batch(&shard, all.len(), |at| &all[at], |one| one, deadline).await },

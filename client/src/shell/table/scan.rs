@@ -71,7 +71,9 @@ impl Scan {
     }
 
     fn fetch(&self, from: ScanPosition) -> NextPage {
-        let (shard, table, deadline) = (self.shards.next(), self.table, self.deadline);
+        let shard = self.shards.next();
+        let table = self.table;
+        let deadline = self.deadline;
         Box::pin(async move {
             let operation = Operation::Scan { table, from: &from };
             match run_single(&shard, operation.into(), deadline).await? {

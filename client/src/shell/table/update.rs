@@ -44,9 +44,12 @@ impl Table {
         key: impl AsRef<[u8]>,
         mut change: impl FnMut(Option<&Object>) -> Option<V>,
     ) -> Result<Option<Version>, Error> {
-        let (table, key, deadline) = (self.id, key.as_ref(), clock::now() + self.deadline);
+        let table = self.id;
+        let key = key.as_ref();
+        let deadline = clock::now() + self.deadline;
         let left = || deadline.since(clock::now());
-        let (mut pause, mut conflicts) = (Duration::ZERO, 0);
+        let mut pause = Duration::ZERO;
+        let mut conflicts = 0;
         loop {
             let began = clock::now() + pause;
             let read = AnyOperation::ReadLater { table, key, pause };

@@ -57,7 +57,8 @@ pub(super) struct WantedMove {
 
 impl WantedMove {
     fn new(source: &MasterFill, target: &MasterFill, bytes: u64) -> Self {
-        let (from, to) = (source.server, target.server);
+        let from = source.server;
+        let to = target.server;
         Self { from, to, bytes }
     }
 }

@@ -100,7 +100,8 @@ mod tests {
     /// The move after each second with these rates, of three masters that hold 100 MiB each.
     fn moves(seconds: &[[u64; 3]]) -> Vec<Option<(u64, u64, u16)>> {
         let fills = [0, 1, 2].map(|id| master(id, 1 << 30, 100 << 20));
-        let (mut traffic, mut served) = (Traffic::default(), [0; 3]);
+        let mut traffic = Traffic::default();
+        let mut served = [0; 3];
         let after = |(second, rates): (u64, &[u64; 3])| {
             for (id, rate) in rates.iter().enumerate() {
                 served[id] += rate;

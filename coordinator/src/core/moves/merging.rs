@@ -21,11 +21,13 @@ pub(super) struct MergeRound {
 
 impl Coordinator {
     pub(super) fn ask_for_merges(&mut self) {
-        let (map, last) = (self.state.map_version(), &mut self.leader.moves.planner.merging);
+        let map = self.state.map_version();
+        let last = &mut self.leader.moves.planner.merging;
         if last.map == map && self.now < last.again {
             return;
         }
-        (last.map, last.again) = (map, self.now + MERGE_AGAIN);
+        last.map = map;
+        last.again = self.now + MERGE_AGAIN;
         let mut runs: BTreeMap<ServerId, Vec<TabletGrant>> = BTreeMap::new();
         for record in self.state.tables().iter() {
             for run in record.table.tablets.chunk_by(|one, next| one.owner == next.owner) {

@@ -112,7 +112,8 @@ impl Coordinator {
     }
 
     fn advance_move(&mut self, one: &Move) {
-        let (now, id) = (self.now, one.id);
+        let now = self.now;
+        let id = one.id;
         let is_doubted = self.state.moves().doubted().any(|other| other.id == id);
         let known = self.leader.moves.watches.remove(&id);
         let mut watch = known.filter(|watch| watch.stage == one.stage).unwrap_or_else(|| {
@@ -121,7 +122,8 @@ impl Coordinator {
         });
         watch.polls.retain(|server, _| self.state.living(*server).is_ok());
         watch.loser.take_if(|loser| !watch.polls.contains_key(loser));
-        let lagging = (watch.announces)
+        let lagging = watch
+            .announces
             .and_then(|(slot, until)| Some((self.coordinator_without(slot)?, until)));
         let end = match lagging {
             _ if watch.is_proposing => None,
@@ -172,12 +174,14 @@ impl Coordinator {
 
     /// One of a move's masters has answered.
     pub(super) fn move_answered(&mut self, server: ServerId, order: &Move, reply: OrderReply) {
-        let (id, watch) = (order.id, self.leader.moves.watches.get_mut(&order.id));
+        let id = order.id;
+        let watch = self.leader.moves.watches.get_mut(&order.id);
         let Some(watch) = watch.filter(|one| one.stage == order.stage && !one.is_proposing) else {
             return;
         };
         self.dirty = true;
-        let (is_copying, is_target) = (order.stage == MoveStage::Copying, server == order.to);
+        let is_copying = order.stage == MoveStage::Copying;
+        let is_target = server == order.to;
         match reply {
             OrderReply::Done if !is_copying => _ = watch.polls.remove(&server),
             OrderReply::Moving(_) if !is_copying => watch.loser = None,

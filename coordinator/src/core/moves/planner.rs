@@ -103,7 +103,8 @@ impl Coordinator {
         }
         let next_look = self.now + self.heartbeat_interval() * PLAN_HEARTBEATS;
         let planner = &mut self.leader.moves.planner;
-        (planner.next_look, planner.traffic) = (next_look, Traffic::default());
+        planner.next_look = next_look;
+        planner.traffic = Traffic::default();
         planner.live.clear();
     }
 
@@ -133,11 +134,12 @@ impl Coordinator {
         if self.owes_default() {
             return self.propose(&Command::BalanceByDefault, Origin::Own);
         }
-        let (fills, lagging) =
-            (self.fills(), self.coordinator_without(self.leader.moves.planner.slot));
+        let fills = self.fills();
+        let lagging = self.coordinator_without(self.leader.moves.planner.slot);
         let segment_size = self.segment_size();
         let planner = &mut self.leader.moves.planner;
-        (planner.slot, planner.lagging) = (self.consensus.node().decided(), lagging);
+        planner.slot = self.consensus.node().decided();
+        planner.lagging = lagging;
         planner.list = self.state.list_version();
         let Ok(fills) = fills else { return };
         if fills.iter().any(|one| planner.awaited.contains(&one.server)) {
@@ -182,7 +184,8 @@ impl Coordinator {
         if self.state.moves().balancing() == Some(Balancing::Once) {
             return self.propose(&Command::Balanced, Origin::Own);
         }
-        let (now, pause) = (self.now, self.heartbeat_interval() * COUNT_HEARTBEATS);
+        let now = self.now;
+        let pause = self.heartbeat_interval() * COUNT_HEARTBEATS;
         let planner = &mut self.leader.moves.planner;
         if !planner.traffic.count_again(now, pause, shares) {
             return;
@@ -190,7 +193,8 @@ impl Coordinator {
         match planner.traffic.next_move(shares) {
             Some((wanted, per_mille)) if self.may_begin() => {
                 let planner = &mut self.leader.moves.planner;
-                (planner.wanted, planner.is_for_load) = (Some(wanted), true);
+                planner.wanted = Some(wanted);
+                planner.is_for_load = true;
                 let bytes = wanted.bytes;
                 self.order(wanted.from, OrderCommand::OfferHot { per_mille, bytes });
             }
@@ -224,7 +228,8 @@ impl Coordinator {
         } else if self.now < self.leader.holds_crashes_until {
             return Err("the cluster is stopping".to_owned());
         }
-        let (owners, draining) = (self.state.tables().owners(), self.state.moves().draining());
+        let owners = self.state.tables().owners();
+        let draining = self.state.moves().draining();
         let servers = self.state.servers().iter();
         let last = self.state.moves().reports().last();
         let fill = |(server, _)| {
@@ -276,7 +281,8 @@ impl Coordinator {
         match outcome {
             Err(_) if is_limit && was_split && !planner.is_for_load => {
                 planner.settling.cancel();
-                (planner.cut, planner.next_look) = (Cut::BetweenTablets, self.now);
+                planner.cut = Cut::BetweenTablets;
+                planner.next_look = self.now;
                 self.dirty = true;
             }
             Err(why) => self.plan_failed(why.to_string()),
@@ -285,7 +291,8 @@ impl Coordinator {
     }
 
     pub(super) fn report_plans(&self, moves: Vec<MoveReport>) -> MovesReport {
-        let (decided, planner) = (self.state.moves(), &self.leader.moves.planner);
+        let decided = self.state.moves();
+        let planner = &self.leader.moves.planner;
         let fills = self.fills();
         let next =
             |balances| self.shares(fills.as_ref().map_err(Clone::clone)?).next_move(balances);

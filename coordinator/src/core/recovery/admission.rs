@@ -104,7 +104,8 @@ impl RecoveryProgress {
         report: Option<&Heartbeat>,
         round: &mut RecoveryRound<'_>,
     ) {
-        let (view, budget) = (round.view, &mut round.budget);
+        let view = round.view;
+        let budget = &mut round.budget;
         let Some(found) = self.found else { return };
         if !view.is_joined() && view.now < self.since + JOIN_WAIT {
             return self.wait(view, "waiting for servers that are joining".into());
@@ -163,7 +164,8 @@ impl RecoveryProgress {
         self.allotted = Some(allotted);
         let whole = stats.map(|_| Estimate { bytes, objects });
         self.divide_estimate(whole.filter(|_| !is_less), &masters, view);
-        (self.obstacle, self.measured) = (None, None);
+        self.obstacle = None;
+        self.measured = None;
         self.propose_plan(master, &masters, round);
     }
 
@@ -172,7 +174,8 @@ impl RecoveryProgress {
         let is_understood = view.state.cluster_version() >= ProtocolVersion::V13;
         let whole = whole.filter(|_| is_understood && !self.has_failed);
         let part = |share: &Share| {
-            let (bytes, objects) = (share.of(whole?.bytes, all), share.of(whole?.objects, all));
+            let bytes = share.of(whole?.bytes, all);
+            let objects = share.of(whole?.objects, all);
             Some((share.by, Estimate { bytes, objects }))
         };
         self.estimates = all.iter().filter_map(part).collect();

@@ -339,7 +339,8 @@ mod tests {
 
     #[test]
     fn shares_are_as_the_weights_are() {
-        let (gib, table) = (1_u64 << 30, tablet(1, 0, u64::MAX));
+        let gib = 1_u64 << 30;
+        let table = tablet(1, 0, u64::MAX);
         let weights = [gib, 2 * gib, 5 * gib, u64::MAX / 1_000];
         for count in [3, 4] {
             let weigh = |(by, weight): (u64, &u64)| Share { by: ServerId(by), weight: *weight };

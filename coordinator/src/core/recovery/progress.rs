@@ -168,7 +168,8 @@ impl RecoveryProgress {
             // A table was dropped: what is left may fit.
             self.measured = None;
         }
-        (self.down, self.lost) = (down, lost);
+        self.down = down;
+        self.lost = lost;
     }
 
     pub(super) fn follow(&mut self, now: Micros, master: ServerId, state: &State) {

@@ -87,7 +87,8 @@ impl Coordinator {
     #[must_use]
     pub fn power_losses(&self) -> Vec<PowerLoss> {
         let cut = self.recoveries.active.iter().filter_map(|(master, progress)| {
-            let (master, loss) = (*master, progress.missing.clone()?);
+            let master = *master;
+            let loss = progress.missing.clone()?;
             Some(PowerLoss {
                 accept: AcceptedLoss { master, loss },
                 kept_until_us: progress.power_cut?.kept_until.map(|time| time.0),

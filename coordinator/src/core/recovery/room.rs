@@ -31,7 +31,8 @@ fn placeable(free: &[u64], copies: u64) -> u64 {
         let taken: u64 = free.iter().map(|free| *free.min(&segments)).sum();
         taken >= segments * copies
     };
-    let (mut fits, mut over) = (0, free.iter().sum::<u64>() + 1);
+    let mut fits = 0;
+    let mut over = free.iter().sum::<u64>() + 1;
     while over - fits > 1 {
         let middle = fits + (over - fits) / 2;
         if fit(middle) {
@@ -192,7 +193,7 @@ impl<'v> RecoveryView<'v> {
         let servers = self.state.servers().iter();
         let living = servers.filter(|(_, one)| one.roles.master && !one.is_crashed());
         let masters: Vec<ServerId> = living.map(|(id, _)| id).collect();
-        let mut all: Vec<_> = (masters.iter()).filter_map(|by| self.lacks_backups(*by)).collect();
+        let mut all: Vec<_> = masters.iter().filter_map(|by| self.lacks_backups(*by)).collect();
         let known = |id: &ServerId| Some((*id, self.master_stats(*id)?));
         let deaths: Vec<_> = masters.iter().filter_map(known).collect();
         let kinds: [(ShortageKind, DeathImpact<'v>); 3] = [

@@ -115,7 +115,8 @@ impl RecoveryProgress {
         let dead = crashed_log(view.state, master)?;
         let ask = &mut |server, request| round.ask(master, server, request);
         view.note_gone(master, &mut self.gone);
-        let (finder, gone) = (&self.finder, &mut self.gone);
+        let finder = &self.finder;
+        let gone = &mut self.gone;
         let backups = view.living_backups(master);
         let looked = search.look(view.now, &dead, &backups, finder, gone, ask);
         if search.is_listed() {
@@ -124,7 +125,8 @@ impl RecoveryProgress {
         match looked {
             Looked::Waits => {}
             Looked::Stuck(Stuck { why, missing, power_cut }) => {
-                (self.missing, self.power_cut) = (missing, power_cut);
+                self.missing = missing;
+                self.power_cut = power_cut;
                 if let Some(command) = self.accept_power_loss(master, view) {
                     self.end_search();
                     return Some(command);

@@ -53,7 +53,8 @@ impl RecoveryView<'_> {
         gone.backups = self.crashed_backups(master);
         // Each directory counts once, for its last heir. A server that crashed before it learned its
         // id left the former owner's there, so two may name that. The one that is back is the heir.
-        let (away, mut heirs) = (servers.away(), BTreeMap::new());
+        let away = servers.away();
+        let mut heirs = BTreeMap::new();
         for (id, server) in servers.iter() {
             let heir = server.replaces.map(|former| heirs.entry(former).or_insert(id));
             if let Some(heir) = heir.filter(|heir| away.contains(*heir)) {
@@ -63,7 +64,7 @@ impl RecoveryView<'_> {
         let crashed_in = |id: &ServerId| {
             let server = servers.by_id(*id).filter(|_| !heirs.contains_key(id))?;
             let is_last = |former| heirs.get(&former) == Some(id);
-            (server.crashed_in).filter(|_| server.replaces.is_none_or(is_last))
+            server.crashed_in.filter(|_| server.replaces.is_none_or(is_last))
         };
         gone.crashed_in = gone.backups.iter().filter_map(crashed_in).collect();
         gone.has_rebooted = servers.iter().any(|(_, server)| {

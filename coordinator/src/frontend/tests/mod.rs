@@ -50,7 +50,9 @@ fn create() -> Request {
 /// Gives a session all of `bytes`, as a connection does that sends its answers whenever no more is
 /// taken; the most bytes of answers that there ever were, and how much was taken.
 fn largest_out(lab: &mut Lab, session: SessionId, bytes: &[u8]) -> (usize, usize) {
-    let (mut taken, mut largest, now) = (0, 0, lab.now);
+    let mut taken = 0;
+    let mut largest = 0;
+    let now = lab.now;
     loop {
         let mut batch = Batch::new(&bytes[taken..]);
         let mut unsent = 0;
@@ -100,7 +102,8 @@ fn answers_of_one_connection_are_bounded_and_all_are_given() {
 #[test]
 fn the_next_request_is_taken_when_one_is_answered() {
     let mut lab = Lab::new(1);
-    let (full, other) = (lab.session(Party::NONE), lab.session(Party::NONE));
+    let full = lab.session(Party::NONE);
+    let other = lab.session(Party::NONE);
     lab.stuck = true;
     for _ in 0..MAX_UNANSWERED {
         assert!(lab.leads().takes(full, 0));
@@ -142,7 +145,8 @@ fn an_answer_that_fits_no_envelope_is_refused() {
 /// Whether each of two answers on one connection says who the coordinators are, and one on another.
 fn told_of_the_group() -> [bool; 3] {
     let mut lab = Lab::new(3);
-    let (one, other) = (lab.session(Party::NONE), lab.session(Party::NONE));
+    let one = lab.session(Party::NONE);
+    let other = lab.session(Party::NONE);
     [one, one, other].map(|session| {
         let asked = lab.ask(session, &MAP);
         let Some(facts) = lab.told(asked) else {
@@ -248,10 +252,12 @@ fn an_answer_is_not_given_once_the_lease_it_counts_by_has_ended() {
 #[test]
 fn an_answer_goes_to_the_session_that_asked_or_nowhere() {
     let mut lab = Lab::new(1);
-    let (asks, leaves, comes) =
-        (lab.session(Party::NONE), lab.session(Party::NONE), lab.session(Party::NONE));
+    let asks = lab.session(Party::NONE);
+    let leaves = lab.session(Party::NONE);
+    let comes = lab.session(Party::NONE);
     lab.stuck = true;
-    let (kept, lost) = (lab.ask(asks, &LEASE), lab.ask(leaves, &LEASE));
+    let kept = lab.ask(asks, &LEASE);
+    let lost = lab.ask(leaves, &LEASE);
     let now = lab.now;
     lab.leads().close_session(now, leaves);
     let late = lab.session(Party::NONE);

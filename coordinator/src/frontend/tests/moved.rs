@@ -13,7 +13,8 @@ const NOW: Micros = Micros(2_000_000);
 
 /// What the disk has of a coordinator that was alone at `coordinator-1`.
 fn stored() -> Stored {
-    let (mut stored, mut was) = (Stored::default(), core(1, 1));
+    let mut stored = Stored::default();
+    let mut was = core(1, 1);
     while !was.leads() {
         match was.poll_output() {
             Some(CoreOutput::Persist(DiskJob { seq, snapshot: None, records })) => {
@@ -118,12 +119,10 @@ fn a_frontend_that_lacks_a_moved_coordinator_names_its_new_address_and_the_remed
     lab.until(|lab| !lab.frontends[leader].core().leads());
     lab.until(|lab| lab.frontends[leader].why_no_leader().is_some());
     let said = lab.frontends[leader].why_no_leader().unwrap();
-    let (from, flag) = (
-        format!(
-            "coordinator {moved} connects from elsewhere, but does not answer at coordinator-{moved}"
-        ),
-        format!("restart coordinator {} with {moved}=elsewhere", leader + 1),
+    let from = format!(
+        "coordinator {moved} connects from elsewhere, but does not answer at coordinator-{moved}"
     );
+    let flag = format!("restart coordinator {} with {moved}=elsewhere", leader + 1);
     for part in ["2 of the 3", &from, &flag] {
         assert!(said.contains(part), "{said}");
     }

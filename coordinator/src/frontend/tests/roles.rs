@@ -54,7 +54,8 @@ fn what_a_role_may_not_ask_is_refused() {
 #[test]
 fn nobody_blocks_itself_so_that_an_operator_is_left() {
     let mut lab = Lab::new(3);
-    let (one, two) = (Holder::User("one".into()), Holder::User("two".into()));
+    let one = Holder::User("one".into());
+    let two = Holder::User("two".into());
     for (role, who, blocked, may) in [
         (Role::Client, &two, true, false),
         (Role::Operator, &one, true, false),
@@ -78,7 +79,8 @@ fn no_server_speaks_for_another() {
         let Request::Enlist(mut enlist) = lab::enlist(nonce, vec![format!("at-{nonce}")]) else {
             unreachable!("it enlists")
         };
-        (enlist.name, enlist.replaces) = (Some(name.to_owned()), replaces);
+        enlist.name = Some(name.to_owned());
+        enlist.replaces = replaces;
         let asked = lab.ask(sessions[session], &Request::Enlist(enlist));
         match lab.answer(asked) {
             Some((_, Answer::EnlistedWithDomains { server, .. })) => Some(server),

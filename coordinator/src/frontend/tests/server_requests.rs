@@ -104,7 +104,8 @@ pub(super) fn a_question_that_is_lost_is_asked_again() {
 
 /// Fills the queue of orders to a server.
 fn crowd(lab: &mut Lab, server: ServerId) {
-    let (now, frontend) = (lab.now, lab.leads());
+    let now = lab.now;
+    let frontend = lab.leads();
     let addresses = frontend.core().state().living(server).unwrap().addresses.clone();
     let probe = Order { ballot: frontend.core().ballot(), command: OrderCommand::Probe };
     for _ in 0..100 {
@@ -156,7 +157,8 @@ pub(super) fn an_order_without_room_leaves_as_soon_as_there_is_room() {
 #[test]
 fn there_is_no_connection_to_a_server_that_is_declared_crashed() {
     let mut lab = Lab::new(1);
-    let (dead, other) = (lab.join(1), lab.join(2));
+    let dead = lab.join(1);
+    let other = lab.join(2);
     lab.until(|lab| lab.servers.len() == 2);
     let mut frontend_keys =
         lab.leads().server_requests.outbound().keys().copied().collect::<Vec<_>>();

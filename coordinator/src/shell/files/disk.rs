@@ -148,7 +148,8 @@ impl Directory {
 
     /// Replaces a file atomically and durably.
     pub(super) fn rename(&self, from: &str, to: &str) -> Result<(), FilesError> {
-        let (from, to) = (self.path.join(from), self.path.join(to));
+        let from = self.path.join(from);
+        let to = self.path.join(to);
         let renamed = atomic_step(|| std::fs::rename(&from, &to));
         io_at(&from, renamed.and_then(|()| sync(|| self.file.sync_all())))
     }

@@ -233,7 +233,8 @@ impl Files {
         self.directory.rename(SNAPSHOT_NEW, SNAPSHOT)?;
         self.journal = InPlace::new(path, journal);
         self.last = index + records.len() as u64;
-        (self.end, self.space) = (end as u64, bytes.len() as u64);
+        self.end = end as u64;
+        self.space = bytes.len() as u64;
         Ok(())
     }
 

@@ -19,7 +19,8 @@ fn a_floor_is_recorded_when_it_changed_and_only_then() {
 #[test]
 fn a_server_speaks_for_itself_only() {
     let mut world = World::alone();
-    let (one, other) = (world.up(1), world.up(2));
+    let one = world.up(1);
+    let other = world.up(2);
     let record = |master| Request::RecordEpoch {
         master,
         segment: SegmentId(1),
@@ -67,7 +68,8 @@ fn no_server_deposes_a_leader_by_itself() {
 #[test]
 fn a_client_lease_lasts_while_it_is_renewed() {
     let mut world = World::alone();
-    let (lease, left) = (world.lease(1), world.lease(2));
+    let lease = world.lease(1);
+    let left = world.lease(2);
     let length = CLIENT_LEASE.as_millis() as u64;
     world.run(length / 2);
     assert_eq!(world.answer(Request::RenewClientLease { lease }), Answer::Noted);

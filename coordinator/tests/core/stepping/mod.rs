@@ -223,7 +223,8 @@ fn a_table_is_dropped_when_every_owner_has_let_go() {
     world.restart();
     world.run(100);
     assert!(world.orders(is_drop).iter().all(|(server, _)| *server == servers[1]));
-    let (dropped, created) = (world.drop_table("t"), (created, world.create("t")).1);
+    let dropped = world.drop_table("t");
+    let created = (created, world.create("t")).1;
     world.tell(servers[1], &orders[1].1, OrderReply::Done);
     assert_eq!(world.given(dropped), Some(Answer::Dropped));
     world.obey(ALONE, is_take);
@@ -234,7 +235,8 @@ fn a_table_is_dropped_when_every_owner_has_let_go() {
 #[test]
 fn a_dropped_table_of_a_crashed_owner_waits_for_its_fence() {
     let mut world = World::alone();
-    let (dead, other) = (world.up(1), world.up(2));
+    let dead = world.up(1);
+    let other = world.up(2);
     world.create("t");
     world.obey(ALONE, is_take);
     world.alive.remove(&dead);
@@ -281,7 +283,8 @@ fn a_take_that_comes_after_the_drop_is_undone() {
 #[test]
 fn a_silent_server_is_probed_and_declared_crashed() {
     let mut world = World::alone();
-    let (silent, other) = (world.up(1), world.up(2));
+    let silent = world.up(1);
+    let other = world.up(2);
     world.create("t");
     world.obey(ALONE, is_take);
     world.alive.remove(&silent);

@@ -83,8 +83,11 @@ impl Segment {
 
     fn replica(&self, length: usize, epoch: u32, closed: bool) -> Replica {
         let Log { cluster, master, key, boot } = self.log;
-        let (segment, kind, bytes) = (self.id, SegmentKind::Head, &self.bytes[..length]);
-        let (length, epoch) = (length as u32, ReplicationEpoch(epoch));
+        let segment = self.id;
+        let kind = SegmentKind::Head;
+        let bytes = &self.bytes[..length];
+        let length = length as u32;
+        let epoch = ReplicationEpoch(epoch);
         let claim = match closed {
             true => Claim::closed(cluster, master, segment, kind, length),
             false => Claim { cluster, master, segment, kind, epoch, length, closed },

@@ -211,7 +211,8 @@ impl World {
 
     pub fn start(&mut self, peer: u32) {
         self.lives += 1;
-        let (now, config) = (self.now, self.config(peer));
+        let now = self.now;
+        let config = self.config(peer);
         let machine = self.machine(peer);
         machine.orders.clear();
         machine.core = Some(Coordinator::new(now, config, machine.disk.clone()).unwrap());

@@ -28,7 +28,8 @@ impl World {
     }
 
     fn take(&mut self, peer: u32, output: CoreOutput) {
-        let (now, alone) = (self.now, self.is_alone());
+        let now = self.now;
+        let alone = self.is_alone();
         let cut = self.cut.contains(&peer);
         let machine = self.machines.get_mut(&peer).unwrap();
         let core = machine.core.as_ref().expect("it runs");

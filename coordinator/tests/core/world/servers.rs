@@ -192,7 +192,7 @@ impl World {
         let reply = match &fake.behaviour {
             Behaviour::Cannot(why) => OrderReply::CannotRecover(why.clone()),
             Behaviour::CannotProve(segment)
-                if !(recovery.given_up.iter().flatten()).any(|one| one == segment) =>
+                if !recovery.given_up.iter().flatten().any(|one| one == segment) =>
             {
                 OrderReply::CannotProve {
                     segments: vec![*segment],

@@ -82,7 +82,7 @@ impl StagedFiles {
 
 /// Writes the future contents of `path` into a temporary file in `directory`.
 fn stage(directory: &Path, path: &Path, text: &str) -> io::Result<NamedTempFile> {
-    let mut file = (Builder::new().prefix(TEMPORARY_PREFIX)).tempfile_in(directory)?;
+    let mut file = Builder::new().prefix(TEMPORARY_PREFIX).tempfile_in(directory)?;
     if let Some(old) = if_there(fs::metadata(path))? {
         // Root may renew the certificate of a process that runs as another user.
         fchown(&file, Some(old.uid()), Some(old.gid()))?;

@@ -156,7 +156,7 @@ fn warn_of_machine(args: &UpArgs, frames: &Path) {
     match &args.data {
         Some(data) => args.disk.warn_if_in_memory(data),
         None if machine::is_in_memory(frames) => {
-            (args.disk).warn_of_no_effect("the frames are on no disk without --data");
+            args.disk.warn_of_no_effect("the frames are on no disk without --data");
         }
         None => {}
     }
@@ -368,7 +368,8 @@ fn makes_cluster(args: &UpArgs) -> Result<bool, Failure> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(true),
         entries => entries.map_err(unreadable)?,
     };
-    let (mut journals, mut frames) = (false, false);
+    let mut journals = false;
+    let mut frames = false;
     for entry in entries {
         let path = entry.map_err(unreadable)?.path();
         let name = path.file_name().and_then(|name| name.to_str());

@@ -44,7 +44,7 @@ impl<O: PartialEq> Conversation<O> {
 
     fn find(&self, peer: usize, correlation: u64) -> Option<usize> {
         let is = |sent: Sent| (sent.peer, sent.correlation) == (peer, correlation);
-        let found = (self.asks.iter()).position(|ask| ask.sent.is_some_and(is));
+        let found = self.asks.iter().position(|ask| ask.sent.is_some_and(is));
         if mutants::TAKE_OLD_CORRELATION.is_planted() {
             return found.or_else(|| self.asks.iter().position(|ask| ask.unsettled > 0));
         }

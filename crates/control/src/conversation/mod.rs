@@ -159,7 +159,7 @@ impl<O: PartialEq> Conversation<O> {
     /// The index of the next request to send.
     fn due(&self, now: Micros) -> Option<usize> {
         let has_room = self.sequences.span() < MAX_MUTATIONS_SENT;
-        (self.asks.iter()).position(|ask| ask.is_due(now, self.sequencing, has_room))
+        self.asks.iter().position(|ask| ask.is_due(now, self.sequencing, has_room))
     }
 
     /// The correlation of the next request.
@@ -317,7 +317,7 @@ impl<O: PartialEq> Conversation<O> {
     /// When [`Conversation::handle_tick`] has something to do, or something is due.
     #[must_use]
     pub fn next_timeout(&self) -> Option<Micros> {
-        let peers = (self.peers.next_timeout()).filter(|_| !self.asks.is_empty());
+        let peers = self.peers.next_timeout().filter(|_| !self.asks.is_empty());
         let asks = self.asks.iter().flat_map(|ask| {
             let waits = ask.sent.is_none() && ask.not_before > Micros(0);
             [ask.silent_at(), ask.again_at(), waits.then_some(ask.not_before), ask.deadline]

@@ -380,7 +380,8 @@ impl Peers {
         if late {
             self.give_up(now, self.current, "no connection in time");
         } else if let Some((_, rival)) = self.rival().filter(|(from, _)| *from <= now) {
-            (self.current, self.turn) = (rival, rival);
+            self.current = rival;
+            self.turn = rival;
         }
         late
     }

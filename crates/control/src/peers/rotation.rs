@@ -77,7 +77,8 @@ impl Peers {
     }
 
     fn take_turn(&mut self, now: Micros) -> usize {
-        let (count, wide) = (self.all.len(), self.none_answers());
+        let count = self.all.len();
+        let wide = self.none_answers();
         let last = self.all.iter().position(|peer| peer.number == self.turn);
         let in_order = (1..=count).map(|step| &self.all[(last.unwrap_or(0) + step) % count]);
         let others = in_order.filter(|peer| peer.number != self.current);
@@ -115,10 +116,13 @@ impl Peers {
         if self.last_error.is_none() && self.left == 0 && self.rests == 0 {
             return;
         }
-        (self.left, self.rests, self.answered) = (0, 0, false);
+        self.left = 0;
+        self.rests = 0;
+        self.answered = false;
         self.last_error = None;
         for peer in &mut self.all {
-            (peer.last_error, peer.silent) = (None, false);
+            peer.last_error = None;
+            peer.silent = false;
         }
     }
 }

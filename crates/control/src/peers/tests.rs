@@ -65,7 +65,8 @@ fn an_answer_from_before_is_no_reason_to_leave_the_present_one() {
 #[test]
 fn a_new_process_asks_the_coordinator_that_is_connected_first() {
     for first in [0, 1] {
-        let (mut peers, later) = (peers(), NOW + HEAD_START);
+        let mut peers = peers();
+        let later = NOW + HEAD_START;
         assert_eq!(peers.ready(NOW), Some(0));
         peers.connecting(0);
         assert_eq!(peers.next_timeout(), Some(later));
@@ -101,7 +102,8 @@ fn the_last_error_names_what_each_coordinator_said() {
 #[test]
 fn rests_grow_while_none_answers_and_stay_short_while_some_do() {
     for (answers, longest) in [(false, LONGEST_REST), (true, ELECTION_REST)] {
-        let (mut peers, mut now) = (peers(), NOW);
+        let mut peers = peers();
+        let mut now = NOW;
         let mut rests = Vec::new();
         while rests.len() < 12 {
             let current = peers.current();

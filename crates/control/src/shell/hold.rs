@@ -34,7 +34,8 @@ impl CrashHold {
     /// Asks the coordinators at `addresses`, and those that they name, on the current runtime.
     #[must_use]
     pub fn start(addresses: Vec<Address>, identity: Identity) -> Self {
-        let (granted, mut task) = (Arc::new(SetOnce::new()), JoinSet::new());
+        let granted = Arc::new(SetOnce::new());
+        let mut task = JoinSet::new();
         task.spawn(ask_all(addresses, identity, granted.clone()));
         Self { granted, _task: task }
     }
@@ -48,7 +49,8 @@ impl CrashHold {
 
 async fn ask_all(mut addresses: Vec<Address>, identity: Identity, granted: Arc<SetOnce<()>>) {
     let (tell, mut told) = mpsc::channel(1);
-    let (mut known, mut asking) = (BTreeSet::new(), JoinSet::new());
+    let mut known = BTreeSet::new();
+    let mut asking = JoinSet::new();
     loop {
         for address in addresses {
             if known.len() < MAX_ASKED && known.insert(address.to_string()) {

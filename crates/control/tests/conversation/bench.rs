@@ -142,12 +142,14 @@ pub(crate) fn led(round: u64, answer: Answer) -> Response {
 }
 
 pub(crate) fn create() -> Request {
-    let (name, once) = ("t".into(), None);
+    let name = "t".into();
+    let once = None;
     Request::CreateTable { name, once }
 }
 
 pub(crate) fn drop_table() -> Request {
-    let (name, once) = ("t".into(), None);
+    let name = "t".into();
+    let once = None;
     Request::DropTable { name, once }
 }
 

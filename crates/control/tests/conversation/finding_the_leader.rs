@@ -233,7 +233,8 @@ fn an_answer_says_when_it_was_asked_and_under_which_ballot() {
 #[test]
 fn a_question_that_is_not_answered_did_nothing() {
     let mut bench = Bench::leased(1);
-    let (sent, unsent) = (bench.ask(Request::Status), bench.ask(create()));
+    let sent = bench.ask(Request::Status);
+    let unsent = bench.ask(create());
     bench.asked();
     bench.break_link(0);
     bench.talk.connecting(0);

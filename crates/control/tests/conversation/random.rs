@@ -156,7 +156,8 @@ impl World {
             let known = ListVersion(owner);
             Request::Servers { known }
         } else {
-            let (name, once) = (owner.to_string(), None);
+            let name = owner.to_string();
+            let once = None;
             Request::CreateTable { name, once }
         };
         let deadline = self.now + Duration::from_millis(1 + self.below(4_000) as u64);

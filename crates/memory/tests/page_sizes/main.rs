@@ -78,7 +78,7 @@ fn a_slot_that_is_given_back_takes_nothing_of_its_neighbours() {
             let memory = SegmentMemory::new(3, size).unwrap();
             let bytes = vec![7; size];
             let mut slots = [(); 3].map(|()| memory.claim().unwrap());
-            (slots.iter_mut()).for_each(|slot| slot.append(&bytes).unwrap());
+            slots.iter_mut().for_each(|slot| slot.append(&bytes).unwrap());
             let [before, middle, after] = slots;
             memory.free(middle.close());
             // It is free when an epoch or two have passed.

@@ -229,7 +229,8 @@ impl Metrics {
         }
         self.seconds("disk_lag", "Age of the oldest write that is not synced")
             .set(each(|disk| disk.lag_us));
-        let (mut states, mut limits) = (Vec::new(), Vec::new());
+        let mut states = Vec::new();
+        let mut limits = Vec::new();
         for (of, disk) in all() {
             let with = |name, value: &str| [of.clone(), label(name, &value)].concat();
             states.extend(disks::STATES.map(|state| {

@@ -84,7 +84,8 @@ impl EncodeMetric for Histograms {
             // The encoder writes the largest number as infinity.
             let bounds =
                 LATENCY_BOUNDS_US.iter().map(|us| *us as f64 / MICROS).chain([f64::INFINITY]);
-            let (sum, count) = (*sum_us as f64 / MICROS, buckets.iter().sum());
+            let sum = *sum_us as f64 / MICROS;
+            let count = buckets.iter().sum();
             let buckets = Vec::from_iter(bounds.zip(buckets.iter().copied()));
             encoder
                 .encode_family(labels)?
@@ -251,7 +252,8 @@ mod tests {
         let mut metrics = Metrics::of_process();
         metrics.seconds("cleaner_waited", "Time").set([(label("server", &7), 500_000)]);
         let mut buckets = vec![0; LATENCY_BOUNDS_US.len() + 1];
-        (buckets[1], buckets[LATENCY_BOUNDS_US.len()]) = (3, 1);
+        buckets[1] = 3;
+        buckets[LATENCY_BOUNDS_US.len()] = 1;
         let latencies = Latencies { buckets, sum_us: 11_000_000 };
         metrics.histograms("took", "Time", vec![(label("kind", &"read"), latencies)]);
         assert_has(

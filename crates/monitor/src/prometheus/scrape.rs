@@ -68,8 +68,9 @@ pub fn front(process: &Process, report: &FrontReport) -> Result<String, fmt::Err
         .set(commands.map(|(name, count)| (label("command", name), *count)));
     metrics
         .counter("resp_errors", "Errors by their first words")
-        .set((report.errors.iter()).map(|(code, count)| (label("code", code), *count)));
-    let (buckets, sum_us) = (report.durations.into(), report.duration_us);
+        .set(report.errors.iter().map(|(code, count)| (label("code", code), *count)));
+    let buckets = report.durations.into();
+    let sum_us = report.duration_us;
     let all = vec![(label("role", &process.role), Latencies { buckets, sum_us })];
     metrics.histograms("resp_command_duration", "From a command's turn to its reply", all);
     metrics.single("resp_connections", "Open connections of Redis clients", report.connections);
@@ -142,7 +143,8 @@ impl Metrics {
     }
 
     fn paxos(&mut self, id: u64, group: &GroupReport) {
-        let (own, counters) = (|value| [(label("coordinator", &id), value)], &group.counters);
+        let own = |value| [(label("coordinator", &id), value)];
+        let counters = &group.counters;
         self.count("paxos_leads", "1 while this coordinator leads").set(own(group.leads.into()));
         self.count("paxos_applied_slot", "Last slot that it has applied").set(own(group.applied));
         for (name, help, value) in [

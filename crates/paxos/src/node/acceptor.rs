@@ -45,7 +45,8 @@ impl Acceptor {
 
     /// One page of what was accepted from `from` on, and where the next begins.
     pub(super) fn report(&self, from: Slot, page_bytes: usize) -> (Vec<Reported>, Option<Slot>) {
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         for (slot, accepted) in self.log.range(from..) {
             bytes += accepted.entry.size();
             if bytes > page_bytes && !page.is_empty() {

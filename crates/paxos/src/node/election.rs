@@ -36,7 +36,7 @@ impl Node {
     /// paused, and messages of the leader may still be unread. Returns whether it postponed.
     fn postpone_after_pause(&mut self) -> bool {
         let heartbeat = self.setup.timing.heartbeat;
-        let late = (self.election_due).is_some_and(|due| self.now.since(due) > heartbeat);
+        let late = self.election_due.is_some_and(|due| self.now.since(due) > heartbeat);
         let follows = matches!(self.role, NodeRole::Follower) && self.leader.is_some();
         if !late || !follows || self.overslept {
             return false;

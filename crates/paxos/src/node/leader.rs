@@ -128,7 +128,9 @@ impl Leader {
 
     /// The commands of the next slot, if any wait.
     pub(super) fn batch(&mut self) -> Option<(Entry, Vec<Token>)> {
-        let (mut commands, mut tokens, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut commands = Vec::new();
+        let mut tokens = Vec::new();
+        let mut bytes = 0;
         while let Some((command, _)) = self.waiting.front() {
             bytes += command.len();
             let full = commands.len() >= MAX_BATCH || bytes > MAX_BATCH_BYTES;

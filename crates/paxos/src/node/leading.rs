@@ -162,7 +162,8 @@ impl Node {
     }
 
     pub(super) fn leading_timeout(&mut self) {
-        let (now, timing) = (self.now, self.setup.timing);
+        let now = self.now;
+        let timing = self.setup.timing;
         self.discount_pause();
         let NodeRole::Leading(leader) = &mut self.role else {
             return;
@@ -191,7 +192,7 @@ impl Node {
     /// Sends the group to silent members. A member with an older group or a lost disk may hear this
     /// leader but not know its address.
     fn tell_the_silent(&mut self) {
-        let changed = (self.group.as_ref()).is_some_and(|group| group.generation > 0);
+        let changed = self.group.as_ref().is_some_and(|group| group.generation > 0);
         let is_silent = |peer: &PeerId| self.is_silent(*peer);
         let silent: Vec<PeerId> = self.others().into_iter().filter(is_silent).collect();
         if changed {

@@ -124,7 +124,8 @@ impl Node {
     }
 
     fn page_from(&self, first: Slot) -> Vec<(Ballot, Entry)> {
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         if first > self.learning.decided {
             return entries;
         }

@@ -87,7 +87,7 @@ impl Node {
         if by != out && group.member(by).is_some() {
             return Err(ReplaceError::NoLearner(by));
         }
-        let learner = (self.learners.get_mut(&by)).ok_or(ReplaceError::NoLearner(by))?;
+        let learner = self.learners.get_mut(&by).ok_or(ReplaceError::NoLearner(by))?;
         learner.wanted = true;
         let behind = self.learning.decided.0.saturating_sub(learner.decided.0);
         if behind > self.sizes.caught_up {

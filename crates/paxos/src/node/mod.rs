@@ -294,7 +294,8 @@ impl Node {
     }
 
     fn message(&mut self, envelope: Envelope) {
-        let (from, incarnation) = (envelope.from, envelope.incarnation);
+        let from = envelope.from;
+        let incarnation = envelope.incarnation;
         if self.is_out_of_reach(&envelope.body) {
             return;
         }

@@ -89,7 +89,8 @@ impl Lab {
     }
 
     pub(crate) fn start(&mut self, id: u32) {
-        let (now, sizes) = (Time(self.now), self.sizes);
+        let now = Time(self.now);
+        let sizes = self.sizes;
         let peer = self.peers.get_mut(&id).unwrap();
         let setup = Setup {
             me: PeerId(id),

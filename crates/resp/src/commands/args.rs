@@ -125,7 +125,8 @@ impl<'r> Args<'r> {
     /// The keys, the end and the count of `LMPOP` and `ZMPOP`. `ends` names the two ends.
     pub(super) fn multi_pop(mut self, ends: [&str; 2]) -> Ran<(&'r [Bytes], bool, u64)> {
         let count = self.at_least(1, "numkeys should be greater than 0")?;
-        let (keys, is_second) = (self.words(count, SYNTAX)?, self.either(ends[0], ends[1])?);
+        let keys = self.words(count, SYNTAX)?;
+        let is_second = self.either(ends[0], ends[1])?;
         let count = match self.takes("count") {
             true => self.at_least(1, "count should be greater than 0")?,
             false => 1,

@@ -31,7 +31,9 @@ pub(super) fn invalid_time(args: &Args<'_>) -> Stop {
 }
 
 pub(super) fn expire(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let (key, mut time, mut given) = (args.word()?, args, [false; 4]);
+    let key = args.word()?;
+    let mut time = args;
+    let mut given = [false; 4];
     for word in &args.rest[1..] {
         let at = ["nx", "xx", "gt", "lt"]
             .iter()

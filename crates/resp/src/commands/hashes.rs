@@ -31,7 +31,8 @@ fn update(
 
 /// Also `HMSET` and `HSETNX`.
 pub(super) fn hset(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let (key, pairs) = (args.word()?, args.pairs()?);
+    let key = args.word()?;
+    let pairs = args.pairs()?;
     let mut hash = Collection::open(keyspace, key, KeyType::Hash)?;
     let before = hash.len();
     hash.get_all(keyspace, pairs.iter().map(|[field, _]| field))?;
@@ -67,7 +68,9 @@ pub(super) fn hgetall(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 }
 
 pub(super) fn hincrby(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let (key, field, mut total) = (args.word()?, args.word()?, args.integer()?);
+    let key = args.word()?;
+    let field = args.word()?;
+    let mut total = args.integer()?;
     let mut hash = Collection::open(keyspace, key, KeyType::Hash)?;
     update(keyspace, &mut hash, field, |old| {
         total = sum(
@@ -80,7 +83,10 @@ pub(super) fn hincrby(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 }
 
 pub(super) fn hincrbyfloat(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let (key, field, amount, mut total) = (args.word()?, args.word()?, args.word()?, None);
+    let key = args.word()?;
+    let field = args.word()?;
+    let amount = args.word()?;
+    let mut total = None;
     if float(amount).ok_or(NOT_A_FLOAT)?.is_infinite() {
         return Err("value is NaN or Infinity".into());
     }

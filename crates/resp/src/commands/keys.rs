@@ -36,7 +36,9 @@ pub(super) fn kind(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 }
 
 pub(super) fn rename(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let (from, to, overwrites) = (args.word()?, args.word()?, args.name == "rename");
+    let from = args.word()?;
+    let to = args.word()?;
+    let overwrites = args.name == "rename";
     let object = keyspace.get(from)?.ok_or("no such key")?;
     let is_done = from != to && (overwrites || keyspace.get(to)?.is_none());
     if is_done {
@@ -75,7 +77,10 @@ fn copy_to(
 }
 
 pub(super) fn copy(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let (from, to, mut db, mut replaces) = (args.word()?, args.word()?, keyspace.db, false);
+    let from = args.word()?;
+    let to = args.word()?;
+    let mut db = keyspace.db;
+    let mut replaces = false;
     while let Some(option) = args.option() {
         match option.as_str() {
             "db" => db = args.db()?,
@@ -87,7 +92,8 @@ pub(super) fn copy(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 }
 
 pub(super) fn move_key(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let (key, db) = (args.word()?, args.db()?);
+    let key = args.word()?;
+    let db = args.db()?;
     let is_moved = copy_to(keyspace, key, (db, key), false)?;
     if is_moved {
         keyspace.set(key, None)?;

@@ -22,11 +22,14 @@ fn common(keyspace: &mut Keyspace, one: &[u8], other: &[u8]) -> Ran<Vec<[usize; 
             };
         }
     }
-    let (mut row, mut column, mut places) = (one.len(), other.len(), Vec::new());
+    let mut row = one.len();
+    let mut column = other.len();
+    let mut places = Vec::new();
     while row > 0 && column > 0 {
         let at = row * width + column;
         if one[row - 1] == other[column - 1] {
-            (row, column) = (row - 1, column - 1);
+            row = row - 1;
+            column = column - 1;
             places.push([row, column]);
         } else if lengths[at - width] > lengths[at - 1] {
             row -= 1;
@@ -46,8 +49,12 @@ pub(super) fn lcs(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
                 .unwrap_or_default(),
         )
     };
-    let (one, other) = (string()?, string()?);
-    let (mut counts, mut locates, mut has_lengths, mut shortest) = (false, false, false, 0);
+    let one = string()?;
+    let other = string()?;
+    let mut counts = false;
+    let mut locates = false;
+    let mut has_lengths = false;
+    let mut shortest = 0;
     while let Some(option) = args.option() {
         match option.as_str() {
             "len" => counts = true,

@@ -37,7 +37,8 @@ fn pop_from(
     is_right: bool,
     count: u64,
 ) -> Ran<Vec<Bytes>> {
-    let (len, count) = (list.len(), count.min(list.len()));
+    let len = list.len();
+    let count = count.min(list.len());
     let mut taken =
         list.splice(keyspace, if is_right { len - count..len } else { 0..count }, Vec::new())?;
     if is_right {
@@ -54,7 +55,10 @@ fn search(
     (is_right, most): (bool, u64),
     count: u64,
 ) -> Ran<Vec<u64>> {
-    let (len, most, mut done, mut found) = (list.len(), most.min(list.len()), 0, Vec::new());
+    let len = list.len();
+    let most = most.min(list.len());
+    let mut done = 0;
+    let mut found = Vec::new();
     while done < most && (found.len() as u64) < count {
         let until = most.min(FIRST_SEARCHED.max(4 * done));
         let ranks = if is_right { len - until..len - done } else { done..until };
@@ -84,7 +88,8 @@ pub(super) fn pop(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     if args.rest.len() > 2 {
         return Err(args.wrong_arity());
     }
-    let (key, count) = (args.word()?, args.last_count()?);
+    let key = args.word()?;
+    let count = args.last_count()?;
     let list = Collection::open(keyspace, key, KeyType::List)?;
     let is_absent = list.len() == 0;
     let mut taken = pop_from(keyspace, list, args.name == "rpop", count.unwrap_or(1))?;
@@ -111,7 +116,8 @@ pub(super) fn lmpop(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
 
 /// Also `RPOPLPUSH`.
 pub(super) fn lmove(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let (from, to) = (args.word()?, args.word()?);
+    let from = args.word()?;
+    let to = args.word()?;
     let (from_right, to_right) = match args.name {
         "lmove" => (args.either("left", "right")?, args.either("left", "right")?),
         _ => (true, false),
@@ -131,7 +137,9 @@ pub(super) fn lmove(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 }
 
 pub(super) fn lrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let (key, start, stop) = (args.word()?, args.integer()?, args.integer()?);
+    let key = args.word()?;
+    let start = args.integer()?;
+    let stop = args.integer()?;
     let mut list = Collection::open(keyspace, key, KeyType::List)?;
     let found = list.range(keyspace, ranks(start, stop, list.len()))?;
     Ok(Reply::list(found.into_iter().map(|one| one.value)))
@@ -155,9 +163,12 @@ pub(super) fn lset(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 }
 
 pub(super) fn ltrim(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let (key, start, stop) = (args.word()?, args.integer()?, args.integer()?);
+    let key = args.word()?;
+    let start = args.integer()?;
+    let stop = args.integer()?;
     let mut list = Collection::open(keyspace, key, KeyType::List)?;
-    let (len, kept) = (list.len(), ranks(start, stop, list.len()));
+    let len = list.len();
+    let kept = ranks(start, stop, list.len());
     if kept.is_empty() || (kept.end - kept.start < len.div_ceil(2) && !keyspace.is_frugal) {
         let kept = list.range(keyspace, kept)?;
         list.clear();
@@ -170,12 +181,15 @@ pub(super) fn ltrim(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 }
 
 pub(super) fn linsert(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let (key, is_after, pivot) = (args.word()?, args.either("before", "after")?, args.word()?);
+    let key = args.word()?;
+    let is_after = args.either("before", "after")?;
+    let pivot = args.word()?;
     let mut list = Collection::open(keyspace, key, KeyType::List)?;
     let Some(at) = search(keyspace, &mut list, pivot, (false, u64::MAX), 1)?.pop() else {
         return Ok(Reply::Integer(-i64::from(list.len() > 0)));
     };
-    let (at, len) = (at + u64::from(is_after), list.len() + 1);
+    let at = at + u64::from(is_after);
+    let len = list.len() + 1;
     list.splice(keyspace, at..at, entries(args.rest))?;
     list.save(keyspace).map(|()| len.into())
 }
@@ -186,7 +200,9 @@ fn or_all(count: u64) -> u64 {
 }
 
 pub(super) fn lrem(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let (key, count, element) = (args.word()?, args.integer()?, args.word()?);
+    let key = args.word()?;
+    let count = args.integer()?;
+    let element = args.word()?;
     let mut list = Collection::open(keyspace, key, KeyType::List)?;
     let mut found =
         search(keyspace, &mut list, element, (count < 0, u64::MAX), or_all(count.unsigned_abs()))?;
@@ -199,8 +215,11 @@ pub(super) fn lrem(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 
 pub(super) fn lpos(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     const NO_RANK: &str = "RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to start from the end of the list";
-    let (key, element, mut rank, mut count, mut most) =
-        (args.word()?, args.word()?, 1, None, u64::MAX);
+    let key = args.word()?;
+    let element = args.word()?;
+    let mut rank = 1;
+    let mut count = None;
+    let mut most = u64::MAX;
     while let Some(option) = args.option() {
         match option.as_str() {
             "rank" => {
@@ -214,8 +233,8 @@ pub(super) fn lpos(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     if rank == i64::MIN {
         return Err("value is out of range".into());
     }
-    let (mut list, skipped) =
-        (Collection::open(keyspace, key, KeyType::List)?, rank.unsigned_abs() - 1);
+    let mut list = Collection::open(keyspace, key, KeyType::List)?;
+    let skipped = rank.unsigned_abs() - 1;
     let found = search(
         keyspace,
         &mut list,

@@ -121,7 +121,8 @@ fn fitting(keyspace: &mut Keyspace, members: Vec<Entry>, pattern: &Pattern) -> R
 }
 
 pub(super) fn scan(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let (kind, mut collection) = (kind_of(&args), open(keyspace, &mut args)?);
+    let kind = kind_of(&args);
+    let mut collection = open(keyspace, &mut args)?;
     let options = ScanOptions::read(args)?;
     let (mut found, next) = collection.scan(keyspace, options.cursor, options.count)?;
     if let Some(pattern) = &options.pattern {
@@ -177,7 +178,8 @@ pub(super) fn sample(
 
 /// `HRANDFIELD`, `SRANDMEMBER` and `ZRANDMEMBER`.
 pub(super) fn random(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let (kind, key) = (kind_of(&args), args.word()?);
+    let kind = kind_of(&args);
+    let key = args.word()?;
     let count = (!args.rest.is_empty()).then(|| args.integer()).transpose()?;
     let has_values = match kind {
         KeyType::Hash => args.takes("withvalues"),

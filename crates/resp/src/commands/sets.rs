@@ -46,7 +46,8 @@ pub(super) fn smembers(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 
 pub(super) fn spop(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     Args { rest: args.rest.get(2..).unwrap_or_default(), ..args }.end()?;
-    let (key, count) = (args.word()?, args.last_count()?);
+    let key = args.word()?;
+    let count = args.last_count()?;
     let mut set = Collection::open(keyspace, key, KeyType::Set)?;
     let mut taken = sample(keyspace, &mut set, count.unwrap_or(1) as i64)?;
     if taken.len() as u64 == set.len() {
@@ -62,7 +63,9 @@ pub(super) fn spop(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 }
 
 pub(super) fn smove(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let (from, to, member) = (args.word()?, args.word()?, args.rest);
+    let from = args.word()?;
+    let to = args.word()?;
+    let member = args.rest;
     let mut source = Collection::open(keyspace, from, KeyType::Set)?;
     if source.len() == 0 {
         return Ok(false.into());
@@ -110,7 +113,7 @@ pub(super) fn limit(mut args: Args<'_>) -> Ran<usize> {
 
 pub(super) fn sintercard(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let count = args.at_least(1, "numkeys should be greater than 0")?;
-    let (keys, limit) =
-        (args.words(count, "Number of keys can't be greater than number of args")?, limit(args)?);
+    let keys = args.words(count, "Number of keys can't be greater than number of args")?;
+    let limit = limit(args)?;
     Ok(combined(keyspace, args.name, keys)?.len().min(limit).into())
 }

@@ -72,7 +72,8 @@ fn elements(keyspace: &mut Keyspace, key: &Bytes) -> Ran<Vec<Bytes>> {
     let kind = kind
         .filter(|kind| matches!(kind, KeyType::Set | KeyType::SortedSet))
         .unwrap_or(KeyType::List);
-    let (mut source, all) = (Collection::open(keyspace, key, kind)?, 0..u64::MAX);
+    let mut source = Collection::open(keyspace, key, kind)?;
+    let all = 0..u64::MAX;
     Ok(match kind {
         KeyType::Set => {
             let members = source.members(keyspace, all)?;
@@ -108,14 +109,21 @@ fn sorted(
 }
 
 pub(super) fn sort(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let (key, mut by, mut gets, mut target) = (args.word()?, None, Vec::new(), None);
-    let (mut is_text, mut is_reversed, mut offset, mut count) = (false, false, 0, -1);
+    let key = args.word()?;
+    let mut by = None;
+    let mut gets = Vec::new();
+    let mut target = None;
+    let mut is_text = false;
+    let mut is_reversed = false;
+    let mut offset = 0;
+    let mut count = -1;
     while let Some(option) = args.option() {
         match option.as_str() {
             "asc" | "desc" => is_reversed = option == "desc",
             "alpha" => is_text = true,
             "limit" if args.rest.len() >= 2 => {
-                (offset, count) = (args.integer()?.max(0), args.integer()?);
+                offset = args.integer()?.max(0);
+                count = args.integer()?;
             }
             "by" => by = Some(SortPattern::new(args.word()?)),
             "get" => gets.push(SortPattern::new(args.word()?)),
@@ -140,10 +148,8 @@ pub(super) fn sort(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let Some(target) = target else {
         return Ok(Reply::list(found));
     };
-    let (mut list, found) = (
-        Collection::new(target, KeyType::List),
-        Vec::from_iter(found.into_iter().map(Option::unwrap_or_default)),
-    );
+    let mut list = Collection::new(target, KeyType::List);
+    let found = Vec::from_iter(found.into_iter().map(Option::unwrap_or_default));
     list.splice(keyspace, 0..0, entries(&found))?;
     list.save(keyspace).map(|()| found.len().into())
 }

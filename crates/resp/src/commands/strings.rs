@@ -33,7 +33,9 @@ impl SetOptions {
     /// # Errors
     /// If they do not fit each other, or a time is invalid.
     pub fn read(mut args: Args<'_>, now: i64) -> Ran<Self> {
-        let (mut options, mut time, is_set) = (Self::default(), None, args.name == "set");
+        let mut options = Self::default();
+        let mut time = None;
+        let is_set = args.name == "set";
         while let Some(option) = args.option() {
             match (option.as_str(), TimeUnit::of_option(&option)) {
                 ("nx", _) if is_set && options.needs_key != Some(true) => {
@@ -65,7 +67,8 @@ pub(super) fn get(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 }
 
 pub(super) fn set(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let (key, value) = (args.word()?, args.word()?);
+    let key = args.word()?;
+    let value = args.word()?;
     let options = SetOptions::read(args, keyspace.now)?;
     let looks = options.gets || options.has_no_time || options.needs_key.is_some();
     let old = if looks { keyspace.get(key)? } else { None };
@@ -90,7 +93,8 @@ pub fn setex_deadline(args: &mut Args<'_>, now: i64) -> Ran<i64> {
 }
 
 pub(super) fn setex(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let (key, expires) = (args.word()?, setex_deadline(&mut args, keyspace.now)?);
+    let key = args.word()?;
+    let expires = setex_deadline(&mut args, keyspace.now)?;
     keyspace.set_string(key, args.word()?, Some(expires)).map(|()| Reply::OK)
 }
 
@@ -114,8 +118,8 @@ pub(super) fn getex(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
         || keyspace.string(key)?.0.is_some()
     {
         let SetOptions { expires, has_no_time, .. } = options?;
-        let (old, changes) =
-            (keyspace.get(key)?.unwrap_or_default(), has_no_time || expires.is_some());
+        let old = keyspace.get(key)?.unwrap_or_default();
+        let changes = has_no_time || expires.is_some();
         if changes && old.expires != expires {
             keyspace.set(key, Some(StoredValue { expires, ..old.clone() }))?;
         }
@@ -157,11 +161,14 @@ pub(super) fn strlen(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 }
 
 pub(super) fn getrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let (key, start, stop) = (args.word()?, args.integer()?, args.integer()?);
+    let key = args.word()?;
+    let start = args.integer()?;
+    let stop = args.integer()?;
     let text = keyspace.string(key)?.0.unwrap_or_default();
     let len = text.len() as i64;
     let place = |at: i64| if at < 0 { (at + len).max(0) } else { at };
-    let (first, last) = (place(start), place(stop).min(len - 1));
+    let first = place(start);
+    let last = place(stop).min(len - 1);
     Ok(match first > last || (start < 0 && stop < start) {
         true => "".into(),
         false => text.slice(first as usize..=last as usize).into(),
@@ -169,7 +176,9 @@ pub(super) fn getrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 }
 
 pub(super) fn setrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let (key, offset, patch) = (args.word()?, args.integer()?, args.word()?);
+    let key = args.word()?;
+    let offset = args.integer()?;
+    let patch = args.word()?;
     let offset = usize::try_from(offset).map_err(|_| "offset is out of range")?;
     let (old, expires) = keyspace.string(key)?;
     let old = old.unwrap_or_default();
@@ -217,7 +226,8 @@ pub(super) fn incr(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
 pub(super) fn incrbyfloat(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let key = args.word()?;
     let (old, expires) = keyspace.string(key)?;
-    let (old, amount) = (old.unwrap_or_else(|| "0".into()), args.word()?);
+    let old = old.unwrap_or_else(|| "0".into());
+    let amount = args.word()?;
     float(&old).and(float(amount)).ok_or(NOT_A_FLOAT)?;
     let new = finite_sum(&old, amount)?;
     keyspace.set_string(key, &new, expires).map(|()| new.into())

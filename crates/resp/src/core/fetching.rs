@@ -26,7 +26,8 @@ impl<H: FrontHost> Try<'_, H> {
         self.check_deadline()?;
         self.keys += needs.keys.len();
         if self.keys > MAX_TRANSACTION_KEYS {
-            let (keys, bytes) = (self.keys, self.keyspace.bytes().1);
+            let keys = self.keys;
+            let bytes = self.keyspace.bytes().1;
             return Err(Error::TransactionTooLarge { keys, bytes }.into());
         }
         let mut parts = Vec::new();

@@ -29,7 +29,8 @@ impl Native {
     /// `None` for all other commands, and for wrong arguments.
     pub(super) fn of(host: &impl FrontHost, command: &Command, request: &[Bytes]) -> Option<Self> {
         let mut args = Args::new(command, request);
-        let (whole, key) = (args, object_key(args.word().ok()?).ok()?);
+        let whole = args;
+        let key = object_key(args.word().ok()?).ok()?;
         let action = match args.name {
             "get" => NativeAction::Get,
             "del" | "unlink" if args.rest.is_empty() => NativeAction::Remove,
@@ -42,7 +43,8 @@ impl Native {
                 )
             }
             "set" => {
-                let (value, now) = (args.word().ok()?, wall_micros(host) / 1_000);
+                let value = args.word().ok()?;
+                let now = wall_micros(host) / 1_000;
                 let options = SetOptions::read(args, now).ok()?;
                 if options.gets
                     || options.has_no_time

@@ -98,7 +98,8 @@ impl<H: FrontHost, A: FnMut(&'static str, Reply)> Pipeline<'_, H, A> {
 
     /// Runs a command and those behind it as one transaction.
     async fn run_together(&mut self, first: Step, requests: &mut VecDeque<Request>) {
-        let (is_shared, mut bytes) = (shares(&first), first.size());
+        let is_shared = shares(&first);
+        let mut bytes = first.size();
         let mut jobs = vec![AtomicJob::of(*self.db, first)];
         while is_shared && bytes < GROUP_BYTES && jobs.len() < MAX_GROUP {
             let Some(next) = requests.pop_front() else {

@@ -55,7 +55,9 @@ impl Queues {
 
     /// Those who come next, if they are of one user. Ends the queue if nobody waits.
     fn next_group(&self, place: &Place) -> Vec<WaitingJobs> {
-        let (mut all, mut group, mut count) = (self.0.borrow_mut(), Vec::<WaitingJobs>::new(), 0);
+        let mut all = self.0.borrow_mut();
+        let mut group = Vec::<WaitingJobs>::new();
+        let mut count = 0;
         while let Some(next) = all.get_mut(place).and_then(|queue| {
             queue.pop_front_if(|next| {
                 group.first().is_none_or(|first| {

@@ -128,8 +128,8 @@ impl Collection {
         let mut opened = Self { is_changed: false, ..Self::new(key, kind) };
         if let Some(object) = object {
             let mut contents = object.contents(kind)?;
-            (opened.expires, opened.added) =
-                (object.expires, read_number(&mut contents).ok_or_else(damaged)?);
+            opened.expires = object.expires;
+            opened.added = read_number(&mut contents).ok_or_else(damaged)?;
             opened.tree = Tree::read(contents).ok_or_else(damaged)?;
             opened.registered = (opened.tree.id, bound(&opened.tree));
         }
@@ -185,7 +185,8 @@ impl Collection {
 
     /// Removes all elements without reading them.
     pub(crate) fn clear(&mut self) {
-        (self.tree, self.is_changed) = (Tree::default(), self.is_changed || self.len() > 0);
+        self.is_changed |= self.len() > 0;
+        self.tree = Tree::default();
     }
 
     /// Its elements. A sorted set has two entries for each.

@@ -133,8 +133,8 @@ impl TreeNode {
     }
 
     fn read(mut bytes: Bytes) -> Option<Self> {
-        let (level, mut entries) =
-            (read_number(&mut bytes).filter(|level| *level < 64)?, Vec::new());
+        let level = read_number(&mut bytes).filter(|level| *level < 64)?;
+        let mut entries = Vec::new();
         while !bytes.is_empty() {
             entries.push(Entry { key: read_bytes(&mut bytes)?, value: read_bytes(&mut bytes)? });
         }
@@ -162,7 +162,9 @@ impl TreeNode {
     fn child(&self, at: usize) -> Child {
         // Each value of an inner node has these 20 bytes.
         let mut value = &self.entries[at].value[..];
-        let (number, count, stamp) = (value.get_u32(), value.get_u64(), value.get_u64());
+        let number = value.get_u32();
+        let count = value.get_u64();
+        let stamp = value.get_u64();
         Child { stamp, number, level: self.level - 1, count }
     }
 
@@ -180,10 +182,12 @@ impl TreeNode {
 
     /// Divides it into nodes of about equal size.
     fn split(self, node_bytes: usize) -> Vec<Self> {
-        let (level, size) = (self.level, self.entries.iter().map(Entry::size).sum::<usize>());
-        let (target, fewest) =
-            (size.div_ceil(size.div_ceil(node_bytes).max(1)), 1 + usize::from(level > 0));
-        let (mut pieces, mut bytes) = (Vec::<Self>::new(), 0);
+        let level = self.level;
+        let size = self.entries.iter().map(Entry::size).sum::<usize>();
+        let target = size.div_ceil(size.div_ceil(node_bytes).max(1));
+        let fewest = 1 + usize::from(level > 0);
+        let mut pieces = Vec::<Self>::new();
+        let mut bytes = 0;
         for entry in self.entries {
             let is_full = bytes >= target || bytes + entry.size() > node_bytes;
             if pieces.last().is_none_or(|last| is_full && last.entries.len() >= fewest) {
@@ -200,7 +204,8 @@ impl TreeNode {
 /// The part with the next free list, or 0, and the numbers of this one.
 pub(super) fn read_free(bytes: &mut Bytes) -> Option<(u32, Vec<u32>)> {
     let mut number = || u32::try_from(read_number(bytes)?).ok();
-    let (next, count) = (number()?, number()?);
+    let next = number()?;
+    let count = number()?;
     Some((next, (0..count).map(|_| number()).collect::<Option<_>>()?))
 }
 
@@ -278,7 +283,7 @@ impl Tree {
     }
 
     fn part(&self, keyspace: &mut Keyspace, number: u32, stamp: Option<u64>) -> Ran<Bytes> {
-        (keyspace.part((keyspace.db, part_key(self.id, number)), stamp)?).ok_or_else(damaged)
+        keyspace.part((keyspace.db, part_key(self.id, number)), stamp)?.ok_or_else(damaged)
     }
 
     pub(super) fn len(&self) -> u64 {
@@ -318,7 +323,8 @@ impl Tree {
         key: &[u8],
     ) -> Ran<(u64, Option<Bytes>)> {
         self.work(keyspace, LOOK_STEPS + key.len())?;
-        let (mut number, mut before) = (None, 0);
+        let mut number = None;
+        let mut before = 0;
         loop {
             let node = self.node(number);
             if node.level == 0 {
@@ -328,7 +334,8 @@ impl Tree {
             }
             let at = node.entries.partition_point(|entry| *entry.key <= *key).saturating_sub(1);
             let child = node.child(at);
-            (number, before) = (Some(child.number), before + node.count_before(at));
+            number = Some(child.number);
+            before = before + node.count_before(at);
             self.load(keyspace, child)?;
         }
     }
@@ -422,7 +429,8 @@ impl Tree {
         let mut at = 0;
         // An insert between two children goes to the first, which a search for its key has read.
         while at + 1 < node.entries.len() && node.child(at).count < start + left.min(1) {
-            (start, at) = (start - node.child(at).count, at + 1);
+            start = start - node.child(at).count;
+            at = at + 1;
         }
         loop {
             let here = left.min(node.child(at).count - start);
@@ -431,7 +439,9 @@ impl Tree {
             let entries = self.store(keyspace, child.split(keyspace.node_bytes))?;
             let stored = entries.len();
             node.entries.splice(at..=at, entries);
-            (at, start, left) = (at + stored, 0, left - here);
+            at = at + stored;
+            start = 0;
+            left = left - here;
             if left == 0 {
                 return Ok(());
             }
@@ -447,7 +457,8 @@ impl Tree {
             self.free.push(child.number);
         } else {
             self.write_free(chain.insert(Vec::new()));
-            (self.more_free, self.free) = (child.number, Vec::new());
+            self.more_free = child.number;
+            self.free = Vec::new();
         }
         self.set_part(keyspace, child.number, chain);
         self.nodes.remove(&child.number).ok_or_else(damaged)

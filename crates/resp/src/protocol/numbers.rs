@@ -59,8 +59,10 @@ pub fn float_sum(one: &[u8], other: &[u8]) -> Option<String> {
         let sum = float(one)? + float(other)?;
         return sum.is_finite().then(|| sum.to_string());
     };
-    let (unit, sign) = (10_u128.pow(DECIMALS as u32), if sum < 0 { "-" } else { "" });
-    let (whole, part) = (sum.unsigned_abs() / unit, sum.unsigned_abs() % unit);
+    let unit = 10_u128.pow(DECIMALS as u32);
+    let sign = if sum < 0 { "-" } else { "" };
+    let whole = sum.unsigned_abs() / unit;
+    let part = sum.unsigned_abs() % unit;
     let text = format!("{sign}{whole}.{part:0DECIMALS$}");
     Some(text.trim_end_matches('0').trim_end_matches('.').to_owned())
 }

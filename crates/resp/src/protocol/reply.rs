@@ -80,10 +80,13 @@ impl<T: Into<Reply>> From<Option<T>> for Reply {
 }
 
 fn head(kind: u8, number: i64, out: &mut Vec<u8>) {
-    let (mut digits, mut at, mut rest) = ([0; 20], 20, number.unsigned_abs());
+    let mut digits = [0; 20];
+    let mut at = 20;
+    let mut rest = number.unsigned_abs();
     while at == 20 || rest > 0 {
         at -= 1;
-        (digits[at], rest) = (b'0' + (rest % 10) as u8, rest / 10);
+        digits[at] = b'0' + (rest % 10) as u8;
+        rest = rest / 10;
     }
     out.push(kind);
     out.extend((number < 0).then_some(b'-'));

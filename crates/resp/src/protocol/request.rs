@@ -69,7 +69,8 @@ impl RequestParser {
                 word.truncate(len + size);
                 word.advance(len);
                 self.words.push(word);
-                (self.missing, self.bytes) = (self.missing - 1, self.bytes + size);
+                self.missing -= 1;
+                self.bytes += size;
             }
             if self.missing == 0 && !self.words.is_empty() {
                 return Ok(Some(std::mem::take(&mut self.words)));
@@ -103,7 +104,8 @@ impl RequestParser {
                 most / WORD_BYTES
             ));
         }
-        (self.missing, self.bytes) = (count, count * WORD_BYTES);
+        self.missing = count;
+        self.bytes = count * WORD_BYTES;
         self.words.reserve(count.min(64));
         Ok(())
     }
@@ -166,8 +168,9 @@ mod tests {
     use super::*;
 
     fn parse(input: &[u8], piece: usize) -> Result<Vec<Request>, String> {
-        let (mut parser, mut buffer, mut all) =
-            (RequestParser::default(), BytesMut::new(), Vec::new());
+        let mut parser = RequestParser::default();
+        let mut buffer = BytesMut::new();
+        let mut all = Vec::new();
         for piece in input.chunks(piece) {
             buffer.extend_from_slice(piece);
             while let Some(request) = parser.next(&mut buffer, 1_000)? {

@@ -164,16 +164,17 @@ impl RespSession<'_> {
             "config" => config(args),
             "info" => Ok(self.info(args.rest)),
             "wait" => {
-                let (_, time) = (
-                    args.integer()?,
-                    args.integer().map_err(|_| "timeout is not an integer or out of range")?,
-                );
+                args.integer()?;
+                let time =
+                    args.integer().map_err(|_| "timeout is not an integer or out of range")?;
                 (time >= 0)
                     .then(|| i64::from(self.front.settings.replicas).into())
                     .ok_or("timeout is negative".into())
             }
             // There are none to remove.
-            "function" => (args.takes("flush").then_some(Reply::OK))
+            "function" => args
+                .takes("flush")
+                .then_some(Reply::OK)
                 .ok_or("Ramkeep does not support functions; use EVAL".into()),
             _ => Ok(Reply::OK),
         }
@@ -219,10 +220,11 @@ impl RespSession<'_> {
 
     fn info(&self, wanted: &[Bytes]) -> Reply {
         let report = self.front.settings.report.lock();
-        let (version, pid, port) =
-            (env!("CARGO_PKG_VERSION"), std::process::id(), self.ends[1].port());
-        let (uptime, commands) =
-            (self.front.started.elapsed().as_secs(), report.commands.values().sum::<u64>());
+        let version = env!("CARGO_PKG_VERSION");
+        let pid = std::process::id();
+        let port = self.ends[1].port();
+        let uptime = self.front.started.elapsed().as_secs();
+        let commands = report.commands.values().sum::<u64>();
         let sections = [
             (
                 "Server",

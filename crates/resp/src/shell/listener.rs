@@ -35,12 +35,13 @@ pub(super) async fn accept(front: Rc<Front>, listener: TcpListener, identity: Id
                 continue;
             }
         };
-        let (front, identity) = (front.clone(), identity.clone());
+        let front = front.clone();
+        let identity = identity.clone();
         tokio::task::spawn_local(async move {
             let (id, open) = {
                 let mut report = front.settings.report.lock();
-                (report.connections_opened, report.connections) =
-                    (report.connections_opened + 1, report.connections + 1);
+                report.connections_opened += 1;
+                report.connections += 1;
                 (report.connections_opened, report.connections)
             };
             let visited = match open > MAX_CONNECTIONS as u64 {
@@ -66,12 +67,13 @@ async fn visit(
     identity: &Identity,
     id: u64,
 ) -> io::Result<()> {
-    let (ends, deadline) =
-        ([stream.peer_addr()?, stream.local_addr()?], Instant::now() + LOGIN_PATIENCE);
+    let ends = [stream.peer_addr()?, stream.local_addr()?];
+    let deadline = Instant::now() + LOGIN_PATIENCE;
     stream.set_nodelay(true)?;
     let probes = TcpKeepalive::new().with_time(PROBE_AFTER).with_interval(PROBE_AFTER / 3);
     SockRef::from(&stream).set_tcp_keepalive(&probes.with_retries(3))?;
-    let (is_trusted, mut first) = (identity.admits_plainly(ends[0], ends[1]), [0]);
+    let is_trusted = identity.admits_plainly(ends[0], ends[1]);
+    let mut first = [0];
     match is_trusted {
         true => stream.peek(&mut first).await?,
         false => timeout_at(deadline, stream.peek(&mut first)).await??,

@@ -54,8 +54,9 @@ impl Logins {
         if is_proven() {
             return true;
         }
-        let (_turn, name, password) =
-            (self.hashing.lock().await, name.to_owned(), password.to_vec());
+        let _turn = self.hashing.lock().await;
+        let name = name.to_owned();
+        let password = password.to_vec();
         let hash = move || passwords.verify(&name, &password);
         let is_right = is_proven() || tokio::task::spawn_blocking(hash).await.unwrap_or(false);
         self.proven.borrow_mut().extend(is_right.then_some(digest));
@@ -78,7 +79,8 @@ impl RespSession<'_> {
     }
 
     async fn log_in(&mut self, name: &[u8], password: &[u8]) -> Ran<()> {
-        let (logins, text) = (&self.front.logins, shown(name).to_ascii_lowercase());
+        let logins = &self.front.logins;
+        let text = shown(name).to_ascii_lowercase();
         let passwords = logins.passwords.borrow().clone();
         let Some(passwords) = passwords else {
             // As Redis does when no password is set.
@@ -111,7 +113,8 @@ impl RespSession<'_> {
             }
             Ok(None) => return Err("Protocol version is not an integer or out of range".into()),
         };
-        let (mut login, mut name) = (None, None);
+        let mut login = None;
+        let mut name = None;
         while let Some(option) = args.rest.first() {
             match args.option().as_deref() {
                 Some("auth") if args.rest.len() >= 2 => login = Some((args.word()?, args.word()?)),

@@ -67,8 +67,8 @@ impl<'f> RespSession<'f> {
             Ok(step) => step,
             Err((stop, request)) => return self.refuse(stop, &request, (began, out)),
         };
-        let (name, is_first) =
-            (step.command.name, matches!(step.command.name, "auth" | "hello" | "quit" | "reset"));
+        let name = step.command.name;
+        let is_first = matches!(step.command.name, "auth" | "hello" | "quit" | "reset");
         let reply = match (&self.user, &mut self.queued) {
             (None, _) if !is_first => Reply::Error("NOAUTH Authentication required.".to_owned()),
             (Some(user), _) if !is_first && self.front.core.databases.blocks(user) => {
@@ -134,7 +134,8 @@ impl<'f> RespSession<'f> {
 
     /// Runs a command of the connection.
     pub(super) async fn run_own(&mut self, step: &Step) -> Ran {
-        let (args, is_queueing) = (Args::new(step.command, &step.request), self.queued.is_some());
+        let args = Args::new(step.command, &step.request);
+        let is_queueing = self.queued.is_some();
         match args.name {
             "multi" if is_queueing => return Err("MULTI calls can not be nested".into()),
             "watch" if is_queueing => return Err("WATCH inside MULTI is not allowed".into()),

@@ -47,7 +47,8 @@ mod tests {
 
     #[test]
     fn bytes_keep_their_order_and_a_turn_sends_only_so_many() {
-        let (all, reply) = (b"ramkeep".repeat(100_000), 100_000);
+        let all = b"ramkeep".repeat(100_000);
+        let reply = 100_000;
         for room in [0, 7, 60, reply, reply + 7, reply + 99, all.len()] {
             let got = RefCell::new(Vec::new());
             let socket = |front: &[u8], back: &[u8]| {
@@ -55,7 +56,8 @@ mod tests {
                 got.borrow_mut().extend_from_slice(&[front, back].concat()[..count]);
                 count
             };
-            let (sender, mut out) = (DirectSender::new(&socket, 250_000), Vec::new());
+            let sender = DirectSender::new(&socket, 250_000);
+            let mut out = Vec::new();
             for reply in all.chunks(reply) {
                 out.extend_from_slice(&reply[..60]);
                 sender.send(&mut out, &reply[60..]);

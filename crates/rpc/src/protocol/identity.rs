@@ -76,7 +76,8 @@ impl Identity {
     /// Whether `cluster` is this process's cluster, or one of the two is not known yet.
     #[must_use]
     pub fn may_join(&self, cluster: ClusterId) -> bool {
-        let (ours, unknown) = (self.cluster(), ClusterId::default());
+        let ours = self.cluster();
+        let unknown = ClusterId::default();
         ours == cluster || ours == unknown || cluster == unknown
     }
 
@@ -97,7 +98,7 @@ impl Identity {
     /// The newest version that this process speaks.
     #[must_use]
     pub fn newest(&self) -> ProtocolVersion {
-        (self.0.newest.get().copied()).unwrap_or(ProtocolVersion::NEWEST)
+        self.0.newest.get().copied().unwrap_or(ProtocolVersion::NEWEST)
     }
 
     /// The same as a release that speaks nothing after `newest`, for tests of mixed versions.

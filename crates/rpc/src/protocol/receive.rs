@@ -307,7 +307,8 @@ mod tests {
 
     #[test]
     fn only_the_peer_that_said_hello_is_heard() {
-        let (ours, theirs) = (Party::server(ServerId(1)), Party::server(ServerId(2)));
+        let ours = Party::server(ServerId(1));
+        let theirs = Party::server(ServerId(2));
         let judge = |to, from, from_unknown| {
             let expect = match from_unknown {
                 true => Expect::made(ours, theirs),

@@ -118,9 +118,13 @@ impl<C: LinkCarrier> DataConnection<C> {
         clock: &impl Fn() -> Micros,
         wall: WallClock<'_>,
     ) -> Result<(), Refusal> {
-        let (master, session) = (self.plane.master(), &mut self.session);
-        let (room, rested) = (batch.room(), master.rests());
-        let (mut mutated, mut ended, mut owes) = (false, Micros(0), 0);
+        let master = self.plane.master();
+        let session = &mut self.session;
+        let room = batch.room();
+        let rested = master.rests();
+        let mut mutated = false;
+        let mut ended = Micros(0);
+        let mut owes = 0;
         session.set_room(room);
         master.store().end_overdue_pause(clock);
         while !session.is_full() && out.len() <= room && is_data(batch) {
@@ -135,14 +139,16 @@ impl<C: LinkCarrier> DataConnection<C> {
             let outcome = run_envelopes(&mut operations, batch, &mut self.done);
             self.work += operations.work();
             if let Some(help) = operations.owes_help() {
-                (mutated, owes) = (master.has_backups(), owes + help);
+                mutated = master.has_backups();
+                owes = owes + help;
             }
             let (reads, mutations, table) = operations.counts();
             operations.end(|| {
                 ended = clock();
                 master.lease(ended)
             });
-            let (ran, held) = (ended, session.held_replies() - held);
+            let ran = ended;
+            let held = session.held_replies() - held;
             let mut timed = TimedBatch { arrived, ran, reads, mutations, table, held };
             if let Some(apart) = timed.split_off(session.syncing_replies() - syncing) {
                 self.syncing.add(&self.plane.meters, apart);
@@ -178,7 +184,8 @@ impl<C: LinkCarrier> DataConnection<C> {
         clock: &impl Fn() -> Micros,
         wall: WallClock<'_>,
     ) -> bool {
-        let (held, now) = (self.session.held_replies(), Cell::new(Micros(0)));
+        let held = self.session.held_replies();
+        let now = Cell::new(Micros(0));
         let syncing = self.session.syncing_replies();
         let noting = || {
             now.set(clock());
@@ -203,8 +210,10 @@ impl<C: LinkCarrier> DataConnection<C> {
         clock: &impl Fn() -> Micros,
         wall: WallClock<'_>,
     ) -> bool {
-        let (plane, session) = (&self.plane, &mut self.session);
-        let (master, store) = (plane.master(), plane.master().store());
+        let plane = &self.plane;
+        let session = &mut self.session;
+        let master = plane.master();
+        let store = plane.master().store();
         // Another worker may renew the lease between two looks, and then wakes nobody.
         let lacked = Cell::new(false);
         let lease = || {

@@ -204,7 +204,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         self.resolver.handle_tick(now, master);
         if let Some(request) = self.resolver.poll_request(now) {
             let until = Some(now + ASK_PATIENCE);
-            if (outlet.asking.ask(now, RequestPurpose::Map, request, until)).is_err() {
+            if outlet.asking.ask(now, RequestPurpose::Map, request, until).is_err() {
                 self.resolver.handle_map(now, None);
             }
         }
@@ -260,10 +260,11 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             && *due <= now
         {
             *due = now + ASK_PATIENCE;
-            let (server, name) = (self.me, name.clone());
+            let server = self.me;
+            let name = name.clone();
             let request = Request::SetDomain { server, name };
             // If the queue is full, the next try follows.
-            let _ = (outlet.asking).ask(now, RequestPurpose::Domain, request, Some(*due));
+            let _ = outlet.asking.ask(now, RequestPurpose::Domain, request, Some(*due));
         }
     }
 
@@ -329,7 +330,8 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             RequestPurpose::Master => {}
         }
         if let Some(plane) = &self.plane {
-            let (sent, asked) = (answered.sent, &answered.request);
+            let sent = answered.sent;
+            let asked = &answered.request;
             plane.master().handle_answer(now, sent, asked, response);
             outlet.pump();
         }
@@ -416,7 +418,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                     return;
                 };
                 let master = plane.master();
-                let found = (self.fetches).handle_received(now, master, connection, envelope);
+                let found = self.fetches.handle_received(now, master, connection, envelope);
                 if found {
                     outlet.pump();
                 }

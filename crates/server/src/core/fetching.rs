@@ -198,8 +198,9 @@ impl Fetches {
         by: FetchFor,
         (kind, payload): (Kind, &[u8]),
     ) -> bool {
-        let (addresses, party) = (master.addresses_of(to), Party::server(to));
-        let called = (self.calls).call(now, &to, &addresses, party, kind, payload, by);
+        let addresses = master.addresses_of(to);
+        let party = Party::server(to);
+        let called = self.calls.call(now, &to, &addresses, party, kind, payload, by);
         called.is_err() && self.lose(now, master, by)
     }
 
@@ -283,7 +284,8 @@ impl Fetches {
     /// Without a recovery only the connection that scrubbing used last is kept.
     fn close_idle_connections(&mut self, master: &Master) {
         if master.recoveries().is_idle() && self.own.is_empty() {
-            let (calls, kept) = (&mut self.calls, self.scrubbed);
+            let calls = &mut self.calls;
+            let kept = self.scrubbed;
             let idle: Vec<ServerId> = calls.outbound().keys().copied().collect();
             for server in idle.into_iter().filter(|server| *server != kept) {
                 // Open requests belong to a recovery that has ended.

@@ -97,7 +97,8 @@ pub(super) fn adopt<S: FrameStore, C: LinkCarrier>(
     };
     if let Some(backup) = &backup {
         let mut backup = backup.lock();
-        let (found, wanted) = (backup.segment_size(), settings.segment_size);
+        let found = backup.segment_size();
+        let wanted = settings.segment_size;
         if found != wanted {
             let other = FramesError::SegmentSize { found, wanted };
             return Err(ServerEnd::Frames(other));

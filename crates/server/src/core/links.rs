@@ -225,7 +225,8 @@ impl<C: LinkCarrier> LinkSink<'_, C> {
         let Some(found) = links.to(to) else {
             return;
         };
-        let (to, from) = (Party::server(to), Party::server(self.me));
+        let to = Party::server(to);
+        let from = Party::server(self.me);
         let header = Header::new(kind, found.number, to, from);
         if !send(&found.carrier, header) && !self.lost.contains(&found.number) {
             self.lost.push(found.number);

@@ -109,7 +109,8 @@ impl Prober {
         let before = self.ticked.replace(now).unwrap_or(now);
         if let Some(asked) = &mut self.asked {
             if now.since(before) >= PROBE_PAUSE && !asked.renewed {
-                (asked.since, asked.renewed) = (now, true);
+                asked.since = now;
+                asked.renewed = true;
             } else if now.since(asked.since) >= PROBE_PATIENCE {
                 let server = asked.server;
                 self.asked = None;
@@ -226,7 +227,9 @@ mod tests {
         time: Duration,
         mut answer: impl FnMut(&mut Prober, u64, ServerId),
     ) -> (Vec<(ServerId, Symptom)>, Vec<ServerId>) {
-        let (mut told, mut probed, mut now) = (Vec::new(), Vec::new(), from);
+        let mut told = Vec::new();
+        let mut probed = Vec::new();
+        let mut now = from;
         while now < from + time {
             prober.handle_tick(now);
             while let Some(step) = prober.poll_step() {

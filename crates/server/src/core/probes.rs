@@ -74,7 +74,7 @@ impl Probes {
     fn probe(&mut self, now: Micros, number: u64, server: ServerId, addresses: &[String]) {
         let to = Party::server(server);
         // Fails if a probe is still in flight. The prober's timeout then notices the silence.
-        let _ = (self.calls).call(now, &server, addresses, to, Kind::Probe, &[], number);
+        let _ = self.calls.call(now, &server, addresses, to, Kind::Probe, &[], number);
     }
 
     pub(super) fn handle_received(&mut self, connection: OutboundId, envelope: &Envelope<'_>) {

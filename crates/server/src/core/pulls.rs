@@ -48,10 +48,10 @@ impl Pulls {
             self.disconnect();
             self.source = Some((from, pull.id));
         }
-        let (addresses, party) = (master.addresses_of(from), Party::server(from));
+        let addresses = master.addresses_of(from);
+        let party = Party::server(from);
         let payload = postcards::encode(&pull);
-        let called =
-            (self.calls).call(now, &from, &addresses, party, Kind::Pull, &payload, pull.id);
+        let called = self.calls.call(now, &from, &addresses, party, Kind::Pull, &payload, pull.id);
         if called.is_err() {
             master.handle_pulled(now, pull.id, None);
         }

@@ -247,9 +247,11 @@ impl Resolver {
         if self.asked.insert(server, true) == Some(true) {
             return;
         }
-        let (addresses, party) = (master.addresses_of(server), Party::server(server));
-        let (kind, payload) = (Kind::VoteRequest, postcards::encode(&peers));
-        let called = (self.calls).call(now, &server, &addresses, party, kind, &payload, all);
+        let addresses = master.addresses_of(server);
+        let party = Party::server(server);
+        let kind = Kind::VoteRequest;
+        let payload = postcards::encode(&peers);
+        let called = self.calls.call(now, &server, &addresses, party, kind, &payload, all);
         if called.is_err() {
             self.failed(server);
         }
@@ -263,7 +265,8 @@ impl Resolver {
             Vote::Elsewhere => question.is_dropping.then_some((question, Vote::Gone)),
             vote => Some((question, vote)),
         });
-        let (at, votes) = (answer.at, Vec::from_iter(votes));
+        let at = answer.at;
+        let votes = Vec::from_iter(votes);
         let is_believed = mutants::BELIEVE_EARLY_VOTES.is_planted();
         let early = match self.early.remove(&server) {
             None if is_believed => EarlyVotes { at, votes },
@@ -339,7 +342,9 @@ impl Resolver {
         if !map.is_wanted || map.is_asked || now < map.next_request || self.records.is_empty() {
             return None;
         }
-        (map.is_wanted, map.is_asked, map.next_request) = (false, true, now + MAP_PAUSE);
+        map.is_wanted = false;
+        map.is_asked = true;
+        map.next_request = now + MAP_PAUSE;
         Some(Request::Map { known: map.version })
     }
 
@@ -377,7 +382,8 @@ mod tests {
     /// What becomes of a lock whose primary's master gives these answers: a vote, whether its tablet
     /// is being dropped, and how far the master's log is durable. Each vote is at position 9.
     fn decision(answers: &[(Vote, bool, u64)]) -> Option<Decision> {
-        let (mut resolver, record) = (Resolver::new(0), (participant(1), RecordKind::Lock));
+        let mut resolver = Resolver::new(0);
+        let record = (participant(1), RecordKind::Lock);
         let old = OldRecord {
             peers: vec![(participant(0), None)],
             found: Micros(0),
@@ -385,7 +391,9 @@ mod tests {
         };
         resolver.records.insert(record, old);
         for &(vote, is_dropping, durable) in answers {
-            let (votes, at, durable) = (vec![Some(vote)], LogPosition(9), LogPosition(durable));
+            let votes = vec![Some(vote)];
+            let at = LogPosition(9);
+            let durable = LogPosition(durable);
             let question = Question { record, at: 0, is_dropping };
             resolver.take_votes(ServerId(1), vec![question], Votes { votes, at, durable });
         }

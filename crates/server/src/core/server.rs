@@ -60,7 +60,8 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         if let Some(cluster) = backup.as_ref().and_then(of_frames) {
             identity.join(cluster);
         }
-        let (control, coordinators) = (OutboundPurpose::Control as u8, config.coordinators.clone());
+        let control = OutboundPurpose::Control as u8;
+        let coordinators = config.coordinators.clone();
         let asking = Asking::new(control, identity.clone(), coordinators, Sequencing::AsGiven);
         Self {
             outlet: Outlet { asking, outputs: VecDeque::new() },

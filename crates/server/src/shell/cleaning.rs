@@ -30,7 +30,8 @@ pub(super) fn clean(
 ) {
     let weak = Arc::downgrade(plane);
     let work = move |is_stopped: &AtomicBool| {
-        let (mut expires_at, mut yields_at) = (clock::now(), clock::now());
+        let mut expires_at = clock::now();
+        let mut yields_at = clock::now();
         while !is_stopped.load(Ordering::Relaxed)
             && let Some(plane) = weak.upgrade()
         {

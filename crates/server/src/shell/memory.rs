@@ -29,7 +29,8 @@ impl Demand {
     fn segments(&mut self, now: Micros, filled: u64) -> usize {
         let (since, before) = self.since;
         if now.since(since) >= POPULATE {
-            (self.since, self.last) = ((now, filled), filled - before);
+            self.since = (now, filled);
+            self.last = filled - before;
         }
         MOST_AHEAD.min(1 + self.last as usize)
     }

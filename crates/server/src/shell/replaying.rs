@@ -31,7 +31,8 @@ impl ServerShell {
             return;
         };
         let work = {
-            let (shell, plane) = (self.clone(), plane.clone());
+            let shell = self.clone();
+            let plane = plane.clone();
             move |is_stopped: &AtomicBool| {
                 shell.threads.enter();
                 replay(&shell, &plane, id, replayer, is_stopped);
@@ -54,7 +55,8 @@ fn replay(
     mut replayer: Replayer,
     is_stopped: &AtomicBool,
 ) {
-    let (master, store) = (plane.master(), plane.master().store());
+    let master = plane.master();
+    let store = plane.master().store();
     let mut sent = LogPosition::ZERO;
     let mut spent = ReplayTimes::new();
     while !master.is_fenced() && !is_stopped.load(Ordering::Relaxed) {

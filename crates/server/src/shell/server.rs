@@ -146,7 +146,8 @@ impl ServerShell {
     /// Joins the cluster and serves at `addresses` until the server must end.
     pub async fn run(self: Arc<Self>, addresses: Vec<String>) -> ServerEnd {
         self.with_core(|core, now| core.start(now, addresses));
-        let (shell, mut next_resident) = (self.clone(), Micros(0));
+        let shell = self.clone();
+        let mut next_resident = Micros(0);
         let (ends, mut ended) = mpsc::channel(1);
         self.worker.repeat(self.timer.clone(), move || {
             let due = shell.tick(&mut next_resident);

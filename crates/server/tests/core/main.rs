@@ -318,14 +318,16 @@ fn messages_of_all_sizes_are_certified() {
     for asked in stage.take_connects(OutboundPurpose::Links).iter().rev() {
         stage.up(asked.connection, asked.to);
     }
-    let (plane, links) = (stage.core.plane().unwrap().clone(), stage.links());
+    let plane = stage.core.plane().unwrap().clone();
+    let links = stage.links();
     let writer = || plane.master().store().writer();
     for len in [100, 5_000, 100, 9_001] {
         writer().log_mut().append(&[NewEntry::Verbatim(&vec![7; len])], 1).unwrap();
         plane.pump(stage.now);
         let mut last = Vec::new();
         for link in &links {
-            let (sent, mut state) = (std::mem::take(&mut *link.carrier.sent.lock()), None);
+            let sent = std::mem::take(&mut *link.carrier.sent.lock());
+            let mut state = None;
             let sent = sent.iter().map(|bytes| Batch::new(bytes).next().unwrap());
             for envelope in sent.filter(|one| one.header.kind == Kind::Replicate) {
                 let message = Replicate::read(envelope.payload).unwrap();
@@ -338,7 +340,8 @@ fn messages_of_all_sizes_are_certified() {
                     flags: message.flags & ramkeep_wire::replicate::flags::COMPLETE,
                     lease_us: 0,
                 };
-                let (header, mut bytes) = (envelope.header.reply(Kind::ReplicateAck), Vec::new());
+                let header = envelope.header.reply(Kind::ReplicateAck);
+                let mut bytes = Vec::new();
                 envelope::append(&mut bytes, header, &ack.to_bytes());
                 stage.acknowledge(link, &bytes);
             }

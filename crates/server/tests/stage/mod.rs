@@ -236,7 +236,8 @@ impl Stage {
                 assert_ne!(OutboundPurpose::of(connection), Some(OutboundPurpose::Links));
                 let mut rest = &bytes[..];
                 while let Some((envelope, len)) = envelope::parse(rest).unwrap() {
-                    let (header, payload) = (envelope.header, envelope.payload.to_vec());
+                    let header = envelope.header;
+                    let payload = envelope.payload.to_vec();
                     rest = &rest[len..];
                     match header.kind {
                         Kind::CoordinatorRequest => self.lead(connection, header, &payload),
@@ -281,7 +282,8 @@ impl Stage {
     /// A connection is there.
     pub(crate) fn up(&mut self, connection: OutboundId, peer: Party) {
         let carrier = Notes { connection, sent: Arc::default(), is_closed: Arc::default() };
-        let (now, me) = (self.now, self.me());
+        let now = self.now;
+        let me = self.me();
         let mut taken = None;
         self.core.handle_up(now, connection, (me, peer), CLUSTER, || {
             taken = Some(carrier.clone());
@@ -312,7 +314,8 @@ impl Stage {
         from: Party,
         payload: &[u8],
     ) -> Result<Vec<u8>, Refusal> {
-        let (mut bytes, mut out) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut out = Vec::new();
         let header = Header::new(kind, 1, self.me(), from);
         envelope::append(&mut bytes, header, payload);
         let mut batch = Batch::new(&bytes);
@@ -358,7 +361,8 @@ impl Stage {
     pub(crate) fn acknowledge(&self, link: &BackupLink<Notes>, bytes: &[u8]) {
         let plane = self.core.plane().unwrap();
         let (envelope, _) = envelope::parse(bytes).unwrap().unwrap();
-        let (links, master) = (plane.links(), plane.master());
+        let links = plane.links();
+        let master = plane.master();
         assert!(links.handle_received(self.now, master, link, &envelope));
         plane.pump(self.now);
     }

@@ -121,7 +121,8 @@ impl Catalog {
     /// If the place cannot be read.
     pub async fn incomplete(&self, place: &Place) -> Result<BTreeSet<&Label>, Error> {
         let files = self.files.iter().map(|(file, _)| (&file.path, file.bytes));
-        let (files, mut incomplete) = (BTreeMap::from_iter(files), BTreeSet::new());
+        let files = BTreeMap::from_iter(files);
+        let mut incomplete = BTreeSet::new();
         for (label, manifest) in self.readable() {
             for segment in manifest.segments() {
                 // A file may be newer than the listing.

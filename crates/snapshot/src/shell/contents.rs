@@ -89,7 +89,8 @@ impl<'a> Contents<'a> {
         let bytes =
             |log: &MasterCut| log.segments.iter().map(|name| u64::from(name.length)).sum::<u64>();
         let wanted = surveys.iter().filter(|(_, survey)| survey.has_tablets());
-        let (mut done, mut total) = (0, wanted.map(|(log, _)| bytes(log)).sum());
+        let mut done = 0;
+        let mut total = wanted.map(|(log, _)| bytes(log)).sum();
         let mut logs = Vec::new();
         for (log, mut survey) in surveys {
             if !survey.has_tablets() {
@@ -102,7 +103,8 @@ impl<'a> Contents<'a> {
             let read = |file| async move { (file, read_segment(place, file).await) };
             let mut segments = segments.map(read).buffered(FILES_AT_ONCE);
             while let Some((file, bytes)) = segments.next().await {
-                let (name, bytes) = (file.name(), bytes?);
+                let name = file.name();
+                let bytes = bytes?;
                 let read = blocking(move || survey.read(&name, &bytes).map(|()| survey));
                 survey = read.await.map_err(|why| unreadable(place, file, why))?;
                 done += file.bytes;
@@ -148,7 +150,8 @@ impl<'a> Contents<'a> {
     pub fn batches(&self) -> impl Stream<Item = Result<Batch, Error>> {
         let place = self.place;
         let read = move |(file, live): (&'a SavedSegment, Arc<LiveObjects>)| async move {
-            let (name, bytes) = (file.name(), read_segment(place, file).await?);
+            let name = file.name();
+            let bytes = read_segment(place, file).await?;
             let read = blocking(move || {
                 Ok(batches(|part| bytes.slice_ref(part), live.read(&name, &bytes)?))
             });
@@ -157,7 +160,7 @@ impl<'a> Contents<'a> {
         };
         let segments = stream::iter(self.segments.iter().cloned()).map(read);
         let committed = stream::iter(self.committed.clone()).map(Ok);
-        (segments.buffered(SEGMENTS_AHEAD).try_flatten()).chain(committed)
+        segments.buffered(SEGMENTS_AHEAD).try_flatten().chain(committed)
     }
 }
 
@@ -169,7 +172,8 @@ fn unreadable(place: &Place, segment: &SavedSegment, why: ReadError) -> Error {
 /// Groups objects by table. `keep` makes their keys and values last.
 fn batches(keep: impl Fn(&[u8]) -> Bytes, mut objects: Vec<Object<'_>>) -> Vec<Batch> {
     objects.sort_by_key(|object| object.table);
-    let (mut batches, mut bytes) = (Vec::<Batch>::new(), 0);
+    let mut batches = Vec::<Batch>::new();
+    let mut bytes = 0;
     for object in objects {
         let table = object.table.0;
         let saved = SavedObject {

@@ -101,7 +101,8 @@ impl<'a> Draft<'a> {
         let checks = stream::iter(&self.earlier).map(check);
         let mut checks = checks.buffered(FILES_AT_ONCE);
         let total = self.earlier.iter().map(|segment| segment.bytes).sum();
-        let (mut done, mut damage) = (0, Vec::new());
+        let mut done = 0;
+        let mut damage = Vec::new();
         while let Some((segment, checked)) = checks.next().await {
             match checked {
                 Ok(()) => drop(self.files.lock().insert(segment.name(), segment.clone())),
@@ -139,7 +140,8 @@ impl<'a> Draft<'a> {
     /// If the place fails, or a prune has removed the files.
     pub async fn publish(self, cut: &Cut, time: SystemTime) -> Result<Manifest, Error> {
         let manifest = Manifest::new(cut, time, &self.files.lock());
-        let (place, path) = (self.place, self.label.path());
+        let place = self.place;
+        let path = self.label.path();
         let published = async {
             self.check_marker().await?;
             place.put(&path, manifest.encode().into()).await?;

@@ -56,12 +56,14 @@ pub enum Error {
 
 impl Error {
     pub(super) fn io(verb: &'static str, file: impl Display, why: impl Display) -> Self {
-        let (file, why) = (file.to_string(), why.to_string());
+        let file = file.to_string();
+        let why = why.to_string();
         Self::Io { verb, file, why }
     }
 
     pub(super) fn damaged(file: impl Display, what: impl Display) -> Self {
-        let (file, what) = (file.to_string(), what.to_string());
+        let file = file.to_string();
+        let what = what.to_string();
         Self::Damaged { file, what }
     }
 

@@ -44,12 +44,13 @@ impl RunId {
             b'f' => one.is_ascii_hexdigit(),
             _ => one == form,
         };
-        (ID_FORM.bytes().zip(id.bytes()).all(fits)).then(|| (Self(id.to_owned()), rest))
+        ID_FORM.bytes().zip(id.bytes()).all(fits).then(|| (Self(id.to_owned()), rest))
     }
 
     fn started(&self) -> Option<SystemTime> {
         let id = &self.0;
-        let (date, time) = ([&id[..4], &id[4..6], &id[6..11]], [&id[11..13], &id[13..15]]);
+        let date = [&id[..4], &id[4..6], &id[6..11]];
+        let time = [&id[11..13], &id[13..15]];
         let text = format!("{}:{}.{}", date.join("-"), time.join(":"), &id[15..19]);
         humantime::parse_rfc3339(&text).ok()
     }

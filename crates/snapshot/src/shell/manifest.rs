@@ -147,7 +147,8 @@ impl Manifest {
             let of_table = grants.entry(scope.table).or_default();
             of_table.push(Grant { user, rights });
         }
-        let (mut blocked_users, mut blocked_servers) = (Vec::new(), Vec::new());
+        let mut blocked_users = Vec::new();
+        let mut blocked_servers = Vec::new();
         for who in cut.access.blocked().iter().cloned() {
             match who {
                 Holder::User(name) => blocked_users.push(name),
@@ -338,7 +339,9 @@ mod tests {
     use crate::shell::layout::{RunId, segment_path};
 
     fn manifest(file: String) -> Manifest {
-        let (log, segment, length) = (LogId([3; 16]), SegmentId(4), 5);
+        let log = LogId([3; 16]);
+        let segment = SegmentId(4);
+        let length = 5;
         let name = SegmentName { log, segment, length };
         let table = |(id, name): (u32, &str)| MappedTable {
             table: TableId(id),

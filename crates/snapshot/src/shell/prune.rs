@@ -105,7 +105,8 @@ async fn older(place: &Place, catalog: &Catalog, kept: NonZeroUsize) -> Result<V
     }
     let incomplete = catalog.incomplete(place).await?;
     let removes = catalog.snapshots.len() > kept.get();
-    let (mut newer, mut older) = (BTreeMap::<_, usize>::new(), Vec::new());
+    let mut newer = BTreeMap::<_, usize>::new();
+    let mut older = Vec::new();
     for (label, manifest) in catalog.readable().rev() {
         match newer.entry(&manifest.cluster).or_default() {
             count if *count == kept.get() => older.push(label.clone()),

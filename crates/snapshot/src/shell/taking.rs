@@ -61,9 +61,14 @@ pub async fn take(
     options.stored.clone_from(&shared);
     let taker = Taker::new(clock::now(), identity.clone(), coordinators, options);
     let driven = DrivenTaker::new(taker, identity);
-    let (mut stop, mut is_stopped, mut failed) = (pin!(stop), false, None);
-    let (mut writes, mut masters, mut taken) = (FuturesUnordered::new(), BTreeMap::new(), None);
-    let (mut stored, mut copied) = (0, 0);
+    let mut stop = pin!(stop);
+    let mut is_stopped = false;
+    let mut failed = None;
+    let mut writes = FuturesUnordered::new();
+    let mut masters = BTreeMap::new();
+    let mut taken = None;
+    let mut stored = 0;
+    let mut copied = 0;
     let report = loop {
         let (output, timeout) = driven.poll();
         match output {

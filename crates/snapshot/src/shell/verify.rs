@@ -49,13 +49,15 @@ pub async fn verify(
         None => None,
     };
     let catalog = Catalog::survey(place).await?;
-    let (mut verified, mut users) = (Verified::default(), BTreeMap::<_, Vec<_>>::new());
+    let mut verified = Verified::default();
+    let mut users = BTreeMap::<_, Vec<_>>::new();
     let all = catalog.snapshots.iter();
     for (label, manifest) in all.filter(|(label, _)| only.as_ref().is_none_or(|one| one == *label))
     {
         verified.snapshots.push(label.clone());
         match manifest {
-            Ok(manifest) => (manifest.segments())
+            Ok(manifest) => manifest
+                .segments()
                 .for_each(|segment| users.entry(segment).or_default().push(label.clone())),
             Err(error) => verified.note(error.clone(), vec![label.clone()])?,
         }
@@ -107,7 +109,8 @@ pub(super) async fn lost_manifests(
     place: &Place,
     catalog: &Catalog,
 ) -> Result<Vec<Finding>, Error> {
-    let (mut writers, mut findings) = (BTreeSet::new(), Vec::new());
+    let mut writers = BTreeSet::new();
+    let mut findings = Vec::new();
     if catalog.unfinished.iter().any(|run| run.work == Work::Prune) {
         return Ok(findings);
     }

@@ -67,7 +67,8 @@ impl Catalog {
             Answer::Map(page) => {
                 let more = page.as_ref().is_some_and(|page| page.more);
                 if let Some(mut page) = page {
-                    (self.version, self.hash_seed) = (page.version, page.hash_seed);
+                    self.version = page.version;
+                    self.hash_seed = page.hash_seed;
                     self.owners = std::mem::take(&mut page.owners);
                     page.apply_to(&mut self.tables);
                 }
@@ -81,7 +82,7 @@ impl Catalog {
             Answer::Servers(list) => {
                 if let Some(list) = list {
                     let names = list.servers.iter();
-                    (self.identity).know_servers(names.map(|one| (one.server, one.name.clone())));
+                    self.identity.know_servers(names.map(|one| (one.server, one.name.clone())));
                     self.list = list;
                 }
                 if self.cluster_version() < Request::Indexes.since() {
@@ -119,7 +120,8 @@ impl Catalog {
         for table in &self.tables {
             for tablet in &table.tablets {
                 if tablet.state != TabletState::Normal {
-                    let (table, state) = (table.name.clone(), tablet.state);
+                    let table = table.name.clone();
+                    let state = tablet.state;
                     return Err(Obstacle::NotServed { table, state });
                 }
                 owners.entry(tablet.owner).or_insert_with(|| {

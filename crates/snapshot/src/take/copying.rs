@@ -62,7 +62,8 @@ impl Exporter {
         let window = arriving.bytes.len() + PARTS_IN_FLIGHT * SNAPSHOT_PART;
         while arriving.asked < window.min(arriving.name.length as usize) {
             // A segment is shorter than 16 MiB.
-            let (segment, offset) = (arriving.name.segment, arriving.asked as u32);
+            let segment = arriving.name.segment;
+            let offset = arriving.asked as u32;
             masters.ask(now, server, SnapshotStep::Fetch { segment, offset });
             arriving.asked += SNAPSHOT_PART;
         }
@@ -152,7 +153,8 @@ impl Copying {
             Ok((SnapshotResponse::Next { segment: Some(segment), delayed_us }, _))
                 if exporter.arriving.is_none() && exporter.left.contains_key(&segment) =>
             {
-                (exporter.heard, exporter.due) = (now, Some(now + KEEP_ALIVE));
+                exporter.heard = now;
+                exporter.due = Some(now + KEEP_ALIVE);
                 exporter.done.clear();
                 if exporter.next.replace(exporter.left[&segment]).is_none() {
                     self.queue.push_back(server);

@@ -91,7 +91,8 @@ impl Cutting {
         while self.awaited.is_empty() {
             match self.phase {
                 CutPhase::Preparing => {
-                    (self.phase, self.paused_at) = (CutPhase::Pausing, Some(now));
+                    self.phase = CutPhase::Pausing;
+                    self.paused_at = Some(now);
                     self.ask_all(now, masters, &SnapshotStep::Pause);
                 }
                 CutPhase::Pausing => {

@@ -65,9 +65,10 @@ impl Masters {
         let tag = (!matches!(step, SnapshotStep::End { .. })).then_some(self.cut.attempt);
         let cut = self.cut;
         let payload = postcards::encode(&SnapshotRequest { cut, step });
-        let (addresses, to) = (&self.addresses[&server], Party::server(server));
+        let addresses = &self.addresses[&server];
+        let to = Party::server(server);
         let kind = Kind::SnapshotRequest;
-        let asked = (self.calls).call(now, &server, addresses, to, kind, &payload, tag);
+        let asked = self.calls.call(now, &server, addresses, to, kind, &payload, tag);
         asked.expect("the rules refuse no call");
     }
 

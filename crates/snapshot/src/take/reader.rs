@@ -139,7 +139,7 @@ impl Survey {
         Self {
             master: master.master,
             hasher: KeyHasher::new(cut.hash_seed),
-            wanted: (tablets.iter().map(|one| one.table)).filter(|table| wanted(*table)).collect(),
+            wanted: tablets.iter().map(|one| one.table).filter(|table| wanted(*table)).collect(),
             tablets,
             records: BTreeMap::new(),
             left: master.segments.iter().copied().collect(),
@@ -220,8 +220,8 @@ impl Survey {
     }
 
     fn tablet_of(&self, table: TableId, hash: KeyHash) -> Option<&Tablet> {
-        let at = (self.tablets).partition_point(|one| (one.table, one.last) < (table, hash));
-        (self.tablets.get(at)).filter(|one| one.table == table && one.first <= hash)
+        let at = self.tablets.partition_point(|one| (one.table, one.last) < (table, hash));
+        self.tablets.get(at).filter(|one| one.table == table && one.first <= hash)
     }
 
     /// Ends the pass, and forgets the keys.
@@ -246,7 +246,7 @@ impl Survey {
                 offsets.push(object.offset);
             }
         }
-        (live.offsets.values_mut()).for_each(|some| some.sort_unstable());
+        live.offsets.values_mut().for_each(|some| some.sort_unstable());
         Ok(live)
     }
 
@@ -272,8 +272,7 @@ impl Survey {
             object: None,
         };
         record.object = record.lock().and_then(|lock| {
-            let newest =
-                (self.keys).get(&(participant.hash, participant.table, lock.key.into()))?;
+            let newest = self.keys.get(&(participant.hash, participant.table, lock.key.into()))?;
             self.located(lock.key, newest)
         });
         Some(record)

@@ -89,7 +89,7 @@ impl Taker {
         cluster: ClusterId,
     ) {
         if connection.space == catalog::ID_SPACE {
-            (self.catalog.asking).handle_up(now, connection, (local, peer), cluster);
+            self.catalog.asking.handle_up(now, connection, (local, peer), cluster);
         } else {
             self.masters.calls.handle_up(connection, local, peer);
         }
@@ -104,7 +104,7 @@ impl Taker {
         envelope: &Envelope<'_>,
     ) {
         if connection.space == catalog::ID_SPACE {
-            (self.catalog.asking).handle_received(now, connection, envelope);
+            self.catalog.asking.handle_received(now, connection, envelope);
         } else if let Some((server, heard)) = self.masters.handle_received(connection, envelope) {
             self.hear(now, server, heard);
         }
@@ -169,7 +169,8 @@ impl Taker {
             TakePhase::Copying(copying) => copying.next_timeout(),
             TakePhase::Resting(until) | TakePhase::Ending(until, _) => Some(*until),
         };
-        let (catalog, masters) = (&self.catalog.asking, &self.masters.calls);
+        let catalog = &self.catalog.asking;
+        let masters = &self.masters.calls;
         let all = [own, catalog.next_timeout(), masters.next_timeout()];
         all.into_iter().flatten().min()
     }
@@ -181,7 +182,7 @@ impl Taker {
         }
         let action = self.masters.calls.outbound().poll_output();
         let action = action.or_else(|| self.catalog.asking.poll_output());
-        (action.map(TakeOutput::Outbound)).or_else(|| self.outputs.pop_front())
+        action.map(TakeOutput::Outbound).or_else(|| self.outputs.pop_front())
     }
 
     fn hear(&mut self, now: Micros, server: ServerId, heard: Heard<'_>) {
@@ -239,7 +240,8 @@ impl Taker {
 
     /// Goes on with a catalog that is up to date.
     fn use_catalog(&mut self, now: Micros) -> Result<(), Obstacle> {
-        let (version, speaks) = (self.catalog.version(), self.catalog.cluster_version());
+        let version = self.catalog.version();
+        let speaks = self.catalog.cluster_version();
         match &mut self.phase {
             TakePhase::Looking if speaks < Kind::SnapshotRequest.since() => {
                 self.end(now, Some(TakeError::NotUpgraded(speaks)));
@@ -268,7 +270,8 @@ impl Taker {
         }
         self.tries += 1;
         if now >= self.gives_up_at || self.report.pauses >= MAX_PAUSES {
-            let (tries, last) = (self.tries, obstacle);
+            let tries = self.tries;
+            let last = obstacle;
             return self.end(now, Some(TakeError::NoCut { tries, last }));
         }
         self.masters.end_all(now);

@@ -185,7 +185,8 @@ impl<'a> Items<'a> {
     pub fn read(payload: &'a [u8]) -> Result<Self, DataError> {
         let mut reader = Reader(payload);
         let lease = ClientLease { client: ClientId(reader.u64()?), seal: LeaseSeal(reader.u64()?) };
-        let (ack, remaining) = (RpcId(reader.u64()?), reader.u32()?);
+        let ack = RpcId(reader.u64()?);
+        let remaining = reader.u32()?;
         if remaining as usize > MAX_ITEMS {
             return Err(DataError::Items(remaining));
         }
@@ -336,7 +337,8 @@ impl<'a> Item<'a> {
             unless_version: version,
         };
         let attributes = Attributes::read(flags, reader)?;
-        let (key, value) = (reader.take(key_len)?, reader.take(value_len)?);
+        let key = reader.take(key_len)?;
+        let value = reader.take(value_len)?;
         Ok(place.insert(Self {
             op,
             id: field(4),

@@ -37,13 +37,15 @@ impl<'a> ScanCursor<'a> {
     /// Reads one from an item's value.
     pub fn read(value: &'a [u8]) -> Result<Self, DataError> {
         let mut reader = Reader(value);
-        let (at, ranges) = (Spot(reader.u64()?), usize::from(reader.u16()?));
+        let at = Spot(reader.u64()?);
+        let ranges = usize::from(reader.u16()?);
         if !(1..=MAX_SCAN_RANGES).contains(&ranges) {
             return Err(DataError::Ranges);
         }
         let mut hashes: Vec<RangeInclusive<KeyHash>> = Vec::with_capacity(ranges);
         for _ in 0..ranges {
-            let (first, last) = (KeyHash(reader.u64()?), KeyHash(reader.u64()?));
+            let first = KeyHash(reader.u64()?);
+            let last = KeyHash(reader.u64()?);
             if first > last || hashes.last().is_some_and(|before| *before.end() >= first) {
                 return Err(DataError::Ranges);
             }
@@ -92,7 +94,8 @@ impl<'a> ScanObject<'a> {
             return Ok(None);
         }
         let version = Version(reader.u64()?);
-        let (key_len, value_len) = (usize::from(reader.u16()?), reader.u32()? as usize);
+        let key_len = usize::from(reader.u16()?);
+        let value_len = reader.u32()? as usize;
         let flags = reader.u8()?;
         if flags & !(TTL | COUNTER) != 0 {
             return Err(DataError::Flags(flags));

@@ -95,7 +95,8 @@ pub fn read_again(bytes: &[u8]) -> Result<(Entry<'_>, usize), EntryError> {
 /// memory.
 #[inline(always)]
 fn read_verified(entry: &[u8]) -> Result<Entry<'_>, EntryError> {
-    let (kind, flags) = (entry[4], entry[5]);
+    let kind = entry[4];
+    let flags = entry[5];
     let key_len = usize::from(u16::from_le_bytes([entry[6], entry[7]]));
     if flags & !(FLAG_EXPIRY | FLAG_REPLACES | FLAG_COUNTER) != 0 || (flags != 0 && kind != OBJECT)
     {
@@ -124,7 +125,8 @@ fn read_object<'a>(
     flags: u8,
     key_len: usize,
 ) -> Result<Object<'a>, EntryError> {
-    let (table, version) = (TableId(reader.u32()?), Version(reader.u64()?));
+    let table = TableId(reader.u32()?);
+    let version = Version(reader.u64()?);
     let mut optional = |flag| (flags & flag != 0).then(|| reader.u64()).transpose();
     let expiry = optional(FLAG_EXPIRY)?.map(WallTime);
     let replaces = optional(FLAG_REPLACES)?.map(SegmentId);
@@ -142,7 +144,8 @@ fn read_tombstone<'a>(
     reader: &mut Reader<'a>,
     key_len: usize,
 ) -> Result<Tombstone<'a>, EntryError> {
-    let (table, version) = (TableId(reader.u32()?), Version(reader.u64()?));
+    let table = TableId(reader.u32()?);
+    let version = Version(reader.u64()?);
     let segment = SegmentId(reader.u64()?);
     let key = reader.take(key_len)?;
     if key.len() < MIN_KEY {
@@ -153,7 +156,8 @@ fn read_tombstone<'a>(
 
 #[inline(always)]
 fn read_completion(reader: &mut Reader<'_>, behind: usize) -> Result<Completion, EntryError> {
-    let (client, rpc) = (ClientId(reader.u64()?), RpcId(reader.u64()?));
+    let client = ClientId(reader.u64()?);
+    let rpc = RpcId(reader.u64()?);
     if behind == 0 {
         return Err(EntryError::Field);
     }
@@ -208,7 +212,8 @@ pub fn object_in_memory(bytes: &[u8]) -> Option<Object<'_>> {
     let key_len = usize::from(u16::from_le_bytes([header[6], header[7]]));
     let body_len = u32::from_le_bytes([header[8], header[9], header[10], header[11]]) as usize;
     let mut rest = bytes.get(OBJECT_KEY_OFFSET..HEADER_LEN + body_len)?;
-    let (mut expiry, mut replaces) = (None, None);
+    let mut expiry = None;
+    let mut replaces = None;
     if header[5] & FLAG_EXPIRY != 0 {
         let (field, after) = rest.split_first_chunk::<OPTIONAL_LEN>()?;
         expiry = Some(WallTime(u64::from_le_bytes(*field)));
@@ -220,7 +225,8 @@ pub fn object_in_memory(bytes: &[u8]) -> Option<Object<'_>> {
         rest = after;
     }
     let (key, value) = rest.split_at_checked(key_len)?;
-    let (mut table, mut version) = ([0; 4], [0; 8]);
+    let mut table = [0; 4];
+    let mut version = [0; 8];
     table.copy_from_slice(&header[12..16]);
     version.copy_from_slice(&header[16..24]);
     Some(Object {

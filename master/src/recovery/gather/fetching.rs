@@ -32,7 +32,8 @@ impl Gather {
             offset,
             length: (fetch.claim.length - offset).min(FETCH_BYTES),
         };
-        let (from, segment) = (fetch.from, fetch.claim.segment);
+        let from = fetch.from;
+        let segment = fetch.claim.segment;
         Some(self.ask(from, FetchTarget::Bytes(segment, offset), request))
     }
 

@@ -263,7 +263,8 @@ impl Gather {
         needed.taken = true;
         self.extracted = Some(segment);
         // A replay does not look at the kind.
-        let (kind, length) = (SegmentKind::Head, needed.length);
+        let kind = SegmentKind::Head;
+        let length = needed.length;
         let claim = Claim::closed(self.cluster, self.master, segment, kind, length);
         Some(Supplied::Extract(from, claim, extract))
     }
@@ -312,7 +313,9 @@ impl Gather {
             .iter_mut()
             .find(|(_, backup)| !backup.complete && !backup.asked && backup.may_ask(now))?;
         backup.asked = true;
-        let (server, after, master) = (*server, backup.after, self.master);
+        let server = *server;
+        let after = backup.after;
+        let master = self.master;
         Some(self.ask(server, FetchTarget::Inventory, BackupRequest::Inventory { master, after }))
     }
 

@@ -81,12 +81,12 @@ fn while_the_log_rolls_over_the_backups_of_both_heads_are_needed() {
             break new;
         }
     };
-    let fresh: Vec<ServerId> = (new.iter().copied()).filter(|id| !old.contains(id)).collect();
+    let fresh: Vec<ServerId> = new.iter().copied().filter(|id| !old.contains(id)).collect();
     assert_eq!(lease_left(&world) == 0, !fresh.is_empty());
     exchange(&mut world, &new);
     assert!(lease_left(&world) > 0, "the new ones have granted");
     // Only the old ones fall silent: the old head is not closed.
-    let old_only: Vec<ServerId> = (old.iter().copied()).filter(|id| !new.contains(id)).collect();
+    let old_only: Vec<ServerId> = old.iter().copied().filter(|id| !new.contains(id)).collect();
     let until = world.replication.lease_until();
     pass(&mut world, 400);
     world.pump();

@@ -99,7 +99,8 @@ fn fill(world: &mut World, segments: usize) {
 fn a_damaged_replica_is_freed_before_another_can_take_its_place_on_the_same_backup() {
     let mut world = World::new(2, 2);
     fill(&mut world, 2);
-    let (segment, liar) = (SegmentId(1), ServerId(1));
+    let segment = SegmentId(1);
+    let liar = ServerId(1);
     assert!(world.replication.is_closed_on(segment, liar));
     world.replication.replica_damaged(segment, liar);
     assert_eq!(world.replication.under_replicated(), 1);
@@ -145,7 +146,8 @@ fn segments_that_have_left_the_log_are_freed_whatever_is_lost() {
 /// last segment.
 fn sealed_survivor(world: &mut World) -> SegmentId {
     fill(world, 2);
-    let (survivor, sealed) = (SegmentId(0), world.log.segments[&SegmentId(1)].1);
+    let survivor = SegmentId(0);
+    let sealed = world.log.segments[&SegmentId(1)].1;
     world.settle();
     let contents = (5_000, sealed, None, 0);
     world.log.segments.insert(survivor, contents);
@@ -188,7 +190,8 @@ fn a_backup_that_was_away_keeps_survivors_that_are_not_safe_yet() {
 fn the_last_frame_goes_to_the_earliest_survivor() {
     let mut world = World::new(1, 1);
     fill(&mut world, 2);
-    let (sealed, backup) = (world.log.segments[&SegmentId(1)].1, ServerId(1));
+    let sealed = world.log.segments[&SegmentId(1)].1;
+    let backup = ServerId(1);
     world.log.segments.remove(&SegmentId(1));
     world.log.gone.push(SegmentId(1));
     world.settle();
@@ -202,7 +205,7 @@ fn the_last_frame_goes_to_the_earliest_survivor() {
     world.pump();
     // A frame comes free just after the first survivor was refused.
     world.deliver(backup);
-    (world.backups.get_mut(&backup).unwrap().inherited).pop_first();
+    world.backups.get_mut(&backup).unwrap().inherited.pop_first();
     for _ in 0..20 {
         (0..8).for_each(|_| world.deliver(backup));
         (0..8).for_each(|_| world.acknowledge(backup));
@@ -224,7 +227,8 @@ planted::caught! {
 fn a_free_of_a_damaged_replica_that_got_lost_is_sent_again() {
     let mut world = World::new(2, 2);
     fill(&mut world, 2);
-    let (segment, liar) = (SegmentId(1), ServerId(1));
+    let segment = SegmentId(1);
+    let liar = ServerId(1);
     world.replication.replica_damaged(segment, liar);
     world.pump();
     world.break_link(liar);

@@ -220,7 +220,8 @@ impl World {
     }
 
     pub(super) fn pump(&mut self) {
-        let (sent, records) = (&mut self.sent, &mut self.records);
+        let sent = &mut self.sent;
+        let records = &mut self.records;
         self.replication.pump(self.now, &mut self.log, &mut |output| match output {
             ReplicationOutput::Replicate { to, message } => {
                 let queue = sent.entry(to).or_default();

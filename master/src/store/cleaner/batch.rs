@@ -90,7 +90,9 @@ impl RelocationBatch {
         let index = store.index();
         let hashes = self.candidates.iter().map(|one| one.hash);
         hashes.for_each(|hash| index.prefetch_overflow(hash));
-        (self.done, self.first, self.next) = (0, first, at);
+        self.done = 0;
+        self.first = first;
+        self.next = at;
     }
 
     /// Relocates the candidates that are still live.

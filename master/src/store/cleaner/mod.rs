@@ -131,7 +131,8 @@ impl Store {
         }
         let mut done = 0;
         loop {
-            let (verified, batch) = (cleaner.verifying, cleaner.batch.bytes());
+            let verified = cleaner.verifying;
+            let batch = cleaner.batch.bytes();
             let cleaned = cleaner.step(self, Goal::default());
             // Verifying frees nothing, so it counts only enough to bound the delay.
             done += verified
@@ -285,7 +286,8 @@ impl Cleaner {
 
     /// Verifies some entries of a source, from the offset `at` on. Relocation follows the last.
     fn verify(&mut self, store: &Store, source: CleanableSegment, mut at: usize) -> Cleaned {
-        let (guard, length) = (store.pin(), source.length as usize);
+        let guard = store.pin();
+        let length = source.length as usize;
         let contents = store
             .memory()
             .slice(&guard, source.slot, 0..length)
@@ -303,7 +305,8 @@ impl Cleaner {
             }
         }
         if at < length {
-            (self.source, self.verifying) = (Some(source), Some(at));
+            self.source = Some(source);
+            self.verifying = Some(at);
         } else if store.writer().log.begin_source(source.id) {
             self.source = Some(source);
             self.batch.collect(store, contents, 0);
@@ -336,13 +339,16 @@ impl Cleaner {
         let whole = 0..source.length as usize;
         let contents = match &self.copy {
             Some((id, copy)) if *id == source.id && !mutants::RELOCATE_ROT.is_planted() => copy,
-            _ => (store.memory().slice(&guard, source.slot, whole))
+            _ => store
+                .memory()
+                .slice(&guard, source.slot, whole)
                 .expect("only the cleaner has segments leave"),
         };
         let mut writer = store.writer();
         writer.drop_cleaned();
-        let (tablets, survivor) = (store.tablets(), &mut self.survivor);
-        let moved = (self.batch).relocate(&mut writer, &tablets, source, contents, survivor);
+        let tablets = store.tablets();
+        let survivor = &mut self.survivor;
+        let moved = self.batch.relocate(&mut writer, &tablets, source, contents, survivor);
         let next = self.batch.next();
         if moved == RelocationProgress::All && next == contents.len() {
             writer.emptied(source);

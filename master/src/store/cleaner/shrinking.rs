@@ -29,11 +29,13 @@ pub(in crate::store) struct WriteRate {
 impl Writer {
     /// Lets time pass for the judgement whether the master is quiet.
     pub fn watch_writes(&mut self, now: Micros) {
-        let (rate, written) = (&mut self.write_rate, self.account.cleaning.written);
+        let rate = &mut self.write_rate;
+        let written = self.account.cleaning.written;
         let (since, before) = *rate.since.get_or_insert((now, written));
         let is_busy = written - before >= self.log.segment_size() as u64;
         if is_busy || now.since(since) >= QUIET_AFTER {
-            (rate.since, rate.is_quiet) = (Some((now, written)), !is_busy);
+            rate.since = Some((now, written));
+            rate.is_quiet = !is_busy;
         }
     }
 }
@@ -51,7 +53,8 @@ pub(super) struct LogOutline {
 impl Cleaner {
     /// What to do while enough segments are free. At `most` so many sources wait for a survivor.
     pub(super) fn choose_to_shrink(&mut self, writer: &Writer, most: usize) -> Choice {
-        let (log, rate) = (&writer.log, writer.write_rate);
+        let log = &writer.log;
+        let rate = writer.write_rate;
         let (waiting, held) = log.waiting_sources();
         let size = log.segment_size() as u64;
         let outline = LogOutline {

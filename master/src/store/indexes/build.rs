@@ -122,7 +122,8 @@ impl Store {
         if !self.builds.load(Ordering::Acquire) {
             return false;
         }
-        let (guard, mut writer) = (self.pin(), self.writer());
+        let guard = self.pin();
+        let mut writer = self.writer();
         let has_worked = if writer.indexes.free_unused() {
             true
         } else if let Some((table, spot)) = writer.indexes.unbuilt() {

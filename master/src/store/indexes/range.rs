@@ -97,7 +97,8 @@ impl Writer {
         item: &Item<'_>,
         wall: WallClock<'_>,
     ) -> Result<Vec<u8>, RefusedOp> {
-        let (table, request) = (item.table, &parse(item)?);
+        let table = item.table;
+        let request = &parse(item)?;
         let (own, others) = &tablets.divide(table, &request.hashes);
         if own.first().is_none_or(|one| one.0 != request.hashes[0].0) {
             return Err(RefusedOp(Status::WrongServer));
@@ -112,7 +113,7 @@ impl Writer {
         self.charge(context.work.get());
         let page = candidates.and_then(|all| self.page(&context, &by, all, others, wall));
         let name = self.hasher.hash(table, item.value);
-        (self.transactions).note_page(table, name, page.is_err(), wall);
+        self.transactions.note_page(table, name, page.is_err(), wall);
         page
     }
 
@@ -131,7 +132,8 @@ impl Writer {
             let last = done.checked_sub(1).ok_or(BUSY)?;
             candidates.until = Some(candidates.sort_key(last).to_vec());
         }
-        let (others, until) = (others.clone(), candidates.until);
+        let others = others.clone();
+        let until = candidates.until;
         Ok([postcards::encode(&RangeHeader { others, until }), objects].concat())
     }
 
@@ -194,7 +196,9 @@ impl Writer {
         let wanted = intervals(&index.by, context.request);
         let coming = self.first_coming(context, &index.by, &wanted)?;
         let most_work = context.work.get() + MAX_WORK;
-        let (mut found, mut visited, mut last) = (Candidates::default(), 0, Vec::new());
+        let mut found = Candidates::default();
+        let mut visited = 0;
+        let mut last = Vec::new();
         let mut visit = |sort_key: &[u8]| {
             let is_blocked = coming.as_deref().is_some_and(|coming| match is_reversed {
                 true => sort_key <= coming,
@@ -217,7 +221,7 @@ impl Writer {
             true
         };
         let visit_all = |one: &Interval| {
-            (index.set).visit((&one.first, one.end.as_deref()), is_reversed, &mut visit)
+            index.set.visit((&one.first, one.end.as_deref()), is_reversed, &mut visit)
         };
         if !wanted.iter().all(visit_all) || coming.is_some() {
             found.until = Some((visited > 0).then_some(last).ok_or(BUSY)?);
@@ -234,14 +238,16 @@ impl Writer {
         page: &mut Vec<u8>,
     ) -> usize {
         let PageContext { store, guard, .. } = *context;
-        let (entries, tablets) = (store.entries(guard), store.tablets());
+        let entries = store.entries(guard);
+        let tablets = store.tablets();
         let budget = self.budget();
         for (at, &hash) in candidates.hashes.iter().enumerate() {
             if self.has_spent(budget) {
                 return at;
             }
             if at % WINDOW == 0 {
-                let (next, mut likely) = (&candidates.hashes[at..], [None; WINDOW]);
+                let next = &candidates.hashes[at..];
+                let mut likely = [None; WINDOW];
                 entries.locate(store.index(), &next[..next.len().min(WINDOW)], &mut likely);
             }
             let (prefix, key) = split(by, candidates.sort_key(at));

@@ -95,7 +95,9 @@ impl SortedSet {
         let Err(at) = search(leaf, string) else {
             return;
         };
-        let (before, end, len) = (leaf.capacity(), leaf.len(), stored_len(string));
+        let before = leaf.capacity();
+        let end = leaf.len();
+        let len = stored_len(string);
         leaf.reserve_exact((end + len).next_multiple_of(STEP) - end);
         leaf.resize(end + len, 0);
         leaf.copy_within(at..end, at + len);
@@ -184,7 +186,7 @@ impl SortedSet {
         let above = self.leaves.range::<[u8], _>((Excluded(first), Unbounded));
         let leaves = below.next_back().into_iter().chain(above);
         let all = leaves.flat_map(|(_, leaf)| strings(leaf)).map(|one| one.1);
-        (all.skip_while(|one| *one < first).take_while(is_below_end)).all(&mut visit)
+        all.skip_while(|one| *one < first).take_while(is_below_end).all(&mut visit)
     }
 }
 
@@ -208,7 +210,8 @@ mod tests {
             first in string(),
             end in prop::option::of(string()),
         ) {
-            let (mut set, mut model) = (SortedSet::default(), BTreeSet::new());
+            let mut set = SortedSet::default();
+            let mut model = BTreeSet::new();
             for (string, inserts) in steps {
                 match inserts {
                     true => (set.insert(&string), model.insert(string)),
@@ -236,7 +239,8 @@ mod tests {
 
     #[test]
     fn a_set_whose_first_leaf_empties_first_takes_no_memory_in_the_end() {
-        let (mut set, strings) = (SortedSet::default(), [[1; MAX_LEAF], [2; MAX_LEAF]]);
+        let mut set = SortedSet::default();
+        let strings = [[1; MAX_LEAF], [2; MAX_LEAF]];
         for string in &strings {
             set.insert(string);
         }

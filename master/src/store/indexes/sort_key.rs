@@ -298,7 +298,7 @@ mod tests {
         };
         let by = by_field("f", true);
         let sort_key = of(field, true).expect(field);
-        (intervals(&by, &request).iter()).any(|one| one.contains(&sort_key))
+        intervals(&by, &request).iter().any(|one| one.contains(&sort_key))
     }
 
     fn by_field(name: &str, is_numeric: bool) -> SortedBy {
@@ -350,7 +350,8 @@ mod tests {
         for field in ["null", "[1]", "{}", "1} {", "1e999"] {
             assert_eq!(of(field, true), None, "{field}");
         }
-        let (name, is_numeric) = ("f".to_owned(), false);
+        let name = "f".to_owned();
+        let is_numeric = false;
         let by = SortedBy::Field { name, is_numeric };
         for value in [&b"[1]"[..], b"{}", b"\xff", b""] {
             assert_eq!(sort_key(&by, b"k", value), None);

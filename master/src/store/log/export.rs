@@ -87,7 +87,7 @@ impl Log {
             let slot = self.slot_of(*id);
             slot.map(|slot| self.score(*id, slot, self.usage.live(slot)))
         };
-        (self.held_source())
+        self.held_source()
             .or_else(|| aside.keys().next().copied())
             .or_else(|| lengths.keys().rev().copied().max_by_key(score))
     }

@@ -98,7 +98,8 @@ impl Large {
     /// The most bytes unused at the ends of `segments` segments. `small`: the longest small object.
     #[inline]
     pub(super) fn waste(&self, scale: SizeClasses, segments: usize, small: u64) -> u64 {
-        let (mut left, mut waste) = (segments as u64, 0);
+        let mut left = segments as u64;
+        let mut waste = 0;
         if self.count > 0 {
             for class in (0..CLASSES).rev() {
                 let ends = left.min(u64::from(self.counts[class]));

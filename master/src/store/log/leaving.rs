@@ -56,7 +56,8 @@ impl Log {
             return None;
         }
         let appender = self.memory.claim()?;
-        let (slot, key) = (appender.slot(), self.config.key.as_ref());
+        let slot = appender.slot();
+        let key = self.config.key.as_ref();
         let mut survivor = OpenSegment::new(id, SegmentKind::Survivor, appender, key);
         self.opened(slot, id);
         let header = self.header(id, SegmentKind::Survivor);
@@ -89,7 +90,8 @@ impl Log {
     pub fn survivor_closed(&mut self, id: SegmentId) {
         let was_not = self.leaving.unsafe_yet.remove(&id);
         if mutants::SURVIVOR_MOVES_DURABLE.is_planted() {
-            let (slot, length) = (self.head.slot(), self.head.length());
+            let slot = self.head.slot();
+            let length = self.head.length();
             self.durability.head_is_durable(slot, length);
         }
         self.leaving.steps.safe += u64::from(was_not);
@@ -123,8 +125,11 @@ impl Log {
     ) -> Option<CleanableSegment> {
         let below = self.leaving.filling.unwrap_or(self.head.id);
         let size = self.segment_size() as u64;
-        let (mut best, mut oldest) = (None, None);
-        let (mut all, mut tombstones, mut segments) = (left as u64, 0, 0);
+        let mut best = None;
+        let mut oldest = None;
+        let mut all = left as u64;
+        let mut tombstones = 0;
+        let mut segments = 0;
         // Tombstones for objects in a corrupt segment stay live.
         let rotten = self.leaving.rotten.iter();
         let rotten: Vec<Slot> = rotten.filter_map(|id| self.slot_of(*id)).collect();

@@ -138,7 +138,8 @@ impl Log {
     ) -> Result<Self, LogError> {
         let size = config.segment_size as usize;
         if size != memory.slot_size() || size > SEGMENT_SIZE || size < fixed_len(1) * 2 {
-            let (segment_size, slot_size) = (config.segment_size, memory.slot_size());
+            let segment_size = config.segment_size;
+            let slot_size = memory.slot_size();
             return Err(LogError::Size { segment_size, slot_size });
         }
         let slots = memory.slots();

@@ -145,7 +145,8 @@ impl OpenSegment {
     /// Nothing more is appended: from now on it has the certificate of a closed segment.
     pub(in crate::store) fn seal(&mut self, config: &LogConfig, memory: &SegmentMemory) {
         let LogConfig { cluster, master, .. } = *config;
-        let (id, kind) = (self.id, self.kind);
+        let id = self.id;
+        let kind = self.kind;
         let closed = |length| Claim::closed(cluster, master, id, kind, length);
         self.sealed = Some(self.certify(memory, closed));
     }

@@ -65,7 +65,8 @@ impl Usage {
     /// Counts an object of `len` bytes in `slot`.
     #[inline]
     pub(in crate::store) fn add_object(&mut self, slot: Slot, len: usize) {
-        let (len, usage) = (len as u64, &mut self.slots[slot.0 as usize]);
+        let len = len as u64;
+        let usage = &mut self.slots[slot.0 as usize];
         usage.objects += len;
         if self.scale.is_large(len) {
             usage.large += len;
@@ -79,7 +80,8 @@ impl Usage {
     /// Stops counting an object of `len` bytes in `slot`.
     #[inline]
     pub(in crate::store) fn remove_object(&mut self, slot: Slot, len: usize) {
-        let (len, usage) = (len as u64, &mut self.slots[slot.0 as usize]);
+        let len = len as u64;
+        let usage = &mut self.slots[slot.0 as usize];
         usage.objects -= len;
         if self.scale.is_large(len) {
             usage.large -= len;

@@ -15,7 +15,8 @@ impl Mutation<'_> {
             return Ok(self.unchanged(Status::Absent));
         };
         self.writer.verify(self.guard, old.reference)?;
-        let (hasher, memory) = (self.writer.hasher, self.writer.log.memory().clone());
+        let hasher = self.writer.hasher;
+        let memory = self.writer.log.memory().clone();
         let object = Entries::new(&hasher, &memory, self.guard).object(old.reference);
         let object = object.expect("it was found under this guard");
         let content =

@@ -19,7 +19,8 @@ impl Mutation<'_> {
         if self.is_rejected() {
             return Ok(self.unchanged(Status::Rejected));
         }
-        let (guard, current) = (self.guard, self.current);
+        let guard = self.guard;
+        let current = self.current;
         let entries = Entries::new(&self.writer.hasher, self.writer.log.memory(), guard);
         let of = |old: CurrentObject| {
             let object = entries.object(old.reference)?;

@@ -57,7 +57,8 @@ impl Mutation<'_> {
             key: self.owned.key(),
             intent,
         };
-        let (writer, key) = (&mut *self.writer, participant.key(RecordKind::Lock));
+        let writer = &mut *self.writer;
+        let key = participant.key(RecordKind::Lock);
         if intent.change == Change::Read && mutants::READS_TAKE_NO_LOCK.is_planted() {
             return Ok(MutationAnswer::new(
                 Status::Ok,
@@ -68,7 +69,8 @@ impl Mutation<'_> {
         let mut value = Vec::with_capacity(item.key.len() + item.value.len() + 32);
         lock.write(&mut value);
         let is_paid = writer.admit_lock(&participant, &lock, value.len(), prepare.shrinks)?;
-        let (owned, version) = (Owned::of_record(&participant, &key), writer.log.safe_version());
+        let owned = Owned::of_record(&participant, &key);
+        let version = writer.log.safe_version();
         let record = writer.new_record(owned, &value, is_paid);
         let completion = Some(call.completion(self.owned, version, None));
         let end = writer.append_object(self.guard, owned, record, None, completion)?;
@@ -83,7 +85,7 @@ impl Mutation<'_> {
         all.records.admits(place, change)
             && (change == Change::Read || !all.readers.pause(place, wall))
             && (all.reservations.is_empty()
-                || (all.reservations).take_turn(place, prepare.priority, change, wall.now()))
+                || all.reservations.take_turn(place, prepare.priority, change, wall.now()))
     }
 
     /// The deadline of the object that a change writes. `given` is that of the request.

@@ -42,7 +42,8 @@ impl Mutation<'_> {
             writer.append(&[NewEntry::SafeVersion(version.next())], 0, 0)?;
             writer.log.raise_safe_version(version.next());
         }
-        (content.version, content.expiry) = (Some(version), expiry);
+        content.version = Some(version);
+        content.expiry = expiry;
         // The version in the item's rules is the one to restore, not a condition.
         self.rules = RejectRules::default();
         self.write(content)
@@ -50,7 +51,8 @@ impl Mutation<'_> {
 
     /// The status and version of the refusal, if the key may have reached `version`.
     fn obstacle(&self, version: Version) -> Option<(Status, Version)> {
-        let (removals, owned) = (&self.writer.removals, self.owned);
+        let removals = &self.writer.removals;
+        let owned = self.owned;
         let removed = removals.of_table(owned.table());
         match self.current {
             Some(old) if self.rules.exists => Some((Status::Rejected, old.version)),

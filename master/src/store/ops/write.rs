@@ -56,7 +56,9 @@ impl Mutation<'_> {
     /// adds to the table. With `shrinks.memory`, the caller judges frames and a new key's sort keys too.
     #[inline]
     pub(super) fn admit(&mut self, value: &[u8], shrinks: Shrinks) -> Result<usize, RefusedOp> {
-        let (writer, owned, current) = (&mut *self.writer, self.owned, self.current);
+        let writer = &mut *self.writer;
+        let owned = self.owned;
+        let current = self.current;
         let table = owned.table();
         let grows = current.is_none_or(|old| value.len() > old.value_len);
         if let FrameBudget::Full { recovering, .. } = writer.log.frames
@@ -101,8 +103,11 @@ impl Mutation<'_> {
         sum: Option<i64>,
         is_paid: bool,
     ) -> MutationResult {
-        let (writer, owned, current) = (&mut *self.writer, self.owned, self.current);
-        let (table, value) = (owned.table(), content.value);
+        let writer = &mut *self.writer;
+        let owned = self.owned;
+        let current = self.current;
+        let table = owned.table();
+        let value = content.value;
         assert!(value.len() <= MAX_VALUE, "no replay could read the object");
         let next =
             current.map_or_else(|| writer.first_version(), |old| writer.version_after(old.version));
@@ -160,7 +165,8 @@ impl Writer {
     /// The refusal by a quota. It is temporary while objects of an abandoned replay still count.
     #[cold]
     fn over_quota(&self, table: TableId) -> RefusedOp {
-        let (first, last) = (KeyHash(0), KeyHash(u64::MAX));
+        let first = KeyHash(0);
+        let last = KeyHash(u64::MAX);
         RefusedOp(match self.sweep.is_pending(&TabletGrant { table, first, last }) {
             true => Status::RetryLater,
             false => Status::QuotaExceeded,

@@ -45,8 +45,10 @@ impl Replay {
         segment: &VerifiedSegment<'_>,
         offset: usize,
     ) -> usize {
-        let (tablets, chosen) = (&self.tablets, self.chosen.as_ref());
-        let (id, contents) = (segment.claim().segment, segment.contents());
+        let tablets = &self.tablets;
+        let chosen = self.chosen.as_ref();
+        let id = segment.claim().segment;
+        let contents = segment.contents();
         self.batch.clear();
         let mut chosen = chosen.map(|chosen| chosen.of(id, segment.origin(offset)));
         let mut bytes = 0;
@@ -153,9 +155,11 @@ impl Replay {
         contents: &[u8],
     ) -> Result<BatchProgress, RefusedOp> {
         let budget = writer.budget();
-        let (tablets, tombstones) = (&self.tablets, &mut self.tombstones);
+        let tablets = &self.tablets;
+        let tombstones = &mut self.tombstones;
         let bytes = |wanted: &WantedEntry| {
-            let (at, len) = (wanted.offset as usize, wanted.len as usize);
+            let at = wanted.offset as usize;
+            let len = wanted.len as usize;
             &contents[at..at + len]
         };
         let owned = |table: TableId, key, hash| {
@@ -163,7 +167,8 @@ impl Replay {
                 .owned_entry(table, key, hash)
                 .expect("only entries of the tablets were collected")
         };
-        let (index, entries) = (store.index(), store.entries(guard));
+        let index = store.index();
+        let entries = store.entries(guard);
         for (at, wanted) in self.batch.iter().enumerate() {
             if let Some(later) = self.batch.get(at + AHEAD) {
                 index.prefetch(later.hash);

@@ -45,7 +45,7 @@ pub(super) fn append(writer: &mut Writer, calls: &mut Completions) -> Result<boo
         match writer.append(&[entry], 0, 0) {
             Ok(appended) => {
                 let slot = Some(writer.log.head_slot());
-                (writer.completions).replayed(&completion, appended.end, slot);
+                writer.completions.replayed(&completion, appended.end, slot);
             }
             Err(refused) => {
                 calls.replayed(&completion, LogPosition::ZERO, None);

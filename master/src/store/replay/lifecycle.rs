@@ -61,7 +61,8 @@ impl Writer {
         table: TableId,
         hash: KeyHash,
     ) -> Option<LogPosition> {
-        let (first, last) = (hash, hash);
+        let first = hash;
+        let last = hash;
         let place = TabletGrant { table, first, last };
         let mut known = self.replays.known.iter();
         match known.find(|known| first_overlap(&known.ranges, &place).is_some())?.phase {
@@ -92,7 +93,8 @@ impl Writer {
         if let Some(known) = self.replays.known_mut(id)
             && let ReplayPhase::Replaying(takeover) = known.phase
         {
-            (known.phase, known.safe) = (ReplayPhase::Finished(takeover), safe);
+            known.phase = ReplayPhase::Finished(takeover);
+            known.safe = safe;
             known.promised = Need::default();
             self.sum_promised();
             self.sweep_dropped(id);

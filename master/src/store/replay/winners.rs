@@ -141,10 +141,12 @@ mod tests {
 
     #[test]
     fn every_copy_of_what_wins_is_chosen_wherever_it_was_found_first() {
-        let (survivor, source) = ((1, at(9, 5, 100)), (1, at(3, 5, 100)));
+        let survivor = (1, at(9, 5, 100));
+        let source = (1, at(3, 5, 100));
         assert_eq!(chosen(&[survivor, source, survivor, source]), [3, 9]);
         assert_eq!(chosen(&[source, survivor]), [3, 9]);
-        let (older, newer) = ((1, at(2, 4, 100)), (1, at(4, 6, 100)));
+        let older = (1, at(2, 4, 100));
+        let newer = (1, at(4, 6, 100));
         assert_eq!(chosen(&[older, survivor, source, newer]), [4]);
         let removed = (1, at(5, 5, 0));
         assert_eq!(chosen(&[survivor, removed, source]), [0_u64; 0]);

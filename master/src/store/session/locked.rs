@@ -19,7 +19,7 @@ impl OperationBatch<'_> {
     pub(super) fn is_changing(&mut self, item: &Item<'_>, hash: KeyHash) -> bool {
         self.lock();
         let writer = self.writer.as_mut().expect("just locked");
-        (writer.transactions).holds_up((item.table, hash), ReaderKind::Plain, self.wall)
+        writer.transactions.holds_up((item.table, hash), ReaderKind::Plain, self.wall)
     }
 
     /// Runs a watch, a decide or a range.
@@ -91,7 +91,7 @@ impl OperationBatch<'_> {
             // Nothing follows from these answers, and they need not hold up the next.
             Decision::Abort | Decision::Forget => Ok(Durable::of_nothing()),
         };
-        (self.output).put(shown, false, reply, &response(item.id, Status::Ok, &[]));
+        self.output.put(shown, false, reply, &response(item.id, Status::Ok, &[]));
         Ok(())
     }
 
@@ -103,7 +103,7 @@ impl OperationBatch<'_> {
             true => Ok(Durable::of_nothing()),
             false => self.store.durability().reached(end).ok_or(end),
         };
-        (self.output).put(shown, false, reply, &response(item.id, Status::Ok, &page));
+        self.output.put(shown, false, reply, &response(item.id, Status::Ok, &page));
         Ok(())
     }
 }

@@ -362,9 +362,11 @@ impl<'s> OperationBatch<'s> {
     ) -> Result<Option<usize>, DataError> {
         let count = done + items.remaining();
         let mut window: [Option<Item<'a>>; WINDOW] = [const { None }; WINDOW];
-        let (mut hashes, mut likely) = ([KeyHash(0); WINDOW], [None; WINDOW]);
+        let mut hashes = [KeyHash(0); WINDOW];
+        let mut likely = [None; WINDOW];
         loop {
-            let (mut filled, mut last_mutation) = (0, 0);
+            let mut filled = 0;
+            let mut last_mutation = 0;
             while filled < WINDOW
                 && let Some(item) = items.next_into(&mut window[filled])?
             {
@@ -398,7 +400,8 @@ impl<'s> OperationBatch<'s> {
 
     #[inline]
     fn run_item(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) {
-        (self.output.status, self.tally.table) = (Status::Ok, item.table);
+        self.output.status = Status::Ok;
+        self.tally.table = item.table;
         if self.sampler.is_due() {
             self.sample(item);
         }
@@ -520,7 +523,9 @@ impl<'s> OperationBatch<'s> {
     /// after the new tablets are stored, so a reader that missed a swept object sees them here.
     #[inline(never)]
     fn has_lost(&self, owned: Owned<'_>) -> bool {
-        let (now, table, hash) = (self.store.tablets(), owned.table(), owned.hash());
+        let now = self.store.tablets();
+        let table = owned.table();
+        let hash = owned.hash();
         !Arc::ptr_eq(&now, &self.tablets)
             && now.tablet_of(table, hash) != self.tablets.tablet_of(table, hash)
             && !mutants::MISS_IGNORES_DROP.is_planted()

@@ -34,7 +34,8 @@ impl Writer {
         participant: &Participant,
         decision: Decision,
     ) -> Result<(), RefusedOp> {
-        let (tablets, Participant { table, hash, .. }) = (store.tablets(), *participant);
+        let tablets = store.tablets();
+        let Participant { table, hash, .. } = *participant;
         let Some(place) = tablets.owned_at(table, &[], hash) else {
             return Err(RefusedOp(tablets.refusal(table, hash).status));
         };

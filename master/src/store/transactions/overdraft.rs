@@ -107,6 +107,6 @@ impl Writer {
         let records = &self.transactions.records;
         let all = weight(self.account.objects, self.account.payload);
         let size = all.saturating_sub(records.weight) + records.adds;
-        (self.transactions.overdraft).take(size, weight_added(lock), limit)
+        self.transactions.overdraft.take(size, weight_added(lock), limit)
     }
 }

@@ -84,7 +84,7 @@ impl WaitingReaders {
         let kinds = [ReaderKind::Plain, ReaderKind::Watch].into_iter();
         let of_key = kinds.filter_map(|kind| self.all.get(&(table, kind, hash)));
         let pages = self.all.range(pages_of(table)).map(|(_, one)| one);
-        (of_key.chain(pages)).any(|one| one.paused.is_some() && one.term.lasts(now))
+        of_key.chain(pages).any(|one| one.paused.is_some() && one.term.lasts(now))
     }
 
     /// Notes a try of a reader, and the number of the lock that has refused it.
@@ -184,6 +184,6 @@ impl Transactions {
         wall: WallClock<'_>,
     ) {
         let lock = is_refused.then(|| self.records.oldest_changing_lock(table));
-        (self.readers).note((table, ReaderKind::Page, request), lock.flatten(), wall);
+        self.readers.note((table, ReaderKind::Page, request), lock.flatten(), wall);
     }
 }

@@ -146,8 +146,7 @@ impl Records {
         self.known.insert(id, known);
         self.next += 1;
         self.bytes += u64::from(known.bytes);
-        *(self.by_transaction.entry(participant.transaction)).or_default() +=
-            u64::from(known.bytes);
+        *self.by_transaction.entry(participant.transaction).or_default() += u64::from(known.bytes);
         self.weight += u64::from(known.weight);
         self.adds += u64::from(known.adds);
         self.filter.add(participant.hash, known.changes.into());

@@ -177,7 +177,7 @@ impl Transactions {
     ) -> Result<(), RefusedOp> {
         let reservations = &mut self.reservations;
         let is_locked = self.records.is_locked(place) && !mutants::WRITE_IGNORES_LOCK.is_planted();
-        let since = (reservations.find(place, PLAIN, now)).map_or(now, |own| own.since);
+        let since = reservations.find(place, PLAIN, now).map_or(now, |own| own.since);
         if is_locked || reservations.ahead(place, PLAIN, since, now) > 0 {
             let claim = KeyClaim {
                 priority: Priority::default(),

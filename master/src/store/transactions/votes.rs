@@ -22,7 +22,8 @@ impl Store {
     /// The records of served keys whose numbers are below `number`.
     #[must_use]
     pub fn records_before(&self, number: u64) -> Vec<(Participant, RecordKind)> {
-        let (writer, tablets) = (self.writer(), self.tablets());
+        let writer = self.writer();
+        let tablets = self.tablets();
         let old = writer.transactions.records.older_than(number).copied();
         old.filter(|(one, _)| tablets.owned_at(one.table, &[], one.hash).is_some()).collect()
     }
@@ -55,7 +56,8 @@ impl Store {
     #[must_use]
     pub fn votes(&self, participants: &[Participant]) -> Votes {
         let mut writer = self.writer();
-        let (tablets, may_append) = (self.tablets(), self.write_refusal().is_none());
+        let tablets = self.tablets();
+        let may_append = self.write_refusal().is_none();
         let vote = |one: &Participant| match tablets.owned_at(one.table, &[], one.hash) {
             Some(_) => writer.vote(one, may_append),
             None => Some(Vote::Elsewhere),
@@ -73,7 +75,8 @@ impl Store {
     /// Lets these tables take no new locks. Returns whether none of their records is left, so that
     /// a drop tears no transaction (SAFETY 71).
     pub fn close_tables(&self, tables: &[TableId]) -> bool {
-        let (mut writer, tablets) = (self.writer(), self.tablets());
+        let mut writer = self.writer();
+        let tablets = self.tablets();
         let records = &mut writer.transactions.records;
         let is_open = |(one, _): &(Participant, RecordKind)| {
             tables.contains(&one.table) && tablets.tablet_of(one.table, one.hash).is_some()

@@ -87,7 +87,8 @@ struct Auditor {
 
 impl Tellers {
     fn start_one(&mut self) -> Result<(), Failure> {
-        let (told, number) = (self.told.clone(), self.told.lock().len());
+        let told = self.told.clone();
+        let number = self.told.lock().len();
         told.lock().push(Value::Null);
         let arguments = ["drill", "teller", &number.to_string(), &self.accounts.to_string()];
         let mut command = Binary::OWN.command(&self.access, &arguments)?;
@@ -131,7 +132,8 @@ impl Tellers {
         auditor: &Auditor,
         audits: &mut Audits,
     ) -> Result<Duration, Failure> {
-        let (mut child, began) = (self.running.remove(0), Instant::now());
+        let mut child = self.running.remove(0);
+        let began = Instant::now();
         let pid = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed()));
         let pid = pid.ok_or_else(|| Failure::new("a teller has ended by itself"))?;
         kill_process(pid, signal).map_err(Failure::new)?;
@@ -159,7 +161,8 @@ impl Auditor {
     }
 
     async fn open_accounts(&self) -> Result<(), Error> {
-        let (mut opening, value) = (self.client.transaction(), NewValue::Counter(OPENING));
+        let mut opening = self.client.transaction();
+        let value = NewValue::Counter(OPENING);
         for key in &self.keys {
             opening.put(&self.table, key, NewObject { value, ttl: None });
         }
@@ -181,7 +184,8 @@ async fn keep_auditing(
     accounts: u64,
     stop: Stop,
 ) -> Result<Audits, Failure> {
-    let (auditor, mut audits) = (Auditor::connect(&access, accounts).await?, Audits::default());
+    let auditor = Auditor::connect(&access, accounts).await?;
+    let mut audits = Audits::default();
     while !stop.is_set() {
         auditor.audit(&mut audits).await?;
         tokio::time::sleep(PACE).await;
@@ -194,7 +198,8 @@ impl BankArgs {
     pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         let setup = self.common.setup(0, self.common.size.0.max(1))?;
         let mut testbed = Testbed::begin("bank", round, setup).await?;
-        let (access, accounts) = (testbed.access.clone(), self.accounts);
+        let access = testbed.access.clone();
+        let accounts = self.accounts;
         let auditor = Auditor::connect(&access, accounts).await?;
         let counts = auditor.client.create_table(COUNTS).await?;
         auditor.open_accounts().await?;
@@ -202,7 +207,8 @@ impl BankArgs {
             Tellers { access: access.clone(), accounts, running: Vec::new(), told: Arc::default() };
         (0..self.tellers).try_for_each(|_| tellers.start_one())?;
         let mut auditing = Background::start(move |stop| keep_auditing(access, accounts, stop));
-        let (mut audits, mut longest) = (Audits::default(), Duration::ZERO);
+        let mut audits = Audits::default();
+        let mut longest = Duration::ZERO;
         for kill in 0..self.kills {
             tellers.reach((kill + 1) * self.transfers / (self.kills + 1)).await?;
             let at = (kill % testbed.cluster.servers.len() as u64) as usize;
@@ -211,14 +217,16 @@ impl BankArgs {
             move_quarter(&mut testbed, at).await?;
             let signal = [Signal::KILL, Signal::STOP][kill as usize % 2];
             longest = longest.max(tellers.interrupt(signal, &auditor, &mut audits).await?);
-            let (transfers, kills) = (tellers.sum("transfers"), kill + 1);
-            (round.timeline).print(format_args!("{transfers} transfers, {kills} kills"));
+            let transfers = tellers.sum("transfers");
+            let kills = kill + 1;
+            round.timeline.print(format_args!("{transfers} transfers, {kills} kills"));
         }
         tellers.reach(self.transfers).await?;
         for teller in &mut tellers.running {
             teller.kill().await?;
         }
-        let (others, acknowledged) = (auditing.finish().await?, tellers.told.lock().clone());
+        let others = auditing.finish().await?;
+        let acknowledged = tellers.told.lock().clone();
         auditor.audit(&mut audits).await?;
         testbed.report.add(facts! {
             transfers: tellers.sum("transfers"),
@@ -242,7 +250,8 @@ impl BankArgs {
 
 /// Moves a quarter of the accounts to the server with this index, as soon as it takes them.
 async fn move_quarter(testbed: &mut Testbed, at: usize) -> Result<(), Failure> {
-    let (to, quarter) = (testbed.cluster.servers[at].announcement.id, testbed.random.draw() % 4);
+    let to = testbed.cluster.servers[at].announcement.id;
+    let quarter = testbed.random.draw() % 4;
     let range = format!("{:016x}-{:016x}", quarter << 62, quarter << 62 | u64::MAX >> 2);
     let arguments = ["move", ACCOUNTS, "--range", &range, "--to", &to.to_string()];
     let began = Instant::now();

@@ -63,11 +63,14 @@ pub(super) fn balance(object: Option<&Object>) -> i64 {
 impl TellerArgs {
     /// Transfers, and prints its counts, until nobody reads them.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
-        let (client, counts) = (self.connect.client().await?, Arc::<TellerCounts>::default());
+        let client = self.connect.client().await?;
+        let counts = Arc::<TellerCounts>::default();
         let tables = (client.table(ACCOUNTS).await?, client.table(COUNTS).await?);
         for task in 0..TASKS {
-            let (args, client, tables, counts) =
-                (self.clone(), client.clone(), tables.clone(), counts.clone());
+            let args = self.clone();
+            let client = client.clone();
+            let tables = tables.clone();
+            let counts = counts.clone();
             tokio::spawn(async move { args.transfer(task, &client, &tables, &counts).await });
         }
         loop {
@@ -89,14 +92,17 @@ impl TellerArgs {
         tables: &(Table, Table),
         counts: &TellerCounts,
     ) {
-        let (own, (accounts, tallies)) = (format!("{}/{task}", self.number), tables);
+        let own = format!("{}/{task}", self.number);
+        let (accounts, tallies) = tables;
         let mut random = SplitMix(self.number * TASKS + task);
         // What the count may be, after transfers whose outcome is unknown.
-        let (mut least, mut most) = (0, 0);
+        let mut least = 0;
+        let mut most = 0;
         loop {
             let from = random.draw() % self.accounts;
             let to = (from + 1 + random.draw() % (self.accounts - 1)) % self.accounts;
-            let (keys, amount) = ([from, to].map(account), 1 + (random.draw() % 50) as i64);
+            let keys = [from, to].map(account);
+            let amount = 1 + (random.draw() % 50) as i64;
             let transfer = async |tx: &mut Transaction| {
                 if balance(tx.multi_read(accounts, &keys).await?[0].as_ref()) < amount {
                     return Err(Declined::Overdrawn);
@@ -110,7 +116,8 @@ impl TellerArgs {
                     let is_right = (least..=most).contains(&(count - 1));
                     counts.miscounted.fetch_add((!is_right).into(), Relaxed);
                     counts.transfers.fetch_add(1, Relaxed);
-                    (least, most) = (count, count);
+                    least = count;
+                    most = count;
                 }
                 Err(Declined::Overdrawn) => {}
                 Err(Declined::Failed(error)) => {

@@ -44,10 +44,13 @@ impl Crowd {
     /// Starts to connect this many clients.
     pub(super) fn start(addresses: &[String], clients: u64) -> Self {
         let seen = Arc::new(CrowdFigures::default());
-        let (addresses, counted) = (addresses.to_vec(), seen.clone());
+        let addresses = addresses.to_vec();
+        let counted = seen.clone();
         let background = Background::start(move |stop| async move {
-            let (coming, going) = (Semaphore::new(AT_ONCE), Semaphore::new(0));
-            let (coming, going) = (Arc::new(coming), Arc::new(going));
+            let coming = Semaphore::new(AT_ONCE);
+            let going = Semaphore::new(0);
+            let coming = Arc::new(coming);
+            let going = Arc::new(going);
             let mut all = JoinSet::new();
             for number in 0..clients {
                 let turns = (coming.clone(), going.clone());
@@ -72,7 +75,8 @@ impl Crowd {
     pub(super) async fn complete(&self) -> (u64, u64) {
         loop {
             let read = |count: &AtomicU64| count.load(Relaxed);
-            let (connected, refused) = (read(&self.seen.connected), read(&self.seen.refused));
+            let connected = read(&self.seen.connected);
+            let refused = read(&self.seen.refused);
             if connected + refused >= self.clients {
                 return (connected, refused);
             }

@@ -100,7 +100,8 @@ impl CorruptArgs {
         }
         let replicas = replicas(&testbed.cluster, dead)?;
         let random = &mut testbed.random;
-        let (mut victims, mut stale_restart) = (vec![victim], None);
+        let mut victims = vec![victim];
+        let mut stale_restart = None;
         let chosen: Vec<&VictimReplica> = match self.copies {
             CopiesToDamage::One => {
                 let liar = holder(&replicas, |held| held.slot.closed, random)?;
@@ -137,7 +138,8 @@ impl CorruptArgs {
                 segment: replica.held.slot.segment,
             });
         }
-        let (count, by) = (damaged.len(), backups(&damaged));
+        let count = damaged.len();
+        let by = backups(&damaged);
         let text = format!("{count} replicas of server {dead} damaged, on backups {by:?}");
         testbed.timeline.print(text);
         if self.copies == CopiesToDamage::Healed {

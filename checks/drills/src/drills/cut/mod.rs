@@ -135,7 +135,8 @@ impl CutArgs {
         let went_on: Vec<f64> = went_on.collect();
         let within = self.within.map_or(f64::MAX, ms);
         let sum = |name: &str| cuts.iter().filter_map(|cut| cut[name].as_u64()).sum();
-        let (failed, uncertain) = (sum("failed_meanwhile"), sum("uncertain_meanwhile"));
+        let failed = sum("failed_meanwhile");
+        let uncertain = sum("uncertain_meanwhile");
         let commands_failed: u64 = sum("commands_failed");
         testbed.report.check(facts! {
             sides_stuck: sides.len() - went_on.len(),
@@ -172,7 +173,8 @@ impl CutArgs {
         let seconds = lengths + SECONDS * (1 + cuts.len() as u64);
         let mut setup = self.common.setup(seconds, 0)?;
         let secrets = root.directory("secrets")?;
-        let (authority, own) = (secrets.join("authority"), secrets.join("client"));
+        let authority = secrets.join("authority");
+        let own = secrets.join("client");
         authority::make_authority(&authority)?;
         let role = ramkeep_wire::Role::Client;
         authority::certify(&authority, role, "client", 1, &own)?;
@@ -192,7 +194,8 @@ impl Cut {
         testbed: &mut Testbed,
     ) -> Result<Value, Failure> {
         let damage = self.damage(network, testbed).await?;
-        let (mut sides, shared) = (damage.sides, &testbed.workload.shared);
+        let mut sides = damage.sides;
+        let shared = &testbed.workload.shared;
         let tally = || shared.tally(|group| damage.servers.contains(&group.owner.0));
         let before = tally();
         let pinger = network.pinger(damage.directions[0])?;
@@ -257,7 +260,8 @@ impl Cut {
         network: &NamespaceNetwork,
         testbed: &Testbed,
     ) -> Result<Damage, Failure> {
-        let (cluster, shared) = (&testbed.cluster, &testbed.workload.shared);
+        let cluster = &testbed.cluster;
+        let shared = &testbed.workload.shared;
         let first_server = 1 + cluster.coordinators.len();
         let servers = match self.link {
             CutLink::Client => 1,

@@ -59,7 +59,8 @@ impl NamespaceNetwork {
     /// Makes a host, with a link to the middle and nothing else.
     fn join(&self, number: usize) -> Result<Host, Failure> {
         let address = |last| Ipv4Addr::new(10, 77, number as u8, last);
-        let (near, far) = (address(1), address(2));
+        let near = address(1);
+        let far = address(2);
         let host = Namespace::make()?;
         ip([
             format!("link add host{number} type veth peer name middle netns {}", host.path()),

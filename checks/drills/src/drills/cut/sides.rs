@@ -50,7 +50,8 @@ impl CutSide {
 
     /// Checks which counters have grown since the end of the cut.
     pub(super) fn update(&mut self) {
-        let (now, read) = (Instant::now(), (self.read)());
+        let now = Instant::now();
+        let read = (self.read)();
         let mut went_on = self.before.iter().zip(&read).map(|(before, now)| now > before);
         if self.first.is_none() && went_on.clone().any(|on| on) {
             self.first = Some(now);
@@ -64,9 +65,13 @@ impl CutSide {
 /// Repeatedly creates and drops a table from the clients' host.
 pub(super) fn commands(access: &ClusterAccess) -> (CutSide, Background<RepeatCounts>) {
     let done = Arc::new(AtomicU64::new(0));
-    let (access, client, counted) = (access.clone(), Arc::new(OnceCell::new()), done.clone());
+    let access = access.clone();
+    let client = Arc::new(OnceCell::new());
+    let counted = done.clone();
     let running = repeat(1, PACE, move |_| {
-        let (access, client, counted) = (access.clone(), client.clone(), counted.clone());
+        let access = access.clone();
+        let client = client.clone();
+        let counted = counted.clone();
         async move {
             let client = client.get_or_try_init(async || access.enter_and_connect().await);
             let client = client.await?;
@@ -89,9 +94,12 @@ pub(super) fn coordinator(
     let there = Arc::new(AtomicU64::new(0));
     let identity = access.credentials.identity()?;
     let asked = Arc::new(CoordinatorClient::new(&access.addresses, identity)?);
-    let (decided, counted) = (Arc::new(AtomicU64::new(0)), there.clone());
+    let decided = Arc::new(AtomicU64::new(0));
+    let counted = there.clone();
     let running = repeat(1, PACE, move |_| {
-        let (asked, decided, counted) = (asked.clone(), decided.clone(), counted.clone());
+        let asked = asked.clone();
+        let decided = decided.clone();
+        let counted = counted.clone();
         async move {
             // Without a leader there is no progress to count.
             if let Ok(status) = asked.status().await {

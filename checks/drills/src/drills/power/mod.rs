@@ -143,7 +143,8 @@ impl PowerArgs {
         for &kind in &self.kind {
             for seed in first..first + u64::from(self.rounds.rounds) {
                 let story = self.story(kind, seed);
-                let (kind, name) = (format!("{kind:?}").to_lowercase(), story.name);
+                let kind = format!("{kind:?}").to_lowercase();
+                let name = story.name;
                 let timeline = round.timeline;
                 timeline.print(format_args!("--kind {kind} --seed {seed}: {name}"));
                 let outcome = Box::pin(self.run_one(&story, Round { seed, ..round })).await;
@@ -193,7 +194,8 @@ impl PowerArgs {
     }
 
     async fn run_one(&self, story: &PowerStory, round: Round<'_>) -> Result<Report, Failure> {
-        let (timeline, mut random) = (round.timeline, SplitMix(round.seed));
+        let timeline = round.timeline;
+        let mut random = SplitMix(round.seed);
         let mut report = Report::new("power");
         let mut site = Site::start(&self.site, &story.setup, round.global).await?;
         let mut accounts = AccountLoad::start(&site.access, round.seed).await?;
@@ -231,7 +233,8 @@ impl PowerArgs {
         for &at in &outage.machines {
             site.machines[at].reboot()?;
         }
-        let (count, all) = (outage.machines.len(), site.machines.len());
+        let count = outage.machines.len();
+        let all = site.machines.len();
         timeline.print(format_args!("{count} of {all} machines have rebooted"));
         site.start_again(|| within(self.stagger, &mut random)).await?;
         timeline.print("all processes run");

@@ -65,7 +65,8 @@ impl Warning {
             return Ok(PowerCut { began: cut, cut, machines });
         }
         let mut crashes = watchers::new_crashes(&site.access).await;
-        let (began, start) = (SystemTime::now(), Instant::now());
+        let began = SystemTime::now();
+        let start = Instant::now();
         self.give(site, random).await?;
         let lasts = match self {
             Self::Battery(lasts) => lasts,
@@ -74,7 +75,8 @@ impl Warning {
         while !site.running().is_empty() && start.elapsed() < lasts {
             tokio::time::sleep(ASK_EVERY).await;
         }
-        let (took, running) = (start.elapsed(), site.running().len());
+        let took = start.elapsed();
+        let running = site.running().len();
         let cut = site.cut_power(&machines).await?;
         report.add(facts! { stop_ms: ms(took), processes_cut_off: running });
         // On battery a server must only have sealed, which the reboot shows.

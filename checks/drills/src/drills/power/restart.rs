@@ -36,14 +36,16 @@ pub(super) struct Comeback {
 
 /// Waits until the running servers serve all tablets. All processes have been started.
 pub(super) async fn until_served(site: &Site) -> Result<Comeback, Failure> {
-    let (start, mut back) = (Instant::now(), Comeback::default());
+    let start = Instant::now();
+    let mut back = Comeback::default();
     let mut asks_since = None;
     loop {
         let status = site.cluster.leader().await?.status;
         let is_gone = |server: ServerId| site.cluster.gone.contains(&server.0);
         let mut tablets = status.tablets.iter();
         if tablets.all(|some| some.state == TabletState::Normal && !is_gone(some.owner)) {
-            (back.took, back.accepted) = (start.elapsed(), status.losses.len());
+            back.took = start.elapsed();
+            back.accepted = status.losses.len();
             return Ok(back);
         }
         if start.elapsed() > PATIENCE {

@@ -68,7 +68,8 @@ impl OldCommands {
 
     /// Runs the next command, and counts what it shows.
     pub(super) async fn next(&mut self, counts: &Counts) -> Result<(), Failure> {
-        let (round, command) = (self.step / SCRIPT.len(), SCRIPT[self.step % SCRIPT.len()]);
+        let round = self.step / SCRIPT.len();
+        let command = SCRIPT[self.step % SCRIPT.len()];
         self.step += 1;
         let key = match command {
             OldCommand::Increment => COUNTER.to_owned(),
@@ -160,7 +161,8 @@ impl OldCommands {
     }
 
     fn judge_object(&self, printed: &Value) -> Result<(), Finding> {
-        let (key, value) = (printed["key"].as_str().unwrap_or_default(), &printed["value"]);
+        let key = printed["key"].as_str().unwrap_or_default();
+        let value = &printed["value"];
         let version = printed["version"].as_u64().unwrap_or_default();
         match self.objects.get(key) {
             _ if self.doubtful.iter().any(|one| one == key) => Ok(()),

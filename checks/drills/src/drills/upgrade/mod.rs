@@ -60,7 +60,8 @@ impl UpgradeDrillArgs {
         let testbed = Testbed::begin("upgrade", round, setup).await?;
         let mut drill = UpgradeDrill::begin(testbed, old.clone()).await?;
 
-        let (new, leader_last) = (Binary::OWN, ReplacementOrder::CoordinatorsFirst);
+        let new = Binary::OWN;
+        let leader_last = ReplacementOrder::CoordinatorsFirst;
         drill.replace_all(&new, leader_last, "upgrade").await?;
         drill.replace_all(&old, leader_last, "going back").await?;
         let interleaved = ReplacementOrder::Interleaved;
@@ -149,7 +150,8 @@ impl UpgradeDrill {
     async fn restart_everything(&mut self) -> Result<(), Failure> {
         // A command that finds no coordinator at all gives up at once, in every release.
         let paused = self.old_clients.pause_commands().await;
-        let (cluster, timeline) = (&mut self.testbed.cluster, self.testbed.timeline);
+        let cluster = &mut self.testbed.cluster;
+        let timeline = self.testbed.timeline;
         let known = newest_list(&cluster.leader().await?.status);
         cluster.kill_everything().await?;
         timeline.note(Instant::now(), "everything killed");

@@ -50,7 +50,8 @@ impl OldClients {
         let mut loader = OldLoader::begin(old, access).await?;
         let mut clients =
             Self { shared: Arc::default(), turn: Arc::default(), tasks: JoinSet::new() };
-        let (shared, turn) = (clients.shared.clone(), clients.turn.clone());
+        let shared = clients.shared.clone();
+        let turn = clients.turn.clone();
         clients.tasks.spawn(async move {
             while !shared.stops.load(Relaxed) {
                 let turn = turn.lock().await;

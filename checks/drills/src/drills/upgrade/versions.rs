@@ -53,7 +53,8 @@ impl VersionChecks {
     pub(super) async fn begin(access: &ClusterAccess) -> Result<Self, Failure> {
         let status = status(access).await?;
         let version = |name: &str| status[name].as_u64().unwrap_or_default();
-        let (old, newest) = (version("cluster_version"), version("newest_version"));
+        let old = version("cluster_version");
+        let newest = version("newest_version");
         if old > newest {
             return Err(Failure::usage(format_args!(
                 "--from has version {old} and this build only {newest}: run the drill with the \

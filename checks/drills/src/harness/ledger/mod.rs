@@ -51,13 +51,17 @@ impl LedgerLoad {
     ) -> Result<Self, Failure> {
         let writers = plan_writers(access, bytes).await?;
         let acknowledged = Arc::new(AtomicU64::new(0));
-        let (access, count) = (access.clone(), acknowledged.clone());
+        let access = access.clone();
+        let count = acknowledged.clone();
         let writers = Background::start(move |stop| async move {
             let client = access.connect().await?.with_deadline(RECOVERY_DEADLINE);
             let table = client.table(TABLE).await?;
-            let (mut running, mut seeds) = (JoinSet::new(), SplitMix(seed));
+            let mut running = JoinSet::new();
+            let mut seeds = SplitMix(seed);
             for mut writer in writers {
-                let (table, stop, count) = (table.clone(), stop.clone(), count.clone());
+                let table = table.clone();
+                let stop = stop.clone();
+                let count = count.clone();
                 let random = SplitMix(seeds.draw());
                 running.spawn(async move {
                     tokio::select! {
@@ -161,7 +165,8 @@ impl LedgerWriter {
 
 /// Writes a value of `len` bytes, or else removes the object.
 async fn change(table: &Table, history: &mut KeyHistory, len: Option<usize>) -> Result<(), Error> {
-    let (number, at) = (history.number, history.changes.len());
+    let number = history.number;
+    let at = history.changes.len();
     let value = len.map(|len| value(table.id(), number, at as u64, len));
     history.changes.push(KeyChange {
         is_removal: value.is_none(),

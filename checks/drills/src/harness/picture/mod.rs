@@ -50,11 +50,13 @@ fn draw(scene: &Scene<'_>) -> Option<String> {
     let (from, to) = span(scene.marks)?;
     let zero = scene.marks.iter().map(|mark| mark.at).min()?;
     let mut frame = TimeAxis { time: Scale::linear(0.0, 1.0, LEFT, RIGHT), zero };
-    let (first, last) = (frame.seconds(from), frame.seconds(to));
+    let first = frame.seconds(from);
+    let last = frame.seconds(to);
     frame.time = Scale::linear(first, last, LEFT, RIGHT);
     let windows = windows(scene, from, to);
     let last_panel = if scene.bytes.is_empty() { LOWER } else { LOWEST };
-    let (top, bottom) = (UPPER.0, last_panel.1);
+    let top = UPPER.0;
+    let bottom = last_panel.1;
     let height = bottom + 48.0 + legend_height(scene);
     let mut svg = head(scene.title, height);
     parts(&mut svg, scene, &frame, (top, bottom));
@@ -112,8 +114,10 @@ fn head(title: &str, height: f64) -> String {
 // Writing to a string cannot fail, here and below.
 fn parts(svg: &mut String, scene: &Scene<'_>, frame: &TimeAxis, (top, bottom): (f64, f64)) {
     for (at, part) in scene.parts.iter().enumerate() {
-        let (from, to) = (frame.x(part.from), frame.x(part.to));
-        let (width, height) = ((to - from).max(0.0), bottom - top);
+        let from = frame.x(part.from);
+        let to = frame.x(part.to);
+        let width = (to - from).max(0.0);
+        let height = bottom - top;
         let colour = part_colour(scene, at);
         let _ = writeln!(
             svg,
@@ -126,14 +130,16 @@ fn parts(svg: &mut String, scene: &Scene<'_>, frame: &TimeAxis, (top, bottom): (
 fn time_axis(svg: &mut String, frame: &TimeAxis, (first, last): (f64, f64), bottom: f64) {
     for (value, text) in ticks(first, last, 10) {
         let x = frame.time.pixel(value);
-        let (low, y) = (bottom + 5.0, bottom + 18.0);
+        let low = bottom + 5.0;
+        let y = bottom + 18.0;
         let _ = writeln!(
             svg,
             "<path class=\"axis\" d=\"M{x:.1} {bottom}V{low}\"/>\
              <text class=\"middle\" x=\"{x:.1}\" y=\"{y}\">{text}</text>"
         );
     }
-    let (x, y) = ((LEFT + RIGHT) / 2.0, bottom + 36.0);
+    let x = (LEFT + RIGHT) / 2.0;
+    let y = bottom + 36.0;
     let _ = writeln!(svg, "<text class=\"middle soft\" x=\"{x}\" y=\"{y}\">seconds</text>");
 }
 
@@ -147,7 +153,9 @@ fn marks(svg: &mut String, scene: &Scene<'_>, frame: &TimeAxis, (top, bottom): (
     let longest = labels.iter().map(String::len).max().unwrap_or(0);
     let feet = apart(&wanted, LABEL_APART, WIDTH - LABEL_REACH * longest as f64);
     for ((label, x), foot) in labels.iter().zip(wanted).zip(feet) {
-        let (bend, knee, text) = (top - 6.0, top - 20.0, top - 24.0);
+        let bend = top - 6.0;
+        let knee = top - 20.0;
+        let text = top - 24.0;
         let label = escaped(label);
         let _ = writeln!(
             svg,
@@ -184,7 +192,8 @@ fn legend(svg: &mut String, scene: &Scene<'_>, top: f64) {
     for (at, part) in scene.parts.iter().enumerate() {
         let x = LEFT + column * (at % LEGEND_COLUMNS) as f64;
         let y = top + 18.0 * (at / LEGEND_COLUMNS) as f64;
-        let (text, base) = (x + 18.0, y + 10.0);
+        let text = x + 18.0;
+        let base = y + 10.0;
         let colour = part_colour(scene, at);
         let ms = part.to.duration_since(part.from).as_secs_f64() * 1e3;
         let name = escaped(part.name);

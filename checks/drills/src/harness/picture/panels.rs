@@ -106,7 +106,8 @@ pub(super) fn bytes(
     }
     svg.push_str(&names);
     let note = "data that is moving counts at both servers";
-    let (x, base) = (RIGHT - CHARACTER * note.len() as f64, top + 16.0);
+    let x = RIGHT - CHARACTER * note.len() as f64;
+    let base = top + 16.0;
     backdrop(svg, x, top);
     let _ = writeln!(svg, "<text class=\"soft\" x=\"{x:.1}\" y=\"{base}\">{note}</text>");
 }
@@ -146,7 +147,8 @@ fn place_of_name(band: &[BandSlice]) -> Option<(f64, f64)> {
 fn grid(svg: &mut String, scale: &Scale, ticks: Vec<(f64, String)>, (top, bottom): (f64, f64)) {
     for (value, text) in ticks {
         let y = scale.pixel(value);
-        let (at, base) = (LEFT - 7.0, y + 4.0);
+        let at = LEFT - 7.0;
+        let base = y + 4.0;
         let _ = writeln!(
             svg,
             "<path class=\"grid\" d=\"M{LEFT} {y:.1}H{RIGHT}\"/>\
@@ -185,7 +187,9 @@ fn path(svg: &mut String, class: &str, points: impl Iterator<Item = Option<(f64,
 
 /// Pales what lies behind a text that reaches from `left` to the right end of a panel.
 fn backdrop(svg: &mut String, left: f64, top: f64) {
-    let (x, y, width) = (left - 4.0, top + 3.0, RIGHT - left + 4.0);
+    let x = left - 4.0;
+    let y = top + 3.0;
+    let width = RIGHT - left + 4.0;
     let _ = writeln!(
         svg,
         "<rect class=\"page\" opacity=\".8\" x=\"{x:.1}\" y=\"{y}\" width=\"{width:.1}\" \
@@ -201,7 +205,10 @@ fn keys(svg: &mut String, top: f64, names: &[(&str, &str)]) {
     let mut x = RIGHT;
     for (class, name) in names.iter().rev() {
         x -= width(name);
-        let (y, to, text, base) = (top + 12.0, x + 20.0, x + 25.0, top + 16.0);
+        let y = top + 12.0;
+        let to = x + 20.0;
+        let text = x + 25.0;
+        let base = top + 16.0;
         let _ = writeln!(
             svg,
             "<path class=\"line {class}\" d=\"M{x:.1} {y}H{to:.1}\"/>\

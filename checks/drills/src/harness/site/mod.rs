@@ -160,7 +160,8 @@ impl Site {
         &mut self,
         mut pause: impl FnMut() -> Duration,
     ) -> Result<(), Failure> {
-        let (first_server, cluster) = (self.first_server(), &mut self.cluster);
+        let first_server = self.first_server();
+        let cluster = &mut self.cluster;
         let all = cluster.coordinators.drain(..);
         let mut starting = JoinSet::new();
         for (at, mut process) in all.chain(cluster.servers.drain(..)).enumerate() {

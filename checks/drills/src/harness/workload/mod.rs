@@ -67,7 +67,8 @@ impl VerifiedWorkload {
             groups,
             samples: Samples::default(),
         });
-        let (access, running) = (access.clone(), shared.clone());
+        let access = access.clone();
+        let running = shared.clone();
         let background = Background::start(move |stop| tasks::run(access, running, deadline, stop));
         let workload = Self { shared, background };
         workload.progress(|_| true).await?;

@@ -164,7 +164,8 @@ impl WorkloadTask {
 
     /// Writes or removes each object. Returns the objects whose outcome is unknown.
     async fn overwrite(&mut self, table: &Table, some: &[u64]) -> Vec<u64> {
-        let (shared, began) = (self.shared.clone(), Instant::now());
+        let shared = self.shared.clone();
+        let began = Instant::now();
         let record = |number: u64| &shared.records[number as usize].0;
         let next = some.iter().map(|number| (*number, record(*number).begin()));
         let (removed, written): (Vec<_>, Vec<_>) = next.partition(|(_, next)| removes(*next));
@@ -221,7 +222,8 @@ impl WorkloadTask {
                 record.acknowledge(sequence);
                 counts.written(self.took(began));
                 if now.exists && now.version <= known.version {
-                    let (now, known) = (now.version, known.version);
+                    let now = now.version;
+                    let known = known.version;
                     let what = format_args!("{now:?} of {} after {known:?}", key(number));
                     counts.find(Finding::Wrong, what);
                 }
@@ -286,7 +288,8 @@ impl WorkloadTask {
         let Some((name, record)) = group.counters.get(self.part as usize) else {
             return false;
         };
-        let (before, attempted) = (record.floor(), record.begin());
+        let before = record.floor();
+        let attempted = record.begin();
         let began = Instant::now();
         match self.tables[0].increment(name, 1).await {
             Ok(sum) => {
@@ -310,7 +313,10 @@ impl WorkloadTask {
         while !self.stop.is_set() {
             let shared = self.shared.clone();
             let group = &shared.groups[self.group];
-            let counter = (self.random.draw().is_multiple_of(10))
+            let counter = self
+                .random
+                .draw()
+                .is_multiple_of(10)
                 .then(|| pick(&mut self.random, &group.counters));
             let number = *pick(&mut self.random, &group.keys);
             let began = Instant::now();

@@ -77,14 +77,14 @@ impl FrontNode {
 
     pub(super) fn timer(&mut self, context: &mut Context<'_>) {
         let mut state = self.core.host.state();
-        (self.links).timer(context, std::slice::from_mut(&mut state.session));
+        self.links.timer(context, std::slice::from_mut(&mut state.session));
         drop(state);
         self.poke(context);
     }
 
     pub(super) fn net(&mut self, context: &mut Context<'_>, event: &NetEvent) {
         let mut state = self.core.host.state();
-        (self.links).net(context, std::slice::from_mut(&mut state.session), event);
+        self.links.net(context, std::slice::from_mut(&mut state.session), event);
         drop(state);
         self.poke(context);
     }
@@ -94,7 +94,7 @@ impl FrontNode {
         self.core.host.state().set_clocks(context);
         loop {
             let mut state = self.core.host.state();
-            (self.links).pump(context, std::slice::from_mut(&mut state.session));
+            self.links.pump(context, std::slice::from_mut(&mut state.session));
             state.wake_due();
             for task in state.spawned.drain(..) {
                 self.tasks.add(task, false);

@@ -63,7 +63,7 @@ impl SimTransaction {
                 self.require_transactions().await?;
                 let times = (self.host.now(), self.attempt.deadline());
                 let commit =
-                    (self.host).call(1, |session, call, _| prepares.begin(session, times, call));
+                    self.host.call(1, |session, call, _| prepares.begin(session, times, call));
                 commit.await.remove(0).map(drop)
             }
         }
@@ -75,7 +75,7 @@ impl SimTransaction {
             self.host.refresh_map(self.attempt.deadline()).await?;
         }
         let feature = "a transaction";
-        (is_allowed().then_some(())).ok_or(Error::NeedsUpgrade { feature })
+        is_allowed().then_some(()).ok_or(Error::NeedsUpgrade { feature })
     }
 }
 

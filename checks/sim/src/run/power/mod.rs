@@ -132,7 +132,7 @@ impl PowerPlan {
     pub(super) fn begin(&mut self, world: &mut World) {
         self.operator = world.add_admin(AdminConfig { number: u32::MAX, ..AdminConfig::default() });
         let backups: Vec<usize> =
-            (world.server_machines()).filter(|machine| world.has_frames(*machine)).collect();
+            world.server_machines().filter(|machine| world.has_frames(*machine)).collect();
         let has_others = world.config.settings.replicas > 1 && self.scrapped == 0;
         if self.kind == PowerKind::BadDisk || (has_others && self.rng.percent(30)) {
             self.bad = self.rng.pick(&backups);

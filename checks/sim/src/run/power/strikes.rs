@@ -218,7 +218,8 @@ impl PowerPlan {
 
     fn plain_fault(&mut self, world: &mut World) -> Option<()> {
         let machines = cluster(world);
-        let (machine, other) = (*self.rng.choose(&machines), *self.rng.choose(&machines));
+        let machine = *self.rng.choose(&machines);
+        let other = *self.rng.choose(&machines);
         let process = world.machines[machine].process?;
         let time = self.rng.micros(1_000..600_000);
         match self.rng.below(0..6) {
@@ -226,15 +227,16 @@ impl PowerPlan {
             // A paused process does not seal, so its battery would not last.
             1 if !world.is_sealing(machine) => world.pause(process, time),
             2 if machine != other => {
-                let (other, until) = (world.machines[other].process?, world.events.now() + time);
+                let other = world.machines[other].process?;
+                let until = world.events.now() + time;
                 let direction = *self.rng.choose(&[Direction::OneWay, Direction::Both]);
-                (world.network).cut(&mut world.events, process, other, direction, until);
+                world.network.cut(&mut world.events, process, other, direction, until);
             }
             _ => {
                 world.say(format_args!("-- connections of process {} break", process.0));
                 for connection in world.network.connections_of(process) {
                     if self.rng.percent(50) {
-                        (world.network).sever(&mut world.events, connection, (0, 2_000));
+                        world.network.sever(&mut world.events, connection, (0, 2_000));
                     }
                 }
             }
@@ -268,7 +270,7 @@ impl PowerPlan {
     fn strike(&mut self, world: &mut World) {
         let stop = *self.rng.choose(self.stops());
         let (of_servers, of_coordinators) =
-            *(self.rng).choose(&[(100, 100), (100, 100), (100, 0), (70, 50), (30, 30)]);
+            *self.rng.choose(&[(100, 100), (100, 100), (100, 0), (70, 50), (30, 30)]);
         let stagger = *self.rng.choose(&[1, 1, 3_000, 100_000, 700_000]);
         let away = *self.rng.choose(&[20_000, 300_000, 1_500_000]);
         let holds = stop == Stop::Orderly && of_servers == 100 && self.rng.percent(50);
@@ -282,7 +284,7 @@ impl PowerPlan {
         let mut last = Duration::ZERO;
         for machine in cluster(world) {
             let is_coordinator = inspect::is_coordinator(world, machine);
-            if !(self.rng).percent(if is_coordinator { of_coordinators } else { of_servers }) {
+            if !self.rng.percent(if is_coordinator { of_coordinators } else { of_servers }) {
                 continue;
             }
             let stops = self.rng.micros(0..stagger);

@@ -46,7 +46,7 @@ impl PowerPlan {
             return;
         }
         let mut answer = None;
-        (run.world).instruct_admin(self.operator, |books| answer = books.take_answer());
+        run.world.instruct_admin(self.operator, |books| answer = books.take_answer());
         if answer.is_none() && self.is_asking {
             return;
         }
@@ -67,11 +67,12 @@ impl PowerPlan {
             None => Request::PowerLosses,
         };
         self.is_asking = true;
-        (run.world).instruct_admin(self.operator, |books| books.ask_for(request));
+        run.world.instruct_admin(self.operator, |books| books.ask_for(request));
     }
 
     fn accepts(&self, loss: &PowerLoss, run: &mut Run) -> bool {
-        let (world, lacks_backups) = (&run.world, !loss.accept.loss.dead.is_empty());
+        let world = &run.world;
+        let lacks_backups = !loss.accept.loss.dead.is_empty();
         if self.kind != PowerKind::Sudden {
             if !lacks_backups {
                 run.find(&format!("nothing was lost, but the leader asks for {loss:?}"));
@@ -84,7 +85,8 @@ impl PowerPlan {
 
     /// Whether a tail is short enough, and begins after the time that the operator was told.
     fn judge_tail(&self, tail: &LostTail, kept_until: Option<u64>) -> Option<String> {
-        let (first, last) = (tail.first_durable, tail.last_arrived);
+        let first = tail.first_durable;
+        let last = tail.last_arrived;
         let most = self.options.sync_every + SPAN_MARGIN;
         if last > first + most && !tail.lacked_backups {
             return Some(format!("the writes from {first:?} to {last:?}"));
@@ -117,7 +119,8 @@ impl Run {
             if plan.kind == PowerKind::BadDisk && failed > 0 {
                 found.push(format!("{failed} operations failed for one bad disk"));
             }
-            let (kind, options) = (plan.kind, plan.options);
+            let kind = plan.kind;
+            let options = plan.options;
             for found in found {
                 run.find(&format!("{found} ({kind:?}, {:?})", options.sync_every));
             }

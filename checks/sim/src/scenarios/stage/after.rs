@@ -9,7 +9,8 @@ use crate::history::{Invocation, Observed};
 impl ScenarioStage {
     /// Starts another master. Returns its machine.
     pub fn begin_master(&mut self) -> usize {
-        let (master, backup) = (true, false);
+        let master = true;
+        let backup = false;
         let memory = 60 * u64::from(SEGMENT);
         self.world.add_server(Roles { master, backup }, 1, memory)
     }

@@ -32,7 +32,8 @@ impl ScenarioStage {
         lines: Lines,
     ) -> Result<Self, String> {
         let mut world = Self::world(replicas, 1, lines);
-        (world.frame_disks, world.ledger) = (vec![disk], Some(Ledger::default()));
+        world.frame_disks = vec![disk];
+        world.ledger = Some(Ledger::default());
         Self::within(world, 1, backups, FRAMES)
     }
 
@@ -85,7 +86,7 @@ impl ScenarioStage {
     }
 
     pub(in crate::scenarios) fn is_served_by_the_living(&self) -> bool {
-        let lives = |owner| (self.world.server_machines()).any(|m| self.server_of(m) == owner);
+        let lives = |owner| self.world.server_machines().any(|m| self.server_of(m) == owner);
         self.is_served() && self.tablets(|tablet| lives(tablet.owner))
     }
 

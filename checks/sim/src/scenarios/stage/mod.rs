@@ -82,7 +82,8 @@ impl ScenarioStage {
     /// The same with four backups, where every process is of `release` and snapshots are frequent.
     pub fn of_release(release: ProtocolVersion, group: u32, lines: Lines) -> Result<Self, String> {
         let mut world = Self::world(REPLICAS, PARTITION, lines);
-        (world.releases.usual, world.config.snapshot_after) = (release, 256);
+        world.releases.usual = release;
+        world.config.snapshot_after = 256;
         Self::within(world, group, 4, FRAMES)
     }
 
@@ -191,7 +192,7 @@ impl ScenarioStage {
     /// Runs until the master asks the coordinators to record a change of its backups.
     pub fn until_change_is_requested(&mut self) -> Played {
         self.until("the change is to be recorded", |stage| {
-            (stage.world.server(stage.master)).is_some_and(|node| node.core.asks_for_a_record())
+            stage.world.server(stage.master).is_some_and(|node| node.core.asks_for_a_record())
         })
     }
 
@@ -241,7 +242,7 @@ impl ScenarioStage {
     /// Whether no client waits for an answer.
     #[must_use]
     pub fn idle(&self) -> bool {
-        (self.clients.iter()).all(|c| self.world.client(*c).is_some_and(|c| c.is_idle()))
+        self.clients.iter().all(|c| self.world.client(*c).is_some_and(|c| c.is_idle()))
     }
 
     /// The operation on a key that began last.
@@ -310,8 +311,9 @@ impl ScenarioStage {
     /// Cuts the link from `one` to `two`, or both ways, for the given time.
     pub fn cut(&mut self, one: usize, two: usize, direction: Direction, milliseconds: u64) {
         let until = self.now() + Duration::from_millis(milliseconds);
-        let (one, two) = (self.process(one), self.process(two));
-        (self.world.network).cut(&mut self.world.events, one, two, direction, until);
+        let one = self.process(one);
+        let two = self.process(two);
+        self.world.network.cut(&mut self.world.events, one, two, direction, until);
     }
 
     /// Cuts the links from a machine to all backups.
@@ -329,9 +331,10 @@ impl ScenarioStage {
 
     /// Breaks what connections there are between two machines.
     pub fn sever(&mut self, one: usize, two: usize) {
-        let (one, two) = (self.process(one), self.process(two));
+        let one = self.process(one);
+        let two = self.process(two);
         for connection in self.world.network.connections_between(one, two) {
-            (self.world.network).sever(&mut self.world.events, connection, (100, 200));
+            self.world.network.sever(&mut self.world.events, connection, (100, 200));
         }
     }
 
@@ -339,9 +342,10 @@ impl ScenarioStage {
     /// it has sent arrives so many milliseconds later.
     pub fn sever_late(&mut self, one: usize, two: usize, milliseconds: u64) {
         let late = self.now() + Duration::from_millis(milliseconds);
-        let (one, two) = (self.process(one), self.process(two));
+        let one = self.process(one);
+        let two = self.process(two);
         for connection in self.world.network.connections_between(one, two) {
-            (self.world.network).sever_late(&mut self.world.events, connection, one, late);
+            self.world.network.sever_late(&mut self.world.events, connection, one, late);
         }
     }
 

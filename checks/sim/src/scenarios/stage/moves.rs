@@ -25,7 +25,9 @@ impl ScenarioStage {
         from: usize,
         to: usize,
     ) -> Result<MoveId, String> {
-        let (ranges, from, to) = (vec![range], self.server_of(from), self.server_of(to));
+        let ranges = vec![range];
+        let from = self.server_of(from);
+        let to = self.server_of(to);
         match self.ask(Request::BeginMove { ranges, from, to })? {
             Answer::MoveBegun(id) => Ok(id),
             other => Err(format!("the move was answered {other:?}")),
@@ -69,7 +71,8 @@ impl ScenarioStage {
 
     /// Gives a master an order that has been on its way for long.
     pub fn order_late(&self, machine: usize, command: OrderCommand) -> Result<OrderReply, String> {
-        let (master, ballot) = (self.world.master(machine), self.state()?.ballot());
+        let master = self.world.master(machine);
+        let ballot = self.state()?.ballot();
         let master = master.ok_or("the master runs")?;
         Ok(master.handle_order(Order { ballot, command }))
     }

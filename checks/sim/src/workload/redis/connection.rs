@@ -31,12 +31,12 @@ impl RedisConnection {
 
     fn begin(&self, intent: Intent) -> usize {
         let number = self.history.borrow_mut().begin(self.id, intent);
-        (self.front.host).say(format_args!("redis command {number}: {intent:?}"));
+        self.front.host.say(format_args!("redis command {number}: {intent:?}"));
         number
     }
 
     fn end(&self, number: usize, reply: Reply) {
-        (self.front.host).say(format_args!("redis reply {number}: {reply:?}"));
+        self.front.host.say(format_args!("redis reply {number}: {reply:?}"));
         self.history.borrow_mut().end(number, reply);
     }
 

@@ -26,7 +26,8 @@ pub(super) struct Swap {
 
 impl Swap {
     pub(super) fn new(context: &mut Context<'_>, key: u64) -> Self {
-        let (invoked, write) = (context.history.tick(), None);
+        let invoked = context.history.tick();
+        let write = None;
         Self { key, invoked, write }
     }
 
@@ -35,8 +36,9 @@ impl Swap {
         desk: &mut Desk<'_, '_, L>,
         result: Option<OpResult>,
     ) -> Result<JobStep, Error> {
-        let (table, key, stamp) =
-            (desk.table(self.key), &name(self.key), desk.context.history.tick());
+        let table = desk.table(self.key);
+        let key = &name(self.key);
+        let stamp = desk.context.history.tick();
         let Some(result) = result else {
             return Ok(desk.begin(Operation::Read { table, key }));
         };
@@ -57,8 +59,8 @@ impl Swap {
         tries.record_reads((self.invoked, stamp), reads.clone());
         let number = *self.write.insert(tries.begin(stamp));
         let value = &old.changed(number, 0);
-        (tries.all[number].reads, tries.all[number].writes) =
-            (reads, vec![(self.key, value.clone())]);
+        tries.all[number].reads = reads;
+        tries.all[number].writes = vec![(self.key, value.clone())];
         let reject = object.map_or_else(Reject::exists, |one| Reject::unless_version(one.version));
         Ok(desk.begin(Operation::Write { table, key, value, reject }))
     }
@@ -118,8 +120,9 @@ impl Listing {
 
     fn record(&self, context: &mut Context<'_>) {
         let stamps = (self.invoked, context.history.tick());
-        let (tries, mut places, mut writers) =
-            (&mut context.history.tries, Vec::new(), BTreeMap::new());
+        let tries = &mut context.history.tries;
+        let mut places = Vec::new();
+        let mut writers = BTreeMap::new();
         let by_balance = self.index == Some(BY_BALANCE);
         for (name, object) in &self.found {
             let key = key_of(name).unwrap_or(u64::MAX);

@@ -66,13 +66,14 @@ impl<L: Clone> Desk<'_, '_, L> {
     }
 
     fn begin<'o>(&mut self, operation: impl Into<AnyOperation<'o>>) -> JobStep {
-        let (now, call) = (self.context.now, self.call);
-        (self.begun).push(self.session.begin_any(now, call, operation.into(), self.deadline));
+        let now = self.context.now;
+        let call = self.call;
+        self.begun.push(self.session.begin_any(now, call, operation.into(), self.deadline));
         JobStep::Waits
     }
 
     fn ask(&mut self, request: Request) -> JobStep {
-        (self.begun).push(self.session.ask(self.call, request, self.deadline));
+        self.begun.push(self.session.ask(self.call, request, self.deadline));
         JobStep::Waits
     }
 
@@ -82,7 +83,8 @@ impl<L: Clone> Desk<'_, '_, L> {
 }
 
 fn by_field(name: &str) -> SortedBy {
-    let (name, is_numeric) = (name.to_owned(), false);
+    let name = name.to_owned();
+    let is_numeric = false;
     SortedBy::Field { name, is_numeric }
 }
 
@@ -136,7 +138,8 @@ impl Teller {
 
     /// Replaces all jobs that have not begun.
     pub fn only(&mut self, scripted: impl IntoIterator<Item = Business>) {
-        (self.jobs, self.scripted) = (0, scripted.into_iter().collect());
+        self.jobs = 0;
+        self.scripted = scripted.into_iter().collect();
         self.next_job = Micros(0);
     }
 
@@ -181,7 +184,8 @@ impl Teller {
                     None => return true,
                 },
             };
-        let (call, tables) = (session.open(true), self.tables.clone());
+        let call = session.open(true);
+        let tables = self.tables.clone();
         let mut desk =
             Desk { context, session, tables: &tables, call, deadline, begun: Vec::new() };
         match self.step(&mut desk, &mut job, results) {
@@ -210,7 +214,8 @@ impl Teller {
         if self.set_up < Self::SETUP {
             return Some(Job::Setup(self.set_up));
         }
-        let (rng, scripted) = (&mut self.rng, self.scripted.pop());
+        let rng = &mut self.rng;
+        let scripted = self.scripted.pop();
         self.jobs -= u64::from(scripted.is_none());
         Some(match rng.below(0..20) {
             0 if scripted.is_none() => Job::Index(rng.percent(70)),
@@ -275,8 +280,7 @@ impl Teller {
             }
         };
         if !is_expected {
-            (context.history.tries.wrongs)
-                .push(format!("a teller was told {failure:?} for {job:?}"));
+            context.history.tries.wrongs.push(format!("a teller was told {failure:?} for {job:?}"));
         }
         self.next_job = context.now + self.rng.micros(1..self.think);
         self.failure = failure;

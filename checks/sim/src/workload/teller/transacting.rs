@@ -73,7 +73,7 @@ impl Transacting {
     ) -> Result<JobStep, Error> {
         let ended = match self.stage {
             TryStage::Reserving => {
-                (self.attempt).take_turn(desk.context.now, &self.under_way, results)?;
+                self.attempt.take_turn(desk.context.now, &self.under_way, results)?;
                 return self.run(desk);
             }
             TryStage::Reading => {
@@ -87,7 +87,8 @@ impl Transacting {
             }
             TryStage::Committing => results.remove(0).map(drop),
         };
-        let (now, stamp) = (desk.context.now, desk.context.history.tick());
+        let now = desk.context.now;
+        let stamp = desk.context.history.tick();
         let tries = &mut desk.context.history.tries;
         tries.all[self.number].outcome = match &ended {
             Ok(()) => TryOutcome::Committed(stamp),
@@ -111,14 +112,15 @@ impl Transacting {
         stage: TryStage,
         all: Vec<EncodedOperation>,
     ) -> JobStep {
-        (self.stage, self.under_way) = (stage, all);
+        self.stage = stage;
+        self.under_way = all;
         let now = desk.context.now;
         let deadline = match self.stage {
             TryStage::Reserving | TryStage::Reading => self.attempt.read_deadline(now),
             TryStage::Validating | TryStage::Committing => self.attempt.deadline(),
         };
         for operation in &self.under_way {
-            let begun = (desk.session).begin_any(now, desk.call, operation.into(), deadline);
+            let begun = desk.session.begin_any(now, desk.call, operation.into(), deadline);
             desk.begun.push(begun);
         }
         JobStep::Waits
@@ -126,7 +128,8 @@ impl Transacting {
 
     /// Runs the body as far as its keys are known, and then its end.
     fn run<L: Clone>(&mut self, desk: &mut Desk<'_, '_, L>) -> Result<JobStep, Error> {
-        let (now, mut fetches) = (desk.context.now, Vec::new());
+        let now = desk.context.now;
+        let mut fetches = Vec::new();
         self.read.clear();
         for key in self.business.keys() {
             match self.attempt.read(now, desk.table(key), &name(key))? {
@@ -154,7 +157,7 @@ impl Transacting {
             Ending::Validate(checks) => self.begin(desk, TryStage::Validating, checks),
             Ending::Commit(prepares) => {
                 let deadline = self.attempt.deadline();
-                (desk.begun).push(prepares.begin(desk.session, (now, deadline), desk.call));
+                desk.begun.push(prepares.begin(desk.session, (now, deadline), desk.call));
                 self.begin(desk, TryStage::Committing, Vec::new())
             }
         })

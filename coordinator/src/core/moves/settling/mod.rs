@@ -92,17 +92,17 @@ impl Settling {
         };
         // Writes that reach both masters alike cancel out.
         let moved = u64::try_from((of_target - of_source) / 2).unwrap_or(0);
-        (self.masters.entry(from))
+        self.masters
+            .entry(from)
             .and_modify(|one| one.expected = one.expected.saturating_sub(moved));
-        (self.masters.entry(to))
-            .and_modify(|one| one.expected = one.expected.saturating_add(moved));
+        self.masters.entry(to).and_modify(|one| one.expected = one.expected.saturating_add(moved));
         self.sources.insert(from);
         self.empty_moves += u32::from(moved < least);
     }
 
     /// Starts afresh with other masters, and narrows the slack by one step if the data has changed.
     fn follow_data(&mut self, usual: &Shares<'_>) {
-        let are_same = (usual.staying().map(|one| &one.server)).eq(self.masters.keys());
+        let are_same = usual.staying().map(|one| &one.server).eq(self.masters.keys());
         let has_changed = |one: &MasterFill| {
             let known = self.masters.get(&one.server);
             known.is_none_or(|known| known.expected.abs_diff(one.stats.live) > usual.slack(one))

@@ -47,7 +47,8 @@ impl Finder {
             |held: &&HeldReplica| !held.replica.closed && held.replica.kind == SegmentKind::Head;
         let old = shown.iter().filter(open).find(|held| !dead.counts(held));
         if let Some(held) = old {
-            let (segment, by) = (held.replica.segment, held.by);
+            let segment = held.replica.segment;
+            let by = held.by;
             let what = if held.is_from_before_boot() {
                 "is from before a restart of its machine"
             } else {

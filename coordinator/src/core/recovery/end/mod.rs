@@ -189,7 +189,8 @@ impl CrashedLog {
 
     fn claim(&self, replica: &ReplicaInfo) -> Claim {
         if replica.closed {
-            let (segment, kind) = (replica.segment, replica.kind);
+            let segment = replica.segment;
+            let kind = replica.kind;
             return Claim::closed(self.cluster, self.master, segment, kind, replica.length);
         }
         Claim {
@@ -436,7 +437,8 @@ impl Finder {
     ) -> FinderStep {
         let is_closed = |held: &&HeldReplica| held.replica.closed && !self.is_aside(held);
         // Sort the replicas into trusted ones and ones that must be read first.
-        let (mut sound, mut unread) = (BTreeSet::new(), BTreeMap::new());
+        let mut sound = BTreeSet::new();
+        let mut unread = BTreeMap::new();
         for held in shown.iter().filter(is_closed) {
             let name = as_named(&held.replica);
             match self.is_sound(dead, held) {
@@ -464,7 +466,7 @@ impl Finder {
         }
         // A segment that was given up stays given up, so the new loss must name it too.
         let forgets = mutants::NAME_WHAT_IS_NEW.is_planted();
-        let given_up = (there.iter()).filter(|item| dead.gave_up(item.segment) && !forgets);
+        let given_up = there.iter().filter(|item| dead.gave_up(item.segment) && !forgets);
         let named = missing.iter().chain(given_up);
         let mut segments: Vec<_> = named.map(|item| item.segment).collect();
         segments.sort_unstable();

@@ -260,7 +260,8 @@ impl EndSearch {
             match reading.answered(now, answer) {
                 ReadProgress::On => {}
                 ReadProgress::Whole => {
-                    let (held, bytes) = (&reading.held, &reading.bytes);
+                    let held = &reading.held;
+                    let bytes = &reading.bytes;
                     if reading.only_proves {
                         finder.prove(dead, held, bytes);
                     } else if !finder.read(dead, held, bytes)
@@ -291,7 +292,8 @@ impl EndSearch {
         self.reading = None;
         if let Some(listing) = self.listings.get_mut(&server) {
             listing.replicas.clear();
-            (listing.complete, listing.withholds) = (false, withholds);
+            listing.complete = false;
+            listing.withholds = withholds;
             listing.question.again(now, ASK_SOON);
         }
     }
@@ -310,11 +312,12 @@ impl EndSearch {
     /// Describes what the search waits for, for `status`.
     pub(super) fn phase(&self) -> String {
         if let Some(reading) = &self.reading {
-            let (segment, by) = (reading.held.replica.segment, reading.held.by);
+            let segment = reading.held.replica.segment;
+            let by = reading.held.by;
             let what = if reading.only_proves { "" } else { "the head " };
             return format!("the leader reads {what}{segment:?} from {by:?}");
         }
-        let mut open = (self.listings.iter()).filter(|(_, listing)| listing.is_awaited());
+        let mut open = self.listings.iter().filter(|(_, listing)| listing.is_awaited());
         match open.next() {
             None => "all backups have listed their replicas".to_owned(),
             Some((first, _)) => {

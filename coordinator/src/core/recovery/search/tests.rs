@@ -66,14 +66,17 @@ impl Bench {
     }
 
     fn look(&mut self) -> Looked {
-        let (asked, tokens) = (&mut self.asked, &mut self.tokens);
+        let asked = &mut self.asked;
+        let tokens = &mut self.tokens;
         let mut ask = |server, request| {
             *tokens += 1;
             asked.push((*tokens, server, request));
             Some(*tokens)
         };
-        let (finder, gone) = (&self.finder, &mut self.gone);
-        let (now, backups) = (self.now, &self.backups);
+        let finder = &self.finder;
+        let gone = &mut self.gone;
+        let now = self.now;
+        let backups = &self.backups;
         self.search.look(now, &dead(), backups, finder, gone, &mut ask)
     }
 
@@ -187,7 +190,8 @@ fn a_backup_that_enlisted_after_the_crash_is_asked_once_it_refuses_and_awaited_o
     assert_eq!(bench.asked.len(), 2);
     for (token, server, _) in std::mem::take(&mut bench.asked) {
         let page = Some((BackupResponse::Inventory(Vec::new()), Vec::new()));
-        let (now, finder) = (bench.now, &mut bench.finder);
+        let now = bench.now;
+        let finder = &mut bench.finder;
         bench.search.answered(now, &dead(), finder, server, token, page);
     }
     let Looked::Stuck(stuck) = bench.look() else {
@@ -220,7 +224,8 @@ fn a_living_backup_that_shows_nothing_is_left_out_once_it_refuses_the_dead_maste
 #[test]
 fn a_backup_is_skipped_only_if_it_sends_no_part_for_the_whole_wait() {
     let replica = ReplicaInfo { length: SEGMENT_SIZE as u32, ..closed(1) };
-    let (by, boot) = (B, there().boot);
+    let by = B;
+    let boot = there().boot;
     let mut read = ReplicaRead::of(NOW, HeldReplica { by, boot, replica }, false);
     let mut answer = |waits: u32, part: Option<usize>| {
         let response = BackupResponse::Bytes { replica, length: 0 };
@@ -267,7 +272,8 @@ fn a_reading_that_waits_for_another_backups_inventory_is_not_due() {
     bench.waits();
     let (token, server, _) = bench.asked.remove(0);
     let page = Some((BackupResponse::Inventory(Vec::new()), Vec::new()));
-    let (now, finder) = (bench.now, &mut bench.finder);
+    let now = bench.now;
+    let finder = &mut bench.finder;
     bench.search.answered(now, &dead(), finder, server, token, page);
     bench.waits();
     bench.pass();

@@ -36,8 +36,9 @@ pub(in crate::commands) fn combine(keyspace: &mut Keyspace, mut args: Args<'_>) 
     let combination = Combination::of_command(args.name);
     let sources = sources(keyspace, &mut args)?;
     let sum = |one, other| or_zero(one + other);
-    let (mut weights, mut aggregate, mut has_scores) =
-        (vec![1.0; sources.count()], sum as fn(f64, f64) -> f64, false);
+    let mut weights = vec![1.0; sources.count()];
+    let mut aggregate = sum as fn(f64, f64) -> f64;
+    let mut has_scores = false;
     while let Some(option) = args.option() {
         match (option.as_str(), combination != Combination::Difference) {
             ("withscores", _) if target.is_none() => has_scores = true,

@@ -52,7 +52,8 @@ pub(super) fn between(
     set: &mut Collection,
     ranks: Range<u64>,
 ) -> Ran<Vec<Scored>> {
-    let (len, end) = (set.len(), ranks.end.min(set.len()));
+    let len = set.len();
+    let end = ranks.end.min(set.len());
     let keys =
         set.range(keyspace, len + ranks.start.min(end)..len + end)?.into_iter().map(|one| one.key);
     Ok(keys
@@ -111,7 +112,8 @@ fn remove_all<'m>(
 /// Fills an empty set, and saves it. Returns its size.
 fn fill(keyspace: &mut Keyspace, set: Collection, members: &[Scored]) -> Ran {
     let both = members.iter().flat_map(|(member, score)| {
-        let (key, value) = (by_score(sortable(*score), member).into(), Bytes::new());
+        let key = by_score(sortable(*score), member).into();
+        let value = Bytes::new();
         [
             Collection::entry(member, sortable(*score).to_be_bytes().to_vec().into()),
             Entry { key, value },
@@ -153,7 +155,8 @@ fn add_options(args: &mut Args<'_>) -> Ran<[bool; 6]> {
 
 /// Also `ZINCRBY`.
 pub(super) fn zadd(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let (key, [nx, xx, gt, lt, counts_changes, adds]) = (args.word()?, add_options(&mut args)?);
+    let key = args.word()?;
+    let [nx, xx, gt, lt, counts_changes, adds] = add_options(&mut args)?;
     let pairs = each(0..args.rest.len() / 2, |_| Ok((args.float()?, args.word()?)))?;
     let mut set = Collection::open(keyspace, key, KeyType::SortedSet)?;
     prepare(
@@ -161,7 +164,8 @@ pub(super) fn zadd(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
         &mut set,
         pairs.iter().map(|(score, member)| (*member, (!adds).then_some(*score))),
     )?;
-    let (mut count, mut last) = (0_u64, None);
+    let mut count = 0_u64;
+    let mut last = None;
     for (score, member) in pairs {
         let old = set.get(keyspace, member)?.map(|old| score_of(&old));
         let new = score + old.filter(|_| adds).unwrap_or(0.0);
@@ -195,7 +199,9 @@ pub(super) fn zscore(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 
 /// Also `ZREVRANK`.
 pub(super) fn zrank(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let (key, member, has_score) = (args.word()?, args.word()?, args.takes("withscore"));
+    let key = args.word()?;
+    let member = args.word()?;
+    let has_score = args.takes("withscore");
     args.end()?;
     let mut set = Collection::open(keyspace, key, KeyType::SortedSet)?;
     let Some(score) = set.get(keyspace, member)?.map(|value| score_of(&value)) else {
@@ -228,7 +234,8 @@ fn pop_from(
 
 pub(super) fn zpop(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     Args { rest: args.rest.get(2..).unwrap_or_default(), ..args }.end()?;
-    let (key, count) = (args.word()?, args.last_count()?);
+    let key = args.word()?;
+    let count = args.last_count()?;
     let set = Collection::open(keyspace, key, KeyType::SortedSet)?;
     let taken = pop_from(keyspace, set, args.name == "zpopmax", count.unwrap_or(1))?;
     Ok(match count {

@@ -98,8 +98,8 @@ impl MemberInterval {
 
 /// The set and the range that a command's three arguments name.
 fn named(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran<(Collection, Range<u64>)> {
-    let (key, interval) =
-        (args.word()?, By::of_command(args.name).interval([args.word()?, args.word()?])?);
+    let key = args.word()?;
+    let interval = By::of_command(args.name).interval([args.word()?, args.word()?])?;
     let mut set = Collection::open(keyspace, key, KeyType::SortedSet)?;
     interval.find(keyspace, &mut set).map(|ranks| (set, ranks))
 }
@@ -111,7 +111,8 @@ pub(in crate::commands) fn zcount(keyspace: &mut Keyspace, args: Args<'_>) -> Ra
 
 pub(in crate::commands) fn zremrange(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
     let (mut set, ranks) = named(keyspace, args)?;
-    let (len, count) = (set.len(), ranks.end - ranks.start);
+    let len = set.len();
+    let count = ranks.end - ranks.start;
     if count == len || (count > len / 2 && !keyspace.is_frugal) {
         let kept =
             each([0..ranks.start, ranks.end..len], |ranks| between(keyspace, &mut set, ranks))?;
@@ -128,14 +129,21 @@ pub(in crate::commands) fn zremrange(keyspace: &mut Keyspace, args: Args<'_>) ->
 /// `ZRANGE`, its older forms, and `ZRANGESTORE`.
 pub(in crate::commands) fn zrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let target = (args.name == "zrangestore").then(|| args.word()).transpose()?;
-    let (key, mut bounds) = (args.word()?, [args.word()?, args.word()?]);
+    let key = args.word()?;
+    let mut bounds = [args.word()?, args.word()?];
     let is_general = matches!(args.name, "zrange" | "zrangestore");
-    let (mut by, mut is_reversed) = (By::of_command(args.name), args.name.starts_with("zrev"));
-    let (mut has_scores, mut offset, mut count) = (false, 0, -1);
+    let mut by = By::of_command(args.name);
+    let mut is_reversed = args.name.starts_with("zrev");
+    let mut has_scores = false;
+    let mut offset = 0;
+    let mut count = -1;
     while let Some(option) = args.option() {
         match option.as_str() {
             "withscores" if target.is_none() => has_scores = true,
-            "limit" if args.rest.len() >= 2 => (offset, count) = (args.integer()?, args.integer()?),
+            "limit" if args.rest.len() >= 2 => {
+                offset = args.integer()?;
+                count = args.integer()?;
+            }
             "rev" if is_general && !is_reversed => is_reversed = true,
             "byscore" if is_general && by == By::Rank => by = By::Score,
             "bylex" if is_general && by == By::Rank => by = By::Name,
@@ -156,9 +164,10 @@ pub(in crate::commands) fn zrange(keyspace: &mut Keyspace, mut args: Args<'_>) -
         _ if is_reversed => bounds.reverse(),
         _ => {}
     }
-    let (interval, mut set) =
-        (by.interval(bounds)?, Collection::open(keyspace, key, KeyType::SortedSet)?);
-    let (len, mut all) = (set.len(), interval.find(keyspace, &mut set)?);
+    let interval = by.interval(bounds)?;
+    let mut set = Collection::open(keyspace, key, KeyType::SortedSet)?;
+    let len = set.len();
+    let mut all = interval.find(keyspace, &mut set)?;
     let mirrored = |ranks: Range<u64>| {
         if is_reversed { len - ranks.end..len - ranks.start } else { ranks }
     };

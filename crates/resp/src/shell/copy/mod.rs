@@ -76,7 +76,8 @@ fn stood_still() -> String {
 
 /// The jobs that add elements to a collection under construction. Each first asks whether it is there.
 fn filling(kind: &CopyCommands, scratch: &Bytes, mut elements: Vec<Bytes>) -> Vec<Vec<Request>> {
-    let (mut all, mut bytes) = (Vec::<Request>::new(), PIECE_BYTES);
+    let mut all = Vec::<Request>::new();
+    let mut bytes = PIECE_BYTES;
     for element in elements.chunks_exact_mut(kind.width) {
         if kind.add == "ZADD" {
             element.reverse();
@@ -196,8 +197,9 @@ impl Copier<'_> {
         let scratches = Vec::from_iter(
             (0..found.len()).map(|at| Bytes::from(format!("{}:{at}", self.scratch))),
         );
-        let (mut jobs, mut owners, mut failures) =
-            (Vec::new(), Vec::new(), vec![None; found.len()]);
+        let mut jobs = Vec::new();
+        let mut owners = Vec::new();
+        let mut failures = vec![None; found.len()];
         // The large ones are first, so the small ones do not expire meanwhile.
         for (at, (one, scratch)) in found.iter().zip(&scratches).enumerate() {
             match (one.kind, &one.whole) {
@@ -258,8 +260,8 @@ impl Copier<'_> {
     /// Sets strings, gives collections their names, and tells of them.
     async fn finish(&mut self, all: &[(&Found, &Bytes, Option<Omission>)]) -> Result<(), String> {
         let job = |(one, scratch, failure): &(&Found, &Bytes, Option<Omission>)| {
-            let (deadline, clean) =
-                (one.expires.map(|at| Bytes::from(at.to_string())), request("DEL", [*scratch]));
+            let deadline = one.expires.map(|at| Bytes::from(at.to_string()));
+            let clean = request("DEL", [*scratch]);
             if failure.is_some() {
                 return vec![clean];
             } else if one.kind.is_none() {

@@ -178,7 +178,9 @@ impl RedisLink {
         let questions = Vec::from_iter(
             keys.iter().flat_map(|key| [request("TYPE", [key]), request("PTTL", [key])]),
         );
-        let (now, answers, mut found) = (now_ms(), self.pipeline(&questions).await?, Vec::new());
+        let now = now_ms();
+        let answers = self.pipeline(&questions).await?;
+        let mut found = Vec::new();
         for (key, answers) in keys.into_iter().zip(answers.chunks(2)) {
             match answers {
                 [Reply::Status(name), Reply::Integer(ttl)] if name == "none" || *ttl == ABSENT => {}

@@ -95,7 +95,8 @@ impl RedisLink {
         let broken = |error: std::io::Error| {
             format!("the connection to Redis has failed: {error}{}", advice(&error))
         };
-        let (mut out, mut replies) = (Vec::new(), Vec::with_capacity(requests.len()));
+        let mut out = Vec::new();
+        let mut replies = Vec::with_capacity(requests.len());
         requests.iter().for_each(|request| write_request(request, &mut out));
         let sending = async { self.stream.write_all(&out).await.and(self.stream.flush().await) };
         timeout(PATIENCE, sending).await.unwrap_or_else(|late| Err(late.into())).map_err(broken)?;

@@ -97,7 +97,7 @@ impl ServerCertVerifier for SourceVerifier {
         if self.trusted.iter().any(|one| one == certificate) {
             return Ok(ServerCertVerified::assertion());
         }
-        (self.signed).verify_server_cert(certificate, intermediates, name, ocsp, now)
+        self.signed.verify_server_cert(certificate, intermediates, name, ocsp, now)
     }
 
     fn verify_tls12_signature(
@@ -106,7 +106,7 @@ impl ServerCertVerifier for SourceVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        (self.signed).verify_tls12_signature(message, certificate, signature)
+        self.signed.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -115,7 +115,7 @@ impl ServerCertVerifier for SourceVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        (self.signed).verify_tls13_signature(message, certificate, signature)
+        self.signed.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -12,7 +12,8 @@ pub(super) fn pack(lua: &Lua, arguments: MultiValue) -> Result<MultiValue> {
     if arguments.is_empty() {
         return Err(Error::runtime("MessagePack pack needs input."));
     }
-    let (mut out, mut budget) = (Vec::new(), ValueBudget::new(lua));
+    let mut out = Vec::new();
+    let mut budget = ValueBudget::new(lua);
     arguments.into_iter().try_for_each(|value| write(&value, &mut out, &mut budget, 0))?;
     lua.create_string(out)?.into_lua_multi(lua)
 }
@@ -54,7 +55,8 @@ pub(super) fn unpack(lua: &Lua, arguments: MultiValue) -> Result<MultiValue> {
     /// Results of one call, as `unpack` of Lua 5.1 allows.
     const MAX_RESULTS: usize = 8_000;
     let text = text_to_decode(lua, arguments)?;
-    let (bytes, mut all) = (text.as_bytes(), MultiValue::new());
+    let bytes = text.as_bytes();
+    let mut all = MultiValue::new();
     let mut rest = &bytes[..];
     while !rest.is_empty() && all.len() < MAX_RESULTS {
         all.push_back(read(lua, &mut rest, 0)?);

@@ -169,7 +169,8 @@ impl Scripts {
 
     /// The script of a request, its keys and its other arguments.
     fn named<'r>(&self, mut args: Args<'r>) -> Ran<(Rc<Script>, [&'r [Bytes]; 2])> {
-        let (text, count) = (args.word()?, args.integer()?);
+        let text = args.word()?;
+        let count = args.integer()?;
         let count = usize::try_from(count).map_err(|_| "Number of keys can't be negative")?;
         let (keys, others) = args
             .rest

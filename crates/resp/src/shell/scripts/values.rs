@@ -44,7 +44,7 @@ impl ValueBudget {
 
     pub(super) fn spend_bytes(&mut self, bytes: usize, depth: usize) -> mlua::Result<()> {
         self.bytes =
-            (self.bytes.checked_sub(bytes).filter(|_| depth <= MAX_DEPTH)).ok_or_else(|| {
+            self.bytes.checked_sub(bytes).filter(|_| depth <= MAX_DEPTH).ok_or_else(|| {
                 mlua::Error::runtime(format!(
                     "a value of a script has at most {MAX_DEPTH} levels and {MAX_MADE_REPLY} bytes"
                 ))
@@ -111,7 +111,8 @@ fn stop(error: mlua::Error) -> Stop {
 
 /// The arguments of `redis.call`, from `table.pack`.
 pub(super) fn request(lua: &Lua, words: &Table) -> Ran<Request> {
-    let (count, mut budget) = (words.raw_get::<usize>("n").map_err(stop)?, ValueBudget::new(lua));
+    let count = words.raw_get::<usize>("n").map_err(stop)?;
+    let mut budget = ValueBudget::new(lua);
     let word = |at: usize| {
         let value = words.raw_get::<Value>(at).map_err(stop)?;
         budget.spend(&value, 0).map_err(stop)?;
@@ -173,10 +174,14 @@ fn reply_below(
 
 /// The length of a table whose keys are all positive integers, and how many keys it has.
 pub(super) fn as_array(table: &Table) -> mlua::Result<Option<(usize, usize)>> {
-    let (mut last, mut count) = (0, 0);
+    let mut last = 0;
+    let mut count = 0;
     for pair in table.pairs::<Value, Value>() {
         match number(&pair?.0).filter(|key| *key >= 1.0 && key.fract() == 0.0) {
-            Some(key) => (last, count) = (last.max(key as usize), count + 1),
+            Some(key) => {
+                last = last.max(key as usize);
+                count = count + 1;
+            }
             None => return Ok(None),
         }
     }

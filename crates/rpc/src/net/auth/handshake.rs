@@ -103,7 +103,8 @@ impl HandshakeError {
 /// The accepting side. A refusal has been sent when this returns one.
 pub(crate) async fn accept(socket: &Socket, identity: &Identity) -> Result<Opened, HandshakeError> {
     within_deadline(async {
-        let (mut first, mut out) = ([0], Vec::new());
+        let mut first = [0];
+        let mut out = Vec::new();
         if socket.stream().read(&mut first).await? == 0 {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }

@@ -78,7 +78,8 @@ fn check_owner(found: &Metadata) -> io::Result<()> {
     if is_mine(found) || found.uid() == 0 {
         return Ok(());
     }
-    let (owner, me) = (found.uid(), rustix::process::geteuid().as_raw());
+    let owner = found.uid();
+    let me = rustix::process::geteuid().as_raw();
     refuse(&format!(
         "it belongs to user {owner}, and this process runs as user {me}: `chown` it, or run as its owner"
     ))
@@ -123,7 +124,8 @@ mod tests {
 
     /// A key file and a link to it.
     fn key_in(parent: &Path) -> (PathBuf, PathBuf) {
-        let (key, link) = (parent.join("key"), parent.join("link"));
+        let key = parent.join("key");
+        let link = parent.join("link");
         fs::write(&key, "a key of sixteen bytes").unwrap();
         give(&key, 0o600);
         symlink(&key, &link).unwrap();

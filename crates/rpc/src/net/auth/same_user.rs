@@ -27,7 +27,8 @@ const INODE: usize = 84;
 pub(crate) fn owner(theirs: SocketAddr, ours: SocketAddr) -> io::Result<Option<u32>> {
     let canonical =
         |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
-    let (theirs, ours) = (canonical(theirs), canonical(ours));
+    let theirs = canonical(theirs);
+    let ours = canonical(ours);
     if !theirs.ip().is_loopback() {
         return Ok(None);
     }
@@ -148,10 +149,8 @@ mod tests {
             let accepted = listener.accept().unwrap().0;
             let canonical =
                 |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
-            let (one, other) = (
-                canonical(calling.local_addr().unwrap()),
-                canonical(accepted.local_addr().unwrap()),
-            );
+            let one = canonical(calling.local_addr().unwrap());
+            let other = canonical(accepted.local_addr().unwrap());
             for (theirs, ours) in [(one, other), (other, one)] {
                 assert_eq!(owner_by_diag(theirs, ours).unwrap(), Some(me), "{theirs} {ours}");
                 assert_eq!(owner_by_proc(theirs, ours).unwrap(), Some(me), "{theirs} {ours}");

@@ -43,7 +43,8 @@ impl Endpoint<'_> {
             }
             Self::Path(path) => within(CONNECT_DEADLINE, UnixStream::connect(path)).await?,
         };
-        let (peer, socket) = (socket.peer_cred()?, socket.into_std()?);
+        let peer = socket.peer_cred()?;
+        let socket = socket.into_std()?;
         if let Self::Ip(_, Transport::Shm) = self {
             let rings = within(HANDSHAKE_DEADLINE, ShmStream::take(socket.into())).await?;
             return Ok(Stream::shm(rings, mode, peer));

@@ -130,7 +130,9 @@ impl Names {
         if is_due {
             let began = LookupState::Began(Instant::now(), ProcessMark::current());
             name.send_modify(|name| name.lookup = began);
-            let (resolver, asked, told) = (self.resolver, host.to_owned(), name.clone());
+            let resolver = self.resolver;
+            let asked = host.to_owned();
+            let told = name.clone();
             let look_up = move || {
                 let answer = resolver(&asked);
                 told.send_modify(|name| name.record(&asked, answer));

@@ -112,7 +112,7 @@ impl Link {
     }
 
     pub(super) fn inner(&self) -> &Arc<SharedLink> {
-        &(self.0).0
+        &self.0.0
     }
 
     /// The peer's party in the handshake.
@@ -329,7 +329,8 @@ impl SharedLink {
         if let Some(end) = end {
             self.end(end);
         }
-        let (taken, needed) = (batch.taken(), batch.needed());
+        let taken = batch.taken();
+        let needed = batch.needed();
         let whole = batch.peek().is_some();
         received.consume(taken, if whole { 0 } else { needed });
         count

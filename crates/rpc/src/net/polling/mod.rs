@@ -147,7 +147,8 @@ mod tests {
 
     /// Microseconds of polling after traffic with these gaps, up to 1,000.
     fn polled_after(mode: PollMode, gaps: &[u64]) -> usize {
-        let (mut pace, mut now) = (Pace::new(mode, Micros(0)), 0);
+        let mut pace = Pace::new(mode, Micros(0));
+        let mut now = 0;
         for gap in gaps {
             now += gap;
             pace.traffic(Micros(now));

@@ -111,7 +111,8 @@ impl Poller {
     /// Looks at each ring once. Returns whether a wait is over, and the number of rings.
     fn look(&self) -> (bool, usize) {
         let mut waits = self.waits.lock();
-        let (mut found, rings) = (false, waits.len());
+        let mut found = false;
+        let rings = waits.len();
         waits.retain_mut(|wait| {
             let is_over = wait.rings.has(wait.what);
             found |= is_over;

@@ -112,7 +112,8 @@ impl Connection {
                 return;
             }
         };
-        let (address, accepted) = (socket.stream().describe_peer(), clock::now());
+        let address = socket.stream().describe_peer();
+        let accepted = clock::now();
         let opened = tokio::select! {
             opened = Self::open(&socket, &shared, &permit, &address) => opened,
             () = permit.evicted() => None,
@@ -233,7 +234,8 @@ impl Connection {
             let send = |front: &_, back: &_| self.socket.send_parts(front, back);
             let direct =
                 (self.out.unsent() == 0).then(|| DirectSender::new(&send, self.out.most()));
-            let (out, direct) = (&mut self.out, direct.as_ref());
+            let out = &mut self.out;
+            let direct = direct.as_ref();
             let dispatched = self.dispatch.handle(now, local, pending, out, direct);
             self.received.consume(dispatched.taken, dispatched.needed);
             self.moved |= dispatched.outcome?;
@@ -338,7 +340,10 @@ impl EventSource for Connection {
         self.step(|this| {
             match this.received.fill(&this.socket)? {
                 Transferred::Bytes(0) => return Err(CloseReason::Silent),
-                Transferred::Bytes(count) => (this.unseen, came) = (true, Some(count)),
+                Transferred::Bytes(count) => {
+                    this.unseen = true;
+                    came = Some(count);
+                }
                 Transferred::Blocked => came = None,
             }
             Ok(())
@@ -372,7 +377,8 @@ impl EventSource for Connection {
         if self.ending.is_some() || self.permit.is_evicted() {
             return NextTurn::Never;
         }
-        let (reads, left) = (self.may_read(), self.dispatch.left());
+        let reads = self.may_read();
+        let left = self.dispatch.left();
         // Sessions may have stopped for lack of room.
         if (reads && self.unseen) || (moved && (left || (had_replies && self.dispatch.holds()))) {
             self.wait_for_turn();

@@ -504,7 +504,8 @@ mod tests {
             all.push(one);
             that_leave(&all)
         };
-        let (over, far_over) = (MAX_UNHANDLED + 1, MAX_UNHANDLED_AT_WORST + 1);
+        let over = MAX_UNHANDLED + 1;
+        let far_over = MAX_UNHANDLED_AT_WORST + 1;
         for _ in 0..4 {
             assert_eq!(begin(Role::Client, "greedy", NOW, over), []);
         }

@@ -62,7 +62,9 @@ impl ReceiveBuffer {
         if self.bytes.len() >= RECEIVE_BUFFER && len.max(self.needed) <= MAX_REMAINDER {
             let remainder = self.pending().to_vec();
             spare::give_back(&RECEIVING, &mut self.bytes);
-            (self.bytes, self.start, self.end) = (remainder, 0, len);
+            self.bytes = remainder;
+            self.start = 0;
+            self.end = len;
         }
     }
 
@@ -97,7 +99,8 @@ impl ReceiveBuffer {
         }
         if self.start > 0 {
             self.bytes.copy_within(self.start..self.end, 0);
-            (self.start, self.end) = (0, self.end - self.start);
+            self.end -= self.start;
+            self.start = 0;
         }
         if self.needed > self.bytes.len() {
             debug_assert!(self.needed <= MAX_RECEIVE_BUFFER);
@@ -110,7 +113,8 @@ impl ReceiveBuffer {
     #[inline]
     fn rest(&mut self) {
         if self.start == self.end {
-            (self.start, self.end) = (0, 0);
+            self.start = 0;
+            self.end = 0;
             if self.bytes.len() < RECEIVE_BUFFER {
                 self.bytes = Vec::new();
             }
@@ -147,7 +151,8 @@ mod tests {
             let mut batch = Batch::new(buffer.pending());
             count += batch.by_ref().count();
             assert!(batch.peek().is_none());
-            let (taken, needed) = (batch.taken(), batch.needed());
+            let taken = batch.taken();
+            let needed = batch.needed();
             if let Some(refusal) = batch.failure() {
                 return (count, Some(refusal.clone()));
             }

@@ -121,7 +121,8 @@ mod tests {
         for len in [0, 1, 2, 1_000, MAX_UNSENT, most] {
             for sent in [0, 1, len / 3, len / 2, len / 2 + 1, len.saturating_sub(1)] {
                 let mut queue = queue(len, sent.min(len));
-                let (occupied, unsent) = (queue.occupied(), queue.unsent());
+                let occupied = queue.occupied();
+                let unsent = queue.unsent();
                 assert_eq!(queue.buffer().len(), occupied, "{sent} of {len}");
                 assert_eq!(queue.unsent(), unsent);
             }
@@ -140,7 +141,8 @@ mod tests {
 
     #[test]
     fn an_idle_connection_has_no_send_buffer_and_the_next_reuses_it() {
-        let (mut one, mut next) = (SendQueue::default(), SendQueue::default());
+        let mut one = SendQueue::default();
+        let mut next = SendQueue::default();
         one.buffer().reserve_exact(1_000);
         one.rest();
         assert_eq!((one.bytes.capacity(), next.buffer().capacity()), (0, 1_000));

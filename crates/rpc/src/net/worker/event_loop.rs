@@ -56,7 +56,7 @@ const MAX_CHECKS: usize = 16;
 const GROUP: usize = 8;
 /// The key of the loop's own descriptors, which only end its sleep.
 const NO_SOURCE: usize = usize::MAX;
-const ARRIVALS: EventFlags = (EventFlags::IN.union(EventFlags::RDHUP)).union(EventFlags::ET);
+const ARRIVALS: EventFlags = EventFlags::IN.union(EventFlags::RDHUP).union(EventFlags::ET);
 
 /// A source, and what the loop knows of it.
 struct LoopEntry {
@@ -163,7 +163,8 @@ impl EventLoop {
     /// Runs until [`LoopMessage::Stop`].
     pub(super) fn run(mut self, mode: PollMode) {
         let mut now = clock::now();
-        let (mut pace, mut round) = (Pace::new(mode, now), Vec::new());
+        let mut pace = Pace::new(mode, now);
+        let mut round = Vec::new();
         while !self.inbox.has_mail() || self.read_mail() {
             self.look(now, pace.keeps_on(now));
             if self.ready.is_empty() {
@@ -194,7 +195,8 @@ impl EventLoop {
             round.sort_by_key(is_client);
             at_least = round.partition_point(|key| !is_client(key));
         }
-        let (mut done, mut of_clients) = (0, 0);
+        let mut done = 0;
+        let mut of_clients = 0;
         let mut work = 0;
         while done < round.len() {
             let keys = self.receive_group(&round[done..], &mut of_clients);
@@ -232,7 +234,7 @@ impl EventLoop {
     fn add(&mut self, source: Box<dyn EventSource>, wake: Wake) -> usize {
         wake.forward_to(self.inbox.waker(self.entries.vacant_key()));
         let key = self.entries.insert(LoopEntry {
-            has_rings: (source.socket()).is_some_and(|socket| socket.stream().rings().is_some()),
+            has_rings: source.socket().is_some_and(|socket| socket.stream().rings().is_some()),
             is_client: source.is_client(),
             source,
             wake,
@@ -449,7 +451,8 @@ impl EventLoop {
     fn finish_turn(&mut self, key: usize, now: Micros) {
         let entry = &mut self.entries[key];
         entry.next = entry.source.finish(now);
-        (entry.is_ready, entry.empty_looks) = (false, 0);
+        entry.is_ready = false;
+        entry.empty_looks = 0;
         if entry.has_ended {
             // The end of a stream gives one event, also if bytes lie before it.
             entry.stream().inspect(|stream| stream.note_end());
@@ -553,7 +556,8 @@ mod tests {
     #[test]
     fn a_timer_that_rings_between_the_clock_and_the_check_of_epoll_is_not_lost() {
         let mut events = EventLoop::new(LoopInbox::new().unwrap()).unwrap();
-        let (call, due) = (|| Some(Micros(2)), None);
+        let call = || Some(Micros(2));
+        let due = None;
         let key = events.add(Box::new(RepeatedCall { call, due }), Wake::new());
         events.give_turns(&[key], &mut 0);
         events.alarm.set(events.first_due);

@@ -73,11 +73,13 @@ impl WorkerPool {
             next: Arc::default(),
         };
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        let (handle, stop) = (runtime.handle().clone(), pool.stop.clone());
+        let handle = runtime.handle().clone();
+        let stop = pool.stop.clone();
         let connect = move || runtime.block_on(stop.notified());
         pool.spawn("ramkeep-connect".to_owned(), connect)?;
         for index in 0..count.max(1) {
-            let (runtime, inbox) = (handle.clone(), LoopInbox::new()?);
+            let runtime = handle.clone();
+            let inbox = LoopInbox::new()?;
             let events = EventLoop::new(inbox.clone())?;
             pool.spawn(format!("ramkeep-worker-{index}"), move || {
                 let _entered = runtime.enter();

@@ -115,7 +115,7 @@ impl Stage {
     }
 
     fn handle(&mut self, bytes: &[u8]) -> Dispatched {
-        (self.dispatch).handle(NOW, ours(), bytes, &mut self.out, None)
+        self.dispatch.handle(NOW, ours(), bytes, &mut self.out, None)
     }
 
     fn offered(&self) -> Vec<(&'static str, String)> {
@@ -125,7 +125,8 @@ impl Stage {
     }
 
     fn answers(&mut self) -> Vec<String> {
-        let (mut found, mut rest) = (Vec::new(), &self.out[..]);
+        let mut found = Vec::new();
+        let mut rest = &self.out[..];
         while let Some((envelope, len)) = envelope::parse(rest).unwrap() {
             found.push(String::from_utf8(envelope.payload.to_vec()).unwrap());
             rest = &rest[len..];
@@ -291,7 +292,8 @@ fn no_connection_has_all_of_a_long_batch_handled_in_one_turn() {
     let one = sent(Kind::Replicate, &[7; 1_000]);
     let bytes = one.repeat(200);
     let mut stage = Stage::new("orders", "data");
-    let (mut at, mut turns) = (0, 0);
+    let mut at = 0;
+    let mut turns = 0;
     while at < bytes.len() {
         let came = stage.handle(&bytes[at..]);
         assert!(came.taken < MAX_TURN + one.len());

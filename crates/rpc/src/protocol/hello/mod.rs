@@ -178,7 +178,7 @@ impl Handshake {
         let admitted = self.identity.admit(&self.proved);
         admitted.map_err(HelloError::Refuse)?;
         // Looked up first, because the server list may arrive at any moment.
-        let is_listed = (said.as_server()).is_none_or(|server| self.identity.knows_server(server));
+        let is_listed = said.as_server().is_none_or(|server| self.identity.knows_server(server));
         let is_it = |server| self.identity.may_be_enlisted(server, &self.proved, accepts);
         if self.proved.may_be(said) && said.as_server().is_none_or(is_it) {
             return Ok(());

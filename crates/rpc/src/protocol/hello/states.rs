@@ -52,7 +52,8 @@ impl AwaitHello {
         out: &mut Vec<u8>,
     ) -> Result<HandshakeStep, HelloError> {
         // Read once: the process may enlist between two reads.
-        let (local, cluster) = (self.identity.party(), self.identity.cluster());
+        let local = self.identity.party();
+        let cluster = self.identity.cluster();
         if header.from != hello.from || header.to != hello.to {
             return refuse(Refusal::Malformed("hello unlike its header".to_owned()));
         }
@@ -132,7 +133,9 @@ pub(super) struct AwaitProof {
 
 impl AwaitProof {
     pub(super) fn handle(self, proof: &Proof) -> Result<HandshakeStep, HelloError> {
-        let (hello, welcome, versions) = (&self.hello, &self.welcome, self.versions);
+        let hello = &self.hello;
+        let welcome = &self.welcome;
+        let versions = self.versions;
         let expected = mac(self.key.as_ref(), Side::Connecting, (hello, welcome), versions);
         if !bool::from(expected.ct_eq(&proof.mac)) {
             return refuse(Refusal::Key);

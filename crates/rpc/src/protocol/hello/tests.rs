@@ -50,7 +50,8 @@ fn shake(connecting: &Identity, to: Party, accepting: &Identity) -> [Outcome; 2]
     let (handshake, hello) = connect(connecting, to);
     let mut sides = [handshake, accept(accepting)];
     let mut outcomes = [None, None];
-    let (mut bytes, mut turn) = (hello, 1);
+    let mut bytes = hello;
+    let mut turn = 1;
     while !bytes.is_empty() {
         let mut out = Vec::new();
         if outcomes[turn].is_none() {
@@ -58,7 +59,8 @@ fn shake(connecting: &Identity, to: Party, accepting: &Identity) -> [Outcome; 2]
         } else {
             assert_eq!(kind(&bytes), Kind::Refusal, "only a refusal comes too late");
         }
-        (bytes, turn) = (out, 1 - turn);
+        bytes = out;
+        turn = 1 - turn;
     }
     outcomes.map(|outcome| outcome.expect("a handshake ends"))
 }

@@ -116,7 +116,8 @@ fn a_call_ends_once_answered_late_or_with_its_connection() {
     assert!(!call(&mut calls, 7, "one too many"));
     let connection = calls.outbound().connection(&7).unwrap();
     calls.handle_up(connection, ME, to(7).1);
-    let (wrong, right) = (answer(Kind::ProbeReply, 1), answer(Kind::OrderReply, 1));
+    let wrong = answer(Kind::ProbeReply, 1);
+    let right = answer(Kind::OrderReply, 1);
     assert_eq!(calls.handle_received(connection, &received(&wrong)), None);
     let found = calls.handle_received(connection, &received(&right));
     assert_eq!(found, Some((7, "first")));

@@ -193,7 +193,8 @@ fn an_old_shorter_valid_copy_takes_nothing_away() {
 #[test]
 fn a_decided_end_stays_while_somebody_holds_it_and_is_replaced_only_by_one_that_is_proved() {
     let (s0, s1, _) = log();
-    let (long, short) = (open_at(&s1, A, 1, 0), open_at(&s1, B, 1, 2));
+    let long = open_at(&s1, A, 1, 0);
+    let short = open_at(&s1, B, 1, 2);
     let all = [long.clone(), short.clone(), closed_at(&s0, B)];
     let (found, _) = search(&dead(), &all);
     let end_of = |found: Result<FoundEnd, String>| found.unwrap().end;

@@ -77,7 +77,7 @@ impl Channel {
         while connection.is_handshaking() && incoming.advance(&mut connection)? {}
         incoming.rest();
         // Data may have followed the handshake.
-        (self.left).store(!connection.is_handshaking(), Ordering::Release);
+        self.left.store(!connection.is_handshaking(), Ordering::Release);
         Ok(moved)
     }
 
@@ -200,7 +200,8 @@ impl Incoming {
     /// Receives once. All earlier bytes must have been fed to rustls.
     fn fill(&mut self, stream: &Stream) -> io::Result<Transferred> {
         self.bytes = spare::take(&DECRYPTING).unwrap_or_else(|| vec![0; RECEIVED_AT_ONCE]);
-        (self.taken, self.end) = (0, 0);
+        self.taken = 0;
+        self.end = 0;
         let moved = stream.receive(&mut self.bytes)?;
         if let Transferred::Bytes(count) = moved {
             self.end = count;
@@ -212,7 +213,8 @@ impl Incoming {
     /// Gives the buffer back if rustls has all its bytes.
     fn rest(&mut self) {
         if self.taken == self.end {
-            (self.taken, self.end) = (0, 0);
+            self.taken = 0;
+            self.end = 0;
             spare::give_back(&DECRYPTING, &mut self.bytes);
         }
     }

@@ -60,7 +60,7 @@ impl Configs {
             (CLIENTS_FILE, clients.as_deref().unwrap_or_default()),
         ] {
             expiries
-                .extend((all.iter()).filter_map(|one| CertificateExpiry::of_authority(one, file)));
+                .extend(all.iter().filter_map(|one| CertificateExpiry::of_authority(one, file)));
         }
         let clients = clients.unwrap_or_else(|| members.clone());
         match Self::new([members, clients], chain, key, seen) {
@@ -103,7 +103,8 @@ impl Configs {
         key.zeroize();
         let certified = CertifiedKey::new(chain, signing?);
         certified.keys_match()?;
-        let (members, clients) = (authorities(members)?, authorities(clients)?);
+        let members = authorities(members)?;
+        let clients = authorities(clients)?;
         let provider = Arc::new(provider());
         let connectors = ConnectorVerifier::new(&members, &clients, &provider)?;
         check_expiry(&connectors, certified.cert.as_slice())?;
@@ -120,7 +121,8 @@ impl Configs {
         };
         let mut lenient = ConnectorVerifier::new(&members, &clients, &provider)?;
         lenient.is_mandatory = false;
-        let (accepting, accepting_anybody) = (accepting(connectors)?, accepting(lenient)?);
+        let accepting_anybody = accepting(lenient)?;
+        let accepting = accepting(connectors)?;
         let mut connecting = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?
             .dangerous()

@@ -107,7 +107,8 @@ impl Credentials {
     /// When one is missing or holds something else, when others may read the key, and when they do
     /// not fit.
     pub fn from_directory(directory: &Path) -> Result<Self, CredentialsError> {
-        let (stamps, seen) = (stamps(directory), SeenExpiries::default());
+        let stamps = stamps(directory);
+        let seen = SeenExpiries::default();
         let configs = Configs::load(directory, &seen)?;
         configs.expiries.iter().for_each(CertificateExpiry::log);
         Ok(Self::new(configs, stamps, Some(directory.to_owned()), seen))
@@ -181,7 +182,8 @@ impl Credentials {
         if last.began > asked {
             return;
         }
-        let (shared, (looking, looked)) = (self.shared.clone(), oneshot::channel::<()>());
+        let shared = self.shared.clone();
+        let (looking, looked) = oneshot::channel::<()>();
         // The channel closes when the look ends, and also if no thread can be started.
         drop(spawn(move || {
             shared.look(&mut last);
@@ -202,7 +204,10 @@ impl Reloading {
         let stamps = stamps(directory);
         if stamps != last.loaded {
             match Configs::load(directory, &self.seen) {
-                Ok(configs) => (*self.configs.lock(), last.loaded) = (configs, stamps),
+                Ok(configs) => {
+                    *self.configs.lock() = configs;
+                    last.loaded = stamps;
+                }
                 // The next look tries again.
                 Err(_) if last.refused == Some(stamps) => {}
                 Err(error) => {

@@ -53,7 +53,8 @@ impl CertificateExpiry {
     /// The warning, from 30 days before the expiry on.
     #[must_use]
     pub fn warning(&self, now: SystemTime) -> Option<String> {
-        let (holder, at) = (&self.holder, date(self.at));
+        let holder = &self.holder;
+        let at = date(self.at);
         match self.at.duration_since(now) {
             Err(_) => Some(format!("the certificate of {holder} expired at {at}: renew it")),
             Ok(left) if left <= DAY * WARNING_DAYS => Some(format!(
@@ -90,8 +91,10 @@ mod tests {
 
     #[test]
     fn the_warning_begins_30_days_before_the_expiry_and_stays_after_it() {
-        let (holder, at) = ("server s1".to_owned(), SystemTime::UNIX_EPOCH + DAY * 40);
-        let (expiry, second) = (CertificateExpiry { holder, at }, Duration::from_secs(1));
+        let holder = "server s1".to_owned();
+        let at = SystemTime::UNIX_EPOCH + DAY * 40;
+        let expiry = CertificateExpiry { holder, at };
+        let second = Duration::from_secs(1);
         assert_eq!(expiry.warning(at - DAY * 30 - second), None);
         assert!(expiry.warning(at - DAY * 30).unwrap().contains("expires"));
         let after = expiry.warning(at + second).unwrap();

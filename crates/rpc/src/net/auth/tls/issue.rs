@@ -111,7 +111,7 @@ impl PrivateKey {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let tail = self.public.iter().rev().take(8);
         let tail: String = tail.map(|byte| format!("{byte:02x}")).collect();
-        (params.distinguished_name).push(DnType::CommonName, format!("Ramkeep authority {tail}"));
+        params.distinguished_name.push(DnType::CommonName, format!("Ramkeep authority {tail}"));
         Ok(params.self_signed(self)?.pem())
     }
 }
@@ -128,7 +128,7 @@ impl PublicKeyData for PrivateKey {
 
 impl SigningKey for PrivateKey {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
-        (self.signer.sign(message)).map_err(|_| rcgen::Error::RingUnspecified)
+        self.signer.sign(message).map_err(|_| rcgen::Error::RingUnspecified)
     }
 }
 

@@ -100,7 +100,7 @@ impl WatchedClient {
     async fn upload(&self, request: HttpRequest, bytes: usize) -> Result<HttpResponse, HttpError> {
         let slowness = self.slowness.load(Relaxed);
         let sending = Duration::from_secs_f64(bytes as f64 / UPLOAD_RATE);
-        let limit = (self.limits.silence.saturating_add(sending)).saturating_mul(slowness);
+        let limit = self.limits.silence.saturating_add(sending).saturating_mul(slowness);
         let sent = tokio::time::timeout(limit, self.uploads.execute(request)).await;
         sent.unwrap_or_else(|_| {
             self.slowness.fetch_max(slowness.saturating_mul(2), Relaxed);
