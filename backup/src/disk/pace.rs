@@ -117,7 +117,8 @@ impl Pace {
     }
 
     fn set_budgets(&mut self) {
-        let within = |time: Duration| (self.rate() as f64 * time.as_secs_f64()) as u64;
+        let rate = self.rate() as f64;
+        let within = |time: Duration| (rate * time.as_secs_f64()) as u64;
         self.in_interval = within(self.options.sync_every);
         self.in_battery = within(self.options.battery).min(self.sustained as u64);
     }
