@@ -351,7 +351,7 @@ impl Master {
         let mut writer = self.store.writer();
         control.waited.note(now, writer.waits());
         writer.watch_writes(now);
-        writer.watch_shedding(now, heartbeat * SHED_HEARTBEATS);
+        writer.moves.handle_tick(now, heartbeat * SHED_HEARTBEATS);
         drop(writer);
         let sweeps = self.store.sweep(SWEEP_BUCKETS);
         self.watch_move(now);

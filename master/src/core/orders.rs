@@ -161,7 +161,7 @@ impl Master {
                 && entry.server != self.config.me
                 && !list.draining.contains(&entry.server)
         };
-        self.store.writer().shedding =
+        self.store.writer().moves.shedding =
             match list.is_balancing && list.servers.iter().any(takes_tablets) {
                 true => Shedding::Possible,
                 false => Shedding::Impossible,

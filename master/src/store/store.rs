@@ -1,6 +1,5 @@
 //! The store as a whole: what its readers share, and the one mutex around its writer.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -15,34 +14,30 @@ use ramkeep_wire::coordinator::MasterStats;
 use ramkeep_wire::data::{DataError, Status};
 use ramkeep_wire::inspect::HotKeys;
 use ramkeep_wire::limits::SEGMENT_SIZE;
-use ramkeep_wire::order::{RecoveredTablet, TabletGrant};
 use ramkeep_wire::{
-    ClientLease, ClusterId, EndedClients, KeyHash, KeyHasher, LeaseSecret, LogPosition, Micros,
-    Secrets, SegmentId, ServerId, TableId,
+    ClientLease, ClusterId, EndedClients, KeyHasher, LeaseSecret, Micros, Secrets, SegmentId,
+    ServerId, TableId,
 };
 
-use super::account::{Account, LEAST_SEGMENTS};
+use super::calls::Completions;
 use super::cleaner::{Cleaner, WriteRate};
-use super::completions::Completions;
-use super::counts::OperationCounts;
 use super::cut::CutFlags;
-use super::deadlines::Deadlines;
 use super::durability::Durability;
 use super::entries::Entries;
+use super::expiry::Deadlines;
 use super::indexes::SortedIndexes;
 use super::log::{Log, LogConfig, LogError, most_segments};
-use super::quotas::Quotas;
+use super::moves::Departures;
 use super::removals::Removals;
 use super::replay::Replays;
-use super::samples::Samples;
-use super::shedding::Shedding;
-use super::sweep_state::Sweep;
-use super::tablets::{NotTaken, Tablets};
+use super::room::{Account, LEAST_SEGMENTS, Quotas};
+use super::session::{OperationCounts, Samples};
+use super::sweep::Sweep;
+use super::tablets::Tablets;
 use super::transactions::{LockFilter, Transactions};
 use super::writer::Writer;
 use crate::index::Index;
 use crate::locks::lock_soon;
-use crate::mutants;
 
 /// Further segments that are made resident ahead for replays, which fill one in milliseconds.
 const POPULATED_FOR_REPLAYS: usize = 4;
@@ -194,10 +189,7 @@ impl Store {
                 replays: Replays::default(),
                 quotas: Quotas::default(),
                 completions: Completions::saving(account.results()),
-                outflow: None,
-                released: BTreeSet::new(),
-                discarded: BTreeSet::new(),
-                shedding: Shedding::default(),
+                moves: Departures::default(),
                 write_rate: WriteRate::default(),
                 transactions: Transactions::new(locks),
                 indexes: SortedIndexes::default(),
@@ -348,113 +340,6 @@ impl Store {
             3 => Some(Status::OutOfMemory),
             _ => Some(Status::RetryLater),
         }
-    }
-
-    /// Starts to serve tablets and returns the takeover position of each. For a recovered tablet
-    /// that is where its replay began. Idempotent.
-    ///
-    /// # Errors
-    /// If a grant overlaps a tablet that is owned or under recovery, and is not the same, or if
-    /// ranges of its table have moved away (SAFETY 60). Nothing has changed then.
-    pub fn take_tablets(&self, grants: &[TabletGrant]) -> Result<Vec<LogPosition>, NotTaken> {
-        let mut writer = self.writer();
-        // A table's first tablets are all taken before any of it moves, so this order is late.
-        let has_left = |grant: &&TabletGrant| writer.released.contains(&grant.table);
-        match grants.iter().find(has_left) {
-            Some(left) if !mutants::TAKE_RELEASED.is_planted() => Err(NotTaken::Released(*left)),
-            _ => self.take(&mut writer, grants),
-        }
-    }
-
-    /// Starts to serve tablets that were recovered here.
-    ///
-    /// # Errors
-    /// As for [`take_tablets`](Self::take_tablets); and if the replay that began there was given up
-    /// or is not finished.
-    pub fn take_recovered(
-        &self,
-        recovered: &[RecoveredTablet],
-    ) -> Result<Vec<LogPosition>, NotTaken> {
-        let mut writer = self.writer();
-        let tablets = self.tablets.load();
-        for RecoveredTablet { range, takeover } in recovered {
-            let owned = tablets.tablet_of(range.table, range.first);
-            let known = match owned.filter(|owned| owned.range == *range) {
-                Some(owned) => Some(owned.takeover),
-                None => writer.replays.takeover(range)?,
-            };
-            if known != Some(*takeover) {
-                return Err(NotTaken::NotReplayed(*range));
-            }
-        }
-        let grants: Vec<TabletGrant> = recovered.iter().map(|one| one.range).collect();
-        self.take(&mut writer, &grants)
-    }
-
-    fn take(
-        &self,
-        writer: &mut Writer,
-        grants: &[TabletGrant],
-    ) -> Result<Vec<LogPosition>, NotTaken> {
-        // Objects from an earlier ownership must not reappear.
-        if grants.iter().any(|grant| writer.sweep.is_pending(grant)) {
-            writer.sweep(&self.pin(), usize::MAX);
-            if let Some(left) = grants.iter().find(|grant| writer.sweep.is_pending(grant)) {
-                return Err(match writer.sweep.gives_back() {
-                    true => NotTaken::Sweeping(*left),
-                    false => NotTaken::Rotten(*left),
-                });
-            }
-        }
-        let mut tablets = Tablets::clone(&self.tablets.load());
-        let now = writer.log.appended_position();
-        let taken = grants
-            .iter()
-            .map(|grant| {
-                let began = writer.replays.takeover(grant)?;
-                Ok(tablets.take(*grant, began.unwrap_or(now))?)
-            })
-            .collect::<Result<_, NotTaken>>()?;
-        for grant in grants {
-            writer.replay_taken(grant);
-        }
-        writer.quotas.divide(&self.access(), &tablets);
-        writer.deadlines.tablets_taken();
-        writer.transactions.absences.tablets_taken();
-        self.tablets.store(Arc::new(tablets));
-        Ok(taken)
-    }
-
-    /// Stops serving tables; false if none had a tablet here. Clients lose their objects at once,
-    /// and [`sweep`](Self::sweep) frees the memory.
-    pub fn drop_tables(&self, tables: &[TableId]) -> bool {
-        let mut writer = self.writer();
-        for table in tables {
-            writer.drop_replays(*table);
-            writer.removals.drop_table(*table);
-            writer.released.remove(table);
-            writer.transactions.records.closing.remove(table);
-        }
-        let gone = BTreeSet::from_iter(tables);
-        writer.discarded.retain(|one| !gone.contains(&one.table));
-        let mut served = Tablets::clone(&self.tablets.load());
-        let dropped = served.drop_tables(tables);
-        if dropped.is_empty() {
-            return false;
-        }
-        let whole = |table: &TableId| TabletGrant {
-            table: *table,
-            first: KeyHash(0),
-            last: KeyHash(u64::MAX),
-        };
-        let ranges: Vec<TabletGrant> = dropped.iter().map(whole).collect();
-        writer.completions.forget_where(&ranges);
-        writer.shedding.renew();
-        self.tablets.store(Arc::new(served));
-        for range in ranges {
-            writer.sweep.add(range);
-        }
-        true
     }
 
     /// Forgets the results of clients whose leases have ended, and refuses their calls from now on.

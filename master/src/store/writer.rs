@@ -5,34 +5,24 @@
 //! 2. A removal raises the safe version above what it removed.
 //! 3. What a call changes stands in one entry group with its completion.
 
-use std::collections::BTreeSet;
-use std::time::Duration;
-
 use ramkeep_memory::Guard;
-use ramkeep_wire::coordinator::MasterStats;
 use ramkeep_wire::data::Status;
-use ramkeep_wire::entry::{NewEntry, OPTIONAL_LEN, Tombstone, tombstone_len};
-use ramkeep_wire::order::TabletGrant;
-use ramkeep_wire::{
-    KeyHash, KeyHasher, LogPosition, Micros, SegmentId, TableId, Version, WallTime,
-};
+use ramkeep_wire::entry::{self, NewEntry, OPTIONAL_LEN, Tombstone, tombstone_len};
+use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, SegmentId, TableId, Version, WallTime};
 
-use super::account::{self, Account};
 use super::answer::{RefusedOp, Shown};
+use super::calls::{Completions, Fresh};
 use super::cleaner::WriteRate;
-use super::completions::{Completions, Fresh};
-use super::deadlines::Deadlines;
 use super::durability::Durable;
 use super::entries::{Entries, LocatedObject};
+use super::expiry::Deadlines;
 use super::indexes::SortedIndexes;
 use super::log::{AppendError, Appended, Log, MAX_GROUP_ENTRIES};
-use super::need::Need;
-use super::outflow_state::Outflow;
-use super::quotas::Quotas;
+use super::moves::Departures;
 use super::removals::Removals;
-use super::replay::{ReplayId, Replays};
-use super::shedding::Shedding;
-use super::sweep_state::Sweep;
+use super::replay::Replays;
+use super::room::{self, Account, Quotas};
+use super::sweep::Sweep;
 use super::tablets::Owned;
 use super::transactions::Transactions;
 use super::work::CountedHashes;
@@ -54,13 +44,7 @@ pub struct Writer {
     pub(super) charged: u64,
     pub(super) replays: Replays,
     pub(super) completions: Completions,
-    pub(super) outflow: Option<Box<Outflow>>,
-    /// The tables of which ranges have moved away.
-    pub(super) released: BTreeSet<TableId>,
-    /// The ranges that have moved away, or whose replay was abandoned. The log may have stale
-    /// entries of them.
-    pub(super) discarded: BTreeSet<TabletGrant>,
-    pub(crate) shedding: Shedding,
+    pub(crate) moves: Departures,
     pub(super) write_rate: WriteRate,
     pub(super) transactions: Transactions,
     pub(super) indexes: SortedIndexes,
@@ -119,35 +103,6 @@ impl Writer {
         &mut self.log
     }
 
-    /// What this master reports of its memory.
-    #[must_use]
-    pub fn stats(&self) -> MasterStats {
-        let index = self.index_bytes();
-        let segments = self.log.segment_count();
-        MasterStats {
-            memory: self.account.budget(),
-            used: segments as u64 * self.log.segment_size() as u64 + index + self.account.kept,
-            live: self.account.live,
-            reserved: self.account.reserved,
-            index,
-            objects: self.account.objects,
-            payload: self.account.payload,
-            segments: segments as u32,
-            under_replicated: 0,
-            room: self.room_for_data(0),
-            unused: self.log.unused_ends(self.account.live),
-            tombstones: self.log.usage().all_tombstones(),
-            results: self.completions.bytes(),
-            rotten: self.log.rotten().len() as u32,
-            cleaning: self.account.cleaning,
-        }
-    }
-
-    /// Times that a mutation was told to wait for the cleaner.
-    pub(crate) fn waits(&self) -> u64 {
-        self.account.cleaning.waits
-    }
-
     #[inline]
     pub(super) fn current(&self, guard: &Guard, owned: Owned<'_>) -> Option<CurrentObject> {
         let entries = Entries::new(&self.hasher, self.log.memory(), guard);
@@ -170,7 +125,7 @@ impl Writer {
         let value_len = new.value_len;
         let replaces = matches!(object, NewEntry::Object(object) if object.replaces.is_some());
         let len = object.encoded_len() - usize::from(replaces) * OPTIONAL_LEN;
-        let frees = current.map_or(0, |old| account::stays(key_len, old.len));
+        let frees = current.map_or(0, |old| room::stays(key_len, old.len));
         // The object is last in its group, so the whole group is durable when the object is.
         let mut group = [object; MAX_GROUP_ENTRIES];
         let mut first = group.len() - 1;
@@ -182,7 +137,7 @@ impl Writer {
             first -= 1;
             group[first] = completion;
         }
-        let takes = u64::from(!new.is_paid) * account::stays(key_len, len);
+        let takes = u64::from(!new.is_paid) * room::stays(key_len, len);
         let appended = self.append(&group[first..], takes, frees)?;
         let reference = appended.last;
         self.log.usage_mut().add_object(reference.slot(), len);
@@ -206,7 +161,7 @@ impl Writer {
             }
         }
         self.account.added(key_len, value_len, len);
-        if let Some(outflow) = &mut self.outflow {
+        if let Some(outflow) = &mut self.moves.outflow {
             outflow.changed(owned, Version(0));
         }
         let had = current.map_or(0, |old| key_len + old.value_len);
@@ -241,10 +196,21 @@ impl Writer {
         new.iter().for_each(|new| records.added(new, quotas));
     }
 
-    /// Bytes of the hash index and of the sorted indexes.
-    #[inline]
-    pub(super) fn index_bytes(&self) -> u64 {
-        self.index.index().bytes() + self.indexes.bytes() + self.indexes.unused_bytes()
+    /// Whether an entry fits its checksum.
+    pub(super) fn is_sound(&mut self, guard: &Guard, at: Reference) -> bool {
+        let bytes = self.log.memory().tail(guard, at.slot(), at.offset());
+        let len = bytes.and_then(|bytes| entry::verify(bytes).ok());
+        self.charge(len.unwrap_or(0) as u64);
+        len.is_some()
+    }
+
+    /// Refuses while a corrupt entry waits for its repair. A flipped bit must not remove an object,
+    /// nor get a new checksum. An entry that can't be repaired is used as it is.
+    pub(super) fn verify(&mut self, guard: &Guard, at: Reference) -> Result<(), RefusedOp> {
+        if !self.is_sound(guard, at) && self.log.set_rotten(self.log.segment_of(at)) {
+            return Err(RefusedOp(Status::RetryLater));
+        }
+        Ok(())
     }
 
     /// Requests the repair of a corrupt entry that blocks the index from growing or shrinking.
@@ -284,7 +250,7 @@ impl Writer {
     ) -> Result<LogPosition, RefusedOp> {
         let appended = self.append_tombstone(call, owned, old)?;
         self.log.raise_safe_version(old.version.next());
-        if let Some(outflow) = &mut self.outflow {
+        if let Some(outflow) = &mut self.moves.outflow {
             outflow.changed(owned, old.version);
         }
         // No client can miss a record.
@@ -394,68 +360,12 @@ impl Writer {
         appended.map_err(refusal)
     }
 
-    /// The refusal when live data fills the log. It is temporary while a sweep or a move is freeing
-    /// memory.
-    #[cold]
-    pub(super) fn no_memory(&mut self) -> RefusedOp {
-        let comes_back = self.sweep.gives_back() || self.shedding.waits();
-        self.account.cleaning.waits += u64::from(comes_back);
-        RefusedOp(match comes_back {
-            true => Status::RetryLater,
-            false => Status::OutOfMemory,
-        })
-    }
-
-    /// Log bytes left for objects, if the next object has `next` bytes.
-    pub(super) fn room(&self, next: u64) -> u64 {
-        self.room_beside(self.indexes.bytes(), next)
-    }
-
-    /// The same if all sorted indexes give way.
-    pub(super) fn room_for_data(&self, next: u64) -> u64 {
-        let stay = mutants::INDEXES_BEFORE_DATA.is_planted();
-        self.room_beside(u64::from(stay) * self.indexes.bytes(), next)
-    }
-
-    #[inline]
-    fn room_beside(&self, sorted: u64, next: u64) -> u64 {
-        let indexes = self.index.index().bytes() + sorted;
-        let room = self.account.room(&self.log, indexes, next);
-        room.saturating_sub(self.completions.bytes_beyond())
-    }
-
-    /// Whether the live data fits beside the state of replays and the reservations of other
-    /// replays. If so, the cleaner can make room.
-    pub(super) fn fits_alive(&self, replay: ReplayId) -> bool {
-        let mut account = self.account;
-        account.promised = self.promised_but(Some(replay));
-        let room = account.room(&self.log, self.index.index().bytes(), 0);
-        room > self.completions.bytes_beyond() || self.sweep.gives_back()
-    }
-
-    /// Bytes that may be unused at the ends of segments when the log has its maximum size.
-    pub(super) fn unused_ends(&self) -> u64 {
-        let usage = self.log.usage();
-        usage.waste(self.segments(), &Need::default(), 0)
-    }
-
-    /// Whether the log has too many segments, even without those about to leave.
-    pub(super) fn is_over_budget(&self) -> bool {
-        let (leaving, _) = self.log.waiting_sources();
-        self.log.segment_count() > self.segments() + leaving
-    }
-
     /// Drops cleaned segments from the digest, and frees them once that is durable.
     pub(super) fn drop_cleaned(&mut self) {
         let segments = self.segments_of_cleaner();
         self.log.free_omitted();
         self.log.commit(segments);
         self.log.free_omitted();
-    }
-
-    /// Lets time pass for the writers that wait for a move.
-    pub(crate) fn watch_shedding(&mut self, now: Micros, patience: Duration) {
-        self.shedding.handle_tick(now, patience, self.outflow.is_some());
     }
 
     /// Opens a new head early, unless the log is rolling over or lacks a segment for clients.
@@ -466,39 +376,6 @@ impl Writer {
             false => self.log.segment_count() - self.log.clients_segments(),
         };
         let _ = self.log.roll(0, self.segments_of_clients() + filling);
-    }
-
-    /// Segments that the log may have.
-    pub(super) fn segments(&self) -> usize {
-        let beside = self.index_bytes() + self.account.kept;
-        self.account.segments(&self.log, beside)
-    }
-
-    /// The cleaner's limit on segments. It ignores the memory that replays keep, because replays
-    /// hold that memory while they wait for the cleaner.
-    pub(super) fn segments_of_cleaner(&self) -> usize {
-        self.account.segments(&self.log, self.index_bytes())
-    }
-
-    /// The limit on segments for clients and replays. Reservations outside the log count as used.
-    pub(super) fn segments_of_clients(&self) -> usize {
-        let account = &self.account;
-        let beside = self.index_bytes() + account.kept + account.promised.beside;
-        let segments = account.segments(&self.log, beside);
-        let kept = match mutants::FILL_THE_RESERVE.is_planted() {
-            true => 0,
-            false => account::CLEANERS,
-        };
-        let segments = segments.saturating_sub(kept);
-        self.log.frames.limit(segments)
-    }
-
-    /// Notes whether backups are short of frames, which stops the log's growth. `recovers`: a
-    /// running recovery will free frames soon.
-    pub fn follow_frames(&mut self, are_short: bool, recovers: bool) {
-        let are_short = are_short && !mutants::GROW_WITHOUT_FRAMES.is_planted();
-        let segments = self.log.clients_segments();
-        self.log.frames.update(are_short, recovers, segments);
     }
 
     /// When a mutation that ends at `end` may be acknowledged.

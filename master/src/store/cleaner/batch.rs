@@ -12,11 +12,10 @@ use ramkeep_wire::{ClientId, KeyHash, KeyHasher, LogPosition, RpcId, SegmentId, 
 
 use crate::index::{IndexWriter, Reference};
 use crate::mutants;
-use crate::store::Store;
-use crate::store::deadlines;
 use crate::store::log::{CleanableSegment, OpenSegment};
 use crate::store::tablets::Tablets;
 use crate::store::writer::Writer;
+use crate::store::{Store, expiry};
 
 /// Entries relocated under one hold of the writer's lock.
 pub(super) const ENTRIES: usize = 64;
@@ -214,7 +213,7 @@ impl Writer {
     ) {
         let len = entry.encoded_len();
         self.account.cleaning.relocated += len as u64;
-        let copy = deadlines::kept_unless(mutants::CLEANER_FORGETS_EXPIRY, *entry);
+        let copy = expiry::kept_unless(mutants::CLEANER_FORGETS_EXPIRY, *entry);
         let place = survivor.append(&[copy], len);
         self.log.took(survivor.id);
         let slot = survivor.slot();

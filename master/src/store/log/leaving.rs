@@ -19,7 +19,7 @@ use super::leaving_state::{CleanerSteps, SURVIVOR_IDS, SourceSegment};
 use super::segment::{ClosedSegment, OpenSegment};
 use super::{Log, digest_len};
 use crate::mutants;
-use crate::store::need::Need;
+use crate::store::room::Need;
 
 /// A segment that can be cleaned.
 #[derive(Clone, Copy, Debug)]

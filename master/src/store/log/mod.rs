@@ -38,7 +38,7 @@ use ramkeep_wire::{Certificate, LogPosition, ReplicationEpoch, SegmentId, Segmen
 use super::durability::Durability;
 use crate::index::Reference;
 use crate::mutants;
-use crate::store::need::Need;
+use crate::store::room::Need;
 use export::Export;
 use leaving_state::{Leaving, SURVIVOR_IDS};
 use segment::ClosedSegment;

@@ -3,12 +3,12 @@
 //! # Invariants
 //! 1. An object is live in the segment that the index points to. A tombstone is live while its
 //!    object's segment is in the log, unless both are in the same segment.
-//! 2. Live completions are counted in [`crate::store::completions`].
+//! 2. Live completions are counted in [`crate::store::calls`].
 
 use ramkeep_memory::Slot;
 
 use super::large::{Large, SizeClasses};
-use crate::store::need::Need;
+use crate::store::room::Need;
 
 /// The live bytes of one slot.
 #[derive(Clone, Copy, Debug, Default)]

@@ -17,8 +17,8 @@ use ramkeep_wire::{Version, WallTime};
 
 pub(super) use self::prepare::{has_peers, rights_of};
 use super::answer::{MutationAnswer, RefusedOp};
-use super::completions::Fresh;
-use super::deadlines::WallClock;
+use super::calls::Fresh;
+use super::expiry::WallClock;
 use super::tablets::Owned;
 use super::writer::{CurrentObject, Writer};
 

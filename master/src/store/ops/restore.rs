@@ -13,9 +13,9 @@ use ramkeep_wire::{Version, WallTime};
 
 use super::{Mutation, MutationResult, ObjectContent};
 use crate::mutants;
-use crate::store::account;
 use crate::store::answer::{MutationAnswer, RefusedOp};
 use crate::store::indexes::SortedIndexes;
+use crate::store::room;
 
 impl Mutation<'_> {
     /// Writes an object at `version`, if the key has not reached that version.
@@ -35,7 +35,7 @@ impl Mutation<'_> {
         let writer = &mut *self.writer;
         let key = self.owned.key();
         let entry =
-            account::stays(key.len(), object_len(key.len(), content.value.len()) + OPTIONAL_LEN);
+            room::stays(key.len(), object_len(key.len(), content.value.len()) + OPTIONAL_LEN);
         writer.make_room(entry, SortedIndexes::most_for(key));
         writer.removals.remember_keys(self.owned.table());
         if version >= writer.log.safe_version() {

@@ -12,12 +12,10 @@ use super::error::waits;
 use super::registry::ReplayPhase;
 use super::{Replay, ReplayError, Tombstones, WantedEntry};
 use crate::mutants;
-use crate::store::Store;
-use crate::store::account;
 use crate::store::answer::RefusedOp;
-use crate::store::deadlines;
 use crate::store::tablets::Owned;
 use crate::store::writer::{Appending, Writer};
+use crate::store::{Store, expiry, room};
 
 /// Entries applied under one hold of the writer's lock.
 const BATCH_ENTRIES: usize = 128;
@@ -185,7 +183,7 @@ impl Replay {
             let entry = bytes(wanted);
             let object = object_in_memory(entry).expect("it was parsed as an object");
             let owned = owned(object.table, object.key, wanted.hash);
-            let takes = account::stays(object.key.len(), entry.len());
+            let takes = room::stays(object.key.len(), entry.len());
             // The replaced version is not in this log.
             let entry = match object.replaces {
                 None => NewEntry::Verbatim(entry),
@@ -231,7 +229,7 @@ impl Writer {
         if current.is_some_and(|current| current.version >= version) {
             return Ok(false);
         }
-        let entry = deadlines::kept_unless(mutants::REPLAY_FORGETS_EXPIRY, entry);
+        let entry = expiry::kept_unless(mutants::REPLAY_FORGETS_EXPIRY, entry);
         let new = Appending { entry, value_len: object.value.len(), is_paid: false };
         self.append_object(guard, owned, new, current, None)?;
         self.deadlines.note(object.expiry);

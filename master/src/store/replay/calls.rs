@@ -5,7 +5,7 @@ use ramkeep_wire::entry::{Completion, NewEntry};
 
 use super::error::{ReplayError, waits};
 use crate::mutants;
-use crate::store::completions::Completions;
+use crate::store::calls::Completions;
 use crate::store::tablets::Tablets;
 use crate::store::writer::Writer;
 

@@ -8,7 +8,7 @@ use ramkeep_wire::{KeyHash, LogPosition, TableId, Version};
 use super::ReplayError;
 use super::registry::{RegisteredReplay, ReplayId, ReplayPhase};
 use crate::mutants;
-use crate::store::need::Need;
+use crate::store::room::Need;
 use crate::store::tablets::{Tablets, first_overlap};
 use crate::store::writer::Writer;
 
@@ -225,7 +225,7 @@ impl Writer {
         self.account.kept -= ended.kept;
         self.sum_promised();
         self.completions.forget_where(&ended.ranges);
-        self.discarded.extend(&ended.ranges);
+        self.moves.discarded.extend(&ended.ranges);
         let ranges = ended.ranges.into_iter().filter(|_| ended.has_placed);
         ranges.for_each(|range| self.sweep.add(range));
     }

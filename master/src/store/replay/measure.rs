@@ -19,8 +19,8 @@ use ramkeep_wire::segment::VerifiedSegment;
 use super::winners::{Chosen, Winner, Winners};
 use super::{Replay, ReplayError, calls};
 use crate::index;
-use crate::store::need::Need;
-use crate::store::{Store, Writer, account};
+use crate::store::room::{self, Need};
+use crate::store::{Store, Writer};
 
 /// A replay skips measuring only if `1 / KEPT_FREE` of the memory stays free for clients.
 const KEPT_FREE: u64 = 8;
@@ -120,7 +120,7 @@ impl Replay {
             let found = match &entry {
                 Entry::Object(object) => {
                     let len = entry::entry_len(&segment.contents()[at..]).unwrap_or(0);
-                    let takes = account::stays(object.key.len(), len);
+                    let takes = room::stays(object.key.len(), len);
                     // No entry is as long as a segment, and none is empty.
                     let takes = u32::try_from(takes).ok().and_then(NonZeroU32::new);
                     (object.table, object.key, object.version, takes)

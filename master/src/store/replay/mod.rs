@@ -36,7 +36,7 @@ use ramkeep_wire::segment::VerifiedSegment;
 use ramkeep_wire::{KeyHash, LogPosition, Version};
 
 use super::Store;
-use super::completions::Completions;
+use super::calls::Completions;
 use super::removals::Removals;
 use super::tablets::Tablets;
 use crate::mutants;

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{LogPosition, TableId, Version};
 
-use crate::store::need::Need;
+use crate::store::room::Need;
 use crate::store::tablets::{Overlap, first_overlap};
 
 /// Names a replay of this store.

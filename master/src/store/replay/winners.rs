@@ -9,7 +9,7 @@ use ramkeep_wire::{LogPosition, SegmentId, Version};
 use super::calls;
 use crate::index;
 use crate::store::log::SizeClasses;
-use crate::store::need::Need;
+use crate::store::room::Need;
 
 /// The newest entry seen for a key.
 #[derive(Clone, Copy, Debug)]

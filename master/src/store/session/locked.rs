@@ -7,10 +7,10 @@ use ramkeep_wire::envelope::Header;
 use ramkeep_wire::transaction::{Decision, Participant, Watch, WatchPurpose};
 
 use super::OperationBatch;
+use super::replies::response;
 use crate::mutants;
 use crate::store::answer::RefusedOp;
 use crate::store::durability::Durable;
-use crate::store::replies::response;
 use crate::store::transactions::{ReaderKind, Watched};
 
 impl OperationBatch<'_> {

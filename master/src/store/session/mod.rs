@@ -13,7 +13,12 @@
 //! 6. A batch stops after the item that spends its budget of work, also within an envelope. Its caller
 //!    goes on from there in a later batch, so the items keep their order.
 
+mod counts;
 mod locked;
+mod peer;
+mod replies;
+mod samples;
+mod scan;
 mod syncing;
 
 use std::sync::Arc;
@@ -29,17 +34,22 @@ use super::Store;
 use super::answer::{MutationAnswer, RefusedOp};
 use super::calls::CallingClient;
 use super::cleaner::MOST_HELP;
-use super::counts::Tally;
-use super::deadlines::WallClock;
+use super::expiry::WallClock;
 use super::ops::rights_of;
-use super::peer::DataPeer;
-use super::replies::{DirectReplies, HeldReplies, ReplySink, response};
-use super::samples::{Sample, Sampler};
-use super::scan::Scans;
 use super::tablets::{Owned, Tablets};
 use super::writer::Writer;
 use crate::lease::MasterLease;
 use crate::mutants;
+use counts::Tally;
+use peer::DataPeer;
+use replies::{HeldReplies, ReplySink, response};
+use samples::{Sample, Sampler};
+use scan::Scans;
+
+pub(super) use counts::OperationCounts;
+pub use replies::DirectReplies;
+pub(super) use samples::Samples;
+pub use scan::MAX_SCANS;
 
 /// Items whose memory is fetched together: their buckets, then their objects, then the work.
 const WINDOW: usize = 32;

@@ -14,9 +14,9 @@ use ramkeep_wire::transaction::{Lock, Participant, RecordKind};
 use ramkeep_wire::{KeyHash, Version};
 
 use super::OperationBatch;
+use super::replies::response;
 use crate::mutants;
 use crate::store::ops::has_peers;
-use crate::store::replies::response;
 
 impl OperationBatch<'_> {
     /// Runs a prepare, and answers with its vote.

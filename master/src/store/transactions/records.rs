@@ -16,7 +16,7 @@ use ramkeep_wire::transaction::{Change, Lock, Participant, RecordKind, Transacti
 use ramkeep_wire::{ClientId, KeyHash, RpcId, TableId, Version};
 
 use super::KeyPlace;
-use crate::store::quotas::Quotas;
+use crate::store::room::Quotas;
 
 /// Records of one key. They share a chain of the index, which must stay short.
 const MAX_RECORDS_PER_KEY: usize = 24;

@@ -10,65 +10,65 @@
 use ramkeep_wire::coordinator::CleaningStats;
 use ramkeep_wire::entry::{completion_len, tombstone_len};
 
-use super::log::Log;
 use super::need::Need;
+use crate::store::log::Log;
 
 /// The most that one insert adds to the index: two splits, their overflow buckets, and one more.
 const INDEX_GROWTH: u64 = 4 << 10;
 
 /// Segments reserved for the cleaner: a survivor, the next survivor while the first is replicated,
 /// and a head for the digest that drops cleaned segments.
-pub(super) const CLEANERS: usize = 3;
+pub(in crate::store) const CLEANERS: usize = 3;
 
 /// Segments that do not count as capacity: the cleaner's, two heads, and one that is never full.
 const NOT_ROOM: usize = CLEANERS + 3;
 
 /// The fewest segments that a log can be cleaned in.
-pub(super) const LEAST_SEGMENTS: usize = NOT_ROOM + 1;
+pub(in crate::store) const LEAST_SEGMENTS: usize = NOT_ROOM + 1;
 
 /// `1 / NOT_FILLED` of the capacity stays free, because cleaning a full log costs too much.
 const NOT_FILLED: u64 = 32;
 
 /// Log bytes charged for an object: its entry or its future tombstone, whichever is longer.
 #[inline]
-pub(super) fn stays(key_len: usize, entry_len: usize) -> u64 {
+pub(in crate::store) fn stays(key_len: usize, entry_len: usize) -> u64 {
     entry_len.max(tombstone_len(key_len)) as u64
 }
 
 /// Figures of one master's memory. Bytes, unless said otherwise.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Account {
+pub(in crate::store) struct Account {
     budget: u64,
     /// What tombstones may take beyond the entries of the objects that they kill.
-    pub(super) reserved: u64,
+    pub(in crate::store) reserved: u64,
     /// Entries of all live objects.
-    pub(super) live: u64,
+    pub(in crate::store) live: u64,
     /// How many objects are alive.
-    pub(super) objects: u64,
+    pub(in crate::store) objects: u64,
     /// Keys and values of all live objects.
-    pub(super) payload: u64,
+    pub(in crate::store) payload: u64,
     /// Temporary memory outside log and index: tombstones and completions that replays remember.
-    pub(super) kept: u64,
+    pub(in crate::store) kept: u64,
     /// Memory reserved for all admitted replays.
-    pub(super) promised: Need,
+    pub(in crate::store) promised: Need,
     /// The cleaner's statistics.
-    pub(super) cleaning: CleaningStats,
+    pub(in crate::store) cleaning: CleaningStats,
     /// The cleaner's statistics at the last call of `Writer::owes_help`.
-    pub(super) helped: CleaningStats,
+    pub(in crate::store) helped: CleaningStats,
 }
 
 impl Account {
-    pub(super) fn new(budget: u64) -> Self {
+    pub(in crate::store) fn new(budget: u64) -> Self {
         Self { budget, ..Self::default() }
     }
 
-    pub(super) fn budget(&self) -> u64 {
+    pub(in crate::store) fn budget(&self) -> u64 {
         self.budget
     }
 
     /// Segments that the log may have if `beside` bytes are used outside the log.
     #[inline]
-    pub(super) fn segments(&self, log: &Log, beside: u64) -> usize {
+    pub(in crate::store) fn segments(&self, log: &Log, beside: u64) -> usize {
         let left = self.budget.saturating_sub(beside + INDEX_GROWTH);
         let affordable = left / log.segment_size() as u64;
         log.max_segments().min(affordable as usize)
@@ -83,14 +83,14 @@ impl Account {
     }
 
     /// How many results may be saved. Their completions fill three quarters of the free margin.
-    pub(super) fn results(&self) -> usize {
+    pub(in crate::store) fn results(&self) -> usize {
         let part = self.budget / NOT_FILLED * 3 / 4;
         usize::try_from(part).unwrap_or(usize::MAX) / completion_len(false)
     }
 
     /// Log bytes left for objects, if the next object has `next` bytes.
     #[inline]
-    pub(super) fn room(&self, log: &Log, index_bytes: u64, next: u64) -> u64 {
+    pub(in crate::store) fn room(&self, log: &Log, index_bytes: u64, next: u64) -> u64 {
         let taken = self.live + self.reserved + self.promised.bytes + self.promised.ends;
         let capacity = self.capacity(log, index_bytes + self.promised.beside, next);
         capacity.saturating_sub(taken)
@@ -98,7 +98,7 @@ impl Account {
 
     /// Counts a new object.
     #[inline]
-    pub(super) fn added(&mut self, key_len: usize, value_len: usize, entry_len: usize) {
+    pub(in crate::store) fn added(&mut self, key_len: usize, value_len: usize, entry_len: usize) {
         self.reserved += stays(key_len, entry_len) - entry_len as u64;
         self.live += entry_len as u64;
         self.payload += (key_len + value_len) as u64;
@@ -107,7 +107,7 @@ impl Account {
 
     /// Stops counting an object.
     #[inline]
-    pub(super) fn removed(&mut self, key_len: usize, value_len: usize, entry_len: usize) {
+    pub(in crate::store) fn removed(&mut self, key_len: usize, value_len: usize, entry_len: usize) {
         self.reserved -= stays(key_len, entry_len) - entry_len as u64;
         self.live -= entry_len as u64;
         self.payload -= (key_len + value_len) as u64;

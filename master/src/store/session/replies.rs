@@ -15,10 +15,10 @@ use ramkeep_wire::envelope::{self, HEADER_LEN, Header};
 use ramkeep_wire::limits::{MAX_IN_FLIGHT_ITEMS, RESPONSE_SPLIT};
 use ramkeep_wire::{LogPosition, Version};
 
-use super::answer::Shown;
-use super::durability::{Durability, Durable};
 use crate::lease::MasterLease;
 use crate::mutants;
+use crate::store::answer::Shown;
+use crate::store::durability::{Durability, Durable};
 
 /// Sent bytes are dropped from the buffer once there are this many.
 const COMPACT_AT: usize = 64 << 10;

@@ -5,15 +5,20 @@
 //! 2. The answer to a call that has run is a read: it waits for what the first run appended, and
 //!    for the master lease (SAFETY 1).
 
+mod completions;
+
 use ramkeep_memory::Guard;
 use ramkeep_wire::data::{Item, Status};
 use ramkeep_wire::{ClientId, RpcId};
 
 use super::answer::MutationAnswer;
-use super::completions::CallAdmission;
-use super::deadlines::WallClock;
+use super::expiry::WallClock;
 use super::tablets::Owned;
 use super::writer::Writer;
+use completions::CallAdmission;
+
+pub(super) use completions::{Completions, Fresh};
+pub use completions::{MAX_CLIENTS, MAX_SAVED};
 
 /// The client that sent an envelope.
 #[derive(Clone, Copy, Debug, Default)]

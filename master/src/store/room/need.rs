@@ -1,19 +1,19 @@
 //! The memory that a replay needs.
 
-use super::log::Large;
+use crate::store::log::Large;
 
 /// The memory that an admitted replay may still use (SAFETY 26).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Need {
     /// Bytes of the log that stay in use.
-    pub(super) bytes: u64,
+    pub(in crate::store) bytes: u64,
     /// The large objects among these bytes; `small` is the length of the longest other object.
-    pub(super) large: Large,
-    pub(super) small: u64,
+    pub(in crate::store) large: Large,
+    pub(in crate::store) small: u64,
     /// Bytes that may be unused at the ends of segments, if object sizes are unknown.
-    pub(super) ends: u64,
+    pub(in crate::store) ends: u64,
     /// Bytes outside the log: index growth and the replay's own state.
-    pub(super) beside: u64,
+    pub(in crate::store) beside: u64,
 }
 
 impl Need {
@@ -23,12 +23,12 @@ impl Need {
     }
 
     /// What it needs beside the bytes of the log.
-    pub(super) fn overhead(self) -> Self {
+    pub(in crate::store) fn overhead(self) -> Self {
         Self { bytes: 0, ends: 0, ..self }
     }
 
     /// The sum of two needs.
-    pub(super) fn and(self, other: &Self) -> Self {
+    pub(in crate::store) fn and(self, other: &Self) -> Self {
         Self {
             bytes: self.bytes + other.bytes,
             large: self.large.and(&other.large),

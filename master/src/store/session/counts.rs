@@ -11,7 +11,7 @@ const STATUSES: usize = 32;
 
 /// The operations of all connections.
 #[derive(Debug, Default)]
-pub(super) struct OperationCounts([[AtomicU64; OPS]; STATUSES]);
+pub(in crate::store) struct OperationCounts([[AtomicU64; OPS]; STATUSES]);
 
 impl OperationCounts {
     fn add(&self, op: usize, status: Status, count: u32) {
@@ -19,7 +19,7 @@ impl OperationCounts {
     }
 
     /// The codes of an operation and a status, and their count, unless that is 0.
-    pub(super) fn all(&self) -> impl Iterator<Item = (u8, u8, u64)> {
+    pub(in crate::store) fn all(&self) -> impl Iterator<Item = (u8, u8, u64)> {
         let rows = (0..).zip(&self.0);
         let cells = rows
             .flat_map(|(status, row)| (0..).zip(row).map(move |(op, count)| (op, status, count)));
@@ -30,20 +30,20 @@ impl OperationCounts {
 
 /// The operations of one batch. Runs with one outcome reach the shared counts together.
 #[derive(Debug, Default)]
-pub(super) struct Tally {
+pub(in crate::store) struct Tally {
     /// Reads, which are the most, do not end the run of another operation.
     found: u32,
     absent: u32,
     run: Option<(Op, Status, u32)>,
-    pub(super) reads: u32,
-    pub(super) mutations: u32,
+    pub(in crate::store) reads: u32,
+    pub(in crate::store) mutations: u32,
     /// That of the last operation.
-    pub(super) table: TableId,
+    pub(in crate::store) table: TableId,
 }
 
 impl Tally {
     #[inline]
-    pub(super) fn add(&mut self, op: Op, status: Status, all: &OperationCounts) {
+    pub(in crate::store) fn add(&mut self, op: Op, status: Status, all: &OperationCounts) {
         self.reads += u32::from(matches!(op, Op::Read | Op::Watch));
         self.mutations += u32::from(op.mutates());
         match (op, status, &mut self.run) {
@@ -60,7 +60,7 @@ impl Tally {
 
     /// Adds what is left to the shared counts.
     #[inline]
-    pub(super) fn finish(&self, all: &OperationCounts) {
+    pub(in crate::store) fn finish(&self, all: &OperationCounts) {
         let reads = [(Op::Read, Status::Ok, self.found), (Op::Read, Status::Absent, self.absent)];
         for (op, status, count) in reads.into_iter().chain(self.run) {
             if count > 0 {

@@ -1,4 +1,4 @@
-//! What the source of a move has yet to send. `outflow.rs` does the work.
+//! What the source of a move has yet to send. `source.rs` reads it out.
 //!
 //! # Invariants
 //! 1. A key of the ranges is ahead of the walk, or noted as changed, or the target was sent its
@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use ramkeep_wire::{Spot, TableId, Version};
 
-use super::tablets::{Owned, Tablets};
 use crate::mutants;
+use crate::store::tablets::{Owned, Tablets};
 
 /// Memory for the keys that have changed since they were sent. Beyond it the move fails, so that
 /// clients never wait for it.
@@ -19,7 +19,7 @@ const NOTE_BYTES: usize = 96;
 
 /// The ranges that leave this master.
 #[derive(Debug)]
-pub(super) struct Outflow {
+pub(in crate::store) struct Outflow {
     pub(super) ranges: Tablets,
     /// The next spot of the walk through the index; `None` after the last.
     pub(super) cursor: Option<Spot>,
@@ -38,7 +38,7 @@ impl Outflow {
 
     /// A key has a new object, or its object of version `removed` is gone.
     #[inline(never)]
-    pub(super) fn changed(&mut self, owned: Owned<'_>, removed: Version) {
+    pub(in crate::store) fn changed(&mut self, owned: Owned<'_>, removed: Version) {
         let is_sent = self.cursor.is_none_or(|next| owned.hash().spot() < next);
         let is_missed = removed > Version(0) && mutants::MOVE_MISSES_REMOVALS.is_planted();
         let tablet = self.ranges.tablet_of(owned.table().base(), owned.hash());

@@ -6,22 +6,19 @@
 //! 2. Nothing in a frozen range is read, changed or expired. For the cleaner it is owned (SAFETY 58).
 //! 3. A corrupt object is neither sent nor skipped before it is repaired.
 
-use std::sync::Arc;
-
 use ramkeep_memory::Guard;
 use ramkeep_wire::entry::{Completion, NewEntry, Tombstone};
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{EndedClients, LogPosition, SegmentId, ServerId, Version, extract};
 
-use super::Store;
-use super::answer::RefusedOp;
-use super::entries::Entries;
-use super::outflow_state::Outflow;
-use super::tablets::Tablets;
-use super::work;
-use super::writer::Writer;
+use super::outflow::Outflow;
 use crate::index::Reference;
 use crate::mutants;
+use crate::store::answer::RefusedOp;
+use crate::store::entries::Entries;
+use crate::store::tablets::Tablets;
+use crate::store::writer::Writer;
+use crate::store::{Store, work};
 
 /// Bytes of a part, unless its only entry is longer.
 pub(crate) const PART_BYTES: usize = 64 << 10;
@@ -66,8 +63,8 @@ impl Store {
             served.owns_range(range.table, range.first, range.last)
                 && leaving.take(*range, LogPosition::ZERO).is_ok()
         });
-        writer.outflow = are_served.then(|| Box::new(Outflow::new(leaving)));
-        writer.shedding.renew();
+        writer.moves.outflow = are_served.then(|| Box::new(Outflow::new(leaving)));
+        writer.moves.shedding.renew();
         are_served
     }
 
@@ -75,7 +72,7 @@ impl Store {
     pub(crate) fn read_outflow(&self, part: &mut Vec<u8>) -> Option<OutflowProgress> {
         let guard = self.pin();
         let mut writer = self.writer();
-        let mut outflow = writer.outflow.take()?;
+        let mut outflow = writer.moves.outflow.take()?;
         outflow.parts += 1;
         let walks = outflow.cursor.is_some()
             && (outflow.behind < FAR_BEHIND || outflow.parts.is_multiple_of(WALK_EVERY));
@@ -93,7 +90,7 @@ impl Store {
         };
         let is_walked = outflow.cursor.is_none();
         let behind = outflow.behind;
-        writer.outflow = Some(outflow);
+        writer.moves.outflow = Some(outflow);
         parking_lot::MutexGuard::unlock_fair(writer);
         Some(OutflowProgress { is_walked, behind })
     }
@@ -114,7 +111,7 @@ impl Store {
     /// Ends the outflow, and serves its ranges again.
     pub(crate) fn thaw(&self) {
         let mut writer = self.writer();
-        let outflow = writer.outflow.take();
+        let outflow = writer.moves.outflow.take();
         self.change_tablets(&writer, |tablets| tablets.frozen.clear());
         writer.deadlines.tablets_taken();
         // Its keys are freed without the lock.
@@ -125,8 +122,8 @@ impl Store {
     /// Ends the outflow, and gives its ranges to `target`. [`Store::sweep`] frees their memory.
     pub(crate) fn release(&self, ranges: &[TabletGrant], target: ServerId) {
         let mut writer = self.writer();
-        writer.outflow = None;
-        writer.shedding.renew();
+        writer.moves.outflow = None;
+        writer.moves.shedding.renew();
         self.change_tablets(&writer, |tablets| {
             tablets.frozen.clear();
             tablets.moved = (ranges.to_vec(), target);
@@ -137,26 +134,20 @@ impl Store {
             writer.quotas.divide(&self.access(), &self.tablets());
         }
         for range in ranges {
-            writer.released.insert(range.table);
-            writer.discarded.insert(*range);
+            writer.moves.released.insert(range.table);
+            writer.moves.discarded.insert(*range);
             writer.sweep.add(*range);
         }
     }
 
     /// Whether ranges of this table have moved away from here.
     pub(crate) fn has_released(&self, range: &TabletGrant) -> bool {
-        self.writer().released.contains(&range.table)
+        self.writer().moves.released.contains(&range.table)
     }
 
     /// Whether a sweep is about to give memory back.
     pub(crate) fn sweeps(&self) -> bool {
         self.writer().sweep.gives_back()
-    }
-
-    pub(super) fn change_tablets(&self, _locked: &Writer, change: impl FnOnce(&mut Tablets)) {
-        let mut tablets = Tablets::clone(&self.tablets());
-        change(&mut tablets);
-        self.tablets.store(Arc::new(tablets));
     }
 }
 

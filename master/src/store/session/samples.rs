@@ -14,7 +14,7 @@ const KEPT: usize = 1_024;
 
 /// One operation.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sample {
+pub(in crate::store) struct Sample {
     table: TableId,
     hash: KeyHash,
     op: Op,
@@ -23,7 +23,7 @@ pub(super) struct Sample {
 }
 
 impl Sample {
-    pub(super) fn new(op: Op, table: TableId, hash: KeyHash, whole: &[u8]) -> Self {
+    pub(in crate::store) fn new(op: Op, table: TableId, hash: KeyHash, whole: &[u8]) -> Self {
         let mut key = [0; SAMPLED_KEY_BYTES];
         let kept = whole.len().min(SAMPLED_KEY_BYTES);
         key[..kept].copy_from_slice(&whole[..kept]);
@@ -33,7 +33,7 @@ impl Sample {
 
 /// The last samples of all connections.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Samples {
+pub(in crate::store) struct Samples {
     ring: Vec<Sample>,
     taken: u64,
 }
@@ -41,7 +41,7 @@ pub(super) struct Samples {
 impl Samples {
     /// Notes an operation. Returns how many to skip before the next: a number that varies, so that
     /// a workload with a period is sampled evenly.
-    pub(super) fn take(&mut self, sample: Sample) -> Sampler {
+    pub(in crate::store) fn take(&mut self, sample: Sample) -> Sampler {
         match self.ring.get_mut(self.taken as usize % KEPT) {
             Some(oldest) => *oldest = sample,
             None => self.ring.push(sample),
@@ -52,13 +52,13 @@ impl Samples {
     }
 
     /// Where the operations went.
-    pub(super) fn places(&self) -> Vec<(TableId, KeyHash)> {
+    pub(in crate::store) fn places(&self) -> Vec<(TableId, KeyHash)> {
         self.ring.iter().map(|one| (one.table, one.hash)).collect()
     }
 
     /// The samples that are still kept stand for all since the mark. A key with one sample may be
     /// any key, so it is left out.
-    pub(super) fn hot_keys(&self, since: Option<u64>) -> HotKeys {
+    pub(in crate::store) fn hot_keys(&self, since: Option<u64>) -> HotKeys {
         let taken = since.map_or(0, |since| self.taken.saturating_sub(since));
         let kept = taken.min(KEPT as u64);
         let mut by_key = BTreeMap::<_, Vec<&Sample>>::new();
@@ -86,15 +86,15 @@ impl Samples {
 
 /// The operations that one connection skips before its next sample.
 #[derive(Debug)]
-pub(super) struct Sampler(u32);
+pub(in crate::store) struct Sampler(u32);
 
 impl Sampler {
     /// For a connection that may end soon.
-    pub(super) const NEW: Self = Self(SAMPLE_EVERY / 2);
+    pub(in crate::store) const NEW: Self = Self(SAMPLE_EVERY / 2);
 
     /// Counts an operation. Returns whether to sample it.
     #[inline]
-    pub(super) fn is_due(&mut self) -> bool {
+    pub(in crate::store) fn is_due(&mut self) -> bool {
         let is_due = self.0 == 0;
         self.0 = self.0.wrapping_sub(1);
         is_due

@@ -10,6 +10,8 @@
 //! 2. A corrupt object is not swept before it is repaired, because its table is unknown. The sweep
 //!    does all other objects and then waits.
 
+mod pending;
+
 use ramkeep_memory::Guard;
 use ramkeep_wire::Spot;
 use ramkeep_wire::limits::MAX_WORK;
@@ -18,6 +20,8 @@ use ramkeep_wire::order::TabletGrant;
 use super::entries::{Entries, LocatedObject};
 use super::work::{self, CountedHashes, WorkBudget};
 use super::writer::{CurrentObject, Writer};
+
+pub(super) use pending::Sweep;
 
 /// Pairs of buckets that are merged under one hold of the writer's lock.
 const MERGES: usize = 64;

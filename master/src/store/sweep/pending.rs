@@ -1,16 +1,16 @@
-//! The ranges that wait to be swept out of the index. `sweep.rs` does the work.
+//! The ranges that wait to be swept out of the index.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{KeyHash, Spot, TableId};
 
-use super::tablets::overlap;
 use crate::index::Reference;
+use crate::store::tablets::overlap;
 
 /// The ranges to sweep, and a cursor that cycles through the index.
 #[derive(Debug, Default)]
-pub(super) struct Sweep {
+pub(in crate::store) struct Sweep {
     /// Disjoint ranges: (table, last hash) to (first hash, spot where its sweep began). A range is
     /// done when the cursor returns to that spot.
     pub(super) ranges: BTreeMap<(TableId, KeyHash), (KeyHash, Spot)>,
@@ -27,7 +27,7 @@ pub(super) struct Sweep {
 }
 
 impl Sweep {
-    pub(super) fn add(&mut self, mut range: TabletGrant) {
+    pub(in crate::store) fn add(&mut self, mut range: TabletGrant) {
         // Merge with overlapping ranges, whose sweep starts over.
         while let Some(other) = self.overlapping(&range) {
             self.ranges.remove(&(other.table, other.last));
@@ -48,18 +48,18 @@ impl Sweep {
     }
 
     /// The ranges that are still to be swept.
-    pub(super) fn pending(&self) -> impl Iterator<Item = TabletGrant> {
+    pub(in crate::store) fn pending(&self) -> impl Iterator<Item = TabletGrant> {
         let ranges = self.ranges.iter();
         ranges.map(|(&(table, last), &(first, _))| TabletGrant { table, first, last })
     }
 
     /// Whether something in this range is still to be swept.
-    pub(super) fn is_pending(&self, range: &TabletGrant) -> bool {
+    pub(in crate::store) fn is_pending(&self, range: &TabletGrant) -> bool {
         self.overlapping(range).is_some()
     }
 
     /// Whether some memory is about to be given back.
-    pub(super) fn gives_back(&self) -> bool {
+    pub(in crate::store) fn gives_back(&self) -> bool {
         !self.ranges.is_empty() && !self.waits
     }
 }

@@ -7,20 +7,24 @@
 //! 2. Only objects of owned tablets expire, and only while the master accepts mutations. A
 //!    locked key waits for its decision.
 
+mod deadlines;
+
 use parking_lot::MutexGuard;
 use ramkeep_memory::Guard;
+use ramkeep_wire::WallTime;
 use ramkeep_wire::data::Status;
-use ramkeep_wire::{WallTime, entry};
 
 use super::Store;
 use super::answer::RefusedOp;
-use super::deadlines::WallClock;
 use super::entries::Entries;
 use super::tablets::{Owned, Tablets};
 use super::work;
 use super::writer::{CurrentObject, Writer};
 use crate::index::Reference;
 use crate::mutants;
+
+pub use deadlines::WallClock;
+pub(super) use deadlines::{Deadlines, kept_unless};
 
 /// Buckets of the index that a round looks at under one hold of the writer's lock.
 const EXPIRY_BUCKETS: usize = 64;
@@ -152,23 +156,6 @@ impl Writer {
             removed.inspect_err(|_| self.deadlines.note(Some(deadline)))?;
         } else {
             self.deadlines.note_unowned(deadline);
-        }
-        Ok(())
-    }
-
-    /// Whether an entry fits its checksum.
-    pub(super) fn is_sound(&mut self, guard: &Guard, at: Reference) -> bool {
-        let bytes = self.log.memory().tail(guard, at.slot(), at.offset());
-        let len = bytes.and_then(|bytes| entry::verify(bytes).ok());
-        self.charge(len.unwrap_or(0) as u64);
-        len.is_some()
-    }
-
-    /// Refuses while a corrupt entry waits for its repair. A flipped bit must not remove an object,
-    /// nor get a new checksum. An entry that can't be repaired is used as it is.
-    pub(super) fn verify(&mut self, guard: &Guard, at: Reference) -> Result<(), RefusedOp> {
-        if !self.is_sound(guard, at) && self.log.set_rotten(self.log.segment_of(at)) {
-            return Err(RefusedOp(Status::RetryLater));
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! What a master knows of the deadlines of its objects. `expiry.rs` does the work.
+//! What a master knows of the deadlines of its objects.
 //!
 //! # Invariants
 //! 1. No object of an owned tablet has a deadline before `earliest`.
@@ -23,13 +23,13 @@ impl WallClock<'_> {
     /// A clock that stays in 1970, for callers whose objects do not expire.
     pub const STOPPED: Self = Self(&WallTime::default);
 
-    pub(super) fn now(self) -> WallTime {
+    pub(in crate::store) fn now(self) -> WallTime {
         (self.0)()
     }
 
     /// What a client is told of an object; `None` if the object is overdue.
     #[inline]
-    pub(super) fn attributes(self, object: &Object<'_>) -> Option<Attributes> {
+    pub(in crate::store) fn attributes(self, object: &Object<'_>) -> Option<Attributes> {
         let ttl = match object.expiry {
             Some(deadline) => Some(self.now().until(deadline)?),
             None => None,
@@ -47,7 +47,7 @@ impl std::fmt::Debug for WallClock<'_> {
 
 /// When the next round through the index is due, and how far the current one is.
 #[derive(Debug)]
-pub(super) struct Deadlines {
+pub(in crate::store) struct Deadlines {
     earliest: WallTime,
     /// The earliest deadline that this round has left behind, or that was written meanwhile.
     left: WallTime,
@@ -56,16 +56,16 @@ pub(super) struct Deadlines {
     /// Where the round goes on; `None` between rounds.
     at: Option<Spot>,
     /// A writer waits for the memory of overdue objects.
-    pub(super) is_urgent: bool,
+    pub(in crate::store) is_urgent: bool,
     /// Bytes that expired since the urgent round began.
-    pub(super) freed: u64,
+    pub(in crate::store) freed: u64,
     /// See [`URGENCY_REST`].
     rests_until: WallTime,
 }
 
 impl Deadlines {
     /// No object has a deadline.
-    pub(super) const NONE: Self = Self {
+    pub(in crate::store) const NONE: Self = Self {
         earliest: WallTime::NEVER,
         left: WallTime::NEVER,
         unowned: WallTime::NEVER,
@@ -77,7 +77,7 @@ impl Deadlines {
 
     /// Notes the deadline of an object in the index.
     #[inline]
-    pub(super) fn note(&mut self, deadline: Option<WallTime>) {
+    pub(in crate::store) fn note(&mut self, deadline: Option<WallTime>) {
         if let Some(deadline) = deadline {
             self.earliest = self.earliest.min(deadline);
             self.left = self.left.min(deadline);
@@ -85,23 +85,23 @@ impl Deadlines {
     }
 
     /// Notes a deadline that counts only once its tablet is taken.
-    pub(super) fn note_unowned(&mut self, deadline: WallTime) {
+    pub(in crate::store) fn note_unowned(&mut self, deadline: WallTime) {
         self.unowned = self.unowned.min(deadline);
     }
 
     /// The master has taken tablets.
-    pub(super) fn tablets_taken(&mut self) {
+    pub(in crate::store) fn tablets_taken(&mut self) {
         let unowned = std::mem::replace(&mut self.unowned, WallTime::NEVER);
         self.note(Some(unowned));
     }
 
     /// Whether an object may be overdue.
-    pub(super) fn is_due(&self, now: WallTime) -> bool {
+    pub(in crate::store) fn is_due(&self, now: WallTime) -> bool {
         self.earliest <= now
     }
 
     /// Where the round goes on. Begins a round if none is under way.
-    pub(super) fn cursor(&mut self) -> Spot {
+    pub(in crate::store) fn cursor(&mut self) -> Spot {
         if self.at.is_none() {
             self.left = WallTime::NEVER;
         }
@@ -109,7 +109,7 @@ impl Deadlines {
     }
 
     /// Asks for a whole round without pauses. Returns whether such a round is under way.
-    pub(super) fn urge(&mut self, now: WallTime) -> bool {
+    pub(in crate::store) fn urge(&mut self, now: WallTime) -> bool {
         // A clock that jumps back does not lengthen the rest.
         let rests = now < self.rests_until && self.rests_until <= now + URGENCY_REST;
         if !self.is_due(now) || rests {
@@ -124,7 +124,7 @@ impl Deadlines {
     }
 
     /// Moves the cursor; `None` ends the round. The master has `live` bytes of objects.
-    pub(super) fn advance(&mut self, next: Option<Spot>, now: WallTime, live: u64) {
+    pub(in crate::store) fn advance(&mut self, next: Option<Spot>, now: WallTime, live: u64) {
         self.at = next;
         if next.is_none() {
             if self.is_urgent && self.freed <= live / WORTHWHILE_PART {
@@ -138,7 +138,7 @@ impl Deadlines {
 
 /// The entry as it is. With `fault` planted, its deadline never comes.
 #[inline]
-pub(super) fn kept_unless(fault: Mutant, entry: NewEntry<'_>) -> NewEntry<'_> {
+pub(in crate::store) fn kept_unless(fault: Mutant, entry: NewEntry<'_>) -> NewEntry<'_> {
     let object = match entry {
         NewEntry::Object(object) if fault.is_planted() => Some(object),
         NewEntry::Verbatim(bytes) if fault.is_planted() => object_in_memory(bytes),

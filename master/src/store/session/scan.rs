@@ -23,14 +23,14 @@ use ramkeep_wire::envelope::Header;
 use ramkeep_wire::limits::{MAX_KEY, MAX_PAYLOAD, MAX_SCAN_PAGE, MAX_VALUE, MAX_WORK};
 use ramkeep_wire::{KeyHash, LogPosition, Spot, TableId};
 
-use super::Store;
-use super::answer::RefusedOp;
-use super::deadlines::WallClock;
-use super::entries::{Entries, LocatedObject};
 use super::peer::DataPeer;
 use super::replies::{ReplySink, response};
 use crate::index::Reference;
 use crate::mutants;
+use crate::store::Store;
+use crate::store::answer::RefusedOp;
+use crate::store::entries::{Entries, LocatedObject};
+use crate::store::expiry::WallClock;
 
 /// Scans that one connection may have under way.
 pub const MAX_SCANS: usize = 16;

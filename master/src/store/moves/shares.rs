@@ -6,8 +6,8 @@ use ramkeep_wire::moves::MAX_MOVED_RANGES;
 use ramkeep_wire::order::{LastReport, TabletGrant};
 use ramkeep_wire::{KeyHash, TableId};
 
-use super::Store;
-use super::quotas::width;
+use crate::store::Store;
+use crate::store::room::width;
 
 /// No tablet is split for less than `1 / WORTH_A_SPLIT` of an offer.
 const WORTH_A_SPLIT: u64 = 8;

@@ -7,10 +7,10 @@
 use ramkeep_wire::order::{RecoveredTablet, TabletGrant};
 use ramkeep_wire::{KeyHash, LogPosition, SegmentId};
 
-use super::Store;
-use super::tablets::{OwnedTablet, overlap};
-use super::writer::Writer;
 use crate::mutants;
+use crate::store::Store;
+use crate::store::tablets::{OwnedTablet, overlap};
+use crate::store::writer::Writer;
 
 impl Writer {
     /// Whether a recovery may find entries of a tablet from before its takeover, if it can find
@@ -18,7 +18,8 @@ impl Writer {
     fn has_stale(&self, tablet: &OwnedTablet, oldest: SegmentId) -> bool {
         let range = tablet.range;
         let start = TabletGrant { first: KeyHash(0), last: KeyHash(0), ..range };
-        let mut of_table = self.discarded.range(start..).take_while(|one| one.table == range.table);
+        let mut of_table =
+            self.moves.discarded.range(start..).take_while(|one| one.table == range.table);
         of_table.any(|one| overlap(one, &range))
             && oldest <= tablet.takeover.segment()
             && !mutants::MERGE_STALE.is_planted()

@@ -28,7 +28,7 @@ pub(crate) enum Shedding {
 
 impl Shedding {
     /// A write finds no memory. Returns whether it should wait.
-    pub(super) fn waits(&mut self) -> bool {
+    pub(in crate::store) fn waits(&mut self) -> bool {
         if *self == Self::Possible {
             *self = Self::Wanted;
         }
@@ -36,14 +36,19 @@ impl Shedding {
     }
 
     /// Ranges begin to move away, have left, or are dropped.
-    pub(super) fn renew(&mut self) {
+    pub(in crate::store) fn renew(&mut self) {
         if *self != Self::Impossible {
             *self = Self::Possible;
         }
     }
 
     /// `patience` is the time for the leader to begin a move, unless this master `is_source`.
-    pub(super) fn handle_tick(&mut self, now: Micros, patience: Duration, is_source: bool) {
+    pub(in crate::store) fn handle_tick(
+        &mut self,
+        now: Micros,
+        patience: Duration,
+        is_source: bool,
+    ) {
         let patience = if is_source { MOVE_PATIENCE } else { patience };
         *self = match *self {
             Self::Wanted => Self::Awaited(now),

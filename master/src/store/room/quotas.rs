@@ -16,15 +16,15 @@ use ramkeep_wire::access::Access;
 use ramkeep_wire::limits::MAX_TRANSACTION_BYTES;
 use ramkeep_wire::order::TabletGrant;
 
-use super::tablets::Tablets;
-use super::transactions::Overdraft;
+use crate::store::tablets::Tablets;
+use crate::store::transactions::Overdraft;
 
 /// All the growth of one transaction may fall to one master.
 const QUOTA_OVERDRAFT: u64 = MAX_TRANSACTION_BYTES as u64;
 
 /// The use and the quotas of this master's tables.
 #[derive(Debug, Default)]
-pub(super) struct Quotas {
+pub(in crate::store) struct Quotas {
     /// Bytes of live keys and values, for the tables that have any.
     used: BTreeMap<TableId, u64>,
     shares: BTreeMap<TableId, QuotaShare>,
@@ -41,7 +41,7 @@ struct QuotaShare {
 
 impl Quotas {
     /// Computes the shares again, after quotas have changed or tablets have come or gone.
-    pub(super) fn divide(&mut self, access: &Access, tablets: &Tablets) {
+    pub(in crate::store) fn divide(&mut self, access: &Access, tablets: &Tablets) {
         let before = std::mem::take(&mut self.shares);
         for range in tablets.iter().map(|tablet| &tablet.range) {
             if let Some(quota) = access.quota(range.table) {
@@ -59,7 +59,7 @@ impl Quotas {
     /// Whether a table may grow by `bytes`. The objects of `unowned` ranges, which are replayed
     /// or swept, are counted. So these ranges add to the share.
     #[inline]
-    pub(super) fn allow(
+    pub(in crate::store) fn allow(
         &self,
         table: TableId,
         bytes: usize,
@@ -77,7 +77,7 @@ impl Quotas {
 
     /// Whether a table may grow by `bytes` beyond its share, for a transaction that shrinks it.
     #[cold]
-    pub(super) fn overdraw(&mut self, table: TableId, bytes: usize) -> bool {
+    pub(in crate::store) fn overdraw(&mut self, table: TableId, bytes: usize) -> bool {
         let used = self.used(table);
         let share = self.shares.get_mut(&table);
         share.is_none_or(|share| share.overdraft.take(used, bytes as u64, QUOTA_OVERDRAFT))
@@ -85,17 +85,17 @@ impl Quotas {
 
     /// The bytes of a table's keys and values.
     #[inline]
-    pub(super) fn used(&self, table: TableId) -> u64 {
+    pub(in crate::store) fn used(&self, table: TableId) -> u64 {
         self.used.get(&table).copied().unwrap_or(0)
     }
 
-    pub(super) fn all_used(&self) -> impl Iterator<Item = (TableId, u64)> {
+    pub(in crate::store) fn all_used(&self) -> impl Iterator<Item = (TableId, u64)> {
         self.used.iter().map(|(table, bytes)| (*table, *bytes))
     }
 
     /// Counts an object whose key and value `had` some bytes and `have` others; 0 for no object.
     #[inline]
-    pub(super) fn changed(&mut self, table: TableId, had: usize, have: usize) {
+    pub(in crate::store) fn changed(&mut self, table: TableId, had: usize, have: usize) {
         if table.is_shadow() {
             return;
         }
@@ -109,6 +109,6 @@ impl Quotas {
 }
 
 /// The number of hashes in a range.
-pub(super) fn width(range: &TabletGrant) -> u128 {
+pub(in crate::store) fn width(range: &TabletGrant) -> u128 {
     u128::from(range.last.0 - range.first.0) + 1
 }

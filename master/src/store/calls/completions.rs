@@ -30,9 +30,9 @@ use ramkeep_wire::{
     ClientId, EndedClients, KeyHash, KnownEnded, LogPosition, RpcId, TableId, Version,
 };
 
-use super::answer::MutationAnswer;
-use super::tablets::{Owned, first_overlap};
 use crate::mutants;
+use crate::store::answer::MutationAnswer;
+use crate::store::tablets::{Owned, first_overlap};
 
 /// Results that one master saves at most; a client that wants more is told to try again.
 pub const MAX_SAVED: usize = 1 << 20;
@@ -45,7 +45,7 @@ const CALLS_PER_RESULT: usize = 8;
 
 /// A call that runs now, for the first time. Only [`Completions::admit`] makes one.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Fresh {
+pub(in crate::store) struct Fresh {
     client: ClientId,
     rpc: RpcId,
     ack: RpcId,
@@ -54,7 +54,7 @@ pub(super) struct Fresh {
 impl Fresh {
     /// The completion to append with the call's effect.
     #[inline]
-    pub(super) fn completion<'a>(
+    pub(in crate::store) fn completion<'a>(
         &self,
         owned: Owned<'_>,
         version: Version,
@@ -72,7 +72,11 @@ impl Fresh {
     }
 
     /// The participant that this call prepares.
-    pub(super) fn participant(&self, owned: Owned<'_>, index: u16) -> Option<Participant> {
+    pub(in crate::store) fn participant(
+        &self,
+        owned: Owned<'_>,
+        index: u16,
+    ) -> Option<Participant> {
         let first = self.rpc.0.checked_sub(index.into()).filter(|id| *id > 0)?;
         Some(Participant {
             table: owned.table(),
@@ -85,7 +89,7 @@ impl Fresh {
 
 /// Whether a call may run.
 #[derive(Debug)]
-pub(super) enum CallAdmission {
+pub(in crate::store) enum CallAdmission {
     /// The call is new; its result must be saved.
     Fresh(Fresh),
     /// The call runs without exactly-once tracking.
@@ -98,17 +102,17 @@ pub(super) enum CallAdmission {
 
 /// A result.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct SavedResult {
+pub(in crate::store) struct SavedResult {
     rpc: RpcId,
-    pub(super) version: Version,
+    pub(in crate::store) version: Version,
     counter: i64,
     /// The result may be sent once the log is durable up to here.
-    pub(super) until: LogPosition,
+    pub(in crate::store) until: LogPosition,
     hash: KeyHash,
     table: TableId,
     /// Where its completion stands, if it has one.
     slot: Option<Slot>,
-    pub(super) status: Status,
+    pub(in crate::store) status: Status,
     has_counter: bool,
 }
 
@@ -128,7 +132,7 @@ impl SavedResult {
     }
 
     /// The counter's new value, if the call was an increment.
-    pub(super) fn counter(&self) -> Option<i64> {
+    pub(in crate::store) fn counter(&self) -> Option<i64> {
         self.has_counter.then_some(self.counter)
     }
 
@@ -219,7 +223,7 @@ impl ClientCalls {
 
 /// The saved results and ack ids of all clients.
 #[derive(Debug, Default)]
-pub(super) struct Completions {
+pub(in crate::store) struct Completions {
     ended: KnownEnded,
     indexes: BTreeMap<ClientId, usize>,
     calls: Vec<ClientCalls>,
@@ -233,30 +237,35 @@ pub(super) struct Completions {
 
 impl Completions {
     /// An empty table that saves up to `most` results.
-    pub(super) fn saving(most: usize) -> Self {
+    pub(in crate::store) fn saving(most: usize) -> Self {
         Self { most: most.min(MAX_SAVED), ..Self::default() }
     }
 
     /// An empty table that knows which client leases have ended.
-    pub(super) fn knowing(ended: &KnownEnded) -> Self {
+    pub(in crate::store) fn knowing(ended: &KnownEnded) -> Self {
         Self { ended: ended.clone(), ..Self::default() }
     }
 
     /// Log bytes of the results above the limit. Replays bring such results.
     #[inline]
-    pub(super) fn bytes_beyond(&self) -> u64 {
+    pub(in crate::store) fn bytes_beyond(&self) -> u64 {
         let beyond = self.kept.results.saturating_sub(self.most);
         (beyond * completion_len(false)) as u64
     }
 
     /// The leases that are known to have ended.
-    pub(super) fn ended(&self) -> &KnownEnded {
+    pub(in crate::store) fn ended(&self) -> &KnownEnded {
         &self.ended
     }
 
     /// Whether the call `rpc` of a client, whose calls up to `ack` are over, may run.
     #[inline]
-    pub(super) fn admit(&mut self, client: ClientId, ack: RpcId, rpc: RpcId) -> CallAdmission {
+    pub(in crate::store) fn admit(
+        &mut self,
+        client: ClientId,
+        ack: RpcId,
+        rpc: RpcId,
+    ) -> CallAdmission {
         if client == ClientId(0) || rpc == RpcId(0) {
             return CallAdmission::Unremembered;
         }
@@ -294,7 +303,7 @@ impl Completions {
 
     /// Saves a call's result. If the call appended a completion, that is in the slot `head`.
     #[inline]
-    pub(super) fn save(
+    pub(in crate::store) fn save(
         &mut self,
         fresh: Fresh,
         owned: Owned<'_>,
@@ -348,7 +357,7 @@ impl Completions {
     }
 
     /// Forgets the clients whose leases have ended. Visits only the id range that `ended` covers.
-    pub(super) fn clients_ended(&mut self, ended: &EndedClients) {
+    pub(in crate::store) fn clients_ended(&mut self, ended: &EndedClients) {
         if !self.ended.learn(ended) {
             return;
         }
@@ -366,7 +375,7 @@ impl Completions {
     }
 
     /// Forgets the results for keys in `ranges`.
-    pub(super) fn forget_where(&mut self, ranges: &[TabletGrant]) {
+    pub(in crate::store) fn forget_where(&mut self, ranges: &[TabletGrant]) {
         let mut ranges = ranges.to_vec();
         ranges.sort_unstable();
         for calls in &mut self.calls {
@@ -387,7 +396,7 @@ impl Completions {
     }
 
     /// The completions in the log for keys in the sorted `ranges`, if clients may still ask for them.
-    pub(super) fn logged_in(&self, ranges: &[TabletGrant]) -> Vec<Completion> {
+    pub(in crate::store) fn logged_in(&self, ranges: &[TabletGrant]) -> Vec<Completion> {
         let mut logged = Vec::new();
         for (&client, &index) in &self.indexes {
             let calls = &self.calls[index];
@@ -400,7 +409,7 @@ impl Completions {
 
     /// Saves the result of a replayed completion, which is in `slot` and ends at `until` in this
     /// log.
-    pub(super) fn replayed(
+    pub(in crate::store) fn replayed(
         &mut self,
         completion: &Completion,
         until: LogPosition,
@@ -421,7 +430,7 @@ impl Completions {
     }
 
     /// Applies a replayed completion's ack id. Returns whether the client may still retry the call.
-    pub(super) fn apply_ack(&mut self, completion: &Completion) -> bool {
+    pub(in crate::store) fn apply_ack(&mut self, completion: &Completion) -> bool {
         let Ok(index) = self.enter(completion.client, usize::MAX) else {
             return false;
         };
@@ -432,7 +441,7 @@ impl Completions {
 
     /// The completion that makes a prepare vote no. `None` if the prepare cannot run any more, also
     /// after a crash.
-    pub(super) fn veto(&mut self, participant: &Participant) -> Option<Completion> {
+    pub(in crate::store) fn veto(&mut self, participant: &Participant) -> Option<Completion> {
         let client = participant.transaction.client;
         let rpc = participant.rpc();
         let index = self.enter(client, usize::MAX).ok()?;
@@ -452,13 +461,13 @@ impl Completions {
     }
 
     /// Whether the result of a call is saved: its client may still ask for it.
-    pub(super) fn has(&self, client: ClientId, rpc: RpcId) -> bool {
+    pub(in crate::store) fn has(&self, client: ClientId, rpc: RpcId) -> bool {
         let index = self.indexes.get(&client);
         index.is_some_and(|index| self.calls[*index].find(rpc).is_ok())
     }
 
     /// The completion of a call stands in another slot now.
-    pub(super) fn relocated(&mut self, client: ClientId, rpc: RpcId, slot: Slot) {
+    pub(in crate::store) fn relocated(&mut self, client: ClientId, rpc: RpcId, slot: Slot) {
         let Some(index) = self.indexes.get(&client) else {
             return;
         };
@@ -472,23 +481,23 @@ impl Completions {
     }
 
     /// Bytes of live completions in a slot.
-    pub(super) fn bytes_in(&self, slot: Slot) -> u64 {
+    pub(in crate::store) fn bytes_in(&self, slot: Slot) -> u64 {
         let bytes = self.kept.bytes.get(slot.0 as usize);
         bytes.copied().unwrap_or(0).into()
     }
 
     /// Bytes of live completions in all slots.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(in crate::store) fn bytes(&self) -> u64 {
         self.kept.bytes.iter().copied().map(u64::from).sum()
     }
 
     /// How many results are saved.
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::store) fn len(&self) -> usize {
         self.kept.results
     }
 
     /// Removes one result and returns it as a completion.
-    pub(super) fn pop(&mut self) -> Option<Completion> {
+    pub(in crate::store) fn pop(&mut self) -> Option<Completion> {
         while let Some((&client, &index)) = self.indexes.first_key_value() {
             let calls = &mut self.calls[index];
             if let Some(saved) = calls.saved.pop_front() {

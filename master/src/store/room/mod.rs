@@ -1,0 +1,11 @@
+//! The room in a master's memory: how many bytes are left for objects, how many segments the log may
+//! have, and what each table may take.
+
+mod account;
+mod limits;
+mod need;
+mod quotas;
+
+pub(super) use account::{Account, LEAST_SEGMENTS, stays};
+pub(super) use need::Need;
+pub(super) use quotas::{Quotas, width};
