@@ -18,9 +18,7 @@ mod pump;
 mod replicated_log;
 mod reports;
 mod scrub;
-mod scrub_state;
 mod snapshot;
-mod snapshot_state;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -34,8 +32,7 @@ use ramkeep_wire::{
 };
 
 pub use config::MasterConfig;
-pub use scrub::ScrubAsk;
-pub use scrub_state::CHUNK;
+pub use scrub::{CHUNK, ScrubAsk};
 
 use crate::lease::LeaseEnd;
 use crate::locks::lock_soon;
@@ -46,8 +43,8 @@ use crate::replication::lease::{RENEWALS_PER_LEASE, SUSPECT_EIGHTHS};
 use crate::replication::{Replication, ReplicationConfig, ReplicationOutput};
 use crate::store::{Cleaned, Gate, MasterLease, Store, StoreConfig, StoreError};
 use copies::CopyHashes;
-use scrub_state::Scrub;
-use snapshot_state::SnapshotTry;
+use scrub::Scrub;
+use snapshot::SnapshotTry;
 
 /// Index buckets that one tick sweeps for objects of dropped tables.
 const SWEEP_BUCKETS: usize = 4_096;

@@ -26,7 +26,6 @@ mod copyset;
 mod counting;
 mod damaged;
 mod healing;
-mod healing_state;
 pub mod lease;
 mod links;
 mod members;
@@ -55,7 +54,7 @@ use crate::mutants;
 
 pub use copyset::COPYSET_SIZE;
 use damaged::DamagedReplicas;
-use healing_state::{HealingPace, Lacking};
+use healing::{HealingPace, Lacking};
 use lease::Leases;
 use links::Links;
 use newcomers::Newcomers;

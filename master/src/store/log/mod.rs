@@ -19,7 +19,6 @@ mod export;
 mod frames;
 mod large;
 mod leaving;
-mod leaving_state;
 mod segment;
 mod usage;
 
@@ -40,7 +39,7 @@ use crate::index::Reference;
 use crate::mutants;
 use crate::store::room::Need;
 use export::Export;
-use leaving_state::{Leaving, SURVIVOR_IDS};
+use leaving::{Leaving, SURVIVOR_IDS};
 use segment::ClosedSegment;
 use usage::Usage;
 
@@ -49,7 +48,7 @@ pub(super) use export::ExportedBytes;
 pub(super) use frames::FrameBudget;
 pub(super) use large::{Large, SizeClasses};
 pub(super) use leaving::CleanableSegment;
-pub use leaving_state::CleanerSteps;
+pub use leaving::CleanerSteps;
 pub(super) use segment::OpenSegment;
 pub use segment::SegmentInfo;
 
