@@ -1,5 +1,4 @@
 //! The core between server list, connections and replication.
-#![allow(clippy::unwrap_used)]
 
 use ramkeep_master::core::{Master, MasterConfig, Sink};
 use ramkeep_master::store::MasterLease;

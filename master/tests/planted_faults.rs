@@ -1,5 +1,4 @@
 //! Each planted fault makes its check fail.
-#![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
 use ramkeep_master::mutants;
 use ramkeep_master::store::{DataSession, MasterLease, Store, StoreConfig, WallClock};

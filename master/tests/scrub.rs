@@ -1,5 +1,4 @@
 //! A master reads back and verifies its replicas, and replaces the damaged ones.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;

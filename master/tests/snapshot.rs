@@ -1,5 +1,4 @@
 //! A master's part in a snapshot: the steps, their limits, and the export beside the cleaner.
-#![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,4 @@
 //! Data requests over real sockets.
-#![cfg(feature = "shell")]
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::collections::BTreeMap;
 use std::task::Poll;
@@ -19,7 +15,7 @@ use ramkeep_wire::limits::MAX_ITEMS;
 use ramkeep_wire::order::{OrderCommand, OrderReply, TabletGrant};
 use ramkeep_wire::{ClientLease, KeyHash, Party, RpcId, ServerId, Spot, TableId};
 
-use common::Running;
+use crate::common::{self, Running};
 
 const FULL: TableId = TableId(1);
 const EMPTY: TableId = TableId(2);

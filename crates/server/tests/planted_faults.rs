@@ -1,7 +1,4 @@
 //! Each planted fault breaks a property that the other test files assert.
-#![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
-
-mod stage;
 
 use std::time::Duration;
 
@@ -18,7 +15,7 @@ use ramkeep_wire::{
     EndedClients, KeyHash, LogPosition, Party, ReplicationEpoch, SegmentId, ServerId, TableId,
 };
 
-use stage::{BOTH, ME, ONLY_BACKUP, Stage, list};
+use crate::stage::{BOTH, ME, ONLY_BACKUP, Stage, list};
 
 use ServerState::{Crashed, Up};
 

@@ -1,8 +1,4 @@
 //! Probes over sockets: the symptoms reported for live, stopped and replaced servers.
-#![cfg(feature = "shell")]
-#![allow(clippy::unwrap_used, reason = "a test stops where the stage falls down")]
-
-mod common;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +13,7 @@ use ramkeep_wire::envelope::{self, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Micros, Party, ServerId};
 
-use common::{Running, list, settings};
+use crate::common::{self, Running, list, settings};
 
 const ME: ServerId = ServerId(1);
 const SEGMENT: u32 = 1 << 20;

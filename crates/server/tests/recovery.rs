@@ -1,8 +1,4 @@
 //! A recovery over real sockets, with the shell's connections and threads.
-#![cfg(feature = "shell")]
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +22,7 @@ use ramkeep_wire::{
     TableId, postcards,
 };
 
-use common::{CLUSTER, Running, entry};
+use crate::common::{self, CLUSTER, Running, entry};
 
 const DEAD: ServerId = ServerId(1);
 const ME: ServerId = ServerId(2);

@@ -4,8 +4,8 @@ use ramkeep_wire::data::Status;
 use ramkeep_wire::indexes::{BY_KEY, Indexes, SortedBy};
 use ramkeep_wire::order::{Estimate, LastReport, OrderReply, RecoveryOrder};
 
-use crate::durable::make_durable;
-use crate::world::{self, Backup, World, crashed, crashed_after, key};
+use super::world::{self, Backup, World, crashed, crashed_after, key};
+use crate::store::durable::make_durable;
 
 #[test]
 pub(crate) fn what_does_not_fit_is_refused_before_anything_is_appended() {

@@ -2,7 +2,7 @@
 
 use ramkeep_wire::order::{LogEnd, OrderReply, RecoveryOrder};
 
-use crate::world::{self, Backup, World, crashed};
+use super::world::{self, Backup, World, crashed};
 
 /// Recovers, and tells how many objects there are then.
 fn objects_after(world: &mut World, order: &RecoveryOrder) -> u64 {

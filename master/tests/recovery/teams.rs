@@ -4,7 +4,7 @@ use ramkeep_wire::extract::{ExtractPart, ExtractReply};
 use ramkeep_wire::order::{OrderReply, RecoveryOrder, TabletGrant, TeamMember};
 use ramkeep_wire::{KeyHash, LogPosition, Micros, ServerId};
 
-use crate::world::{Backup, Copy, OBJECTS, TABLE, World, crashed, key, whole};
+use super::world::{Backup, Copy, OBJECTS, TABLE, World, crashed, key, whole};
 
 const MEMBERS: [ServerId; 2] = [ServerId(10), ServerId(11)];
 

@@ -5,7 +5,7 @@ use ramkeep_wire::checksum::crc32c;
 use ramkeep_wire::entry::{DigestItem, NewEntry};
 use ramkeep_wire::order::{OrderReply, RecoveryOrder};
 
-use crate::world::{Backup, CLUSTER, Copy, DEAD, World, crashed};
+use super::world::{Backup, CLUSTER, Copy, DEAD, World, crashed};
 
 fn append(copy: &mut Copy, entry: &NewEntry<'_>, order: &RecoveryOrder) {
     let (replica, bytes) = copy;

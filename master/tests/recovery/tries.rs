@@ -4,8 +4,8 @@ use ramkeep_master::recovery::{MAX_RECOVERIES, gather};
 use ramkeep_wire::order::{OrderReply, RecoveredTablet, RecoveryOrder};
 use ramkeep_wire::{ClientId, EndedClients, HeldTry, ServerId};
 
-use crate::durable::make_durable;
-use crate::world::{self, Backup, World, crashed, whole};
+use super::world::{self, Backup, World, crashed, whole};
+use crate::store::durable::make_durable;
 
 /// The order for the same try, with more ended client leases.
 fn knowing_more(order: &RecoveryOrder) -> RecoveryOrder {

@@ -1,6 +1,6 @@
 //! A crashed master's log, backups that hold it and may lie, and a recovery master that is stepped.
 
-use crate::durable::make_durable;
+use crate::store::durable::make_durable;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ramkeep_master::recovery::{Driven, FetchRequest, RecoveryId, RecoveryMaster, Replayer};

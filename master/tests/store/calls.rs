@@ -7,9 +7,9 @@ use ramkeep_wire::limits::{MAX_CLIENTS_NAMED, MAX_RPC_WINDOW};
 use ramkeep_wire::order::RecoveredTablet;
 use ramkeep_wire::{ClientId, EndedClients, EndedRound, LogPosition, RpcId};
 
-use crate::durable::make_durable;
-use crate::replay::{empty, log_of, lost, recover};
-use crate::support::{Ask, Connection, MASTER, Reply, TABLE, ask, each_entry, store, whole};
+use super::durable::make_durable;
+use super::replay::{empty, log_of, lost, recover};
+use super::support::{Ask, Connection, MASTER, Reply, TABLE, ask, each_entry, store, whole};
 
 pub(crate) const SEGMENT: u32 = 4_096;
 
@@ -283,11 +283,11 @@ fn a_tablet_that_is_recovered_a_second_time_brings_its_calls_again() {
     let done = call(&first, 0, 1, ask(Op::Increment, b"n", ONE));
     let target = empty(200);
     let all = [lost(whole(TABLE), LogPosition::ZERO)];
-    let mut earlier = crate::replay::begin(&target, &all);
+    let mut earlier = super::replay::begin(&target, &all);
     for segment in log_of(&first, MASTER) {
-        crate::replay::replay_segment(&mut earlier, &target, &segment).unwrap();
+        super::replay::replay_segment(&mut earlier, &target, &segment).unwrap();
     }
-    crate::replay::finish(&mut earlier, &target);
+    super::replay::finish(&mut earlier, &target);
     target.end_replay(earlier.id());
     // It was not taken; another attempt begins, and what the first appended is before its takeover.
     let finished = recover(&target, &all, &log_of(&first, MASTER));

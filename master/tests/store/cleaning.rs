@@ -7,9 +7,9 @@ use ramkeep_wire::data::{Op, RejectRules, Status};
 use ramkeep_wire::entry::{self, Entry};
 use ramkeep_wire::{ClientId, LogPosition, RpcId, TableId, Version};
 
-use crate::durable::{all_is_durable, make_durable};
-use crate::replay::{begin, log_of, lost};
-use crate::support::{Connection, MASTER, TABLE, ask, each_entry, owned, store, whole};
+use super::durable::{all_is_durable, make_durable};
+use super::replay::{begin, log_of, lost};
+use super::support::{Connection, MASTER, TABLE, ask, each_entry, owned, store, whole};
 
 pub(crate) const SEGMENT: u32 = 8 << 10;
 

@@ -8,8 +8,8 @@ use ramkeep_wire::data::{RejectRules, Status};
 use ramkeep_wire::entry::Entry;
 use ramkeep_wire::{LogPosition, SegmentId, Version};
 
-use crate::cleaning::{Random, SEGMENT, each};
-use crate::support::{TABLE, contents, owned, store, whole};
+use super::cleaning::{Random, SEGMENT, each};
+use super::support::{TABLE, contents, owned, store, whole};
 
 /// A key's state after a mutation, and the mutation's log position.
 struct Change {

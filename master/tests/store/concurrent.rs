@@ -7,8 +7,8 @@ use std::thread;
 use ramkeep_master::store::Store;
 use ramkeep_wire::data::{RejectRules, Status};
 
-use crate::durable::make_durable;
-use crate::support::{owned, store};
+use super::durable::make_durable;
+use super::support::{owned, store};
 
 const KEYS: u64 = 500;
 const WRITES: u64 = 60_000;

@@ -7,10 +7,10 @@ use ramkeep_master::store::{Cleaned, ReplayError, Store};
 use ramkeep_wire::entry::{Entry, NewEntry, Object};
 use ramkeep_wire::{LogPosition, SegmentId};
 
-use crate::cleaning::{OTHER, SMALL, change, clean, each, store_of_two_tables};
-use crate::durable::make_durable;
-use crate::replay::lost;
-use crate::support::{TABLE, contents, store, whole};
+use super::cleaning::{OTHER, SMALL, change, clean, each, store_of_two_tables};
+use super::durable::make_durable;
+use super::replay::lost;
+use super::support::{TABLE, contents, store, whole};
 
 #[test]
 fn a_rotten_segment_is_emptied_from_its_copy() {

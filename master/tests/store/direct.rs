@@ -9,8 +9,8 @@ use ramkeep_master::store::{DirectReplies, Store, WallClock};
 use ramkeep_wire::data::Op;
 use ramkeep_wire::limits::LARGE_VALUE;
 
-use crate::durable::make_durable;
-use crate::support::{Connection, ask, header, store};
+use super::durable::make_durable;
+use super::support::{Connection, ask, header, store};
 
 const KEYS: [&[u8]; 4] = [b"small", b"large", b"small", b"later"];
 

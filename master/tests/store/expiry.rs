@@ -6,10 +6,10 @@ use ramkeep_master::store::{Cleaned, Gate, Store};
 use ramkeep_wire::data::{Op, Status};
 use ramkeep_wire::{ClientId, LogPosition, RpcId, WallTime};
 
-use crate::durable::make_durable;
-use crate::replay::{empty, log_of, lost, recover};
-use crate::scan::everything;
-use crate::support::{Ask, Connection, MASTER, Reply, TABLE, ask, replay, segments, store, whole};
+use super::durable::make_durable;
+use super::replay::{empty, log_of, lost, recover};
+use super::scan::everything;
+use super::support::{Ask, Connection, MASTER, Reply, TABLE, ask, replay, segments, store, whole};
 
 const TTL: Duration = Duration::from_micros(100);
 const DEADLINE: WallTime = WallTime(100);

@@ -8,11 +8,11 @@ use ramkeep_wire::data::{Op, Status};
 use ramkeep_wire::transaction::{Change, Decision, Priority, Shrinks, Watch, WatchPurpose};
 use ramkeep_wire::{ClientId, KeyHash, RpcId, WallTime};
 
-use crate::expiry::call;
-use crate::ranges::{indexed, request, value};
-use crate::scan::{EVERYTHING, cursor};
-use crate::support::{Connection, TABLE, ask, store};
-use crate::transactions::{decide, plain, prepare_item};
+use super::expiry::call;
+use super::ranges::{indexed, request, value};
+use super::scan::{EVERYTHING, cursor};
+use super::support::{Connection, TABLE, ask, store};
+use super::transactions::{decide, plain, prepare_item};
 
 fn wall(millis: u64) -> WallTime {
     WallTime(100_000_000 + millis * 1_000)

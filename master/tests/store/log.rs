@@ -10,8 +10,8 @@ use ramkeep_wire::{
     Certificate, LogPosition, ReplicationEpoch, SegmentId, SegmentKind, TableId, Version,
 };
 
-use crate::durable::make_durable;
-use crate::support::{CLUSTER, Connection, KEY, MASTER, ask, each_entry, segments, store};
+use super::durable::make_durable;
+use super::support::{CLUSTER, Connection, KEY, MASTER, ask, each_entry, segments, store};
 
 const SIZE: u32 = 4096;
 

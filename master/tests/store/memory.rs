@@ -5,8 +5,8 @@ use ramkeep_master::store::{Store, StoreConfig, StoreError};
 use ramkeep_wire::data::{Op, Status};
 use ramkeep_wire::{Secrets, SegmentId};
 
-use crate::durable::make_durable;
-use crate::support::{CLUSTER, Connection, MASTER, Reply, TABLE, ask, store};
+use super::durable::make_durable;
+use super::support::{CLUSTER, Connection, MASTER, Reply, TABLE, ask, store};
 
 /// Retries while the answer is `RetryLater`. Everything is durable at once.
 fn call(store: &Store, connection: &mut Connection, op: Op, key: &[u8], value: &[u8]) -> Reply {

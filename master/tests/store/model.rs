@@ -8,8 +8,8 @@ use ramkeep_master::store::Store;
 use ramkeep_wire::data::{Op, RejectRules, Status};
 use ramkeep_wire::{LogPosition, Version};
 
-use crate::durable::make_durable;
-use crate::support::{Ask, Connection, Objects, Reply, replay, store};
+use super::durable::make_durable;
+use super::support::{Ask, Connection, Objects, Reply, replay, store};
 
 #[derive(Clone, Debug)]
 enum Step {

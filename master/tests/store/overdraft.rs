@@ -9,10 +9,10 @@ use ramkeep_wire::limits::MAX_TRANSACTION_BYTES;
 use ramkeep_wire::transaction::{Change, Decision, Shrinks, Watch, WatchPurpose};
 use ramkeep_wire::{ClientId, ProtocolVersion};
 
-use crate::calls::{call_of, recovered};
-use crate::durable::make_durable;
-use crate::support::{TABLE, ask, store};
-use crate::transactions::{decide, locks, plain, prepare_item};
+use super::calls::{call_of, recovered};
+use super::durable::make_durable;
+use super::support::{TABLE, ask, store};
+use super::transactions::{decide, locks, plain, prepare_item};
 
 const SHRINKS: Shrinks = Shrinks { memory: true, table: true };
 /// A quarter of it is the margin for locks, and an eighth the most debt.

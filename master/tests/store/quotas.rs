@@ -6,8 +6,8 @@ use ramkeep_wire::data::{RejectRules, Status};
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{KeyHash, LogPosition, SegmentId};
 
-use crate::replay::{begin, empty, finish, log_of, lost, replay_segment};
-use crate::support::{Connection, MASTER, TABLE, store};
+use super::replay::{begin, empty, finish, log_of, lost, replay_segment};
+use super::support::{Connection, MASTER, TABLE, store};
 
 fn limit(store: &Store, bytes: u64) {
     let mut access = Access::default();

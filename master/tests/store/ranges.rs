@@ -9,10 +9,10 @@ use ramkeep_wire::indexes::{Indexes, SortedBy};
 use ramkeep_wire::transaction::{Change, Decision};
 use ramkeep_wire::{KeyHash, KeyHasher, Version, postcards};
 
-use crate::durable::make_durable;
-use crate::expiry::call;
-use crate::support::{Connection, TABLE, ask, store};
-use crate::transactions::{decide, locks, plain};
+use super::durable::make_durable;
+use super::expiry::call;
+use super::support::{Connection, TABLE, ask, store};
+use super::transactions::{decide, locks, plain};
 
 fn index(store: &Store, exists: bool) {
     let mut all = Indexes::default();

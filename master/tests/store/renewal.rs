@@ -8,10 +8,10 @@ use ramkeep_wire::data::{Op, RejectRules, Status};
 use ramkeep_wire::limits::MAX_VALUE;
 use ramkeep_wire::{ClientId, RpcId, Version, WallTime};
 
-use crate::calls::recovered;
-use crate::durable::make_durable;
-use crate::expiry::call;
-use crate::support::{Ask, Connection, Reply, ask, header, store};
+use super::calls::recovered;
+use super::durable::make_durable;
+use super::expiry::call;
+use super::support::{Ask, Connection, Reply, ask, header, store};
 
 const ONE: &[u8] = &1i64.to_le_bytes();
 

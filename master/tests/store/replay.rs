@@ -14,9 +14,9 @@ use ramkeep_wire::{
     KeyHash, LogPosition, ReplicationEpoch, Secrets, SegmentId, ServerId, TableId, Version,
 };
 
-use crate::durable::make_durable;
-use crate::replay_model::{Change, change};
-use crate::support::{
+use super::durable::make_durable;
+use super::replay_model::{Change, change};
+use super::support::{
     CLUSTER, Connection, KEY, MASTER, Objects, SMALL_INDEX, TABLE, ask, each_entry, owned,
     segments, store, whole,
 };

@@ -9,12 +9,12 @@ use ramkeep_wire::order::{LostTablet, TabletGrant};
 use ramkeep_wire::segment::ProvedSegment;
 use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, ServerId, Version};
 
-use crate::durable::make_durable;
-use crate::replay::{
+use super::durable::make_durable;
+use super::replay::{
     SEGMENT, assert_tombstones_name_their_segments, begin, empty, finish, log_of, lost, objects_of,
     recover, replay_segment,
 };
-use crate::support::{Connection, MASTER, Objects, TABLE, ask, owned, store, whole};
+use super::support::{Connection, MASTER, Objects, TABLE, ask, owned, store, whole};
 
 #[derive(Clone, Debug)]
 pub(crate) enum Change {

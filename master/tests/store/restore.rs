@@ -8,11 +8,11 @@ use ramkeep_wire::data::{Op, RejectRules, Status};
 use ramkeep_wire::limits::{MAX_REMOVED_KEYS, MAX_RESTORED_VERSION};
 use ramkeep_wire::{ClientId, LogPosition, RpcId, ServerId, TableId, Version, WallTime};
 
-use crate::calls::recovered;
-use crate::durable::make_durable;
-use crate::expiry::call;
-use crate::replay::{empty, log_of, lost, recover};
-use crate::support::{Ask, Connection, MASTER, Reply, TABLE, ask, segments, store, whole};
+use super::calls::recovered;
+use super::durable::make_durable;
+use super::expiry::call;
+use super::replay::{empty, log_of, lost, recover};
+use super::support::{Ask, Connection, MASTER, Reply, TABLE, ask, segments, store, whole};
 
 fn restoring<'a>(key: &'a [u8], value: &'a [u8], version: u64) -> Ask<'a> {
     let rules = RejectRules { unless_version: Some(Version(version)), ..RejectRules::default() };
@@ -145,7 +145,7 @@ fn removed_keys_beyond_the_limit_count_for_the_whole_table() {
     for number in 0..MAX_REMOVED_KEYS {
         let key = number.to_le_bytes();
         let rules = RejectRules::default();
-        let owned = crate::support::owned(&tablets, &key);
+        let owned = super::support::owned(&tablets, &key);
         store.writer().write(&guard, owned, b"", rules);
         assert!(store.writer().remove(&guard, owned, rules).appended);
     }

@@ -9,8 +9,8 @@ use ramkeep_wire::limits::{MAX_SCAN_PAGE, MAX_VALUE};
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{KeyHash, KeyHasher, Spot, TableId};
 
-use crate::durable::make_durable;
-use crate::support::{Connection, TABLE, ask, store, whole};
+use super::durable::make_durable;
+use super::support::{Connection, TABLE, ask, store, whole};
 
 pub(crate) const EVERYTHING: (u64, u64) = (0, u64::MAX);
 

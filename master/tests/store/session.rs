@@ -2,12 +2,11 @@
 
 use ramkeep_master::store::{DataSession, Gate, MasterLease, Store, WallClock};
 use ramkeep_wire::data::{self, Attributes, DataError, Item, Op, RejectRules, Status};
-use ramkeep_wire::envelope;
 use ramkeep_wire::limits::{MAX_IN_FLIGHT_ITEMS, MAX_ITEMS, MAX_UNSENT, MAX_VALUE, RESPONSE_SPLIT};
-use ramkeep_wire::{ClientId, ClientLease, LeaseSecret, RpcId};
+use ramkeep_wire::{ClientId, ClientLease, LeaseSecret, RpcId, envelope};
 
-use crate::durable::make_durable;
-use crate::support::{Connection, Reply, TABLE, ask, header, store};
+use super::durable::make_durable;
+use super::support::{Connection, Reply, TABLE, ask, header, store};
 
 fn large_store() -> Store {
     store(false, 8 << 20, 6)

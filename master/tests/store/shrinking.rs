@@ -3,9 +3,9 @@
 use ramkeep_master::store::{Cleaned, Store};
 use ramkeep_wire::{LogPosition, Micros};
 
-use crate::cleaning::{SEGMENT, change};
-use crate::durable::all_is_durable;
-use crate::support::{TABLE, replay, store};
+use super::cleaning::{SEGMENT, change};
+use super::durable::all_is_durable;
+use super::support::{TABLE, replay, store};
 
 const VALUE: Option<&[u8]> = Some(&[7; 100]);
 

@@ -5,9 +5,9 @@ use ramkeep_wire::data::{Op, Status};
 use ramkeep_wire::transaction::{Change, Decision, Intent, Priority, RecordKind, write_peer};
 use ramkeep_wire::{ClientId, KeyHash, RpcId, TableId};
 
-use crate::durable::make_durable;
-use crate::support::{Ask, Connection, ask, store};
-use crate::transactions::participant;
+use super::durable::make_durable;
+use super::support::{Ask, Connection, ask, store};
+use super::transactions::participant;
 
 const CLIENT: u64 = 1;
 

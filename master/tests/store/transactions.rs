@@ -11,11 +11,11 @@ use ramkeep_wire::transaction::{
 };
 use ramkeep_wire::{ClientId, KeyHash, KeyHasher, RpcId, SegmentId, TableId, Version, WallTime};
 
-use crate::calls::{call_of, recovered};
-use crate::durable::make_durable;
-use crate::expiry::call;
-use crate::scan::everything;
-use crate::support::{Connection, Reply, TABLE, ask, segments, store};
+use super::calls::{call_of, recovered};
+use super::durable::make_durable;
+use super::expiry::call;
+use super::scan::everything;
+use super::support::{Connection, Reply, TABLE, ask, segments, store};
 
 /// The primary of the first transaction of a client.
 pub(crate) fn participant(client: u64, key: &[u8]) -> Participant {

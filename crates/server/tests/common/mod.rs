@@ -1,6 +1,4 @@
 //! A fake coordinator leader on real sockets, and a server that enlists with it.
-#![allow(dead_code, reason = "each test file uses a part")]
-#![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
 use std::sync::Arc;
 use std::time::Duration;

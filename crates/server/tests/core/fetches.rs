@@ -15,7 +15,7 @@ use ramkeep_wire::{
 
 use crate::stage::{BOTH, ME, Stage, list};
 
-use crate::{DEAD, OTHER, SECOND, TICK, broken};
+use super::{DEAD, OTHER, SECOND, TICK, broken};
 
 fn whole() -> TabletGrant {
     TabletGrant { table: TableId(1), first: KeyHash(0), last: KeyHash(u64::MAX) }

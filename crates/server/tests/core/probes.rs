@@ -12,7 +12,7 @@ use ramkeep_wire::limits::PROBE_INTERVAL;
 
 use crate::stage::{Asked, BOTH, ME, ONLY_BACKUP, Stage, list};
 
-use crate::{OTHER, SECOND, TICK, broken};
+use super::{OTHER, SECOND, TICK, broken};
 
 /// The symptoms that the leader was told of.
 fn symptoms(stage: &mut Stage) -> Vec<Symptom> {

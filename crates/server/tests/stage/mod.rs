@@ -1,5 +1,5 @@
 //! A server's core without sockets: the test is the leader, the other servers and the time.
-#![allow(dead_code, reason = "each test file uses a part")]
+#![allow(dead_code, reason = "the fuzz target that includes this file uses only a part")]
 #![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
 use std::collections::VecDeque;
@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use ramkeep_backup::{Backup, Frames, Geometry, MemoryStore};
-use ramkeep_rpc::Batch;
-use ramkeep_rpc::Identity;
 use ramkeep_rpc::outbound::{OutboundAction, OutboundEnd, OutboundId};
+use ramkeep_rpc::{Batch, Identity};
 use ramkeep_server::core::{
     BackupLink, LinkCarrier, OutboundPurpose, RECONNECT, SCRUB_EVERY, ServerConfig, ServerCore,
     ServerEnd, ServerOutput,

@@ -1,10 +1,7 @@
 //! The server's core, stepped: joining, orders, lists, reports, links, and its end.
-#![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
 mod fetches;
 mod probes;
-#[path = "../stage/mod.rs"]
-mod stage;
 
 use std::time::Duration;
 
@@ -23,8 +20,8 @@ use ramkeep_wire::{
     ClusterId, ListVersion, Party, ReplicationEpoch, SegmentId, ServerId, TableId, postcards,
 };
 
+use crate::stage::{self, BOTH, ME, ONLY_BACKUP, Stage, ballot, list};
 use fetches::recovery;
-use stage::{BOTH, ME, ONLY_BACKUP, Stage, ballot, list};
 
 const OTHER: ServerId = ServerId(2);
 

@@ -1,9 +1,6 @@
 //! A recovery master between the coordinator's order and backups of every kind.
-#![allow(clippy::unwrap_used)]
 
 mod admission;
-#[path = "../store/durable.rs"]
-mod durable;
 mod losses;
 mod teams;
 mod too_new;
@@ -15,7 +12,7 @@ use ramkeep_wire::limits::MAX_CLIENTS_NAMED;
 use ramkeep_wire::order::{OrderReply, RecoveryOrder, TabletGrant};
 use ramkeep_wire::{ClientId, EndedClients, KeyHash, Micros, SegmentId, ServerId};
 
-use durable::make_durable;
+use crate::store::durable::make_durable;
 use world::{Backup, Copy, World, crashed, forged, whole};
 
 #[test]

@@ -1,5 +1,4 @@
 //! What a master's store promises, shown from outside.
-#![allow(clippy::unwrap_used)]
 
 mod calls;
 mod calls_model;
@@ -9,7 +8,7 @@ mod concurrent;
 mod corruption;
 mod crowds;
 mod direct;
-mod durable;
+pub(crate) mod durable;
 mod expiry;
 mod fairness;
 mod log;

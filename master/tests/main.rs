@@ -1,0 +1,10 @@
+//! The integration tests of the master. `allocations.rs` is a binary of its own, because it counts
+//! the allocations of its whole process.
+#![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
+
+mod core;
+mod planted_faults;
+mod recovery;
+mod scrub;
+mod snapshot;
+mod store;
