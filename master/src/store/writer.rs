@@ -4,6 +4,7 @@
 //! 1. An object is in the log before the index shows it; a tombstone before the index forgets.
 //! 2. A removal raises the safe version above what it removed.
 //! 3. What a call changes stands in one entry group with its completion.
+//! 4. Every object that enters or leaves the index passes through [`Writer::announce`].
 
 use ramkeep_memory::Guard;
 use ramkeep_wire::data::Status;
@@ -91,6 +92,22 @@ impl CurrentObject {
     }
 }
 
+/// What has happened to a key in the index.
+#[derive(Clone, Copy, Debug)]
+enum KeyChange<'a> {
+    /// It has a new object at `reference`.
+    Written {
+        owned: Owned<'a>,
+        old: Option<&'a CurrentObject>,
+        reference: Reference,
+        value_len: usize,
+    },
+    /// Its object has a tombstone in the log.
+    Removed { owned: Owned<'a>, old: &'a CurrentObject },
+    /// Its object has left without a tombstone. The key is not served here, so no move sends it.
+    Discarded { key_len: usize, old: &'a CurrentObject },
+}
+
 impl Writer {
     /// The log.
     #[must_use]
@@ -161,31 +178,48 @@ impl Writer {
             }
         }
         self.account.added(key_len, value_len, len);
-        if let Some(outflow) = &mut self.moves.outflow {
-            outflow.changed(owned, Version(0));
-        }
-        let had = current.map_or(0, |old| key_len + old.value_len);
-        if had != key_len + value_len {
-            self.quotas.changed(owned.table(), had, key_len + value_len);
-        }
-        let old = current.map(|old| old.reference);
-        self.follow(owned.table(), old, Some(reference));
+        self.announce(KeyChange::Written { owned, old: current.as_ref(), reference, value_len });
         Ok(appended.end)
     }
 
-    /// Updates the locks or the sorted indexes: the index had `old` for a key, and has `new`.
-    #[inline]
-    fn follow(&mut self, table: TableId, old: Option<Reference>, new: Option<Reference>) {
+    /// Tells the move, the quotas, the locks and the sorted indexes of a change that the index shows.
+    /// Each caller has one kind of change, so inlining removes the matches.
+    #[inline(always)]
+    fn announce(&mut self, change: KeyChange<'_>) {
+        if let Some(outflow) = &mut self.moves.outflow {
+            match change {
+                KeyChange::Written { owned, .. } => outflow.changed(owned, Version(0)),
+                KeyChange::Removed { owned, old } => outflow.changed(owned, old.version),
+                KeyChange::Discarded { .. } => {}
+            }
+        }
+        let (table, key_len, old) = match change {
+            KeyChange::Written { owned, old, .. } => (owned.table(), owned.key().len(), old),
+            KeyChange::Removed { owned, old } => (old.table, owned.key().len(), Some(old)),
+            KeyChange::Discarded { key_len, old } => (old.table, key_len, Some(old)),
+        };
+        let (new, new_bytes) = match change {
+            KeyChange::Written { reference, value_len, .. } => {
+                (Some(reference), key_len + value_len)
+            }
+            KeyChange::Removed { .. } | KeyChange::Discarded { .. } => (None, 0),
+        };
+        let old_bytes = old.map_or(0, |old| key_len + old.value_len);
+        if old_bytes != new_bytes {
+            self.quotas.changed(table, old_bytes, new_bytes);
+        }
         if table.is_shadow() || self.indexes.covers(table) {
-            self.follow_objects(table, [old, new]);
+            self.follow_objects(table, old.map(|old| old.reference), new);
         }
     }
 
+    /// Updates the locks or the sorted indexes: the index had `old` for a key, and has `new`.
     #[inline(never)]
-    fn follow_objects(&mut self, table: TableId, both: [Option<Reference>; 2]) {
+    fn follow_objects(&mut self, table: TableId, old: Option<Reference>, new: Option<Reference>) {
         let guard = self.log.memory().pin();
         let entries = Entries::new(&self.hasher, self.log.memory(), &guard);
-        let [old, new] = both.map(|one| entries.object(one?));
+        let old = old.and_then(|old| entries.object(old));
+        let new = new.and_then(|new| entries.object(new));
         if !table.is_shadow() {
             self.charged += self.indexes.changed(table, old.as_ref(), new.as_ref());
             return;
@@ -250,9 +284,6 @@ impl Writer {
     ) -> Result<LogPosition, RefusedOp> {
         let appended = self.append_tombstone(call, owned, old)?;
         self.log.raise_safe_version(old.version.next());
-        if let Some(outflow) = &mut self.moves.outflow {
-            outflow.changed(owned, old.version);
-        }
         // No client can miss a record.
         if !owned.table().is_shadow() {
             self.log.durability().removed(appended.end);
@@ -287,8 +318,7 @@ impl Writer {
         assert!(removed, "the index lost the object that was found in it");
         let key_len = owned.key().len();
         self.account_removal(owned, old, tombstone_at, tombstone_len(key_len));
-        self.quotas.changed(old.table, key_len + old.value_len, 0);
-        self.follow(old.table, Some(old.reference), None);
+        self.announce(KeyChange::Removed { owned, old });
     }
 
     /// Accounts for an object that has left the index. Its tombstone is at `tombstone_at` and has
@@ -320,8 +350,7 @@ impl Writer {
         let usage = self.log.usage_mut();
         usage.remove_object(old.reference.slot(), old.len);
         self.account.removed(key_len, old.value_len, old.len);
-        self.quotas.changed(old.table, key_len + old.value_len, 0);
-        self.follow(old.table, Some(old.reference), None);
+        self.announce(KeyChange::Discarded { key_len, old });
     }
 
     fn tombstone<'k>(&self, owned: Owned<'k>, old: &CurrentObject) -> NewEntry<'k> {
