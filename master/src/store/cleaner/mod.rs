@@ -17,6 +17,7 @@ mod aside;
 mod batch;
 mod shrinking;
 
+use ramkeep_memory::Slot;
 use ramkeep_wire::{SegmentId, entry};
 
 use super::Store;
@@ -177,11 +178,16 @@ impl Writer {
         (written * HELP * lacking / least as u64).min(MOST_HELP)
     }
 
+    /// Bytes of the live objects, tombstones and completions in a slot.
+    fn live_bytes(&self, slot: Slot) -> u64 {
+        self.log.usage().live(slot) + self.completions.bytes_in(slot)
+    }
+
     /// Whether nothing in a segment would be relocated.
     fn is_dead(&self, source: &CleanableSegment) -> bool {
         let tombstones = self.log.usage().tombstones(source.slot);
         let forgotten = u64::from(mutants::UNREAD_WITH_TOMBSTONES.is_planted()) * tombstones;
-        self.log.usage().live(source.slot) + self.completions.bytes_in(source.slot) == forgotten
+        self.live_bytes(source.slot) == forgotten
     }
 
     /// All live entries of the current source are in survivors.
@@ -265,10 +271,9 @@ impl Cleaner {
 
     /// What to do while too few segments are free. At `most` so many sources wait for a survivor.
     fn choose(&self, writer: &mut Writer, most: usize) -> Choice {
-        let (waiting, held) = writer.log.waiting_sources();
+        let held = writer.log.held_sources();
         let left = self.survivor.as_ref().map(OpenSegment::left);
-        let results = |slot| writer.completions.bytes_in(slot);
-        let source = writer.log.choose_source(left.unwrap_or(0), results);
+        let source = writer.log.choose_source(left.unwrap_or(0), |slot| writer.live_bytes(slot));
         let segments = writer.log.clients_segments();
         match source.filter(|_| held < most) {
             Some(source) => {
@@ -276,7 +281,7 @@ impl Cleaner {
                 Choice::Clean(source)
             }
             None if held > 0 => Choice::Seal,
-            None if waiting > 0 => Choice::Idle(Cleaned::Waits),
+            None if writer.log.waiting_sources() > 0 => Choice::Idle(Cleaned::Waits),
             None => {
                 writer.log.frames.nothing_to_clean(segments);
                 Choice::Idle(Cleaned::Rests)

@@ -55,7 +55,6 @@ impl Cleaner {
     pub(super) fn choose_to_shrink(&mut self, writer: &Writer, most: usize) -> Choice {
         let log = &writer.log;
         let rate = writer.write_rate;
-        let (waiting, held) = log.waiting_sources();
         let size = log.segment_size() as u64;
         let outline = LogOutline {
             head: log.head(),
@@ -64,15 +63,15 @@ impl Cleaner {
             quiet: rate.since.filter(|_| rate.is_quiet).map(|since| since.0),
         };
         // Sources leave in order, so a survivor holds up the dead segments behind its own.
-        if held > 0 && waiting >= held + most {
+        if log.survivor_holds_up(most) {
             return Choice::Seal;
         }
         if self.searched == Some(outline) {
             return Choice::Idle(Cleaned::Rests);
         }
         let sparse = u64::from(rate.is_quiet) * size * SPARSE_SIXTEENTHS / 16;
-        let results = |slot| writer.completions.bytes_in(slot);
-        let mut found = log.sources_with_at_most(sparse, results);
+        let held = log.held_sources();
+        let mut found = log.sources_with_at_most(sparse, |slot| writer.live_bytes(slot));
         let first = found.next();
         let gains = |source: &_| held > 0 || writer.is_dead(source) || found.next().is_some();
         match first.filter(gains) {

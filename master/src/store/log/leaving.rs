@@ -194,8 +194,8 @@ impl Log {
     }
 
     /// Chooses the segment with the best ratio of gain times age to cost (FAST'14, section 3.1).
-    /// While a survivor with `left` free bytes is open, only lower ids qualify. `results` gives the
-    /// bytes of live completions in a slot.
+    /// While a survivor with `left` free bytes is open, only lower ids qualify. `live_bytes` gives
+    /// the bytes that cleaning a slot would relocate.
     ///
     /// Falls back to the oldest segment if only several segments together free one, or only after
     /// their tombstones die. Cleaning oldest first packs the segments, and removes dead objects
@@ -203,7 +203,7 @@ impl Log {
     pub(in crate::store) fn choose_source(
         &self,
         left: usize,
-        results: impl Fn(Slot) -> u64,
+        live_bytes: impl Fn(Slot) -> u64,
     ) -> Option<CleanableSegment> {
         let below = self.leaving.filling.unwrap_or(self.head.id);
         let size = self.segment_size() as u64;
@@ -220,7 +220,7 @@ impl Log {
                 continue;
             }
             let slot = closed.slot.slot();
-            let live = self.usage.live(slot) + results(slot);
+            let live = live_bytes(slot);
             let free = size.saturating_sub(live);
             let lasting = rotten.iter().map(|of| self.usage.tombstones_of(slot, *of));
             tombstones += self.usage.tombstones(slot) - lasting.sum::<u64>();
@@ -246,16 +246,16 @@ impl Log {
     }
 
     /// The segments with at most `bytes` live bytes that can be cleaned now, the oldest first.
-    /// `results` is as for [`Self::choose_source`].
+    /// `live_bytes` is as for [`Self::choose_source`].
     pub(in crate::store) fn sources_with_at_most(
         &self,
         bytes: u64,
-        results: impl Fn(Slot) -> u64,
+        live_bytes: impl Fn(Slot) -> u64,
     ) -> impl Iterator<Item = CleanableSegment> {
         let below = self.leaving.filling.unwrap_or(self.head.id);
         let all = self.closed.range(..below);
         all.map(|(id, closed)| CleanableSegment::of(*id, closed))
-            .filter(move |one| self.usage.live(one.slot) + results(one.slot) <= bytes)
+            .filter(move |one| live_bytes(one.slot) <= bytes)
             .filter(|one| self.is_cleanable(one.id))
     }
 
@@ -332,12 +332,22 @@ impl Log {
         self.leaving.unsafe_yet.len()
     }
 
-    /// Counts the sources that wait to leave: all, and those that wait for the open survivor.
-    pub(in crate::store) fn waiting_sources(&self) -> (usize, usize) {
-        let sources = &self.leaving.sources;
+    /// The number of sources that wait to leave.
+    pub(in crate::store) fn waiting_sources(&self) -> usize {
+        self.leaving.sources.len()
+    }
+
+    /// Counts the sources that wait for the open survivor.
+    pub(in crate::store) fn held_sources(&self) -> usize {
         let filling = self.leaving.filling;
         let is_held = |one: &&SourceSegment| filling.is_some() && one.within == filling;
-        (sources.len(), sources.iter().filter(is_held).count())
+        self.leaving.sources.iter().filter(is_held).count()
+    }
+
+    /// Whether the open survivor has sources, and at least `others` more sources wait to leave.
+    pub(in crate::store) fn survivor_holds_up(&self, others: usize) -> bool {
+        let waiting = self.waiting_sources();
+        waiting > others && (1..=waiting - others).contains(&self.held_sources())
     }
 
     /// Whether `victim` stays in the log longer than the current source. If so, tombstones for its

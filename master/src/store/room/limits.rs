@@ -93,8 +93,7 @@ impl Writer {
 
     /// Whether the log has too many segments, even without those about to leave.
     pub(in crate::store) fn is_over_budget(&self) -> bool {
-        let (leaving, _) = self.log.waiting_sources();
-        self.log.segment_count() > self.segments() + leaving
+        self.log.segment_count() > self.segments() + self.log.waiting_sources()
     }
 
     /// Segments that the log may have.
