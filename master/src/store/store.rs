@@ -20,7 +20,7 @@ use ramkeep_wire::{
 };
 
 use super::calls::Completions;
-use super::cleaner::{Cleaner, WriteRate};
+use super::cleaner::Cleaner;
 use super::cut::CutFlags;
 use super::durability::Durability;
 use super::entries::Entries;
@@ -30,7 +30,7 @@ use super::log::{Log, LogConfig, LogError, most_segments};
 use super::moves::Departures;
 use super::removals::Removals;
 use super::replay::Replays;
-use super::room::{Account, LEAST_SEGMENTS, Quotas};
+use super::room::{Account, LEAST_SEGMENTS, Quotas, WriteRate};
 use super::session::{OperationCounts, Samples};
 use super::sweep::Sweep;
 use super::tablets::Tablets;
@@ -38,9 +38,6 @@ use super::transactions::{LockFilter, Transactions};
 use super::writer::Writer;
 use crate::index::Index;
 use crate::locks::lock_soon;
-
-/// Further segments that are made resident ahead for replays, which fill one in milliseconds.
-const POPULATED_FOR_REPLAYS: usize = 4;
 
 /// The index's buckets may take `1 / INDEX_SHARE` of the memory.
 const INDEX_SHARE: u64 = 2;
@@ -227,11 +224,6 @@ impl Store {
         self.memory.pin()
     }
 
-    /// Faults in all segment memory, so that no write waits for a page fault. This can be slow.
-    pub fn populate(&self) {
-        self.memory.populate_all();
-    }
-
     /// The tablets as they are now.
     #[must_use]
     pub fn tablets(&self) -> arc_swap::Guard<Arc<Tablets>> {
@@ -247,31 +239,6 @@ impl Store {
     #[must_use]
     pub fn memory(&self) -> &SegmentMemory {
         &self.memory
-    }
-
-    /// Faults in the memory that is needed next, `ahead` segments for clients. Releases log memory
-    /// that the index needs, and if `gives_back`, all that a quiet master does not need.
-    ///
-    /// Call from a background thread. Returns true if it took or gave a segment's memory; there may
-    /// be more to do.
-    pub fn populate_ahead(&self, ahead: usize, gives_back: bool) -> bool {
-        self.index.populate_ahead();
-        let writer = self.writer();
-        let promised = writer.account.promised.bytes as usize / self.memory.slot_size();
-        let ahead = ahead + POPULATED_FOR_REPLAYS.min(promised);
-        let mut most = writer.segments();
-        if gives_back && writer.write_rate.is_quiet {
-            most = most.min(writer.log.segment_count() + ahead);
-        }
-        drop(writer);
-        self.memory.release_beyond(most) || self.memory.populate_next(ahead, most)
-    }
-
-    /// How many segments' worth of bytes were appended, by clients and by the cleaner.
-    #[must_use]
-    pub fn segments_filled(&self) -> u64 {
-        let work = self.writer().account.cleaning;
-        (work.written + work.relocated) / self.memory.slot_size() as u64
     }
 
     /// The log's durable position.

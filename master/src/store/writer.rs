@@ -13,7 +13,6 @@ use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, SegmentId, TableId, Version,
 
 use super::answer::{RefusedOp, Shown};
 use super::calls::{Completions, Fresh};
-use super::cleaner::WriteRate;
 use super::durability::Durable;
 use super::entries::{Entries, LocatedObject};
 use super::expiry::Deadlines;
@@ -22,7 +21,7 @@ use super::log::{AppendError, Appended, Log, MAX_GROUP_ENTRIES};
 use super::moves::Departures;
 use super::removals::Removals;
 use super::replay::Replays;
-use super::room::{self, Account, Quotas};
+use super::room::{self, Account, Quotas, WriteRate};
 use super::sweep::Sweep;
 use super::tablets::Owned;
 use super::transactions::Transactions;

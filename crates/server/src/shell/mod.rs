@@ -7,6 +7,7 @@
 
 mod cleaning;
 mod memory;
+mod populating;
 mod ports;
 mod replaying;
 mod server;

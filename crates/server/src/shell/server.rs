@@ -21,7 +21,7 @@ use ramkeep_wire::{ClusterId, Micros, Party, ServerId};
 use tokio::sync::{SetOnce, mpsc};
 
 use super::threads::{Background, Threads};
-use super::{cleaning, memory};
+use super::{cleaning, memory, populating};
 use crate::core::{
     DataConnection, DataPlane, LinkCarrier, OutboundPurpose, RECONNECT, SCRUB_EVERY, ServerConfig,
     ServerCore, ServerEnd, ServerOutput,
@@ -283,7 +283,7 @@ impl ServerShell {
             weak.upgrade()?.pump(clock::now());
             Some(Micros::NEVER)
         });
-        memory::populate_ahead(
+        populating::populate_ahead(
             &self.background,
             plane,
             self.prefault,

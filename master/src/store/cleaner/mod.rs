@@ -27,7 +27,6 @@ use crate::mutants;
 use aside::AsideCopy;
 use batch::{RelocationBatch, RelocationProgress};
 use shrinking::LogOutline;
-pub(super) use shrinking::WriteRate;
 
 /// A survivor is sealed early once this many emptied segments wait for it. A larger log allows 1 /
 /// [`WAITING_PART`] of its segments.

@@ -6,39 +6,13 @@
 //! 2. A quiet master also cleans sparse segments, but only two or more together. Two fit one
 //!    survivor, so the log gets shorter and the cleaning ends.
 
-use std::time::Duration;
-
 use ramkeep_wire::{Micros, SegmentId};
 
 use super::{Choice, Cleaned, Cleaner, MOST_WAITING};
 use crate::store::writer::Writer;
 
-/// A master is quiet once less than a segment was written to it in this time.
-const QUIET_AFTER: Duration = Duration::from_secs(10);
 /// A segment is sparse if at most so many sixteenths of it are live.
 const SPARSE_SIXTEENTHS: u64 = 7;
-
-/// Whether a master is quiet.
-#[derive(Clone, Copy, Debug, Default)]
-pub(in crate::store) struct WriteRate {
-    /// When the present period began, and the bytes that were written until then.
-    since: Option<(Micros, u64)>,
-    pub(in crate::store) is_quiet: bool,
-}
-
-impl Writer {
-    /// Lets time pass for the judgement whether the master is quiet.
-    pub fn watch_writes(&mut self, now: Micros) {
-        let rate = &mut self.write_rate;
-        let written = self.account.cleaning.written;
-        let (since, before) = *rate.since.get_or_insert((now, written));
-        let is_busy = written - before >= self.log.segment_size() as u64;
-        if is_busy || now.since(since) >= QUIET_AFTER {
-            rate.since = Some((now, written));
-            rate.is_quiet = !is_busy;
-        }
-    }
-}
 
 /// While this stays the same, another search for a segment would find nothing new.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,13 +28,13 @@ impl Cleaner {
     /// What to do while enough segments are free. At `most` so many sources wait for a survivor.
     pub(super) fn choose_to_shrink(&mut self, writer: &Writer, most: usize) -> Choice {
         let log = &writer.log;
-        let rate = writer.write_rate;
+        let quiet = writer.write_rate.quiet_period();
         let size = log.segment_size() as u64;
         let outline = LogOutline {
             head: log.head(),
             segments: log.segment_count(),
             live_segments: writer.account.live / size,
-            quiet: rate.since.filter(|_| rate.is_quiet).map(|since| since.0),
+            quiet,
         };
         // Sources leave in order, so a survivor holds up the dead segments behind its own.
         if log.survivor_holds_up(most) {
@@ -69,14 +43,14 @@ impl Cleaner {
         if self.searched == Some(outline) {
             return Choice::Idle(Cleaned::Rests);
         }
-        let sparse = u64::from(rate.is_quiet) * size * SPARSE_SIXTEENTHS / 16;
+        let sparse = u64::from(quiet.is_some()) * size * SPARSE_SIXTEENTHS / 16;
         let held = log.held_sources();
         let mut found = log.sources_with_at_most(sparse, |slot| writer.live_bytes(slot));
         let first = found.next();
         let gains = |source: &_| held > 0 || writer.is_dead(source) || found.next().is_some();
         match first.filter(gains) {
             Some(source) if held < MOST_WAITING || writer.is_dead(&source) => Choice::Clean(source),
-            _ if held > 0 && rate.is_quiet => Choice::Seal,
+            _ if held > 0 && quiet.is_some() => Choice::Seal,
             _ => {
                 self.searched = Some(outline);
                 Choice::Idle(Cleaned::Rests)
