@@ -338,14 +338,14 @@ impl Master {
             *due > now
         });
         replication.review_links(now);
-        if replication.head_holds_up_a_drain(|| self.store.writer().log().head()) {
-            self.store.writer().close_head();
-        }
         self.publish_links(control);
         self.set_gate(now, control);
         let waited = control.waited.us;
         let heartbeat = Duration::from_micros(self.config.settings.heartbeat_us.into());
         let mut writer = self.store.writer();
+        if control.replication.head_holds_up_a_drain(writer.log().head()) {
+            writer.close_head();
+        }
         control.waited.note(now, writer.waits());
         writer.watch_writes(now);
         writer.moves.handle_tick(now, heartbeat * SHED_HEARTBEATS);

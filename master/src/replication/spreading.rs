@@ -77,11 +77,10 @@ impl Replication {
 
     /// Whether a draining backup keeps a replica that is freed only when the newest head has closed.
     #[must_use]
-    pub fn head_holds_up_a_drain(&self, head: impl FnOnce() -> SegmentId) -> bool {
+    pub fn head_holds_up_a_drain(&self, head: SegmentId) -> bool {
         if !self.backups.copyset.has_worse_choices() {
             return false;
         }
-        let head = head();
         let is_settled = |one: &Replicated| one.open_on_all(self.config.replicas);
         let mut left = self.orphans.of(head);
         left.any(|server| self.backups.copyset.drains(server))

@@ -34,7 +34,11 @@ impl Pulls {
     /// Replays what has come, and asks for more. Returns whether the master needs a pump.
     pub(super) fn advance(&mut self, now: Micros, master: &Master) -> bool {
         let late = self.calls.handle_tick(now);
-        if !late.is_empty() || !master.moves() {
+        if !master.moves() {
+            self.disconnect();
+            return false;
+        }
+        if !late.is_empty() {
             self.disconnect();
         }
         for (_, id) in late {
