@@ -6,7 +6,7 @@ use ramkeep_wire::order::{Estimate, Order, OrderCommand, OrderReply, RecoveryOrd
 
 use super::{ControlPlane, Master, is_living_backup, listed};
 use crate::mutants;
-use crate::store::{Gate, NotTaken, Shedding};
+use crate::store::{Gate, NotTaken, Shedding, take_one_by_one};
 
 impl Master {
     /// Carries out an order of the coordinator.
@@ -96,8 +96,7 @@ impl Master {
         }
     }
 
-    /// Takes all tablets at once. If that fails, takes them one by one, so that a bad tablet does
-    /// not block the others.
+    /// Takes all tablets at once, or else those that it can.
     fn take_tablets<T>(
         &self,
         control: &ControlPlane,
@@ -108,18 +107,12 @@ impl Master {
             return OrderReply::NotReady;
         }
         match take(given) {
-            Ok(positions) => return OrderReply::Taken(positions.into_iter().map(Some).collect()),
-            Err(NotTaken::Sweeping(_)) => return OrderReply::NotReady,
-            Err(_) => {}
-        }
-        let alone = given.iter().map(|one| match take(std::slice::from_ref(one)) {
-            Ok(positions) => positions.first().copied(),
-            Err(why) => {
+            Ok(positions) => OrderReply::Taken(positions.into_iter().map(Some).collect()),
+            Err(NotTaken::Sweeping(_)) => OrderReply::NotReady,
+            Err(_) => OrderReply::Taken(take_one_by_one(given, take, |why| {
                 tracing::error!(%why, "cannot take a tablet from the coordinator");
-                None
-            }
-        });
-        OrderReply::Taken(alone.collect())
+            })),
+        }
     }
 
     /// Applies a server list if it is newer than the current one.

@@ -18,7 +18,7 @@ use ramkeep_wire::{
 };
 
 use crate::mutants;
-use crate::store::{Finished, Replay, ReplayError, ReplayStep, Store};
+use crate::store::{Finished, Replay, ReplayError, ReplayStep, Store, take_one_by_one};
 
 /// Parts that may be replayed and not durable.
 const PARTS_AHEAD: usize = 8;
@@ -120,12 +120,11 @@ impl Target {
     /// Serves the ranges, except those of tables that were dropped since the commit.
     pub(super) fn take(self, store: &Store, ranges: &[TabletGrant], takeover: LogPosition) {
         let all = Vec::from_iter(ranges.iter().map(|&range| RecoveredTablet { range, takeover }));
-        if store.take_recovered(&all).is_err() {
-            for one in all.chunks(1) {
-                if let Err(why) = store.take_recovered(one) {
-                    tracing::info!(%why, "a range that has moved here is not served");
-                }
-            }
+        let take = |some: &[RecoveredTablet]| store.take_recovered(some);
+        if take(&all).is_err() {
+            take_one_by_one(&all, take, |why| {
+                tracing::info!(%why, "a range that has moved here is not served");
+            });
         }
         self.abandon(store);
     }

@@ -39,6 +39,7 @@ pub use durability::{Durability, Durable};
 pub use expiry::{ExpiryStep, WallClock};
 pub use log::{AppendError, Appended, CleanerSteps, Log, LogConfig, LogError, SegmentInfo};
 pub(crate) use moves::{Handover, MAX_BEHIND, PART_BYTES, Shedding, put_entry};
+pub(crate) use ownership::take_one_by_one;
 pub use read::ReadAnswer;
 pub(crate) use replay::IndexGrowth;
 pub use replay::{Finished, Replay, ReplayError, ReplayId, ReplayStep};

@@ -125,3 +125,13 @@ impl Store {
         self.tablets.store(Arc::new(tablets));
     }
 }
+
+/// Takes tablets one by one after `take` has refused them together, so that a bad tablet does not
+/// block the others. Returns the takeover of each, and passes each refusal to `report`.
+pub(crate) fn take_one_by_one<T>(
+    tablets: &[T],
+    take: impl Fn(&[T]) -> Result<Vec<LogPosition>, NotTaken>,
+    report: impl Fn(&NotTaken),
+) -> Vec<Option<LogPosition>> {
+    tablets.chunks(1).map(|one| take(one).inspect_err(&report).ok()?.pop()).collect()
+}
