@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::Domain;
 
-use super::placement::Random;
+use super::random::Random;
 use crate::mutants;
 
 /// The backups in a copyset, unless they run short of frames.

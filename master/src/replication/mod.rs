@@ -33,6 +33,7 @@ mod newcomers;
 mod orphans;
 mod output;
 pub mod placement;
+mod random;
 pub mod replica;
 mod segment;
 mod spreading;

@@ -6,13 +6,37 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
-use ramkeep_wire::Micros;
 use ramkeep_wire::inspect::{
     ClientName, ClientReport, InspectResponse, MAX_REPORTED_CLIENTS, MAX_SLOW_BATCHES, SLOW_US,
     SlowBatch,
 };
+use ramkeep_wire::{Micros, TableId};
 
-use super::traffic::TimedBatch;
+/// A batch that has run.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct TimedBatch {
+    pub(super) arrived: Micros,
+    pub(super) ran: Micros,
+    pub(super) reads: u32,
+    pub(super) mutations: u32,
+    /// That of its last operation.
+    pub(super) table: TableId,
+    /// How many of its replies are held.
+    pub(super) held: usize,
+}
+
+impl TimedBatch {
+    /// Takes out so many mutations whose replies are held apart from the others, if any.
+    #[inline]
+    pub(super) fn split_off(&mut self, held: usize) -> Option<Self> {
+        if held == 0 {
+            return None;
+        }
+        let mutations = self.mutations.min(u32::try_from(held).unwrap_or(u32::MAX));
+        self.mutations -= mutations;
+        Some(Self { reads: 0, mutations, held, ..*self })
+    }
+}
 
 /// One connection. Only its worker writes to it.
 #[derive(Debug)]

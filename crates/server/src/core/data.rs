@@ -21,9 +21,10 @@ use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::inspect::ClientName;
 use ramkeep_wire::{KeyHash, Micros};
 
+use super::clients::TimedBatch;
 use super::links::LinkCarrier;
 use super::plane::DataPlane;
-use super::traffic::{BatchTimer, TimedBatch};
+use super::traffic::BatchTimer;
 
 /// A client's connection to this server. Its [`DataSession`] runs the operations on the store. The
 /// connection adds what the store does not know: replication, the master lease and wakes.

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use ramkeep_master::store::Store;
+use ramkeep_wire::Micros;
 use ramkeep_wire::report::{LATENCY_BOUNDS_US, Latencies, MAX_REPORTED_TABLES, TrafficReport};
-use ramkeep_wire::{Micros, TableId};
 
-use super::clients::{ClientMeter, Clients};
+use super::clients::{ClientMeter, Clients, TimedBatch};
 
 #[derive(Debug, Default)]
 struct Histogram {
@@ -67,32 +67,6 @@ impl Meters {
     }
 }
 
-/// A batch that has run.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct TimedBatch {
-    pub(super) arrived: Micros,
-    pub(super) ran: Micros,
-    pub(super) reads: u32,
-    pub(super) mutations: u32,
-    /// That of its last operation.
-    pub(super) table: TableId,
-    /// How many of its replies are held.
-    pub(super) held: usize,
-}
-
-impl TimedBatch {
-    /// Takes out so many mutations whose replies are held apart from the others, if any.
-    #[inline]
-    pub(super) fn split_off(&mut self, held: usize) -> Option<Self> {
-        if held == 0 {
-            return None;
-        }
-        let mutations = self.mutations.min(u32::try_from(held).unwrap_or(u32::MAX));
-        self.mutations -= mutations;
-        Some(Self { reads: 0, mutations, held, ..*self })
-    }
-}
-
 /// Measures the batches of one connection.
 #[derive(Debug)]
 pub(super) struct BatchTimer {
@@ -142,6 +116,7 @@ impl BatchTimer {
 
 #[cfg(test)]
 mod tests {
+    use ramkeep_wire::TableId;
     use ramkeep_wire::inspect::{ClientName, InspectResponse, MAX_SLOW_BATCHES, SLOW_US};
 
     use super::*;

@@ -18,7 +18,6 @@ use ramkeep_wire::{LogPosition, SegmentId, SegmentKind};
 use super::segment::{ClosedSegment, OpenSegment};
 use super::{Log, digest_len};
 use crate::mutants;
-use crate::store::room::Need;
 
 /// Ids between a head and the next that survivors can have.
 pub(super) const SURVIVOR_IDS: u64 = (1 << 6) - 1;
@@ -237,7 +236,7 @@ impl Log {
             }
         }
         // Each segment wastes space at its end, but only a few waste the maximum.
-        let kept = size + self.usage.waste(segments, &Need::default(), 0);
+        let kept = size + self.usage.waste(segments);
         match best {
             // A segment without live entries is always worth cleaning.
             Some((score, best)) if all >= kept || score == u128::MAX => Some(best),

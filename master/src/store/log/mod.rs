@@ -37,7 +37,6 @@ use ramkeep_wire::{Certificate, LogPosition, ReplicationEpoch, SegmentId, Segmen
 use super::durability::Durability;
 use crate::index::Reference;
 use crate::mutants;
-use crate::store::room::Need;
 use export::Export;
 use leaving::{Leaving, SURVIVOR_IDS};
 use segment::ClosedSegment;
@@ -403,7 +402,7 @@ impl Log {
     /// Bytes that may be unused at the ends of the segments that hold `objects` bytes of objects.
     pub(super) fn unused_ends(&self, objects: u64) -> u64 {
         let segments = objects as usize / self.segment_size() + 1;
-        self.usage.waste(segments, &Need::default(), 0)
+        self.usage.waste(segments)
     }
 
     /// The live bytes of each segment.

@@ -8,7 +8,6 @@
 use ramkeep_memory::Slot;
 
 use super::large::{Large, SizeClasses};
-use crate::store::room::Need;
 
 /// The live bytes of one slot.
 #[derive(Clone, Copy, Debug, Default)]
@@ -137,15 +136,26 @@ impl Usage {
         usual.unwrap_or_default().max(self.small)
     }
 
-    /// The most bytes unused at the ends of `segments` segments that hold all live objects, those
-    /// promised to replays, and one more of `next` bytes.
+    /// The most bytes unused at the ends of `segments` segments that hold all live objects.
+    pub(in crate::store) fn waste(&self, segments: usize) -> u64 {
+        self.waste_with(segments, &Large::default(), 0, 0)
+    }
+
+    /// The same with more objects: the `promised` large ones, small ones of up to `small` bytes,
+    /// and one of `next` bytes.
     #[inline]
-    pub(in crate::store) fn waste(&self, segments: usize, promised: &Need, next: u64) -> u64 {
-        let small = self.small.max(promised.small);
-        if self.large.is_empty() && promised.large.is_empty() && !self.scale.is_large(next) {
+    pub(in crate::store) fn waste_with(
+        &self,
+        segments: usize,
+        promised: &Large,
+        small: u64,
+        next: u64,
+    ) -> u64 {
+        let small = self.small.max(small);
+        if self.large.is_empty() && promised.is_empty() && !self.scale.is_large(next) {
             return segments as u64 * small;
         }
-        let mut large = self.large.and(&promised.large);
+        let mut large = self.large.and(promised);
         large.add(self.scale, next);
         large.waste(self.scale, segments, small)
     }

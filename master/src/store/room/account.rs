@@ -79,7 +79,8 @@ impl Account {
         let segments = self.segments(log, index_bytes + self.kept);
         let usable = segments.saturating_sub(NOT_ROOM) * log.fresh_room(segments);
         let usable = usable as u64 - usable as u64 / NOT_FILLED;
-        usable.saturating_sub(log.usage().waste(segments, &self.promised, next))
+        let Need { large, small, .. } = &self.promised;
+        usable.saturating_sub(log.usage().waste_with(segments, large, *small, next))
     }
 
     /// How many results may be saved. Their completions fill three quarters of the free margin.

@@ -4,7 +4,6 @@ use ramkeep_wire::coordinator::MasterStats;
 use ramkeep_wire::data::Status;
 
 use super::account;
-use super::need::Need;
 use crate::mutants;
 use crate::store::answer::RefusedOp;
 use crate::store::replay::ReplayId;
@@ -88,7 +87,7 @@ impl Writer {
     /// Bytes that may be unused at the ends of segments when the log has its maximum size.
     pub(in crate::store) fn unused_ends(&self) -> u64 {
         let usage = self.log.usage();
-        usage.waste(self.segments(), &Need::default(), 0)
+        usage.waste(self.segments())
     }
 
     /// Whether the log has too many segments, even without those about to leave.

@@ -4,11 +4,13 @@
 mod account;
 mod limits;
 mod need;
+mod overdraft;
 mod quotas;
 mod resident;
 mod write_rate;
 
 pub(super) use account::{Account, LEAST_SEGMENTS, stays};
 pub(super) use need::Need;
+pub(super) use overdraft::Overdraft;
 pub(super) use quotas::{Quotas, width};
 pub(super) use write_rate::WriteRate;

@@ -16,8 +16,8 @@ use ramkeep_wire::access::Access;
 use ramkeep_wire::limits::MAX_TRANSACTION_BYTES;
 use ramkeep_wire::order::TabletGrant;
 
+use super::overdraft::Overdraft;
 use crate::store::tablets::Tablets;
-use crate::store::transactions::Overdraft;
 
 /// All the growth of one transaction may fall to one master.
 const QUOTA_OVERDRAFT: u64 = MAX_TRANSACTION_BYTES as u64;

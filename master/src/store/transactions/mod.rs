@@ -20,13 +20,13 @@ use ramkeep_memory::Guard;
 use ramkeep_wire::transaction::{Participant, RecordKind};
 use ramkeep_wire::{KeyHash, TableId};
 
-pub(super) use overdraft::Overdraft;
 pub(super) use readers::{ReaderKind, WaitingReaders};
 pub(super) use records::{LockFilter, Records};
 pub(super) use reservations::Reservations;
 pub(super) use watch::{Absences, Watched};
 
 use super::entries::{Entries, LocatedObject};
+use super::room::Overdraft;
 use super::tablets::Owned;
 
 /// A key, as far as locks tell keys apart.

@@ -11,7 +11,6 @@ use ramkeep_wire::entry::object_len;
 use ramkeep_wire::transaction::{Lock, Participant, RecordKey, Shrinks, weight};
 
 use super::records::weight_added;
-use crate::mutants;
 use crate::store::Writer;
 use crate::store::answer::RefusedOp;
 use crate::store::indexes::SortedIndexes;
@@ -23,29 +22,6 @@ const PART_OF_MEMORY: u64 = 256;
 const PART_OF_SEGMENT: u64 = 4;
 /// An index takes at most so many times the weight of an object.
 const INDEX_FACTOR: u64 = 2;
-
-/// How far something has grown beyond its limit.
-#[derive(Clone, Copy, Debug, Default)]
-pub(in crate::store) struct Overdraft {
-    debt: u64,
-    /// Its size after the last request.
-    size: u64,
-}
-
-impl Overdraft {
-    /// Whether something of this `size` may grow by `more`, with a debt of at most `limit`. What it
-    /// has shrunk since the last request repays the debt, and so does growth that has not come.
-    pub(in crate::store) fn take(&mut self, size: u64, more: u64, limit: u64) -> bool {
-        self.debt = self.debt.saturating_sub(self.size.saturating_sub(size));
-        self.size = size;
-        let fits = self.debt + more <= limit || mutants::OVERDRAW_WITHOUT_END.is_planted();
-        if fits {
-            self.debt += more;
-            self.size += more;
-        }
-        fits
-    }
-}
 
 impl Writer {
     /// Admits a lock whose value has `len` bytes. Returns true if it needs no room, and false if the
