@@ -4,7 +4,7 @@ use ramkeep_wire::moves::{Move, MoveStage, Pull, PullReply};
 use ramkeep_wire::order::{OrderCommand, OrderReply, TabletGrant};
 use ramkeep_wire::{LogPosition, Micros, MoveId, ServerId, postcards};
 
-use super::{ControlPlane, Master};
+use super::{ControlPlane, Master, MasterConfig};
 use crate::moves::Side;
 use crate::mutants;
 
@@ -13,9 +13,10 @@ impl Master {
         if self.is_fenced() {
             return OrderReply::NotReady;
         }
-        let me = (self.config.cluster, self.config.me);
+        let MasterConfig { cluster, me, .. } = self.config;
         let mut mover = self.mover.lock();
-        let reply = mover.handle_order(&self.store, me, order, |end| self.is_synced(control, end));
+        let reply =
+            mover.handle_order(&self.store, cluster, me, order, |end| self.is_synced(control, end));
         if let Some((current, Side::Target(target))) = &mut mover.current {
             target.is_drain = control.list.draining.contains(&current.from);
         }

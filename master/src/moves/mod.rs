@@ -39,7 +39,8 @@ impl Mover {
     pub(crate) fn handle_order(
         &mut self,
         store: &Store,
-        (cluster, me): (ClusterId, ServerId),
+        cluster: ClusterId,
+        me: ServerId,
         order: &Move,
         is_synced: impl FnOnce(LogPosition) -> bool,
     ) -> OrderReply {

@@ -43,7 +43,7 @@ impl Extractor {
         let mut for_all = Vec::new();
         let mut acks = BTreeMap::new();
         for (at, entry) in segment.entries() {
-            let owner = entry.place(hasher).and_then(|place| self.owner(place));
+            let owner = entry.place(hasher).and_then(|(table, hash)| self.owner(table, hash));
             if let Some(extract) = owner.and_then(|owner| extracts.get_mut(&owner)) {
                 append(extract, at);
             }
@@ -68,7 +68,7 @@ impl Extractor {
         }
     }
 
-    fn owner(&self, (table, hash): (TableId, KeyHash)) -> Option<ServerId> {
+    fn owner(&self, table: TableId, hash: KeyHash) -> Option<ServerId> {
         let at = self.0.partition_point(|(range, _)| (range.table, range.last) < (table, hash));
         let (range, by) = self.0.get(at)?;
         (range.table == table && range.first <= hash).then_some(*by)

@@ -59,13 +59,20 @@ const _: () = assert!(MAX_RECOVERIES < MAX_TRIES_HELD);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RecoveryId(u64);
 
+/// Names a request of a recovery to a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FetchId {
+    recovery: RecoveryId,
+    ask: AskId,
+}
+
 /// A request to a backup. The shell always calls [`RecoveryMaster::handle_answer`] afterwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FetchRequest {
     /// The backup.
     pub to: ServerId,
     /// Repeated in the answer.
-    pub id: (RecoveryId, AskId),
+    pub id: FetchId,
     /// The request.
     pub request: BackupRequest,
 }
@@ -252,7 +259,7 @@ impl RecoveryMaster {
         for active in self.active.iter_mut().filter(|active| active.is_running()) {
             match active.gather.poll_ask(now) {
                 Ok(Some((to, id, request))) => {
-                    let id = (active.id, id);
+                    let id = FetchId { recovery: active.id, ask: id };
                     return Some(FetchRequest { to, id, request });
                 }
                 Ok(None) => {}
@@ -266,11 +273,11 @@ impl RecoveryMaster {
     pub fn handle_answer(
         &mut self,
         now: Micros,
-        id: (RecoveryId, AskId),
+        id: FetchId,
         answer: Option<(BackupResponse, &[u8])>,
     ) {
-        if let Some(active) = self.active.iter_mut().find(|active| active.id == id.0) {
-            active.gather.handle_answer(now, id.1, answer);
+        if let Some(active) = self.active.iter_mut().find(|active| active.id == id.recovery) {
+            active.gather.handle_answer(now, id.ask, answer);
             note_bad(&mut self.bad, &mut active.gather);
         }
     }
@@ -293,7 +300,8 @@ impl RecoveryMaster {
         reply: Option<ExtractReply>,
     ) {
         if let Some(active) = self.active.iter_mut().find(|active| active.id == id) {
-            active.gather.team.handle_reply(now, name, reply);
+            let (to, segment) = name;
+            active.gather.team.handle_reply(now, to, segment, reply);
         }
     }
 

@@ -199,7 +199,8 @@ impl Team {
     pub(super) fn handle_reply(
         &mut self,
         now: Micros,
-        (to, segment): ExtractName,
+        to: ServerId,
+        segment: SegmentId,
         reply: Option<ExtractReply>,
     ) {
         let Some(member) = self.members.get_mut(&to) else {

@@ -48,7 +48,7 @@ impl MutationAnswer {
 
 impl From<RefusedOp> for MutationAnswer {
     #[inline]
-    fn from(RefusedOp(status): RefusedOp) -> Self {
-        Self::refused(status)
+    fn from(refused: RefusedOp) -> Self {
+        Self::refused(refused.0)
     }
 }

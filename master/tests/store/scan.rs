@@ -1,6 +1,7 @@
 //! Scans: every object that stays exactly once, nothing that is not durable.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use ramkeep_master::store::{MAX_SCANS, Store};
 use ramkeep_wire::bytes::Reader;
@@ -12,15 +13,16 @@ use ramkeep_wire::{KeyHash, KeyHasher, Spot, TableId};
 use super::durable::make_durable;
 use super::support::{Connection, TABLE, ask, store, whole};
 
-pub(crate) const EVERYTHING: (u64, u64) = (0, u64::MAX);
+pub(crate) const EVERYTHING: &RangeInclusive<u64> = &(0..=u64::MAX);
 
 fn spot(key: &[u8]) -> Spot {
     KeyHasher::default().hash(TABLE, key).spot()
 }
 
-pub(crate) fn cursor(range: (u64, u64), at: Spot, after: &[u8]) -> Vec<u8> {
+pub(crate) fn cursor(range: &RangeInclusive<u64>, at: Spot, after: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    ScanCursor { hashes: vec![KeyHash(range.0)..=KeyHash(range.1)], at, after }.write(&mut bytes);
+    ScanCursor { hashes: vec![KeyHash(*range.start())..=KeyHash(*range.end())], at, after }
+        .write(&mut bytes);
     bytes
 }
 
@@ -59,7 +61,7 @@ fn read_page(bytes: &[u8]) -> Page {
 /// Scans a range to its end; between pages, `meanwhile` may change the store.
 fn scan(
     store: &Store,
-    range: (u64, u64),
+    range: &RangeInclusive<u64>,
     mut meanwhile: impl FnMut(&Store, usize),
 ) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut connection = Connection::default();
@@ -151,7 +153,7 @@ fn a_range_is_scanned_within_its_bounds() {
     }
     let first = 1 << 62;
     let last = 3 << 62;
-    let shown = keys(&scan(&store, (first, last), |_, _| ()));
+    let shown = keys(&scan(&store, &(first..=last), |_, _| ()));
     for n in 0..5000u32 {
         let key = n.to_le_bytes();
         let inside = (first..=last).contains(&KeyHasher::default().hash(TABLE, &key).0);
@@ -240,7 +242,10 @@ fn scans_that_cannot_be_are_refused() {
         connection.call(&store, ask(Op::Scan, b"", cursor)).status
     };
     assert_eq!(status(&mut connection, b"short"), Status::Invalid);
-    assert_eq!(status(&mut connection, &cursor((5, 4), Spot(0), b"")), Status::Invalid);
+    assert_eq!(
+        status(&mut connection, &cursor(&RangeInclusive::new(5, 4), Spot(0), b"")),
+        Status::Invalid
+    );
     store.drop_tables(&[TABLE]);
     assert_eq!(status(&mut connection, &everything()), Status::WrongServer);
     let all = everything();

@@ -58,7 +58,9 @@ impl<C: LinkCarrier> DataConnection<C> {
     /// See [`ServerCore::open_data`](super::ServerCore::open_data).
     pub(super) fn new(
         plane: Arc<DataPlane<C>>,
-        (peer, address, accepted): (&Proved, &str, Micros),
+        peer: &Proved,
+        address: &str,
+        accepted: Micros,
         wake: Wake,
         timer: Wake,
     ) -> Self {

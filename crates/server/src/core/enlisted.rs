@@ -78,7 +78,8 @@ pub(super) struct Enlisted<S, C> {
 impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     pub(super) fn new(
         now: Micros,
-        (cluster, me): (ClusterId, ServerId),
+        cluster: ClusterId,
+        me: ServerId,
         config: &ServerConfig,
         settings: &Settings,
         backup: Option<SharedBackup<S>>,
@@ -363,7 +364,8 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         outlet: &mut Outlet,
         purpose: OutboundPurpose,
         connection: OutboundId,
-        (local, peer): (Party, Party),
+        local: Party,
+        peer: Party,
         carrier: impl FnOnce() -> Option<C>,
     ) {
         match purpose {

@@ -16,7 +16,7 @@ use ramkeep_backup::{Backup, FrameStore};
 use ramkeep_master::core::{Master, ScrubAsk};
 use ramkeep_master::recovery::gather::MAX_ASKS;
 use ramkeep_master::recovery::{
-    AskId, ExtractName, FetchRequest, MAX_EXTRACTS, MAX_RECOVERIES, OFFER_AGAIN, RecoveryId,
+    ExtractName, FetchId, FetchRequest, MAX_EXTRACTS, MAX_RECOVERIES, OFFER_AGAIN, RecoveryId,
 };
 use ramkeep_rpc::outbound::{CallRules, Calls, OutboundEnd, OutboundId, OutboundRules};
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
@@ -43,7 +43,7 @@ const CALLS: CallRules = CallRules { patience: PATIENCE, max_in_flight: MAX_IN_F
 /// The purpose of a fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FetchFor {
-    Recovery((RecoveryId, AskId)),
+    Recovery(FetchId),
     Extract(RecoveryId, ExtractName),
     Scrub,
 }
@@ -160,7 +160,7 @@ impl Fetches {
                 return;
             };
             let by = FetchFor::Extract(id, name);
-            self.call(now, master, to, by, (Kind::Extract, &payload));
+            self.call(now, master, to, by, Kind::Extract, &payload);
         }
     }
 
@@ -187,7 +187,7 @@ impl Fetches {
             return false;
         }
         let payload = postcards::encode(&request);
-        self.call(now, master, to, by, (Kind::BackupRequest, &payload))
+        self.call(now, master, to, by, Kind::BackupRequest, &payload)
     }
 
     fn call(
@@ -196,7 +196,8 @@ impl Fetches {
         master: &Master,
         to: ServerId,
         by: FetchFor,
-        (kind, payload): (Kind, &[u8]),
+        kind: Kind,
+        payload: &[u8],
     ) -> bool {
         let addresses = master.addresses_of(to);
         let party = Party::server(to);

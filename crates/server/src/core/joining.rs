@@ -120,8 +120,7 @@ pub(super) fn adopt<S: FrameStore, C: LinkCarrier>(
         let master = Arc::new(master.map_err(ServerEnd::Memory)?);
         plane = Some(Arc::new(DataPlane::new(master)));
     }
-    let identity = (cluster, server);
-    let mut enlisted = Enlisted::new(now, identity, config, settings, backup, plane);
+    let mut enlisted = Enlisted::new(now, cluster, server, config, settings, backup, plane);
     enlisted.begin(response.ballot, list);
     Ok(enlisted)
 }

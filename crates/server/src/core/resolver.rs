@@ -99,7 +99,8 @@ pub(super) fn votes_of(master: &Master, now: Micros, of: &[Participant]) -> Vote
 impl OldRecord {
     /// What the votes say of a record, in a log that is synced up to `synced`. Forgets the votes that
     /// must be asked for again.
-    fn decision(&mut self, (own, kind): RecordId, synced: LogPosition) -> Option<Decision> {
+    fn decision(&mut self, id: RecordId, synced: LogPosition) -> Option<Decision> {
+        let (own, kind) = id;
         let own_yes_counts = self.peers.is_empty()
             || self.within <= synced
             || mutants::COMMIT_UNSYNCED_LOCK.is_planted();

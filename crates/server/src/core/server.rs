@@ -102,7 +102,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
                 asking.handle_up(now, connection, (local, peer), cluster);
             }
             (Some(purpose), Life::Enlisted(enlisted)) => {
-                enlisted.handle_up(&mut self.outlet, purpose, connection, (local, peer), carrier);
+                enlisted.handle_up(&mut self.outlet, purpose, connection, local, peer, carrier);
             }
             _ => {}
         }
@@ -233,7 +233,8 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         };
         let why = "this server has no master, so it takes no data requests";
         let plane = plane.ok_or_else(|| Refusal::Malformed(why.into()))?;
-        Ok(DataConnection::new(plane, peer, wake, timer))
+        let (peer, address, accepted) = peer;
+        Ok(DataConnection::new(plane, peer, address, accepted, wake, timer))
     }
 
     /// Its master.

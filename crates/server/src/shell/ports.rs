@@ -16,7 +16,7 @@ impl ServerShell {
     pub fn router(self: &Arc<Self>) -> Router {
         let shell = self.clone();
         let data = move |peer: &Peer, wake: Wake| -> Box<dyn Session> {
-            match shell.open_data((&peer.proved, &peer.address, peer.accepted), wake) {
+            match shell.open_data(peer, wake) {
                 Ok(connection) => Box::new(connection),
                 Err(refusal) => Box::new(ImmediateSession::Refusing(refusal)),
             }

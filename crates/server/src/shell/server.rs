@@ -11,7 +11,7 @@ use ramkeep_backup::MappedStore;
 use ramkeep_backup::shell::{BackupService, boot_id};
 use ramkeep_rpc::outbound::{OutboundEnd, OutboundId};
 use ramkeep_rpc::{
-    Identity, Link, OutboundDriver, OutboundHandler, Proved, Wake, WorkerHandle, clock,
+    Identity, Link, OutboundDriver, OutboundHandler, Peer, Wake, WorkerHandle, clock,
 };
 use ramkeep_wire::coordinator::Roles;
 use ramkeep_wire::envelope::Envelope;
@@ -210,10 +210,11 @@ impl ServerShell {
 
     pub(super) fn open_data(
         &self,
-        peer: (&Proved, &str, Micros),
+        peer: &Peer,
         wake: Wake,
     ) -> Result<DataConnection<Link>, Refusal> {
-        self.core.lock().open_data(peer, wake, self.timer.clone())
+        let timer = self.timer.clone();
+        self.core.lock().open_data((&peer.proved, &peer.address, peer.accepted), wake, timer)
     }
 
     /// Calls `act` under the core's lock, then performs the core's outputs.

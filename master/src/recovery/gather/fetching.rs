@@ -95,7 +95,8 @@ impl Gather {
 
     pub(super) fn handle_bytes(
         &mut self,
-        (segment, offset): (SegmentId, u32),
+        segment: SegmentId,
+        offset: u32,
         from: ServerId,
         replica: &ReplicaInfo,
         bytes: &[u8],

@@ -366,7 +366,7 @@ impl Gather {
                 Some((BackupResponse::Bytes { replica, .. }, bytes)),
             ) => {
                 self.answered(from);
-                self.handle_bytes((segment, offset), from, &replica, bytes);
+                self.handle_bytes(segment, offset, from, &replica, bytes);
             }
             (FetchTarget::Bytes(segment, _), Some((BackupResponse::Unknown, _))) => {
                 self.answered(from);

@@ -92,7 +92,8 @@ impl Writer {
     /// The page that a range item asks for.
     pub(in crate::store) fn range(
         &mut self,
-        (store, guard): (&Store, &Guard),
+        store: &Store,
+        guard: &Guard,
         tablets: &Tablets,
         item: &Item<'_>,
         wall: WallClock<'_>,
@@ -127,7 +128,7 @@ impl Writer {
         wall: WallClock<'_>,
     ) -> Result<Vec<u8>, RefusedOp> {
         let mut objects = Vec::new();
-        let done = self.add_objects(context, (by, &candidates), wall, &mut objects);
+        let done = self.add_objects(context, by, &candidates, wall, &mut objects);
         if done < candidates.ends.len() {
             let last = done.checked_sub(1).ok_or(BUSY)?;
             candidates.until = Some(candidates.sort_key(last).to_vec());
@@ -221,7 +222,7 @@ impl Writer {
             true
         };
         let visit_all = |one: &Interval| {
-            index.set.visit((&one.first, one.end.as_deref()), is_reversed, &mut visit)
+            index.set.visit(&one.first, one.end.as_deref(), is_reversed, &mut visit)
         };
         if !wanted.iter().all(visit_all) || coming.is_some() {
             found.until = Some((visited > 0).then_some(last).ok_or(BUSY)?);
@@ -233,7 +234,8 @@ impl Writer {
     fn add_objects(
         &mut self,
         context: &PageContext<'_>,
-        (by, candidates): (&SortedBy, &Candidates),
+        by: &SortedBy,
+        candidates: &Candidates,
         wall: WallClock<'_>,
         page: &mut Vec<u8>,
     ) -> usize {

@@ -170,7 +170,8 @@ impl SortedSet {
     /// whether it has visited all.
     pub(super) fn visit(
         &self,
-        (first, end): (&[u8], Option<&[u8]>),
+        first: &[u8],
+        end: Option<&[u8]>,
         is_reversed: bool,
         mut visit: impl FnMut(&[u8]) -> bool,
     ) -> bool {
@@ -226,7 +227,7 @@ mod tests {
                     found.push(one.to_vec());
                     true
                 };
-                prop_assert!(set.visit((&first, end.as_deref()), is_reversed, visit));
+                prop_assert!(set.visit(&first, end.as_deref(), is_reversed, visit));
                 prop_assert_eq!(&found, &expected);
                 expected.reverse();
             }

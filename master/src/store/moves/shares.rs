@@ -73,9 +73,9 @@ impl Store {
         let most = samples.len() * usize::from(per_mille) / 1_000;
         // A thin range would get next to nothing of its table's quota.
         let access = self.access();
-        let hottest = |tablet: SizedTablet| {
-            let part = hottest_part(tablet, &samples, most, bytes);
-            part.filter(|(_, part)| *part == tablet.1 || access.quota(part.table).is_none())
+        let hottest = |(size, tablet): SizedTablet| {
+            let part = hottest_part(size, tablet, &samples, most, bytes);
+            part.filter(|(_, part)| *part == tablet || access.quota(part.table).is_none())
         };
         let (count, range) = self.sized_tablets().into_iter().filter_map(hottest).max()?;
         (count > samples.len() / WORTH_A_MOVE).then_some(range)
@@ -134,7 +134,8 @@ fn add_ranges(tablets: &[SizedTablet], bytes: u64, least: u64, offered: &mut Vec
 /// The part of a tablet that has most of the sorted `samples`, up to `most` and within `bytes`, and
 /// how many it has. A key is never divided.
 fn hottest_part(
-    (size, tablet): SizedTablet,
+    size: u64,
+    tablet: TabletGrant,
     samples: &[(TableId, KeyHash)],
     most: usize,
     bytes: u64,
@@ -198,7 +199,7 @@ mod tests {
     fn the_hottest_part_is_within_its_bytes_and_leaves_a_key_that_is_too_hot() {
         let keys = [(100, 10), (500, 60), (510, 8), (520, 8), (990, 5)];
         let samples = keys.map(|(hash, count)| vec![(TableId(1), KeyHash(hash)); count]).concat();
-        let part = |most, bytes| hottest_part((1_000, range(1, 0, 999)), &samples, most, bytes);
+        let part = |most, bytes| hottest_part(1_000, range(1, 0, 999), &samples, most, bytes);
         assert_eq!(part(50, 20), Some((16, range(1, 510, 520))));
         assert_eq!(part(50, 600), Some((21, range(1, 510, 999))));
         assert_eq!(part(100, 1_000), Some((91, range(1, 0, 999))));

@@ -82,7 +82,10 @@ impl Writer {
             Op::Remove => mutation.remove(),
             Op::Increment => mutation.increment(item.value, content.expiry),
             Op::Expire | Op::Touch => mutation.expire(content.expiry),
-            Op::Restore => mutation.restore(content, item.restored()),
+            Op::Restore => {
+                let (version, expiry) = item.restored();
+                mutation.restore(content, version, expiry)
+            }
             Op::Read | Op::Scan | Op::Watch | Op::Decide | Op::Range => {
                 Err(RefusedOp(Status::Invalid))
             }

@@ -23,7 +23,8 @@ impl Mutation<'_> {
     pub(super) fn restore(
         &mut self,
         mut content: ObjectContent<'_>,
-        (version, expiry): (Version, Option<WallTime>),
+        version: Version,
+        expiry: Option<WallTime>,
     ) -> MutationResult {
         if !(1..=MAX_RESTORED_VERSION).contains(&version.0) {
             return Err(RefusedOp(Status::Invalid));

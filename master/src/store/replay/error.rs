@@ -41,8 +41,8 @@ pub enum ReplayError {
 
 /// Returns `Ok` for a temporary refusal, and the replay's error for any other.
 #[cold]
-pub(super) fn waits(RefusedOp(status): RefusedOp) -> Result<(), ReplayError> {
-    match status {
+pub(super) fn waits(refused: RefusedOp) -> Result<(), ReplayError> {
+    match refused.0 {
         Status::RetryLater => Ok(()),
         Status::TooLarge => Err(ReplayError::TooLarge),
         _ => Err(ReplayError::OutOfMemory),

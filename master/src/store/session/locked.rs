@@ -43,7 +43,7 @@ impl OperationBatch<'_> {
         let may_write = self.peer.may(Op::Write, item.table);
         let watched = match self.tablets.owned_at(item.table, item.key, hash) {
             Some(owned) => {
-                writer.watch((self.store, &self.guard), owned, watch, may_write, self.wall)
+                writer.watch(self.store, &self.guard, owned, watch, may_write, self.wall)
             }
             None => Err(self.tablets.refusal(item.table, hash)),
         };
@@ -81,7 +81,7 @@ impl OperationBatch<'_> {
         }
         let needs_sync = decision == Decision::Commit && self.commit_needs_sync(&participant);
         let writer = self.writer.as_mut().expect("it is locked");
-        writer.decide((self.store, &self.guard), &participant, decision)?;
+        writer.decide(self.store, &self.guard, &participant, decision)?;
         if needs_sync {
             self.answer_when_synced(reply, &response(item.id, Status::Ok, &[]), false);
             return Ok(());
@@ -97,7 +97,7 @@ impl OperationBatch<'_> {
 
     fn range(&mut self, reply: &Header, item: &Item<'_>) -> Result<(), RefusedOp> {
         let writer = self.writer.as_mut().expect("it is locked");
-        let page = writer.range((self.store, &self.guard), &self.tablets, item, self.wall)?;
+        let page = writer.range(self.store, &self.guard, &self.tablets, item, self.wall)?;
         let end = writer.log.appended_position();
         let shown = match mutants::RANGE_BEFORE_DURABLE.is_planted() {
             true => Ok(Durable::of_nothing()),

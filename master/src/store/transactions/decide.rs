@@ -21,7 +21,7 @@ impl Store {
     /// Applies a decision. Returns false if that is not possible now.
     pub fn decide(&self, participant: &Participant, decision: Decision) -> bool {
         let guard = self.pin();
-        let decided = self.writer().decide((self, &guard), participant, decision);
+        let decided = self.writer().decide(self, &guard, participant, decision);
         decided.is_ok()
     }
 }
@@ -30,7 +30,8 @@ impl Writer {
     /// Applies a decision. One that has been applied changes nothing.
     pub(in crate::store) fn decide(
         &mut self,
-        (store, guard): (&Store, &Guard),
+        store: &Store,
+        guard: &Guard,
         participant: &Participant,
         decision: Decision,
     ) -> Result<(), RefusedOp> {

@@ -75,7 +75,8 @@ impl WaitingReaders {
 
     /// Whether a key gets no lock for a change now.
     #[inline]
-    pub(in crate::store) fn pause(&mut self, (table, hash): KeyPlace, wall: WallClock<'_>) -> bool {
+    pub(in crate::store) fn pause(&mut self, place: KeyPlace, wall: WallClock<'_>) -> bool {
+        let (table, hash) = place;
         if self.all.is_empty() {
             return false;
         }
@@ -166,11 +167,12 @@ impl Transactions {
     /// Whether a read of a key must wait for a lock.
     pub(in crate::store) fn holds_up(
         &mut self,
-        (table, hash): KeyPlace,
+        place: KeyPlace,
         kind: ReaderKind,
         wall: WallClock<'_>,
     ) -> bool {
-        let lock = self.records.changing_lock((table, hash));
+        let (table, hash) = place;
+        let lock = self.records.changing_lock(place);
         self.readers.note((table, kind, hash), lock, wall);
         lock.is_some() && !mutants::READ_IGNORES_LOCK.is_planted()
     }

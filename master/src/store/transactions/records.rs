@@ -181,7 +181,8 @@ impl Records {
         self.by_transaction.get(&transaction).copied().unwrap_or(0)
     }
 
-    fn of(&self, (table, hash): KeyPlace) -> impl Iterator<Item = (&RecordId, &KnownRecord)> {
+    fn of(&self, place: KeyPlace) -> impl Iterator<Item = (&RecordId, &KnownRecord)> {
+        let (table, hash) = place;
         self.known.range(span(table, hash, hash))
     }
 

@@ -55,7 +55,8 @@ impl Writer {
     /// Reads a key for a transaction. `may_write`: its client has the right to change the key.
     pub(in crate::store) fn watch<'g>(
         &mut self,
-        (store, guard): (&'g Store, &'g Guard),
+        store: &'g Store,
+        guard: &'g Guard,
         owned: Owned<'_>,
         watch: Watch,
         may_write: bool,
