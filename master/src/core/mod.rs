@@ -104,7 +104,7 @@ struct ControlPlane {
     failed_records: Vec<(Micros, SegmentId, ReplicationEpoch, bool)>,
     scrub: Scrub,
     copies: CopyHashes,
-    waited: Waited,
+    waited: CleanerWaits,
     /// Where the log ended at the last tick.
     appended: LogPosition,
     /// When the master last had requests or other work.
@@ -115,14 +115,14 @@ struct ControlPlane {
 
 /// For how long mutations were told to wait for the cleaner.
 #[derive(Clone, Copy, Debug, Default)]
-struct Waited {
+struct CleanerWaits {
     us: u64,
     /// Time of the last sample; `waits` is the number of waits by then.
     looked: Micros,
     waits: u64,
 }
 
-impl Waited {
+impl CleanerWaits {
     fn note(&mut self, now: Micros, waits: u64) {
         if waits > self.waits {
             self.us += now.0.saturating_sub(self.looked.0);
@@ -172,7 +172,7 @@ impl Master {
             failed_records: Vec::new(),
             scrub: Scrub::default(),
             copies: CopyHashes::default(),
-            waited: Waited::default(),
+            waited: CleanerWaits::default(),
             appended: LogPosition::ZERO,
             busy: Micros(0),
             clients: EndedRound::default(),

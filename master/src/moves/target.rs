@@ -18,7 +18,7 @@ use ramkeep_wire::{
 };
 
 use crate::mutants;
-use crate::store::{Finished, Replay, ReplayError, ReplayStep, Store, take_one_by_one};
+use crate::store::{FinishedReplay, Replay, ReplayError, ReplayStep, Store, take_one_by_one};
 
 /// Parts that may be replayed and not durable.
 const PARTS_AHEAD: usize = 8;
@@ -42,7 +42,7 @@ enum TargetStep {
         is_last: bool,
     },
     Finishing,
-    Finished(Finished),
+    Finished(FinishedReplay),
     Failed(String),
 }
 
@@ -106,7 +106,7 @@ impl Target {
     pub(super) fn report(&self, is_synced: impl FnOnce(LogPosition) -> bool) -> OrderReply {
         let bytes = self.bytes;
         match &self.step {
-            &TargetStep::Finished(Finished { takeover, end }) => {
+            &TargetStep::Finished(FinishedReplay { takeover, end }) => {
                 match is_synced(end) || mutants::MOVED_BEFORE_DURABLE.is_planted() {
                     true => OrderReply::Moved { takeover, bytes },
                     false => OrderReply::Moving(bytes),

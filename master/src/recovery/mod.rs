@@ -43,7 +43,7 @@ use ramkeep_wire::{
 
 use crate::mutants;
 use crate::store::tablets::first_overlap;
-use crate::store::{Finished, Replay, ReplayError, ReplayId, Store};
+use crate::store::{FinishedReplay, Replay, ReplayError, ReplayId, Store};
 pub use extractor::Extracts;
 use gather::Gather;
 pub use gather::{AskId, ReplayJob};
@@ -93,7 +93,7 @@ enum TryState {
     /// Under way.
     Running,
     /// All entries are in the log.
-    Finished(Finished),
+    Finished(FinishedReplay),
     /// The try failed and leaves only dead log entries behind. Holds the reply that says why.
     Failed(OrderReply),
 }

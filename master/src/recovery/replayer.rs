@@ -18,10 +18,10 @@ use ramkeep_wire::segment::{ProvedSegment, SegmentError, VerifiedSegment};
 use ramkeep_wire::{LogPosition, SegmentId, ServerId};
 
 use super::extractor::{Extractor, Extracts};
-use super::gather::{Fetched, ReplayJob, Supplied};
+use super::gather::{FetchedReplica, ReplayJob, SuppliedSegment};
 use super::{RecoveryId, RecoveryMaster, ReplayerTask};
 use crate::mutants;
-use crate::store::{Finished, IndexGrowth, Replay, ReplayError, ReplayStep, Store};
+use crate::store::{FinishedReplay, IndexGrowth, Replay, ReplayError, ReplayStep, Store};
 
 /// After this many bytes a replay waits until its earlier bytes are durable.
 const MAX_AHEAD: usize = 1 << 20;
@@ -71,7 +71,7 @@ pub enum ReplayerOutcome {
     /// The extract of this segment, from this team member, is malformed.
     BadExtract(SegmentId, ServerId),
     /// All entries are in the log.
-    Finished(Finished),
+    Finished(FinishedReplay),
     /// The replay failed. No further outcome follows.
     Failed(String),
 }
@@ -95,7 +95,7 @@ pub enum Driven {
 
 /// How a step went.
 #[derive(Debug)]
-enum Stepped {
+enum ReplayerStep {
     /// There is more to do.
     Worked,
     /// The log is rolling over: go on in a while.
@@ -171,9 +171,9 @@ impl Replayer {
             return Driven::WaitsForBackups;
         }
         match self.step(store) {
-            Stepped::Worked => Driven::Worked,
-            Stepped::Wait => Driven::WaitsForBackups,
-            Stepped::Idle => match recoveries().next_job(id) {
+            ReplayerStep::Worked => Driven::Worked,
+            ReplayerStep::Wait => Driven::WaitsForBackups,
+            ReplayerStep::Idle => match recoveries().next_job(id) {
                 ReplayerTask::Job(job) => {
                     self.give(job);
                     Driven::Worked
@@ -181,7 +181,7 @@ impl Replayer {
                 ReplayerTask::Nothing => Driven::WaitsForSegments,
                 ReplayerTask::Ended => self.abandon(store),
             },
-            Stepped::Said(outcome) => self.tell(id, store, &mut recoveries(), outcome),
+            ReplayerStep::Said(outcome) => self.tell(id, store, &mut recoveries(), outcome),
         }
     }
 
@@ -207,12 +207,12 @@ impl Replayer {
         self.work = ReplayerState::Job(job);
     }
 
-    fn step(&mut self, store: &Store) -> Stepped {
+    fn step(&mut self, store: &Store) -> ReplayerStep {
         match self.try_step(store) {
             Ok(stepped) => stepped,
             Err(ReplayError::NoRoom { needs, room }) => {
                 self.work = ReplayerState::Over;
-                Stepped::Said(ReplayerOutcome::NoRoom { needs, room })
+                ReplayerStep::Said(ReplayerOutcome::NoRoom { needs, room })
             }
             Err(error) => self.fail(format!("the replay failed: {error}")),
         }
@@ -223,9 +223,9 @@ impl Replayer {
         Driven::Ended
     }
 
-    fn fail(&mut self, reason: String) -> Stepped {
+    fn fail(&mut self, reason: String) -> ReplayerStep {
         self.work = ReplayerState::Over;
-        Stepped::Said(ReplayerOutcome::Failed(reason))
+        ReplayerStep::Said(ReplayerOutcome::Failed(reason))
     }
 
     fn is_far_ahead(&mut self, store: &Store) -> bool {
@@ -240,16 +240,16 @@ impl Replayer {
         false
     }
 
-    fn try_step(&mut self, store: &Store) -> Result<Stepped, ReplayError> {
+    fn try_step(&mut self, store: &Store) -> Result<ReplayerStep, ReplayError> {
         match std::mem::replace(&mut self.work, ReplayerState::Over) {
             ReplayerState::Purge => {
                 let more = self.replay.purge(store)?;
                 self.work = if more { ReplayerState::Purge } else { ReplayerState::Idle };
-                Ok(Stepped::Worked)
+                Ok(ReplayerStep::Worked)
             }
             ReplayerState::Idle => {
                 self.work = ReplayerState::Idle;
-                Ok(Stepped::Idle)
+                Ok(ReplayerStep::Idle)
             }
             ReplayerState::Job(job) => self.run_job(store, job),
             ReplayerState::Measure(proved) => {
@@ -257,14 +257,14 @@ impl Replayer {
                 self.measure(&proved);
                 let segment = proved.segment().claim().segment;
                 let memory = proved.into_contents();
-                Ok(Stepped::Said(ReplayerOutcome::Proved { segment, memory }))
+                Ok(ReplayerStep::Said(ReplayerOutcome::Proved { segment, memory }))
             }
             ReplayerState::Replay { proved, at } => self.replay_batch(store, proved, at),
             ReplayerState::Over => Err(ReplayError::Ended),
         }
     }
 
-    fn run_job(&mut self, store: &Store, job: ReplayJob) -> Result<Stepped, ReplayError> {
+    fn run_job(&mut self, store: &Store, job: ReplayJob) -> Result<ReplayerStep, ReplayError> {
         match job {
             ReplayJob::End(fetched) => {
                 self.prove(fetched, |this, end| Ok(this.tell_digest(store, end)))
@@ -277,17 +277,17 @@ impl Replayer {
             ReplayJob::Admit => {
                 let Some(need) = self.replay.admit(store)? else {
                     self.work = ReplayerState::Job(ReplayJob::Admit);
-                    return Ok(Stepped::Wait);
+                    return Ok(ReplayerStep::Wait);
                 };
                 tracing::info!(bytes = need.total(), "the live data fits in memory");
                 self.admitted = true;
                 self.work = ReplayerState::Idle;
-                Ok(Stepped::Said(ReplayerOutcome::Admitted))
+                Ok(ReplayerStep::Said(ReplayerOutcome::Admitted))
             }
             ReplayJob::ReplayEnd => {
                 let stepped = match self.replay.grow_index(store)? {
-                    IndexGrowth::Worked => Stepped::Worked,
-                    IndexGrowth::Waits => Stepped::Wait,
+                    IndexGrowth::Worked => ReplayerStep::Worked,
+                    IndexGrowth::Waits => ReplayerStep::Wait,
                     IndexGrowth::Done => {
                         let proved = self.end.take().ok_or(ReplayError::Ended)?;
                         return self.replay_batch(store, proved, 0);
@@ -299,9 +299,9 @@ impl Replayer {
             ReplayJob::Finish => {
                 let Some(finished) = self.replay.finish(store)? else {
                     self.work = ReplayerState::Job(ReplayJob::Finish);
-                    return Ok(Stepped::Wait);
+                    return Ok(ReplayerStep::Wait);
                 };
-                Ok(Stepped::Said(ReplayerOutcome::Finished(finished)))
+                Ok(ReplayerStep::Said(ReplayerOutcome::Finished(finished)))
             }
         }
     }
@@ -310,29 +310,31 @@ impl Replayer {
     fn open(
         &mut self,
         store: &Store,
-        supplied: Supplied,
+        supplied: SuppliedSegment,
         next: fn(ProvedSegment) -> ReplayerState,
-    ) -> Result<Stepped, ReplayError> {
+    ) -> Result<ReplayerStep, ReplayError> {
         match supplied {
-            Supplied::Replica(fetched, mut extracts) => self.prove(fetched, |this, proved| {
-                let segment = proved.segment();
-                let mut stepped = Stepped::Worked;
-                if !extracts.is_empty() {
-                    this.extractor.extract(store.hasher(), &segment, &mut extracts);
-                    let id = segment.claim().segment;
-                    stepped = Stepped::Said(ReplayerOutcome::Extracted(id, extracts));
-                }
-                this.work = next(proved);
-                Ok(stepped)
-            }),
-            Supplied::Extract(from, claim, contents) => {
+            SuppliedSegment::Replica(fetched, mut extracts) => {
+                self.prove(fetched, |this, proved| {
+                    let segment = proved.segment();
+                    let mut stepped = ReplayerStep::Worked;
+                    if !extracts.is_empty() {
+                        this.extractor.extract(store.hasher(), &segment, &mut extracts);
+                        let id = segment.claim().segment;
+                        stepped = ReplayerStep::Said(ReplayerOutcome::Extracted(id, extracts));
+                    }
+                    this.work = next(proved);
+                    Ok(stepped)
+                })
+            }
+            SuppliedSegment::Extract(from, claim, contents) => {
                 let Ok(proved) = ProvedSegment::from_extract(claim, contents) else {
                     self.work = ReplayerState::Idle;
                     let bad = ReplayerOutcome::BadExtract(claim.segment, from);
-                    return Ok(Stepped::Said(bad));
+                    return Ok(ReplayerStep::Said(bad));
                 };
                 self.work = next(proved);
-                Ok(Stepped::Worked)
+                Ok(ReplayerStep::Worked)
             }
         }
     }
@@ -341,9 +343,9 @@ impl Replayer {
     /// too new ends the try: every other replica has the same bytes.
     fn prove(
         &mut self,
-        fetched: Fetched,
-        then: impl FnOnce(&mut Self, ProvedSegment) -> Result<Stepped, ReplayError>,
-    ) -> Result<Stepped, ReplayError> {
+        fetched: FetchedReplica,
+        then: impl FnOnce(&mut Self, ProvedSegment) -> Result<ReplayerStep, ReplayError>,
+    ) -> Result<ReplayerStep, ReplayError> {
         let claim = fetched.claim;
         let from = fetched.from;
         let segment = claim.segment;
@@ -351,7 +353,7 @@ impl Replayer {
         match ProvedSegment::prove(claim, fetched.certificate, fetched.contents, &self.key) {
             Ok(proved) => then(self, proved),
             Err(SegmentError::TooNew(why)) => Ok(self.fail(format!("{why}: upgrade this server"))),
-            Err(_) => Ok(Stepped::Said(ReplayerOutcome::Bad { segment, from })),
+            Err(_) => Ok(ReplayerStep::Said(ReplayerOutcome::Bad { segment, from })),
         }
     }
 
@@ -363,7 +365,7 @@ impl Replayer {
 
     /// Reads the digest of the proved end. The log's length and the estimate decide whether to
     /// measure first.
-    fn tell_digest(&mut self, store: &Store, end: ProvedSegment) -> Stepped {
+    fn tell_digest(&mut self, store: &Store, end: ProvedSegment) -> ReplayerStep {
         let Some(items) = digest_of(&end.segment()) else {
             let segment = end.segment().claim().segment;
             return self.fail(format!("the log's end, {segment:?}, has no digest"));
@@ -380,7 +382,7 @@ impl Replayer {
         self.measure(&end);
         self.end = Some(end);
         let admitted = self.admitted;
-        Stepped::Said(ReplayerOutcome::Digest { items, admitted })
+        ReplayerStep::Said(ReplayerOutcome::Digest { items, admitted })
     }
 
     fn replay_batch(
@@ -388,18 +390,18 @@ impl Replayer {
         store: &Store,
         proved: ProvedSegment,
         at: usize,
-    ) -> Result<Stepped, ReplayError> {
+    ) -> Result<ReplayerStep, ReplayError> {
         let (at, stepped) = match self.replay.step(store, &proved.segment(), at)? {
             ReplayStep::At(next) => {
                 self.ahead += next - at;
-                (next, Stepped::Worked)
+                (next, ReplayerStep::Worked)
             }
-            ReplayStep::Wait(again) => (again, Stepped::Wait),
+            ReplayStep::Wait(again) => (again, ReplayerStep::Wait),
             ReplayStep::Done => {
                 self.work = ReplayerState::Idle;
                 let segment = proved.segment().claim().segment;
                 let memory = proved.into_contents();
-                return Ok(Stepped::Said(ReplayerOutcome::Replayed { segment, memory }));
+                return Ok(ReplayerStep::Said(ReplayerOutcome::Replayed { segment, memory }));
             }
         };
         self.work = ReplayerState::Replay { proved, at };

@@ -32,7 +32,7 @@ const MAX_REST: Duration = Duration::from_millis(50);
 
 /// Closed segments that have lost a replica and wait for their turn to be copied.
 #[derive(Debug, Default)]
-pub(super) struct Lacking {
+pub(super) struct LackingSegments {
     /// Without any closed replica, or survivors that the cleaner waits for.
     bare: HealingQueue,
     others: HealingQueue,
@@ -51,7 +51,7 @@ pub(super) struct HealingPace {
     rests_until: Micros,
 }
 
-impl Lacking {
+impl LackingSegments {
     /// Queues a segment that lacks a replica. `bare` segments are urgent.
     pub(super) fn put(&mut self, id: SegmentId, bare: bool) {
         self.remove(id);

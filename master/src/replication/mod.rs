@@ -55,7 +55,7 @@ use crate::mutants;
 
 pub use copyset::COPYSET_SIZE;
 use damaged::DamagedReplicas;
-use healing::{HealingPace, Lacking};
+use healing::{HealingPace, LackingSegments};
 use lease::Leases;
 use links::Links;
 use newcomers::Newcomers;
@@ -157,7 +157,7 @@ pub struct Replication {
     /// `pump` has to look at.
     active: BTreeSet<SegmentId>,
     /// Closed segments that have lost a replica and wait for their turn to be copied.
-    lacking: Lacking,
+    lacking: LackingSegments,
     /// Newly connected backups that still need the list of the log's segments.
     greeted: BTreeSet<ServerId>,
     /// The pace of healing.
@@ -203,7 +203,7 @@ impl Replication {
             config,
             segments: BTreeMap::new(),
             active: BTreeSet::new(),
-            lacking: Lacking::default(),
+            lacking: LackingSegments::default(),
             greeted: BTreeSet::new(),
             pace: HealingPace::default(),
             orphans: Orphans::default(),

@@ -17,7 +17,7 @@ pub(super) struct RefusedOp(pub(super) Status);
 pub struct MutationAnswer {
     /// Success, or the reason for failure.
     pub status: Status,
-    /// See [`Status`].
+    /// The version that the reply carries. Its meaning depends on the [`Status`].
     pub version: Version,
     /// The new value of a counter.
     pub counter: Option<i64>,

@@ -42,7 +42,7 @@ pub(crate) use moves::{Handover, MAX_BEHIND, PART_BYTES, Shedding, put_entry};
 pub(crate) use ownership::take_one_by_one;
 pub use read::ReadAnswer;
 pub(crate) use replay::IndexGrowth;
-pub use replay::{Finished, Replay, ReplayError, ReplayId, ReplayStep};
+pub use replay::{FinishedReplay, Replay, ReplayError, ReplayId, ReplayStep};
 pub use session::{DataSession, DirectReplies, MAX_SCANS, OperationBatch};
 pub use store::{Gate, Store, StoreConfig, StoreError};
 pub use tablets::{NotTaken, Overlap, Owned, OwnedTablet, Tablets};

@@ -75,7 +75,7 @@ pub enum StoreError {
     /// The system refuses address space.
     #[error("the master could not reserve address space for its memory: {0}")]
     Address(#[from] io::Error),
-    /// See [`LogError`].
+    /// The log cannot be created.
     #[error(transparent)]
     Log(#[from] LogError),
 }

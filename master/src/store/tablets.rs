@@ -83,7 +83,7 @@ pub struct Overlap {
 /// Why tablets can't be taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotTaken {
-    /// See [`Overlap`].
+    /// The range overlaps another tablet.
     #[error(transparent)]
     Overlaps(#[from] Overlap),
     /// This master has no finished replay of the tablet.

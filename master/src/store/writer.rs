@@ -40,7 +40,7 @@ pub struct Writer {
     pub(super) sweep: Sweep,
     pub(super) removals: Removals,
     pub(super) deadlines: Deadlines,
-    /// See [`Writer::charge`].
+    /// All work so far other than appending to the log.
     pub(super) charged: u64,
     pub(super) replays: Replays,
     pub(super) completions: Completions,
@@ -65,11 +65,11 @@ pub(super) struct CurrentObject {
     table: TableId,
     pub(super) reference: Reference,
     pub(super) version: Version,
-    /// See [`Object::lasting_len`](ramkeep_wire::entry::Object::lasting_len).
+    /// Bytes of its entry without the field `replaces`.
     pub(super) len: usize,
     pub(super) value_len: usize,
     pub(super) expiry: Option<WallTime>,
-    /// See [`Object::replaces`](ramkeep_wire::entry::Object::replaces).
+    /// The segment of the previous version, if this entry acts as that version's tombstone.
     replaces: Option<SegmentId>,
     pub(super) end: u32,
 }

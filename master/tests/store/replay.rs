@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ramkeep_master::store::{
-    Finished, NotTaken, Replay, ReplayError, ReplayStep, Store, StoreConfig,
+    FinishedReplay, NotTaken, Replay, ReplayError, ReplayStep, Store, StoreConfig,
 };
 use ramkeep_wire::certificate::{Certifier, Claim};
 use ramkeep_wire::data::{Op, RejectRules, Status};
@@ -97,7 +97,7 @@ pub(crate) fn replay_segment(
     }
 }
 
-pub(crate) fn finish(replay: &mut Replay, store: &Store) -> Finished {
+pub(crate) fn finish(replay: &mut Replay, store: &Store) -> FinishedReplay {
     loop {
         if let Some(finished) = replay.finish(store).unwrap() {
             make_durable(store);
@@ -108,7 +108,11 @@ pub(crate) fn finish(replay: &mut Replay, store: &Store) -> Finished {
     }
 }
 
-pub(crate) fn recover(store: &Store, tablets: &[LostTablet], log: &[ProvedSegment]) -> Finished {
+pub(crate) fn recover(
+    store: &Store,
+    tablets: &[LostTablet],
+    log: &[ProvedSegment],
+) -> FinishedReplay {
     let mut replay = begin(store, tablets);
     for segment in log.iter().rev() {
         replay_segment(&mut replay, store, segment).unwrap();
@@ -373,7 +377,7 @@ fn a_table_dropped_after_its_replay_finished_leaves_what_was_replayed_of_others(
     let (log, target, tablets) = lost_of_two_tables();
     let mut replay = begin(&target, &tablets);
     replay_segment(&mut replay, &target, &log[0]).unwrap();
-    let Finished { takeover, .. } = replay.finish(&target).unwrap().unwrap();
+    let FinishedReplay { takeover, .. } = replay.finish(&target).unwrap().unwrap();
     target.drop_tables(&[OTHER]);
     while target.sweep(64) {}
     let recovered = |table, takeover| RecoveredTablet { range: whole(table), takeover };

@@ -44,7 +44,7 @@ pub struct DataConnection<C> {
     syncing: BatchTimer,
     /// The items of the next envelope that have run in earlier turns.
     done: usize,
-    /// See [`DataConnection::take_work`].
+    /// The work of its batches since the last [`DataConnection::take_work`].
     work: u64,
 }
 
@@ -55,7 +55,7 @@ impl<C> Drop for DataConnection<C> {
 }
 
 impl<C: LinkCarrier> DataConnection<C> {
-    /// See [`ServerCore::open_data`](super::ServerCore::open_data).
+    /// A connection of `peer`. `wake` wakes the connection, and `timer` the server's timer.
     pub(super) fn new(
         plane: Arc<DataPlane<C>>,
         peer: &Proved,
@@ -92,7 +92,7 @@ impl<C: LinkCarrier> DataConnection<C> {
         &self.session
     }
 
-    /// See [`ramkeep_rpc::Session::prefetch`].
+    /// Prefetches the bucket or the object of the next request. `received` has passed no check.
     pub fn prefetch_key(&mut self, step: PrefetchStep, received: &[u8]) {
         let store = self.plane.master().store();
         if step == PrefetchStep::Index {
@@ -103,7 +103,7 @@ impl<C: LinkCarrier> DataConnection<C> {
         }
     }
 
-    /// See [`ramkeep_rpc::Session::take_work`].
+    /// The work of batches and scans since the last call, in the unit of `MAX_WORK`.
     pub fn take_work(&mut self) -> u64 {
         std::mem::take(&mut self.work) + self.session.take_scan_work()
     }

@@ -73,7 +73,7 @@ struct KnownMap {
     next_request: Micros,
 }
 
-/// See the module.
+/// Collects the votes for old locks and commit records, and decides them.
 #[derive(Debug)]
 pub(super) struct Resolver {
     calls: Calls<ServerId, Vec<Question>>,

@@ -8,7 +8,7 @@ use ramkeep_wire::certificate::Claim;
 use ramkeep_wire::limits::MAX_REPLICATE_BYTES;
 use ramkeep_wire::{Micros, SegmentId, SegmentKind, ServerId};
 
-use super::{Aim, AskId, Fetch, FetchTarget, Fetched, Gather, Inventory, MAX_FETCHES};
+use super::{AskId, Fetch, FetchAim, FetchTarget, FetchedReplica, Gather, Inventory, MAX_FETCHES};
 
 /// Bytes per request. The answer and its header fit a connection's buffer, and the backup can serve
 /// other requests in between.
@@ -46,7 +46,7 @@ impl Gather {
         }
         let mut chosen = None;
         for (&segment, needed) in self.needed.iter().rev() {
-            let is_done = needed.proved && self.aim == Aim::Prove;
+            let is_done = needed.proved && self.aim == FetchAim::Prove;
             if needed.taken || is_done || self.team.supplies(segment) {
                 continue;
             }
@@ -125,7 +125,7 @@ impl Gather {
         fetch.asked = false;
         if fetch.contents.len() == fetch.claim.length as usize {
             let fetch = self.fetches.swap_remove(at);
-            self.fetched.push_back(Fetched {
+            self.fetched.push_back(FetchedReplica {
                 from,
                 claim: fetch.claim,
                 certificate: fetch.certificate,

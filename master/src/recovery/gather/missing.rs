@@ -4,7 +4,7 @@ use ramkeep_wire::limits::{MAX_GIVEN_UP, SEGMENT_SIZE};
 use ramkeep_wire::order::OrderReply;
 use ramkeep_wire::{Micros, SegmentId};
 
-use super::{Aim, Gather, Needed};
+use super::{FetchAim, Gather, NeededSegment};
 use crate::mutants;
 
 impl Gather {
@@ -15,12 +15,12 @@ impl Gather {
             return;
         }
         self.is_searched = true;
-        let is_missing = |(segment, needed): &(&SegmentId, &Needed)| {
+        let is_missing = |(segment, needed): &(&SegmentId, &NeededSegment)| {
             !needed.taken && !self.is_available(**segment, needed)
         };
         let is_found =
-            |(segment, needed): &(&SegmentId, &Needed)| self.is_available(**segment, needed);
-        let copied = |(segment, needed): (&SegmentId, &Needed)| (*segment, *needed);
+            |(segment, needed): &(&SegmentId, &NeededSegment)| self.is_available(**segment, needed);
+        let copied = |(segment, needed): (&SegmentId, &NeededSegment)| (*segment, *needed);
         let missing: Vec<_> = self.needed.iter().filter(is_missing).map(copied).collect();
         let found: Vec<_> = self.lost.iter().filter(is_found).map(copied).collect();
         for (segment, needed) in found {
@@ -37,13 +37,13 @@ impl Gather {
                 tracing::warn!(%master, %segment, "skipping a segment that an operator gave up");
             } else {
                 self.lost.insert(segment, needed);
-                self.aim = Aim::Prove;
+                self.aim = FetchAim::Prove;
             }
         }
     }
 
     /// Whether a reachable backup holds a matching replica of the segment.
-    fn is_available(&self, segment: SegmentId, needed: &Needed) -> bool {
+    fn is_available(&self, segment: SegmentId, needed: &NeededSegment) -> bool {
         let mut copies = self.inventory.copies(segment);
         copies.any(|(server, info)| {
             !self.inventory.is_lost(server) && self.fits(segment, needed, info)
@@ -56,7 +56,7 @@ impl Gather {
             let why = format!("an end of {} bytes can't be", self.end.length);
             return Err(OrderReply::CannotRecover(why));
         }
-        if self.aim != Aim::Prove {
+        if self.aim != FetchAim::Prove {
             return Ok(());
         }
         let proved = match self.has_digest {
@@ -69,8 +69,8 @@ impl Gather {
         }
         if self.lost.is_empty() {
             self.aim = match self.admitted {
-                true => Aim::Replay,
-                false => Aim::Admit,
+                true => FetchAim::Replay,
+                false => FetchAim::Admit,
             };
             self.begin_pass();
         } else if self.inventory.is_settled(now) {

@@ -42,7 +42,7 @@ pub struct AskId(u64);
 
 /// A segment's bytes, not proved yet.
 #[derive(Clone, Debug)]
-pub struct Fetched {
+pub struct FetchedReplica {
     /// The backup that sent the bytes.
     pub from: ServerId,
     /// The expected identity and length of the segment.
@@ -55,9 +55,9 @@ pub struct Fetched {
 
 /// The entries of a segment, as a replayer gets them.
 #[derive(Clone, Debug)]
-pub enum Supplied {
+pub enum SuppliedSegment {
     /// A replica to prove, and the empty extracts to fill from it.
-    Replica(Fetched, Extracts),
+    Replica(FetchedReplica, Extracts),
     /// The extract that this team member has sent.
     Extract(ServerId, Claim, Vec<u8>),
 }
@@ -66,22 +66,22 @@ pub enum Supplied {
 #[derive(Clone, Debug)]
 pub enum ReplayJob {
     /// Prove the end, report its digest, and keep its bytes.
-    End(Fetched),
+    End(FetchedReplica),
     /// All segments are proved: check that the live data fits in memory.
     Admit,
     /// Replay the end.
     ReplayEnd,
     /// Prove a segment and measure its live data.
-    Proof(Supplied),
+    Proof(SuppliedSegment),
     /// Prove a segment and replay it.
-    Segment(Supplied),
+    Segment(SuppliedSegment),
     /// All segments are replayed: finish the replay.
     Finish,
 }
 
 /// What segments are fetched for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Aim {
+enum FetchAim {
     /// Only for proof: the replay is not admitted yet, or a segment is lost.
     Prove,
     /// The recovery waits for admission.
@@ -92,7 +92,7 @@ enum Aim {
 
 /// A segment that is needed.
 #[derive(Clone, Copy, Debug)]
-struct Needed {
+struct NeededSegment {
     length: u32,
     certificate: Certificate,
     /// Being fetched, or with the replayer.
@@ -128,14 +128,14 @@ pub(super) struct Gather {
     pub(super) team: Team,
     /// The segment whose extract is with the replayer.
     extracted: Option<SegmentId>,
-    aim: Aim,
+    aim: FetchAim,
     /// There is memory for what will be appended.
     admitted: bool,
     /// The replayer was asked for admission.
     asked_admission: bool,
-    needed: BTreeMap<SegmentId, Needed>,
+    needed: BTreeMap<SegmentId, NeededSegment>,
     /// Needed segments that no backup can supply.
-    lost: BTreeMap<SegmentId, Needed>,
+    lost: BTreeMap<SegmentId, NeededSegment>,
     /// Segments that an operator gave up; they may be missing.
     given_up: Vec<SegmentId>,
     has_digest: bool,
@@ -145,7 +145,7 @@ pub(super) struct Gather {
     asks: BTreeMap<AskId, (ServerId, FetchTarget)>,
     last_ask: u64,
     /// Whole segments for the replayer.
-    fetched: VecDeque<Fetched>,
+    fetched: VecDeque<FetchedReplica>,
     /// No replica was lost since the last search for missing segments.
     is_searched: bool,
     replayed: (u32, u64),
@@ -157,7 +157,7 @@ pub(super) struct Gather {
 
 impl Gather {
     pub(super) fn new(cluster: ClusterId, order: &RecoveryOrder) -> Self {
-        let end = Needed {
+        let end = NeededSegment {
             length: order.end.length,
             certificate: order.end.certificate,
             taken: false,
@@ -173,7 +173,7 @@ impl Gather {
             inventory: Inventory::default(),
             team: Team::new(order),
             extracted: None,
-            aim: Aim::Replay,
+            aim: FetchAim::Replay,
             admitted: nothing,
             asked_admission: false,
             needed: end.into_iter().collect(),
@@ -227,11 +227,11 @@ impl Gather {
     }
 
     pub(super) fn next_job(&mut self) -> Option<ReplayJob> {
-        if self.aim == Aim::Admit {
+        if self.aim == FetchAim::Admit {
             let asked = std::mem::replace(&mut self.asked_admission, true);
             return (!asked).then_some(ReplayJob::Admit);
         }
-        let replays = self.aim == Aim::Replay;
+        let replays = self.aim == FetchAim::Replay;
         if replays && std::mem::take(&mut self.end_waits) {
             return Some(ReplayJob::ReplayEnd);
         }
@@ -252,12 +252,12 @@ impl Gather {
 
     /// The next replica or extract, whichever is newer. Replicas wait while a team member is
     /// behind.
-    fn next_supplied(&mut self) -> Option<Supplied> {
+    fn next_supplied(&mut self) -> Option<SuppliedSegment> {
         let next = self.fetched.front().map(|fetched| fetched.claim.segment);
         let next = next.filter(|_| self.team.unsent() < MAX_EXTRACTS);
         let Some((from, segment, extract)) = self.team.take_newer(next) else {
             let blanks = self.team.blanks(next?);
-            return Some(Supplied::Replica(self.fetched.pop_front()?, blanks));
+            return Some(SuppliedSegment::Replica(self.fetched.pop_front()?, blanks));
         };
         let needed = self.needed.get_mut(&segment)?;
         needed.taken = true;
@@ -266,7 +266,7 @@ impl Gather {
         let kind = SegmentKind::Head;
         let length = needed.length;
         let claim = Claim::closed(self.cluster, self.master, segment, kind, length);
-        Some(Supplied::Extract(from, claim, extract))
+        Some(SuppliedSegment::Extract(from, claim, extract))
     }
 
     /// The next request to send; if the recovery has failed, the reply that says why.
@@ -320,7 +320,7 @@ impl Gather {
     }
 
     /// Whether a replica, as its backup describes it, matches the needed segment.
-    fn fits(&self, segment: SegmentId, needed: &Needed, info: &ReplicaInfo) -> bool {
+    fn fits(&self, segment: SegmentId, needed: &NeededSegment, info: &ReplicaInfo) -> bool {
         if segment == self.end.segment && !self.end.is_closed() {
             return info.length >= needed.length;
         }
@@ -416,7 +416,7 @@ impl Gather {
                     item.length, item.segment
                 ));
             }
-            let needed = Needed {
+            let needed = NeededSegment {
                 length: item.length,
                 certificate: item.certificate,
                 taken: false,
@@ -426,7 +426,7 @@ impl Gather {
         }
         self.admitted = admitted;
         if !admitted {
-            self.aim = Aim::Prove;
+            self.aim = FetchAim::Prove;
         }
         self.reject_misfits();
         self.begin_pass();
@@ -436,7 +436,7 @@ impl Gather {
     fn begin_pass(&mut self) {
         let others = self.needed.keys().filter(|id| **id != self.end.segment);
         let others: Vec<_> = others.copied().collect();
-        self.team.begin_pass(&others, self.aim != Aim::Prove);
+        self.team.begin_pass(&others, self.aim != FetchAim::Prove);
     }
 
     /// Sets aside closed replicas that do not match the digest: they are damaged.
@@ -458,8 +458,8 @@ impl Gather {
     /// The live data fits in memory.
     pub(super) fn handle_admitted(&mut self) {
         self.admitted = true;
-        if self.aim == Aim::Admit {
-            self.aim = Aim::Replay;
+        if self.aim == FetchAim::Admit {
+            self.aim = FetchAim::Replay;
         }
     }
 

@@ -159,12 +159,12 @@ impl SavedResult {
 
 /// How many results are saved, and how much of each slot their completions take.
 #[derive(Debug, Default)]
-struct Kept {
+struct ResultCounts {
     results: usize,
     bytes: Vec<u32>,
 }
 
-impl Kept {
+impl ResultCounts {
     #[inline]
     fn add(&mut self, saved: &SavedResult) {
         self.results += 1;
@@ -197,14 +197,14 @@ struct ClientCalls {
 impl ClientCalls {
     /// Forgets the results up to `ack`.
     #[inline]
-    fn acknowledge(&mut self, ack: RpcId, kept: &mut Kept) {
+    fn acknowledge(&mut self, ack: RpcId, kept: &mut ResultCounts) {
         if ack > self.ack {
             self.ack = ack;
             self.forget(ack, kept);
         }
     }
 
-    fn forget(&mut self, ack: RpcId, kept: &mut Kept) {
+    fn forget(&mut self, ack: RpcId, kept: &mut ResultCounts) {
         while let Some(saved) = self.saved.pop_front_if(|saved| saved.rpc <= ack) {
             kept.remove(&saved);
         }
@@ -230,7 +230,7 @@ pub(in crate::store) struct Completions {
     free: Vec<usize>,
     /// Cache of the last lookup in `indexes`.
     last: Option<(ClientId, usize)>,
-    kept: Kept,
+    kept: ResultCounts,
     /// Results that may be saved.
     most: usize,
 }

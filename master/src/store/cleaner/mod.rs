@@ -69,7 +69,7 @@ pub enum Cleaned {
 
 /// What the cleaner works for.
 #[derive(Clone, Copy, Debug, Default)]
-struct Goal {
+struct CleanerGoal {
     /// Segments that are free for clients. `None`: what suits the log.
     free: Option<usize>,
     /// A log near its live data.
@@ -78,7 +78,7 @@ struct Goal {
 
 /// What the cleaner does between two sources.
 #[derive(Clone, Copy, Debug)]
-enum Choice {
+enum CleanerChoice {
     Clean(CleanableSegment),
     /// Seal the survivor, so that its sources can leave.
     Seal,
@@ -107,12 +107,12 @@ impl Store {
     /// Does one step of cleaning, unless `free` segments are free for clients. `None` chooses a
     /// target that suits the log.
     pub fn clean(&self, free: Option<usize>) -> Cleaned {
-        self.cleaner.lock().step(self, Goal { free, shrinks: false })
+        self.cleaner.lock().step(self, CleanerGoal { free, shrinks: false })
     }
 
     /// As [`Self::clean`] with the log's own target. Beyond that, it keeps the log near its live data.
     pub fn clean_and_shrink(&self) -> Cleaned {
-        self.cleaner.lock().step(self, Goal { free: None, shrinks: true })
+        self.cleaner.lock().step(self, CleanerGoal { free: None, shrinks: true })
     }
 
     /// Lets a writer clean `owes` bytes (see [`Writer::owes_help`]). Returns at once if another
@@ -133,7 +133,7 @@ impl Store {
         loop {
             let verified = cleaner.verifying;
             let batch = cleaner.batch.bytes();
-            let cleaned = cleaner.step(self, Goal::default());
+            let cleaned = cleaner.step(self, CleanerGoal::default());
             // Verifying frees nothing, so it counts only enough to bound the delay.
             done += verified
                 .zip(cleaner.verifying)
@@ -211,7 +211,7 @@ impl Writer {
 }
 
 impl Cleaner {
-    fn step(&mut self, store: &Store, goal: Goal) -> Cleaned {
+    fn step(&mut self, store: &Store, goal: CleanerGoal) -> Cleaned {
         let cleaned = match self.source {
             _ if self.aside.step(store) => Cleaned::Worked,
             None if self.copy.is_some() => self.begin_repairing(store),
@@ -227,7 +227,7 @@ impl Cleaner {
     }
 
     /// Chooses the next segment to empty, if that is wanted.
-    fn begin(&mut self, store: &Store, goal: Goal) -> Cleaned {
+    fn begin(&mut self, store: &Store, goal: CleanerGoal) -> Cleaned {
         store.memory().reclaim();
         let mut writer = store.writer();
         writer.drop_cleaned();
@@ -251,25 +251,25 @@ impl Cleaner {
             false => self.choose_to_shrink(&writer, most),
         };
         match choice {
-            Choice::Clean(source) if writer.is_dead(&source) => {
+            CleanerChoice::Clean(source) if writer.is_dead(&source) => {
                 writer.log.begin_source(source.id);
                 writer.emptied(&source);
                 Cleaned::Worked
             }
-            Choice::Clean(source) => {
+            CleanerChoice::Clean(source) => {
                 drop(writer);
                 self.verify(store, source, 0)
             }
-            Choice::Seal => {
+            CleanerChoice::Seal => {
                 drop(writer);
                 self.seal(store)
             }
-            Choice::Idle(cleaned) => cleaned,
+            CleanerChoice::Idle(cleaned) => cleaned,
         }
     }
 
     /// What to do while too few segments are free. At `most` so many sources wait for a survivor.
-    fn choose(&self, writer: &mut Writer, most: usize) -> Choice {
+    fn choose(&self, writer: &mut Writer, most: usize) -> CleanerChoice {
         let held = writer.log.held_sources();
         let left = self.survivor.as_ref().map(OpenSegment::left);
         let source = writer.log.choose_source(left.unwrap_or(0), |slot| writer.live_bytes(slot));
@@ -277,13 +277,13 @@ impl Cleaner {
         match source.filter(|_| held < most) {
             Some(source) => {
                 writer.log.frames.can_be_cleaned(segments);
-                Choice::Clean(source)
+                CleanerChoice::Clean(source)
             }
-            None if held > 0 => Choice::Seal,
-            None if writer.log.waiting_sources() > 0 => Choice::Idle(Cleaned::Waits),
+            None if held > 0 => CleanerChoice::Seal,
+            None if writer.log.waiting_sources() > 0 => CleanerChoice::Idle(Cleaned::Waits),
             None => {
                 writer.log.frames.nothing_to_clean(segments);
-                Choice::Idle(Cleaned::Rests)
+                CleanerChoice::Idle(Cleaned::Rests)
             }
         }
     }

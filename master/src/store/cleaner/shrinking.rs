@@ -8,7 +8,7 @@
 
 use ramkeep_wire::{Micros, SegmentId};
 
-use super::{Choice, Cleaned, Cleaner, MOST_WAITING};
+use super::{Cleaned, Cleaner, CleanerChoice, MOST_WAITING};
 use crate::store::writer::Writer;
 
 /// A segment is sparse if at most so many sixteenths of it are live.
@@ -26,7 +26,7 @@ pub(super) struct LogOutline {
 
 impl Cleaner {
     /// What to do while enough segments are free. At `most` so many sources wait for a survivor.
-    pub(super) fn choose_to_shrink(&mut self, writer: &Writer, most: usize) -> Choice {
+    pub(super) fn choose_to_shrink(&mut self, writer: &Writer, most: usize) -> CleanerChoice {
         let log = &writer.log;
         let quiet = writer.write_rate.quiet_period();
         let size = log.segment_size() as u64;
@@ -38,10 +38,10 @@ impl Cleaner {
         };
         // Sources leave in order, so a survivor holds up the dead segments behind its own.
         if log.survivor_holds_up(most) {
-            return Choice::Seal;
+            return CleanerChoice::Seal;
         }
         if self.searched == Some(outline) {
-            return Choice::Idle(Cleaned::Rests);
+            return CleanerChoice::Idle(Cleaned::Rests);
         }
         let sparse = u64::from(quiet.is_some()) * size * SPARSE_SIXTEENTHS / 16;
         let held = log.held_sources();
@@ -49,11 +49,13 @@ impl Cleaner {
         let first = found.next();
         let gains = |source: &_| held > 0 || writer.is_dead(source) || found.next().is_some();
         match first.filter(gains) {
-            Some(source) if held < MOST_WAITING || writer.is_dead(&source) => Choice::Clean(source),
-            _ if held > 0 && quiet.is_some() => Choice::Seal,
+            Some(source) if held < MOST_WAITING || writer.is_dead(&source) => {
+                CleanerChoice::Clean(source)
+            }
+            _ if held > 0 && quiet.is_some() => CleanerChoice::Seal,
             _ => {
                 self.searched = Some(outline);
-                Choice::Idle(Cleaned::Rests)
+                CleanerChoice::Idle(Cleaned::Rests)
             }
         }
     }

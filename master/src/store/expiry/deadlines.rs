@@ -59,7 +59,7 @@ pub(in crate::store) struct Deadlines {
     pub(in crate::store) is_urgent: bool,
     /// Bytes that expired since the urgent round began.
     pub(in crate::store) freed: u64,
-    /// See [`URGENCY_REST`].
+    /// No round is urgent before this time.
     rests_until: WallTime,
 }
 

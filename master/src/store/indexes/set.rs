@@ -17,7 +17,7 @@ const LEAF_BYTES: usize = 112;
 /// This length says that the real one follows as a u32.
 const LONG: u8 = u8::MAX;
 
-/// See the module.
+/// A sorted set of byte strings, packed into leaves.
 #[derive(Debug, Default)]
 pub(super) struct SortedSet {
     leaves: BTreeMap<Box<[u8]>, Vec<u8>>,

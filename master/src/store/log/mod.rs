@@ -170,7 +170,7 @@ impl Log {
     /// if the log then has at most `budget` segments. Does not guarantee that it is durable.
     ///
     /// # Errors
-    /// See [`AppendError`].
+    /// If the group fits in no segment, or needs a new head that cannot open yet.
     ///
     /// # Panics
     /// If the group is empty or has too many entries.

@@ -76,7 +76,7 @@ impl Store {
         outflow.parts += 1;
         let walks = outflow.cursor.is_some()
             && (outflow.behind < FAR_BEHIND || outflow.parts.is_multiple_of(WALK_EVERY));
-        let mut reading = Reading {
+        let mut reading = PartBuilder {
             writer: &mut writer,
             outflow: &mut outflow,
             entries: self.entries(&guard),
@@ -152,7 +152,7 @@ impl Store {
 }
 
 /// The making of one part.
-struct Reading<'a> {
+struct PartBuilder<'a> {
     writer: &'a mut Writer,
     outflow: &'a mut Outflow,
     entries: Entries<'a>,
@@ -160,7 +160,7 @@ struct Reading<'a> {
     part: &'a mut Vec<u8>,
 }
 
-impl Reading<'_> {
+impl PartBuilder<'_> {
     /// Adds keys that have changed, until the part has `most` bytes.
     fn changes(&mut self, most: usize) -> Result<(), RefusedOp> {
         while self.part.len() < most

@@ -16,7 +16,7 @@ use ramkeep_wire::limits::MIN_KEY;
 use ramkeep_wire::order::{Estimate, LastReport};
 use ramkeep_wire::segment::VerifiedSegment;
 
-use super::winners::{Chosen, Winner, Winners};
+use super::winners::{ChosenObjects, Winner, Winners};
 use super::{Replay, ReplayError, calls};
 use crate::index;
 use crate::store::room::{self, Need};
@@ -164,7 +164,7 @@ impl Replay {
         }
         drop(writer);
         self.chosen = self.winners.take().map(|winners| winners.chosen());
-        self.expect(store, self.chosen.as_ref().map_or(0, Chosen::count));
+        self.expect(store, self.chosen.as_ref().map_or(0, ChosenObjects::count));
         Ok(Some(need))
     }
 }

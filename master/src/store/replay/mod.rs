@@ -47,7 +47,7 @@ pub(crate) use growth::IndexGrowth;
 use registry::ReplayPhase;
 pub use registry::{ReplayId, Replays};
 use tombstones::Tombstones;
-use winners::{Chosen, Winners};
+use winners::{ChosenObjects, Winners};
 
 /// Buckets swept under one hold of the writer's lock.
 const PURGE_BUCKETS: usize = 256;
@@ -70,7 +70,7 @@ pub enum ReplayStep {
 
 /// All that was replayed is in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Finished {
+pub struct FinishedReplay {
     /// Where the log stood when the replay began: the takeover of all its tablets.
     pub takeover: LogPosition,
     /// The log must be durable up to here before the tablets count as recovered.
@@ -96,7 +96,7 @@ pub struct Replay {
     /// The newest entry of each key, while the log is measured.
     winners: Option<Winners>,
     /// After measuring: the only objects to replay.
-    chosen: Option<Chosen>,
+    chosen: Option<ChosenObjects>,
     /// The entries for which the index is yet to grow.
     expected: u64,
 }
@@ -197,7 +197,8 @@ impl Replay {
     /// on. Segments may come in any order, and more than once.
     ///
     /// # Errors
-    /// See [`ReplayError`]. The caller must then end the replay.
+    /// If an entry does not fit in the memory or in a segment, or the replay was ended. The caller
+    /// must then end the replay.
     pub fn step(
         &mut self,
         store: &Store,
@@ -222,8 +223,8 @@ impl Replay {
     /// caller must call again.
     ///
     /// # Errors
-    /// See [`ReplayError`].
-    pub fn finish(&mut self, store: &Store) -> Result<Option<Finished>, ReplayError> {
+    /// If memory runs out, or the replay was ended.
+    pub fn finish(&mut self, store: &Store) -> Result<Option<FinishedReplay>, ReplayError> {
         let mut writer = store.writer();
         let takeover = match writer.replay_phase(self.id)? {
             ReplayPhase::Purging => return Err(ReplayError::Ended),
@@ -256,6 +257,6 @@ impl Replay {
         writer.set_kept(self.id, 0);
         writer.removals.add(&self.removals);
         writer.finish_replaying(self.id, safe);
-        Ok(Some(Finished { takeover, end }))
+        Ok(Some(FinishedReplay { takeover, end }))
     }
 }

@@ -47,14 +47,14 @@ impl Winners {
     }
 
     /// The positions of all winning objects.
-    pub(super) fn chosen(&self) -> Chosen {
+    pub(super) fn chosen(&self) -> ChosenObjects {
         let wins = |(key, copy): &&(u128, Winner)| {
             let known = self.keys.get(key);
             known.is_some_and(|known| known.version == copy.version && known.takes.is_some())
         };
         let copies = self.copies.iter().filter(wins).map(|(_, copy)| copy);
         let objects = self.keys.values().chain(copies);
-        let mut chosen = Chosen::default();
+        let mut chosen = ChosenObjects::default();
         for object in objects.filter(|one| one.takes.is_some()) {
             let offsets = chosen.0.entry(object.at.segment()).or_default();
             offsets.push(object.at.offset());
@@ -86,9 +86,9 @@ impl Winners {
 
 /// The sorted offsets of the objects to replay, by segment.
 #[derive(Debug, Default)]
-pub(super) struct Chosen(BTreeMap<SegmentId, Vec<u32>>);
+pub(super) struct ChosenObjects(BTreeMap<SegmentId, Vec<u32>>);
 
-impl Chosen {
+impl ChosenObjects {
     /// How many objects are chosen.
     pub(super) fn count(&self) -> u64 {
         self.0.values().map(|offsets| offsets.len() as u64).sum()

@@ -11,7 +11,7 @@ use super::replies::response;
 use crate::mutants;
 use crate::store::answer::RefusedOp;
 use crate::store::durability::Durable;
-use crate::store::transactions::{ReaderKind, Watched};
+use crate::store::transactions::{ReaderKind, WatchedKey};
 
 impl OperationBatch<'_> {
     /// Whether a key that the filter does not rule out is locked for a change.
@@ -48,7 +48,7 @@ impl OperationBatch<'_> {
             None => Err(self.tablets.refusal(item.table, hash)),
         };
         match &watched {
-            Ok((Watched::Object(object, attributes), shown)) => {
+            Ok((WatchedKey::Object(object, attributes), shown)) => {
                 let len = (object.value.len() as u32).to_le_bytes();
                 let (value, attributes) = match watch.purpose {
                     WatchPurpose::Read => (object.value, *attributes),
@@ -62,7 +62,7 @@ impl OperationBatch<'_> {
                 };
                 self.output.put(*shown, false, reply, &found);
             }
-            Ok((Watched::Absent(token), shown)) => {
+            Ok((WatchedKey::Absent(token), shown)) => {
                 let absent = response(item.id, Status::Absent, token);
                 self.output.put(*shown, false, reply, &absent);
             }

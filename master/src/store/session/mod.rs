@@ -72,7 +72,7 @@ pub struct DataSession {
     syncing: HeldReplies,
     scans: Scans,
     sampler: Sampler,
-    /// See [`DataSession::set_room`].
+    /// Operations are refused while the output has more bytes than this.
     room: usize,
     begun: Micros,
 }
@@ -86,7 +86,7 @@ pub struct OperationBatch<'s> {
     guard: Guard,
     tablets: arc_swap::Guard<Arc<Tablets>>,
     writer: Option<MutexGuard<'s, Writer>>,
-    /// See [`OperationBatch::owes_help`].
+    /// The bytes that it should clean; `None` if it has not held the writer's lock.
     owes: Option<u64>,
     /// The work of its finished holds of the writer's lock.
     work: u64,

@@ -10,11 +10,11 @@ use crate::store::Store;
 
 /// The peer of a connection; `None` has all rights.
 #[derive(Debug)]
-pub(super) struct DataPeer(Option<Limited>);
+pub(super) struct DataPeer(Option<LimitedUser>);
 
 /// A client with limited rights.
 #[derive(Debug)]
-struct Limited {
+struct LimitedUser {
     user: String,
     /// The access rules from which `permissions` was derived.
     known: Option<Arc<Access>>,
@@ -24,7 +24,7 @@ struct Limited {
 impl DataPeer {
     /// The client whose certificate names `user`. Without a name the peer has all rights.
     pub(super) fn new(user: Option<&str>) -> Self {
-        Self(user.map(|user| Limited {
+        Self(user.map(|user| LimitedUser {
             user: user.to_owned(),
             known: None,
             permissions: Permissions::default(),
@@ -56,7 +56,7 @@ impl DataPeer {
     }
 }
 
-impl Limited {
+impl LimitedUser {
     fn refresh(&mut self, access: &Arc<Access>) {
         if !self.known.as_ref().is_some_and(|known| Arc::ptr_eq(known, access)) {
             self.permissions = access.permissions(&self.user);

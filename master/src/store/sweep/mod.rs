@@ -27,7 +27,7 @@ pub(super) use pending::Sweep;
 const MERGES: usize = 64;
 
 /// The result of sweeping one bucket.
-struct Swept {
+struct SweptBucket {
     /// Its last spot. `None`: the budget was spent first, and the bucket has to be swept again.
     end: Option<Spot>,
     /// The bucket has a corrupt object that waits for repair.
@@ -101,7 +101,7 @@ impl Writer {
         Some(())
     }
 
-    fn sweep_bucket(&mut self, guard: &Guard, at: Spot, budget: WorkBudget) -> Swept {
+    fn sweep_bucket(&mut self, guard: &Guard, at: Spot, budget: WorkBudget) -> SweptBucket {
         let mut bucket = std::mem::take(&mut self.sweep.bucket);
         let spots = self.index.index().bucket_at(at, &mut bucket);
         let memory = self.log.memory().clone();
@@ -140,6 +140,6 @@ impl Writer {
             }
         }
         self.sweep.bucket = bucket;
-        Swept { end, waits, any }
+        SweptBucket { end, waits, any }
     }
 }

@@ -23,7 +23,7 @@ use ramkeep_wire::{KeyHash, TableId};
 pub(super) use readers::{ReaderKind, WaitingReaders};
 pub(super) use records::{LockFilter, Records};
 pub(super) use reservations::Reservations;
-pub(super) use watch::{Absences, Watched};
+pub(super) use watch::{Absences, WatchedKey};
 
 use super::entries::{Entries, LocatedObject};
 use super::room::Overdraft;

@@ -59,7 +59,7 @@ struct WaitingReader {
     paused: Option<WallTime>,
 }
 
-/// See the module.
+/// The readers that a lock has refused, and the pauses that they have caused.
 #[derive(Debug)]
 pub(in crate::store) struct WaitingReaders {
     all: BTreeMap<ReaderId, WaitingReader>,

@@ -64,7 +64,7 @@ struct KnownRecord {
     number: u64,
     /// Whether it is a lock for a change.
     changes: bool,
-    /// See [`Lock::growth`].
+    /// The bytes that it holds of its table's quota.
     growth: u32,
     bytes: u32,
     /// Its own [`weight`], and the weight that its commit adds.
@@ -75,7 +75,7 @@ struct KnownRecord {
 /// A record's name.
 pub(in crate::store) type RecordId = (Participant, RecordKind);
 
-/// See the module.
+/// The locks and commit records in the index, ordered by the key that they are about.
 #[derive(Debug)]
 pub(in crate::store) struct Records {
     known: BTreeMap<RecordId, KnownRecord>,

@@ -79,7 +79,7 @@ fn began(of: Priority, writes: bool, now: WallTime) -> WallTime {
     WallTime(by_age.saturating_add_signed((skew % SKEW_STEP) as i64))
 }
 
-/// See the module.
+/// Those who wait for each key, of whom the oldest goes first.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Reservations {
     by_ticket: BTreeMap<(KeyPlace, u64), Reservation>,

@@ -7,7 +7,7 @@ use ramkeep_wire::WallTime;
 /// A step of the clock backwards by more than this ends a term. So no step makes a term much longer.
 const MAX_STEP_BACK: Duration = Duration::from_millis(500);
 
-/// See the module. The default is over.
+/// A span of wall time that also ends if the clock jumps far back. The default is over.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct WallTerm {
     began: WallTime,

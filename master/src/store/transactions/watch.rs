@@ -45,7 +45,7 @@ impl Absences {
 
 /// What a watch has found.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::store) enum Watched<'g> {
+pub(in crate::store) enum WatchedKey<'g> {
     Object(Object<'g>, Attributes),
     /// The token of the miss.
     Absent([u8; 16]),
@@ -61,15 +61,17 @@ impl Writer {
         watch: Watch,
         may_write: bool,
         wall: WallClock<'_>,
-    ) -> Result<(Watched<'g>, Shown), MutationAnswer> {
+    ) -> Result<(WatchedKey<'g>, Shown), MutationAnswer> {
         self.admit_watch(owned, watch, may_write, wall)?;
         loop {
             let read = store.read(guard, owned);
             let Some(object) = read.object else {
-                return Ok((Watched::Absent(self.token(owned.hash())), read.shown));
+                return Ok((WatchedKey::Absent(self.token(owned.hash())), read.shown));
             };
             match wall.attributes(&object) {
-                Some(attributes) => return Ok((Watched::Object(object, attributes), read.shown)),
+                Some(attributes) => {
+                    return Ok((WatchedKey::Object(object, attributes), read.shown));
+                }
                 None => self.expire_for_reader(store, guard, owned, wall)?,
             }
         }
