@@ -143,10 +143,19 @@ impl Writer {
     }
 
     /// The reservations of all replays except `id`.
-    pub(in crate::store) fn promised_but(&self, id: Option<ReplayId>) -> Need {
+    fn promised_but(&self, id: Option<ReplayId>) -> Need {
         let others = self.replays.known.iter();
         let others = others.filter(|known| Some(known.id) != id);
         others.fold(Need::default(), |sum, known| sum.and(&known.promised))
+    }
+
+    /// Whether the live data fits beside the state of replays and the reservations of other
+    /// replays. If so, the cleaner can make room.
+    pub(super) fn fits_alive(&self, replay: ReplayId) -> bool {
+        let mut account = self.account;
+        account.promised = self.promised_but(Some(replay));
+        let room = account.room(&self.log, self.index.index().bytes(), 0);
+        room > self.completions.bytes_beyond() || self.sweep.gives_back()
     }
 
     /// Runs `place` with `bytes` from the replay's reservation. Refunds them unless `place` returns

@@ -6,7 +6,6 @@ use ramkeep_wire::data::Status;
 use super::account;
 use crate::mutants;
 use crate::store::answer::RefusedOp;
-use crate::store::replay::ReplayId;
 use crate::store::writer::Writer;
 
 impl Writer {
@@ -73,15 +72,6 @@ impl Writer {
         let indexes = self.index.index().bytes() + sorted;
         let room = self.account.room(&self.log, indexes, next);
         room.saturating_sub(self.completions.bytes_beyond())
-    }
-
-    /// Whether the live data fits beside the state of replays and the reservations of other
-    /// replays. If so, the cleaner can make room.
-    pub(in crate::store) fn fits_alive(&self, replay: ReplayId) -> bool {
-        let mut account = self.account;
-        account.promised = self.promised_but(Some(replay));
-        let room = account.room(&self.log, self.index.index().bytes(), 0);
-        room > self.completions.bytes_beyond() || self.sweep.gives_back()
     }
 
     /// Bytes that may be unused at the ends of segments when the log has its maximum size.
