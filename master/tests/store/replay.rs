@@ -141,7 +141,7 @@ pub(crate) fn assert_tombstones_name_their_segments(store: &Store) {
     let everything = LogPosition(u64::MAX);
     each_entry(store, everything, |end, entry| match entry {
         Entry::Object(object) => {
-            stands.entry((object.key.to_vec(), object.version)).or_default().push(end.segment())
+            stands.entry((object.key.to_vec(), object.version)).or_default().push(end.segment());
         }
         Entry::Tombstone(one) => dead.push((one.key.to_vec(), one.version, one.segment)),
         _ => {}

@@ -108,8 +108,7 @@ fn in_turns(store: &Store, client: &mut Connection, asks: &[Ask<'_>]) -> u64 {
 
 fn for_each_key(store: &Store, op: Op, wall: WallTime) -> u64 {
     let keys = keys();
-    let mut client = Connection::default();
-    client.wall = wall;
+    let mut client = Connection { wall, ..Connection::default() };
     let asks = Vec::from_iter(keys.iter().map(|key| ask(op, key, b"")));
     in_turns(store, &mut client, &asks)
 }
@@ -172,8 +171,7 @@ fn expiry_stops_within_a_bucket_and_hurries_on() {
 #[test]
 fn a_range_that_meets_overdue_documents_ends_its_page() {
     let store = indexed(false);
-    let mut client = Connection::default();
-    client.wall = LATER;
+    let mut client = Connection { wall: LATER, ..Connection::default() };
     let request = request(KeyHash(u64::MAX));
     in_steps(&store, || {
         let reply = client.call(&store, ask(Op::Range, &[0; 8], &request));

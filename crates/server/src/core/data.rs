@@ -143,7 +143,7 @@ impl<C: LinkCarrier> DataConnection<C> {
             self.work += operations.work();
             if let Some(help) = operations.owes_help() {
                 mutated = master.has_backups();
-                owes = owes + help;
+                owes += help;
             }
             let (reads, mutations, table) = operations.counts();
             operations.end(|| {

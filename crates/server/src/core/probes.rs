@@ -63,7 +63,7 @@ impl Probes {
         while let Some(step) = self.prober.poll_step() {
             match step {
                 ProbeStep::Probe { number, server, addresses } => {
-                    self.probe(now, number, server, &addresses)
+                    self.probe(now, number, server, &addresses);
                 }
                 ProbeStep::Tell(request) => told.push(request),
             }
