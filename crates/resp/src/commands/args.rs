@@ -1,14 +1,17 @@
 //! The arguments of a command, read from left to right.
 
+use std::fmt::Display;
 use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::{Command, wrong_arity};
+use super::name::CommandName;
 use crate::data::{Ran, Stop};
 use crate::limits::DATABASES;
 use crate::protocol::numbers::{float, integer};
 
+/// So many bytes of an unknown command are repeated in the error.
+pub(super) const SHOWN: usize = 128;
 /// No option is longer.
 const MAX_OPTION: usize = 32;
 pub(super) const SYNTAX: &str = "syntax error";
@@ -19,10 +22,39 @@ pub(super) const NOT_POSITIVE: &str = "value is out of range, must be positive";
 /// What is left of a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Args<'r> {
-    /// The command's name, in lower case.
-    pub name: &'static str,
+    /// The command's name, for errors.
+    pub name: CommandName,
     /// The arguments that were not taken.
     pub rest: &'r [Bytes],
+}
+
+/// The error for a wrong number of arguments.
+#[must_use]
+pub fn wrong_arity(name: impl Display) -> Stop {
+    format!("wrong number of arguments for '{name}' command").into()
+}
+
+/// The error for a subcommand that is not among the `known`, or has a wrong number of arguments.
+#[must_use]
+pub fn wrong_subcommand(name: CommandName, subcommand: &str, known: &str) -> Stop {
+    if known.split(' ').any(|one| one.eq_ignore_ascii_case(subcommand)) {
+        return wrong_arity(format_args!("{name}|{subcommand}"));
+    }
+    let name = name.to_string().to_uppercase();
+    format!("unknown subcommand '{subcommand}'. Ramkeep's {name} has only: {known}").into()
+}
+
+/// The front of a client's word, for an error.
+#[must_use]
+pub fn shown(word: &[u8]) -> String {
+    String::from_utf8_lossy(&word[..word.len().min(SHOWN)]).into_owned()
+}
+
+/// The arguments of `LMPOP` and `ZMPOP`.
+pub(super) struct MultiPop<'r, E> {
+    pub(super) keys: &'r [Bytes],
+    pub(super) end: E,
+    pub(super) count: u64,
 }
 
 /// The ranks from `start` to `stop` among `len`. Negative ones count from the end.
@@ -35,8 +67,8 @@ pub(super) fn ranks(start: i64, stop: i64, len: u64) -> Range<u64> {
 impl<'r> Args<'r> {
     /// All arguments of a request.
     #[must_use]
-    pub fn new(command: &Command, request: &'r [Bytes]) -> Self {
-        Self { name: command.name, rest: &request[1..] }
+    pub fn new(name: CommandName, request: &'r [Bytes]) -> Self {
+        Self { name, rest: &request[1..] }
     }
 
     /// The next argument.
@@ -102,10 +134,18 @@ impl<'r> Args<'r> {
         }
     }
 
-    /// One of two options: false for the first.
-    pub(super) fn either(&mut self, first: &str, second: &str) -> Ran<bool> {
-        let is_second = self.takes(second);
-        Ok((is_second || self.takes(first)).then_some(is_second).ok_or(SYNTAX)?)
+    /// The meaning of the next argument, which must be one of these options.
+    pub(super) fn one_of<T: Copy>(&mut self, options: &[(&str, T)]) -> Ran<T> {
+        let (_, meaning) = options.iter().find(|(option, _)| self.takes(option)).ok_or(SYNTAX)?;
+        Ok(*meaning)
+    }
+
+    /// Checks that at most `count` arguments are left.
+    pub(super) fn at_most(&self, count: usize) -> Ran<()> {
+        if self.rest.len() > count {
+            return Err(SYNTAX.into());
+        }
+        Ok(())
     }
 
     /// Checks that nothing is left.
@@ -113,7 +153,7 @@ impl<'r> Args<'r> {
     /// # Errors
     /// If something is.
     pub fn end(&self) -> Ran<()> {
-        Ok(self.rest.is_empty().then_some(()).ok_or(SYNTAX)?)
+        self.at_most(0)
     }
 
     /// The error for a wrong number of arguments.
@@ -123,14 +163,14 @@ impl<'r> Args<'r> {
     }
 
     /// The keys, the end and the count of `LMPOP` and `ZMPOP`. `ends` names the two ends.
-    pub(super) fn multi_pop(mut self, ends: [&str; 2]) -> Ran<(&'r [Bytes], bool, u64)> {
+    pub(super) fn multi_pop<E: Copy>(mut self, ends: &[(&str, E)]) -> Ran<MultiPop<'r, E>> {
         let count = self.at_least(1, "numkeys should be greater than 0")?;
         let keys = self.words(count, SYNTAX)?;
-        let is_second = self.either(ends[0], ends[1])?;
+        let end = self.one_of(ends)?;
         let count = match self.takes("count") {
             true => self.at_least(1, "count should be greater than 0")?,
             false => 1,
         };
-        self.end().map(|()| (keys, is_second, count))
+        self.end().map(|()| MultiPop { keys, end, count })
     }
 }

@@ -70,14 +70,6 @@ impl Sources {
 }
 
 impl Combination {
-    pub(super) fn of_command(name: &str) -> Self {
-        match &name[1..2] {
-            "u" => Self::Union,
-            "i" => Self::Intersection,
-            _ => Self::Difference,
-        }
-    }
-
     /// The members of the result, with their scores. `fold` gets a member's score so far, the place of a
     /// source in the request, and the member's value there.
     pub(super) fn apply(

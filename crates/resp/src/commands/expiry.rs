@@ -2,27 +2,50 @@
 
 use super::{Args, shown};
 use crate::data::{Keyspace, Ran, Stop, StoredValue};
+use crate::protocol::Reply;
 
 /// How a command gives a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct TimeUnit {
-    millis: i64,
-    /// Whether it counts from 1970, and not from now.
-    is_absolute: bool,
+pub enum TimeUnit {
+    /// Seconds from now.
+    Seconds,
+    /// Milliseconds from now.
+    Millis,
+    /// Seconds since 1970.
+    UnixSeconds,
+    /// Milliseconds since 1970.
+    UnixMillis,
 }
 
 impl TimeUnit {
-    pub(super) fn of_command(name: &str) -> Self {
-        let millis = if name.starts_with('p') { 1 } else { 1_000 };
-        Self { millis, is_absolute: name.ends_with("at") || name.ends_with("time") }
+    pub(super) fn of_option(option: &str) -> Option<Self> {
+        match option {
+            "ex" => Some(Self::Seconds),
+            "px" => Some(Self::Millis),
+            "exat" => Some(Self::UnixSeconds),
+            "pxat" => Some(Self::UnixMillis),
+            _ => None,
+        }
     }
 
-    pub(super) fn of_option(option: &str) -> Option<Self> {
-        matches!(option, "ex" | "px" | "exat" | "pxat").then(|| Self::of_command(option))
+    /// The milliseconds of one unit.
+    fn millis(self) -> i64 {
+        match self {
+            Self::Seconds | Self::UnixSeconds => 1_000,
+            Self::Millis | Self::UnixMillis => 1,
+        }
+    }
+
+    /// The moment from which it counts, in milliseconds since 1970.
+    fn origin(self, now: i64) -> i64 {
+        match self {
+            Self::Seconds | Self::Millis => now,
+            Self::UnixSeconds | Self::UnixMillis => 0,
+        }
     }
 
     pub(super) fn deadline(self, time: i64, now: i64) -> Option<i64> {
-        time.checked_mul(self.millis)?.checked_add(if self.is_absolute { 0 } else { now })
+        time.checked_mul(self.millis())?.checked_add(self.origin(now))
     }
 }
 
@@ -30,9 +53,9 @@ pub(super) fn invalid_time(args: &Args<'_>) -> Stop {
     format!("invalid expire time in '{}' command", args.name).into()
 }
 
-pub(super) fn expire(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn expire(keyspace: &mut Keyspace, mut args: Args<'_>, unit: TimeUnit) -> Ran {
     let key = args.word()?;
-    let mut time = args;
+    // Redis checks the options before the time that precedes them.
     let mut given = [false; 4];
     for word in &args.rest[1..] {
         let at = ["nx", "xx", "gt", "lt"]
@@ -46,7 +69,7 @@ pub(super) fn expire(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     } else if gt && lt {
         return Err("GT and LT options at the same time are not compatible".into());
     }
-    let new = TimeUnit::of_command(args.name).deadline(time.integer()?, keyspace.now);
+    let new = unit.deadline(args.integer()?, keyspace.now);
     let new = new.ok_or_else(|| invalid_time(&args))?;
     let applies = |old: &StoredValue| match old.expires {
         Some(old) => !(nx || (gt && new <= old) || (lt && new >= old)),
@@ -58,12 +81,17 @@ pub(super) fn expire(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     keyspace.set(key, Some(StoredValue { expires: Some(new), ..old })).map(|()| true.into())
 }
 
-/// Also `PTTL`, `EXPIRETIME` and `PEXPIRETIME`.
-pub(super) fn ttl(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let TimeUnit { millis, is_absolute } = TimeUnit::of_command(args.name);
-    let since = if is_absolute { 0 } else { keyspace.now };
-    let left = |at: i64| (at - since).max(0).saturating_add(millis / 2) / millis;
-    Ok(keyspace.get(args.word()?)?.map_or(-2, |object| object.expires.map_or(-1, left)).into())
+/// Tells when a key expires. The reply is -1 if it never does, and -2 if it is absent.
+pub(super) fn ttl(keyspace: &mut Keyspace, mut args: Args<'_>, unit: TimeUnit) -> Ran {
+    let Some(object) = keyspace.get(args.word()?)? else {
+        return Ok(Reply::Integer(-2));
+    };
+    let Some(expires) = object.expires else {
+        return Ok(Reply::Integer(-1));
+    };
+    let millis = (expires - unit.origin(keyspace.now)).max(0);
+    let rounded = millis.saturating_add(unit.millis() / 2) / unit.millis();
+    Ok(rounded.into())
 }
 
 pub(super) fn persist(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {

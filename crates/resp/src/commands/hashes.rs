@@ -4,9 +4,10 @@ use bytes::Bytes;
 
 use super::Args;
 use super::args::NOT_A_FLOAT;
-use super::members::{in_order, open};
+use super::keys::Existing;
+use super::members::in_order;
 use super::strings::{finite_sum, sum};
-use crate::data::{Collection, KeyType, Keyspace, Ran};
+use crate::data::{Collection, Entry, KeyType, Keyspace, Ran};
 use crate::protocol::Reply;
 use crate::protocol::numbers::{float, integer};
 
@@ -29,8 +30,8 @@ fn update(
     Ok(())
 }
 
-/// Also `HMSET` and `HSETNX`.
-pub(super) fn hset(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+/// Sets fields. The reply is the number of new ones.
+pub(super) fn hset(keyspace: &mut Keyspace, mut args: Args<'_>, existing: Existing) -> Ran {
     let key = args.word()?;
     let pairs = args.pairs()?;
     let mut hash = Collection::open(keyspace, key, KeyType::Hash)?;
@@ -38,33 +39,63 @@ pub(super) fn hset(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     hash.get_all(keyspace, pairs.iter().map(|[field, _]| field))?;
     for [field, new] in pairs {
         update(keyspace, &mut hash, field, |old| {
-            Ok((old.is_none() || args.name != "hsetnx").then(|| new.clone()))
+            let is_set = old.is_none() || existing == Existing::Overwrite;
+            Ok(is_set.then(|| new.clone()))
         })?;
     }
-    let reply = if args.name == "hmset" { Reply::OK } else { (hash.len() - before).into() };
-    hash.save(keyspace).map(|()| reply)
+    let added = hash.len() - before;
+    hash.save(keyspace)?;
+    Ok(added.into())
 }
 
-/// Also `HMGET` and `HSTRLEN`.
-pub(super) fn hget(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let found = open(keyspace, &mut args)?.get_all(keyspace, args.rest)?;
-    let mut values = found.into_iter().map(|stored| stored.map(value));
-    Ok(match args.name {
-        "hmget" => Reply::list(values),
-        "hstrlen" => values.next().flatten().unwrap_or_default().len().into(),
-        _ => values.next().flatten().into(),
-    })
+pub(super) fn hmset(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+    hset(keyspace, args, Existing::Overwrite)?;
+    Ok(Reply::OK)
 }
 
-/// Also `HKEYS` and `HVALS`.
-pub(super) fn hgetall(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let all = open(keyspace, &mut args)?.members(keyspace, 0..u64::MAX)?;
-    let all = in_order(keyspace, KeyType::Hash, all)?.into_iter();
-    Ok(match args.name {
-        "hkeys" => Reply::list(all.map(|one| one.key)),
-        "hvals" => Reply::list(all.map(|one| value(one.value))),
-        _ => Reply::Map(all.map(|one| (one.key.into(), value(one.value).into())).collect()),
-    })
+/// The values of the fields that a request names.
+fn named_values(
+    keyspace: &mut Keyspace,
+    mut args: Args<'_>,
+) -> Ran<impl Iterator<Item = Option<Bytes>> + use<>> {
+    let mut hash = Collection::open(keyspace, args.word()?, KeyType::Hash)?;
+    let found = hash.get_all(keyspace, args.rest)?;
+    Ok(found.into_iter().map(|stored| stored.map(value)))
+}
+
+pub(super) fn hget(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+    Ok(named_values(keyspace, args)?.next().flatten().into())
+}
+
+pub(super) fn hmget(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+    Ok(Reply::list(named_values(keyspace, args)?))
+}
+
+pub(super) fn hstrlen(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+    let found = named_values(keyspace, args)?.next().flatten();
+    Ok(found.unwrap_or_default().len().into())
+}
+
+/// All fields of a request's hash, the oldest first.
+fn all_fields(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran<Vec<Entry>> {
+    let fields =
+        Collection::open(keyspace, args.word()?, KeyType::Hash)?.members(keyspace, 0..u64::MAX)?;
+    in_order(keyspace, KeyType::Hash, fields)
+}
+
+pub(super) fn hgetall(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+    let fields = all_fields(keyspace, args)?.into_iter();
+    Ok(Reply::Map(fields.map(|field| (field.key.into(), value(field.value).into())).collect()))
+}
+
+pub(super) fn hkeys(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+    let fields = all_fields(keyspace, args)?.into_iter();
+    Ok(Reply::list(fields.map(|field| field.key)))
+}
+
+pub(super) fn hvals(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+    let fields = all_fields(keyspace, args)?.into_iter();
+    Ok(Reply::list(fields.map(|field| value(field.value))))
 }
 
 pub(super) fn hincrby(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
@@ -73,10 +104,8 @@ pub(super) fn hincrby(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let mut total = args.integer()?;
     let mut hash = Collection::open(keyspace, key, KeyType::Hash)?;
     update(keyspace, &mut hash, field, |old| {
-        total = sum(
-            old.map_or(Some(0), |old| integer(&old)).ok_or("hash value is not an integer")?,
-            total,
-        )?;
+        let old = old.map_or(Some(0), |old| integer(&old));
+        total = sum(old.ok_or("hash value is not an integer")?, total)?;
         Ok(Some(total.to_string().into()))
     })?;
     hash.save(keyspace).map(|()| total.into())

@@ -1,11 +1,13 @@
 //! Commands on keys of any type, and on whole databases.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 
 use super::Args;
 use super::args::SYNTAX;
-use super::members::{ScanOptions, scan_reply};
+use super::members::{ScanOptions, ScanSubject, scan_reply};
 use crate::data::{Collection, KeyListing, KeyType, Keyspace, Pattern, Ran, StoredValue, each};
 use crate::limits::DATABASES;
 use crate::protocol::Reply;
@@ -14,6 +16,32 @@ use crate::protocol::numbers::integer;
 const SAME_OBJECT: &str = "source and destination objects are the same";
 /// Redis calls a string of up to so many bytes embedded.
 const EMBEDDED: usize = 44;
+
+/// What a command does if the key or field that it would set exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Existing {
+    Overwrite,
+    Keep,
+}
+
+/// Which databases a flush empties.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FlushScope {
+    /// The one that the connection has selected.
+    Selected,
+    /// Every database.
+    Every,
+}
+
+impl FlushScope {
+    /// The numbers of these databases.
+    pub(crate) fn databases(self, selected: u8) -> Range<u8> {
+        match self {
+            Self::Selected => selected..selected + 1,
+            Self::Every => 0..DATABASES,
+        }
+    }
+}
 
 pub(super) fn del(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
     let mut removed = 0_u64;
@@ -35,10 +63,10 @@ pub(super) fn kind(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     Ok(Reply::Status(name.into()))
 }
 
-pub(super) fn rename(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn rename(keyspace: &mut Keyspace, mut args: Args<'_>, existing: Existing) -> Ran {
     let from = args.word()?;
     let to = args.word()?;
-    let overwrites = args.name == "rename";
+    let overwrites = existing == Existing::Overwrite;
     let object = keyspace.get(from)?.ok_or("no such key")?;
     let is_done = from != to && (overwrites || keyspace.get(to)?.is_none());
     if is_done {
@@ -59,13 +87,15 @@ pub(super) fn rename(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 fn copy_to(
     keyspace: &mut Keyspace,
     from: &Bytes,
-    (db, to): (u8, &Bytes),
-    replaces: bool,
+    db: u8,
+    to: &Bytes,
+    existing: Existing,
 ) -> Ran<bool> {
-    if (db, to) == (keyspace.db, from) {
+    if db == keyspace.db && to == from {
         return Err(SAME_OBJECT.into());
     }
-    let is_free = replaces || keyspace.within(db, |keyspace| keyspace.get(to))?.is_none();
+    let is_free = existing == Existing::Overwrite
+        || keyspace.within(db, |keyspace| keyspace.get(to))?.is_none();
     let Some(object) = keyspace.get(from)?.filter(|_| is_free) else {
         return Ok(false);
     };
@@ -80,21 +110,21 @@ pub(super) fn copy(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let from = args.word()?;
     let to = args.word()?;
     let mut db = keyspace.db;
-    let mut replaces = false;
+    let mut existing = Existing::Keep;
     while let Some(option) = args.option() {
         match option.as_str() {
             "db" => db = args.db()?,
-            "replace" => replaces = true,
+            "replace" => existing = Existing::Overwrite,
             _ => return Err(SYNTAX.into()),
         }
     }
-    Ok(copy_to(keyspace, from, (db, to), replaces)?.into())
+    Ok(copy_to(keyspace, from, db, to, existing)?.into())
 }
 
 pub(super) fn move_key(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let key = args.word()?;
     let db = args.db()?;
-    let is_moved = copy_to(keyspace, key, (db, key), false)?;
+    let is_moved = copy_to(keyspace, key, db, key, Existing::Keep)?;
     if is_moved {
         keyspace.set(key, None)?;
     }
@@ -140,7 +170,7 @@ pub(super) fn dbsize(keyspace: &mut Keyspace, _: Args<'_>) -> Ran {
 }
 
 pub(super) fn scan(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
-    let ScanOptions { cursor, pattern, kind, .. } = ScanOptions::read(args)?;
+    let ScanOptions { cursor, pattern, kind, .. } = ScanOptions::read(args, ScanSubject::Keys)?;
     let found = keyspace.listing(KeyListing {
         db: keyspace.db,
         cursor,
@@ -163,17 +193,13 @@ pub(super) fn randomkey(keyspace: &mut Keyspace, _: Args<'_>) -> Ran {
 }
 
 /// `FLUSHDB` and `FLUSHALL`. With more keys than a transaction may have, its commit fails.
-pub(super) fn flush(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn flush(keyspace: &mut Keyspace, mut args: Args<'_>, scope: FlushScope) -> Ran {
     let _ = args.takes("sync") || args.takes("async");
     args.end()?;
-    let all = (0..DATABASES).filter(|db| *db == keyspace.db || args.name == "flushall");
-    let found = each(Vec::from_iter(all), |db| {
-        Ok((
-            db,
-            keyspace
-                .listing(KeyListing { enough: MAX_TRANSACTION_KEYS as u64 + 1, ..whole(db) })?
-                .keys,
-        ))
+    let enough = MAX_TRANSACTION_KEYS as u64 + 1;
+    let found = each(scope.databases(keyspace.db), |db| {
+        let listed = keyspace.listing(KeyListing { enough, ..whole(db) })?;
+        Ok((db, listed.keys))
     })?;
     for (db, keys) in found {
         keyspace.within(db, |keyspace| keys.iter().try_for_each(|key| keyspace.set(key, None)))?;

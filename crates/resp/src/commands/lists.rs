@@ -1,15 +1,47 @@
 //! Lists.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::Args;
-use super::args::{SYNTAX, ranks};
-use super::members::open;
+use super::args::{MultiPop, SYNTAX, ranks};
 use crate::data::{Collection, Entry, KeyType, Keyspace, Ran};
 use crate::protocol::Reply;
 
 /// A search looks at so many elements first, and then at four times as many each time.
 const FIRST_SEARCHED: u64 = 256;
+/// The options that name an end.
+const ENDS: &[(&str, ListEnd)] = &[("left", ListEnd::Left), ("right", ListEnd::Right)];
+
+/// An end of a list. The left one has rank 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ListEnd {
+    Left,
+    Right,
+}
+
+/// When a push adds its elements.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PushCondition {
+    Always,
+    IfExists,
+}
+
+impl ListEnd {
+    /// The end from which a number counts. A negative one counts from the right.
+    fn of_sign(number: i64) -> Self {
+        if number < 0 { Self::Right } else { Self::Left }
+    }
+
+    /// The ranks of the elements at these distances from this end, in a list of `len` elements.
+    fn ranks(self, distances: Range<u64>, len: u64) -> Range<u64> {
+        match self {
+            Self::Left => distances,
+            Self::Right => len - distances.end..len - distances.start,
+        }
+    }
+}
 
 pub(super) fn entries<'e>(elements: impl IntoIterator<Item = &'e Bytes>) -> Vec<Entry> {
     let entry = |value: &Bytes| Entry { key: Bytes::new(), value: value.clone() };
@@ -19,13 +51,12 @@ pub(super) fn entries<'e>(elements: impl IntoIterator<Item = &'e Bytes>) -> Vec<
 fn push_to(
     keyspace: &mut Keyspace,
     list: &mut Collection,
-    is_right: bool,
+    end: ListEnd,
     elements: &[Bytes],
 ) -> Ran<()> {
-    let (at, new) = if is_right {
-        (list.len(), entries(elements))
-    } else {
-        (0, entries(elements.iter().rev()))
+    let (at, new) = match end {
+        ListEnd::Left => (0, entries(elements.iter().rev())),
+        ListEnd::Right => (list.len(), entries(elements)),
     };
     list.splice(keyspace, at..at, new).map(drop)
 }
@@ -34,14 +65,13 @@ fn push_to(
 fn pop_from(
     keyspace: &mut Keyspace,
     mut list: Collection,
-    is_right: bool,
+    end: ListEnd,
     count: u64,
 ) -> Ran<Vec<Bytes>> {
     let len = list.len();
-    let count = count.min(list.len());
-    let mut taken =
-        list.splice(keyspace, if is_right { len - count..len } else { 0..count }, Vec::new())?;
-    if is_right {
+    let ranks = end.ranks(0..count.min(len), len);
+    let mut taken = list.splice(keyspace, ranks, Vec::new())?;
+    if end == ListEnd::Right {
         taken.reverse();
     }
     list.save(keyspace).map(|()| taken.into_iter().map(|one| one.value).collect())
@@ -52,20 +82,21 @@ fn search(
     keyspace: &mut Keyspace,
     list: &mut Collection,
     wanted: &Bytes,
-    (is_right, most): (bool, u64),
+    end: ListEnd,
+    most: u64,
     count: u64,
 ) -> Ran<Vec<u64>> {
     let len = list.len();
-    let most = most.min(list.len());
+    let most = most.min(len);
     let mut done = 0;
     let mut found = Vec::new();
     while done < most && (found.len() as u64) < count {
         let until = most.min(FIRST_SEARCHED.max(4 * done));
-        let ranks = if is_right { len - until..len - done } else { done..until };
+        let ranks = end.ranks(done..until, len);
         let all = ranks.clone().zip(list.range(keyspace, ranks)?);
         let mut here =
             Vec::from_iter(all.filter(|(_, one)| one.value == wanted).map(|(rank, _)| rank));
-        if is_right {
+        if end == ListEnd::Right {
             here.reverse();
         }
         found.extend(here);
@@ -75,16 +106,21 @@ fn search(
     Ok(found)
 }
 
-pub(super) fn push(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let mut list = open(keyspace, &mut args)?;
-    if list.len() > 0 || !args.name.ends_with('x') {
-        push_to(keyspace, &mut list, args.name.starts_with('r'), args.rest)?;
+pub(super) fn push(
+    keyspace: &mut Keyspace,
+    mut args: Args<'_>,
+    end: ListEnd,
+    condition: PushCondition,
+) -> Ran {
+    let mut list = Collection::open(keyspace, args.word()?, KeyType::List)?;
+    if list.len() > 0 || condition == PushCondition::Always {
+        push_to(keyspace, &mut list, end, args.rest)?;
     }
     let len = list.len();
     list.save(keyspace).map(|()| len.into())
 }
 
-pub(super) fn pop(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn pop(keyspace: &mut Keyspace, mut args: Args<'_>, end: ListEnd) -> Ran {
     if args.rest.len() > 2 {
         return Err(args.wrong_arity());
     }
@@ -92,7 +128,7 @@ pub(super) fn pop(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let count = args.last_count()?;
     let list = Collection::open(keyspace, key, KeyType::List)?;
     let is_absent = list.len() == 0;
-    let mut taken = pop_from(keyspace, list, args.name == "rpop", count.unwrap_or(1))?;
+    let mut taken = pop_from(keyspace, list, end, count.unwrap_or(1))?;
     Ok(match count {
         None => taken.pop().into(),
         Some(_) if is_absent => Reply::NullArray,
@@ -101,36 +137,47 @@ pub(super) fn pop(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 }
 
 pub(super) fn lmpop(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
-    let (keys, is_right, count) = args.multi_pop(["left", "right"])?;
+    let MultiPop { keys, end, count } = args.multi_pop(ENDS)?;
     for key in keys {
         let list = Collection::open(keyspace, key, KeyType::List)?;
         if list.len() > 0 {
-            return Ok(Reply::list([
-                key.clone().into(),
-                Reply::list(pop_from(keyspace, list, is_right, count)?),
-            ]));
+            let taken = pop_from(keyspace, list, end, count)?;
+            return Ok(Reply::list([key.clone().into(), Reply::list(taken)]));
         }
     }
     Ok(Reply::NullArray)
 }
 
-/// Also `RPOPLPUSH`.
 pub(super) fn lmove(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let from = args.word()?;
     let to = args.word()?;
-    let (from_right, to_right) = match args.name {
-        "lmove" => (args.either("left", "right")?, args.either("left", "right")?),
-        _ => (true, false),
-    };
-    let source = Collection::open(keyspace, from, KeyType::List)?;
+    let from_end = args.one_of(ENDS)?;
+    let to_end = args.one_of(ENDS)?;
+    move_element(keyspace, from, from_end, to, to_end)
+}
+
+pub(super) fn rpoplpush(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let from = args.word()?;
+    let to = args.word()?;
+    move_element(keyspace, from, ListEnd::Right, to, ListEnd::Left)
+}
+
+fn move_element(
+    keyspace: &mut Keyspace,
+    from: &Bytes,
+    from_end: ListEnd,
+    to: &Bytes,
+    to_end: ListEnd,
+) -> Ran {
+    let mut source = Collection::open(keyspace, from, KeyType::List)?;
     if from == to && source.len() == 1 {
         // Without its element the list would lose its deadline.
-        return lindex(keyspace, Args { name: "lindex", rest: &[from.clone(), "0".into()] });
+        return element_at(keyspace, &mut source, 0);
     }
-    let mut taken = pop_from(keyspace, source, from_right, 1)?;
+    let mut taken = pop_from(keyspace, source, from_end, 1)?;
     if !taken.is_empty() {
         let mut target = Collection::open(keyspace, to, KeyType::List)?;
-        push_to(keyspace, &mut target, to_right, &taken)?;
+        push_to(keyspace, &mut target, to_end, &taken)?;
         target.save(keyspace)?;
     }
     Ok(taken.pop().into())
@@ -146,18 +193,26 @@ pub(super) fn lrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 }
 
 pub(super) fn lindex(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let mut list = open(keyspace, &mut args)?;
+    let mut list = Collection::open(keyspace, args.word()?, KeyType::List)?;
     let at = if list.len() == 0 { 0 } else { args.integer()? };
-    Ok(list.range(keyspace, ranks(at, at, list.len()))?.pop().map(|one| one.value).into())
+    element_at(keyspace, &mut list, at)
+}
+
+fn element_at(keyspace: &mut Keyspace, list: &mut Collection, at: i64) -> Ran {
+    let found = list.range(keyspace, ranks(at, at, list.len()))?.pop();
+    Ok(found.map(|one| one.value).into())
 }
 
 pub(super) fn lset(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let mut list =
-        Some(open(keyspace, &mut args)?).filter(|list| list.len() > 0).ok_or("no such key")?;
+    let mut list = Collection::open(keyspace, args.word()?, KeyType::List)?;
+    if list.len() == 0 {
+        return Err("no such key".into());
+    }
     let at = args.integer()?;
-    let ranks = Some(ranks(at, at, list.len()))
-        .filter(|ranks| !ranks.is_empty())
-        .ok_or("index out of range")?;
+    let ranks = ranks(at, at, list.len());
+    if ranks.is_empty() {
+        return Err("index out of range".into());
+    }
     list.splice(keyspace, ranks, entries(args.rest))?;
     list.save(keyspace).map(|()| Reply::OK)
 }
@@ -182,13 +237,13 @@ pub(super) fn ltrim(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 
 pub(super) fn linsert(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let key = args.word()?;
-    let is_after = args.either("before", "after")?;
+    let offset = args.one_of(&[("before", 0), ("after", 1)])?;
     let pivot = args.word()?;
     let mut list = Collection::open(keyspace, key, KeyType::List)?;
-    let Some(at) = search(keyspace, &mut list, pivot, (false, u64::MAX), 1)?.pop() else {
-        return Ok(Reply::Integer(-i64::from(list.len() > 0)));
+    let Some(at) = search(keyspace, &mut list, pivot, ListEnd::Left, u64::MAX, 1)?.pop() else {
+        return Ok(Reply::Integer(if list.len() == 0 { 0 } else { -1 }));
     };
-    let at = at + u64::from(is_after);
+    let at = at + offset;
     let len = list.len() + 1;
     list.splice(keyspace, at..at, entries(args.rest))?;
     list.save(keyspace).map(|()| len.into())
@@ -204,8 +259,9 @@ pub(super) fn lrem(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let count = args.integer()?;
     let element = args.word()?;
     let mut list = Collection::open(keyspace, key, KeyType::List)?;
+    let wanted = or_all(count.unsigned_abs());
     let mut found =
-        search(keyspace, &mut list, element, (count < 0, u64::MAX), or_all(count.unsigned_abs()))?;
+        search(keyspace, &mut list, element, ListEnd::of_sign(count), u64::MAX, wanted)?;
     found.sort_unstable();
     for at in found.iter().rev() {
         list.splice(keyspace, *at..at + 1, Vec::new())?;
@@ -223,7 +279,10 @@ pub(super) fn lpos(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     while let Some(option) = args.option() {
         match option.as_str() {
             "rank" => {
-                rank = Some(args.integer()?).filter(|rank| *rank != 0).ok_or(NO_RANK)?;
+                rank = args.integer()?;
+                if rank == 0 {
+                    return Err(NO_RANK.into());
+                }
             }
             "count" => count = Some(or_all(args.at_least(0, "COUNT can't be negative")?)),
             "maxlen" => most = or_all(args.at_least(0, "MAXLEN can't be negative")?),
@@ -235,13 +294,8 @@ pub(super) fn lpos(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     }
     let mut list = Collection::open(keyspace, key, KeyType::List)?;
     let skipped = rank.unsigned_abs() - 1;
-    let found = search(
-        keyspace,
-        &mut list,
-        element,
-        (rank < 0, most),
-        skipped.saturating_add(count.unwrap_or(1)),
-    )?;
+    let wanted = skipped.saturating_add(count.unwrap_or(1));
+    let found = search(keyspace, &mut list, element, ListEnd::of_sign(rank), most, wanted)?;
     let mut found = found.into_iter().skip(skipped as usize);
     Ok(if count.is_some() { Reply::list(found) } else { found.next().into() })
 }

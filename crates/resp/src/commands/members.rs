@@ -15,6 +15,13 @@ use crate::protocol::numbers::{float_text, integer};
 /// The members of a step, unless the client says.
 const USUAL_COUNT: u64 = 10;
 
+/// What a scan goes through.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ScanSubject {
+    Keys,
+    Members,
+}
+
 /// The arguments of a scan after its key.
 pub(super) struct ScanOptions {
     pub(super) cursor: u64,
@@ -24,7 +31,7 @@ pub(super) struct ScanOptions {
 }
 
 impl ScanOptions {
-    pub(super) fn read(mut args: Args<'_>) -> Ran<Self> {
+    pub(super) fn read(mut args: Args<'_>, subject: ScanSubject) -> Ran<Self> {
         let cursor = str::from_utf8(args.word()?).ok().and_then(|text| text.parse().ok());
         let mut options = Self {
             cursor: cursor.ok_or("invalid cursor")?,
@@ -41,7 +48,7 @@ impl ScanOptions {
                         .filter(|count| *count > 0)
                         .ok_or(SYNTAX)?;
                 }
-                "type" if args.name == "scan" => options.kind = Some(args.word()?.clone()),
+                "type" if subject == ScanSubject::Keys => options.kind = Some(args.word()?.clone()),
                 _ => return Err(SYNTAX.into()),
             }
         }
@@ -51,21 +58,6 @@ impl ScanOptions {
 
 pub(super) fn scan_reply(cursor: u64, found: impl IntoIterator<Item = Bytes>) -> Reply {
     Reply::list([cursor.to_string().into(), Reply::list(found)])
-}
-
-/// The type on which a command works, by the first letter of its name.
-fn kind_of(args: &Args<'_>) -> KeyType {
-    match args.name.as_bytes() {
-        [b'h', ..] => KeyType::Hash,
-        [b's', ..] => KeyType::Set,
-        [b'z', ..] => KeyType::SortedSet,
-        _ => KeyType::List,
-    }
-}
-
-/// The collection of the next argument, of the type that the command's name says.
-pub(super) fn open(keyspace: &mut Keyspace, args: &mut Args<'_>) -> Ran<Collection> {
-    Collection::open(keyspace, args.word()?, kind_of(args))
 }
 
 /// Puts members in the order that Redis gives a small collection.
@@ -89,18 +81,19 @@ pub(super) fn in_order(
 }
 
 /// `HLEN`, `LLEN`, `SCARD` and `ZCARD`.
-pub(super) fn len(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    Ok(open(keyspace, &mut args)?.len().into())
+pub(super) fn len(keyspace: &mut Keyspace, mut args: Args<'_>, kind: KeyType) -> Ran {
+    Ok(Collection::open(keyspace, args.word()?, kind)?.len().into())
 }
 
 /// `HEXISTS` and `SISMEMBER`.
-pub(super) fn has(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    Ok(open(keyspace, &mut args)?.get(keyspace, args.word()?)?.is_some().into())
+pub(super) fn has(keyspace: &mut Keyspace, mut args: Args<'_>, kind: KeyType) -> Ran {
+    let mut collection = Collection::open(keyspace, args.word()?, kind)?;
+    Ok(collection.get(keyspace, args.word()?)?.is_some().into())
 }
 
 /// `HDEL` and `SREM`.
-pub(super) fn remove(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let mut collection = open(keyspace, &mut args)?;
+pub(super) fn remove(keyspace: &mut Keyspace, mut args: Args<'_>, kind: KeyType) -> Ran {
+    let mut collection = Collection::open(keyspace, args.word()?, kind)?;
     let removed = collection.remove_all(keyspace, args.rest)?;
     collection.save(keyspace).map(|()| removed.into())
 }
@@ -120,10 +113,9 @@ fn fitting(keyspace: &mut Keyspace, members: Vec<Entry>, pattern: &Pattern) -> R
     Ok(found)
 }
 
-pub(super) fn scan(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let kind = kind_of(&args);
-    let mut collection = open(keyspace, &mut args)?;
-    let options = ScanOptions::read(args)?;
+pub(super) fn scan(keyspace: &mut Keyspace, mut args: Args<'_>, kind: KeyType) -> Ran {
+    let mut collection = Collection::open(keyspace, args.word()?, kind)?;
+    let options = ScanOptions::read(args, ScanSubject::Members)?;
     let (mut found, next) = collection.scan(keyspace, options.cursor, options.count)?;
     if let Some(pattern) = &options.pattern {
         found = fitting(keyspace, found, &Pattern::new(pattern))?;
@@ -149,11 +141,13 @@ pub(super) fn sample(
     let wanted = count.unsigned_abs();
     let too_large =
         || format!("value is out of range: such a reply has at most {MAX_MADE_REPLY} bytes").into();
-    let ranks = if len == 0 || (count >= 0 && wanted >= len) {
+    if len == 0 || (count >= 0 && wanted >= len) {
         return collection.members(keyspace, 0..len);
-    } else if wanted > (MAX_MADE_REPLY / WORD_BYTES) as u64 {
+    }
+    if wanted > (MAX_MADE_REPLY / WORD_BYTES) as u64 {
         return Err(too_large());
-    } else if count < 0 {
+    }
+    let ranks = if count < 0 {
         keyspace.meter.take(wanted as usize, size_of::<u64>())?;
         Vec::from_iter((0..wanted).map(|_| keyspace.random.u64(..len)))
     } else {
@@ -162,7 +156,9 @@ pub(super) fn sample(
         // Floyd's algorithm.
         let mut chosen = BTreeSet::new();
         for last in len - wanted..len {
-            let _ = chosen.insert(random.u64(..=last)) || chosen.insert(last);
+            if !chosen.insert(random.u64(..=last)) {
+                chosen.insert(last);
+            }
         }
         let mut ranks = Vec::from_iter(chosen);
         random.shuffle(&mut ranks);
@@ -177,13 +173,13 @@ pub(super) fn sample(
 }
 
 /// `HRANDFIELD`, `SRANDMEMBER` and `ZRANDMEMBER`.
-pub(super) fn random(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let kind = kind_of(&args);
+pub(super) fn random(keyspace: &mut Keyspace, mut args: Args<'_>, kind: KeyType) -> Ran {
     let key = args.word()?;
     let count = (!args.rest.is_empty()).then(|| args.integer()).transpose()?;
     let has_values = match kind {
         KeyType::Hash => args.takes("withvalues"),
-        _ => kind == KeyType::SortedSet && args.takes("withscores"),
+        KeyType::SortedSet => args.takes("withscores"),
+        _ => false,
     };
     args.end()?;
     let mut collection = Collection::open(keyspace, key, kind)?;

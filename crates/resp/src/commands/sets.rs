@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::Args;
 use super::combining::{Combination, Sources};
-use super::members::{in_order, open, sample};
+use super::members::{in_order, sample};
 use crate::data::{Collection, Entry, KeyType, Keyspace, Ran};
 use crate::protocol::Reply;
 
@@ -27,7 +27,7 @@ fn reply(keyspace: &mut Keyspace, members: Vec<Entry>) -> Ran {
 }
 
 pub(super) fn sadd(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let mut set = open(keyspace, &mut args)?;
+    let mut set = Collection::open(keyspace, args.word()?, KeyType::Set)?;
     let before = set.len();
     add_all(keyspace, &mut set, args.rest.iter())?;
     let added = set.len() - before;
@@ -35,17 +35,19 @@ pub(super) fn sadd(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 }
 
 pub(super) fn smismember(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let found = open(keyspace, &mut args)?.get_all(keyspace, args.rest)?;
+    let mut set = Collection::open(keyspace, args.word()?, KeyType::Set)?;
+    let found = set.get_all(keyspace, args.rest)?;
     Ok(Reply::list(found.iter().map(Option::is_some)))
 }
 
 pub(super) fn smembers(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let members = open(keyspace, &mut args)?.members(keyspace, 0..u64::MAX)?;
+    let members =
+        Collection::open(keyspace, args.word()?, KeyType::Set)?.members(keyspace, 0..u64::MAX)?;
     reply(keyspace, members)
 }
 
 pub(super) fn spop(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    Args { rest: args.rest.get(2..).unwrap_or_default(), ..args }.end()?;
+    args.at_most(2)?;
     let key = args.word()?;
     let count = args.last_count()?;
     let mut set = Collection::open(keyspace, key, KeyType::Set)?;
@@ -81,23 +83,22 @@ pub(super) fn smove(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     Ok(is_there.into())
 }
 
-fn combined(keyspace: &mut Keyspace, name: &str, keys: &[Bytes]) -> Ran<Vec<Entry>> {
+fn combined(keyspace: &mut Keyspace, combination: Combination, keys: &[Bytes]) -> Ran<Vec<Entry>> {
     let sources = Sources::open(keyspace, keys, |keyspace, key| {
         Collection::open(keyspace, key, KeyType::Set)
     })?;
-    let combination = Combination::of_command(name);
     let all = combination.apply(keyspace, sources.without_repeats(), |_, _, _| 0.0)?;
     Ok(all.into_iter().map(|(key, _)| Entry { key, value: Bytes::new() }).collect())
 }
 
-pub(super) fn combine(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
-    let members = combined(keyspace, args.name, args.rest)?;
+pub(super) fn combine(keyspace: &mut Keyspace, args: Args<'_>, combination: Combination) -> Ran {
+    let members = combined(keyspace, combination, args.rest)?;
     reply(keyspace, members)
 }
 
-pub(super) fn store(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn store(keyspace: &mut Keyspace, mut args: Args<'_>, combination: Combination) -> Ran {
     let target = Collection::new(args.word()?, KeyType::Set);
-    let members = combined(keyspace, args.name, args.rest)?;
+    let members = combined(keyspace, combination, args.rest)?;
     let entries = members.iter().map(|one| Collection::entry(&one.key, Bytes::new()));
     target.fill(keyspace, entries).map(|()| members.len().into())
 }
@@ -115,5 +116,5 @@ pub(super) fn sintercard(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let count = args.at_least(1, "numkeys should be greater than 0")?;
     let keys = args.words(count, "Number of keys can't be greater than number of args")?;
     let limit = limit(args)?;
-    Ok(combined(keyspace, args.name, keys)?.len().min(limit).into())
+    Ok(combined(keyspace, Combination::Intersection, keys)?.len().min(limit).into())
 }

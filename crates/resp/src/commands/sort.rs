@@ -16,6 +16,13 @@ const SORTED_BYTES: usize = 2 * size_of::<(f64, Option<Bytes>, Bytes)>();
 /// The memory of what a `GET` has found: in a list, and in the reply.
 const FOUND_BYTES: usize = 3 * size_of::<Bytes>();
 
+/// Whether a sort takes the option `STORE`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SortAccess {
+    MayStore,
+    ReadOnly,
+}
+
 /// What a pattern of `BY` or `GET` names for an element.
 #[derive(Clone, Copy, Debug)]
 enum SortPattern<'r> {
@@ -108,7 +115,7 @@ fn sorted(
     Ok(all.into_iter().map(|(_, (_, element))| element).collect())
 }
 
-pub(super) fn sort(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn sort(keyspace: &mut Keyspace, mut args: Args<'_>, access: SortAccess) -> Ran {
     let key = args.word()?;
     let mut by = None;
     let mut gets = Vec::new();
@@ -127,7 +134,7 @@ pub(super) fn sort(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
             }
             "by" => by = Some(SortPattern::new(args.word()?)),
             "get" => gets.push(SortPattern::new(args.word()?)),
-            "store" if args.name == "sort" => target = Some(args.word()?),
+            "store" if access == SortAccess::MayStore => target = Some(args.word()?),
             _ => return Err(SYNTAX.into()),
         }
     }

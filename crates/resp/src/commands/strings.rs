@@ -22,20 +22,44 @@ pub struct SetOptions {
     pub has_no_time: bool,
 }
 
-fn deadline(args: &mut Args<'_>, unit: TimeUnit, now: i64) -> Ran<i64> {
+/// The command whose options are read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum OptionsOf {
+    Set,
+    Getex,
+}
+
+/// Whether a command adds its amount to a counter, or subtracts it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sign {
+    /// It adds.
+    Plus,
+    /// It subtracts.
+    Minus,
+}
+
+/// Takes a time, and returns it in milliseconds since 1970.
+///
+/// # Errors
+/// If the time is no positive integer, or is too large.
+pub fn read_deadline(args: &mut Args<'_>, unit: TimeUnit, now: i64) -> Ran<i64> {
     let time = Some(args.integer()?).filter(|time| *time > 0);
     time.and_then(|time| unit.deadline(time, now)).ok_or_else(|| invalid_time(args))
 }
 
 impl SetOptions {
-    /// Reads them.
+    /// Reads the options of `SET`.
     ///
     /// # Errors
     /// If they do not fit each other, or a time is invalid.
-    pub fn read(mut args: Args<'_>, now: i64) -> Ran<Self> {
+    pub fn read(args: Args<'_>, now: i64) -> Ran<Self> {
+        Self::read_for(OptionsOf::Set, args, now)
+    }
+
+    fn read_for(command: OptionsOf, mut args: Args<'_>, now: i64) -> Ran<Self> {
         let mut options = Self::default();
         let mut time = None;
-        let is_set = args.name == "set";
+        let is_set = command == OptionsOf::Set;
         while let Some(option) = args.option() {
             match (option.as_str(), TimeUnit::of_option(&option)) {
                 ("nx", _) if is_set && options.needs_key != Some(true) => {
@@ -57,7 +81,7 @@ impl SetOptions {
             }
         }
         options.expires =
-            time.map(|(unit, mut args)| deadline(&mut args, unit, now)).transpose()?;
+            time.map(|(unit, mut args)| read_deadline(&mut args, unit, now)).transpose()?;
         Ok(options)
     }
 }
@@ -84,48 +108,43 @@ pub(super) fn set(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     Ok(reply)
 }
 
-/// Takes the time of `SETEX` or `PSETEX`.
-///
-/// # Errors
-/// If it is invalid.
-pub fn setex_deadline(args: &mut Args<'_>, now: i64) -> Ran<i64> {
-    deadline(args, TimeUnit::of_command(args.name), now)
-}
-
-pub(super) fn setex(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn setex(keyspace: &mut Keyspace, mut args: Args<'_>, unit: TimeUnit) -> Ran {
     let key = args.word()?;
-    let expires = setex_deadline(&mut args, keyspace.now)?;
+    let expires = read_deadline(&mut args, unit, keyspace.now)?;
     keyspace.set_string(key, args.word()?, Some(expires)).map(|()| Reply::OK)
 }
 
-/// Also `GETDEL`.
 pub(super) fn getset(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let key = args.word()?;
     let (old, _) = keyspace.string(key)?;
-    match args.rest.first() {
-        Some(value) => keyspace.set_string(key, value, None)?,
-        None if old.is_some() => keyspace.set(key, None)?,
-        None => {}
+    keyspace.set_string(key, args.word()?, None)?;
+    Ok(old.into())
+}
+
+pub(super) fn getdel(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let key = args.word()?;
+    let (old, _) = keyspace.string(key)?;
+    if old.is_some() {
+        keyspace.set(key, None)?;
     }
     Ok(old.into())
 }
 
 pub(super) fn getex(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let key = args.word()?;
-    let options = SetOptions::read(args, keyspace.now);
+    let options = SetOptions::read_for(OptionsOf::Getex, args, keyspace.now);
     // Redis looks at the key after the options, and before their time.
-    if options.as_ref().is_err_and(|error| *error == SYNTAX.into())
-        || keyspace.string(key)?.0.is_some()
-    {
-        let SetOptions { expires, has_no_time, .. } = options?;
-        let old = keyspace.get(key)?.unwrap_or_default();
-        let changes = has_no_time || expires.is_some();
-        if changes && old.expires != expires {
-            keyspace.set(key, Some(StoredValue { expires, ..old.clone() }))?;
-        }
-        return Ok(old.contents(KeyType::String)?.into());
+    let is_malformed = options.as_ref().is_err_and(|error| *error == SYNTAX.into());
+    if !is_malformed && keyspace.string(key)?.0.is_none() {
+        return Ok(Reply::Null);
     }
-    Ok(Reply::Null)
+    let SetOptions { expires, has_no_time, .. } = options?;
+    let old = keyspace.get(key)?.unwrap_or_default();
+    let changes = has_no_time || expires.is_some();
+    if changes && old.expires != expires {
+        keyspace.set(key, Some(StoredValue { expires, ..old.clone() }))?;
+    }
+    Ok(old.contents(KeyType::String)?.into())
 }
 
 pub(super) fn mget(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
@@ -195,16 +214,15 @@ pub(super) fn setrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     Ok(len.into())
 }
 
-/// The key of `INCR`, `DECR`, `INCRBY` or `DECRBY`, and what it adds.
+/// What a command adds to its counter. The amount follows the key, and is 1 if it is left out.
 ///
 /// # Errors
-/// If that is no integer.
-pub fn increment_of(mut args: Args<'_>) -> Ran<(&Bytes, i64)> {
-    let key = args.word()?;
+/// If the amount is no integer, or cannot be negated.
+pub fn read_increment(mut args: Args<'_>, sign: Sign) -> Ran<i64> {
     let amount = if args.rest.is_empty() { 1 } else { args.integer()? };
-    match args.name.starts_with("decr") {
-        true => Ok((key, amount.checked_neg().ok_or("decrement would overflow")?)),
-        false => Ok((key, amount)),
+    match sign {
+        Sign::Plus => Ok(amount),
+        Sign::Minus => Ok(amount.checked_neg().ok_or("decrement would overflow")?),
     }
 }
 
@@ -216,8 +234,9 @@ pub(super) fn finite_sum(one: &[u8], other: &[u8]) -> Ran<Bytes> {
     Ok(float_sum(one, other).ok_or("increment would produce NaN or Infinity")?.into())
 }
 
-pub(super) fn incr(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
-    let (key, amount) = increment_of(args)?;
+pub(super) fn incr(keyspace: &mut Keyspace, mut args: Args<'_>, sign: Sign) -> Ran {
+    let key = args.word()?;
+    let amount = read_increment(args, sign)?;
     let (old, expires) = keyspace.string(key)?;
     let new = sum(old.map_or(Some(0), |old| integer(&old)).ok_or(NOT_AN_INTEGER)?, amount)?;
     keyspace.set(key, Some(StoredValue::counter(new, expires))).map(|()| new.into())

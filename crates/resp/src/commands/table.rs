@@ -1,10 +1,24 @@
 //! The table of commands. `docs/redis.md` has one that is made from it.
 
-use super::KeyEffect::{Moves, Reads, Removes, Replaces, Writes};
+use super::combining::Combination::{Difference, Intersection, Union};
+use super::expiry::TimeUnit::{Millis, Seconds, UnixMillis, UnixSeconds};
+use super::keys::Existing::{Keep, Overwrite};
+use super::keys::FlushScope::{Every, Selected};
+use super::lists::ListEnd::{Left, Right};
+use super::lists::PushCondition::{Always, IfExists};
+use super::name::CommandName;
+use super::row::DatabaseUse::{Flushes, Selects, Walks};
+use super::row::NativeForm::{Increment, Read, Remove, Write, WriteExpiring};
+use super::row::{Command, KeyEffect, Keys, Runner, ScriptSource, SessionCommand};
+use super::sort::SortAccess::{MayStore, ReadOnly};
+use super::sorted_sets::Destination::{ToKey, ToReply};
+use super::sorted_sets::ScoreOrder::{HighestFirst, LowestFirst};
+use super::sorted_sets::ranges::RangeBy::{Name, Rank, Score};
+use super::sorted_sets::ranges::RangeForm::{Fixed, General};
 use super::sorted_sets::{self, algebra, ranges};
-use super::{
-    Command, Keys, Runner, expiry, hashes, keys, lcs, lists, members, server, sets, sort, strings,
-};
+use super::strings::Sign::{Minus, Plus};
+use super::{expiry, hashes, keys, lcs, lists, members, server, sets, sort, strings};
+use crate::data::KeyType::{Hash, List, Set, SortedSet};
 
 const NONE: Keys = Keys::None;
 const ONE: Keys = Keys::Until(1, 1);
@@ -15,140 +29,217 @@ const COUNTED: Keys = Keys::Counted(1);
 const STORED: Keys = Keys::Counted(2);
 const SCRIPT: Keys = Keys::OfScript;
 
-/// Rows of: effect, keys, who runs them, and their names with their arities.
+/// Makes a [`Runner`]. A function on data gets the keyspace and the request's arguments, and then
+/// the values that its row gives it.
+macro_rules! runner {
+    (session($command:ident)) => { Runner::Session(SessionCommand::$command) };
+    (script($source:ident)) => { Runner::Script(ScriptSource::$source) };
+    ($module:ident::$function:ident($($value:expr),*)) => {
+        Runner::Data(|keyspace, args| $module::$function(keyspace, args, $($value),*))
+    };
+}
+
+/// Makes a [`Command`] of each row `name arity effect keys => runner;`. One of the optional fields
+/// `native` and `database` may follow the runner.
 macro_rules! commands {
-    (@runner (session)) => { Runner::Session };
-    (@runner (script)) => { Runner::Script };
-    (@runner ($run:path)) => { Runner::Data($run) };
-    ($($effect:ident $keys:ident $runner:tt $($name:ident $arity:literal),+;)+) => {
-        &[$($(Command {
-            name: stringify!($name),
-            arity: $arity,
-            effect: $effect,
-            keys: $keys,
-            runner: commands!(@runner $runner),
-        },)+)+]
+    ($(
+        $name:ident $arity:literal $effect:ident $keys:ident
+            => $($runner:ident)::+ ($($values:tt)*) $(, $field:ident: $value:expr)?;
+    )+) => {
+        &[$(Command {
+            $($field: Some($value),)?
+            ..Command {
+                name: CommandName::new(stringify!($name)),
+                arity: $arity,
+                effect: KeyEffect::$effect,
+                keys: $keys,
+                runner: runner!($($runner)::+ ($($values)*)),
+                native: None,
+                database: None,
+            }
+        },)+]
     };
 }
 
 const STRINGS: &[Command] = commands! {
-    Reads ONE (strings::get) get 2;
-    Replaces ONE (strings::set) set -3;
-    Replaces ONE (strings::setex) setex 4, psetex 4;
-    Writes ONE (strings::msetnx) setnx 3;
-    Writes ONE (strings::getset) getset 3;
-    Removes ONE (strings::getset) getdel 2;
-    Writes ONE (strings::getex) getex -2;
-    Reads ALL (strings::mget) mget -2;
-    Replaces PAIRS (strings::mset) mset -3;
-    Writes PAIRS (strings::msetnx) msetnx -3;
-    Writes ONE (strings::append) append 3;
-    Reads ONE (strings::strlen) strlen 2;
-    Reads ONE (strings::getrange) getrange 4, substr 4;
-    Writes ONE (strings::setrange) setrange 4;
-    Writes ONE (strings::incr) incr 2, decr 2, incrby 3, decrby 3;
-    Writes ONE (strings::incrbyfloat) incrbyfloat 3;
-    Reads TWO (lcs::lcs) lcs -3;
+    get          2 Reads    ONE   => strings::get(), native: Read;
+    set         -3 Replaces ONE   => strings::set(), native: Write;
+    setex        4 Replaces ONE   => strings::setex(Seconds), native: WriteExpiring(Seconds);
+    psetex       4 Replaces ONE   => strings::setex(Millis), native: WriteExpiring(Millis);
+    setnx        3 Writes   ONE   => strings::msetnx();
+    getset       3 Writes   ONE   => strings::getset();
+    getdel       2 Removes  ONE   => strings::getdel();
+    getex       -2 Writes   ONE   => strings::getex();
+    mget        -2 Reads    ALL   => strings::mget();
+    mset        -3 Replaces PAIRS => strings::mset();
+    msetnx      -3 Writes   PAIRS => strings::msetnx();
+    append       3 Writes   ONE   => strings::append();
+    strlen       2 Reads    ONE   => strings::strlen();
+    getrange     4 Reads    ONE   => strings::getrange();
+    substr       4 Reads    ONE   => strings::getrange();
+    setrange     4 Writes   ONE   => strings::setrange();
+    incr         2 Writes   ONE   => strings::incr(Plus), native: Increment(Plus);
+    decr         2 Writes   ONE   => strings::incr(Minus), native: Increment(Minus);
+    incrby       3 Writes   ONE   => strings::incr(Plus), native: Increment(Plus);
+    decrby       3 Writes   ONE   => strings::incr(Minus), native: Increment(Minus);
+    incrbyfloat  3 Writes   ONE   => strings::incrbyfloat();
+    lcs         -3 Reads    TWO   => lcs::lcs();
 };
 
 const KEYS: &[Command] = commands! {
-    Removes ALL (keys::del) del -2, unlink -2;
-    Reads ALL (keys::exists) exists -2, touch -2;
-    Reads ONE (keys::kind) type 2;
-    Writes TWO (keys::rename) rename 3, renamenx 3;
-    Writes TWO (keys::copy) copy -3;
-    Writes ONE (keys::move_key) move 3;
-    Reads NONE (keys::object) object -2;
-    Writes ONE (expiry::expire) expire -3, pexpire -3, expireat -3, pexpireat -3;
-    Reads ONE (expiry::ttl) ttl 2, pttl 2, expiretime 2, pexpiretime 2;
-    Writes ONE (expiry::persist) persist 2;
-    Writes ONE (sort::sort) sort -2;
-    Reads ONE (sort::sort) sort_ro -2;
-    Reads NONE (keys::keys) keys 2;
-    Reads NONE (keys::scan) scan -2;
-    Reads NONE (keys::randomkey) randomkey 1;
-    Reads NONE (keys::dbsize) dbsize 1;
-    Writes NONE (keys::flush) flushdb -1, flushall -1;
+    del         -2 Removes ALL  => keys::del(), native: Remove;
+    unlink      -2 Removes ALL  => keys::del(), native: Remove;
+    exists      -2 Reads   ALL  => keys::exists();
+    touch       -2 Reads   ALL  => keys::exists();
+    type         2 Reads   ONE  => keys::kind();
+    rename       3 Writes  TWO  => keys::rename(Overwrite);
+    renamenx     3 Writes  TWO  => keys::rename(Keep);
+    copy        -3 Writes  TWO  => keys::copy();
+    move         3 Writes  ONE  => keys::move_key();
+    object      -2 Reads   NONE => keys::object();
+    expire      -3 Writes  ONE  => expiry::expire(Seconds);
+    pexpire     -3 Writes  ONE  => expiry::expire(Millis);
+    expireat    -3 Writes  ONE  => expiry::expire(UnixSeconds);
+    pexpireat   -3 Writes  ONE  => expiry::expire(UnixMillis);
+    ttl          2 Reads   ONE  => expiry::ttl(Seconds);
+    pttl         2 Reads   ONE  => expiry::ttl(Millis);
+    expiretime   2 Reads   ONE  => expiry::ttl(UnixSeconds);
+    pexpiretime  2 Reads   ONE  => expiry::ttl(UnixMillis);
+    persist      2 Writes  ONE  => expiry::persist();
+    sort        -2 Writes  ONE  => sort::sort(MayStore);
+    sort_ro     -2 Reads   ONE  => sort::sort(ReadOnly);
+    keys         2 Reads   NONE => keys::keys(), database: Walks;
+    scan        -2 Reads   NONE => keys::scan();
+    randomkey    1 Reads   NONE => keys::randomkey(), database: Walks;
+    dbsize       1 Reads   NONE => keys::dbsize(), database: Walks;
+    flushdb     -1 Writes  NONE => keys::flush(Selected), database: Flushes(Selected);
+    flushall    -1 Writes  NONE => keys::flush(Every), database: Flushes(Every);
 };
 
 const HASHES: &[Command] = commands! {
-    Writes ONE (hashes::hset) hset -4, hmset -4, hsetnx 4;
-    Reads ONE (hashes::hget) hget 3, hmget -3, hstrlen 3;
-    Reads ONE (hashes::hgetall) hgetall 2, hkeys 2, hvals 2;
-    Writes ONE (hashes::hincrby) hincrby 4;
-    Writes ONE (hashes::hincrbyfloat) hincrbyfloat 4;
-    Removes ONE (members::remove) hdel -3;
-    Reads ONE (members::has) hexists 3;
-    Reads ONE (members::len) hlen 2;
-    Reads ONE (members::random) hrandfield -2;
-    Reads ONE (members::scan) hscan -3;
+    hset         -4 Writes  ONE => hashes::hset(Overwrite);
+    hmset        -4 Writes  ONE => hashes::hmset();
+    hsetnx        4 Writes  ONE => hashes::hset(Keep);
+    hget          3 Reads   ONE => hashes::hget();
+    hmget        -3 Reads   ONE => hashes::hmget();
+    hstrlen       3 Reads   ONE => hashes::hstrlen();
+    hgetall       2 Reads   ONE => hashes::hgetall();
+    hkeys         2 Reads   ONE => hashes::hkeys();
+    hvals         2 Reads   ONE => hashes::hvals();
+    hincrby       4 Writes  ONE => hashes::hincrby();
+    hincrbyfloat  4 Writes  ONE => hashes::hincrbyfloat();
+    hdel         -3 Removes ONE => members::remove(Hash);
+    hexists       3 Reads   ONE => members::has(Hash);
+    hlen          2 Reads   ONE => members::len(Hash);
+    hrandfield   -2 Reads   ONE => members::random(Hash);
+    hscan        -3 Reads   ONE => members::scan(Hash);
 };
 
 const LISTS: &[Command] = commands! {
-    Writes ONE (lists::push) lpush -3, rpush -3, lpushx -3, rpushx -3;
-    Removes ONE (lists::pop) lpop -2, rpop -2;
-    Removes COUNTED (lists::lmpop) lmpop -4;
-    Moves TWO (lists::lmove) lmove 5, rpoplpush 3;
-    Reads ONE (members::len) llen 2;
-    Reads ONE (lists::lrange) lrange 4;
-    Reads ONE (lists::lindex) lindex 3;
-    Reads ONE (lists::lpos) lpos -3;
-    Writes ONE (lists::lset) lset 4;
-    Removes ONE (lists::ltrim) ltrim 4;
-    Writes ONE (lists::linsert) linsert 5;
-    Removes ONE (lists::lrem) lrem 4;
+    lpush     -3 Writes  ONE     => lists::push(Left, Always);
+    rpush     -3 Writes  ONE     => lists::push(Right, Always);
+    lpushx    -3 Writes  ONE     => lists::push(Left, IfExists);
+    rpushx    -3 Writes  ONE     => lists::push(Right, IfExists);
+    lpop      -2 Removes ONE     => lists::pop(Left);
+    rpop      -2 Removes ONE     => lists::pop(Right);
+    lmpop     -4 Removes COUNTED => lists::lmpop();
+    lmove      5 Moves   TWO     => lists::lmove();
+    rpoplpush  3 Moves   TWO     => lists::rpoplpush();
+    llen       2 Reads   ONE     => members::len(List);
+    lrange     4 Reads   ONE     => lists::lrange();
+    lindex     3 Reads   ONE     => lists::lindex();
+    lpos      -3 Reads   ONE     => lists::lpos();
+    lset       4 Writes  ONE     => lists::lset();
+    ltrim      4 Removes ONE     => lists::ltrim();
+    linsert    5 Writes  ONE     => lists::linsert();
+    lrem       4 Removes ONE     => lists::lrem();
 };
 
 const SETS: &[Command] = commands! {
-    Writes ONE (sets::sadd) sadd -3;
-    Removes ONE (members::remove) srem -3;
-    Removes ONE (sets::spop) spop -2;
-    Moves TWO (sets::smove) smove 4;
-    Reads ONE (members::has) sismember 3;
-    Reads ONE (sets::smismember) smismember -3;
-    Reads ONE (sets::smembers) smembers 2;
-    Reads ONE (members::len) scard 2;
-    Reads ONE (members::random) srandmember -2;
-    Reads ONE (members::scan) sscan -3;
-    Reads ALL (sets::combine) sunion -2, sinter -2, sdiff -2;
-    Writes ALL (sets::store) sunionstore -3, sinterstore -3, sdiffstore -3;
-    Reads COUNTED (sets::sintercard) sintercard -3;
+    sadd        -3 Writes  ONE     => sets::sadd();
+    srem        -3 Removes ONE     => members::remove(Set);
+    spop        -2 Removes ONE     => sets::spop();
+    smove        4 Moves   TWO     => sets::smove();
+    sismember    3 Reads   ONE     => members::has(Set);
+    smismember  -3 Reads   ONE     => sets::smismember();
+    smembers     2 Reads   ONE     => sets::smembers();
+    scard        2 Reads   ONE     => members::len(Set);
+    srandmember -2 Reads   ONE     => members::random(Set);
+    sscan       -3 Reads   ONE     => members::scan(Set);
+    sunion      -2 Reads   ALL     => sets::combine(Union);
+    sinter      -2 Reads   ALL     => sets::combine(Intersection);
+    sdiff       -2 Reads   ALL     => sets::combine(Difference);
+    sunionstore -3 Writes  ALL     => sets::store(Union);
+    sinterstore -3 Writes  ALL     => sets::store(Intersection);
+    sdiffstore  -3 Writes  ALL     => sets::store(Difference);
+    sintercard  -3 Reads   COUNTED => sets::sintercard();
 };
 
 const SORTED_SETS: &[Command] = commands! {
-    Writes ONE (sorted_sets::zadd) zadd -4, zincrby 4;
-    Removes ONE (sorted_sets::zrem) zrem -3;
-    Reads ONE (sorted_sets::zscore) zscore 3, zmscore -3;
-    Reads ONE (sorted_sets::zrank) zrank -3, zrevrank -3;
-    Removes ONE (sorted_sets::zpop) zpopmin -2, zpopmax -2;
-    Removes COUNTED (sorted_sets::zmpop) zmpop -4;
-    Reads ONE (members::len) zcard 2;
-    Reads ONE (members::random) zrandmember -2;
-    Reads ONE (members::scan) zscan -3;
-    Reads ONE (ranges::zcount) zcount 4, zlexcount 4;
-    Reads ONE (ranges::zrange) zrange -4, zrevrange -4, zrangebyscore -4, zrevrangebyscore -4;
-    Reads ONE (ranges::zrange) zrangebylex -4, zrevrangebylex -4;
-    Writes TWO (ranges::zrange) zrangestore -5;
-    Removes ONE (ranges::zremrange) zremrangebyrank 4, zremrangebyscore 4, zremrangebylex 4;
-    Reads COUNTED (algebra::combine) zunion -3, zinter -3, zdiff -3;
-    Writes STORED (algebra::combine) zunionstore -4, zinterstore -4, zdiffstore -4;
-    Reads COUNTED (algebra::zintercard) zintercard -3;
+    zadd             -4 Writes  ONE     => sorted_sets::zadd();
+    zincrby           4 Writes  ONE     => sorted_sets::zincrby();
+    zrem             -3 Removes ONE     => sorted_sets::zrem();
+    zscore            3 Reads   ONE     => sorted_sets::zscore();
+    zmscore          -3 Reads   ONE     => sorted_sets::zmscore();
+    zrank            -3 Reads   ONE     => sorted_sets::zrank(LowestFirst);
+    zrevrank         -3 Reads   ONE     => sorted_sets::zrank(HighestFirst);
+    zpopmin          -2 Removes ONE     => sorted_sets::zpop(LowestFirst);
+    zpopmax          -2 Removes ONE     => sorted_sets::zpop(HighestFirst);
+    zmpop            -4 Removes COUNTED => sorted_sets::zmpop();
+    zcard             2 Reads   ONE     => members::len(SortedSet);
+    zrandmember      -2 Reads   ONE     => members::random(SortedSet);
+    zscan            -3 Reads   ONE     => members::scan(SortedSet);
+    zcount            4 Reads   ONE     => ranges::zcount(Score);
+    zlexcount         4 Reads   ONE     => ranges::zcount(Name);
+    zrange           -4 Reads   ONE     => ranges::zrange(General, ToReply);
+    zrevrange        -4 Reads   ONE     => ranges::zrange(Fixed(Rank, HighestFirst), ToReply);
+    zrangebyscore    -4 Reads   ONE     => ranges::zrange(Fixed(Score, LowestFirst), ToReply);
+    zrevrangebyscore -4 Reads   ONE     => ranges::zrange(Fixed(Score, HighestFirst), ToReply);
+    zrangebylex      -4 Reads   ONE     => ranges::zrange(Fixed(Name, LowestFirst), ToReply);
+    zrevrangebylex   -4 Reads   ONE     => ranges::zrange(Fixed(Name, HighestFirst), ToReply);
+    zrangestore      -5 Writes  TWO     => ranges::zrange(General, ToKey);
+    zremrangebyrank   4 Removes ONE     => ranges::zremrange(Rank);
+    zremrangebyscore  4 Removes ONE     => ranges::zremrange(Score);
+    zremrangebylex    4 Removes ONE     => ranges::zremrange(Name);
+    zunion           -3 Reads   COUNTED => algebra::combine(Union, ToReply);
+    zinter           -3 Reads   COUNTED => algebra::combine(Intersection, ToReply);
+    zdiff            -3 Reads   COUNTED => algebra::combine(Difference, ToReply);
+    zunionstore      -4 Writes  STORED  => algebra::combine(Union, ToKey);
+    zinterstore      -4 Writes  STORED  => algebra::combine(Intersection, ToKey);
+    zdiffstore       -4 Writes  STORED  => algebra::combine(Difference, ToKey);
+    zintercard       -3 Reads   COUNTED => algebra::zintercard();
 };
 
 const TRANSACTIONS: &[Command] = commands! {
-    Reads NONE (session) multi 1, exec 1, discard 1, unwatch 1;
-    Reads ALL (session) watch -2;
-    Writes SCRIPT (script) eval -3, evalsha -3;
-    Reads SCRIPT (script) eval_ro -3, evalsha_ro -3;
-    Reads NONE (session) script -2;
+    multi       1 Reads  NONE   => session(Multi);
+    exec        1 Reads  NONE   => session(Exec);
+    discard     1 Reads  NONE   => session(Discard);
+    unwatch     1 Reads  NONE   => session(Unwatch);
+    watch      -2 Reads  ALL    => session(Watch);
+    eval       -3 Writes SCRIPT => script(Text);
+    evalsha    -3 Writes SCRIPT => script(Digest);
+    eval_ro    -3 Reads  SCRIPT => script(Text);
+    evalsha_ro -3 Reads  SCRIPT => script(Digest);
+    script     -2 Reads  NONE   => session(Scripts);
 };
 
 const CONNECTION: &[Command] = commands! {
-    Reads NONE (server::ping) ping -1, echo 2;
-    Reads NONE (server::select) select 2;
-    Reads NONE (server::time) time 1;
-    Reads NONE (session) hello -1, auth -2, quit -1, reset 1, client -2, command -1, config -2, info -1;
-    Reads NONE (session) wait 3, readonly 1, readwrite 1, function -2;
+    ping      -1 Reads NONE => server::ping();
+    echo       2 Reads NONE => server::ping();
+    select     2 Reads NONE => server::select(), database: Selects;
+    time       1 Reads NONE => server::time();
+    hello     -1 Reads NONE => session(Hello);
+    auth      -2 Reads NONE => session(Auth);
+    quit      -1 Reads NONE => session(Quit);
+    reset      1 Reads NONE => session(Reset);
+    client    -2 Reads NONE => session(Client);
+    command   -1 Reads NONE => session(Commands);
+    config    -2 Reads NONE => session(Config);
+    info      -1 Reads NONE => session(Info);
+    wait       3 Reads NONE => session(Wait);
+    readonly   1 Reads NONE => session(NoOp);
+    readwrite  1 Reads NONE => session(NoOp);
+    function  -2 Reads NONE => session(Functions);
 };
 
 /// All commands, by the names of their groups.

@@ -1,12 +1,14 @@
 //! What a connection gives the core to run.
 
 use std::cell::Cell;
+use std::ops::Range;
 use std::rc::Rc;
 
+use bytes::Bytes;
 use ramkeep_client::internal::Stamp;
 use ramkeep_wire::Micros;
 
-use crate::commands::{self, Command};
+use crate::commands::{self, Args, Command, DatabaseUse};
 use crate::data::{Place, Stop};
 use crate::limits::WORD_BYTES;
 use crate::protocol::{Reply, Request};
@@ -19,6 +21,13 @@ pub struct Step {
     /// Its words, the name first.
     pub request: Request,
 }
+
+/// A request that names no command, or has a wrong number of arguments.
+#[derive(Debug)]
+pub struct InvalidRequest(pub(super) Request);
+
+/// A request whose command was looked up. It waits for its turn in this form.
+pub type ParsedRequest = Result<Step, InvalidRequest>;
 
 /// A key, as `WATCH` has found it.
 pub type Watched = (Place, Stamp);
@@ -55,16 +64,33 @@ pub(super) struct SubmittedJob {
 /// The replies of a job, and the database that it has left selected. `None`: a watched key has changed.
 pub type Done = Option<(Vec<Reply>, u8)>;
 
+impl InvalidRequest {
+    /// The word that should have named a command.
+    pub fn first_word(&self) -> &Bytes {
+        &self.0[0]
+    }
+
+    /// The error that answers it. The text is made here, so it takes no memory while the request waits.
+    pub fn error(&self) -> Stop {
+        commands::refusal(&self.0)
+    }
+}
+
 impl Step {
     /// The step of a request.
     ///
     /// # Errors
-    /// Why it is no command, and the request.
-    pub fn of(request: Request) -> Result<Self, (Stop, Request)> {
-        match commands::of(&request) {
-            Ok(command) => Ok(Self { command, request }),
-            Err(stop) => Err((stop, request)),
+    /// If the request is invalid.
+    pub fn of(request: Request) -> ParsedRequest {
+        match commands::find(&request) {
+            Some(command) => Ok(Self { command, request }),
+            None => Err(InvalidRequest(request)),
         }
+    }
+
+    /// Its arguments.
+    pub fn args(&self) -> Args<'_> {
+        Args::new(self.command.name, &self.request)
     }
 
     /// Its memory.
@@ -82,12 +108,27 @@ impl AtomicJob {
     /// Whether it only walks through the keys of databases. That holds no key, and takes as long as they
     /// are large, so each of its round trips has a deadline of its own.
     pub(super) fn only_walks(&self) -> bool {
-        let walks = |name| matches!(name, "keys" | "dbsize" | "randomkey");
-        matches!((&self.steps[..], &self.watched[..]), ([step], []) if walks(step.command.name))
+        self.sole_database_use() == Some(DatabaseUse::Walks)
+    }
+
+    /// The databases that it flushes, if that is all it does.
+    pub(super) fn only_flushes(&self) -> Option<Range<u8>> {
+        match self.sole_database_use()? {
+            DatabaseUse::Flushes(scope) => Some(scope.databases(self.db)),
+            DatabaseUse::Selects | DatabaseUse::Walks => None,
+        }
+    }
+
+    /// What it does with whole databases, if it is a single command and watches no key.
+    fn sole_database_use(&self) -> Option<DatabaseUse> {
+        match &self.steps[..] {
+            [step] if self.watched.is_empty() => step.command.database,
+            _ => None,
+        }
     }
 
     /// The steps before its first `SELECT`.
     pub fn steps_in_db(&self) -> impl Iterator<Item = &Step> {
-        self.steps.iter().take_while(|step| step.command.name != "select")
+        self.steps.iter().take_while(|step| step.command.database != Some(DatabaseUse::Selects))
     }
 }

@@ -5,9 +5,8 @@ use ramkeep_client::{Error, Operation, Outcome, Reject, TableId};
 use ramkeep_wire::access::Rights;
 
 use super::databases::{new_object, stored};
-use super::host::wall_micros;
-use super::{CommandFault, FrontCore, FrontHost, User};
-use crate::commands::{Args, Command, SetOptions, increment_of, setex_deadline};
+use super::{CommandFault, FrontCore, FrontHost, Step, User};
+use crate::commands::{Args, NativeForm, SetOptions, read_deadline, read_increment};
 use crate::data::{KeyType, StoredValue, object_key};
 use crate::limits::SMALL_CHARGE;
 use crate::protocol::Reply;
@@ -23,60 +22,63 @@ enum NativeAction {
 
 /// An object's key, and what to do.
 #[derive(Debug)]
-pub(super) struct Native(Bytes, NativeAction);
+pub(super) struct NativeOperation {
+    key: Bytes,
+    action: NativeAction,
+}
 
-impl Native {
-    /// `None` for all other commands, and for wrong arguments.
-    pub(super) fn of(host: &impl FrontHost, command: &Command, request: &[Bytes]) -> Option<Self> {
-        let mut args = Args::new(command, request);
-        let whole = args;
-        let key = object_key(args.word().ok()?).ok()?;
-        let action = match args.name {
-            "get" => NativeAction::Get,
-            "del" | "unlink" if args.rest.is_empty() => NativeAction::Remove,
-            "incr" | "decr" | "incrby" | "decrby" => NativeAction::Add(increment_of(whole).ok()?.1),
-            "setex" | "psetex" => {
-                let expires = setex_deadline(&mut args, wall_micros(host) / 1_000).ok()?;
-                NativeAction::Set(
-                    StoredValue::string(args.word().ok()?, Some(expires)).ok()?,
-                    Reject::never(),
-                )
-            }
-            "set" => {
-                let value = args.word().ok()?;
-                let now = wall_micros(host) / 1_000;
-                let options = SetOptions::read(args, now).ok()?;
-                if options.gets
-                    || options.has_no_time
-                    || options.expires.is_some_and(|at| at <= now)
-                {
-                    return None;
-                }
-                let reject = match options.needs_key {
-                    None => Reject::never(),
-                    Some(true) => Reject::absent(),
-                    Some(false) => Reject::exists(),
-                };
-                NativeAction::Set(StoredValue::string(value, options.expires).ok()?, reject)
-            }
-            _ => return None,
+impl NativeAction {
+    /// The write of a `SET`, unless it needs the old value or the old deadline, or expires at once.
+    fn of_set(mut args: Args<'_>, now: i64) -> Option<Self> {
+        let value = args.word().ok()?;
+        let options = SetOptions::read(args, now).ok()?;
+        if options.gets || options.has_no_time || options.expires.is_some_and(|at| at <= now) {
+            return None;
+        }
+        let reject = match options.needs_key {
+            None => Reject::never(),
+            Some(true) => Reject::absent(),
+            Some(false) => Reject::exists(),
         };
-        Some(Self(key, action))
+        Some(Self::Set(StoredValue::string(value, options.expires).ok()?, reject))
+    }
+}
+
+impl NativeOperation {
+    /// The operation of a step. `None` if the step needs a transaction, or has wrong arguments.
+    /// `now` gives the milliseconds since 1970, and only writes call it.
+    pub(super) fn of(step: &Step, now: impl Fn() -> i64) -> Option<Self> {
+        let form = step.command.native?;
+        let mut args = step.args();
+        let key = object_key(args.word().ok()?).ok()?;
+        let action = match form {
+            NativeForm::Read => NativeAction::Get,
+            NativeForm::Remove if args.rest.is_empty() => NativeAction::Remove,
+            NativeForm::Remove => return None,
+            NativeForm::Increment(sign) => NativeAction::Add(read_increment(args, sign).ok()?),
+            NativeForm::Write => NativeAction::of_set(args, now())?,
+            NativeForm::WriteExpiring(unit) => {
+                let expires = read_deadline(&mut args, unit, now()).ok()?;
+                let object = StoredValue::string(args.word().ok()?, Some(expires)).ok()?;
+                NativeAction::Set(object, Reject::never())
+            }
+        };
+        Some(Self { key, action })
     }
 
     /// The key of its object.
     pub(super) fn key(&self) -> &Bytes {
-        &self.0
+        &self.key
     }
 
     /// Whether its reply may be as long as a string.
     pub(super) fn is_read(&self) -> bool {
-        matches!(self.1, NativeAction::Get)
+        matches!(self.action, NativeAction::Get)
     }
 
     /// The same as its command needs in a transaction.
     fn rights(&self) -> Rights {
-        match self.1 {
+        match self.action {
             NativeAction::Get => Rights::READ,
             NativeAction::Set(_, reject) if reject == Reject::never() => Rights::WRITE,
             _ => Rights::READ.with(Rights::WRITE),
@@ -84,8 +86,8 @@ impl Native {
     }
 
     fn operation(&self, host: &impl FrontHost, table: TableId) -> Operation<'_> {
-        let key = &self.0[..];
-        match self.1 {
+        let key = &self.key[..];
+        match self.action {
             NativeAction::Get => Operation::Read { table, key },
             NativeAction::Set(ref object, reject) => {
                 Operation::Put { table, key, object: new_object(host, object), reject }
@@ -117,9 +119,9 @@ impl<H: FrontHost> FrontCore<H> {
         &self,
         user: &User,
         db: u8,
-        all: &[Native],
+        all: &[NativeOperation],
     ) -> Vec<Option<Reply>> {
-        let rights = all.iter().map(Native::rights).fold(Rights::NONE, Rights::with);
+        let rights = all.iter().map(NativeOperation::rights).fold(Rights::NONE, Rights::with);
         match self.databases.open(user, db, rights).await {
             Ok(table) => {
                 let operation = |at: usize| all[at].operation(&*self.host, table.id);

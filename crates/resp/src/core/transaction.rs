@@ -16,7 +16,6 @@ use super::jobs::SubmittedJob;
 use super::tries::GROUP_REPLIES;
 use super::{AtomicJob, CommandFault, Done, FrontCore, FrontHost, Try, User, Watched};
 use crate::data::{Exceeded, Place, Stop, object_key};
-use crate::limits::DATABASES;
 use crate::protocol::Reply;
 
 /// A transaction that begins in time gets at least this part of the deadline, so that a job which has
@@ -25,15 +24,6 @@ const LEAST_SHARE: u32 = 10;
 
 /// The results of the first jobs, at least one.
 pub(super) type JobResults = Vec<Result<Done, CommandFault>>;
-
-/// The databases that a job flushes, if that is all it does.
-fn flushed_by(job: &AtomicJob) -> Option<std::ops::Range<u8>> {
-    match (&job.steps[..], &job.watched[..]) {
-        ([step], []) if step.command.name == "flushall" => Some(0..DATABASES),
-        ([step], []) if step.command.name == "flushdb" => Some(job.db..job.db + 1),
-        _ => None,
-    }
-}
 
 fn is_full(fault: &CommandFault) -> bool {
     matches!(fault, CommandFault::Cluster(Error::OutOfMemory | Error::QuotaExceeded))
@@ -72,7 +62,7 @@ impl<H: FrontHost> FrontCore<H> {
             Err(fault) => fault,
         };
         if let [SubmittedJob { job, .. }] = jobs
-            && let Some(databases) = flushed_by(job).filter(|_| is_too_large(&fault))
+            && let Some(databases) = job.only_flushes().filter(|_| is_too_large(&fault))
         {
             let flushed = self.flush(user, databases).await;
             return vec![flushed.map(|()| Some((vec![Reply::OK], job.db)))];

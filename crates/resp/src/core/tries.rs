@@ -120,14 +120,14 @@ impl<'a, H: FrontHost> Try<'a, H> {
         for Step { command, request } in &job.steps {
             let reply = match command.runner {
                 Runner::Data(_) => self.command(command, request).await?,
-                Runner::Script => {
+                Runner::Script(_) => {
                     if !replies.is_empty() {
                         self.check_rights().await?;
                     }
                     Box::pin(H::script(self, command, request)).await?
                 }
                 // The connection answers these after the commit.
-                Runner::Session => Reply::Null,
+                Runner::Session(_) => Reply::Null,
             };
             self.replied += reply.size();
             if self.replied > MAX_READ {

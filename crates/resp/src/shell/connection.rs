@@ -18,13 +18,13 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::session::RespSession;
-use crate::core::Caller;
+use crate::core::{Caller, ParsedRequest, Step};
 use crate::data::{Charge, WorkMemory};
 use crate::limits::{
     LOGIN_PATIENCE, MAX_FIRST_REQUEST, MAX_GROUP, MAX_REQUEST, MAX_UNREAD, PARTING_TIME,
     SMALL_CHARGE, UNREAD_PATIENCE,
 };
-use crate::protocol::{Protocol, Reply, Request, RequestParser};
+use crate::protocol::{Protocol, Reply, RequestParser};
 
 /// Bytes that are read at once, at least.
 const READ_BYTES: usize = 16 << 10;
@@ -85,7 +85,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
     ) -> io::Result<()> {
         let memory = &session.front.core.memory;
         let mut parser = RequestParser::default();
-        let mut requests = VecDeque::<Request>::new();
+        let mut requests = VecDeque::new();
         let mut deadline = Some(deadline);
         let mut broken = None;
         // The bytes of requests that it had after the last read.
@@ -100,7 +100,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
             };
             while broken.is_none() && requests.len() < most {
                 match parser.next(&mut self.input, bytes) {
-                    Ok(Some(request)) => requests.push_back(request),
+                    Ok(Some(request)) => requests.push_back(Step::of(request)),
                     Ok(None) => break,
                     Err(why) => broken = Some(why),
                 }
@@ -145,7 +145,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
     async fn answer_all(
         &mut self,
         session: &mut RespSession<'_>,
-        requests: &mut VecDeque<Request>,
+        requests: &mut VecDeque<ParsedRequest>,
         unsent: &mut Charge,
     ) -> io::Result<bool> {
         let front = session.front;
@@ -183,7 +183,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
     async fn answer(
         &mut self,
         session: &mut RespSession<'_>,
-        requests: &mut VecDeque<Request>,
+        requests: &mut VecDeque<ParsedRequest>,
         caller: &Caller,
     ) -> Option<Instant> {
         let mut answering = pin!(session.answer(requests, &mut self.output));

@@ -3,9 +3,11 @@
 use bytes::Bytes;
 
 use super::session::RespSession;
-use crate::commands::{self, Args, Command, KeyEffect, Keys, shown, wrong_arity};
-use crate::core::User;
-use crate::data::{Pattern, PatternSteps, Ran, Stop};
+use crate::commands::{
+    self, Args, Command, KeyEffect, Keys, SessionCommand, shown, wrong_subcommand,
+};
+use crate::core::{Step, User};
+use crate::data::{Pattern, PatternSteps, Ran};
 use crate::limits::{DATABASES, MAX_CONNECTIONS, MAX_REQUEST, WORD_BYTES};
 use crate::protocol::{Protocol, Reply};
 
@@ -16,19 +18,30 @@ const MAX_NAME: usize = 1_024;
 /// No description of a command takes more memory, and no reply of a command that only changes the connection.
 const SHORT_REPLY: usize = 768;
 
+/// What a client has said about itself.
+#[derive(Debug, Default)]
+pub(super) struct ClientNames {
+    pub(super) connection: String,
+    library: String,
+    library_version: String,
+}
+
 /// A bound of the memory of the reply to a command of the connection.
-pub(super) fn reply_bound(command: &Command, request: &[Bytes]) -> usize {
-    let mut args = Args::new(command, request);
-    let short_replies = match args.name {
-        "command" => match (args.option().as_deref(), args.rest.len()) {
+pub(super) fn reply_bound(command: SessionCommand, step: &Step) -> usize {
+    let mut args = step.args();
+    let short_replies = match command {
+        SessionCommand::Commands => match (args.option().as_deref(), args.rest.len()) {
             (None | Some("info" | "list"), 0) => commands::all().count(),
             (Some("info"), names) => names,
             _ => 0,
         },
-        "client" | "config" | "hello" | "info" => 3 + 3 * MAX_NAME / SHORT_REPLY,
+        SessionCommand::Client
+        | SessionCommand::Config
+        | SessionCommand::Hello
+        | SessionCommand::Info => 3 + 3 * MAX_NAME / SHORT_REPLY,
         _ => 0,
     };
-    let echoed = request.iter().map(|word| word.len() + 2 * WORD_BYTES);
+    let echoed = step.request.iter().map(|word| word.len() + 2 * WORD_BYTES);
     (short_replies + 1) * SHORT_REPLY + echoed.sum::<usize>()
 }
 
@@ -39,18 +52,6 @@ pub(super) fn checked_name(name: &[u8]) -> Ran<String> {
         }
         true => Ok(String::from_utf8_lossy(name).into_owned()),
         false => Err("Client names cannot contain spaces, newlines or special characters.".into()),
-    }
-}
-
-/// The error for a subcommand that is not among the `known`, or has a wrong number of arguments.
-pub(super) fn wrong_subcommand(name: &str, subcommand: &str, known: &str) -> Stop {
-    match known.split(' ').any(|one| one.eq_ignore_ascii_case(subcommand)) {
-        true => wrong_arity(&format!("{name}|{subcommand}")),
-        false => format!(
-            "unknown subcommand '{subcommand}'. Ramkeep's {} has only: {known}",
-            name.to_uppercase()
-        )
-        .into(),
     }
 }
 
@@ -79,7 +80,7 @@ fn describe(command: &Command) -> Reply {
     Reply::list(known.into_iter().chain(std::iter::repeat_n(Reply::Set(Vec::new()), 4)))
 }
 
-fn command(mut args: Args<'_>) -> Ran {
+pub(super) fn command(mut args: Args<'_>) -> Ran {
     let subcommand = args.option().unwrap_or_else(|| "info".to_owned());
     Ok(match (subcommand.as_str(), args.rest) {
         ("info", []) => Reply::list(commands::all().map(describe)),
@@ -92,9 +93,11 @@ fn command(mut args: Args<'_>) -> Ran {
         ("getkeys", request @ [_, ..]) => {
             let command =
                 commands::of(request).map_err(|_| "Invalid arguments specified for command")?;
-            let keys = Some(Vec::from_iter(command.keys_of(request).cloned()))
-                .filter(|keys| !keys.is_empty());
-            Reply::list(keys.ok_or("The command has no key arguments")?)
+            let keys = Vec::from_iter(command.keys_of(request).cloned());
+            if keys.is_empty() {
+                return Err("The command has no key arguments".into());
+            }
+            Reply::list(keys)
         }
         _ => {
             return Err(wrong_subcommand(args.name, &subcommand, "COUNT DOCS GETKEYS INFO LIST"));
@@ -110,7 +113,7 @@ fn is_of_layout(name: &Bytes) -> bool {
         .any(|front| name.starts_with(front.as_bytes()))
 }
 
-fn config(mut args: Args<'_>) -> Ran {
+pub(super) fn config(mut args: Args<'_>) -> Ran {
     let subcommand = args.option().unwrap_or_default();
     let settings = [
         ("appendonly", "no".to_owned()),
@@ -156,42 +159,38 @@ fn config(mut args: Args<'_>) -> Ran {
     }
 }
 
+/// Only `FUNCTION FLUSH` succeeds, and it finds nothing to remove.
+pub(super) fn function(mut args: Args<'_>) -> Ran {
+    if !args.takes("flush") {
+        return Err("Ramkeep does not support functions; use EVAL".into());
+    }
+    Ok(Reply::OK)
+}
+
 impl RespSession<'_> {
-    pub(super) fn introspect(&mut self, mut args: Args<'_>) -> Ran {
-        match args.name {
-            "client" => self.client(args),
-            "command" => command(args),
-            "config" => config(args),
-            "info" => Ok(self.info(args.rest)),
-            "wait" => {
-                args.integer()?;
-                let time =
-                    args.integer().map_err(|_| "timeout is not an integer or out of range")?;
-                (time >= 0)
-                    .then(|| i64::from(self.front.settings.replicas).into())
-                    .ok_or("timeout is negative".into())
-            }
-            // There are none to remove.
-            "function" => args
-                .takes("flush")
-                .then_some(Reply::OK)
-                .ok_or("Ramkeep does not support functions; use EVAL".into()),
-            _ => Ok(Reply::OK),
+    /// `WAIT` answers at once, because a write has all its copies before its reply.
+    pub(super) fn wait(&self, mut args: Args<'_>) -> Ran {
+        args.integer()?;
+        let timeout = args.integer().map_err(|_| "timeout is not an integer or out of range")?;
+        if timeout < 0 {
+            return Err("timeout is negative".into());
         }
+        Ok(i64::from(self.front.settings.replicas).into())
     }
 
-    fn client(&mut self, mut args: Args<'_>) -> Ran {
+    pub(super) fn client(&mut self, mut args: Args<'_>) -> Ran {
         let subcommand = args.option().unwrap_or_default();
         match (subcommand.as_str(), args.rest) {
             ("id", []) => return Ok(self.id.into()),
             ("getname", []) => {
-                return Ok(Some(self.names[0].clone()).filter(|name| !name.is_empty()).into());
+                let name = &self.names.connection;
+                return Ok(if name.is_empty() { Reply::Null } else { name.clone().into() });
             }
             ("info", []) => return Ok(Reply::Text(self.client_info())),
-            ("setname", [name]) => self.names[0] = checked_name(name)?,
+            ("setname", [name]) => self.names.connection = checked_name(name)?,
             ("setinfo", [_, value]) => match args.option().as_deref() {
-                Some("lib-name") => self.names[1] = checked_name(value)?,
-                Some("lib-ver") => self.names[2] = checked_name(value)?,
+                Some("lib-name") => self.names.library = checked_name(value)?,
+                Some("lib-ver") => self.names.library_version = checked_name(value)?,
                 _ => return Err("Unrecognized option".into()),
             },
             ("no-evict" | "no-touch", [_]) => {}
@@ -207,7 +206,8 @@ impl RespSession<'_> {
     }
 
     fn client_info(&self) -> String {
-        let Self { id, ends: [theirs, ours], names: [name, library, version], db, .. } = self;
+        let Self { id, ends: [theirs, ours], db, .. } = self;
+        let ClientNames { connection: name, library, library_version: version } = &self.names;
         let user = match &self.user {
             Some(User::Client(name) | User::Operator(name)) => name,
             _ => "default",
@@ -218,7 +218,7 @@ impl RespSession<'_> {
         )
     }
 
-    fn info(&self, wanted: &[Bytes]) -> Reply {
+    pub(super) fn info(&self, wanted: &[Bytes]) -> Reply {
         let report = self.front.settings.report.lock();
         let version = env!("CARGO_PKG_VERSION");
         let pid = std::process::id();

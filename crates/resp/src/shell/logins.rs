@@ -136,7 +136,7 @@ impl RespSession<'_> {
         }
         self.protocol = protocol;
         if let Some(name) = name {
-            self.names[0] = name;
+            self.names.connection = name;
         }
         Ok(Reply::fields([
             ("server", "redis".into()),

@@ -26,6 +26,7 @@ pub use self::host::ClientHost;
 use self::logins::Logins;
 use self::passwords::Passwords;
 pub use self::scripts::ScriptLimits;
+use crate::commands::CommandName;
 use crate::core::{FrontCore, FrontLimits};
 use crate::protocol::Reply;
 
@@ -100,11 +101,11 @@ impl Front {
     }
 
     /// Counts a reply in the metrics.
-    fn count(&self, name: &'static str, reply: &Reply, began: Instant) {
+    fn count(&self, name: CommandName, reply: &Reply, began: Instant) {
         let error = match reply {
             Reply::Error(text) => Some(&text[..]),
             _ => None,
         };
-        self.settings.report.lock().count(name, error, began.elapsed());
+        self.settings.report.lock().count(name.label(), error, began.elapsed());
     }
 }

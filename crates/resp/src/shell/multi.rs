@@ -12,7 +12,6 @@ use ramkeep_client::internal::Stamp;
 
 use super::introspection::reply_bound;
 use super::session::RespSession;
-use crate::commands::Runner;
 use crate::core::{AtomicJob, CommandFault, Step, Watched};
 use crate::data::{Charge, Place, Ran, Stop};
 use crate::limits::{MAX_MADE_REPLY, MAX_REQUEST, MAX_WATCHED, WORD_BYTES};
@@ -77,11 +76,14 @@ impl RespSession<'_> {
         self.watched.bytes + queued.bytes + queued.steps.len() * 4 * size_of::<Step>()
     }
 
-    /// Charges the replies to commands of the connection, before they run.
-    pub(super) fn charge_replies<'s>(&self, steps: impl Iterator<Item = &'s Step>) -> Ran<Charge> {
+    /// Charges the replies to those steps that are commands of the connection, before they run.
+    pub(super) fn charge_replies(&self, steps: &[Step]) -> Ran<Charge> {
         let mut bytes = 0;
         for step in steps {
-            bytes += reply_bound(step.command, &step.request);
+            let Some(command) = step.command.in_session() else {
+                continue;
+            };
+            bytes += reply_bound(command, step);
             if bytes > MAX_MADE_REPLY {
                 return Err(format!(
                     "the replies to COMMAND and the other commands of the connection have at most \
@@ -95,7 +97,28 @@ impl RespSession<'_> {
         Ok(charge)
     }
 
+    pub(super) fn multi(&mut self) -> Ran {
+        if self.queued.is_some() {
+            return Err("MULTI calls can not be nested".into());
+        }
+        self.queued = Some(Queued::default());
+        Ok(Reply::OK)
+    }
+
+    pub(super) fn discard(&mut self) -> Ran {
+        self.queued.take().ok_or("DISCARD without MULTI")?;
+        Ok(self.unwatch())
+    }
+
+    pub(super) fn unwatch(&mut self) -> Reply {
+        self.watched = WatchedKeys::default();
+        Reply::OK
+    }
+
     pub(super) async fn watch(&mut self, keys: &[Bytes]) -> Ran {
+        if self.queued.is_some() {
+            return Err("WATCH inside MULTI is not allowed".into());
+        }
         if self.watched.keys.len() + keys.len() > MAX_WATCHED {
             return Err(format!("a connection watches at most {MAX_WATCHED} keys").into());
         }
@@ -112,18 +135,20 @@ impl RespSession<'_> {
 
     pub(super) async fn exec(&mut self) -> Ran {
         let began = Instant::now();
-        let queued = self.queued.take().unwrap_or_default();
+        let queued = self.queued.take().ok_or("EXEC without MULTI")?;
         let watched = Vec::from_iter(std::mem::take(&mut self.watched).keys);
         if queued.has_failed {
             return Err(Stop::Error(
                 "EXECABORT Transaction discarded because of previous errors.".to_owned(),
             ));
         }
-        let is_own = |step: &Step| matches!(step.command.runner, Runner::Session);
-        let _charge = self.charge_replies(queued.steps.iter().filter(|step| is_own(step)))?;
-        let own = queued.steps.iter().enumerate();
-        let own = own.filter(|(_, step)| is_own(step));
-        let own = Vec::from_iter(own.map(|(at, step)| (at, step.clone())));
+        let _charge = self.charge_replies(&queued.steps)?;
+        let mut own = Vec::new();
+        for (at, step) in queued.steps.iter().enumerate() {
+            if let Some(command) = step.command.in_session() {
+                own.push((at, command, step.clone()));
+            }
+        }
         let job = AtomicJob { db: self.db, steps: queued.steps, watched };
         let user = self.user.as_ref().expect("only logins run without a user");
         let (mut results, _) = self.front.core.submit(user, &self.caller, vec![job]).await;
@@ -133,11 +158,10 @@ impl RespSession<'_> {
         };
         self.db = db;
         let deadline = self.front.settings.limits.deadline;
-        for (at, step) in own {
-            let is_costly = matches!(step.command.name, "auth" | "hello" | "script");
-            replies[at] = match is_costly && began.elapsed() > deadline {
+        for (at, command, step) in own {
+            replies[at] = match command.is_costly() && began.elapsed() > deadline {
                 true => CommandFault::Late(deadline).into(),
-                false => self.run_own(&step).await.unwrap_or_else(Reply::from),
+                false => self.run_own(command, &step).await.unwrap_or_else(Reply::from),
             };
             tokio::task::coop::consume_budget().await;
         }

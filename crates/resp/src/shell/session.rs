@@ -3,16 +3,16 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::slice;
 use std::time::Instant;
 
-use bytes::Bytes;
-
 use super::Front;
+use super::introspection::{self, ClientNames};
 use super::multi::{Queued, WatchedKeys};
-use crate::commands::{Args, Runner};
-use crate::core::{Caller, Pipeline, Step, User};
-use crate::data::{Ran, Stop};
-use crate::protocol::{Protocol, Reply, Request};
+use crate::commands::{CommandName, SessionCommand};
+use crate::core::{Caller, InvalidRequest, ParsedRequest, Pipeline, Step, User};
+use crate::data::Ran;
+use crate::protocol::{Protocol, Reply};
 
 /// See the module.
 pub(super) struct RespSession<'f> {
@@ -26,8 +26,7 @@ pub(super) struct RespSession<'f> {
     pub(super) visitor: Option<User>,
     pub(super) db: u8,
     pub(super) protocol: Protocol,
-    /// Its name, and the name and version of its library.
-    pub(super) names: [String; 3],
+    pub(super) names: ClientNames,
     pub(super) is_closing: bool,
     pub(super) caller: Rc<Caller>,
     pub(super) queued: Option<Queued>,
@@ -49,7 +48,7 @@ impl<'f> RespSession<'f> {
             visitor,
             db: 0,
             protocol: Protocol::Resp2,
-            names: Default::default(),
+            names: ClientNames::default(),
             is_closing: false,
             queued: None,
             watched: WatchedKeys::default(),
@@ -58,63 +57,80 @@ impl<'f> RespSession<'f> {
     }
 
     /// Answers the first request, and perhaps some that follow it.
-    pub(super) async fn answer(&mut self, requests: &mut VecDeque<Request>, out: &mut Vec<u8>) {
-        let Some(request) = requests.pop_front() else {
+    pub(super) async fn answer(
+        &mut self,
+        requests: &mut VecDeque<ParsedRequest>,
+        out: &mut Vec<u8>,
+    ) {
+        let Some(parsed) = requests.pop_front() else {
             return;
         };
         let began = Instant::now();
-        let step = match Step::of(request) {
+        let step = match parsed {
             Ok(step) => step,
-            Err((stop, request)) => return self.refuse(stop, &request, (began, out)),
+            Err(invalid) => return self.refuse(&invalid, began, out),
         };
         let name = step.command.name;
-        let is_first = matches!(step.command.name, "auth" | "hello" | "quit" | "reset");
-        let reply = match (&self.user, &mut self.queued) {
-            (None, _) if !is_first => Reply::Error("NOAUTH Authentication required.".to_owned()),
-            (Some(user), _) if !is_first && self.front.core.databases.blocks(user) => {
-                self.is_closing = true;
-                Reply::Error("NOPERM this user is blocked".to_owned())
-            }
-            (_, Some(queued))
-                if !matches!(name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset") =>
-            {
-                queued.push(step)
-            }
-            (Some(_), None) if !matches!(step.command.runner, Runner::Session) => {
-                return self.run_pipeline(step, requests, (began, out)).await;
-            }
-            _ => match self.charge_replies([&step].into_iter()) {
-                Ok(_charge) => Box::pin(self.run_own(&step)).await.unwrap_or_else(Reply::from),
+        let own = step.command.in_session();
+        let reply = if !own.is_some_and(SessionCommand::is_open_to_all)
+            && let Err(refusal) = self.check_user()
+        {
+            refusal
+        } else if !own.is_some_and(SessionCommand::skips_queue)
+            && let Some(queued) = &mut self.queued
+        {
+            queued.push(step)
+        } else if let Some(command) = own {
+            match self.charge_replies(slice::from_ref(&step)) {
+                Ok(_charge) => {
+                    Box::pin(self.run_own(command, &step)).await.unwrap_or_else(Reply::from)
+                }
                 Err(stop) => stop.into(),
-            },
+            }
+        } else {
+            return self.run_pipeline(step, requests, began, out).await;
         };
-        self.reply(name, &reply, (began, out));
+        self.reply(name, &reply, began, out);
     }
 
-    fn reply(&self, name: &'static str, reply: &Reply, (began, out): (Instant, &mut Vec<u8>)) {
+    /// Checks that the client has logged in. If its user is blocked, the connection will close.
+    fn check_user(&mut self) -> Result<(), Reply> {
+        let Some(user) = &self.user else {
+            return Err(Reply::Error("NOAUTH Authentication required.".to_owned()));
+        };
+        if self.front.core.databases.blocks(user) {
+            self.is_closing = true;
+            return Err(Reply::Error("NOPERM this user is blocked".to_owned()));
+        }
+        Ok(())
+    }
+
+    fn reply(&self, name: CommandName, reply: &Reply, began: Instant, out: &mut Vec<u8>) {
         self.front.count(name, reply, began);
         reply.write(self.protocol, out);
     }
 
     /// Answers a request that is no command.
-    fn refuse(&mut self, stop: Stop, request: &[Bytes], to: (Instant, &mut Vec<u8>)) {
+    fn refuse(&mut self, request: &InvalidRequest, began: Instant, out: &mut Vec<u8>) {
+        let word = request.first_word();
         // A page in a browser can post to this port, as the user who runs the browser.
-        if ["post", "host:"].iter().any(|word| request[0].eq_ignore_ascii_case(word.as_bytes())) {
+        if word.eq_ignore_ascii_case(b"post") || word.eq_ignore_ascii_case(b"host:") {
             self.front.logins.warn(self.ends[0], "it has sent HTTP");
             self.is_closing = true;
         }
         if let Some(queued) = &mut self.queued {
             queued.fail();
         }
-        self.reply("unknown", &stop.into(), to);
+        self.reply(CommandName::UNKNOWN, &request.error().into(), began, out);
     }
 
     /// Runs a command on data, with those behind it where that is faster.
     async fn run_pipeline(
         &mut self,
         first: Step,
-        requests: &mut VecDeque<Request>,
-        (began, out): (Instant, &mut Vec<u8>),
+        requests: &mut VecDeque<ParsedRequest>,
+        began: Instant,
+        out: &mut Vec<u8>,
     ) {
         let front = self.front;
         let protocol = self.protocol;
@@ -129,36 +145,41 @@ impl<'f> RespSession<'f> {
                 reply.write(protocol, out);
             },
         };
-        pipeline.run(first, requests).await;
+        pipeline.run_group(first, requests).await;
     }
 
     /// Runs a command of the connection.
-    pub(super) async fn run_own(&mut self, step: &Step) -> Ran {
-        let args = Args::new(step.command, &step.request);
-        let is_queueing = self.queued.is_some();
-        match args.name {
-            "multi" if is_queueing => return Err("MULTI calls can not be nested".into()),
-            "watch" if is_queueing => return Err("WATCH inside MULTI is not allowed".into()),
-            "exec" | "discard" if !is_queueing => {
-                return Err(format!("{} without MULTI", args.name.to_uppercase()).into());
-            }
-            "multi" => self.queued = Some(Queued::default()),
-            "discard" | "unwatch" => (self.queued, self.watched) = Default::default(),
-            "watch" => return self.watch(args.rest).await,
-            "exec" => return Box::pin(self.exec()).await,
-            "quit" => self.is_closing = true,
-            "reset" => {
-                *self = Self {
-                    caller: self.caller.clone(),
-                    ..Self::new(self.front, self.id, self.ends, self.visitor.take())
-                };
-                return Ok(Reply::Status("RESET".into()));
-            }
-            "auth" => self.auth(args).await?,
-            "hello" => return self.hello(args).await,
-            "script" => return self.front.core.host.scripts.command(args),
-            _ => return self.introspect(args),
+    pub(super) async fn run_own(&mut self, command: SessionCommand, step: &Step) -> Ran {
+        let args = step.args();
+        match command {
+            SessionCommand::Multi => self.multi(),
+            SessionCommand::Exec => Box::pin(self.exec()).await,
+            SessionCommand::Discard => self.discard(),
+            SessionCommand::Watch => self.watch(args.rest).await,
+            SessionCommand::Unwatch => Ok(self.unwatch()),
+            SessionCommand::Scripts => self.front.core.host.scripts.command(args),
+            SessionCommand::Hello => self.hello(args).await,
+            SessionCommand::Auth => self.auth(args).await.map(|()| Reply::OK),
+            SessionCommand::Quit => Ok(self.quit()),
+            SessionCommand::Reset => Ok(self.reset()),
+            SessionCommand::Client => self.client(args),
+            SessionCommand::Commands => introspection::command(args),
+            SessionCommand::Config => introspection::config(args),
+            SessionCommand::Info => Ok(self.info(args.rest)),
+            SessionCommand::Wait => self.wait(args),
+            SessionCommand::Functions => introspection::function(args),
+            SessionCommand::NoOp => Ok(Reply::OK),
         }
-        Ok(Reply::OK)
+    }
+
+    fn quit(&mut self) -> Reply {
+        self.is_closing = true;
+        Reply::OK
+    }
+
+    fn reset(&mut self) -> Reply {
+        let fresh = Self::new(self.front, self.id, self.ends, self.visitor.take());
+        *self = Self { caller: self.caller.clone(), ..fresh };
+        Reply::Status("RESET".into())
     }
 }

@@ -35,7 +35,10 @@ fn every_command_on_data_has_a_shape() {
         names.split('|')
     });
     let on_data = commands::all().filter(|one| matches!(one.runner, Runner::Data(_)));
-    assert_eq!(BTreeSet::from_iter(names), BTreeSet::from_iter(on_data.map(|one| one.name)));
+    assert_eq!(
+        BTreeSet::from_iter(names),
+        BTreeSet::from_iter(on_data.map(|one| one.name.label()))
+    );
 }
 
 #[test]

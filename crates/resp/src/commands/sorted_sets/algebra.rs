@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{fill, reply, score_of, sortable};
+use super::{Destination, fill, reply, score_of, sortable};
 use crate::commands::Args;
 use crate::commands::args::SYNTAX;
 use crate::commands::combining::{Combination, Sources};
@@ -31,9 +31,13 @@ fn or_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score + 0.0 }
 }
 
-pub(in crate::commands) fn combine(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let target = args.name.ends_with("store").then(|| args.word()).transpose()?;
-    let combination = Combination::of_command(args.name);
+pub(in crate::commands) fn combine(
+    keyspace: &mut Keyspace,
+    mut args: Args<'_>,
+    combination: Combination,
+    destination: Destination,
+) -> Ran {
+    let target = destination.read_key(&mut args)?;
     let sources = sources(keyspace, &mut args)?;
     let sum = |one, other| or_zero(one + other);
     let mut weights = vec![1.0; sources.count()];

@@ -12,13 +12,37 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::Args;
-use super::args::SYNTAX;
-use super::members::open;
+use super::args::{MultiPop, SYNTAX};
 use crate::data::{BY_SCORE, Collection, Entry, KeyType, Keyspace, Ran, SCORE_END, each};
 use crate::protocol::Reply;
 
 /// A member and its score.
 pub(super) type Scored = (Bytes, f64);
+
+/// The order in which a command counts or takes members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ScoreOrder {
+    LowestFirst,
+    HighestFirst,
+}
+
+/// Where a command puts the members that it has found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Destination {
+    ToReply,
+    /// They become a sorted set, whose key is the first argument.
+    ToKey,
+}
+
+impl Destination {
+    /// Takes the key of the result, if the command has one.
+    fn read_key<'r>(self, args: &mut Args<'r>) -> Ran<Option<&'r Bytes>> {
+        match self {
+            Self::ToReply => Ok(None),
+            Self::ToKey => args.word().map(Some),
+        }
+    }
+}
 
 /// A number whose order is that of the score.
 fn sortable(score: f64) -> u64 {
@@ -85,11 +109,8 @@ fn set_score(
     member: &[u8],
     score: Option<f64>,
 ) -> Ran<bool> {
-    let old = set.set(
-        keyspace,
-        member,
-        score.map(|score| sortable(score).to_be_bytes().to_vec().into()),
-    )?;
+    let value = score.map(|score| sortable(score).to_be_bytes().to_vec().into());
+    let old = set.set(keyspace, member, value)?;
     if let Some(old) = &old {
         set.set_entry(keyspace, by_score(sortable(score_of(old)), member), None)?;
     }
@@ -131,74 +152,125 @@ fn reply(members: Vec<Scored>, has_scores: bool) -> Reply {
     }
 }
 
-/// The options of `ZADD`: NX, XX, GT, LT, CH and INCR.
-fn add_options(args: &mut Args<'_>) -> Ran<[bool; 6]> {
-    let mut given = [false, false, false, false, false, args.name == "zincrby"];
-    while let Some(at) = ["nx", "xx", "gt", "lt", "ch", "incr"]
-        .iter()
-        .position(|one| args.name == "zadd" && args.takes(one))
-    {
-        given[at] = true;
-    }
-    let [nx, xx, gt, lt, _, adds] = given;
-    Err(match args.rest.len() {
-        len if len == 0 || len % 2 == 1 => SYNTAX,
-        _ if nx && xx => "XX and NX options at the same time are not compatible",
-        _ if (nx && (gt || lt)) || (gt && lt) => {
-            "GT, LT, and/or NX options at the same time are not compatible"
-        }
-        3.. if adds => "INCR option supports a single increment-element pair",
-        _ => return Ok(given),
-    }
-    .into())
+/// The options of `ZADD`.
+#[derive(Clone, Copy, Debug, Default)]
+struct AddOptions {
+    only_new: bool,
+    only_existing: bool,
+    only_greater: bool,
+    only_less: bool,
+    /// Whether the reply counts changed members beside new ones.
+    counts_changes: bool,
+    /// Whether the score is added to the member's old one.
+    increments: bool,
 }
 
-/// Also `ZINCRBY`.
+impl AddOptions {
+    fn read(args: &mut Args<'_>) -> Self {
+        let mut options = Self::default();
+        loop {
+            if args.takes("nx") {
+                options.only_new = true;
+            } else if args.takes("xx") {
+                options.only_existing = true;
+            } else if args.takes("gt") {
+                options.only_greater = true;
+            } else if args.takes("lt") {
+                options.only_less = true;
+            } else if args.takes("ch") {
+                options.counts_changes = true;
+            } else if args.takes("incr") {
+                options.increments = true;
+            } else {
+                return options;
+            }
+        }
+    }
+
+    /// Checks that the options fit each other, and the number of `words` that follow them.
+    fn check(self, words: usize) -> Ran<()> {
+        if words == 0 || words % 2 == 1 {
+            return Err(SYNTAX.into());
+        }
+        if self.only_new && self.only_existing {
+            return Err("XX and NX options at the same time are not compatible".into());
+        }
+        let compares = self.only_greater || self.only_less;
+        if (self.only_new && compares) || (self.only_greater && self.only_less) {
+            return Err("GT, LT, and/or NX options at the same time are not compatible".into());
+        }
+        if self.increments && words > 2 {
+            return Err("INCR option supports a single increment-element pair".into());
+        }
+        Ok(())
+    }
+}
+
 pub(super) fn zadd(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let key = args.word()?;
-    let [nx, xx, gt, lt, counts_changes, adds] = add_options(&mut args)?;
+    let options = AddOptions::read(&mut args);
+    options.check(args.rest.len())?;
+    add(keyspace, key, args, options)
+}
+
+pub(super) fn zincrby(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+    let key = args.word()?;
+    add(keyspace, key, args, AddOptions { increments: true, ..AddOptions::default() })
+}
+
+/// Adds or changes members. `args` has pairs of a score and a member.
+fn add(keyspace: &mut Keyspace, key: &Bytes, mut args: Args<'_>, options: AddOptions) -> Ran {
     let pairs = each(0..args.rest.len() / 2, |_| Ok((args.float()?, args.word()?)))?;
     let mut set = Collection::open(keyspace, key, KeyType::SortedSet)?;
-    prepare(
-        keyspace,
-        &mut set,
-        pairs.iter().map(|(score, member)| (*member, (!adds).then_some(*score))),
-    )?;
+    let new_scores =
+        pairs.iter().map(|(score, member)| (*member, (!options.increments).then_some(*score)));
+    prepare(keyspace, &mut set, new_scores)?;
     let mut count = 0_u64;
     let mut last = None;
     for (score, member) in pairs {
         let old = set.get(keyspace, member)?.map(|old| score_of(&old));
-        let new = score + old.filter(|_| adds).unwrap_or(0.0);
+        let new = score + old.filter(|_| options.increments).unwrap_or(0.0);
         match old {
-            Some(_) if nx => continue,
-            None if xx => continue,
+            Some(_) if options.only_new => continue,
+            None if options.only_existing => continue,
             _ if new.is_nan() => return Err("resulting score is not a number (NaN)".into()),
-            Some(old) if (gt && new <= old) || (lt && new >= old) => continue,
+            Some(old) if options.only_greater && new <= old => continue,
+            Some(old) if options.only_less && new >= old => continue,
             _ => last = Some(new),
         }
         if old != Some(new) {
             set_score(keyspace, &mut set, member, Some(new))?;
-            count += u64::from(old.is_none() || counts_changes);
+            count += u64::from(old.is_none() || options.counts_changes);
         }
     }
-    set.save(keyspace).map(|()| if adds { last.into() } else { count.into() })
+    set.save(keyspace).map(|()| if options.increments { last.into() } else { count.into() })
 }
 
 pub(super) fn zrem(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let mut set = open(keyspace, &mut args)?;
+    let mut set = Collection::open(keyspace, args.word()?, KeyType::SortedSet)?;
     let removed = remove_all(keyspace, &mut set, args.rest.iter())?;
     set.save(keyspace).map(|()| removed.into())
 }
 
-/// Also `ZMSCORE`.
-pub(super) fn zscore(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let found = open(keyspace, &mut args)?.get_all(keyspace, args.rest)?;
-    let mut scores = found.into_iter().map(|value| value.map(|value| score_of(&value)));
-    Ok(if args.name == "zmscore" { Reply::list(scores) } else { scores.next().flatten().into() })
+/// The scores of the members that a request names.
+fn named_scores(
+    keyspace: &mut Keyspace,
+    mut args: Args<'_>,
+) -> Ran<impl Iterator<Item = Option<f64>> + use<>> {
+    let mut set = Collection::open(keyspace, args.word()?, KeyType::SortedSet)?;
+    let found = set.get_all(keyspace, args.rest)?;
+    Ok(found.into_iter().map(|value| value.map(|value| score_of(&value))))
 }
 
-/// Also `ZREVRANK`.
-pub(super) fn zrank(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn zscore(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+    Ok(named_scores(keyspace, args)?.next().flatten().into())
+}
+
+pub(super) fn zmscore(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+    Ok(Reply::list(named_scores(keyspace, args)?))
+}
+
+pub(super) fn zrank(keyspace: &mut Keyspace, mut args: Args<'_>, order: ScoreOrder) -> Ran {
     let key = args.word()?;
     let member = args.word()?;
     let has_score = args.takes("withscore");
@@ -208,7 +280,10 @@ pub(super) fn zrank(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
         return Ok(if has_score { Reply::NullArray } else { Reply::Null });
     };
     let rank = rank_of(keyspace, &mut set, sortable(score), member)?;
-    let rank = if args.name == "zrank" { rank } else { set.len().saturating_sub(rank + 1) };
+    let rank = match order {
+        ScoreOrder::LowestFirst => rank,
+        ScoreOrder::HighestFirst => set.len().saturating_sub(rank + 1),
+    };
     Ok(if has_score { Reply::Array(vec![rank.into(), score.into()]) } else { rank.into() })
 }
 
@@ -216,28 +291,28 @@ pub(super) fn zrank(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 fn pop_from(
     keyspace: &mut Keyspace,
     mut set: Collection,
-    is_max: bool,
+    order: ScoreOrder,
     count: u64,
 ) -> Ran<Vec<Scored>> {
     let len = set.len();
-    let mut taken = between(
-        keyspace,
-        &mut set,
-        if is_max { len.saturating_sub(count)..len } else { 0..count },
-    )?;
-    if is_max {
+    let ranks = match order {
+        ScoreOrder::LowestFirst => 0..count,
+        ScoreOrder::HighestFirst => len.saturating_sub(count)..len,
+    };
+    let mut taken = between(keyspace, &mut set, ranks)?;
+    if order == ScoreOrder::HighestFirst {
         taken.reverse();
     }
     remove_all(keyspace, &mut set, taken.iter().map(|(member, _)| member))?;
     set.save(keyspace).map(|()| taken)
 }
 
-pub(super) fn zpop(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    Args { rest: args.rest.get(2..).unwrap_or_default(), ..args }.end()?;
+pub(super) fn zpop(keyspace: &mut Keyspace, mut args: Args<'_>, order: ScoreOrder) -> Ran {
+    args.at_most(2)?;
     let key = args.word()?;
     let count = args.last_count()?;
     let set = Collection::open(keyspace, key, KeyType::SortedSet)?;
-    let taken = pop_from(keyspace, set, args.name == "zpopmax", count.unwrap_or(1))?;
+    let taken = pop_from(keyspace, set, order, count.unwrap_or(1))?;
     Ok(match count {
         Some(_) => reply(taken, true),
         None => Reply::Array(
@@ -247,11 +322,12 @@ pub(super) fn zpop(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 }
 
 pub(super) fn zmpop(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
-    let (keys, is_max, count) = args.multi_pop(["min", "max"])?;
+    let ends = [("min", ScoreOrder::LowestFirst), ("max", ScoreOrder::HighestFirst)];
+    let MultiPop { keys, end, count } = args.multi_pop(&ends)?;
     for key in keys {
         let set = Collection::open(keyspace, key, KeyType::SortedSet)?;
         if set.len() > 0 {
-            let taken = pop_from(keyspace, set, is_max, count)?.into_iter();
+            let taken = pop_from(keyspace, set, end, count)?.into_iter();
             let pairs =
                 taken.map(|(member, score)| Reply::Array(vec![member.into(), score.into()]));
             return Ok(Reply::list([key.clone().into(), Reply::list(pairs)]));

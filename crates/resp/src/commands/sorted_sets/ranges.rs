@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::{between, fill, rank_of, remove_all, reply, sortable};
+use super::{Destination, ScoreOrder, between, fill, rank_of, remove_all, reply, sortable};
 use crate::commands::Args;
 use crate::commands::args::{NOT_AN_INTEGER, SYNTAX, ranks};
 use crate::data::{Collection, KeyType, Keyspace, Ran, each};
@@ -12,7 +12,7 @@ use crate::protocol::numbers::{float, integer};
 
 /// What the bounds of a range are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum By {
+pub(in crate::commands) enum RangeBy {
     Rank,
     Score,
     Name,
@@ -27,16 +27,8 @@ enum MemberInterval {
     Names([Option<Vec<u8>>; 2]),
 }
 
-impl By {
-    fn of_command(name: &str) -> Self {
-        match name {
-            _ if name.contains("lex") => Self::Name,
-            _ if name.contains("score") || name == "zcount" => Self::Score,
-            _ => Self::Rank,
-        }
-    }
-
-    fn interval(self, [min, max]: [&Bytes; 2]) -> Ran<MemberInterval> {
+impl RangeBy {
+    fn interval(self, min: &Bytes, max: &Bytes) -> Ran<MemberInterval> {
         let rank = |text: &[u8]| integer(text).ok_or(NOT_AN_INTEGER);
         let score = |text: &[u8], is_max: bool| {
             let open = text.strip_prefix(b"(");
@@ -97,20 +89,24 @@ impl MemberInterval {
 }
 
 /// The set and the range that a command's three arguments name.
-fn named(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran<(Collection, Range<u64>)> {
+fn named(
+    keyspace: &mut Keyspace,
+    mut args: Args<'_>,
+    by: RangeBy,
+) -> Ran<(Collection, Range<u64>)> {
     let key = args.word()?;
-    let interval = By::of_command(args.name).interval([args.word()?, args.word()?])?;
+    let interval = by.interval(args.word()?, args.word()?)?;
     let mut set = Collection::open(keyspace, key, KeyType::SortedSet)?;
     interval.find(keyspace, &mut set).map(|ranks| (set, ranks))
 }
 
-/// Also `ZLEXCOUNT`.
-pub(in crate::commands) fn zcount(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
-    named(keyspace, args).map(|(_, ranks)| (ranks.end - ranks.start).into())
+pub(in crate::commands) fn zcount(keyspace: &mut Keyspace, args: Args<'_>, by: RangeBy) -> Ran {
+    let (_, ranks) = named(keyspace, args, by)?;
+    Ok((ranks.end - ranks.start).into())
 }
 
-pub(in crate::commands) fn zremrange(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
-    let (mut set, ranks) = named(keyspace, args)?;
+pub(in crate::commands) fn zremrange(keyspace: &mut Keyspace, args: Args<'_>, by: RangeBy) -> Ran {
+    let (mut set, ranks) = named(keyspace, args, by)?;
     let len = set.len();
     let count = ranks.end - ranks.start;
     if count == len || (count > len / 2 && !keyspace.is_frugal) {
@@ -126,61 +122,90 @@ pub(in crate::commands) fn zremrange(keyspace: &mut Keyspace, args: Args<'_>) ->
     Ok(count.into())
 }
 
-/// `ZRANGE`, its older forms, and `ZRANGESTORE`.
-pub(in crate::commands) fn zrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
-    let target = (args.name == "zrangestore").then(|| args.word()).transpose()?;
-    let key = args.word()?;
-    let mut bounds = [args.word()?, args.word()?];
-    let is_general = matches!(args.name, "zrange" | "zrangestore");
-    let mut by = By::of_command(args.name);
-    let mut is_reversed = args.name.starts_with("zrev");
-    let mut has_scores = false;
-    let mut offset = 0;
-    let mut count = -1;
-    while let Some(option) = args.option() {
-        match option.as_str() {
-            "withscores" if target.is_none() => has_scores = true,
-            "limit" if args.rest.len() >= 2 => {
-                offset = args.integer()?;
-                count = args.integer()?;
+/// Who chooses the kind of bounds and the order of a range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::commands) enum RangeForm {
+    /// The request does, with `BYSCORE`, `BYLEX` and `REV`.
+    General,
+    /// The command does, and refuses those options.
+    Fixed(RangeBy, ScoreOrder),
+}
+
+/// The options of `ZRANGE` and its older forms.
+struct RangeOptions {
+    by: RangeBy,
+    is_reversed: bool,
+    has_scores: bool,
+    offset: i64,
+    count: i64,
+}
+
+impl RangeOptions {
+    fn read(mut args: Args<'_>, form: RangeForm, destination: Destination) -> Ran<Self> {
+        const NO_LIMIT: &str =
+            "syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX";
+        const NO_SCORES: &str = "syntax error, WITHSCORES not supported in combination with BYLEX";
+        let mut options =
+            Self { by: RangeBy::Rank, is_reversed: false, has_scores: false, offset: 0, count: -1 };
+        if let RangeForm::Fixed(by, order) = form {
+            options.by = by;
+            options.is_reversed = order == ScoreOrder::HighestFirst;
+        }
+        let is_general = form == RangeForm::General;
+        while let Some(option) = args.option() {
+            match option.as_str() {
+                "withscores" if destination == Destination::ToReply => options.has_scores = true,
+                "limit" if args.rest.len() >= 2 => {
+                    options.offset = args.integer()?;
+                    options.count = args.integer()?;
+                }
+                "rev" if is_general && !options.is_reversed => options.is_reversed = true,
+                "byscore" if is_general && options.by == RangeBy::Rank => {
+                    options.by = RangeBy::Score
+                }
+                "bylex" if is_general && options.by == RangeBy::Rank => options.by = RangeBy::Name,
+                _ => return Err(SYNTAX.into()),
             }
-            "rev" if is_general && !is_reversed => is_reversed = true,
-            "byscore" if is_general && by == By::Rank => by = By::Score,
-            "bylex" if is_general && by == By::Rank => by = By::Name,
-            _ => return Err(SYNTAX.into()),
+        }
+        match options.by {
+            RangeBy::Rank if options.count != -1 => Err(NO_LIMIT.into()),
+            RangeBy::Name if options.has_scores => Err(NO_SCORES.into()),
+            RangeBy::Rank => Ok(Self { offset: 0, ..options }),
+            RangeBy::Score | RangeBy::Name => Ok(options),
         }
     }
-    match by {
-        By::Rank if count != -1 => {
-            return Err(
-                "syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX"
-                    .into(),
-            );
-        }
-        By::Name if has_scores => {
-            return Err("syntax error, WITHSCORES not supported in combination with BYLEX".into());
-        }
-        By::Rank => offset = 0,
-        _ if is_reversed => bounds.reverse(),
-        _ => {}
-    }
-    let interval = by.interval(bounds)?;
+}
+
+/// `ZRANGE`, its older forms, and `ZRANGESTORE`.
+pub(in crate::commands) fn zrange(
+    keyspace: &mut Keyspace,
+    mut args: Args<'_>,
+    form: RangeForm,
+    destination: Destination,
+) -> Ran {
+    let target = destination.read_key(&mut args)?;
+    let key = args.word()?;
+    let start = args.word()?;
+    let stop = args.word()?;
+    let RangeOptions { by, is_reversed, has_scores, offset, count } =
+        RangeOptions::read(args, form, destination)?;
+    let interval = match by {
+        RangeBy::Score | RangeBy::Name if is_reversed => by.interval(stop, start)?,
+        _ => by.interval(start, stop)?,
+    };
     let mut set = Collection::open(keyspace, key, KeyType::SortedSet)?;
     let len = set.len();
     let mut all = interval.find(keyspace, &mut set)?;
     let mirrored = |ranks: Range<u64>| {
         if is_reversed { len - ranks.end..len - ranks.start } else { ranks }
     };
-    if by != By::Rank {
+    if by != RangeBy::Rank {
         all = mirrored(all);
     }
     // Negative numbers become huge: such an offset leaves nothing, and such a count takes all.
     let first = all.start.saturating_add(offset as u64).min(all.end);
-    let mut found = between(
-        keyspace,
-        &mut set,
-        mirrored(first..first.saturating_add(count as u64).min(all.end)),
-    )?;
+    let end = first.saturating_add(count as u64).min(all.end);
+    let mut found = between(keyspace, &mut set, mirrored(first..end))?;
     if is_reversed {
         found.reverse();
     }

@@ -162,12 +162,13 @@ impl Interpreter {
     pub(super) fn begin(
         &self,
         bytecode: &[u8],
-        [keys, others]: [&[Bytes]; 2],
+        keys: &[Bytes],
+        arguments: &[Bytes],
     ) -> Result<ScriptRun<'_>, ScriptError> {
         let table = |words: &[Bytes]| {
             self.lua.create_sequence_from(words.iter().map(LuaString::wrap)).map(Some)
         };
-        self.set_arguments([table(keys)?, table(others)?])?;
+        self.set_arguments([table(keys)?, table(arguments)?])?;
         self.protocol.set(Protocol::Resp2);
         let script = self
             .lua

@@ -22,8 +22,7 @@ use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
 use self::interpreter::{Interpreter, ScriptError, ScriptProgress};
 use super::ClientHost;
-use super::introspection::wrong_subcommand;
-use crate::commands::{self, Args, Command, KeyEffect};
+use crate::commands::{self, Args, Command, KeyEffect, Runner, ScriptSource, wrong_subcommand};
 use crate::core::{CommandFault, Try};
 use crate::data::{Ran, Stop};
 use crate::limits::{MAX_CACHED_SCRIPTS, MAX_IDLE_INTERPRETERS, MAX_SCRIPT, TURN, WORD_BYTES};
@@ -58,9 +57,9 @@ struct Script {
 
 /// A script, as a request names it.
 struct ScriptCall<'r> {
-    script: &'r Script,
-    /// Its keys, and its other arguments.
-    arguments: [&'r [Bytes]; 2],
+    script: Rc<Script>,
+    keys: &'r [Bytes],
+    arguments: &'r [Bytes],
     may_write: bool,
 }
 
@@ -158,7 +157,9 @@ impl Scripts {
             }
             ("flush", _) => {
                 let _ = args.takes("sync") || args.takes("async");
-                args.end().map(|()| self.forget()).map(|()| Reply::OK)
+                args.end()?;
+                self.forget();
+                Ok(Reply::OK)
             }
             ("kill", []) => {
                 Err(Stop::Error("NOTBUSY No scripts in execution right now.".to_owned()))
@@ -168,21 +169,23 @@ impl Scripts {
     }
 
     /// The script of a request, its keys and its other arguments.
-    fn named<'r>(&self, mut args: Args<'r>) -> Ran<(Rc<Script>, [&'r [Bytes]; 2])> {
+    fn call_of<'r>(&self, command: &Command, request: &'r [Bytes]) -> Ran<ScriptCall<'r>> {
+        let mut args = Args::new(command.name, request);
         let text = args.word()?;
         let count = args.integer()?;
         let count = usize::try_from(count).map_err(|_| "Number of keys can't be negative")?;
-        let (keys, others) = args
+        let (keys, arguments) = args
             .rest
             .split_at_checked(count)
             .ok_or("Number of keys can't be greater than number of args")?;
-        let script = match args.name.starts_with("evalsha") {
-            true => self.find(text).ok_or_else(|| {
+        let script = match command.runner {
+            Runner::Script(ScriptSource::Digest) => self.find(text).ok_or_else(|| {
                 Stop::Error("NOSCRIPT No matching script. Please use EVAL.".to_owned())
             })?,
-            false => self.load(text)?,
+            _ => self.load(text)?,
         };
-        Ok((script, [keys, others]))
+        let may_write = script.may_write && command.effect != KeyEffect::Reads;
+        Ok(ScriptCall { script, keys, arguments, may_write })
     }
 }
 
@@ -213,8 +216,8 @@ impl Try<'_, ClientHost> {
         }
         let began = Instant::now();
         let scripts = &self.front.host.scripts;
-        let (script, arguments) = match scripts.named(Args::new(command, request)) {
-            Ok(named) => named,
+        let call = match scripts.call_of(command, request) {
+            Ok(call) => call,
             Err(stop) => return Ok(stop.into()),
         };
         let interpreter = scripts
@@ -222,11 +225,6 @@ impl Try<'_, ClientHost> {
             .map_err(|error| CommandFault::Refused(format!("ERR cannot start Lua: {error}")))?;
         let saved = self.keyspace.save();
         let db = self.keyspace.db;
-        let call = ScriptCall {
-            script: &script,
-            arguments,
-            may_write: script.may_write && command.effect != KeyEffect::Reads,
-        };
         let limits = scripts.limits;
         let time_left = self.time_left().map(|left| left + ROUNDING);
         let mut charged = 0;
@@ -239,7 +237,7 @@ impl Try<'_, ClientHost> {
         if began.elapsed() > SHORT_SCRIPT {
             tokio::task::yield_now().await;
         }
-        let sha = &script.sha;
+        let sha = &call.script.sha;
         let overrun = match ran? {
             Ok(reply) => return Ok(reply),
             Err(ScriptError::Raised(text, line)) => {
@@ -262,7 +260,7 @@ impl Try<'_, ClientHost> {
         charged: &mut usize,
     ) -> Result<Result<Reply, ScriptError>, CommandFault> {
         let most_changed = self.keyspace.bytes().1 + self.front.host.scripts.limits.memory;
-        let mut run = match interpreter.begin(&call.script.bytecode, call.arguments) {
+        let mut run = match interpreter.begin(&call.script.bytecode, call.keys, call.arguments) {
             Ok(run) => run,
             Err(error) => return Ok(Err(error)),
         };

@@ -1,0 +1,220 @@
+//! What a row of the table says about a command.
+
+use bytes::Bytes;
+
+use super::args::Args;
+use super::expiry::TimeUnit;
+use super::keys::FlushScope;
+use super::name::CommandName;
+use super::strings::Sign;
+use crate::data::{Keyspace, Ran};
+use crate::limits::MOVE_SLACK;
+use crate::protocol::numbers::integer;
+
+/// The memory that a command may take for each word of its request, beside a copy of that word.
+const SCRATCH_PER_WORD: usize = 160;
+
+/// What a command does with its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyEffect {
+    /// It changes nothing.
+    Reads,
+    /// It reads and changes.
+    Writes,
+    /// It mostly changes them without a look.
+    Replaces,
+    /// It only takes away. So it counts as shrinking, even if the nodes that it writes are longer.
+    Removes,
+    /// It takes an element from one key to another.
+    Moves,
+}
+
+/// Where a request has its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Keys {
+    /// It has none.
+    None,
+    /// From the first argument up to this one, in such steps. -1 is the last.
+    Until(i8, u8),
+    /// The argument at this place is their number, and they follow. With 2, the first is a key too.
+    Counted(u8),
+    /// After the script and their number.
+    OfScript,
+}
+
+/// Who runs a command.
+#[derive(Clone, Copy, Debug)]
+pub enum Runner {
+    /// This function, in a transaction.
+    Data(fn(&mut Keyspace, Args<'_>) -> Ran),
+    /// The connection.
+    Session(SessionCommand),
+    /// An interpreter, in a transaction.
+    Script(ScriptSource),
+}
+
+/// How a request gives its script.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ScriptSource {
+    /// The request has the script's text.
+    Text,
+    /// The request has the SHA-1 digest of a script that the front has loaded.
+    Digest,
+}
+
+/// A command that the connection runs itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SessionCommand {
+    /// Begins to queue commands.
+    Multi,
+    /// Runs the queued commands as one transaction.
+    Exec,
+    /// Forgets the queued commands and the watched keys.
+    Discard,
+    /// Makes the next transaction depend on keys staying unchanged.
+    Watch,
+    /// Forgets the watched keys.
+    Unwatch,
+    /// Loads, finds or forgets scripts.
+    Scripts,
+    /// Chooses the protocol, and may log in.
+    Hello,
+    /// Logs in.
+    Auth,
+    /// Closes the connection.
+    Quit,
+    /// Gives the connection the state of a new one.
+    Reset,
+    /// Names or describes the connection.
+    Client,
+    /// Describes the rows of the table.
+    Commands,
+    /// Shows the settings that clients expect of Redis.
+    Config,
+    /// Describes the front.
+    Info,
+    /// Tells how many copies each write has.
+    Wait,
+    /// Answers as a server that has no functions.
+    Functions,
+    /// Answers `OK` and does nothing.
+    NoOp,
+}
+
+impl SessionCommand {
+    /// Whether a client may send it before it has logged in, or while its user is blocked.
+    #[must_use]
+    pub fn is_open_to_all(self) -> bool {
+        matches!(self, Self::Auth | Self::Hello | Self::Quit | Self::Reset)
+    }
+
+    /// Whether it runs at once after `MULTI`, instead of being queued.
+    #[must_use]
+    pub fn skips_queue(self) -> bool {
+        matches!(
+            self,
+            Self::Multi | Self::Exec | Self::Discard | Self::Watch | Self::Quit | Self::Reset
+        )
+    }
+
+    /// Whether it may take long, because it hashes a password or compiles a script.
+    #[must_use]
+    pub fn is_costly(self) -> bool {
+        matches!(self, Self::Auth | Self::Hello | Self::Scripts)
+    }
+}
+
+/// The single operation of the cluster that can run a command without a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NativeForm {
+    /// A read of a string.
+    Read,
+    /// A write. The request has a value and then [options](super::SetOptions).
+    Write,
+    /// A write. The request has a time in this unit and then a value.
+    WriteExpiring(TimeUnit),
+    /// An increment of a counter.
+    Increment(Sign),
+    /// A removal, if the request names only one key.
+    Remove,
+}
+
+/// What a command does with databases as a whole.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DatabaseUse {
+    /// It chooses the database of the commands that follow.
+    Selects,
+    /// It may walk through all keys of a database.
+    Walks,
+    /// It removes all keys.
+    Flushes(FlushScope),
+}
+
+/// A row of the table of commands.
+#[derive(Clone, Copy, Debug)]
+pub struct Command {
+    /// The name by which clients call it.
+    pub name: CommandName,
+    /// The number of its words, with the name. A negative number means at least so many.
+    pub arity: i8,
+    /// What it does with its keys.
+    pub effect: KeyEffect,
+    /// Where its requests have their keys.
+    pub keys: Keys,
+    /// Who runs it.
+    pub runner: Runner,
+    /// The faster way to run it, if there is one. Both ways give the same reply.
+    pub native: Option<NativeForm>,
+    /// What it does with whole databases, if anything.
+    pub database: Option<DatabaseUse>,
+}
+
+impl Command {
+    /// What the connection does for it, unless it runs in a transaction.
+    #[must_use]
+    pub fn in_session(&self) -> Option<SessionCommand> {
+        match self.runner {
+            Runner::Session(command) => Some(command),
+            Runner::Data(_) | Runner::Script(_) => None,
+        }
+    }
+
+    /// The keys that a request names.
+    pub fn keys_of<'r>(&self, request: &'r [Bytes]) -> impl Iterator<Item = &'r Bytes> + use<'r> {
+        let counted = |at: usize| {
+            let count = integer(&request[at]).and_then(|count| usize::try_from(count).ok());
+            request[at + 1..].get(..count.unwrap_or(0)).unwrap_or_default()
+        };
+        let (target, keys, step) = match self.keys {
+            Keys::None => (None, &[][..], 1),
+            Keys::Until(last @ 0.., step) => (None, &request[1..=last as usize], step),
+            Keys::Until(_, step) => (None, &request[1..], step),
+            Keys::Counted(at) => ((at == 2).then_some(&request[1]), counted(at.into()), 1),
+            Keys::OfScript => (None, counted(2), 1),
+        };
+        target.into_iter().chain(keys.iter().step_by(step.into()))
+    }
+
+    /// Runs a command on data.
+    ///
+    /// # Errors
+    /// Its own. It has changed nothing then.
+    pub fn run(&self, keyspace: &mut Keyspace, request: &[Bytes]) -> Ran {
+        let Runner::Data(run) = self.runner else {
+            return Err("This Redis command is not allowed from script".into());
+        };
+        let slack = match self.effect {
+            KeyEffect::Removes => Some(usize::MAX),
+            KeyEffect::Moves => Some(MOVE_SLACK),
+            _ => None,
+        };
+        keyspace.atomically(slack, |keyspace| {
+            let bytes = request.iter().map(|word| word.len() + SCRATCH_PER_WORD);
+            keyspace.meter.take(1, bytes.sum())?;
+            if self.effect != KeyEffect::Replaces {
+                keyspace.get_all(self.keys_of(request))?;
+            }
+            run(keyspace, Args::new(self.name, request))
+        })
+    }
+}

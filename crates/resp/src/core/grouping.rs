@@ -1,0 +1,196 @@
+//! Chooses which commands of a pipeline run together, and how.
+//!
+//! # Invariants
+//! 1. A group is the first command and some that follow it without a gap.
+//! 2. No two operations of a group have the same key, because they take effect in any order.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use foldhash::{HashSet, HashSetExt};
+
+use super::jobs::{ParsedRequest, Step};
+use super::native::NativeOperation;
+use crate::commands::Keys;
+use crate::limits::MAX_GROUP;
+
+/// From so many commands on, a pipeline is faster as one transaction than one command after the other.
+const LONG_PIPELINE: usize = 4;
+/// A pipeline's transaction takes no further command once it has so many bytes.
+const GROUP_BYTES: usize = 256 << 10;
+
+/// Whether several operations may be under way at once.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum BatchRule {
+    Ordered,
+    /// They may, and there is memory for the replies of `most_reads` reads.
+    Unordered {
+        most_reads: usize,
+    },
+}
+
+/// The commands that run next. There is at least one.
+#[derive(Debug)]
+pub(super) enum CommandGroup {
+    /// Each command is one of these operations, and all are sent at once.
+    Operations(Vec<NativeOperation>),
+    /// The commands share a transaction.
+    Transaction { len: usize },
+}
+
+/// The group that begins with `first`. `now` gives the milliseconds since 1970, and `is_contended`
+/// tells whether transactions of this front have a key.
+pub(super) fn next_group(
+    first: &Step,
+    waiting: &VecDeque<ParsedRequest>,
+    rule: BatchRule,
+    now: impl Fn() -> i64,
+    is_contended: impl Fn(&Bytes) -> bool,
+) -> CommandGroup {
+    let followers = || waiting.iter().map_while(|parsed| parsed.as_ref().ok());
+    if let Some(operation) = NativeOperation::of(first, &now)
+        && !is_contended(operation.key())
+    {
+        let operations = match rule {
+            BatchRule::Ordered => vec![operation],
+            BatchRule::Unordered { most_reads } => {
+                let others = followers().map_while(|step| NativeOperation::of(step, &now));
+                batch(operation, others, most_reads)
+            }
+        };
+        if operations.len() > 1 || waiting.len() + 1 < LONG_PIPELINE {
+            return CommandGroup::Operations(operations);
+        }
+    }
+    CommandGroup::Transaction { len: transaction_len(first, followers()) }
+}
+
+/// Takes operations as long as each has a key of its own and their replies are sure to fit.
+fn batch(
+    first: NativeOperation,
+    others: impl Iterator<Item = NativeOperation>,
+    most_reads: usize,
+) -> Vec<NativeOperation> {
+    let (_, most_others) = others.size_hint();
+    let mut keys = HashSet::with_capacity(most_others.unwrap_or(0) + 1);
+    keys.insert(first.key().clone());
+    let mut reads = usize::from(first.is_read());
+    let mut batch = vec![first];
+    for operation in others {
+        reads += usize::from(operation.is_read());
+        if reads > most_reads || !keys.insert(operation.key().clone()) {
+            break;
+        }
+        batch.push(operation);
+    }
+    batch
+}
+
+/// The number of commands in the transaction that begins with `first`.
+fn transaction_len<'s>(first: &Step, followers: impl Iterator<Item = &'s Step>) -> usize {
+    if !may_share(first) {
+        return 1;
+    }
+    let mut len = 1;
+    let mut bytes = first.size();
+    for step in followers {
+        if len >= MAX_GROUP || bytes >= GROUP_BYTES || !may_share(step) {
+            break;
+        }
+        len += 1;
+        bytes += step.size();
+    }
+    len
+}
+
+/// Whether a command may share a transaction with its neighbours.
+fn may_share(step: &Step) -> bool {
+    step.command.keys != Keys::None && step.command.in_session().is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use self::Chosen::{Operations, Transaction};
+    use super::BatchRule::Ordered;
+    use super::*;
+
+    const NOW: i64 = 5_000;
+    const UNORDERED: BatchRule = BatchRule::Unordered { most_reads: 2 };
+
+    /// The kind of a group, and the number of its commands.
+    #[derive(Debug, PartialEq)]
+    enum Chosen {
+        Operations(usize),
+        Transaction(usize),
+    }
+
+    fn parse(request: &str) -> ParsedRequest {
+        Step::of(request.split(' ').map(|word| word.to_owned().into()).collect())
+    }
+
+    /// The first group of a pipeline, while transactions have the key `hot`.
+    fn choose(rule: BatchRule, pipeline: &str) -> Chosen {
+        let mut waiting = VecDeque::from_iter(pipeline.split_terminator("; ").map(parse));
+        let first = waiting.pop_front().unwrap().unwrap();
+        match next_group(&first, &waiting, rule, || NOW, |key| key == "hot") {
+            CommandGroup::Operations(operations) => Operations(operations.len()),
+            CommandGroup::Transaction { len } => Transaction(len),
+        }
+    }
+
+    #[test]
+    fn a_plain_command_on_one_string_is_an_operation() {
+        for request in ["GET a", "set a 1 nx pxat 5001", "psetex a 1 v", "decrby a 2", "unlink a"] {
+            assert_eq!(choose(Ordered, request), Operations(1), "{request}");
+        }
+    }
+
+    #[test]
+    fn what_one_operation_cannot_answer_is_a_transaction() {
+        for request in ["llen a", "del a b", "set a 1 get", "set a 1 pxat 5000", "incrby a x"] {
+            assert_eq!(choose(Ordered, request), Transaction(1), "{request}");
+        }
+    }
+
+    #[test]
+    fn a_command_on_a_contended_key_joins_the_transactions() {
+        assert_eq!(choose(Ordered, "get hot"), Transaction(1));
+        assert_eq!(choose(UNORDERED, "get hot; get a"), Transaction(2));
+    }
+
+    #[test]
+    fn an_ordered_pipeline_runs_one_by_one_unless_it_is_long() {
+        assert_eq!(choose(Ordered, "get a; get b; get c"), Operations(1));
+        assert_eq!(choose(Ordered, "get a; get b; get c; get d"), Transaction(4));
+    }
+
+    #[test]
+    fn a_transaction_ends_before_a_request_that_cannot_share_it() {
+        for request in ["select 1", "watch a", "multi", "nonsense", "get"] {
+            let pipeline = format!("llen a; eval script 0; {request}; get a");
+            assert_eq!(choose(Ordered, &pipeline), Transaction(2), "{request}");
+        }
+        assert_eq!(choose(Ordered, "select 1; get a"), Transaction(1));
+    }
+
+    #[test]
+    fn a_transaction_is_bounded_in_commands_and_in_bytes() {
+        assert_eq!(choose(Ordered, &"get a; ".repeat(MAX_GROUP + 1)), Transaction(MAX_GROUP));
+        let half = format!("rpush a {}; ", "v".repeat(GROUP_BYTES / 2));
+        assert_eq!(choose(Ordered, &half.repeat(3)), Transaction(2));
+    }
+
+    #[test]
+    fn a_batch_ends_before_a_repeated_key_or_a_request_that_is_no_operation() {
+        for request in ["get a", "del b", "llen c", "nonsense"] {
+            let pipeline = format!("set a 1; incr b; {request}; get d");
+            assert_eq!(choose(UNORDERED, &pipeline), Operations(2), "{request}");
+        }
+        assert_eq!(choose(UNORDERED, &"incr a; ".repeat(4)), Transaction(4));
+    }
+
+    #[test]
+    fn a_batch_has_only_as_many_reads_as_there_is_memory_for() {
+        assert_eq!(choose(UNORDERED, "get a; get b; set c 1; get d; set e 1"), Operations(3));
+    }
+}
