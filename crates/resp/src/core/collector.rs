@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ramkeep_client::{Error, Object, Reject};
 
-use super::databases::stored;
+use super::objects::stored;
 use super::{FrontCore, FrontHost, HostTable, HostTransaction};
 use crate::data::{REGISTRY, Registration, part_key};
 use crate::mutants;

@@ -1,16 +1,14 @@
-//! The tables behind the databases, the rights on them, and how objects go in and out.
+//! The tables behind the databases, and the rights on them.
 
 use std::cell::RefCell;
 use std::rc::Rc;
-use std::time::Duration;
 
 use foldhash::HashMap;
-use ramkeep_client::{Error, NewObject, NewValue, Object, TableId};
+use ramkeep_client::{Error, TableId};
 use ramkeep_wire::access::{Access, Holder, Permissions, Rights};
 
-use super::host::wall_micros;
 use super::{CommandFault, FrontHost, HostTable};
-use crate::data::{REGISTRY, StoredValue};
+use crate::data::REGISTRY;
 
 /// Whose rights a connection has.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,27 +38,6 @@ pub fn table_name(db: u8) -> String {
         REGISTRY => "resp-collections".to_owned(),
         db => format!("db{db}"),
     }
-}
-
-/// An object that was asked for at this time of the wall clock, in microseconds.
-pub(super) fn stored(object: Object, asked: i64) -> StoredValue {
-    let deadline =
-        |ttl: Duration| ((ttl.as_micros() as i128 + i128::from(asked) + 500) / 1_000) as i64;
-    StoredValue {
-        value: object.value,
-        is_counter: object.is_counter,
-        expires: object.ttl.map(deadline),
-    }
-}
-
-/// What to write now.
-pub(super) fn new_object<'a>(host: &impl FrontHost, object: &'a StoredValue) -> NewObject<'a> {
-    let left = |at: i64| at.saturating_mul(1_000).saturating_sub(wall_micros(host)).max(1) as u64;
-    let value = match object.value.first_chunk() {
-        Some(number) if object.is_counter => NewValue::Counter(i64::from_le_bytes(*number)),
-        _ => NewValue::Bytes(&object.value),
-    };
-    NewObject { value, ttl: object.expires.map(|at| Duration::from_micros(left(at))) }
 }
 
 impl<H: FrontHost> Databases<H> {

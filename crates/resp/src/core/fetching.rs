@@ -8,8 +8,8 @@ use ramkeep_client::Error;
 use ramkeep_wire::access::Rights;
 use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 
-use super::databases::stored;
 use super::host::wall_micros;
+use super::objects::stored;
 use super::tries::too_much;
 use super::{CommandFault, FrontHost, HostTable, HostTransaction, Try};
 use crate::data::{KeyListing, ListedKeys, Place, has_stamp};

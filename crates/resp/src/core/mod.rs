@@ -12,6 +12,7 @@ mod grouping;
 mod host;
 mod jobs;
 mod native;
+mod objects;
 mod pacing;
 mod parts;
 mod pipeline;

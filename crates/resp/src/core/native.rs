@@ -4,7 +4,7 @@ use bytes::Bytes;
 use ramkeep_client::{Error, Operation, Outcome, Reject, TableId};
 use ramkeep_wire::access::Rights;
 
-use super::databases::{new_object, stored};
+use super::objects::{new_object, stored};
 use super::{CommandFault, FrontCore, FrontHost, Step, User};
 use crate::commands::{Args, NativeForm, SetOptions, read_deadline, read_increment};
 use crate::data::{KeyType, StoredValue, object_key};

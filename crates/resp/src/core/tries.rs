@@ -8,9 +8,9 @@ use ramkeep_client::{NewObject, NewValue};
 use ramkeep_wire::Micros;
 use ramkeep_wire::access::Rights;
 
-use super::databases::new_object;
 use super::host::wall_micros;
 use super::jobs::SubmittedJob;
+use super::objects::new_object;
 use super::pacing::{GROUP_TIME, Pace};
 use super::{
     AtomicJob, CommandFault, Done, FrontCore, FrontHost, HostTable, HostTransaction, Step, User,

@@ -1,5 +1,6 @@
 //! RESP2, RESP3 and inline commands.
 
+mod line;
 pub mod numbers;
 mod reply;
 mod request;

@@ -4,8 +4,8 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
+use super::line::line;
 use super::numbers::{float_text, integer};
-use super::request::line;
 use crate::limits::MAX_DEPTH;
 
 /// About the bytes of a reply's type, length and ends of lines.

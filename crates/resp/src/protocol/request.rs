@@ -5,9 +5,10 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
+use super::line::line;
 use super::numbers::integer;
 use super::{Protocol, Reply};
-use crate::limits::{MAX_LINE, WORD_BYTES};
+use crate::limits::WORD_BYTES;
 
 /// The buffer grows by so many bytes for a word that has not come. Any string fits them.
 const RESERVED_AT_ONCE: usize = 2 * ramkeep_wire::limits::MAX_VALUE;
@@ -28,20 +29,6 @@ pub struct RequestParser {
 /// Appends a request.
 pub fn write_request(request: &[Bytes], out: &mut Vec<u8>) {
     Reply::list(request.iter().cloned()).write(Protocol::Resp2, out);
-}
-
-/// The first line without its end, and its whole length. `None` until it is complete.
-pub(super) fn line(input: &[u8]) -> Result<Option<(&[u8], usize)>, String> {
-    match input.iter().take(MAX_LINE).position(|byte| *byte == b'\n') {
-        Some(end) => Ok(Some((input[..end].strip_suffix(b"\r").unwrap_or(&input[..end]), end + 1))),
-        None if input.len() < MAX_LINE => Ok(None),
-        None => Err(match input[0] {
-            b'*' => "too big mbulk count string",
-            b'$' => "too big bulk count string",
-            _ => "too big inline request",
-        }
-        .to_owned()),
-    }
 }
 
 impl RequestParser {
@@ -166,6 +153,7 @@ fn quoted<'a>(quote: u8, mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::MAX_LINE;
 
     fn parse(input: &[u8], piece: usize) -> Result<Vec<Request>, String> {
         let mut parser = RequestParser::default();

@@ -10,9 +10,10 @@ use mlua::{
     Function, IntoLuaMulti, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Thread, Value,
     VmState,
 };
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
 use super::clock::ScriptClock;
-use super::{json, message_pack, sha1_hex, values};
+use super::{json, message_pack, values};
 use crate::data::Ran;
 use crate::limits::MAX_LIBRARY_STEPS;
 use crate::protocol::{Protocol, Reply, Request};
@@ -103,6 +104,14 @@ fn helper(
             (false, text).into_lua_multi(lua)
         }
     })
+}
+
+pub(super) fn sha1_hex(bytes: &[u8]) -> String {
+    digest(&SHA1_FOR_LEGACY_USE_ONLY, bytes)
+        .as_ref()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
 }
 
 impl Interpreter {

@@ -1,0 +1,30 @@
+//! Converts between the cluster's objects, which have times to live, and the keyspace's values, which
+//! have deadlines.
+
+use std::time::Duration;
+
+use ramkeep_client::{NewObject, NewValue, Object};
+
+use super::host::{FrontHost, wall_micros};
+use crate::data::StoredValue;
+
+/// An object that was asked for at this time of the wall clock, in microseconds.
+pub(super) fn stored(object: Object, asked: i64) -> StoredValue {
+    let deadline =
+        |ttl: Duration| ((ttl.as_micros() as i128 + i128::from(asked) + 500) / 1_000) as i64;
+    StoredValue {
+        value: object.value,
+        is_counter: object.is_counter,
+        expires: object.ttl.map(deadline),
+    }
+}
+
+/// What to write now.
+pub(super) fn new_object<'a>(host: &impl FrontHost, object: &'a StoredValue) -> NewObject<'a> {
+    let left = |at: i64| at.saturating_mul(1_000).saturating_sub(wall_micros(host)).max(1) as u64;
+    let value = match object.value.first_chunk() {
+        Some(number) if object.is_counter => NewValue::Counter(i64::from_le_bytes(*number)),
+        _ => NewValue::Bytes(&object.value),
+    };
+    NewObject { value, ttl: object.expires.map(|at| Duration::from_micros(left(at))) }
+}
