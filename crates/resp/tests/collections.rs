@@ -22,7 +22,7 @@ struct Objects {
 impl Objects {
     fn run(&mut self, command: &str) -> Reply {
         let request = Vec::from_iter(command.split(' ').map(|word| Bytes::from(word.to_owned())));
-        self.commands = self.commands + 1;
+        self.commands += 1;
         self.cost = (0, 0);
         let mut keyspace = Keyspace::new(0, 0, self.commands);
         let reply = loop {

@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::name::CommandName;
-use crate::data::{Ran, Stop};
+use crate::data::{CommandResult, Stop};
 use crate::limits::DATABASES;
 use crate::protocol::numbers::{float, integer};
 
@@ -75,7 +75,7 @@ impl<'r> Args<'r> {
     ///
     /// # Errors
     /// If there is none.
-    pub fn word(&mut self) -> Ran<&'r Bytes> {
+    pub fn word(&mut self) -> CommandResult<&'r Bytes> {
         Ok(self.rest.split_off_first().ok_or(SYNTAX)?)
     }
 
@@ -97,37 +97,37 @@ impl<'r> Args<'r> {
     ///
     /// # Errors
     /// If it is none.
-    pub fn integer(&mut self) -> Ran<i64> {
+    pub fn integer(&mut self) -> CommandResult<i64> {
         Ok(integer(self.word()?).ok_or(NOT_AN_INTEGER)?)
     }
 
     /// A number from `least` on; `cause` is the error for anything else.
-    pub(super) fn at_least(&mut self, least: u64, cause: &str) -> Ran<u64> {
+    pub(super) fn at_least(&mut self, least: u64, cause: &str) -> CommandResult<u64> {
         let number = integer(self.word()?).and_then(|number| u64::try_from(number).ok());
         Ok(number.filter(|number| *number >= least).ok_or(cause)?)
     }
 
     /// The count that may end a request.
-    pub(super) fn last_count(&mut self) -> Ran<Option<u64>> {
+    pub(super) fn last_count(&mut self) -> CommandResult<Option<u64>> {
         (!self.rest.is_empty()).then(|| self.at_least(0, NOT_POSITIVE)).transpose()
     }
 
-    pub(super) fn float(&mut self) -> Ran<f64> {
+    pub(super) fn float(&mut self) -> CommandResult<f64> {
         Ok(float(self.word()?).ok_or(NOT_A_FLOAT)?)
     }
 
-    pub(super) fn db(&mut self) -> Ran<u8> {
+    pub(super) fn db(&mut self) -> CommandResult<u8> {
         let db = u8::try_from(self.integer()?).ok().filter(|db| *db < DATABASES);
         Ok(db.ok_or("DB index is out of range")?)
     }
 
     /// The next `count` arguments; `cause` is the error if there are fewer.
-    pub(super) fn words(&mut self, count: u64, cause: &str) -> Ran<&'r [Bytes]> {
+    pub(super) fn words(&mut self, count: u64, cause: &str) -> CommandResult<&'r [Bytes]> {
         Ok(self.rest.split_off(..count as usize).ok_or(cause)?)
     }
 
     /// All that is left, as pairs.
-    pub(super) fn pairs(&self) -> Ran<&'r [[Bytes; 2]]> {
+    pub(super) fn pairs(&self) -> CommandResult<&'r [[Bytes; 2]]> {
         match self.rest.as_chunks() {
             (pairs, []) => Ok(pairs),
             _ => Err(self.wrong_arity()),
@@ -135,13 +135,13 @@ impl<'r> Args<'r> {
     }
 
     /// The meaning of the next argument, which must be one of these options.
-    pub(super) fn one_of<T: Copy>(&mut self, options: &[(&str, T)]) -> Ran<T> {
+    pub(super) fn one_of<T: Copy>(&mut self, options: &[(&str, T)]) -> CommandResult<T> {
         let (_, meaning) = options.iter().find(|(option, _)| self.takes(option)).ok_or(SYNTAX)?;
         Ok(*meaning)
     }
 
     /// Checks that at most `count` arguments are left.
-    pub(super) fn at_most(&self, count: usize) -> Ran<()> {
+    pub(super) fn at_most(&self, count: usize) -> CommandResult<()> {
         if self.rest.len() > count {
             return Err(SYNTAX.into());
         }
@@ -152,7 +152,7 @@ impl<'r> Args<'r> {
     ///
     /// # Errors
     /// If something is.
-    pub fn end(&self) -> Ran<()> {
+    pub fn end(&self) -> CommandResult<()> {
         self.at_most(0)
     }
 
@@ -163,7 +163,10 @@ impl<'r> Args<'r> {
     }
 
     /// The keys, the end and the count of `LMPOP` and `ZMPOP`. `ends` names the two ends.
-    pub(super) fn multi_pop<E: Copy>(mut self, ends: &[(&str, E)]) -> Ran<MultiPop<'r, E>> {
+    pub(super) fn multi_pop<E: Copy>(
+        mut self,
+        ends: &[(&str, E)],
+    ) -> CommandResult<MultiPop<'r, E>> {
         let count = self.at_least(1, "numkeys should be greater than 0")?;
         let keys = self.words(count, SYNTAX)?;
         let end = self.one_of(ends)?;
@@ -171,6 +174,7 @@ impl<'r> Args<'r> {
             true => self.at_least(1, "count should be greater than 0")?,
             false => 1,
         };
-        self.end().map(|()| MultiPop { keys, end, count })
+        self.end()?;
+        Ok(MultiPop { keys, end, count })
     }
 }

@@ -10,7 +10,7 @@ use std::collections::btree_map::Entry as MapEntry;
 
 use bytes::Bytes;
 
-use crate::data::{Collection, Keyspace, Ran, each};
+use crate::data::{Collection, CommandResult, Keyspace, each};
 
 /// The memory of a member of the result: in the map, and in the list that is made from it.
 const MEMBER_BYTES: usize = 160;
@@ -40,8 +40,8 @@ impl Sources {
     pub(super) fn open(
         keyspace: &mut Keyspace,
         keys: &[Bytes],
-        mut open: impl FnMut(&mut Keyspace, &Bytes) -> Ran<Collection>,
-    ) -> Ran<Self> {
+        mut open: impl FnMut(&mut Keyspace, &Bytes) -> CommandResult<Collection>,
+    ) -> CommandResult<Self> {
         let mut places = BTreeMap::new();
         let mut distinct = Vec::new();
         let named = Vec::from_iter(keys.iter().map(|key| {
@@ -77,7 +77,7 @@ impl Combination {
         keyspace: &mut Keyspace,
         mut sources: Sources,
         fold: impl Fn(Option<f64>, usize, &[u8]) -> f64,
-    ) -> Ran<Vec<(Bytes, f64)>> {
+    ) -> CommandResult<Vec<(Bytes, f64)>> {
         let all = match self {
             Self::Union => union(keyspace, &mut sources, fold)?,
             Self::Intersection => intersection(keyspace, &mut sources, fold)?,
@@ -92,7 +92,7 @@ fn union(
     keyspace: &mut Keyspace,
     sources: &mut Sources,
     fold: impl Fn(Option<f64>, usize, &[u8]) -> f64,
-) -> Ran<Combined> {
+) -> CommandResult<Combined> {
     let members = each(&mut sources.distinct, |one| one.members(keyspace, 0..u64::MAX))?;
     let steps = Vec::from_iter(members.iter().map(|all| {
         let steps = all.iter().map(|one| MEMBER_STEPS + one.key.len());
@@ -120,7 +120,7 @@ fn whole(
     keyspace: &mut Keyspace,
     source: &mut Collection,
     score: impl Fn(&[u8]) -> Option<f64>,
-) -> Ran<Combined> {
+) -> CommandResult<Combined> {
     let members = source.members(keyspace, 0..u64::MAX)?;
     keyspace.meter.take(members.len(), MEMBER_BYTES)?;
     let scored = members.into_iter().map(|one| (one.key, score(&one.value)));
@@ -133,7 +133,7 @@ fn sift(
     all: &mut Combined,
     source: &mut Collection,
     keeps: impl Fn(&mut Option<f64>, Option<Bytes>) -> bool,
-) -> Ran<()> {
+) -> CommandResult<()> {
     let mut values = source.get_all(keyspace, all.keys())?.into_iter();
     all.retain(|_, score| keeps(score, values.next().flatten()));
     Ok(())
@@ -143,7 +143,7 @@ fn intersection(
     keyspace: &mut Keyspace,
     sources: &mut Sources,
     fold: impl Fn(Option<f64>, usize, &[u8]) -> f64,
-) -> Ran<Combined> {
+) -> CommandResult<Combined> {
     let Some(smallest) = sources.distinct.iter_mut().min_by_key(|one| one.len()) else {
         return Ok(Combined::new());
     };
@@ -162,7 +162,7 @@ fn difference(
     keyspace: &mut Keyspace,
     mut sources: Sources,
     fold: impl Fn(Option<f64>, usize, &[u8]) -> f64,
-) -> Ran<Combined> {
+) -> CommandResult<Combined> {
     let first = &mut sources.distinct[0];
     let mut all = whole(keyspace, first, |value| Some(fold(None, 0, value)))?;
     each(&sources.named[1..], |source| {

@@ -1,7 +1,7 @@
 //! Times to live.
 
 use super::{Args, shown};
-use crate::data::{Keyspace, Ran, Stop, StoredValue};
+use crate::data::{CommandResult, Keyspace, Stop, StoredValue};
 use crate::protocol::Reply;
 
 /// How a command gives a time.
@@ -53,7 +53,7 @@ pub(super) fn invalid_time(args: &Args<'_>) -> Stop {
     format!("invalid expire time in '{}' command", args.name).into()
 }
 
-pub(super) fn expire(keyspace: &mut Keyspace, mut args: Args<'_>, unit: TimeUnit) -> Ran {
+pub(super) fn expire(keyspace: &mut Keyspace, mut args: Args<'_>, unit: TimeUnit) -> CommandResult {
     let key = args.word()?;
     // Redis checks the options before the time that precedes them.
     let mut given = [false; 4];
@@ -78,11 +78,12 @@ pub(super) fn expire(keyspace: &mut Keyspace, mut args: Args<'_>, unit: TimeUnit
     let Some(old) = keyspace.get(key)?.filter(applies) else {
         return Ok(false.into());
     };
-    keyspace.set(key, Some(StoredValue { expires: Some(new), ..old })).map(|()| true.into())
+    keyspace.set(key, Some(StoredValue { expires: Some(new), ..old }))?;
+    Ok(true.into())
 }
 
 /// Tells when a key expires. The reply is -1 if it never does, and -2 if it is absent.
-pub(super) fn ttl(keyspace: &mut Keyspace, mut args: Args<'_>, unit: TimeUnit) -> Ran {
+pub(super) fn ttl(keyspace: &mut Keyspace, mut args: Args<'_>, unit: TimeUnit) -> CommandResult {
     let Some(object) = keyspace.get(args.word()?)? else {
         return Ok(Reply::Integer(-2));
     };
@@ -94,10 +95,11 @@ pub(super) fn ttl(keyspace: &mut Keyspace, mut args: Args<'_>, unit: TimeUnit) -
     Ok(rounded.into())
 }
 
-pub(super) fn persist(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn persist(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let key = args.word()?;
     let Some(old) = keyspace.get(key)?.filter(|old| old.expires.is_some()) else {
         return Ok(false.into());
     };
-    keyspace.set(key, Some(StoredValue { expires: None, ..old })).map(|()| true.into())
+    keyspace.set(key, Some(StoredValue { expires: None, ..old }))?;
+    Ok(true.into())
 }

@@ -7,7 +7,7 @@ use super::args::NOT_A_FLOAT;
 use super::keys::Existing;
 use super::members::in_order;
 use super::strings::{finite_sum, sum};
-use crate::data::{Collection, Entry, KeyType, Keyspace, Ran};
+use crate::data::{Collection, CommandResult, Entry, KeyType, Keyspace};
 use crate::protocol::Reply;
 use crate::protocol::numbers::{float, integer};
 
@@ -20,8 +20,8 @@ fn update(
     keyspace: &mut Keyspace,
     hash: &mut Collection,
     field: &[u8],
-    change: impl FnOnce(Option<Bytes>) -> Ran<Option<Bytes>>,
-) -> Ran<()> {
+    change: impl FnOnce(Option<Bytes>) -> CommandResult<Option<Bytes>>,
+) -> CommandResult<()> {
     let old = hash.get(keyspace, field)?;
     if let Some(new) = change(old.clone().map(value))? {
         let stored = hash.numbered(old.as_ref(), &new);
@@ -31,7 +31,11 @@ fn update(
 }
 
 /// Sets fields. The reply is the number of new ones.
-pub(super) fn hset(keyspace: &mut Keyspace, mut args: Args<'_>, existing: Existing) -> Ran {
+pub(super) fn hset(
+    keyspace: &mut Keyspace,
+    mut args: Args<'_>,
+    existing: Existing,
+) -> CommandResult {
     let key = args.word()?;
     let pairs = args.pairs()?;
     let mut hash = Collection::open(keyspace, key, KeyType::Hash)?;
@@ -48,7 +52,7 @@ pub(super) fn hset(keyspace: &mut Keyspace, mut args: Args<'_>, existing: Existi
     Ok(added.into())
 }
 
-pub(super) fn hmset(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+pub(super) fn hmset(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
     hset(keyspace, args, Existing::Overwrite)?;
     Ok(Reply::OK)
 }
@@ -57,48 +61,48 @@ pub(super) fn hmset(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
 fn named_values(
     keyspace: &mut Keyspace,
     mut args: Args<'_>,
-) -> Ran<impl Iterator<Item = Option<Bytes>> + use<>> {
+) -> CommandResult<impl Iterator<Item = Option<Bytes>> + use<>> {
     let mut hash = Collection::open(keyspace, args.word()?, KeyType::Hash)?;
     let found = hash.get_all(keyspace, args.rest)?;
     Ok(found.into_iter().map(|stored| stored.map(value)))
 }
 
-pub(super) fn hget(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+pub(super) fn hget(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
     Ok(named_values(keyspace, args)?.next().flatten().into())
 }
 
-pub(super) fn hmget(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+pub(super) fn hmget(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
     Ok(Reply::list(named_values(keyspace, args)?))
 }
 
-pub(super) fn hstrlen(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+pub(super) fn hstrlen(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
     let found = named_values(keyspace, args)?.next().flatten();
     Ok(found.unwrap_or_default().len().into())
 }
 
 /// All fields of a request's hash, the oldest first.
-fn all_fields(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran<Vec<Entry>> {
+fn all_fields(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult<Vec<Entry>> {
     let fields =
         Collection::open(keyspace, args.word()?, KeyType::Hash)?.members(keyspace, 0..u64::MAX)?;
     in_order(keyspace, KeyType::Hash, fields)
 }
 
-pub(super) fn hgetall(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+pub(super) fn hgetall(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
     let fields = all_fields(keyspace, args)?.into_iter();
     Ok(Reply::Map(fields.map(|field| (field.key.into(), value(field.value).into())).collect()))
 }
 
-pub(super) fn hkeys(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+pub(super) fn hkeys(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
     let fields = all_fields(keyspace, args)?.into_iter();
     Ok(Reply::list(fields.map(|field| field.key)))
 }
 
-pub(super) fn hvals(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+pub(super) fn hvals(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
     let fields = all_fields(keyspace, args)?.into_iter();
     Ok(Reply::list(fields.map(|field| value(field.value))))
 }
 
-pub(super) fn hincrby(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn hincrby(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let key = args.word()?;
     let field = args.word()?;
     let mut total = args.integer()?;
@@ -108,10 +112,11 @@ pub(super) fn hincrby(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
         total = sum(old.ok_or("hash value is not an integer")?, total)?;
         Ok(Some(total.to_string().into()))
     })?;
-    hash.save(keyspace).map(|()| total.into())
+    hash.save(keyspace)?;
+    Ok(total.into())
 }
 
-pub(super) fn hincrbyfloat(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn hincrbyfloat(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let key = args.word()?;
     let field = args.word()?;
     let amount = args.word()?;
@@ -126,5 +131,6 @@ pub(super) fn hincrbyfloat(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
         total = Some(finite_sum(&old, amount)?);
         Ok(total.clone())
     })?;
-    hash.save(keyspace).map(|()| total.into())
+    hash.save(keyspace)?;
+    Ok(total.into())
 }

@@ -8,7 +8,9 @@ use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 use super::Args;
 use super::args::SYNTAX;
 use super::members::{ScanOptions, ScanSubject, scan_reply};
-use crate::data::{Collection, KeyListing, KeyType, Keyspace, Pattern, Ran, StoredValue, each};
+use crate::data::{
+    Collection, CommandResult, KeyListing, KeyType, Keyspace, Pattern, StoredValue, each,
+};
 use crate::limits::DATABASES;
 use crate::protocol::Reply;
 use crate::protocol::numbers::integer;
@@ -43,7 +45,7 @@ impl FlushScope {
     }
 }
 
-pub(super) fn del(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+pub(super) fn del(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
     let mut removed = 0_u64;
     for key in args.rest {
         if keyspace.get(key)?.is_some() {
@@ -54,16 +56,20 @@ pub(super) fn del(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
     Ok(removed.into())
 }
 
-pub(super) fn exists(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+pub(super) fn exists(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
     Ok(keyspace.get_all(args.rest)?.iter().flatten().count().into())
 }
 
-pub(super) fn kind(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn kind(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let name = keyspace.get(args.word()?)?.map_or("none", |object| object.kind().name());
     Ok(Reply::Status(name.into()))
 }
 
-pub(super) fn rename(keyspace: &mut Keyspace, mut args: Args<'_>, existing: Existing) -> Ran {
+pub(super) fn rename(
+    keyspace: &mut Keyspace,
+    mut args: Args<'_>,
+    existing: Existing,
+) -> CommandResult {
     let from = args.word()?;
     let to = args.word()?;
     let overwrites = existing == Existing::Overwrite;
@@ -90,7 +96,7 @@ fn copy_to(
     db: u8,
     to: &Bytes,
     existing: Existing,
-) -> Ran<bool> {
+) -> CommandResult<bool> {
     if db == keyspace.db && to == from {
         return Err(SAME_OBJECT.into());
     }
@@ -106,7 +112,7 @@ fn copy_to(
     Ok(true)
 }
 
-pub(super) fn copy(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn copy(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let from = args.word()?;
     let to = args.word()?;
     let mut db = keyspace.db;
@@ -121,7 +127,7 @@ pub(super) fn copy(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     Ok(copy_to(keyspace, from, db, to, existing)?.into())
 }
 
-pub(super) fn move_key(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn move_key(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let key = args.word()?;
     let db = args.db()?;
     let is_moved = copy_to(keyspace, key, db, key, Existing::Keep)?;
@@ -132,7 +138,7 @@ pub(super) fn move_key(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 }
 
 /// Only `OBJECT ENCODING`, with the names that Redis has for small and large values.
-pub(super) fn object(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn object(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     if !args.takes("encoding") || args.rest.len() != 1 {
         return Err("Ramkeep supports only OBJECT ENCODING key".into());
     }
@@ -158,18 +164,18 @@ fn whole(db: u8) -> KeyListing {
     KeyListing { db, enough: u64::MAX, ..KeyListing::default() }
 }
 
-pub(super) fn keys(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn keys(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let pattern = Some(Pattern::new(args.word()?).into());
     let mut keys = keyspace.listing(KeyListing { pattern, ..whole(keyspace.db) })?.keys;
     keys.sort_unstable();
     Ok(Reply::list(keys))
 }
 
-pub(super) fn dbsize(keyspace: &mut Keyspace, _: Args<'_>) -> Ran {
+pub(super) fn dbsize(keyspace: &mut Keyspace, _: Args<'_>) -> CommandResult {
     Ok(keyspace.listing(KeyListing { counts: true, ..whole(keyspace.db) })?.count.into())
 }
 
-pub(super) fn scan(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+pub(super) fn scan(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
     let ScanOptions { cursor, pattern, kind, .. } = ScanOptions::read(args, ScanSubject::Keys)?;
     let found = keyspace.listing(KeyListing {
         db: keyspace.db,
@@ -181,7 +187,7 @@ pub(super) fn scan(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
     Ok(scan_reply(found.cursor, found.keys))
 }
 
-pub(super) fn randomkey(keyspace: &mut Keyspace, _: Args<'_>) -> Ran {
+pub(super) fn randomkey(keyspace: &mut Keyspace, _: Args<'_>) -> CommandResult {
     let start = keyspace.random.u64(..1 << KeyListing::CURSOR_BITS);
     for cursor in [start, 0] {
         let found = keyspace.listing(KeyListing { cursor, enough: 1, ..whole(keyspace.db) })?;
@@ -193,7 +199,11 @@ pub(super) fn randomkey(keyspace: &mut Keyspace, _: Args<'_>) -> Ran {
 }
 
 /// `FLUSHDB` and `FLUSHALL`. With more keys than a transaction may have, its commit fails.
-pub(super) fn flush(keyspace: &mut Keyspace, mut args: Args<'_>, scope: FlushScope) -> Ran {
+pub(super) fn flush(
+    keyspace: &mut Keyspace,
+    mut args: Args<'_>,
+    scope: FlushScope,
+) -> CommandResult {
     let _ = args.takes("sync") || args.takes("async");
     args.end()?;
     let enough = MAX_TRANSACTION_KEYS as u64 + 1;

@@ -2,12 +2,12 @@
 
 use super::Args;
 use super::args::SYNTAX;
-use crate::data::{KeyType, Keyspace, Ran};
+use crate::data::{CommandResult, KeyType, Keyspace};
 use crate::limits::MAX_LCS_CELLS;
 use crate::protocol::Reply;
 
 /// The places of its bytes in both strings, the last first.
-fn common(keyspace: &mut Keyspace, one: &[u8], other: &[u8]) -> Ran<Vec<[usize; 2]>> {
+fn common(keyspace: &mut Keyspace, one: &[u8], other: &[u8]) -> CommandResult<Vec<[usize; 2]>> {
     let width = other.len() + 1;
     if (one.len() + 1) * width > MAX_LCS_CELLS {
         return Err(format!("the product of the lengths for LCS is at most {MAX_LCS_CELLS}").into());
@@ -28,8 +28,8 @@ fn common(keyspace: &mut Keyspace, one: &[u8], other: &[u8]) -> Ran<Vec<[usize; 
     while row > 0 && column > 0 {
         let at = row * width + column;
         if one[row - 1] == other[column - 1] {
-            row = row - 1;
-            column = column - 1;
+            row -= 1;
+            column -= 1;
             places.push([row, column]);
         } else if lengths[at - width] > lengths[at - 1] {
             row -= 1;
@@ -40,10 +40,10 @@ fn common(keyspace: &mut Keyspace, one: &[u8], other: &[u8]) -> Ran<Vec<[usize; 
     Ok(places)
 }
 
-pub(super) fn lcs(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn lcs(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let mut string = || {
         let text = keyspace.get(args.word()?)?.map(|object| object.contents(KeyType::String));
-        Ran::Ok(
+        CommandResult::Ok(
             text.transpose()
                 .map_err(|_| "The specified keys must contain string values")?
                 .unwrap_or_default(),

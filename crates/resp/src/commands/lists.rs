@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::Args;
 use super::args::{MultiPop, SYNTAX, ranks};
-use crate::data::{Collection, Entry, KeyType, Keyspace, Ran};
+use crate::data::{Collection, CommandResult, Entry, KeyType, Keyspace};
 use crate::protocol::Reply;
 
 /// A search looks at so many elements first, and then at four times as many each time.
@@ -53,7 +53,7 @@ fn push_to(
     list: &mut Collection,
     end: ListEnd,
     elements: &[Bytes],
-) -> Ran<()> {
+) -> CommandResult<()> {
     let (at, new) = match end {
         ListEnd::Left => (0, entries(elements.iter().rev())),
         ListEnd::Right => (list.len(), entries(elements)),
@@ -67,14 +67,15 @@ fn pop_from(
     mut list: Collection,
     end: ListEnd,
     count: u64,
-) -> Ran<Vec<Bytes>> {
+) -> CommandResult<Vec<Bytes>> {
     let len = list.len();
     let ranks = end.ranks(0..count.min(len), len);
     let mut taken = list.splice(keyspace, ranks, Vec::new())?;
     if end == ListEnd::Right {
         taken.reverse();
     }
-    list.save(keyspace).map(|()| taken.into_iter().map(|one| one.value).collect())
+    list.save(keyspace)?;
+    Ok(taken.into_iter().map(|one| one.value).collect())
 }
 
 /// The ranks of up to `count` elements that are `wanted`, among the first `most` from one end.
@@ -85,7 +86,7 @@ fn search(
     end: ListEnd,
     most: u64,
     count: u64,
-) -> Ran<Vec<u64>> {
+) -> CommandResult<Vec<u64>> {
     let len = list.len();
     let most = most.min(len);
     let mut done = 0;
@@ -111,16 +112,17 @@ pub(super) fn push(
     mut args: Args<'_>,
     end: ListEnd,
     condition: PushCondition,
-) -> Ran {
+) -> CommandResult {
     let mut list = Collection::open(keyspace, args.word()?, KeyType::List)?;
     if list.len() > 0 || condition == PushCondition::Always {
         push_to(keyspace, &mut list, end, args.rest)?;
     }
     let len = list.len();
-    list.save(keyspace).map(|()| len.into())
+    list.save(keyspace)?;
+    Ok(len.into())
 }
 
-pub(super) fn pop(keyspace: &mut Keyspace, mut args: Args<'_>, end: ListEnd) -> Ran {
+pub(super) fn pop(keyspace: &mut Keyspace, mut args: Args<'_>, end: ListEnd) -> CommandResult {
     if args.rest.len() > 2 {
         return Err(args.wrong_arity());
     }
@@ -136,7 +138,7 @@ pub(super) fn pop(keyspace: &mut Keyspace, mut args: Args<'_>, end: ListEnd) -> 
     })
 }
 
-pub(super) fn lmpop(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+pub(super) fn lmpop(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
     let MultiPop { keys, end, count } = args.multi_pop(ENDS)?;
     for key in keys {
         let list = Collection::open(keyspace, key, KeyType::List)?;
@@ -148,7 +150,7 @@ pub(super) fn lmpop(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
     Ok(Reply::NullArray)
 }
 
-pub(super) fn lmove(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn lmove(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let from = args.word()?;
     let to = args.word()?;
     let from_end = args.one_of(ENDS)?;
@@ -156,7 +158,7 @@ pub(super) fn lmove(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     move_element(keyspace, from, from_end, to, to_end)
 }
 
-pub(super) fn rpoplpush(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn rpoplpush(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let from = args.word()?;
     let to = args.word()?;
     move_element(keyspace, from, ListEnd::Right, to, ListEnd::Left)
@@ -168,7 +170,7 @@ fn move_element(
     from_end: ListEnd,
     to: &Bytes,
     to_end: ListEnd,
-) -> Ran {
+) -> CommandResult {
     let mut source = Collection::open(keyspace, from, KeyType::List)?;
     if from == to && source.len() == 1 {
         // Without its element the list would lose its deadline.
@@ -183,7 +185,7 @@ fn move_element(
     Ok(taken.pop().into())
 }
 
-pub(super) fn lrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn lrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let key = args.word()?;
     let start = args.integer()?;
     let stop = args.integer()?;
@@ -192,18 +194,18 @@ pub(super) fn lrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     Ok(Reply::list(found.into_iter().map(|one| one.value)))
 }
 
-pub(super) fn lindex(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn lindex(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let mut list = Collection::open(keyspace, args.word()?, KeyType::List)?;
     let at = if list.len() == 0 { 0 } else { args.integer()? };
     element_at(keyspace, &mut list, at)
 }
 
-fn element_at(keyspace: &mut Keyspace, list: &mut Collection, at: i64) -> Ran {
+fn element_at(keyspace: &mut Keyspace, list: &mut Collection, at: i64) -> CommandResult {
     let found = list.range(keyspace, ranks(at, at, list.len()))?.pop();
     Ok(found.map(|one| one.value).into())
 }
 
-pub(super) fn lset(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn lset(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let mut list = Collection::open(keyspace, args.word()?, KeyType::List)?;
     if list.len() == 0 {
         return Err("no such key".into());
@@ -214,10 +216,11 @@ pub(super) fn lset(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
         return Err("index out of range".into());
     }
     list.splice(keyspace, ranks, entries(args.rest))?;
-    list.save(keyspace).map(|()| Reply::OK)
+    list.save(keyspace)?;
+    Ok(Reply::OK)
 }
 
-pub(super) fn ltrim(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn ltrim(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let key = args.word()?;
     let start = args.integer()?;
     let stop = args.integer()?;
@@ -232,10 +235,11 @@ pub(super) fn ltrim(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
         list.splice(keyspace, kept.end..len, Vec::new())?;
         list.splice(keyspace, 0..kept.start, Vec::new())?;
     }
-    list.save(keyspace).map(|()| Reply::OK)
+    list.save(keyspace)?;
+    Ok(Reply::OK)
 }
 
-pub(super) fn linsert(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn linsert(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let key = args.word()?;
     let offset = args.one_of(&[("before", 0), ("after", 1)])?;
     let pivot = args.word()?;
@@ -246,7 +250,8 @@ pub(super) fn linsert(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     let at = at + offset;
     let len = list.len() + 1;
     list.splice(keyspace, at..at, entries(args.rest))?;
-    list.save(keyspace).map(|()| len.into())
+    list.save(keyspace)?;
+    Ok(len.into())
 }
 
 /// 0 stands for all.
@@ -254,7 +259,7 @@ fn or_all(count: u64) -> u64 {
     if count == 0 { u64::MAX } else { count }
 }
 
-pub(super) fn lrem(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn lrem(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let key = args.word()?;
     let count = args.integer()?;
     let element = args.word()?;
@@ -266,10 +271,11 @@ pub(super) fn lrem(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     for at in found.iter().rev() {
         list.splice(keyspace, *at..at + 1, Vec::new())?;
     }
-    list.save(keyspace).map(|()| found.len().into())
+    list.save(keyspace)?;
+    Ok(found.len().into())
 }
 
-pub(super) fn lpos(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn lpos(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     const NO_RANK: &str = "RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to start from the end of the list";
     let key = args.word()?;
     let element = args.word()?;

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use super::Args;
 use super::args::SYNTAX;
 use super::sorted_sets::score_of;
-use crate::data::{Collection, Entry, KeyType, Keyspace, Pattern, PatternSteps, Ran, each};
+use crate::data::{
+    Collection, CommandResult, Entry, KeyType, Keyspace, Pattern, PatternSteps, each,
+};
 use crate::limits::{MAX_MADE_REPLY, WORD_BYTES};
 use crate::protocol::Reply;
 use crate::protocol::numbers::{float_text, integer};
@@ -31,7 +33,7 @@ pub(super) struct ScanOptions {
 }
 
 impl ScanOptions {
-    pub(super) fn read(mut args: Args<'_>, subject: ScanSubject) -> Ran<Self> {
+    pub(super) fn read(mut args: Args<'_>, subject: ScanSubject) -> CommandResult<Self> {
         let cursor = str::from_utf8(args.word()?).ok().and_then(|text| text.parse().ok());
         let mut options = Self {
             cursor: cursor.ok_or("invalid cursor")?,
@@ -65,7 +67,7 @@ pub(super) fn in_order(
     keyspace: &mut Keyspace,
     kind: KeyType,
     mut members: Vec<Entry>,
-) -> Ran<Vec<Entry>> {
+) -> CommandResult<Vec<Entry>> {
     let taken = keyspace.meter.taken();
     keyspace.meter.take(members.len(), size_of::<(Option<i64>, Entry, usize)>())?;
     members.sort_by_cached_key(|one| match kind {
@@ -81,25 +83,30 @@ pub(super) fn in_order(
 }
 
 /// `HLEN`, `LLEN`, `SCARD` and `ZCARD`.
-pub(super) fn len(keyspace: &mut Keyspace, mut args: Args<'_>, kind: KeyType) -> Ran {
+pub(super) fn len(keyspace: &mut Keyspace, mut args: Args<'_>, kind: KeyType) -> CommandResult {
     Ok(Collection::open(keyspace, args.word()?, kind)?.len().into())
 }
 
 /// `HEXISTS` and `SISMEMBER`.
-pub(super) fn has(keyspace: &mut Keyspace, mut args: Args<'_>, kind: KeyType) -> Ran {
+pub(super) fn has(keyspace: &mut Keyspace, mut args: Args<'_>, kind: KeyType) -> CommandResult {
     let mut collection = Collection::open(keyspace, args.word()?, kind)?;
     Ok(collection.get(keyspace, args.word()?)?.is_some().into())
 }
 
 /// `HDEL` and `SREM`.
-pub(super) fn remove(keyspace: &mut Keyspace, mut args: Args<'_>, kind: KeyType) -> Ran {
+pub(super) fn remove(keyspace: &mut Keyspace, mut args: Args<'_>, kind: KeyType) -> CommandResult {
     let mut collection = Collection::open(keyspace, args.word()?, kind)?;
     let removed = collection.remove_all(keyspace, args.rest)?;
-    collection.save(keyspace).map(|()| removed.into())
+    collection.save(keyspace)?;
+    Ok(removed.into())
 }
 
 /// The members that fit a pattern.
-fn fitting(keyspace: &mut Keyspace, members: Vec<Entry>, pattern: &Pattern) -> Ran<Vec<Entry>> {
+fn fitting(
+    keyspace: &mut Keyspace,
+    members: Vec<Entry>,
+    pattern: &Pattern,
+) -> CommandResult<Vec<Entry>> {
     keyspace.meter.take(members.len(), size_of::<Entry>())?;
     let mut steps = PatternSteps::default();
     let mut found = Vec::new();
@@ -113,7 +120,7 @@ fn fitting(keyspace: &mut Keyspace, members: Vec<Entry>, pattern: &Pattern) -> R
     Ok(found)
 }
 
-pub(super) fn scan(keyspace: &mut Keyspace, mut args: Args<'_>, kind: KeyType) -> Ran {
+pub(super) fn scan(keyspace: &mut Keyspace, mut args: Args<'_>, kind: KeyType) -> CommandResult {
     let mut collection = Collection::open(keyspace, args.word()?, kind)?;
     let options = ScanOptions::read(args, ScanSubject::Members)?;
     let (mut found, next) = collection.scan(keyspace, options.cursor, options.count)?;
@@ -136,7 +143,7 @@ pub(super) fn sample(
     keyspace: &mut Keyspace,
     collection: &mut Collection,
     count: i64,
-) -> Ran<Vec<Entry>> {
+) -> CommandResult<Vec<Entry>> {
     let len = collection.len();
     let wanted = count.unsigned_abs();
     let too_large =
@@ -173,7 +180,7 @@ pub(super) fn sample(
 }
 
 /// `HRANDFIELD`, `SRANDMEMBER` and `ZRANDMEMBER`.
-pub(super) fn random(keyspace: &mut Keyspace, mut args: Args<'_>, kind: KeyType) -> Ran {
+pub(super) fn random(keyspace: &mut Keyspace, mut args: Args<'_>, kind: KeyType) -> CommandResult {
     let key = args.word()?;
     let count = (!args.rest.is_empty()).then(|| args.integer()).transpose()?;
     let has_values = match kind {

@@ -35,7 +35,7 @@ pub use self::row::{
 };
 pub use self::strings::{SetOptions, Sign, read_deadline, read_increment};
 pub use self::table::{GROUPS, UNSUPPORTED};
-use crate::data::{Ran, Stop};
+use crate::data::{CommandResult, Stop};
 
 /// No command has a longer name.
 const MAX_NAME: usize = 24;
@@ -61,7 +61,7 @@ pub fn named(name: &[u8]) -> Option<&'static Command> {
 ///
 /// # Errors
 /// If there is none, or the number of arguments is wrong.
-pub fn of(request: &[Bytes]) -> Ran<&'static Command> {
+pub fn of(request: &[Bytes]) -> CommandResult<&'static Command> {
     find(request).ok_or_else(|| refusal(request))
 }
 

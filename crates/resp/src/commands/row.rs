@@ -7,7 +7,7 @@ use super::expiry::TimeUnit;
 use super::keys::FlushScope;
 use super::name::CommandName;
 use super::strings::Sign;
-use crate::data::{Keyspace, Ran};
+use crate::data::{CommandResult, Keyspace};
 use crate::limits::MOVE_SLACK;
 use crate::protocol::numbers::integer;
 
@@ -46,7 +46,7 @@ pub enum Keys {
 #[derive(Clone, Copy, Debug)]
 pub enum Runner {
     /// This function, in a transaction.
-    Data(fn(&mut Keyspace, Args<'_>) -> Ran),
+    Data(fn(&mut Keyspace, Args<'_>) -> CommandResult),
     /// The connection.
     Session(SessionCommand),
     /// An interpreter, in a transaction.
@@ -199,7 +199,7 @@ impl Command {
     ///
     /// # Errors
     /// Its own. It has changed nothing then.
-    pub fn run(&self, keyspace: &mut Keyspace, request: &[Bytes]) -> Ran {
+    pub fn run(&self, keyspace: &mut Keyspace, request: &[Bytes]) -> CommandResult {
         let Runner::Data(run) = self.runner else {
             return Err("This Redis command is not allowed from script".into());
         };

@@ -1,11 +1,11 @@
 //! Commands without keys that a transaction or a script may have.
 
 use super::Args;
-use crate::data::{Keyspace, Ran};
+use crate::data::{CommandResult, Keyspace};
 use crate::protocol::Reply;
 
 /// Also `ECHO`.
-pub(super) fn ping(_: &mut Keyspace, args: Args<'_>) -> Ran {
+pub(super) fn ping(_: &mut Keyspace, args: Args<'_>) -> CommandResult {
     match args.rest {
         [] => Ok(Reply::Status("PONG".into())),
         [text] => Ok(text.clone().into()),
@@ -13,12 +13,12 @@ pub(super) fn ping(_: &mut Keyspace, args: Args<'_>) -> Ran {
     }
 }
 
-pub(super) fn select(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn select(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     keyspace.db = args.db()?;
     Ok(Reply::OK)
 }
 
-pub(super) fn time(keyspace: &mut Keyspace, _: Args<'_>) -> Ran {
+pub(super) fn time(keyspace: &mut Keyspace, _: Args<'_>) -> CommandResult {
     let parts = [keyspace.now / 1_000, keyspace.now % 1_000 * 1_000];
     Ok(Reply::list(parts.map(|part| part.to_string())))
 }

@@ -7,7 +7,7 @@ use super::args::SYNTAX;
 use super::lists::entries;
 use super::members::in_order;
 use super::sorted_sets::between;
-use crate::data::{Collection, KeyType, Keyspace, Ran, each};
+use crate::data::{Collection, CommandResult, KeyType, Keyspace, each};
 use crate::protocol::Reply;
 use crate::protocol::numbers::float;
 
@@ -53,7 +53,7 @@ impl<'r> SortPattern<'r> {
         }
     }
 
-    fn look_up(self, keyspace: &mut Keyspace, element: &Bytes) -> Ran<Option<Bytes>> {
+    fn look_up(self, keyspace: &mut Keyspace, element: &Bytes) -> CommandResult<Option<Bytes>> {
         let (key, field) = match self {
             Self::Nothing => return Ok(None),
             Self::Element => return Ok(Some(element.clone())),
@@ -74,7 +74,7 @@ impl<'r> SortPattern<'r> {
     }
 }
 
-fn elements(keyspace: &mut Keyspace, key: &Bytes) -> Ran<Vec<Bytes>> {
+fn elements(keyspace: &mut Keyspace, key: &Bytes) -> CommandResult<Vec<Bytes>> {
     let kind = keyspace.get(key)?.map(|object| object.kind());
     let kind = kind
         .filter(|kind| matches!(kind, KeyType::Set | KeyType::SortedSet))
@@ -99,7 +99,7 @@ fn sorted(
     all: Vec<Bytes>,
     by: SortPattern<'_>,
     is_text: bool,
-) -> Ran<Vec<Bytes>> {
+) -> CommandResult<Vec<Bytes>> {
     keyspace.meter.take(all.len(), SORTED_BYTES)?;
     let mut all = each(all, |element| {
         let weight = by.look_up(keyspace, &element)?;
@@ -115,7 +115,11 @@ fn sorted(
     Ok(all.into_iter().map(|(_, (_, element))| element).collect())
 }
 
-pub(super) fn sort(keyspace: &mut Keyspace, mut args: Args<'_>, access: SortAccess) -> Ran {
+pub(super) fn sort(
+    keyspace: &mut Keyspace,
+    mut args: Args<'_>,
+    access: SortAccess,
+) -> CommandResult {
     let key = args.word()?;
     let mut by = None;
     let mut gets = Vec::new();
@@ -158,5 +162,6 @@ pub(super) fn sort(keyspace: &mut Keyspace, mut args: Args<'_>, access: SortAcce
     let mut list = Collection::new(target, KeyType::List);
     let found = Vec::from_iter(found.into_iter().map(Option::unwrap_or_default));
     list.splice(keyspace, 0..0, entries(&found))?;
-    list.save(keyspace).map(|()| found.len().into())
+    list.save(keyspace)?;
+    Ok(found.len().into())
 }

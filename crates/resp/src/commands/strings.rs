@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::Args;
 use super::args::{NOT_A_FLOAT, NOT_AN_INTEGER, SYNTAX};
 use super::expiry::{TimeUnit, invalid_time};
-use crate::data::{KeyType, Keyspace, Ran, StoredValue};
+use crate::data::{CommandResult, KeyType, Keyspace, StoredValue};
 use crate::protocol::Reply;
 use crate::protocol::numbers::{float, float_sum, integer};
 
@@ -42,7 +42,7 @@ pub enum Sign {
 ///
 /// # Errors
 /// If the time is no positive integer, or is too large.
-pub fn read_deadline(args: &mut Args<'_>, unit: TimeUnit, now: i64) -> Ran<i64> {
+pub fn read_deadline(args: &mut Args<'_>, unit: TimeUnit, now: i64) -> CommandResult<i64> {
     let time = Some(args.integer()?).filter(|time| *time > 0);
     time.and_then(|time| unit.deadline(time, now)).ok_or_else(|| invalid_time(args))
 }
@@ -52,11 +52,11 @@ impl SetOptions {
     ///
     /// # Errors
     /// If they do not fit each other, or a time is invalid.
-    pub fn read(args: Args<'_>, now: i64) -> Ran<Self> {
+    pub fn read(args: Args<'_>, now: i64) -> CommandResult<Self> {
         Self::read_for(OptionsOf::Set, args, now)
     }
 
-    fn read_for(command: OptionsOf, mut args: Args<'_>, now: i64) -> Ran<Self> {
+    fn read_for(command: OptionsOf, mut args: Args<'_>, now: i64) -> CommandResult<Self> {
         let mut options = Self::default();
         let mut time = None;
         let is_set = command == OptionsOf::Set;
@@ -86,11 +86,11 @@ impl SetOptions {
     }
 }
 
-pub(super) fn get(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn get(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     Ok(keyspace.string(args.word()?)?.0.into())
 }
 
-pub(super) fn set(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn set(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let key = args.word()?;
     let value = args.word()?;
     let options = SetOptions::read(args, keyspace.now)?;
@@ -108,20 +108,21 @@ pub(super) fn set(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     Ok(reply)
 }
 
-pub(super) fn setex(keyspace: &mut Keyspace, mut args: Args<'_>, unit: TimeUnit) -> Ran {
+pub(super) fn setex(keyspace: &mut Keyspace, mut args: Args<'_>, unit: TimeUnit) -> CommandResult {
     let key = args.word()?;
     let expires = read_deadline(&mut args, unit, keyspace.now)?;
-    keyspace.set_string(key, args.word()?, Some(expires)).map(|()| Reply::OK)
+    keyspace.set_string(key, args.word()?, Some(expires))?;
+    Ok(Reply::OK)
 }
 
-pub(super) fn getset(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn getset(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let key = args.word()?;
     let (old, _) = keyspace.string(key)?;
     keyspace.set_string(key, args.word()?, None)?;
     Ok(old.into())
 }
 
-pub(super) fn getdel(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn getdel(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let key = args.word()?;
     let (old, _) = keyspace.string(key)?;
     if old.is_some() {
@@ -130,7 +131,7 @@ pub(super) fn getdel(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     Ok(old.into())
 }
 
-pub(super) fn getex(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn getex(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let key = args.word()?;
     let options = SetOptions::read_for(OptionsOf::Getex, args, keyspace.now);
     // Redis looks at the key after the options, and before their time.
@@ -147,12 +148,12 @@ pub(super) fn getex(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     Ok(old.contents(KeyType::String)?.into())
 }
 
-pub(super) fn mget(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+pub(super) fn mget(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
     let all = keyspace.get_all(args.rest)?.into_iter();
     Ok(Reply::list(all.map(|object| object?.contents(KeyType::String).ok())))
 }
 
-pub(super) fn mset(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+pub(super) fn mset(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
     for [key, value] in args.pairs()? {
         keyspace.set_string(key, value, None)?;
     }
@@ -160,7 +161,7 @@ pub(super) fn mset(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
 }
 
 /// Also `SETNX`.
-pub(super) fn msetnx(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+pub(super) fn msetnx(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
     let old = keyspace.get_all(args.pairs()?.iter().map(|[key, _]| key))?;
     match old.iter().all(Option::is_none) {
         true => mset(keyspace, args).map(|_| true.into()),
@@ -168,18 +169,19 @@ pub(super) fn msetnx(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
     }
 }
 
-pub(super) fn append(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn append(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let key = args.word()?;
     let (old, expires) = keyspace.string(key)?;
     let new = Bytes::from([&old.unwrap_or_default()[..], args.word()?].concat());
-    keyspace.set_string(key, &new, expires).map(|()| new.len().into())
+    keyspace.set_string(key, &new, expires)?;
+    Ok(new.len().into())
 }
 
-pub(super) fn strlen(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn strlen(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     Ok(keyspace.string(args.word()?)?.0.unwrap_or_default().len().into())
 }
 
-pub(super) fn getrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn getrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let key = args.word()?;
     let start = args.integer()?;
     let stop = args.integer()?;
@@ -194,7 +196,7 @@ pub(super) fn getrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
     })
 }
 
-pub(super) fn setrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn setrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let key = args.word()?;
     let offset = args.integer()?;
     let patch = args.word()?;
@@ -218,7 +220,7 @@ pub(super) fn setrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
 ///
 /// # Errors
 /// If the amount is no integer, or cannot be negated.
-pub fn read_increment(mut args: Args<'_>, sign: Sign) -> Ran<i64> {
+pub fn read_increment(mut args: Args<'_>, sign: Sign) -> CommandResult<i64> {
     let amount = if args.rest.is_empty() { 1 } else { args.integer()? };
     match sign {
         Sign::Plus => Ok(amount),
@@ -226,28 +228,30 @@ pub fn read_increment(mut args: Args<'_>, sign: Sign) -> Ran<i64> {
     }
 }
 
-pub(super) fn sum(one: i64, other: i64) -> Ran<i64> {
+pub(super) fn sum(one: i64, other: i64) -> CommandResult<i64> {
     Ok(one.checked_add(other).ok_or("increment or decrement would overflow")?)
 }
 
-pub(super) fn finite_sum(one: &[u8], other: &[u8]) -> Ran<Bytes> {
+pub(super) fn finite_sum(one: &[u8], other: &[u8]) -> CommandResult<Bytes> {
     Ok(float_sum(one, other).ok_or("increment would produce NaN or Infinity")?.into())
 }
 
-pub(super) fn incr(keyspace: &mut Keyspace, mut args: Args<'_>, sign: Sign) -> Ran {
+pub(super) fn incr(keyspace: &mut Keyspace, mut args: Args<'_>, sign: Sign) -> CommandResult {
     let key = args.word()?;
     let amount = read_increment(args, sign)?;
     let (old, expires) = keyspace.string(key)?;
     let new = sum(old.map_or(Some(0), |old| integer(&old)).ok_or(NOT_AN_INTEGER)?, amount)?;
-    keyspace.set(key, Some(StoredValue::counter(new, expires))).map(|()| new.into())
+    keyspace.set(key, Some(StoredValue::counter(new, expires)))?;
+    Ok(new.into())
 }
 
-pub(super) fn incrbyfloat(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn incrbyfloat(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let key = args.word()?;
     let (old, expires) = keyspace.string(key)?;
     let old = old.unwrap_or_else(|| "0".into());
     let amount = args.word()?;
     float(&old).and(float(amount)).ok_or(NOT_A_FLOAT)?;
     let new = finite_sum(&old, amount)?;
-    keyspace.set_string(key, &new, expires).map(|()| new.into())
+    keyspace.set_string(key, &new, expires)?;
+    Ok(new.into())
 }

@@ -21,7 +21,7 @@ pub enum User {
     Client(Rc<str>),
 }
 
-/// See the module.
+/// The tables that a front has opened, and the rights of its users on them.
 #[derive(Debug)]
 pub struct Databases<H: FrontHost> {
     host: Rc<H>,
@@ -108,12 +108,12 @@ impl<H: FrontHost> Databases<H> {
             None => Box::pin(self.existing(db)).await?,
             known => known,
         };
-        self.check(user, (db, table.as_ref().map(|table| table.id)), wanted)?;
+        self.check(user, db, table.as_ref().map(|table| table.id), wanted)?;
         match table {
             Some(table) => Ok(table),
             None => {
-                Ok(self
-                    .keep(db, Box::pin(HostTable::open(&self.host, &table_name(db), true)).await?))
+                let created = Box::pin(HostTable::open(&self.host, &table_name(db), true)).await?;
+                Ok(self.keep(db, created))
             }
         }
     }
@@ -121,12 +121,12 @@ impl<H: FrontHost> Databases<H> {
     /// Whether a user has the right to write a database, as far as this front knows its table.
     pub(super) fn may_write(&self, user: &User, db: u8) -> bool {
         let table = self.known(db).map(|table| table.id);
-        self.check(user, (db, table), Rights::WRITE).is_ok()
+        self.check(user, db, table, Rights::WRITE).is_ok()
     }
 
     /// Whether the cluster refuses the name of this user.
     pub fn blocks(&self, user: &User) -> bool {
-        self.check(user, (0, None), Rights::NONE).is_err()
+        self.check(user, 0, None, Rights::NONE).is_err()
     }
 
     /// Whether the cluster refuses this name.
@@ -138,7 +138,8 @@ impl<H: FrontHost> Databases<H> {
     fn check(
         &self,
         user: &User,
-        (db, table): (u8, Option<TableId>),
+        db: u8,
+        table: Option<TableId>,
         wanted: Rights,
     ) -> Result<(), CommandFault> {
         let (name, is_operator) = match user {

@@ -19,7 +19,7 @@ use crate::protocol::Reply;
 pub trait FrontHost: Debug + Sized + 'static {
     /// What the host keeps of an open table.
     type Table: Debug;
-    /// See there.
+    /// What the host keeps of one try of a transaction.
     type Transaction: HostTransaction<Table = Self::Table>;
 
     /// The monotonic clock.
@@ -98,7 +98,7 @@ pub trait FrontHost: Debug + Sized + 'static {
 /// A try of a transaction. The methods are those of the client's `Transaction`.
 #[expect(async_fn_in_trait, reason = "no future of a front is `Send`")]
 pub trait HostTransaction {
-    /// See [`FrontHost::Table`].
+    /// What the host keeps of an open table.
     type Table;
 
     /// Reads keys in one round trip.

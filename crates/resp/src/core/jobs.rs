@@ -62,7 +62,7 @@ pub(super) struct SubmittedJob {
 }
 
 /// The replies of a job, and the database that it has left selected. `None`: a watched key has changed.
-pub type Done = Option<(Vec<Reply>, u8)>;
+pub type JobOutcome = Option<(Vec<Reply>, u8)>;
 
 impl InvalidRequest {
     /// The word that should have named a command.

@@ -28,11 +28,11 @@ use std::time::Duration;
 pub use self::databases::{Databases, User, table_name};
 pub use self::fault::CommandFault;
 pub use self::host::{FrontHost, HostTransaction};
-pub use self::jobs::{AtomicJob, Caller, Done, InvalidRequest, ParsedRequest, Step, Watched};
+pub use self::jobs::{AtomicJob, Caller, InvalidRequest, JobOutcome, ParsedRequest, Step, Watched};
 use self::parts::PartCache;
 pub use self::pipeline::Pipeline;
 use self::queues::Queues;
-pub use self::queues::Results;
+pub use self::queues::SubmitResults;
 pub use self::tables::HostTable;
 pub use self::tries::Try;
 use crate::data::WorkMemory;
@@ -56,11 +56,11 @@ impl Default for FrontLimits {
 /// A front without its connections. It keeps nothing that another front lacks, except caches.
 #[derive(Debug)]
 pub struct FrontCore<H: FrontHost> {
-    /// See there.
+    /// Gives it time, entropy, tasks and the cluster.
     pub host: Rc<H>,
-    /// See there.
+    /// The tables of its databases, and the rights on them.
     pub databases: Databases<H>,
-    /// See there.
+    /// The memory for the requests, commands and replies of all its connections.
     pub memory: WorkMemory,
     deadline: Duration,
     parts: PartCache,

@@ -16,7 +16,7 @@ use crate::mutants;
 /// A larger part holds one long element, and is not kept.
 const LARGEST: usize = 16 << 10;
 
-/// See the module.
+/// A bounded cache of the nodes of large collections.
 #[derive(Debug, Default)]
 pub(super) struct PartCache {
     parts: RefCell<HashMap<Place, Bytes>>,

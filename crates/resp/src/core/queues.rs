@@ -16,19 +16,19 @@ use futures_channel::oneshot;
 use ramkeep_wire::limits::MAX_KEY;
 
 use super::jobs::SubmittedJob;
-use super::{AtomicJob, Caller, CommandFault, Done, FrontCore, FrontHost, User};
+use super::{AtomicJob, Caller, CommandFault, FrontCore, FrontHost, JobOutcome, User};
 use crate::data::Place;
 use crate::limits::MAX_GROUP;
 
 /// The results of the first jobs, at least one, and the jobs that have not run.
-pub type Results = (Vec<Result<Done, CommandFault>>, Vec<AtomicJob>);
+pub type SubmitResults = (Vec<Result<JobOutcome, CommandFault>>, Vec<AtomicJob>);
 
 /// The jobs of one connection.
 #[derive(Debug)]
 struct WaitingJobs {
     user: User,
     jobs: Vec<SubmittedJob>,
-    results: oneshot::Sender<Results>,
+    results: oneshot::Sender<SubmitResults>,
 }
 
 /// For each key that a transaction has now, those who wait for it.
@@ -82,7 +82,7 @@ impl<H: FrontHost> FrontCore<H> {
         user: &User,
         caller: &Rc<Caller>,
         jobs: Vec<AtomicJob>,
-    ) -> Results {
+    ) -> SubmitResults {
         let place = first_key(&jobs).filter(|(db, _)| self.databases.may_write(user, *db));
         let began = self.host.now();
         let mut jobs = Vec::from_iter(jobs.into_iter().map(|job| SubmittedJob {
@@ -109,7 +109,7 @@ impl<H: FrontHost> FrontCore<H> {
         place: Place,
         user: &User,
         jobs: Vec<SubmittedJob>,
-    ) -> Results {
+    ) -> SubmitResults {
         let (results, ended) = oneshot::channel();
         let waiting = WaitingJobs { user: user.clone(), jobs, results };
         match self.queues.0.borrow_mut().entry(place) {

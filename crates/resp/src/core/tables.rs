@@ -10,7 +10,7 @@ use ramkeep_wire::TableId;
 use super::FrontHost;
 use crate::data::KeyListing;
 
-/// See the module. The methods and their errors are those of the client's `Table`.
+/// An open table. The methods and their errors are those of the client's `Table`.
 #[derive(Debug)]
 pub struct HostTable<H: FrontHost> {
     host: Rc<H>,
@@ -35,7 +35,7 @@ impl<H: FrontHost> HostTable<H> {
         Ok(Self { host, id, handle })
     }
 
-    /// See [`FrontHost::run_all`].
+    /// Runs operations at once. They take effect in any order, but the results keep their order.
     pub fn run_all<'o>(
         &self,
         count: usize,

@@ -14,7 +14,7 @@ use ramkeep_client::Error;
 
 use super::jobs::SubmittedJob;
 use super::tries::GROUP_REPLIES;
-use super::{AtomicJob, CommandFault, Done, FrontCore, FrontHost, Try, User, Watched};
+use super::{AtomicJob, CommandFault, FrontCore, FrontHost, JobOutcome, Try, User, Watched};
 use crate::data::{Exceeded, Place, Stop, object_key};
 use crate::protocol::Reply;
 
@@ -23,7 +23,7 @@ use crate::protocol::Reply;
 const LEAST_SHARE: u32 = 10;
 
 /// The results of the first jobs, at least one.
-pub(super) type JobResults = Vec<Result<Done, CommandFault>>;
+pub(super) type JobResults = Vec<Result<JobOutcome, CommandFault>>;
 
 fn is_full(fault: &CommandFault) -> bool {
     matches!(fault, CommandFault::Cluster(Error::OutOfMemory | Error::QuotaExceeded))
@@ -39,7 +39,11 @@ fn is_too_large(fault: &CommandFault) -> bool {
 
 impl<H: FrontHost> FrontCore<H> {
     /// Runs all jobs in their order, beside the queues. Each transaction has a deadline of its own.
-    pub async fn run(&self, user: &User, jobs: &[AtomicJob]) -> Vec<Result<Done, CommandFault>> {
+    pub async fn run(
+        &self,
+        user: &User,
+        jobs: &[AtomicJob],
+    ) -> Vec<Result<JobOutcome, CommandFault>> {
         let caller = Rc::default();
         let jobs = Vec::from_iter(jobs.iter().map(|job| SubmittedJob {
             job: job.clone(),
@@ -102,7 +106,7 @@ impl<H: FrontHost> FrontCore<H> {
         &self,
         user: &User,
         jobs: &[SubmittedJob],
-    ) -> Result<Vec<Done>, CommandFault> {
+    ) -> Result<Vec<JobOutcome>, CommandFault> {
         // The oldest job comes first.
         let deadline = jobs[0].deadline;
         // The client holds what a try has read and written until the commit ends, so its meter stays too.

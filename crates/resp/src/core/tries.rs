@@ -13,8 +13,8 @@ use super::jobs::SubmittedJob;
 use super::objects::new_object;
 use super::pacing::{GROUP_TIME, Pace};
 use super::{
-    AtomicJob, CommandFault, Done, FrontCore, FrontHost, HostTable, HostTransaction, Step, User,
-    collector,
+    AtomicJob, CommandFault, FrontCore, FrontHost, HostTable, HostTransaction, JobOutcome, Step,
+    User, collector,
 };
 use crate::commands::{Command, KeyEffect, Runner};
 use crate::data::{Keyspace, ObjectChange, Place, REGISTRY, Stop, client_key, object_key};
@@ -25,7 +25,7 @@ use crate::protocol::Reply;
 /// A transaction takes no further job once its replies have so many bytes.
 pub(super) const GROUP_REPLIES: usize = 4 << 20;
 
-/// See the module.
+/// One run of some jobs in a transaction. After a conflict they run again, in a new try.
 pub struct Try<'a, H: FrontHost> {
     /// Its front.
     pub front: &'a FrontCore<H>,
@@ -79,7 +79,7 @@ impl<'a, H: FrontHost> Try<'a, H> {
     pub(super) async fn run(
         &mut self,
         jobs: &'a [SubmittedJob],
-    ) -> Result<Vec<Done>, CommandFault> {
+    ) -> Result<Vec<JobOutcome>, CommandFault> {
         for SubmittedJob { job, .. } in jobs {
             let reading =
                 job.steps_in_db().filter(|step| step.command.effect != KeyEffect::Replaces);
@@ -104,10 +104,11 @@ impl<'a, H: FrontHost> Try<'a, H> {
             self.pace.running = Some(submitted);
             all.push(self.job(&submitted.job).await?);
         }
-        self.write().await.map(|()| all)
+        self.write().await?;
+        Ok(all)
     }
 
-    async fn job(&mut self, job: &AtomicJob) -> Result<Done, CommandFault> {
+    async fn job(&mut self, job: &AtomicJob) -> Result<JobOutcome, CommandFault> {
         for (place, stamp) in &job.watched {
             let has_changed = self.keyspace.is_changed(place)
                 || (self.stamp(place).await? != *stamp && !mutants::WATCH_UNCHECKED.is_planted());
@@ -177,7 +178,8 @@ impl<'a, H: FrontHost> Try<'a, H> {
     }
 
     /// The stamp of a key that was fetched.
-    pub(super) async fn stamp(&mut self, (db, key): &Place) -> Result<Stamp, CommandFault> {
+    pub(super) async fn stamp(&mut self, place: &Place) -> Result<Stamp, CommandFault> {
+        let (db, key) = place;
         let table = self.table(self.user, *db, Rights::READ).await?;
         Ok(self.transaction.stamp(&table.handle, key).await?)
     }

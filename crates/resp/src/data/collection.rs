@@ -13,7 +13,9 @@ use ramkeep_wire::checksum::crc32c;
 
 use super::format::{read_number, write_number};
 use super::tree::{Tree, damaged};
-use super::{Entry, KeyType, Keyspace, REGISTRY, Ran, StoredValue, each, object_key, part_key};
+use super::{
+    CommandResult, Entry, KeyType, Keyspace, REGISTRY, StoredValue, each, object_key, part_key,
+};
 use crate::limits::{MAX_ELEMENT, MAX_MEMBER};
 use crate::mutants;
 
@@ -73,7 +75,7 @@ impl Registration {
     }
 }
 
-/// See the module.
+/// An open hash, list, set or sorted set. A command that changes it must save it.
 #[derive(Debug)]
 pub struct Collection {
     key: Bytes,
@@ -116,7 +118,7 @@ impl Collection {
     }
 
     /// That of a key; an empty one if the key has nothing.
-    pub(crate) fn open(keyspace: &mut Keyspace, key: &Bytes, kind: KeyType) -> Ran<Self> {
+    pub(crate) fn open(keyspace: &mut Keyspace, key: &Bytes, kind: KeyType) -> CommandResult<Self> {
         let opened = Self::of(key, kind, keyspace.get(key)?.as_ref())?;
         let bytes = size_of::<Self>() + opened.tree.root_memory();
         keyspace.meter.take(1, bytes)?;
@@ -124,7 +126,7 @@ impl Collection {
         Ok(opened)
     }
 
-    fn of(key: &Bytes, kind: KeyType, object: Option<&StoredValue>) -> Ran<Self> {
+    fn of(key: &Bytes, kind: KeyType, object: Option<&StoredValue>) -> CommandResult<Self> {
         let mut opened = Self { is_changed: false, ..Self::new(key, kind) };
         if let Some(object) = object {
             let mut contents = object.contents(kind)?;
@@ -137,7 +139,7 @@ impl Collection {
     }
 
     /// Writes it if it has changed. An empty one is removed.
-    pub(crate) fn save(mut self, keyspace: &mut Keyspace) -> Ran<()> {
+    pub(crate) fn save(mut self, keyspace: &mut Keyspace) -> CommandResult<()> {
         if !self.is_changed {
             return Ok(());
         }
@@ -173,7 +175,12 @@ impl Collection {
     }
 
     /// Puts the same elements under a key of the database `db`.
-    pub(crate) fn copy_to(&mut self, keyspace: &mut Keyspace, db: u8, key: &Bytes) -> Ran<()> {
+    pub(crate) fn copy_to(
+        &mut self,
+        keyspace: &mut Keyspace,
+        db: u8,
+        key: &Bytes,
+    ) -> CommandResult<()> {
         let all = self.range(keyspace, 0..u64::MAX)?;
         let mut copy =
             Self { expires: self.expires, added: self.added, ..Self::new(key, self.kind) };
@@ -200,7 +207,11 @@ impl Collection {
     }
 
     /// The entries with these ranks.
-    pub(crate) fn range(&mut self, keyspace: &mut Keyspace, ranks: Range<u64>) -> Ran<Vec<Entry>> {
+    pub(crate) fn range(
+        &mut self,
+        keyspace: &mut Keyspace,
+        ranks: Range<u64>,
+    ) -> CommandResult<Vec<Entry>> {
         self.tree.range(keyspace, ranks)
     }
 
@@ -209,7 +220,7 @@ impl Collection {
         &mut self,
         keyspace: &mut Keyspace,
         key: &[u8],
-    ) -> Ran<(u64, Option<Bytes>)> {
+    ) -> CommandResult<(u64, Option<Bytes>)> {
         self.tree.rank(keyspace, key)
     }
 
@@ -219,7 +230,7 @@ impl Collection {
         keyspace: &mut Keyspace,
         ranks: Range<u64>,
         new: Vec<Entry>,
-    ) -> Ran<Vec<Entry>> {
+    ) -> CommandResult<Vec<Entry>> {
         if new.iter().any(|entry| entry.value.len() > MAX_ELEMENT) {
             return Err(
                 format!("an element of a list or a hash has at most {MAX_ELEMENT} bytes").into()
@@ -238,7 +249,7 @@ impl Collection {
         keyspace: &mut Keyspace,
         key: Vec<u8>,
         value: Option<Bytes>,
-    ) -> Ran<Option<Bytes>> {
+    ) -> CommandResult<Option<Bytes>> {
         let (at, old) = self.rank(keyspace, &key)?;
         let new = Vec::from_iter(value.map(|value| Entry { key: key.into(), value }));
         self.splice(keyspace, at..at + u64::from(old.is_some()), new)?;
@@ -246,7 +257,11 @@ impl Collection {
     }
 
     /// The value of a member.
-    pub(crate) fn get(&mut self, keyspace: &mut Keyspace, member: &[u8]) -> Ran<Option<Bytes>> {
+    pub(crate) fn get(
+        &mut self,
+        keyspace: &mut Keyspace,
+        member: &[u8],
+    ) -> CommandResult<Option<Bytes>> {
         Ok(self.rank(keyspace, &member_key(member))?.1)
     }
 
@@ -255,7 +270,7 @@ impl Collection {
         &mut self,
         keyspace: &mut Keyspace,
         members: impl IntoIterator<Item = &'m Bytes>,
-    ) -> Ran<Vec<Option<Bytes>>> {
+    ) -> CommandResult<Vec<Option<Bytes>>> {
         each(members, |member| self.get(keyspace, member))
     }
 
@@ -265,7 +280,7 @@ impl Collection {
         keyspace: &mut Keyspace,
         member: &[u8],
         value: Option<Bytes>,
-    ) -> Ran<Option<Bytes>> {
+    ) -> CommandResult<Option<Bytes>> {
         if member.len() > MAX_MEMBER && value.is_some() {
             return Err(format!("a field or a member has at most {MAX_MEMBER} bytes").into());
         }
@@ -282,7 +297,7 @@ impl Collection {
         mut self,
         keyspace: &mut Keyspace,
         new: impl Iterator<Item = Entry>,
-    ) -> Ran<()> {
+    ) -> CommandResult<()> {
         let mut entries = each(new, |entry| {
             keyspace.meter.take(1, size_of::<Entry>() + entry.key.len())?;
             Ok(entry)
@@ -293,7 +308,11 @@ impl Collection {
     }
 
     /// Removes members. Returns how many there were.
-    pub(crate) fn remove_all(&mut self, keyspace: &mut Keyspace, members: &[Bytes]) -> Ran<u64> {
+    pub(crate) fn remove_all(
+        &mut self,
+        keyspace: &mut Keyspace,
+        members: &[Bytes],
+    ) -> CommandResult<u64> {
         let before = self.len();
         self.get_all(keyspace, members)?;
         for member in members {
@@ -307,7 +326,7 @@ impl Collection {
         &mut self,
         keyspace: &mut Keyspace,
         ranks: Range<u64>,
-    ) -> Ran<Vec<Entry>> {
+    ) -> CommandResult<Vec<Entry>> {
         let mut found = self.range(keyspace, ranks.start..ranks.end.min(self.len()))?;
         for entry in &mut found {
             entry.key = entry.key.slice(SPOT_LEN.min(entry.key.len())..);
@@ -321,9 +340,9 @@ impl Collection {
         keyspace: &mut Keyspace,
         cursor: u64,
         count: u64,
-    ) -> Ran<(Vec<Entry>, u64)> {
+    ) -> CommandResult<(Vec<Entry>, u64)> {
         let rank_of = |one: &mut Self, keyspace: &mut Keyspace, spot: u64| {
-            Ran::Ok(one.rank(keyspace, &(spot.min(1 << 31) as u32).to_be_bytes())?.0)
+            CommandResult::Ok(one.rank(keyspace, &(spot.min(1 << 31) as u32).to_be_bytes())?.0)
         };
         let first = rank_of(self, keyspace, cursor)?;
         let count = if self.is_packed() { u64::MAX } else { count };

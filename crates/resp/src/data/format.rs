@@ -7,7 +7,7 @@
 use bytes::{Buf, Bytes};
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE};
 
-use super::{Ran, Stop};
+use super::{CommandResult, Stop};
 
 /// Begins the keys and values that are not a client's own bytes. No UTF-8 text has its first byte.
 const MARK: &[u8] = b"\xffRKRESP1";
@@ -76,7 +76,7 @@ fn escaped(bytes: &Bytes) -> Bytes {
 ///
 /// # Errors
 /// If it is too long.
-pub fn object_key(key: &Bytes) -> Ran<Bytes> {
+pub fn object_key(key: &Bytes) -> CommandResult<Bytes> {
     let key = if key.is_empty() || key.starts_with(MARK) { escaped(key) } else { key.clone() };
     (key.len() <= MAX_KEY)
         .then_some(key)
@@ -126,7 +126,7 @@ impl StoredValue {
     ///
     /// # Errors
     /// If it is too long.
-    pub fn string(text: &Bytes, expires: Option<i64>) -> Ran<Self> {
+    pub fn string(text: &Bytes, expires: Option<i64>) -> CommandResult<Self> {
         let value = if text.starts_with(MARK) { escaped(text) } else { text.clone() };
         Self::check_length(value.len())?;
         Ok(Self { value, is_counter: false, expires })
@@ -136,7 +136,7 @@ impl StoredValue {
     ///
     /// # Errors
     /// The limit.
-    pub fn check_length(len: usize) -> Ran<()> {
+    pub fn check_length(len: usize) -> CommandResult<()> {
         (len <= MAX_VALUE).then_some(()).ok_or_else(|| {
             format!("string exceeds maximum allowed size ({MAX_VALUE} bytes)").into()
         })
@@ -163,7 +163,7 @@ impl StoredValue {
     ///
     /// # Errors
     /// If the object has another type.
-    pub fn contents(&self, kind: KeyType) -> Ran<Bytes> {
+    pub fn contents(&self, kind: KeyType) -> CommandResult<Bytes> {
         if self.kind() != kind {
             return Err(Stop::Error(
                 "WRONGTYPE Operation against a key holding the wrong kind of value".to_owned(),

@@ -13,7 +13,7 @@ use super::tree::{Child, TreeNode, read_free};
 use super::{CollectionContents, CollectionRoot};
 use crate::mutants;
 
-/// See the module.
+/// The parts of one large collection that were read so far.
 #[derive(Clone, Debug, Default)]
 pub struct GatheredParts {
     /// By number and stamp, each with the version of its object.

@@ -4,7 +4,7 @@
 //! 1. A pattern is read once. After that each of its items takes one step, however long it is written.
 //! 2. The steps for all texts together grow only with the bytes of those texts.
 
-use super::{Ran, Stop};
+use super::{CommandResult, Stop};
 use crate::limits::{MAX_MEMBER, PATTERN_STEPS, PATTERN_STEPS_PER_BYTE};
 
 /// No key and no member is longer.
@@ -135,7 +135,7 @@ impl Pattern {
     ///
     /// # Errors
     /// If that takes more steps than are left.
-    pub fn fits(&self, mut text: &[u8], steps: &mut PatternSteps) -> Ran<bool> {
+    pub fn fits(&self, mut text: &[u8], steps: &mut PatternSteps) -> CommandResult<bool> {
         steps.allowed += (text.len() + 1) * PATTERN_STEPS_PER_BYTE;
         steps.allowed = steps.allowed.min(steps.spent + PATTERN_STEPS);
         let mut items = &self.0[..];
@@ -182,7 +182,7 @@ fn too_costly() -> Stop {
 mod tests {
     use super::*;
 
-    fn fits(pattern: impl AsRef<[u8]>, text: impl AsRef<[u8]>) -> Ran<bool> {
+    fn fits(pattern: impl AsRef<[u8]>, text: impl AsRef<[u8]>) -> CommandResult<bool> {
         Pattern::new(pattern.as_ref()).fits(text.as_ref(), &mut PatternSteps::default())
     }
 

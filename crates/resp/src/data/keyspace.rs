@@ -14,7 +14,7 @@ use fastrand::Rng;
 use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 
 use super::{
-    Exceeded, KeyListing, KeyType, ListedKeys, Meter, NODE_BYTES, Ran, Stop, StoredValue,
+    CommandResult, Exceeded, KeyListing, KeyType, ListedKeys, Meter, NODE_BYTES, Stop, StoredValue,
     WorkMemory, each, object_key,
 };
 use crate::limits::{DATABASES, MAX_PENDING_CHANGES, WORD_BYTES};
@@ -92,7 +92,7 @@ impl Changes {
     }
 }
 
-/// See the module.
+/// The objects as the commands of one try see them: what was read, with the changes on top.
 #[derive(Debug)]
 pub struct Keyspace {
     /// The time of the transaction, in milliseconds since 1970.
@@ -108,7 +108,7 @@ pub struct Keyspace {
     /// Whether removals write as little as they can, because the cluster is full. They then change more
     /// parts, but make no new ones.
     pub is_frugal: bool,
-    /// See there.
+    /// Counts the memory and the work that the commands spend.
     pub meter: Meter,
     read: BTreeMap<Place, Option<StoredValue>>,
     read_bytes: usize,
@@ -152,8 +152,8 @@ impl Keyspace {
     pub(crate) fn atomically<T>(
         &mut self,
         slack: Option<usize>,
-        command: impl FnOnce(&mut Self) -> Ran<T>,
-    ) -> Ran<T> {
+        command: impl FnOnce(&mut Self) -> CommandResult<T>,
+    ) -> CommandResult<T> {
         let db = self.db;
         let random = self.random.clone();
         let ran = command(self);
@@ -274,7 +274,7 @@ impl Keyspace {
         key: &Bytes,
         object: &StoredValue,
         found: &mut ListedKeys,
-    ) -> Ran<()> {
+    ) -> CommandResult<()> {
         if !self.is_changed(&(listing.db, key.clone())) {
             self.hold_asked(listing.add(key, object, found)?)?;
         }
@@ -285,7 +285,11 @@ impl Keyspace {
     ///
     /// # Errors
     /// If the listing has met a limit.
-    pub fn supply_listing(&mut self, listing: KeyListing, mut found: ListedKeys) -> Ran<()> {
+    pub fn supply_listing(
+        &mut self,
+        listing: KeyListing,
+        mut found: ListedKeys,
+    ) -> CommandResult<()> {
         let mut bytes = listing.pattern.as_deref().map_or(0, super::Pattern::bytes);
         for ((db, key), object) in &self.changes.objects {
             if let Some(object) = object
@@ -319,7 +323,7 @@ impl Keyspace {
     }
 
     /// The object of a key in the selected database.
-    pub(crate) fn get(&mut self, key: &Bytes) -> Ran<Option<StoredValue>> {
+    pub(crate) fn get(&mut self, key: &Bytes) -> CommandResult<Option<StoredValue>> {
         let place = (self.db, object_key(key)?);
         self.meter.work(LOOKUP_STEPS + key.len())?;
         self.known(&place).ok_or_else(|| {
@@ -335,12 +339,12 @@ impl Keyspace {
     pub fn get_all<'k>(
         &mut self,
         keys: impl IntoIterator<Item = &'k Bytes>,
-    ) -> Ran<Vec<Option<StoredValue>>> {
+    ) -> CommandResult<Vec<Option<StoredValue>>> {
         each(keys, |key| self.get(key))
     }
 
     /// A string with its deadline.
-    pub(crate) fn string(&mut self, key: &Bytes) -> Ran<(Option<Bytes>, Option<i64>)> {
+    pub(crate) fn string(&mut self, key: &Bytes) -> CommandResult<(Option<Bytes>, Option<i64>)> {
         Ok(match self.get(key)? {
             Some(object) => (Some(object.contents(KeyType::String)?), object.expires),
             None => (None, None),
@@ -348,7 +352,7 @@ impl Keyspace {
     }
 
     /// Sets or removes the object of a key. One whose deadline is over is removed.
-    pub(crate) fn set(&mut self, key: &Bytes, object: Option<StoredValue>) -> Ran<()> {
+    pub(crate) fn set(&mut self, key: &Bytes, object: Option<StoredValue>) -> CommandResult<()> {
         let object = object.filter(|one| one.expires.is_none_or(|at| at > self.now));
         self.change((self.db, object_key(key)?), object);
         Ok(self.meter.check()?)
@@ -359,11 +363,15 @@ impl Keyspace {
         key: &Bytes,
         text: &Bytes,
         expires: Option<i64>,
-    ) -> Ran<()> {
+    ) -> CommandResult<()> {
         self.set(key, Some(StoredValue::string(text, expires)?))
     }
 
-    pub(super) fn part(&mut self, place: Place, stamp: Option<u64>) -> Ran<Option<Bytes>> {
+    pub(super) fn part(
+        &mut self,
+        place: Place,
+        stamp: Option<u64>,
+    ) -> CommandResult<Option<Bytes>> {
         let known = self.known(&place).map(|object| Some(object?.value));
         self.meter.work(LOOKUP_STEPS)?;
         known.ok_or_else(|| {
@@ -406,7 +414,7 @@ impl Keyspace {
         before
     }
 
-    pub(crate) fn listing(&mut self, listing: KeyListing) -> Ran<ListedKeys> {
+    pub(crate) fn listing(&mut self, listing: KeyListing) -> CommandResult<ListedKeys> {
         match self.listed.iter().find(|(known, _)| *known == listing) {
             Some((_, found)) => {
                 self.meter.take(found.keys.len(), 2 * WORD_BYTES)?;

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use super::{Pattern, PatternSteps, Ran, StoredValue, client_key};
+use super::{CommandResult, Pattern, PatternSteps, StoredValue, client_key};
 use crate::limits::WORD_BYTES;
 
 /// A walk through the keys of a database.
@@ -49,7 +49,7 @@ impl KeyListing {
         key: &Bytes,
         object: &StoredValue,
         found: &mut ListedKeys,
-    ) -> Ran<usize> {
+    ) -> CommandResult<usize> {
         let is_of_kind = |name: &Bytes| name.eq_ignore_ascii_case(object.kind().name().as_bytes());
         let Some(key) = client_key(key).filter(|_| self.kind.as_ref().is_none_or(is_of_kind))
         else {

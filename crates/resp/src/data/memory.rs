@@ -67,7 +67,7 @@ struct MemoryAccount {
     awaited: Cell<usize>,
 }
 
-/// See the module. Its clones share one account.
+/// The account of a front's memory for requests, commands and replies. Its clones share it.
 #[derive(Clone, Debug)]
 pub struct WorkMemory(Rc<MemoryAccount>);
 

@@ -5,7 +5,7 @@
 
 use super::{Charge, Exceeded, WorkMemory};
 
-/// See the module.
+/// The memory and the work that one try has spent.
 #[derive(Debug)]
 pub struct Meter {
     charge: Charge,

@@ -39,7 +39,7 @@ pub enum Stop {
 }
 
 /// The result of a command, or of one of its steps.
-pub type Ran<T = Reply> = Result<T, Stop>;
+pub type CommandResult<T = Reply> = Result<T, Stop>;
 
 /// A text stands for an `ERR`.
 impl From<&str> for Stop {
@@ -61,8 +61,8 @@ impl From<String> for Stop {
 /// That of the first step that fails.
 pub fn each<I, T>(
     items: impl IntoIterator<Item = I>,
-    mut step: impl FnMut(I) -> Ran<T>,
-) -> Ran<Vec<T>> {
+    mut step: impl FnMut(I) -> CommandResult<T>,
+) -> CommandResult<Vec<T>> {
     let mut all = Ok(Vec::new());
     for item in items {
         match (step(item), &mut all) {

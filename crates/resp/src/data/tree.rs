@@ -15,7 +15,7 @@ use bytes::{Buf, Bytes};
 use fastrand::Rng;
 
 use super::format::{read_bytes, read_number, write_bytes, write_number};
-use super::{Keyspace, Ran, Stop, each, part_key};
+use super::{CommandResult, Keyspace, Stop, each, part_key};
 
 /// A larger node is split, as far as it has entries for that.
 pub const NODE_BYTES: usize = 2_048;
@@ -55,7 +55,7 @@ pub(super) struct Child {
     pub(super) count: u64,
 }
 
-/// See the module.
+/// The B-tree of one collection: its root, and the nodes that were loaded or changed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tree {
     /// In the keys of its parts. 0 while it has none.
@@ -282,7 +282,12 @@ impl Tree {
         keyspace.set_part((keyspace.db, part_key(self.id, number)), value);
     }
 
-    fn part(&self, keyspace: &mut Keyspace, number: u32, stamp: Option<u64>) -> Ran<Bytes> {
+    fn part(
+        &self,
+        keyspace: &mut Keyspace,
+        number: u32,
+        stamp: Option<u64>,
+    ) -> CommandResult<Bytes> {
         keyspace.part((keyspace.db, part_key(self.id, number)), stamp)?.ok_or_else(damaged)
     }
 
@@ -296,11 +301,11 @@ impl Tree {
     }
 
     /// Counts so many steps for each level.
-    fn work(&self, keyspace: &mut Keyspace, steps: usize) -> Ran<()> {
+    fn work(&self, keyspace: &mut Keyspace, steps: usize) -> CommandResult<()> {
         Ok(keyspace.meter.work((self.root.level as usize + 1) * steps)?)
     }
 
-    fn load(&mut self, keyspace: &mut Keyspace, child: Child) -> Ran<()> {
+    fn load(&mut self, keyspace: &mut Keyspace, child: Child) -> CommandResult<()> {
         if !self.nodes.contains_key(&child.number) {
             let part = self.part(keyspace, child.number, Some(child.stamp))?;
             let node = TreeNode::of_part(part).ok_or_else(damaged)?;
@@ -321,7 +326,7 @@ impl Tree {
         &mut self,
         keyspace: &mut Keyspace,
         key: &[u8],
-    ) -> Ran<(u64, Option<Bytes>)> {
+    ) -> CommandResult<(u64, Option<Bytes>)> {
         self.work(keyspace, LOOK_STEPS + key.len())?;
         let mut number = None;
         let mut before = 0;
@@ -335,13 +340,17 @@ impl Tree {
             let at = node.entries.partition_point(|entry| *entry.key <= *key).saturating_sub(1);
             let child = node.child(at);
             number = Some(child.number);
-            before = before + node.count_before(at);
+            before += node.count_before(at);
             self.load(keyspace, child)?;
         }
     }
 
     /// The entries with these ranks, as far as there are such.
-    pub(super) fn range(&mut self, keyspace: &mut Keyspace, ranks: Range<u64>) -> Ran<Vec<Entry>> {
+    pub(super) fn range(
+        &mut self,
+        keyspace: &mut Keyspace,
+        ranks: Range<u64>,
+    ) -> CommandResult<Vec<Entry>> {
         self.work(keyspace, 2 * LOOK_STEPS)?;
         // The nodes of one level, each with its first rank.
         let mut level = vec![(None, 0)];
@@ -376,7 +385,7 @@ impl Tree {
         keyspace: &mut Keyspace,
         ranks: Range<u64>,
         mut new: Vec<Entry>,
-    ) -> Ran<Vec<Entry>> {
+    ) -> CommandResult<Vec<Entry>> {
         self.work(keyspace, SPLICE_STEPS)?;
         // The entries go into nodes, and their bytes into parts.
         let bytes = new.iter().map(|one| one.size() + 2 * size_of::<Entry>());
@@ -386,7 +395,7 @@ impl Tree {
             return Err(damaged());
         }
         let mut root = std::mem::take(&mut self.root);
-        self.splice_below(keyspace, &mut root, (ranks.start, old.len() as u64), &mut new)?;
+        self.splice_below(keyspace, &mut root, ranks.start, old.len() as u64, &mut new)?;
         loop {
             let level = root.level;
             let mut pieces = root.split(keyspace.node_bytes);
@@ -405,7 +414,7 @@ impl Tree {
     }
 
     /// Whether the only child of a root stays a part, because a full cluster has no room for its copy.
-    fn stays_below(&mut self, keyspace: &mut Keyspace, root: &TreeNode) -> Ran<bool> {
+    fn stays_below(&mut self, keyspace: &mut Keyspace, root: &TreeNode) -> CommandResult<bool> {
         if !keyspace.is_frugal {
             return Ok(false);
         }
@@ -419,9 +428,10 @@ impl Tree {
         &mut self,
         keyspace: &mut Keyspace,
         node: &mut TreeNode,
-        (mut start, mut left): (u64, u64),
+        mut start: u64,
+        mut left: u64,
         new: &mut Vec<Entry>,
-    ) -> Ran<()> {
+    ) -> CommandResult<()> {
         if node.level == 0 {
             node.entries.splice(start as usize..(start + left) as usize, new.drain(..));
             return Ok(());
@@ -429,19 +439,19 @@ impl Tree {
         let mut at = 0;
         // An insert between two children goes to the first, which a search for its key has read.
         while at + 1 < node.entries.len() && node.child(at).count < start + left.min(1) {
-            start = start - node.child(at).count;
-            at = at + 1;
+            start -= node.child(at).count;
+            at += 1;
         }
         loop {
             let here = left.min(node.child(at).count - start);
             let mut child = self.take(keyspace, node.child(at))?;
-            self.splice_below(keyspace, &mut child, (start, here), new)?;
+            self.splice_below(keyspace, &mut child, start, here, new)?;
             let entries = self.store(keyspace, child.split(keyspace.node_bytes))?;
             let stored = entries.len();
             node.entries.splice(at..=at, entries);
-            at = at + stored;
+            at += stored;
             start = 0;
-            left = left - here;
+            left -= here;
             if left == 0 {
                 return Ok(());
             }
@@ -449,7 +459,7 @@ impl Tree {
     }
 
     /// Removes a part, and frees its number.
-    fn take(&mut self, keyspace: &mut Keyspace, child: Child) -> Ran<TreeNode> {
+    fn take(&mut self, keyspace: &mut Keyspace, child: Child) -> CommandResult<TreeNode> {
         self.load(keyspace, child)?;
         self.changed.remove(&child.number);
         let mut chain = None;
@@ -465,7 +475,11 @@ impl Tree {
     }
 
     /// Makes parts of these nodes. Returns their entries for the parent.
-    fn store(&mut self, keyspace: &mut Keyspace, nodes: Vec<TreeNode>) -> Ran<Vec<Entry>> {
+    fn store(
+        &mut self,
+        keyspace: &mut Keyspace,
+        nodes: Vec<TreeNode>,
+    ) -> CommandResult<Vec<Entry>> {
         let mut entries = Vec::new();
         for mut node in nodes {
             let number = self.unused_number(keyspace)?;
@@ -477,7 +491,7 @@ impl Tree {
         Ok(entries)
     }
 
-    fn unused_number(&mut self, keyspace: &mut Keyspace) -> Ran<u32> {
+    fn unused_number(&mut self, keyspace: &mut Keyspace) -> CommandResult<u32> {
         if self.id == 0 {
             self.id = keyspace.random.u64(1..);
         }

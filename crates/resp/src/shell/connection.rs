@@ -35,7 +35,7 @@ const READ_AHEAD: usize = SMALL_CHARGE;
 /// How long a closing connection reads on. A close with unread bytes would destroy the last reply.
 const LINGER: Duration = Duration::from_millis(500);
 
-/// See the module.
+/// A client's stream, with the buffers of its requests and its replies.
 pub(super) struct RespConnection<S> {
     stream: S,
     input: BytesMut,

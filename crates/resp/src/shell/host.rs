@@ -19,7 +19,7 @@ use crate::commands::Command;
 use crate::core::{CommandFault, FrontHost, HostTransaction, Try};
 use crate::protocol::Reply;
 
-/// See the module. Its tasks need a `LocalSet`.
+/// Gives the core a real cluster, a clock and Lua. Its tasks need a `LocalSet`.
 #[derive(Debug)]
 pub struct ClientHost {
     client: Client,

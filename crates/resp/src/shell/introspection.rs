@@ -7,7 +7,7 @@ use crate::commands::{
     self, Args, Command, KeyEffect, Keys, SessionCommand, shown, wrong_subcommand,
 };
 use crate::core::{Step, User};
-use crate::data::{Pattern, PatternSteps, Ran};
+use crate::data::{CommandResult, Pattern, PatternSteps};
 use crate::limits::{DATABASES, MAX_CONNECTIONS, MAX_REQUEST, WORD_BYTES};
 use crate::protocol::{Protocol, Reply};
 
@@ -45,7 +45,7 @@ pub(super) fn reply_bound(command: SessionCommand, step: &Step) -> usize {
     (short_replies + 1) * SHORT_REPLY + echoed.sum::<usize>()
 }
 
-pub(super) fn checked_name(name: &[u8]) -> Ran<String> {
+pub(super) fn checked_name(name: &[u8]) -> CommandResult<String> {
     match name.iter().all(u8::is_ascii_graphic) {
         _ if name.len() > MAX_NAME => {
             Err(format!("a client's name has at most {MAX_NAME} bytes").into())
@@ -80,7 +80,7 @@ fn describe(command: &Command) -> Reply {
     Reply::list(known.into_iter().chain(std::iter::repeat_n(Reply::Set(Vec::new()), 4)))
 }
 
-pub(super) fn command(mut args: Args<'_>) -> Ran {
+pub(super) fn command(mut args: Args<'_>) -> CommandResult {
     let subcommand = args.option().unwrap_or_else(|| "info".to_owned());
     Ok(match (subcommand.as_str(), args.rest) {
         ("info", []) => Reply::list(commands::all().map(describe)),
@@ -113,7 +113,7 @@ fn is_of_layout(name: &Bytes) -> bool {
         .any(|front| name.starts_with(front.as_bytes()))
 }
 
-pub(super) fn config(mut args: Args<'_>) -> Ran {
+pub(super) fn config(mut args: Args<'_>) -> CommandResult {
     let subcommand = args.option().unwrap_or_default();
     let settings = [
         ("appendonly", "no".to_owned()),
@@ -160,7 +160,7 @@ pub(super) fn config(mut args: Args<'_>) -> Ran {
 }
 
 /// Only `FUNCTION FLUSH` succeeds, and it finds nothing to remove.
-pub(super) fn function(mut args: Args<'_>) -> Ran {
+pub(super) fn function(mut args: Args<'_>) -> CommandResult {
     if !args.takes("flush") {
         return Err("Ramkeep does not support functions; use EVAL".into());
     }
@@ -169,7 +169,7 @@ pub(super) fn function(mut args: Args<'_>) -> Ran {
 
 impl RespSession<'_> {
     /// `WAIT` answers at once, because a write has all its copies before its reply.
-    pub(super) fn wait(&self, mut args: Args<'_>) -> Ran {
+    pub(super) fn wait(&self, mut args: Args<'_>) -> CommandResult {
         args.integer()?;
         let timeout = args.integer().map_err(|_| "timeout is not an integer or out of range")?;
         if timeout < 0 {
@@ -178,7 +178,7 @@ impl RespSession<'_> {
         Ok(i64::from(self.front.settings.replicas).into())
     }
 
-    pub(super) fn client(&mut self, mut args: Args<'_>) -> Ran {
+    pub(super) fn client(&mut self, mut args: Args<'_>) -> CommandResult {
         let subcommand = args.option().unwrap_or_default();
         match (subcommand.as_str(), args.rest) {
             ("id", []) => return Ok(self.id.into()),

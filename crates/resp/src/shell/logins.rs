@@ -13,7 +13,7 @@ use super::passwords::Passwords;
 use super::session::RespSession;
 use crate::commands::{Args, shown};
 use crate::core::User;
-use crate::data::{Ran, Stop};
+use crate::data::{CommandResult, Stop};
 use crate::protocol::numbers::integer;
 use crate::protocol::{Protocol, Reply};
 
@@ -65,7 +65,7 @@ impl Logins {
 }
 
 impl RespSession<'_> {
-    pub(super) async fn auth(&mut self, args: Args<'_>) -> Ran<()> {
+    pub(super) async fn auth(&mut self, args: Args<'_>) -> CommandResult<()> {
         match args.rest {
             [_] if self.user.is_some() && self.front.logins.passwords.borrow().is_none() => Err(
                 "AUTH <password> called without any password configured for the default user. Are you sure your \
@@ -78,7 +78,7 @@ impl RespSession<'_> {
         }
     }
 
-    async fn log_in(&mut self, name: &[u8], password: &[u8]) -> Ran<()> {
+    async fn log_in(&mut self, name: &[u8], password: &[u8]) -> CommandResult<()> {
         let logins = &self.front.logins;
         let text = shown(name).to_ascii_lowercase();
         let passwords = logins.passwords.borrow().clone();
@@ -103,7 +103,7 @@ impl RespSession<'_> {
         Stop::Error("WRONGPASS invalid username-password pair or user is disabled.".to_owned())
     }
 
-    pub(super) async fn hello(&mut self, mut args: Args<'_>) -> Ran {
+    pub(super) async fn hello(&mut self, mut args: Args<'_>) -> CommandResult {
         let protocol = match args.word().map(|word| integer(word)) {
             Err(_) => self.protocol,
             Ok(Some(2)) => Protocol::Resp2,

@@ -40,9 +40,9 @@ pub struct FrontSettings {
     pub replicas: u8,
     /// Whether the commands of a pipeline on different strings may take effect in any order.
     pub batches_pipelines: bool,
-    /// See there.
+    /// The time and the memory for one run of a script.
     pub scripts: ScriptLimits,
-    /// See there.
+    /// The time and the memory for commands.
     pub limits: FrontLimits,
     /// Where it counts.
     pub report: Arc<Mutex<FrontReport>>,

@@ -13,13 +13,13 @@ use ramkeep_client::internal::Stamp;
 use super::introspection::reply_bound;
 use super::session::RespSession;
 use crate::core::{AtomicJob, CommandFault, Step, Watched};
-use crate::data::{Charge, Place, Ran, Stop};
+use crate::data::{Charge, CommandResult, Place, Stop};
 use crate::limits::{MAX_MADE_REPLY, MAX_REQUEST, MAX_WATCHED, WORD_BYTES};
 use crate::protocol::Reply;
 
 /// What has followed `MULTI`.
 #[derive(Debug, Default)]
-pub(super) struct Queued {
+pub(super) struct QueuedCommands {
     steps: Vec<Step>,
     /// The steps whose words are copies.
     copied: usize,
@@ -34,7 +34,7 @@ pub(super) struct WatchedKeys {
     bytes: usize,
 }
 
-impl Queued {
+impl QueuedCommands {
     pub(super) fn push(&mut self, step: Step) -> Reply {
         self.bytes += step.size();
         if self.bytes > MAX_REQUEST {
@@ -77,7 +77,7 @@ impl RespSession<'_> {
     }
 
     /// Charges the replies to those steps that are commands of the connection, before they run.
-    pub(super) fn charge_replies(&self, steps: &[Step]) -> Ran<Charge> {
+    pub(super) fn charge_replies(&self, steps: &[Step]) -> CommandResult<Charge> {
         let mut bytes = 0;
         for step in steps {
             let Some(command) = step.command.in_session() else {
@@ -97,15 +97,15 @@ impl RespSession<'_> {
         Ok(charge)
     }
 
-    pub(super) fn multi(&mut self) -> Ran {
+    pub(super) fn multi(&mut self) -> CommandResult {
         if self.queued.is_some() {
             return Err("MULTI calls can not be nested".into());
         }
-        self.queued = Some(Queued::default());
+        self.queued = Some(QueuedCommands::default());
         Ok(Reply::OK)
     }
 
-    pub(super) fn discard(&mut self) -> Ran {
+    pub(super) fn discard(&mut self) -> CommandResult {
         self.queued.take().ok_or("DISCARD without MULTI")?;
         Ok(self.unwatch())
     }
@@ -115,7 +115,7 @@ impl RespSession<'_> {
         Reply::OK
     }
 
-    pub(super) async fn watch(&mut self, keys: &[Bytes]) -> Ran {
+    pub(super) async fn watch(&mut self, keys: &[Bytes]) -> CommandResult {
         if self.queued.is_some() {
             return Err("WATCH inside MULTI is not allowed".into());
         }
@@ -133,7 +133,7 @@ impl RespSession<'_> {
         Ok(Reply::OK)
     }
 
-    pub(super) async fn exec(&mut self) -> Ran {
+    pub(super) async fn exec(&mut self) -> CommandResult {
         let began = Instant::now();
         let queued = self.queued.take().ok_or("EXEC without MULTI")?;
         let watched = Vec::from_iter(std::mem::take(&mut self.watched).keys);

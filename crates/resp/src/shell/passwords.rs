@@ -14,19 +14,19 @@ const SCHEME: &str = "pbkdf2-sha256";
 const ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).expect("is not 0");
 
 #[derive(Clone, PartialEq, Eq)]
-struct Hashed {
+struct PasswordHash {
     rounds: NonZeroU32,
     salt: [u8; 16],
     hash: [u8; 32],
 }
 
 /// What an unknown name is compared with, so that it takes as long as a known one.
-const NOBODY: Hashed = Hashed { rounds: ROUNDS, salt: [0; 16], hash: [0; 32] };
+const NOBODY: PasswordHash = PasswordHash { rounds: ROUNDS, salt: [0; 16], hash: [0; 32] };
 
 /// The hashed passwords, by the names of their users. It is displayed as the text of its file.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Passwords {
-    by_user: BTreeMap<String, Hashed>,
+    by_user: BTreeMap<String, PasswordHash>,
     lines: Vec<FileLine>,
 }
 
@@ -38,12 +38,12 @@ struct FileLine {
     comment: String,
 }
 
-fn read_line(line: &str) -> Option<(String, Hashed)> {
+fn read_line(line: &str) -> Option<(String, PasswordHash)> {
     let [name, SCHEME, rounds, salt, hash] = line.split(':').collect::<Vec<_>>()[..] else {
         return None;
     };
     let bytes = |text| BASE64_STANDARD.decode(text).ok();
-    let hashed = Hashed {
+    let hashed = PasswordHash {
         rounds: rounds.parse().ok()?,
         salt: bytes(salt)?.try_into().ok()?,
         hash: bytes(hash)?.try_into().ok()?,
@@ -98,7 +98,7 @@ impl Passwords {
 
     /// Takes about a tenth of a second.
     pub(super) fn verify(&self, name: &str, password: &[u8]) -> bool {
-        let Hashed { rounds, salt, hash } = self.by_user.get(name).unwrap_or(&NOBODY);
+        let PasswordHash { rounds, salt, hash } = self.by_user.get(name).unwrap_or(&NOBODY);
         pbkdf2::verify(PBKDF2_HMAC_SHA256, *rounds, salt, password, hash).is_ok()
             && self.by_user.contains_key(name)
     }
@@ -115,7 +115,7 @@ impl fmt::Display for Passwords {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for FileLine { user, comment } in &self.lines {
             if let Some(name) = user {
-                let Hashed { rounds, salt, hash } = &self.by_user[name];
+                let PasswordHash { rounds, salt, hash } = &self.by_user[name];
                 let salt = BASE64_STANDARD.encode(salt);
                 let hash = BASE64_STANDARD.encode(hash);
                 let space = if comment.is_empty() { "" } else { " " };

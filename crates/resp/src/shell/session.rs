@@ -8,13 +8,13 @@ use std::time::Instant;
 
 use super::Front;
 use super::introspection::{self, ClientNames};
-use super::multi::{Queued, WatchedKeys};
+use super::multi::{QueuedCommands, WatchedKeys};
 use crate::commands::{CommandName, SessionCommand};
 use crate::core::{Caller, InvalidRequest, ParsedRequest, Pipeline, Step, User};
-use crate::data::Ran;
+use crate::data::CommandResult;
 use crate::protocol::{Protocol, Reply};
 
-/// See the module.
+/// What a connection remembers from one request to the next.
 pub(super) struct RespSession<'f> {
     pub(super) front: &'f Rc<Front>,
     pub(super) id: u64,
@@ -29,7 +29,7 @@ pub(super) struct RespSession<'f> {
     pub(super) names: ClientNames,
     pub(super) is_closing: bool,
     pub(super) caller: Rc<Caller>,
-    pub(super) queued: Option<Queued>,
+    pub(super) queued: Option<QueuedCommands>,
     pub(super) watched: WatchedKeys,
 }
 
@@ -149,7 +149,7 @@ impl<'f> RespSession<'f> {
     }
 
     /// Runs a command of the connection.
-    pub(super) async fn run_own(&mut self, command: SessionCommand, step: &Step) -> Ran {
+    pub(super) async fn run_own(&mut self, command: SessionCommand, step: &Step) -> CommandResult {
         let args = step.args();
         match command {
             SessionCommand::Multi => self.multi(),

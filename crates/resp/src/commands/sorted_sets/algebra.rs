@@ -7,11 +7,11 @@ use crate::commands::Args;
 use crate::commands::args::SYNTAX;
 use crate::commands::combining::{Combination, Sources};
 use crate::commands::sets::limit;
-use crate::data::{Collection, KeyType, Keyspace, Ran, each};
+use crate::data::{Collection, CommandResult, KeyType, Keyspace, each};
 use crate::protocol::numbers::float;
 
 /// The sources that a request names. Plain sets count too.
-fn sources(keyspace: &mut Keyspace, args: &mut Args<'_>) -> Ran<Sources> {
+fn sources(keyspace: &mut Keyspace, args: &mut Args<'_>) -> CommandResult<Sources> {
     let count = u64::try_from(args.integer()?).ok().filter(|count| *count > 0);
     let count = count
         .ok_or_else(|| format!("at least 1 input key is needed for '{}' command", args.name))?;
@@ -21,7 +21,10 @@ fn sources(keyspace: &mut Keyspace, args: &mut Args<'_>) -> Ran<Sources> {
     })
 }
 
-pub(in crate::commands) fn zintercard(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(in crate::commands) fn zintercard(
+    keyspace: &mut Keyspace,
+    mut args: Args<'_>,
+) -> CommandResult {
     let sources = sources(keyspace, &mut args)?.without_repeats();
     let limit = limit(args)?;
     Ok(Combination::Intersection.apply(keyspace, sources, |_, _, _| 0.0)?.len().min(limit).into())
@@ -36,7 +39,7 @@ pub(in crate::commands) fn combine(
     mut args: Args<'_>,
     combination: Combination,
     destination: Destination,
-) -> Ran {
+) -> CommandResult {
     let target = destination.read_key(&mut args)?;
     let sources = sources(keyspace, &mut args)?;
     let sum = |one, other| or_zero(one + other);

@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::Args;
 use super::args::{MultiPop, SYNTAX};
-use crate::data::{BY_SCORE, Collection, Entry, KeyType, Keyspace, Ran, SCORE_END, each};
+use crate::data::{BY_SCORE, Collection, CommandResult, Entry, KeyType, Keyspace, SCORE_END, each};
 use crate::protocol::Reply;
 
 /// A member and its score.
@@ -36,7 +36,7 @@ pub(super) enum Destination {
 
 impl Destination {
     /// Takes the key of the result, if the command has one.
-    fn read_key<'r>(self, args: &mut Args<'r>) -> Ran<Option<&'r Bytes>> {
+    fn read_key<'r>(self, args: &mut Args<'r>) -> CommandResult<Option<&'r Bytes>> {
         match self {
             Self::ToReply => Ok(None),
             Self::ToKey => args.word().map(Some),
@@ -66,7 +66,7 @@ fn rank_of(
     set: &mut Collection,
     sortable: u64,
     member: &[u8],
-) -> Ran<u64> {
+) -> CommandResult<u64> {
     Ok(set.rank(keyspace, &by_score(sortable, member))?.0.saturating_sub(set.len()))
 }
 
@@ -75,7 +75,7 @@ pub(super) fn between(
     keyspace: &mut Keyspace,
     set: &mut Collection,
     ranks: Range<u64>,
-) -> Ran<Vec<Scored>> {
+) -> CommandResult<Vec<Scored>> {
     let len = set.len();
     let end = ranks.end.min(set.len());
     let keys =
@@ -91,10 +91,10 @@ fn prepare<'m>(
     keyspace: &mut Keyspace,
     set: &mut Collection,
     members: impl Iterator<Item = (&'m Bytes, Option<f64>)>,
-) -> Ran<()> {
+) -> CommandResult<()> {
     let fetched = each(members, |(member, new)| {
         let old = set.get(keyspace, member).map(|old| old.map(|old| score_of(&old)));
-        let rank = |score: Ran<Option<f64>>| {
+        let rank = |score: CommandResult<Option<f64>>| {
             score?.map(|score| rank_of(keyspace, set, sortable(score), member)).transpose()
         };
         each([old, Ok(new)], rank)
@@ -108,7 +108,7 @@ fn set_score(
     set: &mut Collection,
     member: &[u8],
     score: Option<f64>,
-) -> Ran<bool> {
+) -> CommandResult<bool> {
     let value = score.map(|score| sortable(score).to_be_bytes().to_vec().into());
     let old = set.set(keyspace, member, value)?;
     if let Some(old) = &old {
@@ -125,13 +125,13 @@ fn remove_all<'m>(
     keyspace: &mut Keyspace,
     set: &mut Collection,
     members: impl Iterator<Item = &'m Bytes> + Clone,
-) -> Ran<u64> {
+) -> CommandResult<u64> {
     prepare(keyspace, set, members.clone().map(|member| (member, None)))?;
     members.map(|member| set_score(keyspace, set, member, None).map(u64::from)).sum()
 }
 
 /// Fills an empty set, and saves it. Returns its size.
-fn fill(keyspace: &mut Keyspace, set: Collection, members: &[Scored]) -> Ran {
+fn fill(keyspace: &mut Keyspace, set: Collection, members: &[Scored]) -> CommandResult {
     let both = members.iter().flat_map(|(member, score)| {
         let key = by_score(sortable(*score), member).into();
         let value = Bytes::new();
@@ -140,7 +140,8 @@ fn fill(keyspace: &mut Keyspace, set: Collection, members: &[Scored]) -> Ran {
             Entry { key, value },
         ]
     });
-    set.fill(keyspace, both).map(|()| members.len().into())
+    set.fill(keyspace, both)?;
+    Ok(members.len().into())
 }
 
 fn reply(members: Vec<Scored>, has_scores: bool) -> Reply {
@@ -188,7 +189,7 @@ impl AddOptions {
     }
 
     /// Checks that the options fit each other, and the number of `words` that follow them.
-    fn check(self, words: usize) -> Ran<()> {
+    fn check(self, words: usize) -> CommandResult<()> {
         if words == 0 || words % 2 == 1 {
             return Err(SYNTAX.into());
         }
@@ -206,20 +207,25 @@ impl AddOptions {
     }
 }
 
-pub(super) fn zadd(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn zadd(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let key = args.word()?;
     let options = AddOptions::read(&mut args);
     options.check(args.rest.len())?;
     add(keyspace, key, args, options)
 }
 
-pub(super) fn zincrby(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn zincrby(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let key = args.word()?;
     add(keyspace, key, args, AddOptions { increments: true, ..AddOptions::default() })
 }
 
 /// Adds or changes members. `args` has pairs of a score and a member.
-fn add(keyspace: &mut Keyspace, key: &Bytes, mut args: Args<'_>, options: AddOptions) -> Ran {
+fn add(
+    keyspace: &mut Keyspace,
+    key: &Bytes,
+    mut args: Args<'_>,
+    options: AddOptions,
+) -> CommandResult {
     let pairs = each(0..args.rest.len() / 2, |_| Ok((args.float()?, args.word()?)))?;
     let mut set = Collection::open(keyspace, key, KeyType::SortedSet)?;
     let new_scores =
@@ -243,34 +249,40 @@ fn add(keyspace: &mut Keyspace, key: &Bytes, mut args: Args<'_>, options: AddOpt
             count += u64::from(old.is_none() || options.counts_changes);
         }
     }
-    set.save(keyspace).map(|()| if options.increments { last.into() } else { count.into() })
+    set.save(keyspace)?;
+    Ok(if options.increments { last.into() } else { count.into() })
 }
 
-pub(super) fn zrem(keyspace: &mut Keyspace, mut args: Args<'_>) -> Ran {
+pub(super) fn zrem(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let mut set = Collection::open(keyspace, args.word()?, KeyType::SortedSet)?;
     let removed = remove_all(keyspace, &mut set, args.rest.iter())?;
-    set.save(keyspace).map(|()| removed.into())
+    set.save(keyspace)?;
+    Ok(removed.into())
 }
 
 /// The scores of the members that a request names.
 fn named_scores(
     keyspace: &mut Keyspace,
     mut args: Args<'_>,
-) -> Ran<impl Iterator<Item = Option<f64>> + use<>> {
+) -> CommandResult<impl Iterator<Item = Option<f64>> + use<>> {
     let mut set = Collection::open(keyspace, args.word()?, KeyType::SortedSet)?;
     let found = set.get_all(keyspace, args.rest)?;
     Ok(found.into_iter().map(|value| value.map(|value| score_of(&value))))
 }
 
-pub(super) fn zscore(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+pub(super) fn zscore(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
     Ok(named_scores(keyspace, args)?.next().flatten().into())
 }
 
-pub(super) fn zmscore(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+pub(super) fn zmscore(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
     Ok(Reply::list(named_scores(keyspace, args)?))
 }
 
-pub(super) fn zrank(keyspace: &mut Keyspace, mut args: Args<'_>, order: ScoreOrder) -> Ran {
+pub(super) fn zrank(
+    keyspace: &mut Keyspace,
+    mut args: Args<'_>,
+    order: ScoreOrder,
+) -> CommandResult {
     let key = args.word()?;
     let member = args.word()?;
     let has_score = args.takes("withscore");
@@ -293,7 +305,7 @@ fn pop_from(
     mut set: Collection,
     order: ScoreOrder,
     count: u64,
-) -> Ran<Vec<Scored>> {
+) -> CommandResult<Vec<Scored>> {
     let len = set.len();
     let ranks = match order {
         ScoreOrder::LowestFirst => 0..count,
@@ -304,10 +316,15 @@ fn pop_from(
         taken.reverse();
     }
     remove_all(keyspace, &mut set, taken.iter().map(|(member, _)| member))?;
-    set.save(keyspace).map(|()| taken)
+    set.save(keyspace)?;
+    Ok(taken)
 }
 
-pub(super) fn zpop(keyspace: &mut Keyspace, mut args: Args<'_>, order: ScoreOrder) -> Ran {
+pub(super) fn zpop(
+    keyspace: &mut Keyspace,
+    mut args: Args<'_>,
+    order: ScoreOrder,
+) -> CommandResult {
     args.at_most(2)?;
     let key = args.word()?;
     let count = args.last_count()?;
@@ -321,7 +338,7 @@ pub(super) fn zpop(keyspace: &mut Keyspace, mut args: Args<'_>, order: ScoreOrde
     })
 }
 
-pub(super) fn zmpop(keyspace: &mut Keyspace, args: Args<'_>) -> Ran {
+pub(super) fn zmpop(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
     let ends = [("min", ScoreOrder::LowestFirst), ("max", ScoreOrder::HighestFirst)];
     let MultiPop { keys, end, count } = args.multi_pop(&ends)?;
     for key in keys {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{Destination, ScoreOrder, between, fill, rank_of, remove_all, reply, sortable};
 use crate::commands::Args;
 use crate::commands::args::{NOT_AN_INTEGER, SYNTAX, ranks};
-use crate::data::{Collection, KeyType, Keyspace, Ran, each};
+use crate::data::{Collection, CommandResult, KeyType, Keyspace, each};
 use crate::protocol::numbers::{float, integer};
 
 /// What the bounds of a range are.
@@ -28,7 +28,7 @@ enum MemberInterval {
 }
 
 impl RangeBy {
-    fn interval(self, min: &Bytes, max: &Bytes) -> Ran<MemberInterval> {
+    fn interval(self, min: &Bytes, max: &Bytes) -> CommandResult<MemberInterval> {
         let rank = |text: &[u8]| integer(text).ok_or(NOT_AN_INTEGER);
         let score = |text: &[u8], is_max: bool| {
             let open = text.strip_prefix(b"(");
@@ -53,7 +53,7 @@ impl RangeBy {
 }
 
 /// The members below a name. As in Redis, the order by score is taken to be that by name.
-fn rank_of_name(keyspace: &mut Keyspace, set: &mut Collection, name: &[u8]) -> Ran<u64> {
+fn rank_of_name(keyspace: &mut Keyspace, set: &mut Collection, name: &[u8]) -> CommandResult<u64> {
     let mut open = 0..set.len();
     let ends =
         each([0, open.end.saturating_sub(1)], |rank| between(keyspace, set, rank..rank + 1))?;
@@ -74,7 +74,7 @@ fn rank_of_name(keyspace: &mut Keyspace, set: &mut Collection, name: &[u8]) -> R
 
 impl MemberInterval {
     /// The ranks of its members.
-    fn find(&self, keyspace: &mut Keyspace, set: &mut Collection) -> Ran<Range<u64>> {
+    fn find(&self, keyspace: &mut Keyspace, set: &mut Collection) -> CommandResult<Range<u64>> {
         let len = set.len();
         let ends = match self {
             Self::Ranks([start, stop]) => return Ok(ranks(*start, *stop, len)),
@@ -93,19 +93,27 @@ fn named(
     keyspace: &mut Keyspace,
     mut args: Args<'_>,
     by: RangeBy,
-) -> Ran<(Collection, Range<u64>)> {
+) -> CommandResult<(Collection, Range<u64>)> {
     let key = args.word()?;
     let interval = by.interval(args.word()?, args.word()?)?;
     let mut set = Collection::open(keyspace, key, KeyType::SortedSet)?;
     interval.find(keyspace, &mut set).map(|ranks| (set, ranks))
 }
 
-pub(in crate::commands) fn zcount(keyspace: &mut Keyspace, args: Args<'_>, by: RangeBy) -> Ran {
+pub(in crate::commands) fn zcount(
+    keyspace: &mut Keyspace,
+    args: Args<'_>,
+    by: RangeBy,
+) -> CommandResult {
     let (_, ranks) = named(keyspace, args, by)?;
     Ok((ranks.end - ranks.start).into())
 }
 
-pub(in crate::commands) fn zremrange(keyspace: &mut Keyspace, args: Args<'_>, by: RangeBy) -> Ran {
+pub(in crate::commands) fn zremrange(
+    keyspace: &mut Keyspace,
+    args: Args<'_>,
+    by: RangeBy,
+) -> CommandResult {
     let (mut set, ranks) = named(keyspace, args, by)?;
     let len = set.len();
     let count = ranks.end - ranks.start;
@@ -141,7 +149,7 @@ struct RangeOptions {
 }
 
 impl RangeOptions {
-    fn read(mut args: Args<'_>, form: RangeForm, destination: Destination) -> Ran<Self> {
+    fn read(mut args: Args<'_>, form: RangeForm, destination: Destination) -> CommandResult<Self> {
         const NO_LIMIT: &str =
             "syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX";
         const NO_SCORES: &str = "syntax error, WITHSCORES not supported in combination with BYLEX";
@@ -182,7 +190,7 @@ pub(in crate::commands) fn zrange(
     mut args: Args<'_>,
     form: RangeForm,
     destination: Destination,
-) -> Ran {
+) -> CommandResult {
     let target = destination.read_key(&mut args)?;
     let key = args.word()?;
     let start = args.word()?;

@@ -25,11 +25,11 @@ use crate::mutants;
 pub struct CollectionFinding {
     /// The key, as Redis clients name it.
     pub key: Bytes,
-    /// See there.
+    /// What the check has found out about its collection.
     pub state: CollectionState,
 }
 
-/// See [`CollectionFinding`].
+/// What a check has found out about a collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CollectionState {
     /// Its collection is damaged.

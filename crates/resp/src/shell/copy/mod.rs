@@ -12,7 +12,7 @@ mod tls;
 
 use bytes::Bytes;
 
-use self::reading::{AT_ONCE, CopyCommands, Found, ask_for_field_ttls, keep_lasting_fields};
+use self::reading::{AT_ONCE, CopyCommands, SourceKey, ask_for_field_ttls, keep_lasting_fields};
 pub use self::source::RedisSource;
 use self::source::{RedisLink, request};
 use self::survey::{has_expiring_fields, survey};
@@ -56,7 +56,7 @@ pub enum Copied {
 }
 
 /// The replies to the commands of a job, or the first error among them.
-type Replies = Result<Vec<Reply>, String>;
+type JobReplies = Result<Vec<Reply>, String>;
 
 struct Copier<'a> {
     front: &'a Front,
@@ -150,7 +150,7 @@ impl Copier<'_> {
     }
 
     /// Runs jobs. All run, because their replies are short. Fails if the cluster takes none.
-    async fn run(&self, all: Vec<Vec<Request>>) -> Result<Vec<Replies>, String> {
+    async fn run(&self, all: Vec<Vec<Request>>) -> Result<Vec<JobReplies>, String> {
         let step = |request: Request| Step {
             command: commands::named(&request[0]).expect("the copy uses known commands"),
             request,
@@ -226,7 +226,7 @@ impl Copier<'_> {
     /// Returns why the key is left out, if it is.
     async fn fill_in_pieces(
         &mut self,
-        one: &Found,
+        one: &SourceKey,
         kind: &CopyCommands,
         scratch: &Bytes,
     ) -> Result<Option<Omission>, String> {
@@ -258,8 +258,11 @@ impl Copier<'_> {
     }
 
     /// Sets strings, gives collections their names, and tells of them.
-    async fn finish(&mut self, all: &[(&Found, &Bytes, Option<Omission>)]) -> Result<(), String> {
-        let job = |(one, scratch, failure): &(&Found, &Bytes, Option<Omission>)| {
+    async fn finish(
+        &mut self,
+        all: &[(&SourceKey, &Bytes, Option<Omission>)],
+    ) -> Result<(), String> {
+        let job = |(one, scratch, failure): &(&SourceKey, &Bytes, Option<Omission>)| {
             let deadline = one.expires.map(|at| Bytes::from(at.to_string()));
             let clean = request("DEL", [*scratch]);
             if failure.is_some() {

@@ -36,7 +36,7 @@ const TYPES: [CopyCommands; 4] = [
 
 /// A key of the source.
 #[derive(Debug)]
-pub(super) struct Found {
+pub(super) struct SourceKey {
     pub(super) key: Bytes,
     /// `None` for a string.
     pub(super) kind: Option<&'static CopyCommands>,
@@ -96,7 +96,7 @@ pub(super) fn keep_lasting_fields(pairs: &mut Vec<Bytes>, ttls: Reply) -> Result
     Ok(())
 }
 
-impl Found {
+impl SourceKey {
     pub(super) fn is_hash(&self) -> bool {
         self.kind.is_some_and(|kind| kind.name == "hash")
     }
@@ -151,12 +151,12 @@ impl RedisLink {
     /// `fail` gets those that cannot be copied.
     pub(super) async fn check_fields(
         &mut self,
-        found: &mut Vec<Found>,
+        found: &mut Vec<SourceKey>,
         mut fail: impl FnMut(&[u8], String),
     ) -> Result<(), String> {
-        let is_asked = |one: &mut Found| one.is_hash() && one.whole.is_some();
+        let is_asked = |one: &mut SourceKey| one.is_hash() && one.whole.is_some();
         let hashes = Vec::from_iter(found.extract_if(.., is_asked));
-        let question = |one: &Found| Some(ask_for_field_ttls(&one.key, one.whole.as_ref()?));
+        let question = |one: &SourceKey| Some(ask_for_field_ttls(&one.key, one.whole.as_ref()?));
         let questions = Vec::from_iter(hashes.iter().filter_map(question));
         for (mut one, ttls) in hashes.into_iter().zip(self.pipeline(&questions).await?) {
             let pairs = one.whole.get_or_insert_default();
@@ -174,7 +174,7 @@ impl RedisLink {
         &mut self,
         keys: Vec<Bytes>,
         mut fail: impl FnMut(&[u8], String),
-    ) -> Result<Vec<Found>, String> {
+    ) -> Result<Vec<SourceKey>, String> {
         let questions = Vec::from_iter(
             keys.iter().flat_map(|key| [request("TYPE", [key]), request("PTTL", [key])]),
         );
@@ -189,7 +189,7 @@ impl RedisLink {
                     .find(|kind| kind.name == name)
                 {
                     None if name != "string" => fail(&key, format!("Ramkeep has no type {name}")),
-                    kind => found.push(Found {
+                    kind => found.push(SourceKey {
                         key,
                         kind,
                         expires: (*ttl >= 0).then(|| now.saturating_add(*ttl)),
@@ -202,17 +202,19 @@ impl RedisLink {
                 other => return Err(format!("Redis has answered TYPE and PTTL with {other:?}")),
             }
         }
-        let count = |one: &Found| request(one.kind.map_or("EXISTS", |kind| kind.count), [&one.key]);
+        let count =
+            |one: &SourceKey| request(one.kind.map_or("EXISTS", |kind| kind.count), [&one.key]);
         let counts = self.pipeline(&Vec::from_iter(found.iter().map(count))).await?;
         let mut are_large = counts
             .iter()
             .map(|count| matches!(count, Reply::Integer(count) if *count > AT_ONCE as i64));
         let mut all = Vec::from_iter(found.extract_if(.., |_| are_large.next() == Some(true)));
-        let replies = self.pipeline(&Vec::from_iter(found.iter().map(Found::read_whole))).await?;
+        let replies =
+            self.pipeline(&Vec::from_iter(found.iter().map(SourceKey::read_whole))).await?;
         for (one, reply) in found.into_iter().zip(replies) {
             match words(reply) {
                 Ok(whole) if whole.is_empty() => {}
-                Ok(whole) => all.push(Found { whole: Some(whole), ..one }),
+                Ok(whole) => all.push(SourceKey { whole: Some(whole), ..one }),
                 Err(why) => fail(&one.key, why),
             }
         }

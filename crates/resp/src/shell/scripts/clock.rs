@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// See the module. An interpreter has one for all its scripts.
+/// Measures how long a script computes. An interpreter has one for all its scripts.
 #[derive(Debug, Default)]
 pub(super) struct ScriptClock {
     /// The CPU time that the script had left when its future last stopped.

@@ -14,7 +14,7 @@ use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
 use super::clock::ScriptClock;
 use super::{json, message_pack, values};
-use crate::data::Ran;
+use crate::data::CommandResult;
 use crate::limits::MAX_LIBRARY_STEPS;
 use crate::protocol::{Protocol, Reply, Request};
 
@@ -35,13 +35,13 @@ pub(super) enum ScriptError {
 /// Where a script has stopped.
 #[derive(Debug)]
 pub(super) enum ScriptProgress {
-    Calls(Ran<Request>),
+    Calls(CommandResult<Request>),
     /// Its turn is over.
     Pauses,
     Returns(Reply),
 }
 
-/// See the module.
+/// A sandboxed state of Lua, which runs one script at a time.
 #[derive(Debug)]
 pub(super) struct Interpreter {
     lua: Lua,
@@ -81,7 +81,7 @@ fn message(error: &mlua::Error) -> String {
     }
 }
 
-pub(super) fn compile(text: &[u8]) -> Ran<Vec<u8>> {
+pub(super) fn compile(text: &[u8]) -> CommandResult<Vec<u8>> {
     let compiled = Compiler::new().set_mutable_globals(["KEYS", "ARGV"]).compile(text);
     compiled.map_err(|error| {
         format!("Error compiling script (new function): user_script:{}", message(&error)).into()

@@ -137,10 +137,10 @@ struct ValueBuilder<'a> {
     failure: &'a Cell<Option<Error>>,
 }
 
-type Built<T, E> = std::result::Result<T, E>;
+type SerdeResult<T, E> = std::result::Result<T, E>;
 
 impl ValueBuilder<'_> {
-    fn checked<T, E: de::Error>(self, result: Result<T>) -> Built<T, E> {
+    fn checked<T, E: de::Error>(self, result: Result<T>) -> SerdeResult<T, E> {
         result.map_err(|error| {
             self.failure.set(Some(error));
             E::custom("Lua has failed")
@@ -151,7 +151,7 @@ impl ValueBuilder<'_> {
 impl<'de> DeserializeSeed<'de> for ValueBuilder<'_> {
     type Value = Value;
 
-    fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Built<Value, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(self, parser: D) -> SerdeResult<Value, D::Error> {
         parser.deserialize_any(self)
     }
 }
@@ -163,31 +163,31 @@ impl<'de> Visitor<'de> for ValueBuilder<'_> {
         f.write_str("JSON")
     }
 
-    fn visit_unit<E>(self) -> Built<Value, E> {
+    fn visit_unit<E>(self) -> SerdeResult<Value, E> {
         Ok(Value::NULL)
     }
 
-    fn visit_bool<E>(self, is_so: bool) -> Built<Value, E> {
+    fn visit_bool<E>(self, is_so: bool) -> SerdeResult<Value, E> {
         Ok(Value::Boolean(is_so))
     }
 
-    fn visit_i64<E>(self, number: i64) -> Built<Value, E> {
+    fn visit_i64<E>(self, number: i64) -> SerdeResult<Value, E> {
         Ok(Value::Number(number as f64))
     }
 
-    fn visit_u64<E>(self, number: u64) -> Built<Value, E> {
+    fn visit_u64<E>(self, number: u64) -> SerdeResult<Value, E> {
         Ok(Value::Number(number as f64))
     }
 
-    fn visit_f64<E>(self, number: f64) -> Built<Value, E> {
+    fn visit_f64<E>(self, number: f64) -> SerdeResult<Value, E> {
         Ok(Value::Number(number))
     }
 
-    fn visit_str<E: de::Error>(self, text: &str) -> Built<Value, E> {
+    fn visit_str<E: de::Error>(self, text: &str) -> SerdeResult<Value, E> {
         self.checked(self.lua.create_string(text).map(Value::String))
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Built<Value, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> SerdeResult<Value, A::Error> {
         let table = self.checked(self.lua.create_table())?;
         while let Some(item) = items.next_element_seed(self)? {
             self.checked(table.raw_push(item))?;
@@ -195,7 +195,7 @@ impl<'de> Visitor<'de> for ValueBuilder<'_> {
         Ok(Value::Table(table))
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Built<Value, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> SerdeResult<Value, A::Error> {
         let table = self.checked(self.lua.create_table())?;
         while let Some((name, value)) = fields.next_entry_seed(self, self)? {
             self.checked(table.raw_set(name, value))?;

@@ -22,7 +22,7 @@ use foldhash::HashMap;
 
 use self::interpreter::{Interpreter, sha1_hex};
 use crate::commands::{self, Args, Command, KeyEffect, Runner, ScriptSource, wrong_subcommand};
-use crate::data::{Ran, Stop};
+use crate::data::{CommandResult, Stop};
 use crate::limits::{MAX_CACHED_SCRIPTS, MAX_IDLE_INTERPRETERS, MAX_SCRIPT};
 use crate::protocol::Reply;
 
@@ -103,7 +103,7 @@ impl Scripts {
         self.known_bytes.set(0);
     }
 
-    fn load(&self, text: &[u8]) -> Ran<Rc<Script>> {
+    fn load(&self, text: &[u8]) -> CommandResult<Rc<Script>> {
         if text.len() > MAX_SCRIPT {
             return Err(format!("a script has at most {MAX_SCRIPT} bytes").into());
         }
@@ -133,7 +133,7 @@ impl Scripts {
     }
 
     /// `SCRIPT`.
-    pub(super) fn command(&self, mut args: Args<'_>) -> Ran {
+    pub(super) fn command(&self, mut args: Args<'_>) -> CommandResult {
         let subcommand = args.option().unwrap_or_default();
         match (subcommand.as_str(), args.rest) {
             ("load", [text]) => Ok(self.load(text)?.sha.clone().into()),
@@ -154,7 +154,11 @@ impl Scripts {
     }
 
     /// The script of a request, its keys and its other arguments.
-    fn call_of<'r>(&self, command: &Command, request: &'r [Bytes]) -> Ran<ScriptCall<'r>> {
+    fn call_of<'r>(
+        &self,
+        command: &Command,
+        request: &'r [Bytes],
+    ) -> CommandResult<ScriptCall<'r>> {
         let mut args = Args::new(command.name, request);
         let text = args.word()?;
         let count = args.integer()?;

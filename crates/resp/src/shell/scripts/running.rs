@@ -8,7 +8,7 @@ use super::ScriptCall;
 use super::interpreter::{Interpreter, ScriptError, ScriptProgress};
 use crate::commands::{self, Command, KeyEffect};
 use crate::core::{CommandFault, Try};
-use crate::data::Ran;
+use crate::data::CommandResult;
 use crate::limits::{TURN, WORD_BYTES};
 use crate::protocol::{Reply, Request};
 use crate::shell::ClientHost;
@@ -19,7 +19,7 @@ const SHORT_SCRIPT: Duration = TURN.checked_div(4).expect("the divisor is not 0"
 const ROUNDING: Duration = Duration::from_millis(1);
 
 /// The command that a script calls.
-fn called(request: &Request, may_write: bool) -> Ran<&'static Command> {
+fn called(request: &Request, may_write: bool) -> CommandResult<&'static Command> {
     let name =
         request.first().ok_or("Please specify at least one argument for this redis lib call")?;
     let command = commands::of(request).map_err(|unknown| match commands::named(name) {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mlua::{IntoLua, Lua, Table, Value};
 
 use super::clock::ScriptClock;
-use crate::data::{Ran, Stop};
+use crate::data::{CommandResult, Stop};
 use crate::limits::{MAX_DEPTH, MAX_MADE_REPLY, WORD_BYTES};
 use crate::protocol::numbers::float_text;
 use crate::protocol::{Protocol, Reply, Request};
@@ -110,7 +110,7 @@ fn stop(error: mlua::Error) -> Stop {
 }
 
 /// The arguments of `redis.call`, from `table.pack`.
-pub(super) fn request(lua: &Lua, words: &Table) -> Ran<Request> {
+pub(super) fn request(lua: &Lua, words: &Table) -> CommandResult<Request> {
     let count = words.raw_get::<usize>("n").map_err(stop)?;
     let mut budget = ValueBudget::new(lua);
     let word = |at: usize| {
@@ -124,7 +124,7 @@ pub(super) fn request(lua: &Lua, words: &Table) -> Ran<Request> {
 }
 
 /// What a script has returned.
-pub(super) fn reply(lua: &Lua, value: &Value, protocol: Protocol) -> Ran {
+pub(super) fn reply(lua: &Lua, value: &Value, protocol: Protocol) -> CommandResult {
     reply_below(value, protocol, &mut ValueBudget::new(lua), 0).map_err(stop)
 }
 
@@ -180,7 +180,7 @@ pub(super) fn as_array(table: &Table) -> mlua::Result<Option<(usize, usize)>> {
         match number(&pair?.0).filter(|key| *key >= 1.0 && key.fract() == 0.0) {
             Some(key) => {
                 last = last.max(key as usize);
-                count = count + 1;
+                count += 1;
             }
             None => return Ok(None),
         }
