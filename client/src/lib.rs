@@ -62,6 +62,7 @@
 #![forbid(unsafe_code)]
 
 mod counters;
+mod encoded;
 mod error;
 #[doc(hidden)]
 pub mod internal;
@@ -70,7 +71,9 @@ pub mod limits;
 pub mod mutants;
 mod operations;
 mod position;
+mod range;
 pub mod session;
+mod transaction;
 mod types;
 
 #[cfg(feature = "shell")]

@@ -10,8 +10,8 @@ use ramkeep_wire::data::{Attributes, Item, Op, ResponseItem, Status};
 use ramkeep_wire::limits::{MAX_KEY, MAX_RESTORED_VERSION, MAX_VALUE, MIN_KEY};
 use ramkeep_wire::{RpcId, TableId, Version};
 
+use crate::encoded::EncodedOperation;
 use crate::error::Error;
-use crate::internal::EncodedOperation;
 use crate::position::ScanPosition;
 use crate::types::{NewObject, NewValue, Object, Operation, Outcome, Page, Reject};
 
@@ -89,6 +89,12 @@ impl<'a> From<Operation<'a>> for AnyOperation<'a> {
     #[inline]
     fn from(operation: Operation<'a>) -> Self {
         Self::Basic(operation)
+    }
+}
+
+impl<'a> From<&'a EncodedOperation> for AnyOperation<'a> {
+    fn from(operation: &'a EncodedOperation) -> Self {
+        Self::Internal(operation)
     }
 }
 

@@ -20,10 +20,11 @@ use ramkeep_wire::{ClientLease, KeyHash, Micros, ProtocolVersion, RpcId, TableId
 use super::measuring::SecondChance;
 use super::slots::OperationPhase;
 use super::{CallId, ClientSession, LATE, NotStarted, OpId};
+use crate::encoded::bare_item;
 use crate::error::Error;
-use crate::internal::{Prepares, bare_item};
 use crate::limits::{MAX_PENDING, MAX_PENDING_BYTES};
 use crate::mutants;
+use crate::transaction::Prepares;
 use crate::types::Outcome;
 
 /// How long the client tries to deliver a decision. The masters take over far sooner.

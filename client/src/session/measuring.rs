@@ -13,8 +13,9 @@ use ramkeep_wire::{ClientLease, Micros, Version};
 
 use super::commits::EndedStep;
 use super::{ClientSession, NotStarted, OpId};
+use crate::encoded::bare_item;
 use crate::error::Error;
-use crate::internal::{Prepares, StoredSize, bare_item};
+use crate::transaction::{Prepares, StoredSize};
 use crate::types::Outcome;
 
 /// A commit that can be tried again.

@@ -5,9 +5,9 @@ use ramkeep_wire::limits::MAX_PAYLOAD;
 
 use super::ClientSession;
 use super::slots::OperationPhase;
-use crate::internal::Prepares;
 use crate::limits::{MAX_CONTROL, MAX_PENDING, MAX_PENDING_BYTES};
 use crate::operations::AnyOperation;
+use crate::transaction::Prepares;
 
 /// An amount of each of the things that run out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

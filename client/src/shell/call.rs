@@ -14,9 +14,9 @@ use super::queue::Ticket;
 use super::shard::{Shard, ShardGuard, ShardState};
 use super::turn::Turn;
 use crate::error::Error;
-use crate::internal::Prepares;
 use crate::operations::AnyOperation;
 use crate::session::{CallId, LATE, NotStarted, OpId, Room};
+use crate::transaction::Prepares;
 use crate::types::Outcome;
 
 /// Operations of one call that are under way at once.

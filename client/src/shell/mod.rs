@@ -21,7 +21,7 @@ mod call;
 mod client;
 mod driver;
 mod environment;
-pub(crate) mod internal;
+pub(crate) mod front;
 mod park;
 mod queue;
 mod restored;

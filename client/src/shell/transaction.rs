@@ -15,8 +15,9 @@ use super::call::{require_transactions, run_batch, run_commit, run_single};
 use super::shard::Shard;
 use super::shards::Shards;
 use super::{Client, Table};
+use crate::encoded::EncodedOperation;
 use crate::error::Error;
-use crate::internal::{Attempt, EncodedOperation, Ending};
+use crate::transaction::{Attempt, Ending};
 use crate::types::{NewObject, NewValue, Object, Outcome};
 
 /// Reads and changes of any keys that take effect together, at one instant, or not at all.

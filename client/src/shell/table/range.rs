@@ -12,8 +12,8 @@ use ramkeep_wire::limits::MAX_INDEXED_TEXT;
 
 use super::Table;
 use crate::error::Error;
-use crate::internal::{RangeReader, SortedEntry};
 use crate::position::RangePosition;
+use crate::range::{RangeReader, SortedEntry};
 use crate::shell::call::run_batch;
 use crate::types::{Object, Outcome};
 

@@ -3,7 +3,7 @@
 use super::call::run_batch;
 use super::{Table, Transaction};
 use crate::error::Error;
-use crate::internal::Stamp;
+use crate::transaction::Stamp;
 use crate::types::{Operation, Outcome};
 
 /// Runs operations of any kinds at once, with the deadline of a table. They take effect in any order.

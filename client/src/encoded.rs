@@ -1,32 +1,17 @@
-//! The pure parts of transactions and ranges, which the simulator drives too. Any release may change
-//! them.
-
-mod attempt;
-mod plan;
-mod range;
-mod scan;
+//! The operations that transactions and ranges encode for themselves.
 
 use bytes::Bytes;
 use ramkeep_wire::data::{Attributes, Item, Op, RejectRules};
 use ramkeep_wire::{RpcId, TableId};
 
-pub use self::attempt::{Attempt, Ending, Stamp};
-pub use self::plan::Prepares;
-pub(crate) use self::plan::StoredSize;
-pub use self::range::{RangeReader, SortedEntry};
-pub use self::scan::{ScanStep, scan_step};
-use crate::operations::AnyOperation;
-#[cfg(feature = "shell")]
-pub use crate::shell::internal::{check_every_read, declare_shrinking, run_all, stamp};
-
 /// An item that the client has encoded for itself. Its outcome is a read's, with the bytes of the
 /// answer as the value. A version of 0 says that there is no object.
 #[derive(Clone, Debug)]
 pub struct EncodedOperation {
-    op: Op,
-    table: TableId,
-    key: Bytes,
-    value: Vec<u8>,
+    pub(crate) op: Op,
+    pub(crate) table: TableId,
+    pub(crate) key: Bytes,
+    pub(crate) value: Vec<u8>,
 }
 
 impl EncodedOperation {
@@ -46,11 +31,5 @@ pub(crate) fn bare_item<'a>(op: Op, table: TableId, key: &'a [u8], value: &'a [u
         key,
         value,
         attributes: Attributes::NONE,
-    }
-}
-
-impl<'a> From<&'a EncodedOperation> for AnyOperation<'a> {
-    fn from(operation: &'a EncodedOperation) -> Self {
-        Self::Internal(operation)
     }
 }

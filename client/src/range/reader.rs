@@ -15,7 +15,7 @@ use ramkeep_wire::data::{HashRanges, Op, RangeHeader, RangeRequest, SortedObject
 use ramkeep_wire::limits::MAX_RANGE_PAGE;
 use ramkeep_wire::{KeyHash, TableId, postcards};
 
-use super::EncodedOperation;
+use crate::encoded::EncodedOperation;
 use crate::error::Error;
 use crate::session::ClientSession;
 use crate::types::{Object, Outcome};

@@ -18,8 +18,8 @@ use ramkeep_wire::limits::{
 use ramkeep_wire::transaction::{Change, Priority, Watch, WatchPurpose};
 use ramkeep_wire::{Micros, TableId, Version, WallTime};
 
-use super::EncodedOperation;
 use super::plan::{PlannedKey, Prepares, StoredSize};
+use crate::encoded::EncodedOperation;
 use crate::error::Error;
 use crate::mutants;
 use crate::session::{ClientSession, LATE};

@@ -1,0 +1,9 @@
+//! The pure part of a transaction: its tries, and the plan of its commit. The shell and the simulator
+//! both drive it.
+
+mod attempt;
+mod plan;
+
+pub use self::attempt::{Attempt, Ending, Stamp};
+pub use self::plan::Prepares;
+pub(crate) use self::plan::StoredSize;
