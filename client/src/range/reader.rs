@@ -38,7 +38,7 @@ pub struct SortedEntry {
     pub object: Object,
 }
 
-/// See the module.
+/// How far a range was read, and the pages of the current round.
 #[derive(Debug)]
 pub struct RangeReader {
     table: TableId,
@@ -62,11 +62,8 @@ fn share(hashes: &HashRanges) -> f64 {
 impl RangeReader {
     /// A reader of the objects between two bounds of an index.
     #[must_use]
-    pub fn new(
-        table: TableId,
-        index: &str,
-        (lower, upper): (Bound<Vec<u8>>, Bound<Vec<u8>>),
-    ) -> Self {
+    pub fn new(table: TableId, index: &str, bounds: (Bound<Vec<u8>>, Bound<Vec<u8>>)) -> Self {
+        let (lower, upper) = bounds;
         Self {
             table,
             request: RangeRequest {

@@ -18,7 +18,7 @@ use ramkeep_wire::transaction::{
 use ramkeep_wire::{ClientLease, KeyHash, Micros, ProtocolVersion, RpcId, TableId};
 
 use super::measuring::SecondChance;
-use super::slots::OperationPhase;
+use super::slots::{OperationPhase, StepOwner};
 use super::{CallId, ClientSession, LATE, NotStarted, OpId};
 use crate::encoded::bare_item;
 use crate::error::Error;
@@ -65,7 +65,7 @@ pub(super) struct OpenCommit {
 #[derive(Debug)]
 pub(super) struct EndedStep {
     /// The commit, and the key's place in it.
-    pub(super) of: (OpId, u16),
+    pub(super) of: StepOwner,
     /// Whether an earlier try of it may have been applied.
     pub(super) is_uncertain: bool,
     pub(super) result: Result<Outcome, Error>,
@@ -153,8 +153,8 @@ impl<L: Clone> ClientSession<L> {
                 attributes: planned.attributes,
                 ..bare_item(Op::Prepare, key.table, &planned.key, &value)
             };
-            key.prepare =
-                Some(self.begin_step(now, (id, index), &item, (key.hash, lease), deadline));
+            let owner = StepOwner { id, index };
+            key.prepare = Some(self.begin_step(now, owner, &item, key.hash, lease, deadline));
         }
         let may_repeat = is_judged_whole && repeats.is_none() && prepares.gains_by_measuring();
         let commit = OpenCommit {
@@ -184,9 +184,9 @@ impl<L: Clone> ClientSession<L> {
     /// Sends an item that changes no object, if there is room. Its answer is dropped.
     pub(crate) fn send_unattended(&mut self, now: Micros, item: &Item<'_>) {
         if self.has_room(item) && self.allows(item) {
-            let of_nobody = (self.next_request(), 0);
-            let route = (self.routing_hash(item, None), ClientLease::NONE);
-            self.begin_step(now, of_nobody, item, route, now + DECISION_PATIENCE);
+            let nobody = StepOwner { id: self.next_request(), index: 0 };
+            let hash = self.routing_hash(item, None);
+            self.begin_step(now, nobody, item, hash, ClientLease::NONE, now + DECISION_PATIENCE);
         }
     }
 
@@ -222,9 +222,10 @@ impl<L: Clone> ClientSession<L> {
     pub(super) fn begin_step(
         &mut self,
         now: Micros,
-        of: (OpId, u16),
+        of: StepOwner,
         item: &Item<'_>,
-        (hash, lease): (KeyHash, ClientLease),
+        hash: KeyHash,
+        lease: ClientLease,
         deadline: Micros,
     ) -> OpId {
         let op = self.slots.begin(CallId::default(), item, hash, deadline, None);
@@ -254,7 +255,7 @@ impl<L: Clone> ClientSession<L> {
     #[inline]
     pub(super) fn advance_commits(&mut self, now: Micros) {
         while let Some(step) = self.ended_steps.pop_front() {
-            let id = step.of.0;
+            let id = step.of.id;
             let Some(mut commit) = self.commits.remove(&id) else {
                 self.take_measure(now, step);
                 continue;
@@ -276,7 +277,7 @@ impl<L: Clone> ClientSession<L> {
         step: EndedStep,
     ) -> Option<Decision> {
         let id = commit.request;
-        let key = &mut commit.keys[usize::from(step.of.1)];
+        let key = &mut commit.keys[usize::from(step.of.index)];
         commit.left -= 1;
         if commit.decision.is_some() {
             return commit.take_receipt(step.result.is_ok());
@@ -334,7 +335,8 @@ impl<L: Clone> ClientSession<L> {
             if key.may_be_locked && has_room && commit.lease.is_some() {
                 commit.left += 1;
                 let deadline = now + DECISION_PATIENCE;
-                self.begin_step(now, (id, index), &item, (hash, commit.lease), deadline);
+                let owner = StepOwner { id, index };
+                self.begin_step(now, owner, &item, hash, commit.lease, deadline);
             }
         }
     }

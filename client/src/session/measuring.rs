@@ -12,6 +12,7 @@ use ramkeep_wire::transaction::{Watch, WatchPurpose};
 use ramkeep_wire::{ClientLease, Micros, Version};
 
 use super::commits::EndedStep;
+use super::slots::StepOwner;
 use super::{ClientSession, NotStarted, OpId};
 use crate::encoded::bare_item;
 use crate::error::Error;
@@ -59,8 +60,8 @@ impl<L: Clone> ClientSession<L> {
             let item = bare_item(Op::Watch, one.table, &one.key, &value);
             if one.is_unmeasured() && self.has_room(&item) {
                 let hash = self.routing_hash(&item, None);
-                let route = (hash, ClientLease::NONE);
-                self.begin_step(now, (id, index), &item, route, commit.deadline);
+                let owner = StepOwner { id, index };
+                self.begin_step(now, owner, &item, hash, ClientLease::NONE, commit.deadline);
                 left += 1;
             }
         }
@@ -73,7 +74,7 @@ impl<L: Clone> ClientSession<L> {
 
     /// Takes one size. After the last, the commit begins again or fails.
     pub(super) fn take_measure(&mut self, now: Micros, step: EndedStep) {
-        let (id, index) = step.of;
+        let StepOwner { id, index } = step.of;
         let Some(mut measuring) = self.measurings.remove(&id) else {
             return;
         };

@@ -123,7 +123,7 @@ pub struct ClientSession<L> {
     room_waiters: Vec<Waker>,
     /// The earliest deadline of those callers.
     room_until: Option<Micros>,
-    /// See [`ClientSession::take_attention`].
+    /// Whether something has begun to wait for a timer or a coordinator since the driver last asked.
     attention: bool,
     counters: Counters,
 }

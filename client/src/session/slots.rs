@@ -82,6 +82,15 @@ pub(super) enum OperationPhase {
     Abandoned,
 }
 
+/// The key of a commit on whose behalf an operation runs.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StepOwner {
+    /// The id of the commit, or of its measuring.
+    pub(super) id: OpId,
+    /// The key's index among the keys of the commit.
+    pub(super) index: u16,
+}
+
 /// One operation.
 #[derive(Debug)]
 pub(super) struct OperationSlot {
@@ -96,7 +105,7 @@ pub(super) struct OperationSlot {
     /// Where a scan goes on.
     pub(super) scan: Option<Box<ScanPosition>>,
     /// The commit that it belongs to instead of a call, and its key's place there.
-    pub(super) step: Option<(OpId, u16)>,
+    pub(super) step: Option<StepOwner>,
     pub(super) rpc: RpcId,
     /// The lease of the first send, which retries reuse. `NONE` before the first send.
     pub(super) lease: ClientLease,

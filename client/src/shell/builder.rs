@@ -8,7 +8,6 @@ use ramkeep_rpc::{Address, Identity, PollMode, Transport};
 
 use super::call::wait_for_map;
 use super::client::Client;
-use super::environment;
 use super::shard::Shard;
 use super::shards::Shards;
 use super::watchdog::drive;
@@ -65,27 +64,6 @@ impl Default for Builder {
 }
 
 impl Builder {
-    /// The settings that these environment variables give the command line:
-    ///
-    /// | variable | method | if it is not set |
-    /// |---|---|---|
-    /// | `RAMKEEP_COORDINATORS`, as `a:7100,b:7100` | [`coordinators`](Self::coordinators) | `127.0.0.1:7100` to `7102` |
-    /// | `RAMKEEP_KEY_FILE` | [`key_file`](Self::key_file) | none |
-    /// | `RAMKEEP_CERTIFICATE` | [`certificate`](Self::certificate) | none |
-    /// | `RAMKEEP_ENCRYPT`, `true` or `false` | [`encrypt_everywhere`](Self::encrypt_everywhere) | `false` |
-    /// | `RAMKEEP_INSECURE`, `true` or `false` | [`insecure`](Self::insecure) | `false` |
-    /// | `RAMKEEP_DEADLINE`, as `200ms` | [`deadline`](Self::deadline) | `10s` |
-    /// | `RAMKEEP_TRANSPORT`: `tcp`, `unix` or `shm` | [`transport`](Self::transport) | `shm` |
-    ///
-    /// The file of `RAMKEEP_CONFIG` is not read. If that variable is set, `RAMKEEP_COORDINATORS`
-    /// must be set too, so that a program does not miss the cluster that the file names.
-    ///
-    /// # Errors
-    /// [`Error::Config`] names a variable with a wrong value, or two that exclude each other.
-    pub fn from_env() -> Result<Self, Error> {
-        environment::builder(&|name| std::env::var_os(name))
-    }
-
     /// The coordinators' addresses, as `host:port` or `unix:/path`. One running coordinator is
     /// enough to find the others.
     ///

@@ -30,7 +30,7 @@ type OpResult = Result<Outcome, Error>;
 #[derive(Default)]
 struct Admission {
     ticket: Option<Ticket>,
-    /// See [`ShardState::yields_to_driver`].
+    /// How often this caller has yielded while the driver was silent.
     yields: u32,
 }
 
@@ -40,7 +40,8 @@ impl Admission {
     fn poll<T>(
         &mut self,
         state: &mut ShardState,
-        (now, deadline): (Micros, Micros),
+        now: Micros,
+        deadline: Micros,
         cx: &Context<'_>,
         need: impl Fn() -> Room,
         mut begin: impl FnMut(&mut ShardState) -> Option<T>,
@@ -190,7 +191,7 @@ impl Future for SingleCall<'_> {
             let subject = this.subject;
             let deadline = *this.deadline.get_or_insert(now + this.time);
             let begin = |state: &mut ShardState| subject.begin(state, now, deadline);
-            match this.admission.poll(&mut state, (now, deadline), cx, || subject.need(), begin) {
+            match this.admission.poll(&mut state, now, deadline, cx, || subject.need(), begin) {
                 Poll::Ready(Ok(running)) => this.running = Some(running),
                 Poll::Ready(Err(error)) => return released(state, Poll::Ready(Err(error))),
                 Poll::Pending => return released(state, Poll::Pending),
@@ -327,7 +328,7 @@ impl BatchCall<'_> {
                 }
                 Some(Turn::sending(call))
             };
-            match self.admission.poll(&mut state, (now, deadline), cx, need, begin) {
+            match self.admission.poll(&mut state, now, deadline, cx, need, begin) {
                 Poll::Ready(turn) => self.running = Some(turn),
                 Poll::Pending => return released(state, Poll::Pending),
             }

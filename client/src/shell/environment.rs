@@ -28,8 +28,31 @@ const LOCAL_COORDINATORS: &str = "127.0.0.1:7100,127.0.0.1:7101,127.0.0.1:7102";
 /// The value of a variable, by its name.
 type Variables<'a> = &'a dyn Fn(&str) -> Option<OsString>;
 
-/// See [`Builder::from_env`].
-pub(super) fn builder(variables: Variables<'_>) -> Result<Builder, Error> {
+impl Builder {
+    /// The settings that these environment variables give the command line:
+    ///
+    /// | variable | method | if it is not set |
+    /// |---|---|---|
+    /// | `RAMKEEP_COORDINATORS`, as `a:7100,b:7100` | [`coordinators`](Self::coordinators) | `127.0.0.1:7100` to `7102` |
+    /// | `RAMKEEP_KEY_FILE` | [`key_file`](Self::key_file) | none |
+    /// | `RAMKEEP_CERTIFICATE` | [`certificate`](Self::certificate) | none |
+    /// | `RAMKEEP_ENCRYPT`, `true` or `false` | [`encrypt_everywhere`](Self::encrypt_everywhere) | `false` |
+    /// | `RAMKEEP_INSECURE`, `true` or `false` | [`insecure`](Self::insecure) | `false` |
+    /// | `RAMKEEP_DEADLINE`, as `200ms` | [`deadline`](Self::deadline) | `10s` |
+    /// | `RAMKEEP_TRANSPORT`: `tcp`, `unix` or `shm` | [`transport`](Self::transport) | `shm` |
+    ///
+    /// The file of `RAMKEEP_CONFIG` is not read. If that variable is set, `RAMKEEP_COORDINATORS`
+    /// must be set too, so that a program does not miss the cluster that the file names.
+    ///
+    /// # Errors
+    /// [`Error::Config`] names a variable with a wrong value, or two that exclude each other.
+    pub fn from_env() -> Result<Self, Error> {
+        builder(&|name| std::env::var_os(name))
+    }
+}
+
+/// A builder with the settings that these variables give.
+fn builder(variables: Variables<'_>) -> Result<Builder, Error> {
     let mut builder = credentials(variables)?.coordinators(coordinators(variables)?);
     if let Some(text) = text(variables, DEADLINE)? {
         let advice = |why| format!("write a duration as 200ms, 10s or 5min, not `{text}` ({why})");

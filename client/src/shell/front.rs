@@ -28,12 +28,12 @@ pub async fn stamp(
     transaction.attempt.stamp(table.id(), key).ok_or(Error::Conflict)
 }
 
-/// See [`Attempt::check_every_read`](crate::internal::Attempt::check_every_read).
+/// Lets the transaction check even a single read, because the caller has read more that depends on it.
 pub fn check_every_read(transaction: &mut Transaction) {
     transaction.attempt.check_every_read();
 }
 
-/// See [`Attempt::declare_shrinking`](crate::internal::Attempt::declare_shrinking).
+/// Says that the transaction frees more than it adds, so masters admit it even with full memory.
 pub fn declare_shrinking(transaction: &mut Transaction) {
     transaction.attempt.declare_shrinking();
 }

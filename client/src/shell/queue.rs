@@ -32,7 +32,7 @@ struct RoomWaiter {
     waker: Option<Waker>,
 }
 
-/// See the module.
+/// The callers of a shard that wait for room, in the order of their tickets.
 #[derive(Default)]
 pub(super) struct RoomQueue {
     tickets: u64,

@@ -24,7 +24,7 @@ const SURELY_ALONE: u32 = 16;
 pub(super) struct Turn {
     pub(super) call: CallId,
     stage: TurnStage,
-    /// See [`ShardState::yields_to_driver`](super::shard::ShardState::yields_to_driver).
+    /// How often this caller has yielded while the driver was silent.
     yields: u32,
 }
 

@@ -50,6 +50,9 @@ struct PendingChange {
     attributes: Attributes,
 }
 
+/// A key with its table.
+type TableKey = (TableId, Bytes);
+
 #[derive(Clone, Debug, Default)]
 struct KeyUse {
     /// The master's answer. With version 0 the value is the token of a miss.
@@ -68,10 +71,10 @@ pub enum Ending {
     Commit(Prepares),
 }
 
-/// See the module.
+/// The reads, changes and reservations of a transaction's current try.
 #[derive(Debug)]
 pub struct Attempt {
-    keys: BTreeMap<(TableId, Bytes), KeyUse>,
+    keys: BTreeMap<TableKey, KeyUse>,
     /// When the first try began.
     began: Micros,
     /// When this try began, and when it began to run after its wait in line.
@@ -83,7 +86,7 @@ pub struct Attempt {
     /// The time that this try expects to need once it runs, and the length of its reservations.
     need: Duration,
     hold: Duration,
-    reserved: BTreeSet<(TableId, Bytes)>,
+    reserved: BTreeSet<TableKey>,
     /// Why a change was not taken.
     refused: Option<Error>,
     /// The error of the last read that failed.
@@ -96,7 +99,7 @@ pub struct Attempt {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stamp(TableId, Version, Vec<u8>);
 
-fn checked(table: TableId, key: &[u8]) -> Result<(TableId, Bytes), Error> {
+fn checked(table: TableId, key: &[u8]) -> Result<TableKey, Error> {
     match key.len() {
         0 => Err(Error::EmptyKey),
         1..=MAX_KEY => Ok((table, Bytes::copy_from_slice(key))),
@@ -195,7 +198,7 @@ impl Attempt {
         Priority { ticket: self.ticket, age: now.since(self.began) }
     }
 
-    fn watch(&self, now: Micros, of: &(TableId, Bytes), purpose: WatchPurpose) -> EncodedOperation {
+    fn watch(&self, now: Micros, of: &TableKey, purpose: WatchPurpose) -> EncodedOperation {
         let watch = Watch {
             priority: self.priority(now),
             hold: self.hold.min(self.deadline.since(now)),
@@ -224,7 +227,7 @@ impl Attempt {
         Ok(known.ok_or_else(|| self.fetch(now, place)))
     }
 
-    fn fetch(&mut self, now: Micros, place: (TableId, Bytes)) -> EncodedOperation {
+    fn fetch(&mut self, now: Micros, place: TableKey) -> EncodedOperation {
         let fetch = self.watch(now, &place, WatchPurpose::Read);
         if self.ticket != 0 {
             self.reserved.insert(place);
@@ -329,7 +332,7 @@ impl Attempt {
         if self.keys.values().any(needs_lock) {
             return Ok(Ending::Commit(Prepares {
                 priority: self.priority(now),
-                keys: used.map(planned).collect(),
+                keys: used.map(|((table, key), one)| planned(*table, key, one)).collect(),
                 is_declared_shrinking: self.is_declared_shrinking,
             }));
         }
@@ -447,11 +450,11 @@ impl Attempt {
     }
 }
 
-fn planned(((table, key), one): (&(TableId, Bytes), &KeyUse)) -> PlannedKey {
+fn planned(table: TableId, key: &Bytes, one: &KeyUse) -> PlannedKey {
     let version = one.read().map(|seen| seen.version);
     let pending = one.pending.as_ref();
     PlannedKey {
-        table: *table,
+        table,
         key: key.clone(),
         rules: RejectRules {
             exists: version == Some(Version(0)),

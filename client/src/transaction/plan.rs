@@ -40,7 +40,7 @@ pub struct Prepares {
     pub(crate) priority: Priority,
     /// Sorted by table.
     pub(crate) keys: Arc<[PlannedKey]>,
-    /// See [`Attempt::declare_shrinking`](super::Attempt::declare_shrinking).
+    /// Whether the caller has said that the commit frees more than it adds.
     pub(crate) is_declared_shrinking: bool,
 }
 
@@ -76,9 +76,10 @@ impl Prepares {
     pub fn begin<L: Clone>(
         &self,
         session: &mut ClientSession<L>,
-        (now, deadline): (Micros, Micros),
+        times: (Micros, Micros),
         call: CallId,
     ) -> Result<OpId, NotStarted> {
+        let (now, deadline) = times;
         session.commit(now, call, self, deadline)
     }
 
