@@ -52,12 +52,24 @@ impl<L: Clone> ClientSession<L> {
         deadline: Micros,
     ) -> Result<OpId, NotStarted> {
         let mut buffer = [0; 8];
-        let mut item = operation.item(&mut buffer);
-        operation.check_limits(&item)?;
+        self.begin_item(now, call, operation, &mut operation.item(&mut buffer), deadline)
+    }
+
+    /// Begins an operation whose item is built already.
+    #[inline(always)]
+    pub(super) fn begin_item(
+        &mut self,
+        now: Micros,
+        call: CallId,
+        operation: AnyOperation<'_>,
+        item: &mut Item<'_>,
+        deadline: Micros,
+    ) -> Result<OpId, NotStarted> {
+        operation.check_limits(item)?;
         if now >= deadline {
             return Err(LATE.into());
         }
-        if !self.has_room(&item) {
+        if !self.has_room(item) {
             return Err(NotStarted::Full);
         }
         if item.op.mutates() {
@@ -68,12 +80,12 @@ impl<L: Clone> ClientSession<L> {
             }
         }
         let scan = operation.scan_position();
-        let hash = self.routing_hash(&item, scan);
-        let op = self.slots.begin(call, &item, hash, deadline, scan);
+        let hash = self.routing_hash(item, scan);
+        let op = self.slots.begin(call, item, hash, deadline, scan);
         self.calls.add(call);
         self.wake_bound = self.wake_bound.min(deadline);
         match operation.pause() {
-            _ if !self.allows(&item) => self.ask_version(op),
+            _ if !self.allows(item) => self.ask_version(op),
             Some(pause) => self.wait(op, Awaited::Time, now + pause),
             None => self.dispatch(now, op),
         }

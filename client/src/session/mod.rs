@@ -67,7 +67,7 @@ pub use self::lifecycle::NotStarted;
 use self::map::Routes;
 use self::measuring::Measuring;
 #[cfg(feature = "shell")]
-pub(crate) use self::room::Room;
+pub(crate) use self::room::{Room, WINDOW};
 use self::servers::KnownServer;
 pub use self::slots::OpId;
 use self::slots::Slots;

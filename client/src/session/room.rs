@@ -1,13 +1,20 @@
 //! Room: how much a client may have under way, and how much of it an operation takes.
 
-use ramkeep_wire::data;
+use ramkeep_wire::Micros;
+use ramkeep_wire::data::{self, Item};
 use ramkeep_wire::limits::MAX_PAYLOAD;
 
-use super::ClientSession;
 use super::slots::OperationPhase;
+use super::{CallId, ClientSession, NotStarted, OpId};
+use crate::error::Error;
 use crate::limits::{MAX_CONTROL, MAX_PENDING, MAX_PENDING_BYTES};
 use crate::operations::AnyOperation;
 use crate::transaction::Prepares;
+
+/// Operations of one call that are under way at once.
+pub(crate) const WINDOW: usize = 4_096;
+/// A window takes no further operation once it has this many bytes.
+const WINDOW_BYTES: usize = 8 << 20;
 
 /// An amount of each of the things that run out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,15 +35,30 @@ impl Room {
     /// begins.
     #[inline]
     pub(crate) fn of(operation: AnyOperation<'_>) -> Self {
-        let mut buffer = [0; 8];
-        let item = operation.item(&mut buffer);
+        Self::of_item(&operation.item(&mut [0; 8]))
+    }
+
+    #[inline]
+    fn of_item(item: &Item<'_>) -> Self {
         let rpc_ids = usize::from(item.op.mutates());
         Self {
             slots: 1,
-            bytes: (data::item_len(&item) + rpc_ids * size_of::<u64>()).min(MAX_PAYLOAD),
+            bytes: (data::item_len(item) + rpc_ids * size_of::<u64>()).min(MAX_PAYLOAD),
             rpc_ids,
             requests: 0,
         }
+    }
+
+    /// What the first window of these operations takes.
+    pub(crate) fn of_window<'o>(operations: impl Iterator<Item = AnyOperation<'o>>) -> Self {
+        let mut room = Self::NONE;
+        for operation in operations.take(WINDOW) {
+            room = room.plus(Self::of(operation));
+            if room.bytes >= WINDOW_BYTES {
+                break;
+            }
+        }
+        room
     }
 
     /// What a commit takes.
@@ -74,6 +96,31 @@ impl Room {
 }
 
 impl<L: Clone> ClientSession<L> {
+    /// Like [`ClientSession::begin_many_any`], but begins only the first window of the operations.
+    pub(crate) fn begin_window<'o>(
+        &mut self,
+        now: Micros,
+        call: CallId,
+        operations: impl Iterator<Item = AnyOperation<'o>>,
+        deadline: Micros,
+        begun: &mut Vec<Result<OpId, Error>>,
+    ) {
+        let mut bytes = 0;
+        for operation in operations.take(WINDOW) {
+            let mut buffer = [0; 8];
+            let mut item = operation.item(&mut buffer);
+            bytes += Room::of_item(&item).bytes;
+            match self.begin_item(now, call, operation, &mut item, deadline) {
+                Ok(op) => begun.push(Ok(op)),
+                Err(NotStarted::Refused(error)) => begun.push(Err(error)),
+                Err(NotStarted::Full) => break,
+            }
+            if bytes >= WINDOW_BYTES {
+                break;
+            }
+        }
+    }
+
     /// The room that no operation takes.
     pub(crate) fn free_room(&self) -> Room {
         Room {

@@ -15,14 +15,9 @@ use super::shard::{Shard, ShardGuard, ShardState};
 use super::turn::Turn;
 use crate::error::Error;
 use crate::operations::AnyOperation;
-use crate::session::{CallId, LATE, NotStarted, OpId, Room};
+use crate::session::{CallId, LATE, NotStarted, OpId, Room, WINDOW};
 use crate::transaction::Prepares;
 use crate::types::Outcome;
-
-/// Operations of one call that are under way at once.
-const WINDOW: usize = 4_096;
-/// A window takes no further operation once it has this many bytes.
-const WINDOW_BYTES: usize = 8 << 20;
 
 type OpResult = Result<Outcome, Error>;
 
@@ -290,18 +285,6 @@ impl Drop for BatchCall<'_> {
     }
 }
 
-/// The first operations of `rest`.
-fn window<'o>(
-    rest: impl Iterator<Item = AnyOperation<'o>>,
-) -> impl Iterator<Item = AnyOperation<'o>> {
-    let mut bytes = 0;
-    rest.take(WINDOW).take_while(move |operation| {
-        let before = bytes;
-        bytes += Room::of(*operation).bytes;
-        before < WINDOW_BYTES
-    })
-}
-
 impl BatchCall<'_> {
     /// Begins the next window of `rest`, waits for it, and hands its results to `take`.
     fn poll_window<'o>(
@@ -318,10 +301,10 @@ impl BatchCall<'_> {
             let now = clock::now();
             let deadline = self.deadline;
             let begun = &mut self.begun;
-            let need = || window(rest.clone()).map(Room::of).fold(Room::NONE, Room::plus);
+            let need = || Room::of_window(rest.clone());
             let begin = |state: &mut ShardState| {
                 let call = state.session.open(false);
-                state.session.begin_many_any(now, call, window(rest.clone()), deadline, begun);
+                state.session.begin_window(now, call, rest.clone(), deadline, begun);
                 if begun.is_empty() {
                     state.session.close(call);
                     return None;
