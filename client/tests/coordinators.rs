@@ -1,5 +1,4 @@
 //! A group of coordinators played by this process: redirects, silence, old leaders, retries.
-#![allow(clippy::unwrap_used, reason = "a test stops where the stage falls down")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -17,6 +17,7 @@ fn a_program_writes_to_the_cluster_of_its_variables() -> Result<(), Error> {
     let cluster = Cluster::start_blocking()?;
     let coordinators = format!("unix:none,{}", cluster.coordinators().join(","));
     let child = Command::new(std::env::current_exe().unwrap())
+        .args(["--exact", "environment::a_program_writes_to_the_cluster_of_its_variables"])
         .env_clear()
         .envs([(IS_CHILD, "1"), ("RAMKEEP_DEADLINE", "1min")])
         .env("RAMKEEP_COORDINATORS", coordinators)

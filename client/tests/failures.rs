@@ -1,17 +1,13 @@
 //! The client against a cluster in this process that redirects, hesitates, hangs up and dies.
-#![cfg(feature = "shell")]
-#![forbid(unsafe_code)]
-#![allow(clippy::unwrap_used, reason = "a test stops where the stage falls down")]
-
-mod common;
 
 use std::time::Duration;
 
-use common::{Cluster, Fault};
 use ramkeep_client::blocking::BlockingClient;
 use ramkeep_client::{Client, Error, PollMode, Table};
 use ramkeep_wire::ServerId;
 use ramkeep_wire::data::Status;
+
+use crate::common::{Cluster, Fault};
 
 const MAYBE: Error = Error::Timeout { maybe_applied: true };
 

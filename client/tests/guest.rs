@@ -1,10 +1,5 @@
 //! The client inside a program that does other things too. These tests count events; `benches/guest`
 //! has the times.
-#![cfg(feature = "shell")]
-#![forbid(unsafe_code)]
-#![allow(clippy::unwrap_used, reason = "a test stops where the stage falls down")]
-
-mod common;
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -13,13 +8,14 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use common::{Cluster, Fault};
 use ramkeep_client::blocking::BlockingClient;
 use ramkeep_client::limits::{MAX_PENDING, MAX_PENDING_BYTES};
 use ramkeep_client::{Client, Error, PollMode, Table};
 use ramkeep_wire::limits::MAX_VALUE;
 use tokio::runtime::Builder;
 use tokio::task::{JoinSet, yield_now};
+
+use crate::common::{Cluster, Fault};
 
 /// Long enough for any machine.
 const PATIENCE: Duration = Duration::from_secs(120);

@@ -1,18 +1,15 @@
 //! The client against a cluster in this process, over sockets on loopback, while all goes well.
-#![cfg(feature = "shell")]
-#![forbid(unsafe_code)]
-
-mod common;
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-use common::Cluster;
 use ramkeep_client::limits::MAX_PENDING;
 use ramkeep_client::{Client, Error, PollMode, Reject, Version};
 use ramkeep_wire::hello::SharedKey;
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE};
+
+use crate::common::Cluster;
 
 #[tokio::test]
 async fn the_session_of_the_documentation_works() {

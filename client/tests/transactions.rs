@@ -1,5 +1,4 @@
 //! Transactions with full memory, and beside each other.
-#![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;

@@ -1,7 +1,5 @@
 //! A cluster played by this process, over real sockets: one coordinator, and servers that share
 //! what they store. Faults are ordered from it one at a time.
-#![allow(dead_code, reason = "each test file uses its part")]
-#![allow(clippy::unwrap_used, reason = "a test stops where the stage falls down")]
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -1,8 +1,5 @@
 //! Collections on a map of objects: their bytes, their cost, and their parts against a model.
 
-// A test fails by panicking, in its helpers too.
-#![allow(clippy::unwrap_used)]
-
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;

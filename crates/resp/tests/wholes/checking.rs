@@ -9,8 +9,8 @@ use ramkeep_resp::core::collections::CollectionState;
 use ramkeep_resp::data::{CollectionDamage, CollectionRoot, part_key};
 use ramkeep_resp::protocol::Reply;
 
-use crate::host::{run, run_beside, step};
-use crate::stage::{KEY, Stage, member};
+use super::host::{run, run_beside, step};
+use super::stage::{KEY, Stage, member};
 
 const A_DAY: Duration = Duration::from_secs(24 * 3_600);
 

@@ -7,8 +7,8 @@ use ramkeep_resp::core::collections::ExportedKey;
 use ramkeep_resp::data::part_of;
 use ramkeep_resp::protocol::Reply;
 
-use crate::host::{run, run_beside, step};
-use crate::stage::{KEY, Stage, member};
+use super::host::{run, run_beside, step};
+use super::stage::{KEY, Stage, member};
 
 const FIELDS: usize = 300;
 const AN_HOUR: Duration = Duration::from_secs(3_600);

@@ -12,7 +12,7 @@ use ramkeep_resp::core::{AtomicJob, FrontCore, FrontLimits, Step, User};
 use ramkeep_resp::data::{CollectionRoot, GatheredParts, part_of};
 use ramkeep_resp::protocol::Reply;
 
-use crate::host::{MapCluster, MapHost, MapKey, run};
+use super::host::{MapCluster, MapHost, MapKey, run};
 
 /// The key of the collection in each test.
 pub(crate) const KEY: Bytes = Bytes::from_static(b"k");

@@ -1,9 +1,6 @@
 //! Exports, loads and repairs of large collections, with writers, collectors and deaths between any two of
 //! their round trips.
 
-// A test fails by panicking, in its helpers too.
-#![allow(clippy::unwrap_used)]
-
 mod checking;
 mod host;
 mod loading;
