@@ -60,7 +60,9 @@ pub(super) struct MultiPop<'r, E> {
 /// The ranks from `start` to `stop` among `len`. Negative ones count from the end.
 pub(super) fn ranks(start: i64, stop: i64, len: u64) -> Range<u64> {
     let place = |at: i64| i128::from(at) + if at < 0 { i128::from(len) } else { 0 };
-    let [start, end] = [place(start), place(stop) + 1].map(|at| at.clamp(0, len.into()) as u64);
+    let clamped = |at: i128| at.clamp(0, len.into()) as u64;
+    let start = clamped(place(start));
+    let end = clamped(place(stop) + 1);
     start..end.max(start)
 }
 

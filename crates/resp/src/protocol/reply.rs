@@ -86,7 +86,7 @@ fn head(kind: u8, number: i64, out: &mut Vec<u8>) {
     while at == 20 || rest > 0 {
         at -= 1;
         digits[at] = b'0' + (rest % 10) as u8;
-        rest = rest / 10;
+        rest /= 10;
     }
     out.push(kind);
     out.extend((number < 0).then_some(b'-'));

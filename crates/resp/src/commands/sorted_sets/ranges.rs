@@ -169,7 +169,7 @@ impl RangeOptions {
                 }
                 "rev" if is_general && !options.is_reversed => options.is_reversed = true,
                 "byscore" if is_general && options.by == RangeBy::Rank => {
-                    options.by = RangeBy::Score
+                    options.by = RangeBy::Score;
                 }
                 "bylex" if is_general && options.by == RangeBy::Rank => options.by = RangeBy::Name,
                 _ => return Err(SYNTAX.into()),
