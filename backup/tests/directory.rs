@@ -1,13 +1,9 @@
 //! The frame directory in real files, and the service over it.
 #![cfg(feature = "shell")]
-#![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
-
-mod common;
 
 use std::fs;
 use std::path::Path;
 
-use common::*;
 use ramkeep_backup::shell::{BackupService, OpenError, Stock};
 use ramkeep_backup::{DiskOptions, Geometry};
 use ramkeep_rpc::{Batch, Peer, Service, Session, Wake};
@@ -17,6 +13,8 @@ use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::KEPT_OF_FRAMES;
 use ramkeep_wire::replicate::{ReplicateAck, ReplicateStatus, flags};
 use ramkeep_wire::*;
+
+use crate::common::*;
 
 fn open(directory: &Path) -> Result<BackupService, OpenError> {
     BackupService::open(directory, geometry(3), Micros(0), Stock::WhenQuiet, DiskOptions::default())

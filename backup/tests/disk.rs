@@ -1,11 +1,7 @@
 //! Frames on a disk: what a power failure leaves, the budgets, and replicas that leave RAM.
-#![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
-
-mod common;
 
 use std::time::Duration;
 
-use common::*;
 use proptest::prelude::*;
 use ramkeep_backup::{
     Area, Backup, BackupConnection, DiskOptions, FrameStore, Frames, MemoryStore,
@@ -15,6 +11,8 @@ use ramkeep_wire::disk::{DiskLimit, DiskState, SyncMark};
 use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::replicate::{ReplicateAck, ReplicateStatus, flags};
 use ramkeep_wire::*;
+
+use crate::common::*;
 
 const WALL: WallTime = WallTime(1_800_000_000_000_000);
 const SECOND: Duration = Duration::from_secs(1);

@@ -1,5 +1,4 @@
 //! The frame file's bytes, pinned: a change of them is a change of the format.
-#![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
 use ramkeep_backup::layout::{
     CertificateSlot, FrameHeader, Geometry, LayoutError, MAX_SEQUENCE, SLOT_LEN, Superblock,

@@ -1,12 +1,10 @@
 //! What a backup does when a server list comes in.
-#![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
-mod common;
-
-use common::*;
 use ramkeep_wire::coordinator::{Roles, ServerEntry, ServerList, ServerState};
 use ramkeep_wire::replicate::ReplicateStatus::*;
 use ramkeep_wire::*;
+
+use crate::common::*;
 
 fn entry(server: ServerId, state: ServerState, recovered: bool) -> ServerEntry {
     ServerEntry {

@@ -1,16 +1,14 @@
 //! Random messages against a plain model, and random bytes against everything.
-#![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
-
-mod common;
 
 use std::collections::BTreeMap;
 
-use common::*;
 use proptest::prelude::*;
 use ramkeep_backup::{Backup, Frames, MemoryStore};
 use ramkeep_wire::backup::{BackupRequest, ReplicaInfo};
 use ramkeep_wire::replicate::{Replicate, ReplicateAck, ReplicateStatus, flags};
 use ramkeep_wire::*;
+
+use crate::common::*;
 
 const FRAMES: u32 = 3;
 const LENGTH: u32 = 600;

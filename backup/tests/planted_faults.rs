@@ -1,13 +1,11 @@
 //! Each planted fault breaks a property that the other test files assert.
-#![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
-mod common;
-
-use common::*;
 use planted::Mutant;
 use ramkeep_backup::mutants;
 use ramkeep_wire::replicate::ReplicateStatus;
 use ramkeep_wire::*;
+
+use crate::common::*;
 
 /// The results of `scenario` with and without `mutant`.
 fn with_and_without(mutant: Mutant, scenario: fn() -> bool) -> (bool, bool) {

@@ -1,9 +1,5 @@
 //! How a backup handles each replication message.
-#![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
-mod common;
-
-use common::*;
 use ramkeep_backup::{BackupConnection, FrameStore, Frames, Geometry, MemoryStore};
 use ramkeep_wire::backup::BackupRequest;
 use ramkeep_wire::envelope::{Envelope, Header, Kind};
@@ -11,6 +7,8 @@ use ramkeep_wire::limits::KEPT_OF_FRAMES;
 use ramkeep_wire::replicate::ReplicateStatus::{self, *};
 use ramkeep_wire::replicate::{Replicate, ReplicateAck, flags};
 use ramkeep_wire::*;
+
+use crate::common::*;
 
 fn status(ack: &ReplicateAck) -> (ReplicateStatus, u32, u32, u8) {
     (ack.status, ack.epoch.0, ack.length, ack.flags)

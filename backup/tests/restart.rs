@@ -1,9 +1,5 @@
 //! Replicas outlive the process, and the next process inherits them.
-#![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
-mod common;
-
-use common::*;
 use ramkeep_backup::layout::{
     CERTIFICATE_SLOT, CertificateSlot, FrameHeader, HEADER, LayoutError, SUPERBLOCK_SLOT,
     Superblock,
@@ -12,6 +8,8 @@ use ramkeep_backup::{Area, Backup, FrameStore, FramesError, Geometry, MemoryStor
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::replicate::ReplicateStatus::*;
 use ramkeep_wire::*;
+
+use crate::common::*;
 
 fn with_replica(length: usize) -> (Memory, Segment) {
     let mut running = backup(3);

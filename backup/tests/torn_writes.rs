@@ -1,13 +1,11 @@
 //! Kills the process after each byte that it stores. Acknowledged data must survive, and only
 //! certified data may be visible (SAFETY 15).
-#![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
-mod common;
-
-use common::*;
 use ramkeep_backup::{Area, FrameStore, Frames, MemoryStore};
 use ramkeep_wire::backup::{BackupRequest, ReplicaInfo};
 use ramkeep_wire::*;
+
+use crate::common::*;
 
 /// More than any one step stores.
 const ENOUGH: usize = 4096;

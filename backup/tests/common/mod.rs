@@ -1,5 +1,4 @@
 //! A master as backups see it: a segment that grows, and messages about it.
-#![allow(dead_code, reason = "each test file uses its part")]
 
 use ramkeep_backup::{Backup, BackupAnswer, Frames, Geometry, MemoryStore};
 use ramkeep_wire::backup::{BackupRequest, BackupResponse, ReplicaInfo};

@@ -8,7 +8,7 @@ use ramkeep_wire::coordinator::{MappedTable, Refused};
 use ramkeep_wire::limits::{MAX_PAYLOAD, MAX_TABLE_NAME, MAX_TABLES};
 use ramkeep_wire::{MapVersion, TableId, postcards};
 
-use crate::{bootstrapped, create, decide, made, up};
+use super::{bootstrapped, create, decide, made, up};
 
 /// A client's copy of the map.
 #[derive(Default)]

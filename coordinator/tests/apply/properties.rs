@@ -212,7 +212,7 @@ proptest! {
         let mut names: BTreeMap<TableId, String> = BTreeMap::new();
         let mut clients = BTreeSet::new();
         let mut open = BTreeMap::new();
-        let mut copy = crate::many_tables::MapCopy::default();
+        let mut copy = super::many_tables::MapCopy::default();
         for command in &commands {
             let before = state.clone();
             // Plans of what is down, and takeovers of what is being replayed, don't come by chance.
@@ -242,7 +242,7 @@ proptest! {
             let changed = before.server_list().servers != state.server_list().servers;
             prop_assert_eq!(changed, before.list_version() < state.list_version());
             copy.catch_up(&state);
-            crate::many_tables::assert_indexes(&state);
+            super::many_tables::assert_indexes(&state);
             for (server, found) in before.servers().iter().filter(|(_, s)| s.is_crashed()) {
                 if let Some(now) = state.servers().by_id(server) {
                     let frozen = (&found.epochs, found.floor, found.key, found.state);

@@ -2,8 +2,8 @@
 
 use ramkeep_wire::ServerId;
 
-use crate::recovery::cast;
-use crate::world::*;
+use super::recovery::cast;
+use super::world::*;
 
 /// The first of two that crash is planned, and goes on or can't; the second crashes after that.
 struct Two {

@@ -3,7 +3,7 @@
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{Answer, Enlist, Refused, Request, ServerState};
 
-use crate::world::*;
+use super::world::*;
 
 /// A server that has the directory of `original`.
 fn copy(nonce: u8, original: ServerId) -> Request {

@@ -3,9 +3,9 @@
 use ramkeep_wire::coordinator::{Answer, Loss};
 use ramkeep_wire::{SegmentId, ServerId, TableId};
 
-use crate::losses::{accept, missing};
-use crate::recovery::{cast, is_lost};
-use crate::world::*;
+use super::losses::{accept, missing};
+use super::recovery::{cast, is_lost};
+use super::world::*;
 
 const CLOSED: SegmentId = SegmentId(5);
 

@@ -5,7 +5,7 @@ use ramkeep_coordinator::limits::{MAX_UNWRITTEN_BYTES, SNAPSHOT_AFTER};
 use ramkeep_wire::coordinator::{Answer, Once, Refused, Request, TabletState};
 use ramkeep_wire::{MapVersion, PeerId, ReplicationEpoch, SegmentId};
 
-use crate::world::*;
+use super::world::*;
 
 fn replace(lost: u32, by: u32) -> Request {
     Request::ReplaceCoordinator { lost: PeerId(lost), by: PeerId(by) }

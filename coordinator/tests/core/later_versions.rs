@@ -5,7 +5,7 @@ use ramkeep_coordinator::Coordinator;
 use ramkeep_coordinator::command::Command;
 use ramkeep_wire::{ListVersion, ProtocolVersion, postcards};
 
-use crate::world::*;
+use super::world::*;
 
 const LATER: ProtocolVersion = ProtocolVersion(ProtocolVersion::NEWEST.0 + 1);
 

@@ -3,8 +3,8 @@
 use ramkeep_wire::coordinator::{AcceptedLoss, Answer, Loss, Refused, Request};
 use ramkeep_wire::{LogPosition, SegmentId, ServerId, TableId};
 
-use crate::recovery::{cast, is_lost};
-use crate::world::*;
+use super::recovery::{cast, is_lost};
+use super::world::*;
 
 /// B alone has the closed segment, C the head; B dies, and M once that is recovered.
 fn lose_with_b(world: &mut World, m: ServerId, b: ServerId, c: ServerId) {

@@ -1,6 +1,6 @@
 //! Coordinators whose directories are lost: an empty group makes no cluster unless it is told to.
 
-use crate::world::{SETTLED, World};
+use super::world::{SETTLED, World};
 
 fn after_all_lost_their_disks() -> World {
     let mut world = World::group();

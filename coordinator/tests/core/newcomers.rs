@@ -4,8 +4,8 @@
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::Answer;
 
-use crate::recovery::cast;
-use crate::world::*;
+use super::recovery::cast;
+use super::world::*;
 
 /// Milliseconds until it is started again: a port that refuses is found dead after 150.
 const LIFE: u64 = 100;

@@ -5,8 +5,8 @@ use ramkeep_wire::limits::MAX_TABLETS_PER_ORDER;
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply};
 use ramkeep_wire::{LogPosition, ServerId, TableId};
 
-use crate::recovery::cast;
-use crate::world::*;
+use super::recovery::cast;
+use super::world::*;
 
 fn create_many(world: &mut World, count: usize) -> Vec<u64> {
     let names = (0..count).map(|number| format!("table {number}"));

@@ -4,7 +4,7 @@ use ramkeep_wire::coordinator::{RecoveryReport, TabletState};
 use ramkeep_wire::order::{OrderCommand, OrderReply};
 use ramkeep_wire::{LogPosition, ServerId, TableId};
 
-use crate::world::*;
+use super::world::*;
 
 /// M, whose log B and C hold, B, whose log C and D hold, C and D; a table on all of them.
 pub(super) fn cast() -> (World, [ServerId; 4], TableId) {

@@ -6,8 +6,8 @@ use ramkeep_coordinator::rescue::{Rescue, RescueError, RescueSeat, rescue};
 use ramkeep_wire::coordinator::{Answer, Enlist, Refused, Request};
 use ramkeep_wire::{Ballot, PeerId, ServerId};
 
-use crate::recovery::cast;
-use crate::world::*;
+use super::recovery::cast;
+use super::world::*;
 
 fn seat(world: &World, peer: u32) -> RescueSeat {
     RescueSeat {

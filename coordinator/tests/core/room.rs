@@ -4,8 +4,8 @@ use ramkeep_coordinator::limits::KEPT_TABLETS;
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::ShortageKind;
 
-use crate::recovery::{cast, die_too_large, is_lost};
-use crate::world::*;
+use super::recovery::{cast, die_too_large, is_lost};
+use super::world::*;
 
 /// M's log takes so many bytes; its last report said less, or nothing.
 fn begin(

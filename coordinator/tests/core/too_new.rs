@@ -5,9 +5,9 @@ use ramkeep_wire::coordinator::{Answer, Loss};
 use ramkeep_wire::entry::{HEADER_LEN, SEGMENT_FORMAT};
 use ramkeep_wire::{LogPosition, SegmentId, ServerId};
 
-use crate::losses::accept;
-use crate::recovery::{cast, is_lost};
-use crate::world::*;
+use super::losses::accept;
+use super::recovery::{cast, is_lost};
+use super::world::*;
 
 const CLOSED: SegmentId = SegmentId(5);
 const HEAD: SegmentId = SegmentId(6);

@@ -5,8 +5,8 @@ use ramkeep_wire::limits::MAX_CLIENTS_NAMED;
 use ramkeep_wire::order::RecoveryOrder;
 use ramkeep_wire::{ClientId, ClientLease, EndedRound, HeldTry, LogPosition, ServerId};
 
-use crate::recovery::cast;
-use crate::world::*;
+use super::recovery::cast;
+use super::world::*;
 
 /// More clients with a lease than one page names.
 fn lease_many(world: &mut World) -> Vec<ClientLease> {

@@ -11,8 +11,8 @@ use ramkeep_wire::coordinator::{
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::{ListVersion, MapVersion, Party, ServerId};
 
-use crate::machines::{Caller, Group, PATIENCE, PAUSE, runtime};
-use crate::server::{Server, beat};
+use super::machines::{Caller, Group, PATIENCE, PAUSE, runtime};
+use super::server::{Server, beat};
 
 async fn state_of(caller: &mut Caller, server: ServerId) -> ServerState {
     let known = ListVersion(0);

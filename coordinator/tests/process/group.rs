@@ -5,7 +5,7 @@ use ramkeep_coordinator::shell::ShellError;
 use ramkeep_wire::PeerId;
 use ramkeep_wire::coordinator::{Answer, GroupCounters, Refused, Request};
 
-use crate::machines::{Group, PAUSE, runtime};
+use super::machines::{Group, PAUSE, runtime};
 
 #[test]
 fn a_group_goes_on_without_its_leader_which_catches_up_later() {

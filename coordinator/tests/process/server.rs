@@ -15,7 +15,7 @@ use ramkeep_wire::{
     Ballot, BootId, LogPosition, Micros, Party, ReplicationEpoch, SegmentId, ServerId, postcards,
 };
 
-use crate::machines::Caller;
+use super::machines::Caller;
 
 /// The orders that the server got, shared by all its sessions.
 #[derive(Clone, Default)]

@@ -1,5 +1,4 @@
 //! The connections that a conversation makes, played by the test.
-#![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
 use std::time::Duration;
 

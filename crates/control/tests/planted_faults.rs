@@ -1,21 +1,9 @@
 //! The checks find each planted fault.
-#![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
-
-#[path = "conversation/bench.rs"]
-mod bench;
-#[path = "conversation/clusters.rs"]
-mod clusters;
-#[path = "conversation/finding_the_leader.rs"]
-mod finding_the_leader;
-#[path = "conversation/group.rs"]
-mod group;
-#[path = "conversation/mutations.rs"]
-mod mutations;
-#[path = "conversation/random.rs"]
-mod random;
 
 use planted::Mutant;
 use ramkeep_control::mutants;
+
+use crate::conversation::{clusters, finding_the_leader, group, mutations, random};
 
 /// Seeds that a fault may take to be found.
 const SEEDS: u64 = 500;

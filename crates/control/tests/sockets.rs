@@ -1,6 +1,5 @@
 //! Calls to coordinators played by this process: redirects, and silence.
 #![cfg(feature = "shell")]
-#![allow(clippy::unwrap_used, reason = "a test stops where the stage falls down")]
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,5 @@
 //! Rings carry a stream unchanged, use little memory, and survive a hostile peer.
 #![cfg(not(loom))]
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt};

@@ -1,12 +1,8 @@
 //! Tests of group changes, lost disks and founding.
 
-// A test fails by panicking, in its helpers too.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
-mod lab;
-
-use lab::{Lab, among};
 use paxos::{Body, Entry, Envelope, Incarnation, PeerId};
+
+use crate::lab::{self, Lab, among};
 
 /// A group whose members 2 and 3 have been replaced by 4 and 5.
 fn all_but_1_replaced() -> Lab {

@@ -1,13 +1,9 @@
 //! Scenarios of small groups, step by step.
 
-// A test fails by panicking, in its helpers too.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
-mod lab;
-
-use lab::{Lab, among};
 use paxos::limits::Timing;
 use paxos::{Body, Entry, PeerId, ReplaceError, Slot};
+
+use crate::lab::{self, Lab, among};
 
 #[test]
 fn a_single_peer_founds_leads_and_remembers() {

@@ -1,12 +1,8 @@
 //! Members whose directories were moved to other addresses.
 
-// A test fails by panicking, in its helpers too.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
-mod lab;
-
-use lab::{Lab, address, among};
 use paxos::{Body, Envelope, Incarnation, PeerId};
+
+use crate::lab::{Lab, address, among};
 
 const NEW: &str = "elsewhere";
 

@@ -1,12 +1,10 @@
 //! Non-members that send the messages of members.
 
-#![allow(clippy::unwrap_used, clippy::indexing_slicing)]
-
-mod lab;
-
-use lab::Lab;
 use paxos::limits::MAX_JUMP;
 use paxos::{Ballot, Body, Entry, Envelope, Incarnation, PeerId, ReplaceError, Slot, Time};
+
+use crate::lab;
+use crate::lab::Lab;
 
 /// Three members that have decided "secret", and a non-member with this id and disk.
 struct Stranger {

@@ -1,11 +1,9 @@
 //! Calls get their answers in every poll mode.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-mod common;
-
-use common::{PATIENCE, Server};
 use ramkeep_rpc::{Caller, PollMode};
 use ramkeep_wire::envelope::Kind;
+
+use crate::common::{PATIENCE, Server};
 
 #[tokio::test]
 async fn a_call_brings_its_answer_in_every_poll_mode() {

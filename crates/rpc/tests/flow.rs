@@ -1,7 +1,4 @@
 //! Flow control: partial envelopes, floods, held replies, and stopping.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod common;
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read, Write};
@@ -11,7 +8,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use common::{PATIENCE, Raw, Server, enveloped};
 use ramkeep_rpc::{
     Batch, CallError, Caller, Closed, Peer, PollMode, Router, Service, Session, Wake,
 };
@@ -19,6 +15,8 @@ use ramkeep_wire::Micros;
 use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::{MAX_PAYLOAD, MAX_UNHANDLED, MAX_UNSENT};
+
+use crate::common::{self, PATIENCE, Raw, Server, enveloped};
 
 #[test]
 fn requests_that_come_byte_by_byte_are_answered() {

@@ -1,15 +1,13 @@
 //! Which peers a handshake over real sockets admits and refuses.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod common;
 
 use std::net::TcpListener;
 
-use common::{PATIENCE, Raw, Server, cluster, key, member, server_identity};
 use ramkeep_rpc::{Address, Caller, Closed, ConnectError, Identity, Link, PollMode, WorkerPool};
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::hello::{Refusal, Welcome};
 use ramkeep_wire::{ClientId, Party, ServerId, postcards};
+
+use crate::common::{self, PATIENCE, Raw, Server, cluster, key, member, server_identity};
 
 async fn connect(server: &Server, identity: &Identity, to: Party) -> Result<Link, ConnectError> {
     Link::connect(&server.address, identity, to, PollMode::Adaptive).await

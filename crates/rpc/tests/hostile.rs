@@ -1,20 +1,18 @@
 //! Bytes that are no envelopes, at every point of a connection: the peer is refused or
 //! disconnected, nothing damaged is answered, and the server goes on serving.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod common;
 
 use std::io::Write;
 use std::net::Shutdown;
 use std::sync::LazyLock;
 
-use common::{PATIENCE, Raw, Server, enveloped, hello};
 use proptest::prelude::*;
 use ramkeep_rpc::{Caller, PollMode};
 use ramkeep_wire::envelope::{HEADER_LEN, Header, Kind, PROTOCOL_VERSION};
 use ramkeep_wire::hello::{Proof, Refusal};
 use ramkeep_wire::limits::{MAX_HELLO, MAX_PAYLOAD};
 use ramkeep_wire::{Party, ServerId, envelope, postcards};
+
+use crate::common::{PATIENCE, Raw, Server, enveloped, hello};
 
 static SERVER: LazyLock<Server> = LazyLock::new(|| Server::start(PollMode::Adaptive));
 

@@ -1,12 +1,8 @@
 //! Many tasks on one link, and many links on one worker.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod common;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use common::{PATIENCE, Server, TRANSPORTS, Way};
 use ramkeep_rpc::{
     Batch, CallError, Caller, Link, Peer, PollMode, Router, SendError, Session, Wake,
 };
@@ -14,6 +10,8 @@ use ramkeep_wire::Micros;
 use ramkeep_wire::envelope::{self, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::MAX_UNSENT;
+
+use crate::common::{PATIENCE, Server, TRANSPORTS, Way};
 
 /// In plain and encrypted, over each transport.
 fn ways() -> impl Iterator<Item = Way> {

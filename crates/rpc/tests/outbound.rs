@@ -1,14 +1,8 @@
 //! The events that a core gets from connections over real sockets.
 
-// A test fails by panicking, in its helpers too.
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use std::sync::Arc;
 use std::time::Duration;
 
-use common::{PATIENCE, echo_router, loopback, server_identity};
 use parking_lot::Mutex;
 use ramkeep_rpc::outbound::{CallLost, CallRules, Calls, OutboundEnd, OutboundId, OutboundRules};
 use ramkeep_rpc::{OutboundDriver, OutboundHandler, PollMode, WorkerPool};
@@ -16,6 +10,8 @@ use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::{ClusterId, Party, ServerId};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+
+use crate::common::{self, PATIENCE, echo_router, loopback, server_identity};
 
 const SERVER: ServerId = ServerId(7);
 

@@ -1,7 +1,4 @@
 //! Processes of other users are admitted only with the shared key or a certificate.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod common;
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -10,10 +7,6 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use common::{
-    PATIENCE, Raw, Server, as_another_user, cluster, encrypting, enveloped, hello, key, member,
-    server_identity,
-};
 use ramkeep_rpc::tls::{
     AUTHORITY_FILE, CERTIFICATE_FILE, CLIENTS_FILE, Credentials, KEY_FILE, names,
 };
@@ -25,6 +18,11 @@ use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{ClientId, Party, Role, ServerId, postcards};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+
+use crate::common::{
+    PATIENCE, Raw, Server, as_another_user, cluster, encrypting, enveloped, hello, key, member,
+    server_identity,
+};
 
 /// A certificate authority.
 struct Authority {

@@ -1,7 +1,4 @@
 //! Which transport two processes use, and what a hostile peer can do with shared memory.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod common;
 
 use std::fs::File;
 use std::io::{IoSliceMut, Read, Write};
@@ -10,11 +7,12 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::FileExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 
-use common::{PATIENCE, Server, TRANSPORTS, as_another_user, key, member, server_identity};
 use ramkeep_rpc::{Address, Caller, Identity, Link, PollMode, Transport};
 use ramkeep_wire::Party;
 use ramkeep_wire::envelope::Kind;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
+
+use crate::common::{PATIENCE, Server, TRANSPORTS, as_another_user, key, member, server_identity};
 
 /// The transport of a new link, after an echo over it that is larger than a ring.
 async fn used(address: &Address, identity: &Identity) -> Transport {

@@ -1,18 +1,16 @@
 //! Replies that clients leave unread: which client is evicted for them, and which is not.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod common;
 
 use std::io::{self, Read, Write};
 use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
-use common::{PATIENCE, Raw, Server, enveloped};
 use ramkeep_rpc::{Batch, Peer, PollMode, Router, Session, Wake};
 use ramkeep_wire::Micros;
 use ramkeep_wire::envelope::{self, HEADER_LEN, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::MAX_UNREAD;
+
+use crate::common::{PATIENCE, Raw, Server, enveloped};
 
 const MIB: usize = 1 << 20;
 /// MiB of replies that exceed the listener's limit twice, whatever the sockets take.

@@ -1,5 +1,4 @@
 //! The reader finds the live objects of a cut, and refuses bytes that are not its segments.
-#![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
 use ramkeep_snapshot::mutants;
 use ramkeep_snapshot::take::{

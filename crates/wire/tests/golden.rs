@@ -1,7 +1,7 @@
 //! Golden files: the bytes of every layout that is written by hand, as they are for good. A test
 //! here that fails means that the protocol version or a format number must change.
 //!
-//! `UPDATE_GOLDEN=1 cargo test -p ramkeep-wire --test golden` writes them anew.
+//! `UPDATE_GOLDEN=1 cargo test -p ramkeep-wire --test wire golden` writes them anew.
 
 use std::path::PathBuf;
 

@@ -8,7 +8,7 @@ use sim::check::zones::{self, Violation};
 use sim::history::{Invocation, Observed, RecordedOp};
 use sim::rng::Rng;
 
-use crate::{absent, increment, op, open_remove};
+use super::{absent, increment, op, open_remove};
 
 /// A random history that is linearizable by construction: each operation is carried out at a moment
 /// between its invocation and its return.

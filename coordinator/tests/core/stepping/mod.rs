@@ -17,7 +17,7 @@ use ramkeep_wire::{
     SegmentId, ServerId, TableId,
 };
 
-use crate::world::*;
+use super::world::*;
 
 impl World {
     fn orders(&mut self, kind: fn(&OrderCommand) -> bool) -> Vec<(ServerId, OrderCommand)> {

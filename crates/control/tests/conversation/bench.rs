@@ -1,5 +1,4 @@
 //! A conversation stepped through virtual time against coordinators played by the test.
-#![allow(dead_code, reason = "not every test needs all of it")]
 
 use std::collections::BTreeMap;
 use std::time::Duration;

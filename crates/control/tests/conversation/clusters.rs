@@ -4,7 +4,7 @@ use ramkeep_control::{Sequencing, Unanswered};
 use ramkeep_wire::ClusterId;
 use ramkeep_wire::coordinator::Answer;
 
-use crate::bench::{Bench, SECOND, create, map, map_after, not_leader, table};
+use super::bench::{Bench, SECOND, create, map, map_after, not_leader, table};
 
 const ANOTHER: ClusterId = ClusterId([2; 16]);
 

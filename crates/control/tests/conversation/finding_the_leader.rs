@@ -8,7 +8,7 @@ use ramkeep_wire::coordinator::{Answer, Request};
 use ramkeep_wire::limits::MAX_COORDINATORS;
 use ramkeep_wire::{Ballot, Micros, PeerId};
 
-use crate::bench::{Bench, CLUSTER, SECOND, create, led, map, map_after, not_leader, table};
+use super::bench::{Bench, CLUSTER, SECOND, create, led, map, map_after, not_leader, table};
 
 fn fresh(coordinators: usize) -> Bench {
     let mut bench = Bench::new(coordinators, Sequencing::AsGiven);

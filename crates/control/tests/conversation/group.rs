@@ -5,7 +5,7 @@ use std::time::Duration;
 use ramkeep_control::Sequencing;
 use ramkeep_wire::coordinator::GroupFacts;
 
-use crate::bench::{Bench, SECOND, map, map_after, not_leader};
+use super::bench::{Bench, SECOND, map, map_after, not_leader};
 
 fn facts(generation: u32, coordinators: &[&str]) -> Option<GroupFacts> {
     let coordinators = coordinators.iter().map(|&one| one.to_owned()).collect();

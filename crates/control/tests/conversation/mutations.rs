@@ -5,7 +5,7 @@ use std::time::Duration;
 use ramkeep_control::{Sequencing, Unanswered};
 use ramkeep_wire::coordinator::{AcceptedLoss, Answer, Loss, Once, Refused, Request};
 
-use crate::bench::{
+use super::bench::{
     Bench, LEASE, SECOND, create, drop_table, lease, map_after, maybe, not_leader, once, table,
 };
 
@@ -68,7 +68,7 @@ fn a_mutation_leaves_a_coordinator_that_died_with_the_same_sequence() {
 fn a_probe_does_not_ask_for_a_map_that_was_had() {
     let mut bench = Bench::leased(1);
     bench.ask(map_after(0));
-    bench.answer(crate::bench::map(7));
+    bench.answer(super::bench::map(7));
     bench.ask(create());
     bench.pass(Duration::from_millis(600));
     assert_eq!(bench.asked().pop().unwrap().2, map_after(7));

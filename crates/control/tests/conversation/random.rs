@@ -15,7 +15,7 @@ use ramkeep_wire::{
     Ballot, ClientId, ClientLease, ListVersion, Micros, PeerId, TableId, postcards,
 };
 
-use crate::bench::{CLUSTER, lease};
+use super::bench::{CLUSTER, lease};
 
 const STEPS: usize = 600;
 const UNDER_WAY: usize = 6;

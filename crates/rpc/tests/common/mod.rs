@@ -1,5 +1,5 @@
 //! An echo service and what the tests need around it.
-#![allow(dead_code, reason = "each test file uses its part")]
+#![allow(dead_code, reason = "the binary `logs` uses only a part")]
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;

@@ -1,6 +1,5 @@
 //! All kinds of memory keep their promises with pages of 4, 16 and 64 KiB.
 #![cfg(not(loom))]
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod kernel;
 

@@ -1,5 +1,4 @@
 //! The process: real files, real sockets, and servers made of threads of this test.
-#![allow(clippy::unwrap_used, reason = "helpers of tests panic like tests")]
 #![cfg(feature = "shell")]
 
 mod alone;

@@ -1,5 +1,4 @@
 //! The state machine alone: what any sequence of commands must leave true.
-#![allow(clippy::unwrap_used, reason = "helpers of tests panic like tests")]
 
 mod clients;
 mod many_tables;

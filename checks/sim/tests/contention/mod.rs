@@ -1,5 +1,4 @@
 //! Transactions on hot keys and above a quota, by the cores of client and master in virtual time.
-#![allow(clippy::unwrap_used, reason = "a failed step of a test is its failure")]
 
 mod rig;
 
@@ -12,7 +11,7 @@ use ramkeep_client::{Error, NewObject, NewValue};
 use ramkeep_wire::access::Access;
 use ramkeep_wire::{Micros, ProtocolVersion};
 
-use crate::rig::{Rig, TABLE};
+use self::rig::{Rig, TABLE};
 
 const LONG: Duration = Duration::from_secs(10);
 

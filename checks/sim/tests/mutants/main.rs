@@ -1,9 +1,7 @@
 //! Every planted fault is caught: by seeds, or by the scenario that it belongs to.
 #![cfg(feature = "mutants")]
 
-#[path = "mutants/elsewhere.rs"]
 mod elsewhere;
-#[path = "mutants/fronts.rs"]
 mod fronts;
 
 use std::sync::Mutex;

@@ -1,0 +1,13 @@
+//! The integration tests of the backup.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod common;
+mod directory;
+mod disk;
+mod golden;
+mod lists;
+mod model;
+mod planted_faults;
+mod replication_rules;
+mod restart;
+mod torn_writes;

@@ -1,0 +1,3 @@
+//! The integration tests of the simulator of Paxos.
+
+mod seeds;

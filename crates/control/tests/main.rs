@@ -1,0 +1,7 @@
+//! The integration tests of requests to the coordinators.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod asking;
+mod conversation;
+mod planted_faults;
+mod sockets;

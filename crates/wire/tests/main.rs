@@ -1,0 +1,4 @@
+//! The integration tests of the formats and messages.
+
+mod golden;
+mod hostile;
