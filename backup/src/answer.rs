@@ -69,7 +69,7 @@ impl<S: FrameStore> Backup<S> {
         let ack = self.handle_replicate(now, master, &message);
         let awaited = self.awaited_by(master, &ack);
         let header = header.reply(Kind::ReplicateAck);
-        connection.send((header, ack), awaited, out);
+        connection.send(header, ack, awaited, out);
         let replica = (master, message.segment);
         if ack.flags & flags::ON_DISK != 0
             && let Some(batch) = self.unsynced_batch(replica)

@@ -116,7 +116,7 @@ impl<S: FrameStore> Backup<S> {
     fn checkpoint_inherited(&mut self, Inherited { frame, slot }: Inherited) {
         let is_of_this_boot = slot.boot == self.frames.boot();
         if let Some(disk) = self.disk.as_mut().filter(|_| is_of_this_boot) {
-            disk.inherit((frame, &slot), self.frames.checkpoint_of(frame));
+            disk.inherit(frame, &slot, self.frames.checkpoint_of(frame));
         }
     }
 
@@ -482,8 +482,8 @@ impl<S: FrameStore> Backup<S> {
                 let bytes = u64::from(message.length.saturating_sub(replica.held));
                 apply(&mut self.frames, replica, message, certify);
                 if let Some(disk) = self.disk.as_mut().filter(|_| bytes > 0 || certify.is_some()) {
-                    let state = (certify, message.has(flags::LEASE));
-                    disk.wrote(now, (replica.frame, replica.identity), bytes, state);
+                    let is_awaited = message.has(flags::LEASE);
+                    disk.wrote(now, replica.frame, replica.identity, bytes, certify, is_awaited);
                 }
                 ReplicateStatus::Done
             }

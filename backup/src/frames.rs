@@ -387,7 +387,7 @@ impl<S: FrameStore> Frames<S> {
             *active = 1 - *active;
         }
         let at = usize::from(*active) * CERTIFICATE_SLOT;
-        self.write_slot((frame, at), identity, certified, self.boot);
+        self.write_slot(frame, at, identity, certified, self.boot);
     }
 
     /// Notes in a new frame that its replica gets checkpoints.
@@ -414,7 +414,7 @@ impl<S: FrameStore> Frames<S> {
         let active = &mut self.checkpointed[frame.index()];
         *active = 1 - *active;
         let at = usize::from(*active) * CERTIFICATE_SLOT + CHECKPOINT;
-        self.write_slot((frame, at), identity, certified, mark);
+        self.write_slot(frame, at, identity, certified, mark);
     }
 
     /// The newest checkpoint of a frame.
@@ -426,7 +426,8 @@ impl<S: FrameStore> Frames<S> {
     #[inline]
     fn write_slot(
         &mut self,
-        (frame, at): (FrameId, usize),
+        frame: FrameId,
+        at: usize,
         identity: &ReplicaIdentity,
         certified: &Certified,
         boot: BootId,

@@ -69,7 +69,8 @@ impl BackupConnection {
     #[inline]
     pub(crate) fn send(
         &mut self,
-        (header, ack): (Header, ReplicateAck),
+        header: Header,
+        ack: ReplicateAck,
         batch: Option<u64>,
         out: &mut Vec<u8>,
     ) {

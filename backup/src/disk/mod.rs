@@ -91,9 +91,11 @@ impl Disk {
     pub(crate) fn wrote(
         &mut self,
         now: Micros,
-        (frame, identity): (FrameId, ReplicaIdentity),
+        frame: FrameId,
+        identity: ReplicaIdentity,
         bytes: u64,
-        (certified, is_awaited): (Option<Certified>, bool),
+        certified: Option<Certified>,
+        is_awaited: bool,
     ) {
         self.batches.wrote(now, bytes);
         if let Some(certified) = certified {
@@ -132,7 +134,8 @@ impl Disk {
     /// checkpoint, unless it has one that says as much.
     pub(crate) fn inherit(
         &mut self,
-        (frame, slot): (FrameId, &CertificateSlot),
+        frame: FrameId,
+        slot: &CertificateSlot,
         checkpoint: Option<CertificateSlot>,
     ) {
         let is_same = |one: &CertificateSlot| one.certificate == slot.certificate;

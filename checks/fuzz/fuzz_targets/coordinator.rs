@@ -35,12 +35,12 @@ fuzz_target!(|said: Vec<(u8, Vec<u8>)>| {
             true => Kind::Group,
             false => Kind::CoordinatorRequest,
         };
-        lab.say(kind, (role, party), &payload);
+        lab.say(kind, role, party, &payload);
     }
     if !is_deposed {
         let answers = lab.answers;
         let asks = postcards::encode(&Request::Status);
-        lab.say(Kind::CoordinatorRequest, (Role::Operator, Party::NONE), &asks);
+        lab.say(Kind::CoordinatorRequest, Role::Operator, Party::NONE, &asks);
         assert!(lab.frontend.core().leads() && lab.answers > answers);
     }
 });
@@ -79,7 +79,7 @@ impl Lab {
     }
 
     /// Refused or answered.
-    fn say(&mut self, kind: Kind, (role, party): (Role, Party), payload: &[u8]) {
+    fn say(&mut self, kind: Kind, role: Role, party: Party, payload: &[u8]) {
         self.sessions += 1;
         let session = SessionId(self.sessions);
         let name = "somebody".to_owned();

@@ -29,7 +29,7 @@ fn messages(bytes: &[u8]) {
             Welcome { cluster: hello.cluster, party: Party(9), nonce: [2; 16], mac: [0; 32] };
         let versions = [ramkeep_wire::ProtocolVersion::NEWEST; 2];
         let both = [Side::Connecting, Side::Accepting]
-            .map(|side| mac(Some(&key), side, (&hello, &welcome), versions));
+            .map(|side| mac(Some(&key), side, &hello, &welcome, versions));
         assert_ne!(both[0], both[1], "one side's proof is never the other's");
         assert_eq!(postcards::decode(&postcards::encode(&hello)), Ok(hello));
     }

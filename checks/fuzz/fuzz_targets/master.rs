@@ -271,7 +271,8 @@ impl StoreRun {
 }
 
 impl ModelStore {
-    fn owned(&self, (table, key): &ObjectName) -> bool {
+    fn owned(&self, name: &ObjectName) -> bool {
+        let (table, key) = name;
         match table.0 {
             _ if self.dropped.contains(table) => false,
             1 => true,
@@ -286,7 +287,8 @@ impl ModelStore {
         self.highest.retain(|(of, _), _| *of != table);
     }
 
-    fn item(&mut self, name: ObjectName, ask: &FuzzedItem, (status, version, value): ModelAnswer) {
+    fn item(&mut self, name: ObjectName, ask: &FuzzedItem, answer: ModelAnswer) {
+        let (status, version, value) = answer;
         let mutates = !matches!(ask.act, FuzzedOp::Read);
         if status == Status::RetryLater
             || mutates && matches!(status, Status::OutOfMemory | Status::TooLarge)

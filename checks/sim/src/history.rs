@@ -260,7 +260,8 @@ impl History {
     /// Records a read that began and ended at these earlier stamps.
     pub fn record_read(
         &mut self,
-        (invoked, returned): (u64, u64),
+        invoked: u64,
+        returned: u64,
         client: u32,
         place: &TableKey,
         outcome: Observed,

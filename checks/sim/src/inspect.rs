@@ -116,8 +116,9 @@ pub fn hasher(state: &State) -> KeyHasher {
 pub fn tablet_of<'a>(
     hasher: &KeyHasher,
     owned: &'a [Tablet],
-    (table, key): &TableKey,
+    place: &TableKey,
 ) -> Option<&'a Tablet> {
+    let (table, key) = place;
     let hash = hasher.hash(*table, key);
     owned.iter().find(|one| one.table == *table && (one.first..=one.last).contains(&hash))
 }

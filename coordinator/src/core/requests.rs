@@ -28,7 +28,9 @@ impl Coordinator {
     pub fn handle_request(
         &mut self,
         now: Micros,
-        (from, proved, version): (Party, &Proved, ProtocolVersion),
+        from: Party,
+        proved: &Proved,
+        version: ProtocolVersion,
         token: u64,
         request: Request,
     ) {

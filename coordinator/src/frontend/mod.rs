@@ -245,7 +245,7 @@ impl Frontend {
             self.callers.is_of(session, report.server);
         }
         if let Some(token) = self.callers.ask(session, header) {
-            self.core.handle_request(now, (header.from, &proved, version), token, request);
+            self.core.handle_request(now, header.from, &proved, version, token, request);
         }
         Ok(())
     }

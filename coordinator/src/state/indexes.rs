@@ -16,7 +16,8 @@ impl State {
 
     pub(super) fn set_index(
         &mut self,
-        (table, name): (TableId, &str),
+        table: TableId,
+        name: &str,
         sorted_by: Option<&SortedBy>,
         by: &Principal,
     ) -> CommandOutcome {

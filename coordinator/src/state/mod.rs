@@ -157,7 +157,7 @@ impl State {
             Command::Balanced => Ok(self.balanced()),
             Command::MergeTablets { owner, tablets, at } => self.merge(*owner, tablets, *at),
             Command::SetIndex { table, name, sorted_by, by } => {
-                self.set_index((*table, name), sorted_by.as_ref(), by)
+                self.set_index(*table, name, sorted_by.as_ref(), by)
             }
         }
     }

@@ -62,7 +62,8 @@ fn cast_with(novel: SegmentId, write: fn(&mut [u8])) -> (World, [ServerId; 4]) {
 }
 
 /// Whoever leads says what it waits for, and lets nobody give anything up.
-fn assert_waits(world: &mut World, [m, b, c, _]: [ServerId; 4], words: &str) {
+fn assert_waits(world: &mut World, servers: [ServerId; 4], words: &str) {
+    let [m, b, c, _] = servers;
     for _ in 0..2 {
         world.run(3_000);
         let report = world.reports().remove(0);

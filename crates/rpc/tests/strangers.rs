@@ -378,15 +378,16 @@ fn relay(server: &Server, each: impl FnMut(&mut [u8]) + Clone + Send + 'static) 
     std::thread::spawn(move || {
         let front = listener.accept().unwrap().0;
         let back = TcpStream::connect(behind).unwrap();
-        let answers = (back.try_clone().unwrap(), front.try_clone().unwrap());
+        let from_server = back.try_clone().unwrap();
+        let to_client = front.try_clone().unwrap();
         let sees = each.clone();
-        std::thread::spawn(move || pass(answers, sees));
-        pass((front, back), each);
+        std::thread::spawn(move || pass(from_server, to_client, sees));
+        pass(front, back, each);
     });
     between.into()
 }
 
-fn pass((mut from, mut to): (TcpStream, TcpStream), mut each: impl FnMut(&mut [u8])) {
+fn pass(mut from: TcpStream, mut to: TcpStream, mut each: impl FnMut(&mut [u8])) {
     let mut chunk = [0; 4_096];
     while let Ok(count @ 1..) = from.read(&mut chunk) {
         each(&mut chunk[..count]);

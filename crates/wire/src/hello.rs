@@ -157,7 +157,8 @@ pub enum Side {
 pub fn mac(
     key: Option<&SharedKey>,
     side: Side,
-    (hello, welcome): (&Hello, &Welcome),
+    hello: &Hello,
+    welcome: &Welcome,
     versions: [ProtocolVersion; 2],
 ) -> [u8; 32] {
     let Some(key) = key else { return [0; 32] };
@@ -222,11 +223,11 @@ mod tests {
         let mut macs = std::collections::BTreeSet::new();
         for (hello, welcome) in &exchanges {
             for side in [Side::Connecting, Side::Accepting] {
-                macs.extend(versions.map(|two| mac(Some(&key), side, (hello, welcome), two)));
+                macs.extend(versions.map(|two| mac(Some(&key), side, hello, welcome, two)));
             }
         }
         assert_eq!(macs.len(), 2 * exchanges.len() * versions.len());
-        let keyless = mac(None, Side::Accepting, (&hello, &welcome), versions[1]);
+        let keyless = mac(None, Side::Accepting, &hello, &welcome, versions[1]);
         assert_eq!(keyless, [0; 32]);
     }
 }

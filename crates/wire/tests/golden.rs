@@ -115,7 +115,7 @@ fn hello_macs_keep_their_bytes() {
     };
     let key = SharedKey::from_file_contents(b" the key of a cluster\n").expect("long enough");
     let macs = [Side::Connecting, Side::Accepting].map(|side| {
-        hello::mac(Some(&key), side, (&hello, &welcome), [ramkeep_wire::ProtocolVersion::V12; 2])
+        hello::mac(Some(&key), side, &hello, &welcome, [ramkeep_wire::ProtocolVersion::V12; 2])
     });
     check("hello_macs", macs.as_flattened());
 }

@@ -24,7 +24,8 @@ const OPERATOR: u32 = u32::MAX;
 /// The moment at which a driver took all masters to be paused.
 #[derive(Clone, Debug)]
 pub struct CutInstant {
-    stamps: (u64, u64),
+    invoked: u64,
+    returned: u64,
     /// The stamp in the history of the fronts.
     of_fronts: u64,
     time: Micros,
@@ -40,7 +41,8 @@ impl CutInstant {
         let records = state.iter().flat_map(|state| state.tables().iter());
         Self {
             tables: records.map(|record| record.table.table).collect(),
-            stamps: (context.history.tick(), context.history.tick()),
+            invoked: context.history.tick(),
+            returned: context.history.tick(),
             of_fronts: context.history.redis.borrow_mut().tick(),
             time: context.events.now(),
             wall: context.wall(),
@@ -68,8 +70,8 @@ impl CutInstant {
         let account =
             |key| (key, Account::of(&mut history.tries, key, of_bank.get(&bank::name(key))));
         let read = Vec::from_iter(Business::Audit.keys().into_iter().map(account));
-        bank::audit(&mut history.tries, self.stamps.0, &read);
-        history.tries.record_reads(self.stamps, bank::dependencies(&read));
+        bank::audit(&mut history.tries, self.invoked, &read);
+        history.tries.record_reads(self.invoked, self.returned, bank::dependencies(&read));
         let lives = history.lifetimes.iter_mut();
         for life in lives.filter(|life| tables.contains(&life.table)) {
             let found = objects.remove(&(life.table, life.key.clone()));
@@ -93,7 +95,7 @@ impl CutInstant {
             reads.insert(place, Observed::Found { version, value });
         }
         for (place, outcome) in reads {
-            history.record_read(self.stamps, OPERATOR, &place, outcome);
+            history.record_read(self.invoked, self.returned, OPERATOR, &place, outcome);
         }
         Ok(())
     }

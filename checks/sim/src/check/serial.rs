@@ -59,7 +59,7 @@ pub struct Tries {
 impl Default for Tries {
     fn default() -> Self {
         let mut tries = Self { all: Vec::new(), wrongs: Vec::new() };
-        tries.record_reads((0, 0), Vec::new());
+        tries.record_reads(0, 0, Vec::new());
         tries
     }
 }
@@ -108,7 +108,7 @@ impl Tries {
     }
 
     /// Adds reads that took place at one instant between two stamps.
-    pub fn record_reads(&mut self, (invoked, returned): (u64, u64), reads: Vec<(u64, TryNumber)>) {
+    pub fn record_reads(&mut self, invoked: u64, returned: u64, reads: Vec<(u64, TryNumber)>) {
         let number = self.begin(invoked);
         self.all[number].outcome = TryOutcome::Committed(returned);
         self.all[number].reads = reads;

@@ -376,7 +376,7 @@ impl Asking {
         let Rig { network, events, .. } = &mut self.rig;
         for connection in network.connections_between(ASKS, ANSWERS) {
             match draw % 23 {
-                0 => network.sever(events, connection, (50, 2_000)),
+                0 => network.sever(events, connection, 50..=2_000),
                 1 => {
                     let notice = events.now() + Duration::from_secs(1);
                     network.leave_half_open(events, connection, ANSWERS, notice);

@@ -157,7 +157,7 @@ fn flip_replica(
         (offset, rng.below(0..8) as u8)
     });
     let flips: Vec<(usize, u8)> = flips.collect();
-    flip(world, machine, (info.master, info.segment), &flips)
+    flip(world, machine, info.master, info.segment, &flips)
 }
 
 /// Flips bits of the replica of a segment on a machine, if there is one: offset in the segment, and
@@ -165,7 +165,8 @@ fn flip_replica(
 pub fn flip(
     world: &mut World,
     machine: usize,
-    (master, segment): (ServerId, SegmentId),
+    master: ServerId,
+    segment: SegmentId,
     bits: &[(usize, u8)],
 ) -> Option<()> {
     world.with_server(machine, |node, _| {

@@ -25,7 +25,7 @@ impl Faults {
         let late = *self.rng.choose(&[100, 2_000, 50_000]);
         for connection in connections {
             if all || connection == one {
-                world.network.sever(&mut world.events, connection, (0, late));
+                world.network.sever(&mut world.events, connection, 0..=late);
             }
         }
         world.say(format_args!(

@@ -1,5 +1,6 @@
 //! Faults of connections: breaks, cuts, slow links and half-open ends.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use ramkeep_wire::Micros;
@@ -27,7 +28,7 @@ impl Network {
         &mut self,
         events: &mut Events<E>,
         connection: ConnectionId,
-        notice: (u64, u64),
+        notice: RangeInclusive<u64>,
     ) {
         let now = events.now();
         let Some(known) = self.connections.get_mut(&connection) else {
@@ -37,7 +38,7 @@ impl Network {
             return;
         }
         known.broken = true;
-        let notices = [0, 1].map(|_| now + self.rng.micros(notice.0..notice.1 + 1));
+        let notices = [0, 1].map(|_| now + self.rng.micros(*notice.start()..notice.end() + 1));
         for (side, pipe) in known.pipes.iter_mut().enumerate() {
             pipe.lost_from = self.rng.below(pipe.delivered..pipe.sent + 1);
             // Just before the other side learns of the break.
@@ -80,10 +81,10 @@ impl Network {
         &mut self,
         events: &mut Events<E>,
         process: ProcessId,
-        notice: (u64, u64),
+        notice: RangeInclusive<u64>,
     ) {
         for connection in self.connections_of(process) {
-            self.sever(events, connection, notice);
+            self.sever(events, connection, notice.clone());
             self.learns(connection, process);
         }
     }
@@ -136,7 +137,7 @@ impl Network {
         if until.since(events.now()) > CUT_BREAKS_AFTER {
             let wait = CUT_BREAKS_AFTER.as_micros() as u64;
             for connection in self.connections_between(one, two) {
-                self.sever(events, connection, (wait, wait * 2));
+                self.sever(events, connection, wait..=wait * 2);
             }
         }
     }
@@ -161,7 +162,7 @@ impl Network {
             .map(|(id, _)| *id)
             .collect();
         for connection in held_up {
-            self.sever(events, connection, (50, 2_000));
+            self.sever(events, connection, 50..=2_000);
         }
         let broken = self.connections.iter().filter(|(_, known)| known.broken);
         for (connection, known) in broken {

@@ -82,7 +82,7 @@ fn a_break_loses_a_suffix_and_tells_both_ends() {
         for number in 0..10 {
             pair.send(connection, A, number);
         }
-        pair.network.sever(&mut pair.events, connection, (10_000, 10_000));
+        pair.network.sever(&mut pair.events, connection, 10_000..=10_000);
         pair.send(connection, A, 99);
         let mut told = Vec::new();
         let mut seen = Vec::new();
@@ -108,7 +108,7 @@ fn bytes_of_an_old_connection_can_come_after_those_of_a_new_one() {
         let mut pair = Pair::new(seed);
         let old = pair.connect();
         pair.send(old, A, 1);
-        pair.network.sever(&mut pair.events, old, (0, 20_000));
+        pair.network.sever(&mut pair.events, old, 0..=20_000);
         let new = pair.connect();
         pair.send(new, A, 2);
         pair.delivered_to(B) == [2, 1]

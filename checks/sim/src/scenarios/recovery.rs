@@ -429,7 +429,7 @@ fn flip_all(stage: &mut ScenarioStage, master: ServerId, segment: SegmentId) {
 
 /// Flips one bit in the replica on a machine.
 fn flip_one(stage: &mut ScenarioStage, machine: usize, master: ServerId, segment: SegmentId) {
-    flip(&mut stage.world, machine, (master, segment), &[(100, 3)]);
+    flip(&mut stage.world, machine, master, segment, &[(100, 3)]);
 }
 
 /// *k@5 is in R's log, M's tombstone names M's segment; k is back after R's own recovery.*

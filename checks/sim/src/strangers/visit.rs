@@ -85,7 +85,7 @@ impl Visit {
         let to = match config.behaviour {
             Behaviour::ForAnother(to) => to,
             Behaviour::NoHello => {
-                self.ask(context, (Party::NONE, Party::NONE), &HARMLESS, &[]);
+                self.ask(context, Party::NONE, Party::NONE, &HARMLESS, &[]);
                 return Heard::Nothing;
             }
             Behaviour::Silent => {
@@ -143,10 +143,10 @@ impl Visit {
             Behaviour::ForAnother(_) => {
                 return Heard::Wrong(format!("let in by {peer:?}, which was not addressed"));
             }
-            Behaviour::AsAnother(other) => self.ask(context, (peer, other), &HARMLESS, &[]),
-            Behaviour::ToAnother(other) => self.ask(context, (other, local), &HARMLESS, &[]),
-            Behaviour::WrongKinds => self.ask(context, (peer, local), &WRONG_KINDS, &[]),
-            Behaviour::Garbage => self.ask(context, (peer, local), &REQUESTS, &GARBAGE),
+            Behaviour::AsAnother(other) => self.ask(context, peer, other, &HARMLESS, &[]),
+            Behaviour::ToAnother(other) => self.ask(context, other, local, &HARMLESS, &[]),
+            Behaviour::WrongKinds => self.ask(context, peer, local, &WRONG_KINDS, &[]),
+            Behaviour::Garbage => self.ask(context, peer, local, &REQUESTS, &GARBAGE),
             Behaviour::NoHello | Behaviour::Silent => unreachable!("it says no hello"),
         }
         Heard::Nothing
@@ -156,7 +156,8 @@ impl Visit {
     fn ask(
         &mut self,
         context: &mut Context<'_>,
-        (to, from): (Party, Party),
+        to: Party,
+        from: Party,
         kinds: &[Kind],
         payload: &[u8],
     ) {

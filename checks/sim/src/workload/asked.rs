@@ -28,7 +28,8 @@ impl AskedOp {
     pub(super) fn begin(
         history: &mut History,
         client: u32,
-        (place, action): (TableKey, Invocation),
+        place: TableKey,
+        action: Invocation,
         is_newer: bool,
     ) -> Self {
         let invoked = history.tick();
@@ -39,7 +40,7 @@ impl AskedOp {
     /// The client operation.
     pub(super) fn operation(&self) -> AnyOperation<'_> {
         let (table, key) = &self.place;
-        operation(*table, key, &self.action, (self.is_newer, self.ttl()))
+        operation(*table, key, &self.action, self.is_newer, self.ttl())
     }
 
     /// Records the outcome. If the answer has an object, that has `ttl` left.

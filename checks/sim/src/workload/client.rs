@@ -241,7 +241,7 @@ impl ClientBooks {
         let mut asked = Vec::new();
         for step in &plan.steps {
             let place = |key: &[u8]| self.place(key).expect("all tables are known");
-            let what = match step.clone() {
+            let (place, action) = match step.clone() {
                 ClientStep::Key(key, action) => (place(&key), action),
                 ClientStep::Following(key, action) => {
                     (place(&key), following(context.history, &place(&key), action))
@@ -253,7 +253,7 @@ impl ClientBooks {
                 ClientStep::Scan | ClientStep::Expiring => continue,
             };
             let is_newer = !plan.is_scripted && self.workload.draws_newer();
-            let op = AskedOp::begin(context.history, self.config.number, what, is_newer);
+            let op = AskedOp::begin(context.history, self.config.number, place, action, is_newer);
             if context.trace.wants_lines() {
                 let key = String::from_utf8_lossy(&op.place.1);
                 let form = if is_newer { " (newer form)" } else { "" };

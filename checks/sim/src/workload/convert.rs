@@ -16,7 +16,8 @@ pub(super) fn operation<'a>(
     table: TableId,
     key: &'a [u8],
     action: &'a Invocation,
-    (is_newer, ttl): (bool, Duration),
+    is_newer: bool,
+    ttl: Duration,
 ) -> AnyOperation<'a> {
     match action {
         Invocation::Read => Operation::Read { table, key }.into(),

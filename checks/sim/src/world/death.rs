@@ -60,8 +60,8 @@ impl World {
         self.deaths += 1;
         self.listeners.retain(|_, listening| *listening != process);
         let notice = match death {
-            Death::Kill => (50, 2_000),
-            Death::PowerLoss | Death::PowerCut => (1_000_000, 3_000_000),
+            Death::Kill => 50..=2_000,
+            Death::PowerLoss | Death::PowerCut => 1_000_000..=3_000_000,
         };
         self.network.process_gone(&mut self.events, process, notice);
         let address = self.machines[machine].address.clone();

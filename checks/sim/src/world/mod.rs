@@ -395,7 +395,7 @@ impl World {
             .filter(|_| matches!(event, NetEvent::Deliver { .. }));
         if let Some(bytes) = dies {
             // Nothing that it sends from here on arrives, and its next stores are cut short.
-            self.network.process_gone(&mut self.events, process, (50, 2_000));
+            self.network.process_gone(&mut self.events, process, 50..=2_000);
             self.with(process, |node, _| {
                 if let SimNode::Server(server) = node
                     && let Some(mut backup) = server.backup()

@@ -121,7 +121,7 @@ impl Files {
             let owner = JournalOwner { peer, incarnation };
             directory.write_new(JOURNAL_NEW, &journal::header(owner, 0))?;
             directory.rename(JOURNAL_NEW, JOURNAL)?;
-            let files = Self::with_journal(directory, owner, (0, journal::HEADER_LEN), lock)?;
+            let files = Self::with_journal(directory, owner, 0, journal::HEADER_LEN, lock)?;
             return Ok((files, DirectoryContents::default()));
         };
         let read = bad(&path, journal::read(&bytes))?;
@@ -135,7 +135,7 @@ impl Files {
                 "cut off a torn record that was never reported as written");
         }
         let last = read.after + read.records.len() as u64;
-        let files = Self::with_journal(directory, read.owner, (last, read.whole), lock)?;
+        let files = Self::with_journal(directory, read.owner, last, read.whole, lock)?;
         let recovered = DirectoryContents {
             snapshot,
             records: read.records.into_iter().map(|(_, record)| record).collect(),
@@ -153,7 +153,8 @@ impl Files {
     fn with_journal(
         directory: Directory,
         owner: JournalOwner,
-        (last, end): (u64, usize),
+        last: u64,
+        end: usize,
         lock: File,
     ) -> Result<Self, FilesError> {
         let mut files = Self {

@@ -33,7 +33,8 @@ impl World {
         self.reply(ALONE, server, command, reply);
     }
 
-    fn obey_alone(&mut self, (server, command): &(ServerId, OrderCommand)) {
+    fn obey_alone(&mut self, given: &(ServerId, OrderCommand)) {
+        let (server, command) = given;
         self.tell(*server, command, done(command));
     }
 

@@ -19,7 +19,9 @@ impl World {
         self.input(peer, |core, now| {
             core.handle_request(
                 now,
-                (from, &Proved::Trusted, ramkeep_wire::ProtocolVersion::NEWEST),
+                from,
+                &Proved::Trusted,
+                ramkeep_wire::ProtocolVersion::NEWEST,
                 token,
                 request,
             );
@@ -135,7 +137,8 @@ impl World {
     }
 
     /// A server does as `peer` ordered.
-    pub fn obey_one(&mut self, peer: u32, (server, order): &(ServerId, Order)) {
+    pub fn obey_one(&mut self, peer: u32, given: &(ServerId, Order)) {
+        let (server, order) = given;
         self.reply(peer, *server, &order.command, done(&order.command));
     }
 

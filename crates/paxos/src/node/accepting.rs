@@ -69,7 +69,8 @@ impl Node {
         &mut self,
         from: PeerId,
         ballot: Ballot,
-        (first, entries): (Slot, Vec<Entry>),
+        first: Slot,
+        entries: Vec<Entry>,
         commit: Slot,
         stamp: Time,
     ) {

@@ -231,7 +231,8 @@ impl Node {
         ballot: Ballot,
         first: Slot,
         accepted: Vec<Reported>,
-        (next, trimmed): (Option<Slot>, Slot),
+        next: Option<Slot>,
+        trimmed: Slot,
     ) {
         let decided = self.learning.decided;
         let NodeRole::Leading(leader) = &mut self.role else {

@@ -156,7 +156,7 @@ impl Node {
             }
             Body::SnapshotPage { slot, group, total, crc, offset, bytes, decided } => {
                 self.learning.known = self.learning.known.max(decided);
-                self.take_snapshot_page((slot, group), (total, crc), offset, &bytes);
+                self.take_snapshot_page(slot, group, total, crc, offset, &bytes);
             }
             _ => {}
         }
@@ -185,8 +185,10 @@ impl Node {
 
     fn take_snapshot_page(
         &mut self,
-        (slot, group): (Slot, Group),
-        (total, crc): (u64, u32),
+        slot: Slot,
+        group: Group,
+        total: u64,
+        crc: u32,
         offset: u64,
         bytes: &[u8],
     ) {

@@ -319,7 +319,7 @@ impl Node {
             }
             Body::Moved { address } => self.hear_move(from, incarnation, address),
             Body::Called { member, address } => {
-                self.hear_called((from, incarnation), member, address);
+                self.hear_called(from, incarnation, member, address);
             }
             Body::Learn { from: slot, snapshot } if self.may_learn(from, incarnation) => {
                 self.learn(from, slot, snapshot)
@@ -343,7 +343,7 @@ impl Node {
             Body::PreVote { ballot } => self.pre_vote(from, ballot),
             Body::Prepare { ballot, from: slot } => self.prepare(from, ballot, slot),
             Body::Accept { ballot, first, entries, commit, stamp } => {
-                self.accept(from, ballot, (first, entries), commit, stamp)
+                self.accept(from, ballot, first, entries, commit, stamp)
             }
             Body::Heartbeat { ballot, commit, stamp } => {
                 self.heartbeat(from, ballot, commit, stamp)
@@ -358,7 +358,7 @@ impl Node {
         match body {
             Body::PreVoted { ballot, yes, decided } => self.pre_voted(from, ballot, yes, decided),
             Body::Promise { ballot, from: first, accepted, next, trimmed } => {
-                self.promise(from, ballot, first, accepted, (next, trimmed))
+                self.promise(from, ballot, first, accepted, next, trimmed)
             }
             Body::Nack { ballot, promised } => self.nack(ballot, promised),
             Body::Accepted { ballot, first, last, stamp, decided } => {

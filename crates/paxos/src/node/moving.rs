@@ -71,7 +71,8 @@ impl Node {
     /// Handles another member's confirmation of the new address of `member`.
     pub(super) fn hear_called(
         &mut self,
-        (from, of): (PeerId, Incarnation),
+        from: PeerId,
+        of: Incarnation,
         member: PeerId,
         address: String,
     ) {

@@ -93,7 +93,7 @@ pub struct SavedIndex {
 }
 
 impl SavedIndex {
-    fn of((name, by): (&str, &SortedBy)) -> Option<Self> {
+    fn of(name: &str, by: &SortedBy) -> Option<Self> {
         match by {
             SortedBy::Key => None,
             SortedBy::Field { name: field, is_numeric } => {
@@ -167,7 +167,11 @@ impl Manifest {
             quota: cut.access.quota(table.table),
             grants: grants.remove(&Some(table.table)).unwrap_or_default(),
             ordered: cut.indexes.get(table.table, BY_KEY).is_some(),
-            indexes: cut.indexes.of(table.table).filter_map(SavedIndex::of).collect(),
+            indexes: cut
+                .indexes
+                .of(table.table)
+                .filter_map(|(name, by)| SavedIndex::of(name, by))
+                .collect(),
             tablets: table.tablets.iter().map(tablet).collect(),
         };
         let log = |log: &MasterCut| SavedLog {

@@ -171,7 +171,7 @@ impl TakerHandler {
 
 impl OutboundHandler for TakerHandler {
     fn up(&self, connection: OutboundId, local: Party, peer: Party, cluster: ClusterId) {
-        self.step(|taker, now| taker.handle_up(now, connection, (local, peer), cluster));
+        self.step(|taker, now| taker.handle_up(now, connection, local, peer, cluster));
     }
 
     fn received(&self, connection: OutboundId, envelope: &Envelope<'_>) {

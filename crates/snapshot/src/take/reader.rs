@@ -236,7 +236,11 @@ impl Survey {
             offsets: BTreeMap::new(),
             sizes: [0; 2],
             safe_version: self.safe_version,
-            records: self.records.iter().filter_map(|one| self.saved(one)).collect(),
+            records: self
+                .records
+                .iter()
+                .filter_map(|(&(participant, kind), newest)| self.saved(participant, kind, newest))
+                .collect(),
             committed: Vec::new(),
         };
         for ((.., key), newest) in &self.keys {
@@ -261,8 +265,11 @@ impl Survey {
 
     fn saved(
         &self,
-        (&(participant, kind), (version, value)): (&(Participant, RecordKind), &NewestRecord),
+        participant: Participant,
+        kind: RecordKind,
+        newest: &NewestRecord,
     ) -> Option<SavedRecord> {
+        let (version, value) = newest;
         let mut record = SavedRecord {
             participant,
             kind,

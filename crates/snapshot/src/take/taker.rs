@@ -85,7 +85,8 @@ impl Taker {
         &mut self,
         now: Micros,
         connection: OutboundId,
-        (local, peer): (Party, Party),
+        local: Party,
+        peer: Party,
         cluster: ClusterId,
     ) {
         if connection.space == catalog::ID_SPACE {

@@ -45,7 +45,7 @@ impl RedisObjects {
     }
 
     /// Whether a key uses the collection of a part, and its part 0 tells a collector of that part.
-    fn has_owner(&self, db: u8, (id, number): (u64, u32)) -> Option<bool> {
+    fn has_owner(&self, db: u8, id: u64, number: u32) -> Option<bool> {
         let own = Registration::read(id, &self.0.get(&(db, part_key(id, 0)))?.value)?;
         Some(number <= own.bound && own.is_used_by(self.0.get(&(db, own.key.clone()))?))
     }
@@ -63,7 +63,8 @@ impl RedisObjects {
     /// The collections that are gone and have parts.
     pub fn check_owners(&self, loads: usize) -> Result<(), String> {
         let parts = self.0.keys().filter_map(|(db, key)| Some((*db, part_of(key)?)));
-        let unowned = parts.filter(|&(db, part)| self.has_owner(db, part) != Some(true));
+        let unowned =
+            parts.filter(|&(db, (id, number))| self.has_owner(db, id, number) != Some(true));
         let gone = BTreeSet::from_iter(unowned.map(|(db, (id, _))| (db, id)));
         let is_leased = |&(db, id): &(u8, u64)| {
             !self.is_marked(db, id) && self.0.contains_key(&(db, part_key(id, 0)))

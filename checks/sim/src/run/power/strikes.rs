@@ -236,7 +236,7 @@ impl PowerPlan {
                 world.say(format_args!("-- connections of process {} break", process.0));
                 for connection in world.network.connections_of(process) {
                     if self.rng.percent(50) {
-                        world.network.sever(&mut world.events, connection, (0, 2_000));
+                        world.network.sever(&mut world.events, connection, 0..=2_000);
                     }
                 }
             }

@@ -334,7 +334,7 @@ impl ScenarioStage {
         let one = self.process(one);
         let two = self.process(two);
         for connection in self.world.network.connections_between(one, two) {
-            self.world.network.sever(&mut self.world.events, connection, (100, 200));
+            self.world.network.sever(&mut self.world.events, connection, 100..=200);
         }
     }
 

@@ -56,7 +56,7 @@ impl Swap {
         };
         let old = Account::of(tries, self.key, object.as_ref());
         let reads = vec![(self.key, old.writer())];
-        tries.record_reads((self.invoked, stamp), reads.clone());
+        tries.record_reads(self.invoked, stamp, reads.clone());
         let number = *self.write.insert(tries.begin(stamp));
         let value = &old.changed(number, 0);
         tries.all[number].reads = reads;
@@ -119,7 +119,7 @@ impl Listing {
     }
 
     fn record(&self, context: &mut Context<'_>) {
-        let stamps = (self.invoked, context.history.tick());
+        let returned = context.history.tick();
         let tries = &mut context.history.tries;
         let mut places = Vec::new();
         let mut writers = BTreeMap::new();
@@ -141,7 +141,7 @@ impl Listing {
         // An account whose balance changes may be passed over.
         for key in (u64::from(self.index.is_none())..ACCOUNTS).step_by(2) {
             if let Some(writer) = writers.get(&key).copied().or((!by_balance).then_some(0)) {
-                tries.record_reads(stamps, vec![(key, writer)]);
+                tries.record_reads(self.invoked, returned, vec![(key, writer)]);
             }
         }
     }

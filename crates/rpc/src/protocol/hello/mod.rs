@@ -79,7 +79,7 @@ impl Handshake {
     ) -> Self {
         let hello = Hello { cluster: identity.cluster(), from: identity.party(), to, nonce };
         let ours = identity.newest();
-        append_naming(out, Kind::Hello, (hello.from, to), ours, &hello);
+        append_naming(out, Kind::Hello, hello.from, to, ours, &hello);
         let key = identity.key().cloned();
         let state = HandshakeState::AwaitWelcome(AwaitWelcome { key, hello, ours });
         Self::new(identity, proved, state)

@@ -41,14 +41,15 @@ pub(super) fn append<T: Serialize>(
     to: Party,
     message: &T,
 ) {
-    append_naming(out, kind, (from, to), ProtocolVersion::V12, message);
+    append_naming(out, kind, from, to, ProtocolVersion::V12, message);
 }
 
 /// Appends a hello or a welcome, whose header names a version.
 pub(super) fn append_naming<T: Serialize>(
     out: &mut Vec<u8>,
     kind: Kind,
-    (from, to): (Party, Party),
+    from: Party,
+    to: Party,
     version: ProtocolVersion,
     message: &T,
 ) {

@@ -74,8 +74,8 @@ impl AwaitHello {
             _ => self.identity.newest(),
         };
         let versions = [theirs, ours];
-        welcome.mac = mac(key.as_ref(), Side::Accepting, (&hello, &welcome), versions);
-        append_naming(out, Kind::Welcome, (local, hello.from), ours, &welcome);
+        welcome.mac = mac(key.as_ref(), Side::Accepting, &hello, &welcome, versions);
+        append_naming(out, Kind::Welcome, local, hello.from, ours, &welcome);
         let state = AwaitProof { key, hello, welcome, versions };
         Ok(HandshakeStep::Await(HandshakeState::AwaitProof(state)))
     }
@@ -99,7 +99,7 @@ impl AwaitWelcome {
     ) -> Result<HandshakeStep, HelloError> {
         let Self { key, hello, ours } = self;
         let theirs = named_by(header, ours);
-        let expected = |side| mac(key.as_ref(), side, (&hello, welcome), [ours, theirs]);
+        let expected = |side| mac(key.as_ref(), side, &hello, welcome, [ours, theirs]);
         if !bool::from(expected(Side::Accepting).ct_eq(&welcome.mac)) {
             return refuse(Refusal::Key);
         }
@@ -136,7 +136,7 @@ impl AwaitProof {
         let hello = &self.hello;
         let welcome = &self.welcome;
         let versions = self.versions;
-        let expected = mac(self.key.as_ref(), Side::Connecting, (hello, welcome), versions);
+        let expected = mac(self.key.as_ref(), Side::Connecting, hello, welcome, versions);
         if !bool::from(expected.ct_eq(&proof.mac)) {
             return refuse(Refusal::Key);
         }

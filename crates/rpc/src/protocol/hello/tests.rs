@@ -191,7 +191,7 @@ fn the_connecting_side_refuses_a_server_that_knows_no_cluster() {
     let mut welcome = Welcome { cluster: UNKNOWN, party: server(7), nonce: [4; 16], mac: [0; 32] };
     let key = SharedKey([1; 32]);
     let side = ramkeep_wire::hello::Side::Accepting;
-    welcome.mac = ramkeep_wire::hello::mac(Some(&key), side, (&hello, &welcome), [V12; 2]);
+    welcome.mac = ramkeep_wire::hello::mac(Some(&key), side, &hello, &welcome, [V12; 2]);
     let bytes = enveloped(Kind::Welcome, server(7), server(3), &welcome);
     assert_eq!(refused(&mut handshake, &bytes), Refusal::Cluster(OURS));
 }
@@ -231,7 +231,7 @@ fn the_connecting_side_refuses_a_welcome_of_another_process() {
     let mut welcome = Welcome { cluster: OURS, party: server(8), nonce: [4; 16], mac: [0; 32] };
     let key = SharedKey([1; 32]);
     let side = ramkeep_wire::hello::Side::Accepting;
-    welcome.mac = ramkeep_wire::hello::mac(Some(&key), side, (&hello, &welcome), [V12; 2]);
+    welcome.mac = ramkeep_wire::hello::mac(Some(&key), side, &hello, &welcome, [V12; 2]);
     let bytes = enveloped(Kind::Welcome, server(8), server(3), &welcome);
     assert_eq!(refused(&mut handshake, &bytes), Refusal::Party(server(8)));
 }

@@ -39,7 +39,8 @@ struct Stored {
 }
 
 impl Stored {
-    fn new(by: ServerId, (replica, bytes): Replica) -> Self {
+    fn new(by: ServerId, replica: Replica) -> Self {
+        let (replica, bytes) = replica;
         let held = HeldReplica { by, boot: BOOT, replica };
         Self { held, bytes }
     }

@@ -63,7 +63,7 @@ impl Configs {
                 .extend(all.iter().filter_map(|one| CertificateExpiry::of_authority(one, file)));
         }
         let clients = clients.unwrap_or_else(|| members.clone());
-        match Self::new([members, clients], chain, key, seen) {
+        match Self::new(members, clients, chain, key, seen) {
             Ok(configs) => Ok(Self { expiries: expiries.into(), ..configs }),
             Err(error) => Err(match error.downcast_ref() {
                 Some(rustls::Error::InvalidCertificate(why)) => {
@@ -86,14 +86,15 @@ impl Configs {
             let certificate = CertificateParams::new(names)?.self_signed(&pair)?;
             pair.zeroize();
             let chain = vec![certificate.der().clone()];
-            Self::new([chain.clone(), chain.clone()], chain, pkcs8.into(), &SeenExpiries::default())
+            Self::new(chain.clone(), chain.clone(), chain, pkcs8.into(), &SeenExpiries::default())
         };
         made().expect("any 32 bytes are a key, and what is made here is well-formed")
     }
 
     /// `members` and `clients` are the authorities of each.
     fn new(
-        [members, clients]: [Vec<CertificateDer<'static>>; 2],
+        members: Vec<CertificateDer<'static>>,
+        clients: Vec<CertificateDer<'static>>,
         chain: Vec<CertificateDer<'static>>,
         mut key: PrivateKeyDer<'static>,
         seen: &SeenExpiries,
