@@ -1,5 +1,10 @@
 //! A worker loses no event, whether it sleeps, polls or is busy.
 
+// A test fails by panicking, in its helpers too.
+#![allow(clippy::unwrap_used)]
+
+mod common;
+
 use std::io::Write;
 use std::net::Shutdown;
 use std::sync::Arc;
@@ -7,6 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
+use common::{Echo, PATIENCE, Raw, Server, Way, enveloped};
 use ramkeep_rpc::outbound::{OutboundAction, OutboundEnd, OutboundId};
 use ramkeep_rpc::{
     OutboundDriver, OutboundHandler, Peer, PollMode, Router, Session, Transport, Wake, WorkerPool,
@@ -15,8 +21,6 @@ use ramkeep_rpc::{
 use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::limits::MAX_UNSENT;
 use ramkeep_wire::{ClusterId, Micros, Party};
-
-use crate::common::{Echo, PATIENCE, Raw, Server, Way, enveloped};
 
 const MODES: [PollMode; 3] = [PollMode::Never, PollMode::Adaptive, PollMode::Always];
 const TRANSPORTS: [Transport; 3] = [Transport::Tcp, Transport::Unix, Transport::Shm];

@@ -3,7 +3,6 @@
 
 mod common;
 mod echo;
-mod event_loop;
 mod flow;
 mod handshake;
 mod hostile;

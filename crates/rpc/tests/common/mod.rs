@@ -1,5 +1,5 @@
 //! An echo service and what the tests need around it.
-#![allow(dead_code, reason = "the binary `logs` uses only a part")]
+#![allow(dead_code, reason = "each binary of tests uses its part")]
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
