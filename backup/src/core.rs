@@ -30,7 +30,7 @@ use crate::frames::{Certified, FrameId, Frames, FramesError, ReplicaIdentity};
 use crate::layout::CertificateSlot;
 use crate::masters::Masters;
 use crate::mutants;
-use crate::replica::{StoredReplica, WriteVerdict};
+use crate::replica::{ReplicaName, StoredReplica, WriteVerdict};
 use crate::store::{Area, FrameStore};
 
 const KNOWN_FLAGS: u8 =
@@ -40,9 +40,6 @@ const KNOWN_FLAGS: u8 =
 const FEW_OF_KEPT: usize = 4;
 /// How often the backup checks whether a full file system has space again.
 const ROOM_CHECK_EVERY: Duration = Duration::from_secs(1);
-
-/// Names a replica.
-pub(crate) type ReplicaName = (ServerId, SegmentId);
 
 /// A replica that an earlier process wrote.
 #[derive(Clone, Copy, Debug)]

@@ -13,7 +13,7 @@ use ramkeep_wire::{
     BootId, Certificate, ClusterId, ReplicationEpoch, SegmentId, SegmentKind, ServerId,
 };
 
-use crate::disk::checkpoint::{self, CHECKPOINT, STAMP};
+use crate::checkpoint::{self, CHECKPOINT, STAMP};
 use crate::layout::{
     CERTIFICATE_SLOT, CertificateSlot, FrameHeader, Geometry, HEADER, LayoutError, MAX_SEQUENCE,
     SLOT_SEQUENCE, SUPERBLOCK_SEQUENCE, SUPERBLOCK_SLOT, Superblock,

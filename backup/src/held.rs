@@ -14,7 +14,8 @@ use ramkeep_wire::disk::DiskState;
 use ramkeep_wire::envelope::{self, Header};
 use ramkeep_wire::replicate::{ReplicateAck, ReplicateStatus};
 
-use crate::core::{Backup, ReplicaName};
+use crate::core::Backup;
+use crate::replica::ReplicaName;
 use crate::store::FrameStore;
 
 /// The acknowledgements that one connection holds at most.

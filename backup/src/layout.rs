@@ -11,7 +11,7 @@
 //!  |8 bytes|  u32   |u32 |   u64    | 16 bytes|  u64   | 16 b. |us u32 |  u32  |size u32 |  u32  |
 //!
 //!  header page: certificate slot 0 at 0, certificate slot 1 at 2048 (another disk sector);
-//!  on a disk also the checkpoints, which `disk/checkpoint.rs` draws
+//!  on a disk also the checkpoints, which `checkpoint.rs` draws
 //!
 //!  certificate slot
 //!  0          8        16        24      28       32       48     49      50            83    124

@@ -8,6 +8,7 @@
 #![forbid(unsafe_code)]
 
 mod answer;
+mod checkpoint;
 mod core;
 mod disk;
 mod frames;
@@ -16,6 +17,7 @@ pub mod layout;
 mod lists;
 mod mapped;
 mod masters;
+mod memory_store;
 pub mod mutants;
 mod replica;
 mod requests;
@@ -32,5 +34,6 @@ pub use frames::{Certified, FrameId, Frames, FramesError, InheritedFrames, Repli
 pub use held::BackupConnection;
 pub use layout::Geometry;
 pub use mapped::{MappedStore, Spare};
+pub use memory_store::MemoryStore;
 pub use requests::BackupAnswer;
-pub use store::{Area, FrameStore, MemoryStore};
+pub use store::{Area, FrameStore};

@@ -5,11 +5,14 @@
 //! 2. `held` is never less than the certified length: bytes under a certificate are only compared.
 //! 3. A closed replica never changes but for its epoch.
 
-use ramkeep_wire::ReplicationEpoch;
 use ramkeep_wire::replicate::{Replicate, ReplicateStatus, flags};
+use ramkeep_wire::{ReplicationEpoch, SegmentId, ServerId};
 
 use crate::frames::{Certified, FrameId, ReplicaIdentity};
 use crate::mutants;
+
+/// Names a replica.
+pub(crate) type ReplicaName = (ServerId, SegmentId);
 
 /// A replica in a frame.
 #[derive(Clone, Copy, Debug)]

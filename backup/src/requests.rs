@@ -6,11 +6,12 @@ use ramkeep_wire::backup::{BackupRequest, BackupResponse, ReplicaInfo};
 use ramkeep_wire::limits::{MAX_INVENTORY, MAX_REPLICATE_BYTES};
 use ramkeep_wire::{Certificate, Micros, Party, SegmentId, ServerId};
 
-use crate::core::{Backup, Inherited, ReplicaName};
+use crate::checkpoint::FINAL;
+use crate::core::{Backup, Inherited};
 use crate::disk::Place;
-use crate::disk::checkpoint::FINAL;
 use crate::frames::{Certified, FrameId};
 use crate::mutants;
+use crate::replica::ReplicaName;
 use crate::replica::StoredReplica;
 use crate::store::FrameStore;
 

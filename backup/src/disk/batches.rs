@@ -13,8 +13,8 @@ use std::time::Duration;
 use ramkeep_wire::disk::SyncMark;
 use ramkeep_wire::{BootId, ListVersion, Micros, WallTime};
 
-use super::checkpoint::FINAL;
 use super::pace::Backlog;
+use crate::checkpoint::FINAL;
 use crate::frames::{Certified, FrameId, ReplicaIdentity};
 
 /// A replica's state, with what its checkpoint will say of it.

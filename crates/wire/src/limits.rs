@@ -184,7 +184,6 @@ pub fn segment_size_for(memory: u64) -> u32 {
 
 const _: () = assert!(PROBE_PATIENCE.as_millis() < PROBE_INTERVAL.as_millis());
 const _: () = assert!(MAX_GROUP + (64 << 10) < LEAST_SEGMENT_SIZE);
-const _: () = assert!(crate::transaction::MAX_LOCK + 1_024 <= MAX_GROUP);
 const _: () = assert!(MAX_INDEXES * (MAX_INDEX_NAME + MAX_FIELD_NAME + 16) < MAX_PAYLOAD / 5);
 const _: () = assert!(MAX_REPLICATE_BYTES + 256 <= MAX_PAYLOAD);
 const _: () = assert!(MAX_SEGMENTS_PER_LOG * 48 < SEGMENT_SIZE / 2);

@@ -18,7 +18,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::bytes::Reader;
-use crate::limits::{MAX_KEY, MAX_TRANSACTION_KEYS, MAX_VALUE};
+use crate::limits::{MAX_GROUP, MAX_KEY, MAX_TRANSACTION_KEYS, MAX_VALUE};
 use crate::{ClientId, KeyHash, LogPosition, ProtocolVersion, RpcId, TableId, Version, WallTime};
 
 const PARTICIPANT_LEN: usize = 12;
@@ -26,6 +26,7 @@ const PARTICIPANT_LEN: usize = 12;
 pub const MAX_INTENT_HEADER: usize = 64 + MAX_TRANSACTION_KEYS * PARTICIPANT_LEN;
 /// The longest value of a lock.
 pub const MAX_LOCK: usize = MAX_INTENT_HEADER + MAX_KEY + MAX_VALUE;
+const _: () = assert!(MAX_LOCK + 1_024 <= MAX_GROUP);
 
 /// One commit. The prepare of its participant `n` has the rpc id `first + n`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -23,10 +23,10 @@ mod worker;
 pub use auth::handshake::HandshakeError;
 pub(crate) use auth::identity::SocketSettings;
 pub use auth::{private, text, tls};
-pub use link::caller::{self, CallError, Caller};
+pub use link::caller::{self, Caller};
 pub use link::{
-    ConnectError, Link, LookupError, OutboundDriver, OutboundHandler, SendError, poll_until,
-    unresolved_names,
+    CallError, ConnectError, Link, LookupError, OutboundDriver, OutboundHandler, SendError,
+    poll_until, unresolved_names,
 };
 pub use polling::PollMode;
 pub use report::ProcessHealth;

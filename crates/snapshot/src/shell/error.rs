@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use super::manifest::FORMAT;
+use super::FORMAT;
 use crate::take::TakeError;
 
 /// A failure of the place or of what it holds. Each message names the file.

@@ -17,12 +17,11 @@ use ramkeep_wire::{ClusterId, HashSeed, KeyHash, LogPosition, SegmentId, ServerI
 use serde::{Deserialize, Serialize};
 
 use super::Error;
+use super::FORMAT;
 use super::layout::writer_of;
 use super::staging::is_staging;
 use crate::take::{Cut, LogId, MasterCut, SegmentName};
 
-/// The newest format. It also covers the entries in the segments.
-pub(super) const FORMAT: u64 = 1;
 /// Bytes of the longest manifest: enough for four million segments.
 pub(super) const MAX_MANIFEST: u64 = 1 << 30;
 

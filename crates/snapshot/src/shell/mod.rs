@@ -26,6 +26,8 @@ pub use staging::{StagingName, is_staging};
 pub use taking::{Taken, TakingEvent, take};
 pub use verify::{Finding, Verified, verify};
 
+/// The newest format of a manifest. It also covers the entries in the segments.
+const FORMAT: u64 = 1;
 /// Files that are read or removed at the same time.
 const FILES_AT_ONCE: usize = 4;
 

@@ -11,6 +11,7 @@ mod error;
 mod masters;
 mod options;
 mod reader;
+mod records;
 mod settling;
 mod taker;
 

@@ -16,7 +16,7 @@ use ramkeep_wire::transaction::{Participant, RecordKind};
 use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, SegmentId, ServerId, TableId, Version};
 
 use super::cut::{Cut, MasterCut, SegmentName};
-use super::settling::SavedRecord;
+use super::records::{LocatedEntry, SavedRecord};
 use crate::mutants;
 
 /// Why segments cannot be read.
@@ -93,16 +93,6 @@ struct NewestEntry {
 
 /// The version and the value of a record. A tombstone has no value.
 type NewestRecord = (Version, Option<Vec<u8>>);
-
-/// A live object in a segment.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct LocatedEntry {
-    pub(super) version: Version,
-    segment: SegmentName,
-    offset: u32,
-    /// See [`sizes`].
-    sizes: [u64; 2],
-}
 
 /// The bytes of an object's key and value, and those that a master's account charges for it.
 fn sizes(key_len: usize, value_len: usize, has_deadline: bool) -> [u64; 2] {

@@ -12,40 +12,10 @@ use ramkeep_wire::envelope::{self, Envelope, Kind};
 use ramkeep_wire::limits::MAX_PAYLOAD;
 
 use crate::net::clock;
-use crate::net::link::{Link, SendError, poll_until};
-use crate::protocol::closed::Closed;
+use crate::net::link::{CallError, Link, SendError, poll_until};
 
 /// Calls in flight on one link.
 pub const MAX_CALLS: usize = 1_024;
-
-/// Why a call has no answer.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CallError {
-    /// The link is closed; the request may have been carried out.
-    #[error(transparent)]
-    Closed(#[from] Closed),
-    /// No answer in time; the request may have been carried out.
-    #[error("no answer before the deadline")]
-    Deadline,
-    /// Too much is under way on this link; the request was not sent.
-    #[error("too many requests are under way on this connection")]
-    Busy,
-    /// The request is over the limit; it was not sent.
-    #[error("a request of {0} bytes is over the limit of {MAX_PAYLOAD}")]
-    TooLong(usize),
-    /// The answer is of another kind than the request asks for.
-    #[error("the peer answered with {0:?}")]
-    Unexpected(Kind),
-}
-
-impl From<SendError> for CallError {
-    fn from(error: SendError) -> Self {
-        match error {
-            SendError::Closed(reason) => Self::Closed(reason),
-            SendError::Full => Self::Busy,
-        }
-    }
-}
 
 /// Makes calls on a link. No other code may receive on that link. Clones share the link.
 #[derive(Clone, Debug)]

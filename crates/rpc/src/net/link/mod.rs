@@ -1,5 +1,6 @@
 //! The connecting side: making links, sharing them, and waiting for what they bring.
 
+mod call_error;
 pub mod caller;
 mod connect;
 mod dial;
@@ -8,6 +9,7 @@ mod names;
 mod sharing;
 mod wait;
 
+pub use call_error::CallError;
 pub use connect::ConnectError;
 pub use driver::{OutboundDriver, OutboundHandler};
 pub use names::{LookupError, unresolved_names};

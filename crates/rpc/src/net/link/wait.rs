@@ -16,7 +16,7 @@ use std::task::{Context, Poll};
 use ramkeep_wire::Micros;
 use ramkeep_wire::envelope::Envelope;
 
-use super::caller::CallError;
+use super::call_error::CallError;
 use super::sharing::Link;
 use crate::net::clock;
 use crate::net::polling::{Pace, pause};

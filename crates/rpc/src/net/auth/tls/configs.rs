@@ -17,11 +17,11 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig};
 use zeroize::{Zeroize, Zeroizing};
 
-use super::credentials::{
-    AUTHORITY_FILE, CERTIFICATE_FILE, CLIENTS_FILE, CredentialsError, KEY_FILE, in_file,
-};
 use super::expiry::CertificateExpiry;
 use super::explain::refused;
+use super::files::{
+    AUTHORITY_FILE, CERTIFICATE_FILE, CLIENTS_FILE, CredentialsError, KEY_FILE, in_file,
+};
 use super::names::{KEY_HOLDER, MEMBER, proved_by};
 use super::verifier::{ConnectorVerifier, ListenerVerifier, SeenExpiries, authorities};
 use crate::net::auth::private::{check, read_key};

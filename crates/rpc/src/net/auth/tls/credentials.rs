@@ -20,44 +20,14 @@ use tokio::sync::oneshot;
 
 use super::configs::Configs;
 use super::expiry::CertificateExpiry;
+use super::files::{
+    AUTHORITY_FILE, CERTIFICATE_FILE, CLIENTS_FILE, CredentialsError, KEY_FILE, in_file,
+};
 use super::names::MEMBER;
 use super::verifier::SeenExpiries;
 use crate::net::auth::private::read_key;
 use crate::protocol::identity::Identity;
 use crate::protocol::proved::Proved;
-
-/// The certificate of the cluster's authority.
-pub const AUTHORITY_FILE: &str = "authority.pem";
-/// The authority for client certificates only. Without this file the cluster's authority is used.
-pub const CLIENTS_FILE: &str = "clients.pem";
-/// A process' certificate.
-pub const CERTIFICATE_FILE: &str = "certificate.pem";
-/// Its private key.
-pub const KEY_FILE: &str = "key.pem";
-
-/// Why credentials can't be used.
-#[derive(Debug, thiserror::Error)]
-pub enum CredentialsError {
-    /// A file is not there, or holds something else.
-    #[error("{path}: {what}")]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong.
-        what: String,
-    },
-    /// Encryption was asked for without a key file or certificate.
-    #[error("there is no key file and no certificate to encrypt with")]
-    None,
-    /// `--insecure` was combined with credentials or encryption.
-    #[error(
-        "--insecure lets everybody in: it cannot be combined with a key file, a certificate or --encrypt"
-    )]
-    Insecure,
-    /// TLS cannot use this certificate, key and authority.
-    #[error("the certificate, its key and the authority do not fit together: {0}")]
-    Unfit(String),
-}
 
 /// A certificate with its key, and the trusted authorities.
 #[derive(Clone, Debug)]
@@ -277,8 +247,4 @@ pub(crate) fn shared_key(path: &Path) -> Result<SharedKey, CredentialsError> {
     let least = SharedKey::MIN_FILE_BYTES;
     SharedKey::from_file_contents(&contents)
         .ok_or_else(|| in_file(path)(format!("a key has at least {least} bytes")))
-}
-
-pub(super) fn in_file<T: ToString>(path: &Path) -> impl Fn(T) -> CredentialsError {
-    |what| CredentialsError::File { path: path.to_owned(), what: what.to_string() }
 }

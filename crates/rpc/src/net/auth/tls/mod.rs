@@ -5,6 +5,7 @@ mod configs;
 mod credentials;
 mod expiry;
 mod explain;
+mod files;
 pub mod issue;
 mod names;
 mod verifier;
@@ -15,12 +16,11 @@ use std::io;
 use rustls::Error;
 
 pub(crate) use self::channel::Channel;
+pub use self::credentials::Credentials;
 pub(crate) use self::credentials::shared_key;
-pub use self::credentials::{
-    AUTHORITY_FILE, CERTIFICATE_FILE, CLIENTS_FILE, Credentials, CredentialsError, KEY_FILE,
-};
 pub use self::expiry::CertificateExpiry;
 pub(crate) use self::explain::explain;
+pub use self::files::{AUTHORITY_FILE, CERTIFICATE_FILE, CLIENTS_FILE, CredentialsError, KEY_FILE};
 pub use self::names::{RESERVED_DOMAIN, names, proved_by};
 use crate::net::transport::socket::{Socket, Transferred};
 use crate::protocol::proved::Proved;

@@ -1,0 +1,194 @@
+//! A store of frames on the heap, which can simulate kills, power failures and damage.
+
+use std::io;
+
+use crate::layout::{Geometry, SUPERBLOCK_AREA};
+use crate::simulated_disk::{SimulatedDisk, range_of};
+use crate::store::{Area, FrameStore};
+
+/// Frames on the heap, for the simulator and for tests. To simulate a kill, keep the store and open
+/// it again.
+#[derive(Clone, Debug)]
+pub struct MemoryStore {
+    geometry: Geometry,
+    superblock: Vec<u8>,
+    /// A frame's bytes exist once it was reserved.
+    frames: Vec<Vec<u8>>,
+    /// What an untouched frame reads as.
+    zeros: Vec<u8>,
+    /// Bytes that may still be stored before the kill; `None` for no kill to come.
+    left: Option<usize>,
+    /// Frames that may still be reserved; `None` for no limit.
+    room: Option<u32>,
+    disk: Option<SimulatedDisk>,
+}
+
+impl MemoryStore {
+    /// All zeros, as a new file is.
+    #[must_use]
+    pub fn new(geometry: Geometry) -> Self {
+        Self {
+            geometry,
+            superblock: vec![0; SUPERBLOCK_AREA],
+            frames: vec![Vec::new(); geometry.frames() as usize],
+            zeros: vec![0; geometry.frame_len()],
+            left: None,
+            room: None,
+            disk: None,
+        }
+    }
+
+    /// Puts the store on a disk, which has all that was stored so far.
+    pub fn put_on_disk(&mut self) {
+        self.disk = Some(SimulatedDisk::default());
+    }
+
+    /// A sync of the whole store begins. Returns the number of bytes that it writes.
+    pub fn begin_sync(&mut self) -> usize {
+        let Some(mut disk) = self.disk.take() else {
+            return 0;
+        };
+        let bytes = disk.begin_sync(|area| self.bytes(area));
+        self.disk = Some(disk);
+        bytes
+    }
+
+    /// What was stored before the last [`Self::begin_sync`] is on the disk.
+    pub fn finish_sync(&mut self) {
+        if let Some(disk) = &mut self.disk {
+            disk.finish_sync();
+        }
+    }
+
+    /// The power fails. `is_written` says of each unsynced sector whether it reached the disk.
+    pub fn lose_power(&mut self, is_written: impl FnMut() -> bool) {
+        let back = self.disk.as_mut().map(|disk| disk.lose_power(is_written));
+        for ((area, sector), bytes) in back.into_iter().flatten() {
+            self.area_mut(area)[range_of(sector)].copy_from_slice(&bytes);
+        }
+    }
+
+    /// The bytes `offset..offset + len` of an area, to be written.
+    fn writing(&mut self, area: Area, offset: usize, len: usize) -> &mut [u8] {
+        if let Some(mut disk) = self.disk.take() {
+            disk.writing(area, offset..offset + len, self.bytes(area));
+            self.disk = Some(disk);
+        }
+        &mut self.area_mut(area)[offset..offset + len]
+    }
+
+    /// Kills the process after `bytes` more bytes are stored: what it stores later is lost. A
+    /// number stored whole (`store_release`) is there whole or not at all.
+    pub fn kill_after(&mut self, bytes: usize) {
+        self.left = Some(bytes);
+    }
+
+    /// Another process has opened the store: bytes are stored again.
+    pub fn revive(&mut self) {
+        self.left = None;
+    }
+
+    /// The system has room for `frames` more frames.
+    pub fn limit_room(&mut self, frames: u32) {
+        self.room = Some(frames);
+    }
+
+    /// One area becomes what it was in `older`: pages come back old after a machine's reboot.
+    pub fn bring_back(&mut self, older: &Self, area: Area) {
+        match area {
+            Area::Superblock => self.superblock.clone_from(&older.superblock),
+            Area::Frame(index) => {
+                self.frames[index as usize].clone_from(&older.frames[index as usize]);
+            }
+        }
+    }
+
+    /// Flips one bit of an area that was stored to.
+    pub fn flip(&mut self, area: Area, offset: usize, bit: u8) {
+        self.area_mut(area)[offset] ^= 1 << (bit % 8);
+    }
+
+    fn area_mut(&mut self, area: Area) -> &mut [u8] {
+        match area {
+            Area::Superblock => &mut self.superblock,
+            Area::Frame(index) => {
+                let frame = &mut self.frames[index as usize];
+                if frame.is_empty() {
+                    frame.resize(self.geometry.frame_len(), 0);
+                }
+                frame
+            }
+        }
+    }
+
+    /// How many of `wanted` bytes are stored before the kill.
+    fn spend(&mut self, wanted: usize, whole: bool) -> usize {
+        let Some(left) = &mut self.left else {
+            return wanted;
+        };
+        let granted = match wanted.min(*left) {
+            part if whole && part < wanted => 0,
+            part => part,
+        };
+        // Once something is lost, so is everything after it.
+        *left = if granted < wanted { 0 } else { *left - wanted };
+        granted
+    }
+}
+
+impl FrameStore for MemoryStore {
+    fn geometry(&self) -> Geometry {
+        self.geometry
+    }
+
+    fn bytes(&self, area: Area) -> &[u8] {
+        match area {
+            Area::Superblock => &self.superblock,
+            Area::Frame(index) => match self.frames[index as usize].as_slice() {
+                [] => &self.zeros,
+                frame => frame,
+            },
+        }
+    }
+
+    fn write(&mut self, area: Area, offset: usize, bytes: &[u8]) {
+        let granted = self.spend(bytes.len(), false);
+        let target = self.writing(area, offset, bytes.len());
+        target[..granted].copy_from_slice(&bytes[..granted]);
+    }
+
+    fn store_release(&mut self, area: Area, offset: usize, value: u64) {
+        assert!(offset.is_multiple_of(8), "number at odd offset {offset}");
+        if self.spend(8, true) == 8 {
+            self.writing(area, offset, 8).copy_from_slice(&value.to_le_bytes());
+        }
+    }
+
+    fn reserve(&mut self, area: Area) -> io::Result<()> {
+        if let (Area::Frame(index), Some(room)) = (area, &mut self.room)
+            && self.frames[index as usize].is_empty()
+        {
+            *room =
+                room.checked_sub(1).ok_or_else(|| io::Error::from(io::ErrorKind::StorageFull))?;
+        }
+        self.area_mut(area);
+        Ok(())
+    }
+
+    fn most_frames(&self) -> usize {
+        let all = self.frames.len();
+        let have = self.frames.iter().filter(|frame| !frame.is_empty());
+        self.room.map_or(all, |room| all.min(have.count() + room as usize))
+    }
+
+    fn sync(&mut self, area: Area) -> io::Result<()> {
+        if let Some(disk) = &mut self.disk {
+            disk.sync_area(area);
+        }
+        Ok(())
+    }
+
+    fn is_on_disk(&self) -> bool {
+        self.disk.is_some()
+    }
+}
