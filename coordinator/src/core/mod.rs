@@ -28,6 +28,7 @@ mod orders;
 mod reconcile;
 mod recovery;
 mod replies;
+mod request_checks;
 mod requests;
 mod tablet_batch;
 mod upgrade;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use paxos::{Group, Setup};
 use ramkeep_wire::{Micros, PeerId};
 
 use super::Frontend;
@@ -16,28 +17,33 @@ fn lost_its_directory(id: paxos::PeerId, at: &str) -> String {
     format!("coordinator {id} at {at} has lost its directory")
 }
 
+/// Why a coordinator with an empty directory has no group, and what to do.
+fn why_no_group(setup: &Setup) -> String {
+    let others = setup.peers.iter().filter(|(id, _)| *id != setup.me);
+    let others: Vec<&str> = others.map(|(_, at)| at.as_str()).collect();
+    match (setup.founds, others.is_empty()) {
+        (false, true) => EMPTY_AND_ALONE.to_owned(),
+        (false, false) => format!(
+            "its directory is empty, so the coordinators at {} must add it to their group. \
+             Start them with their old directories. To create a new cluster, start all \
+             coordinators with --new-cluster",
+            others.join(", ")
+        ),
+        (true, _) => format!(
+            "the new cluster waits for the coordinators at {}: start them with \
+             --new-cluster and empty directories",
+            others.join(", ")
+        ),
+    }
+}
+
 impl Frontend {
     /// Why the group has no leader, and what to do. `None` if an election may succeed soon.
     pub(super) fn why_no_leader(&self) -> Option<String> {
         let node = self.core.node();
         let setup = node.setup();
         let Some(group) = node.group() else {
-            let others = setup.peers.iter().filter(|(id, _)| *id != setup.me);
-            let others: Vec<&str> = others.map(|(_, at)| at.as_str()).collect();
-            return Some(match (setup.founds, others.is_empty()) {
-                (false, true) => EMPTY_AND_ALONE.to_owned(),
-                (false, false) => format!(
-                    "its directory is empty, so the coordinators at {} must add it to their group. \
-                     Start them with their old directories. To create a new cluster, start all \
-                     coordinators with --new-cluster",
-                    others.join(", ")
-                ),
-                (true, _) => format!(
-                    "the new cluster waits for the coordinators at {}: start them with \
-                     --new-cluster and empty directories",
-                    others.join(", ")
-                ),
-            });
+            return Some(why_no_group(setup));
         };
         if !node.is_member() {
             return Some("the group has not added this coordinator yet".to_owned());
@@ -50,8 +56,15 @@ impl Frontend {
                  moved it, restart another coordinator with {me}={at} in --peers"
             ));
         }
+        self.why_no_majority(group)
+    }
+
+    /// Which members an election lacks, and what to do. `None` if a majority can vote.
+    fn why_no_majority(&self, group: &Group) -> Option<String> {
+        let node = self.core.node();
+        let me = node.setup().me;
         let mut moved = Vec::new();
-        let away = group.members.iter().filter(|member| member.id != setup.me);
+        let away = group.members.iter().filter(|member| member.id != me);
         let away = away.filter_map(|member| {
             let id = member.id;
             let at = &member.address;
@@ -78,7 +91,6 @@ impl Frontend {
         let away = away.join(", ");
         let missing = format!("an election needs {majority} of the {all} coordinators: {away}.");
         if !moved.is_empty() {
-            let me = setup.me;
             let moved = moved.join(",");
             return Some(format!(
                 "{missing} If you moved that coordinator and nothing runs at its old address, \
