@@ -43,6 +43,34 @@ pub(super) fn authorities(
     Ok(Arc::new(roots))
 }
 
+/// The methods that both verifier traits of rustls require. The check of a handshake's signature
+/// does not depend on the authority, so the verifier in `members` does it for every peer.
+macro_rules! verify_signatures_by_members {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, rustls::Error> {
+            self.members.verify_tls12_signature(message, certificate, signature)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, rustls::Error> {
+            self.members.verify_tls13_signature(message, certificate, signature)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            self.members.supported_verify_schemes()
+        }
+    };
+}
+
 /// Verifies the certificate of a connecting peer.
 #[derive(Debug)]
 pub(super) struct ConnectorVerifier {
@@ -97,29 +125,7 @@ impl ClientCertVerifier for ConnectorVerifier {
         })
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let by = &self.members;
-        by.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let by = &self.members;
-        by.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.members.supported_verify_schemes()
-    }
+    verify_signatures_by_members!();
 }
 
 /// Verifies the certificate of a peer that this process connects to.
@@ -182,27 +188,5 @@ impl ServerCertVerifier for ListenerVerifier {
         verified
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let by = &self.members;
-        by.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let by = &self.members;
-        by.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.members.supported_verify_schemes()
-    }
+    verify_signatures_by_members!();
 }
