@@ -26,7 +26,7 @@ pub struct HeldSegments {
 
 /// Why a master's replicas would not survive a recovery.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unsafe {
+pub enum DurabilityBreach {
     /// The end of the log can't be found.
     #[error("{master:?}'s log can't be recovered without machines {without:?}: {why}")]
     NoLog {
@@ -177,7 +177,7 @@ pub fn check_master(
     owned: &Ownership<'_>,
     down: &BTreeSet<usize>,
     more: usize,
-) -> Result<usize, Unsafe> {
+) -> Result<usize, DurabilityBreach> {
     let candidates: Vec<usize> = held
         .iter()
         .filter(|held| !held.replicas.is_empty() && !down.contains(&held.machine))
@@ -198,7 +198,7 @@ fn check_without(
     record: &MasterRecord,
     owned: &Ownership<'_>,
     without: &[usize],
-) -> Result<(), Unsafe> {
+) -> Result<(), DurabilityBreach> {
     let found: Vec<FoundReplica<'_>> = held
         .iter()
         .filter(|held| !without.contains(&held.machine))
@@ -219,14 +219,15 @@ fn check_without(
         true => EndChoice::Longest,
         false => EndChoice::Shortest,
     };
-    let log = log_end(record, &found, choice).map_err(|why| Unsafe::NoLog {
+    let log = log_end(record, &found, choice).map_err(|why| DurabilityBreach::NoLog {
         master: record.master,
         without: without.to_vec(),
         why,
     })?;
     let counts = |place: &TableKey, at| owned(place).is_some_and(|takeover| at >= takeover);
     let replayed = durable::replay(&log.segments, &counts);
-    let loses = |loss| Unsafe::Loses { master: record.master, without: without.to_vec(), loss };
+    let loses =
+        |loss| DurabilityBreach::Loses { master: record.master, without: without.to_vec(), loss };
     if let Some((place, state)) = replayed.reused.first() {
         return Err(loses(Discrepancy::VersionReused { place: place.clone(), state: *state }));
     }

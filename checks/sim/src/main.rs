@@ -12,7 +12,7 @@ use clap::Parser;
 use planted::Mutant;
 use sim::check::redis::RedisCounts;
 use sim::crash_points::CrashPoint;
-use sim::faults::{Dying, Fault};
+use sim::faults::{Fault, VictimRole};
 use sim::run::{Options, PowerCounts, RunReport, run};
 use sim::scenarios::{self, Scenario};
 use sim::trace::Lines;
@@ -228,13 +228,13 @@ struct Totals {
     snapshots: (usize, usize),
     moves: (usize, usize),
     joins: usize,
-    /// See [`RunReport::tries`].
+    /// The tries of transactions with changes: committed, aborted, and with an unknown outcome.
     tries: [u64; 3],
     redis: RedisCounts,
     power: PowerCounts,
     faults: BTreeMap<Fault, u32>,
     virtual_seconds: f64,
-    struck: BTreeMap<(CrashPoint, Dying), u32>,
+    struck: BTreeMap<(CrashPoint, VictimRole), u32>,
     reached: BTreeMap<CrashPoint, u32>,
     /// Seeds in which a segment was cleaned.
     cleaned: u64,
@@ -343,7 +343,7 @@ impl Totals {
             );
         }
         for point in CrashPoint::ALL {
-            let struck = Dying::ALL.map(|role| self.struck.get(&(*point, role)).unwrap_or(&0));
+            let struck = VictimRole::ALL.map(|role| self.struck.get(&(*point, role)).unwrap_or(&0));
             let [leader, master, backup] = struck;
             println!(
                 "{}: {} times; the leader died {leader} times then, a master {master}, \

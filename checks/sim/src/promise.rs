@@ -19,7 +19,7 @@ use crate::world::World;
 
 /// The copies that a master's log may lack.
 #[derive(Clone, Debug, Default)]
-pub struct Lost {
+pub struct LostCopies {
     /// Machines whose replicas are unavailable until they restart.
     pub down: BTreeSet<usize>,
     /// Permanent losses that are not repaired yet.
@@ -29,7 +29,7 @@ pub struct Lost {
     pub shortfall: usize,
 }
 
-impl Lost {
+impl LostCopies {
     /// Copies that may be lacking.
     #[must_use]
     pub fn copies(&self) -> usize {
@@ -54,7 +54,12 @@ pub fn machine_of(world: &World, state: &State, server: ServerId) -> Option<usiz
 /// Counts the copies that `master` may lack. `losses` holds the indexes in `world.losses` that it
 /// has not repaired.
 #[must_use]
-pub fn lost(world: &World, state: &State, master: ServerId, losses: &BTreeSet<usize>) -> Lost {
+pub fn lost(
+    world: &World,
+    state: &State,
+    master: ServerId,
+    losses: &BTreeSet<usize>,
+) -> LostCopies {
     let own = machine_of(world, state, master);
     let elsewhere = |machine: &usize| Some(*machine) != own;
     let wiped = losses.iter().map(|number| world.losses[*number].machine);
@@ -64,7 +69,7 @@ pub fn lost(world: &World, state: &State, master: ServerId, losses: &BTreeSet<us
         world.damaged.contains(machine) || last.is_some_and(|number| losses.contains(&number))
     };
     let down = inspect::down(world).into_iter();
-    Lost {
+    LostCopies {
         down: down
             .filter(|machine| world.has_frames(*machine))
             .filter(|machine| elsewhere(machine) && !is_counted(machine))

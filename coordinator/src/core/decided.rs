@@ -5,7 +5,7 @@ use paxos::{Action, Entry, PeerId as GroupPeer, Record, Slot, Snapshot};
 use ramkeep_wire::coordinator::{AcceptedLoss, Answer, Refused};
 use ramkeep_wire::{Ballot, ProtocolVersion};
 
-use super::waiting::Wanted;
+use super::waiting::WaitCondition;
 use super::{Coordinator, CoreOutput, DiskJob, LeaderState, Origin, Replacing};
 use crate::command::{Applied, Command, CommandOutcome, Principal};
 use crate::consensus::{self, Unreadable, peer, time};
@@ -236,20 +236,20 @@ impl Coordinator {
             (Ok(Applied::Server(server)), _) => self.answer_enlisted(token, server),
             (Ok(Applied::Client(client)), _) => self.answer_lease(token, client),
             (Ok(Applied::Move(id)), _) => self.reply_decided(token, Answer::MoveBegun(id)),
-            (Ok(Applied::Table(table)), _) => self.wait(token, Wanted::Gone(table)),
+            (Ok(Applied::Table(table)), _) => self.wait(token, WaitCondition::Gone(table)),
             (Ok(Applied::Done), Command::AcceptLoss(AcceptedLoss { master, loss })) => {
                 tracing::warn!(%master, ?loss, "an operator has given up a part of a log");
                 self.reply_decided(token, Answer::Noted);
             }
             (Ok(Applied::Done), Command::ChangeAccess { change, .. }) => {
                 let scope = Some(change.scope.clone());
-                self.wait(token, Wanted::Known(self.state.list_version(), scope));
+                self.wait(token, WaitCondition::Known(self.state.list_version(), scope));
             }
             (
                 Ok(Applied::Done),
                 Command::Block { .. } | Command::SetQuota { .. } | Command::SetIndex { .. },
             ) => {
-                self.wait(token, Wanted::Known(self.state.list_version(), None));
+                self.wait(token, WaitCondition::Known(self.state.list_version(), None));
             }
             (Ok(Applied::Done), Command::RecordEpoch { .. }) => {
                 self.reply_decided(token, Answer::EpochRecorded);
@@ -260,10 +260,10 @@ impl Coordinator {
 
     fn create_decided(&mut self, token: u64, name: String, by: Principal, outcome: CommandOutcome) {
         match outcome {
-            Ok(Applied::Table(table)) => self.wait(token, Wanted::Served(table)),
+            Ok(Applied::Table(table)) => self.wait(token, WaitCondition::Served(table)),
             Ok(_) => self.reply_decided(token, Answer::Noted),
             Err(_) if self.state.tables().is_dropping(&name) => {
-                self.wait(token, Wanted::Room(name, by));
+                self.wait(token, WaitCondition::Room(name, by));
             }
             Err(why) => self.reply_decided(token, Answer::Refused(why)),
         }

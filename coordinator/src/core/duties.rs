@@ -61,7 +61,7 @@ impl Duty {
 
 /// When an order is given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum When {
+enum OrderTiming {
     At(Micros),
     /// As soon as there is room for it on its way to the server.
     Room,
@@ -69,7 +69,7 @@ enum When {
 
 #[derive(Clone, Copy, Debug)]
 struct RetrySchedule {
-    when: When,
+    when: OrderTiming,
     tries: u32,
     /// When the last order was given, unless it was answered.
     sent: Option<Micros>,
@@ -79,13 +79,13 @@ struct RetrySchedule {
 
 impl RetrySchedule {
     fn new(first: Micros, list: ListVersion) -> Self {
-        Self { when: When::At(first), tries: 0, sent: None, list }
+        Self { when: OrderTiming::At(first), tries: 0, sent: None, list }
     }
 
     /// Moves the next order forward, but keeps `spacing` after an unanswered order.
     fn hasten(&mut self, now: Micros, spacing: Duration) {
         let spaced = self.sent.map_or(now, |sent| (sent + spacing).max(now));
-        if let When::At(at) = &mut self.when {
+        if let OrderTiming::At(at) = &mut self.when {
             *at = spaced.min(*at);
         }
         self.tries = 0;
@@ -212,7 +212,8 @@ impl Duties {
 
     /// Delays a duty until at least `until`.
     pub(super) fn put_off(&mut self, server: ServerId, duty: Duty, until: Micros) {
-        if let Some(RetrySchedule { when: When::At(at), .. }) = self.paces.get_mut(&(server, duty))
+        if let Some(RetrySchedule { when: OrderTiming::At(at), .. }) =
+            self.paces.get_mut(&(server, duty))
         {
             *at = until.max(*at);
         }
@@ -221,7 +222,7 @@ impl Duties {
     /// There was no room for the order that was given last.
     pub(super) fn no_room(&mut self, server: ServerId, duty: Duty) {
         if let Some(pace) = self.paces.get_mut(&(server, duty)) {
-            pace.when = When::Room;
+            pace.when = OrderTiming::Room;
             pace.sent = None;
             pace.tries = pace.tries.saturating_sub(1);
         }
@@ -231,13 +232,13 @@ impl Duties {
     pub(super) fn room(&mut self, now: Micros, server: ServerId) -> bool {
         let own = self.paces.range_mut((server, Duty::Take)..);
         let own = own.take_while(|((of, _), _)| *of == server);
-        let waiting = own.filter(|(_, pace)| pace.when == When::Room);
-        waiting.map(|(_, pace)| pace.when = When::At(now)).count() > 0
+        let waiting = own.filter(|(_, pace)| pace.when == OrderTiming::Room);
+        waiting.map(|(_, pace)| pace.when = OrderTiming::At(now)).count() > 0
     }
 
     /// The duties that are due now; their next repetition is set.
     pub(super) fn take_due(&mut self, now: Micros) -> Vec<(ServerId, Duty)> {
-        let is_due = |when| matches!(when, When::At(at) if at <= now);
+        let is_due = |when| matches!(when, OrderTiming::At(at) if at <= now);
         let due = self.paces.iter_mut().filter(|(_, pace)| is_due(pace.when));
         due.map(|(key, pace)| {
             let wait = match key.1 {
@@ -245,7 +246,7 @@ impl Duties {
                 Duty::Recover(_) => RECOVER_POLL,
                 _ => (RETRY_FIRST * (1 << pace.tries.min(8))).min(RETRY_MOST),
             };
-            pace.when = When::At(now + wait);
+            pace.when = OrderTiming::At(now + wait);
             pace.tries += 1;
             pace.sent = Some(now);
             *key
@@ -256,8 +257,8 @@ impl Duties {
     /// When the next duty is due.
     pub(super) fn due(&self) -> Option<Micros> {
         let due = self.paces.values().filter_map(|pace| match pace.when {
-            When::At(at) => Some(at),
-            When::Room => None,
+            OrderTiming::At(at) => Some(at),
+            OrderTiming::Room => None,
         });
         due.min()
     }

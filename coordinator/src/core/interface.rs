@@ -89,7 +89,7 @@ pub enum CoreOutput {
         token: u64,
         /// The version that the asker has.
         known: MapVersion,
-        /// As above.
+        /// The answer's deadline, with the same meaning as in `Reply`.
         until: Option<Micros>,
     },
     /// Send an order, which may be lost. Pass its reply to [`Coordinator::handle_order_reply`]. If

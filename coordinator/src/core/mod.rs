@@ -60,7 +60,7 @@ use list_history::ListHistory;
 use moves::MoveWork;
 use recovery::Recoveries;
 use upgrade::ShownVersion;
-use waiting::{Waiting, Wanted};
+use waiting::{WaitCondition, Waiting};
 
 pub use interface::{Config, CoreOutput, DiskJob, RecoverError, default_settings};
 
@@ -360,7 +360,7 @@ impl Coordinator {
         }
     }
 
-    fn wait(&mut self, token: u64, wanted: Wanted) {
+    fn wait(&mut self, token: u64, wanted: WaitCondition) {
         if !self.leads() {
             return self.redirect(token);
         }

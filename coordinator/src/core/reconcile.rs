@@ -8,7 +8,7 @@ use ramkeep_wire::{ListVersion, LogPosition, Micros, ServerId, TableId};
 
 use super::detector::{DetectorVerdict, Liveness};
 use super::duties::{self, Duty};
-use super::waiting::Settled;
+use super::waiting::WaitOutcome;
 use super::{Coordinator, CoreOutput, Origin};
 use crate::command::Command;
 use crate::limits::{EXPIRED_AT_ONCE, LEASE_CHECK, PAUSE_SEEN};
@@ -139,8 +139,8 @@ impl Coordinator {
         let known = self.known_to_all();
         for settled in self.waiting.settle(self.now, &self.state, known) {
             match settled {
-                Settled::Answer(token, answer) => self.reply(token, *answer),
-                Settled::Create(token, name, by) => self.create_table(token, name, by),
+                WaitOutcome::Answer(token, answer) => self.reply(token, *answer),
+                WaitOutcome::Create(token, name, by) => self.create_table(token, name, by),
             }
         }
     }

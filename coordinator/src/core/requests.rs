@@ -13,7 +13,7 @@ use ramkeep_wire::{
 };
 
 use super::request_checks::fits;
-use super::waiting::Wanted;
+use super::waiting::WaitCondition;
 use super::{Coordinator, Origin, Replacing};
 use crate::command::{Command, Principal};
 use crate::limits::CLIENT_LEASE;
@@ -190,9 +190,9 @@ impl Coordinator {
                 let Principal { user, once } = by;
                 self.propose_request(token, user, Request::CreateTable { name, once });
             }
-            Some((true, _)) => self.wait(token, Wanted::Room(name, by)),
+            Some((true, _)) => self.wait(token, WaitCondition::Room(name, by)),
             // If the table is served already, the request is answered before this input ends.
-            Some((false, table)) => self.wait(token, Wanted::Served(table)),
+            Some((false, table)) => self.wait(token, WaitCondition::Served(table)),
         }
     }
 

@@ -10,7 +10,7 @@ use crate::state::State;
 
 /// What a request waits for.
 #[derive(Clone, Debug)]
-pub(super) enum Wanted {
+pub(super) enum WaitCondition {
     /// The end of a drop, so that a new table can take the name.
     Room(String, Principal),
     /// A table to be served.
@@ -23,7 +23,7 @@ pub(super) enum Wanted {
 
 /// What became of a waiting request.
 #[derive(Debug)]
-pub(super) enum Settled {
+pub(super) enum WaitOutcome {
     /// Answer the request.
     Answer(u64, Box<Answer>),
     /// Try again to make the table.
@@ -33,7 +33,7 @@ pub(super) enum Settled {
 #[derive(Debug)]
 struct Waiter {
     token: u64,
-    wanted: Wanted,
+    wanted: WaitCondition,
     until: Micros,
 }
 
@@ -44,7 +44,12 @@ pub(super) struct Waiting {
 }
 
 impl Waiting {
-    pub(super) fn add(&mut self, now: Micros, token: u64, wanted: Wanted) -> Result<(), Refused> {
+    pub(super) fn add(
+        &mut self,
+        now: Micros,
+        token: u64,
+        wanted: WaitCondition,
+    ) -> Result<(), Refused> {
         if self.all.len() >= MAX_WAITING {
             return Err(Refused::Limit(format!("{MAX_WAITING} requests waiting")));
         }
@@ -58,13 +63,13 @@ impl Waiting {
         now: Micros,
         state: &State,
         known: ListVersion,
-    ) -> Vec<Settled> {
+    ) -> Vec<WaitOutcome> {
         let mut settled = Vec::new();
         self.all.retain(|waiter| {
             let found = settle(waiter, state, known).or_else(|| {
                 let why = "the time that owners have to confirm; ask again".into();
                 let late = Answer::Refused(Refused::Limit(why));
-                (now >= waiter.until).then_some(Settled::Answer(waiter.token, Box::new(late)))
+                (now >= waiter.until).then_some(WaitOutcome::Answer(waiter.token, Box::new(late)))
             });
             let stays = found.is_none();
             settled.extend(found);
@@ -85,12 +90,14 @@ impl Waiting {
     }
 }
 
-fn settle(waiter: &Waiter, state: &State, known: ListVersion) -> Option<Settled> {
+fn settle(waiter: &Waiter, state: &State, known: ListVersion) -> Option<WaitOutcome> {
     let token = waiter.token;
     let answer = match &waiter.wanted {
-        Wanted::Room(name, _) if state.tables().is_dropping(name) => return None,
-        Wanted::Room(name, by) => return Some(Settled::Create(token, name.clone(), by.clone())),
-        Wanted::Served(table) => match state.table(*table) {
+        WaitCondition::Room(name, _) if state.tables().is_dropping(name) => return None,
+        WaitCondition::Room(name, by) => {
+            return Some(WaitOutcome::Create(token, name.clone(), by.clone()));
+        }
+        WaitCondition::Served(table) => match state.table(*table) {
             // A table with a crashed owner is answered as it stands: there is nothing to wait for.
             Some(record) if record.is_normal() || record.is_down() => {
                 Answer::Table(record.table.clone())
@@ -98,11 +105,11 @@ fn settle(waiter: &Waiter, state: &State, known: ListVersion) -> Option<Settled>
             Some(record) if record.dropping.is_none() => return None,
             _ => Answer::Refused(Refused::NoSuchTable),
         },
-        Wanted::Gone(table) if state.table(*table).is_some() => return None,
-        Wanted::Gone(_) => Answer::Dropped,
-        Wanted::Known(version, _) if known < *version => return None,
-        Wanted::Known(_, Some(scope)) => Answer::Rights(state.access().on(scope)),
-        Wanted::Known(_, None) => Answer::Noted,
+        WaitCondition::Gone(table) if state.table(*table).is_some() => return None,
+        WaitCondition::Gone(_) => Answer::Dropped,
+        WaitCondition::Known(version, _) if known < *version => return None,
+        WaitCondition::Known(_, Some(scope)) => Answer::Rights(state.access().on(scope)),
+        WaitCondition::Known(_, None) => Answer::Noted,
     };
-    Some(Settled::Answer(token, Box::new(answer)))
+    Some(WaitOutcome::Answer(token, Box::new(answer)))
 }

@@ -83,7 +83,7 @@ impl<O: PartialEq> Asking<O> {
         self.pump(now);
     }
 
-    /// See [`Conversation::pop_forgotten`].
+    /// The next lease that the leader rejected as unknown.
     pub fn pop_forgotten(&mut self) -> Option<ramkeep_wire::ClientLease> {
         self.conversation.pop_forgotten()
     }

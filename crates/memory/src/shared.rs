@@ -316,7 +316,7 @@ impl Region {
         }
     }
 
-    /// As [`SharedFile::is_on_disk`].
+    /// Whether the file is on a disk, and not in tmpfs or ramfs.
     #[must_use]
     pub fn is_on_disk(&self) -> bool {
         self.file.is_on_disk

@@ -87,15 +87,15 @@ const _: () = assert!(MAX_IN_FLIGHT as u64 * 4 <= MAX_AHEAD);
 /// paging, trimming and catch-up. Members may use different sizes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Sizes {
-    /// See [`PAGE_BYTES`].
+    /// The bytes of entries in one message ([`PAGE_BYTES`]).
     pub page_bytes: usize,
-    /// See [`KEPT_BYTES`].
+    /// The bytes of decided entries that are kept below the last snapshot ([`KEPT_BYTES`]).
     pub kept_bytes: usize,
-    /// See [`MAX_AHEAD`].
+    /// How many slots above the decided ones an acceptor takes ([`MAX_AHEAD`]).
     pub ahead: u64,
-    /// See [`CAUGHT_UP`].
+    /// How many slots a learner may lag and still join the group ([`CAUGHT_UP`]).
     pub caught_up: u64,
-    /// See [`CATCH_UP_FIRST`].
+    /// How many slots a candidate may lag without catching up first ([`CATCH_UP_FIRST`]).
     pub catch_up_first: u64,
 }
 

@@ -57,7 +57,7 @@ pub struct Replicate<'a> {
     pub length: u32,
     /// What the segment is for.
     pub kind: SegmentKind,
-    /// See [`flags`].
+    /// A set of the bits in [`flags`].
     pub flags: u8,
     /// Proof of the first `length` bytes; [`Certificate::NONE`] unless complete.
     pub certificate: Certificate,
@@ -197,7 +197,8 @@ pub struct ReplicateAck {
     /// The outcome.
     pub status: ReplicateStatus,
     /// COMPLETE of [`flags`]: the certificate on record covers `length` bytes at `epoch`. CLOSED:
-    /// the replica is closed. FEW_FRAMES, UNSYNCED, ON_DISK: see there. The other bits are a
+    /// the replica is closed. FEW_FRAMES: the backup is short of frames. UNSYNCED: this state is
+    /// not on its disk yet. ON_DISK: this describes the replica on the disk. The other bits are a
     /// [`DiskState`](crate::disk::DiskState).
     pub flags: u8,
     /// Lease granted to the master from when the backup received the message; 0 for none.

@@ -141,9 +141,9 @@ pub enum Change {
 pub struct Intent<'a> {
     /// The change.
     pub change: Change,
-    /// See [`Participant::index`].
+    /// The key's place in the transaction. 0 is the primary.
     pub index: u16,
-    /// See [`Participant::peers`].
+    /// The encoded participants that this key knows, which [`Participant::peers`] reads.
     pub peers: &'a [u8],
     /// The new value.
     pub value: &'a [u8],

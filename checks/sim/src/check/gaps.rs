@@ -32,7 +32,7 @@ struct NamedState {
 
 /// An open operation.
 #[derive(Debug)]
-struct Open {
+struct OpenOperation {
     index: usize,
     invoked: u64,
     /// The amount of an increment; `None` for a remove.
@@ -44,7 +44,7 @@ struct Open {
 pub(super) struct Gaps {
     named: Vec<NamedState>,
     /// In order of invocation. Empty if sums cannot describe their effect.
-    open: Vec<Open>,
+    open: Vec<OpenOperation>,
     /// As [`NamedState::told`], after the last state.
     told_last: bool,
 }
@@ -208,7 +208,7 @@ fn is_change(known: &SearchOp<'_>) -> bool {
 }
 
 /// The open operations, if each is an increment or a remove without a version condition.
-fn open(operations: &[SearchOp<'_>]) -> Option<Vec<Open>> {
+fn open(operations: &[SearchOp<'_>]) -> Option<Vec<OpenOperation>> {
     let open = operations.iter().enumerate();
     let open = open.filter(|(_, known)| known.operation.is_open());
     let told = open.map(|(index, known)| {
@@ -218,7 +218,7 @@ fn open(operations: &[SearchOp<'_>]) -> Option<Vec<Open>> {
             _ => return None,
         };
         let invoked = known.operation.invoked;
-        Some(Open { index, invoked, by })
+        Some(OpenOperation { index, invoked, by })
     });
     told.collect()
 }

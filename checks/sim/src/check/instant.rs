@@ -24,6 +24,7 @@ const OPERATOR: u32 = u32::MAX;
 /// The moment at which a driver took all masters to be paused.
 #[derive(Clone, Debug)]
 pub struct CutInstant {
+    /// The two stamps in the history between which the snapshot counts as read.
     invoked: u64,
     returned: u64,
     /// The stamp in the history of the fronts.

@@ -55,11 +55,11 @@ pub(crate) struct Rig {
     /// The clock and the chance of each process.
     bodies: BTreeMap<ProcessId, (Clock, Rng)>,
     listeners: BTreeMap<String, ProcessId>,
-    others: Others,
+    others: UnusedContext,
 }
 
 /// The parts of a context that test processes do not use.
-struct Others {
+struct UnusedContext {
     history: History,
     group: GroupWatch,
     trace: Trace,
@@ -77,7 +77,7 @@ impl Rig {
             rng,
             bodies: BTreeMap::new(),
             listeners: BTreeMap::new(),
-            others: Others {
+            others: UnusedContext {
                 history: History::default(),
                 group: GroupWatch::default(),
                 trace: Trace::new(Lines::No),

@@ -114,7 +114,7 @@ pub(super) const OF_COORDINATORS: &[Fault] = &[
 
 /// The role of the process that is killed at a crash point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Dying {
+pub enum VictimRole {
     /// The coordinator that leads.
     Leader,
     /// The master that replays or cleans, or one of a move.
@@ -123,7 +123,7 @@ pub enum Dying {
     Backup,
 }
 
-impl Dying {
+impl VictimRole {
     /// All of them.
     pub const ALL: [Self; 3] = [Self::Leader, Self::Master, Self::Backup];
 }

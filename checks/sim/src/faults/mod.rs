@@ -25,7 +25,7 @@ pub(crate) use rare::RareFaults;
 pub(crate) use upgrade::Upgrade;
 
 pub use frames::{flip, spoil};
-pub use kinds::{Dying, Fault};
+pub use kinds::{Fault, VictimRole};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -74,7 +74,7 @@ pub struct Faults {
     /// The crash point at which processes are killed.
     at: Option<CrashPoint>,
     /// Kills by crash point and role.
-    pub struck: BTreeMap<(CrashPoint, Dying), u32>,
+    pub struck: BTreeMap<(CrashPoint, VictimRole), u32>,
     /// Injected faults by kind.
     pub done: BTreeMap<Fault, u32>,
 }

@@ -2,7 +2,7 @@
 
 use ramkeep_wire::ServerId;
 
-use super::{Dying, Faults, process};
+use super::{Faults, VictimRole, process};
 use crate::crash_points::{CrashPoint, Reached};
 use crate::inspect::{is_backup_only, is_master};
 use crate::world::{Death, World};
@@ -30,13 +30,13 @@ impl Faults {
         if self.at != Some(reached.point) || so_far >= MOST || !self.rng.percent(60) {
             return;
         }
-        let first = self.rng.index(Dying::ALL.len());
-        let roles = Dying::ALL.iter().cycle().skip(first);
-        for role in roles.take(Dying::ALL.len()) {
+        let first = self.rng.index(VictimRole::ALL.len());
+        let roles = VictimRole::ALL.iter().cycle().skip(first);
+        for role in roles.take(VictimRole::ALL.len()) {
             let died = match role {
-                Dying::Leader => self.kill_leader(world),
-                Dying::Master => self.the_master_dies(world, reached.machine),
-                Dying::Backup => self.a_backup_dies(world, reached.machine),
+                VictimRole::Leader => self.kill_leader(world),
+                VictimRole::Master => self.the_master_dies(world, reached.machine),
+                VictimRole::Backup => self.a_backup_dies(world, reached.machine),
             };
             if died.is_some() {
                 world.say(format_args!("-- the {role:?} died when {:?}", reached.point));

@@ -14,7 +14,7 @@ use crate::network::NetEvent;
 
 type Sessions = [ClientSession<OutboundId>];
 
-/// See the module. Each method gets the same sessions.
+/// The connections of a process's client sessions. Each method gets the same sessions.
 #[derive(Debug)]
 pub(super) struct SessionLinks {
     /// For each outbound connection: its session, target and connection number.

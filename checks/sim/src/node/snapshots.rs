@@ -24,9 +24,9 @@ pub struct SnapshotOrder {
     pub after: Duration,
     /// How long the store takes for each segment.
     pub store_takes: Duration,
-    /// See [`TakeOptions::write_delay`].
+    /// How long writes may wait for a slow store before the snapshot fails.
     pub write_delay: Duration,
-    /// See [`TakeOptions::buffer`].
+    /// The most bytes of segments that are being fetched or stored.
     pub buffer: usize,
     /// Whether it skips the segments of earlier snapshots.
     pub is_incremental: bool,

@@ -10,7 +10,7 @@ use super::{CrashedMaster, Run};
 use crate::check::log_end::MasterRecord;
 use crate::crash_points::{CrashPoint, Reached};
 use crate::history::TableKey;
-use crate::promise::{self, Lost};
+use crate::promise::{self, LostCopies};
 use crate::{faults, inspect};
 
 impl Run {
@@ -74,7 +74,12 @@ impl Run {
         }
     }
 
-    pub(super) fn check_master(&mut self, coordinator: &State, record: &MasterRecord, lost: &Lost) {
+    pub(super) fn check_master(
+        &mut self,
+        coordinator: &State,
+        record: &MasterRecord,
+        lost: &LostCopies,
+    ) {
         let owned = inspect::tablets(coordinator, record.master);
         if owned.is_empty() {
             return;
@@ -106,7 +111,12 @@ impl Run {
     }
 
     /// The copies that a dead master lacks. Its losses are never repaired.
-    fn lost_of_dead(&self, coordinator: &State, master: ServerId, dead: &CrashedMaster) -> Lost {
+    fn lost_of_dead(
+        &self,
+        coordinator: &State,
+        master: ServerId,
+        dead: &CrashedMaster,
+    ) -> LostCopies {
         let since = dead.since..self.world.losses.len();
         let losses = dead.lost.iter().copied().chain(since).collect();
         promise::lost(&self.world, coordinator, master, &losses)

@@ -20,7 +20,7 @@ const NODE_BYTES: [usize; 3] = [160, 256, 512];
 /// The deadline of the last front.
 const PATIENT: Duration = Duration::from_secs(20);
 
-/// See the module.
+/// The part of a run that starts, disturbs and replaces fronts.
 #[derive(Debug)]
 pub(super) struct RunFronts {
     rng: Rng,

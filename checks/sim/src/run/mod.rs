@@ -31,7 +31,7 @@ use crate::check::check_history;
 use crate::check::log_end::MasterRecord;
 use crate::check::redis::RedisCounts;
 use crate::crash_points::{CrashPoint, Decisions, RecoveryPeaks};
-use crate::faults::{self, Dying, Fault, Faults, Upgrade};
+use crate::faults::{self, Fault, Faults, Upgrade, VictimRole};
 use crate::rng::Rng;
 use crate::schedule::DriverStep;
 use crate::trace::Lines;
@@ -130,7 +130,7 @@ pub struct RunReport {
     /// Operations that clients were refused.
     pub refused: u64,
     /// Kills by crash point and role.
-    pub struck: BTreeMap<(CrashPoint, Dying), u32>,
+    pub struck: BTreeMap<(CrashPoint, VictimRole), u32>,
     /// The peak size of recoveries.
     pub most: RecoveryPeaks,
     /// More was lost than the promise covers.

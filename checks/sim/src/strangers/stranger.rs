@@ -7,7 +7,7 @@ use ramkeep_wire::envelope::{Header, Kind};
 use ramkeep_wire::{Micros, Party};
 
 use super::behaviour::{Behaviour, StrangerConfig, VISITOR};
-use super::visit::{Heard, Visit};
+use super::visit::{Visit, VisitEffect};
 use crate::context::{Context, delivered};
 use crate::network::{ConnectionId, NetEvent};
 
@@ -106,17 +106,17 @@ impl StrangerNode {
         let heard = match event {
             NetEvent::Opened { .. } => visit.enter(context, &self.config),
             NetEvent::Deliver { bytes, .. } => visit.hear(context, &self.config, bytes),
-            NetEvent::Failed { .. } => Heard::NotReached,
-            NetEvent::Broken { .. } | NetEvent::Accepted { .. } => Heard::Closed,
+            NetEvent::Failed { .. } => VisitEffect::NotReached,
+            NetEvent::Broken { .. } | NetEvent::Accepted { .. } => VisitEffect::Closed,
         };
         match heard {
-            Heard::Nothing => {
+            VisitEffect::Nothing => {
                 self.visit = Some(visit);
                 return;
             }
-            Heard::Closed => self.over(context, true),
-            Heard::LetIn | Heard::NotReached => self.over(context, false),
-            Heard::Wrong(what) => {
+            VisitEffect::Closed => self.over(context, true),
+            VisitEffect::LetIn | VisitEffect::NotReached => self.over(context, false),
+            VisitEffect::Wrong(what) => {
                 self.complain(format_args!("at {}: {what}", visit.address));
                 self.over(context, false);
             }

@@ -40,7 +40,7 @@ const WRONG_KINDS: [Kind; 9] = [
 ];
 
 /// The effect of a network event on a visit.
-pub(super) enum Heard {
+pub(super) enum VisitEffect {
     /// It goes on.
     Nothing,
     /// The peer ended the visit, as it should.
@@ -81,16 +81,20 @@ impl Visit {
     }
 
     /// The connection is there.
-    pub(super) fn enter(&mut self, context: &mut Context<'_>, config: &StrangerConfig) -> Heard {
+    pub(super) fn enter(
+        &mut self,
+        context: &mut Context<'_>,
+        config: &StrangerConfig,
+    ) -> VisitEffect {
         let to = match config.behaviour {
             Behaviour::ForAnother(to) => to,
             Behaviour::NoHello => {
                 self.ask(context, Party::NONE, Party::NONE, &HARMLESS, &[]);
-                return Heard::Nothing;
+                return VisitEffect::Nothing;
             }
             Behaviour::Silent => {
                 self.stage = VisitPhase::Said;
-                return Heard::Nothing;
+                return VisitEffect::Nothing;
             }
             _ => Party::NONE,
         };
@@ -100,7 +104,7 @@ impl Visit {
         let handshake = Handshake::connect(&config.identity, proved, to, nonce, &mut out);
         self.stage = VisitPhase::Handshaking(Box::new(handshake));
         context.send(self.connection, &out);
-        Heard::Nothing
+        VisitEffect::Nothing
     }
 
     /// An envelope comes.
@@ -109,22 +113,24 @@ impl Visit {
         context: &mut Context<'_>,
         config: &StrangerConfig,
         bytes: &[u8],
-    ) -> Heard {
+    ) -> VisitEffect {
         match &mut self.stage {
-            VisitPhase::Connecting => Heard::Wrong("spoken to before it said anything".to_owned()),
+            VisitPhase::Connecting => {
+                VisitEffect::Wrong("spoken to before it said anything".to_owned())
+            }
             VisitPhase::Handshaking(handshake) => {
                 let mut out = Vec::new();
                 let outcome = handshake.handle(bytes, &mut out);
                 context.send(self.connection, &out);
                 match outcome {
-                    Ok(None) => Heard::Nothing,
+                    Ok(None) => VisitEffect::Nothing,
                     Ok(Some(opened)) => self.let_in(context, config, opened.local, opened.peer),
                     Err(error) => refused(&error),
                 }
             }
             VisitPhase::Said => match delivered(bytes).header.kind {
-                Kind::Refusal => Heard::Closed,
-                kind => Heard::Wrong(format!("answered with {kind:?}")),
+                Kind::Refusal => VisitEffect::Closed,
+                kind => VisitEffect::Wrong(format!("answered with {kind:?}")),
             },
         }
     }
@@ -135,13 +141,13 @@ impl Visit {
         config: &StrangerConfig,
         local: Party,
         peer: Party,
-    ) -> Heard {
+    ) -> VisitEffect {
         match config.behaviour {
             // A process that does not know its cluster or id yet cannot recognize a stranger.
-            Behaviour::Hello => return Heard::LetIn,
-            Behaviour::ForAnother(to) if peer == to => return Heard::LetIn,
+            Behaviour::Hello => return VisitEffect::LetIn,
+            Behaviour::ForAnother(to) if peer == to => return VisitEffect::LetIn,
             Behaviour::ForAnother(_) => {
-                return Heard::Wrong(format!("let in by {peer:?}, which was not addressed"));
+                return VisitEffect::Wrong(format!("let in by {peer:?}, which was not addressed"));
             }
             Behaviour::AsAnother(other) => self.ask(context, peer, other, &HARMLESS, &[]),
             Behaviour::ToAnother(other) => self.ask(context, other, local, &HARMLESS, &[]),
@@ -149,7 +155,7 @@ impl Visit {
             Behaviour::Garbage => self.ask(context, peer, local, &REQUESTS, &GARBAGE),
             Behaviour::NoHello | Behaviour::Silent => unreachable!("it says no hello"),
         }
-        Heard::Nothing
+        VisitEffect::Nothing
     }
 
     /// Sends one envelope that is to be refused.
@@ -168,17 +174,17 @@ impl Visit {
 }
 
 /// Judges a failed handshake. The peer must be the side that refuses.
-fn refused(error: &HelloError) -> Heard {
+fn refused(error: &HelloError) -> VisitEffect {
     match error {
-        HelloError::Refused(_) => Heard::Closed,
+        HelloError::Refused(_) => VisitEffect::Closed,
         HelloError::Refuse(Refusal::Cluster(_)) => {
-            Heard::Wrong("welcomed as one of another cluster".to_owned())
+            VisitEffect::Wrong("welcomed as one of another cluster".to_owned())
         }
         HelloError::Refuse(Refusal::Party(party)) => {
-            Heard::Wrong(format!("welcomed by {party:?}, which was not addressed"))
+            VisitEffect::Wrong(format!("welcomed by {party:?}, which was not addressed"))
         }
         // The accepting side cannot know yet that the keys differ.
-        HelloError::Refuse(Refusal::Key) => Heard::Closed,
-        error => Heard::Wrong(format!("expected a welcome after the hello: {error}")),
+        HelloError::Refuse(Refusal::Key) => VisitEffect::Closed,
+        error => VisitEffect::Wrong(format!("expected a welcome after the hello: {error}")),
     }
 }

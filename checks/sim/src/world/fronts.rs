@@ -25,7 +25,7 @@ impl World {
         }
     }
 
-    /// As [`FrontNode::add_client`].
+    /// Adds a client to the front on a machine, if its process runs.
     pub fn add_redis_client<F: Future<Output = ()> + 'static>(
         &mut self,
         machine: usize,

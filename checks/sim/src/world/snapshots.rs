@@ -20,7 +20,7 @@ impl World {
         }
     }
 
-    /// As [`SnapshotNode::order`].
+    /// Replaces the snapshots that the operator on a machine has not begun.
     pub fn order_snapshots(&mut self, machine: usize, orders: &[SnapshotOrder]) {
         if let Some(process) = self.machines[machine].process {
             self.with(process, |node, context| {

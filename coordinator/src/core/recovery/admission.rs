@@ -14,7 +14,7 @@ use ramkeep_wire::coordinator::{Heartbeat, Tablet, TabletState};
 use ramkeep_wire::order::Estimate;
 use ramkeep_wire::{ProtocolVersion, ServerId, TableId};
 
-use super::budget::{Allotment, Allotted, Takes};
+use super::budget::{Allotment, PlanNeeds, PlanResources};
 use super::partitions::{self, Share};
 use super::progress::{Obstacle, RecoveryProgress, TryStatus};
 use super::questions::RecoveryRound;
@@ -32,17 +32,17 @@ const MAX_REFUSALS: u32 = 3;
 
 impl RecoveryProgress {
     /// The remaining needs of this recovery's plan.
-    pub(super) fn takes(&self, master: ServerId, view: &RecoveryView<'_>) -> Takes {
+    pub(super) fn takes(&self, master: ServerId, view: &RecoveryView<'_>) -> PlanNeeds {
         let record = view.state.recoveries().by_master(master);
         let Some(record) = record.filter(|_| self.proposed == 0) else {
             // A plan or a reassignment is about to be decided.
             let allotted = self.allotted.clone();
-            return allotted.map_or(Takes::Nothing, Takes::AtMost);
+            return allotted.map_or(PlanNeeds::Nothing, PlanNeeds::AtMost);
         };
         if self.allotted.is_none() && mutants::PLANS_OF_OTHERS_ARE_UNKNOWN.is_planted() {
-            return Takes::Unknown;
+            return PlanNeeds::Unknown;
         }
-        let mut all = Allotted::default();
+        let mut all = PlanResources::default();
         // A share with very many tablets has several partitions, and counts once.
         let shares = self.allotted.as_ref().map(|plan| plan.shares.len());
         let is_split = shares.is_some_and(|shares| shares < record.partitions.len());
@@ -51,15 +51,15 @@ impl RecoveryProgress {
                 continue;
             }
             let Some(share) = self.share(part, record.partitions.len(), view) else {
-                return Takes::Unknown;
+                return PlanNeeds::Unknown;
             };
             all.frames += view.frames_for(share.bytes, 1);
             all.shares.push(share);
         }
         if all.shares.is_empty() {
-            return Takes::Nothing;
+            return PlanNeeds::Nothing;
         }
-        Takes::AtMost(all)
+        PlanNeeds::AtMost(all)
     }
 
     /// Whether a partition is being replayed, as far as is known, or about to be.
@@ -152,7 +152,7 @@ impl RecoveryProgress {
                 return self.wait(view, why);
             }
         }
-        let allotted = Allotted {
+        let allotted = PlanResources {
             shares: Vec::from_iter(masters.iter().map(|share| Allotment {
                 by: share.by,
                 bytes: share.of(bytes, &masters),
@@ -160,7 +160,7 @@ impl RecoveryProgress {
             })),
             frames,
         };
-        budget.add(master, Takes::AtMost(allotted.clone()));
+        budget.add(master, PlanNeeds::AtMost(allotted.clone()));
         self.allotted = Some(allotted);
         let whole = stats.map(|_| Estimate { bytes, objects });
         self.divide_estimate(whole.filter(|_| !is_less), &masters, view);

@@ -19,15 +19,15 @@ pub(super) struct Allotment {
 
 /// The memory and frames that one plan needs.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Allotted {
+pub(super) struct PlanResources {
     pub(super) shares: Vec<Allotment>,
     pub(super) frames: u64,
 }
 
 /// The remaining needs of one plan.
-pub(super) enum Takes {
+pub(super) enum PlanNeeds {
     /// At most this.
-    AtMost(Allotted),
+    AtMost(PlanResources),
     /// No master replays the log now.
     Nothing,
     /// An earlier leader made the plan, and its recovery masters have not reported its size yet.
@@ -47,11 +47,11 @@ pub(super) struct Budget {
 
 impl Budget {
     /// Counts a recovery that is planned, or about to be.
-    pub(super) fn add(&mut self, master: ServerId, takes: Takes) {
+    pub(super) fn add(&mut self, master: ServerId, takes: PlanNeeds) {
         match takes {
-            Takes::Nothing => return,
-            Takes::Unknown => self.unknown = true,
-            Takes::AtMost(allotted) => {
+            PlanNeeds::Nothing => return,
+            PlanNeeds::Unknown => self.unknown = true,
+            PlanNeeds::AtMost(allotted) => {
                 self.shares.extend(&allotted.shares);
                 self.frames += allotted.frames;
             }

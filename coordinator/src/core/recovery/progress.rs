@@ -6,8 +6,8 @@ use ramkeep_wire::coordinator::Loss;
 use ramkeep_wire::order::{Estimate, TabletGrant};
 use ramkeep_wire::{EndedRound, ListVersion, Micros, ServerId};
 
-use super::budget::Allotted;
-use super::end::{Finder, FoundEnd, Gone, PowerCut};
+use super::budget::PlanResources;
+use super::end::{CrashedBackups, Finder, FoundEnd, PowerCut};
 use super::search::EndSearch;
 use crate::limits::{ASK_AGAIN, ASK_AT_LEAST};
 use crate::mutants;
@@ -101,7 +101,7 @@ pub(super) struct RecoveryProgress {
     /// Tablets that wait for the log, planned or not.
     pub(super) lost: usize,
     pub(super) finder: Finder,
-    pub(super) gone: Gone,
+    pub(super) gone: CrashedBackups,
     pub(super) phase: SearchPhase,
     pub(super) found: Option<FoundEnd>,
     /// The newest backup that took part in finding it.
@@ -126,7 +126,7 @@ pub(super) struct RecoveryProgress {
     /// By how many bytes each master's report overstated its room.
     pub(super) less: BTreeMap<ServerId, u64>,
     /// The needs of the plan, if this leader made it.
-    pub(super) allotted: Option<Allotted>,
+    pub(super) allotted: Option<PlanResources>,
     /// The sizes by which the masters of that plan replay without measuring.
     pub(super) estimates: BTreeMap<ServerId, Estimate>,
     /// A try has failed or did not fit, so all later ones go without an estimate (SAFETY 64).

@@ -15,10 +15,10 @@ use std::collections::BTreeMap;
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{AcceptedLoss, Heartbeat};
 
-use super::end::{CrashedLog, FoundEnd, Stuck};
+use super::end::{CrashedLog, FoundEnd, UnprovedEnd};
 use super::progress::{RecoveryProgress, SearchPhase};
 use super::questions::RecoveryRound;
-use super::search::{EndSearch, Looked};
+use super::search::{EndSearch, SearchOutcome};
 use super::view::RecoveryView;
 use crate::command::Command;
 use crate::limits::{ASK_AGAIN, ASK_SOON, AWAY_WAIT, LOOK_AGAIN, STARVED_WAIT};
@@ -123,8 +123,8 @@ impl RecoveryProgress {
             self.moments.fenced.get_or_insert(view.now);
         }
         match looked {
-            Looked::Waits => {}
-            Looked::Stuck(Stuck { why, missing, power_cut }) => {
+            SearchOutcome::Waits => {}
+            SearchOutcome::Stuck(UnprovedEnd { why, missing, power_cut }) => {
                 self.missing = missing;
                 self.power_cut = power_cut;
                 if let Some(command) = self.accept_power_loss(master, view) {
@@ -133,7 +133,7 @@ impl RecoveryProgress {
                 }
                 self.stop(view.now, master, why);
             }
-            Looked::Found(found) if dead.decided.is_some() => {
+            SearchOutcome::Found(found) if dead.decided.is_some() => {
                 self.end_search();
                 self.missing = None;
                 let end = dead.decided.filter(|end| *end != found.end);
@@ -147,7 +147,7 @@ impl RecoveryProgress {
                 self.checked = true;
                 self.again = view.now + ASK_AGAIN;
             }
-            Looked::Found(found) => {
+            SearchOutcome::Found(found) => {
                 tracing::info!(%master, end = ?found.end, bytes = found.bytes, "end of a log");
                 self.moments.end = Some(view.now);
                 self.phase = SearchPhase::Idle;

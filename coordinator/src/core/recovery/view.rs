@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use ramkeep_wire::{BootId, ListVersion, Micros, ServerId};
 
-use super::end::Gone;
+use super::end::CrashedBackups;
 use super::partitions::Partitioning;
-use super::search::Living;
+use super::search::LivingBackup;
 use crate::core::detector::Liveness;
 use crate::state::State;
 
@@ -30,13 +30,13 @@ impl RecoveryView<'_> {
     }
 
     /// The living backups, as the search for the end of this master's log sees them.
-    pub(super) fn living_backups(&self, master: ServerId) -> BTreeMap<ServerId, Living> {
+    pub(super) fn living_backups(&self, master: ServerId) -> BTreeMap<ServerId, LivingBackup> {
         let servers = self.state.servers();
         let crashed_in = servers.by_id(master).and_then(|dead| dead.crashed_in);
         let seen = self.backups.iter().map(|(server, boot)| {
             let confirmed = self.watches.get(server).map(|watch| watch.confirmed);
             let enlisted = servers.by_id(*server).map(|found| found.enlisted_in);
-            let living = Living {
+            let living = LivingBackup {
                 boot: *boot,
                 refuses: confirmed >= crashed_in,
                 is_new: enlisted > crashed_in,
@@ -47,7 +47,7 @@ impl RecoveryView<'_> {
     }
 
     /// Updates what is known of the backups that held this master's replicas and have crashed.
-    pub(super) fn note_gone(&self, master: ServerId, gone: &mut Gone) {
+    pub(super) fn note_gone(&self, master: ServerId, gone: &mut CrashedBackups) {
         let servers = self.state.servers();
         let joined = servers.by_id(master).map(|dead| dead.enlisted_in);
         gone.backups = self.crashed_backups(master);

@@ -3,7 +3,7 @@
 use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::{Answer, Refused, Response};
 
-use super::ask::{Requester, Sent};
+use super::ask::{LatestSend, Requester};
 use super::{Conversation, Sequencing};
 use crate::limits::backoff;
 use crate::mutants;
@@ -43,7 +43,7 @@ impl<O: PartialEq> Conversation<O> {
     }
 
     fn find(&self, peer: usize, correlation: u64) -> Option<usize> {
-        let is = |sent: Sent| (sent.peer, sent.correlation) == (peer, correlation);
+        let is = |sent: LatestSend| (sent.peer, sent.correlation) == (peer, correlation);
         let found = self.asks.iter().position(|ask| ask.sent.is_some_and(is));
         if mutants::TAKE_OLD_CORRELATION.is_planted() {
             return found.or_else(|| self.asks.iter().position(|ask| ask.unsettled > 0));

@@ -18,7 +18,7 @@ pub(super) enum Requester<O> {
 
 /// The latest send of a request. Only its answer is accepted.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sent {
+pub(super) struct LatestSend {
     pub(super) peer: usize,
     pub(super) correlation: u64,
     pub(super) at: Micros,
@@ -31,7 +31,7 @@ pub(super) struct OpenRequest<O> {
     pub(super) request: Request,
     pub(super) deadline: Option<Micros>,
     /// None: to be sent (again).
-    pub(super) sent: Option<Sent>,
+    pub(super) sent: Option<LatestSend>,
     /// The time of the latest send; before the first send, the time of the request.
     pub(super) latest: Micros,
     /// Sends that may have been carried out, as far as is known.

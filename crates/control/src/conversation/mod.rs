@@ -27,7 +27,7 @@ use ramkeep_rpc::Identity;
 use ramkeep_wire::coordinator::{Once, Request};
 use ramkeep_wire::{ClientLease, ClusterId, MapVersion, Micros, postcards};
 
-use self::ask::{OpenRequest, Requester, Sent, once_of};
+use self::ask::{LatestSend, OpenRequest, Requester, once_of};
 pub use self::ask::{is_mutation, is_slow};
 pub use self::outcome::{Answered, Sequencing, Unanswered};
 use crate::limits::{MAX_ASKS, MAX_MUTATIONS_SENT, backoff};
@@ -179,7 +179,7 @@ impl<O: PartialEq> Conversation<O> {
         let correlation = self.next_correlation;
         self.next_correlation += 1;
         let ask = &mut self.asks[at];
-        ask.sent = Some(Sent { peer, correlation, at: now });
+        ask.sent = Some(LatestSend { peer, correlation, at: now });
         ask.latest = now;
         ask.unsettled += 1;
         payload.extend_from_slice(&postcards::encode(&ask.request));

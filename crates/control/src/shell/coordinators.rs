@@ -77,7 +77,7 @@ impl Coordinators {
         Self { shared }
     }
 
-    /// See [`crate::peers::Peers::cluster_version`].
+    /// The highest cluster version that a coordinator has reported.
     #[must_use]
     pub fn cluster_version(&self) -> ProtocolVersion {
         let state = self.shared.state.lock();

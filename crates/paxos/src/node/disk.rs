@@ -1,6 +1,6 @@
 //! Persist before send: defers messages and votes until their records are durable.
 
-use super::state::Deferred;
+use super::state::DeferredStep;
 use super::{Action, Node};
 use crate::message::Body;
 use crate::mutants;
@@ -39,12 +39,12 @@ impl Node {
     }
 
     /// Keeps `deferred` until all records so far are durable.
-    pub(super) fn after_disk(&mut self, deferred: Deferred) {
+    pub(super) fn after_disk(&mut self, deferred: DeferredStep) {
         let fault = match &deferred {
-            Deferred::Send(_) => Some(mutants::ANSWER_BEFORE_DISK),
-            Deferred::Ballot(_) => Some(mutants::BALLOT_BEFORE_DISK),
-            Deferred::Vote(..) => Some(mutants::VOTE_BEFORE_DISK),
-            Deferred::Snapshot(..) => None,
+            DeferredStep::Send(_) => Some(mutants::ANSWER_BEFORE_DISK),
+            DeferredStep::Ballot(_) => Some(mutants::BALLOT_BEFORE_DISK),
+            DeferredStep::Vote(..) => Some(mutants::VOTE_BEFORE_DISK),
+            DeferredStep::Snapshot(..) => None,
         };
         let skip = fault.is_some_and(planted::Mutant::is_planted);
         if skip {
@@ -66,7 +66,7 @@ impl Node {
 
     /// Sends a message once all records so far are durable.
     pub(super) fn send_after_disk(&mut self, to: PeerId, body: Body) {
-        self.after_disk(Deferred::Send(self.envelope(to, body)));
+        self.after_disk(DeferredStep::Send(self.envelope(to, body)));
     }
 
     pub(super) fn seq_of_all(&self) -> u64 {
@@ -107,7 +107,7 @@ impl Node {
             snapshot: snapshot.clone(),
             records: retained,
         });
-        self.after_disk(Deferred::Snapshot(snapshot, install));
+        self.after_disk(DeferredStep::Snapshot(snapshot, install));
     }
 
     /// The records to keep beside `snapshot`, with the entries from slot `from` on.
@@ -134,10 +134,14 @@ impl Node {
         {
             any = true;
             match deferred {
-                Deferred::Send(envelope) => self.actions.push_back(Action::Send(envelope)),
-                Deferred::Ballot(ballot) => self.ballot_durable(ballot),
-                Deferred::Vote(ballot, slot) => self.accepted(self.setup.me, ballot, slot, slot),
-                Deferred::Snapshot(snapshot, install) => self.snapshot_durable(snapshot, install),
+                DeferredStep::Send(envelope) => self.actions.push_back(Action::Send(envelope)),
+                DeferredStep::Ballot(ballot) => self.ballot_durable(ballot),
+                DeferredStep::Vote(ballot, slot) => {
+                    self.accepted(self.setup.me, ballot, slot, slot)
+                }
+                DeferredStep::Snapshot(snapshot, install) => {
+                    self.snapshot_durable(snapshot, install)
+                }
             }
         }
         any

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::leader::{Leader, PromiseProgress, quorum};
-use super::state::{Deferred, Poll};
+use super::state::{DeferredStep, Poll};
 use super::{Action, Node, NodeRole};
 use crate::limits::MAX_JUMP;
 use crate::message::{Body, Reported};
@@ -186,7 +186,7 @@ impl Node {
         let leader = Leader::new(ballot, self.now, self.learning.decided.next());
         self.role = NodeRole::Leading(Box::new(leader));
         self.election_due = None;
-        self.after_disk(Deferred::Ballot(ballot));
+        self.after_disk(DeferredStep::Ballot(ballot));
     }
 
     pub(super) fn ballot_durable(&mut self, ballot: Ballot) {

@@ -1,7 +1,7 @@
 //! Leading: proposing, counting votes, deciding, and keeping the lease.
 
 use super::leader::InFlight;
-use super::state::Deferred;
+use super::state::DeferredStep;
 use super::{Action, Node, NodeRole, Token};
 use crate::limits::MAX_IN_FLIGHT;
 use crate::message::Body;
@@ -72,7 +72,7 @@ impl Node {
         leader.in_flight.insert(slot, InFlight { votes, tokens });
         self.stats.slots_proposed += 1;
         self.store_entry(slot, ballot, entry);
-        self.after_disk(Deferred::Vote(ballot, slot));
+        self.after_disk(DeferredStep::Vote(ballot, slot));
     }
 
     /// A member has accepted these slots.

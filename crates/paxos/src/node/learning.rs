@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 
-use super::state::Partial;
+use super::state::PartialSnapshot;
 use super::{Action, Node, NodeRole, Token};
 use crate::message::Body;
 use crate::mutants;
@@ -195,7 +195,7 @@ impl Node {
         if slot <= self.learning.decided.max(self.learning.saving) || total > MAX_SNAPSHOT {
             return;
         }
-        let fresh = || Partial { slot, total, crc, bytes: Vec::new() };
+        let fresh = || PartialSnapshot { slot, total, crc, bytes: Vec::new() };
         let mut partial = self.learning.partial.take().unwrap_or_else(fresh);
         if (partial.slot, partial.total, partial.crc) != (slot, total, crc) {
             partial = fresh();

@@ -49,12 +49,12 @@ pub(super) struct Persistence {
     pub(super) promised: u64,
     /// The sequence number of the write that records the last group change as decided.
     pub(super) regrouped: u64,
-    pub(super) deferred: VecDeque<(u64, Deferred)>,
+    pub(super) deferred: VecDeque<(u64, DeferredStep)>,
 }
 
 /// A step that waits for the disk.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Deferred {
+pub(super) enum DeferredStep {
     /// A message that depends on the records.
     Send(Envelope),
     /// Prepare messages of this ballot may leave, and this peer's own promise counts.
@@ -86,7 +86,7 @@ pub(super) struct Learning {
     pub(super) source: Option<PeerId>,
     /// When to fetch next.
     pub(super) fetch_due: Option<Time>,
-    pub(super) partial: Option<Partial>,
+    pub(super) partial: Option<PartialSnapshot>,
     /// Slot of the snapshot being saved, or saved.
     pub(super) saving: Slot,
     /// The last snapshot on the disk.
@@ -108,7 +108,7 @@ impl Learning {
 
 /// A partly received snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Partial {
+pub(super) struct PartialSnapshot {
     pub(super) slot: Slot,
     pub(super) total: u64,
     pub(super) crc: u32,

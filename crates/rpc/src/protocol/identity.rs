@@ -177,25 +177,36 @@ pub(crate) struct PartyInCluster {
 /// Checks that both sides belong to one cluster (SAFETY 30). A side may lack a cluster only on a
 /// connection to a coordinator, where it forms a group or learns its cluster. An enlisted server
 /// never makes such a connection.
-pub(crate) fn may_meet(connecting: PartyInCluster, accepting: PartyInCluster) -> Result<(), Apart> {
+pub(crate) fn may_meet(
+    connecting: PartyInCluster,
+    accepting: PartyInCluster,
+) -> Result<(), IdentityMismatch> {
     let unknown = ClusterId::default();
     if connecting.cluster != unknown && accepting.cluster != unknown {
-        return if connecting.cluster == accepting.cluster { Ok(()) } else { Err(Apart::Cluster) };
+        return if connecting.cluster == accepting.cluster {
+            Ok(())
+        } else {
+            Err(IdentityMismatch::Cluster)
+        };
     }
     let asks = accepting.party.as_coordinator().is_some() && connecting.party.as_server().is_none();
-    if asks || mutants::HELLO_UNKNOWN_CLUSTER.is_planted() { Ok(()) } else { Err(Apart::Unknown) }
+    if asks || mutants::HELLO_UNKNOWN_CLUSTER.is_planted() {
+        Ok(())
+    } else {
+        Err(IdentityMismatch::Unknown)
+    }
 }
 
 /// Why two sides may not connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Apart {
+pub(crate) enum IdentityMismatch {
     /// They are of different clusters.
     Cluster,
     /// One does not know its cluster.
     Unknown,
 }
 
-impl Apart {
+impl IdentityMismatch {
     /// The refusal to send. It names our cluster, so that the peer can learn it.
     pub(crate) fn refusal(self, ours: ClusterId) -> Refusal {
         match self {

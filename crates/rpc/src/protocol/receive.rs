@@ -103,7 +103,7 @@ pub struct Batch<'a> {
     pub(crate) direct: Option<&'a DirectSender<'a>>,
     /// The batch yields nothing more once this many bytes are taken.
     turn: usize,
-    /// See [`Batch::put_back`].
+    /// Whether the session has done a part of the next envelope ([`Batch::put_back`]).
     is_next_begun: bool,
 }
 

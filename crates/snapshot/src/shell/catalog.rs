@@ -13,7 +13,7 @@ use futures_util::{StreamExt, stream};
 
 use super::layout::{Label, MANIFESTS, MARKERS, RunId, SEGMENTS, Work, writer_of};
 use super::manifest::{Hex, MAX_MANIFEST, Manifest};
-use super::place::{Listed, PARTIAL};
+use super::place::{ListedFile, PARTIAL};
 use super::{Error, FILES_AT_ONCE, Place};
 
 /// A run that has not finished. It still runs, or was interrupted.
@@ -49,7 +49,7 @@ pub struct Catalog {
     /// The runs that have a marker.
     pub unfinished: Vec<Unfinished>,
     /// Segments and partly written files, with their writers.
-    files: Vec<(Listed, RunId)>,
+    files: Vec<(ListedFile, RunId)>,
 }
 
 impl Catalog {
@@ -138,7 +138,7 @@ impl Catalog {
     }
 
     /// The files that no readable manifest names and no unfinished run may need.
-    pub(super) fn unused(&self) -> impl Iterator<Item = &(Listed, RunId)> {
+    pub(super) fn unused(&self) -> impl Iterator<Item = &(ListedFile, RunId)> {
         let named = self.readable().flat_map(|(_, one)| one.segments());
         let shared = self.unfinished.iter().flat_map(|run| &run.shares);
         let needed: BTreeSet<_> = named.map(|one| &one.file).chain(shared).collect();

@@ -16,7 +16,7 @@ use ramkeep_wire::{Micros, SegmentId, ServerId};
 
 use super::cut::{Cut, SegmentName};
 use super::error::TakeError;
-use super::masters::{Heard, Masters, obstacle};
+use super::masters::{MasterReply, Masters, obstacle};
 use super::options::TakeOptions;
 use super::reader::check_segment;
 use crate::mutants;
@@ -30,7 +30,7 @@ const RECONNECT: Duration = Duration::from_millis(50);
 
 /// A segment on its way.
 #[derive(Debug)]
-struct Arriving {
+struct ArrivingSegment {
     name: SegmentName,
     bytes: Vec<u8>,
     /// The parts before this offset were asked for.
@@ -45,7 +45,7 @@ struct Exporter {
     done: Vec<SegmentId>,
     /// The segment that the master named last.
     next: Option<SegmentName>,
-    arriving: Option<Arriving>,
+    arriving: Option<ArrivingSegment>,
     /// When to ask again. `None` while a request is under way.
     due: Option<Micros>,
     heard: Micros,
@@ -71,7 +71,7 @@ impl Exporter {
 
     /// Appends a part. Returns false if it is not the one that is due.
     fn take_part(&mut self, part: &[u8]) -> bool {
-        let Some(Arriving { name, bytes, .. }) = &mut self.arriving else {
+        let Some(ArrivingSegment { name, bytes, .. }) = &mut self.arriving else {
             return false;
         };
         let fits = part.len() == SNAPSHOT_PART.min(name.length as usize - bytes.len());
@@ -141,7 +141,7 @@ impl Copying {
         now: Micros,
         masters: &mut Masters,
         server: ServerId,
-        heard: Heard<'_>,
+        heard: MasterReply<'_>,
     ) -> Result<Option<(SegmentName, Vec<u8>)>, TakeError> {
         let exporter = self.exporters.get_mut(&server);
         let exporter = exporter.expect("nothing is told of a master that has ended");
@@ -184,9 +184,9 @@ impl Copying {
         server: ServerId,
     ) -> Result<Option<(SegmentName, Vec<u8>)>, TakeError> {
         let exporter = self.exporters.get_mut(&server).expect("it has just answered");
-        let is_whole = |one: &mut Arriving| one.bytes.len() == one.name.length as usize;
+        let is_whole = |one: &mut ArrivingSegment| one.bytes.len() == one.name.length as usize;
         let whole = exporter.arriving.take_if(is_whole);
-        if let Some(Arriving { name, bytes, .. }) = &whole {
+        if let Some(ArrivingSegment { name, bytes, .. }) = &whole {
             if let Err(error) = check_segment(server, name, bytes)
                 && !mutants::EXPORT_UNVERIFIED.is_planted()
             {
@@ -226,7 +226,7 @@ impl Copying {
             self.buffered.insert(name);
             exporter.next = None;
             exporter.arriving =
-                Some(Arriving { name, bytes: Vec::with_capacity(length), asked: 0 });
+                Some(ArrivingSegment { name, bytes: Vec::with_capacity(length), asked: 0 });
             exporter.ask(now, masters, *server);
             false
         });

@@ -16,7 +16,7 @@ use ramkeep_wire::{Micros, SegmentId, ServerId};
 use super::catalog::{Catalog, CatalogVersion};
 use super::cut::{MasterCut, SegmentName};
 use super::error::Obstacle;
-use super::masters::{ANSWER_PATIENCE, Heard, Masters, obstacle};
+use super::masters::{ANSWER_PATIENCE, MasterReply, Masters, obstacle};
 use crate::mutants;
 
 /// The pause before a master whose cut is not durable is asked again.
@@ -135,7 +135,7 @@ impl Cutting {
         now: Micros,
         masters: &mut Masters,
         server: ServerId,
-        heard: Heard<'_>,
+        heard: MasterReply<'_>,
     ) -> Result<(), Obstacle> {
         use CutPhase::{Listing, Pausing, Preparing, Resuming};
         match (self.phase, &heard) {

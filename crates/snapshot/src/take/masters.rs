@@ -25,7 +25,7 @@ pub(super) const ANSWER_PATIENCE: Duration = Duration::from_secs(4);
 const _: () = assert!(ANSWER_PATIENCE.as_secs() * 2 < MAX_SNAPSHOT_SILENCE.as_secs());
 
 /// What became of a request: the answer with the bytes after it, or the end of its connection.
-pub(super) type Heard<'a> = Result<(SnapshotResponse, &'a [u8]), OutboundEnd>;
+pub(super) type MasterReply<'a> = Result<(SnapshotResponse, &'a [u8]), OutboundEnd>;
 
 /// The connections to masters. The tag of a call is its try; `None` for an `End`.
 #[derive(Debug)]
@@ -98,7 +98,7 @@ impl Masters {
         &mut self,
         connection: OutboundId,
         envelope: &Envelope<'a>,
-    ) -> Option<(ServerId, Heard<'a>)> {
+    ) -> Option<(ServerId, MasterReply<'a>)> {
         let (server, tag) = self.calls.handle_received(connection, envelope)?;
         if tag.is_none() {
             self.ending.remove(&server);
@@ -145,7 +145,7 @@ impl Masters {
 }
 
 /// The obstacle that anything but the expected answer means.
-pub(super) fn obstacle(server: ServerId, heard: Heard<'_>) -> Obstacle {
+pub(super) fn obstacle(server: ServerId, heard: MasterReply<'_>) -> Obstacle {
     let why = match heard {
         Ok((SnapshotResponse::Refused(refusal), _)) => {
             return Obstacle::Refused { server, refusal };

@@ -12,7 +12,7 @@ pub(super) struct LocatedEntry {
     pub(super) version: Version,
     pub(super) segment: SegmentName,
     pub(super) offset: u32,
-    /// See [`sizes`].
+    /// The bytes of its key and value, and those that a master's account charges for it.
     pub(super) sizes: [u64; 2],
 }
 

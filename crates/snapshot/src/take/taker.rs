@@ -18,7 +18,7 @@ use super::copying::Copying;
 use super::cut::SegmentName;
 use super::cutting::Cutting;
 use super::error::{Obstacle, TakeError};
-use super::masters::{Heard, Masters};
+use super::masters::{MasterReply, Masters};
 use super::options::{TakeOptions, TakeOutput, TakeReport};
 
 /// The most tries that pause writes.
@@ -186,7 +186,7 @@ impl Taker {
         action.map(TakeOutput::Outbound).or_else(|| self.outputs.pop_front())
     }
 
-    fn hear(&mut self, now: Micros, server: ServerId, heard: Heard<'_>) {
+    fn hear(&mut self, now: Micros, server: ServerId, heard: MasterReply<'_>) {
         let masters = &mut self.masters;
         match &mut self.phase {
             TakePhase::Cutting(cutting) => {

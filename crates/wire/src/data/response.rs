@@ -107,9 +107,9 @@ pub struct ResponseItem<'a> {
     pub id: u32,
     /// The outcome.
     pub status: Status,
-    /// See [`Status`].
+    /// The version, whose meaning depends on the [`Status`].
     pub version: Version,
-    /// See [`Status`].
+    /// The value, whose meaning depends on the [`Status`].
     pub value: &'a [u8],
     /// Those of the object that a read or touch found.
     pub attributes: Attributes,

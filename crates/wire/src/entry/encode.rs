@@ -12,19 +12,19 @@ use crate::ids::{SegmentId, Version};
 /// What to write: mirrors [`Entry`](super::Entry), with the digest as a list.
 #[derive(Clone, Copy, Debug)]
 pub enum NewEntry<'a> {
-    /// See [`Entry::Object`](super::Entry::Object).
+    /// A key, value and version.
     Object(Object<'a>),
-    /// See [`Entry::Tombstone`](super::Entry::Tombstone).
+    /// A removal.
     Tombstone(Tombstone<'a>),
-    /// See [`Entry::Completion`](super::Entry::Completion).
+    /// An rpc's result.
     Completion(Completion),
-    /// See [`Entry::SafeVersion`](super::Entry::SafeVersion).
+    /// The least version of new keys.
     SafeVersion(Version),
-    /// See [`Entry::SegmentHeader`](super::Entry::SegmentHeader).
+    /// The segment's identity.
     SegmentHeader(SegmentHeader),
-    /// See [`Entry::Digest`](super::Entry::Digest).
+    /// The segments of the log.
     Digest(&'a [DigestItem]),
-    /// See [`Entry::Active`](super::Entry::Active).
+    /// The previous head, which is closed on all its backups.
     Active(SegmentId),
     /// An encoded entry with its checksum, as replay copies it.
     Verbatim(&'a [u8]),

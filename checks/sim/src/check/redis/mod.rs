@@ -60,7 +60,8 @@ impl SentCommand {
     }
 }
 
-/// See the module. A command's number is its place here.
+/// The commands that clients sent to fronts, with their replies.
+/// A command's number is its place here.
 #[derive(Debug, Default)]
 pub struct RedisHistory {
     stamp: u64,
@@ -71,7 +72,7 @@ pub struct RedisHistory {
     stuck: Vec<String>,
     /// The loads of large collections that have begun.
     pub begun_loads: usize,
-    /// See there.
+    /// How much the fronts have done.
     pub counts: RedisCounts,
 }
 

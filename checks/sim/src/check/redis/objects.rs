@@ -11,7 +11,7 @@ use ramkeep_resp::protocol::{Reply, Request};
 
 use crate::workload::redis::intents::Intent;
 
-/// See the module.
+/// The stored objects of the Redis databases, by database and key.
 #[derive(Debug, Default)]
 pub struct RedisObjects(BTreeMap<Place, StoredValue>);
 

@@ -65,7 +65,7 @@ impl HostState {
     }
 }
 
-/// See the module.
+/// The simulated world as a front's core sees it.
 #[derive(Clone)]
 pub struct SimHost {
     state: Rc<RefCell<HostState>>,

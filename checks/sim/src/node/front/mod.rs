@@ -29,7 +29,7 @@ pub struct FrontConfig {
     pub node_bytes: usize,
 }
 
-/// See the module.
+/// The process of a simulated front, with its Redis clients.
 #[derive(Debug)]
 pub struct FrontNode {
     core: Rc<FrontCore<SimHost>>,

@@ -9,9 +9,9 @@ use crate::rng::Rng;
 
 pub(super) type TaskFuture = Pin<Box<dyn Future<Output = ()>>>;
 
-struct Woken(AtomicBool);
+struct WakeFlag(AtomicBool);
 
-impl Wake for Woken {
+impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -19,12 +19,12 @@ impl Wake for Woken {
 
 struct FrontTask {
     future: TaskFuture,
-    woken: Arc<Woken>,
+    woken: Arc<WakeFlag>,
     /// Whether the run waits for its end.
     is_awaited: bool,
 }
 
-/// See the module.
+/// The executor of a front's tasks.
 #[derive(Default)]
 pub(super) struct FrontTasks(Vec<FrontTask>);
 
@@ -38,7 +38,7 @@ impl FrontTasks {
     pub(super) fn add(&mut self, future: TaskFuture, is_awaited: bool) {
         self.0.push(FrontTask {
             future,
-            woken: Arc::new(Woken(AtomicBool::new(true))),
+            woken: Arc::new(WakeFlag(AtomicBool::new(true))),
             is_awaited,
         });
     }

@@ -7,7 +7,7 @@ use ramkeep_wire::{Micros, TableId};
 
 use super::SimHost;
 
-/// See the module.
+/// One transaction of a simulated front.
 #[derive(Debug)]
 pub struct SimTransaction {
     host: SimHost,

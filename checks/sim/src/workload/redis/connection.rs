@@ -11,7 +11,7 @@ use super::intents::{Intent, counter_key};
 use crate::check::redis::{SharedRedisHistory, numbers};
 use crate::node::SimHost;
 
-/// See the module.
+/// A connection to a front that records each command and its reply.
 pub(super) struct RedisConnection {
     pub(super) front: Rc<FrontCore<SimHost>>,
     pub(super) history: SharedRedisHistory,

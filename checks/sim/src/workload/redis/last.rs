@@ -18,7 +18,7 @@ use crate::node::SimHost;
 const SEARCH_PAUSE: Duration = Duration::from_millis(500);
 const SEARCHES: u32 = 50;
 
-/// See the module.
+/// Reads everything through `front` at the end of a run, and records it in `history`.
 pub async fn audit(front: Rc<FrontCore<SimHost>>, history: SharedRedisHistory) {
     let connection = RedisConnection::new(front.clone(), history.clone());
     let mut wrong = None;

@@ -17,7 +17,7 @@ use crate::node::SimHost;
 /// The objects of one key in an export: its parts, and then its own.
 type ExportedObjects = Vec<(Bytes, Object)>;
 
-/// See the module.
+/// An operator who exports the albums and loads them again.
 pub(super) struct AlbumLoader {
     history: SharedRedisHistory,
     table: HostTable<SimHost>,

@@ -45,7 +45,7 @@ pub struct RedisPlan {
     pub beats: Rng,
     /// The most beats between two jobs of a client.
     pub rests: u64,
-    /// See there.
+    /// How the run takes memory away from its fronts, if it does.
     pub squeeze: Option<Squeeze>,
     /// No further job begins.
     pub is_over: Cell<bool>,

@@ -96,7 +96,7 @@ struct RunningJob {
     begun: Vec<Result<OpId, NotStarted>>,
 }
 
-/// See the module.
+/// The part of a client that works on the bank.
 #[derive(Debug)]
 pub struct Teller {
     rng: Rng,

@@ -18,7 +18,7 @@ enum TryStage {
     Committing,
 }
 
-/// See the module.
+/// A teller's transaction that is under way.
 #[derive(Debug)]
 pub(super) struct Transacting {
     business: Business,

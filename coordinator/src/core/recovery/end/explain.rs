@@ -3,7 +3,7 @@
 use ramkeep_wire::certificate::SegmentKind;
 use ramkeep_wire::entry::DigestItem;
 
-use super::{CrashedLog, Finder, Gone, HeldReplica};
+use super::{CrashedBackups, CrashedLog, Finder, HeldReplica};
 
 /// Most crashed backups that a status text names.
 const NAMED: usize = 4;
@@ -14,7 +14,7 @@ impl Finder {
         &self,
         missing: &[&DigestItem],
         shown: &[HeldReplica],
-        gone: &Gone,
+        gone: &CrashedBackups,
     ) -> String {
         let Some(first) = missing.first() else {
             return String::new();
@@ -68,7 +68,7 @@ pub(in crate::core::recovery) fn and_more(separator: &str, more: usize) -> Strin
     }
 }
 
-pub(super) fn maybe_with(gone: &Gone) -> String {
+pub(super) fn maybe_with(gone: &CrashedBackups) -> String {
     let named: Vec<_> = gone.backups.iter().take(NAMED).collect();
     let more = and_more(", ", gone.backups.len() - named.len());
     format!("these crashed backups may have a copy: {named:?}{more}")

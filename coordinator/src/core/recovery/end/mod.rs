@@ -76,12 +76,12 @@ pub(super) enum FinderStep {
     /// The end is found.
     Found(FoundEnd),
     /// The available replicas prove no end.
-    Stuck(Stuck),
+    Stuck(UnprovedEnd),
 }
 
 /// Why there is no end.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Stuck {
+pub(super) struct UnprovedEnd {
     /// The text for `status`.
     pub(super) why: String,
     /// The loss that an operator would have to accept.
@@ -99,7 +99,7 @@ pub(super) struct PowerCut {
     pub(super) awaits_backups: bool,
 }
 
-impl From<&str> for Stuck {
+impl From<&str> for UnprovedEnd {
     fn from(why: &str) -> Self {
         Self { why: why.into(), missing: None, power_cut: None }
     }
@@ -143,7 +143,7 @@ fn proved(replica: &ReplicaInfo) -> HeadClaim {
 
 /// Knowledge about crashed backups.
 #[derive(Debug, Default)]
-pub(super) struct Gone {
+pub(super) struct CrashedBackups {
     /// Segments that a backup showed before it crashed.
     pub(super) held: BTreeMap<SegmentId, ServerId>,
     /// Crashed backups whose frames have not come back.
@@ -215,7 +215,12 @@ impl HeldReplica {
 
 impl Finder {
     /// The next step, given all that every living backup shows.
-    pub(super) fn step(&self, dead: &CrashedLog, shown: &[HeldReplica], gone: &Gone) -> FinderStep {
+    pub(super) fn step(
+        &self,
+        dead: &CrashedLog,
+        shown: &[HeldReplica],
+        gone: &CrashedBackups,
+    ) -> FinderStep {
         let decided = dead.decided.as_ref();
         let still = decided.and_then(|end| self.check(dead, end, shown, gone));
         let step = match still.unwrap_or_else(|| self.choose(dead, shown, gone)) {
@@ -236,7 +241,12 @@ impl Finder {
     }
 
     /// Chooses an end, without regard to an earlier decision.
-    fn choose(&self, dead: &CrashedLog, shown: &[HeldReplica], gone: &Gone) -> FinderStep {
+    fn choose(
+        &self,
+        dead: &CrashedLog,
+        shown: &[HeldReplica],
+        gone: &CrashedBackups,
+    ) -> FinderStep {
         let mut heads: BTreeMap<SegmentId, Vec<&HeldReplica>> = BTreeMap::new();
         for held in shown.iter().filter(|held| dead.counts(held)) {
             if self.may_be_proved(held) {
@@ -376,7 +386,7 @@ impl Finder {
         dead: &CrashedLog,
         end: &LogEnd,
         shown: &[HeldReplica],
-        gone: &Gone,
+        gone: &CrashedBackups,
     ) -> Option<FinderStep> {
         if *end == LogEnd::NOTHING {
             return Some(FinderStep::Found(found(*end, &[])));
@@ -409,7 +419,12 @@ impl Finder {
 
     /// No head counts, so the latest writes are lost unless a backup returns. The remaining log
     /// ends with the newest head, open or closed, that can be verified.
-    fn without_head(&self, dead: &CrashedLog, shown: &[HeldReplica], gone: &Gone) -> FinderStep {
+    fn without_head(
+        &self,
+        dead: &CrashedLog,
+        shown: &[HeldReplica],
+        gone: &CrashedBackups,
+    ) -> FinderStep {
         let left = shown
             .iter()
             .filter(|held| is_certified_head(&held.replica) && self.may_be_proved(held));
@@ -432,7 +447,7 @@ impl Finder {
         dead: &CrashedLog,
         last: Option<(&ReplicaInfo, &HeadFacts)>,
         shown: &[HeldReplica],
-        gone: &Gone,
+        gone: &CrashedBackups,
         no_end: Option<String>,
     ) -> FinderStep {
         let is_closed = |held: &&HeldReplica| held.replica.closed && !self.is_aside(held);
@@ -487,7 +502,7 @@ impl Finder {
         }
         let can_be_named =
             loss.segments.len() <= MAX_GIVEN_UP && loss.dead.len() <= MAX_ASSERTED_DEAD;
-        FinderStep::Stuck(Stuck {
+        FinderStep::Stuck(UnprovedEnd {
             why: whys.join("; "),
             missing: can_be_named.then_some(loss),
             power_cut: None,

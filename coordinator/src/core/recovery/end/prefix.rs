@@ -18,8 +18,8 @@ use ramkeep_wire::disk::SyncMark;
 use ramkeep_wire::{SegmentId, WallTime};
 
 use super::{
-    CrashedLog, Finder, FinderStep, Gone, HeldReplica, PowerCut, Stuck, is_certified_head, longest,
-    maybe_with,
+    CrashedBackups, CrashedLog, Finder, FinderStep, HeldReplica, PowerCut, UnprovedEnd,
+    is_certified_head, longest, maybe_with,
 };
 use crate::mutants;
 
@@ -33,7 +33,7 @@ impl Finder {
         &self,
         dead: &CrashedLog,
         shown: &[HeldReplica],
-        gone: &Gone,
+        gone: &CrashedBackups,
     ) -> Option<FinderStep> {
         let marks = || shown.iter().filter_map(mark_of);
         if !gone.has_rebooted && marks().next().is_none() {
@@ -72,7 +72,7 @@ impl Finder {
                 };
                 let power_cut =
                     Some(PowerCut { kept_until: kept_until(&replicas), awaits_backups: away > 0 });
-                return Some(FinderStep::Stuck(Stuck { why, missing: loss, power_cut }));
+                return Some(FinderStep::Stuck(UnprovedEnd { why, missing: loss, power_cut }));
             }
         }
         None

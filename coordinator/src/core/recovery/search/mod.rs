@@ -19,7 +19,9 @@ use ramkeep_wire::backup::{BackupRequest, BackupResponse, ReplicaInfo, part_leng
 use ramkeep_wire::limits::{MAX_INVENTORY, MAX_REPLICATE_BYTES, SEGMENT_SIZE};
 use ramkeep_wire::{BootId, Micros, SegmentId, ServerId};
 
-use super::end::{CrashedLog, Finder, FinderStep, FoundEnd, Gone, HeldReplica, Stuck, and_more};
+use super::end::{
+    CrashedBackups, CrashedLog, Finder, FinderStep, FoundEnd, HeldReplica, UnprovedEnd, and_more,
+};
 use crate::limits::{ASK_AGAIN, ASK_SOON, MAX_LISTED, NEWCOMER_WAIT, SILENT_WAIT};
 use crate::mutants;
 
@@ -31,7 +33,7 @@ pub(super) type AskBackup<'a> = dyn FnMut(ServerId, BackupRequest) -> Option<u64
 
 /// A living backup, in relation to one dead master.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Living {
+pub(super) struct LivingBackup {
     /// The boot of its machine.
     pub(super) boot: BootId,
     /// The backup is known to refuse the dead master.
@@ -43,7 +45,7 @@ pub(super) struct Living {
 /// The inventory that one backup has sent so far.
 #[derive(Debug)]
 struct Listing {
-    living: Living,
+    living: LivingBackup,
     replicas: Vec<ReplicaInfo>,
     complete: bool,
     /// It did not send a replica that it listed, so this search asks it no more.
@@ -91,13 +93,13 @@ struct ReplicaRead {
 
 /// The result of one step of the search.
 #[derive(Debug)]
-pub(super) enum Looked {
+pub(super) enum SearchOutcome {
     /// Answers are awaited.
     Waits,
     /// The end is known.
     Found(FoundEnd),
     /// The available replicas prove no end.
-    Stuck(Stuck),
+    Stuck(UnprovedEnd),
 }
 
 /// The search for the end of one log.
@@ -130,24 +132,24 @@ impl EndSearch {
         &mut self,
         now: Micros,
         dead: &CrashedLog,
-        backups: &BTreeMap<ServerId, Living>,
+        backups: &BTreeMap<ServerId, LivingBackup>,
         finder: &Finder,
-        gone: &mut Gone,
+        gone: &mut CrashedBackups,
         ask: &mut AskBackup<'_>,
-    ) -> Looked {
+    ) -> SearchOutcome {
         self.follow(now, backups, gone);
         self.ask_for_listings(now, dead.master, ask);
         self.listed = self.judge_listings(now);
         if !self.listed {
-            return Looked::Waits;
+            return SearchOutcome::Waits;
         }
         if backups.is_empty() {
-            return Looked::Stuck(Stuck::from("no backup is running"));
+            return SearchOutcome::Stuck(UnprovedEnd::from("no backup is running"));
         }
         if self.reading.is_none() {
             match finder.step(dead, &self.shown(), gone) {
-                FinderStep::Found(found) => return Looked::Found(found),
-                FinderStep::Stuck(stuck) => return Looked::Stuck(self.note_skipped(stuck)),
+                FinderStep::Found(found) => return SearchOutcome::Found(found),
+                FinderStep::Stuck(stuck) => return SearchOutcome::Stuck(self.note_skipped(stuck)),
                 FinderStep::Read(held) => self.reading = Some(ReplicaRead::of(now, held, false)),
                 FinderStep::Prove(held) => self.reading = Some(ReplicaRead::of(now, held, true)),
             }
@@ -155,11 +157,16 @@ impl EndSearch {
         if let Some(reading) = &mut self.reading {
             reading.ask(now, ask);
         }
-        Looked::Waits
+        SearchOutcome::Waits
     }
 
     /// Adds listings for new backups and removes those of crashed ones.
-    fn follow(&mut self, now: Micros, backups: &BTreeMap<ServerId, Living>, gone: &mut Gone) {
+    fn follow(
+        &mut self,
+        now: Micros,
+        backups: &BTreeMap<ServerId, LivingBackup>,
+        gone: &mut CrashedBackups,
+    ) {
         let listings = &mut self.listings;
         for (server, listing) in listings.extract_if(.., |server, _| !backups.contains_key(server))
         {
@@ -196,8 +203,8 @@ impl EndSearch {
     fn judge_listings(&mut self, now: Micros) -> bool {
         let open = self.listings.values().filter(|listing| listing.is_awaited());
         let patience = open.map(|listing| match listing.living {
-            Living { is_new: true, .. } => Some(self.begins + NEWCOMER_WAIT),
-            Living { refuses: true, .. } if !mutants::WAIT_FOR_THE_SILENT.is_planted() => {
+            LivingBackup { is_new: true, .. } => Some(self.begins + NEWCOMER_WAIT),
+            LivingBackup { refuses: true, .. } if !mutants::WAIT_FOR_THE_SILENT.is_planted() => {
                 Some(self.begins + SILENT_WAIT)
             }
             // This backup may still acknowledge the dead master's writes.
@@ -220,7 +227,7 @@ impl EndSearch {
     }
 
     /// If a backup was skipped, names it in the reason and reports no loss: it may have the data.
-    fn note_skipped(&self, stuck: Stuck) -> Stuck {
+    fn note_skipped(&self, stuck: UnprovedEnd) -> UnprovedEnd {
         let Some((server, listing)) = self.skipped() else {
             return stuck;
         };

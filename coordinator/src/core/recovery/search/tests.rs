@@ -24,8 +24,8 @@ fn dead() -> CrashedLog {
 }
 
 /// One that was there when M crashed, and has heard of it.
-fn there() -> Living {
-    Living { boot: BootId([0; 16]), refuses: true, is_new: false }
+fn there() -> LivingBackup {
+    LivingBackup { boot: BootId([0; 16]), refuses: true, is_new: false }
 }
 
 fn closed(segment: u64) -> ReplicaInfo {
@@ -45,8 +45,8 @@ fn closed(segment: u64) -> ReplicaInfo {
 struct Bench {
     search: EndSearch,
     finder: Finder,
-    gone: Gone,
-    backups: BTreeMap<ServerId, Living>,
+    gone: CrashedBackups,
+    backups: BTreeMap<ServerId, LivingBackup>,
     now: Micros,
     asked: Vec<(u64, ServerId, BackupRequest)>,
     tokens: u64,
@@ -57,7 +57,7 @@ impl Bench {
         Self {
             search: EndSearch::new(NOW, LEASE),
             finder: Finder::default(),
-            gone: Gone::default(),
+            gone: CrashedBackups::default(),
             backups: BTreeMap::from([(B, there())]),
             now: NOW,
             asked: Vec::new(),
@@ -65,7 +65,7 @@ impl Bench {
         }
     }
 
-    fn look(&mut self) -> Looked {
+    fn look(&mut self) -> SearchOutcome {
         let asked = &mut self.asked;
         let tokens = &mut self.tokens;
         let mut ask = |server, request| {
@@ -91,7 +91,7 @@ impl Bench {
     }
 
     fn waits(&mut self) {
-        assert!(matches!(self.look(), Looked::Waits));
+        assert!(matches!(self.look(), SearchOutcome::Waits));
     }
 
     /// Until the next question is due.
@@ -112,7 +112,7 @@ fn an_inventory_comes_in_pages_and_the_shorter_one_is_the_last() {
     bench.waits();
     let second = bench.answer(Some(BackupResponse::Inventory(vec![closed(most + 1)])));
     assert_eq!(second, asks(Some(SegmentId(most))));
-    assert!(matches!(bench.look(), Looked::Stuck(_)), "no head is there");
+    assert!(matches!(bench.look(), SearchOutcome::Stuck(_)), "no head is there");
     assert_eq!(bench.search.shown().len(), MAX_INVENTORY + 1);
     assert!(bench.asked.is_empty());
 }
@@ -147,7 +147,7 @@ fn a_backup_that_is_not_ready_or_not_reached_is_asked_again() {
     bench.pass();
     bench.waits();
     bench.answer(Some(BackupResponse::Inventory(Vec::new())));
-    assert!(matches!(bench.look(), Looked::Stuck(_)));
+    assert!(matches!(bench.look(), SearchOutcome::Stuck(_)));
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn a_late_answer_to_an_earlier_question_is_not_listened_to() {
     bench.waits();
     let (token, ..) = bench.asked.remove(0);
     bench.backups.clear();
-    assert!(matches!(bench.look(), Looked::Stuck(_)), "no backup is running");
+    assert!(matches!(bench.look(), SearchOutcome::Stuck(_)), "no backup is running");
     bench.backups.insert(B, there());
     bench.waits();
     let late = Some((BackupResponse::Inventory(vec![closed(1)]), Vec::new()));
@@ -169,7 +169,7 @@ fn a_late_answer_to_an_earlier_question_is_not_listened_to() {
 fn a_backup_that_enlisted_after_the_crash_is_asked_once_it_refuses_and_awaited_only_so_long() {
     let newcomer = ServerId(3);
     let mut bench = Bench::new();
-    let unheard = Living { refuses: false, is_new: true, ..there() };
+    let unheard = LivingBackup { refuses: false, is_new: true, ..there() };
     bench.backups.insert(newcomer, unheard);
     bench.waits();
     bench.answer(Some(BackupResponse::Inventory(vec![closed(1)])));
@@ -177,7 +177,7 @@ fn a_backup_that_enlisted_after_the_crash_is_asked_once_it_refuses_and_awaited_o
     assert!(bench.asked.is_empty() && !bench.search.is_listed());
     bench.pass();
     assert_eq!(bench.now, NOW + LEASE + NEWCOMER_WAIT);
-    let Looked::Stuck(stuck) = bench.look() else {
+    let SearchOutcome::Stuck(stuck) = bench.look() else {
         panic!("it waits for ever");
     };
     assert!(bench.search.is_listed());
@@ -185,7 +185,7 @@ fn a_backup_that_enlisted_after_the_crash_is_asked_once_it_refuses_and_awaited_o
     assert_eq!(stuck.missing, None, "it may have what is missing");
     // Another search does not begin with that.
     bench.search = EndSearch::new(bench.now, LEASE);
-    bench.backups.insert(newcomer, Living { refuses: true, ..unheard });
+    bench.backups.insert(newcomer, LivingBackup { refuses: true, ..unheard });
     bench.waits();
     assert_eq!(bench.asked.len(), 2);
     for (token, server, _) in std::mem::take(&mut bench.asked) {
@@ -194,7 +194,7 @@ fn a_backup_that_enlisted_after_the_crash_is_asked_once_it_refuses_and_awaited_o
         let finder = &mut bench.finder;
         bench.search.answered(now, &dead(), finder, server, token, page);
     }
-    let Looked::Stuck(stuck) = bench.look() else {
+    let SearchOutcome::Stuck(stuck) = bench.look() else {
         panic!("all have shown what they hold");
     };
     assert!(stuck.missing.is_some());
@@ -214,7 +214,7 @@ fn a_living_backup_that_shows_nothing_is_left_out_once_it_refuses_the_dead_maste
     bench.backups.get_mut(&silent).unwrap().refuses = false;
     bench.waits();
     bench.backups.get_mut(&silent).unwrap().refuses = true;
-    let Looked::Stuck(stuck) = bench.look() else {
+    let SearchOutcome::Stuck(stuck) = bench.look() else {
         panic!("it waits for ever");
     };
     assert!(stuck.why.contains("server-3 has not listed"), "{stuck:?}");
@@ -249,7 +249,7 @@ fn a_backup_that_invents_heads_is_skipped_after_a_few() {
         bench.waits();
         bench.answer(Some(BackupResponse::Bytes { replica, length: 0 }));
     }
-    let Looked::Stuck(Stuck { why, missing: None, .. }) = bench.look() else {
+    let SearchOutcome::Stuck(UnprovedEnd { why, missing: None, .. }) = bench.look() else {
         panic!("it reads on, or reports a loss");
     };
     assert!(why.contains("server-2 does not send"), "{why}");
@@ -263,7 +263,7 @@ fn a_reading_that_waits_for_another_backups_inventory_is_not_due() {
     let held = HeldReplica { by: B, boot: BootId([0; 16]), replica: closed(1) };
     bench.search.reading = Some(ReplicaRead::of(NOW, held, false));
     bench.waits();
-    let another = Living { refuses: false, ..there() };
+    let another = LivingBackup { refuses: false, ..there() };
     bench.backups.insert(ServerId(3), another);
     bench.waits();
     bench.answer(None);

@@ -288,7 +288,7 @@ impl Stream {
         }
     }
 
-    /// See [`WatchedSocket::unwatch`].
+    /// Takes the socket out of `epoll` until the next wait.
     pub(crate) fn unwatch(&self) {
         if let Medium::Tcp(socket) | Medium::Unix(socket) = &self.medium {
             socket.unwatch();

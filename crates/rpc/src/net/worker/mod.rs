@@ -34,7 +34,7 @@ pub(crate) trait EventSource: Send {
         None
     }
 
-    /// See [`crate::Session::prefetch`].
+    /// Prefetches the memory that the next turn needs ([`crate::Session::prefetch`]).
     fn prefetch(&mut self, _step: PrefetchStep) {}
 
     /// Does the work. `now` was read after [`Self::receive`].

@@ -114,13 +114,13 @@ impl Dispatch {
         open.map(|session| session.held()).sum()
     }
 
-    /// See [`Session::take_work`].
+    /// The work that the sessions have done since the last call ([`Session::take_work`]).
     pub fn take_work(&mut self) -> u64 {
         let open = self.sessions.by_service.iter_mut().flatten();
         open.map(|session| session.take_work()).sum()
     }
 
-    /// See [`Session::prefetch`].
+    /// Prefetches the memory that the received requests need ([`Session::prefetch`]).
     pub fn prefetch(&mut self, step: PrefetchStep, received: &[u8]) {
         let open = self.sessions.by_service.iter_mut().flatten();
         open.for_each(|session| session.prefetch(step, received));

@@ -7,7 +7,9 @@ use subtle::ConstantTimeEq;
 
 use super::refusing::{HelloError, append, append_naming, refuse};
 use crate::mutants;
-use crate::protocol::identity::{Apart, Identity, PartyInCluster as One, is_for, may_meet};
+use crate::protocol::identity::{
+    Identity, IdentityMismatch, PartyInCluster as One, is_for, may_meet,
+};
 
 /// Where a handshake is.
 #[derive(Debug)]
@@ -59,7 +61,7 @@ impl AwaitHello {
         }
         let accepting = One { party: local, cluster };
         match may_meet(connecting(&hello), accepting) {
-            Err(Apart::Cluster) if mutants::HELLO_ANY_CLUSTER.is_planted() => {}
+            Err(IdentityMismatch::Cluster) if mutants::HELLO_ANY_CLUSTER.is_planted() => {}
             Err(apart) => return refuse(apart.refusal(cluster)),
             Ok(()) => {}
         }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::{Listed, PARTIAL};
+use super::{ListedFile, PARTIAL};
 use crate::shell::{Error, blocking};
 
 #[derive(Clone, Debug)]
@@ -62,7 +62,7 @@ impl Directory {
         self.run("write", path, put).await
     }
 
-    pub(super) async fn list(&self, folder: &str) -> Result<Vec<Listed>, Error> {
+    pub(super) async fn list(&self, folder: &str) -> Result<Vec<ListedFile>, Error> {
         let name = folder.to_owned();
         self.run("list", folder, move |path| list(path, &name, true)).await
     }
@@ -126,14 +126,14 @@ fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// The files of the folder `name` at `path`. Others may remove files meanwhile.
-fn list(path: &Path, name: &str, with_folders: bool) -> io::Result<Vec<Listed>> {
+fn list(path: &Path, name: &str, with_folders: bool) -> io::Result<Vec<ListedFile>> {
     let mut files = Vec::new();
     for entry in found(fs::read_dir(path))?.into_iter().flatten() {
         let Some(entry) = found(entry)? else { break };
         let path = format!("{name}/{}", entry.file_name().to_string_lossy());
         match found(fs::metadata(entry.path()))? {
             Some(data) if data.is_file() => {
-                files.push(Listed { path, bytes: data.len(), written: data.modified()? })
+                files.push(ListedFile { path, bytes: data.len(), written: data.modified()? })
             }
             Some(data) if data.is_dir() && with_folders => {
                 files.extend(list(&entry.path(), &path, false)?);

@@ -38,7 +38,7 @@ enum Backend {
 
 /// A file in a listing.
 #[derive(Clone, Debug)]
-pub(super) struct Listed {
+pub(super) struct ListedFile {
     pub(super) path: String,
     pub(super) bytes: u64,
     pub(super) written: SystemTime,
@@ -123,7 +123,7 @@ impl Place {
     }
 
     /// The files in a folder and in its folders.
-    pub(super) async fn list(&self, folder: &str) -> Result<Vec<Listed>, Error> {
+    pub(super) async fn list(&self, folder: &str) -> Result<Vec<ListedFile>, Error> {
         match &self.backend {
             Backend::Directory(directory) => directory.list(folder).await,
             #[cfg(feature = "s3")]

@@ -106,10 +106,14 @@ fn search_with(
     stored: &[Stored],
     gone: &[ServerId],
     suspects: &[u64],
-) -> (Result<FoundEnd, Stuck>, [Vec<ServerId>; 2]) {
+) -> (Result<FoundEnd, UnprovedEnd>, [Vec<ServerId>; 2]) {
     let suspects: Vec<_> = suspects.iter().copied().map(SegmentId).collect();
     let shown: Vec<HeldReplica> = stored.iter().map(|stored| stored.held).collect();
-    let gone = Gone { held: BTreeMap::new(), backups: gone.to_vec(), ..Gone::default() };
+    let gone = CrashedBackups {
+        held: BTreeMap::new(),
+        backups: gone.to_vec(),
+        ..CrashedBackups::default()
+    };
     let mut finder = Finder::default();
     finder.suspects.add(&suspects);
     let [mut read, mut proved] = [Vec::new(), Vec::new()];
@@ -282,13 +286,16 @@ fn a_missing_segment_is_named_with_who_may_have_it() {
     let head = open_at(&s1, A, 1, 0);
     let mut finder = Finder::default();
     finder.read(&dead(), &head.held, &head.bytes);
-    let mut gone = Gone { held: BTreeMap::new(), backups: vec![D], ..Gone::default() };
-    let FinderStep::Stuck(Stuck { why, .. }) = finder.step(&dead(), &[head.held], &gone) else {
+    let mut gone =
+        CrashedBackups { held: BTreeMap::new(), backups: vec![D], ..CrashedBackups::default() };
+    let FinderStep::Stuck(UnprovedEnd { why, .. }) = finder.step(&dead(), &[head.held], &gone)
+    else {
         panic!("found");
     };
     assert!(why.contains("segment-5") && why.contains("[server-5]"), "{why}");
     gone.held.insert(SegmentId(S0), C);
-    let FinderStep::Stuck(Stuck { why, .. }) = finder.step(&dead(), &[head.held], &gone) else {
+    let FinderStep::Stuck(UnprovedEnd { why, .. }) = finder.step(&dead(), &[head.held], &gone)
+    else {
         panic!("found");
     };
     assert!(why.contains("server-4, which crashed, held it"), "{why}");

@@ -18,7 +18,7 @@ use object_store::path::Path;
 use object_store::{ClientConfigKey, ObjectMeta, ObjectStore, ObjectStoreExt};
 
 use self::requests::{REQUEST_TIMEOUT, SILENCE, StallLimits, retries};
-use super::Listed;
+use super::ListedFile;
 use crate::shell::Error;
 
 /// Each set of settings that names a source of credentials.
@@ -94,9 +94,9 @@ impl Bucket {
         put.map(drop).map_err(|why| self.failure("write", &key, &why))
     }
 
-    pub(super) async fn list(&self, folder: &str) -> Result<Vec<Listed>, Error> {
+    pub(super) async fn list(&self, folder: &str) -> Result<Vec<ListedFile>, Error> {
         let key = self.key(folder);
-        let listed = |object: ObjectMeta| Listed {
+        let listed = |object: ObjectMeta| ListedFile {
             path: format!(
                 "{folder}{}",
                 (object.location.as_ref().strip_prefix(key.as_ref())).unwrap_or_default()
