@@ -37,7 +37,7 @@ impl GroupWorld {
             Action::Send(envelope) => self.send(id, envelope),
             Action::Persist { seq, records } => self.persist(id, seq, records),
             Action::SaveSnapshot { seq, snapshot, records } => {
-                self.save_snapshot(id, seq, snapshot, records)
+                self.save_snapshot(id, seq, snapshot, records);
             }
             Action::Restore(snapshot) => self.restore(id, &snapshot),
             Action::Apply { slot, entry, tokens } => self.apply(id, slot, &entry, &tokens),

@@ -41,7 +41,7 @@ impl Coordinator {
                 }
             }
             Action::SaveSnapshot { seq, snapshot, records } => {
-                self.persist(seq, Some(snapshot), records)
+                self.persist(seq, Some(snapshot), records);
             }
             Action::Restore(snapshot) => {
                 let slot = snapshot.slot.0;

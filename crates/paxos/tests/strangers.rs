@@ -3,8 +3,7 @@
 use paxos::limits::MAX_JUMP;
 use paxos::{Ballot, Body, Entry, Envelope, Incarnation, PeerId, ReplaceError, Slot, Time};
 
-use crate::lab;
-use crate::lab::Lab;
+use crate::lab::{self, Lab};
 
 /// Three members that have decided "secret", and a non-member with this id and disk.
 struct Stranger {

@@ -95,7 +95,7 @@ fn a_call_that_is_always_due_starves_neither_connections_nor_timers() {
             worker.repeat(Wake::new(), move || {
                 tell.send(clock::now() >= due).unwrap();
                 due = clock::now() + gap;
-                left = left - 1;
+                left -= 1;
                 (left > 0).then_some(due)
             });
         }

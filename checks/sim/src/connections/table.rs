@@ -54,10 +54,10 @@ impl Connections {
     pub fn perform(&mut self, context: &mut Context<'_>, output: OutboundAction) {
         match output {
             OutboundAction::Connect { connection: outbound, addresses, to } => {
-                self.make(context, outbound, addresses, to)
+                self.make(context, outbound, addresses, to);
             }
             OutboundAction::Send { connection: outbound, bytes } => {
-                self.send(context, outbound, &bytes)
+                self.send(context, outbound, &bytes);
             }
             OutboundAction::Close { connection: outbound } => self.close(context, outbound),
         }
@@ -69,11 +69,11 @@ impl Connections {
         match event {
             NetEvent::Opened { connection, .. } => self.network_answered(context, *connection),
             NetEvent::Failed { connection, why, .. } => {
-                self.network_failed(context, *connection, *why)
+                self.network_failed(context, *connection, *why);
             }
             NetEvent::Accepted { connection, .. } => self.accept(context, *connection),
             NetEvent::Deliver { connection, bytes, .. } => {
-                self.deliver(context, *connection, bytes)
+                self.deliver(context, *connection, bytes);
             }
             NetEvent::Broken { connection, .. } => self.broken(context, *connection),
         }

@@ -172,7 +172,7 @@ impl CoordinatorNode {
         for event in events {
             match event {
                 ConnectionEvent::Up { outbound, local, peer, .. } => {
-                    self.frontend.handle_outbound_up(outbound, local, peer)
+                    self.frontend.handle_outbound_up(outbound, local, peer);
                 }
                 ConnectionEvent::Received { outbound, bytes } => {
                     let envelope = delivered(&bytes);

@@ -272,7 +272,7 @@ impl ServerNode {
             ConnectionEvent::Received { outbound, bytes } => self.receive(now, outbound, &bytes),
             ConnectionEvent::Down { outbound, end } => self.core.handle_down(now, outbound, &end),
             ConnectionEvent::Accepted { inbound, version, .. } => {
-                _ = self.accepted.insert(inbound, (now, version))
+                self.accepted.insert(inbound, (now, version));
             }
             ConnectionEvent::Request { inbound, bytes } => self.request(context, inbound, &bytes),
             ConnectionEvent::Gone { inbound, .. } => self.gone(inbound),

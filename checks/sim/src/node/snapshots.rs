@@ -234,7 +234,7 @@ impl RunningSnapshot {
         for event in events {
             match event {
                 ConnectionEvent::Up { outbound, local, peer, cluster } => {
-                    self.taker.handle_up(now, outbound, local, peer, cluster)
+                    self.taker.handle_up(now, outbound, local, peer, cluster);
                 }
                 ConnectionEvent::Received { outbound, bytes } => {
                     let Envelope { header, payload } = delivered(&bytes);

@@ -137,10 +137,10 @@ impl Node {
                 DeferredStep::Send(envelope) => self.actions.push_back(Action::Send(envelope)),
                 DeferredStep::Ballot(ballot) => self.ballot_durable(ballot),
                 DeferredStep::Vote(ballot, slot) => {
-                    self.accepted(self.setup.me, ballot, slot, slot)
+                    self.accepted(self.setup.me, ballot, slot, slot);
                 }
                 DeferredStep::Snapshot(snapshot, install) => {
-                    self.snapshot_durable(snapshot, install)
+                    self.snapshot_durable(snapshot, install);
                 }
             }
         }

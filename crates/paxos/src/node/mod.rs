@@ -322,7 +322,7 @@ impl Node {
                 self.hear_called(from, incarnation, member, address);
             }
             Body::Learn { from: slot, snapshot } if self.may_learn(from, incarnation) => {
-                self.learn(from, slot, snapshot)
+                self.learn(from, slot, snapshot);
             }
             Body::Page { .. } | Body::SnapshotPage { .. }
                 if self.is_member_of_group(from, incarnation) || self.learns_from(from) =>
@@ -343,10 +343,10 @@ impl Node {
             Body::PreVote { ballot } => self.pre_vote(from, ballot),
             Body::Prepare { ballot, from: slot } => self.prepare(from, ballot, slot),
             Body::Accept { ballot, first, entries, commit, stamp } => {
-                self.accept(from, ballot, first, entries, commit, stamp)
+                self.accept(from, ballot, first, entries, commit, stamp);
             }
             Body::Heartbeat { ballot, commit, stamp } => {
-                self.heartbeat(from, ballot, commit, stamp)
+                self.heartbeat(from, ballot, commit, stamp);
             }
             answer if self.is_member_of_group(from, incarnation) => self.answer(from, answer),
             _ => {}
@@ -358,7 +358,7 @@ impl Node {
         match body {
             Body::PreVoted { ballot, yes, decided } => self.pre_voted(from, ballot, yes, decided),
             Body::Promise { ballot, from: first, accepted, next, trimmed } => {
-                self.promise(from, ballot, first, accepted, next, trimmed)
+                self.promise(from, ballot, first, accepted, next, trimmed);
             }
             Body::Nack { ballot, promised } => self.nack(ballot, promised),
             Body::Accepted { ballot, first, last, stamp, decided } => {
@@ -366,7 +366,7 @@ impl Node {
                 self.accepted(from, ballot, first, last);
             }
             Body::HeartbeatAck { ballot, stamp, decided } => {
-                self.granted(from, ballot, stamp, decided)
+                self.granted(from, ballot, stamp, decided);
             }
             _ => {}
         }

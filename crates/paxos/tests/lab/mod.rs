@@ -179,7 +179,7 @@ impl Lab {
                 Action::Send(_) => {}
                 Action::Persist { seq, records } => peer.unsynced.push((seq, None, records)),
                 Action::SaveSnapshot { seq, snapshot, records } => {
-                    peer.unsynced.push((seq, Some(snapshot), records))
+                    peer.unsynced.push((seq, Some(snapshot), records));
                 }
                 Action::Restore(snapshot) => {
                     peer.applied.clear();

@@ -75,7 +75,7 @@ impl OutboundDriver {
     pub fn perform(&self, output: OutboundAction, handler: &Arc<impl OutboundHandler>) {
         match output {
             OutboundAction::Connect { connection, addresses, to } => {
-                self.connect(connection, addresses, to, handler.clone())
+                self.connect(connection, addresses, to, handler.clone());
             }
             OutboundAction::Send { connection, bytes } => self.send(connection, &bytes),
             OutboundAction::Close { connection } => self.close(connection),

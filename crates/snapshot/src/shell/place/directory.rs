@@ -133,7 +133,7 @@ fn list(path: &Path, name: &str, with_folders: bool) -> io::Result<Vec<ListedFil
         let path = format!("{name}/{}", entry.file_name().to_string_lossy());
         match found(fs::metadata(entry.path()))? {
             Some(data) if data.is_file() => {
-                files.push(ListedFile { path, bytes: data.len(), written: data.modified()? })
+                files.push(ListedFile { path, bytes: data.len(), written: data.modified()? });
             }
             Some(data) if data.is_dir() && with_folders => {
                 files.extend(list(&entry.path(), &path, false)?);
