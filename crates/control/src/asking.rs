@@ -94,7 +94,8 @@ impl<O: PartialEq> Asking<O> {
         &mut self,
         now: Micros,
         connection: OutboundId,
-        (local, peer): (Party, Party),
+        local: Party,
+        peer: Party,
         cluster: ClusterId,
     ) -> bool {
         let Some(key) = self.outbound.handle_up(connection, local, peer) else {

@@ -60,7 +60,7 @@ fn answer(asking: &mut Asking<u8>, connection: OutboundId, kind: Kind, correlati
 fn asked(asking: &mut Asking<u8>) -> (OutboundId, u64) {
     asking.ask(NOW, 7, REQUEST, None).unwrap();
     let (connection, _) = connects(asking);
-    assert!(asking.handle_up(NOW, connection, (ME, Party::coordinator(PeerId(1))), CLUSTER));
+    assert!(asking.handle_up(NOW, connection, ME, Party::coordinator(PeerId(1)), CLUSTER));
     let correlation = sends(asking, connection);
     (connection, correlation)
 }
@@ -112,9 +112,9 @@ fn a_connection_that_is_not_up_in_time_is_given_up_and_made_anew() {
     assert!(second > first);
     let late = OutboundEnd::Unclear("late".to_owned());
     assert!(
-        !asking.handle_up(now, first, (ME, ME), CLUSTER) && !asking.handle_down(now, first, &late)
+        !asking.handle_up(now, first, ME, ME, CLUSTER) && !asking.handle_down(now, first, &late)
     );
-    assert!(asking.handle_up(now, second, (ME, ME), CLUSTER));
+    assert!(asking.handle_up(now, second, ME, ME, CLUSTER));
     sends(&mut asking, second);
 }
 
@@ -138,7 +138,7 @@ fn somebody_else_asks_again_on_other_connections() {
     assert_eq!(asking.poll_output(), Some(OutboundAction::Close { connection }));
     let (next, _) = connects(&mut asking);
     assert!(!answer(&mut asking, connection, Kind::CoordinatorResponse, correlation));
-    assert!(asking.handle_up(NOW, next, (ME, ME), CLUSTER));
+    assert!(asking.handle_up(NOW, next, ME, ME, CLUSTER));
     let again = sends(&mut asking, next);
     assert!(answer(&mut asking, next, Kind::CoordinatorResponse, again));
     assert!(asking.poll_answered().is_some());

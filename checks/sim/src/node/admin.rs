@@ -66,7 +66,7 @@ impl AdminNode {
         for event in events {
             match event {
                 ConnectionEvent::Up { outbound, local, peer, cluster } => {
-                    self.asking.handle_up(now, outbound, (local, peer), cluster);
+                    self.asking.handle_up(now, outbound, local, peer, cluster);
                 }
                 ConnectionEvent::Received { outbound, bytes } => {
                     self.asking.handle_received(now, outbound, &delivered(&bytes));

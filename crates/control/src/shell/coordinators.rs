@@ -210,7 +210,7 @@ impl OutboundHandler for ConversationHandler {
         if let Some(shared) = self.0.upgrade() {
             shared.has_connected.store(true, Ordering::Release);
         }
-        self.step(|state, now| state.asking.handle_up(now, connection, (local, peer), cluster));
+        self.step(|state, now| state.asking.handle_up(now, connection, local, peer, cluster));
     }
 
     fn received(&self, connection: OutboundId, envelope: &Envelope<'_>) {

@@ -52,7 +52,8 @@ pub struct Taken {
 /// If the place or the cluster fails.
 pub async fn take(
     draft: &Draft<'_>,
-    (identity, coordinators): (Identity, Vec<String>),
+    identity: Identity,
+    coordinators: Vec<String>,
     mut options: TakeOptions,
     tell: &dyn Fn(TakingEvent),
     stop: impl Future<Output = ()>,

@@ -90,7 +90,7 @@ impl Taker {
         cluster: ClusterId,
     ) {
         if connection.space == catalog::ID_SPACE {
-            self.catalog.asking.handle_up(now, connection, (local, peer), cluster);
+            self.catalog.asking.handle_up(now, connection, local, peer, cluster);
         } else {
             self.masters.calls.handle_up(connection, local, peer);
         }

@@ -168,7 +168,8 @@ impl Authority {
         &self,
         key: &PrivateKey,
         role: Role,
-        (name, hosts): (&str, &[String]),
+        name: &str,
+        hosts: &[String],
         days: u32,
     ) -> Result<String, IssueError> {
         let mut params = CertificateParams::new([&names(role, name), hosts].concat())?;
