@@ -12,6 +12,7 @@ mod commands;
 mod http;
 mod process;
 mod settings;
+mod survey;
 
 use std::process::ExitCode;
 

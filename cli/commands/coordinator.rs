@@ -1,4 +1,4 @@
-//! `ramkeep coordinator`: runs a coordinator, or replaces a lost one.
+//! `ramkeep coordinator`: runs a coordinator.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -6,23 +6,22 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use paxos::limits::{GROUP_SIZES, Timing};
-use ramkeep_cli_support::coordinators::refusal;
 use ramkeep_cli_support::runtime::block_on;
 use ramkeep_cli_support::{
-    ConnectArgs, CoordinatorClient, CredentialArgs, Failure, FailureKind, Printer, Size,
-    StopSignals, machine, units,
+    CredentialArgs, Failure, FailureKind, Printer, Size, StopSignals, machine, units,
 };
 use ramkeep_cluster::{Announcement, ClusterEvent, ProcessRole};
 use ramkeep_coordinator::shell::files::FilesError;
 use ramkeep_coordinator::shell::{Running, ShellConfig, ShellError};
 use ramkeep_rpc::{Address, StopRequests};
-use ramkeep_wire::coordinator::{Answer, Refused, Request, Settings};
+use ramkeep_wire::coordinator::Settings;
 use ramkeep_wire::limits::MAX_REPLICAS;
 use ramkeep_wire::stop::StopTerms;
 use ramkeep_wire::{Party, PeerId};
 use rustix::process::Signal;
 use serde_json::json;
 
+use super::replace::ReplaceArgs;
 use super::rescue::RescueArgs;
 use super::up::SHUT_DOWN;
 use crate::http::{CoordinatorSite, HttpArgs, HttpPort};
@@ -322,53 +321,4 @@ fn start(config: &ShellConfig) -> Result<Running, ShellError> {
     }
     let is_held = |error: &_| matches!(error, ShellError::Files(FilesError::Locked(_)));
     machine::once_released(|| Running::start(config), is_held)
-}
-
-/// Flags of `coordinator replace`.
-#[derive(Clone, Debug, Args)]
-struct ReplaceArgs {
-    /// The number of the coordinator that is lost
-    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
-    lost: u32,
-    /// The number of the new coordinator; start it first, with --peers naming the others
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
-    by: u32,
-    #[command(flatten)]
-    connect: ConnectArgs,
-}
-
-/// How long the new coordinator may take to catch up.
-const REPLACE_PATIENCE: Duration = Duration::from_secs(30);
-/// Between two attempts.
-const REPLACE_RETRY: Duration = Duration::from_millis(200);
-
-impl ReplaceArgs {
-    async fn run(&self, output: Printer) -> Result<(), Failure> {
-        let coordinators = CoordinatorClient::of(&self.connect)?;
-        self.replace(&coordinators).await?;
-        let lost = self.lost;
-        let by = self.by;
-        output.line(
-            format!("coordinator {by} is in the place of coordinator {lost}"),
-            &json!({ "lost": lost, "by": by }),
-        )?;
-        Ok(())
-    }
-
-    /// Repeats the request until the new coordinator has caught up.
-    async fn replace(&self, coordinators: &CoordinatorClient) -> Result<(), Failure> {
-        let request = Request::ReplaceCoordinator { lost: PeerId(self.lost), by: PeerId(self.by) };
-        let patience = tokio::time::Instant::now() + REPLACE_PATIENCE;
-        loop {
-            let answer = coordinators.answer(&request).await?.answer;
-            match answer {
-                Answer::Noted => return Ok(()),
-                Answer::Refused(Refused::Limit(_)) if tokio::time::Instant::now() < patience => {
-                    tokio::time::sleep(REPLACE_RETRY).await;
-                }
-                Answer::Refused(why) => return Err(refusal(&why)),
-                other => return Err(Failure::unexpected(&other)),
-            }
-        }
-    }
 }

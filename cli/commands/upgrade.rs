@@ -12,7 +12,7 @@ use ramkeep_wire::coordinator::{Answer, ClusterStatus, Refused, Request, ServerS
 use ramkeep_wire::{ProtocolVersion, ServerId};
 use serde_json::{Value, json};
 
-use super::survey::survey;
+use crate::survey::survey;
 
 /// How long a process may take to show its version.
 const SURVEY_PATIENCE: Duration = Duration::from_secs(2);

@@ -13,7 +13,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::Leader;
-use crate::commands::survey::survey_servers;
+use crate::survey::survey_servers;
 
 /// How long figures serve further visitors: this, and so much more for each server.
 const SURVEY_LASTS: Duration = Duration::from_millis(500);

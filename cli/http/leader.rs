@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use ramkeep_cli_support::{CoordinatorClient, Failure};
 use ramkeep_monitor::ClusterView;
-use ramkeep_monitor::domains::Domains;
 use ramkeep_rpc::Identity;
 use ramkeep_wire::TableId;
-use ramkeep_wire::coordinator::{Answer, Request};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
+
+use crate::survey::view;
 
 /// How long a visitor waits for the leader.
 const LEADER_PATIENCE: Duration = Duration::from_millis(900);
@@ -23,31 +23,6 @@ const VIEW_LASTS: Duration = Duration::from_millis(200);
 /// The same for the names of tables, and the least time until they are fetched for an unknown table.
 const NAMES_LAST: Duration = Duration::from_secs(300);
 const NAMES_AGAIN: Duration = Duration::from_secs(2);
-
-/// All that the leader tells of its cluster.
-pub(crate) async fn view(coordinators: &CoordinatorClient) -> Result<ClusterView, Failure> {
-    let response = coordinators.ask(&Request::Status).await?;
-    let Answer::Status(status) = response.answer else {
-        return Err(Failure::unexpected(&response.answer));
-    };
-    let (domains, moves) = match coordinators.domains().await? {
-        Some(each) => {
-            let moves = coordinators.moves().await?;
-            let copies = coordinators.copies().await?;
-            let domains = Domains::of(&status, &each, &moves.draining, &copies);
-            (Some(domains), Some(moves))
-        }
-        None => (None, None),
-    };
-    Ok(ClusterView {
-        power_losses: coordinators.power_losses(&status).await?,
-        ballot: response.ballot,
-        version: coordinators.cluster_version(),
-        status,
-        domains,
-        moves,
-    })
-}
 
 /// An answer, and when it came.
 type Kept<T> = Mutex<Option<(Instant, T)>>;

@@ -16,7 +16,7 @@ use ramkeep_web::{Admission, Page, Site};
 
 pub(crate) use self::coordinator::CoordinatorSite;
 pub(crate) use self::front::FrontSite;
-pub(crate) use self::leader::{Leader, view};
+pub(crate) use self::leader::Leader;
 pub(crate) use self::server::ServerSite;
 use crate::process::data_watch::LOST_FILES;
 

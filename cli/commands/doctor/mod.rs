@@ -14,7 +14,7 @@ use serde_json::json;
 use self::machines::Machine;
 use super::status::certificates::Certificates;
 use super::status::health::REPORT_PATIENCE;
-use super::survey::{examine, listeners};
+use crate::survey::{examine, listeners};
 
 /// The findings of one check that the text lists.
 const MAX_FINDINGS_SHOWN: usize = 8;
@@ -52,7 +52,7 @@ impl DoctorArgs {
     pub(crate) async fn run(&self, output: Printer) -> Result<(), Failure> {
         let credentials = &self.connect.credentials;
         let coordinators = CoordinatorClient::of(&self.connect)?;
-        let view = crate::http::view(&coordinators).await?;
+        let view = crate::survey::view(&coordinators).await?;
         let identity = credentials.identity()?;
         let listeners = listeners(&view.status);
         identity.join(view.status.cluster);

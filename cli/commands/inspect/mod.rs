@@ -23,7 +23,7 @@ use tokio::time::timeout;
 pub(crate) use self::clients::clients;
 pub(crate) use self::hot::HotArgs;
 pub(crate) use self::slow::slow;
-use super::survey::listeners;
+use crate::survey::listeners;
 
 /// How long a server may take to accept a connection, and to answer.
 const SERVER_PATIENCE: Duration = Duration::from_secs(2);

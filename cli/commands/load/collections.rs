@@ -15,9 +15,9 @@ use ramkeep_cli_support::{Failure, Printer};
 use ramkeep_resp::core::collections::AssembledCollection;
 use ramkeep_resp::data::{CollectionDamage, CollectionRoot, GatheredParts, part_key, part_of};
 
+use super::limits::BATCH_BYTES;
 use super::row::Row;
 use super::spool::PartSpool;
-use super::store::BATCH_BYTES;
 use crate::commands::resp::{Collections, damage_text};
 
 /// Collections that are stored at the same time.

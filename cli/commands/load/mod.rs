@@ -7,6 +7,7 @@ mod heading;
 mod input;
 mod json;
 mod keys;
+mod limits;
 mod record;
 mod restore;
 mod row;

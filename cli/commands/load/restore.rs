@@ -21,7 +21,7 @@ use ramkeep_wire::ProtocolVersion;
 use serde_json::json;
 
 use super::collections::{Arrival, CollectionRows, PartRows};
-use super::store::{BATCH_BYTES, BATCH_ROWS};
+use super::limits::{BATCH_BYTES, BATCH_ROWS};
 use super::versioned::VersionedRow;
 use crate::commands::resp::Collections;
 

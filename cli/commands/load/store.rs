@@ -15,13 +15,9 @@ use ramkeep_cli_support::{ConnectArgs, Failure};
 use ramkeep_client::{NewObject, NewValue, Reject, Table};
 
 use super::collections::{Arrival, CollectionRows, PartRows};
+use super::limits::{BATCH_BYTES, BATCH_ROWS};
 use super::row::Row;
 use super::rows::Rows;
-
-/// Rows in one batch.
-pub(super) const BATCH_ROWS: usize = 512;
-/// Bytes after which a batch is full.
-pub(super) const BATCH_BYTES: usize = 1 << 20;
 
 /// What is stored so far.
 #[derive(Default)]

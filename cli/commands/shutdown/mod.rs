@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use self::target::{StopOutcome, StoppedProcess, Target};
-use super::survey::listeners;
+use crate::survey::listeners;
 
 /// The longest wait for a process to answer before the stop. A battery may be running out.
 const CHECK_PATIENCE: Duration = Duration::from_secs(3);

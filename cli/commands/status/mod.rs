@@ -22,7 +22,7 @@ use self::certificates::Certificates;
 use self::health::REPORT_PATIENCE;
 use self::indexes::WaitingIndexes;
 use super::moves::progress;
-use super::survey::{ask, listeners, survey};
+use crate::survey::{ask, listeners, survey};
 
 /// Flags of `status`.
 #[derive(Clone, Debug, Args)]
@@ -77,7 +77,7 @@ async fn of_server(args: &StatusArgs, address: &Address, output: Printer) -> Res
 async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
     let credentials = &args.connect.credentials;
     let coordinators = CoordinatorClient::of(&args.connect)?;
-    let mut view = crate::http::view(&coordinators).await?;
+    let mut view = crate::survey::view(&coordinators).await?;
     let ClusterView { status, power_losses: cut, domains, moves, version, ballot } = &mut view;
     let version = *version;
     let ballot = *ballot;

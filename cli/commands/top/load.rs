@@ -11,7 +11,7 @@ use ramkeep_wire::coordinator::MasterStats;
 use ramkeep_wire::report::TrafficReport;
 use serde_json::{Value, json};
 
-use crate::commands::survey::survey_servers;
+use crate::survey::survey_servers;
 
 /// As [`Columns`] takes them.
 pub(super) const HEADINGS: [&str; 10] = [
@@ -126,7 +126,7 @@ impl Sampler {
 
     /// The load since the last call that succeeded.
     pub(super) async fn next(&mut self) -> Result<ClusterLoad, Failure> {
-        let view = crate::http::view(&self.coordinators).await?;
+        let view = crate::survey::view(&self.coordinators).await?;
         let now = Instant::now();
         let processes = survey_servers(&view.status, &self.identity).await;
         let reports = processes.iter().filter_map(|one| Some((one.id, one.traffic()?.clone())));

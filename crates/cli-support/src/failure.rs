@@ -12,13 +12,8 @@ use ramkeep_rpc::BindError;
 use ramkeep_wire::coordinator::Answer;
 use serde_json::{Value, json};
 
-use crate::output::{Printer, parent_reports, printable};
+use crate::output::{Printer, one_line, parent_reports};
 use crate::spool;
-
-/// Bytes of the longest message. With every byte escaped for JSON it fits a screen of 80 by 24.
-const MAX_MESSAGE: usize = 900;
-/// Bytes of the longest word in a message, so that one huge value does not push out the rest.
-const MAX_WORD: usize = 240;
 
 /// The kinds of failure that a script can tell apart. `docs/errors.md` lists their causes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -272,44 +267,9 @@ impl From<getrandom::Error> for Failure {
     }
 }
 
-/// A message as one line that is safe on a terminal and fits on a screen.
-pub fn one_line(message: &str) -> String {
-    let words = message.split_whitespace();
-    let words: Vec<_> = words.map(|word| shortened(printable(word), MAX_WORD)).collect();
-    shortened(words.join(" "), MAX_MESSAGE)
-}
-
-/// Cuts out the middle: a message begins with what happened, and ends with what to do.
-fn shortened(mut text: String, most: usize) -> String {
-    const GAP: &str = "[...]";
-    if text.len() > most {
-        let kept = (most - GAP.len()) / 2;
-        let middle = text.floor_char_boundary(kept)..text.ceil_char_boundary(text.len() - kept);
-        text.replace_range(middle, GAP);
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_failure_is_told_in_one_line() {
-        assert_eq!(one_line("no table\n  flights; create it"), "no table flights; create it");
-        assert_eq!(one_line("it said \u{1b}[2J"), r"it said \u{1b}[2J");
-    }
-
-    #[test]
-    fn a_long_message_keeps_its_beginning_and_its_end() {
-        for huge in ["é", "\u{1b}", "many words "].map(|text| text.repeat(9_999)) {
-            let line = one_line(&format!("no key {huge}; use another"));
-            assert!(line.len() <= MAX_MESSAGE, "{line}");
-            assert!(line.starts_with("no key "), "{line}");
-            assert!(line.ends_with("; use another"), "{line}");
-            assert_eq!(one_line(&line), line);
-        }
-    }
 
     #[test]
     fn a_program_is_told_what_kind_of_failure_it_is() {

@@ -15,6 +15,11 @@ use serde_json::{Map, Value, json};
 
 use crate::spool;
 
+/// Bytes of the longest message. With every byte escaped for JSON it fits a screen of 80 by 24.
+const MAX_MESSAGE: usize = 900;
+/// Bytes of the longest word in a message, so that one huge value does not push out the rest.
+const MAX_WORD: usize = 240;
+
 /// The largest integer that every reader of JSON keeps exact.
 const MAX_JSON_INTEGER: u64 = 1 << 53;
 
@@ -94,7 +99,7 @@ impl Printer {
 
     /// Writes a warning to standard error. `kind` names it in JSON.
     pub fn warn(self, kind: &str, message: &str) {
-        let message = &crate::failure::one_line(message);
+        let message = &one_line(message);
         match self.json {
             true => spool::say_object(&json!({ "warning": kind, "message": message })),
             false => spool::say(format_args!("ramkeep: warning: {}", printable(message))),
@@ -154,6 +159,24 @@ pub fn printable(text: &str) -> String {
     text.chars().map(show).collect()
 }
 
+/// A message as one line that is safe on a terminal and fits on a screen.
+pub fn one_line(message: &str) -> String {
+    let words = message.split_whitespace();
+    let words: Vec<_> = words.map(|word| shortened(printable(word), MAX_WORD)).collect();
+    shortened(words.join(" "), MAX_MESSAGE)
+}
+
+/// Cuts out the middle: a message begins with what happened, and ends with what to do.
+fn shortened(mut text: String, most: usize) -> String {
+    const GAP: &str = "[...]";
+    if text.len() > most {
+        let kept = (most - GAP.len()) / 2;
+        let middle = text.floor_char_boundary(kept)..text.ceil_char_boundary(text.len() - kept);
+        text.replace_range(middle, GAP);
+    }
+    text
+}
+
 /// Puts bytes into a JSON object: as text under `name`, or under `name_base64` where they are not
 /// UTF-8.
 pub fn put_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
@@ -204,6 +227,23 @@ pub fn value_text(object: &Object) -> Cow<'_, [u8]> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failure_is_told_in_one_line() {
+        assert_eq!(one_line("no table\n  flights; create it"), "no table flights; create it");
+        assert_eq!(one_line("it said \u{1b}[2J"), r"it said \u{1b}[2J");
+    }
+
+    #[test]
+    fn a_long_message_keeps_its_beginning_and_its_end() {
+        for huge in ["é", "\u{1b}", "many words "].map(|text| text.repeat(9_999)) {
+            let line = one_line(&format!("no key {huge}; use another"));
+            assert!(line.len() <= MAX_MESSAGE, "{line}");
+            assert!(line.starts_with("no key "), "{line}");
+            assert!(line.ends_with("; use another"), "{line}");
+            assert_eq!(one_line(&line), line);
+        }
+    }
 
     #[test]
     fn text_stays_text_and_other_bytes_become_base64() {

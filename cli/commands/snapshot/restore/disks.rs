@@ -9,7 +9,7 @@ use ramkeep_wire::disk::{DiskReport, DiskState};
 
 use super::super::Activity;
 use super::Target;
-use crate::commands::survey::survey;
+use crate::survey::survey;
 
 const ASK_EVERY: Duration = Duration::from_millis(50);
 /// How long one look waits for a server.

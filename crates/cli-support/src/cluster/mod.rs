@@ -2,3 +2,4 @@
 
 pub(crate) mod args;
 pub mod plan;
+mod ports;

@@ -9,7 +9,7 @@
 //!    release from the same plan.
 
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -24,14 +24,13 @@ use ramkeep_wire::Role;
 use ramkeep_wire::limits::{MAX_REPLICAS, segment_size_for};
 
 use super::args::UpArgs;
+use super::ports::{coordinator_ports, server_ports};
 use crate::credentials::CredentialArgs;
 use crate::failure::Failure;
 use crate::global::{Global, LogFormat};
 use crate::units::Size;
 use crate::{authority, machine};
 
-/// Distance from the first coordinator's port to the first server's port.
-const SERVER_PORTS_ABOVE: u16 = 10;
 /// Processes of each kind that `up` starts at most.
 const MAX_PROCESSES: u32 = 64;
 /// Frames beyond an even spread of the copies.
@@ -282,57 +281,11 @@ pub fn check(args: &UpArgs) -> Result<(), Failure> {
     args.disk.check(segment_size(args))
 }
 
-fn coordinator_ports(args: &UpArgs) -> Result<Vec<u16>, Failure> {
-    if args.port == 0 {
-        return free_ports(args.coordinators as usize);
-    }
-    let ports: Vec<u16> = (args.port..=u16::MAX).take(args.coordinators as usize).collect();
-    for &port in &ports {
-        machine::await_port((Ipv4Addr::LOCALHOST, port).into()).map_err(|error| {
-            match error.kind() {
-                ErrorKind::AddrInUse => Failure::new(format_args!(
-                    "port {port} is taken, perhaps by another cluster; stop that one or choose \
-                 another port with --port"
-                )),
-                _ => Failure::new(format_args!("cannot listen on port {port}: {error}")),
-            }
-        })?;
-    }
-    Ok(ports)
-}
-
-/// Finds distinct free ports. Coordinators must know each other's ports before they start.
-fn free_ports(count: usize) -> Result<Vec<u16>, Failure> {
-    let held: std::io::Result<Vec<TcpListener>> =
-        (0..count).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect();
-    let ports = held.and_then(|held| held.iter().map(|l| Ok(l.local_addr()?.port())).collect());
-    ports.map_err(|error| Failure::new(format_args!("no free port to listen on: {error}")))
-}
-
 /// The value of `--peers`.
 fn peers(coordinators: &[(u32, Host, u16)]) -> String {
     let peers = coordinators.iter();
     let peers = peers.map(|(id, host, port)| format!("{id}={}:{port}", host.ip));
     peers.collect::<Vec<_>>().join(",")
-}
-
-/// Finds ports that are free now. A server whose port is taken later fails with an error.
-fn server_ports(args: &UpArgs) -> Result<Vec<u16>, Failure> {
-    let wanted = (args.servers + args.backups) as usize;
-    if args.port == 0 {
-        return Ok(vec![0; wanted]);
-    }
-    let first = args.port.saturating_add(SERVER_PORTS_ABOVE);
-    let ports: Vec<u16> = (first..=u16::MAX)
-        .filter(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok())
-        .take(wanted)
-        .collect();
-    if ports.len() < wanted {
-        return Err(Failure::new(format_args!(
-            "not enough free ports from {first} up; choose a lower --port"
-        )));
-    }
-    Ok(ports)
 }
 
 /// The segment size of the existing cluster, or else a size that suits the masters' memory.

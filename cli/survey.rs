@@ -1,11 +1,13 @@
-//! Asks each coordinator and living server itself which version it speaks, and how it is.
+//! Asks the leader about its cluster, and each coordinator and living server about itself.
 
 use std::time::Duration;
 
 use ramkeep_cli_support::connect::link_to_server;
-use ramkeep_monitor::Process;
+use ramkeep_cli_support::{CoordinatorClient, Failure};
+use ramkeep_monitor::domains::Domains;
+use ramkeep_monitor::{ClusterView, Process};
 use ramkeep_rpc::{Address, Caller, Identity, clock};
-use ramkeep_wire::coordinator::{ClusterStatus, ServerState};
+use ramkeep_wire::coordinator::{Answer, ClusterStatus, Request, ServerState};
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::report::ProcessReport;
 use ramkeep_wire::{ClusterId, Party, WallTime, postcards};
@@ -14,6 +16,31 @@ use tokio::time::timeout;
 
 /// In [`survey_servers`], a server that takes longer counts as silent.
 const SERVER_PATIENCE: Duration = Duration::from_millis(700);
+
+/// All that the leader tells of its cluster.
+pub(crate) async fn view(coordinators: &CoordinatorClient) -> Result<ClusterView, Failure> {
+    let response = coordinators.ask(&Request::Status).await?;
+    let Answer::Status(status) = response.answer else {
+        return Err(Failure::unexpected(&response.answer));
+    };
+    let (domains, moves) = match coordinators.domains().await? {
+        Some(each) => {
+            let moves = coordinators.moves().await?;
+            let copies = coordinators.copies().await?;
+            let domains = Domains::of(&status, &each, &moves.draining, &copies);
+            (Some(domains), Some(moves))
+        }
+        None => (None, None),
+    };
+    Ok(ClusterView {
+        power_losses: coordinators.power_losses(&status).await?,
+        ballot: response.ballot,
+        version: coordinators.cluster_version(),
+        status,
+        domains,
+        moves,
+    })
+}
 
 /// Asks the coordinator or server `party` at `address`.
 pub(crate) async fn ask(

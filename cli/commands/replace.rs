@@ -1,0 +1,59 @@
+//! `ramkeep coordinator replace`: puts a new coordinator in the place of a lost one.
+
+use std::time::Duration;
+
+use clap::Args;
+use ramkeep_cli_support::coordinators::refusal;
+use ramkeep_cli_support::{ConnectArgs, CoordinatorClient, Failure, Printer};
+use ramkeep_wire::PeerId;
+use ramkeep_wire::coordinator::{Answer, Refused, Request};
+use serde_json::json;
+
+/// Flags of `coordinator replace`.
+#[derive(Clone, Debug, Args)]
+pub(super) struct ReplaceArgs {
+    /// The number of the coordinator that is lost
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    lost: u32,
+    /// The number of the new coordinator; start it first, with --peers naming the others
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    by: u32,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+/// How long the new coordinator may take to catch up.
+const REPLACE_PATIENCE: Duration = Duration::from_secs(30);
+/// Between two attempts.
+const REPLACE_RETRY: Duration = Duration::from_millis(200);
+
+impl ReplaceArgs {
+    pub(super) async fn run(&self, output: Printer) -> Result<(), Failure> {
+        let coordinators = CoordinatorClient::of(&self.connect)?;
+        self.replace(&coordinators).await?;
+        let lost = self.lost;
+        let by = self.by;
+        output.line(
+            format!("coordinator {by} is in the place of coordinator {lost}"),
+            &json!({ "lost": lost, "by": by }),
+        )?;
+        Ok(())
+    }
+
+    /// Repeats the request until the new coordinator has caught up.
+    async fn replace(&self, coordinators: &CoordinatorClient) -> Result<(), Failure> {
+        let request = Request::ReplaceCoordinator { lost: PeerId(self.lost), by: PeerId(self.by) };
+        let patience = tokio::time::Instant::now() + REPLACE_PATIENCE;
+        loop {
+            let answer = coordinators.answer(&request).await?.answer;
+            match answer {
+                Answer::Noted => return Ok(()),
+                Answer::Refused(Refused::Limit(_)) if tokio::time::Instant::now() < patience => {
+                    tokio::time::sleep(REPLACE_RETRY).await;
+                }
+                Answer::Refused(why) => return Err(refusal(&why)),
+                other => return Err(Failure::unexpected(&other)),
+            }
+        }
+    }
+}

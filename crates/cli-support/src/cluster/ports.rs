@@ -1,0 +1,57 @@
+//! Chooses the ports of the processes that `up` starts.
+
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, TcpListener};
+
+use super::args::UpArgs;
+use crate::failure::Failure;
+use crate::machine;
+
+/// Distance from the first coordinator's port to the first server's port.
+const SERVER_PORTS_ABOVE: u16 = 10;
+
+pub(super) fn coordinator_ports(args: &UpArgs) -> Result<Vec<u16>, Failure> {
+    if args.port == 0 {
+        return free_ports(args.coordinators as usize);
+    }
+    let ports: Vec<u16> = (args.port..=u16::MAX).take(args.coordinators as usize).collect();
+    for &port in &ports {
+        machine::await_port((Ipv4Addr::LOCALHOST, port).into()).map_err(|error| {
+            match error.kind() {
+                ErrorKind::AddrInUse => Failure::new(format_args!(
+                    "port {port} is taken, perhaps by another cluster; stop that one or choose \
+                 another port with --port"
+                )),
+                _ => Failure::new(format_args!("cannot listen on port {port}: {error}")),
+            }
+        })?;
+    }
+    Ok(ports)
+}
+
+/// Finds distinct free ports. Coordinators must know each other's ports before they start.
+fn free_ports(count: usize) -> Result<Vec<u16>, Failure> {
+    let held: std::io::Result<Vec<TcpListener>> =
+        (0..count).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect();
+    let ports = held.and_then(|held| held.iter().map(|l| Ok(l.local_addr()?.port())).collect());
+    ports.map_err(|error| Failure::new(format_args!("no free port to listen on: {error}")))
+}
+
+/// Finds ports that are free now. A server whose port is taken later fails with an error.
+pub(super) fn server_ports(args: &UpArgs) -> Result<Vec<u16>, Failure> {
+    let wanted = (args.servers + args.backups) as usize;
+    if args.port == 0 {
+        return Ok(vec![0; wanted]);
+    }
+    let first = args.port.saturating_add(SERVER_PORTS_ABOVE);
+    let ports: Vec<u16> = (first..=u16::MAX)
+        .filter(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok())
+        .take(wanted)
+        .collect();
+    if ports.len() < wanted {
+        return Err(Failure::new(format_args!(
+            "not enough free ports from {first} up; choose a lower --port"
+        )));
+    }
+    Ok(ports)
+}
