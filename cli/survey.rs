@@ -52,8 +52,8 @@ pub(crate) async fn ask(
     examine(party, address, identity, patience, false).await.0
 }
 
-/// The same, if wanted with its machine. Also returns this machine's clock when the question left,
-/// and when the answer came.
+/// Asks a process, on request about its machine too. Also returns this machine's clock
+/// when the question left, and when the answer came.
 pub(crate) async fn examine(
     party: Party,
     address: String,
@@ -115,14 +115,14 @@ pub(crate) async fn survey(
     survey_of(status.cluster, listeners(status), identity, patience).await
 }
 
-/// The same for the servers alone, for a display that is renewed every second.
+/// Asks only the servers, for a display that is renewed every second.
 pub(crate) async fn survey_servers(status: &ClusterStatus, identity: &Identity) -> Vec<Process> {
     let mut servers = listeners(status);
     servers.retain(|(party, _)| party.as_server().is_some());
     survey_of(status.cluster, servers, identity, SERVER_PATIENCE).await
 }
 
-/// The same for some of a cluster's [`listeners`].
+/// Asks some of a cluster's [`listeners`].
 async fn survey_of(
     cluster: ClusterId,
     listeners: Vec<(Party, String)>,

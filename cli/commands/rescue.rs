@@ -162,7 +162,7 @@ fn text(prepared: &Prepared, done: bool) -> String {
     lines.join("\n")
 }
 
-/// The same for programs.
+/// Describes a rescue as JSON.
 fn report(prepared: &Prepared, done: bool) -> serde_json::Value {
     let rescue = &prepared.rescue;
     let lost = lost(&rescue.was, prepared.survivor);

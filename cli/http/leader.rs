@@ -20,19 +20,20 @@ use crate::survey::view;
 const LEADER_PATIENCE: Duration = Duration::from_millis(900);
 /// How long the leader's answers serve further visitors.
 const VIEW_LASTS: Duration = Duration::from_millis(200);
-/// The same for the names of tables, and the least time until they are fetched for an unknown table.
+/// How long the names of tables serve further visitors.
 const NAMES_LAST: Duration = Duration::from_secs(300);
+/// The least time until the names are fetched again for an unknown table.
 const NAMES_AGAIN: Duration = Duration::from_secs(2);
 
 /// An answer, and when it came.
-type Kept<T> = Mutex<Option<(Instant, T)>>;
+type CachedAnswer<T> = Mutex<Option<(Instant, T)>>;
 type TableNames = Rc<BTreeMap<TableId, String>>;
 
 /// The cluster's leader, with its last answers.
 pub(crate) struct Leader {
     coordinators: Result<CoordinatorClient, String>,
-    view: Kept<Result<Rc<ClusterView>, String>>,
-    names: Kept<TableNames>,
+    view: CachedAnswer<Result<Rc<ClusterView>, String>>,
+    names: CachedAnswer<TableNames>,
 }
 
 impl Leader {

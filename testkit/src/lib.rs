@@ -138,7 +138,8 @@ impl ClusterBuilder {
     /// As [`Cluster::start`].
     pub async fn start(self) -> Result<Cluster, Error> {
         let (supervisor, started) = Supervisor::start(self.memory)?;
-        Ok(assemble(supervisor, started.get().await?))
+        let (client, coordinator) = started.get().await?;
+        Ok(Cluster { client, coordinator, supervisor })
     }
 
     /// As [`Cluster::start_blocking`].
@@ -147,10 +148,7 @@ impl ClusterBuilder {
     /// As [`Cluster::start`].
     pub fn start_blocking(self) -> Result<Cluster, Error> {
         let (supervisor, started) = Supervisor::start(self.memory)?;
-        Ok(assemble(supervisor, started.get_blocking()?))
+        let (client, coordinator) = started.get_blocking()?;
+        Ok(Cluster { client, coordinator, supervisor })
     }
-}
-
-fn assemble(supervisor: Supervisor, (client, coordinator): (Client, String)) -> Cluster {
-    Cluster { client, coordinator, supervisor }
 }

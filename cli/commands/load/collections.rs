@@ -46,7 +46,7 @@ struct ReadyRoot {
     counted: PartRows,
 }
 
-/// See the module.
+/// Puts large collections together from the rows of an export.
 pub(super) struct CollectionRows<'a> {
     pub(super) collections: &'a Collections,
     table: &'a str,

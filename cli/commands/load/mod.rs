@@ -33,7 +33,7 @@ use ambiguities::Ambiguities;
 use collections::CollectionRows;
 use restore::Restore;
 use rows::ReadingArgs;
-use store::Loaded;
+use store::LoadTotals;
 
 /// Load a file's rows into a table.
 ///
@@ -88,7 +88,7 @@ impl LoadArgs {
         let collections = open_collections(&client, &self.table).await?;
         let mut large = CollectionRows::new(&collections, &self.table, self.salvage, output);
         let start = Instant::now();
-        let mut loaded = Loaded::default();
+        let mut loaded = LoadTotals::default();
         let ended = loaded.store(&self.connect, &table, rows, &mut large, &bar).await;
         bar.finish_and_clear();
         ambiguities.warn(output);
@@ -132,7 +132,12 @@ fn open(path: &Path) -> Result<(Box<dyn Read>, ProgressBar), Failure> {
     Ok((Box::new(file), bar))
 }
 
-fn report(output: Printer, table: &str, loaded: &Loaded, elapsed: Duration) -> Result<(), Failure> {
+fn report(
+    output: Printer,
+    table: &str,
+    loaded: &LoadTotals,
+    elapsed: Duration,
+) -> Result<(), Failure> {
     let stored = loaded.stored();
     let replaced = loaded.rows - loaded.stored();
     if let Some(line) = loaded.first_repeat {

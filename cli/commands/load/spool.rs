@@ -16,7 +16,7 @@ struct SpooledPart {
     length: usize,
 }
 
-/// See the module.
+/// The parts of collections that wait for their roots.
 pub(super) struct PartSpool {
     file: SpooledTempFile,
     /// By the id of their collection.

@@ -21,7 +21,7 @@ use super::rows::Rows;
 
 /// What is stored so far.
 #[derive(Default)]
-pub(super) struct Loaded {
+pub(super) struct LoadTotals {
     pub(super) rows: usize,
     pub(super) bytes: usize,
     /// The first line whose key an earlier row had.
@@ -32,7 +32,7 @@ pub(super) struct Loaded {
     parts: usize,
 }
 
-impl Loaded {
+impl LoadTotals {
     /// How many distinct keys are stored.
     pub(super) fn stored(&self) -> usize {
         self.keys.len() + self.parts

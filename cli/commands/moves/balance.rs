@@ -8,7 +8,7 @@ use ramkeep_cli_support::{
 use ramkeep_wire::coordinator::{ClusterStatus, Request, ServerReport};
 use ramkeep_wire::moves::{Balancing, MovesReport};
 
-use super::{Waiting, connect, progress, state_of};
+use super::{WaitReporter, connect, progress, state_of};
 
 /// Arguments of `balance`.
 #[derive(Clone, Debug, Subcommand)]
@@ -58,7 +58,7 @@ impl BalanceArgs {
 }
 
 async fn until_even(coordinators: &CoordinatorClient, output: Printer) -> Result<(), Failure> {
-    let mut waiting = Waiting::new(output, "balancing");
+    let mut waiting = WaitReporter::new(output, "balancing");
     loop {
         let report = coordinators.moves().await?;
         match report.balancing {

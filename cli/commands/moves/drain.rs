@@ -9,7 +9,7 @@ use ramkeep_wire::coordinator::Request;
 use serde_json::json;
 
 use super::progress::remains;
-use super::{Waiting, connect};
+use super::{WaitReporter, connect};
 
 /// Arguments of `undrain`.
 #[derive(Clone, Debug, Args)]
@@ -61,7 +61,7 @@ impl DrainArgs {
         let coordinators = connect(&self.server.connect).await?;
         coordinators.ask(&Request::SetDraining { server, drains }).await?;
         warn_of_domains(&coordinators, server, output).await?;
-        let mut waiting = Waiting::new(output, "draining");
+        let mut waiting = WaitReporter::new(output, "draining");
         loop {
             let status = coordinators.status().await?;
             let moves = coordinators.moves().await?;

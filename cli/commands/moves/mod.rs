@@ -24,14 +24,14 @@ const POLL: Duration = Duration::from_millis(50);
 const TELL_AFTER: Duration = Duration::from_secs(2);
 
 /// Tells the operator what a command waits for, when that has changed.
-struct Waiting {
+struct WaitReporter {
     output: Printer,
     topic: &'static str,
     told: String,
     tell_at: Instant,
 }
 
-impl Waiting {
+impl WaitReporter {
     fn new(output: Printer, topic: &'static str) -> Self {
         let told = String::new();
         let tell_at = Instant::now() + TELL_AFTER;

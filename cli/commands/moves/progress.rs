@@ -58,7 +58,7 @@ pub(crate) fn text(status: &ClusterStatus, report: &MovesReport) -> String {
     unknown.chain(drains).chain(open).chain(obstacle).collect()
 }
 
-/// The same for programs, with the setting and the last moves.
+/// The drains and moves as JSON, with the setting and the last moves.
 pub(crate) fn json(status: &ClusterStatus, report: &MovesReport) -> Value {
     let drain = |server: &ServerId| {
         let left = remains(*server, status, report);

@@ -23,7 +23,7 @@ use ramkeep_wire::stop::Storage;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use self::target::{StopOutcome, StoppedProcess, Target};
+use self::target::{StopOutcome, StopTarget, StoppedProcess};
 use crate::survey::listeners;
 
 /// The longest wait for a process to answer before the stop. A battery may be running out.
@@ -64,7 +64,7 @@ pub(crate) async fn run(args: &ShutdownArgs, output: Printer) -> Result<(), Fail
              or send SIGPWR to every process",
         ));
     }
-    let (servers, coordinators) = targets.into_iter().partition(Target::is_server);
+    let (servers, coordinators) = targets.into_iter().partition(StopTarget::is_server);
     let mut stopped = stop_all("servers have sealed", servers, args.connect.deadline).await;
     stopped
         .extend(stop_all("coordinators have stopped", coordinators, args.connect.deadline).await);
@@ -77,8 +77,8 @@ async fn reach_all(
     status: &ClusterStatus,
     identity: &Identity,
     patience: Duration,
-) -> Result<Vec<Target>, Failure> {
-    let reach = |(party, address)| Target::reach(party, address, identity.clone(), patience);
+) -> Result<Vec<StopTarget>, Failure> {
+    let reach = |(party, address)| StopTarget::reach(party, address, identity.clone(), patience);
     let reaching: JoinSet<_> = listeners(status).into_iter().map(reach).collect();
     reaching.join_all().await.into_iter().collect()
 }
@@ -87,7 +87,7 @@ async fn reach_all(
 fn check_cluster(
     args: &ShutdownArgs,
     status: &ClusterStatus,
-    targets: &[Target],
+    targets: &[StopTarget],
 ) -> Result<(), Failure> {
     let leader = Party::coordinator(status.leader);
     if targets.iter().any(|one| one.party == leader && one.is_too_old()) {
@@ -108,7 +108,7 @@ fn check_cluster(
 }
 
 /// The stop itself loses nothing in tmpfs, so this is no reason to refuse it.
-fn warn_of_memory(targets: &[Target], output: Printer) {
+fn warn_of_memory(targets: &[StopTarget], output: Printer) {
     let in_memory = targets.iter();
     let in_memory = in_memory.filter(|one| one.storage() == Some(Storage::Memory));
     let parties: Vec<Party> = in_memory.map(|one| one.party).collect();
@@ -123,7 +123,7 @@ fn warn_of_memory(targets: &[Target], output: Printer) {
 }
 
 /// Stops these processes at once. Returns them by id.
-async fn stop_all(what: &str, targets: Vec<Target>, patience: Duration) -> Vec<StoppedProcess> {
+async fn stop_all(what: &str, targets: Vec<StopTarget>, patience: Duration) -> Vec<StoppedProcess> {
     let style = ProgressStyle::with_template("{pos} of {len} {msg} ({elapsed})");
     let bar = ProgressBar::new(targets.len() as u64)
         .with_style(style.expect("a constant template"))

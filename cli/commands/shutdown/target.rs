@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use super::role_and_id;
 
 /// A coordinator or a server, before its stop.
-pub(super) struct Target {
+pub(super) struct StopTarget {
     pub(super) party: Party,
     address: String,
     /// A connection to it, or why it cannot be stopped.
@@ -55,7 +55,7 @@ impl Unready {
     }
 }
 
-impl Target {
+impl StopTarget {
     /// Connects, and asks what a stop would do. Fails if the process denies this operator.
     pub(super) async fn reach(
         party: Party,

@@ -37,7 +37,7 @@ impl PartialFile {
         Ok(Self { file, path })
     }
 
-    /// The same for a command that handles no signals. A signal removes the file, and then ends the
+    /// Creates the file for a command that handles no signals. A signal removes it, and then ends the
     /// process as usual. A signal that is ignored, as under `nohup`, stays ignored.
     pub fn create_with_signals(path: &Path, mode: u32) -> io::Result<Self> {
         let ending = ENDING.into_iter().filter(|signal| !is_ignored(*signal));

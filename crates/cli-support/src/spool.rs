@@ -67,12 +67,12 @@ pub fn say(line: impl std::fmt::Display) {
     say_at(Level::WARN, &line.to_string());
 }
 
-/// The same for the reason why a process ends.
+/// Writes the reason why a process ends to standard error.
 pub(crate) fn say_error(line: impl std::fmt::Display) {
     say_at(Level::ERROR, &line.to_string());
 }
 
-/// The same for a line that is JSON in each form of the log.
+/// Writes a line that is JSON in each form of the log.
 pub(crate) fn say_object(object: &Value) {
     log(format!("{object}\n").into_bytes(), false);
 }

@@ -59,8 +59,14 @@ enum BenchRequest {
     Write(u64),
     /// From this position, with so many objects still wanted.
     Page(Box<(ScanPosition, usize)>),
-    /// With the operations of its round, except the last.
-    Range(Box<(RangeReader, Vec<OpId>)>),
+    Range(Box<RangeRound>),
+}
+
+/// A range that is being read.
+struct RangeRound {
+    reader: RangeReader,
+    /// The operations of the current round, except the last.
+    begun: Vec<OpId>,
 }
 
 /// The operations that one client has under way.
@@ -113,9 +119,9 @@ impl ClientOperations {
             let last = session.take(id);
             let goes_on = match &mut op.request {
                 BenchRequest::Range(range) => {
-                    let others = range.1.drain(..).map(|id| session.take(id));
-                    let taken = range.0.take(others.chain([last]).collect());
-                    taken.map(|_| !range.0.is_over())
+                    let others = range.begun.drain(..).map(|id| session.take(id));
+                    let taken = range.reader.take(others.chain([last]).collect());
+                    taken.map(|_| !range.reader.is_over())
                 }
                 _ => last
                     .and_then(|outcome| self.after(&op, outcome))
@@ -134,7 +140,8 @@ impl ClientOperations {
         if self.shared.stop.load(Relaxed) {
             schedule.stop();
         }
-        let ends = (micros(now), micros(deadline));
+        let now_us = micros(now);
+        let deadline_us = micros(deadline);
         while self.running.len() < self.shared.plan.depth {
             let (mut op, until) = match self.waiting.pop_front() {
                 Some(waiting) => waiting,
@@ -144,7 +151,7 @@ impl ClientOperations {
                 },
             };
             let call = session.open(false);
-            let refusal = match self.begin(session, call, &mut op.request, ends) {
+            let refusal = match self.begin(session, call, &mut op.request, now_us, deadline_us) {
                 Ok(id) => {
                     self.running.push((call, id, op));
                     continue;
@@ -172,7 +179,7 @@ impl ClientOperations {
                 let bounds = (Bound::Included(key_text(key).to_vec()), Bound::Unbounded);
                 let mut reader = RangeReader::new(plan.table, BY_KEY, bounds);
                 reader.left = Some(1 + self.random.below(MAX_SCAN));
-                BenchRequest::Range(Box::new((reader, Vec::new())))
+                BenchRequest::Range(Box::new(RangeRound { reader, begun: Vec::new() }))
             }
             BenchOp::Scan => {
                 let hash = session.key_hasher().hash(plan.table, &key_text(key));
@@ -189,7 +196,8 @@ impl ClientOperations {
         session: &mut ClientSession<Link>,
         call: CallId,
         request: &mut BenchRequest,
-        (now, deadline): (Micros, Micros),
+        now: Micros,
+        deadline: Micros,
     ) -> Result<OpId, NotStarted> {
         let table = self.shared.plan.table;
         let operation = match request {
@@ -202,7 +210,7 @@ impl ClientOperations {
             },
             BenchRequest::Page(page) => Operation::Scan { table, from: &page.0 },
             BenchRequest::Range(range) => {
-                return begin_round(session, call, range, (now, deadline));
+                return begin_round(session, call, range, now, deadline);
             }
         };
         session.begin(now, call, operation, deadline)
@@ -238,9 +246,11 @@ impl ClientOperations {
 fn begin_round(
     session: &mut ClientSession<Link>,
     call: CallId,
-    (reader, begun): &mut (RangeReader, Vec<OpId>),
-    (now, deadline): (Micros, Micros),
+    range: &mut RangeRound,
+    now: Micros,
+    deadline: Micros,
 ) -> Result<OpId, NotStarted> {
+    let RangeRound { reader, begun } = range;
     for operation in &reader.operations(session) {
         match session.begin_any(now, call, operation.into(), deadline) {
             Ok(op) => begun.push(op),

@@ -49,26 +49,25 @@ pub struct OperationMix {
 const fn mix(
     name: &'static str,
     distribution: Distribution,
-    first: (BenchOp, u8),
-    second: (BenchOp, u8),
+    shares: [(BenchOp, u8); 2],
 ) -> OperationMix {
-    OperationMix { name, distribution, shares: [first, second] }
+    OperationMix { name, distribution, shares }
 }
 
 const WORKLOADS: [OperationMix; 10] = {
     use BenchOp::{Insert, Range, Read, ReadModifyWrite, Update};
     use Distribution::{Latest, Uniform, Zipfian};
     [
-        mix("a", Zipfian, (Read, 50), (Update, 50)),
-        mix("b", Zipfian, (Read, 95), (Update, 5)),
-        mix("c", Zipfian, (Read, 100), (Update, 0)),
-        mix("d", Latest, (Read, 95), (Insert, 5)),
-        mix("e", Zipfian, (Range, 95), (Insert, 5)),
-        mix("f", Zipfian, (Read, 50), (ReadModifyWrite, 50)),
-        mix("read", Uniform, (Read, 100), (Update, 0)),
-        mix("write", Uniform, (Read, 0), (Update, 100)),
-        mix("write-hot", Zipfian, (Read, 0), (Update, 100)),
-        mix("mixed", Uniform, (Read, 50), (Update, 50)),
+        mix("a", Zipfian, [(Read, 50), (Update, 50)]),
+        mix("b", Zipfian, [(Read, 95), (Update, 5)]),
+        mix("c", Zipfian, [(Read, 100), (Update, 0)]),
+        mix("d", Latest, [(Read, 95), (Insert, 5)]),
+        mix("e", Zipfian, [(Range, 95), (Insert, 5)]),
+        mix("f", Zipfian, [(Read, 50), (ReadModifyWrite, 50)]),
+        mix("read", Uniform, [(Read, 100), (Update, 0)]),
+        mix("write", Uniform, [(Read, 0), (Update, 100)]),
+        mix("write-hot", Zipfian, [(Read, 0), (Update, 100)]),
+        mix("mixed", Uniform, [(Read, 50), (Update, 50)]),
     ]
 };
 

@@ -9,7 +9,7 @@ use ramkeep_wire::moves::MoveReport;
 use ramkeep_wire::report::{LATENCY_BOUNDS_US, TrafficReport};
 use serde_json::{Value, json};
 
-use crate::traffic::Served;
+use crate::traffic::OperationCounts;
 use crate::verdict::{server_state, verdict};
 use crate::{ClusterView, Process};
 
@@ -106,7 +106,7 @@ fn server(view: &ClusterView, report: &ServerReport, process: Option<&Process>) 
 }
 
 fn traffic(report: &TrafficReport) -> Value {
-    let Served { reads, writes, refused } = Served::of(report);
+    let OperationCounts { reads, writes, refused } = OperationCounts::of(report);
     json!({
         "reads": reads,
         "writes": writes,

@@ -20,7 +20,7 @@ const ERROR_CODES: [&str; 10] = [
     "WRONGTYPE",
 ];
 
-/// See the module.
+/// The counters of a front for Redis clients.
 #[derive(Clone, Debug, Default)]
 pub struct FrontReport {
     /// Commands by their names.

@@ -8,14 +8,14 @@ use ramkeep_wire::report::{LATENCY_BOUNDS_US, Latencies, TrafficReport};
 /// The operations that a master has answered for good. Those that a client sends again count as
 /// nothing.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Served {
+pub(crate) struct OperationCounts {
     pub(crate) reads: u64,
     pub(crate) writes: u64,
     /// For lack of memory, backups or quota.
     pub(crate) refused: u64,
 }
 
-impl Served {
+impl OperationCounts {
     pub(crate) fn of(report: &TrafficReport) -> Self {
         use Status::{
             LeaseOver, NotEnoughBackups, OutOfMemory, QuotaExceeded, RetryLater, WrongServer,
@@ -44,15 +44,15 @@ pub struct Rates {
     pub refused: u64,
     /// The bound of the bucket with the 99th percentile of the reads, in microseconds.
     pub read_p99_us: Option<u64>,
-    /// The same for mutations.
+    /// The bound of the bucket with the 99th percentile of the mutations, in microseconds.
     pub write_p99_us: Option<u64>,
 }
 
 impl Rates {
     /// Both reports are of one server, `apart` in time.
     pub fn between(old: &TrafficReport, new: &TrafficReport, apart: Duration) -> Self {
-        let from = Served::of(old);
-        let to = Served::of(new);
+        let from = OperationCounts::of(old);
+        let to = OperationCounts::of(new);
         let rate =
             |from, to: u64| (to.saturating_sub(from) as f64 / apart.as_secs_f64()).ceil() as u64;
         Self {

@@ -9,7 +9,7 @@ use ramkeep_snapshot::shell::{Catalog, Label, Manifest, Place, Summary};
 
 use super::super::clusters::describe;
 use super::super::failure;
-use super::{RestoreArgs, Target};
+use super::{RestoreArgs, TargetCluster};
 
 /// What else a restore could take.
 #[derive(Default)]
@@ -72,7 +72,7 @@ impl Alternatives {
         &self,
         chosen: &Label,
         manifest: &Manifest,
-        target: &Target<'_>,
+        target: &TargetCluster<'_>,
         replace: bool,
     ) -> Result<(), Failure> {
         let is_own = manifest.cluster.0 == target.cluster.0;

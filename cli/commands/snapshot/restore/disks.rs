@@ -8,7 +8,7 @@ use ramkeep_monitor::Process;
 use ramkeep_wire::disk::{DiskReport, DiskState};
 
 use super::super::Activity;
-use super::Target;
+use super::TargetCluster;
 use crate::survey::survey;
 
 const ASK_EVERY: Duration = Duration::from_millis(50);
@@ -17,7 +17,7 @@ const ASK_PATIENCE: Duration = Duration::from_secs(1);
 
 /// Returns when the backups have synced all that was acknowledged before this call. A server that
 /// does not answer is waited for until it is declared crashed.
-pub(super) async fn until_synced(target: &Target<'_>) -> Result<(), Failure> {
+pub(super) async fn until_synced(target: &TargetCluster<'_>) -> Result<(), Failure> {
     let _activity = Activity::new("waiting for the backups to sync their disks");
     let began = Instant::now();
     let identity = target.connect.credentials.identity()?;

@@ -32,7 +32,7 @@ use ramkeep_wire::limits::is_table_name;
 use serde_json::json;
 
 use self::choice::Alternatives;
-use self::objects::Written;
+use self::objects::RestoreTotals;
 use self::staging::Staging;
 use super::{Activity, PlaceArgs, admit, count, failure, unless_stopped};
 
@@ -62,13 +62,13 @@ pub(crate) struct RestoreArgs {
 }
 
 /// A table of the snapshot, and the name that it gets.
-struct Wanted<'a> {
+struct WantedTable<'a> {
     saved: &'a SavedTable,
     name: &'a str,
 }
 
 /// The cluster that is restored into.
-struct Target<'a> {
+struct TargetCluster<'a> {
     connect: &'a ConnectArgs,
     cluster: ClusterId,
     client: Client,
@@ -87,7 +87,7 @@ impl RestoreArgs {
         let wanted = self.wanted(&label, &manifest);
         let wanted = wanted.map_err(|failure| alternatives.advise(failure))?;
         alternatives.check_tables(&label, wanted.len())?;
-        let target = Target::connect(&self.connect, output).await?;
+        let target = TargetCluster::connect(&self.connect, output).await?;
         alternatives.check_cluster(&label, &manifest, &target, self.replace)?;
         let existing = target.table_names().await?;
         if !self.replace {
@@ -122,7 +122,7 @@ impl RestoreArgs {
             }
         };
         match staging.publish(&tables, self.replace).await {
-            Ok(()) => report(output, (&label, &manifest), &wanted, written, start),
+            Ok(()) => report(output, &label, &manifest, &wanted, written, start),
             Err(failure) => Err(staging.abandon(failure, &mut signals).await),
         }
     }
@@ -140,7 +140,11 @@ impl RestoreArgs {
         }
     }
 
-    fn wanted<'a>(&'a self, label: &Label, of: &'a Manifest) -> Result<Vec<Wanted<'a>>, Failure> {
+    fn wanted<'a>(
+        &'a self,
+        label: &Label,
+        of: &'a Manifest,
+    ) -> Result<Vec<WantedTable<'a>>, Failure> {
         if let Some(name) = self.table.iter().find(|name| !of.has_table(name)) {
             return Err(FailureKind::NoTable.saying(format_args!(
                 "snapshot {label} has no table {name}; `ramkeep snapshot list --json` shows the \
@@ -151,7 +155,7 @@ impl RestoreArgs {
             true => !is_staging(&saved.name),
             false => self.table.contains(&saved.name),
         };
-        let named = |saved: &'a SavedTable| Wanted {
+        let named = |saved: &'a SavedTable| WantedTable {
             saved,
             name: self.new_name.as_ref().unwrap_or(&saved.name),
         };
@@ -159,7 +163,7 @@ impl RestoreArgs {
     }
 }
 
-impl<'a> Target<'a> {
+impl<'a> TargetCluster<'a> {
     async fn connect(connect: &'a ConnectArgs, output: Printer) -> Result<Self, Failure> {
         let coordinators = CoordinatorClient::of(connect)?;
         let cluster = admit(&coordinators).await?;
@@ -186,7 +190,7 @@ impl<'a> Target<'a> {
     }
 }
 
-fn check_free(wanted: &[Wanted<'_>], existing: &BTreeSet<String>) -> Result<(), Failure> {
+fn check_free(wanted: &[WantedTable<'_>], existing: &BTreeSet<String>) -> Result<(), Failure> {
     let mut taken = wanted.iter().filter(|table| existing.contains(table.name));
     let Some(first) = taken.next() else {
         return Ok(());
@@ -204,7 +208,7 @@ fn check_free(wanted: &[Wanted<'_>], existing: &BTreeSet<String>) -> Result<(), 
 async fn read<'a>(
     place: &'a Place,
     manifest: &'a Manifest,
-    wanted: &[Wanted<'_>],
+    wanted: &[WantedTable<'_>],
 ) -> Result<Contents<'a>, Failure> {
     let activity = Activity::counting("verifying");
     let tables = wanted.iter().map(|table| table.saved.id).collect();
@@ -219,9 +223,10 @@ async fn read<'a>(
 
 fn report(
     output: Printer,
-    (label, manifest): (&Label, &Manifest),
-    wanted: &[Wanted<'_>],
-    written: Written,
+    label: &Label,
+    manifest: &Manifest,
+    wanted: &[WantedTable<'_>],
+    written: RestoreTotals,
     start: Instant,
 ) -> Result<(), Failure> {
     let seconds = start.elapsed().as_secs_f64();

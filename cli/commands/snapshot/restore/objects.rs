@@ -14,15 +14,15 @@ use ramkeep_snapshot::shell::{Batch, Contents, SavedObject};
 use ramkeep_wire::limits::MAX_RESTORED_VERSION;
 
 use super::super::{Activity, failure};
-use super::Target;
-use super::staging::Staged;
+use super::TargetCluster;
+use super::staging::StagedTable;
 
 /// Batches that wait for their answers at the same time.
 const BATCHES_AT_ONCE: usize = 8;
 
 /// What a restore has written.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Written {
+pub(super) struct RestoreTotals {
     pub(super) objects: usize,
     /// Of keys and values.
     pub(super) bytes: u64,
@@ -31,16 +31,16 @@ pub(super) struct Written {
 }
 
 pub(super) async fn write(
-    target: &Target<'_>,
+    target: &TargetCluster<'_>,
     contents: &Contents<'_>,
-    tables: &[Staged<'_>],
-) -> Result<Written, Failure> {
+    tables: &[StagedTable<'_>],
+) -> Result<RestoreTotals, Failure> {
     let activity = Activity::counting("restoring");
     let tables = BTreeMap::from_iter(tables.iter().map(|one| (one.wanted.saved.id, one)));
     let write = |batch: Batch| write_batch(target, tables[&batch.table], batch);
     let batches = contents.batches().map_err(failure).map_ok(write);
     let mut batches = std::pin::pin!(batches.try_buffer_unordered(BATCHES_AT_ONCE));
-    let mut all = Written::default();
+    let mut all = RestoreTotals::default();
     while let Some(written) = batches.next().await.transpose()? {
         all.objects += written.objects;
         all.bytes += written.bytes;
@@ -51,10 +51,10 @@ pub(super) async fn write(
 }
 
 async fn write_batch(
-    target: &Target<'_>,
-    staged: &Staged<'_>,
+    target: &TargetCluster<'_>,
+    staged: &StagedTable<'_>,
     batch: Batch,
-) -> Result<Written, Failure> {
+) -> Result<RestoreTotals, Failure> {
     let now = SystemTime::now();
     let mut bytes = 0;
     let mut items = Vec::new();
@@ -67,7 +67,7 @@ async fn write_batch(
     let results = staged.table.multi_restore(&items).await;
     let result = results.into_iter().try_for_each(|one| one.map(drop));
     target.explain(staged.wanted.name, result).await?;
-    Ok(Written { objects: items.len(), bytes, expired: batch.objects.len() - items.len() })
+    Ok(RestoreTotals { objects: items.len(), bytes, expired: batch.objects.len() - items.len() })
 }
 
 /// `None` if the object has expired.
@@ -87,8 +87,8 @@ fn restored(saved: &SavedObject, now: SystemTime) -> Option<RestoredObject<'_>> 
 /// Makes every owner of the tables give new keys `safe` or a higher version. A master does so once
 /// it has restored the version below, so each gets such an object for a moment.
 pub(super) async fn reserve_versions(
-    target: &Target<'_>,
-    tables: &[Staged<'_>],
+    target: &TargetCluster<'_>,
+    tables: &[StagedTable<'_>],
     safe: Version,
 ) -> Result<(), Failure> {
     let version = Version(safe.0.saturating_sub(1).clamp(1, MAX_RESTORED_VERSION));
@@ -98,7 +98,7 @@ pub(super) async fn reserve_versions(
     let mut owners = BTreeSet::new();
     let map = target.coordinators.tables().await?;
     for tablet in map.iter().flat_map(|table| &table.tablets) {
-        let Some(Staged { wanted, table }) = tables.get(&tablet.table) else {
+        let Some(StagedTable { wanted, table }) = tables.get(&tablet.table) else {
             continue;
         };
         if !owners.insert(tablet.owner) {

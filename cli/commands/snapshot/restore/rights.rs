@@ -15,17 +15,17 @@ use ramkeep_wire::access::{Access, AccessChange, Holder, Rights, Scope};
 use ramkeep_wire::coordinator::{Answer, Refused, Request, ServerState};
 
 use super::super::Activity;
-use super::Target;
-use super::staging::{Staged, TABLES_AT_ONCE};
+use super::TargetCluster;
+use super::staging::{StagedTable, TABLES_AT_ONCE};
 use crate::commands::access::access;
 
 /// Gives each table its own grants and its quota.
 pub(super) async fn restore_for_tables(
-    target: &Target<'_>,
-    tables: &[Staged<'_>],
+    target: &TargetCluster<'_>,
+    tables: &[StagedTable<'_>],
 ) -> Result<(), Failure> {
     let _activity = Activity::new("restoring rights and quotas");
-    let restore = async |staged: &Staged<'_>| {
+    let restore = async |staged: &StagedTable<'_>| {
         let table = staged.table.id();
         let saved = staged.wanted.saved;
         for grant in &saved.grants {
@@ -45,7 +45,7 @@ pub(super) async fn restore_for_tables(
 
 /// Makes the grants on all tables those of the snapshot, and blocks the names that it blocks.
 pub(super) async fn restore_for_cluster(
-    target: &Target<'_>,
+    target: &TargetCluster<'_>,
     manifest: &Manifest,
 ) -> Result<(), Failure> {
     let _activity = Activity::new("restoring rights");
@@ -82,7 +82,7 @@ pub(super) async fn restore_for_cluster(
 
 /// Warns if [`restore_for_cluster`] would change something.
 pub(super) async fn compare_for_cluster(
-    target: &Target<'_>,
+    target: &TargetCluster<'_>,
     manifest: &Manifest,
 ) -> Result<(), Failure> {
     let access = access(&target.coordinators).await?;

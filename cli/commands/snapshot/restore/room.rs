@@ -9,13 +9,13 @@ use ramkeep_snapshot::shell::Usage;
 use ramkeep_wire::coordinator::{MasterStats, ServerState};
 
 use super::super::{Activity, count};
-use super::Target;
+use super::TargetCluster;
 
 /// Masters free the memory of a dropped table bit by bit. This is the time between two looks.
 const FREEING_PAUSE: Duration = Duration::from_millis(500);
 
 /// Fails if a master has no room for an even share of the objects, and gains none.
-pub(super) async fn check(target: &Target<'_>, usage: Usage) -> Result<(), Failure> {
+pub(super) async fn check(target: &TargetCluster<'_>, usage: Usage) -> Result<(), Failure> {
     let _activity = Activity::new("waiting for the masters to free memory");
     let restored =
         MasterStats { live: usage.log_bytes, objects: usage.objects, ..MasterStats::default() };
@@ -44,7 +44,7 @@ pub(super) async fn check(target: &Target<'_>, usage: Usage) -> Result<(), Failu
 }
 
 /// The free bytes of each master that serves.
-async fn rooms(target: &Target<'_>) -> Result<Vec<u64>, Failure> {
+async fn rooms(target: &TargetCluster<'_>) -> Result<Vec<u64>, Failure> {
     let mut status = target.coordinators.status().await?;
     update_figures(&mut status, &target.connect.credentials.identity()?).await;
     let servers = status.servers.iter();

@@ -16,19 +16,19 @@ use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::coordinator::{MAX_RENAMED, Request};
 
 use super::super::{Activity, unless_stopped};
-use super::{Target, Wanted};
+use super::{TargetCluster, WantedTable};
 
 const PREFIX: &str = StagingName::PREFIX;
 /// Tables that are made or dropped at the same time.
 pub(super) const TABLES_AT_ONCE: usize = 16;
 
 /// A table that is being filled.
-pub(super) struct Staged<'a> {
-    pub(super) wanted: &'a Wanted<'a>,
+pub(super) struct StagedTable<'a> {
+    pub(super) wanted: &'a WantedTable<'a>,
     pub(super) table: Table,
 }
 
-impl Staged<'_> {
+impl StagedTable<'_> {
     fn with_name(&self) -> (TableId, String) {
         (self.table.id(), self.wanted.name.to_owned())
     }
@@ -36,13 +36,16 @@ impl Staged<'_> {
 
 /// The tables of one run.
 pub(super) struct Staging<'a> {
-    target: &'a Target<'a>,
-    wanted: &'a [Wanted<'a>],
+    target: &'a TargetCluster<'a>,
+    wanted: &'a [WantedTable<'a>],
     run: u32,
 }
 
 impl<'a> Staging<'a> {
-    pub(super) fn new(target: &'a Target<'a>, wanted: &'a [Wanted<'a>]) -> Result<Self, Failure> {
+    pub(super) fn new(
+        target: &'a TargetCluster<'a>,
+        wanted: &'a [WantedTable<'a>],
+    ) -> Result<Self, Failure> {
         Ok(Self { target, wanted, run: getrandom::u32()? })
     }
 
@@ -86,14 +89,14 @@ impl<'a> Staging<'a> {
     }
 
     /// Makes the empty tables, in the order of the wanted ones.
-    pub(super) async fn create(&self) -> Result<Vec<Staged<'a>>, Failure> {
+    pub(super) async fn create(&self) -> Result<Vec<StagedTable<'a>>, Failure> {
         let _activity = Activity::new("making the tables");
-        let create = |(index, wanted): (usize, &'a Wanted<'a>)| async move {
+        let create = |(index, wanted): (usize, &'a WantedTable<'a>)| async move {
             let target = self.target;
             let name = self.name(index).to_string();
             let created = target.client.create_table(&name).await;
             let table = target.explain(wanted.name, created).await?;
-            Ok(Staged { wanted, table })
+            Ok(StagedTable { wanted, table })
         };
         let all = stream::iter(self.wanted.iter().enumerate()).map(create);
         all.buffered(TABLES_AT_ONCE).try_collect().await
@@ -102,7 +105,7 @@ impl<'a> Staging<'a> {
     /// Gives the tables their names. With `replace`, drops those that had them.
     pub(super) async fn publish(
         &self,
-        tables: &[Staged<'a>],
+        tables: &[StagedTable<'a>],
         replace: bool,
     ) -> Result<(), Failure> {
         let _activity = Activity::new("naming the tables");
@@ -110,7 +113,7 @@ impl<'a> Staging<'a> {
             return self.rename_and_drop(tables).await;
         }
         for group in tables.chunks(MAX_RENAMED) {
-            let names = group.iter().map(Staged::with_name).collect();
+            let names = group.iter().map(StagedTable::with_name).collect();
             self.ask_for_names(&match replace {
                 true => Request::ReplaceTables(names),
                 false => Request::RenameTables(names),
@@ -122,7 +125,7 @@ impl<'a> Staging<'a> {
 
     /// Replaces tables in a cluster of version 13. The drop comes second, because a front would make
     /// a dropped table again before the restored one could take its name.
-    async fn rename_and_drop(&self, tables: &[Staged<'a>]) -> Result<(), Failure> {
+    async fn rename_and_drop(&self, tables: &[StagedTable<'a>]) -> Result<(), Failure> {
         let existing = self.target.coordinators.tables().await?;
         let existing = BTreeMap::from_iter(existing.iter().map(|one| (&*one.name, one.table)));
         let numbered = Vec::from_iter(tables.iter().enumerate());
