@@ -14,6 +14,8 @@ use ramkeep_wire::{ClusterId, Party, WallTime, postcards};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+/// How long `status` and `doctor` wait for a process to report.
+pub(crate) const REPORT_PATIENCE: Duration = Duration::from_secs(1);
 /// In [`survey_servers`], a server that takes longer counts as silent.
 const SERVER_PATIENCE: Duration = Duration::from_millis(700);
 

@@ -1,10 +1,11 @@
 //! The pages of a coordinator.
 
+use ramkeep_monitor::health::{Evidence, judge};
 use ramkeep_monitor::prometheus::scrape;
 use ramkeep_rpc::Identity;
 use ramkeep_web::{Page, Site, dashboard_file};
+use ramkeep_wire::PeerId;
 use ramkeep_wire::report::GroupReport;
-use ramkeep_wire::{ListVersion, PeerId};
 
 use super::dashboard::Dashboard;
 use super::{Leader, metrics_page, own_process, own_readiness};
@@ -45,7 +46,7 @@ impl<F: Fn() -> GroupReport + 'static> Site for CoordinatorSite<F> {
         } else if (self.group)().applied < view.status.decided {
             return Err("this coordinator has not caught up".to_owned());
         }
-        view.lack(ListVersion(0)).map_or(Ok(()), Err)
+        judge(&Evidence::of_view(&view, &[])).readiness()
     }
 
     async fn page(&self, path: &str) -> Option<Page> {

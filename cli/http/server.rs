@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ramkeep_monitor::health::{Evidence, Expectations, judge};
 use ramkeep_monitor::prometheus::scrape;
 use ramkeep_rpc::Identity;
 use ramkeep_server::shell::ServerShell;
@@ -27,7 +28,8 @@ impl Site for ServerSite {
             return Err("this server is not up".to_owned());
         }
         // Its own list has the crash of its predecessor, whose replicas the masters must replace.
-        view.lack(own.list).map_or(Ok(()), Err)
+        let expected = Expectations { list: own.list, ..Expectations::default() };
+        judge(&Evidence::of_status(&view.status, expected)).readiness()
     }
 
     async fn page(&self, path: &str) -> Option<Page> {

@@ -16,9 +16,10 @@ use ramkeep_backup::{DiskOptions, Geometry};
 use ramkeep_client::{Client, Error};
 use ramkeep_cluster::ClusterDirectory;
 use ramkeep_coordinator::shell::{Running, ShellConfig, ShellError};
+use ramkeep_monitor::health::{Evidence, Expectations, judge};
 use ramkeep_rpc::{Address, Identity, PollMode, Transport, WorkerPool, clock};
 use ramkeep_server::shell::{ServerOptions, ServerShell};
-use ramkeep_wire::coordinator::{ClusterStatus, Roles, ServerReport, ServerState, Settings};
+use ramkeep_wire::coordinator::{Roles, Settings};
 use ramkeep_wire::{PeerId, ServerId};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
@@ -133,34 +134,23 @@ impl Members {
     }
 
     async fn until_whole(&self, client: &Client) -> Result<(), Error> {
+        let expected = Expectations {
+            servers: Some(self.servers.len()),
+            stopped: self.crashed.as_slice(),
+            ..Expectations::default()
+        };
         let begin = Instant::now();
         loop {
             let status = client.status().await?;
-            if self.is_whole(&status) {
+            let Some(missing) = judge(&Evidence::of_status(&status, expected)).missing() else {
                 return Ok(());
-            }
+            };
             if begin.elapsed() > PATIENCE {
-                let why = format!("not all serve after {PATIENCE:?}: {status:?}");
+                let why = format!("not all serve after {PATIENCE:?}: {missing}");
                 return Err(failed("its servers")(why));
             }
             tokio::time::sleep(ASK_EVERY).await;
         }
-    }
-
-    /// Whether the last crash is recovered, and all servers serve with all their replicas.
-    fn is_whole(&self, status: &ClusterStatus) -> bool {
-        let report = |id| status.servers.iter().find(|one| one.entry.server == id);
-        let list = |one: &ServerReport| Some(one.heartbeat.as_ref()?.list);
-        let newest = status.servers.iter().filter_map(list).max();
-        let serves = |one: &ServerReport| {
-            let master = one.heartbeat.as_ref().and_then(|beat| beat.master);
-            // A master counts a replica as lost only when its list shows the crash.
-            let is_replicated = master.is_some_and(|master| master.under_replicated == 0);
-            one.entry.state == ServerState::Up && list(one) == newest && is_replicated
-        };
-        let crashed = self.crashed.and_then(report);
-        crashed.is_none_or(|one| one.entry.recovered)
-            && self.servers.iter().all(|server| report(server.id).is_some_and(serves))
     }
 }
 

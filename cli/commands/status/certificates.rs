@@ -70,10 +70,9 @@ impl Certificates {
         self
     }
 
-    /// A line for each certificate that expires soon or has expired.
-    pub(crate) fn warnings(&self) -> String {
-        let all = self.0.iter().filter_map(|one| one.warning(SystemTime::now()));
-        all.map(|warning| format!("warning: {warning}\n")).collect()
+    /// A warning for each certificate that expires soon or has expired.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        self.0.iter().filter_map(|one| one.warning(SystemTime::now())).collect()
     }
 
     /// For programs.

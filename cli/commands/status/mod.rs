@@ -1,28 +1,32 @@
 //! `ramkeep status`: the state of the cluster.
 
 pub(super) mod certificates;
-pub(super) mod disks;
+mod disks;
 mod domains;
-pub(super) mod health;
-pub(super) mod indexes;
+mod findings;
+mod observation;
 pub(crate) mod recoveries;
 mod server;
 mod text;
+mod wait;
 
 use clap::Args;
 use ramkeep_cli_support::{ConnectArgs, CoordinatorClient, Failure, Printer, servers};
 use ramkeep_monitor::domains::Domains;
+use ramkeep_monitor::health::{Evidence, Expectations, judge};
+use ramkeep_monitor::indexes::WaitingIndexes;
 use ramkeep_monitor::recoveries::power_losses;
 use ramkeep_monitor::{ClusterView, Process, json, prometheus};
 use ramkeep_rpc::Address;
 use ramkeep_wire::Party;
+use ramkeep_wire::coordinator::MappedTable;
 use serde_json::Value;
 
 use self::certificates::Certificates;
-use self::health::REPORT_PATIENCE;
-use self::indexes::WaitingIndexes;
+use self::findings::AT_THE_TOP;
+use self::observation::{ClusterObservation, FigureSource};
 use super::moves::progress;
-use crate::survey::{ask, listeners, survey};
+use crate::survey::{REPORT_PATIENCE, ask};
 
 /// Flags of `status`.
 #[derive(Clone, Debug, Args)]
@@ -36,16 +40,19 @@ pub(crate) struct StatusArgs {
     /// List every table, tablet and crashed server, as --json does
     #[arg(long, conflicts_with_all = ["server", "prometheus"])]
     pub(crate) all: bool,
+    /// Wait up to --deadline until the cluster is whole, so that the next process may be stopped
+    #[arg(long, conflicts_with_all = ["server", "prometheus"])]
+    pub(crate) wait_whole: bool,
+    /// Also wait until exactly so many servers are up, including those with only a backup
+    #[arg(long, value_name = "N", env = "RAMKEEP_STATUS_SERVERS", requires = "wait_whole")]
+    #[arg(conflicts_with_all = ["server", "prometheus"])]
+    pub(crate) servers: Option<usize>,
     #[command(flatten)]
     pub(crate) connect: ConnectArgs,
 }
 
 /// With more tablets than this, the text gives only their number.
 const MAX_TABLETS_SHOWN: usize = 32;
-
-/// The warning for a cluster that runs with `--insecure`.
-pub(super) const INSECURE: &str =
-    "INSECURE: anybody who reaches the cluster may read, change and remove everything\n";
 
 /// Asks the coordinator, or one server, and prints the answer.
 pub(crate) async fn run(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
@@ -54,6 +61,8 @@ pub(crate) async fn run(args: &StatusArgs, output: Printer) -> Result<(), Failur
     }
     match &args.server {
         Some(address) => of_server(args, address, output).await,
+        None if args.wait_whole => once_whole(args, output).await,
+        None if args.prometheus => metrics(&args.connect, output).await,
         None => of_cluster(args, output).await,
     }
 }
@@ -66,89 +75,92 @@ async fn of_server(args: &StatusArgs, address: &Address, output: Printer) -> Res
     let party = Party::server(status.server);
     let certificates = Certificates::collect(credentials, [address.clone()]).await?;
     let processes = [ask(party, address.to_string(), identity, REPORT_PATIENCE).await];
-    let is_full = status.backup.is_some_and(|stats| stats.lacks_room);
-    let disk = disks::text(&processes, is_full.then_some(status.server).as_slice());
-    let waiting = WaitingIndexes::of(&processes).warnings(&[]);
-    let text = format!("{waiting}{}\n{disk}", server::text(&status));
-    let shown = (text, json::server_status(&status));
-    print(args, output, shown, &certificates.and_reported(&processes), &processes)
+    let certificates = certificates.and_reported(&processes);
+    let health = judge(&Evidence {
+        processes: &processes,
+        answers: Some(std::slice::from_ref(&status)),
+        expiring: &certificates.warnings(),
+        is_insecure: credentials.insecure,
+        ..Evidence::default()
+    });
+    let warnings = findings::lines(&health, &AT_THE_TOP);
+    let text = format!("{warnings}{}\n{}", server::text(&status), disks::text(&processes, &health));
+    let json = with_reports(json::server_status(&status), args, &certificates, &processes);
+    Ok(output.line(text.trim_end(), &json)?)
+}
+
+async fn once_whole(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
+    let seen = wait::until_whole(&args.connect, args.servers).await?;
+    if !output.is_json() {
+        return Ok(output.line("the cluster is whole", &Value::Null)?);
+    }
+    let tables = CoordinatorClient::of(&args.connect)?.tables().await?;
+    Ok(output.line("", &cluster_json(args, &seen, &tables, true))?)
+}
+
+async fn metrics(connect: &ConnectArgs, output: Printer) -> Result<(), Failure> {
+    let coordinators = CoordinatorClient::of(connect)?;
+    let source = FigureSource::Heartbeats;
+    let seen = ClusterObservation::make(&coordinators, &connect.credentials, source).await?;
+    let text = prometheus::status(&seen.view, &seen.processes, &seen.certificates.unix_times());
+    Ok(output.line(text.map_err(Failure::new)?.trim_end(), &Value::Null)?)
 }
 
 async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
     let credentials = &args.connect.credentials;
     let coordinators = CoordinatorClient::of(&args.connect)?;
-    let mut view = crate::survey::view(&coordinators).await?;
-    let ClusterView { status, power_losses: cut, domains, moves, version, ballot } = &mut view;
-    let version = *version;
-    let ballot = *ballot;
-    let beside = (&cut[..], domains.as_ref());
-    let identity = credentials.identity()?;
-    let listed = status.clone();
-    let ((certificates, processes), ()) = tokio::join!(
-        async {
-            // The handshakes come first: they make a process load a renewed certificate.
-            let addresses = listeners(&listed).into_iter();
-            let addresses = addresses.filter_map(|(_, address)| address.parse().ok());
-            let shown = Certificates::collect(credentials, addresses).await;
-            (shown, survey(&listed, &identity, REPORT_PATIENCE).await)
-        },
-        async {
-            if !args.prometheus {
-                servers::update_figures(status, &identity).await;
-            }
-        }
-    );
-    let certificates = certificates?.and_reported(&processes);
-    if args.prometheus {
-        let expiries = certificates.unix_times();
-        let text = prometheus::status(status, ballot, &expiries, (version, &processes), beside);
-        return Ok(output.line(text.map_err(Failure::new)?.trim_end(), &Value::Null)?);
+    let seen = ClusterObservation::make(&coordinators, credentials, FigureSource::Servers).await?;
+    if output.is_json() {
+        let tables = coordinators.tables().await?;
+        let is_whole = seen.missing(Expectations::default()).is_none();
+        return Ok(output.line("", &cluster_json(args, &seen, &tables, is_whole))?);
     }
-    let lists_tables = args.all || status.count_tablets(|_| true) <= MAX_TABLETS_SHOWN;
-    let waiting = WaitingIndexes::of(&processes);
-    let tables = match lists_tables || output.is_json() || !waiting.is_empty() {
+    let ClusterObservation { view, processes, certificates, .. } = &seen;
+    let lists_tables = args.all || view.status.count_tablets(|_| true) <= MAX_TABLETS_SHOWN;
+    let tables = match lists_tables || !WaitingIndexes::of(processes).is_empty() {
         true => coordinators.tables().await?,
         false => Vec::new(),
     };
-    let shown = if output.is_json() {
-        let mut json = json::status(status, &tables, ballot);
-        json["cluster_version"] = version.0.into();
-        json["waiting_indexes"] = waiting.json(&tables);
-        json["power_losses"] = power_losses(cut);
-        json["domains"] = domains.as_ref().map(Domains::json).into();
-        let draining = moves.iter().flat_map(|one| &one.draining);
-        json["draining"] = Vec::from_iter(draining.map(|server| server.0)).into();
-        json["balance"] = moves.as_ref().map(|moves| progress::json(status, moves)).into();
-        (String::new(), json)
-    } else {
-        let moves = moves
-            .as_ref()
-            .map(|moves| progress::text(status, moves))
-            .filter(|text| !text.is_empty());
-        let moves = moves.map(|text| text + "\n").unwrap_or_default();
-        let text = text::status(status, &tables, args.all, ballot, &processes, beside, &moves);
-        let warnings = health::upgrade(version, &processes) + &waiting.warnings(&tables);
-        (warnings + &text, Value::Null)
-    };
-    print(args, output, shown, &certificates, &processes)
+    let health = judge(&Evidence {
+        tables: &tables,
+        expiring: &certificates.warnings(),
+        is_insecure: credentials.insecure,
+        ..Evidence::of_view(view, processes)
+    });
+    let warnings = findings::lines(&health, &AT_THE_TOP);
+    let text = warnings + &text::status(view, processes, &health, &tables, args.all);
+    Ok(output.line(text.trim_end(), &Value::Null)?)
 }
 
-/// Prints a status, with its warnings first.
-fn print(
+fn cluster_json(
     args: &StatusArgs,
-    output: Printer,
-    (text, mut json): (String, Value),
+    seen: &ClusterObservation,
+    tables: &[MappedTable],
+    is_whole: bool,
+) -> Value {
+    let ClusterView { status, domains, moves, .. } = &seen.view;
+    let mut json = json::status(status, tables, seen.view.ballot);
+    json["whole"] = is_whole.into();
+    json["cluster_version"] = seen.view.version.0.into();
+    json["waiting_indexes"] = WaitingIndexes::of(&seen.processes).json(tables);
+    json["power_losses"] = power_losses(&seen.view.power_losses);
+    json["domains"] = domains.as_ref().map(Domains::json).into();
+    let draining = moves.iter().flat_map(|one| &one.draining);
+    json["draining"] = Vec::from_iter(draining.map(|server| server.0)).into();
+    json["balance"] = moves.as_ref().map(|moves| progress::json(status, moves)).into();
+    with_reports(json, args, &seen.certificates, &seen.processes)
+}
+
+/// Adds the fields that the status of a cluster and that of a server share.
+fn with_reports(
+    mut json: Value,
+    args: &StatusArgs,
     certificates: &Certificates,
     processes: &[Process],
-) -> Result<(), Failure> {
+) -> Value {
     // Only an insecure cluster answers an insecure client.
-    let insecure = args.connect.credentials.insecure;
-    json["insecure"] = insecure.into();
+    json["insecure"] = args.connect.credentials.insecure.into();
     json["certificates"] = certificates.json();
     json["processes"] = json::processes(processes);
-    let insecure = if insecure { INSECURE } else { "" };
-    let expiring = certificates.warnings();
-    let health = health::warnings(processes);
-    let text = format!("{insecure}{expiring}{health}{}", text.trim_end());
-    Ok(output.line(text, &json)?)
+    json
 }

@@ -4,31 +4,31 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use ramkeep_cli_support::{Columns, Size};
-use ramkeep_monitor::Process;
-use ramkeep_monitor::domains::Domains;
 use ramkeep_monitor::figures::{frames_bound, masters, total, write_cost};
+use ramkeep_monitor::health::{Concern, Health, is_silent};
 use ramkeep_monitor::json::{reason, roles, server_state, tablet_state};
+use ramkeep_monitor::{ClusterView, Process};
+use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{
-    ClusterStatus, CoordinatorReport, DamagedReplica, MappedTable, MasterStats, PowerLoss,
-    ServerReport, TabletState,
+    ClusterStatus, DamagedReplica, MappedTable, MasterStats, ServerReport, TabletState,
 };
-use ramkeep_wire::{Ballot, ServerId};
 
 use super::disks;
+use super::findings::paragraph;
 use super::recoveries::{notes, recoveries};
+use crate::commands::moves::progress;
 
 const NOTHING: &str = "-";
 
 /// The status of the cluster, with the tablets of `listed`. `all` also lists recovered servers.
 pub(super) fn status(
-    status: &ClusterStatus,
+    view: &ClusterView,
+    processes: &[Process],
+    health: &Health,
     listed: &[MappedTable],
     all: bool,
-    ballot: Ballot,
-    processes: &[Process],
-    (cut, domains): (&[PowerLoss], Option<&Domains>),
-    moves: &str,
 ) -> String {
+    let ClusterView { status, ballot, domains, moves, power_losses, .. } = view;
     let mut text = String::new();
     // Writing to a string cannot fail.
     let _ = writeln!(
@@ -39,9 +39,12 @@ pub(super) fn status(
     let _ = writeln!(text, "{}\n", crate::settings::cluster::text(&status.settings));
     let _ = writeln!(text, "Coordinators\n{}", coordinators(status));
     let _ = writeln!(text, "Servers\n{}", servers(status, all));
-    text.extend(domains.map(|one| super::domains::text(one, status.settings.replicas, all)));
-    text += moves;
-    text += &disks::text(processes, &with_full_disks(status));
+    text.extend(
+        domains.as_ref().map(|one| super::domains::text(one, status.settings.replicas, all)),
+    );
+    let moves = moves.as_ref().map(|moves| progress::text(status, moves));
+    text.extend(moves.filter(|lines| !lines.is_empty()).map(|lines| lines + "\n"));
+    text += &disks::text(processes, health);
     if !listed.is_empty() {
         let _ = writeln!(text, "Tables\n{}", tables(listed));
         let _ = writeln!(text, "Tablets\n{}", tablets(listed));
@@ -55,43 +58,17 @@ pub(super) fn status(
     if !status.recoveries.is_empty() {
         let _ = writeln!(text, "Recoveries\n{}", recoveries(status));
     }
-    let voters = status.coordinators.iter().filter(|one| one.member);
-    for silent in voters.filter(|one| is_silent(status, one)) {
-        let _ = writeln!(
-            text,
-            "warning: coordinator {} at {} is silent; start or replace it before you stop another\n",
-            silent.peer, silent.address
-        );
-    }
-    for shortage in &status.shortages {
-        let when = if shortage.is_now { "LACKING" } else { "warning" };
-        let _ = writeln!(text, "{when}: {}", shortage.text);
-    }
-    if !status.shortages.is_empty() {
-        text.push('\n');
-    }
+    text += &paragraph(health, &[Concern::SilentCoordinator]);
+    text += &paragraph(health, &[Concern::Shortage, Concern::ShortageAfterCrash]);
     if !status.damaged.is_empty() {
         let _ = writeln!(text, "Replicas found damaged\n{}", damaged(&status.damaged));
     }
-    match notes(status, cut, all) {
+    match notes(status, power_losses, all) {
         notes if notes.is_empty() => {}
         notes => drop(writeln!(text, "{notes}")),
     }
     let _ = writeln!(text, "{}", summary(status));
     text
-}
-
-fn with_full_disks(status: &ClusterStatus) -> Vec<ServerId> {
-    let reports = status.servers.iter().filter_map(|one| one.heartbeat.as_ref());
-    let full = reports.filter(|one| one.backup.is_some_and(|stats| stats.lacks_room));
-    full.map(|one| one.server).collect()
-}
-
-/// A coordinator that the leader has not heard for this long is shown as silent.
-const SILENT_US: u64 = 2_000_000;
-
-fn is_silent(status: &ClusterStatus, coordinator: &CoordinatorReport) -> bool {
-    coordinator.peer != status.leader && coordinator.silent_us.is_none_or(|us| us > SILENT_US)
 }
 
 fn coordinators(status: &ClusterStatus) -> Columns<5> {
@@ -297,7 +274,7 @@ pub(super) fn overhead(stats: &MasterStats) -> String {
 
 #[cfg(test)]
 mod tests {
-    use ramkeep_wire::PeerId;
+    use ramkeep_wire::{Ballot, PeerId};
 
     use super::*;
 

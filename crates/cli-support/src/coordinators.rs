@@ -11,7 +11,7 @@ use ramkeep_wire::coordinator::{
 use ramkeep_wire::copies::CopyCount;
 use ramkeep_wire::indexes::Indexes;
 use ramkeep_wire::moves::MovesReport;
-use ramkeep_wire::{MapVersion, ProtocolVersion, ServerId};
+use ramkeep_wire::{ListVersion, MapVersion, ProtocolVersion, ServerId};
 
 use crate::connect::{CONNECT_PATIENCE, ConnectArgs, find_leader, operation_failed, parse};
 use crate::failure::{Failure, FailureKind};
@@ -47,6 +47,11 @@ impl CoordinatorClient {
         })
     }
 
+    /// Sets how long each further request may take.
+    pub fn set_deadline(&mut self, deadline: Duration) {
+        self.deadline = deadline;
+    }
+
     /// The cluster version, as of the leader's last answer.
     pub fn cluster_version(&self) -> ProtocolVersion {
         self.group.cluster_version()
@@ -56,6 +61,14 @@ impl CoordinatorClient {
     pub async fn status(&self) -> Result<Box<ClusterStatus>, Failure> {
         match self.ask(&Request::Status).await?.answer {
             Answer::Status(status) => Ok(status),
+            other => Err(Failure::unexpected(&other)),
+        }
+    }
+
+    /// The version of the leader's server list. The list itself travels only if `known` is wrong.
+    pub async fn list_version(&self, known: ListVersion) -> Result<ListVersion, Failure> {
+        match self.ask(&Request::Servers { known }).await?.answer {
+            Answer::Servers(list) => Ok(list.map_or(known, |list| list.version)),
             other => Err(Failure::unexpected(&other)),
         }
     }

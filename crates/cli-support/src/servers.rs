@@ -13,18 +13,31 @@ use tokio::time::timeout;
 use crate::connect::link_to_server;
 use crate::failure::{Failure, FailureKind};
 
-/// How long `status` waits for a server's own figures.
+/// How long a command waits for a server's own figures.
 const FIGURES_PATIENCE: Duration = Duration::from_millis(400);
 
 /// Asks all living servers for their figures, because heartbeats lag behind writes. A server that
 /// does not answer in time keeps the figures of its last heartbeat.
 pub async fn update_figures(status: &mut ClusterStatus, identity: &Identity) {
-    for (at, own) in ask_all(status, identity, None, FIGURES_PATIENCE).await {
+    update_figures_within(status, identity, FIGURES_PATIENCE).await;
+}
+
+/// Does [`update_figures`] with this patience, and returns the answers.
+pub async fn update_figures_within(
+    status: &mut ClusterStatus,
+    identity: &Identity,
+    patience: Duration,
+) -> Vec<ServerStatus> {
+    let mut answers = Vec::new();
+    for (at, own) in ask_all(status, identity, None, patience).await {
         if let Some(heartbeat) = &mut status.servers[at].heartbeat {
+            heartbeat.list = own.list;
             heartbeat.master = own.master;
             heartbeat.backup = own.backup;
         }
+        answers.push(own);
     }
+    answers
 }
 
 /// The answers that living servers give in time, each with the server's index in `status`.

@@ -4,14 +4,11 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use ramkeep_monitor::figures::size_text;
 use ramkeep_wire::limits::{LEAST_SEGMENT_SIZE, SEGMENT_SIZE};
 
 /// The longest time to live: 100 years. Masters would shorten one that overflows their clock.
 const MAX_TTL: Duration = Duration::from_hours(36_525 * 24);
-
-/// The units in which sizes are shown.
-const UNITS: [(&str, u64); 4] =
-    [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40)];
 
 /// Parses a segment size, for clap.
 pub fn segment_size(text: &str) -> Result<u32, String> {
@@ -46,18 +43,9 @@ impl FromStr for Size {
     }
 }
 
-/// Bytes in the largest binary unit that leaves one digit before the point or more.
 impl fmt::Display for Size {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let binary = UNITS.iter().rev().find(|(_, unit)| self.0 >= *unit);
-        let text = match binary {
-            Some((name, unit)) if self.0.is_multiple_of(*unit) => {
-                format!("{}{name}", self.0 / unit)
-            }
-            Some((name, unit)) => format!("{:.1}{name}", self.0 as f64 / *unit as f64),
-            None => format!("{}B", self.0),
-        };
-        f.pad(&text)
+        f.pad(&size_text(self.0))
     }
 }
 

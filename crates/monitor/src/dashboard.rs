@@ -9,6 +9,7 @@ use ramkeep_wire::moves::MoveReport;
 use ramkeep_wire::report::{LATENCY_BOUNDS_US, TrafficReport};
 use serde_json::{Value, json};
 
+use crate::health::follows;
 use crate::traffic::OperationCounts;
 use crate::verdict::{server_state, verdict};
 use crate::{ClusterView, Process};
@@ -68,7 +69,7 @@ pub fn json(view: &ClusterView, processes: &[Process], names: &BTreeMap<TableId,
 }
 
 fn coordinator(view: &ClusterView, one: &CoordinatorReport) -> Value {
-    let state = match view.follows(one) {
+    let state = match follows(&view.status, one) {
         _ if one.peer == view.status.leader => "leads",
         _ if !one.member => "asks to join",
         true => "follows",

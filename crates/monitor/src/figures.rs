@@ -1,6 +1,24 @@
 //! Figures derived from the servers' statistics.
 
-use ramkeep_wire::coordinator::{CleaningStats, ClusterStatus, MasterStats};
+use ramkeep_wire::coordinator::{
+    CleaningStats, ClusterStatus, MasterStats, ServerReport, ServerState,
+};
+
+/// The units in which sizes are shown.
+const UNITS: [(&str, u64); 4] =
+    [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40)];
+
+/// Bytes in the largest binary unit that leaves one digit before the point or more.
+pub fn size_text(bytes: u64) -> String {
+    let binary = UNITS.iter().rev().find(|(_, unit)| bytes >= *unit);
+    match binary {
+        Some((name, unit)) if bytes.is_multiple_of(*unit) => {
+            format!("{}{name}", bytes / unit)
+        }
+        Some((name, unit)) => format!("{:.1}{name}", bytes as f64 / *unit as f64),
+        None => format!("{bytes}B"),
+    }
+}
 
 /// Bytes per object in addition to its key and value, including the index.
 pub(crate) fn overhead_per_object(stats: &MasterStats) -> Option<f64> {
@@ -29,6 +47,11 @@ pub fn total(all: impl Iterator<Item = MasterStats>) -> MasterStats {
 pub fn masters(status: &ClusterStatus) -> impl Iterator<Item = MasterStats> {
     let servers = status.servers.iter();
     servers.filter_map(|one| one.heartbeat.as_ref()?.master)
+}
+
+/// The servers that are in service.
+pub fn up_servers(status: &ClusterStatus) -> impl Iterator<Item = &ServerReport> {
+    status.servers.iter().filter(|one| one.entry.state == ServerState::Up)
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! A cluster's status for programs: as JSON, and as metrics for Prometheus.
+//! Judges a cluster's health, and encodes its status as JSON and as metrics for Prometheus.
 //!
 //! This crate is internal to Ramkeep: any release may change it.
 //!
-//! The encoders do no IO and know nothing of the command line, so a server can use them too.
+//! It does no IO and knows nothing of the command line, so a server can use it too.
 #![forbid(unsafe_code)]
 
 pub mod dashboard;
@@ -10,6 +10,8 @@ pub mod disks;
 pub mod domains;
 pub mod figures;
 mod front;
+pub mod health;
+pub mod indexes;
 pub mod json;
 mod process;
 pub mod prometheus;

@@ -1,9 +1,9 @@
 //! Answers "is the data safe?" for people.
 
-use ramkeep_wire::coordinator::{MasterStats, ServerReport, ServerState};
-use ramkeep_wire::disk::{DiskReport, DiskState};
+use ramkeep_wire::coordinator::{ServerReport, ServerState};
+use ramkeep_wire::disk::DiskReport;
 
-use crate::figures::masters;
+use crate::health::{Concern, Evidence, judge};
 use crate::{ClusterView, Process};
 
 /// How a cluster or a server is.
@@ -41,23 +41,22 @@ pub struct Verdict {
 
 /// `processes` are the living servers.
 pub fn verdict(view: &ClusterView, processes: &[Process]) -> Verdict {
-    let status = &view.status;
-    let outages = status.recoveries.iter().map(|one| {
-        format!("The data of server {} is not served until it is recovered.", one.master)
-    });
-    let mut reasons = Vec::from_iter(outages.chain(risks(view, processes)));
-    let (level, title) = if status.recoveries.iter().any(|one| one.stuck) {
+    let mut health = judge(&Evidence::of_view(view, processes));
+    health.findings.sort_by_key(|one| one.concern);
+    let mut reasons = Vec::from_iter(health.findings.iter().filter_map(|one| one.risk.clone()));
+    reasons.dedup();
+    let (level, title) = if health.has(Concern::StuckRecovery) {
         (Level::Down, "No: a recovery needs you".to_owned())
-    } else if !status.recoveries.is_empty() {
+    } else if health.has(Concern::Recovery) {
         (Level::Down, "A crashed server is being recovered".to_owned())
-    } else if !status.servers.iter().any(|one| one.entry.state == ServerState::Up) {
+    } else if health.has(Concern::NoServer) {
         (Level::Down, "No server is up".to_owned())
-    } else if status.settings.replicas == 0 {
+    } else if health.has(Concern::SingleCopy) {
         (Level::Risk, "No: there is only one copy".to_owned())
     } else if !reasons.is_empty() {
         (Level::Risk, "Served, but at risk".to_owned())
     } else {
-        let copies = status.settings.replicas + 1;
+        let copies = view.status.settings.replicas + 1;
         (Level::Good, format!("Yes: {copies} copies of everything"))
     };
     if level == Level::Good {
@@ -87,39 +86,6 @@ pub fn server_state(
         ServerState::Up if drains => ("draining", Level::Risk),
         ServerState::Up => ("up", Level::Good),
     }
-}
-
-/// What an operator should look at.
-fn risks(view: &ClusterView, processes: &[Process]) -> Vec<String> {
-    let status = &view.status;
-    let sum =
-        |figure: fn(&MasterStats) -> u32| masters(status).map(|one| figure(&one)).sum::<u32>();
-    let mut risks = Vec::new();
-    for (count, what) in [
-        (sum(|one| one.under_replicated), "Segments that lack a copy"),
-        (sum(|one| one.rotten), "Segments with corrupt memory"),
-    ] {
-        risks.extend((count > 0).then(|| format!("{what}: {count}.")));
-    }
-    if let Some(domains) = &view.domains
-        && let Some(why) = domains.promise.shortfall
-    {
-        risks.push(format!("{}, because {why}.", domains.sentence()));
-    }
-    risks.extend(status.shortages.iter().map(|one| format!("Short: {}.", one.text)));
-    let silent = status.coordinators.iter().filter(|one| one.member && !view.follows(one));
-    risks.extend(silent.map(|one| format!("Coordinator {} does not follow.", one.peer.0)));
-    for process in processes {
-        let trouble = match (&process.report, process.disk().map(|disk| disk.state)) {
-            _ if process.version.is_none() => "does not answer",
-            (_, Some(DiskState::Failed)) => "has a failed disk",
-            (_, Some(DiskState::Slow)) => "has a slow disk",
-            (Some(report), _) if report.has_lost_files => "has lost its data directory",
-            _ => continue,
-        };
-        risks.push(format!("Server {} {trouble}.", process.id));
-    }
-    risks
 }
 
 /// What a healthy cluster survives, and what not.

@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use ramkeep_wire::coordinator::{ClusterStatus, ServerState};
+use ramkeep_monitor::health;
+use ramkeep_wire::ListVersion;
+use ramkeep_wire::coordinator::ClusterStatus;
 use serde_json::{Value, json};
 
 use super::counts::ms;
@@ -41,20 +43,12 @@ fn latency(samples: &Samples, from: Instant, to: Instant) -> (Value, Duration) {
 
 /// The newest server list that any server has.
 pub(crate) fn newest_list(status: &ClusterStatus) -> u64 {
-    let lists = status.servers.iter();
-    let lists = lists.filter_map(|one| one.heartbeat.as_ref().map(|report| report.list.0));
-    lists.max().unwrap_or(0)
+    health::newest_list(status).0
 }
 
 /// Counts segments that lack a copy. `None` until all live servers have a list newer than `known`.
 pub(crate) fn lacking(status: &ClusterStatus, known: u64) -> Option<u32> {
-    let living = status.servers.iter();
-    let mut living = living.filter(|one| one.entry.state == ServerState::Up);
-    living.try_fold(0, |sum, one| {
-        let report = one.heartbeat.as_ref()?;
-        let lacking = report.master.map_or(0, |master| master.under_replicated);
-        (report.list.0 > known).then_some(sum + lacking)
-    })
+    health::lacking_segments(status, ListVersion(known + 1))
 }
 
 #[cfg(test)]

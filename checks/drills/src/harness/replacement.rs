@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 use ramkeep_cli_support::Failure;
 use ramkeep_cluster::Cluster;
 use ramkeep_cluster::watch::PATIENCE;
-use ramkeep_wire::coordinator::{ClusterStatus, ServerState, TabletState};
+use ramkeep_monitor::health::{Evidence, Expectations, judge};
+use ramkeep_wire::{ListVersion, ServerId};
 
 use super::binary::Binary;
-use super::healing::{lacking, newest_list};
+use super::healing::newest_list;
 
 /// Pause between two looks at the status.
 const LOOK_EVERY: Duration = Duration::from_millis(30);
@@ -97,8 +98,15 @@ pub(crate) async fn until_settled(
     known: u64,
 ) -> Result<(), Failure> {
     let began = Instant::now();
-    cluster.all_caught_up().await?;
-    while let Some(why) = unsettled(cluster, &cluster.leader().await?.status, known) {
+    let expected = Expectations {
+        servers: Some(cluster.servers.len()),
+        stopped: &Vec::from_iter(cluster.gone.iter().copied().map(ServerId)),
+        list: ListVersion(known + 1),
+        slot: Some(cluster.all_caught_up().await?.decided),
+        waited: None,
+    };
+    let missing = |status| judge(&Evidence::of_status(&status, expected)).missing();
+    while let Some(why) = missing(cluster.leader().await?.status) {
         if began.elapsed() > PATIENCE {
             let what = format_args!("{PATIENCE:?} after the start of {started}, {why}");
             return Err(Failure::new(what));
@@ -106,33 +114,6 @@ pub(crate) async fn until_settled(
         tokio::time::sleep(LOOK_EVERY).await;
     }
     Ok(())
-}
-
-/// Why no further process may be stopped yet.
-fn unsettled(cluster: &Cluster, status: &ClusterStatus, known: u64) -> Option<String> {
-    let entries = status.servers.iter().map(|one| &one.entry);
-    let up = entries.filter(|one| one.state == ServerState::Up);
-    let up = up.filter(|one| !cluster.gone.contains(&one.server.0));
-    let up = up.count();
-    let all = cluster.servers.len();
-    if up < all {
-        return Some(format!("{up} of {all} servers are up"));
-    }
-    if let Some(recovery) = status.recoveries.first() {
-        let server = recovery.master;
-        let phase = &recovery.phase;
-        return Some(format!("server {server} is not recovered: {phase}"));
-    }
-    if status.count_tablets(|state| matches!(state, TabletState::Down | TabletState::Recovering))
-        > 0
-    {
-        return Some("tablets are not served".to_owned());
-    }
-    match lacking(status, known) {
-        Some(0) => None,
-        Some(segments) => Some(format!("{segments} segments lack a copy")),
-        None => Some("a server has not reported its copies".to_owned()),
-    }
 }
 
 #[cfg(test)]

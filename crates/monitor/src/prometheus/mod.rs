@@ -14,20 +14,20 @@ use std::fmt;
 
 use prometheus_client::registry::Unit;
 use ramkeep_wire::coordinator::{
-    BackupStats, ClusterStatus, MasterStats, PowerLoss, ServerReport, ServerState, TabletState,
+    BackupStats, ClusterStatus, MasterStats, ServerReport, ServerState, TabletState,
 };
 use ramkeep_wire::disk::DiskReport;
 use ramkeep_wire::report::ProcessReport;
-use ramkeep_wire::{Ballot, ProtocolVersion, ServerId};
+use ramkeep_wire::{Ballot, ServerId};
 
 use self::registry::{Labels, Metrics, deprecated, label};
-use crate::Process;
 use crate::disks::{self, disk_state, limit_flag};
-use crate::domains::Domains;
 use crate::figures::frames_bound;
+use crate::health::{Concern, Evidence, Health, judge};
 use crate::json::{server_state, shortage_kind, tablet_state};
 use crate::promise::{Losses, Promise};
 use crate::recoveries::ACCEPT_POWER_LOSS;
+use crate::{ClusterView, Process};
 
 /// In the order of a server's and of a tablet's life.
 const SERVER_STATES: [ServerState; 3] =
@@ -97,14 +97,13 @@ const DISK_COUNTS: [DiskFigure; 3] = [
 /// All metrics of the cluster. `certificates` has each holder with an expiry in Unix time, the
 /// earliest first.
 pub fn status(
-    status: &ClusterStatus,
-    ballot: Ballot,
+    view: &ClusterView,
+    processes: &[Process],
     certificates: &[(&str, u64)],
-    (version, processes): (ProtocolVersion, &[Process]),
-    (power_losses, domains): (&[PowerLoss], Option<&Domains>),
 ) -> Result<String, fmt::Error> {
+    let status = &view.status;
     let mut metrics = Metrics::of_cluster();
-    metrics.cluster(status, ballot, version, (power_losses, domains));
+    metrics.cluster(view);
     let living = || status.servers.iter().filter(|one| one.entry.state != ServerState::Crashed);
     let reports = || living().filter_map(|one| Some((one.entry.server, one.heartbeat.as_ref()?)));
     metrics.masters(&Vec::from_iter(reports().filter_map(|(id, one)| Some((id, one.master?)))));
@@ -117,18 +116,13 @@ pub fn status(
 
 impl Metrics {
     /// What only the leader knows.
-    fn cluster(
-        &mut self,
-        status: &ClusterStatus,
-        ballot: Ballot,
-        version: ProtocolVersion,
-        (power_losses, domains): (&[PowerLoss], Option<&Domains>),
-    ) {
-        self.coordinators(status, ballot);
+    fn cluster(&mut self, view: &ClusterView) {
+        let ClusterView { status, version, power_losses, domains, .. } = view;
+        self.coordinators(status, view.ballot);
         self.servers(status);
-        self.health(status);
+        self.server_figures(status);
         self.tablets(status);
-        self.recoveries(status);
+        self.recoveries(status, &judge(&Evidence::of_view(view, &[])));
         self.shortages(status);
         let help = "Frames needed to replicate all memory of all masters";
         self.single("frames_required", help, frames_bound(status));
@@ -140,7 +134,7 @@ impl Metrics {
             let help = "Failure domains with a living server";
             self.single("domains", help, domains.servers.len() as u64);
         }
-        if let Some(promise) = domains.map(|all| all.promise).filter(Promise::is_known) {
+        if let Some(promise) = domains.as_ref().map(|all| all.promise).filter(Promise::is_known) {
             let Losses { servers, domains } = promise.survived;
             let help = "Whole domains that may be lost at once";
             self.single("domain_losses_survived", help, domains as u64);
@@ -268,7 +262,7 @@ impl Metrics {
         }
     }
 
-    fn health(&mut self, status: &ClusterStatus) {
+    fn server_figures(&mut self, status: &ClusterStatus) {
         self.bytes("resident", "Resident memory of the process")
             .set(living(status, |one| Some(one.heartbeat.as_ref()?.resident)));
         let damaged = status.servers.iter().filter_map(|one| {
@@ -300,14 +294,14 @@ impl Metrics {
         self.count("tablets", "Tablets by state").set(by_state);
     }
 
-    fn recoveries(&mut self, status: &ClusterStatus) {
+    fn recoveries(&mut self, status: &ClusterStatus, health: &Health) {
         let under_way = || status.recoveries.iter();
         let of = |master: u64| label("master", &master);
         self.single("recoveries", "Recoveries under way", under_way().count() as u64);
         self.single(
             "recoveries_stuck",
             "Recoveries that can't go on without something that is missing",
-            under_way().filter(|one| one.stuck).count() as u64,
+            health.about(Concern::StuckRecovery).count() as u64,
         );
         self.seconds("recovery_age", "Time since an unfinished recovery began")
             .set(under_way().map(|one| (of(one.master.0), one.since_us)));

@@ -50,8 +50,7 @@ pub fn coordinator(
     metrics.own(process);
     metrics.paxos(process.id, group);
     if let Some(view) = cluster {
-        let beside = (&view.power_losses[..], view.domains.as_ref());
-        metrics.cluster(&view.status, view.ballot, view.version, beside);
+        metrics.cluster(view);
         metrics.single("client_leases", "Client leases that are open", group.client_leases);
         view.moves.iter().for_each(|moves| metrics.moves(moves));
     }

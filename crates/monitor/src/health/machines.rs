@@ -3,18 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ramkeep_cli_support::Size;
-use ramkeep_monitor::Process;
 use ramkeep_wire::WallTime;
 use ramkeep_wire::report::MachineReport;
 
-use super::{Finding, Severity};
-
-/// Clocks may differ by so much.
-const MAX_CLOCK_OFFSET: Duration = Duration::from_millis(500);
+use super::finding::{Concern, Finding, Severity};
+use super::thresholds::MAX_CLOCK_OFFSET;
+use crate::Process;
+use crate::figures::size_text;
 
 /// One process's view of its machine.
-pub(super) struct Machine {
+pub struct Machine {
     process: String,
     report: MachineReport,
     /// The least and the most by which its clock is ahead of this one, in microseconds.
@@ -23,7 +21,7 @@ pub(super) struct Machine {
 
 impl Machine {
     /// `asked`: this machine's clock before and after the question.
-    pub(super) fn of(process: &Process, asked: [WallTime; 2]) -> Option<Self> {
+    pub fn of(process: &Process, asked: [WallTime; 2]) -> Option<Self> {
         let report = process.report.as_ref()?.machine.clone()?;
         Some(Self {
             process: process.to_string(),
@@ -40,10 +38,10 @@ pub(super) fn limits(machines: &[Machine]) -> Vec<Finding> {
         let allowed = report.files_allowed;
         let needed = report.files_needed;
         let text = format!(
-            "{process} may open {allowed} files, and all its connections would need {needed}: \
-             raise its hard limit (LimitNOFILE, ulimit -Hn), and restart it"
+            "{process} may open {allowed} files, and all its connections would need {needed}"
         );
-        (Severity::Warning, text)
+        Finding::new(Concern::FewFiles, Severity::Warning, text)
+            .remedy("raise its hard limit (LimitNOFILE, ulimit -Hn), and restart it")
     });
     findings.collect()
 }
@@ -65,12 +63,14 @@ pub(super) fn memory(machines: &[Machine]) -> Vec<Finding> {
             others => format!("{} with {others} more beside it", all[0].process),
         };
         let text = format!(
-            "{who} needs {} when full, but the {whose} {}, so the system may kill a server: lower \
-             --memory or --replica-memory, keep --data out of tmpfs, or give it more",
-            Size(needed),
-            Size(limit)
+            "{who} needs {} when full, but the {whose} {}, so the system may kill a server",
+            size_text(needed),
+            size_text(limit)
         );
-        (needed > limit).then_some((Severity::Problem, text))
+        let remedy =
+            "lower --memory or --replica-memory, keep --data out of tmpfs, or give it more";
+        (needed > limit)
+            .then(|| Finding::new(Concern::Overcommitted, Severity::Problem, text).remedy(remedy))
     });
     findings.collect()
 }
@@ -85,11 +85,13 @@ pub(super) fn clocks(machines: &[Machine]) -> Vec<Finding> {
         let offset = Duration::from_micros(micros.unsigned_abs());
         let text = format!(
             "the clock of {} is {:.1} s {side} this machine's, and objects expire by the servers' \
-             clocks: run NTP on both",
+             clocks",
             one.process,
             offset.as_secs_f64()
         );
-        (offset > MAX_CLOCK_OFFSET).then_some((Severity::Problem, text))
+        (offset > MAX_CLOCK_OFFSET).then(|| {
+            Finding::new(Concern::WrongClock, Severity::Problem, text).remedy("run NTP on both")
+        })
     });
     findings.collect()
 }
@@ -118,7 +120,7 @@ mod tests {
     }
 
     fn texts(findings: Vec<Finding>) -> Vec<String> {
-        let first_clause = |(_, text): Finding| text.split(", so").next().map(str::to_owned);
+        let first_clause = |one: Finding| one.text.split(", so").next().map(str::to_owned);
         findings.into_iter().filter_map(first_clause).collect()
     }
 
@@ -140,7 +142,7 @@ mod tests {
 
     #[test]
     fn a_clock_is_wrong_only_beyond_the_time_of_the_question() {
-        let found = |ahead| clocks(&[server(1, &[], ahead)]).pop().map(|(_, text)| text);
+        let found = |ahead| clocks(&[server(1, &[], ahead)]).pop().map(|one| one.text);
         assert_eq!(found([-900_000, 900_000]), None);
         assert_eq!(found([400_000, 900_000]), None);
         assert!(found([2_000_000, 2_900_000]).is_some_and(|text| text.contains("2.0 s ahead")));

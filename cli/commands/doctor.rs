@@ -1,0 +1,101 @@
+//! `ramkeep doctor`: checks a running cluster and its machines, and says what to do.
+
+use clap::Args;
+use futures_util::future::join_all;
+use ramkeep_cli_support::{
+    ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer, one_line,
+};
+use ramkeep_monitor::health::{
+    Evidence, Health, HealthCheck, Machine, RestoreLeftover, Severity, judge,
+};
+use ramkeep_snapshot::shell::StagingName;
+use ramkeep_wire::coordinator::{MappedTable, TabletState};
+use serde_json::json;
+
+use super::status::certificates::Certificates;
+use crate::survey::{REPORT_PATIENCE, examine, listeners};
+
+/// The findings of one check that the text lists.
+const MAX_FINDINGS_SHOWN: usize = 8;
+
+/// Flags of `doctor`.
+#[derive(Debug, Args)]
+pub(crate) struct DoctorArgs {
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+impl DoctorArgs {
+    pub(crate) async fn run(&self, output: Printer) -> Result<(), Failure> {
+        let credentials = &self.connect.credentials;
+        let coordinators = CoordinatorClient::of(&self.connect)?;
+        let view = crate::survey::view(&coordinators).await?;
+        let identity = credentials.identity()?;
+        let listeners = listeners(&view.status);
+        identity.join(view.status.cluster);
+        let addresses = listeners.iter().filter_map(|(_, at)| at.parse().ok());
+        let certificates = Certificates::collect(credentials, addresses).await?;
+        let ask = |(party, at)| examine(party, at, identity.clone(), REPORT_PATIENCE, true);
+        let answers = join_all(listeners.into_iter().map(ask)).await;
+        let machines =
+            Vec::from_iter(answers.iter().filter_map(|(one, asked)| Machine::of(one, (*asked)?)));
+        let processes = Vec::from_iter(answers.iter().map(|(one, _)| one.clone()));
+        let certificates = certificates.and_reported(&processes);
+        let tables = coordinators.tables().await?;
+        let health = judge(&Evidence {
+            machines: &machines,
+            leftovers: &Vec::from_iter(tables.iter().filter_map(leftover)),
+            expiring: &certificates.warnings(),
+            is_insecure: credentials.insecure,
+            ..Evidence::of_view(&view, &processes)
+        });
+        report(health, output)
+    }
+}
+
+/// Recognises a table that a restore has left, unless it is being dropped.
+fn leftover(table: &MappedTable) -> Option<RestoreLeftover> {
+    let staging = StagingName::parse(&table.name)?;
+    let is_kept = table.tablets.iter().all(|tablet| tablet.state != TabletState::Dropping);
+    is_kept.then(|| RestoreLeftover {
+        name: table.name.clone(),
+        target: staging.target.to_owned(),
+        is_replaced: staging.is_replaced(),
+    })
+}
+
+/// Prints each check, and fails if one has a problem.
+fn report(mut health: Health, output: Printer) -> Result<(), Failure> {
+    health.findings.retain(|one| one.severity > Severity::Detail);
+    health.findings.sort_by_key(|one| std::cmp::Reverse(one.severity));
+    let mut lines = Vec::new();
+    let mut objects = Vec::new();
+    let mut failed = Vec::new();
+    for (check, name) in HealthCheck::ALL {
+        let findings =
+            Vec::from_iter(health.findings.iter().filter(|one| one.concern.check() == check));
+        let worst = findings.first().map(|one| one.severity);
+        failed.extend((worst == Some(Severity::Problem)).then_some(name));
+        let result = match worst {
+            None | Some(Severity::Detail) => "ok",
+            Some(Severity::Warning) => "warning",
+            Some(Severity::Problem) => "problem",
+        };
+        let texts = Vec::from_iter(findings.iter().map(ToString::to_string));
+        let count = findings.len();
+        lines.push(format!("{result:<8} {name}"));
+        let shown = texts.iter().take(MAX_FINDINGS_SHOWN);
+        lines.extend(shown.map(|text| format!("         - {}", one_line(text))));
+        if count > MAX_FINDINGS_SHOWN {
+            lines.push(format!("         - --json lists all {count}"));
+        }
+        objects.push(json!({ "check": name, "result": result, "findings": texts }));
+    }
+    output.line(lines.join("\n"), &json!({ "passed": failed.is_empty(), "checks": objects }))?;
+    match failed.is_empty() {
+        true => Ok(()),
+        false => {
+            Err(FailureKind::NotPassed.saying(format_args!("problems with: {}", failed.join(", "))))
+        }
+    }
+}

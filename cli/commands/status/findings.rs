@@ -1,0 +1,37 @@
+//! Prints findings as lines of `status`.
+
+use ramkeep_cli_support::one_line;
+use ramkeep_monitor::health::{Concern, Finding, Health};
+
+/// The findings that stand above all else.
+pub(super) const AT_THE_TOP: [Concern; 6] = [
+    Concern::Insecure,
+    Concern::ExpiringCertificate,
+    Concern::LostFiles,
+    Concern::DroppedLines,
+    Concern::UnfinishedUpgrade,
+    Concern::WaitingIndex,
+];
+
+/// A line for each finding of these kinds, in their order.
+pub(super) fn lines(health: &Health, concerns: &[Concern]) -> String {
+    let findings = concerns.iter().flat_map(|concern| health.about(*concern));
+    findings.map(|one| one_line(&marked(one)) + "\n").collect()
+}
+
+/// The [`lines`], and an empty line after them if there are any.
+pub(super) fn paragraph(health: &Health, concerns: &[Concern]) -> String {
+    let text = lines(health, concerns);
+    if text.is_empty() { text } else { text + "\n" }
+}
+
+/// Puts a mark before a finding. What the operator has chosen gets no remedy.
+fn marked(finding: &Finding) -> String {
+    match finding.concern {
+        Concern::Insecure => finding.text.clone(),
+        Concern::ReplicasInMemory => format!("note: {}", finding.text),
+        Concern::UnfinishedUpgrade | Concern::LimitingDisk => finding.to_string(),
+        Concern::Shortage => format!("LACKING: {finding}"),
+        _ => format!("warning: {finding}"),
+    }
+}

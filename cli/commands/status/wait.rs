@@ -1,0 +1,87 @@
+//! `status --wait-whole`: waits until it is safe to stop the next process.
+//!
+//! # Invariants
+//! 1. Heartbeats alone never end the wait, because the leader keeps those of a stopped process for a
+//!    while. Each process must answer, and the leader must hear each coordinator during the wait.
+//! 2. The other processes are asked only when the leader misses nothing, so that the wait takes no
+//!    time from a recovery.
+
+use std::time::{Duration, Instant};
+
+use humantime::format_duration;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use ramkeep_cli_support::FailureKind::{NoCluster, NoQuorum, Timeout, Unavailable};
+use ramkeep_cli_support::{ConnectArgs, CoordinatorClient, Failure};
+use ramkeep_monitor::health::{Evidence, Expectations, judge};
+
+use super::observation::{ClusterObservation, FigureSource};
+
+/// The pause between two questions to the leader.
+const ASK_EVERY: Duration = Duration::from_millis(100);
+/// The time that a request gets even at the deadline, so that the failure can say what is missing.
+const LEAST_PATIENCE: Duration = Duration::from_secs(1);
+
+/// Returns the observation that has shown the cluster to be whole, with `servers` servers if given.
+pub(super) async fn until_whole(
+    connect: &ConnectArgs,
+    servers: Option<usize>,
+) -> Result<ClusterObservation, Failure> {
+    let style = ProgressStyle::with_template("waiting for a whole cluster ({elapsed}) {wide_msg}");
+    let bar = ProgressBar::no_length()
+        .with_style(style.expect("a constant template"))
+        .with_finish(ProgressFinish::AndClear);
+    bar.enable_steady_tick(ASK_EVERY);
+    let coordinators = CoordinatorClient::of(connect)?;
+    let mut wait = WholeWait { connect, coordinators, servers, began: Instant::now() };
+    loop {
+        let failure = match wait.attempt().await {
+            Err(failure @ Failure::Failed(NoCluster | NoQuorum | Unavailable | Timeout, _)) => {
+                failure
+            }
+            ended => return ended,
+        };
+        if wait.began.elapsed() >= connect.deadline {
+            let deadline = format_duration(connect.deadline);
+            return Err(failure.within(format_args!("the cluster is not whole after {deadline}")));
+        }
+        bar.set_message(failure.to_string());
+        tokio::time::sleep(ASK_EVERY).await;
+    }
+}
+
+struct WholeWait<'a> {
+    connect: &'a ConnectArgs,
+    coordinators: CoordinatorClient,
+    servers: Option<usize>,
+    began: Instant,
+}
+
+impl WholeWait<'_> {
+    /// Asks the leader, and after a pause all processes. Fails with what is missing.
+    async fn attempt(&mut self) -> Result<ClusterObservation, Failure> {
+        let status = self.leader().status().await?;
+        // The followers get the pause to learn the leader's last slot.
+        let mut expected =
+            Expectations { servers: self.servers, slot: Some(0), ..Expectations::default() };
+        if let Some(missing) = judge(&Evidence::of_status(&status, expected)).missing() {
+            return Err(Timeout.saying(missing));
+        }
+        tokio::time::sleep(ASK_EVERY).await;
+        expected.slot = Some(status.decided);
+        expected.waited = Some(self.began.elapsed());
+        let credentials = &self.connect.credentials;
+        let seen =
+            ClusterObservation::make(self.leader(), credentials, FigureSource::Servers).await?;
+        match seen.missing(expected) {
+            Some(missing) => Err(Timeout.saying(missing)),
+            None => Ok(seen),
+        }
+    }
+
+    /// The client, whose requests may take the rest of the deadline.
+    fn leader(&mut self) -> &CoordinatorClient {
+        let rest = self.connect.deadline.saturating_sub(self.began.elapsed());
+        self.coordinators.set_deadline(rest.max(LEAST_PATIENCE));
+        &self.coordinators
+    }
+}

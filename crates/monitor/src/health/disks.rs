@@ -1,0 +1,100 @@
+//! Checks the disks of the backups.
+
+use std::time::Duration;
+
+use humantime::format_duration;
+use ramkeep_wire::disk::{DiskLimit, DiskReport, DiskState};
+
+use super::evidence::Evidence;
+use super::finding::Severity::{Problem, Warning};
+use super::finding::{Concern, Finding};
+use crate::disks::limit_flag;
+use crate::figures::size_text;
+
+/// Servers that the finding on tmpfs names.
+const MAX_NAMED: usize = 16;
+
+pub(super) fn check(evidence: &Evidence<'_>, found: &mut Vec<Finding>) {
+    let all = evidence.processes.iter().filter_map(|one| Some((one.id, one.disk()?)));
+    let (in_tmpfs, on_disk): (Vec<_>, Vec<_>) = all.partition(|(_, disk)| disk.is_in_memory);
+    found.extend(in_memory(&in_tmpfs));
+    for (id, disk) in on_disk {
+        found.extend(bad(id, disk).or_else(|| limiting(id, disk)));
+    }
+    let backups = match evidence.status {
+        Some(status) => {
+            let reports = status.servers.iter().filter_map(|one| one.heartbeat.as_ref());
+            Vec::from_iter(reports.map(|one| (one.server, one.backup)))
+        }
+        None => {
+            evidence.answers.into_iter().flatten().map(|one| (one.server, one.backup)).collect()
+        }
+    };
+    for (id, backup) in backups {
+        if backup.is_some_and(|stats| stats.lacks_room) {
+            let text = format!(
+                "the file system under the --data of server {id} is full or too small, so it takes \
+                 fewer replicas"
+            );
+            found.push(Finding::new(Concern::FullDisk, Problem, text).remedy("make room there"));
+        }
+    }
+}
+
+fn in_memory(servers: &[(u64, &DiskReport)]) -> Option<Finding> {
+    let ids = servers.iter().map(|(id, _)| id.to_string());
+    let who = match servers.len() {
+        0 => return None,
+        1 => format!("server {}", servers[0].0),
+        2..=MAX_NAMED => format!("servers {}", Vec::from_iter(ids).join(", ")),
+        count => format!("{count} servers"),
+    };
+    let text = format!("the replicas on {who} are in memory (tmpfs), and do not outlive a reboot");
+    let remedy = "put --data on a disk, unless the data can be made again";
+    Some(Finding::new(Concern::ReplicasInMemory, Warning, text).remedy(remedy))
+}
+
+fn bad(id: u64, disk: &DiskReport) -> Option<Finding> {
+    Some(match disk.state {
+        DiskState::Failed => {
+            let text = format!(
+                "the disk of server {id} has FAILED ({}), and masters move their replicas away",
+                disk.error.as_deref().unwrap_or("a sync failed")
+            );
+            Finding::new(Concern::BadDisk, Problem, text)
+                .remedy("stop that server, and start it with an empty directory on a good disk")
+                .risk(format!("Server {id} has a failed disk."))
+        }
+        DiskState::Slow => {
+            let text = format!(
+                "the disk of server {id} is slow: a write has waited {} ms for its sync, and \
+                 masters avoid it",
+                disk.lag_us / 1_000
+            );
+            Finding::new(Concern::BadDisk, Warning, text)
+                .remedy("see what else uses that disk, or replace it")
+                .risk(format!("Server {id} has a slow disk."))
+        }
+        DiskState::Good | DiskState::Late | DiskState::AtBudget => return None,
+    })
+}
+
+fn limiting(id: u64, disk: &DiskReport) -> Option<Finding> {
+    let time = |us| format_duration(Duration::from_micros(us)).to_string();
+    let limit = disk.limited_by?;
+    let (aim, value) = match limit {
+        DiskLimit::SyncEvery => ("each write is synced within", time(disk.sync_every_us)),
+        DiskLimit::Battery => ("it can write the rest within", time(disk.battery_us)),
+        DiskLimit::ReplicaMemory => {
+            ("what is unwritten fits into", size_text(disk.replica_memory.unwrap_or_default()))
+        }
+    };
+    let flag = limit_flag(limit);
+    let rate = size_text(disk.rate);
+    let text = format!(
+        "slowed: masters wait for the disk of server {id}, which writes {rate}/s, so that {aim} \
+         --{flag} {value}"
+    );
+    let remedy = format!("use a faster disk, add servers, or raise --{flag}");
+    Some(Finding::new(Concern::LimitingDisk, Warning, text).remedy(&remedy))
+}

@@ -1,0 +1,244 @@
+//! What can be wrong with a cluster, and what follows from it.
+
+use std::fmt;
+
+/// One thing that is wrong. It prints as its text, and after a colon its remedy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    /// Its kind, which also names its [check](Concern::check).
+    pub concern: Concern,
+    /// How bad it is.
+    pub severity: Severity,
+    /// What is wrong.
+    pub text: String,
+    /// What to do, unless the text says it or waiting is enough.
+    pub remedy: Option<String>,
+    /// If the data is at risk, a short sentence for `top` and the dashboard. Findings may share it.
+    pub risk: Option<String>,
+}
+
+impl Finding {
+    pub(super) fn new(concern: Concern, severity: Severity, text: impl Into<String>) -> Self {
+        Self { concern, severity, text: text.into(), remedy: None, risk: None }
+    }
+
+    pub(super) fn remedy(self, remedy: &str) -> Self {
+        Self { remedy: Some(remedy.to_owned()), ..self }
+    }
+
+    pub(super) fn risk(self, sentence: String) -> Self {
+        Self { risk: Some(sentence), ..self }
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.remedy {
+            Some(remedy) => write!(f, "{}: {remedy}", self.text),
+            None => f.write_str(&self.text),
+        }
+    }
+}
+
+/// How bad a finding is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    /// It is a step of normal work, or another finding names its cause. The doctor leaves it out.
+    Detail,
+    /// It may be meant, or passes by itself.
+    Warning,
+    /// It costs data or service, or will.
+    Problem,
+}
+
+/// The kinds of findings. Those that put data at risk come first, the most urgent at the top.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Concern {
+    /// A crashed master is being recovered.
+    Recovery,
+    /// A recovery cannot go on.
+    StuckRecovery,
+    /// Segments lack a copy.
+    LackingCopies,
+    /// Segments are corrupt in their master's memory.
+    CorruptMemory,
+    /// The data survives fewer losses than its servers allow.
+    MisplacedCopies,
+    /// Memory, frames or backups are short.
+    Shortage,
+    /// Memory, frames or backups would be short after a crash.
+    ShortageAfterCrash,
+    /// A member of the group does not follow the leader.
+    LaggingCoordinator,
+    /// A process that the leader lists does not answer.
+    NoAnswer,
+    /// A disk is slow or has failed.
+    BadDisk,
+    /// A process has lost its data directory.
+    LostFiles,
+    /// A member of the group seems to be down.
+    SilentCoordinator,
+    /// A coordinator has not confirmed the latest decisions.
+    CatchingUp,
+    /// The group has one member.
+    SingleCoordinator,
+    /// A process answers, but gives no report.
+    NoReport,
+    /// A process has dropped lines of its log.
+    DroppedLines,
+    /// A process speaks a newer version than the cluster.
+    UnfinishedUpgrade,
+    /// No server is up.
+    NoServer,
+    /// More or fewer servers are up than the caller expects.
+    ServerCount,
+    /// A server is joining, or has no report that counts.
+    UnconfirmedServer,
+    /// A server's stop, or another change of the server list, has not taken full effect.
+    UnsettledServer,
+    /// Tablets have lost their master.
+    TabletsDown,
+    /// Tablets are being assigned or dropped.
+    TabletsChanging,
+    /// The cluster keeps no replicas.
+    SingleCopy,
+    /// A process may open too few files.
+    FewFiles,
+    /// Full servers would not fit into their machine or cgroup.
+    Overcommitted,
+    /// A master has little room left.
+    NearlyFull,
+    /// A sorted index waits for memory.
+    WaitingIndex,
+    /// Replicas are in tmpfs.
+    ReplicasInMemory,
+    /// A backup's file system has no room.
+    FullDisk,
+    /// Masters wait for a disk.
+    LimitingDisk,
+    /// A clock differs from the caller's.
+    WrongClock,
+    /// There are fewer failure domains than copies.
+    FewDomains,
+    /// The masters are uneven, or moves are held up.
+    Imbalance,
+    /// A certificate expires soon, or has expired.
+    ExpiringCertificate,
+    /// The cluster admits everybody.
+    Insecure,
+    /// A restore has left a table.
+    Leftover,
+}
+
+impl Concern {
+    /// The check that finds it.
+    pub fn check(self) -> HealthCheck {
+        match self {
+            Self::LaggingCoordinator
+            | Self::NoAnswer
+            | Self::LostFiles
+            | Self::SilentCoordinator
+            | Self::CatchingUp
+            | Self::SingleCoordinator
+            | Self::NoReport
+            | Self::DroppedLines
+            | Self::UnfinishedUpgrade => HealthCheck::Processes,
+            Self::Recovery
+            | Self::StuckRecovery
+            | Self::LackingCopies
+            | Self::CorruptMemory
+            | Self::NoServer
+            | Self::ServerCount
+            | Self::UnconfirmedServer
+            | Self::UnsettledServer
+            | Self::TabletsDown
+            | Self::TabletsChanging
+            | Self::SingleCopy => HealthCheck::Copies,
+            Self::FewFiles => HealthCheck::Limits,
+            Self::Overcommitted => HealthCheck::Memory,
+            Self::Shortage | Self::ShortageAfterCrash | Self::NearlyFull | Self::WaitingIndex => {
+                HealthCheck::Room
+            }
+            Self::BadDisk | Self::ReplicasInMemory | Self::FullDisk | Self::LimitingDisk => {
+                HealthCheck::Disks
+            }
+            Self::WrongClock => HealthCheck::Clocks,
+            Self::MisplacedCopies | Self::FewDomains => HealthCheck::Domains,
+            Self::Imbalance => HealthCheck::Balance,
+            Self::ExpiringCertificate | Self::Insecure => HealthCheck::Certificates,
+            Self::Leftover => HealthCheck::Restores,
+        }
+    }
+
+    /// Whether `/readyz` fails. Normal work, such as making a table, must not fail a probe.
+    pub(super) fn prevents_ready(self) -> bool {
+        matches!(
+            self,
+            Self::LaggingCoordinator
+                | Self::Recovery
+                | Self::StuckRecovery
+                | Self::TabletsDown
+                | Self::UnconfirmedServer
+                | Self::LackingCopies
+                | Self::Shortage
+        )
+    }
+
+    /// Whether the next process must not be stopped yet.
+    pub(super) fn prevents_whole(self) -> bool {
+        self.prevents_ready()
+            || matches!(
+                self,
+                Self::NoAnswer
+                    | Self::CatchingUp
+                    | Self::NoServer
+                    | Self::ServerCount
+                    | Self::UnsettledServer
+                    | Self::TabletsChanging
+            )
+    }
+}
+
+/// The groups in which the doctor reports findings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HealthCheck {
+    /// Whether all processes run well.
+    Processes,
+    /// Whether all data is served and replicated.
+    Copies,
+    /// The limits on open files.
+    Limits,
+    /// The memory of the machines.
+    Memory,
+    /// The room in masters and backups.
+    Room,
+    /// The disks of the backups.
+    Disks,
+    /// The clocks of the machines.
+    Clocks,
+    /// How the copies are spread over failure domains.
+    Domains,
+    /// How the data is spread over the masters.
+    Balance,
+    /// How processes and clients authenticate.
+    Certificates,
+    /// What restores have left.
+    Restores,
+}
+
+impl HealthCheck {
+    /// Each check with its name, in the doctor's order.
+    pub const ALL: [(Self, &str); 11] = [
+        (Self::Processes, "processes"),
+        (Self::Copies, "copies"),
+        (Self::Limits, "limits"),
+        (Self::Memory, "memory"),
+        (Self::Room, "room"),
+        (Self::Disks, "disks"),
+        (Self::Clocks, "clocks"),
+        (Self::Domains, "domains"),
+        (Self::Balance, "balance"),
+        (Self::Certificates, "certificates"),
+        (Self::Restores, "restores"),
+    ];
+}

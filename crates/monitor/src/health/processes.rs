@@ -1,0 +1,76 @@
+//! Checks what the processes say about themselves, and whom they admit.
+
+use super::evidence::Evidence;
+use super::finding::Severity::{Problem, Warning};
+use super::finding::{Concern, Finding};
+use crate::Process;
+
+const SEE_UPGRADE: &str = "see `ramkeep upgrade status`";
+
+pub(super) fn answers(processes: &[Process], found: &mut Vec<Finding>) {
+    for one in processes.iter().filter(|one| one.report.is_none()) {
+        found.push(match one.version {
+            None => Finding::new(Concern::NoAnswer, Problem, format!("{one} does not answer"))
+                .remedy("start it, or check the network to it")
+                .risk(sentence(one, "does not answer")),
+            Some(_) => {
+                let text = format!("{one} gives no report, so it is not checked");
+                Finding::new(Concern::NoReport, Warning, text).remedy(SEE_UPGRADE)
+            }
+        });
+    }
+}
+
+pub(super) fn reports(processes: &[Process], found: &mut Vec<Finding>) {
+    for one in processes {
+        let Some(report) = &one.report else {
+            continue;
+        };
+        if report.has_lost_files {
+            let text = format!(
+                "the data directory of {one} was moved, removed or replaced, so a restart will not \
+                 find its files"
+            );
+            found.push(
+                Finding::new(Concern::LostFiles, Problem, text)
+                    .remedy("its log says what to do")
+                    .risk(sentence(one, "has lost its data directory")),
+            );
+        }
+        if report.dropped_lines > 0 {
+            let text = format!(
+                "{one} has dropped {} lines of its log, {} of them of the audit",
+                report.dropped_lines, report.dropped_audit_lines
+            );
+            let remedy = "see whether the log's disk is full, or its reader stuck";
+            found.push(Finding::new(Concern::DroppedLines, Warning, text).remedy(remedy));
+        }
+    }
+}
+
+pub(super) fn upgrade(evidence: &Evidence<'_>) -> Option<Finding> {
+    let cluster = evidence.version?;
+    let newest = evidence.processes.iter().filter_map(|one| one.version).max()?;
+    (newest > cluster).then(|| {
+        let text = format!("the upgrade from version {cluster} to {newest} is not finished");
+        Finding::new(Concern::UnfinishedUpgrade, Warning, text).remedy(SEE_UPGRADE)
+    })
+}
+
+pub(super) fn access(evidence: &Evidence<'_>, found: &mut Vec<Finding>) {
+    for warning in evidence.expiring {
+        found.push(Finding::new(Concern::ExpiringCertificate, Problem, warning));
+    }
+    if evidence.is_insecure {
+        let text =
+            "INSECURE: anybody who reaches the cluster may read, change and remove everything";
+        found.push(Finding::new(Concern::Insecure, Warning, text).remedy("use `ramkeep cert`"));
+    }
+}
+
+/// A sentence that begins with the name of a process.
+fn sentence(process: &Process, trouble: &str) -> String {
+    let mut sentence = format!("{process} {trouble}.");
+    sentence[..1].make_ascii_uppercase();
+    sentence
+}

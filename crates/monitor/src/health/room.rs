@@ -1,0 +1,83 @@
+//! Checks how the masters' memory is used: what is short, uneven or wasted.
+
+use ramkeep_wire::coordinator::ClusterStatus;
+use ramkeep_wire::indexes::BY_KEY;
+use ramkeep_wire::moves::{Balancing, MovesReport};
+
+use super::evidence::{Evidence, RestoreLeftover};
+use super::finding::Severity::{Problem, Warning};
+use super::finding::{Concern, Finding};
+use super::thresholds::LOW_ROOM_PART;
+use crate::Process;
+use crate::figures::up_servers;
+use crate::indexes::{WaitingIndexes, name_of};
+
+pub(super) fn masters(status: &ClusterStatus, processes: &[Process], found: &mut Vec<Finding>) {
+    for one in &status.shortages {
+        let finding = match one.is_now {
+            true => Finding::new(Concern::Shortage, Problem, &one.text),
+            false => Finding::new(Concern::ShortageAfterCrash, Warning, &one.text),
+        };
+        found.push(finding.risk(format!("Short: {}.", one.text)));
+    }
+    for one in up_servers(status) {
+        let Some(stats) = one.heartbeat.as_ref().and_then(|report| report.master) else {
+            continue;
+        };
+        // A master's room is for recoveries. Clients cannot have what its sorted indexes take.
+        let own = processes.iter().filter(|it| it.id == one.entry.server.0);
+        let sorted: u64 = own.filter_map(Process::traffic).map(|it| it.indexes.bytes).sum();
+        if stats.room.saturating_sub(sorted) < stats.live.saturating_add(stats.room) / LOW_ROOM_PART
+        {
+            let text = format!("server {} is nearly full", one.entry.server);
+            let remedy = "add servers, or remove data";
+            found.push(Finding::new(Concern::NearlyFull, Warning, text).remedy(remedy));
+        }
+    }
+}
+
+pub(super) fn indexes(evidence: &Evidence<'_>, found: &mut Vec<Finding>) {
+    for ((id, name), servers) in WaitingIndexes::of(evidence.processes).0 {
+        let table =
+            name_of(id, evidence.tables).map_or_else(|| format!("#{}", id.0), str::to_owned);
+        let (what, cure) = match name.as_str() {
+            BY_KEY => ("the order".to_owned(), "drop an index"),
+            name => (format!("index {name}"), "drop it"),
+        };
+        let noun = if servers.len() == 1 { "server" } else { "servers" };
+        let servers = Vec::from_iter(servers.iter().map(u64::to_string)).join(", ");
+        let text = format!(
+            "{what} of table {table} waits for memory on {noun} {servers}, and answers nothing \
+             meanwhile"
+        );
+        let remedy = format!("add a server, remove objects, or {cure}");
+        found.push(Finding::new(Concern::WaitingIndex, Warning, text).remedy(&remedy));
+    }
+}
+
+pub(super) fn balance(moves: &MovesReport) -> Option<Finding> {
+    let (text, remedy) = match moves.obstacle.as_deref() {
+        Some(obstacle) => (obstacle, "see `ramkeep balance status`"),
+        None if moves.is_even => return None,
+        None if moves.balancing == Balancing::Off => {
+            ("the masters are uneven, and balancing is off", "run `ramkeep balance on`")
+        }
+        None => ("the masters are uneven, and data is moving", "wait for it"),
+    };
+    Some(Finding::new(Concern::Imbalance, Warning, text).remedy(remedy))
+}
+
+pub(super) fn leftover(table: &RestoreLeftover) -> Finding {
+    let RestoreLeftover { name, target, .. } = table;
+    if table.is_replaced {
+        let text = format!(
+            "table {name} is the old table {target} that a restore has replaced, and programs that \
+             had it open still write to it"
+        );
+        let remedy = "copy what you need of it, and remove it with `ramkeep table drop`";
+        return Finding::new(Concern::Leftover, Problem, text).remedy(remedy);
+    }
+    let text = format!("table {name} belongs to an unfinished restore of table {target}");
+    let remedy = "if none runs, repeat the restore, or free the memory with `ramkeep table drop`";
+    Finding::new(Concern::Leftover, Warning, text).remedy(remedy)
+}

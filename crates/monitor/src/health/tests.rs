@@ -1,0 +1,232 @@
+//! Changes one thing in a whole cluster, and looks at the judgement.
+
+use std::time::Duration;
+
+use ramkeep_wire::coordinator::{
+    ClusterStatus, CoordinatorReport, Heartbeat, MasterStats, RecoveryReport, Roles, ServerEntry,
+    ServerReport, ServerState, Settings, Shortage, ShortageKind, TabletCount, TabletState,
+};
+use ramkeep_wire::order::ServerStatus;
+use ramkeep_wire::{Ballot, ClusterId, ListVersion, PeerId, ProtocolVersion, ServerId};
+
+use super::*;
+use crate::verdict::{Level, verdict};
+use crate::{ClusterView, Process};
+
+const LIST: ListVersion = ListVersion(7);
+const SLOT: u64 = 100;
+
+/// Three coordinators and three servers.
+fn whole() -> ClusterStatus {
+    let coordinator = |id| CoordinatorReport {
+        peer: PeerId(id),
+        address: format!("c{id}"),
+        member: true,
+        decided: Some(SLOT),
+        silent_us: Some(30_000),
+    };
+    let server = |server| ServerReport {
+        entry: ServerEntry {
+            server,
+            roles: Roles::BOTH,
+            addresses: Vec::new(),
+            state: ServerState::Up,
+            replaces: None,
+            recovered: false,
+            name: None,
+        },
+        heartbeat: Some(Heartbeat { list: LIST, ..Heartbeat::of(server) }),
+        suspected: Default::default(),
+    };
+    ClusterStatus {
+        cluster: ClusterId([1; 16]),
+        settings: Settings {
+            replicas: 2,
+            lease_us: 1,
+            backup_wait_us: 1,
+            heartbeat_us: 1,
+            suspect_us: 1,
+            segment_size: 2 << 20,
+        },
+        leader: PeerId(1),
+        decided: SLOT,
+        coordinators: (1..=3).map(coordinator).collect(),
+        servers: (1..=3).map(ServerId).map(server).collect(),
+        tables: 1,
+        tablets: vec![TabletCount { owner: ServerId(1), state: TabletState::Normal, count: 1 }],
+        recoveries: Vec::new(),
+        losses: Vec::new(),
+        recovered: Vec::new(),
+        damaged: Vec::new(),
+        shortages: Vec::new(),
+    }
+}
+
+fn after(change: impl FnOnce(&mut ClusterStatus)) -> Health {
+    let mut status = whole();
+    change(&mut status);
+    judge(&Evidence::of_status(&status, Expectations::default()))
+}
+
+fn heartbeat(status: &mut ClusterStatus, at: usize) -> &mut Heartbeat {
+    status.servers[at].heartbeat.as_mut().unwrap()
+}
+
+fn lacking(under_replicated: u32) -> Option<MasterStats> {
+    Some(MasterStats { under_replicated, ..MasterStats::default() })
+}
+
+fn recovery(stuck: bool) -> RecoveryReport {
+    RecoveryReport {
+        master: ServerId(9),
+        phase: String::new(),
+        stuck,
+        tablets: 1,
+        since_us: 0,
+        missing: None,
+        moments: Default::default(),
+    }
+}
+
+fn shortage(is_now: bool) -> Shortage {
+    Shortage { kind: ShortageKind::Frames, server: ServerId(1), is_now, text: "few frames".into() }
+}
+
+#[test]
+fn a_whole_cluster_has_no_finding() {
+    assert_eq!(after(|_| {}).findings, []);
+}
+
+#[test]
+fn a_failure_leaves_a_cluster_neither_whole_nor_ready() {
+    for (health, words) in [
+        (after(|it| it.coordinators[1].silent_us = None), "2 does not follow"),
+        (after(|it| it.coordinators[1].decided = Some(SLOT - 65)), "2 does not follow"),
+        (after(|it| it.recoveries.push(recovery(false))), "9 is under way"),
+        (after(|it| it.recoveries.push(recovery(true))), "9 is stuck"),
+        (after(|it| it.tablets[0].state = TabletState::Down), "tablets are down"),
+        (after(|it| it.servers[0].entry.state = ServerState::Joining), "1 is joining"),
+        (after(|it| it.servers[0].heartbeat = None), "1 has not reported"),
+        (after(|it| heartbeat(it, 0).master = lacking(2)), "2 segments of server 1 lack"),
+        (after(|it| it.shortages.push(shortage(true))), "few frames"),
+    ] {
+        assert!(health.missing().unwrap().contains(words), "{health:?}");
+        assert!(health.readiness().unwrap_err().contains(words), "{health:?}");
+    }
+}
+
+#[test]
+fn a_change_under_way_delays_the_next_stop_but_fails_no_probe() {
+    for (health, words) in [
+        (after(|it| it.coordinators[1].decided = Some(SLOT - 1)), "2 has not caught up"),
+        (after(|it| it.tablets[0].state = TabletState::Assigning), "being assigned"),
+        (after(|it| heartbeat(it, 0).list.0 -= 1), "1 has an old server list"),
+        (after(|it| it.servers[0].entry.state = ServerState::Crashed), "1 is not recovered"),
+        (after(|it| it.servers.clear()), "no server is up: start some"),
+    ] {
+        assert!(health.missing().unwrap().contains(words), "{health:?}");
+        assert_eq!(health.readiness(), Ok(()));
+    }
+}
+
+#[test]
+fn a_cluster_that_is_small_by_choice_can_be_whole() {
+    let health = after(|it| {
+        it.coordinators.truncate(1);
+        it.settings.replicas = 0;
+        it.shortages.push(shortage(false));
+        it.servers[2].entry.state = ServerState::Crashed;
+        it.servers[2].entry.recovered = true;
+    });
+    assert_eq!(health.findings.len(), 3);
+    assert_eq!(health.missing(), None);
+}
+
+#[test]
+fn the_silence_of_a_coordinator_has_three_stages() {
+    use Concern::{CatchingUp, LaggingCoordinator, SilentCoordinator};
+    let found = |ms: u64| {
+        let health = after(|it| it.coordinators[2].silent_us = Some(ms * 1_000));
+        Vec::from_iter(health.findings.iter().map(|one| one.concern))
+    };
+    assert_eq!(found(499), []);
+    assert_eq!(found(500), [CatchingUp]);
+    assert_eq!(found(1_000), [LaggingCoordinator]);
+    assert_eq!(found(2_001), [LaggingCoordinator, SilentCoordinator]);
+}
+
+#[test]
+fn good_heartbeats_do_not_outweigh_what_the_caller_knows() {
+    let status = whole();
+    let usual = Expectations { servers: Some(3), list: LIST, ..Expectations::default() };
+    assert_eq!(judge(&Evidence::of_status(&status, usual)).missing(), None);
+    for (expected, words) in [
+        (Expectations { servers: Some(4), ..usual }, "3 of 4 servers are up"),
+        (Expectations { servers: Some(2), ..usual }, "3 servers are up, not 2"),
+        (Expectations { stopped: &[ServerId(2)], ..usual }, "2 is not declared crashed"),
+        (Expectations { list: ListVersion(8), ..usual }, "1 has not reported"),
+        (Expectations { waited: Some(Duration::from_millis(20)), ..usual }, "2 has not caught up"),
+    ] {
+        let missing = judge(&Evidence::of_status(&status, expected)).missing().unwrap();
+        assert!(missing.contains(words), "{missing}");
+    }
+}
+
+#[test]
+fn the_followers_of_a_busy_leader_need_only_an_earlier_slot() {
+    let status = ClusterStatus { decided: SLOT + 3, ..whole() };
+    let expected = Expectations { slot: Some(SLOT), ..Expectations::default() };
+    assert_eq!(judge(&Evidence::of_status(&status, expected)).missing(), None);
+}
+
+#[test]
+fn each_process_that_is_asked_must_answer_but_needs_no_report() {
+    let status = whole();
+    let missing = |version, ids: [u64; 3]| {
+        let processes = &[Process {
+            role: "coordinator",
+            id: 2,
+            address: String::new(),
+            version,
+            report: None,
+        }];
+        let answers = ids.map(|id| ServerStatus {
+            server: ServerId(id),
+            list: LIST,
+            master: None,
+            backup: None,
+            tablets: 0,
+            table_bytes: None,
+        });
+        let leader = Evidence::of_status(&status, Expectations::default());
+        judge(&Evidence { processes, answers: Some(&answers), ..leader }).missing()
+    };
+    let oldest = Some(ProtocolVersion::OLDEST);
+    assert_eq!(missing(oldest, [1, 2, 3]), None);
+    assert!(missing(None, [1, 2, 3]).unwrap().starts_with("coordinator 2 does not answer"));
+    assert_eq!(missing(oldest, [1, 2, 4]).unwrap(), "server 3 has not reported yet");
+}
+
+#[test]
+fn the_verdict_gives_each_risk_once_and_the_most_urgent_first() {
+    let mut status = whole();
+    status.coordinators[1].silent_us = None;
+    heartbeat(&mut status, 0).master = lacking(2);
+    heartbeat(&mut status, 1).master = lacking(3);
+    assert_eq!(lacking_segments(&status, LIST), Some(5));
+    assert_eq!(lacking_segments(&status, ListVersion(8)), None);
+    let view = ClusterView {
+        status: Box::new(status),
+        ballot: Ballot { round: 1, peer: PeerId(1) },
+        version: ProtocolVersion::OLDEST,
+        power_losses: Vec::new(),
+        domains: None,
+        moves: None,
+    };
+    let verdict = verdict(&view, &[]);
+    assert_eq!(verdict.level, Level::Risk);
+    assert_eq!(
+        verdict.reasons,
+        ["Segments that lack a copy: 5.", "Coordinator 2 does not follow."]
+    );
+}
