@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::survey::survey_servers;
 
 /// As [`Columns`] takes them.
-pub(super) const HEADINGS: [&str; 10] = [
+const HEADINGS: [&str; 10] = [
     ">id",
     "state",
     ">live",
@@ -39,7 +39,7 @@ pub(super) struct ServerLoad {
 
 impl ServerLoad {
     /// One for each of [`HEADINGS`].
-    pub(super) fn cells(&self) -> [String; 10] {
+    fn cells(&self) -> [String; 10] {
         let percent = |stats: MasterStats| 100 * stats.live / (stats.live + stats.room).max(1);
         let rate = |of: fn(Rates) -> u64| self.rates.map(|rates| of(rates).to_string());
         let bound = |us: Option<u64>| us.map(|us| format!("<{:?}", Duration::from_micros(us)));
@@ -90,9 +90,14 @@ impl ClusterLoad {
         format!("Is the data safe? {}", self.verdict.title)
     }
 
-    pub(super) fn text(&self) -> String {
+    pub(super) fn columns(&self) -> Columns<10> {
         let mut columns = Columns::new(HEADINGS);
         self.servers.iter().for_each(|one| columns.row(one.cells()));
+        columns
+    }
+
+    pub(super) fn text(&self) -> String {
+        let columns = self.columns();
         let reasons = String::from_iter(self.verdict.reasons.iter().map(|one| format!("{one}\n")));
         let headline = self.headline();
         let throughput = self.throughput();

@@ -2,20 +2,19 @@
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::io;
+use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
+use crossterm::cursor::{Hide, MoveTo, Show};
+use crossterm::event::{self, Event, KeyCode, KeyModifiers};
+use crossterm::style::{Color, Print, StyledContent, Stylize};
+use crossterm::terminal::{self, Clear, ClearType, EnterAlternateScreen, LeaveAlternateScreen};
+use crossterm::{execute, queue};
 use ramkeep_cli_support::{Failure, StopSignals, one_line};
 use ramkeep_monitor::verdict::Level;
-use ratatui::crossterm::event::{self, KeyCode, KeyModifiers};
-use ratatui::layout::{Constraint, Layout, Rect};
-use ratatui::style::{Color, Stylize};
-use ratatui::text::Line;
-use ratatui::widgets::{Block, Paragraph, RenderDirection, Row, Sparkline, Table};
-use ratatui::{DefaultTerminal, Frame};
 use tokio::time::sleep;
 
-use super::load::{ClusterLoad, HEADINGS, Sampler};
+use super::load::{ClusterLoad, Sampler};
 
 /// The pause between two looks at the keyboard.
 const KEYS_EVERY: Duration = Duration::from_millis(100);
@@ -24,6 +23,12 @@ const LATE: Duration = Duration::from_secs(2);
 /// The intervals that the chart keeps, and the reasons that stand under the verdict.
 const MAX_HISTORY: usize = 500;
 const MAX_REASONS: usize = 4;
+/// The height of the chart inside its frame.
+const CHART_ROWS: u64 = 4;
+/// A cell of the chart, by the eighths of it that are filled.
+const BARS: [char; 9] = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+
+type ScreenLine = StyledContent<String>;
 
 struct Screen {
     load: ClusterLoad,
@@ -58,23 +63,41 @@ pub(super) async fn watch(
             screen.borrow_mut().update(load);
         }
     };
-    let ended = match ratatui::try_init() {
-        Ok(mut terminal) => tokio::select! {
-            ended = show(&mut terminal, &screen) => ended,
+    let ended = match take_terminal() {
+        Ok(()) => tokio::select! {
+            ended = show(&screen) => ended,
             ended = sampling => ended,
             _ = signals.recv() => Ok(()),
         },
         Err(error) => Err(error),
     };
-    let ended = ended.and(ratatui::try_restore());
+    let ended = ended.and(restore_terminal());
     ended
         .map_err(|error| Failure::new(format_args!("cannot use the terminal: {error}; try --once")))
 }
 
-async fn show(terminal: &mut DefaultTerminal, screen: &RefCell<Screen>) -> io::Result<()> {
+fn take_terminal() -> io::Result<()> {
+    let usual = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        drop(restore_terminal());
+        usual(panic);
+    }));
+    terminal::enable_raw_mode()?;
+    execute!(io::stdout(), EnterAlternateScreen, Hide)
+}
+
+fn restore_terminal() -> io::Result<()> {
+    terminal::disable_raw_mode()?;
+    execute!(io::stdout(), LeaveAlternateScreen, Show)
+}
+
+async fn show(screen: &RefCell<Screen>) -> io::Result<()> {
+    let mut shown = Vec::new();
     loop {
         while event::poll(Duration::ZERO)? {
-            let Some(key) = event::read()?.as_key_press_event() else {
+            let Event::Key(key) = event::read()? else {
+                // A terminal that was resized may have lost what it showed.
+                shown.clear();
                 continue;
             };
             match key.code {
@@ -85,16 +108,31 @@ async fn show(terminal: &mut DefaultTerminal, screen: &RefCell<Screen>) -> io::R
                 _ => {}
             }
         }
-        terminal.draw(|frame| screen.borrow().draw(frame))?;
+        let (width, height) = terminal::size()?;
+        let lines = screen.borrow().lines(width.into(), height.into());
+        draw(&lines, &shown, width.into())?;
+        shown = lines;
         sleep(KEYS_EVERY).await;
     }
 }
 
+/// Writes the lines that differ from those that are `shown`, cut to the terminal's width.
+fn draw(lines: &[ScreenLine], shown: &[ScreenLine], width: usize) -> io::Result<()> {
+    let mut out = io::BufWriter::new(io::stdout());
+    for (row, line) in lines.iter().enumerate() {
+        if shown.get(row) != Some(line) {
+            let cut = line.style().apply(format!("{:.width$}", line.content()));
+            queue!(out, MoveTo(0, row as u16), Clear(ClearType::CurrentLine), Print(cut))?;
+        }
+    }
+    out.flush()
+}
+
 fn color(level: Level) -> Color {
     match level {
-        Level::Good => Color::Green,
-        Level::Risk => Color::Yellow,
-        Level::Down => Color::Red,
+        Level::Good => Color::DarkGreen,
+        Level::Risk => Color::DarkYellow,
+        Level::Down => Color::DarkRed,
     }
 }
 
@@ -119,63 +157,66 @@ impl Screen {
     }
 
     /// The verdict, or that it is old.
-    fn heading(&self) -> Vec<Line<'_>> {
+    fn heading(&self) -> Vec<ScreenLine> {
         let age = self.taken.elapsed();
         let verdict = &self.load.verdict;
         if self.failure.is_some() || age > self.interval + LATE {
             let why = self.failure.as_deref().unwrap_or("waiting for the leader");
             let text = format!("These figures are {} s old: {why}", age.as_secs());
-            return vec![Line::from(text).bold().red()];
+            return vec![text.bold().dark_red()];
         }
         let reasons = verdict.reasons.iter().take(MAX_REASONS);
-        let headline = Line::from(self.load.headline()).bold().fg(color(verdict.level));
-        Vec::from_iter([headline].into_iter().chain(reasons.map(|one| one_line(one).into())))
+        let headline = self.load.headline().bold().with(color(verdict.level));
+        Vec::from_iter([headline].into_iter().chain(reasons.map(|one| one_line(one).stylize())))
     }
 
-    fn draw(&self, frame: &mut Frame<'_>) {
-        let heading = self.heading();
-        let heights = [
-            Constraint::Length(heading.len() as u16),
-            Constraint::Length(6),
-            Constraint::Fill(1),
-            Constraint::Length(1),
-        ];
-        let [top, chart, table, keys] = Layout::vertical(heights).areas(frame.area());
-        frame.render_widget(Paragraph::new(heading), top);
-        let title = match self.history.front() {
-            Some(last) => format!(" {last} operations a second "),
-            None => " measuring ".to_owned(),
-        };
-        let shown = self.history.iter().take(chart.width.saturating_sub(2).into());
-        let line =
-            Sparkline::default().data(shown.copied()).direction(RenderDirection::RightToLeft);
-        frame.render_widget(line.cyan().block(Block::bordered().title(title)), chart);
-        self.draw_servers(frame, table);
-        frame.render_widget(Line::from("q: quit   up, down: scroll").dim(), keys);
+    /// One line for each row of the terminal.
+    fn lines(&self, width: usize, height: usize) -> Vec<ScreenLine> {
+        let mut lines = self.heading();
+        lines.extend(chart(&self.history, width).into_iter().map(Stylize::dark_cyan));
+        let table = format!("{:#}", self.load.columns());
+        let mut rows = table.lines().map(str::to_owned);
+        lines.extend(rows.next().map(Stylize::bold));
+        for (row, server) in rows.zip(&self.load.servers).skip(self.scrolled) {
+            lines.push(match server.level {
+                Level::Good => row.stylize(),
+                level => row.with(color(level)),
+            });
+        }
+        lines.resize(height.saturating_sub(1), String::new().stylize());
+        lines.push("q: quit   up, down: scroll".to_owned().dim());
+        lines
     }
+}
 
-    fn draw_servers(&self, frame: &mut Frame<'_>, area: Rect) {
-        let row = |cells: [String; 10]| {
-            Row::new(cells.into_iter().zip(HEADINGS).map(|(cell, heading)| {
-                match heading.starts_with('>') {
-                    true => Line::from(cell).right_aligned(),
-                    false => Line::from(cell),
-                }
-            }))
-        };
-        let headings = HEADINGS.map(|one| one.trim_start_matches('>').to_owned());
-        let mut widths = headings.each_ref().map(String::len);
-        let rows = Vec::from_iter(self.load.servers.iter().skip(self.scrolled).map(|one| {
-            let cells = one.cells();
-            for (width, cell) in widths.iter_mut().zip(&cells) {
-                *width = cell.chars().count().max(*width);
-            }
-            match one.level {
-                Level::Good => row(cells),
-                level => row(cells).fg(color(level)),
-            }
-        }));
-        let table = Table::new(rows, widths.map(|width| width as u16));
-        frame.render_widget(table.header(row(headings).bold()), area);
+/// The throughput as bars in a frame, with the newest at the right.
+fn chart(history: &VecDeque<u64>, width: usize) -> Vec<String> {
+    let inner = width.saturating_sub(2);
+    let title = match history.front() {
+        Some(last) => format!(" {last} operations a second "),
+        None => " measuring ".to_owned(),
+    };
+    let shown = || history.iter().copied().take(inner).rev();
+    let most = shown().max().unwrap_or(0).max(1);
+    let mut lines = vec![format!("┌{title:─<inner$}┐")];
+    for row in (0..CHART_ROWS).rev() {
+        let eighths = shown().map(|rate| (rate * CHART_ROWS * 8 / most).saturating_sub(row * 8));
+        let bars = String::from_iter(eighths.map(|count| BARS[count.min(8) as usize]));
+        lines.push(format!("│{bars:>inner$}│"));
+    }
+    lines.push(format!("└{}┘", "─".repeat(inner)));
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_chart_is_scaled_to_the_bars_that_fit() {
+        let history = VecDeque::from([32, 12, 0, 999]);
+        assert_eq!(chart(&history, 5)[1..], ["│  █│", "│  █│", "│ ▄█│", "│ ██│", "└───┘"]);
+        assert_eq!(chart(&VecDeque::new(), 15)[0], "┌ measuring ──┐");
+        assert_eq!(chart(&history, 0).len(), 6);
     }
 }

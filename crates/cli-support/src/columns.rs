@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// A table of text.
+/// A table of text. The format `{:#}` prints it narrow: without indentation, and with single spaces.
 #[derive(Debug)]
 pub struct Columns<const N: usize> {
     rows: Vec<[String; N]>,
@@ -35,10 +35,15 @@ impl<const N: usize> fmt::Display for Columns<N> {
             let mut line = String::new();
             for (column, cell) in row.iter().enumerate() {
                 let width = widths[column];
+                line.push_str(match (f.alternate(), column) {
+                    (false, _) => "  ",
+                    (true, 0) => "",
+                    (true, _) => " ",
+                });
                 if self.right[column] {
-                    line.push_str(&format!("  {cell:>width$}"));
+                    line.push_str(&format!("{cell:>width$}"));
                 } else {
-                    line.push_str(&format!("  {cell:<width$}"));
+                    line.push_str(&format!("{cell:<width$}"));
                 }
             }
             writeln!(f, "{}", line.trim_end())?;
@@ -63,5 +68,6 @@ mod tests {
         let mut columns = Columns::new(["name", ">objects"]);
         columns.row(["flights".to_owned(), "12".to_owned()]);
         assert_eq!(columns.to_string(), "  name     objects\n  flights       12\n");
+        assert_eq!(format!("{columns:#}"), "name    objects\nflights      12\n");
     }
 }
