@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use ramkeep_cli_support::connect::operation_failed;
-use ramkeep_cli_support::coordinators::write_failed;
 use ramkeep_cli_support::output::{
     counter_json, escaped, object_json, put_bytes, ttl_ms, value_text,
 };
+use ramkeep_cli_support::shortages::write_failed;
 use ramkeep_cli_support::units::time_to_live;
 use ramkeep_cli_support::{ConnectArgs, Failure, FailureKind, Printer};
 use ramkeep_client::{Error, NewObject, NewValue, Reject, Table, Version};

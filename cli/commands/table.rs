@@ -2,7 +2,8 @@
 
 use clap::{Args, Subcommand};
 use ramkeep_cli_support::connect::operation_failed;
-use ramkeep_cli_support::coordinators::{refusal, with_shortage};
+use ramkeep_cli_support::coordinators::refusal;
+use ramkeep_cli_support::shortages::with_shortage;
 use ramkeep_cli_support::{Columns, ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer};
 use ramkeep_client::{Client, Error, Table, TableInfo};
 use ramkeep_wire::coordinator::Refused;

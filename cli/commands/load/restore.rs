@@ -13,8 +13,8 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
 use indicatif::ProgressBar;
-use ramkeep_cli_support::coordinators::write_failed;
 use ramkeep_cli_support::output::escaped;
+use ramkeep_cli_support::shortages::write_failed;
 use ramkeep_cli_support::{ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer};
 use ramkeep_client::{Error, NewObject, NewValue, Object, RestoredObject, Table};
 use ramkeep_wire::ProtocolVersion;

@@ -10,7 +10,7 @@ use std::hash::BuildHasher;
 
 use futures_util::future::join_all;
 use indicatif::ProgressBar;
-use ramkeep_cli_support::coordinators::write_failed;
+use ramkeep_cli_support::shortages::write_failed;
 use ramkeep_cli_support::{ConnectArgs, Failure};
 use ramkeep_client::{NewObject, NewValue, Reject, Table};
 

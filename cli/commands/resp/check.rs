@@ -3,8 +3,8 @@
 use std::io;
 
 use clap::Args;
-use ramkeep_cli_support::coordinators::write_failed;
 use ramkeep_cli_support::output::{escaped, put_bytes};
+use ramkeep_cli_support::shortages::write_failed;
 use ramkeep_cli_support::{ConnectArgs, Failure, Printer};
 use ramkeep_client::{Client, Error};
 use ramkeep_resp::core::collections::{

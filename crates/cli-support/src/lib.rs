@@ -21,6 +21,7 @@ pub mod output;
 pub mod runtime;
 pub mod save;
 pub mod servers;
+pub mod shortages;
 mod signals;
 pub mod spool;
 pub mod units;

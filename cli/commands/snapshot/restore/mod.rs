@@ -19,7 +19,7 @@ use std::time::Instant;
 
 use clap::Args;
 use ramkeep_cli_support::connect::operation_failed;
-use ramkeep_cli_support::coordinators::write_failed;
+use ramkeep_cli_support::shortages::write_failed;
 use ramkeep_cli_support::{
     ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer, Size, StopSignals,
 };

@@ -1,0 +1,80 @@
+//! Explains a failed operation by what the cluster lacks.
+
+use ramkeep_client::Error;
+use ramkeep_wire::coordinator::ClusterStatus;
+
+use crate::connect::{ConnectArgs, operation_failed};
+use crate::coordinators::status;
+use crate::failure::{Failure, FailureKind};
+use crate::servers::update_figures;
+use crate::units::Size;
+
+/// Adds the cluster's current shortage, if any, to a failure: it may explain a timeout.
+pub async fn with_shortage(args: &ConnectArgs, failure: Failure) -> Failure {
+    match status(args).await.and_then(|status| shortage(&status)) {
+        Some(text) => failure.because(text),
+        None => failure,
+    }
+}
+
+/// The failure for a write to table `name`. If something is full, it says what.
+pub async fn write_failed(args: &ConnectArgs, name: &str, error: &Error) -> Failure {
+    let failure = operation_failed(name, error);
+    match error {
+        Error::OutOfMemory => match what_is_full(args).await {
+            Some(text) => FailureKind::OutOfMemory.saying(text),
+            None => failure,
+        },
+        Error::NotEnoughBackups | Error::Timeout { .. } => with_shortage(args, failure).await,
+        _ => failure,
+    }
+}
+
+async fn what_is_full(args: &ConnectArgs) -> Option<String> {
+    let mut status = status(args).await?;
+    update_figures(&mut status, &args.credentials.identity().ok()?).await;
+    full_backup(&status).or_else(|| fullest(&status))
+}
+
+fn shortage(status: &ClusterStatus) -> Option<String> {
+    let now = status.shortages.iter().find(|short| short.is_now);
+    now.map(|short| short.text.clone())
+}
+
+/// Describes a full backup, if some master has too few others for its log.
+fn full_backup(status: &ClusterStatus) -> Option<String> {
+    let living = || status.servers.iter().filter_map(|report| report.heartbeat.as_ref());
+    let mut masters = living().filter(|one| one.master.is_some());
+    let (server, stats) = masters.find_map(|master| {
+        let others = living().filter(|one| one.server != master.server);
+        let backups = others.filter_map(|one| Some((one.server, one.backup?)));
+        let (full, spare): (Vec<_>, Vec<_>) = backups.partition(|(_, stats)| stats.nearly_full);
+        let worst = full.into_iter().max_by_key(|(_, stats)| stats.lacks_room);
+        worst.filter(|_| spare.len() < status.settings.replicas.into())
+    })?;
+    let (what, advice) = match stats.lacks_room {
+        true => ("a data disk is full", "make room below its --data"),
+        false => ("the backups are full", "restart it with more --frames"),
+    };
+    let used = stats.used;
+    let frames = stats.frames;
+    Some(format!(
+        "{what}: server {server} uses {used} of the {frames} frames that it has room for, and \
+         keeps the rest for cleaning and recovery; {advice}, remove objects or add servers"
+    ))
+}
+
+/// Describes the memory use of the master with the least room.
+fn fullest(status: &ClusterStatus) -> Option<String> {
+    let masters = status.servers.iter().filter_map(|report| {
+        let stats = report.heartbeat.as_ref()?.master?;
+        Some((report.entry.server, stats))
+    });
+    let (server, stats) = masters.min_by_key(|(_, stats)| stats.room)?;
+    let [live, index, memory] = [stats.live, stats.index, stats.memory].map(Size);
+    let error = Error::OutOfMemory;
+    let objects = stats.objects;
+    Some(format!(
+        "{error}; server {server} has {live} in {objects} objects and {index} of index, of {memory}"
+    ))
+}
