@@ -135,8 +135,8 @@ impl Dialect {
                     }
                 }
             }
-            taken = taken + 1;
-            bytes = bytes + line.bytes.len() + line.end.len();
+            taken += 1;
+            bytes += line.bytes.len() + line.end.len();
             if state != Quoted {
                 break;
             }

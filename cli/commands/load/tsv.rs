@@ -106,8 +106,8 @@ fn trial(lines: &mut TextLines, dialect: Dialect, mut columns: Option<usize>) ->
             trial.stray |= !field.is_quoted;
         }
         trial.spans |= record.lines > 1;
-        before = before + record.lines;
-        bytes = bytes + record.bytes;
+        before += record.lines;
+        bytes += record.bytes;
     }
     trial
 }

@@ -276,8 +276,6 @@ pub(super) fn overhead(stats: &MasterStats) -> String {
 mod tests {
     use ramkeep_wire::{Ballot, PeerId};
 
-    use super::*;
-
     #[test]
     fn a_ballot_shows_its_generation_apart() {
         let peer = PeerId(2);
