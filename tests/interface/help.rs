@@ -154,7 +154,7 @@ fn commands_flags_variables_and_keys_are_as_listed() {
 }
 
 /// Reads the table in the source, because no quick run meets every failure.
-/// `tests/processes/errors.rs` shows that the binary follows it.
+/// `tests/system/processes/errors.rs` shows that the binary follows it.
 #[test]
 fn exit_codes_and_kinds_of_errors_are_as_listed() {
     let rows = include_str!("../../crates/cli-support/src/failure.rs").lines().filter_map(|line| {

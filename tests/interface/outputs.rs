@@ -287,7 +287,7 @@ fn json_fields_and_metrics_are_as_listed() {
     names::check(&reader.names, |line| is_meant(line) && !line.starts_with("json drill "));
 }
 
-/// The other drills share most fields with these two. `tests/processes/drills.rs` reads their own.
+/// The other drills share most fields with these two. `tests/system/processes/drills.rs` reads their own.
 #[test]
 fn the_reports_of_drills_are_as_listed() {
     let mut reader = Reader::new();

@@ -10,7 +10,7 @@
 mod archive;
 // These tests need only a part of the client.
 #[allow(dead_code)]
-#[path = "../redis/client.rs"]
+#[path = "../system/redis/client.rs"]
 mod client;
 mod decisions;
 mod directories;

@@ -1,0 +1,39 @@
+//! Replays `docs/deployment.md` in network namespaces.
+
+use std::path::Path;
+use std::process::Command;
+
+const PAGE: &str = include_str!("../../../docs/deployment.md");
+/// The shell that the page opens. All processes end with it.
+const UNSHARE: &str = "unshare --map-root-user --net --mount --pid --fork --mount-proc";
+
+#[test]
+#[ignore = "needs iproute2 and the right to make namespaces"]
+fn the_commands_of_the_deployment_page_work() {
+    assert!(PAGE.contains(UNSHARE));
+    let directory = tempfile::tempdir().unwrap();
+    let binaries = Path::new(env!("CARGO_BIN_EXE_ramkeep")).parent().unwrap();
+    let path = format!("{}:{}:/usr/sbin", binaries.display(), env!("PATH"));
+    let run = |script: &str| {
+        Command::new("timeout")
+            .args(["--signal=KILL", "120"])
+            .args(UNSHARE.split(' '))
+            .args(["--kill-child", "bash", "-exc", script])
+            .env("PATH", &path)
+            .current_dir(&directory)
+            .output()
+            .unwrap()
+    };
+
+    let blocks = PAGE.split("```").filter_map(|b| b.strip_prefix("sh\n"));
+    let script: String = blocks.collect();
+    let ran = run(&script);
+    let stdout = String::from_utf8_lossy(&ran.stdout);
+    let stderr = String::from_utf8_lossy(&ran.stderr);
+    assert!(ran.status.success(), "{stderr}");
+    let refused = run("grep 'was refused' *.log").stdout;
+    assert_eq!(String::from_utf8_lossy(&refused), "");
+    for (_, expected) in script.lines().filter_map(|l| l.split_once("# prints: ")) {
+        assert!(stdout.contains(expected), "{expected}: {stdout}{stderr}");
+    }
+}

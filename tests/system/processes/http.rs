@@ -1,0 +1,311 @@
+//! What servers and coordinators serve over HTTP, and to whom.
+
+use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use ramkeep_client::Client;
+use ramkeep_cluster::blocking::Supervised;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::harness::{Done, await_that, ramkeep, run};
+
+const MONITORING: &str = include_str!("../../../docs/monitoring.md");
+const ALERTS: &str = include_str!("../../../packaging/monitoring/alerts.yml");
+const GRAFANA: &str = include_str!("../../../packaging/monitoring/grafana.json");
+
+/// A process with `--http`, killed with its test.
+struct Shown {
+    process: Supervised,
+    address: String,
+    http: String,
+    data: TempDir,
+}
+
+impl Shown {
+    fn start(line: &str) -> Self {
+        let mut command = ramkeep();
+        let data = tempfile::tempdir().unwrap();
+        command.args(line.split(' ')).arg("--data").arg(data.path().join("d"));
+        command.args(["--json", "--listen=127.0.0.1:0", "--http=127.0.0.1:0"]);
+        let process = Supervised::start(&mut command).unwrap();
+        let event: Value = process.line().unwrap().parse().unwrap();
+        let [address, http] =
+            ["address", "http"].map(|name| event[name].as_str().unwrap().to_owned());
+        Self { process, address, http, data }
+    }
+
+    fn server(&self) -> Self {
+        Self::start(&format!("server --memory=64MiB --poll=never --coordinators={}", self.address))
+    }
+
+    /// The status code and the body.
+    fn request(&self, line: &str, host: &str) -> (u16, String) {
+        let mut stream = TcpStream::connect(&self.http).unwrap();
+        let mut answer = String::new();
+        write!(stream, "{line} HTTP/1.1\r\nHost: {host}\r\n\r\n").unwrap();
+        stream.read_to_string(&mut answer).unwrap();
+        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+        (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
+    }
+
+    fn get(&self, path: &str) -> (u16, String) {
+        self.request(&format!("GET {path}"), &self.http)
+    }
+
+    fn metrics(&self) -> String {
+        let (code, text) = self.get("/metrics");
+        assert_eq!(code, 200, "{text}");
+        text
+    }
+
+    fn await_ready(&self) {
+        await_that("it is ready", || self.get("/readyz").0 == 200);
+    }
+}
+
+impl Drop for Shown {
+    fn drop(&mut self) {
+        drop(self.process.child.kill());
+        drop(self.process.child.wait());
+    }
+}
+
+/// A coordinator and two servers, with one replica.
+fn cluster() -> [Shown; 3] {
+    let coordinator = Shown::start("coordinator --new-cluster --replicas=1 --suspect-after=5s");
+    let one = coordinator.server();
+    let two = coordinator.server();
+    let all = [coordinator, one, two];
+    all.iter().rev().for_each(Shown::await_ready);
+    all
+}
+
+/// The sum of the samples whose line has all of `parts`.
+fn sum(text: &str, parts: &[&str]) -> f64 {
+    let lines = text.lines().filter(|line| !line.starts_with('#'));
+    let lines = lines.filter(|line| parts.iter().all(|part| line.contains(part)));
+    lines.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
+}
+
+fn names_in(text: &str) -> BTreeSet<&str> {
+    let words = text.split(|one: char| !one.is_ascii_alphanumeric() && one != '_');
+    words.filter_map(|word| word.strip_prefix("ramkeep_")).collect()
+}
+
+#[tokio::test]
+async fn operations_are_counted_and_timed_and_each_figure_is_exported_once() {
+    let all = cluster();
+    let client = Client::connect(&[all[0].address.clone()]).await.unwrap();
+    let table = client.create_table(r#"a "b" \ c"#).await.unwrap();
+    for key in 0..40 {
+        table.write(key.to_string(), "v").await.unwrap();
+    }
+    for key in 10..50 {
+        table.read(key.to_string()).await.unwrap();
+    }
+    let each = all.each_ref().map(Shown::metrics);
+    let text = each.concat();
+    let of = |parts: &[&str]| sum(&text, parts);
+    assert_eq!(of(&["operations_total", r#"kind="write",result="ok""#]), 40.0);
+    assert_eq!(of(&["operations_total", r#"kind="read",result="ok""#]), 30.0);
+    assert_eq!(of(&["operations_total", r#"kind="read",result="absent""#]), 10.0);
+    assert_eq!(of(&["operation_duration_seconds_count"]), of(&["operations_total"]));
+    assert_eq!(of(&["write_stage_duration_seconds_count", "replicate"]), 40.0);
+    assert!(of(&["write_stage_duration_seconds_sum", "replicate"]) > 0.0);
+    assert_eq!(of(&["table_bytes{", r#"table="a \"b\" \\ c""#]), 110.0);
+    let singles = ["objects{", "client_connections{", "paxos_leads{", r#"servers{state="up"}"#];
+    assert_eq!(singles.map(|name| of(&[&format!("ramkeep_{name}")])), [40.0, 2.0, 1.0, 2.0]);
+    assert_names_agree(&text);
+}
+
+/// The manual, the alerts and Grafana name what `text` exports.
+fn assert_names_agree(text: &str) {
+    let (_, only_here) = MONITORING.split_once("## Only at /metrics\n").unwrap();
+    for name in only_here.split("\n\n").next().unwrap().split('`').skip(1).step_by(2) {
+        assert!(text.contains(&format!("# TYPE ramkeep_{name} ")), "{name} is promised");
+    }
+    // A metric without a value at present is not exported.
+    let mut exported = names_in(text);
+    exported.extend([
+        "resource_shortage",
+        "coordinator_silent_seconds",
+        "certificate_expiry_timestamp_seconds",
+    ]);
+    assert_eq!(&(&names_in(ALERTS) | &names_in(GRAFANA)) - &exported, BTreeSet::new());
+    for name in
+        text.lines().filter_map(|line| line.strip_prefix("# TYPE ramkeep_")?.split(' ').next())
+    {
+        assert!(MONITORING.contains(&format!("`{name}`")), "the manual lacks {name}");
+    }
+}
+
+#[test]
+fn readiness_waits_until_the_cluster_is_whole_again() {
+    let [coordinator, one, two] = cluster();
+    drop(two);
+    await_that("a copy is missing", || one.get("/readyz").0 == 503);
+    assert!(one.get("/readyz").1.starts_with("not ready: "));
+    assert_eq!(one.get("/healthz"), (200, "ok\n".to_owned()));
+    let three = coordinator.server();
+    [&three, &one, &coordinator].into_iter().for_each(Shown::await_ready);
+    drop(coordinator);
+    await_that("no leader answers", || three.get("/readyz").0 == 503);
+    assert!(three.metrics().contains("ramkeep_memory_live_bytes{"));
+}
+
+#[test]
+fn pages_only_read_and_answer_no_foreign_host() {
+    let shown = Shown::start("coordinator --new-cluster --http-host=db1.example");
+    assert!(shown.get("/").1.contains("<title>Ramkeep</title>"));
+    assert_eq!(shown.request("GET /metrics", "db1.example:80").0, 200);
+    for path in ["/", "/metrics", "/cluster.json"] {
+        let (code, why) = shown.request(&format!("GET {path}"), "other.example");
+        assert!(code == 403 && why.contains("--http-host"), "{why}");
+    }
+    assert_eq!(shown.request("POST /metrics", "localhost").0, 405);
+    assert_eq!(shown.get("/../Cargo.toml").0, 404);
+    let taken = format!("--http={}", shown.http);
+    let data = tempfile::tempdir().unwrap();
+    run(&["coordinator", "--listen=127.0.0.1:0", "--data", data.path().to_str().unwrap(), &taken])
+        .assert_failed(5, "cannot listen on --http");
+}
+
+/// Debian's Prometheus, which scrapes every second.
+struct Prometheus {
+    child: std::process::Child,
+    url: String,
+}
+
+impl Prometheus {
+    fn start(folder: &Path, jobs: &str) -> Self {
+        let config = format!("global: {{ scrape_interval: 1s }}\nscrape_configs:\n{jobs}");
+        std::fs::write(folder.join("prometheus.yml"), config).unwrap();
+        let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let mut command = Command::new("prometheus");
+        command.current_dir(folder).stderr(Stdio::null());
+        command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=series"]);
+        let child = command.arg(format!("--web.listen-address={address}")).spawn().unwrap();
+        Self { child, url: format!("http://{address}") }
+    }
+
+    fn query(&self, expression: &str) -> Done {
+        let mut command = Command::new("promtool");
+        Done(command.args(["query", "instant", &self.url, expression]).output().unwrap())
+    }
+
+    fn await_value(&self, expression: &str, value: u32) {
+        await_that(expression, || {
+            self.query(expression).stdout().contains(&format!("=> {value} @"))
+        });
+    }
+}
+
+impl Drop for Prometheus {
+    fn drop(&mut self) {
+        drop(self.child.kill());
+        drop(self.child.wait());
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs prometheus and promtool"]
+async fn prometheus_scrapes_every_role_and_the_most_tables_stay_small() {
+    let all = cluster();
+    let folder = tempfile::tempdir().unwrap();
+    let targets = Vec::from_iter(all.iter().map(|one| &one.http));
+    let job = format!("- {{ job_name: ramkeep, static_configs: [{{ targets: {targets:?} }}] }}");
+    let prometheus = Prometheus::start(folder.path(), &job);
+    let client = Client::connect(&[all[0].address.clone()]).await.unwrap();
+    let fill = async |number| {
+        let table = client.create_table(&format!("{number:\"<255}")).await.unwrap();
+        table.write("k", "v").await.unwrap();
+    };
+    for first in (0..16_384).step_by(256) {
+        futures_util::future::join_all((first..first + 256).map(fill)).await;
+    }
+    for shown in &all {
+        let file = folder.path().join("metrics");
+        std::fs::write(&file, shown.metrics()).unwrap();
+        let mut check = Command::new("promtool");
+        let checked = check.args(["check", "metrics"]).stdin(std::fs::File::open(&file).unwrap());
+        let checked = Done(checked.output().unwrap());
+        assert_eq!(checked.code(), 0, "{checked:?}");
+        let size = file.metadata().unwrap().len();
+        println!("{size} bytes");
+        assert!(size < 200_000);
+    }
+    prometheus.await_value("sum(up)", 3);
+    prometheus.await_value("ramkeep_tables", 16_384);
+    prometheus.await_value("count(ramkeep_table_bytes)", 200);
+    let panels: Value = GRAFANA.parse().unwrap();
+    for target in panels["panels"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .flat_map(|one| one["targets"].as_array().unwrap())
+    {
+        let done =
+            prometheus.query(&target["expr"].as_str().unwrap().replace("$__rate_interval", "1m"));
+        assert_eq!(done.code(), 0, "{target}: {done:?}");
+    }
+}
+
+fn encrypting_front(certificate: &str, coordinators: &str) -> Supervised {
+    let mut front = ramkeep();
+    front.args(["resp", "--json", "--encrypt", "--certificate", certificate]);
+    front.args(["--listen=127.0.0.1:0", "--http=127.0.0.1:0"]);
+    Supervised::start(front.args(["--coordinators", coordinators])).unwrap()
+}
+
+#[test]
+#[ignore = "needs prometheus and promtool"]
+fn only_a_certificate_that_is_not_blocked_scrapes_an_encrypting_process() {
+    let folder = tempfile::tempdir().unwrap();
+    let at = |name: &str| folder.path().join(name).display().to_string();
+    let cert = |line: &str| {
+        let done = Done(
+            ramkeep().current_dir(&folder).arg("cert").args(line.split(' ')).output().unwrap(),
+        );
+        assert_eq!(done.code(), 0, "{done:?}");
+    };
+    cert("init");
+    for (role, name) in [("coordinator", "c1"), ("operator", "bob"), ("client", "scraper")] {
+        cert(&format!("{role} {name}"));
+    }
+    let shown =
+        Shown::start(&format!("coordinator --new-cluster --encrypt --certificate={}", at("c1")));
+    assert_eq!((shown.get("/metrics").0, shown.get("/healthz").0), (403, 200));
+    let (_, job) = MONITORING.split_once("```yaml\nscrape_configs:\n").unwrap();
+    let job = job.split("```").next().unwrap().replace("/etc/prometheus/ramkeep", &at("scraper"));
+    let job = job.replace("10.77.0.1:7180, 10.77.0.1:7190", &shown.http);
+    cert("resp front1 --hosts db.example.com");
+    let front = encrypting_front(&at("front1"), &shown.address);
+    let announced: Value = front.line().unwrap().parse().unwrap();
+    let job = job.replace("10.77.0.5:7170", announced["http"].as_str().unwrap());
+    let prometheus = Prometheus::start(folder.path(), &job);
+    let newest = ramkeep_wire::ProtocolVersion::NEWEST.0;
+    prometheus.await_value("ramkeep_cluster_version", newest.into());
+    prometheus.await_value("ramkeep_resp_connections", 0);
+    let operator =
+        [format!("--coordinators={}", shown.address), format!("--certificate={}", at("bob"))];
+    assert_eq!(
+        run(&["user", "block", "scraper", "--encrypt", &operator[0], &operator[1]]).code(),
+        0
+    );
+    prometheus.await_value("up{job=\"ramkeep\"}", 0);
+}
+
+#[test]
+fn a_server_without_its_directory_is_not_ready_and_does_not_count_as_sealed() {
+    let [coordinator, server, _other] = cluster();
+    server.await_ready();
+    std::fs::remove_dir_all(server.data.path().join("d")).unwrap();
+    await_that("it says so", || server.get("/readyz").0 == 503);
+    assert!(server.get("/readyz").1.contains("data directory"));
+    let stop = run(&["shutdown", "--discard-data", "--coordinators", &coordinator.address]);
+    assert!(stop.code() != 0 && stop.stdout().contains("data directory"), "{stop:?}");
+}

@@ -1,0 +1,38 @@
+//! Clients and libraries of other languages run unchanged. Their programs are in `applications/`.
+
+use std::process::Command;
+
+use super::support::cluster;
+
+/// Runs a program against a new front. It gets the port as its last argument.
+fn passes(program: &str, arguments: &[&str]) -> String {
+    let (_cluster, address) = cluster();
+    let mut command = Command::new(program);
+    command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/redis/applications"));
+    let done = command.args(arguments).arg(address.split_once(':').unwrap().1).output().unwrap();
+    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+    String::from_utf8(done.stdout).unwrap()
+}
+
+#[test]
+#[ignore = "needs Python with the packages of applications/requirements.txt"]
+fn redis_py_with_its_lock_and_the_cache_of_django_run() {
+    assert_eq!(passes("python3", &["python.py"]), "passed\n");
+}
+
+#[test]
+#[ignore = "needs Node.js, and `npm ci` in applications/"]
+fn ioredis_and_node_redis_run() {
+    assert_eq!(passes("node", &["node.js"]), "passed\n");
+}
+
+#[test]
+#[ignore = "needs redis-cli"]
+fn redis_cli_runs() {
+    let script = "redis-cli -p $0 rpush list a b && printf 'SET a 1\\r\\n' | redis-cli -p $0 --pipe && redis-cli -3 -p $0 --bigkeys";
+    let printed = passes("sh", &["-c", script]);
+    assert!(
+        printed.contains("errors: 0, replies: 1") && printed.contains("has 2 items"),
+        "{printed}"
+    );
+}

@@ -1,0 +1,274 @@
+//! `ramkeep resp copy`.
+
+use std::io::BufReader;
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use ramkeep_cluster::blocking::Supervised;
+use serde_json::Value;
+
+use super::support::{Connection, cluster, connect, encode, objects, redis};
+use crate::harness::{Cluster, await_that, run};
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_redis_is_copied_whole_and_what_cannot_be_is_named() {
+    let (cluster, address) = cluster();
+    let (_redis, source) = redis(&["--requirepass", "p@ss word"]);
+    let mut ours = connect(&address);
+    let mut theirs = connect(&source);
+    theirs.call(&["AUTH", "p@ss word"]);
+    theirs.eval(
+        "for at = 1, 1000 do
+            redis.call('SET', 'string' .. at, '\\255' .. at)
+            for _, key in ipairs(at <= 3 and {'small', 'large'} or {'large'}) do
+                redis.call('RPUSH', key .. 'list', at) redis.call('SADD', key .. 'set', at)
+                redis.call('HSET', key .. 'hash', at, at) redis.call('ZADD', key .. 'zset', at / 4, at)
+            end
+        end
+        redis.call('SET', 'huge', string.rep('x', 2e6)) redis.call('RPUSH', 'hugelist', 'a', string.rep('x', 2e6))",
+    );
+    theirs.ask("XADD stream * a b; EXPIRE string1 1000; EXPIRE largeset 1000; SELECT 5; SET other 5; SELECT 0");
+    ours.ask("SET string2 mine; SET smalllist mine");
+    let url = format!("redis://:p%40ss%20word@{source}");
+    let done = cluster.run(&["resp", "copy", &url, "--json"]);
+    let report: Value = serde_json::from_str(&done.stdout()).unwrap();
+    assert_eq!([&report["copied"], &report["kept"], &report["failed"]], [1_007, 2, 3], "{done:?}");
+    assert!(
+        done.code() == 5
+            && ["key huge ", "key hugelist ", "no type stream"]
+                .iter()
+                .all(|words| done.stderr().contains(words)),
+        "{done:?}"
+    );
+    assert_eq!(
+        ours.ask("MGET string2 smalllist; KEYS ramkeep*; EXISTS hugelist"),
+        "[mine mine]; []; :0"
+    );
+
+    theirs.ask("DEL huge hugelist stream; RPOP largelist");
+    assert_eq!(cluster.json(&["resp", "copy", &format!("{url}/0"), "--replace"])["copied"], 1_008);
+    for size in ["small", "large"] {
+        let all = format!(
+            "LRANGE {size}list 0 -1; SORT {size}set; HLEN {size}hash; HGET {size}hash 3; ZRANGE {size}zset 0 -1 WITHSCORES"
+        );
+        assert_eq!(ours.ask(&all), theirs.ask(&all));
+    }
+    let all = "DBSIZE; MGET string2 string1000; TTL largehash; TTL string2; PERSIST string1; PERSIST largeset; SELECT 5; GET other";
+    assert_eq!(ours.ask(all), theirs.ask(all));
+    ours.ask("FLUSHALL");
+    await_that("nothing is left of the copies", || objects(&cluster, "db0") == 0);
+
+    cluster
+        .run(&["resp", "copy", &format!("redis://:wrong@{source}")])
+        .assert_failed(5, "WRONGPASS");
+    cluster
+        .run(&["resp", "copy", &format!("redis://{address}")])
+        .assert_failed(5, "a front of Ramkeep");
+    run(&["resp", "copy", &source]).assert_failed(2, "expected the source as redis://");
+}
+
+/// The keys that were copied, kept and not copied.
+fn counts(cluster: &Cluster, arguments: &[&str]) -> ([u64; 3], String) {
+    let done = cluster.run(&[&["resp", "copy", "--json"], arguments].concat());
+    let report: Value =
+        serde_json::from_str(&done.stdout()).unwrap_or_else(|_| panic!("{}", done.stderr()));
+    let counts = ["copied", "kept", "failed"].map(|name| report[name].as_u64().unwrap());
+    assert_eq!(done.code(), if counts[2] == 0 { 0 } else { 5 }, "{done:?}");
+    (counts, done.stderr())
+}
+
+fn free_port() -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    listener.local_addr().unwrap().port().to_string()
+}
+
+/// Serves the replies of `answer` on loopback, and returns its URL.
+fn mock(answer: fn(&[&str]) -> Vec<u8>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("redis://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for stream in listener.incoming() {
+            let mut client = Connection(BufReader::new(stream.unwrap()));
+            while let Some(request) = client.receive() {
+                client.send(&answer(&Vec::from_iter(request.2.iter().map(|word| &*word.1))));
+            }
+        }
+    });
+    url
+}
+
+/// A Redis 7.4 without `INFO`. The fields named `brief` expire, and those named `late` just have.
+/// The key `ending` expires during its copy, and `removed` is removed after its first piece.
+fn redis_7_4(request: &[&str]) -> Vec<u8> {
+    let page = |cursor: &str, words: &[&str]| {
+        [format!("*2\r\n$1\r\n{cursor}\r\n").into_bytes(), encode(words)].concat()
+    };
+    static IS_REMOVED: AtomicBool = AtomicBool::new(false);
+    let keys = ["lasting", "small", "large", "emptied", "ending", "removed"];
+    match request {
+        ["SCAN", ..] => page("0", &keys),
+        ["TYPE", "removed"] if IS_REMOVED.swap(false, Ordering::Relaxed) => b"+none\r\n".into(),
+        ["TYPE", _] => b"+hash\r\n".into(),
+        ["PTTL", "ending"] => b":0\r\n".into(),
+        ["PTTL", _] => b":-1\r\n".into(),
+        ["HLEN", "large" | "removed"] => b":1000\r\n".into(),
+        ["HLEN", _] => b":2\r\n".into(),
+        ["HGETALL", "small"] => encode(&["a", "1", "brief", "2"]),
+        ["HGETALL", "emptied"] => encode(&["late", "2"]),
+        ["HGETALL", _] => encode(&["a", "1", "late", "2"]),
+        ["HSCAN", _, "0", ..] => page("1", &["a", "1"]),
+        ["HSCAN", "large", ..] => page("0", &["brief", "2"]),
+        ["HSCAN", ..] => {
+            IS_REMOVED.store(true, Ordering::Relaxed);
+            page("0", &[])
+        }
+        ["HTTL", _, "FIELDS", count, fields @ ..] => {
+            let ttls = fields.iter().map(|field| match *field {
+                "brief" => ":60\r\n",
+                "late" => ":-2\r\n",
+                _ => ":-1\r\n",
+            });
+            format!("*{count}\r\n{}", String::from_iter(ttls)).into()
+        }
+        ["EXISTS", ..] => b":0\r\n".into(),
+        ["SELECT", _] => b"-ERR DB index is out of range\r\n".into(),
+        _ => b"-ERR unknown command\r\n".into(),
+    }
+}
+
+#[test]
+fn fields_that_expire_are_named_and_keys_that_end_meanwhile_are_no_failures() {
+    let (cluster, address) = cluster();
+    let mut ours = connect(&address);
+    let url = mock(redis_7_4);
+    let (found, warnings) = counts(&cluster, &[&url]);
+    assert_eq!(found, [1, 0, 2], "{warnings}");
+    for key in ["small", "large"] {
+        let words = format!("key {key} of database 0 is not copied: its field brief expires");
+        assert!(warnings.contains(&words), "{warnings}");
+    }
+    assert_eq!(ours.ask("KEYS *; HGETALL lasting"), "[lasting]; [a 1]");
+
+    assert_eq!(counts(&cluster, &[&url, "--persist-fields"]).0, [3, 1, 0]);
+    let replies = ours.ask("HGET small brief; HGET large brief; EXISTS ending removed");
+    assert_eq!(replies, "2; 2; :0");
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn databases_are_found_without_info_and_chosen_by_the_url() {
+    let (cluster, address) = cluster();
+    let (_redis, source) = redis(&["--rename-command", "INFO", "", "--databases", "20"]);
+    let mut ours = connect(&address);
+    let mut theirs = connect(&source);
+    theirs.ask("SET a 0; SELECT 2; SET a 2; SELECT 15; HSET a b 15; SELECT 18; SET a 18");
+    let url = format!("redis://{source}");
+    let copy = |url: &str| cluster.run(&["resp", "copy", url]);
+    copy(&url).assert_failed(5, "keys in database 18");
+    copy(&format!("{url}/1?db=2")).assert_failed(2, "two databases");
+    copy(&format!("{url}?db=two")).assert_failed(2, "must be 0 to 15");
+    let (found, warnings) = counts(&cluster, &[&format!("{url}?timeout=5&db=2")]);
+    assert_eq!(found, [1, 0, 0]);
+    assert!(warnings.contains("parameters are ignored"), "{warnings}");
+    assert_eq!(ours.ask("GET a; SELECT 2; GET a"), "nil; +OK; 2");
+
+    theirs.ask("DEL a; ACL SETUSER reader on >secret ~* +@read");
+    assert_eq!(counts(&cluster, &[&url]).0, [2, 1, 0]);
+    assert_eq!(ours.ask("SELECT 15; HGET a b"), "+OK; 15");
+    let reader = format!("{url}?username=reader&password=secret");
+    copy(&reader).assert_failed(5, "name the database in the URL");
+    assert_eq!(counts(&cluster, &[&format!("{reader}&db=0")]).0, [0, 1, 0]);
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_sentinel_is_refused_with_the_address_of_its_master() {
+    let (cluster, _) = cluster();
+    let (_master, master) = redis(&[]);
+    let folder = tempfile::tempdir().unwrap();
+    let port = free_port();
+    let watched = master.replace(':', " ");
+    let settings = format!("bind 127.0.0.1\nport {port}\nsentinel monitor shop {watched} 1\n");
+    std::fs::write(folder.path().join("sentinel.conf"), settings).unwrap();
+    let mut command = Command::new("redis-server");
+    command.args(["sentinel.conf", "--sentinel"]);
+    let _sentinel = Supervised::start(command.current_dir(&folder)).unwrap();
+    let address = format!("127.0.0.1:{port}");
+    await_that("it listens", || TcpStream::connect(&address).is_ok());
+    let done = cluster.run(&["resp", "copy", &format!("redis://{address}")]);
+    done.assert_failed(5, "is a Sentinel");
+    done.assert_failed(5, &format!("shop is at {master}"));
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_redis_cluster_is_copied_from_all_its_masters() {
+    let (cluster, address) = cluster();
+    let folder = tempfile::tempdir().unwrap();
+    let [(first, one, _), (second, other, bus)] = ["0 8191", "8192 16383"].map(|slots| {
+        let bus = free_port();
+        let file = folder.path().join(&bus).display().to_string();
+        let flags =
+            format!("--cluster-enabled yes --cluster-port {bus} --cluster-config-file {file}");
+        let (process, address) = redis(&Vec::from_iter(flags.split(' ')));
+        let added = connect(&address).ask(&format!("CLUSTER ADDSLOTSRANGE {slots}"));
+        assert_eq!(added, "+OK");
+        (process, address, bus)
+    });
+    connect(&one).ask(&format!("CLUSTER MEET {} {bus}", other.replace(':', " ")));
+    // The keys have the slots 3300 and 15495.
+    await_that("both serve", || {
+        connect(&one).ask("HSET b c 1").starts_with(':') && connect(&other).ask("SET a 2") == "+OK"
+    });
+    let url = format!("redis://{one}");
+    assert_eq!(counts(&cluster, &[&url, "--only-this-node"]).0, [1, 0, 0]);
+    assert_eq!(counts(&cluster, &[&url]).0, [1, 1, 0]);
+    assert_eq!(connect(&address).ask("HGET b c; GET a"), "1; 2");
+
+    connect(&one).ask("ACL SETUSER reader on >secret ~* +@read");
+    let limited = cluster.run(&["resp", "copy", &format!("redis://reader:secret@{one}/0")]);
+    limited.assert_failed(5, "refuses to name the others");
+    drop(second);
+    let partial = cluster.run(&["resp", "copy", &url]);
+    partial.assert_failed(5, &format!("cannot connect to {other}"));
+    drop(first);
+}
+
+/// Makes `NAME.crt` and `NAME.key` in the way that most guides show.
+fn self_signed(folder: &Path, name: &str) -> [String; 2] {
+    let [certificate, key] = ["crt", "key"].map(|end| format!("{}/{name}.{end}", folder.display()));
+    let mut command = Command::new("openssl");
+    command.args(["req", "-x509", "-newkey", "rsa:2048", "-noenc"]);
+    command.args(["-subj", "/CN=redis", "-out", &certificate, "-keyout", &key]);
+    assert!(command.output().unwrap().status.success());
+    [certificate, key]
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_self_signed_source_is_trusted_and_shown_a_certificate() {
+    let (cluster, address) = cluster();
+    let folder = tempfile::tempdir().unwrap();
+    let [theirs, their_key] = self_signed(folder.path(), "server");
+    let [ours, our_key] = self_signed(folder.path(), "client");
+    let port = free_port();
+    let flags = format!(
+        "--tls-port {port} --tls-cert-file {theirs} --tls-key-file {their_key} \
+         --tls-ca-cert-file {ours}"
+    );
+    let (_redis, source) = redis(&Vec::from_iter(flags.split(' ')));
+    connect(&source).ask("SET a 1");
+    let url = format!("rediss://127.0.0.1:{port}");
+    let trusting = |file| cluster.run(&["resp", "copy", &url, "--source-authority", file]);
+    trusting(&ours).assert_failed(5, "its own certificate, as --source-authority");
+    trusting(&theirs).assert_failed(5, "--source-certificate");
+    trusting(&our_key).assert_failed(5, "client.key: expected a certificate");
+    let flags = format!(
+        "{url} --source-authority {theirs} --source-certificate {ours} --source-key {our_key}"
+    );
+    assert_eq!(counts(&cluster, &Vec::from_iter(flags.split(' '))).0, [1, 0, 0]);
+    assert_eq!(connect(&address).ask("GET a"), "1");
+}

@@ -1,0 +1,119 @@
+//! The front and `redis-server` give the same replies. `REDIS_SEEDS=A..B` chooses the seeds.
+
+use super::generator::{Drawn, Generator};
+use super::support::{Connection, Value, cluster, connect, encode, redis};
+
+const ROUNDS: usize = 150;
+
+/// Sorts a reply whose order is free.
+fn settled(mut reply: Value, (request, is_free): &Drawn) -> Value {
+    if *is_free {
+        let mut items = Vec::from_iter(
+            reply.2.chunks(if request[0] == "hgetall" { 2 } else { 1 }).map(<[_]>::to_vec),
+        );
+        items.sort_unstable();
+        reply.2 = items.concat();
+    }
+    reply
+}
+
+fn replies(of: &mut Connection, all: &[Drawn], is_multi: bool) -> Vec<Value> {
+    let requests = Vec::from_iter(all.iter().map(|(request, _)| encode(request))).concat();
+    if !is_multi {
+        of.send(&requests);
+        return all.iter().map(|one| settled(of.receive().unwrap(), one)).collect();
+    }
+    of.send(&[encode(&["MULTI"]), requests, encode(&["EXEC"])].concat());
+    let mut queued = Vec::from_iter((0..all.len() + 2).map(|_| of.receive().unwrap()));
+    match queued.pop().unwrap() {
+        Value('*', _, done) => {
+            done.into_iter().zip(all).map(|(reply, one)| settled(reply, one)).collect()
+        }
+        refused => queued.into_iter().skip(1).chain([refused]).collect(),
+    }
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn random_commands_get_the_replies_of_redis() {
+    let (_cluster, ours) = cluster();
+    let (_redis, theirs) = redis(&[]);
+    let seeds = std::env::var("REDIS_SEEDS").unwrap_or_else(|_| "0..24".to_owned());
+    let (first, end) = seeds.split_once("..").unwrap();
+    let mut differences = Vec::new();
+    'seeds: for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
+        let mut both = [&ours, &theirs].map(|address| connect(address));
+        let mut generator = Generator::new(seed);
+        both.iter_mut()
+            .for_each(|one| drop(one.ask(&format!("FLUSHALL; HELLO {}", 2 + seed / 4 % 2))));
+        for round in 0..ROUNDS {
+            let count = generator.random.choice([1, 1, 1, 3, 8, 20]).unwrap();
+            let all = Vec::from_iter((0..count).map(|_| generator.command()));
+            let is_multi = generator.random.u8(..4) == 0;
+            let [ours, theirs] = both.each_mut().map(|one| replies(one, &all, is_multi));
+            if let Some(at) =
+                (0..ours.len().max(theirs.len())).find(|at| ours.get(*at) != theirs.get(*at))
+            {
+                let [ours, theirs] = [ours, theirs].map(|all| {
+                    all.get(at).map(|one| format!("{}{one}", one.0)).unwrap_or_default()
+                });
+                let request = all.get(at).map(|(request, _)| request.join(" ")).unwrap_or_default();
+                differences.push(format!("seed {seed}, round {round}: {request:.150}\n  ours  {ours:.200}\n  Redis {theirs:.200}"));
+                continue 'seeds;
+            }
+        }
+    }
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
+}
+
+const SCRIPTS: &[&str] = &[
+    "return {1, 2.9, -2.9, 'text', true, false, {3, {ok = 'fine'}}, nil, 4}",
+    "return {KEYS[1], #KEYS, #ARGV, ARGV[1] + 1, unpack(ARGV)}",
+    "return {tostring(10 / 2), 10 / 4 .. '', string.format('%d %5.2f %s', 7, 1.5, 'x'), tostring(1700000000123), 7 % -3}",
+    "return {redis.call('SET', KEYS[1], 10 / 2), redis.call('GET', KEYS[1]), redis.call('GET', 'none') == false}",
+    "redis.call('HSET', 'hash', 'a', 1) redis.call('ZADD', 'scores', 1.5, 'a') \
+     return {redis.call('HGETALL', 'hash'), redis.call('ZRANGE', 'scores', 0, -1, 'WITHSCORES')}",
+    "redis.setresp(3) return {redis.call('HGETALL', 'hash'), redis.call('ZSCORE', 'scores', 'a'), true, {set = {a = true}}}",
+    "redis.call('SET', 'stays', 1)\nredis.call('INCR', 'hash')",
+    "return {redis.call('GET', 'stays'), redis.pcall('INCR', 'hash').err, select(2, pcall(redis.call, 'INCR', 'hash'))}",
+    "return redis.error_reply('MINE it has failed')",
+    "return {redis.status_reply('FINE'), redis.error_reply('alone'), redis.sha1hex('')}",
+    "\n\nerror('boom')",
+    "error({err = 'MINE boom'})",
+    "return unknown",
+    "return redis.call('nothing')",
+    "return redis.call('GET')",
+    "return redis.call('GET', {})",
+    "return redis.call()",
+    "redis.call('SELECT', 1) redis.call('SET', 'elsewhere', 1)",
+    "return redis.call('EXISTS', 'elsewhere')",
+    "return cjson.encode({1, 'a/\\n\"\\1\\200', {b = cjson.null}, {}, 1 / 3, true, 1e15, {[1] = 1, [3] = 3}})",
+    r#"local all = cjson.decode('{"a": [1.5, null, "\\u00e9"]}').a return {all[1] * 2, all[2] == cjson.null, all[3]}"#,
+    "return cmsgpack.pack({1, -200, 70000, 1.5, 0.1, 'text', {a = true}, {}}, 2 ^ 40)",
+    "return {cmsgpack.unpack(cmsgpack.pack({1, {'\\255'}}, 'more'))}",
+    "return {bit.band(255, -2), bit.bor(2 ^ 31, 1), bit.bxor(5, 3, 1), bit.bnot(0), bit.lshift(1, 33), bit.rshift(-1, 28), bit.tohex(255, -4)}",
+    "return {string.match('a:12', '(%a):(%d+)'), table.getn({1, 2}), math.pow(2, 5), table.concat({1, 2}, ','), (('x'):rep(2))}",
+];
+
+#[test]
+#[ignore = "needs redis-server"]
+fn scripts_get_the_replies_of_redis() {
+    let (_cluster, ours) = cluster();
+    let (_redis, theirs) = redis(&[]);
+    let mut both = [&ours, &theirs].map(|address| connect(address));
+    let mut differences = Vec::new();
+    for (protocol, script) in ["2", "3"]
+        .into_iter()
+        .flat_map(|protocol| SCRIPTS.iter().map(move |script| (protocol, script)))
+    {
+        let [ours, theirs] = both.each_mut().map(|one| {
+            one.call(&["HELLO", protocol]);
+            let sha = one.call(&["SCRIPT", "LOAD", script]).1;
+            one.call(&["EVALSHA", &sha, "1", "key", "41", "b"])
+        });
+        differences.extend(
+            (ours != theirs).then(|| format!("{script}\n  ours  {ours}\n  Redis {theirs}")),
+        );
+    }
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
+}

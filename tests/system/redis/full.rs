@@ -1,0 +1,101 @@
+//! What removes elements works with full memory, and above a quota.
+
+use super::support::{Connection, connect};
+use crate::harness::{Cluster, await_that};
+
+/// Elements of each collection.
+const COUNT: usize = 600;
+
+fn start() -> (Cluster, Connection) {
+    let flags =
+        ["--resp", "--coordinators", "1", "--servers", "2", "--replicas", "1", "--poll", "never"];
+    let cluster = Cluster::start_with(32 << 20, &flags, std::process::Stdio::inherit());
+    let mut redis = connect(&cluster.of_role("resp")[0].address);
+    // Some members are long, so that a removal may put a longer key into a parent.
+    let member = |at: usize| format!("{at}{}", ".".repeat(at % 2 * 300));
+    for [add, element] in
+        [["RPUSH l", " M"], ["HSET h", " M v"], ["SADD s", " M"], ["ZADD z", " # M"]]
+    {
+        let all = (0..COUNT).map(|at| {
+            let scored = element.replace('#', &at.to_string());
+            scored.replace('M', &member(at))
+        });
+        assert_eq!(redis.ask(&format!("{add}{}", String::from_iter(all))), ":600");
+    }
+    let long = "x".repeat(900_000);
+    assert_eq!(redis.ask(&format!("RPUSH pair {long} {long}")), ":2");
+    for _ in 0..9 {
+        redis.ask(&format!("RPUSH long {}", &long[..700_000]));
+    }
+    (cluster, redis)
+}
+
+/// Writes strings until no server takes another.
+fn fill(redis: &mut Connection) {
+    let mut written = 0;
+    for len in [200_000, 5_000, 100] {
+        let value = "v".repeat(len);
+        let mut refused = 0;
+        while refused < 10 {
+            written += 1;
+            let reply = redis.call(&["SET", &format!("filler-{written}"), &value]);
+            assert!(reply.1 == "OK" || reply.1.starts_with("OOM"), "{reply}");
+            refused = if reply.1 == "OK" { 0 } else { refused + 1 };
+        }
+    }
+}
+
+/// Runs all that removes. `exhaust` comes first each time, so that none lives on what another has freed.
+fn remove(redis: &mut Connection, exhaust: fn(&mut Connection)) {
+    let each = |command: &str| {
+        let all = (0..40).step_by(2).map(|at| command.replace('#', &at.to_string()));
+        Vec::from_iter(all).join("; ")
+    };
+    let singles = ["LPOP l", "ZPOPMIN z", "HDEL h #", "SREM s #", "LMOVE l working RIGHT LEFT"];
+    let others = [
+        "MULTI; RPOP l 5; ZREM z 100; SPOP s 3; RPUSH l x; EXEC",
+        "EVAL redis.call('SET','taken',#redis.call('LPOP','l',4)) 0",
+        "SMOVE s other 101; LREM l 0 200; LMPOP 1 l LEFT; ZMPOP 1 z MAX",
+        "LTRIM l 10 -1; LTRIM l 0 199; ZREMRANGEBYSCORE z 0 50; ZREMRANGEBYRANK z 0 -101",
+        "LPOP pair",
+        "LTRIM long 0 3",
+    ];
+    for commands in singles.map(each).into_iter().chain(others.map(str::to_owned)) {
+        exhaust(redis);
+        let replies = redis.ask(&commands);
+        let error = replies.split("; ").find(|reply| reply.starts_with('-'));
+        assert_eq!(error, None, "{commands}");
+    }
+    assert_eq!(
+        redis.ask("LLEN l; ZCARD z; HLEN h; LLEN working; LLEN pair; LLEN long; GET taken"),
+        ":200; :100; :580; :20; :1; :4; 4"
+    );
+    assert_eq!(redis.call(&["LPOP", "pair"]).1.len(), 900_000);
+    assert_eq!(redis.ask("EXISTS pair"), ":0");
+
+    // A command that grows fails alone, although it shares a transaction with removals.
+    exhaust(redis);
+    let growing = format!("RPUSH l{}", format!(" {}", "x".repeat(100_000)).repeat(38));
+    let replies = redis.ask(&format!("HDEL h 50; HDEL h 52; {growing}; HDEL h 54"));
+    assert!(replies.starts_with(":1; :1; -OOM") && replies.ends_with("; :1"), "{replies}");
+}
+
+#[test]
+fn removals_work_with_full_memory() {
+    let (_cluster, mut redis) = start();
+    remove(&mut redis, fill);
+}
+
+#[test]
+fn removals_work_above_a_quota() {
+    let (cluster, mut redis) = start();
+    cluster.json(&["table", "quota", "db0", "30KiB"]);
+    await_that("all servers know the quota", || {
+        let sets = Vec::from_iter((0..30).map(|at| format!("SET probe-{at} {}", "v".repeat(at))));
+        let is_refused = |set: &String| redis.ask(set).starts_with("-OOM");
+        let refused = sets.iter().map(is_refused).filter(|is_so| *is_so).count();
+        (0..30).for_each(|at| drop(redis.ask(&format!("DEL probe-{at}"))));
+        refused == sets.len()
+    });
+    remove(&mut redis, |_| {});
+}

@@ -1,0 +1,67 @@
+//! Commands run once while servers die. `benches/front` does the same at length.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::thread;
+
+use super::support::{connect, front};
+use crate::harness::{Cluster, await_that};
+
+#[test]
+fn increments_transfers_and_pops_run_once_through_two_fronts_while_servers_die() {
+    let cluster = Cluster::start(&["--coordinators", "1", "--servers", "5", "--poll", "never"]);
+    let fronts = [(); 2].map(|()| front(&cluster, &["--deadline", "25s"]));
+    let addresses = fronts.each_ref().map(|one| &one.member.address);
+    let rounds = AtomicU64::new(0);
+    let is_over = AtomicBool::new(false);
+    let work = |at: usize| {
+        let mut redis = connect(addresses[at % 2]);
+        let mut popped = Vec::new();
+        while !is_over.load(Relaxed) {
+            let round = rounds.fetch_add(1, Relaxed);
+            let [counter, from, to] = [round, round * 3, round * 5 + 1].map(|number| number % 8);
+            let replies = [
+                redis.ask(&format!("INCR counter{counter}")),
+                redis.ask(&format!("MULTI; DECR account{from}; INCR account{to}; EXEC")),
+                redis.ask(&format!("RPUSH queue{counter} {round:0300}")),
+            ];
+            assert!(
+                replies.iter().all(|one| !one.starts_with('-') && !one.contains("; -")),
+                "{replies:?}"
+            );
+            popped.extend(redis.ask(&format!("LPOP queue{}", round % 5)).parse::<u64>());
+        }
+        popped
+    };
+    let mut popped = thread::scope(|scope| {
+        let workers = Vec::from_iter((0..6).map(|at| scope.spawn(move || work(at))));
+        let stop = StopOnDrop(&is_over);
+        for server in [None, Some(0), Some(1)].map(|at| at.map(|at| cluster.of_role("server")[at]))
+        {
+            server.inspect(|server| server.kill());
+            let goal = rounds.load(Relaxed) + 150;
+            await_that("the clients go on", || rounds.load(Relaxed) > goal);
+        }
+        drop(stop);
+        Vec::from_iter(workers.into_iter().flat_map(|worker| worker.join().unwrap()))
+    });
+    let mut redis = connect(&fronts[0].member.address);
+    let mut sum = |name| {
+        (0..8).map(|at| redis.ask(&format!("GET {name}{at}")).parse::<i64>().unwrap()).sum::<i64>()
+    };
+    assert_eq!([sum("counter"), sum("account")], [rounds.load(Relaxed) as i64, 0]);
+    for at in 0..8 {
+        let rest = redis.call(&["LRANGE", &format!("queue{at}"), "0", "-1"]).2;
+        popped.extend(rest.iter().map(|one| one.1.parse::<u64>().unwrap()));
+    }
+    popped.sort_unstable();
+    assert_eq!(popped, Vec::from_iter(0..rounds.load(Relaxed)));
+}
+
+/// Ends the workers, also if the test fails.
+struct StopOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Relaxed);
+    }
+}

@@ -1,0 +1,127 @@
+//! Lua: its sandbox and its limits. `differential` compares what it computes with Redis.
+
+use std::thread;
+
+use super::support::{cluster, connect, front};
+
+#[test]
+fn a_script_that_overruns_changes_nothing() {
+    let (cluster, _) = cluster();
+    let strict = front(&cluster, &["--script-time", "300ms", "--deadline", "30s"]);
+    let small =
+        front(&cluster, &["--script-time", "20s", "--script-memory", "4MiB", "--deadline", "30s"]);
+    for (front, flag, script) in [
+        (&strict, "time", "while true do end"),
+        (&strict, "time", "while true do pcall(function() while true do end end) end"),
+        (&strict, "time", "string.find(string.rep('a', 50), string.rep('a*', 50) .. 'b')"),
+        (&strict, "time", "table.sort({3, 2, 1}, function() while true do end end)"),
+        (&strict, "time", "while true do redis.call('INCR', 'changed') end"),
+        (&small, "memory", "return string.rep('x', 1e9)"),
+        (&small, "memory", "local all = {} for at = 1, 1e9 do all[at] = {at} end"),
+        (
+            &small,
+            "memory",
+            "local text = string.rep('x', 1e5) for at = 1, 1e9 do redis.call('SET', at, text) end",
+        ),
+        (&small, "memory", "cjson.decode('[' .. string.rep('[],', 3e5) .. '1]')"),
+    ] {
+        let mut redis = connect(&front.member.address);
+        let reply = redis.eval(&format!("redis.call('SET', 'changed', 1) {script}"));
+        assert!(
+            reply.contains("has changed nothing") && reply.ends_with(flag),
+            "{script}: {reply}"
+        );
+        assert_eq!([redis.ask("DBSIZE"), redis.eval("return 1")], [":0", ":1"]);
+    }
+}
+
+#[test]
+fn a_script_reaches_neither_the_system_nor_later_scripts() {
+    let (_cluster, address) = cluster();
+    let mut redis = connect(&address);
+    for name in "os io require loadstring load dofile debug coroutine getfenv setfenv print collectgarbage newproxy".split(' ') {
+        let reply = redis.eval(&format!("return {name}"));
+        assert!(reply.contains(&format!("nonexistent global variable '{name}'")), "{reply}");
+    }
+    let draws = [(); 2].map(|()| {
+        redis.eval("math.randomseed(7)");
+        redis.eval("return math.random(1e9)")
+    });
+    assert_ne!(draws[0], draws[1]);
+    for script in [
+        "left = 1",
+        "redis.call = nil",
+        "rawset(_G, 'left', 1)",
+        "string.rep = nil",
+        "getmetatable('').__index = {}",
+        "getmetatable(_G).__index = nil",
+        "setmetatable(_G, nil)",
+        "cjson.null = 1",
+    ] {
+        let reply = redis.eval(script);
+        assert!(reply.contains("readonly table"), "{script}: {reply}");
+    }
+}
+
+#[test]
+fn a_script_that_is_too_deep_or_calls_what_it_may_not_gets_an_error() {
+    let (cluster, _) = cluster();
+    let patient = front(&cluster, &["--script-time", "25s", "--deadline", "30s"]);
+    let mut redis = connect(&patient.member.address);
+    for (script, why) in [
+        ("local all = {} all[1] = all return all", "at most 100 levels"),
+        (
+            "local all = {string.rep('x', 1e6)} for at = 1, 20 do all = {all, all} end return cmsgpack.pack(all)",
+            "67108864 bytes",
+        ),
+        ("local all = {} all.own = all return cmsgpack.pack(all)", "at most 100 levels"),
+        ("return cjson.decode(string.rep('[', 1e5))", "recursion limit"),
+        ("return cmsgpack.unpack(string.rep('\\145', 1e5))", "Missing bytes"),
+        ("return cmsgpack.unpack('\\221\\255\\255\\255\\255')", "Missing bytes"),
+        ("local function deep() return 1 + deep() end return deep()", "stack overflow"),
+        ("return string.find(string.rep('a', 1e5), string.rep('a?', 1e5))", "too complex"),
+        ("for at = 1, 1e9 do redis.call('MGET', at, -at) end", "may use 4096 keys"),
+        (&"(".repeat(100_000), "Error compiling script"),
+        ("return redis.call('EVAL', 'return 1', 0)", "not allowed from script"),
+        ("return redis.call('XADD', 'a', '*', 'b', 'c')", "does not support streams"),
+        ("#!lua flags=no-writes\nreturn redis.call('SET', 'a', 1)", "read-only scripts"),
+    ] {
+        let reply = redis.eval(script);
+        assert!(reply.starts_with("-ERR") && reply.contains(why), "{why}: {reply}");
+    }
+}
+
+#[test]
+fn decoders_read_floats_exactly_and_nested_values_whole() {
+    let (_cluster, address) = cluster();
+    let mut redis = connect(&address);
+    let misread = "local wrong = 0 for at = 1, 2000 do \
+        local number = math.random() * 10 ^ (at % 40 - 20) \
+        if cjson.decode(string.format('%.17g', number)) ~= number then wrong = wrong + 1 end \
+        end return wrong";
+    assert_eq!(redis.eval(misread), ":0");
+    let text = r#"[{"a":[1,-2,0.5,true,"x\n\u0001"]},{"b":{"c":null}}]"#;
+    let again = redis.eval(&format!("return cjson.encode(cjson.decode([=[{text}]=]))"));
+    assert_eq!(again, text.as_bytes().escape_ascii().to_string());
+    let packed = "local all = cmsgpack.unpack(cmsgpack.pack({1, {a = {'x', 2.5}}})) \
+        return {all[1], all[2].a[1], tostring(all[2].a[2])}";
+    assert_eq!(redis.eval(packed), "[:1 x 2.5]");
+    assert!(redis.eval("cjson.decode('1 2')").contains("trailing"));
+}
+
+#[test]
+fn scripts_on_undeclared_keys_are_atomic_across_fronts() {
+    const SCRIPT: &str = "local seen = tonumber(redis.call('GET', 'count') or 0) + 1 \
+        redis.call('SET', 'count', seen) return redis.call('RPUSH', 'log', seen) - seen";
+    let (cluster, address) = cluster();
+    let other = front(&cluster, &[]);
+    thread::scope(|scope| {
+        for address in [&address, &other.member.address].repeat(3) {
+            scope.spawn(move || {
+                let mut redis = connect(address);
+                (0..40).for_each(|_| assert_eq!(redis.eval(SCRIPT), ":0"));
+            });
+        }
+    });
+    assert_eq!(connect(&address).ask("GET count; LLEN log"), "240; :240");
+}

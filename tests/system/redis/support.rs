@@ -1,0 +1,43 @@
+//! The servers that the tests talk to.
+
+use std::net::{TcpListener, TcpStream};
+use std::process::Command;
+
+use ramkeep_cluster::blocking::{Supervised, eventually};
+
+pub(crate) use super::client::{Connection, Value, connect, dial, encode};
+use crate::harness::{Apart, Cluster};
+
+/// A script that never ends, for `Connection::ask`.
+pub(crate) const ENDLESS: &str = "EVAL while(true)do\tend 0; ";
+
+/// A small cluster, and the address of its front.
+pub(crate) fn cluster() -> (Cluster, String) {
+    let cluster =
+        Cluster::start(&["--resp", "--coordinators", "1", "--servers", "3", "--poll", "never"]);
+    let address = cluster.of_role("resp")[0].address.clone();
+    (cluster, address)
+}
+
+/// A further front.
+pub(crate) fn front(cluster: &Cluster, flags: &[&str]) -> Apart {
+    let usual = ["resp", "--listen", "127.0.0.1:0", "--coordinators", &cluster.coordinators];
+    Apart::start(&[&usual, flags].concat())
+}
+
+/// The objects of a table, parts of collections too.
+pub(crate) fn objects(cluster: &Cluster, table: &str) -> usize {
+    let done = cluster.run(&["scan", table, "--json"]);
+    assert_eq!(done.code(), 0, "{done:?}");
+    done.stdout().lines().count()
+}
+
+/// A `redis-server` without files, and its address.
+pub(crate) fn redis(flags: &[&str]) -> (Supervised, String) {
+    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let mut command = Command::new("redis-server");
+    command.args(["--bind", "127.0.0.1", "--port", &address.port().to_string(), "--save", ""]);
+    let process = Supervised::start(command.args(flags)).expect("redis-server must be on PATH");
+    eventually("redis listens", || TcpStream::connect(address).ok()).unwrap();
+    (process, address.to_string())
+}

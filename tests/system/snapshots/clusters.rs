@@ -1,0 +1,56 @@
+//! A new cluster saves itself into the place of a lost one, and no command takes it for that one.
+
+use super::support::{Place, client, cluster, dump, fill, table_names};
+
+#[test]
+fn the_snapshot_of_a_lost_cluster_is_named_and_kept() {
+    let place = Place::new();
+    place.run("list").assert_failed(1, "does not exist");
+    let lost = cluster(1, 0);
+    fill(&lost, "t", 2);
+    let saved = place.run_on(&lost, "create").json();
+    let id = saved["id"].as_str().unwrap();
+    let expected = dump(&lost);
+    drop(lost);
+
+    let new = cluster(1, 0);
+    for _ in 0..2 {
+        assert!(place.run_on(&new, "create").stderr().contains("no tables"));
+    }
+    place.run_on(&new, "restore").assert_failed(2, id);
+    place.run_on(&new, "restore --replace").assert_failed(2, id);
+    place.run_on(&new, "restore --table t").assert_failed(5, id);
+
+    // A program has made its table, and found it empty.
+    let table = client(&new).create_table("t").unwrap();
+    place.run_on(&new, "create").json();
+    table.write("kept", "v").unwrap();
+    let refused = place.run_on(&new, "restore --replace");
+    let said = refused.stderr();
+    let error = said.lines().last().unwrap();
+    assert_eq!(refused.code(), 2, "{said}");
+    assert!(error.contains("no objects") && error.contains(id), "{said}");
+    assert!(table.read("kept").unwrap().is_some());
+    assert_eq!(table_names(&client(&new)), ["t"]);
+
+    let pruned = place.run("prune --keep 1").json();
+    assert_eq!(pruned["removed"].as_array().unwrap().len(), 2);
+    for line in ["list", "verify"] {
+        let done = place.run(line);
+        assert_eq!(done.code(), 0, "{done:?}");
+        assert!(done.stderr().contains(id), "{done:?}");
+    }
+    let line = format!("restore --replace --snapshot {id}");
+    place.run_on(&new, &line).json();
+    assert_eq!(dump(&new), expected);
+}
+
+#[test]
+fn a_place_with_nothing_but_empty_snapshots_is_listed_and_restored() {
+    let empty = cluster(1, 0);
+    let place = Place::new();
+    std::fs::create_dir_all(&place.path).unwrap();
+    assert_eq!(place.listed(), (vec![], 0));
+    place.run_on(&empty, "create").json();
+    assert_eq!(place.run_on(&empty, "restore").json()["objects"], 0);
+}

@@ -1,0 +1,10 @@
+//! `ramkeep snapshot` with real processes.
+
+mod clusters;
+mod creating;
+mod damage;
+mod gate;
+mod replacing;
+mod restoring;
+mod s3;
+mod support;

@@ -1,0 +1,78 @@
+//! No write to a replaced table is acknowledged once its successor is visible.
+
+use ramkeep_cli_support::{CoordinatorClient, CredentialArgs};
+use ramkeep_client::Error;
+use ramkeep_wire::coordinator::{Request, TabletState};
+use rustix::process::Signal;
+
+use super::support::{Place, client};
+use crate::harness::{Cluster, await_that, put_to_sleep, send};
+use crate::redis::client::connect;
+
+/// A cluster that declares no paused server crashed, and the address of its front.
+fn cluster_with_front() -> (Cluster, String) {
+    let flags = "--resp --coordinators=1 --servers=2 --replicas=1 --suspect-after=30s --poll=never";
+    let cluster = Cluster::start(&Vec::from_iter(flags.split(' ')));
+    let address = cluster.of_role("resp")[0].address.clone();
+    (cluster, address)
+}
+
+#[test]
+fn a_running_front_and_a_client_leave_the_old_table_before_the_new_one_is_visible() {
+    let (cluster, address) = cluster_with_front();
+    let place = Place::new();
+    let client = client(&cluster);
+    let mut front = connect(&address);
+    assert_eq!(front.ask("SET key saved"), "+OK");
+    place.run_on(&cluster, "create").json();
+    assert_eq!(front.ask("SET key later"), "+OK");
+    let old = client.table("db0").unwrap();
+
+    let restore = place.start_on(&cluster, "restore --replace");
+    await_that("the new table is visible", || {
+        assert_eq!(front.ask("SET traffic 1"), "+OK");
+        client.table("db0").unwrap().id() != old.id()
+    });
+    for key in 0..16 {
+        assert_eq!(old.write([key], "v"), Err(Error::TableNotFound));
+    }
+    assert_eq!(front.ask("GET key"), "saved");
+    let done = restore.wait();
+    assert_eq!((done.code(), &*done.stderr()), (0, ""));
+}
+
+#[test]
+fn a_replacement_waits_for_every_master_and_needs_no_sender_to_end() {
+    let (cluster, address) = cluster_with_front();
+    let client = client(&cluster);
+    let mut front = connect(&address);
+    assert_eq!(front.ask("SET key old"), "+OK");
+    let old = client.table("db0").unwrap();
+    let new = client.create_table("new").unwrap();
+    new.write("key", "new").unwrap();
+
+    let paused = cluster.of_role("server")[0].pid;
+    put_to_sleep(paused);
+    ramkeep_cli_support::runtime::block_on(async {
+        let identity = CredentialArgs::default().identity()?;
+        let coordinators = CoordinatorClient::new(&cluster.addresses, identity)?;
+        coordinators.status().await?;
+        let request = Request::ReplaceTables(vec![(new.id(), "db0".to_owned())]);
+        let decided = async {
+            while coordinators.tables().await?[0].tablets[0].state != TabletState::Dropping {}
+            Ok(())
+        };
+        tokio::select! {
+            answer = coordinators.ask(&request) => panic!("a master has not let go: {answer:?}"),
+            decided = decided => decided,
+        }
+    })
+    .unwrap();
+    assert_eq!(client.table("db0").unwrap().id(), old.id());
+    assert!(client.drop_table("new").is_err());
+
+    send(paused, Signal::CONT);
+    await_that("it has the name", || client.table("db0").unwrap().id() == new.id());
+    assert_eq!(old.write("key", "v"), Err(Error::TableNotFound));
+    assert_eq!(front.ask("GET key"), "new");
+}

@@ -1,0 +1,8 @@
+//! Upgrades from the real binaries of earlier commits, which `.ci/release-binary` builds from the
+//! repository's history. Run them with `cargo test --test system upgrade:: -- --ignored`.
+
+mod binaries;
+mod moving;
+mod page;
+mod refusals;
+mod rolling;

@@ -1,0 +1,91 @@
+//! The page's rolling upgrade takes a cluster of each earlier release to this one.
+
+use std::net::TcpListener;
+
+use super::binaries::Ramkeep;
+use super::page;
+
+/// Defines the page's `restart` and `address_of`, and makes a cluster of the old binary with some data.
+const BEFORE: &str = r#"
+set -o pipefail
+declare -A pids
+trap 'kill -9 "${pids[@]}"' EXIT
+address_of() { cut -d, -f"${1#*-}" <<<"$SERVERS"; }
+start() {
+    local n=${1#*-}
+    case $1 in
+    coordinator-*) "$2" coordinator --id "$n" --listen "$(cut -d, -f"$n" <<<"$RAMKEEP_COORDINATORS")" \
+        --peers "$PEERS" --data "$1" --suspect-after 5s "${@:3}" >&2 & ;;
+    server-*) "$2" server --listen "$(address_of "$1")" --memory 64MiB --data "$1" >&2 & ;;
+    esac
+    pids[$1]=$!
+}
+restart() {
+    kill "${pids[$1]}"
+    wait "${pids[$1]}"
+    start "$1" "$2"
+}
+for name in coordinator-{1,2,3} server-{1,2,3,4}; do start "$name" "$OLD" --new-cluster; done
+until [ "$("$OLD" status | grep -c 'master+backup  up')" = 4 ]; do sleep 0.2; done
+seq 1000 | "$OLD" load - --table t
+"$OLD" scan t --json | sort >before
+test "$(wc -l <before)" = 1000
+"#;
+
+/// An operation of version 13 is refused, and changes nothing.
+const AT_VERSION_12: &str = r#"
+ramkeep load before --table early --keep-versions 2>&1 || true   # prints: upgrade finish
+test "$("$OLD" table list --json | jq ".tables | length")" = 1
+"#;
+
+/// An operation of version 13 works. The table's order must outlive the upgrade.
+const AT_VERSION_13: &str = r#"
+"$OLD" table create early --ordered
+ramkeep load before --table early --keep-versions
+"#;
+const FROM_VERSION_13: &str = r#"
+test "$("$OLD" scan early --from 998 | cut -f1 | xargs)" = "998 999"
+"#;
+
+/// Old and new clients find the same objects and versions. So they do after an old coordinator was
+/// started by mistake.
+const AFTER: &str = r#"
+"$OLD" scan t --json | sort | cmp - before
+kill "${pids[coordinator-3]}"
+wait "${pids[coordinator-3]}"
+start coordinator-3 "$OLD"
+if wait "${pids[coordinator-3]}"; then exit 1; fi
+start coordinator-3 ramkeep
+settle
+ramkeep scan t --json | sort | cmp - before
+ramkeep load before --table copy --keep-versions   # prints: 1000 restored
+"#;
+
+#[test]
+#[ignore = "builds 0.1.0 from the git history, and needs jq"]
+fn the_pages_commands_upgrade_a_cluster_of_0_1_0() {
+    upgrade("d219275", 10_000, AT_VERSION_12, "");
+}
+
+#[test]
+#[ignore = "builds 0.1.1 from the git history, and needs jq"]
+fn the_pages_commands_upgrade_a_cluster_of_0_1_1() {
+    upgrade("0debb9e4", 21_000, AT_VERSION_13, FROM_VERSION_13);
+}
+
+/// Each test takes its ports among the 11,000 from `first_port` on, so they run side by side.
+fn upgrade(commit: &str, first_port: u32, before: &str, after: &str) {
+    let old = Ramkeep::of_commit(commit);
+    // Below the ephemeral ports, so that no connection takes the port of a stopped coordinator.
+    let ports = first_port + std::process::id() % 10_000..first_port + 11_000;
+    let addresses = ports.map(|port| format!("127.0.0.1:{port}"));
+    let mut free = addresses.filter(|address| TcpListener::bind(address).is_ok());
+    let [a, b, c] = [(); 3].map(|()| free.next().unwrap());
+    let coordinators = format!("{a},{b},{c}");
+    let peers = format!("1={a},2={b},3={c}");
+    let servers = Vec::from_iter(free.take(4)).join(",");
+    let variables =
+        [("RAMKEEP_COORDINATORS", &*coordinators), ("PEERS", &*peers), ("SERVERS", &*servers)];
+    let script = [BEFORE, before, &page::commands("Rolling upgrade"), AFTER, after].concat();
+    page::run(&script, &old, &variables);
+}
