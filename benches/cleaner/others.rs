@@ -3,8 +3,9 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 
-use ramkeep_benches::process::{Cores, connect, find, free_address, resident, spawn};
-use ramkeep_cluster::blocking::Supervised;
+use ramkeep_benches::process::{Cores, connect, find, resident, spawn, spawn_redis};
+use ramkeep_cluster::RedisPlan;
+use ramkeep_cluster::blocking::{Supervised, free_address};
 
 use super::filled::Filled;
 
@@ -41,22 +42,20 @@ impl Other {
     pub(crate) fn start(kind: Kind, memory: u64) -> Option<Self> {
         let address = free_address().unwrap();
         let port = address.port();
-        let (program, args) = match kind {
-            Kind::Redis { defrag } => (
-                "redis-server",
-                format!(
-                    "--port {port} --bind 127.0.0.1 --appendonly no --dir / --loglevel warning \
-                     --activedefrag {} --maxmemory {memory} --maxmemory-policy noeviction --save ",
-                    if defrag { "yes" } else { "no" }
-                ),
-            ),
-            // -M: refuse writes instead of evicting objects.
+        let cores = Cores::choose(false).unwrap();
+        let child = match kind {
+            Kind::Redis { defrag } => {
+                let plan = RedisPlan::server(address)
+                    .flags(if defrag { "--activedefrag yes" } else { "--activedefrag no" })
+                    .flags(&format!("--maxmemory {memory} --maxmemory-policy noeviction"));
+                spawn_redis(cores, "redis-server", plan).ok()?
+            }
             Kind::Memcached => {
-                ("memcached", format!("-l 127.0.0.1 -p {port} -U 0 -m {} -M -u root", memory >> 20))
+                // -M: refuse writes instead of evicting objects.
+                let flags = format!("-l 127.0.0.1 -p {port} -U 0 -m {} -M -u root", memory >> 20);
+                spawn(cores, &find("memcached")?, &flags).unwrap()
             }
         };
-        let cores = Cores::choose(false).unwrap();
-        let child = spawn(cores, &find(program)?, &args).unwrap();
         Some(Self {
             kind,
             child,

@@ -57,7 +57,8 @@ fn compare(args: &ClientArgs) -> BenchResult<()> {
     let echo = TcpListener::bind("127.0.0.1:0")?;
     let echo_at = echo.local_addr()?;
     std::thread::spawn(move || serve_echo(&echo));
-    let settings = Client::builder().coordinators(&cluster.coordinators).transport(args.transport);
+    let settings =
+        Client::builder().coordinators(&cluster.up.coordinators).transport(args.transport);
     print_head(&["caller", "read, us", "over echo", "64 tasks, op/s", "multi_read, op/s"]);
     let runtime = Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(measure("one thread", &settings, echo_at, reads, rounds))?;

@@ -5,9 +5,9 @@ use std::net::{SocketAddr, TcpStream};
 use std::pin::Pin;
 use std::time::Duration;
 
-use ramkeep_benches::process::{Cores, free_address, installed, spawn};
+use ramkeep_benches::process::{Cores, installed, spawn};
 use ramkeep_benches::{BenchResult, System};
-use ramkeep_cluster::blocking::{Supervised, eventually};
+use ramkeep_cluster::blocking::{Supervised, eventually, free_address};
 use tokio::runtime::Runtime;
 
 use crate::engine::{CommandIssuer, ConsensusGroup, NewWorker, Syncs, fresh_bytes};

@@ -78,7 +78,7 @@ impl System for RamkeepGroup<'_> {
 
 impl ConsensusGroup for RamkeepGroup<'_> {
     fn counters(&self) -> BenchResult<Vec<GroupCounters>> {
-        let all = self.cluster.coordinators.iter();
+        let all = self.cluster.up.coordinators.iter();
         all.map(|address| Ok(self.open(address)?.1)).collect()
     }
 }

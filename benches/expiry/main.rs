@@ -54,7 +54,7 @@ async fn measure(args: &ExpiryArgs, program: Option<&str>) -> BenchResult<()> {
     let cluster = BenchCluster::start_from(program, Cores::choose(false)?, "--replicas 2")?;
     let pids = cluster.all_pids();
     let empty = Footprint::settled(&pids)?.total();
-    let client = Client::connect(&cluster.coordinators).await?;
+    let client = Client::connect(&cluster.up.coordinators).await?;
     let table = client.create_table("expiry").await?;
     let mut writers = JoinSet::new();
     for first in 0..DEPTH {

@@ -82,12 +82,12 @@ fn run(args: &FailoverArgs) -> BenchResult<()> {
 }
 
 async fn measure(args: &FailoverArgs, cluster: &BenchCluster, victim: Pid) -> BenchResult<()> {
-    let observer = Client::connect(&cluster.coordinators).await?;
+    let observer = Client::connect(&cluster.up.coordinators).await?;
     let observed = observer.create_table("counters").await?;
     let counts = Arc::new(FailoverCounts::default());
     let mut tasks = Vec::new();
     for number in 0..args.clients {
-        let client = Client::connect(&cluster.coordinators).await?;
+        let client = Client::connect(&cluster.up.coordinators).await?;
         let table = client.table("counters").await?;
         let task = |task| count(table.clone(), format!("{number}-{task}"), counts.clone());
         tasks.extend((0..args.tasks).map(task).map(tokio::spawn));

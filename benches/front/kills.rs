@@ -11,7 +11,9 @@ use ramkeep_benches::process::Cores;
 use ramkeep_benches::resp::{Connection, Reply};
 use ramkeep_benches::{BenchResult, print_head};
 
-use crate::stores::KilledStore;
+use crate::ramkeep::FrontedCluster;
+use crate::store::KilledStore;
+use crate::valkey::SentinelGroup;
 
 const COUNTERS: u64 = 64;
 const ACCOUNTS: u64 = 32;
@@ -114,7 +116,7 @@ fn open(address: SocketAddr) -> BenchResult<Connection> {
 
 /// Sends commands until one fails, the store has another address, or the drill is over.
 async fn converse(
-    store: &KilledStore,
+    store: &impl KilledStore,
     client: usize,
     answers: &RefCell<Answers>,
     answered: &mut Instant,
@@ -134,7 +136,7 @@ async fn converse(
     Ok(())
 }
 
-async fn work(store: &KilledStore, client: usize, answers: &RefCell<Answers>) {
+async fn work(store: &impl KilledStore, client: usize, answers: &RefCell<Answers>) {
     let mut answered = Instant::now();
     while !answers.borrow().is_over {
         if converse(store, client, answers, &mut answered).await.is_err() {
@@ -144,7 +146,7 @@ async fn work(store: &KilledStore, client: usize, answers: &RefCell<Answers>) {
 }
 
 /// Prints a row. Returns whether everything has run exactly once.
-async fn drill(name: &str, store: &KilledStore, args: &KillArgs) -> BenchResult<bool> {
+async fn drill(name: &str, store: &impl KilledStore, args: &KillArgs) -> BenchResult<bool> {
     let answers = RefCell::new(Answers::default());
     let killing = async {
         for done in 0..=args.kills {
@@ -191,9 +193,9 @@ pub(crate) async fn run(args: &KillArgs) -> BenchResult<()> {
         "commands failed",
         "longest pause, s",
     ]);
-    let is_exact = drill("Ramkeep", &KilledStore::ramkeep(cores)?, args).await?;
+    let is_exact = drill("Ramkeep", &FrontedCluster::start(cores)?, args).await?;
     if args.valkey {
-        drill("Valkey", &KilledStore::valkey(cores).await?, args).await?;
+        drill("Valkey", &SentinelGroup::start(cores).await?, args).await?;
     }
     Ok(is_exact.then_some(()).ok_or("Ramkeep has not run every command exactly once")?)
 }

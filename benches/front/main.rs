@@ -3,8 +3,10 @@
 #![forbid(unsafe_code)]
 
 mod kills;
+mod ramkeep;
 mod speed;
-mod stores;
+mod store;
+mod valkey;
 
 use std::process::ExitCode;
 

@@ -50,7 +50,7 @@ fn measure_all() -> BenchResult<()> {
     let transport = transport.transpose()?.unwrap_or(Transport::Tcp);
     let shape = "--coordinators 1 --servers 1 --replicas 0";
     let cluster = BenchCluster::start(Cores::choose(false)?, shape)?;
-    let settings = Client::builder().coordinators(&cluster.coordinators).transport(transport);
+    let settings = Client::builder().coordinators(&cluster.up.coordinators).transport(transport);
     for workers in [0, 1, 2] {
         let mut builder = match workers {
             0 => Builder::new_current_thread(),

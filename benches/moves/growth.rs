@@ -67,14 +67,14 @@ async fn round(memory: u64) -> BenchResult<GrowthRound> {
     let flags = format!("--memory {memory}MiB");
     let shape = format!("--servers {SERVERS} {flags}");
     let cluster = BenchCluster::start_unchanged(None, cores, &shape)?;
-    let builder = Client::builder().coordinators(cluster.coordinators.clone());
+    let builder = Client::builder().coordinators(cluster.up.coordinators.clone());
     let client = builder.poll_mode(PollMode::Never).connect().await?;
     let mut writer = NewObjects { table: client.create_table("growth").await?, client, next: 0 };
     writer.fill().await?;
     let live_mib = writer.live().await?.iter().sum::<f64>() / MIB;
 
     let began = Instant::now();
-    let coordinators = cluster.coordinators.join(",");
+    let coordinators = cluster.up.coordinators.join(",");
     for number in 0..SERVERS {
         let data = format!("{}/{number}", as_word(directory.path())?);
         let arguments = format!(

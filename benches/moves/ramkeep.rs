@@ -30,7 +30,7 @@ impl MovingStore for RamkeepStore {
     type Client = Table;
 
     async fn connect(&self) -> BenchResult<Table> {
-        let builder = Client::builder().coordinators(self.0.coordinators.clone());
+        let builder = Client::builder().coordinators(self.0.up.coordinators.clone());
         let builder = builder.transport(Transport::Tcp).poll_mode(PollMode::Never);
         let client = builder.connect().await?;
         Ok(client.table(TABLE).await?)

@@ -38,7 +38,7 @@ impl RamkeepStore {
         let data = as_word(frames.path())?;
         let flags = format!("--memory {memory}MiB --data {data} {flags}");
         let cluster = BenchCluster::start_from(program, Cores::choose(false)?, flags.trim())?;
-        let builder = Client::builder().coordinators(cluster.coordinators.clone());
+        let builder = Client::builder().coordinators(cluster.up.coordinators.clone());
         let builder = builder.deadline(PATIENCE).poll_mode(PollMode::Never);
         let client = builder.connect().await?;
         let table = client.create_table(TABLE).await?;

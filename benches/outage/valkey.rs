@@ -14,7 +14,7 @@ const REPLICAS: usize = 2;
 /// The time-out is that of Ramkeep's defaults: `--suspect-after`, and 300 ms for the probes. The
 /// other primaries serve meanwhile, and a replica that lags is not cut off.
 const FLAGS: &str = "--cluster-node-timeout 800 --cluster-require-full-coverage no \
-                     --client-output-buffer-limit replica 0 0 0 ";
+                     --client-output-buffer-limit replica 0 0 0";
 /// A call to the first primary's slots goes to its next node after this time without an answer.
 const SILENCE: Duration = Duration::from_millis(200);
 /// Pause after a refusal.

@@ -55,7 +55,7 @@ async fn run(&RangeArgs { objects }: &RangeArgs) -> BenchResult<()> {
     tokio::time::sleep(HEARTBEATS).await;
     let after = used()?;
     let [counted, resident] = [0, 1].map(|at| (after[at] - before[at]) / objects as f64);
-    let table = Client::connect(&cluster.coordinators).await?.table("bench").await?;
+    let table = Client::connect(&cluster.up.coordinators).await?.table("bench").await?;
     let mut medians = [Vec::new(), Vec::new()];
     for turn in 0..2 * ROUNDS {
         let mut times = Vec::new();

@@ -128,7 +128,7 @@ fn measure(args: &ReplicaMemoryArgs, frames: FramesIn) -> BenchResult<RamSample>
          --coordinators {}",
         (args.size << 20) / VALUE_BYTES,
         args.seconds,
-        cluster.coordinators.join(",")
+        cluster.up.coordinators.join(",")
     );
     let pids = cluster.all_pids();
     let mut peak = 0;
@@ -155,7 +155,7 @@ fn measure(args: &ReplicaMemoryArgs, frames: FramesIn) -> BenchResult<RamSample>
 /// Kills a server, and returns the time of its recovery by the leader's clock.
 #[tokio::main(flavor = "current_thread")]
 async fn recover(cluster: &BenchCluster) -> BenchResult<Duration> {
-    let client = Client::connect(cluster.coordinators.clone()).await?;
+    let client = Client::connect(cluster.up.coordinators.clone()).await?;
     if !client.status().await?.recovered.is_empty() {
         return Err("a server was declared crashed during the overwrites".into());
     }

@@ -58,12 +58,12 @@ pub(crate) fn start(
     let address = addresses.find_map(|address| address.as_str()?.parse().ok());
     // Servers accept only clients that know the cluster id. A coordinator provides it.
     let identity = Identity::new(None);
-    let (_, coordinator) = open(cluster.coordinators[0].parse()?, Party::NONE, &identity)?;
+    let (_, coordinator) = open(cluster.up.coordinators[0].parse()?, Party::NONE, &identity)?;
     identity.join(coordinator.cluster);
     let address = address.ok_or("the master has no address of loopback")?;
     let server = Party::server(ServerId::deserialize(&master["id"])?);
     let table = TableId::deserialize(&table["id"])?;
-    let leases = Rc::new(LeaseSource::new(&cluster.coordinators[0])?);
+    let leases = Rc::new(LeaseSource::new(&cluster.up.coordinators[0])?);
     Ok(Contender {
         name,
         kind: ContenderKind::Ramkeep,

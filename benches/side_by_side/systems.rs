@@ -6,9 +6,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use ramkeep_benches::directory::{as_word, on_disk};
-use ramkeep_benches::process::{connect, free_address, installed, spawn};
+use ramkeep_benches::process::{connect, installed, spawn};
 use ramkeep_benches::{BenchResult, redis};
-use ramkeep_cluster::blocking::Supervised;
+use ramkeep_cluster::blocking::{Supervised, free_address};
 
 use crate::echo::EchoProtocol;
 use crate::engine::Wait;

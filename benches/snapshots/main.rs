@@ -95,7 +95,7 @@ fn round(args: &SnapshotsArgs) -> BenchResult<([LoadedSpan; 3], Duration)> {
     let keys = (args.size << 20) / VALUE_BYTES as u64;
     let cluster = BenchCluster::start(Cores::choose(false)?, &flags)?;
     cluster.fill(keys, VALUE_BYTES as u64)?;
-    let load = PairLoad::start(&cluster.coordinators, keys)?;
+    let load = PairLoad::start(&cluster.up.coordinators, keys)?;
     sleep(WARM_UP);
     let span = |action: &dyn Fn() -> BenchResult<()>| -> BenchResult<LoadedSpan> {
         let before = bytes_below(directory.path())?;
@@ -125,7 +125,7 @@ fn round(args: &SnapshotsArgs) -> BenchResult<([LoadedSpan; 3], Duration)> {
     let began = Instant::now();
     cluster.run(&format!("snapshot restore {store}"))?;
     let restore = began.elapsed();
-    writers::check(&cluster.coordinators, &reached)?;
+    writers::check(&cluster.up.coordinators, &reached)?;
     sleep(HEARTBEATS);
     let [objects] = cluster.memory(["objects"])?;
     let written = keys + 2 * PAIRS as u64;

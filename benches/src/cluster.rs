@@ -2,11 +2,10 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use ramkeep_cluster::Announcement;
 use ramkeep_cluster::blocking::Supervised;
+use ramkeep_cluster::{Announcement, Binary, ProcessRole, Up};
 use ramkeep_wire::coordinator::Request;
 use serde_json::Value;
 
@@ -18,11 +17,8 @@ pub const HEARTBEATS: Duration = Duration::from_millis(300);
 
 /// A running cluster, gone when it is dropped.
 pub struct BenchCluster {
-    up: Supervised,
-    program: PathBuf,
-    processes: Vec<Announcement>,
-    /// Where its coordinators listen.
-    pub coordinators: Vec<String>,
+    /// Its processes, and where its coordinators listen.
+    pub up: Up,
 }
 
 impl BenchCluster {
@@ -57,16 +53,15 @@ impl BenchCluster {
     pub fn start_unchanged(command: Option<&str>, cores: Cores, flags: &str) -> BenchResult<Self> {
         let mut words = command.unwrap_or_default().split_whitespace();
         let program = words.next().map_or_else(program, |path| Ok(path.into()))?;
-        let arguments = ["up --json --port 0", flags].into_iter().chain(words);
-        let up = spawn(cores, &program, &arguments.collect::<Vec<_>>().join(" "))?;
-        let (processes, coordinators) = up.until_ready()?;
-        Ok(Self { up, program, processes, coordinators })
+        let arguments = Vec::from_iter(Up::ARGUMENTS.into_iter().chain([flags]).chain(words));
+        let process = spawn(cores, &program, &arguments.join(" "))?;
+        Ok(Self { up: Up::adopt(&Binary::new(program), process)? })
     }
 
     /// The process ids of all `"coordinator"`, `"server"` or `"backup"` processes.
     #[must_use]
     pub fn pids(&self, role: &str) -> Vec<u32> {
-        let of_role = self.processes.iter().filter(|one| one.role.name() == role);
+        let of_role = self.up.members.iter().filter(|one| one.role.name() == role);
         of_role.map(|one| one.pid).collect()
     }
 
@@ -76,39 +71,32 @@ impl BenchCluster {
         cores: Cores,
         command: &str,
     ) -> BenchResult<(Supervised, Announcement)> {
-        let coordinators = self.coordinators.join(",");
+        let coordinators = self.up.coordinators.join(",");
         let arguments =
             format!("{command} --json --listen 127.0.0.1:0 --coordinators {coordinators}");
-        let process = spawn(cores, &self.program, &arguments)?;
+        let process = spawn(cores, self.up.binary.path(), &arguments)?;
         let announcement = Announcement::parse(&process.line()?);
         Ok((process, announcement.ok_or("a process has not announced itself")?))
     }
 
     /// Where the front of `--resp` listens.
     pub fn front(&self) -> BenchResult<SocketAddr> {
-        let found = self.processes.iter().find(|one| one.role.name() == "resp");
+        let found = self.up.of_role(ProcessRole::Resp).next();
         Ok(found.ok_or("the cluster has no front")?.address.parse()?)
     }
 
     /// The process id of the server with this id.
     #[must_use]
     pub fn pid_of_server(&self, id: u64) -> Option<u32> {
-        let mut servers = self.processes.iter();
-        let found = servers.find(|one| one.role.name() == "server" && one.id == id);
+        let found = self.up.of_role(ProcessRole::Server).find(|one| one.id == id);
         found.map(|one| one.pid)
     }
 
     /// The process ids of the whole cluster, with that of `ramkeep up`.
     #[must_use]
     pub fn all_pids(&self) -> Vec<u32> {
-        let pids = self.processes.iter().map(|one| one.pid);
-        pids.chain([self.supervisor()]).collect()
-    }
-
-    /// The process id of `ramkeep up` itself.
-    #[must_use]
-    pub fn supervisor(&self) -> u32 {
-        self.up.pid()
+        let pids = self.up.members.iter().map(|one| one.pid);
+        pids.chain([self.up.process.pid()]).collect()
     }
 
     /// What a `ramkeep` command prints as JSON when it is run on this cluster.
@@ -116,8 +104,8 @@ impl BenchCluster {
     /// # Errors
     /// If the command fails; it has said why on standard error.
     pub fn run(&self, command: &str) -> BenchResult<Value> {
-        let coordinators = self.coordinators.join(",");
-        run(&self.program, &format!("{command} --coordinators {coordinators}"))
+        let coordinators = self.up.coordinators.join(",");
+        run(self.up.binary.path(), &format!("{command} --coordinators {coordinators}"))
     }
 
     /// Figures of all masters together, by their paths below `memory` in the status.
@@ -173,11 +161,9 @@ fn credentials(flags: &str) -> String {
 /// # Errors
 /// If the command fails; it has said why on standard error.
 pub fn run(program: &Path, command: &str) -> BenchResult<Value> {
-    let done = Command::new(program)
-        .args(command.split_whitespace())
-        .arg("--json")
-        .stderr(Stdio::inherit())
-        .output()?;
+    let arguments = Vec::from_iter(command.split_whitespace().chain(["--json"]));
+    let done = Binary::new(program).run(&arguments, b"")?;
+    eprint!("{}", String::from_utf8_lossy(&done.stderr));
     match serde_json::from_slice::<Value>(&done.stdout) {
         Ok(report) if report["overloaded"] == true && report["errors"] == 0 => Ok(report),
         printed if done.status.success() => Ok(printed?),

@@ -3,12 +3,13 @@
 //! # Invariants
 //! 1. A child doesn't outlive this process, however this process ends (where `setpriv` exists).
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ramkeep_cluster::blocking::{Supervised, eventually};
+use ramkeep_cluster::{RedisPlan, without_settings};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use crate::BenchResult;
@@ -22,11 +23,6 @@ pub fn find(program: &str) -> Option<PathBuf> {
 /// Finds another system's program on `PATH`, or fails with advice.
 pub fn installed(program: &str) -> BenchResult<PathBuf> {
     find(program).ok_or_else(|| format!("{program} is not on PATH: install it").into())
-}
-
-/// A loopback address with a free port.
-pub fn free_address() -> BenchResult<SocketAddr> {
-    Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?)
 }
 
 /// Connects as soon as something listens there.
@@ -57,6 +53,15 @@ impl Cores {
         self.enter(self.apart.map(|(_, client)| client))
     }
 
+    /// Calls `start` on the server's core. The children that it starts stay there, with all their
+    /// threads.
+    fn as_server<T>(self, start: impl FnOnce() -> T) -> BenchResult<T> {
+        self.enter(self.apart.map(|(server, _)| server))?;
+        let started = start();
+        self.enter_client()?;
+        Ok(started)
+    }
+
     fn enter(self, core: Option<usize>) -> BenchResult<()> {
         let set = core.map_or(self.all, |core| {
             let mut one = CpuSet::new();
@@ -79,20 +84,29 @@ impl std::fmt::Display for Cores {
 /// Starts a program on the server's core, with a piped standard output. A space ends an
 /// argument; one at the end of `arguments` makes an empty one.
 pub fn spawn(cores: Cores, program: &Path, arguments: &str) -> BenchResult<Supervised> {
+    let spawned =
+        cores.as_server(|| Supervised::start(tethered(program).args(arguments.split(' '))))?;
+    Ok(spawned.map_err(|e| format!("cannot start {}: {e}", program.display()))?)
+}
+
+/// Starts `redis-server` or `valkey-server` on the server's core, and waits until it listens.
+pub fn spawn_redis(cores: Cores, program: &str, plan: RedisPlan) -> BenchResult<Supervised> {
+    let command = tethered(&installed(program)?);
+    Ok(cores.as_server(|| plan.start(command))??)
+}
+
+/// A command whose process leads a group, and ends with this process.
+fn tethered(program: &Path) -> Command {
     let mut command = match find("setpriv") {
         Some(setpriv) => {
-            let mut command = Command::new(setpriv);
+            let mut command = without_settings(setpriv);
             command.args(["--pdeathsig", "TERM", "--"]).arg(program);
             command
         }
-        None => Command::new(program),
+        None => without_settings(program),
     };
-    command.args(arguments.split(' ')).process_group(0);
-    // Affinity is inherited, by all threads that the child starts.
-    cores.enter(cores.apart.map(|(server, _)| server))?;
-    let spawned = Supervised::start(&mut command);
-    cores.enter_client()?;
-    Ok(spawned.map_err(|e| format!("cannot start {}: {e}", program.display()))?)
+    command.process_group(0);
+    command
 }
 
 /// Bytes of a process that are in memory.

@@ -4,11 +4,12 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 
-use ramkeep_cluster::blocking::{Supervised, eventually};
+use ramkeep_cluster::RedisPlan;
+use ramkeep_cluster::blocking::{Supervised, eventually, free_address};
 
 use crate::BenchResult;
 use crate::directory::as_word;
-use crate::process::{Cores, free_address, installed, spawn};
+use crate::process::{Cores, spawn_redis};
 
 /// The append-only files of a group. Each is synced before its process acknowledges a write.
 #[derive(Clone, Copy, Debug)]
@@ -31,34 +32,23 @@ pub fn start_with(
     replicas: usize,
     files: Option<SyncedFiles<'_>>,
 ) -> BenchResult<(SocketAddr, Vec<Supervised>)> {
-    let program = installed("redis-server")?;
     let primary = free_address()?;
     let mut processes = Vec::new();
     for number in 0..=replicas {
-        let (port, replicates) = match number {
-            0 => (primary.port(), String::new()),
-            _ => (free_address()?.port(), format!("--replicaof 127.0.0.1 {} ", primary.port())),
-        };
-        let storage = match files.filter(|files| number > 0 || files.on_primary) {
-            // A rewrite of the file would slow redis down.
-            Some(files) => format!(
-                "--appendonly yes --appendfsync always --auto-aof-rewrite-percentage 0 \
-                 --dir {} --appenddirname {port}",
-                as_word(files.directory)?
-            ),
-            None => "--appendonly no --dir /".to_owned(),
-        };
-        // Diskless both ways and without snapshots, so that redis has no other file to leave behind.
-        let args = format!(
-            "--port {port} --bind 127.0.0.1 {storage} --loglevel warning \
-             --tcp-backlog 2048 \
-             --repl-diskless-sync yes --repl-diskless-sync-delay 0 \
-             --repl-diskless-load on-empty-db {replicates}--save "
-        );
-        processes.push(spawn(cores, &program, &args)?);
+        let address = if number == 0 { primary } else { free_address()? };
+        let mut plan = RedisPlan::server(address).following(primary).flags("--tcp-backlog 2048");
+        if let Some(files) = files.filter(|files| number > 0 || files.on_primary) {
+            let directory = as_word(files.directory)?;
+            plan = plan
+                .flags(&format!("--dir {directory} --appenddirname {}", address.port()))
+                .flags("--appendonly yes --appendfsync always")
+                // A rewrite of the file would slow redis down.
+                .flags("--auto-aof-rewrite-percentage 0");
+        }
+        processes.push(spawn_redis(cores, "redis-server", plan)?);
     }
-    let is_whole = |answer: &String| answer.matches("state=online").count() == replicas;
-    eventually("redis to have its replicas", || replication(primary).filter(is_whole))?;
+    let are_online = |answer: &String| answer.matches("state=online").count() == replicas;
+    eventually("redis to have its replicas", || replication(primary).filter(are_online))?;
     Ok((primary, processes))
 }
 

@@ -3,13 +3,14 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use ramkeep_cluster::blocking::{PATIENCE, Supervised};
+use ramkeep_cluster::RedisPlan;
+use ramkeep_cluster::blocking::{PATIENCE, Supervised, free_address};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
 use crate::BenchResult;
 use crate::directory::as_word;
-use crate::process::{self, Cores, free_address, installed, spawn};
+use crate::process::{self, Cores, spawn_redis};
 use crate::resp::Connection;
 
 /// The slots into which Valkey divides its keys.
@@ -59,14 +60,11 @@ impl Node {
         let bus_port = free_address()?.port();
         let port = address.port();
         let directory = as_word(directory.path())?;
-        let arguments = format!(
-            "{flags}--port {port} --bind 127.0.0.1 --dir {directory} --loglevel warning \
-             --cluster-enabled yes --cluster-port {bus_port} --cluster-config-file {port}.conf \
-             --repl-diskless-sync yes --repl-diskless-sync-delay 0 \
-             --repl-diskless-load on-empty-db --appendonly no --save "
-        );
-        let program = installed("valkey-server")?;
-        let process = spawn(Cores::choose(false)?, &program, &arguments)?;
+        let plan = RedisPlan::server(address)
+            .flags(flags)
+            .flags(&format!("--dir {directory} --cluster-config-file {port}.conf"))
+            .flags(&format!("--cluster-enabled yes --cluster-port {bus_port}"));
+        let process = spawn_redis(Cores::choose(false)?, "valkey-server", plan)?;
         let admin = Connection::over(process::connect(address)?)?;
         // With the default limit, a replica that lags behind an import is cut off and copied anew.
         let unlimited = ["CONFIG", "SET", "client-output-buffer-limit", "replica 0 0 0"];
@@ -91,8 +89,8 @@ impl Node {
 }
 
 impl ValkeyCluster {
-    /// Starts the primaries with so many replicas each, and waits until all are in service. Each of
-    /// the further `flags` ends with a space.
+    /// Starts the primaries with so many replicas each, and waits until all are in service. Every
+    /// node gets the further `flags`.
     pub async fn start(replicas: usize, flags: &str) -> BenchResult<Self> {
         let directory = tempfile::tempdir()?;
         let mut nodes = Vec::new();

@@ -52,7 +52,7 @@ async fn run(args: &TransactionArgs) -> BenchResult<()> {
     let TransactionArgs { transport, servers, .. } = args;
     let flags = format!("--replicas 2 --prefault --servers {servers} --transport {transport}");
     let cluster = BenchCluster::start(cores, &flags)?;
-    let builder = Client::builder().coordinators(&cluster.coordinators);
+    let builder = Client::builder().coordinators(&cluster.up.coordinators);
     let client = builder.transport(transport.parse()?).connect().await?;
     let table = client.create_table("accounts").await?;
     let turn = Duration::from_millis(args.millis);

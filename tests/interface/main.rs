@@ -21,17 +21,13 @@ mod outputs;
 use std::process::{Command, Stdio};
 
 use ramkeep_client::{Client, ClusterStatus, Error, MappedTable, Object, Scan, TableId, Version};
+use ramkeep_cluster::Binary;
 use ramkeep_testkit::Cluster;
 
 /// The program under test, with nothing of the environment's settings.
 fn ramkeep() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_ramkeep"));
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("RAMKEEP_") {
-            command.env_remove(name);
-        }
-    }
-    command.stdin(Stdio::null());
+    let mut command = Binary::new(env!("CARGO_BIN_EXE_ramkeep")).command();
+    command.env_remove("RAMKEEP_TRACE").stdin(Stdio::null());
     command
 }
 

@@ -6,12 +6,11 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::fs::File;
-use std::io::{Seek, Write};
-use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::path::Path;
+use std::process::Output;
 
 use ramkeep_cluster::blocking::{Supervised, eventually};
+use ramkeep_cluster::{Binary, Up};
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -23,7 +22,7 @@ use crate::relay::Relay;
 pub(crate) const TODAY: &str = env!("CARGO_BIN_EXE_ramkeep");
 
 pub(crate) struct Testbed {
-    binary: PathBuf,
+    binary: Binary,
     /// As `--coordinators` takes them.
     pub(crate) coordinators: String,
     processes: BTreeMap<String, Supervised>,
@@ -39,12 +38,13 @@ impl Testbed {
 
     /// A testbed whose directory lies in `folder`.
     pub(crate) fn within(folder: &Path, binary: impl AsRef<Path>, coordinators: &str) -> Self {
+        let root = tempfile::tempdir_in(folder).unwrap();
         Self {
-            binary: binary.as_ref().to_owned(),
+            binary: Binary::new(binary.as_ref()).with("RAMKEEP_JSON", "1").within(root.path()),
             coordinators: coordinators.to_owned(),
             processes: BTreeMap::new(),
             relay: None,
-            root: tempfile::tempdir_in(folder).unwrap(),
+            root,
         }
     }
 
@@ -57,28 +57,25 @@ impl Testbed {
         self.root.path()
     }
 
-    fn command(&self) -> Command {
-        let mut command = Command::new(&self.binary);
-        command.env_clear().env("RAMKEEP_JSON", "1");
-        command.current_dir(self.root());
-        command
+    /// The binary as a client of this cluster.
+    fn client(&self) -> Binary {
+        self.binary.clone().against(&self.coordinators).with("RAMKEEP_DEADLINE", "60s")
     }
 
     /// Starts `ramkeep up` with the directories that are here.
     pub(crate) fn up(&mut self, flags: &str) {
-        let mut command = self.command();
-        command.args(["up", "--port", "0", "--data"]);
-        command.arg(self.root()).args(flags.split_whitespace());
-        let up = Supervised::start(&mut command).unwrap();
-        self.coordinators = up.until_ready().unwrap().1.join(",");
-        self.processes.insert("up".to_owned(), up);
+        let mut all = vec!["--data", self.root().to_str().unwrap()];
+        all.extend(flags.split_whitespace());
+        let up = Up::start(&self.binary, &all).unwrap();
+        self.coordinators = up.coordinators.join(",");
+        self.processes.insert("up".to_owned(), up.process);
     }
 
     /// Starts a process such as `server-2`. Its directory has that name, and its address is
     /// `unix:server-2.socket`.
     pub(crate) fn start(&mut self, name: &str, flags: &str) {
         let (role, id) = name.split_once('-').unwrap();
-        let mut command = self.command();
+        let mut command = self.binary.command();
         let mut listen = format!("{name}.socket");
         command.args([role, "--data", name, "--advertise", &format!("unix:{listen}")]);
         if let Some(relay) = &self.relay {
@@ -99,7 +96,7 @@ impl Testbed {
 
     /// Starts the process `front` on a free port of loopback, and connects to it.
     pub(crate) fn front(&mut self) -> Connection {
-        let mut command = self.command();
+        let mut command = self.binary.command();
         command.args(["resp", "--listen", "127.0.0.1:0", "--deadline", "60s"]);
         command.args(["--coordinators", &self.coordinators]);
         let process = Supervised::start(&mut command).unwrap();
@@ -129,13 +126,7 @@ impl Testbed {
 
     /// Runs a client's command to its end, with `input` on standard input.
     pub(crate) fn run(&self, words: &[impl AsRef<OsStr>], input: &[u8]) -> Output {
-        let mut file: File = tempfile::tempfile().unwrap();
-        file.write_all(input).unwrap();
-        file.rewind().unwrap();
-        let mut command = self.command();
-        command.env("RAMKEEP_COORDINATORS", &self.coordinators);
-        command.env("RAMKEEP_DEADLINE", "60s");
-        command.args(words).stdin(file).output().unwrap()
+        self.client().run(words, input).unwrap()
     }
 
     /// Runs a command whose words have no spaces. Returns whether it succeeded.
@@ -146,12 +137,7 @@ impl Testbed {
 
     /// The lines that a command prints. It must succeed.
     pub(crate) fn lines(&self, words: &[impl AsRef<OsStr>], input: &[u8]) -> Vec<Value> {
-        let output = self.run(words, input);
-        let command = words[0].as_ref();
-        let why = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{command:?}: {why}");
-        let lines = serde_json::Deserializer::from_slice(&output.stdout).into_iter();
-        lines.map(Result::unwrap).collect()
+        self.client().lines(words, input).unwrap()
     }
 
     /// What a command prints whose words have no spaces. It must succeed.
@@ -166,14 +152,8 @@ impl Testbed {
         eventually("the upgrade is finished", is_finished).unwrap();
     }
 
-    /// Waits until so many servers are up and serve all tablets.
+    /// Waits until the cluster is whole with so many servers.
     pub(crate) fn await_servers(&self, count: usize) {
-        let is_ready = || {
-            let status = self.json("status --all");
-            let all = |what: &str| status[what].as_array().unwrap().iter();
-            all("servers").filter(|one| one["state"] == "up").count() == count
-                && all("tablets").all(|one| one["state"] == "normal")
-        };
-        eventually("all tablets are served", || is_ready().then_some(())).unwrap();
+        self.client().until_whole(count).unwrap();
     }
 }

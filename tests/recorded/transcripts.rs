@@ -102,7 +102,8 @@ pub(crate) fn record_client(binary: &Path, release: &Path) {
     // The directory has the cluster's secrets, so seals and hashes are the same in every run.
     let settings = "--new-cluster --replicas 0 --lease 5s --suspect-after 60s";
     testbed.start("coordinator-1", settings);
-    testbed.await_servers(0);
+    // Only a leader answers.
+    testbed.json("status");
     testbed.kill_all();
     archive.add_folder(testbed.root(), "coordinator-1");
     std::fs::remove_file(testbed.root().join("coordinator-1.socket")).unwrap();

@@ -1,10 +1,11 @@
-//! Runs `ramkeep` and checks its output.
+//! The assertions and defaults that tests add to [`Binary`] and [`Up`].
 
-use std::io::Write;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 
-use ramkeep_cluster::blocking::{Supervised, eventually};
+pub(crate) use ramkeep_cluster::blocking::is_gone;
+use ramkeep_cluster::blocking::{self, Supervised, eventually, relay_log};
+use ramkeep_cluster::{Binary, Up};
 use ramkeep_rpc::{Identity, Link, PollMode};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Party, PeerId, ServerId};
@@ -14,29 +15,34 @@ use serde_json::Value;
 /// Bytes that a master has in these tests.
 pub(crate) const MEMORY: u64 = 64 << 20;
 
-/// The program under test, with nothing of the environment's settings.
-pub(crate) fn ramkeep() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_ramkeep"));
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("RAMKEEP_") && name != "RAMKEEP_TRACE" {
-            command.env_remove(name);
-        }
-    }
+/// The binary under test.
+pub(crate) fn binary() -> Binary {
     // Tests that run side by side can starve a server without warning.
-    command.env("RAMKEEP_SUSPECT_AFTER", "2s");
-    command
+    Binary::new(env!("CARGO_BIN_EXE_ramkeep")).with("RAMKEEP_SUSPECT_AFTER", "2s")
+}
+
+/// A command of the binary under test.
+pub(crate) fn ramkeep() -> Command {
+    binary().command()
 }
 
 /// Runs `ramkeep` to its end.
-pub(crate) fn run(arguments: &[&str]) -> Done {
-    Done(ramkeep().args(arguments).stdin(Stdio::null()).output().unwrap())
+pub(crate) fn run(arguments: &[&str]) -> CommandOutput {
+    CommandOutput(binary().run(arguments, b"").unwrap())
+}
+
+/// Starts a child whose standard error is shown only if the test fails.
+pub(crate) fn spawn(command: &mut Command) -> Child {
+    let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
+    relay_log(&mut child);
+    child
 }
 
 /// The output and exit status of a finished command.
 #[derive(Debug)]
-pub(crate) struct Done(pub(crate) Output);
+pub(crate) struct CommandOutput(pub(crate) Output);
 
-impl Done {
+impl CommandOutput {
     pub(crate) fn code(&self) -> i32 {
         self.0.status.code().unwrap_or(-1)
     }
@@ -108,14 +114,13 @@ impl Member {
     }
 
     pub(crate) fn kill(&self) {
-        send(self.pid, Signal::KILL);
-        await_that("a killed process is gone", || is_gone(self.pid));
+        blocking::kill(self.pid).unwrap();
     }
 }
 
 /// A running `ramkeep up`.
 pub(crate) struct Cluster {
-    pub(crate) up: Supervised,
+    pub(crate) up: Up,
     pub(crate) members: Vec<Member>,
     /// The coordinators, as `--coordinators` takes them.
     pub(crate) coordinators: String,
@@ -124,36 +129,36 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts one on free ports, with little memory.
+    /// Starts a cluster on free ports, with little memory.
     pub(crate) fn start(flags: &[&str]) -> Self {
-        Self::start_logging(flags, Stdio::inherit())
+        Self::start_with(MEMORY, flags)
     }
 
-    /// The same; what its processes log goes elsewhere.
+    /// Starts a cluster whose processes log to `log`.
     pub(crate) fn start_logging(flags: &[&str], log: Stdio) -> Self {
-        Self::start_with(MEMORY, flags, log)
+        Self::launch(MEMORY, flags, log)
     }
 
-    /// The same, with so many bytes for each master.
-    pub(crate) fn start_with(memory: u64, flags: &[&str], log: Stdio) -> Self {
-        let mut command = ramkeep();
-        command
-            .args(["up", "--json", "--port", "0"])
-            .args(["--memory", &memory.to_string()])
-            .args(flags);
-        let up = Supervised::start(command.stderr(log)).unwrap();
-        let (members, addresses) = up.until_ready().unwrap();
+    /// Starts a cluster with so many bytes for each master.
+    pub(crate) fn start_with(memory: u64, flags: &[&str]) -> Self {
+        Self::launch(memory, flags, Stdio::piped())
+    }
+
+    fn launch(memory: u64, flags: &[&str], log: Stdio) -> Self {
+        let memory = memory.to_string();
+        let flags = [&["--memory", &memory], flags].concat();
+        let up = Up::start_logging(&binary(), &flags, log).unwrap();
         Self {
+            members: up.members.iter().map(|one| Member::read(&one.json())).collect(),
+            coordinators: up.coordinators.join(","),
+            addresses: up.coordinators.clone(),
             up,
-            members: members.iter().map(|one| Member::read(&one.json())).collect(),
-            coordinators: addresses.join(","),
-            addresses,
         }
     }
 
     /// The next event that `up` prints.
     pub(crate) fn next_event(&self) -> Value {
-        self.up.line().unwrap().parse().unwrap()
+        self.up.process.line().unwrap().parse().unwrap()
     }
 
     /// The members of one role.
@@ -162,20 +167,13 @@ impl Cluster {
     }
 
     /// Runs a command against this cluster.
-    pub(crate) fn run(&self, arguments: &[&str]) -> Done {
-        let mut command = ramkeep();
-        command.env("RAMKEEP_COORDINATORS", &self.coordinators).args(arguments);
-        Done(command.stdin(Stdio::null()).output().unwrap())
+    pub(crate) fn run(&self, arguments: &[&str]) -> CommandOutput {
+        self.run_with(arguments, b"")
     }
 
-    /// The same with bytes on standard input.
-    pub(crate) fn run_with(&self, arguments: &[&str], input: &[u8]) -> Done {
-        let mut command = ramkeep();
-        command.env("RAMKEEP_COORDINATORS", &self.coordinators).args(arguments);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().unwrap();
-        child.stdin.take().unwrap().write_all(input).unwrap();
-        Done(child.wait_with_output().unwrap())
+    /// Runs a command against this cluster, with bytes on standard input.
+    pub(crate) fn run_with(&self, arguments: &[&str], input: &[u8]) -> CommandOutput {
+        CommandOutput(self.up.binary.run(arguments, input).unwrap())
     }
 
     /// Runs a command that must succeed; the JSON it printed.
@@ -187,7 +185,7 @@ impl Cluster {
 
     /// Sends a signal to `up` itself and waits for its end.
     pub(crate) fn end(&mut self, signal: Signal) {
-        self.up.end(signal).unwrap();
+        self.up.process.end(signal).unwrap();
     }
 }
 
@@ -198,16 +196,16 @@ pub(crate) struct Apart {
 }
 
 impl Apart {
-    /// Starts it and waits until it announces itself.
+    /// Starts a process, and waits until it announces itself.
     pub(crate) fn start(arguments: &[&str]) -> Self {
-        Self::start_logging(arguments, Stdio::inherit())
+        Self::start_logging(arguments, Stdio::piped())
     }
 
-    /// The same; what it logs goes elsewhere.
+    /// Starts a process that logs to `log`.
     pub(crate) fn start_logging(arguments: &[&str], log: Stdio) -> Self {
         let mut command = ramkeep();
-        command.args(arguments).arg("--json").stderr(log);
-        let process = Supervised::start(&mut command).unwrap();
+        command.args(arguments).arg("--json");
+        let process = Supervised::start_logging(&mut command, log).unwrap();
         let member = Member::read(&process.line().unwrap().parse().unwrap());
         Self { process, member }
     }
@@ -236,19 +234,6 @@ pub(crate) fn put_to_sleep(pid: i32) {
         let threads = std::fs::read_dir(format!("/proc/{pid}/task")).unwrap();
         threads.flatten().all(|thread| sleeps(&thread.path()))
     });
-}
-
-/// Whether a process has ended, with all its threads; one that nobody has waited for yet counts as
-/// ended.
-pub(crate) fn is_gone(pid: i32) -> bool {
-    let process = Path::new("/proc").join(pid.to_string());
-    let Ok(stat) = std::fs::read_to_string(process.join("stat")) else {
-        return true;
-    };
-    let state = stat.rsplit(')').next().unwrap_or_default();
-    // The main thread may have ended while other threads still hold files.
-    let threads = std::fs::read_dir(process.join("task")).map_or(0, Iterator::count);
-    state.trim_start().starts_with('Z') && threads <= 1
 }
 
 /// Waits until the condition holds.

@@ -3,8 +3,11 @@
 //! # Invariants
 //! 1. Dropping a [`Supervised`] ends its running process, and the process group that it leads.
 //! 2. Every wait has a timeout.
+//! 3. What a child logs goes through `eprintln!`, so a test shows it only if the test fails.
 
 use std::io::{BufRead, BufReader};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
@@ -18,6 +21,8 @@ use crate::event::{Announcement, ClusterEvent};
 pub const PATIENCE: Duration = Duration::from_secs(30);
 /// Pause between two checks of a condition.
 const POLL_EVERY: Duration = Duration::from_millis(5);
+/// Time for the relay to print why a child has ended, before the caller fails.
+const LAST_WORDS: Duration = Duration::from_millis(100);
 
 /// Calls `ask` until it returns a value, for at most [`PATIENCE`]. The error names `what`.
 pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> Result<T, ClusterError> {
@@ -33,6 +38,43 @@ pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> Result<T
     }
 }
 
+/// An address of loopback at which nobody listens at the moment.
+pub fn free_address() -> std::io::Result<SocketAddr> {
+    TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()
+}
+
+/// Kills a process, which need not be a child, and waits until it has ended.
+pub fn kill(pid: i32) -> Result<(), ClusterError> {
+    let process = Pid::from_raw(pid).ok_or_else(|| ClusterError::new("there is no process 0"))?;
+    kill_process(process, Signal::KILL).map_err(ClusterError::new)?;
+    eventually("a killed process is gone", || is_gone(pid).then_some(()))
+}
+
+/// Whether a process has ended, with all its threads; one that nobody has waited for yet counts as
+/// ended.
+pub fn is_gone(pid: i32) -> bool {
+    let process = Path::new("/proc").join(pid.to_string());
+    let Ok(stat) = std::fs::read_to_string(process.join("stat")) else {
+        return true;
+    };
+    let state = stat.rsplit(')').next().unwrap_or_default();
+    // The main thread may have ended while other threads still hold files.
+    let threads = std::fs::read_dir(process.join("task")).map_or(0, Iterator::count);
+    state.trim_start().starts_with('Z') && threads <= 1
+}
+
+/// Prints a child's standard error as that of this process, if it is piped. The thread that does
+/// so inherits the capture of output from the test that calls this.
+pub fn relay_log(child: &mut Child) {
+    if let Some(log) = child.stderr.take() {
+        std::thread::spawn(|| {
+            for line in BufReader::new(log).split(b'\n').map_while(Result::ok) {
+                eprintln!("{}", String::from_utf8_lossy(&line));
+            }
+        });
+    }
+}
+
 /// A child process whose standard output is read line by line.
 pub struct Supervised {
     /// The process.
@@ -41,10 +83,16 @@ pub struct Supervised {
 }
 
 impl Supervised {
-    /// Starts the command without standard input.
+    /// Starts the command without standard input, and relays its standard error.
     pub fn start(command: &mut Command) -> std::io::Result<Self> {
-        command.stdin(Stdio::null()).stdout(Stdio::piped());
+        Self::start_logging(command, Stdio::piped())
+    }
+
+    /// Starts the command with `log` as its standard error. Only [`Stdio::piped`] is relayed.
+    pub fn start_logging(command: &mut Command, log: Stdio) -> std::io::Result<Self> {
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log);
         let mut child = command.spawn()?;
+        relay_log(&mut child);
         let stdout = child.stdout.take().expect("standard output is piped");
         let mut output = BufReader::new(stdout).lines().map_while(Result::ok);
         let (sender, lines) = channel();
@@ -60,7 +108,10 @@ impl Supervised {
     /// Waits for the next line of standard output.
     pub fn line(&self) -> Result<String, ClusterError> {
         let line = self.lines.recv_timeout(PATIENCE);
-        line.map_err(|_| ClusterError::new("a process has ended or hangs; see its output above"))
+        line.map_err(|_| {
+            std::thread::sleep(LAST_WORDS);
+            ClusterError::new("a process has ended or hangs; see its output above")
+        })
     }
 
     /// Reads the output of `ramkeep up --json` until the cluster is ready. Returns the cluster's

@@ -1,5 +1,7 @@
 //! The error of this crate.
 
+use std::process::Output;
+
 use serde::Deserialize;
 
 /// A child that has this variable prints a failure to start on standard output, in place of its
@@ -21,5 +23,13 @@ impl ClusterError {
     /// An error of no particular kind.
     pub fn new(message: impl std::fmt::Display) -> Self {
         Self { message: message.to_string(), kind: None }
+    }
+
+    /// Why a command with `--json` has failed. The last line of its standard error says so.
+    pub fn of_command(output: &Output) -> Self {
+        let log = String::from_utf8_lossy(&output.stderr);
+        let last = log.lines().last().unwrap_or_default();
+        serde_json::from_str(last)
+            .unwrap_or_else(|_| Self::new(format!("{}: {last}", output.status)))
     }
 }

@@ -3,9 +3,11 @@
 //! This crate is internal to Ramkeep: any release may change it.
 //!
 //! [`Cluster`] is the parent of the processes. `ramkeep up`, `ramkeep bench` and the drills use it.
-//! Benchmarks and tests are separate programs: they run `ramkeep up` through [`blocking`].
+//! Benchmarks and tests are separate programs: they run commands through [`Binary`], clusters
+//! through [`Up`], and Redis or Valkey through [`RedisPlan`].
 #![forbid(unsafe_code)]
 
+mod binary;
 pub mod blocking;
 mod cluster;
 mod cpu;
@@ -14,8 +16,11 @@ mod error;
 mod event;
 mod member;
 mod namespace;
+mod redis;
+mod up;
 pub mod watch;
 
+pub use binary::{Binary, without_settings};
 pub use cluster::{Cluster, ClusterPlan};
 pub use cpu::cpu_time;
 pub use directory::ClusterDirectory;
@@ -23,3 +28,5 @@ pub use error::{ClusterError, PARENT_REPORTS};
 pub use event::{Announcement, ClusterEvent, ProcessRole};
 pub use member::{ChildProcess, Planned, command};
 pub use namespace::Namespace;
+pub use redis::RedisPlan;
+pub use up::Up;

@@ -19,6 +19,7 @@ use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
+use crate::binary::{Binary, TRACE};
 use crate::error::{ClusterError, PARENT_REPORTS};
 use crate::event::{Announcement, ClusterEvent, ProcessRole};
 use crate::namespace::Namespace;
@@ -27,8 +28,6 @@ use crate::namespace::Namespace;
 const STOP_PATIENCE: Duration = Duration::from_secs(5);
 /// Longest wait for a new process to announce itself.
 const START_PATIENCE: Duration = Duration::from_secs(20);
-/// Prefix of the variables that hold settings. A child gets its settings only as flags.
-const SETTINGS: &str = "RAMKEEP_";
 
 /// One process to start.
 #[derive(Clone, Debug)]
@@ -272,18 +271,15 @@ pub fn command(program: Option<&Path>) -> Result<Command, ClusterError> {
     let program = program
         .map_or_else(std::env::current_exe, |given| Ok(given.to_owned()))
         .map_err(|error| ClusterError::new(format!("cannot find this program's file: {error}")))?;
-    let mut command = Command::new(program);
+    let mut command = Command::from(Binary::new(program).command());
     command
+        // A child gets all its settings as flags.
+        .env_remove(TRACE)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         // Ctrl-C in a terminal is for the parent alone, which stops its children in order.
         .process_group(0)
         .kill_on_drop(true);
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with(SETTINGS) {
-            command.env_remove(name);
-        }
-    }
     Ok(command)
 }
 

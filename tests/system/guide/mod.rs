@@ -7,19 +7,18 @@ mod program;
 #[rustfmt::skip]
 mod snippets;
 
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use crate::harness::{Cluster, Done, ramkeep, run};
+use crate::harness::{Cluster, CommandOutput, ramkeep, run};
+use crate::manual::page;
 
 const README: &str = include_str!("../../../README.md");
 const CLIENT: &str = include_str!("../../../docs/client.md");
 const TESTING: &str = include_str!("../../../docs/testing.md");
 
-/// The fenced blocks of a page in one language.
-fn blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
-    let fenced = page.split("```").skip(1).step_by(2);
-    let found = fenced.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n'));
-    let found: Vec<_> = found.collect();
+/// The fenced blocks of a page in one language. There must be some.
+fn blocks<'a>(text: &'a str, language: &'a str) -> Vec<&'a str> {
+    let found: Vec<_> = page::blocks(text, language).collect();
     assert!(!found.is_empty(), "the page has no {language} block");
     found
 }
@@ -61,7 +60,7 @@ fn the_rust_blocks_run_against_a_cluster() {
     child.arg("--nocapture").current_dir(&directory);
     child.env_clear().env(IS_CHILD, "1");
     child.env("RAMKEEP_COORDINATORS", cluster.coordinators().join(","));
-    let done = Done(child.output().unwrap());
+    let done = CommandOutput(child.output().unwrap());
     assert_eq!(done.code(), 0, "{done:?}");
     let table = cluster.blocking_client().table("flights").unwrap();
     assert_eq!(table.read("LH400").unwrap().unwrap().value, "landed");
@@ -80,7 +79,7 @@ fn untimed_words(output: &str) -> Vec<&str> {
 
 #[test]
 fn the_console_block_of_the_readme_prints_what_it_shows() {
-    let cluster = Cluster::start_with(256 << 20, &[], Stdio::inherit());
+    let cluster = Cluster::start_with(256 << 20, &[]);
     let text = format!("\n{}", blocks(README, "console").concat());
     let steps: Vec<_> = text.split("\n$ ").skip(1).collect();
     assert!(steps.len() > 3, "{steps:?}");

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use super::page;
-use crate::harness::{Cluster, await_that};
+use crate::harness::Cluster;
 
 /// Whether `printed` is `expected`, with any text in place of each `...`.
 fn fits(expected: &str, printed: &str) -> bool {
@@ -35,11 +35,7 @@ fn run_examples(name: &str) {
     let session = String::from_iter(page::blocks(&text, "console"));
     let examples = session.strip_prefix("$ ").unwrap().split("\n$ ");
     let cluster = Cluster::start(&["--poll", "never"]);
-    await_that("every server has reported", || {
-        let status = cluster.json(&["status"]);
-        let mut servers = status["servers"].as_array().unwrap().iter();
-        servers.all(|server| server["state"] == "up" && server["memory"].is_object())
-    });
+    cluster.up.until_whole(4).unwrap();
     let directory = tempfile::tempdir().unwrap();
     let binaries = Path::new(env!("CARGO_BIN_EXE_ramkeep")).parent().unwrap();
     for example in examples {
@@ -88,7 +84,8 @@ fn the_documented_command_makes_a_key_that_a_cluster_accepts() {
     let directory = tempfile::tempdir().unwrap();
     let mut shell = Command::new("bash");
     shell.args(["-c", command.strip_prefix("$ ").unwrap()]);
-    assert!(shell.current_dir(&directory).status().unwrap().success());
+    let made = shell.current_dir(&directory).output().unwrap();
+    assert!(made.status.success(), "{made:?}");
     let key = directory.path().join("key");
     let key = ["--key-file", key.to_str().unwrap()];
     let cluster = Cluster::start(&[&key[..], &["--coordinators", "1"]].concat());

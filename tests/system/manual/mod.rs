@@ -5,5 +5,5 @@ mod configuration;
 mod examples;
 mod help;
 mod monitoring;
-mod page;
+pub(crate) mod page;
 mod sizing;

@@ -10,12 +10,14 @@ use std::process::{Command, Stdio};
 use parking_lot::RwLock;
 use serde_json::Value;
 
+use crate::harness::ramkeep;
+
 /// A test that looks at all loop devices of drills runs alone.
 static DEVICES: RwLock<()> = RwLock::new(());
 
 /// `ramkeep drill` with these words. Its small cluster stays whole on a busy machine.
 fn drill(words: &str) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_ramkeep"));
+    let mut command = ramkeep();
     command.arg("drill").args(words.split(' '));
     command.args(["--memory=24MiB", "--size=2MiB", "--suspect-after=2s"]);
     command

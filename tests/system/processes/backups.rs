@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::os::unix::process::ExitStatusExt;
+use std::process::Stdio;
 use std::time::Duration;
 
 use ramkeep_client::Client;
@@ -12,7 +13,7 @@ use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::{Party, SegmentId, ServerId, postcards};
 use rustix::process::Signal;
 
-use crate::harness::{Apart, Cluster, Member, arguments_of, await_that, ramkeep};
+use crate::harness::{Apart, Cluster, Member, arguments_of, await_that, ramkeep, spawn};
 
 const BEFORE: u32 = 300;
 const AFTER: u32 = 700;
@@ -149,7 +150,7 @@ fn a_backup_whose_frames_are_cut_off_says_so_and_ends() {
     frames.unwrap().set_len(0).unwrap();
     let mut waits = ramkeep();
     waits.args(put).args(["--coordinators", &cluster.coordinators]);
-    let mut waits = waits.spawn().unwrap();
+    let mut waits = spawn(waits.stdout(Stdio::null()));
     let status = backup.process.child.wait().unwrap();
     waits.kill().unwrap();
     waits.wait().unwrap();

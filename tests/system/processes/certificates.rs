@@ -11,7 +11,7 @@ use rcgen::{CertificateParams, DnType, Issuer, KeyPair, PKCS_ED25519};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{Done, Member, await_that, ramkeep};
+use crate::harness::{CommandOutput, Member, await_that, ramkeep};
 
 const COORDINATOR: &str =
     "coordinator --new-cluster --replicas 0 --suspect-after 1m --data journal";
@@ -41,8 +41,8 @@ impl Office {
         shell
     }
 
-    fn run(&self, script: &str) -> Done {
-        Done(self.shell(script).output().unwrap())
+    fn run(&self, script: &str) -> CommandOutput {
+        CommandOutput(self.shell(script).output().unwrap())
     }
 
     fn must(&self, script: &str) -> String {
@@ -59,7 +59,7 @@ impl Office {
     fn start(&self, line: &str, name: &str) -> Listener {
         let log = File::create(self.0.path().join(format!("{name}.log"))).unwrap();
         let line = format!("exec $R {line} --json --listen 127.0.0.1:0 --certificate {name}");
-        let process = Supervised::start(self.shell(&line).stderr(log)).unwrap();
+        let process = Supervised::start_logging(&mut self.shell(&line), log.into()).unwrap();
         Listener {
             address: Member::read(&process.line().unwrap().parse().unwrap()).address,
             _process: process,
@@ -76,7 +76,7 @@ impl Office {
         await_that(words, || self.read(&format!("{name}.log")).contains(words));
     }
 
-    fn status(&self, coordinator: &Listener, flags: &str) -> Done {
+    fn status(&self, coordinator: &Listener, flags: &str) -> CommandOutput {
         let at = &coordinator.address;
         self.run(&format!("ramkeep status --coordinators {at} {flags}"))
     }
@@ -147,7 +147,7 @@ fn an_authority_from_openssl_signs_for_a_cluster() {
 }
 
 /// The entry of `status --json` for this holder's certificate.
-fn certificate(status: &Done, holder: &str) -> Option<Value> {
+fn certificate(status: &CommandOutput, holder: &str) -> Option<Value> {
     let all = status.json()["certificates"].as_array()?.clone();
     all.into_iter().find(|one| one["holder"] == holder)
 }

@@ -16,11 +16,11 @@ fn up(data: &Path, flags: &[&str]) -> Cluster {
 
 /// Kills `up` and all that it has started, at once.
 fn kill_everything(mut cluster: Cluster) {
-    let up = cluster.up.child.id().cast_signed();
+    let up = cluster.up.process.child.id().cast_signed();
     let mut all: Vec<i32> = cluster.members.iter().map(|member| member.pid).collect();
     all.push(up);
     all.iter().for_each(|pid| send(*pid, Signal::KILL));
-    cluster.up.child.wait().unwrap();
+    cluster.up.process.child.wait().unwrap();
     await_that("all are gone", || all.iter().all(|pid| is_gone(*pid)));
 }
 

@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use crate::harness::{Done, ramkeep, run};
+use crate::harness::{CommandOutput, ramkeep, run};
 
 #[test]
 fn wrong_usage_is_exit_code_2() {
@@ -61,7 +61,7 @@ fn a_flag_wins_over_a_variable_over_the_file_over_the_default() {
     let with_variable = |flags: &[&str]| {
         let mut command = ramkeep();
         command.env("RAMKEEP_CONFIG", config).env("RAMKEEP_COORDINATORS", "127.0.0.1:3");
-        Done(command.args(["table", "list"]).args(flags).output().unwrap())
+        CommandOutput(command.args(["table", "list"]).args(flags).output().unwrap())
     };
     with_variable(&[]).assert_failed(4, "127.0.0.1:3");
     with_variable(&["--coordinators", "127.0.0.1:4"]).assert_failed(4, "127.0.0.1:4");

@@ -8,9 +8,7 @@ use crate::harness::{Apart, Cluster, await_that, run};
 const KEYS: u32 = 2_000;
 
 fn is_spread(status: &Value, domains: usize) -> bool {
-    let mut servers = status["servers"].as_array().unwrap().iter();
-    let is_whole = |one: &Value| one["state"] == "up" && one["memory"]["under_replicated"] == 0;
-    status["domains"]["each"].as_array().unwrap().len() == domains && servers.all(is_whole)
+    status["domains"]["each"].as_array().unwrap().len() == domains && status["whole"] == true
 }
 
 #[tokio::test]

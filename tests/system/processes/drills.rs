@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::harness::{Done, run};
+use crate::harness::{CommandOutput, run};
 
 /// Runs a drill of little data that must pass.
 fn drill(flags: &[&str]) -> Value {
@@ -269,7 +269,7 @@ fn a_link_that_was_cut_for_a_second_is_used_again() {
     let mut as_root = Command::new("unshare");
     as_root.args(["--map-root-user", env!("CARGO_BIN_EXE_ramkeep")]);
     as_root.env("RAMKEEP_SUSPECT_AFTER", "2s");
-    let report = Done(as_root.args(flags).arg("--json").output().unwrap()).json();
+    let report = CommandOutput(as_root.args(flags).arg("--json").output().unwrap()).json();
     assert!(report["skipped"].is_null(), "{report}");
     assert_eq!(report["passed"], true, "{report}");
     assert_none(&report, &["lost_writes", "failed_operations", "sides_stuck"]);

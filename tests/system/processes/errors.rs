@@ -11,7 +11,7 @@ use ramkeep_wire::hello::Refusal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{Apart, Cluster, Done, await_that};
+use crate::harness::{Apart, Cluster, CommandOutput, await_that};
 
 const DOCUMENT: &str = include_str!("../../../docs/errors.md");
 /// Bytes of an error in JSON.
@@ -54,12 +54,12 @@ impl ExampleShell {
         Apart::start(&line.split(' ').collect::<Vec<_>>())
     }
 
-    fn run(&self, script: &str) -> Done {
+    fn run(&self, script: &str) -> CommandOutput {
         let script = format!("ramkeep() {{ \"$PROGRAM\" \"$@\" --json; }}\n{script}");
         let mut shell = Command::new("/bin/sh");
         shell.args(["-ec", &script]).current_dir(&self.directory);
         shell.env_clear().envs(self.variables.clone());
-        Done(shell.output().unwrap())
+        CommandOutput(shell.output().unwrap())
     }
 
     fn prepare(&self, script: &str) {

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::harness::{Cluster, Done, await_that, send};
+use crate::harness::{Cluster, CommandOutput, await_that, send};
 
 /// A cluster with a table `t`, and a directory with an earlier export.
 struct ExportStage {
@@ -68,7 +68,7 @@ fn a_signal_or_a_lost_server_leaves_only_the_earlier_export() {
         assert_eq!(export.wait().unwrap().signal(), last);
         stage.assert_untouched();
     }
-    let done = Done(stage.export("", "1s").wait_with_output().unwrap());
+    let done = CommandOutput(stage.export("", "1s").wait_with_output().unwrap());
     assert_eq!(done.code(), 4, "{done:?}");
     stage.assert_untouched();
 }
@@ -77,6 +77,6 @@ fn a_signal_or_a_lost_server_leaves_only_the_earlier_export() {
 fn a_write_that_fails_leaves_only_the_earlier_export() {
     let stage = ExportStage::new();
     let export = stage.export("ulimit -f 8", "1min");
-    Done(export.wait_with_output().unwrap()).assert_failed(5, "cannot write saved");
+    CommandOutput(export.wait_with_output().unwrap()).assert_failed(5, "cannot write saved");
     stage.assert_untouched();
 }

@@ -10,7 +10,7 @@ use flate2::write::GzEncoder;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{Cluster, Done, await_that, ramkeep};
+use crate::harness::{Cluster, CommandOutput, await_that, ramkeep, spawn};
 
 /// Loads each file into a table of its own.
 struct Loader {
@@ -29,7 +29,7 @@ impl Loader {
     }
 
     /// `line` is the file's name and the flags. Returns the command's end and what it has stored.
-    fn load(&self, line: &str, file: &[u8]) -> (Done, BTreeMap<String, String>) {
+    fn load(&self, line: &str, file: &[u8]) -> (CommandOutput, BTreeMap<String, String>) {
         let table = self.tables.replace(self.tables.get() + 1).to_string();
         let mut words = line.split(' ');
         let path = self.directory.path().join(words.next().unwrap());
@@ -173,7 +173,7 @@ fn rows_are_stored_while_a_packed_array_still_arrives() {
     command.args("load - -t t --format json --json --coordinators".split(' '));
     command.arg(&load.cluster.coordinators);
     let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut child = piped.spawn().unwrap();
+    let mut child = spawn(piped);
     let mut input = child.stdin.take().unwrap();
     // One line, and longer than a line may be.
     let elements = format!("\"{}\",", "x".repeat(100_000)).repeat(100);
@@ -182,7 +182,7 @@ fn rows_are_stored_while_a_packed_array_still_arrives() {
     await_that("the first element is stored", is_stored);
     input.write_all(&gzip("0]")).unwrap();
     drop(input);
-    assert_eq!(Done(child.wait_with_output().unwrap()).json()["stored"], 101);
+    assert_eq!(CommandOutput(child.wait_with_output().unwrap()).json()["stored"], 101);
 }
 
 #[test]
@@ -307,7 +307,7 @@ fn other_encodings_and_gzip_load() {
 #[test]
 fn no_error_or_warning_is_longer_than_a_screen() {
     let load = Loader::start();
-    let check = |done: Done, words: &str| {
+    let check = |done: CommandOutput, words: &str| {
         let said = done.stderr();
         assert!(said.len() < 80 * 24, "{} bytes", said.len());
         assert!(!said.trim_end().contains(char::is_control), "{said:?}");
@@ -334,7 +334,7 @@ fn no_error_or_warning_is_longer_than_a_screen() {
         let mut warned = ramkeep();
         warned.env(format!("RAMKEEP_{huge}"), "1");
         warned.args(["get", "0", "1", "--coordinators", &load.cluster.coordinators]);
-        check(Done(warned.output().unwrap()), "is ignored");
+        check(CommandOutput(warned.output().unwrap()), "is ignored");
     }
 }
 

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use ramkeep_client::Client;
-use ramkeep_cluster::blocking::Supervised;
+use ramkeep_cluster::blocking::{Supervised, free_address};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{Done, await_that, ramkeep, run};
+use crate::harness::{CommandOutput, await_that, ramkeep, run, spawn};
 
 const MONITORING: &str = include_str!("../../../docs/monitoring.md");
 const ALERTS: &str = include_str!("../../../packaging/monitoring/alerts.yml");
@@ -184,17 +184,17 @@ impl Prometheus {
     fn start(folder: &Path, jobs: &str) -> Self {
         let config = format!("global: {{ scrape_interval: 1s }}\nscrape_configs:\n{jobs}");
         std::fs::write(folder.join("prometheus.yml"), config).unwrap();
-        let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let address = free_address().unwrap();
         let mut command = Command::new("prometheus");
-        command.current_dir(folder).stderr(Stdio::null());
+        command.current_dir(folder);
         command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=series"]);
-        let child = command.arg(format!("--web.listen-address={address}")).spawn().unwrap();
+        let child = spawn(command.arg(format!("--web.listen-address={address}")));
         Self { child, url: format!("http://{address}") }
     }
 
-    fn query(&self, expression: &str) -> Done {
+    fn query(&self, expression: &str) -> CommandOutput {
         let mut command = Command::new("promtool");
-        Done(command.args(["query", "instant", &self.url, expression]).output().unwrap())
+        CommandOutput(command.args(["query", "instant", &self.url, expression]).output().unwrap())
     }
 
     fn await_value(&self, expression: &str, value: u32) {
@@ -232,7 +232,7 @@ async fn prometheus_scrapes_every_role_and_the_most_tables_stay_small() {
         std::fs::write(&file, shown.metrics()).unwrap();
         let mut check = Command::new("promtool");
         let checked = check.args(["check", "metrics"]).stdin(std::fs::File::open(&file).unwrap());
-        let checked = Done(checked.output().unwrap());
+        let checked = CommandOutput(checked.output().unwrap());
         assert_eq!(checked.code(), 0, "{checked:?}");
         let size = file.metadata().unwrap().len();
         println!("{size} bytes");
@@ -267,7 +267,7 @@ fn only_a_certificate_that_is_not_blocked_scrapes_an_encrypting_process() {
     let folder = tempfile::tempdir().unwrap();
     let at = |name: &str| folder.path().join(name).display().to_string();
     let cert = |line: &str| {
-        let done = Done(
+        let done = CommandOutput(
             ramkeep().current_dir(&folder).arg("cert").args(line.split(' ')).output().unwrap(),
         );
         assert_eq!(done.code(), 0, "{done:?}");

@@ -4,9 +4,10 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use ramkeep_cluster::blocking::free_address;
 use rustix::process::Signal;
 
-use crate::harness::{Apart, Cluster, Done, arguments_of, await_that, run};
+use crate::harness::{Apart, Cluster, CommandOutput, arguments_of, await_that, run};
 
 /// A cluster that keeps its files, with a value under a key.
 fn cluster(data: &Path) -> Cluster {
@@ -18,8 +19,8 @@ fn cluster(data: &Path) -> Cluster {
 }
 
 fn copy(from: &Path, to: &Path) {
-    let copied = Command::new("cp").arg("-a").args([from, to]).status();
-    assert!(copied.unwrap().success());
+    let copied = Command::new("cp").arg("-a").args([from, to]).output().unwrap();
+    assert!(copied.status.success(), "{copied:?}");
 }
 
 /// The flags that a process was started with, but for those that tie it to its `up`.
@@ -156,7 +157,7 @@ fn last_of_three(running: &Cluster, data: &Path) -> Vec<String> {
     flags
 }
 
-fn rescue(data: &Path, further: &[&str]) -> Done {
+fn rescue(data: &Path, further: &[&str]) -> CommandOutput {
     let directory = data.join("coordinator-1");
     let line = ["coordinator", "rescue", "--json", "--data", directory.to_str().unwrap()];
     run(&[&line[..], further].concat())
@@ -223,7 +224,7 @@ fn a_newcomer_with_much_to_learn_takes_the_place_of_a_lost_coordinator() {
     let before = flags(lost.pid);
     lost.kill();
     let home = directory.path().join("new");
-    let address = free_address();
+    let address = free_address().unwrap().to_string();
     let id = "4".to_owned();
     let peers = value_of(&before, "--peers").replace("2=", "4=");
     let changed = [
@@ -256,12 +257,6 @@ fn value_of(flags: &[String], flag: &str) -> String {
     flags[at + 1].clone()
 }
 
-/// An address at which nobody listens now.
-fn free_address() -> String {
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    free.local_addr().unwrap().to_string()
-}
-
 #[test]
 fn a_moved_coordinator_is_found_by_all_once_one_of_them_is_told() {
     let directory = tempfile::tempdir().unwrap();
@@ -273,7 +268,7 @@ fn a_moved_coordinator_is_found_by_all_once_one_of_them_is_told() {
     coordinators[1].kill();
     coordinators[2].kill();
     let from = running.addresses[2].clone();
-    let to = free_address();
+    let to = free_address().unwrap().to_string();
     let home = directory.path().join("moved");
     std::fs::rename(data.join("coordinator-3"), &home).unwrap();
     let peers = value_of(&flags[0], "--peers").replace(&format!("3={from}"), &format!("3={to}"));

@@ -1,7 +1,6 @@
 //! Sorted indexes in full memory, and large documents in indexed tables.
 
 use std::path::Path;
-use std::process::Stdio;
 use std::time::Duration;
 
 use ramkeep_client::blocking::{BlockingClient, BlockingTable};
@@ -17,12 +16,12 @@ const BATCH: usize = 200;
 fn up(data: &Path) -> Cluster {
     let data = data.to_str().unwrap();
     let flags = ["--data", data, "--coordinators", "1", "--suspect-after", "30s", "--lease", "2s"];
-    Cluster::start_with(32 << 20, &flags, Stdio::inherit())
+    Cluster::start_with(32 << 20, &flags)
 }
 
 fn restart(mut cluster: Cluster, data: &Path) -> Cluster {
     cluster.json(&["shutdown", "--deadline", "60s"]);
-    cluster.up.child.wait().unwrap();
+    cluster.up.process.child.wait().unwrap();
     up(data)
 }
 

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, Done};
+use crate::harness::{Cluster, CommandOutput};
 
 fn alone() -> Cluster {
     Cluster::start(&["--coordinators", "1", "--servers", "1", "--replicas", "0"])
 }
 
-fn run(cluster: &Cluster, line: &str, input: impl AsRef<[u8]>) -> Done {
+fn run(cluster: &Cluster, line: &str, input: impl AsRef<[u8]>) -> CommandOutput {
     cluster.run_with(&line.split(' ').collect::<Vec<_>>(), input.as_ref())
 }
 
@@ -21,7 +21,7 @@ fn printed(cluster: &Cluster, line: &str) -> String {
     done.stdout()
 }
 
-fn assert_refused(done: &Done, words: &str) {
+fn assert_refused(done: &CommandOutput, words: &str) {
     assert_ne!(done.code(), 0, "{done:?}");
     assert!(done.stderr().contains(words), "{words}: {done:?}");
 }

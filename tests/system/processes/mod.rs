@@ -38,3 +38,4 @@ mod tools;
 mod transactions;
 mod versions;
 mod watching;
+mod whole;

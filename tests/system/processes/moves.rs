@@ -1,6 +1,5 @@
 //! Tablets move between real processes while clients go on.
 
-use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -37,7 +36,7 @@ async fn count(table: Table, counter: u32, stops: Arc<AtomicBool>) -> i64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_grows_and_shrinks_and_no_call_fails_or_runs_twice() {
     let flags = ["--servers=3", "--coordinators=3"];
-    let cluster = Cluster::start_with(128 << 20, &flags, Stdio::inherit());
+    let cluster = Cluster::start_with(128 << 20, &flags);
     let client = Client::connect(&cluster.addresses).await.unwrap();
     let table = client.create_table("t").await.unwrap();
     for key in 0..KEYS {

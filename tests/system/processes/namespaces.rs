@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ramkeep_cluster::blocking::Supervised;
 
-use crate::harness::{Cluster, Done, await_that, run};
+use crate::harness::{Cluster, CommandOutput, await_that, run};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ramkeep");
 const SMALL: [&str; 6] = ["--coordinators", "1", "--servers", "1", "--replicas", "0"];
@@ -24,7 +24,7 @@ fn isolated(test: fn()) {
     again.args(["--map-root-user", "--mount", "--net"]);
     again.arg(std::env::current_exe().unwrap()).env(INSIDE, "1");
     again.args(["--ignored", "--exact", std::thread::current().name().unwrap()]);
-    let done = Done(again.output().unwrap());
+    let done = CommandOutput(again.output().unwrap());
     assert!(done.stdout().contains("1 passed"), "{}{}", done.stdout(), done.stderr());
 }
 
@@ -71,7 +71,8 @@ fn clients_and_servers_in_pid_namespaces_reach_each_other() {
             "server --json --listen 127.0.0.1:0 --memory 32MiB --data $TMPDIR/s {cluster}"
         ));
         assert!(server.0.line().unwrap().contains(r#""id":3"#));
-        let run = |line: &str| Done(contained(&format!("{line} {cluster}")).output().unwrap());
+        let run =
+            |line: &str| CommandOutput(contained(&format!("{line} {cluster}")).output().unwrap());
         run("table create t --json").json();
         for transport in ["shm", "unix", "tcp"] {
             run(&format!("put t k {transport} --json --transport {transport}")).json();
@@ -196,7 +197,7 @@ fn a_command_ends_by_its_deadline_and_names_the_lookup() {
                 let mut command = Command::new("timeout");
                 command.args(["9", PROGRAM]).args(line.split(' '));
                 command.args(["--deadline", "1s", "--coordinators", &format!("{host}.test:1")]);
-                let done = Done(command.stdin(Stdio::null()).output().unwrap());
+                let done = CommandOutput(command.stdin(Stdio::null()).output().unwrap());
                 done.assert_failed(4, &format!("the lookup of the name {host}.test {words}"));
             }
         }

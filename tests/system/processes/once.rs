@@ -1,7 +1,6 @@
 //! Each increment that is acknowledged was applied exactly once, whoever died meanwhile.
 
 use std::path::Path;
-use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -89,7 +88,7 @@ fn add_master(cluster: &Cluster, data: &Path) -> Apart {
 #[tokio::test]
 async fn thousands_of_open_calls_go_on_after_a_failover_and_count_once() {
     let flags = ["--servers", "3", "--coordinators", "1"];
-    let cluster = Cluster::start_with(32 << 20, &flags, Stdio::inherit());
+    let cluster = Cluster::start_with(32 << 20, &flags);
     let folder = tempfile::tempdir().unwrap();
     let victim = add_master(&cluster, &folder.path().join("data"));
     let client = Client::connect(&cluster.addresses).await.unwrap();

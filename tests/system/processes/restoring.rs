@@ -4,19 +4,19 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, Done, await_that, run};
+use crate::harness::{Cluster, CommandOutput, await_that, run};
 
 fn cluster() -> Cluster {
     Cluster::start(&["--coordinators", "1", "--servers", "2", "--replicas", "1"])
 }
 
-fn load(cluster: &Cluster, table: &str, flags: &[&str], input: &str) -> Done {
+fn load(cluster: &Cluster, table: &str, flags: &[&str], input: &str) -> CommandOutput {
     let load = ["load", "-", "--table", table, "--keep-versions", "--json"];
     cluster.run_with(&[&load, flags].concat(), input.as_bytes())
 }
 
 /// The rows that a load has restored, and those that were there already.
-fn counts(done: &Done) -> [u64; 2] {
+fn counts(done: &CommandOutput) -> [u64; 2] {
     ["restored", "already_there"].map(|name| done.json()[name].as_u64().unwrap())
 }
 

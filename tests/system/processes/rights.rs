@@ -15,7 +15,7 @@ use ramkeep_wire::{
 };
 use rustix::process::Signal;
 
-use crate::harness::{Cluster, Done, Member, run};
+use crate::harness::{Cluster, CommandOutput, Member, run};
 
 /// An authority, and a certificate for each of these.
 fn certify(directory: &Path, who: &[(&str, &str)]) {
@@ -36,7 +36,7 @@ struct Guarded<'a> {
 
 impl<'a> Guarded<'a> {
     fn start(directory: &'a Path) -> Self {
-        Self::start_logging(directory, &[], Stdio::inherit())
+        Self::start_logging(directory, &[], Stdio::piped())
     }
 
     fn start_logging(directory: &'a Path, more: &[&str], log: Stdio) -> Self {
@@ -52,7 +52,7 @@ impl<'a> Guarded<'a> {
         Self { cluster, directory }
     }
 
-    fn run(&self, who: &str, line: &str) -> Done {
+    fn run(&self, who: &str, line: &str) -> CommandOutput {
         let certificate = self.directory.join(who);
         let proof = ["--encrypt", "--certificate", certificate.to_str().unwrap()];
         let line: Vec<&str> = line.split(' ').chain(proof).collect();
@@ -313,7 +313,7 @@ fn only_an_operator_stops_a_cluster() {
     guarded.may("alice", "table create orders");
     guarded.may("alice", "put orders k v");
     guarded.may("olga", "shutdown");
-    assert!(guarded.cluster.up.child.wait().unwrap().success());
+    assert!(guarded.cluster.up.process.child.wait().unwrap().success());
     let log = std::fs::read_to_string(log).unwrap();
     let stops = log.matches(r#"who="operator olga" what="stop""#);
     assert_eq!(stops.count(), 3, "{log}");

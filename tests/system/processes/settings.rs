@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, Done, ramkeep};
+use crate::harness::{Cluster, CommandOutput, ramkeep};
 
 /// Runs a line such as `RAMKEEP_PORT=1 up --json` with this configuration file. `~` is a space.
-fn run(file: impl AsRef<[u8]>, line: &str) -> Done {
+fn run(file: impl AsRef<[u8]>, line: &str) -> CommandOutput {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("f"), file).unwrap();
     let mut command = ramkeep();
@@ -16,11 +16,11 @@ fn run(file: impl AsRef<[u8]>, line: &str) -> Done {
             _ => command.arg(word),
         };
     }
-    Done(command.output().unwrap())
+    CommandOutput(command.output().unwrap())
 }
 
 /// The value and the source of a setting, from `config show --json`.
-fn setting(shown: &Done, name: &str) -> Value {
+fn setting(shown: &CommandOutput, name: &str) -> Value {
     let shown = shown.json();
     let mut rows = shown["settings"].as_array().unwrap().iter();
     let row = rows.rfind(|row| row["name"] == name).unwrap();

@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{Done, Member, await_that, ramkeep, run, send};
+use crate::harness::{CommandOutput, Member, await_that, ramkeep, run, send};
 
 const UP: &str = "up --json --coordinators 1 --poll never";
 const ALONE: &str = "--servers 1 --replicas 0 --memory 64MiB";
@@ -31,14 +31,14 @@ impl Workshop {
         shell
     }
 
-    fn run(&self, line: &str) -> Done {
-        Done(self.shell(line).output().unwrap())
+    fn run(&self, line: &str) -> CommandOutput {
+        CommandOutput(self.shell(line).output().unwrap())
     }
 
     /// Starts a process with a new log.
     fn start(&self, line: &str) -> Supervised {
         let log = File::create(self.0.path().join("log")).unwrap();
-        Supervised::start(self.shell(&format!("exec {line}")).stderr(log)).unwrap()
+        Supervised::start_logging(&mut self.shell(&format!("exec {line}")), log.into()).unwrap()
     }
 
     fn await_log(&self, words: &str) {

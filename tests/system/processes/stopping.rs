@@ -12,7 +12,9 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{Apart, Cluster, Done, arguments_of, await_that, is_gone, ramkeep, run, send};
+use crate::harness::{
+    Apart, Cluster, CommandOutput, arguments_of, await_that, is_gone, ramkeep, run, send,
+};
 
 const SMALL: [&str; 4] = ["--servers", "3", "--poll", "never"];
 
@@ -78,7 +80,7 @@ fn exit_code(process: &mut Supervised) -> Option<i32> {
     ended.unwrap().code()
 }
 
-fn outcomes(done: &Done) -> Vec<String> {
+fn outcomes(done: &CommandOutput) -> Vec<String> {
     let report: Value = done.stdout().parse().unwrap();
     let all = report["processes"].as_array().unwrap().iter();
     all.map(|one| one["outcome"].as_str().unwrap().to_owned()).collect()
@@ -116,7 +118,7 @@ fn a_cluster_that_was_shut_down_began_no_recovery_and_starts_with_all_its_data()
     assert_eq!(done.json()["stopped"], true);
     assert_eq!(done.stderr(), "");
     assert_eq!(outcomes(&done), [["sealed"; 3].as_slice(), &["stopped"; 4]].concat());
-    assert_eq!(exit_code(&mut cluster.up), Some(0));
+    assert_eq!(exit_code(&mut cluster.up.process), Some(0));
     assert_eq!(exit_code(&mut master.process), Some(0));
     assert!(cluster.members.iter().all(|one| is_gone(one.pid)));
     assert_eq!(place.count(&["own user", "sealed in"]), 3);
@@ -142,7 +144,7 @@ fn shutdown_warns_of_tmpfs_and_names_a_server_that_does_not_answer() {
     assert!(said.contains(r#""warning":"in_memory""#), "{said}");
     assert!(said.contains("server 2 did not stop well"), "{said}");
     // `up` stops what is left.
-    assert_eq!(exit_code(&mut cluster.up), Some(0));
+    assert_eq!(exit_code(&mut cluster.up.process), Some(0));
     assert!(is_gone(paused));
     assert_eq!(place.count(&["does not outlive a reboot"]), 1);
 }
@@ -156,7 +158,7 @@ fn shutdown_destroys_the_only_copy_of_objects_only_on_request() {
     cluster.json(&["put", "t", "k", "v"]);
     let done = cluster.run(&["shutdown", "--discard-data"]);
     assert!(done.stdout().ends_with("the cluster has stopped\n"), "{done:?}");
-    assert_eq!(exit_code(&mut cluster.up), Some(0));
+    assert_eq!(exit_code(&mut cluster.up.process), Some(0));
 }
 
 #[test]
@@ -168,7 +170,7 @@ fn two_shutdowns_at_once_stop_the_cluster() {
     });
     // The slower one may find the servers gone, and stop the coordinators before the other does.
     assert!(both.iter().all(|one| [0, 4, 5].contains(&one.code())), "{both:?}");
-    assert_eq!(exit_code(&mut cluster.up), Some(0));
+    assert_eq!(exit_code(&mut cluster.up.process), Some(0));
     assert!(cluster.members.iter().all(|one| is_gone(one.pid)));
 }
 
@@ -192,7 +194,7 @@ fn a_server_that_gets_sigpwr_seals_and_counts_as_crashed_only_when_the_hold_ends
     send(cluster.of_role("coordinator")[0].pid, Signal::POWER);
     assert_eq!(cluster.next_event()["status"], "exit code 0");
     cluster.end(Signal::POWER);
-    assert_eq!(exit_code(&mut cluster.up), Some(0));
+    assert_eq!(exit_code(&mut cluster.up.process), Some(0));
     assert_eq!(place.count(&["SIGTERM", "sealed in"]), 3);
 }
 
@@ -209,8 +211,8 @@ fn a_server_seals_at_any_moment_of_its_start() {
     ] {
         let mut command = ramkeep();
         command.args(place.server("unix:nobody", more));
-        command.args(["--trace", "info"]).stderr(place.logging());
-        let mut server = Supervised::start(&mut command).unwrap();
+        command.args(["--trace", "info"]);
+        let mut server = Supervised::start_logging(&mut command, place.logging()).unwrap();
         await_that(waits, || place.count(&[waits]) > 0);
         server.end(signal).unwrap();
         assert_eq!(exit_code(&mut server), Some(0));
@@ -283,7 +285,7 @@ fn the_flags_for_disks_come_from_variables_and_the_file_and_are_checked_there() 
         show.env("RAMKEEP_CONFIG", file.path());
         show.env("RAMKEEP_BATTERY", "9s");
         show.env("RAMKEEP_LISTEN", "unix:s").env("RAMKEEP_DATA", "d");
-        Done(show.args(["--json", "config", "show", command]).output().unwrap())
+        CommandOutput(show.args(["--json", "config", "show", command]).output().unwrap())
     };
     for command in ["server", "up"] {
         let shown = show("sync-every = 0\nreplica-memory = '1GiB'", command).json();

@@ -27,7 +27,7 @@ fn a_stopped_parent_takes_its_children_and_its_files_along() {
     let data = directory_of(cluster.of_role("server")[0].pid);
     assert!(Path::new(&data).is_dir());
     cluster.end(Signal::INT);
-    assert!(cluster.up.child.wait().unwrap().success());
+    assert!(cluster.up.process.child.wait().unwrap().success());
     assert!(cluster.members.iter().all(|member| is_gone(member.pid)));
     assert!(!Path::new(&data).exists());
 }

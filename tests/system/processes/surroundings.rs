@@ -8,7 +8,7 @@ use std::process::Stdio;
 use ramkeep_cluster::blocking::{PATIENCE, Supervised};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, prlimit};
 
-use crate::harness::{Cluster, await_that, ramkeep};
+use crate::harness::{Cluster, await_that, ramkeep, spawn};
 
 const SMALL: [&str; 4] = ["--servers", "2", "--replicas", "1"];
 
@@ -36,7 +36,7 @@ fn a_cluster_serves_and_stops_whatever_becomes_of_its_log() {
         }
         assert_eq!(cluster.run(&["get", "t", "k"]).stdout(), "v");
         cluster.end(Signal::TERM);
-        assert!(cluster.up.child.wait().unwrap().success());
+        assert!(cluster.up.process.child.wait().unwrap().success());
     }
 }
 
@@ -49,7 +49,7 @@ fn a_process_whose_standard_output_is_not_read_still_stops() {
     command.args(["coordinator", "--new-cluster", "--listen", &socket, "--data"]);
     command.arg(directory.path().join("data"));
     command.args(["--parent", &std::process::id().to_string()]);
-    let mut child = command.stdout(full).spawn().unwrap();
+    let mut child = spawn(command.stdout(full));
     await_that("it serves", || {
         crate::harness::run(&["status", "--coordinators", &socket]).code() == 0
     });

@@ -12,7 +12,7 @@ use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use serde_json::Value;
 use tracing_subscriber::fmt::format::FmtSpan;
 
-use crate::harness::{Cluster, await_that, put_to_sleep, ramkeep, run, send};
+use crate::harness::{Cluster, await_that, put_to_sleep, ramkeep, run, send, spawn};
 
 const SMALL: [&str; 6] = [
     "--coordinators=1",
@@ -126,7 +126,7 @@ fn top_draws_on_a_terminal_and_gives_it_back() {
     let mut script = Command::new("timeout");
     script.args(["60", "script", "--quiet", "--command", &line, "/dev/null"]);
     script.env("RAMKEEP_COORDINATORS", &cluster.coordinators);
-    let mut child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut child = spawn(script.stdin(Stdio::piped()).stdout(Stdio::piped()));
     let mut screen = child.stdout.take().unwrap();
     let mut seen = Vec::new();
     while !seen.ends_with(b"second") {
@@ -174,7 +174,7 @@ fn the_doctor_warns_of_what_may_be_meant_and_fails_on_a_problem() {
 fn the_doctor_finds_servers_that_would_not_fit() {
     let flags = ["--coordinators=1", "--servers=2", "--replicas=0", "--poll=never"];
     let installed = ramkeep_cli_support::machine::installed().unwrap();
-    let cluster = Cluster::start_with(installed.0 / 5 * 3, &flags, Stdio::null());
+    let cluster = Cluster::start_with(installed.0 / 5 * 3, &flags);
     let failed = cluster.run(&["doctor"]);
     assert!(failed.stdout().contains("with 1 more beside it needs"), "{failed:?}");
     assert_eq!(failed.code(), 1);
@@ -194,8 +194,9 @@ fn a_server_tells_systemd_that_it_listens_before_its_cluster_is_there() {
     command
         .args(["--trace=debug,=loud", &format!("--coordinators={}", silent.local_addr().unwrap())]);
     command.arg("--data").arg(directory.path().join("frames"));
-    command.env("NOTIFY_SOCKET", &socket).stderr(std::fs::File::create(&log).unwrap());
-    let mut server = Supervised::start(&mut command).unwrap();
+    command.env("NOTIFY_SOCKET", &socket);
+    let to_log = std::fs::File::create(&log).unwrap().into();
+    let mut server = Supervised::start_logging(&mut command, to_log).unwrap();
     let mut message = [0; 256];
     let length = systemd.recv(&mut message).unwrap();
     assert_eq!(&message[..length], b"READY=1\nSTATUS=waiting for the coordinators\n");

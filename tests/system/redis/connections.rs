@@ -2,6 +2,7 @@
 
 use std::io::{Read, Write};
 
+use ramkeep_cluster::blocking::free_address;
 use rustix::process::Signal;
 
 use super::support::{cluster, connect, dial, encode, front};
@@ -100,14 +101,10 @@ fn page(address: &str, path: &str) -> String {
     page
 }
 
-fn free_address() -> String {
-    std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string()
-}
-
 #[test]
 fn a_front_has_probes_and_the_metrics_of_the_manual_and_answers_before_it_stops() {
     let (cluster, _) = cluster();
-    let http = free_address();
+    let http = free_address().unwrap().to_string();
     let mut other: Apart = front(&cluster, &["--http", &http, "--script-time", "2s"]);
     await_that("it is ready", || page(&http, "/readyz").ends_with("ready\n"));
     let mut redis = connect(&other.member.address);
@@ -141,7 +138,7 @@ fn a_front_has_probes_and_the_metrics_of_the_manual_and_answers_before_it_stops(
 fn a_front_that_cannot_start_says_why() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap();
-    let nowhere = free_address();
+    let nowhere = free_address().unwrap().to_string();
     let resp = ["resp", "--listen", &address.to_string(), "--coordinators", &nowhere];
     run(&[&resp[..], &["--passwords", "file"]].concat()).assert_failed(2, "--passwords needs TLS");
     let done = run(&[

@@ -1,12 +1,13 @@
 //! `ramkeep resp copy`.
 
 use std::io::BufReader;
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ramkeep_cluster::blocking::Supervised;
+use ramkeep_cluster::RedisPlan;
+use ramkeep_cluster::blocking::free_address;
 use serde_json::Value;
 
 use super::support::{Connection, cluster, connect, encode, objects, redis};
@@ -78,11 +79,6 @@ fn counts(cluster: &Cluster, arguments: &[&str]) -> ([u64; 3], String) {
     let counts = ["copied", "kept", "failed"].map(|name| report[name].as_u64().unwrap());
     assert_eq!(done.code(), if counts[2] == 0 { 0 } else { 5 }, "{done:?}");
     (counts, done.stderr())
-}
-
-fn free_port() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.local_addr().unwrap().port().to_string()
 }
 
 /// Serves the replies of `answer` on loopback, and returns its URL.
@@ -189,15 +185,10 @@ fn a_sentinel_is_refused_with_the_address_of_its_master() {
     let (cluster, _) = cluster();
     let (_master, master) = redis(&[]);
     let folder = tempfile::tempdir().unwrap();
-    let port = free_port();
-    let watched = master.replace(':', " ");
-    let settings = format!("bind 127.0.0.1\nport {port}\nsentinel monitor shop {watched} 1\n");
-    std::fs::write(folder.path().join("sentinel.conf"), settings).unwrap();
-    let mut command = Command::new("redis-server");
-    command.args(["sentinel.conf", "--sentinel"]);
-    let _sentinel = Supervised::start(command.current_dir(&folder)).unwrap();
-    let address = format!("127.0.0.1:{port}");
-    await_that("it listens", || TcpStream::connect(&address).is_ok());
+    let address = free_address().unwrap();
+    let settings = format!("sentinel monitor shop {} 1", master.replace(':', " "));
+    let plan = RedisPlan::sentinel(address, folder.path(), &settings).unwrap();
+    let _sentinel = plan.start(Command::new("redis-server")).unwrap();
     let done = cluster.run(&["resp", "copy", &format!("redis://{address}")]);
     done.assert_failed(5, "is a Sentinel");
     done.assert_failed(5, &format!("shop is at {master}"));
@@ -209,8 +200,8 @@ fn a_redis_cluster_is_copied_from_all_its_masters() {
     let (cluster, address) = cluster();
     let folder = tempfile::tempdir().unwrap();
     let [(first, one, _), (second, other, bus)] = ["0 8191", "8192 16383"].map(|slots| {
-        let bus = free_port();
-        let file = folder.path().join(&bus).display().to_string();
+        let bus = free_address().unwrap().port();
+        let file = folder.path().join(bus.to_string()).display().to_string();
         let flags =
             format!("--cluster-enabled yes --cluster-port {bus} --cluster-config-file {file}");
         let (process, address) = redis(&Vec::from_iter(flags.split(' ')));
@@ -254,7 +245,7 @@ fn a_self_signed_source_is_trusted_and_shown_a_certificate() {
     let folder = tempfile::tempdir().unwrap();
     let [theirs, their_key] = self_signed(folder.path(), "server");
     let [ours, our_key] = self_signed(folder.path(), "client");
-    let port = free_port();
+    let port = free_address().unwrap().port();
     let flags = format!(
         "--tls-port {port} --tls-cert-file {theirs} --tls-key-file {their_key} \
          --tls-ca-cert-file {ours}"

@@ -8,7 +8,7 @@ use ramkeep_resp::data::{CollectionRoot, part_key};
 use serde_json::{Value, json};
 
 use super::support::{Connection, cluster, connect, objects};
-use crate::harness::{Cluster, Done, await_that};
+use crate::harness::{Cluster, CommandOutput, await_that};
 
 /// Adds elements of about 100 bytes. In `element`, `#` is a member and `%` its number.
 fn fill(redis: &mut Connection, command: &str, element: &str, count: usize) {
@@ -44,7 +44,7 @@ fn printed(cluster: &Cluster, arguments: &[&str]) -> String {
     done.stdout()
 }
 
-fn load(cluster: &Cluster, flags: &[&str], lines: &str) -> Done {
+fn load(cluster: &Cluster, flags: &[&str], lines: &str) -> CommandOutput {
     let arguments = [&["load", "-", "--json", "--table"], flags].concat();
     cluster.run_with(&arguments, lines.as_bytes())
 }
@@ -194,7 +194,7 @@ fn a_check_names_what_is_gone_and_a_repair_keeps_the_rest() {
     let export = cluster.run(&["export", "db2"]);
     export.assert_failed(5, "the collection of key list is damaged");
 
-    let lines = |done: &Done| -> Vec<Value> {
+    let lines = |done: &CommandOutput| -> Vec<Value> {
         done.stdout().lines().map(|line| line.parse().unwrap()).collect()
     };
     let report = |state: &str, repaired: u8| {

@@ -9,7 +9,7 @@ const COUNT: usize = 600;
 fn start() -> (Cluster, Connection) {
     let flags =
         ["--resp", "--coordinators", "1", "--servers", "2", "--replicas", "1", "--poll", "never"];
-    let cluster = Cluster::start_with(32 << 20, &flags, std::process::Stdio::inherit());
+    let cluster = Cluster::start_with(32 << 20, &flags);
     let mut redis = connect(&cluster.of_role("resp")[0].address);
     // Some members are long, so that a removal may put a longer key into a parent.
     let member = |at: usize| format!("{at}{}", ".".repeat(at % 2 * 300));

@@ -2,7 +2,6 @@
 
 use std::io::Write;
 use std::net::Shutdown;
-use std::process::Stdio;
 
 use super::support::{Connection, ENDLESS, cluster, connect, encode, front};
 use crate::harness::{Apart, Cluster, await_that};
@@ -92,7 +91,7 @@ fn all_connections_together_stay_within_the_memory_and_small_commands_go_on() {
 #[test]
 fn an_unordered_pipeline_waits_while_its_large_replies_are_unread() {
     let flags = ["--coordinators", "1", "--servers", "1", "--replicas", "0"];
-    let cluster = Cluster::start_with(256 << 20, &flags, Stdio::inherit());
+    let cluster = Cluster::start_with(256 << 20, &flags);
     let unordered = front(&cluster, &["--unordered-pipelines", "--deadline", "30s"]);
     let mut redis = connect(&unordered.member.address);
     let value = "v".repeat(MIB);

@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use super::support::{Connection, ENDLESS, connect, dial, encode, front};
-use crate::harness::{Apart, Cluster, await_that, run};
+use crate::harness::{Apart, Cluster, await_that, run, spawn};
 
 /// The identifier of that algorithm in DER.
 const ED25519: &[u8] = &[6, 3, 0x2b, 0x65, 0x70];
@@ -282,7 +282,7 @@ fn a_client_that_knows_only_p256_gets_in_with_its_certificate() {
     command.args(["-key", "key.pem", "-connect", &guarded.front.member.address]);
     command.current_dir(guarded.directory.path().join("ada"));
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut client = command.spawn().unwrap();
+    let mut client = spawn(&mut command);
     let mut input = client.stdin.take().unwrap();
     input.write_all(b"PING\r\nQUIT\r\n").unwrap();
     let replies = client.wait_with_output().unwrap().stdout;

@@ -1,9 +1,9 @@
 //! The servers that the tests talk to.
 
-use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 
-use ramkeep_cluster::blocking::{Supervised, eventually};
+use ramkeep_cluster::RedisPlan;
+use ramkeep_cluster::blocking::{Supervised, free_address};
 
 pub(crate) use super::client::{Connection, Value, connect, dial, encode};
 use crate::harness::{Apart, Cluster};
@@ -34,10 +34,7 @@ pub(crate) fn objects(cluster: &Cluster, table: &str) -> usize {
 
 /// A `redis-server` without files, and its address.
 pub(crate) fn redis(flags: &[&str]) -> (Supervised, String) {
-    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let mut command = Command::new("redis-server");
-    command.args(["--bind", "127.0.0.1", "--port", &address.port().to_string(), "--save", ""]);
-    let process = Supervised::start(command.args(flags)).expect("redis-server must be on PATH");
-    eventually("redis listens", || TcpStream::connect(address).ok()).unwrap();
-    (process, address.to_string())
+    let address = free_address().unwrap();
+    let process = RedisPlan::server(address).arguments(flags).start(Command::new("redis-server"));
+    (process.unwrap(), address.to_string())
 }

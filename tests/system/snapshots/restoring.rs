@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use ramkeep_client::Error;
@@ -28,7 +27,7 @@ fn another_topology_gets_objects_versions_deadlines_counters_rights_and_quotas()
 
     // So much memory makes the segments larger.
     let flags = ["--coordinators", "1", "--servers", "2", "--replicas", "0"];
-    let target = Cluster::start_with(1_100 << 20, &flags, Stdio::inherit());
+    let target = Cluster::start_with(1_100 << 20, &flags);
     let done = place.run_on(&target, "restore");
     assert_eq!((done.code(), &*done.stderr()), (0, ""));
     assert_eq!(dump(&target), expected);
@@ -203,7 +202,7 @@ fn a_restored_table_gets_its_name_only_when_it_is_on_the_disks() {
     let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let data = data.path().to_str().unwrap();
     let flags = ["--coordinators", "1", "--servers", "3", "--sync-every", "4s", "--data", data];
-    let cluster = Cluster::start_with(64 << 20, &flags, Stdio::inherit());
+    let cluster = Cluster::start_with(64 << 20, &flags);
     let place = Place::new();
     client(&cluster).create_table("t").unwrap().write("key", "value").unwrap();
     place.run_on(&cluster, "create").json();

@@ -16,7 +16,7 @@ mod seaweed {
 
     use tempfile::TempDir;
 
-    use crate::harness::{Cluster, Done, await_that, ramkeep};
+    use crate::harness::{Cluster, CommandOutput, await_that, ramkeep};
     use crate::snapshots::support::{cluster, dump, fill, fill_sample};
 
     const IDENTITIES: &str = r#"{"identities": [{"name": "test", "actions": ["Admin"],
@@ -68,7 +68,7 @@ mod seaweed {
             assert!(answer.contains(" 201 "), "{answer}");
         }
 
-        fn run(&self, cluster: &Cluster, secret: &str, line: &str) -> Done {
+        fn run(&self, cluster: &Cluster, secret: &str, line: &str) -> CommandOutput {
             let mut words = Vec::from_iter(line.split(' '));
             words.insert(1, PLACE);
             let mut command = ramkeep();
@@ -78,7 +78,7 @@ mod seaweed {
                 ("AWS_ACCESS_KEY_ID", "key"),
                 ("AWS_SECRET_ACCESS_KEY", secret),
             ]);
-            Done(command.output().unwrap())
+            CommandOutput(command.output().unwrap())
         }
     }
 

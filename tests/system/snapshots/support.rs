@@ -11,7 +11,7 @@ use ramkeep_client::{NewValue, RestoredObject, Version};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{Cluster, Done, ramkeep, run};
+use crate::harness::{Cluster, CommandOutput, ramkeep, run};
 
 /// The highest version in [`fill_sample`]. Its object is removed.
 pub(crate) const REMOVED_VERSION: u64 = 7_000_000;
@@ -138,11 +138,11 @@ impl Place {
     }
 
     /// Runs a command that needs no cluster.
-    pub(crate) fn run(&self, line: &str) -> Done {
+    pub(crate) fn run(&self, line: &str) -> CommandOutput {
         run(&self.arguments(line))
     }
 
-    pub(crate) fn run_on(&self, cluster: &Cluster, line: &str) -> Done {
+    pub(crate) fn run_on(&self, cluster: &Cluster, line: &str) -> CommandOutput {
         cluster.run(&self.arguments(line))
     }
 
@@ -198,8 +198,8 @@ impl Running {
         self.0.as_ref().unwrap().id().try_into().unwrap()
     }
 
-    pub(crate) fn wait(mut self) -> Done {
-        Done(self.0.take().unwrap().wait_with_output().unwrap())
+    pub(crate) fn wait(mut self) -> CommandOutput {
+        CommandOutput(self.0.take().unwrap().wait_with_output().unwrap())
     }
 }
 

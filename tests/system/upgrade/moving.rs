@@ -6,13 +6,14 @@ use std::os::unix::ffi::OsStrExt;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use ramkeep_cluster::ProcessRole;
+use ramkeep_cluster::blocking::kill;
+use ramkeep_cluster::{ProcessRole, Up};
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE};
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use super::binaries::{Ramkeep, UpCluster};
+use super::binaries::{json, of_commit, up};
 use super::page;
+use crate::harness;
 
 /// Names that a careless script would split, expand, or take for a flag or a path.
 const ODD_NAMES: [&str; 2] = ["--all the/* $rows\\ ", "é\"'"];
@@ -21,44 +22,44 @@ const ROWS: usize = 1_200;
 /// The value and version of each key.
 type Objects = BTreeMap<Vec<u8>, (Vec<u8>, u64)>;
 
-fn objects(cluster: &UpCluster, table: &str) -> Objects {
+fn objects(cluster: &Up, table: &str) -> Objects {
     let bytes = |json: &Value, name: &str| match (&json[name], &json[format!("{name}_base64")]) {
         (Value::String(text), _) => text.clone().into_bytes(),
         (Value::Number(counter), _) => counter.as_i64().unwrap().to_le_bytes().to_vec(),
         (_, base64) => STANDARD.decode(base64.as_str().unwrap()).unwrap(),
     };
-    let lines = cluster.run(&["scan", "--", table], b"");
+    let lines = cluster.binary.lines(&["scan", "--", table], b"").unwrap();
     let object = |json: &Value| (bytes(json, "value"), json["version"].as_u64().unwrap());
     let objects = lines.iter().map(|json| (bytes(json, "key"), object(json)));
     objects.collect()
 }
 
-fn tables(cluster: &UpCluster) -> BTreeMap<String, Objects> {
-    let list = cluster.json(&["table", "list"]);
+fn tables(cluster: &Up) -> BTreeMap<String, Objects> {
+    let list = json(cluster, &["table", "list"]);
     let names = list["tables"].as_array().unwrap().iter();
     let names = names.map(|table| table["name"].as_str().unwrap());
     let tables = names.map(|name| (name.to_owned(), objects(cluster, name)));
     tables.collect()
 }
 
-fn put(cluster: &UpCluster, table: &str, key: &[u8], value: &[u8]) {
+fn put(cluster: &Up, table: &str, key: &[u8], value: &[u8]) {
     let [put, dashes, table, input] = ["put", "--", table, "-"].map(OsStr::new);
-    cluster.run(&[put, dashes, table, OsStr::from_bytes(key), input], value);
+    cluster.binary.lines(&[put, dashes, table, OsStr::from_bytes(key), input], value).unwrap();
 }
 
 /// Gives the old cluster a past.
-fn fill(old: &UpCluster) {
+fn fill(old: &Up) {
     for table in ["bytes", "visits", "empty", "dropped"].iter().chain(&ODD_NAMES) {
-        old.json(&["table", "create", "--", table]);
+        json(old, &["table", "create", "--", table]);
     }
     let load = |rows: usize, text: &str| {
         let lines: String = (0..rows).map(|n| format!("{text} {n}\n")).collect();
-        old.run(&["load", "-", "--table", "rows"], lines.as_bytes());
+        old.binary.lines(&["load", "-", "--table", "rows"], lines.as_bytes()).unwrap();
     };
     load(ROWS, "first");
     load(ROWS / 2, "second");
     for key in ["1", "2", "1000"] {
-        old.json(&["rm", "rows", key]);
+        json(old, &["rm", "rows", key]);
     }
     let every_byte: Vec<u8> = (0..=255).collect();
     put(old, "bytes", &every_byte[1..], &every_byte);
@@ -70,32 +71,33 @@ fn fill(old: &UpCluster) {
     for table in ODD_NAMES {
         put(old, table, b"name", table.as_bytes());
     }
-    old.json(&["incr", "visits", "up", "40"]);
-    old.json(&["incr", "visits", "down", "-3"]);
-    old.json(&["table", "drop", "dropped"]);
+    json(old, &["incr", "visits", "up", "40"]);
+    json(old, &["incr", "visits", "down", "-3"]);
+    json(old, &["table", "drop", "dropped"]);
 
-    let mut servers = old.members.iter();
-    let victim = servers.find(|one| one.role == ProcessRole::Server).unwrap();
-    kill_process(Pid::from_raw(victim.pid.cast_signed()).unwrap(), Signal::KILL).unwrap();
+    let victim = old.of_role(ProcessRole::Server).next().unwrap();
+    kill(victim.pid.cast_signed()).unwrap();
     // These writes wait for the recovery.
     load(ROWS / 4, "third");
-    old.json(&["rm", "rows", "3"]);
-    old.json(&["incr", "visits", "up"]);
+    json(old, &["rm", "rows", "3"]);
+    json(old, &["incr", "visits", "up"]);
 }
 
 #[test]
 #[ignore = "builds 4e6cfb2 from the git history, and needs jq"]
 fn a_cluster_of_4e6cfb2_arrives_with_every_key_value_and_version() {
-    let binary = Ramkeep::of_commit("4e6cfb2");
-    let old = binary.up(&[]);
+    let binary = of_commit("4e6cfb2");
+    let old = up(&binary, &[]);
     fill(&old);
     let before = tables(&old);
     let sizes: Vec<usize> = before.values().map(Objects::len).collect();
     assert_eq!(sizes, [1, 5, 0, ROWS - 2, 3, 1]);
 
-    let new = Ramkeep::new().up(&[]);
-    let variables =
-        [("OLD_COORDINATORS", &*old.coordinators), ("RAMKEEP_COORDINATORS", &*new.coordinators)];
+    let new = up(&harness::binary(), &[]);
+    let variables = [
+        ("OLD_COORDINATORS", &*old.coordinators[0]),
+        ("RAMKEEP_COORDINATORS", &*new.coordinators[0]),
+    ];
     let piped = "old scan rows | ramkeep load - -t piped --keep-versions # prints: 1198 restored";
     let script = page::commands("Move from 4e6cfb2") + piped;
     page::run(&script, &binary, &variables);
@@ -104,14 +106,14 @@ fn a_cluster_of_4e6cfb2_arrives_with_every_key_value_and_version() {
     assert!(after.remove("piped").as_ref() == before.get("rows"));
     assert!(after == before);
 
-    assert_eq!(new.json(&["incr", "visits", "up"])["value"], 42);
-    assert_eq!(new.json(&["incr", "visits", "down"])["value"], -2);
-    assert_eq!(new.json(&["get", "bytes", "eight"])["value"], "12345678");
+    assert_eq!(json(&new, &["incr", "visits", "up"])["value"], 42);
+    assert_eq!(json(&new, &["incr", "visits", "down"])["value"], -2);
+    assert_eq!(json(&new, &["get", "bytes", "eight"])["value"], "12345678");
     let (key, (_, highest)) = before["rows"].iter().max_by_key(|one| one.1.1).unwrap();
     let key = str::from_utf8(key).unwrap();
     let condition = format!("--if-version={highest}");
-    let swapped = new.json(&["put", "rows", key, "swapped", &condition])["version"].as_u64();
+    let swapped = json(&new, &["put", "rows", key, "swapped", &condition])["version"].as_u64();
     assert!(swapped > Some(*highest), "{swapped:?}");
-    new.json(&["rm", "rows", key]);
-    assert!(new.json(&["put", "rows", key, "again"])["version"].as_u64() > swapped);
+    json(&new, &["rm", "rows", key]);
+    assert!(json(&new, &["put", "rows", key, "again"])["version"].as_u64() > swapped);
 }

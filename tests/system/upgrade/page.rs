@@ -1,6 +1,10 @@
 //! Runs the commands of `docs/upgrading.md`.
 
-use super::binaries::{Ramkeep, succeeded, without_settings};
+use ramkeep_cluster::{Binary, without_settings};
+
+use super::binaries::succeeded;
+use crate::harness;
+use crate::manual::page::{blocks, section};
 
 const PAGE: &str = include_str!("../../../docs/upgrading.md");
 /// Seconds after which a script is stopped, with all its processes.
@@ -8,21 +12,18 @@ const PATIENCE: &str = "600";
 
 /// The `sh` blocks under a heading of the second level.
 pub(crate) fn commands(heading: &str) -> String {
-    let mut sections = PAGE.split("\n## ");
-    let section = sections.find(|text| text.starts_with(heading)).unwrap();
-    let blocks = section.split("```").filter_map(|b| b.strip_prefix("sh\n"));
-    blocks.collect()
+    blocks(section(PAGE, heading), "sh").collect()
 }
 
 /// Runs a script in an empty directory, and checks the lines marked `# prints:`.
-pub(crate) fn run(script: &str, old: &Ramkeep, variables: &[(&str, &str)]) {
+pub(crate) fn run(script: &str, old: &Binary, variables: &[(&str, &str)]) {
     let directory = tempfile::tempdir().unwrap();
-    let new = Ramkeep::new();
+    let new = harness::binary();
     let path = std::env::var("PATH").unwrap();
     let mut shell = without_settings("timeout");
     shell.args([PATIENCE, "bash", "-exc", script]);
-    shell.env("PATH", format!("{}:{path}", new.0.parent().unwrap().display()));
-    shell.env("OLD", &old.0).env("RAMKEEP_DEADLINE", "60s");
+    shell.env("PATH", format!("{}:{path}", new.path().parent().unwrap().display()));
+    shell.env("OLD", old.path()).env("RAMKEEP_DEADLINE", "60s");
     shell.envs(variables.iter().copied()).current_dir(&directory);
     let printed = succeeded(shell.output().unwrap());
     let promised = script.lines().filter_map(|l| l.split_once("# prints: "));

@@ -8,7 +8,8 @@ use std::process::Command;
 use ramkeep_cluster::blocking::{Supervised, eventually};
 use ramkeep_wire::checksum::crc32c;
 
-use super::binaries::Ramkeep;
+use super::binaries::{json, of_commit, up};
+use crate::harness;
 
 /// The cluster of these tests. Its files are small.
 const SMALL: [&str; 2] = ["--servers=2", "--replicas=1"];
@@ -42,15 +43,15 @@ fn assert_refused(command: &mut Command, words: &[&str]) {
 #[test]
 #[ignore = "builds 4e6cfb2 from the git history"]
 fn directories_of_4e6cfb2_are_refused_with_the_steps_and_still_open_with_their_binary() {
-    let old = Ramkeep::of_commit("4e6cfb2");
-    let new = Ramkeep::new();
+    let old = of_commit("4e6cfb2");
+    let new = harness::binary();
     let data = tempfile::tempdir().unwrap();
     let logs = tempfile::tempdir().unwrap();
     let flag = |name: &str| format!("--data={}", data.path().join(name).display());
-    let start_old = || old.up(&[SMALL[0], SMALL[1], &flag("")]);
+    let start_old = || up(&old, &[SMALL[0], SMALL[1], &flag("")]);
     let cluster = start_old();
-    cluster.json(&["table", "create", "t"]);
-    cluster.json(&["put", "t", "key", "value"]);
+    json(&cluster, &["table", "create", "t"]);
+    json(&cluster, &["put", "t", "key", "value"]);
     drop(cluster);
     let before = fingerprint(data.path());
 
@@ -63,25 +64,26 @@ fn directories_of_4e6cfb2_are_refused_with_the_steps_and_still_open_with_their_b
     assert_refused(new.command().args(["up", "--port=0", &flag("")]), &steps);
 
     // With the first flag a server wants more frames than the directory has, with the second not.
-    let other = new.up(&SMALL);
+    let other = up(&new, &SMALL);
     for frames in ["--frames=500", "--frames=1"] {
         let log = logs.path().join(frames);
         let mut server = new.command();
         server.args(["server", "--listen=127.0.0.1:0", frames, &flag("server-1")]);
-        server.args(["--coordinators", &other.coordinators]);
-        let _server = Supervised::start(server.stderr(File::create(&log).unwrap())).unwrap();
+        server.args(["--coordinators", &other.coordinators[0]]);
+        let _server =
+            Supervised::start_logging(&mut server, File::create(&log).unwrap().into()).unwrap();
         let has_said = || fs::read_to_string(&log).unwrap().find("docs/upgrading.md");
         eventually("the server says why it waits", has_said).unwrap();
     }
     assert_eq!(fingerprint(data.path()), before);
-    assert_eq!(start_old().json(&["get", "t", "key"])["value"], "value");
+    assert_eq!(json(&start_old(), &["get", "t", "key"])["value"], "value");
 }
 
 #[test]
 #[ignore = "builds 4e6cfb2 from the git history"]
 fn the_upgrade_drill_refuses_4e6cfb2_and_names_the_page() {
-    let mut drill = Ramkeep::new().command();
+    let mut drill = harness::binary().command();
     drill.args(["drill", "upgrade", "--from"]);
     let words = ["before the first release", "docs/upgrading.md"];
-    assert_refused(drill.arg(Ramkeep::of_commit("4e6cfb2").0), &words);
+    assert_refused(drill.arg(of_commit("4e6cfb2").path()), &words);
 }

@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use super::binaries::Ramkeep;
+use super::binaries::of_commit;
 use super::page;
 
 /// Defines the page's `restart` and `address_of`, and makes a cluster of the old binary with some data.
@@ -26,7 +26,7 @@ restart() {
     start "$1" "$2"
 }
 for name in coordinator-{1,2,3} server-{1,2,3,4}; do start "$name" "$OLD" --new-cluster; done
-until [ "$("$OLD" status | grep -c 'master+backup  up')" = 4 ]; do sleep 0.2; done
+ramkeep status --wait-whole --servers 4
 seq 1000 | "$OLD" load - --table t
 "$OLD" scan t --json | sort >before
 test "$(wc -l <before)" = 1000
@@ -75,7 +75,7 @@ fn the_pages_commands_upgrade_a_cluster_of_0_1_1() {
 
 /// Each test takes its ports among the 11,000 from `first_port` on, so they run side by side.
 fn upgrade(commit: &str, first_port: u32, before: &str, after: &str) {
-    let old = Ramkeep::of_commit(commit);
+    let old = of_commit(commit);
     // Below the ephemeral ports, so that no connection takes the port of a stopped coordinator.
     let ports = first_port + std::process::id() % 10_000..first_port + 11_000;
     let addresses = ports.map(|port| format!("127.0.0.1:{port}"));

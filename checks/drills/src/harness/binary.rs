@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use humantime::format_duration;
 use ramkeep_cli_support::Failure;
-use ramkeep_cluster::command;
+use ramkeep_cluster::{ClusterError, command};
 use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -121,18 +121,11 @@ impl Display for Binary {
 impl CommandEnd {
     /// Reads the output of a command. A line that is not JSON becomes a string.
     pub(crate) fn of(output: &Output) -> Self {
-        let lines = |bytes: &[u8]| -> Vec<Value> {
-            let json = |line: &str| serde_json::from_str(line).unwrap_or_else(|_| line.into());
-            String::from_utf8_lossy(bytes).lines().map(json).collect()
-        };
-        if output.status.success() {
-            return Self::Printed(lines(&output.stdout));
+        if !output.status.success() {
+            let ClusterError { kind, message } = ClusterError::of_command(output);
+            return Self::Failed { kind: kind.unwrap_or_default(), message };
         }
-        let said = lines(&output.stderr).pop().unwrap_or_default();
-        let other = || format!("{}: {said}", output.status);
-        Self::Failed {
-            kind: said["error"].as_str().unwrap_or_default().to_owned(),
-            message: said["message"].as_str().map_or_else(other, str::to_owned),
-        }
+        let json = |line: &str| serde_json::from_str(line).unwrap_or_else(|_| line.into());
+        Self::Printed(String::from_utf8_lossy(&output.stdout).lines().map(json).collect())
     }
 }

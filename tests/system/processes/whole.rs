@@ -1,0 +1,54 @@
+//! `status --wait-whole` waits until the next process may be stopped.
+
+use ramkeep_cluster::ProcessRole;
+
+use crate::harness::{Apart, Cluster};
+
+/// With two copies of each write, the cluster needs all of these servers.
+const SERVERS: usize = 3;
+
+fn cluster() -> Cluster {
+    Cluster::start(&["--coordinators=1", &format!("--servers={SERVERS}"), "--poll=never"])
+}
+
+/// Waits briefly and in vain for a whole cluster with so many servers.
+fn assert_gives_up(cluster: &Cluster, servers: usize, reason: &str) {
+    let servers = format!("--servers={servers}");
+    cluster.run(&["status", "--wait-whole", &servers, "--deadline=2s"]).assert_failed(4, reason);
+}
+
+#[test]
+fn a_new_cluster_becomes_whole() {
+    let cluster = Cluster::start(&["--poll=never"]);
+    assert_eq!(cluster.up.until_whole(4).unwrap()["whole"], true);
+    assert_eq!(cluster.json(&["status", "--wait-whole"])["whole"], true);
+}
+
+#[test]
+fn a_wait_for_one_server_too_many_gives_up_and_says_why() {
+    let cluster = cluster();
+    cluster.up.until_whole(SERVERS).unwrap();
+    assert_gives_up(&cluster, SERVERS + 1, "3 of 4 servers");
+}
+
+#[test]
+fn a_cluster_is_whole_again_when_a_killed_server_is_replaced() {
+    let cluster = cluster();
+    let rows: String = (0..100).map(|row| format!("{row}\n")).collect();
+    cluster.run_with(&["load", "-", "--table=t", "--json"], rows.as_bytes()).json();
+    cluster.up.until_whole(SERVERS).unwrap();
+
+    cluster.up.kill(cluster.up.of_role(ProcessRole::Server).next().unwrap()).unwrap();
+    assert_eq!(cluster.json(&["status"])["whole"], false);
+    assert_gives_up(&cluster, SERVERS, "not whole");
+
+    let directory = tempfile::tempdir().unwrap();
+    let data = format!("--data={}/frames", directory.path().display());
+    let coordinators = format!("--coordinators={}", cluster.coordinators);
+    let _replacement =
+        Apart::start(&["server", "--listen=127.0.0.1:0", "--memory=64MiB", &data, &coordinators]);
+    let status = cluster.up.until_whole(SERVERS).unwrap();
+    assert_eq!(status["whole"], true, "{status}");
+    assert_eq!(status["memory"]["under_replicated"], 0, "{status}");
+    assert_eq!(cluster.run(&["scan", "t"]).stdout().lines().count(), 100);
+}
