@@ -7,8 +7,8 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use ramkeep_benches::cluster::{program, run};
+use ramkeep_benches::rounds::{Series, repeat_blocking};
 use ramkeep_benches::{BenchResult, end, has_words, median, print_head, short};
-use serde_json::Value;
 
 const ONE: &str = "--servers 1 --replicas 0";
 /// For some seconds after the table is filled, backups prepare further frames.
@@ -76,8 +76,7 @@ fn measure(args: ClusterLoadArgs) -> BenchResult<()> {
             continue;
         }
         let command = format!("bench {cluster} --workload {load} --seconds {seconds} {more}");
-        let reports = (0..args.rounds).map(|_| run(&program, &command));
-        let reports = reports.collect::<BenchResult<Vec<Value>>>()?;
+        let Series(reports) = repeat_blocking(args.rounds, || run(&program, &command))?;
         if reports.iter().any(|report| report["overloaded"] == true) {
             return Err(format!("`ramkeep {command}` did not keep its rate").into());
         }

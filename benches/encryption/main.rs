@@ -7,7 +7,8 @@ use std::process::ExitCode;
 use clap::Parser;
 use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::process::Cores;
-use ramkeep_benches::{BenchResult, end, median, print_head};
+use ramkeep_benches::rounds::in_turns_blocking;
+use ramkeep_benches::{BenchResult, end, print_head};
 use tempfile::NamedTempFile;
 
 /// A master and the backups of its writes.
@@ -39,16 +40,14 @@ fn compare(args: &EncryptionArgs) -> BenchResult<()> {
     let cores = Cores::choose(false)?;
     let plain = BenchCluster::start(cores, &format!("{SHAPE} --insecure"))?;
     let encrypted = BenchCluster::start(cores, &format!("{SHAPE} {tls}"))?;
+    let clusters = [(plain, "--insecure"), (encrypted, tls.as_str())];
     print_head(&["us per operation", "plain", "TLS", "ratio"]);
     for (name, workload, depth) in LOADS {
-        let mut before = Vec::new();
-        let mut after = Vec::new();
-        for _ in 0..args.rounds {
-            before.push(time(&plain, "--insecure", workload, depth)?);
-            after.push(time(&encrypted, &tls, workload, depth)?);
-        }
-        let before = median(before);
-        let after = median(after);
+        let rounds = in_turns_blocking(args.rounds, &clusters, |(cluster, flags)| {
+            time(cluster, flags, workload, depth)
+        })?;
+        let before = rounds[0].median(|time| *time);
+        let after = rounds[1].median(|time| *time);
         let times = after / before;
         println!("| {name} | {before:.2} | {after:.2} | {times:.2} |");
     }

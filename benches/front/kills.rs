@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use futures_util::future::{join_all, try_join_all};
+use ramkeep_benches::load::{BackgroundLoad, LoadLane};
 use ramkeep_benches::process::Cores;
 use ramkeep_benches::resp::{Connection, Reply};
 use ramkeep_benches::{BenchResult, print_head};
@@ -45,7 +46,6 @@ struct Answers {
     failed: u64,
     /// For each element, how often a push and a pop of it were answered.
     elements: BTreeMap<u64, [u32; 2]>,
-    longest_pause: Duration,
     rounds: u64,
     is_over: bool,
 }
@@ -103,11 +103,10 @@ async fn step(
 /// Returns whether there was an element.
 async fn pop(connection: &Connection, answers: &RefCell<Answers>) -> BenchResult<bool> {
     let element = number(&connection.ask("LPOP queue").await?)?;
-    Ok(element
-        .map(|element| {
-            answers.borrow_mut().elements.entry(element as u64).or_default()[1] += 1;
-        })
-        .is_some())
+    if let Some(element) = element {
+        answers.borrow_mut().elements.entry(element as u64).or_default()[1] += 1;
+    }
+    Ok(element.is_some())
 }
 
 fn open(address: SocketAddr) -> BenchResult<Connection> {
@@ -119,7 +118,7 @@ async fn converse(
     store: &impl KilledStore,
     client: usize,
     answers: &RefCell<Answers>,
-    answered: &mut Instant,
+    lane: &LoadLane,
 ) -> BenchResult<()> {
     let address = store.address(client).await?;
     let connection = open(address)?;
@@ -127,19 +126,16 @@ async fn converse(
         let began = Instant::now();
         while began.elapsed() < FOLLOW_EVERY {
             let result = step(&connection, client, answers).await;
-            let mut answers = answers.borrow_mut();
-            result.inspect_err(|_| answers.failed += 1)?;
-            answers.longest_pause =
-                answers.longest_pause.max(std::mem::replace(answered, Instant::now()).elapsed());
+            result.inspect_err(|_| answers.borrow_mut().failed += 1)?;
+            lane.answered();
         }
     }
     Ok(())
 }
 
-async fn work(store: &impl KilledStore, client: usize, answers: &RefCell<Answers>) {
-    let mut answered = Instant::now();
+async fn work(store: &impl KilledStore, client: usize, answers: &RefCell<Answers>, lane: LoadLane) {
     while !answers.borrow().is_over {
-        if converse(store, client, answers, &mut answered).await.is_err() {
+        if converse(store, client, answers, &lane).await.is_err() {
             tokio::time::sleep(FOLLOW_EVERY).await;
         }
     }
@@ -160,13 +156,21 @@ async fn drill(name: &str, store: &impl KilledStore, args: &KillArgs) -> BenchRe
         }
         BenchResult::Ok(())
     };
-    let killing = async { (killing.await, answers.borrow_mut().is_over = true).0 };
-    tokio::join!(killing, join_all((0..CLIENTS).map(|client| work(store, client, &answers)))).0?;
+    let killing = async {
+        let outcome = killing.await;
+        answers.borrow_mut().is_over = true;
+        outcome
+    };
+    // Every client ends by itself, so that no command is left without its answer.
+    let mut load = BackgroundLoad::default();
+    let clients = join_all((0..CLIENTS).map(|client| work(store, client, &answers, load.lane())));
+    let (killed, _) = tokio::join!(killing, clients);
+    killed?;
     let connection = open(store.address(0).await?)?;
     while pop(&connection, &answers).await? {}
     let counted = sum(&connection, "counter", COUNTERS).await?;
     let total = sum(&connection, "account", ACCOUNTS).await?;
-    let Answers { increments, transfers, wrong_totals, failed, elements, longest_pause, .. } =
+    let Answers { increments, transfers, wrong_totals, failed, elements, .. } =
         answers.into_inner();
     let off = counted - increments as i64;
     let wrong = wrong_totals + u64::from(total != 0);
@@ -175,7 +179,7 @@ async fn drill(name: &str, store: &impl KilledStore, args: &KillArgs) -> BenchRe
         .map(|pops| elements.values().filter(|counts| pops.contains(&counts[1])).count());
     println!(
         "| {name} | {increments} | {off:+} | {transfers} | {wrong} | {pushed} | {lost}, {twice} | {failed} | {:.2} |",
-        longest_pause.as_secs_f64()
+        load.take_waits()?.longest_ms / 1e3
     );
     Ok(off == 0 && wrong + failed == 0 && lost + twice == 0)
 }

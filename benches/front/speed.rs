@@ -8,6 +8,7 @@ use futures_util::future::try_join_all;
 use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::process::{Cores, connect};
 use ramkeep_benches::resp::Connection;
+use ramkeep_benches::rounds::in_turns;
 use ramkeep_benches::{BenchResult, has_words, median, print_head, redis, short};
 use ramkeep_cluster::blocking::Supervised;
 use ramkeep_cluster::cpu_time;
@@ -89,7 +90,8 @@ async fn open(address: SocketAddr) -> BenchResult<TcpStream> {
 
 /// Commands a second, and the microseconds of CPU time of these processes for each.
 async fn measure(
-    (address, pids): &(SocketAddr, Vec<u32>),
+    address: SocketAddr,
+    pids: &[u32],
     load: FrontLoad,
     time: Duration,
 ) -> BenchResult<[f64; 2]> {
@@ -103,10 +105,8 @@ async fn measure(
     };
     let mut tasks = Vec::new();
     for first in (0..connections).map(|at| at * PIPELINES) {
-        tasks.push((
-            open(*address).await?,
-            Vec::from_iter((first..first + PIPELINES).map(pipeline)),
-        ));
+        tasks
+            .push((open(address).await?, Vec::from_iter((first..first + PIPELINES).map(pipeline))));
     }
     let began = Instant::now();
     let cpu = cpu_time(pids)?;
@@ -160,13 +160,12 @@ pub(crate) async fn beside_redis(args: &SpeedArgs) -> BenchResult<()> {
         args.test.is_empty() || args.test.iter().any(|words| has_words(load.0, words))
     };
     for load in LOADS.into_iter().filter(is_chosen) {
-        let mut rounds = stores.each_ref().map(|_| Vec::new());
-        for _ in 0..args.rounds {
-            for (store, rounds) in stores.iter().zip(&mut rounds) {
-                rounds.push(measure(store, load, Duration::from_millis(args.millis)).await?);
-            }
-        }
-        let all = rounds.map(|all| [0, 1].map(|at| median(all.iter().map(|one| one[at]))));
+        let time = Duration::from_millis(args.millis);
+        let rounds = in_turns(args.rounds, &stores, async |(address, pids)| {
+            measure(*address, pids, load, time).await
+        })
+        .await?;
+        let all = [0, 1, 2].map(|store| [0, 1].map(|at| rounds[store].median(|one| one[at])));
         let cells = all.map(|[rate, cpu]| format!("{} ({cpu:.2})", short(rate)));
         let ratios = [0, 1]
             .map(|at| format!("{:.2}, {:.2}", all[0][at] / all[2][at], all[1][at] / all[2][at]));

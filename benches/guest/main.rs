@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::process::Cores;
-use ramkeep_benches::{BenchResult, end};
+use ramkeep_benches::{BenchResult, end, quantile};
 use ramkeep_client::{Builder as Settings, Client, Error, PollMode, Table, Transport};
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
@@ -90,11 +90,6 @@ async fn compare(settings: Settings) -> BenchResult<()> {
         println!("  {name:14} {polling:8.2} ms   never {never:8.2} ms   ratio {ratio:.2}");
     }
     Ok(())
-}
-
-fn quantile(mut times: Vec<Duration>, part: f64) -> Duration {
-    times.sort_unstable();
-    times[((times.len() - 1) as f64 * part) as usize]
 }
 
 /// Makes [`READS`] reads, and writes while their futures rest.

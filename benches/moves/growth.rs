@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use ramkeep_benches::cluster::{BenchCluster, program};
 use ramkeep_benches::directory::as_word;
 use ramkeep_benches::process::{Cores, spawn};
-use ramkeep_benches::{BenchResult, median, print_head};
+use ramkeep_benches::rounds::repeat;
+use ramkeep_benches::{BenchResult, print_head};
 use ramkeep_client::{Client, Error, PollMode, Table};
 use ramkeep_cluster::blocking::Supervised;
 use ramkeep_wire::coordinator::ServerState;
@@ -40,18 +41,13 @@ struct GrowthRound {
 
 /// Lets a cluster whose masters have `memory` MiB grow in each round, and prints a table.
 pub(crate) async fn measure(memory: u64, count: u32) -> BenchResult<()> {
-    let mut rounds = Vec::new();
-    for _ in 0..count {
-        rounds.push(round(memory).await?);
-    }
-    let live = median(rounds.iter().map(|one| one.live_mib));
+    let rounds = repeat(count, async || round(memory).await).await?;
+    let live = rounds.median(|one| one.live_mib);
     let title = format!("{SERVERS} full servers with {live:.0} MiB get {SERVERS} more");
     print_head(&[&title, "seconds", "worst round"]);
     let row = |name: &str, of: fn(&GrowthRound) -> Duration| {
-        let seconds = || rounds.iter().map(|one| of(one).as_secs_f64());
-        let middle = median(seconds());
-        let worst = seconds().fold(0.0, f64::max);
-        println!("| {name} | {middle:.2} | {worst:.2} |");
+        let seconds = |one: &GrowthRound| of(one).as_secs_f64();
+        println!("| {name} | {:.2} | {:.2} |", rounds.median(seconds), rounds.most(seconds));
     };
     row("every tablet takes writes again", |one| one.writable);
     row("the masters are even within 10 %", |one| one.even);

@@ -1,19 +1,17 @@
 //! The load beside a move, the same for every store: reads and writes of evenly chosen keys.
 //!
 //! # Invariants
-//! 1. Each operation has a time at which it is due, and its wait counts from then. So a stall is
-//!    charged to every operation that it delays.
-//! 2. An error, or a read that finds no value of the right length, ends the benchmark.
+//! 1. An error, or a read that finds no value of the right length, ends the benchmark.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use ramkeep_benches::BenchResult;
+use ramkeep_benches::load::BackgroundLoad;
 use ramkeep_benches::store::Random;
-use ramkeep_benches::{BenchError, BenchResult};
-use ramkeep_cluster::blocking::PATIENCE;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 pub(crate) const KEY_BYTES: usize = 20;
 pub(crate) const VALUE_BYTES: usize = 1_000;
@@ -24,8 +22,6 @@ const CLIENTS: u32 = 2;
 const DEPTH: u32 = 128;
 /// Writes under way while the store is filled.
 const FILL_DEPTH: u64 = 256;
-/// Pause between two looks at whether the load has caught up.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 /// A cluster in which a range of keys can move.
 pub(crate) trait MovingStore {
@@ -74,118 +70,51 @@ pub(crate) async fn fill(store: &impl MovingStore, keys: u64) -> BenchResult<()>
     writers.join_all().await.into_iter().collect()
 }
 
-/// The waits of the operations that ended in some time.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Waits {
-    pub(crate) p99_ms: f64,
-    pub(crate) longest_ms: f64,
-}
-
-/// What the lanes have seen. A lane does one operation at a time.
-struct Seen {
-    waits: Vec<Duration>,
-    /// For each lane, when its present operation is due.
-    due: Vec<Instant>,
-    failure: Option<BenchError>,
-    random: Random,
-}
-
-/// The running load. It ends when this is dropped.
-pub(crate) struct MixedLoad {
-    seen: Arc<Mutex<Seen>>,
-    _lanes: JoinSet<()>,
-}
-
-impl MixedLoad {
-    /// Starts `rate` operations a second on the first `keys` keys.
-    pub(crate) async fn start(store: &impl MovingStore, keys: u64, rate: u32) -> BenchResult<Self> {
-        let mut clients = Vec::new();
-        for _ in 0..CLIENTS {
-            clients.push(store.connect().await?);
-        }
-        let began = Instant::now();
-        let apart = Duration::from_secs(1) / rate;
-        let count = CLIENTS * DEPTH;
-        let seen = Arc::new(Mutex::new(Seen {
-            waits: Vec::new(),
-            due: Vec::from_iter((0..count).map(|lane| began + apart * lane)),
-            failure: None,
-            random: Random::default(),
-        }));
-        let mut lanes = JoinSet::new();
-        for (lane, client) in (0..count as usize).zip(clients.iter().cycle()) {
-            let client = client.clone();
-            let seen = seen.clone();
-            lanes.spawn(async move {
-                let failure = run_lane(&client, &seen, lane, keys, apart * count).await;
-                seen.lock().failure = Some(failure);
-            });
-        }
-        Ok(Self { seen, _lanes: lanes })
-    }
-
-    /// Waits until every operation that is due by now has ended.
-    pub(crate) async fn catch_up(&self) -> BenchResult<()> {
-        let now = Instant::now();
-        while self.seen.lock().due.iter().any(|due| *due < now) {
-            self.check()?;
-            if now.elapsed() > PATIENCE {
-                return Err("the load does not keep its rate: lower --rate".into());
-            }
-            sleep(LOOK_EVERY).await;
-        }
-        Ok(())
-    }
-
-    /// The waits since the last call.
-    pub(crate) fn take_waits(&self) -> BenchResult<Waits> {
-        self.check()?;
-        let mut waits = std::mem::take(&mut self.seen.lock().waits);
-        waits.sort_unstable();
-        let last = waits.len().checked_sub(1).ok_or("no operation has ended")?;
-        let ms = |at: usize| waits[at].as_secs_f64() * 1e3;
-        Ok(Waits { p99_ms: ms(last * 99 / 100), longest_ms: ms(last) })
-    }
-
-    fn check(&self) -> BenchResult<()> {
-        match self.seen.lock().failure.take() {
-            Some(failure) => Err(format!("an operation has failed: {failure}").into()),
-            None => Ok(()),
-        }
-    }
-}
-
-/// Does an operation at every `pace`, until one fails.
-async fn run_lane(
-    client: &impl StoreClient,
-    seen: &Mutex<Seen>,
-    lane: usize,
+/// Starts `rate` operations a second on the first `keys` keys.
+pub(crate) async fn start(
+    store: &impl MovingStore,
     keys: u64,
-    pace: Duration,
-) -> BenchError {
-    let value = value();
-    loop {
-        let (due, drawn) = {
-            let mut seen = seen.lock();
-            (seen.due[lane], seen.random.below(2 * keys))
-        };
-        // The timer would round a time that has passed up to its next millisecond.
-        if due > Instant::now() {
-            sleep_until(due).await;
-        }
-        let key = key(drawn / 2);
-        let done = match drawn % 2 {
-            0 => client.write(&key, &value).await,
-            _ => client.read(&key).await.and_then(|found| match found {
-                Some(VALUE_BYTES) => Ok(()),
-                _ => Err(format!("the length of {key} is {found:?}").into()),
-            }),
-        };
-        if let Err(failure) = done {
-            return failure;
-        }
-        let mut seen = seen.lock();
-        seen.waits.push(due.elapsed());
-        seen.due[lane] += pace;
+    rate: u32,
+) -> BenchResult<BackgroundLoad> {
+    let mut clients = Vec::new();
+    for _ in 0..CLIENTS {
+        clients.push(store.connect().await?);
+    }
+    let began = Instant::now();
+    let apart = Duration::from_secs(1) / rate;
+    let lanes = CLIENTS * DEPTH;
+    let random = Arc::new(Mutex::new(Random::default()));
+    let mut load = BackgroundLoad::default();
+    for (number, client) in (0..lanes).zip(clients.into_iter().cycle()) {
+        let random = random.clone();
+        let lane = load.lane();
+        load.spawn(async move {
+            let value = value();
+            let mut due = began + apart * number;
+            lane.schedule(due);
+            loop {
+                let drawn = random.lock().below(2 * keys);
+                // The timer would round a time that has passed up to its next millisecond.
+                if due > Instant::now() {
+                    sleep_until(due).await;
+                }
+                operate(&client, drawn, &value).await?;
+                due += apart * lanes;
+                lane.answered_and_schedule(due);
+            }
+        });
+    }
+    Ok(load)
+}
+
+/// Writes a key if the drawn number is even, and reads it otherwise.
+async fn operate(client: &impl StoreClient, drawn: u64, value: &[u8]) -> BenchResult<()> {
+    let key = key(drawn / 2);
+    if drawn.is_multiple_of(2) {
+        return client.write(&key, value).await;
+    }
+    match client.read(&key).await? {
+        Some(VALUE_BYTES) => Ok(()),
+        found => Err(format!("the length of {key} is {found:?}").into()),
     }
 }

@@ -11,10 +11,12 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum, value_parser};
-use ramkeep_benches::{BenchResult, end, median, print_head};
+use ramkeep_benches::load::Waits;
+use ramkeep_benches::rounds::repeat;
+use ramkeep_benches::{BenchResult, end, print_head};
 use tokio::time::sleep;
 
-use crate::load::{KEY_BYTES, MixedLoad, MovingStore, VALUE_BYTES, Waits};
+use crate::load::{KEY_BYTES, MovingStore, VALUE_BYTES};
 use crate::ramkeep::RamkeepStore;
 use crate::valkey::ValkeyStore;
 
@@ -112,16 +114,18 @@ async fn measure(args: &MovesArgs, name: &str, store: &impl MovingStore) -> Benc
     let bytes = args.size << 20;
     let keys = bytes * 256 / MOVED_256THS / (KEY_BYTES + VALUE_BYTES) as u64;
     load::fill(store, keys).await?;
-    let load = MixedLoad::start(store, keys, args.rate).await?;
+    let mut load = load::start(store, keys, args.rate).await?;
     sleep(WARM_UP).await;
-    let mut rounds = Vec::new();
-    for round in 0..args.rounds as usize {
+    let mut owner = 0;
+    let rounds = repeat(args.rounds, async || {
         load.catch_up().await?;
         load.take_waits()?;
         sleep(QUIET).await;
         let quiet = load.take_waits()?;
+        let source = owner;
+        owner = (owner + 1) % OWNERS;
         let began = Instant::now();
-        let arrived = store.move_range(round % OWNERS, (round + 1) % OWNERS).await?;
+        let arrived = store.move_range(source, owner).await?;
         let took = began.elapsed();
         if (arrived as f64) < bytes as f64 * LEAST_ARRIVED {
             return Err(format!("{name}: only {arrived} of {bytes} bytes have moved").into());
@@ -129,19 +133,21 @@ async fn measure(args: &MovesArgs, name: &str, store: &impl MovingStore) -> Benc
         sleep(AFTERMATH).await;
         load.catch_up().await?;
         let moving = load.take_waits()?;
-        rounds.push(MoveRound { took, quiet, moving });
-    }
-    let middle = |of: fn(&MoveRound) -> f64| median(rounds.iter().map(of));
-    let seconds = middle(|one| one.took.as_secs_f64());
-    let longest = rounds.iter().map(|one| one.moving.longest_ms);
+        if quiet.answered == 0 || moving.answered == 0 {
+            return Err("no operation has ended".into());
+        }
+        Ok(MoveRound { took, quiet, moving })
+    })
+    .await?;
+    let seconds = rounds.median(|one| one.took.as_secs_f64());
     println!(
         "| {name} | {seconds:.2} | {:.0} | {:.1}, {:.1} | {:.1}, {:.1} | {:.0} |",
         bytes as f64 / MIB / seconds,
-        middle(|one| one.quiet.p99_ms),
-        middle(|one| one.moving.p99_ms),
-        middle(|one| one.quiet.longest_ms),
-        middle(|one| one.moving.longest_ms),
-        longest.fold(0.0, f64::max),
+        rounds.median(|one| one.quiet.p99_ms),
+        rounds.median(|one| one.moving.p99_ms),
+        rounds.median(|one| one.quiet.longest_ms),
+        rounds.median(|one| one.moving.longest_ms),
+        rounds.most(|one| one.moving.longest_ms),
     );
     Ok(())
 }

@@ -11,7 +11,8 @@ use std::process::ExitCode;
 use std::str::FromStr;
 
 use clap::{Parser, ValueEnum, value_parser};
-use ramkeep_benches::{BenchResult, end, median, print_head, short};
+use ramkeep_benches::rounds::{Series, in_turns};
+use ramkeep_benches::{BenchResult, end, print_head, short};
 use rustix::process::Signal;
 
 use crate::ramkeep::RamkeepStore;
@@ -56,6 +57,15 @@ enum Fault {
     Kill,
     /// SIGSTOP. Both wait for the same timeout
     Hang,
+}
+
+/// What a row of the table measures.
+#[derive(Clone, Copy)]
+enum OutageSubject<'a> {
+    /// The `ramkeep` with this path, or else the one beside this program.
+    Ramkeep(Option<&'a str>),
+    Valkey,
+    Floor,
 }
 
 /// Lets one master fail in a fresh cluster, and measures until all its keys are served again.
@@ -105,53 +115,58 @@ async fn run(args: &OutageArgs) -> BenchResult<()> {
         Fault::Kill => Signal::KILL,
         Fault::Hang => Signal::STOP,
     };
+    let mut subjects = vec![OutageSubject::Ramkeep(None)];
+    subjects.extend(args.also.as_deref().map(|path| OutageSubject::Ramkeep(Some(path))));
+    subjects.extend(args.valkey.then_some(OutageSubject::Valkey));
+    subjects.push(OutageSubject::Floor);
     for &size in &args.sizes {
-        let mut own = vec![];
-        let mut other = vec![];
-        let mut valkey = vec![];
-        let mut floors = vec![];
-        for _ in 0..args.rounds {
-            let ramkeep = async |program| {
+        let measure = async |subject: &OutageSubject<'_>| match *subject {
+            OutageSubject::Ramkeep(program) => {
                 let (store, _cluster) = RamkeepStore::start(program, size, &args.up).await?;
                 round::measure(store, size, signal).await
-            };
-            own.push(ramkeep(None).await?);
-            if let Some(program) = &args.also {
-                other.push(ramkeep(Some(program)).await?);
             }
-            if args.valkey {
+            OutageSubject::Valkey => {
                 let (store, _cluster) = ValkeyStore::start().await?;
-                valkey.push(round::measure(store, size, signal).await?);
+                round::measure(store, size, signal).await
             }
-            floors.push(floor::measure(size.log_bytes())?.as_secs_f64());
-        }
+            OutageSubject::Floor => {
+                let seconds = floor::measure(size.log_bytes())?.as_secs_f64();
+                Ok(Outage { seconds, ..Outage::default() })
+            }
+        };
+        let all = in_turns(args.rounds, &subjects, measure).await?;
         let title = format!("{}, {}", short(size.objects as f64), size.value_bytes);
-        print_row(&title, "Ramkeep", &own);
-        print_row(&title, args.also.as_deref().unwrap_or_default(), &other);
-        print_row(&title, "Valkey", &valkey);
-        println!("| {title} | the floor | {} | | |", times(&floors));
+        for (subject, rounds) in subjects.iter().zip(&all) {
+            match subject {
+                OutageSubject::Ramkeep(path) => {
+                    print_row(&title, path.unwrap_or("Ramkeep"), rounds)
+                }
+                OutageSubject::Valkey => print_row(&title, "Valkey", rounds),
+                OutageSubject::Floor => println!("| {title} | the floor | {} | | |", times(rounds)),
+            }
+        }
     }
     Ok(())
 }
 
-/// The cells of a median and of its range.
-fn times(seconds: &[f64]) -> String {
-    let all = || seconds.iter().copied();
-    let least = all().fold(f64::MAX, f64::min);
-    let most = all().fold(0.0, f64::max);
-    format!("{:.2} | {least:.2}-{most:.2}", median(all()))
+/// The cells of the median outage and of its range.
+fn times(rounds: &Series<Outage>) -> String {
+    let seconds = |one: &Outage| one.seconds;
+    format!(
+        "{:.2} | {:.2}-{:.2}",
+        rounds.median(seconds),
+        rounds.least(seconds),
+        rounds.most(seconds)
+    )
 }
 
-fn print_row(title: &str, store: &str, rounds: &[Outage]) {
-    if rounds.is_empty() {
-        return;
-    }
+fn print_row(title: &str, store: &str, rounds: &Series<Outage>) {
     println!(
         "| {title} | {store} | {} | {:.2}, {:.2} | {} of {} |",
-        times(&Vec::from_iter(rounds.iter().map(|one| one.seconds))),
-        median(rounds.iter().map(|one| one.quiet_p99_ms)),
-        median(rounds.iter().map(|one| one.others_p99_ms)),
-        rounds.iter().map(|one| one.lost).sum::<usize>(),
-        rounds.iter().map(|one| one.acknowledged).sum::<usize>(),
+        times(rounds),
+        rounds.median(|one| one.quiet_p99_ms),
+        rounds.median(|one| one.others_p99_ms),
+        rounds.0.iter().map(|one| one.lost).sum::<usize>(),
+        rounds.0.iter().map(|one| one.acknowledged).sum::<usize>(),
     );
 }

@@ -5,16 +5,17 @@
 //! 2. The wait of another master's read counts from the time at which it was due.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
+use ramkeep_benches::BenchResult;
 use ramkeep_benches::footprint::Footprint;
+use ramkeep_benches::load::{BackgroundLoad, LoadLane};
 use ramkeep_benches::store::Random;
-use ramkeep_benches::{BenchError, BenchResult};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::DataSize;
 
@@ -51,6 +52,7 @@ pub(crate) trait FailingStore: Send + Sync + 'static {
 }
 
 /// What a round has shown.
+#[derive(Default)]
 pub(crate) struct Outage {
     pub(crate) seconds: f64,
     pub(crate) quiet_p99_ms: f64,
@@ -90,43 +92,33 @@ async fn fill<S: FailingStore>(store: &Arc<S>, size: DataSize) -> BenchResult<()
 }
 
 /// Reads keys of the other masters at a steady pace, and notes the waits.
-async fn read_others<S: FailingStore>(store: &S, waits: &Mutex<Vec<Duration>>) -> BenchError {
+async fn read_others(store: Arc<impl FailingStore>, lane: LoadLane) -> BenchResult<()> {
     let mut due = Instant::now();
-    for key in keys(store, false, 0, 1) {
+    for key in keys(&*store, false, 0, 1) {
         if due > Instant::now() {
-            tokio::time::sleep_until(due.into()).await;
+            sleep_until(due).await;
             // The timer is late by up to a millisecond.
             due = Instant::now();
+            lane.schedule(due);
         }
-        if let Err(failure) = store.read(&key).await {
-            return failure;
-        }
-        waits.lock().push(due.elapsed());
+        store.read(&key).await?;
         due += PACE;
+        lane.answered_and_schedule(due);
     }
-    "there are no more keys".into()
-}
-
-fn take_p99_ms(waits: &Mutex<Vec<Duration>>) -> f64 {
-    let mut waits = std::mem::take(&mut *waits.lock());
-    waits.sort_unstable();
-    let p99 = waits.get(waits.len() * 99 / 100);
-    p99.map_or(f64::NAN, |wait| wait.as_secs_f64() * 1e3)
+    Err("there are no more keys".into())
 }
 
 /// Writes new keys of the victim, and notes those that are acknowledged.
-async fn write_new<S: FailingStore>(
-    store: &S,
-    lane: usize,
-    written: &Mutex<Vec<String>>,
-) -> BenchError {
-    for key in keys(store, true, 10_usize.pow(15) + lane, WRITERS) {
-        if let Err(failure) = store.write(&key, b"new").await {
-            return failure;
-        }
+async fn write_new(
+    store: Arc<impl FailingStore>,
+    writer: usize,
+    written: Arc<Mutex<Vec<String>>>,
+) -> BenchResult<()> {
+    for key in keys(&*store, true, 10_usize.pow(15) + writer, WRITERS) {
+        store.write(&key, b"new").await?;
         written.lock().push(key);
     }
-    "there are no more keys".into()
+    Err("there are no more keys".into())
 }
 
 pub(crate) async fn measure(
@@ -139,39 +131,32 @@ pub(crate) async fn measure(
     // As in a cluster that has run for a while, backups have their stock of frames, and replicas
     // have caught up.
     Footprint::settled(store.pids())?;
-    let waits = Arc::new(Mutex::default());
-    let written = Arc::new(Mutex::default());
-    let mut load = JoinSet::new();
-    let reader = store.clone();
-    let noted = waits.clone();
-    load.spawn(async move { read_others(&*reader, &noted).await });
+    let mut load = BackgroundLoad::default();
+    load.spawn(read_others(store.clone(), load.lane()));
     sleep(QUIET).await;
-    let quiet_p99_ms = take_p99_ms(&waits);
-    for lane in 0..WRITERS {
-        let store = store.clone();
-        let written = written.clone();
-        load.spawn(async move { write_new(&*store, lane, &written).await });
+    let quiet_p99_ms = load.take_waits()?.p99_ms;
+    let written = Arc::new(Mutex::default());
+    for writer in 0..WRITERS {
+        load.spawn(write_new(store.clone(), writer, written.clone()));
     }
     sleep(WRITING).await;
     let lanes = (0..PROBES).map(|lane| keys(&*store, true, lane, FILL_DEPTH).next());
     let probes = Vec::from_iter(lanes.flatten());
     let victim = Pid::from_raw(store.victim().try_into()?).ok_or("there is no process 0")?;
-    waits.lock().clear();
+    load.take_waits()?;
     let began = Instant::now();
     kill_process(victim, signal)?;
     // A signal takes effect a little later.
     sleep(PACE * 5).await;
     let found = try_join_all(probes.iter().map(|key| store.read(key))).await;
     let seconds = began.elapsed().as_secs_f64();
-    let others_p99_ms = take_p99_ms(&waits);
+    let meanwhile = load.take_waits();
     // A stopped process would not end with its cluster. A killed one is gone already.
     if signal != Signal::KILL {
         kill_process(victim, Signal::KILL)?;
     }
-    if let Some(failure) = load.try_join_next() {
-        return Err(failure?);
-    }
-    load.shutdown().await;
+    let others_p99_ms = meanwhile?.p99_ms;
+    load.stop().await;
     if found?.contains(&false) {
         return Err("an object from the fill is lost".into());
     }

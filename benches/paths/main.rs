@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
-use ramkeep_benches::BenchResult;
 use ramkeep_benches::store::{Random, TABLE, key_of};
+use ramkeep_benches::{BenchResult, quantile};
 use ramkeep_master::store::DataSession;
 use ramkeep_wire::data::{self, Attributes, Item, Op, RejectRules, Status};
 use ramkeep_wire::envelope::{self, HEADER_LEN, Header, Kind};
@@ -133,10 +133,8 @@ fn time(case @ (name, _, _, batch, _): PathCase) {
         };
         on_two_cores(|| *is_done.get_or_init(|| work(3)), try_locks);
     }
-    let [one, two] = [one, two].map(|mut times| {
-        times.sort_unstable();
-        times[ROUNDS / 2].as_nanos() as u64 / (len as u64 * batch)
-    });
+    let [one, two] =
+        [one, two].map(|times| quantile(times, 0.5).as_nanos() as u64 / (len as u64 * batch));
     print!("{name:16} one worker {one:5} ns, two {two:5} ns");
     for (lock, mut waits) in ["writer", "control"].into_iter().zip(waits) {
         let tries = waits.len().max(1);

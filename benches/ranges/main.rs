@@ -8,14 +8,15 @@ use clap::{Parser, value_parser};
 use ramkeep_benches::cluster::{BenchCluster, HEARTBEATS};
 use ramkeep_benches::footprint::Footprint;
 use ramkeep_benches::process::Cores;
+use ramkeep_benches::rounds::in_turns;
 use ramkeep_benches::{BenchResult, end, median, print_head, short};
 use ramkeep_client::{Client, Table};
 
 /// Objects of a range, and of a multi-read.
 const WANTED: u64 = 100;
 /// Operations of each kind in a round.
-const TIMED: u64 = 2_000;
-const ROUNDS: u64 = 5;
+const TIMED: usize = 2_000;
+const ROUNDS: u32 = 5;
 /// Memory of a master beside the objects, and for each object.
 const MEMORY: (u64, u64) = (128 << 20, 240);
 const SERVERS: u64 = 4;
@@ -29,7 +30,7 @@ struct RangeArgs {
 }
 
 fn main() -> ExitCode {
-    end("ranges", run(&RangeArgs::parse()))
+    end("ranges", run(RangeArgs::parse().objects))
 }
 
 fn key(number: u64) -> String {
@@ -37,7 +38,7 @@ fn key(number: u64) -> String {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn run(&RangeArgs { objects }: &RangeArgs) -> BenchResult<()> {
+async fn run(objects: u64) -> BenchResult<()> {
     let memory = MEMORY.0 + MEMORY.1 * objects / SERVERS;
     let flags = format!("--servers {SERVERS} --replicas 0 --memory {memory} --lease 2s");
     let cluster = BenchCluster::start(Cores::choose(false)?, &flags)?;
@@ -56,16 +57,18 @@ async fn run(&RangeArgs { objects }: &RangeArgs) -> BenchResult<()> {
     let after = used()?;
     let [counted, resident] = [0, 1].map(|at| (after[at] - before[at]) / objects as f64);
     let table = Client::connect(&cluster.up.coordinators).await?.table("bench").await?;
-    let mut medians = [Vec::new(), Vec::new()];
-    for turn in 0..2 * ROUNDS {
+    let mut numbers = 0_u64..;
+    let rounds = in_turns(ROUNDS, &[false, true], async |&is_range| {
         let mut times = Vec::new();
-        for number in turn * TIMED..(turn + 1) * TIMED {
+        for number in numbers.by_ref().take(TIMED) {
             let first = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) % (objects - WANTED);
-            times.push(measure(&table, first, turn % 2 == 1).await?.as_secs_f64() * 1e6);
+            times.push(measure(&table, first, is_range).await?.as_secs_f64() * 1e6);
         }
-        medians[turn as usize % 2].push(median(times));
-    }
-    let [multi_read, range] = medians.map(median);
+        Ok(median(times))
+    })
+    .await?;
+    let multi_read = rounds[0].median(|time| *time);
+    let range = rounds[1].median(|time| *time);
     print_head(&[
         "objects",
         "multi-read, us",

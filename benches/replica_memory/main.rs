@@ -12,7 +12,8 @@ use ramkeep_benches::cluster::{BenchCluster, program, run};
 use ramkeep_benches::directory::{as_word, on_disk};
 use ramkeep_benches::footprint::Footprint;
 use ramkeep_benches::process::Cores;
-use ramkeep_benches::{BenchResult, by_key, end, median, print_head, short};
+use ramkeep_benches::rounds::in_turns_blocking;
+use ramkeep_benches::{BenchResult, end, print_head, short};
 use ramkeep_client::Client;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -62,7 +63,6 @@ struct ReplicaMemoryArgs {
 
 /// One measurement.
 struct RamSample {
-    frames: FramesIn,
     /// The most bytes during loading and overwriting.
     peak: u64,
     /// The last count while the overwrites ran.
@@ -77,12 +77,7 @@ fn main() -> ExitCode {
 }
 
 fn compare(args: &ReplicaMemoryArgs) -> BenchResult<()> {
-    let mut samples = Vec::new();
-    for _ in 0..args.rounds {
-        for &frames in &args.only {
-            samples.push(measure(args, frames)?);
-        }
-    }
+    let all = in_turns_blocking(args.rounds, &args.only, |&frames| measure(args, frames))?;
     print_head(&[
         "replicas",
         "RAM at the peak, over the data",
@@ -93,8 +88,7 @@ fn compare(args: &ReplicaMemoryArgs) -> BenchResult<()> {
         "recovery, s",
     ]);
     let data = (args.size << 20) as f64;
-    for (frames, samples) in by_key(&samples, |sample| sample.frames) {
-        let of = |figure: fn(&RamSample) -> f64| median(samples.iter().map(|one| figure(one)));
+    for (frames, rounds) in args.only.iter().zip(all) {
         let name = match frames {
             FramesIn::Tmpfs => "in tmpfs".to_owned(),
             FramesIn::Disk => "on a disk".to_owned(),
@@ -102,12 +96,12 @@ fn compare(args: &ReplicaMemoryArgs) -> BenchResult<()> {
         };
         println!(
             "| {name} | {:.2} | {:.2} | {:.0} | {:.0} | {} | {:.2} |",
-            of(|one| one.peak as f64) / data,
-            of(|one| one.last.total() as f64) / data,
-            of(|one| (one.last.total() >> 20) as f64),
-            of(|one| (one.last.files >> 20) as f64),
-            short(of(|one| one.overwrites_per_s)),
-            of(|one| one.recovery.as_secs_f64()),
+            rounds.median(|one| one.peak as f64) / data,
+            rounds.median(|one| one.last.total() as f64) / data,
+            rounds.median(|one| (one.last.total() >> 20) as f64),
+            rounds.median(|one| (one.last.files >> 20) as f64),
+            short(rounds.median(|one| one.overwrites_per_s)),
+            rounds.median(|one| one.recovery.as_secs_f64()),
         );
     }
     Ok(())
@@ -144,7 +138,6 @@ fn measure(args: &ReplicaMemoryArgs, frames: FramesIn) -> BenchResult<RamSample>
     })?;
     let overwrites_per_s = report["throughput_per_s"].as_f64();
     Ok(RamSample {
-        frames,
         peak,
         last,
         overwrites_per_s: overwrites_per_s.ok_or("the load has reported no throughput")?,

@@ -12,8 +12,10 @@ use std::time::{Duration, Instant};
 use clap::{Parser, value_parser};
 use ramkeep_benches::cluster::{BenchCluster, HEARTBEATS};
 use ramkeep_benches::directory::{as_word, on_disk};
+use ramkeep_benches::load::Waits;
 use ramkeep_benches::process::Cores;
-use ramkeep_benches::{BenchResult, end, median, print_head, short};
+use ramkeep_benches::rounds::{Series, repeat_blocking};
+use ramkeep_benches::{BenchResult, end, print_head, short};
 
 use crate::writers::{PAIRS, PairLoad, VALUE_BYTES};
 
@@ -41,9 +43,8 @@ struct SnapshotsArgs {
 #[derive(Clone, Copy, Debug)]
 struct LoadedSpan {
     took: Duration,
-    /// The longest time that a writer went without an acknowledgement.
-    gap: Duration,
-    writes: u64,
+    /// The times that writers went without an acknowledgement.
+    gaps: Waits,
     /// What the directory of snapshots grew by.
     bytes: u64,
 }
@@ -56,8 +57,7 @@ fn main() -> ExitCode {
 }
 
 fn compare(args: &SnapshotsArgs) -> BenchResult<()> {
-    let rounds = (0..args.rounds).map(|_| round(args));
-    let rounds = rounds.collect::<BenchResult<Vec<_>>>()?;
+    let rounds = repeat_blocking(args.rounds, || round(args))?;
     print_head(&[
         "under load",
         "seconds",
@@ -67,22 +67,21 @@ fn compare(args: &SnapshotsArgs) -> BenchResult<()> {
         "in the worst round",
     ]);
     for (at, name) in SPANS.iter().enumerate() {
-        let spans = || rounds.iter().map(|(spans, _)| spans[at]);
-        let gaps = || spans().map(|span| span.gap.as_secs_f64() * 1e3);
-        let rate = |span: LoadedSpan| span.writes as f64 / span.took.as_secs_f64();
+        let spans = Series(rounds.0.iter().map(|(spans, _)| spans[at]).collect());
+        let rate = |span: &LoadedSpan| span.gaps.answered as f64 / span.took.as_secs_f64();
         println!(
             "| {name} | {:.2} | {:.0} | {} | {:.1} | {:.1} |",
-            median(spans().map(|span| span.took.as_secs_f64())),
-            median(spans().map(|span| (span.bytes >> 20) as f64)),
-            short(median(spans().map(rate))),
-            median(gaps()),
-            gaps().fold(0.0, f64::max),
+            spans.median(|span| span.took.as_secs_f64()),
+            spans.median(|span| (span.bytes >> 20) as f64),
+            short(spans.median(rate)),
+            spans.median(|span| span.gaps.longest_ms),
+            spans.most(|span| span.gaps.longest_ms),
         );
     }
     println!(
         "\nA restore takes {:.2} s. Each had all objects, and none of {} writers had B without A.",
-        median(rounds.iter().map(|(_, restore)| restore.as_secs_f64())),
-        rounds.len() * PAIRS,
+        rounds.median(|(_, restore)| restore.as_secs_f64()),
+        rounds.0.len() * PAIRS,
     );
     Ok(())
 }
@@ -95,30 +94,29 @@ fn round(args: &SnapshotsArgs) -> BenchResult<([LoadedSpan; 3], Duration)> {
     let keys = (args.size << 20) / VALUE_BYTES as u64;
     let cluster = BenchCluster::start(Cores::choose(false)?, &flags)?;
     cluster.fill(keys, VALUE_BYTES as u64)?;
-    let load = PairLoad::start(&cluster.up.coordinators, keys)?;
+    let mut load = PairLoad::start(&cluster.up.coordinators, keys)?;
     sleep(WARM_UP);
-    let span = |action: &dyn Fn() -> BenchResult<()>| -> BenchResult<LoadedSpan> {
+    let span = |load: &mut PairLoad, action: &dyn Fn() -> BenchResult<()>| {
         let before = bytes_below(directory.path())?;
-        load.take_counts()?;
+        load.take_gaps()?;
         let began = Instant::now();
         action()?;
         let took = began.elapsed();
-        let (gap, writes) = load.take_counts()?;
-        Ok(LoadedSpan {
+        let gaps = load.take_gaps()?;
+        BenchResult::Ok(LoadedSpan {
             took,
-            gap,
-            writes,
+            gaps,
             bytes: bytes_below(directory.path())?.saturating_sub(before),
         })
     };
     let create = || cluster.run(&format!("snapshot create {store}")).map(drop);
-    let first = span(&create)?;
-    let calm = span(&|| {
+    let first = span(&mut load, &create)?;
+    let calm = span(&mut load, &|| {
         sleep(first.took);
         Ok(())
     })?;
     let reached = load.reached();
-    let second = span(&create)?;
+    let second = span(&mut load, &create)?;
     drop((load, cluster));
 
     let cluster = BenchCluster::start(Cores::choose(false)?, &flags)?;

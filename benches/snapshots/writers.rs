@@ -2,11 +2,12 @@
 //! its key B, and then overwrites one of the loaded objects. So at every instant A is B or B + 1.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use ramkeep_benches::BenchResult;
+use ramkeep_benches::load::{BackgroundLoad, LoadLane, Waits};
 use ramkeep_benches::store::Random;
-use ramkeep_benches::{BenchError, BenchResult};
 use ramkeep_client::{Client, Table};
 use tokio::runtime::{Builder, Runtime};
 
@@ -18,19 +19,18 @@ const TABLES: [&str; 3] = ["first", "second", "bench"];
 /// A writer's pause after its three writes. It leaves processors for the snapshot.
 const PACE: Duration = Duration::from_millis(1);
 
-/// What the writers have seen.
+/// What the writers share.
+#[derive(Default)]
 struct PairCounts {
-    /// For each writer, its last acknowledgement and the number in its key B.
-    last: [(Instant, u64); PAIRS],
-    gap: Duration,
-    writes: u64,
-    failure: Option<BenchError>,
+    /// For each writer, the number in its key B.
+    reached: [u64; PAIRS],
     random: Random,
 }
 
 /// The running writers. They end when this is dropped.
 pub(crate) struct PairLoad {
     counts: Arc<Mutex<PairCounts>>,
+    load: BackgroundLoad,
     _runtime: Runtime,
 }
 
@@ -45,65 +45,45 @@ impl PairLoad {
             let second = client.create_table(TABLES[1]).await?;
             BenchResult::Ok([first, second, client.table(TABLES[2]).await?])
         })?;
-        let counts = Arc::new(Mutex::new(PairCounts {
-            last: [(Instant::now(), 0); PAIRS],
-            gap: Duration::ZERO,
-            writes: 0,
-            failure: None,
-            random: Random::default(),
-        }));
-        for writer in 0..PAIRS {
-            let tables = tables.clone();
-            let counts = counts.clone();
-            runtime.spawn(async move {
-                let failure = count_up(writer, &tables, keys, &counts).await.err();
-                counts.lock().failure = failure;
-            });
-        }
-        Ok(Self { counts, _runtime: runtime })
+        let counts = Arc::<Mutex<PairCounts>>::default();
+        let mut load = BackgroundLoad::default();
+        runtime.block_on(async {
+            for writer in 0..PAIRS {
+                load.spawn(count_up(writer, tables.clone(), keys, counts.clone(), load.lane()));
+            }
+        });
+        Ok(Self { counts, load, _runtime: runtime })
     }
 
-    /// The longest time that a writer went without an acknowledgement, and the number of writes,
-    /// since the last call. A wait that still lasts counts too.
-    pub(crate) fn take_counts(&self) -> BenchResult<(Duration, u64)> {
-        let mut counts = self.counts.lock();
-        if let Some(failure) = counts.failure.take() {
-            return Err(format!("a write has failed: {failure}").into());
-        }
-        let waits = counts.last.map(|(at, _)| at.elapsed());
-        let gap = waits.into_iter().fold(counts.gap, Duration::max);
-        counts.gap = Duration::ZERO;
-        Ok((gap, std::mem::take(&mut counts.writes)))
+    /// The gaps between the acknowledgements of each writer, since the last call.
+    pub(crate) fn take_gaps(&mut self) -> BenchResult<Waits> {
+        self.load.take_waits()
     }
 
     /// The number that each writer's key B has by now.
     pub(crate) fn reached(&self) -> [u64; PAIRS] {
-        self.counts.lock().last.map(|(_, number)| number)
+        self.counts.lock().reached
     }
 }
 
 async fn count_up(
     writer: usize,
-    [first, second, loaded]: &[Table; 3],
+    tables: [Table; 3],
     keys: u64,
-    counts: &Mutex<PairCounts>,
+    counts: Arc<Mutex<PairCounts>>,
+    lane: LoadLane,
 ) -> BenchResult<()> {
-    let acknowledged = |in_second: u64| {
-        let mut counts = counts.lock();
-        let now = Instant::now();
-        counts.gap = counts.gap.max(now - counts.last[writer].0);
-        counts.last[writer] = (now, in_second);
-        counts.writes += 1;
-    };
+    let [first, second, loaded] = tables;
     let key = writer.to_string();
     for number in 1_u64.. {
         first.write(&key, number.to_le_bytes()).await?;
-        acknowledged(number - 1);
+        lane.answered();
         second.write(&key, number.to_le_bytes()).await?;
-        acknowledged(number);
+        lane.answered();
+        counts.lock().reached[writer] = number;
         let other = format!("user{:016}", counts.lock().random.below(keys));
         loaded.write(other, [b'.'; VALUE_BYTES]).await?;
-        acknowledged(number);
+        lane.answered();
         tokio::time::sleep(PACE).await;
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! Benchmarks of Ramkeep, alone and beside other systems. This library holds what they share:
-//! processes, clusters of them, systems that are measured in turns, reports, and a store in the same
-//! process.
+//! processes, clusters of them, rounds of measurements, a load beside an event, reports, and a store
+//! in the same process.
 //!
 //! This crate is internal to Ramkeep: any release may change it.
 #![forbid(unsafe_code)]
@@ -8,17 +8,19 @@
 pub mod cluster;
 pub mod directory;
 pub mod footprint;
+pub mod load;
 pub mod process;
 pub mod redis;
 mod report;
 pub mod resp;
+pub mod rounds;
 pub mod store;
 mod system;
 pub mod valkey;
 
 use std::process::ExitCode;
 
-pub use report::{by_key, median, print_head, short};
+pub use report::{by_key, median, print_head, quantile, short};
 pub use system::{System, Turns};
 
 /// An error that ends a benchmark.

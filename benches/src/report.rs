@@ -1,5 +1,7 @@
 //! What reports share: medians, short numbers, and Markdown tables.
 
+use std::time::Duration;
+
 /// Prints the head of a Markdown table.
 pub fn print_head(columns: &[&str]) {
     println!("| {} |", columns.join(" | "));
@@ -29,6 +31,13 @@ pub fn median(values: impl IntoIterator<Item = f64>) -> f64 {
         n if n % 2 == 1 => values[middle],
         _ => f64::midpoint(values[middle - 1], values[middle]),
     }
+}
+
+/// The time below which this part of the times lies. Panics if there is no time.
+#[must_use]
+pub fn quantile(mut times: Vec<Duration>, part: f64) -> Duration {
+    times.sort_unstable();
+    times[((times.len() - 1) as f64 * part) as usize]
 }
 
 /// A number with at most four characters before its unit.

@@ -3,7 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use ramkeep_benches::{BenchResult, median, print_head, short};
+use ramkeep_benches::rounds::in_turns;
+use ramkeep_benches::{BenchResult, print_head, short};
 use ramkeep_client::{Client, Error, Table};
 use tokio::task::JoinSet;
 
@@ -56,18 +57,16 @@ pub(crate) async fn compare(
     rounds: u32,
     time: Duration,
 ) -> BenchResult<()> {
-    let mut tallies = [Vec::new(), Vec::new()];
-    for _ in 0..rounds {
-        for (deadline, tallies) in DEADLINES.into_iter().zip(&mut tallies) {
-            tallies.push(measure(&client.with_deadline(deadline), table, time).await?);
-        }
-    }
+    let all = in_turns(rounds, &DEADLINES, async |&deadline| {
+        measure(&client.with_deadline(deadline), table, time).await
+    })
+    .await?;
     let title = format!("2 accounts, {TASKS} tasks");
     print_head(&[&title, "commits a second", "timeouts a second", "ratio"]);
-    let commits = tallies.each_ref().map(|all| median(all.iter().map(|one| one.commits)));
-    for ((deadline, all), rate) in DEADLINES.iter().zip(&tallies).zip(commits) {
-        let timeouts = short(median(all.iter().map(|one| one.timeouts)));
-        let ratio = rate / commits[0];
+    for (deadline, rates) in DEADLINES.iter().zip(&all) {
+        let rate = rates.median(|one| one.commits);
+        let timeouts = short(rates.median(|one| one.timeouts));
+        let ratio = rate / all[0].median(|one| one.commits);
         println!("| deadline of {deadline:?} | {} | {timeouts} | {ratio:.2} |", short(rate));
     }
     println!();

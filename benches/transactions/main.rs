@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use clap::{Parser, value_parser};
 use ramkeep_benches::cluster::BenchCluster;
 use ramkeep_benches::process::Cores;
+use ramkeep_benches::rounds::in_turns;
 use ramkeep_benches::{BenchResult, end, median, print_head, redis, short};
 use ramkeep_client::{Client, Table};
 
@@ -71,16 +72,10 @@ async fn run(args: &TransactionArgs) -> BenchResult<()> {
         "fewest of a task over the mean",
     ]);
     for (accounts, tasks) in [(100_000, 1), (100_000, 50), (100_000, 500), (2, 50)] {
-        let mut rounds = [Vec::new(), Vec::new()];
-        for _ in 0..args.rounds {
-            for (bank, rounds) in banks.iter().zip(&mut rounds) {
-                rounds
-                    .push(bank.measure(accounts, tasks, Duration::from_millis(args.millis)).await?);
-            }
-        }
-        let [own, other] = rounds.each_ref().map(|all| median(all.iter().map(|one| one.rate)));
-        let [fair, theirs] =
-            rounds.each_ref().map(|all| median(all.iter().map(|one| one.fairness)));
+        let measure = async |bank: &Bank| bank.measure(accounts, tasks, turn).await;
+        let rounds = in_turns(args.rounds, &banks, measure).await?;
+        let [own, other] = [0, 1].map(|bank| rounds[bank].median(|one| one.rate));
+        let [fair, theirs] = [0, 1].map(|bank| rounds[bank].median(|one| one.fairness));
         let ratio = own / other;
         let own = short(own);
         let other = short(other);
@@ -108,8 +103,7 @@ async fn latencies(client: &Client, table: &Table, rounds: u32) -> BenchResult<(
     let pairs = pairs(client, table).await?;
     print_head(&["median, us", "one write", "commit of two keys", "ratio"]);
     for (title, rest) in [("after a rest", REST), ("one after the other", Duration::ZERO)] {
-        let mut medians = [Vec::new(), Vec::new()];
-        for commits in (0..rounds).flat_map(|_| [false, true]) {
+        let all = in_turns(rounds, &[false, true], async |&commits| {
             let mut times = Vec::new();
             for pair in &pairs {
                 let rested = Instant::now() + rest;
@@ -126,9 +120,11 @@ async fn latencies(client: &Client, table: &Table, rounds: u32) -> BenchResult<(
                 }
                 times.push(began.elapsed().as_secs_f64() * 1e6);
             }
-            medians[usize::from(commits)].push(median(times));
-        }
-        let [write, commit] = medians.map(median);
+            Ok(median(times))
+        })
+        .await?;
+        let write = all[0].median(|time| *time);
+        let commit = all[1].median(|time| *time);
         println!("| {title} | {write:.1} | {commit:.1} | {:.2} |", commit / write);
     }
     println!();

@@ -8,6 +8,7 @@ use std::thread::sleep;
 use clap::{Parser, value_parser};
 use ramkeep_benches::cluster::{BenchCluster, HEARTBEATS};
 use ramkeep_benches::process::Cores;
+use ramkeep_benches::rounds::in_turns_blocking;
 use ramkeep_benches::{BenchResult, end, median, print_head, short};
 
 /// The index grows in steps, so the number of objects is found in several loads. Each reaches this
@@ -70,7 +71,6 @@ struct AgedCluster {
     cluster: BenchCluster,
     /// The flags of `ramkeep bench` that overwrite its objects.
     load: String,
-    measured: Vec<Overwrites>,
 }
 
 fn main() -> ExitCode {
@@ -84,27 +84,22 @@ fn compare(args: &UtilizationArgs) -> BenchResult<()> {
             clusters.push(AgedCluster::start(args, program, full)?);
         }
     }
-    for _ in 0..args.rounds {
-        for cluster in &mut clusters {
-            cluster.measure(args.seconds)?;
-        }
-    }
+    let all = in_turns_blocking(args.rounds, &clusters, |one| one.measure(args.seconds))?;
     let head = ["full", "op/s", "ratio", "p99, us", "bytes copied per byte", "writers waited"];
     print_head(&head);
     for (at, one) in clusters.iter().enumerate() {
-        let of = |figure: fn(&Overwrites) -> f64| median(one.measured.iter().map(figure));
         let first = at - at % args.full.len();
-        let rounds = one.measured.iter().zip(&clusters[first].measured);
+        let rounds = all[at].0.iter().zip(&all[first].0);
         let other = args.also.as_ref().filter(|_| first > 0);
         println!(
             "| {}{:.0}% | {} | {:.2} | {:.0} | {:.2} | {:.1}% |",
             other.map(|path| format!("{path}, ")).unwrap_or_default(),
             100.0 * utilization(&one.cluster)?,
-            short(of(|run| run.per_second)),
+            short(all[at].median(|run| run.per_second)),
             median(rounds.map(|(run, first)| run.per_second / first.per_second)),
-            of(|run| run.p99_us),
-            of(|run| run.copied),
-            100.0 * of(|run| run.waited),
+            all[at].median(|run| run.p99_us),
+            all[at].median(|run| run.copied),
+            100.0 * all[at].median(|run| run.waited),
         );
     }
     Ok(())
@@ -133,10 +128,10 @@ impl AgedCluster {
             args.workload, args.clients, args.depth
         );
         cluster.age(&load, LAPS)?;
-        Ok(Self { cluster, load, measured: Vec::new() })
+        Ok(Self { cluster, load })
     }
 
-    fn measure(&mut self, seconds: u32) -> BenchResult<()> {
+    fn measure(&self, seconds: u32) -> BenchResult<Overwrites> {
         let counters = ["cleaning/relocated", "cleaning/written", "cleaning/waited_ms"];
         let before = self.cluster.memory(counters)?;
         // With one seed for all, every measurement would overwrite the same keys.
@@ -148,13 +143,12 @@ impl AgedCluster {
         sleep(HEARTBEATS);
         let after = self.cluster.memory(counters)?;
         let figure = |path: &str| report.pointer(path).and_then(|figure| figure.as_f64());
-        self.measured.push(Overwrites {
+        Ok(Overwrites {
             per_second: figure("/throughput_per_s").ok_or("the report has no throughput")?,
             p99_us: figure("/latency_us/write/p99").ok_or("the report has no latency")?,
             copied: (after[0] - before[0]) / (after[1] - before[1]),
             waited: (after[2] - before[2]) / 1e3 / f64::from(seconds),
-        });
-        Ok(())
+        })
     }
 }
 
