@@ -64,8 +64,9 @@ impl CommandsReport {
         let mut groups = by_key(samples, |sample| (sample.outstanding, sample.system));
         groups.sort_by_key(|(key, _)| *key);
         let rows = groups.into_iter();
-        let rows: Vec<CommandsRow> =
-            rows.map(|(key, samples)| CommandsRow::new(key, &samples)).collect();
+        let rows: Vec<CommandsRow> = rows
+            .map(|((outstanding, system), samples)| CommandsRow::new(outstanding, system, &samples))
+            .collect();
         let ratios: Vec<Ratio> = rows.iter().filter_map(|row| ratio(row, &rows)).collect();
         Self { members, disk: DiskCost::median(disk), rows, ratios, counters }
     }
@@ -112,7 +113,7 @@ impl CommandsReport {
 }
 
 impl CommandsRow {
-    fn new((outstanding, system): (u16, &'static str), samples: &[&CommandSample]) -> Self {
+    fn new(outstanding: u16, system: &'static str, samples: &[&CommandSample]) -> Self {
         let over =
             |figure: &dyn Fn(&CommandSample) -> f64| median(samples.iter().map(|s| figure(s)));
         let commands = |s: &CommandSample| s.commands as f64;

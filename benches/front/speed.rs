@@ -19,21 +19,60 @@ const KEYS: usize = 100_000;
 /// Different pipelines that a connection sends in turn.
 const PIPELINES: usize = 128;
 
-/// A name, a command, the lines of its reply, the connections and their depth. `KEY` is drawn, and
-/// `VALUE` has 100 bytes. A pipeline of writes ends with `WAIT 2 0`.
-type FrontLoad = (&'static str, &'static str, usize, usize, usize);
+/// One row of the table. A pipeline of writes ends with `WAIT 2 0`.
+#[derive(Clone, Copy)]
+struct FrontLoad {
+    name: &'static str,
+    /// `KEY` is drawn, and `VALUE` has 100 bytes.
+    command: &'static str,
+    /// Lines of the command's reply.
+    lines: usize,
+    connections: usize,
+    /// Commands in a pipeline.
+    depth: usize,
+}
 
 const LOADS: [FrontLoad; 10] = [
-    ("get_c1_d1", "GET KEY", 2, 1, 1),
-    ("get_c1_d100", "GET KEY", 2, 1, 100),
-    ("get_c50_d1", "GET KEY", 2, 50, 1),
-    ("get_c50_d16", "GET KEY", 2, 50, 16),
-    ("set_c1_d1", "SET KEY VALUE", 1, 1, 1),
-    ("set_c1_d100", "SET KEY VALUE", 1, 1, 100),
-    ("set_c50_d16", "SET KEY VALUE", 1, 50, 16),
-    ("hot_incr_c50_d1", "INCR counter", 1, 50, 1),
-    ("hot_incr_c50_d16", "INCR counter", 1, 50, 16),
-    ("hot_rpush_c50_d1", "RPUSH list x", 1, 50, 1),
+    FrontLoad { name: "get_c1_d1", command: "GET KEY", lines: 2, connections: 1, depth: 1 },
+    FrontLoad { name: "get_c1_d100", command: "GET KEY", lines: 2, connections: 1, depth: 100 },
+    FrontLoad { name: "get_c50_d1", command: "GET KEY", lines: 2, connections: 50, depth: 1 },
+    FrontLoad { name: "get_c50_d16", command: "GET KEY", lines: 2, connections: 50, depth: 16 },
+    FrontLoad { name: "set_c1_d1", command: "SET KEY VALUE", lines: 1, connections: 1, depth: 1 },
+    FrontLoad {
+        name: "set_c1_d100",
+        command: "SET KEY VALUE",
+        lines: 1,
+        connections: 1,
+        depth: 100,
+    },
+    FrontLoad {
+        name: "set_c50_d16",
+        command: "SET KEY VALUE",
+        lines: 1,
+        connections: 50,
+        depth: 16,
+    },
+    FrontLoad {
+        name: "hot_incr_c50_d1",
+        command: "INCR counter",
+        lines: 1,
+        connections: 50,
+        depth: 1,
+    },
+    FrontLoad {
+        name: "hot_incr_c50_d16",
+        command: "INCR counter",
+        lines: 1,
+        connections: 50,
+        depth: 16,
+    },
+    FrontLoad {
+        name: "hot_rpush_c50_d1",
+        command: "RPUSH list x",
+        lines: 1,
+        connections: 50,
+        depth: 1,
+    },
 ];
 
 /// Flags of `speed`.
@@ -66,7 +105,8 @@ fn encode(command: &str, key: usize, out: &mut Vec<u8>) {
 /// Sends a pipeline, and waits for so many lines. No error and no absent value is among them.
 async fn exchange(
     stream: &mut TcpStream,
-    (pipeline, lines): (&[u8], usize),
+    pipeline: &[u8],
+    lines: usize,
     buffer: &mut [u8],
 ) -> BenchResult<()> {
     stream.write_all(pipeline).await?;
@@ -95,8 +135,8 @@ async fn measure(
     load: FrontLoad,
     time: Duration,
 ) -> BenchResult<[f64; 2]> {
-    let (_, command, lines, connections, depth) = load;
-    let waits = !load.1.starts_with("GET");
+    let FrontLoad { command, lines, connections, depth, .. } = load;
+    let waits = !command.starts_with("GET");
     let pipeline = |number: usize| {
         let mut out = Vec::new();
         (0..depth).for_each(|at| encode(command, (number * depth + at) * 7_919 % KEYS, &mut out));
@@ -115,7 +155,7 @@ async fn measure(
             let mut buffer = vec![0; 16 << 10];
             let mut done = 0;
             for pipeline in pipelines.iter().cycle().take_while(|_| began.elapsed() < time) {
-                exchange(&mut stream, (pipeline, depth * lines + usize::from(waits)), &mut buffer)
+                exchange(&mut stream, pipeline, depth * lines + usize::from(waits), &mut buffer)
                     .await?;
                 done += depth;
             }
@@ -136,7 +176,7 @@ async fn fill(address: SocketAddr, command: &str, count: usize) -> BenchResult<(
         keys.clone().for_each(|key| {
             encode(&command.replace("SCORE", &key.to_string()), key, &mut pipeline);
         });
-        exchange(&mut stream, (&pipeline, keys.len()), &mut buffer).await?;
+        exchange(&mut stream, &pipeline, keys.len(), &mut buffer).await?;
     }
     Ok(())
 }
@@ -157,7 +197,7 @@ pub(crate) async fn beside_redis(args: &SpeedArgs) -> BenchResult<()> {
     }
     print_head(&["op/s (CPU us)", "Ramkeep", "unordered", "redis", "ratios", "of CPU"]);
     let is_chosen = |load: &FrontLoad| {
-        args.test.is_empty() || args.test.iter().any(|words| has_words(load.0, words))
+        args.test.is_empty() || args.test.iter().any(|words| has_words(load.name, words))
     };
     for load in LOADS.into_iter().filter(is_chosen) {
         let time = Duration::from_millis(args.millis);
@@ -169,7 +209,7 @@ pub(crate) async fn beside_redis(args: &SpeedArgs) -> BenchResult<()> {
         let cells = all.map(|[rate, cpu]| format!("{} ({cpu:.2})", short(rate)));
         let ratios = [0, 1]
             .map(|at| format!("{:.2}, {:.2}", all[0][at] / all[2][at], all[1][at] / all[2][at]));
-        println!("| {} | {} | {} |", load.0, cells.join(" | "), ratios.join(" | "));
+        println!("| {} | {} | {} |", load.name, cells.join(" | "), ratios.join(" | "));
     }
     Ok(())
 }

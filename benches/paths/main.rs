@@ -23,22 +23,33 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use rig::MasterRig;
 
-/// Name, writes among 100 operations, backups in the cluster, items of an envelope, value bytes.
-type PathCase = (&'static str, u64, u64, u64, usize);
+/// One kind of traffic.
+#[derive(Clone, Copy)]
+struct PathCase {
+    name: &'static str,
+    /// Writes among 100 operations.
+    writes: u64,
+    /// Backups in the cluster.
+    backups: u64,
+    /// Items of an envelope.
+    batch: u64,
+    /// Bytes of a value.
+    value: usize,
+}
 
 const CASES: &[PathCase] = &[
-    ("read-1", 0, 0, 1, 100),
-    ("read-16", 0, 0, 16, 100),
-    ("read-64", 0, 0, 64, 100),
-    ("mixed-64", 5, 0, 64, 100),
-    ("write-1", 100, 0, 1, 100),
-    ("write-16", 100, 0, 16, 100),
-    ("write-64", 100, 0, 64, 100),
-    ("durable-1", 100, 2, 1, 100),
-    ("durable-16", 100, 2, 16, 100),
-    ("durable-64", 100, 2, 64, 100),
-    ("durable-1-of-47", 100, 47, 1, 100),
-    ("durable-64KiB", 100, 2, 1, 64 << 10),
+    PathCase { name: "read-1", writes: 0, backups: 0, batch: 1, value: 100 },
+    PathCase { name: "read-16", writes: 0, backups: 0, batch: 16, value: 100 },
+    PathCase { name: "read-64", writes: 0, backups: 0, batch: 64, value: 100 },
+    PathCase { name: "mixed-64", writes: 5, backups: 0, batch: 64, value: 100 },
+    PathCase { name: "write-1", writes: 100, backups: 0, batch: 1, value: 100 },
+    PathCase { name: "write-16", writes: 100, backups: 0, batch: 16, value: 100 },
+    PathCase { name: "write-64", writes: 100, backups: 0, batch: 64, value: 100 },
+    PathCase { name: "durable-1", writes: 100, backups: 2, batch: 1, value: 100 },
+    PathCase { name: "durable-16", writes: 100, backups: 2, batch: 16, value: 100 },
+    PathCase { name: "durable-64", writes: 100, backups: 2, batch: 64, value: 100 },
+    PathCase { name: "durable-1-of-47", writes: 100, backups: 47, batch: 1, value: 100 },
+    PathCase { name: "durable-64KiB", writes: 100, backups: 2, batch: 1, value: 64 << 10 },
 ];
 
 /// Bytes of values that are stored before a run, and that a worker reads or writes in it.
@@ -70,7 +81,7 @@ enum PathMeasure {
 fn main() -> ExitCode {
     let args = PathsArgs::parse();
     let is_wanted = |name| args.cases.is_empty() || args.cases.iter().any(|one| one == name);
-    let mut cases = CASES.iter().filter(|case| is_wanted(case.0));
+    let mut cases = CASES.iter().filter(|case| is_wanted(case.name));
     let outcome = cases.try_for_each(|&case| {
         match args.measure {
             PathMeasure::Instructions => count(case)?,
@@ -85,7 +96,8 @@ fn main() -> ExitCode {
     ramkeep_benches::end("paths", outcome)
 }
 
-fn count((name, _, backups, _, value): PathCase) -> BenchResult<()> {
+fn count(case: PathCase) -> BenchResult<()> {
+    let PathCase { name, backups, value, .. } = case;
     // Counting starts or stops whenever one of the functions is entered or left.
     let within = |functions: &[&str]| -> BenchResult<usize> {
         let file = tempfile::NamedTempFile::new()?;
@@ -112,7 +124,8 @@ fn count((name, _, backups, _, value): PathCase) -> BenchResult<()> {
     Ok(())
 }
 
-fn time(case @ (name, _, _, batch, _): PathCase) {
+fn time(case: PathCase) {
+    let PathCase { name, batch, .. } = case;
     let clients = [2, 3, 4, 5].map(|client| requests(case, TIMED_BYTES, client));
     let rig = &filled(case, TIMED_BYTES, false);
     rig.master().store().populate();
@@ -179,15 +192,17 @@ fn wait_of(lock: impl FnOnce()) -> Duration {
     start.elapsed()
 }
 
-fn filled((name, _, backups, _, value): PathCase, bytes: usize, stores: bool) -> MasterRig {
+fn filled(case: PathCase, bytes: usize, stores: bool) -> MasterRig {
+    let PathCase { backups, value, .. } = case;
     let rig = MasterRig::new(backups, stores);
     let batch = if value > 1 << 10 { 1 } else { 64 };
-    serve(&rig, &requests((name, 100, backups, batch, value), bytes, 1));
+    serve(&rig, &requests(PathCase { writes: 100, batch, ..case }, bytes, 1));
     rig
 }
 
 /// The envelopes of a client. Client 1 visits each key once, and the others choose at random.
-fn requests((_, writes, _, batch, value): PathCase, bytes: usize, client: u64) -> Vec<Vec<u8>> {
+fn requests(case: PathCase, bytes: usize, client: u64) -> Vec<Vec<u8>> {
+    let PathCase { writes, batch, value, .. } = case;
     let keys = (bytes / value) as u64;
     let value = vec![7; value];
     let lease = LeaseSecret::default().lease(ClientId(client));

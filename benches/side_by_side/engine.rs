@@ -346,7 +346,8 @@ impl ProtocolConnection {
         let batch =
             RequestBatch { op: traffic.shape.op, first: self.next, count: traffic.shape.batch };
         for sequence in batch.sequences() {
-            self.asked.put(sequence, traffic.draw());
+            let (key, writes) = traffic.draw();
+            self.asked.put(sequence, key, writes);
         }
         self.next = self.next.wrapping_add(batch.count);
         self.unanswered += batch.count;

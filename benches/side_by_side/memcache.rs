@@ -66,7 +66,7 @@ mod tests {
         assert_eq!((progress.consumed, progress.completed), (hit.len(), 1));
         let cut = Memcache::default().parse(MeasuredOp::Get, &hit[..50], &asked).unwrap();
         assert_eq!(cut, crate::protocol::ParseProgress::default());
-        asked.put(0, (6, false));
+        asked.put(0, 6, false);
         let wrong = Memcache::default().parse(MeasuredOp::Get, &hit, &asked);
         assert!(wrong.unwrap_err().to_string().ends_with("key number 6"));
         let miss = Memcache::default().parse(MeasuredOp::Get, b"EN\r\n", &asked);

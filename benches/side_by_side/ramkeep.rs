@@ -35,7 +35,8 @@ use crate::workload::{KEY_BYTES, KeysInFlight, key};
 /// writes: Ramkeep's log moves on to fresh memory with every write.
 pub(crate) fn start(
     name: &'static str,
-    (command, more_flags): (Option<&str>, &str),
+    command: Option<&str>,
+    more_flags: &str,
     setting: Setting,
 ) -> BenchResult<Contender> {
     let replicas = setting.replicas;
@@ -262,7 +263,7 @@ mod tests {
         assert_eq!(crate::echo::sizes(batch, VALUE_BYTES), (out.len(), response.len()));
 
         batch.op = MeasuredOp::Set;
-        batch.sequences().for_each(|id| asked.put(id, (5, true)));
+        batch.sequences().for_each(|id| asked.put(id, 5, true));
         out.clear();
         data.encode(batch, &asked, &mut out);
         assert_eq!(crate::echo::sizes(batch, VALUE_BYTES).0, out.len());

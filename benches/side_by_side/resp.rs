@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn in_a_mixed_batch_each_reply_must_fit_its_request() {
         let mut asked = asked(&[5, 9]);
-        asked.put(0, (5, true));
+        asked.put(0, 5, true);
         let parse = |input: &[u8]| Resp::default().parse(MeasuredOp::Mixed, input, &asked);
         let both = [b"+OK\r\n".to_vec(), bulk(9)].concat();
         assert_eq!(parse(&both).unwrap().completed, 2);

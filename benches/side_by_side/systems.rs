@@ -112,8 +112,7 @@ impl SystemsArgs {
             systems.push(echo(YIELDING_ECHO, Wait::Yield, setting)?);
         }
         if self.wants("ramkeep") {
-            let command = (self.ramkeep.as_deref(), "");
-            systems.push(ramkeep::start("ramkeep", command, setting)?);
+            systems.push(ramkeep::start("ramkeep", self.ramkeep.as_deref(), "", setting)?);
             if let Some(disk) = disk {
                 systems.push(Contender {
                     rest: WRITING_OUT,
@@ -132,7 +131,7 @@ impl SystemsArgs {
             let name = further.name;
             let command = further.command.as_str();
             systems.push(match further.dialect {
-                Dialect::Ramkeep => ramkeep::start(name, (Some(command), ""), setting)?,
+                Dialect::Ramkeep => ramkeep::start(name, Some(command), "", setting)?,
                 _ if setting.replicas > 0 => continue,
                 Dialect::Resp => by_command::<Resp>(name, command, setting)?,
                 Dialect::Memcached => by_command::<Memcache>(name, command, setting)?,
@@ -164,7 +163,7 @@ impl SystemsArgs {
     ) -> BenchResult<Contender> {
         let directory = on_disk(disk)?;
         let flags = format!(" --data {}{more_flags}", as_word(directory.path())?);
-        let system = ramkeep::start(name, (self.ramkeep.as_deref(), &flags), setting)?;
+        let system = ramkeep::start(name, self.ramkeep.as_deref(), &flags, setting)?;
         Ok(Contender { _processes: Box::new((system._processes, directory)), ..system })
     }
 }

@@ -93,9 +93,9 @@ impl KeysInFlight {
 
     /// Records the key of request `sequence`, and whether the request writes.
     #[inline]
-    pub(crate) fn put(&mut self, sequence: u32, request: (u32, bool)) {
+    pub(crate) fn put(&mut self, sequence: u32, key: u32, writes: bool) {
         let at = sequence as usize & (self.requests.len() - 1);
-        self.requests[at] = request;
+        self.requests[at] = (key, writes);
     }
 
     /// The key of request `sequence`, and whether the request writes.
@@ -128,7 +128,7 @@ pub(crate) mod tests {
     pub(crate) fn asked(numbers: &[u32]) -> KeysInFlight {
         let mut asked = KeysInFlight::new(4, VALUE_BYTES);
         for (sequence, &n) in (0..).zip(numbers) {
-            asked.put(sequence, (n, false));
+            asked.put(sequence, n, false);
         }
         asked
     }

@@ -46,7 +46,8 @@ pub(crate) async fn in_ramkeep(
 }
 
 /// Two round trips, as in Ramkeep.
-async fn in_redis(redis: &Connection, [from, to]: &[String; 2]) -> BenchResult<()> {
+async fn in_redis(redis: &Connection, keys: &[String; 2]) -> BenchResult<()> {
+    let [from, to] = keys;
     loop {
         let watch = format!("WATCH {from} {to}");
         let get = format!("MGET {from} {to}");

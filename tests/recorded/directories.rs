@@ -16,9 +16,8 @@ use ramkeep_wire::{BootId, SegmentKind};
 use serde_json::{Map, Value, json};
 
 use crate::archive::Archive;
-use crate::history::SERVERS;
 use crate::releases;
-use crate::testbed::{TODAY, Testbed};
+use crate::testbed::{SERVERS, TODAY, Testbed};
 
 pub(crate) const DIRECTORIES: &str = "directories.gz";
 /// In that archive: the journal of the first coordinator, up to its snapshot.

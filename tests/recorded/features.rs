@@ -12,9 +12,8 @@ use serde_json::{Map, Value, json};
 use crate::archive::Archive;
 use crate::client::Connection;
 use crate::directories::{date_to_boot, list, objects, shows};
-use crate::history::SERVERS;
 use crate::second_history::{COORDINATOR, IN_DOUBT, IN_DOUBT_KEYS, start_cluster};
-use crate::testbed::{TODAY, Testbed};
+use crate::testbed::{SERVERS, TODAY, Testbed};
 
 /// The directories after `ramkeep shutdown`, with final checkpoints.
 pub(crate) const SEALED: &str = "sealed.gz";

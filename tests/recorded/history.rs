@@ -18,13 +18,12 @@ use serde_json::{Value, json};
 use crate::archive::Archive;
 use crate::directories::{self, DIRECTORIES, EARLIER_JOURNAL};
 use crate::relay::Passed;
-use crate::testbed::Testbed;
+use crate::testbed::{SERVERS, Testbed};
 use crate::{relay, transcripts};
 
 pub(crate) const FRAMES: u32 = 64;
 pub(crate) const SEGMENT_SIZE: u32 = 2 << 20;
 pub(crate) const LEASE_US: u32 = 1_000_000;
-pub(crate) const SERVERS: [&str; 4] = ["server-1", "server-2", "server-3", "server-4"];
 const COORDINATORS: [&str; 3] = ["coordinator-1", "coordinator-2", "coordinator-3"];
 /// The time to live of objects that are alive when the cluster is killed, and overdue in the tests.
 const SHORT_LIFE: Duration = Duration::from_secs(20);

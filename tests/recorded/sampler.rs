@@ -61,8 +61,10 @@ impl Sampler {
     /// Visits `len` values between two brackets. They have `names` if they are a struct's fields.
     fn within<T>(
         &mut self,
-        [open, close]: [&str; 2],
-        (len, names): (usize, Names),
+        open: &str,
+        close: &str,
+        len: usize,
+        names: Names,
         visit: impl FnOnce(Parts<'_>) -> T,
     ) -> T {
         self.text += open;
@@ -150,16 +152,16 @@ impl<'de> Deserializer<'de> for &mut Sampler {
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let len = self.is_full().into();
-        self.within(["[", "]"], (len, &[]), |parts| visitor.visit_seq(parts))
+        self.within("[", "]", len, &[], |parts| visitor.visit_seq(parts))
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let len = self.is_full().into();
-        self.within(["[", "]"], (len, &[]), |parts| visitor.visit_map(parts))
+        self.within("[", "]", len, &[], |parts| visitor.visit_map(parts))
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Error> {
-        self.within(["(", ")"], (len, &[]), |parts| visitor.visit_seq(parts))
+        self.within("(", ")", len, &[], |parts| visitor.visit_seq(parts))
     }
 
     fn deserialize_tuple_struct<V: Visitor<'de>>(
@@ -177,8 +179,7 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         fields: Names,
         visitor: V,
     ) -> Result<V::Value, Error> {
-        let fields = (fields.len(), fields);
-        self.within(["{", "}"], fields, |parts| visitor.visit_seq(parts))
+        self.within("{", "}", fields.len(), fields, |parts| visitor.visit_seq(parts))
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -215,7 +216,7 @@ impl<'de> VariantAccess<'de> for &mut Sampler {
     }
 
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Error> {
-        self.within(["(", ")"], (1, &[]), |one| seed.deserialize(one.sampler))
+        self.within("(", ")", 1, &[], |one| seed.deserialize(one.sampler))
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Error> {

@@ -11,9 +11,9 @@ use crate::archive::Archive;
 use crate::client::Connection;
 use crate::directories::list;
 use crate::features::{self, DATABASES, EXPECTED, KILLED, SAVED, SEALED, TABLES};
-use crate::history::{LEASE_US, SEGMENT_SIZE, SERVERS};
+use crate::history::{LEASE_US, SEGMENT_SIZE};
 use crate::relay::Passed;
-use crate::testbed::Testbed;
+use crate::testbed::{SERVERS, Testbed};
 
 pub(crate) const COORDINATOR: &str = "unix:coordinator-1.socket";
 /// The database of the undecided transaction, which sets `key-0` and so on to 1.

@@ -20,6 +20,8 @@ use crate::relay::Relay;
 
 /// The binary of this build.
 pub(crate) const TODAY: &str = env!("CARGO_BIN_EXE_ramkeep");
+/// The servers of every recorded cluster.
+pub(crate) const SERVERS: [&str; 4] = ["server-1", "server-2", "server-3", "server-4"];
 
 pub(crate) struct Testbed {
     binary: Binary,

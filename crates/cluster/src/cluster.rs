@@ -71,7 +71,7 @@ impl Cluster {
             directs: OpenDirects::default(),
             _directory: plan.directory,
         };
-        let started = cluster.start_all([plan.coordinators, plan.servers, plan.fronts], tell);
+        let started = cluster.start_all(plan.coordinators, plan.servers, plan.fronts, tell);
         if let Err(failure) = started.await {
             cluster.stop().await;
             return Err(failure);
@@ -82,7 +82,9 @@ impl Cluster {
     /// Starts one process after the other, so that ids have the same order as ports.
     async fn start_all(
         &mut self,
-        [coordinators, servers, fronts]: [Vec<Planned>; 3],
+        coordinators: Vec<Planned>,
+        servers: Vec<Planned>,
+        fronts: Vec<Planned>,
         mut tell: impl FnMut(&ClusterEvent),
     ) -> Result<(), ClusterError> {
         for planned in coordinators {

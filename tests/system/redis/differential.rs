@@ -1,15 +1,15 @@
 //! The front and `redis-server` give the same replies. `REDIS_SEEDS=A..B` chooses the seeds.
 
-use super::generator::{Drawn, Generator};
+use super::generator::{DrawnCommand, Generator};
 use super::support::{Connection, Value, cluster, connect, encode, redis};
 
 const ROUNDS: usize = 150;
 
 /// Sorts a reply whose order is free.
-fn settled(mut reply: Value, (request, is_free): &Drawn) -> Value {
-    if *is_free {
+fn settled(mut reply: Value, command: &DrawnCommand) -> Value {
+    if command.is_unordered {
         let mut items = Vec::from_iter(
-            reply.2.chunks(if request[0] == "hgetall" { 2 } else { 1 }).map(<[_]>::to_vec),
+            reply.2.chunks(if command.words[0] == "hgetall" { 2 } else { 1 }).map(<[_]>::to_vec),
         );
         items.sort_unstable();
         reply.2 = items.concat();
@@ -17,8 +17,8 @@ fn settled(mut reply: Value, (request, is_free): &Drawn) -> Value {
     reply
 }
 
-fn replies(of: &mut Connection, all: &[Drawn], is_multi: bool) -> Vec<Value> {
-    let requests = Vec::from_iter(all.iter().map(|(request, _)| encode(request))).concat();
+fn replies(of: &mut Connection, all: &[DrawnCommand], is_multi: bool) -> Vec<Value> {
+    let requests = Vec::from_iter(all.iter().map(|one| encode(&one.words))).concat();
     if !is_multi {
         of.send(&requests);
         return all.iter().map(|one| settled(of.receive().unwrap(), one)).collect();
@@ -57,7 +57,7 @@ fn random_commands_get_the_replies_of_redis() {
                 let [ours, theirs] = [ours, theirs].map(|all| {
                     all.get(at).map(|one| format!("{}{one}", one.0)).unwrap_or_default()
                 });
-                let request = all.get(at).map(|(request, _)| request.join(" ")).unwrap_or_default();
+                let request = all.get(at).map(|one| one.words.join(" ")).unwrap_or_default();
                 differences.push(format!("seed {seed}, round {round}: {request:.150}\n  ours  {ours:.200}\n  Redis {theirs:.200}"));
                 continue 'seeds;
             }

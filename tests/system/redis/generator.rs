@@ -28,8 +28,12 @@ const PATTERNS: &str = "
     zadd even 0 M 0 M; zrangebylex even X X; zrevrangebylex even X X limit I I; zlexcount even X X; zremrangebylex even X X;
     get; nothing S; ping V|; echo V";
 
-/// A request, and whether the order of its reply is free.
-pub(crate) type Drawn = (Vec<String>, bool);
+/// A random command.
+pub(crate) struct DrawnCommand {
+    pub(crate) words: Vec<String>,
+    /// Whether the items of its reply may come in any order.
+    pub(crate) is_unordered: bool,
+}
 
 pub(crate) struct Generator {
     pub(crate) random: Rng,
@@ -92,9 +96,10 @@ impl Generator {
         }]
     }
 
-    pub(crate) fn command(&mut self) -> Drawn {
+    pub(crate) fn command(&mut self) -> DrawnCommand {
         let pattern = self.random.choice(Vec::from_iter(PATTERNS.split(';'))).unwrap().trim();
         let tokens = pattern.trim_start_matches('~').split(' ');
-        (tokens.flat_map(|token| self.words(token)).collect(), pattern.starts_with('~'))
+        let words = tokens.flat_map(|token| self.words(token)).collect();
+        DrawnCommand { words, is_unordered: pattern.starts_with('~') }
     }
 }

@@ -100,7 +100,7 @@ async fn stale_client(testbed: &Testbed, victim: ServerId) -> Result<StaleClient
         own.ok_or_else(|| Failure::new("the server to pause owns no key; load more with --size"))?;
     let address = testbed.cluster.servers[0].address();
     let probe = own.probes.first().map_or("", String::as_str);
-    StaleClient::connect(&address, victim, (shared.table(), probe)).await
+    StaleClient::connect(&address, victim, shared.table(), probe).await
 }
 
 /// Waits until every live server has a list newer than `known`, then for one master lease.

@@ -54,8 +54,16 @@ pub(crate) struct FaultBatch {
     pub(crate) may_stay_down: bool,
 }
 
-/// A victim's index, and a function that changes its directory before the restart.
-pub(crate) type StaleRestart = (usize, Box<dyn FnOnce(&Path) -> Result<(), Failure>>);
+/// The restart of a victim with older frames.
+pub(crate) struct StaleRestart {
+    /// The victim's index.
+    pub(crate) at: usize,
+    /// Runs before the restart.
+    pub(crate) prepare: DirectoryChange,
+}
+
+/// Changes the directory of a process that is down.
+type DirectoryChange = Box<dyn FnOnce(&Path) -> Result<(), Failure>>;
 
 /// The measurements of a batch of faults.
 #[derive(Debug, Default)]
@@ -260,7 +268,8 @@ impl RecoveryWatch<'_> {
         });
     }
 
-    async fn restart_stale(&mut self, (at, prepare): StaleRestart) -> Result<(), Failure> {
+    async fn restart_stale(&mut self, restart: StaleRestart) -> Result<(), Failure> {
+        let StaleRestart { at, prepare } = restart;
         let member = &mut self.testbed.cluster.servers[at];
         let old = member.announcement.id;
         prepare(member.directory())?;

@@ -35,7 +35,8 @@ impl StaleClient {
     pub(crate) async fn connect(
         address: &str,
         server: ServerId,
-        (table, key): (TableId, &str),
+        table: TableId,
+        key: &str,
     ) -> Result<Self, Failure> {
         let address: Address = address.parse().map_err(Failure::new)?;
         let link = open(&address, server).await;

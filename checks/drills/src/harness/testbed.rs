@@ -189,10 +189,16 @@ impl Testbed {
             self.report.check(facts! { tablets_unserved: unserved });
         }
         if let Some(path) = &self.svg {
-            let what = (self.report.drill, self.report.ms("unavailable_ms"));
+            let outage_ms = self.report.ms("unavailable_ms");
             let gone = &self.cluster.gone;
             let affected = |group: &super::workload::KeyGroup| gone.contains(&group.owner.0);
-            self.timeline.draw(path, what, &self.workload.shared, affected)?;
+            self.timeline.draw(
+                path,
+                self.report.drill,
+                outage_ms,
+                &self.workload.shared,
+                affected,
+            )?;
         }
         Ok(self.report)
     }

@@ -88,7 +88,8 @@ impl Timeline {
     pub(crate) fn draw(
         self,
         path: &Path,
-        (drill, outage_ms): (&str, f64),
+        drill: &str,
+        outage_ms: f64,
         shared: &WorkloadState,
         affected: impl Fn(&KeyGroup) -> bool,
     ) -> Result<(), Failure> {

@@ -65,13 +65,17 @@ impl TellerArgs {
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let client = self.connect.client().await?;
         let counts = Arc::<TellerCounts>::default();
-        let tables = (client.table(ACCOUNTS).await?, client.table(COUNTS).await?);
+        let accounts = client.table(ACCOUNTS).await?;
+        let tallies = client.table(COUNTS).await?;
         for task in 0..TASKS {
             let args = self.clone();
             let client = client.clone();
-            let tables = tables.clone();
+            let accounts = accounts.clone();
+            let tallies = tallies.clone();
             let counts = counts.clone();
-            tokio::spawn(async move { args.transfer(task, &client, &tables, &counts).await });
+            tokio::spawn(async move {
+                args.transfer(task, &client, &accounts, &tallies, &counts).await
+            });
         }
         loop {
             tokio::time::sleep(TELL_EVERY).await;
@@ -89,11 +93,11 @@ impl TellerArgs {
         &self,
         task: u64,
         client: &Client,
-        tables: &(Table, Table),
+        accounts: &Table,
+        tallies: &Table,
         counts: &TellerCounts,
     ) {
         let own = format!("{}/{task}", self.number);
-        let (accounts, tallies) = tables;
         let mut random = SplitMix(self.number * TASKS + task);
         // What the count may be, after transfers whose outcome is unknown.
         let mut least = 0;

@@ -53,8 +53,13 @@ impl Crowd {
             let going = Arc::new(going);
             let mut all = JoinSet::new();
             for number in 0..clients {
-                let turns = (coming.clone(), going.clone());
-                all.spawn(run_client(addresses.clone(), number, counted.clone(), turns));
+                all.spawn(run_client(
+                    addresses.clone(),
+                    number,
+                    counted.clone(),
+                    coming.clone(),
+                    going.clone(),
+                ));
             }
             stop.wait().await;
             going.add_permits(AT_ONCE);
@@ -96,7 +101,8 @@ async fn run_client(
     addresses: Vec<String>,
     number: u64,
     seen: Arc<CrowdFigures>,
-    (coming, going): (Arc<Semaphore>, Arc<Semaphore>),
+    coming: Arc<Semaphore>,
+    going: Arc<Semaphore>,
 ) -> Option<Option<Duration>> {
     let turn = coming.acquire().await;
     let came = match seen.refused.load(Relaxed) {

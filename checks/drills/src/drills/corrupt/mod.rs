@@ -313,7 +313,7 @@ fn restart_stale(at: usize, stale: Vec<SavedFrame>) -> StaleRestart {
         let file = FrameFile::open(directory)?;
         stale.iter().try_for_each(|saved| file.bring_back(saved))
     };
-    (at, Box::new(prepare))
+    StaleRestart { at, prepare: Box::new(prepare) }
 }
 
 /// The replicas that the status lists as damaged.

@@ -59,14 +59,14 @@ fn draw(scene: &Scene<'_>) -> Option<String> {
     let bottom = last_panel.1;
     let height = bottom + 48.0 + legend_height(scene);
     let mut svg = head(scene.title, height);
-    parts(&mut svg, scene, &frame, (top, bottom));
-    marks(&mut svg, scene, &frame, (top, bottom));
+    parts(&mut svg, scene, &frame, top, bottom);
+    marks(&mut svg, scene, &frame, top, bottom);
     panels::throughput(&mut svg, &frame, &windows, scene.affected.contains(&true));
     panels::latency(&mut svg, &frame, &windows);
     if !scene.bytes.is_empty() {
         panels::bytes(&mut svg, &frame, scene.bytes, from..=to);
     }
-    time_axis(&mut svg, &frame, (first, last), bottom);
+    time_axis(&mut svg, &frame, first, last, bottom);
     legend(&mut svg, scene, bottom + 52.0);
     svg.push_str("</svg>\n");
     Some(svg)
@@ -112,7 +112,7 @@ fn head(title: &str, height: f64) -> String {
 }
 
 // Writing to a string cannot fail, here and below.
-fn parts(svg: &mut String, scene: &Scene<'_>, frame: &TimeAxis, (top, bottom): (f64, f64)) {
+fn parts(svg: &mut String, scene: &Scene<'_>, frame: &TimeAxis, top: f64, bottom: f64) {
     for (at, part) in scene.parts.iter().enumerate() {
         let from = frame.x(part.from);
         let to = frame.x(part.to);
@@ -127,7 +127,7 @@ fn parts(svg: &mut String, scene: &Scene<'_>, frame: &TimeAxis, (top, bottom): (
     }
 }
 
-fn time_axis(svg: &mut String, frame: &TimeAxis, (first, last): (f64, f64), bottom: f64) {
+fn time_axis(svg: &mut String, frame: &TimeAxis, first: f64, last: f64, bottom: f64) {
     for (value, text) in ticks(first, last, 10) {
         let x = frame.time.pixel(value);
         let low = bottom + 5.0;
@@ -144,7 +144,7 @@ fn time_axis(svg: &mut String, frame: &TimeAxis, (first, last): (f64, f64), bott
 }
 
 /// Lines down through all panels, with slanted labels that are moved apart.
-fn marks(svg: &mut String, scene: &Scene<'_>, frame: &TimeAxis, (top, bottom): (f64, f64)) {
+fn marks(svg: &mut String, scene: &Scene<'_>, frame: &TimeAxis, top: f64, bottom: f64) {
     let mut marks: Vec<&Mark> = scene.marks.iter().collect();
     marks.sort_by_key(|mark| mark.at);
     let wanted: Vec<f64> = marks.iter().map(|mark| frame.x(mark.at)).collect();

@@ -25,8 +25,8 @@ pub(super) fn throughput(svg: &mut String, frame: &TimeAxis, windows: &Windows, 
     let (top, bottom) = UPPER;
     let most = windows.all.iter().map(|one| one.all).fold(1.0, f64::max) * HEAD_ROOM;
     let scale = Scale::linear(0.0, most, bottom, top);
-    grid(svg, &scale, ticks(0.0, most, 4), (top, bottom));
-    axis_title(svg, "operations / s", (top, bottom));
+    grid(svg, &scale, ticks(0.0, most, 4), top, bottom);
+    axis_title(svg, "operations / s", top, bottom);
     let line = |of: fn(&Window) -> f64| {
         let points = windows.all.iter();
         points.map(move |one| Some((frame.x(one.at), scale.pixel(of(one)))))
@@ -51,8 +51,8 @@ pub(super) fn latency(svg: &mut String, frame: &TimeAxis, windows: &Windows) {
     let ticks = decades(least, most);
     let ends = (ticks.first().map_or(0.1, |one| one.0), ticks.last().map_or(1.0, |one| one.0));
     let scale = Scale::log(ends.0, ends.1, bottom, top);
-    grid(svg, &scale, ticks, (top, bottom));
-    axis_title(svg, "latency, ms", (top, bottom));
+    grid(svg, &scale, ticks, top, bottom);
+    axis_title(svg, "latency, ms", top, bottom);
     for (class, quantile) in [("a", 0), ("c", 1), ("b", 2)] {
         let points = windows.all.iter();
         let points = points.map(|one| {
@@ -81,8 +81,8 @@ pub(super) fn bytes(
     let totals = all.iter().map(|one| mib_below(one, u64::MAX));
     let most = totals.fold(1.0, f64::max) * HEAD_ROOM;
     let scale = Scale::linear(0.0, most, bottom, top);
-    grid(svg, &scale, ticks(0.0, most, 5), (top, bottom));
-    axis_title(svg, "live MiB by server", (top, bottom));
+    grid(svg, &scale, ticks(0.0, most, 5), top, bottom);
+    axis_title(svg, "live MiB by server", top, bottom);
     let masters = all.iter().flat_map(|one| &one.masters);
     let ids: BTreeSet<u64> = masters.map(|(id, _)| *id).collect();
     let mut names = String::new();
@@ -144,7 +144,7 @@ fn place_of_name(band: &[BandSlice]) -> Option<(f64, f64)> {
         .then_some((left + NAME_WIDTH / 2.0, top + (height + NAME_HEIGHT) / 2.0 - 1.0))
 }
 
-fn grid(svg: &mut String, scale: &Scale, ticks: Vec<(f64, String)>, (top, bottom): (f64, f64)) {
+fn grid(svg: &mut String, scale: &Scale, ticks: Vec<(f64, String)>, top: f64, bottom: f64) {
     for (value, text) in ticks {
         let y = scale.pixel(value);
         let at = LEFT - 7.0;
@@ -159,7 +159,7 @@ fn grid(svg: &mut String, scale: &Scale, ticks: Vec<(f64, String)>, (top, bottom
         writeln!(svg, "<path class=\"axis\" d=\"M{LEFT} {top}V{bottom}H{RIGHT}\" fill=\"none\"/>");
 }
 
-fn axis_title(svg: &mut String, text: &str, (top, bottom): (f64, f64)) {
+fn axis_title(svg: &mut String, text: &str, top: f64, bottom: f64) {
     let y = (top + bottom) / 2.0;
     let _ = writeln!(
         svg,
