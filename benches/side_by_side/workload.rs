@@ -77,7 +77,7 @@ pub(crate) struct KeysInFlight {
     requests: Vec<(u32, bool)>,
     /// Bytes of every value.
     pub(crate) value_bytes: usize,
-    /// The same in decimal digits.
+    /// The bytes of every value, in decimal digits.
     pub(crate) value_digits: Vec<u8>,
 }
 

@@ -31,10 +31,11 @@ impl BenchCluster {
         Self::start_from(None, cores, flags)
     }
 
-    /// The same with another `ramkeep`. `command` is its path, and then further flags of `up`.
+    /// Starts a cluster without balancing. `command` is the path of another `ramkeep`, followed by
+    /// further flags of `up`.
     ///
     /// # Errors
-    /// As [`Self::start`].
+    /// If there is no such program, or it ends before the cluster is ready.
     pub fn start_from(command: Option<&str>, cores: Cores, flags: &str) -> BenchResult<Self> {
         let cluster = Self::start_unchanged(command, cores, flags)?;
         let credentials = credentials(&format!("{flags} {}", command.unwrap_or_default()));
@@ -46,10 +47,10 @@ impl BenchCluster {
         Ok(cluster)
     }
 
-    /// As [`Self::start_from`], but balancing stays as a new cluster has it.
+    /// Starts a cluster as [`Self::start_from`] does, but leaves balancing on.
     ///
     /// # Errors
-    /// As [`Self::start`].
+    /// If there is no such program, or it ends before the cluster is ready.
     pub fn start_unchanged(command: Option<&str>, cores: Cores, flags: &str) -> BenchResult<Self> {
         let mut words = command.unwrap_or_default().split_whitespace();
         let program = words.next().map_or_else(program, |path| Ok(path.into()))?;

@@ -26,7 +26,7 @@ pub fn start(cores: Cores, replicas: usize) -> BenchResult<(SocketAddr, Vec<Supe
     start_with(cores, replicas, None)
 }
 
-/// The same, with these files.
+/// Starts a primary and its replicas with these files, and waits until they are online.
 pub fn start_with(
     cores: Cores,
     replicas: usize,

@@ -137,7 +137,7 @@ impl Connection {
         Ok(reply.await.map_err(|_| BROKEN)?)
     }
 
-    /// The same for a command whose words have spaces between them.
+    /// Sends a command whose words have spaces between them, and waits for its reply.
     pub async fn ask(&self, command: &str) -> BenchResult<Reply> {
         let words = Vec::from_iter(command.split(' ').map(str::as_bytes));
         self.call(&words).await

@@ -193,7 +193,7 @@ impl Cluster {
         }
     }
 
-    /// As [`Self::stop`]. Fails if a process that ran did not stop well, as after a failed seal.
+    /// Stops all processes. Fails if a process that ran did not stop well, as after a failed seal.
     pub async fn stop_checked(self) -> Result<(), ClusterError> {
         let mut ends = Vec::new();
         for members in [self.fronts, self.coordinators, self.servers] {

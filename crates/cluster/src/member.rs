@@ -208,7 +208,7 @@ impl ChildProcess {
         self.terminate_checked().await
     }
 
-    /// As [`Self::terminate`]. Fails unless the process has exited with 0.
+    /// Sends SIGTERM and waits. Fails unless the process has exited with 0.
     pub async fn terminate_checked(&mut self) -> Result<(), ClusterError> {
         self.terminate().await;
         let Announcement { role, id, .. } = self.announcement;

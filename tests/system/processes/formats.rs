@@ -55,7 +55,7 @@ impl Loader {
         assert!(done.stderr().contains(warning), "{done:?}");
     }
 
-    /// The same for the columns `id` and `name`, where the ids count from 1.
+    /// Checks the load of a file with the columns `id` and `name`, where the ids count from 1.
     #[track_caller]
     fn names(&self, line: &str, file: impl AsRef<[u8]>, names: &[&str], warning: &str) {
         let row = |(id, name): (u32, _)| {

@@ -18,7 +18,7 @@ impl Scale {
         Self { from, to, start, end, log: false }
     }
 
-    /// As [`Scale::linear`], by powers of ten. Both ends are above 0.
+    /// A scale by powers of ten, with `from` at the pixel `start`. Both ends are above 0.
     pub(super) fn log(from: f64, to: f64, start: f64, end: f64) -> Self {
         Self { log: true, ..Self::linear(from.log10(), to.log10(), start, end) }
     }
@@ -68,7 +68,7 @@ pub(super) const RIGHT: f64 = 880.0;
 /// The top and the bottom of the throughput panel and of the latency panel, in pixels.
 pub(super) const UPPER: (f64, f64) = (176.0, 346.0);
 pub(super) const LOWER: (f64, f64) = (380.0, 550.0);
-/// The same for the panel of the servers' bytes, which not every picture has.
+/// The top and the bottom of the panel of the servers' bytes, which not every picture has.
 pub(super) const LOWEST: (f64, f64) = (584.0, 784.0);
 
 /// Maps times to pixels. Zero is the first mark.
