@@ -139,7 +139,7 @@ async fn run(args: &OutageArgs) -> BenchResult<()> {
         for (subject, rounds) in subjects.iter().zip(&all) {
             match subject {
                 OutageSubject::Ramkeep(path) => {
-                    print_row(&title, path.unwrap_or("Ramkeep"), rounds)
+                    print_row(&title, path.unwrap_or("Ramkeep"), rounds);
                 }
                 OutageSubject::Valkey => print_row(&title, "Valkey", rounds),
                 OutageSubject::Floor => println!("| {title} | the floor | {} | | |", times(rounds)),

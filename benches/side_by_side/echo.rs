@@ -123,14 +123,14 @@ impl EchoPeer {
         while let Some(&first) = bytes.first() {
             if self.seen < LENGTHS {
                 self.lengths[self.seen] = first;
-                self.seen = self.seen + 1;
+                self.seen += 1;
                 bytes = &bytes[1..];
                 continue;
             }
             let lengths = u64::from_le_bytes(self.lengths);
             let missing = (lengths as u32 as usize).saturating_sub(self.seen);
             let taken = missing.min(bytes.len());
-            self.seen = self.seen + taken;
+            self.seen += taken;
             bytes = &bytes[taken..];
             if taken == missing {
                 self.seen = 0;

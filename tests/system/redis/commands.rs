@@ -150,7 +150,7 @@ fn a_scan_brings_each_key_once_and_a_flush_removes_more_than_a_transaction_can()
                 .2;
             keys.extend(reply.pop().unwrap().2);
             cursor = reply.pop().unwrap().1;
-            steps = steps + 1;
+            steps += 1;
             assert!(cursor.parse::<u64>().unwrap() < 1 << 53);
         }
         assert!(steps > 1 && BTreeSet::from_iter(&keys).len() == keys.len());

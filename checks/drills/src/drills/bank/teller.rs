@@ -74,7 +74,7 @@ impl TellerArgs {
             let tallies = tallies.clone();
             let counts = counts.clone();
             tokio::spawn(async move {
-                args.transfer(task, &client, &accounts, &tallies, &counts).await
+                args.transfer(task, &client, &accounts, &tallies, &counts).await;
             });
         }
         loop {

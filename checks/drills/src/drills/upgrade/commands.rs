@@ -75,7 +75,8 @@ impl OldCommands {
             OldCommand::Increment => COUNTER.to_owned(),
             _ => format!("key {round}"),
         };
-        if self.doubtful.contains(&key) || command == OldCommand::Remove && round % 2 == 0 {
+        if self.doubtful.contains(&key) || command == OldCommand::Remove && round.is_multiple_of(2)
+        {
             return Ok(());
         }
         self.run(command, key, counts).await
