@@ -15,9 +15,9 @@ use ramkeep_benches::rounds::{Series, in_turns};
 use ramkeep_benches::{BenchResult, end, print_head, short};
 use rustix::process::Signal;
 
-use crate::ramkeep::RamkeepStore;
+use crate::ramkeep::FailingRamkeep;
 use crate::round::{KEY_BYTES, Outage};
-use crate::valkey::ValkeyStore;
+use crate::valkey::FailingValkey;
 
 /// Bytes of an object's entry beside its key and value.
 const ENTRY_BYTES: u64 = 24;
@@ -122,11 +122,11 @@ async fn run(args: &OutageArgs) -> BenchResult<()> {
     for &size in &args.sizes {
         let measure = async |subject: &OutageSubject<'_>| match *subject {
             OutageSubject::Ramkeep(program) => {
-                let (store, _cluster) = RamkeepStore::start(program, size, &args.up).await?;
+                let (store, _cluster) = FailingRamkeep::start(program, size, &args.up).await?;
                 round::measure(store, size, signal).await
             }
             OutageSubject::Valkey => {
-                let (store, _cluster) = ValkeyStore::start().await?;
+                let (store, _cluster) = FailingValkey::start().await?;
                 round::measure(store, size, signal).await
             }
             OutageSubject::Floor => {

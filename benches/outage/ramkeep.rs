@@ -16,7 +16,7 @@ const TABLE: &str = "outage";
 /// A master has twice the log's bytes, and this many MiB.
 const MORE_MEMORY: u64 = 128;
 
-pub(crate) struct RamkeepStore {
+pub(crate) struct FailingRamkeep {
     table: Table,
     hasher: KeyHasher,
     /// The victim's tablet.
@@ -25,7 +25,7 @@ pub(crate) struct RamkeepStore {
     pids: Vec<u32>,
 }
 
-impl RamkeepStore {
+impl FailingRamkeep {
     /// Starts the cluster with this `program`, or with the one that was built beside the benchmark.
     pub(crate) async fn start(
         program: Option<&str>,
@@ -57,7 +57,7 @@ impl RamkeepStore {
     }
 }
 
-impl FailingStore for RamkeepStore {
+impl FailingStore for FailingRamkeep {
     fn victim(&self) -> u32 {
         self.victim
     }

@@ -20,7 +20,7 @@ const SILENCE: Duration = Duration::from_millis(200);
 /// Pause after a refusal.
 const RETRY: Duration = Duration::from_millis(2);
 
-pub(crate) struct ValkeyStore {
+pub(crate) struct FailingValkey {
     /// A connection to each node.
     nodes: Vec<Connection>,
     victim: u32,
@@ -29,7 +29,7 @@ pub(crate) struct ValkeyStore {
     owner: AtomicUsize,
 }
 
-impl ValkeyStore {
+impl FailingValkey {
     pub(crate) async fn start() -> BenchResult<(Self, ValkeyCluster)> {
         let cluster = ValkeyCluster::start(REPLICAS, FLAGS).await?;
         let store = Self {
@@ -73,7 +73,7 @@ impl ValkeyStore {
     }
 }
 
-impl FailingStore for ValkeyStore {
+impl FailingStore for FailingValkey {
     fn victim(&self) -> u32 {
         self.victim
     }
