@@ -8,14 +8,14 @@ use clap::{Args, Subcommand};
 use paxos::limits::{GROUP_SIZES, Timing};
 use ramkeep_cli_support::runtime::block_on;
 use ramkeep_cli_support::{
-    CredentialArgs, Failure, FailureKind, Printer, Size, StopSignals, machine, units,
+    ClusterSettingArgs, CredentialArgs, Failure, FailureKind, Printer, Size, StopSignals, machine,
+    units,
 };
 use ramkeep_cluster::{Announcement, ClusterEvent, ProcessRole};
 use ramkeep_coordinator::shell::files::FilesError;
 use ramkeep_coordinator::shell::{Running, ShellConfig, ShellError};
 use ramkeep_rpc::{Address, StopRequests};
 use ramkeep_wire::coordinator::Settings;
-use ramkeep_wire::limits::MAX_REPLICAS;
 use ramkeep_wire::stop::StopTerms;
 use ramkeep_wire::{Party, PeerId};
 use rustix::process::Signal;
@@ -90,36 +90,15 @@ struct RunArgs {
     /// coordinator with an empty directory waits until its peers add it to their group
     #[arg(long)]
     new_cluster: bool,
-    /// A crashed master gets one recovery master for each such amount of its data [default: for each
-    /// 256MiB or million objects, as far as the machines have cores]
-    #[arg(long, value_name = "SIZE")]
-    partition_size: Option<units::Size>,
-    /// After a power failure, give up the latest writes without an operator; use the same value
-    /// everywhere
-    #[arg(long)]
-    accept_power_loss: bool,
-    /// Copies of each write in addition to the master's. This flag and the durations below take
-    /// effect only when the cluster is made
-    #[arg(long, default_value_t = 2,
-          value_parser = clap::value_parser!(u8).range(0..=MAX_REPLICAS as i64))]
-    replicas: u8,
+    #[command(flatten)]
+    cluster: ClusterSettingArgs,
     /// Size of a segment, the unit of cleaning and replication. 2MiB suits masters with up to 1GiB
     /// of memory, 8MiB those with 4GiB or more
     #[arg(long, default_value = "2MiB", value_parser = units::segment_size)]
     segment_size: u32,
-    /// Length of a master's lease from its backups
-    #[arg(long, default_value = "200ms", value_parser = units::duration)]
-    lease: Duration,
-    /// How long a write waits for enough backups before it is refused
-    #[arg(long, default_value = "2s", value_parser = units::duration)]
-    backup_wait: Duration,
     /// How often servers report
     #[arg(long, default_value = "100ms", value_parser = units::duration)]
     heartbeat: Duration,
-    /// Silence after which a server is asked whether it is alive. Without an answer it is declared
-    /// crashed 300ms later, or up to 2s later if the machines have stalled lately
-    #[arg(long, default_value = "500ms", value_parser = units::duration)]
-    suspect_after: Duration,
     #[command(flatten)]
     http: HttpArgs,
     /// Exit when the process with this id exits
@@ -185,11 +164,11 @@ impl RunArgs {
 
     fn settings(&self) -> Result<Settings, Failure> {
         Ok(Settings {
-            replicas: self.replicas,
-            lease_us: micros("lease", self.lease)?,
-            backup_wait_us: micros("backup-wait", self.backup_wait)?,
+            replicas: self.cluster.replicas,
+            lease_us: micros("lease", self.cluster.lease)?,
+            backup_wait_us: micros("backup-wait", self.cluster.backup_wait)?,
             heartbeat_us: micros("heartbeat", self.heartbeat)?,
-            suspect_us: micros("suspect-after", self.suspect_after)?,
+            suspect_us: micros("suspect-after", self.cluster.suspect_after)?,
             segment_size: self.segment_size,
         })
     }
@@ -230,8 +209,8 @@ impl RunArgs {
             advertise: self.advertised(credentials)?,
             directory: data.clone(),
             peer: PeerId(self.id),
-            partition_bytes: self.partition_size.map(|size| size.0),
-            accepts_power_losses: self.accept_power_loss,
+            partition_bytes: self.cluster.partition_size.map(|size| size.0),
+            accepts_power_losses: self.cluster.accept_power_loss,
             peers: self.group()?,
             timing: self.timing()?,
             identity,

@@ -19,12 +19,12 @@ use ramkeep_backup::layout::{Geometry, LayoutError, MAX_FRAMES};
 use ramkeep_backup::shell::{BackupService, OpenError, Stock, geometry, superblock};
 use ramkeep_cli_support::connect::{self, DEFAULT_COORDINATORS};
 use ramkeep_cli_support::{
-    CredentialArgs, DiskArgs, Failure, Printer, Size, StopSignals, machine, runtime, spool, units,
+    CredentialArgs, DiskArgs, Failure, Printer, ResourceArgs, Size, StopSignals, machine, runtime,
+    spool, units,
 };
 use ramkeep_cluster::{Announcement, ProcessRole};
 use ramkeep_rpc::{
-    Address, BindError, Identity, PollMode, ProcessHealth, Router, Serving, StopRequests,
-    WorkerPool, clock,
+    Address, BindError, Identity, ProcessHealth, Router, Serving, StopRequests, WorkerPool, clock,
 };
 use ramkeep_server::core::ServerEnd;
 use ramkeep_server::shell::{ServerOptions, ServerShell};
@@ -60,12 +60,8 @@ pub(crate) struct ServerArgs {
     /// Directory of the frames; its replicas outlive the process
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// Memory of the master, for its log and index
-    #[arg(long, default_value = "256MiB")]
-    memory: Size,
-    /// Allocate all of --memory and a quarter of the frames at the start, and give none back
-    #[arg(long)]
-    prefault: bool,
+    #[command(flatten)]
+    resources: ResourceArgs,
     /// Run only a backup
     #[arg(long, conflicts_with = "no_backup")]
     no_master: bool,
@@ -85,12 +81,6 @@ pub(crate) struct ServerArgs {
     domain: Option<String>,
     #[command(flatten)]
     disk: DiskArgs,
-    /// Worker threads
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
-    workers: u16,
-    /// How to wait for requests: adaptive, always, never
-    #[arg(long, default_value_t = PollMode::Adaptive)]
-    poll: PollMode,
     #[command(flatten)]
     http: HttpArgs,
     #[command(flatten)]
@@ -123,7 +113,7 @@ impl ServerArgs {
     fn geometry(&self) -> Result<Geometry, LayoutError> {
         let found = geometry(&self.data);
         let segment_size = found.map_or(self.segment_size, |found| found.segment_size());
-        let segments = self.memory.0.div_ceil(segment_size.into());
+        let segments = self.resources.memory.0.div_ceil(segment_size.into());
         let usual = u32::try_from(segments * FRAMES_PER_SEGMENT).unwrap_or(u32::MAX);
         let kept = found.map_or(0, |found| found.frames());
         if let Some(asked) = self.frames.filter(|asked| *asked < kept) {
@@ -155,7 +145,7 @@ impl ServerArgs {
     /// Reports what this server needs. Warns if it would not fit when it is full, or has no disk. A
     /// parent warns for all its children.
     fn check_machine(&self) {
-        let memory = if self.no_master { Size(0) } else { self.memory };
+        let memory = if self.no_master { Size(0) } else { self.resources.memory };
         let found = geometry(&self.data).filter(|_| !self.no_backup);
         let frames = Size(found.map_or(0, |found| found.file_len() as u64));
         let in_memory = machine::frames_in_memory(frames, self.disk.replica_memory, &self.data);
@@ -202,8 +192,8 @@ impl ServerArgs {
             domain: self.domain.clone(),
             roles: self.roles(),
             coordinators: coordinators.iter().map(Address::to_string).collect(),
-            memory: self.memory.0,
-            prefault: self.prefault,
+            memory: self.resources.memory.0,
+            prefault: self.resources.prefault,
         })
     }
 }
@@ -222,7 +212,7 @@ pub(crate) fn run(args: &ServerArgs, output: Printer) -> Result<(), Failure> {
     args.check()?;
     process::reserve_files_for_listeners(args.listen.len() as u64);
     ramkeep_memory::give_back_large_buffers();
-    let pool = WorkerPool::start(args.workers.into(), args.poll)
+    let pool = WorkerPool::start(args.resources.workers.into(), args.resources.poll)
         .map_err(|error| Failure::new(format_args!("cannot start worker threads: {error}")))?;
     let ended = runtime.block_on(serve_and_seal(args, &pool, &mut signals, output));
     pool.shutdown();
@@ -357,7 +347,7 @@ async fn end_of(
     match running.await {
         Ok(end @ ServerEnd::Crashed) => Ok(ServerExit::Crashed(end)),
         Ok(ServerEnd::Memory(error)) => {
-            let memory = args.memory;
+            let memory = args.resources.memory;
             Err(Failure::usage(format_args!("--memory {memory}: {error}")))
         }
         Ok(end) => Err(Failure::new(end)),
@@ -377,7 +367,7 @@ async fn open_backup(
     let mut geometry = args.geometry().map_err(|_| {
         let flag = match args.frames {
             Some(frames) => format!("--frames {frames}"),
-            None => format!("--memory {}", args.memory),
+            None => format!("--memory {}", args.resources.memory),
         };
         Failure::usage(format_args!(
             "{flag} is out of range: a backup has 1 to {MAX_FRAMES} frames, by default \
@@ -401,7 +391,7 @@ async fn open_backup(
             }
         }
     }
-    let stock = if args.prefault { Stock::AtOnce } else { Stock::WhenQuiet };
+    let stock = if args.resources.prefault { Stock::AtOnce } else { Stock::WhenQuiet };
     let open =
         || BackupService::open(&args.data, geometry, clock::now(), stock, args.disk_options());
     let backup = machine::once_released(open, |error| matches!(error, OpenError::InUse(_)))

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use ramkeep_control::shell::Direct;
+use ramkeep_monitor::health;
 use ramkeep_wire::Ballot;
 use ramkeep_wire::coordinator::{Answer, ClusterStatus, Request, ServerState};
 
@@ -13,8 +14,6 @@ use ramkeep_wire::coordinator::{Answer, ClusterStatus, Request, ServerState};
 pub const PATIENCE: Duration = Duration::from_secs(60);
 /// Pause between two status requests to one coordinator.
 pub const ASK_EVERY: Duration = Duration::from_millis(2);
-/// A coordinator counts as alive if the leader heard from it within this time.
-const HEARD: Duration = Duration::from_millis(500);
 /// A connection is used again for this long after an answer. Later it may be paused or cut.
 const TRUSTED: Duration = Duration::from_millis(100);
 
@@ -69,12 +68,6 @@ pub fn state(status: &ClusterStatus, server: u64) -> Option<ServerState> {
 
 /// Whether a coordinator is a live member that has learned the slots up to `decided`.
 pub fn has_caught_up(status: &ClusterStatus, coordinator: u64, decided: u64) -> bool {
-    let mut coordinators = status.coordinators.iter();
-    coordinators.any(|one| {
-        let heard = one.silent_us.map(Duration::from_micros);
-        u64::from(one.peer.0) == coordinator
-            && one.member
-            && one.decided.is_some_and(|known| known >= decided)
-            && heard.is_some_and(|silent| silent < HEARD)
-    })
+    let mut members = status.coordinators.iter().filter(|one| one.member);
+    members.any(|one| u64::from(one.peer.0) == coordinator && health::has_caught_up(one, decided))
 }

@@ -122,15 +122,15 @@ impl BenchArgs {
 
     /// The cluster that is started when none is named. It ends with the benchmark.
     async fn start_cluster(&self, global: &Global) -> Result<Cluster, Failure> {
-        let args = UpArgs {
+        let mut args = UpArgs {
             servers: self.servers,
             backups: self.backups,
-            replicas: self.replicas,
-            memory: self.memory,
             port: 0,
             transport: self.connect.credentials.transport,
             ..UpArgs::default()
         };
+        args.settings.replicas = self.replicas;
+        args.resources.memory = self.memory;
         if !global.json {
             spool::say(format_args!(
                 "starting a cluster: {} servers, {} backups, {} copies",

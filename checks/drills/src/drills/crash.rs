@@ -125,7 +125,7 @@ impl CrashArgs {
         testbed.report.add(facts);
         if let (Some(healing), Some(first)) = (recovery.healing, recovery.crashes.first()) {
             let samples = &testbed.workload.shared.samples;
-            let felt = latency_impact(samples, (calm, first.killed), healing);
+            let felt = latency_impact(samples, calm..first.killed, healing.0..healing.1);
             testbed.report.add(facts! { healing: felt });
         }
         self.check_tablets(&mut testbed, &before, fits).await?;
@@ -156,14 +156,14 @@ impl CrashArgs {
         if self.role == Victims::Backup {
             setup.cluster.backups = self.kills + 1;
         }
-        setup.cluster.partition_size = self.partition_size;
-        setup.cluster.poll = self.poll;
+        setup.cluster.settings.partition_size = self.partition_size;
+        setup.cluster.resources.poll = self.poll;
         setup.data.sizes = self.value_size.clone();
         setup.data.tables = self.tables;
         setup.data.amount = Amount::Bytes(self.common.size.0 * servers);
         if let Some(share) = self.fill {
             setup.data.amount = Amount::Fill(share);
-            setup.cluster.memory = self.common.memory.unwrap_or(Size(LEAST_MEMORY));
+            setup.cluster.resources.memory = self.common.memory.unwrap_or(Size(LEAST_MEMORY));
         }
         Ok(setup)
     }

@@ -1,5 +1,6 @@
 //! Measures healing: the time in which masters replace the replicas of a crashed backup.
 
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use ramkeep_monitor::health;
@@ -10,17 +11,17 @@ use serde_json::{Value, json};
 use super::counts::ms;
 use super::samples::{Samples, percentile};
 
-/// Compares the workload's latency during healing with that from `calm` until the kill.
+/// Compares the workload's latency during healing with that before the kill.
 pub(crate) fn latency_impact(
     samples: &Samples,
-    (calm, killed): (Instant, Instant),
-    (from, to): (Instant, Instant),
+    before: Range<Instant>,
+    during: Range<Instant>,
 ) -> Value {
-    let (healthy, healthy_p99) = latency(samples, calm, killed);
-    let (healing, healing_p99) = latency(samples, from, to);
+    let (healthy, healthy_p99) = latency(samples, before.start, before.end);
+    let (healing, healing_p99) = latency(samples, during.start, during.end);
     let ratio = healing_p99.as_secs_f64() / healthy_p99.as_secs_f64().max(1e-9);
     json!({
-        "ms": ms(to.duration_since(from)),
+        "ms": ms(during.end.duration_since(during.start)),
         "healthy": healthy,
         "healing": healing,
         "p99_ratio": (ratio * 100.0).round() / 100.0,
@@ -65,11 +66,11 @@ mod tests {
         let from = Instant::now();
         (0..100).for_each(|_| samples.note(0, Duration::from_millis(3)));
         let to = Instant::now();
-        let impact = latency_impact(&samples, (calm, killed), (from, to));
+        let impact = latency_impact(&samples, calm..killed, from..to);
         assert_eq!(impact["healthy"]["p99_ms"], 2.0);
         assert_eq!(impact["healing"]["p99_ms"], 3.0);
         assert_eq!(impact["p99_ratio"], 1.5);
-        let nothing = latency_impact(&samples, (to, to), (to, to));
+        let nothing = latency_impact(&samples, to..to, to..to);
         assert_eq!(nothing["healing"]["operations"], 0);
     }
 }

@@ -69,16 +69,14 @@ impl CommonFlags {
         }
         let loaded = self.size.0 * LOAD_TAKES / u64::from(self.servers.max(1));
         let usual = LEAST_MEMORY + loaded + seconds * WRITES_PER_SECOND + taken_over;
+        let mut cluster =
+            UpArgs { coordinators: self.coordinators, servers: self.servers, ..UpArgs::default() };
+        cluster.settings.replicas = self.replicas;
+        cluster.settings.suspect_after = self.suspect_after;
+        cluster.resources.memory = self.memory.unwrap_or(Size(usual));
+        cluster.resources.prefault = self.prefault;
         Ok(DrillSetup {
-            cluster: UpArgs {
-                coordinators: self.coordinators,
-                servers: self.servers,
-                replicas: self.replicas,
-                memory: self.memory.unwrap_or(Size(usual)),
-                prefault: self.prefault,
-                suspect_after: self.suspect_after,
-                ..UpArgs::default()
-            },
+            cluster,
             data: DataSet::of(self.size.0),
             deadline: match taken_over {
                 0 => DEFAULT_DEADLINE,

@@ -1,16 +1,16 @@
 //! The flags of `up`. Drills and benchmarks describe their clusters with the same flags.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::{Args, Command, FromArgMatches};
-use ramkeep_rpc::{PollMode, Transport};
+use ramkeep_rpc::Transport;
 
+use super::settings::{ClusterSettingArgs, ResourceArgs};
 use crate::disk::DiskArgs;
-use crate::units::{self, Size};
 
 /// Flags of `up`.
 #[derive(Clone, Debug, Args)]
+#[command(mut_arg("backup_wait", |flag| flag.default_value("5s")))]
 pub struct UpArgs {
     /// Coordinators: 1, 3 or 5
     #[arg(long, default_value_t = 3, env = "RAMKEEP_UP_COORDINATORS")]
@@ -21,15 +21,9 @@ pub struct UpArgs {
     /// Further processes with only a backup
     #[arg(long, default_value_t = 0)]
     pub backups: u32,
-    /// Copies of each write beside the master's own
-    #[arg(long, default_value_t = 2)]
-    pub replicas: u8,
-    /// Memory of each master
-    #[arg(long, default_value = "256MiB")]
-    pub memory: Size,
-    /// Allocate all of --memory and a quarter of the frames at the start, and give none back
-    #[arg(long)]
-    pub prefault: bool,
+    /// The flags of each server.
+    #[command(flatten)]
+    pub resources: ResourceArgs,
     /// The first coordinator's port; servers listen from ten above it up. 0: any free ports
     #[arg(long, default_value_t = 7100)]
     pub port: u16,
@@ -39,9 +33,6 @@ pub struct UpArgs {
     /// How the backups use the disk under `--data`.
     #[command(flatten)]
     pub disk: DiskArgs,
-    /// After a power failure, give up the latest writes without an operator
-    #[arg(long)]
-    pub accept_power_loss: bool,
     /// Make a new cluster although --data holds frames of an old cluster whose journals are lost
     #[arg(long)]
     pub new_cluster: bool,
@@ -61,26 +52,9 @@ pub struct UpArgs {
     /// The fastest way to processes of this user on this machine: tcp, unix, shm
     #[arg(long, default_value_t)]
     pub transport: Transport,
-    /// How servers wait for requests: adaptive, always, never
-    #[arg(long, default_value_t = PollMode::Adaptive)]
-    pub poll: PollMode,
-    /// Worker threads of each server
-    #[arg(long, default_value_t = 1)]
-    pub workers: u16,
-    /// Length of a master's lease from its backups
-    #[arg(long, default_value = "200ms", value_parser = units::duration)]
-    pub lease: Duration,
-    /// How long a write waits for enough backups before it is refused
-    #[arg(long, default_value = "5s", value_parser = units::duration)]
-    pub backup_wait: Duration,
-    /// Silence after which a server is asked whether it is alive. Without an answer it is declared
-    /// crashed 300ms later, or up to 2s later if the machines have stalled lately
-    #[arg(long, default_value = "500ms", value_parser = units::duration)]
-    pub suspect_after: Duration,
-    /// A crashed master gets one recovery master for each such amount of its data [default: for each
-    /// 256MiB or million objects, as far as the machines have cores]
-    #[arg(long, value_name = "SIZE")]
-    pub partition_size: Option<Size>,
+    /// The flags of each coordinator.
+    #[command(flatten)]
+    pub settings: ClusterSettingArgs,
     /// Also start a front for Redis clients
     #[arg(long, env = "RAMKEEP_UP_RESP")]
     pub resp: bool,

@@ -3,3 +3,4 @@
 pub(crate) mod args;
 pub mod plan;
 mod ports;
+pub(crate) mod settings;

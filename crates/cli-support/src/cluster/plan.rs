@@ -13,7 +13,6 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use humantime::format_duration;
 use paxos::limits::GROUP_SIZES;
 use ramkeep_backup::shell;
 use ramkeep_cluster::{
@@ -76,15 +75,10 @@ pub fn plan_cluster(
         let name = format!("coordinator-{id}");
         let mut one = common(Role::Coordinator, name, host.namespace)?;
         one.switch("--new-cluster", makes)
-            .switch("--accept-power-loss", args.accept_power_loss)
             .flag("--listen", format!("{}:{port}", host.ip))
             .flag("--id", id.to_string())
-            .flag("--peers", &peers)
-            .optional("--partition-size", args.partition_size.map(|size| size.0.to_string()))
-            .flag("--replicas", args.replicas.to_string())
-            .flag("--lease", format_duration(args.lease).to_string())
-            .flag("--suspect-after", format_duration(args.suspect_after).to_string())
-            .flag("--backup-wait", format_duration(args.backup_wait).to_string());
+            .flag("--peers", &peers);
+        args.settings.pass_to(&mut one);
         coordinators.push(one);
     }
     let masters = (1..=args.servers).map(|n| (ProcessRole::Server, n));
@@ -132,11 +126,8 @@ pub fn plan_front(
 /// Adds the flags that all servers and backups share.
 fn add_server_flags(args: &UpArgs, one: &mut Planned) {
     one.flag("--transport", args.transport.to_string())
-        .flag("--memory", args.memory.0.to_string())
-        .flag("--frames", frames_each(args).to_string())
-        .flag("--workers", args.workers.to_string())
-        .flag("--poll", args.poll.to_string())
-        .switch("--prefault", args.prefault);
+        .flag("--frames", frames_each(args).to_string());
+    args.resources.pass_to(one);
     for (flag, value) in args.disk.changed() {
         one.flag(flag, value);
     }
@@ -148,7 +139,7 @@ fn add_server_flags(args: &UpArgs, one: &mut Planned) {
 /// Warns once for all children of what their machine lacks. `frames` is a server's directory.
 fn warn_of_machine(args: &UpArgs, frames: &Path) {
     let times = |size: Size, count: u32| Size(size.0.saturating_mul(count.into()));
-    let memory = times(args.memory, args.servers);
+    let memory = times(args.resources.memory, args.servers);
     let resident = args.disk.replica_memory;
     let resident = resident.map(|each| times(each, args.servers + args.backups));
     machine::check_room(memory, Size(bytes_of_frames(args)), resident, frames);
@@ -263,19 +254,19 @@ pub fn check(args: &UpArgs) -> Result<(), Failure> {
             "a cluster has 1 to {MAX_PROCESSES} servers and at most as many further backups"
         )));
     }
-    if usize::from(args.replicas) > MAX_REPLICAS {
+    if usize::from(args.settings.replicas) > MAX_REPLICAS {
         return Err(Failure::usage(format_args!(
             "--replicas {}: at most {MAX_REPLICAS} copies are kept",
-            args.replicas
+            args.settings.replicas
         )));
     }
     // A master never keeps its own copies.
     let others = args.servers.saturating_sub(1) + args.backups;
-    if args.servers > 0 && u32::from(args.replicas) > others {
+    if args.servers > 0 && u32::from(args.settings.replicas) > others {
         return Err(Failure::usage(format_args!(
             "{} copies of each write need as many other processes, here are {others}; \
              use --replicas {others}, or more --servers or --backups",
-            args.replicas
+            args.settings.replicas
         )));
     }
     args.disk.check(segment_size(args))
@@ -296,14 +287,14 @@ fn segment_size(args: &UpArgs) -> u32 {
         shell::geometry(&directory)
     });
     let size = known.next().map(|found| found.segment_size());
-    size.unwrap_or(segment_size_for(args.memory.0))
+    size.unwrap_or(segment_size_for(args.resources.memory.0))
 }
 
 /// Frames per backup. A quarter is reserved for recoveries. The rest holds 1.5 times an even share
 /// of all copies.
 fn frames_each(args: &UpArgs) -> u64 {
-    let segments = args.memory.0.div_ceil(segment_size(args).into());
-    let copies = segments * u64::from(args.replicas) * u64::from(args.servers);
+    let segments = args.resources.memory.0.div_ceil(segment_size(args).into());
+    let copies = segments * u64::from(args.settings.replicas) * u64::from(args.servers);
     let even = copies.div_ceil(u64::from((args.servers + args.backups).max(1)));
     2 * even + SPARE_FRAMES
 }
@@ -349,7 +340,8 @@ fn makes_cluster(args: &UpArgs) -> Result<bool, Failure> {
 
 /// Bytes that the frames take when all masters are full.
 fn bytes_of_frames(args: &UpArgs) -> u64 {
-    let copies = args.memory.0 * u64::from(args.replicas) * u64::from(args.servers);
+    let copies =
+        args.resources.memory.0 * u64::from(args.settings.replicas) * u64::from(args.servers);
     copies + u64::from(segment_size(args)) * u64::from(args.servers + args.backups)
 }
 
@@ -373,6 +365,18 @@ mod tests {
         assert!(matches!(check(&args("--servers 2 --replicas 2")), Err(Failure::Usage(_))));
         assert!(check(&args("--servers 1 --backups 2 --replicas 2")).is_ok());
         assert!(check(&args("--servers 1 --replicas 0")).is_ok());
+    }
+
+    #[test]
+    fn the_processes_get_the_settings_of_up() {
+        let args = args("--port 0 --memory 64MiB --lease 3s --workers 2");
+        let plan = plan_cluster(&args, &Global::default(), &[]).unwrap();
+        let has = |one: &Planned, flag: [&str; 2]| one.arguments.windows(2).any(|two| two == flag);
+        assert!(has(&plan.coordinators[0], ["--lease", "3s"]));
+        assert!(has(&plan.coordinators[0], ["--backup-wait", "5s"]));
+        assert!(has(&plan.servers[0], ["--workers", "2"]));
+        // Release 0.1.0 does not know this flag.
+        assert!(!plan.coordinators[0].arguments.contains(&"--accept-power-loss".into()));
     }
 
     #[test]

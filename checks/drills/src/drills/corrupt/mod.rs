@@ -90,7 +90,7 @@ impl CorruptArgs {
         self.check()?;
         let mut setup = self.setup()?;
         // The victim is paused while its replicas are damaged. Its recovery must not begin yet.
-        setup.cluster.suspect_after = PATIENCE;
+        setup.cluster.settings.suspect_after = PATIENCE;
         let mut testbed = Testbed::begin("corrupt", round, setup).await?;
         let victim = testbed.random.below(testbed.cluster.servers.len() as u64) as usize;
         let dead = ServerId(testbed.cluster.servers[victim].announcement.id);

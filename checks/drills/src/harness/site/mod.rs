@@ -81,13 +81,9 @@ impl Site {
         setup: &SiteSetup,
         global: &Global,
     ) -> Result<Self, Failure> {
-        let up = UpArgs {
-            servers: flags.servers,
-            memory: flags.memory,
-            suspect_after: flags.suspect_after,
-            port: free_ports()?,
-            ..UpArgs::default()
-        };
+        let mut up = UpArgs { servers: flags.servers, port: free_ports()?, ..UpArgs::default() };
+        up.resources.memory = flags.memory;
+        up.settings.suspect_after = flags.suspect_after;
         let mut plan = plan_cluster(&up, global, &[])?;
         let mut machines = Vec::new();
         for planned in &mut plan.coordinators {
@@ -95,7 +91,7 @@ impl Site {
             planned.arguments.extend(more.map(Into::into));
             machines.push(DrillMachine::make(planned, SPARE_DISK)?);
         }
-        let bytes = SPARE_DISK + 3 * u64::from(up.replicas) * up.memory.0;
+        let bytes = SPARE_DISK + 3 * u64::from(up.settings.replicas) * up.resources.memory.0;
         for planned in &mut plan.servers {
             let more = setup.server_flags.iter();
             planned.arguments.extend(more.map(Into::into));

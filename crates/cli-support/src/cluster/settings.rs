@@ -1,0 +1,80 @@
+//! The flags that `up` shares with the processes that it starts. Each group passes itself on.
+
+use std::time::Duration;
+
+use clap::Args;
+use humantime::format_duration;
+use ramkeep_cluster::Planned;
+use ramkeep_rpc::PollMode;
+use ramkeep_wire::limits::MAX_REPLICAS;
+
+use crate::units::{self, Size};
+
+/// How a cluster replicates and recovers. `coordinator` and `up` share these flags.
+#[derive(Clone, Debug, Args)]
+pub struct ClusterSettingArgs {
+    /// A crashed master gets one recovery master for each such amount of its data [default: for each
+    /// 256MiB or million objects, as far as the machines have cores]
+    #[arg(long, value_name = "SIZE")]
+    pub partition_size: Option<Size>,
+    /// After a power failure, give up the latest writes without an operator; use the same value
+    /// everywhere
+    #[arg(long)]
+    pub accept_power_loss: bool,
+    /// Copies of each write in addition to the master's. This flag and the durations below take
+    /// effect only when the cluster is made
+    #[arg(long, default_value_t = 2,
+          value_parser = clap::value_parser!(u8).range(0..=MAX_REPLICAS as i64))]
+    pub replicas: u8,
+    /// Length of a master's lease from its backups
+    #[arg(long, default_value = "200ms", value_parser = units::duration)]
+    pub lease: Duration,
+    /// How long a write waits for enough backups before it is refused
+    #[arg(long, default_value = "2s", value_parser = units::duration)]
+    pub backup_wait: Duration,
+    /// Silence after which a server is asked whether it is alive. Without an answer it is declared
+    /// crashed 300ms later, or up to 2s later if the machines have stalled lately
+    #[arg(long, default_value = "500ms", value_parser = units::duration)]
+    pub suspect_after: Duration,
+}
+
+impl ClusterSettingArgs {
+    /// Gives these flags to a coordinator.
+    pub(super) fn pass_to(&self, coordinator: &mut Planned) {
+        coordinator
+            .switch("--accept-power-loss", self.accept_power_loss)
+            .optional("--partition-size", self.partition_size.map(|size| size.0.to_string()))
+            .flag("--replicas", self.replicas.to_string())
+            .flag("--lease", format_duration(self.lease).to_string())
+            .flag("--suspect-after", format_duration(self.suspect_after).to_string())
+            .flag("--backup-wait", format_duration(self.backup_wait).to_string());
+    }
+}
+
+/// How a server uses memory and cores. `server` and `up` share these flags.
+#[derive(Clone, Debug, Args)]
+pub struct ResourceArgs {
+    /// Memory of a master, for its log and index
+    #[arg(long, default_value = "256MiB")]
+    pub memory: Size,
+    /// Allocate all of --memory and a quarter of the frames at the start, and give none back
+    #[arg(long)]
+    pub prefault: bool,
+    /// Worker threads of a server
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
+    pub workers: u16,
+    /// How a server waits for requests: adaptive, always, never
+    #[arg(long, default_value_t = PollMode::Adaptive)]
+    pub poll: PollMode,
+}
+
+impl ResourceArgs {
+    /// Gives these flags to a server.
+    pub(super) fn pass_to(&self, server: &mut Planned) {
+        server
+            .flag("--memory", self.memory.0.to_string())
+            .flag("--workers", self.workers.to_string())
+            .flag("--poll", self.poll.to_string())
+            .switch("--prefault", self.prefault);
+    }
+}
