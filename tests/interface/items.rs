@@ -10,6 +10,15 @@ use std::path::Path;
 const PROGRAMS: [&str; 3] =
     [include_str!("frozen.rs"), include_str!("frozen_0_1_1.rs"), include_str!("added.rs")];
 
+/// Only the client's hidden module `internal` exports the items of these, and it promises nothing.
+const HIDDEN: [&str; 5] = [
+    "client/src/encoded.rs",
+    "client/src/internal.rs",
+    "client/src/range",
+    "client/src/shell/front.rs",
+    "client/src/transaction",
+];
+
 fn is_in_word(one: char) -> bool {
     one.is_alphanumeric() || one == '_'
 }
@@ -76,8 +85,7 @@ fn items_of(source: &str) -> Vec<String> {
 
 fn items_below(directory: &Path) -> BTreeSet<String> {
     let paths = fs::read_dir(directory).unwrap().map(|one| one.unwrap().path());
-    // That module is hidden, and promises nothing.
-    let paths = paths.filter(|path| !path.ends_with("internal"));
+    let paths = paths.filter(|path| !HIDDEN.iter().any(|hidden| path.ends_with(hidden)));
     let items = paths.flat_map(|path| match path.is_dir() {
         true => Vec::from_iter(items_below(&path)),
         false => items_of(&fs::read_to_string(path).unwrap()),
