@@ -1,11 +1,11 @@
 //! Who a client is: `AUTH` and `HELLO`.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use foldhash::HashSet;
+use ramkeep_rpc::{LogThrottle, clock};
 use tokio::sync::Mutex;
 
 use super::introspection::{REDIS_VERSION, checked_name};
@@ -17,8 +17,6 @@ use crate::data::{CommandResult, Stop};
 use crate::protocol::numbers::integer;
 use crate::protocol::{Protocol, Reply};
 
-/// The least time between two warnings of refused clients.
-const WARN_EVERY: Duration = Duration::from_secs(10);
 /// The user of `AUTH` without a name.
 const DEFAULT_USER: &[u8] = b"default";
 
@@ -30,7 +28,7 @@ pub(super) struct Logins {
     proven: RefCell<HashSet<[u8; 32]>>,
     /// One slow hash runs at a time, so guesses take one core at most.
     hashing: Mutex<()>,
-    warned: Cell<Option<Instant>>,
+    refusals: LogThrottle,
 }
 
 impl Logins {
@@ -42,8 +40,7 @@ impl Logins {
     }
 
     pub(super) fn warn(&self, from: SocketAddr, why: &str) {
-        if self.warned.get().is_none_or(|last| last.elapsed() >= WARN_EVERY) {
-            self.warned.set(Some(Instant::now()));
+        if self.refusals.count(clock::now()).is_some() {
             tracing::warn!(%from, why, "a client is refused");
         }
     }

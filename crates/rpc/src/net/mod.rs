@@ -32,5 +32,6 @@ pub use polling::PollMode;
 pub use report::ProcessHealth;
 pub use server::{BindError, Serving};
 pub use stop::StopRequests;
+pub use throttle::LogThrottle;
 pub use transport::{Transport, TransportError};
 pub use worker::{WorkerHandle, WorkerPool};

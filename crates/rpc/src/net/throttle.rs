@@ -9,18 +9,27 @@ use ramkeep_wire::Micros;
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
 /// Counts one kind of event.
-pub(crate) struct LogThrottle {
+#[derive(Debug)]
+pub struct LogThrottle {
     /// When the next line is due, and the events since the last line.
     state: Mutex<(Micros, u64)>,
 }
 
+impl Default for LogThrottle {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl LogThrottle {
-    pub(crate) const fn new() -> Self {
+    /// One whose first line is due at once.
+    #[must_use]
+    pub const fn new() -> Self {
         Self { state: Mutex::new((Micros(0), 0)) }
     }
 
     /// Counts an event. If a line is due, returns the number of events since the last line.
-    pub(crate) fn count(&self, now: Micros) -> Option<u64> {
+    pub fn count(&self, now: Micros) -> Option<u64> {
         let (due, events) = &mut *self.state.lock();
         *events += 1;
         if now < *due {
