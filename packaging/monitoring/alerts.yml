@@ -1,4 +1,4 @@
-# Alert rules for one cluster whose processes are all scraped. docs/monitoring.md explains them.
+# Alert rules for one cluster whose processes are all scraped. docs/monitoring.md says how to use them.
 groups:
   - name: ramkeep
     rules:

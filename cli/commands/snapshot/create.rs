@@ -114,8 +114,8 @@ impl CreateArgs {
             }
         };
         let identity = self.connect.credentials.identity()?;
-        let cluster = (identity, self.connect.addresses());
-        let taken = take(draft, cluster, options, &tell, signals.recv()).await;
+        let coordinators = self.connect.addresses();
+        let taken = take(draft, identity, coordinators, options, &tell, signals.recv()).await;
         taken.map_err(failure)
     }
 }

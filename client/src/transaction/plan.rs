@@ -76,10 +76,10 @@ impl Prepares {
     pub fn begin<L: Clone>(
         &self,
         session: &mut ClientSession<L>,
-        times: (Micros, Micros),
+        now: Micros,
         call: CallId,
+        deadline: Micros,
     ) -> Result<OpId, NotStarted> {
-        let (now, deadline) = times;
         session.commit(now, call, self, deadline)
     }
 

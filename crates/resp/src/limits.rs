@@ -1,4 +1,4 @@
-//! The limits of the front. `docs/redis.md` lists them.
+//! The limits of the front. `docs/redis.md` lists the main ones.
 
 use std::time::Duration;
 

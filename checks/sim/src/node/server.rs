@@ -267,7 +267,7 @@ impl ServerNode {
         match event {
             ConnectionEvent::Up { outbound, local, peer, cluster } => {
                 let carrier = || Some(self.queued.over(outbound));
-                self.core.handle_up(now, outbound, (local, peer), cluster, carrier);
+                self.core.handle_up(now, outbound, local, peer, cluster, carrier);
             }
             ConnectionEvent::Received { outbound, bytes } => self.receive(now, outbound, &bytes),
             ConnectionEvent::Down { outbound, end } => self.core.handle_down(now, outbound, &end),
@@ -372,8 +372,9 @@ impl ServerNode {
                 // The world reads the next timeout after each event, so the timer needs no wake.
                 let wake = Wake::new();
                 let timer = Wake::new();
-                let peer = (&Proved::Trusted, "", self.accepted[&inbound].0);
-                let client = self.core.open_data(peer, wake.clone(), timer)?;
+                let accepted = self.accepted[&inbound].0;
+                let client =
+                    self.core.open_data(&Proved::Trusted, "", accepted, wake.clone(), timer)?;
                 new.insert((client, wake))
             }
         };

@@ -136,8 +136,8 @@ impl Task {
         let Ending::Commit(prepares) = self.attempt.ending(rig.now)? else {
             unreachable!("every body changes a key");
         };
-        let times = (rig.now, self.attempt.deadline());
-        self.begun.push(prepares.begin(&mut rig.session, times, self.call));
+        let deadline = self.attempt.deadline();
+        self.begun.push(prepares.begin(&mut rig.session, rig.now, self.call, deadline));
         self.stage = TaskStage::Committing;
         Ok(())
     }

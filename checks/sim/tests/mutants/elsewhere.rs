@@ -113,7 +113,7 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (master::RELOCATE_THE_DEAD, "master/tests/store/cleaning_model.rs"),
     (master::DROP_LIVE_TOMBSTONES, "master/tests/store/cleaning.rs"),
-    (master::FIRST_DIGEST_COUNTS, "master/tests/recovery/main.rs"),
+    (master::FIRST_DIGEST_COUNTS, "master/tests/recovery/mod.rs"),
     (master::FORGET_NEW_SURVIVORS, "master/tests/store/cleaning_model.rs"),
     (master::DIGEST_FORGETS_SURVIVOR, "master/tests/store/cleaning_model.rs"),
     (master::SHOW_COPIES_UNASKED, "master/tests/store/cleaning_model.rs"),
@@ -159,7 +159,7 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     (coordinator::HEAR_ANY_PEER, "coordinator/src/frontend/tests: no simulated coordinator lies"),
     (
         master::PROMISE_NOTHING,
-        "master/tests/recovery/main.rs: few logs of few objects are replayed side by side",
+        "master/tests/recovery/mod.rs: few logs of few objects are replayed side by side",
     ),
     (
         coordinator::LOSE_QUESTIONS,

@@ -97,7 +97,7 @@ impl Issuer {
             false => self.key_to_renew(name, directory)?,
         };
         let key = key.map_or_else(PrivateKey::generate, Ok).map_err(Failure::new)?;
-        let certificate = self.authority.certify(&key, self.role, (name, &self.hosts), days);
+        let certificate = self.authority.certify(&key, self.role, name, &self.hosts, days);
         // In this order a process can use the directory after each file.
         let mut files = vec![(AUTHORITY_FILE, self.members.clone())];
         files.extend(self.clients.clone().map(|clients| (CLIENTS_FILE, clients)));

@@ -24,7 +24,7 @@ pub struct Step {
 
 /// A request that names no command, or has a wrong number of arguments.
 #[derive(Debug)]
-pub struct InvalidRequest(pub(super) Request);
+pub struct InvalidRequest(Request);
 
 /// A request whose command was looked up. It waits for its turn in this form.
 pub type ParsedRequest = Result<Step, InvalidRequest>;

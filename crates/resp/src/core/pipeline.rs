@@ -11,12 +11,12 @@ use std::rc::Rc;
 use super::grouping::{BatchRule, CommandGroup, next_group};
 use super::host::wall_micros;
 use super::native::NativeOperation;
-use super::{AtomicJob, Caller, FrontCore, FrontHost, InvalidRequest, ParsedRequest, Step, User};
+use super::{AtomicJob, Caller, FrontCore, FrontHost, ParsedRequest, Step, User};
 use crate::commands::CommandName;
 use crate::data::ReadWindow;
 use crate::limits::MAX_BATCHED_READS;
 use crate::mutants;
-use crate::protocol::{Reply, Request};
+use crate::protocol::Reply;
 
 /// A connection, as far as its commands on data need it.
 pub struct Pipeline<'a, H: FrontHost, A> {
@@ -45,15 +45,6 @@ fn take_group(
 }
 
 impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
-    /// Like [`Pipeline::run_group`], for a caller that keeps its requests as words.
-    pub async fn run(&mut self, first: Step, requests: &mut VecDeque<Request>) {
-        let mut waiting = requests.drain(..).map(Step::of).collect();
-        self.run_group(first, &mut waiting).await;
-        for Ok(Step { request, .. }) | Err(InvalidRequest(request)) in waiting {
-            requests.push_back(request);
-        }
-    }
-
     /// Runs a command on data, with those that wait behind it where that is faster.
     pub async fn run_group(&mut self, first: Step, waiting: &mut VecDeque<ParsedRequest>) {
         let front = self.front;

@@ -92,14 +92,15 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         &mut self,
         now: Micros,
         connection: OutboundId,
-        (local, peer): (Party, Party),
+        local: Party,
+        peer: Party,
         cluster: ClusterId,
         carrier: impl FnOnce() -> Option<C>,
     ) {
         match (OutboundPurpose::of(connection), &mut self.life) {
             (Some(OutboundPurpose::Control), _) => {
                 let asking = &mut self.outlet.asking;
-                asking.handle_up(now, connection, (local, peer), cluster);
+                asking.handle_up(now, connection, local, peer, cluster);
             }
             (Some(purpose), Life::Enlisted(enlisted)) => {
                 enlisted.handle_up(&mut self.outlet, purpose, connection, local, peer, carrier);
@@ -222,7 +223,9 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
     /// retries.
     pub fn open_data(
         &self,
-        peer: (&Proved, &str, Micros),
+        peer: &Proved,
+        address: &str,
+        accepted: Micros,
         wake: Wake,
         timer: Wake,
     ) -> Result<DataConnection<C>, Refusal> {
@@ -233,7 +236,6 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         };
         let why = "this server has no master, so it takes no data requests";
         let plane = plane.ok_or_else(|| Refusal::Malformed(why.into()))?;
-        let (peer, address, accepted) = peer;
         Ok(DataConnection::new(plane, peer, address, accepted, wake, timer))
     }
 

@@ -214,7 +214,7 @@ impl ServerShell {
         wake: Wake,
     ) -> Result<DataConnection<Link>, Refusal> {
         let timer = self.timer.clone();
-        self.core.lock().open_data((&peer.proved, &peer.address, peer.accepted), wake, timer)
+        self.core.lock().open_data(&peer.proved, &peer.address, peer.accepted, wake, timer)
     }
 
     /// Calls `act` under the core's lock, then performs the core's outputs.
@@ -301,7 +301,7 @@ impl OutboundHandler for ServerShell {
     fn up(&self, connection: OutboundId, local: Party, peer: Party, cluster: ClusterId) {
         let carrier = || self.driver.link(connection);
         self.with_core(|core, now| {
-            core.handle_up(now, connection, (local, peer), cluster, carrier);
+            core.handle_up(now, connection, local, peer, cluster, carrier);
         });
     }
 

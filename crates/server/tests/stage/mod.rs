@@ -284,7 +284,7 @@ impl Stage {
         let now = self.now;
         let me = self.me();
         let mut taken = None;
-        self.core.handle_up(now, connection, (me, peer), CLUSTER, || {
+        self.core.handle_up(now, connection, me, peer, CLUSTER, || {
             taken = Some(carrier.clone());
             Some(carrier)
         });

@@ -61,9 +61,11 @@ impl SimTransaction {
             }
             Ending::Commit(prepares) => {
                 self.require_transactions().await?;
-                let times = (self.host.now(), self.attempt.deadline());
-                let commit =
-                    self.host.call(1, |session, call, _| prepares.begin(session, times, call));
+                let now = self.host.now();
+                let deadline = self.attempt.deadline();
+                let commit = self
+                    .host
+                    .call(1, |session, call, _| prepares.begin(session, now, call, deadline));
                 commit.await.remove(0).map(drop)
             }
         }

@@ -54,7 +54,8 @@ impl RedisConnection {
     pub(super) async fn pipeline(&self, intents: &[Intent]) {
         let mut numbers = VecDeque::from_iter(intents.iter().map(|intent| self.begin(*intent)));
         let all = intents.iter().zip(&numbers);
-        let mut requests = VecDeque::from_iter(all.flat_map(|(one, number)| one.requests(*number)));
+        let requests = all.flat_map(|(one, number)| one.requests(*number));
+        let mut waiting = VecDeque::from_iter(requests.map(Step::of));
         let mut pipeline = Pipeline {
             front: &self.front,
             user: &User::Trusted,
@@ -66,8 +67,9 @@ impl RedisConnection {
                 self.end(number, reply);
             },
         };
-        while let Some(first) = requests.pop_front() {
-            pipeline.run(step(first), &mut requests).await;
+        while let Some(first) = waiting.pop_front() {
+            let first = first.expect("the workload has only valid commands");
+            pipeline.run_group(first, &mut waiting).await;
         }
     }
 

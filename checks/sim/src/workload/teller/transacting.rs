@@ -157,7 +157,7 @@ impl Transacting {
             Ending::Validate(checks) => self.begin(desk, TryStage::Validating, checks),
             Ending::Commit(prepares) => {
                 let deadline = self.attempt.deadline();
-                desk.begun.push(prepares.begin(desk.session, (now, deadline), desk.call));
+                desk.begun.push(prepares.begin(desk.session, now, desk.call, deadline));
                 self.begin(desk, TryStage::Committing, Vec::new())
             }
         })
