@@ -260,6 +260,9 @@ fn every_cited_safety_rule_has_its_story_and_what_holds_it() {
         .filter(|(_, rule)| !is_there(*rule))
         .map(|(path, rule)| format!("{path}: SAFETY {rule}"))
         .collect();
+    let lines = all.iter().flat_map(|source| source.text.lines());
+    let declarations: String =
+        lines.filter(|line| line.contains("fn ") || line.ends_with("\",")).collect();
     let rules: Vec<&str> = rules.split("\n**").skip(1).collect();
     for rule in &rules {
         let title = rule.lines().next().unwrap_or_default();
@@ -275,8 +278,7 @@ fn every_cited_safety_rule_has_its_story_and_what_holds_it() {
                 true => format!("= \"{name}\""),
                 false => name.to_owned(),
             };
-            let exists = all.iter().any(|source| source.text.contains(&wanted));
-            if !exists {
+            if !declarations.contains(&wanted) {
                 findings.push(format!("{title}: there is no {name}"));
             }
         }
@@ -315,15 +317,15 @@ fn pages(folders: &[&str]) -> Vec<(PathBuf, String)> {
 const PAGE_FOLDERS: [&str; 3] = [".", "docs", "docs/design"];
 
 #[test]
-fn design_pages_end_with_their_alternatives_and_limits() {
+fn design_pages_end_with_their_limits() {
     let mut findings = Vec::new();
     for (path, text) in pages(&["docs/design"]) {
         let headings: Vec<&str> = text.lines().filter_map(|l| l.strip_prefix("## ")).collect();
-        if !path.ends_with("README.md") && !headings.ends_with(&["Alternatives", "Limits"]) {
+        if !path.ends_with("README.md") && headings.last() != Some(&"Limits") {
             findings.push(path.display().to_string());
         }
     }
-    assert_none("a design page ends with these two sections", &findings);
+    assert_none("a design page ends with its limits", &findings);
 }
 
 /// The anchor that a forge gives to a heading.
@@ -412,6 +414,42 @@ fn no_function_is_too_long_to_see_whole() {
         }
     }
     assert_none("functions have at most 70 lines", &findings);
+}
+
+/// What follows a tuple of plain names, such as `(one, mut other)`, at the start of the text.
+fn after_tuple_of_names(text: &str) -> Option<&str> {
+    let (names, rest) = text.strip_prefix('(')?.split_once(')')?;
+    let is_plain = names.chars().all(|c| c.is_lowercase() || c.is_numeric() || "_, ".contains(c));
+    (is_plain && names.contains(',')).then_some(rest)
+}
+
+/// Whether a line binds a tuple of values to a tuple of names, or has such names as a parameter.
+fn packs_into_a_tuple(line: &str) -> bool {
+    let line = line.trim_start();
+    if let Some(rest) = line.strip_prefix("let ").and_then(after_tuple_of_names) {
+        return rest.starts_with(" = (") && !rest.contains("..");
+    }
+    let is_parameter = |text| after_tuple_of_names(text).is_some_and(|rest| rest.starts_with(": "));
+    match declared(line, &["fn"]) {
+        Some(_) => line.match_indices('(').any(|(at, _)| is_parameter(&line[at..])),
+        None => is_parameter(line),
+    }
+}
+
+#[test]
+fn no_tuple_packs_bindings_or_parameters() {
+    assert!(packs_into_a_tuple("let (one, mut other) = (1, 2);"));
+    assert!(packs_into_a_tuple("pub fn add(&self, (one, other): (u8, u8)) {"));
+    assert!(!packs_into_a_tuple("let (even, odd) = (0..9).partition(is_even);"));
+    let mut findings = Vec::new();
+    for source in sources().iter().filter(|one| !one.path.starts_with("tests/interface/frozen")) {
+        for (number, line) in source.text.lines().enumerate() {
+            if packs_into_a_tuple(line) {
+                findings.push(format!("{}:{}", source.path, number + 1));
+            }
+        }
+    }
+    assert_none("each binding and each parameter stands by itself", &findings);
 }
 
 #[test]
