@@ -3,12 +3,14 @@
 use std::process::Command;
 
 use super::support::cluster;
+use crate::manual::page;
 
-/// Runs a program against a new front. It gets the port as its last argument.
+/// Runs a program against a new front. It gets the port as its last argument, and `REDIS_URL`.
 fn passes(program: &str, arguments: &[&str]) -> String {
     let (_cluster, address) = cluster();
     let mut command = Command::new(program);
     command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/redis/applications"));
+    command.env("REDIS_URL", format!("redis://{address}"));
     let done = command.args(arguments).arg(address.split_once(':').unwrap().1).output().unwrap();
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
     String::from_utf8(done.stdout).unwrap()
@@ -24,6 +26,15 @@ fn redis_py_with_its_lock_and_the_cache_of_django_run() {
 #[ignore = "needs Node.js, and `npm ci` in applications/"]
 fn ioredis_and_node_redis_run() {
     assert_eq!(passes("node", &["node.js"]), "passed\n");
+}
+
+#[test]
+#[ignore = "needs Python and Node.js, with the packages of applications/"]
+fn the_examples_of_the_manual_run() {
+    let manual = page::read("redis");
+    let example = |language| page::blocks(&manual, language).next().unwrap();
+    assert_eq!(passes("python3", &["-c", example("python")]), "on time\n");
+    assert_eq!(passes("node", &["--input-type=module", "--eval", example("js")]), "A26\n");
 }
 
 #[test]
