@@ -25,11 +25,8 @@ jobs:
         with:
           # The upgrade step builds released commits.
           fetch-depth: 0
-      - name: Install the toolchain of Cargo.toml
-        run: |
-          version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-          rustup toolchain install "$version" --profile minimal --component clippy,rustfmt
-          rustup default "$version"
+      - name: Install the toolchain of rust-toolchain.toml
+        run: rustup toolchain install
       - name: Allow user namespaces
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: bash .ci/${{ matrix.script }}
