@@ -43,8 +43,8 @@ pub(crate) struct StatusArgs {
     /// Wait up to --deadline until the cluster is whole, so that the next process may be stopped
     #[arg(long, conflicts_with_all = ["server", "prometheus"])]
     pub(crate) wait_whole: bool,
-    /// Also wait until exactly so many servers are up, including those with only a backup
-    #[arg(long, value_name = "N", env = "RAMKEEP_STATUS_SERVERS", requires = "wait_whole")]
+    /// The cluster is whole only if exactly so many servers are up, including those with only a backup
+    #[arg(long, value_name = "N", env = "RAMKEEP_STATUS_SERVERS")]
     #[arg(conflicts_with_all = ["server", "prometheus"])]
     pub(crate) servers: Option<usize>,
     #[command(flatten)]
@@ -112,7 +112,10 @@ async fn of_cluster(args: &StatusArgs, output: Printer) -> Result<(), Failure> {
     let seen = ClusterObservation::make(&coordinators, credentials, FigureSource::Servers).await?;
     if output.is_json() {
         let tables = coordinators.tables().await?;
-        let is_whole = seen.missing(Expectations::default()).is_none();
+        // The followers of a busy leader are always a few slots behind.
+        let expected =
+            Expectations { servers: args.servers, slot: Some(0), ..Expectations::default() };
+        let is_whole = seen.missing(expected).is_none();
         return Ok(output.line("", &cluster_json(args, &seen, &tables, is_whole))?);
     }
     let ClusterObservation { view, processes, certificates, .. } = &seen;

@@ -29,6 +29,7 @@ fn a_wait_for_one_server_too_many_gives_up_and_says_why() {
     let cluster = cluster();
     cluster.up.until_whole(SERVERS).unwrap();
     assert_gives_up(&cluster, SERVERS + 1, "3 of 4 servers");
+    assert_eq!(cluster.json(&["status", "--servers=4"])["whole"], false);
 }
 
 #[test]

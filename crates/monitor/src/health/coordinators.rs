@@ -32,10 +32,11 @@ fn silence(one: &CoordinatorReport) -> Duration {
 
 pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut Vec<Finding>) {
     let slot = evidence.expected.slot.unwrap_or(status.decided);
-    for one in status.coordinators.iter().filter(|one| one.peer != status.leader) {
+    // A coordinator that is no member has no vote, and learns nothing until it replaces one.
+    for one in status.coordinators.iter().filter(|one| one.member && one.peer != status.leader) {
         let id = one.peer.0;
         let is_stale = evidence.expected.waited.is_some_and(|waited| silence(one) > waited);
-        if one.member && !follows(status, one) {
+        if !follows(status, one) {
             let mut absent = evidence.processes.iter().filter(|it| it.version.is_none());
             let is_absent = absent.any(|it| it.role == "coordinator" && it.id == u64::from(id));
             let severity = if is_absent { Detail } else { Problem };
@@ -49,7 +50,7 @@ pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut
             let text = format!("coordinator {id} has not caught up");
             found.push(Finding::new(Concern::CatchingUp, Detail, text));
         }
-        if one.member && is_silent(status, one) {
+        if is_silent(status, one) {
             let text = format!("coordinator {id} at {} is silent", one.address);
             let remedy = "start or replace it before you stop another";
             found.push(Finding::new(Concern::SilentCoordinator, Detail, text).remedy(remedy));

@@ -72,6 +72,8 @@ pub enum Concern {
     LaggingCoordinator,
     /// A process that the leader lists does not answer.
     NoAnswer,
+    /// A coordinator that is no member does not answer. The cluster does not depend on it.
+    AbsentLearner,
     /// A disk is slow or has failed.
     BadDisk,
     /// A process has lost its data directory.
@@ -136,6 +138,7 @@ impl Concern {
         match self {
             Self::LaggingCoordinator
             | Self::NoAnswer
+            | Self::AbsentLearner
             | Self::LostFiles
             | Self::SilentCoordinator
             | Self::CatchingUp

@@ -28,7 +28,7 @@ pub use self::machines::Machine;
 pub fn judge(evidence: &Evidence<'_>) -> Health {
     let mut found = Vec::new();
     processes::access(evidence, &mut found);
-    processes::answers(evidence.processes, &mut found);
+    processes::answers(evidence, &mut found);
     if let Some(status) = evidence.status {
         coordinators::check(status, evidence, &mut found);
         copies::check(status, evidence, &mut found);

@@ -7,10 +7,14 @@ use crate::Process;
 
 const SEE_UPGRADE: &str = "see `ramkeep upgrade status`";
 
-pub(super) fn answers(processes: &[Process], found: &mut Vec<Finding>) {
-    for one in processes.iter().filter(|one| one.report.is_none()) {
+pub(super) fn answers(evidence: &Evidence<'_>, found: &mut Vec<Finding>) {
+    let coordinators = evidence.status.map_or(&[][..], |status| &status.coordinators);
+    for one in evidence.processes.iter().filter(|one| one.report.is_none()) {
+        let is_learner = one.role == "coordinator"
+            && coordinators.iter().any(|it| !it.member && u64::from(it.peer.0) == one.id);
+        let concern = if is_learner { Concern::AbsentLearner } else { Concern::NoAnswer };
         found.push(match one.version {
-            None => Finding::new(Concern::NoAnswer, Problem, format!("{one} does not answer"))
+            None => Finding::new(concern, Problem, format!("{one} does not answer"))
                 .remedy("start it, or check the network to it")
                 .risk(sentence(one, "does not answer")),
             Some(_) => {

@@ -143,6 +143,29 @@ fn a_cluster_that_is_small_by_choice_can_be_whole() {
 }
 
 #[test]
+fn a_stopped_coordinator_that_is_no_member_leaves_the_cluster_whole() {
+    let mut status = whole();
+    status.coordinators.push(CoordinatorReport {
+        peer: PeerId(4),
+        address: String::new(),
+        member: false,
+        decided: None,
+        silent_us: None,
+    });
+    let processes = &[Process {
+        role: "coordinator",
+        id: 4,
+        address: String::new(),
+        version: None,
+        report: None,
+    }];
+    let health =
+        judge(&Evidence { processes, ..Evidence::of_status(&status, Expectations::default()) });
+    assert!(health.has(Concern::AbsentLearner));
+    assert_eq!(health.missing(), None);
+}
+
+#[test]
 fn the_silence_of_a_coordinator_has_three_stages() {
     use Concern::{CatchingUp, LaggingCoordinator, SilentCoordinator};
     let found = |ms: u64| {
