@@ -288,10 +288,18 @@ fn item_gist(op: Op, mut item: ResponseItem<'_>) -> String {
     format!("{:?}", ResponseItem { value, ..item })
 }
 
+/// Bytes as they stand in the middle of a gist.
+fn in_gist(bytes: &[u8]) -> String {
+    format!("{bytes:02x?}").trim_matches(['[', ']']).to_owned()
+}
+
 #[test]
 fn processes_answer_an_old_client_as_the_old_processes_did() {
     for release in releases() {
         let archive = Archive::read(&release.join(CLIENT));
+        // The failure domain of a server is the boot id of its machine.
+        let recorded_boot = in_gist(&Archive::read(&release.join(CLUSTER)).file("boot"));
+        let this_boot = in_gist(&ramkeep_backup::shell::boot_id().unwrap().0);
         let mut testbed = pair_stage(TODAY.as_ref());
         archive.unpack(testbed.root());
         start_pair(&mut testbed);
@@ -310,8 +318,8 @@ fn processes_answer_an_old_client_as_the_old_processes_did() {
             }
             let recorded = one.envelope();
             let answer = connection.answer(&recorded);
-            let gists = [parse(&answer), recorded].map(|one| connection.gist(&one));
-            assert_eq!(gists[0], gists[1], "connection {}", one.connection);
+            let expected = connection.gist(&recorded).replace(&recorded_boot, &this_boot);
+            assert_eq!(connection.gist(&parse(&answer)), expected, "connection {}", one.connection);
             compared += 1;
         }
         assert!(compared > 100, "{compared}");
