@@ -477,7 +477,9 @@ fn many_clients_that_read_nothing_cost_little_more_than_a_few() {
     let mut servers = servers.into_iter();
     let has_it = |server: &&Member| read_response(&mut ask(server)).len() > MAX_VALUE;
     let server = servers.find(has_it).unwrap();
-    let before = resident(server);
+    // The backup prepares frames whenever the machine is idle, and those stay resident.
+    let without_frames = || memory_of(server.pid.unsigned_abs(), "RssAnon").unwrap();
+    let before = without_frames();
     let mut stalled = Vec::new();
     let mut peak = 0;
     for _ in 0..STALLED {
@@ -487,7 +489,7 @@ fn many_clients_that_read_nothing_cost_little_more_than_a_few() {
     let most = crate::harness::MEMORY * 12 / 10 + FOR_UNREAD;
     assert!(peak < most, "from {before} to {peak}, over {most}");
     drop(stalled);
-    await_that("their memory comes back", || resident(server) < before + GROWTH / 2);
+    await_that("their memory comes back", || without_frames() < before + GROWTH / 2);
     target.assert_unharmed("many who read nothing");
 }
 
