@@ -17,8 +17,17 @@ pub(crate) const MEMORY: u64 = 64 << 20;
 
 /// The binary under test.
 pub(crate) fn binary() -> Binary {
-    // Tests that run side by side can starve a server without warning.
-    Binary::new(env!("CARGO_BIN_EXE_ramkeep")).with("RAMKEEP_SUSPECT_AFTER", "2s")
+    patient(Path::new(env!("CARGO_BIN_EXE_ramkeep")))
+}
+
+/// The optimised binary in the same target directory.
+pub(crate) fn release_binary() -> Binary {
+    patient(&Path::new(env!("CARGO_BIN_EXE_ramkeep")).with_file_name("../release/ramkeep"))
+}
+
+/// Tests that run side by side can starve a server without warning.
+fn patient(path: &Path) -> Binary {
+    Binary::new(path).with("RAMKEEP_SUSPECT_AFTER", "2s")
 }
 
 /// A command of the binary under test.

@@ -7,6 +7,7 @@
 mod guide;
 mod harness;
 mod hostile;
+mod long_drills;
 mod manual;
 mod power;
 mod processes;

@@ -9,7 +9,7 @@ mod command_line;
 mod crowd;
 mod deployment;
 mod domains;
-mod drills;
+pub(crate) mod drills;
 mod errors;
 mod expiry;
 mod exporting;
