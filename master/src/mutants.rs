@@ -9,6 +9,8 @@ planted::mutants! {
     PAUSE_FOR_EVER = "pause-for-ever",
     /// Master: exports a cut that is not durable.
     EXPORT_NOT_DURABLE = "export-not-durable",
+    /// Master: exports a cut whose locks a power failure can take back.
+    EXPORT_UNSYNCED_LOCKS = "export-unsynced-locks",
     /// Master: exports a cut without its lease.
     EXPORT_WITHOUT_LEASE = "export-without-lease",
     /// Master: frees a cleaned segment that a snapshot has not fetched.

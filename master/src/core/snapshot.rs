@@ -3,7 +3,7 @@
 //! # Invariants
 //! 1. A master takes part in one try at a time.
 //! 2. Nothing of a cut is shown before its pause is confirmed, it is durable, and the master has
-//!    held its lease after that pause (SAFETY 52).
+//!    held its lease after that pause (SAFETY 52). Its votes must also be synced (SAFETY 75).
 //! 3. A try holds nothing after [`MAX_SNAPSHOT_SILENCE`] without a request, or after writes have
 //!    waited for it longer than it allows (SAFETY 53).
 
@@ -207,6 +207,7 @@ impl Master {
         let is_durable = self.store.durability().reached(cut).is_some();
         (is_held || mutants::EXPORT_WITHOUT_LEASE.is_planted())
             && (is_durable || mutants::EXPORT_NOT_DURABLE.is_planted())
+            && self.store.are_votes_of_cut_synced()
     }
 
     fn list_cut(&self, from: SegmentId) -> SnapshotResponse {

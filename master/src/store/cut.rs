@@ -19,6 +19,8 @@ pub(super) struct CutFlags {
     /// When the pause is due to end; 0 while there is none.
     paused_until: AtomicU64,
     is_exporting: AtomicBool,
+    /// A [`LogPosition`]: the votes of transactions in the cut end here.
+    votes_end: AtomicU64,
 }
 
 impl CutFlags {
@@ -36,8 +38,16 @@ impl Store {
             self.cut.paused_until.store(until.0, Ordering::Release);
         }
         self.cut.is_exporting.store(true, Ordering::Release);
+        self.cut.votes_end.store(self.durability().last_awaited().0, Ordering::Release);
         writer.log.begin_export();
         writer.log.appended_position()
+    }
+
+    /// Whether the votes in the cut are synced. The reader of a snapshot commits a transaction whose
+    /// keys are all locked, so a power failure must not take those locks back (SAFETY 75).
+    pub(crate) fn are_votes_of_cut_synced(&self) -> bool {
+        let end = LogPosition(self.cut.votes_end.load(Ordering::Acquire));
+        self.durability().synced(end).is_some() || mutants::EXPORT_UNSYNCED_LOCKS.is_planted()
     }
 
     /// Ends a pause whose time is over. Reads the clock only during a pause.

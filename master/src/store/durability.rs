@@ -107,11 +107,16 @@ impl Durability {
         self.awaited.store(position.0, Ordering::Relaxed);
     }
 
+    /// The last position that something has wanted on the disks.
+    pub(super) fn last_awaited(&self) -> LogPosition {
+        LogPosition(self.awaited.load(Ordering::Relaxed))
+    }
+
     /// The position that something waits for, unless the disks are known to have it.
     #[must_use]
     pub fn awaited_sync(&self) -> Option<LogPosition> {
-        let awaited = self.awaited.load(Ordering::Relaxed);
-        (awaited > self.on_disks.load(Ordering::Relaxed)).then_some(LogPosition(awaited))
+        let awaited = self.last_awaited();
+        (awaited.0 > self.on_disks.load(Ordering::Relaxed)).then_some(awaited)
     }
 
     /// A backup has a disk. What is durable so far has been on none, or is synced there.
