@@ -22,7 +22,7 @@ as_root() {
 # Builds the optimised simulators and their tests, with faults that can be planted, and runs those tests.
 simulator_tests() {
     cargo test -q -p ramkeep-paxos-fuzz -p ramkeep-sim --profile simulators --locked --features \
-        ramkeep-paxos-fuzz/mutants,ramkeep-sim/mutants --test mutants --test crash_points "$@"
+        ramkeep-paxos-fuzz/mutants,ramkeep-sim/mutants --test sim --test mutants --test crash_points "$@"
 }
 
 # Runs the steps with these names, and prints how long each took.
