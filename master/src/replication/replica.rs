@@ -73,7 +73,7 @@ pub struct ReplicaGoal {
 /// The next message to a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NextMessage {
-    /// Its [flags](ramkeep_wire::replicate::flags) on the wire.
+    /// Its `flags` on the wire.
     pub flags: u8,
     /// Where its bytes start.
     pub offset: u32,
