@@ -1,8 +1,8 @@
 //! The time without service after one master fails, at several sizes, beside Valkey's failover and
-//! beside the floor. `README.md` in this folder says what is compared, and what differs.
+//! beside a plain copy. `README.md` in this folder says what is compared, and what differs.
 #![forbid(unsafe_code)]
 
-mod floor;
+mod plain_copy;
 mod ramkeep;
 mod round;
 mod valkey;
@@ -65,7 +65,7 @@ enum OutageSubject<'a> {
     /// The `ramkeep` with this path, or else the one beside this program.
     Ramkeep(Option<&'a str>),
     Valkey,
-    Floor,
+    PlainCopy,
 }
 
 /// Lets one master fail in a fresh cluster, and measures until all its keys are served again.
@@ -118,7 +118,7 @@ async fn run(args: &OutageArgs) -> BenchResult<()> {
     let mut subjects = vec![OutageSubject::Ramkeep(None)];
     subjects.extend(args.also.as_deref().map(|path| OutageSubject::Ramkeep(Some(path))));
     subjects.extend(args.valkey.then_some(OutageSubject::Valkey));
-    subjects.push(OutageSubject::Floor);
+    subjects.push(OutageSubject::PlainCopy);
     for &size in &args.sizes {
         let measure = async |subject: &OutageSubject<'_>| match *subject {
             OutageSubject::Ramkeep(program) => {
@@ -129,8 +129,8 @@ async fn run(args: &OutageArgs) -> BenchResult<()> {
                 let (store, _cluster) = FailingValkey::start().await?;
                 round::measure(store, size, signal).await
             }
-            OutageSubject::Floor => {
-                let seconds = floor::measure(size.log_bytes())?.as_secs_f64();
+            OutageSubject::PlainCopy => {
+                let seconds = plain_copy::measure(size.log_bytes())?.as_secs_f64();
                 Ok(Outage { seconds, ..Outage::default() })
             }
         };
@@ -142,7 +142,9 @@ async fn run(args: &OutageArgs) -> BenchResult<()> {
                     print_row(&title, path.unwrap_or("Ramkeep"), rounds);
                 }
                 OutageSubject::Valkey => print_row(&title, "Valkey", rounds),
-                OutageSubject::Floor => println!("| {title} | the floor | {} | | |", times(rounds)),
+                OutageSubject::PlainCopy => {
+                    println!("| {title} | a plain copy | {} | | |", times(rounds))
+                }
             }
         }
     }

@@ -24,7 +24,7 @@ pub(crate) struct Setting {
 /// The part that a system has in the comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ContenderKind {
-    /// The floor. Both sides of a lone connection wait in this way.
+    /// The lower bound. Both sides of a lone connection wait in this way.
     Echo(Wait),
     /// Any build of Ramkeep.
     Ramkeep,
