@@ -467,24 +467,27 @@ fn a_client_that_asks_for_much_and_reads_nothing_keeps_nobody_waiting() {
 fn many_clients_that_read_nothing_cost_little_more_than_a_few() {
     let target = Target::start();
     let from = Party::client(ClientId(900));
-    let ask = |server: &Member| {
-        let mut stream = greeted(server, from);
+    let ask = |server: &Member, mut stream: TcpStream| {
         let request = greedy(server.party(), from, TableId(1), 1).repeat(16);
         stream.write_all(&request).unwrap();
         stream
     };
     let servers = target.cluster.of_role("server");
     let mut servers = servers.into_iter();
-    let has_it = |server: &&Member| read_response(&mut ask(server)).len() > MAX_VALUE;
+    let has_it =
+        |server: &&Member| read_response(&mut ask(server, greeted(server, from))).len() > MAX_VALUE;
     let server = servers.find(has_it).unwrap();
     // The backup prepares frames whenever the machine is idle, and those stay resident.
     let without_frames = || memory_of(server.pid.unsigned_abs(), "RssAnon").unwrap();
     let before = without_frames();
-    let mut stalled = Vec::new();
+    // All ask at once, so that the server has every request before any client counts as stalled.
+    let streams: Vec<_> = (0..STALLED).map(|_| greeted(server, from)).collect();
+    let stalled: Vec<_> = streams.into_iter().map(|stream| ask(server, stream)).collect();
     let mut peak = 0;
-    for _ in 0..STALLED {
-        stalled.push(ask(server));
-        peak = peak.max(resident(server));
+    for stream in &stalled {
+        let answered = stream.peek(&mut [0]).map_err(|error| error.kind());
+        assert_ne!(answered, Err(ErrorKind::WouldBlock), "neither answered nor closed");
+        peak = peak.max(without_frames());
     }
     let most = crate::harness::MEMORY * 12 / 10 + FOR_UNREAD;
     assert!(peak < most, "from {before} to {peak}, over {most}");

@@ -5,8 +5,8 @@
 //! 1. All whole envelopes of one read are handled in one go, and their replies go out together,
 //!    unless that is too much for one turn.
 //! 2. Nothing is read while the send queue holds more than `MAX_UNSENT` bytes. For clients the
-//!    limit is `MIN_UNSENT` while they together exceed `MAX_UNREAD`. A connection waits for its own
-//!    peer only.
+//!    limit is `MIN_UNSENT` while they together exceed `MAX_UNREAD`. Above `MAX_UNREAD_AT_WORST`,
+//!    no request of a client is handled. Only then does a connection wait for another's peer.
 //! 3. A connection runs only when it has bytes, room, a wake or unfinished work. Between two of
 //!    its turns, the other connections of the worker have theirs.
 //! 4. A peer that half-closes its socket still gets its replies, within [`HALF_CLOSED_GRACE`].
@@ -228,6 +228,12 @@ impl Connection {
             self.moved = true;
         }
         if (self.unseen || self.dispatch.left()) && self.may_read() {
+            if let Some(unread) = self.unread.as_ref().filter(|unread| unread.is_full()) {
+                unread.make_room(now);
+                // The requests are offered again in the next round.
+                self.unseen = true;
+                return Ok(());
+            }
             self.unseen = false;
             let local = self.shared.identity.party();
             let pending = self.received.pending();
@@ -264,6 +270,10 @@ impl Connection {
 
     fn may_read(&mut self) -> bool {
         if let Some(unread) = &self.unread {
+            // Such a client waits for its peer and not for its turn, so it can be evicted.
+            if self.out.unsent() > 0 && unread.is_full() {
+                return false;
+            }
             self.out.limit(unread.most());
         }
         Dispatch::may_offer(&self.out)

@@ -2,13 +2,15 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::{Poll, ready};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use ramkeep_wire::Micros;
-use ramkeep_wire::limits::{MAX_UNHANDLED, MAX_UNREAD, MAX_UNSENT, MIN_UNSENT};
+use ramkeep_wire::limits::{
+    MAX_UNHANDLED, MAX_UNREAD, MAX_UNREAD_AT_WORST, MAX_UNSENT, MIN_UNSENT,
+};
 use tokio::sync::Notify;
 
 use super::slots::{ConnectionSlots, SlotId, SlotUsage, Tenant};
@@ -25,6 +27,9 @@ const STALLED: Duration = Duration::from_secs(2);
 /// The same above twice `MAX_UNREAD`. A client that reads makes progress within this time, even on
 /// a busy machine.
 const STALLED_AT_WORST: Duration = Duration::from_millis(100);
+/// Above [`MAX_UNREAD_AT_WORST`] there are no new replies. The clients that wait then evict one
+/// client in this time, however many they are.
+const BETWEEN_EVICTIONS: Duration = Duration::from_millis(1);
 
 pub(super) struct ListenerState {
     pub(super) identity: Identity,
@@ -36,6 +41,10 @@ pub(super) struct ListenerState {
     changed: Notify,
     /// Bytes of replies that clients have not read.
     unread: AtomicUsize,
+    /// Those of them that are not held, so that only their clients keep them here.
+    unsent: AtomicUsize,
+    /// The microsecond from which a client that waits for memory may evict another.
+    next_eviction: AtomicU64,
     /// Bytes of buffers that incomplete or waiting requests pin.
     unhandled: AtomicUsize,
 }
@@ -109,18 +118,23 @@ pub(super) struct Unread {
     shared: Arc<ListenerState>,
     used: Arc<SlotUsage>,
     bytes: usize,
+    unsent: usize,
 }
 
 impl Unread {
     /// Starts at zero.
     pub(super) fn new(permit: &ConnectionPermit) -> Self {
-        Self { shared: permit.shared.clone(), used: permit.used.clone(), bytes: 0 }
+        Self { shared: permit.shared.clone(), used: permit.used.clone(), bytes: 0, unsent: 0 }
     }
 
     /// Sets this client's bytes of unsent and of held replies.
     #[inline]
     pub(super) fn set(&mut self, unsent: usize, held: usize) {
         self.used.unread.store(unsent, Ordering::Relaxed);
+        if unsent != self.unsent {
+            self.shared.unsent.fetch_add(unsent.wrapping_sub(self.unsent), Ordering::Relaxed);
+            self.unsent = unsent;
+        }
         let bytes = unsent + held;
         if bytes == self.bytes {
             return;
@@ -138,6 +152,22 @@ impl Unread {
     /// hundreds of clients can outlast [`STALLED_AT_WORST`], and would evict them all in turn.
     pub(super) fn excuse(&self) {
         self.used.unread.store(0, Ordering::Relaxed);
+    }
+
+    /// Whether all clients together leave so much unread that no new reply may be made.
+    #[inline]
+    pub(super) fn is_full(&self) -> bool {
+        self.shared.unsent.load(Ordering::Relaxed) > MAX_UNREAD_AT_WORST
+    }
+
+    /// Evicts a client that does not read, on behalf of this one, whose requests wait for memory.
+    #[cold]
+    pub(super) fn make_room(&self, now: Micros) {
+        let next = &self.shared.next_eviction;
+        if now.0 >= next.load(Ordering::Relaxed) {
+            next.store((now + BETWEEN_EVICTIONS).0, Ordering::Relaxed);
+            self.shared.slots.lock().evict_stalled(now, STALLED_AT_WORST);
+        }
     }
 
     /// The bytes that one client may leave unread now. Never zero, so that a client that reads
@@ -168,6 +198,8 @@ impl ListenerState {
             slots: Mutex::default(),
             changed: Notify::new(),
             unread: AtomicUsize::new(0),
+            unsent: AtomicUsize::new(0),
+            next_eviction: AtomicU64::new(0),
             unhandled: AtomicUsize::new(0),
         })
     }
