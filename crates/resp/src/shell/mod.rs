@@ -12,6 +12,7 @@ mod scripts;
 mod session;
 
 use std::cell::Cell;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -77,9 +78,17 @@ impl Front {
 
     /// Accepts connections for good, from those whom `identity` admits, and removes the parts of
     /// collections that are gone.
-    pub async fn serve(self: Rc<Self>, listener: tokio::net::TcpListener, identity: Identity) {
-        self.core.begin_collecting();
-        listener::accept(self, listener, identity).await;
+    ///
+    /// The future is boxed so that its code is compiled in this crate, which is fully optimised.
+    pub fn serve(
+        self: Rc<Self>,
+        listener: tokio::net::TcpListener,
+        identity: Identity,
+    ) -> Pin<Box<dyn Future<Output = ()>>> {
+        Box::pin(async move {
+            self.core.begin_collecting();
+            listener::accept(self, listener, identity).await;
+        })
     }
 
     /// Takes the cluster's present rights and blocked names.
