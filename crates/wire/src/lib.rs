@@ -3,8 +3,8 @@
 //! This crate is internal to Ramkeep: any release may change it.
 //!
 //! Pure: no IO, no clock, no randomness, no unsafe. Every role depends on this crate and on no
-//! other role; they meet here. The layouts are drawn in `docs/format.md` and pinned by golden
-//! files.
+//! other role; they meet here. Stored layouts are drawn in `docs/format.md`, and those of messages
+//! in their modules. Golden files pin both.
 #![forbid(unsafe_code)]
 
 pub mod access;
