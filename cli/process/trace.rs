@@ -25,14 +25,15 @@ pub(crate) fn start(global: &Global) {
             lines.json().with_span_list(false).boxed()
         }
     };
-    let filter = targets(global.trace.as_deref().unwrap_or(fallback));
+    let filter = targets(global.trace.as_deref().unwrap_or(fallback), spool::say);
     tracing_subscriber::registry().with(lines).with(filter).init();
 }
 
 /// The valid parts of a filter. Without any, errors pass. A filter knows only targets and levels, so
-/// it needs no regular expressions, which take long to build.
-fn targets(filter: &str) -> Targets {
-    let parts = filter.split(',').filter(|part| is_directive(part));
+/// it needs no regular expressions, which take long to build. `warn` gets a line for each
+/// malformed part.
+fn targets(filter: &str, mut warn: impl FnMut(String)) -> Targets {
+    let parts = filter.split(',').filter(|part| is_directive(part, &mut warn));
     // A target without a level passes everything, also with a `=` after it.
     let valid: Vec<_> = parts.map(|part| part.trim_end_matches('=')).collect();
     let parsed = valid.join(",").parse().ok().filter(|_| !valid.is_empty());
@@ -40,13 +41,13 @@ fn targets(filter: &str) -> Targets {
 }
 
 /// Reports a malformed part of a filter.
-fn is_directive(part: &str) -> bool {
+fn is_directive(part: &str, warn: &mut impl FnMut(String)) -> bool {
     let error = match part.parse::<Targets>() {
         Err(error) => error.to_string(),
         Ok(_) if part.starts_with('=') => "a target must stand before `=`".to_owned(),
         Ok(_) => return !part.is_empty(),
     };
-    spool::say(one_line(&format!("ignoring `{part}` of --trace: {error}")));
+    warn(one_line(&format!("ignoring `{part}` of --trace: {error}")));
     false
 }
 
@@ -99,10 +100,18 @@ mod tests {
             ("=debug", MASTER, Level::ERROR),
             ("", MASTER, Level::ERROR),
         ] {
-            let targets = targets(filter);
+            let targets = targets(filter, drop);
             let levels = [Level::TRACE, Level::DEBUG, Level::INFO, Level::WARN, Level::ERROR];
             let found = levels.iter().find(|one| targets.would_enable(target, one));
             assert_eq!(found, Some(&last), "{filter}");
         }
+    }
+
+    #[test]
+    fn only_the_malformed_part_of_a_filter_gets_a_warning() {
+        let mut warnings = Vec::new();
+        targets("warn,,ramkeep_master=loud", |line| warnings.push(line));
+        assert_eq!(warnings.len(), 1, "{warnings:?}");
+        assert!(warnings[0].starts_with("ignoring `ramkeep_master=loud` of --trace: "));
     }
 }
