@@ -55,7 +55,7 @@ groups:
         annotations:
           summary: "If server {{ $labels.server }} crashes, the others lack {{ $labels.kind }}. Add a server."
       - alert: RamkeepCoordinatorSilent
-        expr: ramkeep_coordinator_silent_seconds > 10
+        expr: ramkeep_coordinator_down == 1
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -67,9 +67,7 @@ groups:
         annotations:
           summary: "Fewer servers are up than within the last hour."
       - alert: RamkeepMemoryLow
-        expr: >
-          (ramkeep_memory_recovery_headroom_bytes - ramkeep_sorted_index_bytes
-          or ramkeep_memory_recovery_headroom_bytes) / ramkeep_memory_limit_bytes < 0.15
+        expr: ramkeep_memory_nearly_full == 1
         for: 10m
         labels: { severity: warning }
         annotations:

@@ -10,10 +10,9 @@ tests:
       - { series: 'ramkeep_power_losses', values: 0x4 1x44 }
       - { series: 'ramkeep_disk_state{server="1",state="failed"}', values: 0x4 1x44 }
       - { series: 'ramkeep_segments_under_replicated{server="1"}', values: 0x4 3x44 }
-      - { series: 'ramkeep_coordinator_silent_seconds{coordinator="2"}', values: 0.1x4 60x44 }
+      - { series: 'ramkeep_coordinator_down{coordinator="2"}', values: 0x4 1x44 }
       - { series: 'ramkeep_servers{state="up"}', values: 4x4 3x44 }
-      - { series: 'ramkeep_memory_recovery_headroom_bytes{server="1"}', values: 50x4 10x44 }
-      - { series: 'ramkeep_memory_limit_bytes{server="1"}', values: 100x4 100x44 }
+      - { series: 'ramkeep_memory_nearly_full{server="1"}', values: 0x4 1x44 }
       - { series: 'ramkeep_sorted_indexes_waiting{server="1"}', values: 0x4 1x44 }
       - { series: 'ramkeep_segments_corrupt{server="1"}', values: 0x4 1x44 }
       - { series: 'ramkeep_disk_full{server="1"}', values: 0x4 1x44 }

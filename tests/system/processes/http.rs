@@ -119,6 +119,8 @@ async fn operations_are_counted_and_timed_and_each_figure_is_exported_once() {
     assert_eq!(of(&["table_bytes{", r#"table="a \"b\" \\ c""#]), 110.0);
     let singles = ["objects{", "client_connections{", "paxos_leads{", r#"servers{state="up"}"#];
     assert_eq!(singles.map(|name| of(&[&format!("ramkeep_{name}")])), [40.0, 2.0, 1.0, 2.0]);
+    assert_eq!(of(&["coordinator_down{"]), 0.0);
+    assert_eq!(of(&["memory_nearly_full{"]), 0.0);
     assert_names_agree(&text);
 }
 

@@ -23,6 +23,7 @@ pub use self::copies::{lacking_segments, newest_list};
 pub use self::evidence::{Evidence, Expectations, RestoreLeftover};
 pub use self::finding::{Concern, Finding, HealthCheck, Severity};
 pub use self::machines::Machine;
+pub(crate) use self::room::is_nearly_full;
 
 /// Finds all that is wrong. A check without its evidence finds nothing.
 pub fn judge(evidence: &Evidence<'_>) -> Health {

@@ -1,6 +1,7 @@
 //! Checks how the masters' memory is used: what is short, uneven or wasted.
 
-use ramkeep_wire::coordinator::ClusterStatus;
+use ramkeep_wire::ServerId;
+use ramkeep_wire::coordinator::{ClusterStatus, MasterStats};
 use ramkeep_wire::indexes::BY_KEY;
 use ramkeep_wire::moves::{Balancing, MovesReport};
 
@@ -11,6 +12,14 @@ use super::thresholds::LOW_ROOM_PART;
 use crate::Process;
 use crate::figures::up_servers;
 use crate::indexes::{WaitingIndexes, name_of};
+
+/// Whether a master has little room left for its clients.
+pub(crate) fn is_nearly_full(server: ServerId, stats: MasterStats, processes: &[Process]) -> bool {
+    // A master's room is for recoveries. Clients cannot have what its sorted indexes take.
+    let own = processes.iter().filter(|it| it.id == server.0);
+    let sorted: u64 = own.filter_map(Process::traffic).map(|it| it.indexes.bytes).sum();
+    stats.room.saturating_sub(sorted) < stats.live.saturating_add(stats.room) / LOW_ROOM_PART
+}
 
 pub(super) fn masters(status: &ClusterStatus, processes: &[Process], found: &mut Vec<Finding>) {
     for one in &status.shortages {
@@ -24,11 +33,7 @@ pub(super) fn masters(status: &ClusterStatus, processes: &[Process], found: &mut
         let Some(stats) = one.heartbeat.as_ref().and_then(|report| report.master) else {
             continue;
         };
-        // A master's room is for recoveries. Clients cannot have what its sorted indexes take.
-        let own = processes.iter().filter(|it| it.id == one.entry.server.0);
-        let sorted: u64 = own.filter_map(Process::traffic).map(|it| it.indexes.bytes).sum();
-        if stats.room.saturating_sub(sorted) < stats.live.saturating_add(stats.room) / LOW_ROOM_PART
-        {
+        if is_nearly_full(one.entry.server, stats, processes) {
             let text = format!("server {} is nearly full", one.entry.server);
             let remedy = "add servers, or remove data";
             found.push(Finding::new(Concern::NearlyFull, Warning, text).remedy(remedy));

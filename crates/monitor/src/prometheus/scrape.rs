@@ -7,12 +7,14 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use ramkeep_wire::coordinator::ClusterStatus;
 use ramkeep_wire::moves::{Balancing, MovesReport};
 use ramkeep_wire::order::ServerStatus;
 use ramkeep_wire::report::{GroupReport, Latencies, TrafficReport};
 use ramkeep_wire::{ServerId, TableId};
 
 use super::registry::{Labels, Metrics, label};
+use crate::health::{is_nearly_full, is_silent};
 use crate::traffic::{operation_name, status_name};
 use crate::{ClusterView, FrontReport, Process};
 
@@ -32,6 +34,11 @@ pub fn server(
         metrics.masters(status.master.map(|stats| (id, stats)).as_slice());
         metrics.backups(status.backup.map(|stats| (id, stats)).as_slice());
         metrics.disks(std::slice::from_ref(process));
+        if let Some(stats) = status.master {
+            let is_so = is_nearly_full(id, stats, std::slice::from_ref(process));
+            let help = "1 if the master has little room left";
+            metrics.count("memory_nearly_full", help).set([(label("server", &id), is_so.into())]);
+        }
         if let Some(traffic) = process.traffic() {
             metrics.traffic(id, traffic);
             metrics.tables(id, traffic, names);
@@ -51,6 +58,7 @@ pub fn coordinator(
     metrics.paxos(process.id, group);
     if let Some(view) = cluster {
         metrics.cluster(view);
+        metrics.coordinators_down(&view.status);
         metrics.single("client_leases", "Client leases that are open", group.client_leases);
         view.moves.iter().for_each(|moves| metrics.moves(moves));
     }
@@ -139,6 +147,13 @@ impl Metrics {
             Some(([label("server", &id), name].concat(), *bytes))
         });
         self.bytes("table", "Keys and values of the largest tables on this server").set(named);
+    }
+
+    fn coordinators_down(&mut self, status: &ClusterStatus) {
+        let members = status.coordinators.iter().filter(|one| one.member);
+        let each = members
+            .map(|one| (label("coordinator", &one.peer.0), u64::from(is_silent(status, one))));
+        self.count("coordinator_down", "1 for a member of the group that is silent").set(each);
     }
 
     fn paxos(&mut self, id: u64, group: &GroupReport) {
