@@ -12,7 +12,7 @@ use clap::Args;
 use ramkeep_cli_support::Failure;
 use serde_json::{Value, json};
 
-use crate::harness::binary::Binary;
+use crate::harness::binary::DrillBinary;
 use crate::harness::counts::ms;
 use crate::harness::replacement::{self, MemberIndex, ReplacementOrder};
 use crate::harness::report::{Report, facts};
@@ -103,7 +103,7 @@ async fn restart_coordinator(drill: &mut Resizing, at: usize) -> Result<Value, F
         false => format!("follower restarts: {index}"),
     };
     drill.testbed.timeline.note(Instant::now(), what);
-    replacement::replace(cluster, index, &Binary::OWN).await?;
+    replacement::replace(cluster, index, &DrillBinary::OWN).await?;
     Ok(json!({ "was_leader": was_leader }))
 }
 
@@ -116,7 +116,7 @@ async fn restart_server(drill: &mut Resizing, at: usize) -> Result<Value, Failur
     let drained = Instant::now();
     drill.stop(at).await;
     let cluster = &mut drill.testbed.cluster;
-    replacement::replace(cluster, MemberIndex::Server(at), &Binary::OWN).await?;
+    replacement::replace(cluster, MemberIndex::Server(at), &DrillBinary::OWN).await?;
     let new = drill.id(at);
     timeline.note(drained, format_args!("{old} restarts as {new}"));
     drill.until_even().await?;

@@ -17,9 +17,10 @@ use crate::harness::workload::{ClusterAccess, RECOVERY_DEADLINE};
 /// How long a program may take to say what it is.
 const INTRODUCTION: Duration = Duration::from_secs(20);
 
-/// A `ramkeep` binary. Without a path it is the drill's own.
+/// The old binary of an upgrade or, without a path, the drill's own. Its commands come from
+/// [`ramkeep_cluster::Binary`], but do not block the workload, and are killed when they are dropped.
 #[derive(Clone, Debug)]
-pub(crate) struct Binary(Option<PathBuf>);
+pub(crate) struct DrillBinary(Option<PathBuf>);
 
 /// How a command with `--json` ended.
 #[derive(Debug)]
@@ -30,7 +31,7 @@ pub(crate) enum CommandEnd {
     Failed { kind: String, message: String },
 }
 
-impl Binary {
+impl DrillBinary {
     /// The binary that runs the drill.
     pub(crate) const OWN: Self = Self(None);
 
@@ -109,7 +110,7 @@ impl Binary {
     }
 }
 
-impl Display for Binary {
+impl Display for DrillBinary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.0 {
             Some(_) => "old binary",

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::process::Child;
 use tokio::time::timeout;
 
-use super::binary::Binary;
+use super::binary::DrillBinary;
 use super::workload::ClusterAccess;
 
 /// Bytes that are read at once, at least.
@@ -28,7 +28,7 @@ impl DrillFront {
     pub(crate) async fn start(access: &ClusterAccess) -> Result<Self, Failure> {
         let parent = std::process::id().to_string();
         let arguments = ["resp", "--listen", "127.0.0.1:0", "--parent", &parent];
-        let mut command = Binary::OWN.command(access, &arguments)?;
+        let mut command = DrillBinary::OWN.command(access, &arguments)?;
         let mut process = command.stderr(Stdio::inherit()).spawn()?;
         let mut output = BufReader::new(process.stdout.as_mut().expect("it is piped"));
         let mut line = String::new();

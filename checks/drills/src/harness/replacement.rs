@@ -9,7 +9,7 @@ use ramkeep_cluster::watch::PATIENCE;
 use ramkeep_monitor::health::{Evidence, Expectations, judge};
 use ramkeep_wire::{ListVersion, ServerId};
 
-use super::binary::Binary;
+use super::binary::DrillBinary;
 use super::healing::newest_list;
 
 /// Pause between two looks at the status.
@@ -71,7 +71,7 @@ impl ReplacementOrder {
 pub(crate) async fn replace(
     cluster: &mut Cluster,
     index: MemberIndex,
-    by: &Binary,
+    by: &DrillBinary,
 ) -> Result<(), Failure> {
     let (known, member) = match index {
         MemberIndex::Coordinator(at) => (0, &mut cluster.coordinators[at]),

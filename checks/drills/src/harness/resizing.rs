@@ -18,7 +18,7 @@ use ramkeep_wire::moves::Balancing;
 use serde_json::{Value, json};
 
 use super::background::Background;
-use super::binary::Binary;
+use super::binary::DrillBinary;
 use super::counts::ms;
 use super::fill::{ClusterMemory, parse_share};
 use super::flags::CommonFlags;
@@ -173,11 +173,11 @@ impl Resizing {
         let access = &self.testbed.access;
         for id in ids {
             let arguments = ["drain", &id.to_string(), "--no-wait"];
-            Binary::OWN.json(access, &arguments).await?;
+            DrillBinary::OWN.json(access, &arguments).await?;
         }
         for id in ids {
             let arguments = ["drain", &id.to_string()];
-            let drained = Binary::OWN.json(access, &arguments);
+            let drained = DrillBinary::OWN.json(access, &arguments);
             match tokio::time::timeout(self.patience, drained).await {
                 Ok(ended) => drop(ended?),
                 Err(_) => return Err(self.stuck(&format!("server {id} is not drained")).await),

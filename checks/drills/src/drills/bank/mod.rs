@@ -20,7 +20,7 @@ use tokio::process::Child;
 
 use self::teller::{ACCOUNTS, COUNTS, account, balance};
 use crate::harness::background::{Background, Stop};
-use crate::harness::binary::{Binary, CommandEnd};
+use crate::harness::binary::{CommandEnd, DrillBinary};
 use crate::harness::counts::ms;
 use crate::harness::flags::CommonFlags;
 use crate::harness::report::{Report, facts};
@@ -91,7 +91,7 @@ impl Tellers {
         let number = self.told.lock().len();
         told.lock().push(Value::Null);
         let arguments = ["drill", "teller", &number.to_string(), &self.accounts.to_string()];
-        let mut command = Binary::OWN.command(&self.access, &arguments)?;
+        let mut command = DrillBinary::OWN.command(&self.access, &arguments)?;
         let command = command.stdout(Stdio::piped()).stderr(Stdio::inherit());
         let mut child = command.kill_on_drop(true).spawn()?;
         let mut lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
@@ -256,7 +256,7 @@ async fn move_quarter(testbed: &mut Testbed, at: usize) -> Result<(), Failure> {
     let arguments = ["move", ACCOUNTS, "--range", &range, "--to", &to.to_string()];
     let began = Instant::now();
     loop {
-        match Binary::OWN.run(&testbed.access, &arguments).await? {
+        match DrillBinary::OWN.run(&testbed.access, &arguments).await? {
             CommandEnd::Printed(_) => return Ok(()),
             CommandEnd::Failed { message, .. } if began.elapsed() > PATIENCE => {
                 return Err(Failure::new(format!("the accounts do not move: {message}")));

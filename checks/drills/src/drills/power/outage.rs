@@ -8,7 +8,7 @@ use ramkeep_cluster::watch::{ASK_EVERY, PATIENCE};
 use rustix::process::Signal;
 
 use super::{ONE_IN, within};
-use crate::harness::binary::Binary;
+use crate::harness::binary::DrillBinary;
 use crate::harness::counts::ms;
 use crate::harness::report::{Report, facts};
 use crate::harness::site::{Site, watchers};
@@ -92,7 +92,7 @@ impl Warning {
         let signal = match self {
             Self::None => return Ok(()),
             Self::Shutdown => {
-                return Binary::OWN.json(&site.access, &["shutdown"]).await.map(drop);
+                return DrillBinary::OWN.json(&site.access, &["shutdown"]).await.map(drop);
             }
             Self::Term => Signal::TERM,
             Self::Power | Self::Battery(_) => Signal::POWER,

@@ -12,7 +12,7 @@ use ramkeep_wire::coordinator::{
 };
 
 use super::{Acceptor, LOOK_EVERY};
-use crate::harness::binary::Binary;
+use crate::harness::binary::DrillBinary;
 use crate::harness::counts::ms;
 use crate::harness::report::{Report, facts};
 use crate::harness::site::Site;
@@ -61,7 +61,7 @@ pub(super) async fn until_served(site: &Site) -> Result<Comeback, Failure> {
         if asks_since.is_some_and(|since| since.elapsed() > OPERATOR_TAKES) {
             back.note(&losses);
             let accept = ["recovery", "accept-power-loss"];
-            Binary::OWN.json(&site.access, &accept).await?;
+            DrillBinary::OWN.json(&site.access, &accept).await?;
             asks_since = None;
         }
         tokio::time::sleep(LOOK_EVERY).await;

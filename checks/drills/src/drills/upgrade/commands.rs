@@ -10,7 +10,7 @@ use std::time::Instant;
 use ramkeep_cli_support::Failure;
 use serde_json::Value;
 
-use crate::harness::binary::{Binary, CommandEnd};
+use crate::harness::binary::{CommandEnd, DrillBinary};
 use crate::harness::counts::{Counts, Finding};
 use crate::harness::workload::ClusterAccess;
 
@@ -41,7 +41,7 @@ const SCRIPT: [OldCommand; 8] = {
 
 /// The commands, and what their table must hold.
 pub(super) struct OldCommands {
-    old: Binary,
+    old: DrillBinary,
     access: ClusterAccess,
     /// Commands so far.
     step: usize,
@@ -54,7 +54,7 @@ pub(super) struct OldCommands {
 
 impl OldCommands {
     /// Makes the table.
-    pub(super) async fn begin(old: &Binary, access: &ClusterAccess) -> Result<Self, Failure> {
+    pub(super) async fn begin(old: &DrillBinary, access: &ClusterAccess) -> Result<Self, Failure> {
         old.json(access, &["table", "create", TABLE]).await?;
         Ok(Self {
             old: old.clone(),
@@ -197,7 +197,7 @@ mod tests {
     #[test]
     fn a_scan_is_judged_by_what_the_commands_wrote() {
         let commands = OldCommands {
-            old: Binary::OWN,
+            old: DrillBinary::OWN,
             access: ClusterAccess::default(),
             step: 0,
             objects: [("a".to_owned(), ("new".to_owned(), 7))].into(),

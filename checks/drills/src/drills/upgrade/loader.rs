@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, ChildStdin};
 
-use crate::harness::binary::{Binary, CommandEnd};
+use crate::harness::binary::{CommandEnd, DrillBinary};
 use crate::harness::counts::{Counts, Finding};
 use crate::harness::workload::{ClusterAccess, RECOVERY_DEADLINE};
 
@@ -40,7 +40,7 @@ type Evidence = (Finding, String);
 
 impl OldLoader {
     /// Makes the table, and starts the process.
-    pub(super) async fn begin(old: &Binary, access: &ClusterAccess) -> Result<Self, Failure> {
+    pub(super) async fn begin(old: &DrillBinary, access: &ClusterAccess) -> Result<Self, Failure> {
         old.json(access, &["table", "create", TABLE]).await?;
         let client = access.connect().await?.with_deadline(RECOVERY_DEADLINE);
         let arguments = ["load", "-", "--table", TABLE, "--format=jsonl", "--key=row"];

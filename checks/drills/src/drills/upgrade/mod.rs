@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use ramkeep_cli_support::Failure;
 
-use crate::harness::binary::Binary;
+use crate::harness::binary::DrillBinary;
 use crate::harness::counts::ms;
 use crate::harness::flags::CommonFlags;
 use crate::harness::healing::newest_list;
@@ -52,7 +52,7 @@ impl UpgradeDrillArgs {
                 "--replicas 0: a server without copies loses its data when it is replaced",
             ));
         }
-        let old = Binary::old(&self.from).await?;
+        let old = DrillBinary::old(&self.from).await?;
         let taken_over = self.common.size.0.max(1) * TAKEN_OVER;
         let mut setup = self.common.setup(SECONDS, taken_over)?;
         setup.program = old.path().map(PathBuf::from);
@@ -60,7 +60,7 @@ impl UpgradeDrillArgs {
         let testbed = Testbed::begin("upgrade", round, setup).await?;
         let mut drill = UpgradeDrill::begin(testbed, old.clone()).await?;
 
-        let new = Binary::OWN;
+        let new = DrillBinary::OWN;
         let leader_last = ReplacementOrder::CoordinatorsFirst;
         drill.replace_all(&new, leader_last, "upgrade").await?;
         drill.replace_all(&old, leader_last, "going back").await?;
@@ -78,7 +78,7 @@ impl UpgradeDrillArgs {
 /// The drill under way.
 struct UpgradeDrill {
     testbed: Testbed,
-    old: Binary,
+    old: DrillBinary,
     old_clients: OldClients,
     metadata: Metadata,
     versions: VersionChecks,
@@ -87,7 +87,7 @@ struct UpgradeDrill {
 }
 
 impl UpgradeDrill {
-    async fn begin(testbed: Testbed, old: Binary) -> Result<Self, Failure> {
+    async fn begin(testbed: Testbed, old: DrillBinary) -> Result<Self, Failure> {
         let mut versions = VersionChecks::begin(&testbed.access).await?;
         testbed.timeline.print(versions.describe());
         let old_clients = OldClients::start(&old, &testbed.access).await?;
@@ -107,7 +107,7 @@ impl UpgradeDrill {
 
     async fn replace_all(
         &mut self,
-        by: &Binary,
+        by: &DrillBinary,
         order: ReplacementOrder,
         purpose: &str,
     ) -> Result<(), Failure> {

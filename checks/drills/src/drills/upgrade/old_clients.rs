@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use super::commands::OldCommands;
 use super::loader::OldLoader;
 use crate::harness::background::until;
-use crate::harness::binary::Binary;
+use crate::harness::binary::DrillBinary;
 use crate::harness::counts::{Counts, Tally};
 use crate::harness::workload::ClusterAccess;
 
@@ -45,7 +45,7 @@ struct OldClientState {
 
 impl OldClients {
     /// Makes their tables with the old binary, and starts them.
-    pub(super) async fn start(old: &Binary, access: &ClusterAccess) -> Result<Self, Failure> {
+    pub(super) async fn start(old: &DrillBinary, access: &ClusterAccess) -> Result<Self, Failure> {
         let mut commands = OldCommands::begin(old, access).await?;
         let mut loader = OldLoader::begin(old, access).await?;
         let mut clients =

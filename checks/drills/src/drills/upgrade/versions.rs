@@ -16,7 +16,7 @@ use ramkeep_cluster::watch::PATIENCE;
 use ramkeep_wire::ProtocolVersion;
 use serde_json::Value;
 
-use crate::harness::binary::{Binary, CommandEnd};
+use crate::harness::binary::{CommandEnd, DrillBinary};
 use crate::harness::counts::{count_finding, ms};
 use crate::harness::report::{Report, facts};
 use crate::harness::workload::{ClusterAccess, RECOVERY_DEADLINE};
@@ -96,7 +96,7 @@ impl VersionChecks {
             return self.check_finished().await;
         }
         if old_processes > 0 {
-            match Binary::OWN.run(&self.access, &["upgrade", "finish"]).await? {
+            match DrillBinary::OWN.run(&self.access, &["upgrade", "finish"]).await? {
                 CommandEnd::Failed { message, .. } if message.contains("is upgraded") => {
                     self.finishes_refused += 1;
                 }
@@ -126,7 +126,7 @@ impl VersionChecks {
         {
             tokio::time::sleep(TRY_EVERY).await;
         }
-        let finished = Binary::OWN.json(&self.access, &["upgrade", "finish"]).await?;
+        let finished = DrillBinary::OWN.json(&self.access, &["upgrade", "finish"]).await?;
         if finished["cluster_version"] != self.newest {
             self.find(format_args!("`finish` printed {finished}"));
         }
@@ -201,5 +201,5 @@ impl VersionChecks {
 }
 
 async fn status(access: &ClusterAccess) -> Result<Value, Failure> {
-    Binary::OWN.json(access, &["upgrade", "status"]).await
+    DrillBinary::OWN.json(access, &["upgrade", "status"]).await
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::AccountWriter;
 use super::journal::OPENING;
-use crate::harness::binary::Binary;
+use crate::harness::binary::DrillBinary;
 use crate::harness::front::{DrillFront, FrontConnection};
 use crate::harness::workload::ClusterAccess;
 
@@ -75,7 +75,7 @@ impl HashAccounts {
 
 /// The damaged collections that `ramkeep resp check` finds. It also reads what no command shows.
 pub(super) async fn found_by_check(access: &ClusterAccess) -> Result<u64, Failure> {
-    let mut command = Binary::OWN.command(access, &["resp", "check"])?;
+    let mut command = DrillBinary::OWN.command(access, &["resp", "check"])?;
     let output = command.output().await?;
     // It prints its summary also when it fails because of damage.
     let printed = String::from_utf8_lossy(&output.stdout);
