@@ -168,7 +168,7 @@ impl RunArgs {
             lease_us: micros("lease", self.cluster.lease)?,
             backup_wait_us: micros("backup-wait", self.cluster.backup_wait)?,
             heartbeat_us: micros("heartbeat", self.heartbeat)?,
-            suspect_us: micros("suspect-after", self.cluster.suspect_after)?,
+            suspect_us: micros("suspect-after", self.cluster.suspicion.suspect_after)?,
             segment_size: self.segment_size,
         })
     }

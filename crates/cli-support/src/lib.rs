@@ -27,7 +27,7 @@ pub mod spool;
 pub mod units;
 
 pub use cluster::args::UpArgs;
-pub use cluster::settings::{ClusterSettingArgs, ResourceArgs};
+pub use cluster::settings::{ClusterSettingArgs, DEFAULT_REPLICAS, ResourceArgs, SuspicionArgs};
 pub use columns::Columns;
 pub use connect::ConnectArgs;
 pub use coordinators::CoordinatorClient;

@@ -23,7 +23,8 @@ use indicatif::ProgressBar;
 use ramkeep_cli_support::cluster::plan::plan_cluster;
 use ramkeep_cli_support::machine::raise_file_limit;
 use ramkeep_cli_support::{
-    ConnectArgs, Failure, FailureKind, Global, Printer, Size, UpArgs, runtime, spool, units,
+    ConnectArgs, DEFAULT_REPLICAS, Failure, FailureKind, Global, Printer, Size, UpArgs, runtime,
+    spool, units,
 };
 use ramkeep_client::{Error, PollMode};
 use ramkeep_cluster::{ChildProcess, Cluster, cpu_time};
@@ -95,7 +96,7 @@ pub struct BenchArgs {
     #[arg(long, default_value_t = 0)]
     backups: u32,
     /// Copies of each segment on backups
-    #[arg(long, default_value_t = 2)]
+    #[arg(long, default_value_t = DEFAULT_REPLICAS)]
     replicas: u8,
     /// Memory of each master
     #[arg(long, default_value = "1GiB")]

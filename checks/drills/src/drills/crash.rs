@@ -115,7 +115,9 @@ impl CrashArgs {
         let recovery = self.kill(&mut testbed, victims, fits).await?;
         let mut facts = recovery.facts();
         let owned = match self.role {
-            Victims::Server => testbed.workload.shared.bytes / u64::from(self.common.servers),
+            Victims::Server => {
+                testbed.workload.shared.bytes / u64::from(self.common.cluster.servers)
+            }
             Victims::Backup => 0,
         };
         facts.extend(facts! {
@@ -144,7 +146,7 @@ impl CrashArgs {
     }
 
     fn setup(&self) -> Result<DrillSetup, Failure> {
-        let servers = u64::from(self.common.servers);
+        let servers = u64::from(self.common.cluster.servers);
         let kills = u64::from(self.kills);
         let left = match self.role {
             Victims::Server => servers - kills,
@@ -268,19 +270,19 @@ impl CrashArgs {
     }
 
     fn check(&self) -> Result<(), Failure> {
-        let replicas = u32::from(self.common.replicas);
+        let replicas = u32::from(self.common.cluster.replicas);
         if self.role == Victims::Backup {
             if self.coordinator || self.during_recovery {
                 return Err(Failure::usage(
                     "--role backup: there is no recovery for --coordinator or --during-recovery",
                 ));
             }
-            if self.common.servers < replicas {
+            if self.common.cluster.servers < replicas {
                 return Err(Failure::usage(format_args!(
                     "--servers: {replicas} replicas need as many servers, so that enough backups are left"
                 )));
             }
-        } else if self.common.servers <= self.kills + replicas {
+        } else if self.common.cluster.servers <= self.kills + replicas {
             return Err(Failure::usage(format_args!(
                 "--servers: with {} kills and {replicas} replicas a drill needs {} or more",
                 self.kills,

@@ -59,7 +59,7 @@ impl LoadDrillArgs {
     /// Runs the drill.
     pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         let seconds = self.time.as_secs() + SECONDS_AROUND;
-        let servers = u64::from(self.common.servers.max(1));
+        let servers = u64::from(self.common.cluster.servers.max(1));
         let written = seconds * WRITES_PER_SECOND * WRITE_TAKES / servers;
         // Others take over what a killed server had.
         let setup = self.common.setup(seconds, written + self.common.size.0)?;

@@ -75,8 +75,8 @@ impl RollingArgs {
     }
 
     fn check(&self) -> Result<(), Failure> {
-        let servers = self.flags.servers;
-        let replicas = u32::from(self.flags.replicas);
+        let servers = self.flags.cluster.servers;
+        let replicas = u32::from(self.flags.cluster.replicas);
         if servers < replicas + 2 {
             return Err(Failure::usage(format_args!(
                 "--servers: with {replicas} replicas a drain needs {} or more",

@@ -44,9 +44,9 @@ pub struct ScaleArgs {
 impl ScaleArgs {
     /// Runs the drill.
     pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
-        let few = self.flags.servers;
+        let few = self.flags.cluster.servers;
         let many = self.up_to;
-        let replicas = u32::from(self.flags.replicas);
+        let replicas = u32::from(self.flags.cluster.replicas);
         if few <= replicas {
             return Err(Failure::usage(format_args!(
                 "--servers: {replicas} replicas need {} or more",

@@ -1,14 +1,13 @@
 //! The flags that drills share.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::Args;
-use ramkeep_cli_support::{Size, units};
+use ramkeep_cli_support::{DEFAULT_REPLICAS, Size, SuspicionArgs};
 
-/// Flags of every drill.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct CommonFlags {
+/// The flags of a drill's cluster that do not depend on its data.
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct DrillClusterFlags {
     /// Coordinators: 3 or 5
     #[arg(long, default_value_t = 3, env = "RAMKEEP_DRILL_COORDINATORS")]
     pub(crate) coordinators: u32,
@@ -16,25 +15,30 @@ pub(crate) struct CommonFlags {
     #[arg(long, default_value_t = 4)]
     pub(crate) servers: u32,
     /// Copies of each write beside the master's own
-    #[arg(long, default_value_t = 2)]
+    #[arg(long, default_value_t = DEFAULT_REPLICAS)]
     pub(crate) replicas: u8,
+    #[command(flatten)]
+    pub(crate) suspicion: SuspicionArgs,
+    /// Allocate the servers' memory and frames at the start. On a virtual machine the first use of
+    /// memory can dominate all measurements
+    #[arg(long)]
+    pub(crate) prefault: bool,
+}
+
+/// Flags of every drill.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct CommonFlags {
+    #[command(flatten)]
+    pub(crate) cluster: DrillClusterFlags,
     /// Data to load, in values of 1,000 bytes
     #[arg(long, default_value = "64MiB")]
     pub(crate) size: Size,
     /// Memory of each master [default: what loading and writing take]
     #[arg(long)]
     pub(crate) memory: Option<Size>,
-    /// Silence after which a server is asked whether it is alive. Without an answer it is declared
-    /// crashed 300ms later, or up to 2s later if the machines have stalled lately
-    #[arg(long, default_value = "500ms", value_parser = units::duration)]
-    pub(crate) suspect_after: Duration,
     /// Draw throughput, latency and what happened when into this SVG file
     #[arg(long, value_name = "FILE")]
     pub(crate) svg: Option<PathBuf>,
-    /// Allocate the servers' memory and frames at the start. On a virtual machine the first use of
-    /// memory can dominate all measurements
-    #[arg(long)]
-    pub(crate) prefault: bool,
 }
 
 /// Flags of drills that may run several times in a row.

@@ -21,7 +21,7 @@ use super::background::Background;
 use super::binary::DrillBinary;
 use super::counts::ms;
 use super::fill::{ClusterMemory, parse_share};
-use super::flags::CommonFlags;
+use super::flags::{CommonFlags, DrillClusterFlags};
 use super::picture;
 use super::report::{Report, facts};
 use super::testbed::{DrillSetup, Round, Testbed};
@@ -35,15 +35,8 @@ const SLOWEST_MOVE: u64 = 4 << 20;
 /// Flags of the drills that move data.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ResizingFlags {
-    /// Coordinators: 3 or 5
-    #[arg(long, default_value_t = 3, env = "RAMKEEP_DRILL_COORDINATORS")]
-    coordinators: u32,
-    /// Processes with a master and a backup each
-    #[arg(long, default_value_t = 4)]
-    pub(crate) servers: u32,
-    /// Copies of each write beside the master's own
-    #[arg(long, default_value_t = 2)]
-    pub(crate) replicas: u8,
+    #[command(flatten)]
+    pub(crate) cluster: DrillClusterFlags,
     /// Memory of each master
     #[arg(long, default_value = "256MiB")]
     memory: Size,
@@ -53,31 +46,19 @@ pub(crate) struct ResizingFlags {
     /// Fail if an operation takes longer than this
     #[arg(long, value_name = "TIME", default_value = "250ms", value_parser = units::duration)]
     within: Duration,
-    /// Silence after which a server is asked whether it is alive. Without an answer it is declared
-    /// crashed 300ms later, or up to 2s later if the machines have stalled lately
-    #[arg(long, default_value = "500ms", value_parser = units::duration)]
-    suspect_after: Duration,
     /// Draw throughput, latency, the bytes of each server and what happened when into this SVG file
     #[arg(long, value_name = "FILE")]
     svg: Option<PathBuf>,
-    /// Allocate the servers' memory and frames at the start. On a virtual machine the first use of
-    /// memory can dominate all measurements
-    #[arg(long)]
-    prefault: bool,
 }
 
 impl ResizingFlags {
     /// A setup in which `spares` further servers can join.
     fn setup(&self, spares: u32) -> Result<DrillSetup, Failure> {
         let common = CommonFlags {
-            coordinators: self.coordinators,
-            servers: self.servers,
-            replicas: self.replicas,
+            cluster: self.cluster,
             size: Size(0),
             memory: Some(self.memory),
-            suspect_after: self.suspect_after,
             svg: self.svg.clone(),
-            prefault: self.prefault,
         };
         let mut setup = common.setup(0, 0)?;
         setup.data.amount = Amount::Fill(self.fill);

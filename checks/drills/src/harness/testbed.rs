@@ -62,19 +62,22 @@ impl CommonFlags {
     /// A setup in which each master has memory for `seconds` of writes, and for `taken_over` bytes
     /// from crashed masters. `taken_over` is 0 if no master is killed.
     pub(crate) fn setup(&self, seconds: u64, taken_over: u64) -> Result<DrillSetup, Failure> {
-        if self.coordinators < 3 {
+        if self.cluster.coordinators < 3 {
             return Err(Failure::usage(
                 "--coordinators: a drill needs 3 or 5, so that one can be lost",
             ));
         }
-        let loaded = self.size.0 * LOAD_TAKES / u64::from(self.servers.max(1));
+        let loaded = self.size.0 * LOAD_TAKES / u64::from(self.cluster.servers.max(1));
         let usual = LEAST_MEMORY + loaded + seconds * WRITES_PER_SECOND + taken_over;
-        let mut cluster =
-            UpArgs { coordinators: self.coordinators, servers: self.servers, ..UpArgs::default() };
-        cluster.settings.replicas = self.replicas;
-        cluster.settings.suspect_after = self.suspect_after;
+        let mut cluster = UpArgs {
+            coordinators: self.cluster.coordinators,
+            servers: self.cluster.servers,
+            ..UpArgs::default()
+        };
+        cluster.settings.replicas = self.cluster.replicas;
+        cluster.settings.suspicion = self.cluster.suspicion;
         cluster.resources.memory = self.memory.unwrap_or(Size(usual));
-        cluster.resources.prefault = self.prefault;
+        cluster.resources.prefault = self.cluster.prefault;
         Ok(DrillSetup {
             cluster,
             data: DataSet::of(self.size.0),

@@ -10,6 +10,9 @@ use ramkeep_wire::limits::MAX_REPLICAS;
 
 use crate::units::{self, Size};
 
+/// The default of `--replicas` in every command that makes a cluster.
+pub const DEFAULT_REPLICAS: u8 = 2;
+
 /// How a cluster replicates and recovers. `coordinator` and `up` share these flags.
 #[derive(Clone, Debug, Args)]
 pub struct ClusterSettingArgs {
@@ -23,7 +26,7 @@ pub struct ClusterSettingArgs {
     pub accept_power_loss: bool,
     /// Copies of each write in addition to the master's. This flag and the durations below take
     /// effect only when the cluster is made
-    #[arg(long, default_value_t = 2,
+    #[arg(long, default_value_t = DEFAULT_REPLICAS,
           value_parser = clap::value_parser!(u8).range(0..=MAX_REPLICAS as i64))]
     pub replicas: u8,
     /// Length of a master's lease from its backups
@@ -32,10 +35,9 @@ pub struct ClusterSettingArgs {
     /// How long a write waits for enough backups before it is refused
     #[arg(long, default_value = "2s", value_parser = units::duration)]
     pub backup_wait: Duration,
-    /// Silence after which a server is asked whether it is alive. Without an answer it is declared
-    /// crashed 300ms later, or up to 2s later if the machines have stalled lately
-    #[arg(long, default_value = "500ms", value_parser = units::duration)]
-    pub suspect_after: Duration,
+    /// When a server is suspected.
+    #[command(flatten)]
+    pub suspicion: SuspicionArgs,
 }
 
 impl ClusterSettingArgs {
@@ -46,9 +48,18 @@ impl ClusterSettingArgs {
             .optional("--partition-size", self.partition_size.map(|size| size.0.to_string()))
             .flag("--replicas", self.replicas.to_string())
             .flag("--lease", format_duration(self.lease).to_string())
-            .flag("--suspect-after", format_duration(self.suspect_after).to_string())
+            .flag("--suspect-after", format_duration(self.suspicion.suspect_after).to_string())
             .flag("--backup-wait", format_duration(self.backup_wait).to_string());
     }
+}
+
+/// When a server is suspected. `coordinator`, `up` and the drills share this flag.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct SuspicionArgs {
+    /// Silence after which a server is asked whether it is alive. Without an answer it is declared
+    /// crashed 300ms later, or up to 2s later if the machines have stalled lately
+    #[arg(long, default_value = "500ms", value_parser = units::duration)]
+    pub suspect_after: Duration,
 }
 
 /// How a server uses memory and cores. `server` and `up` share these flags.

@@ -90,7 +90,7 @@ impl CorruptArgs {
         self.check()?;
         let mut setup = self.setup()?;
         // The victim is paused while its replicas are damaged. Its recovery must not begin yet.
-        setup.cluster.settings.suspect_after = PATIENCE;
+        setup.cluster.settings.suspicion.suspect_after = PATIENCE;
         let mut testbed = Testbed::begin("corrupt", round, setup).await?;
         let victim = testbed.random.below(testbed.cluster.servers.len() as u64) as usize;
         let dead = ServerId(testbed.cluster.servers[victim].announcement.id);
@@ -183,7 +183,7 @@ impl CorruptArgs {
             let copies = replicas.iter().filter(|one| one.held.slot.segment == segment);
             let mut copies: Vec<&VictimReplica> = copies.collect();
             let epochs: BTreeSet<_> = copies.iter().map(|one| one.held.slot.epoch).collect();
-            if copies.len() == usize::from(self.common.replicas) && epochs.len() == 1 {
+            if copies.len() == usize::from(self.common.cluster.replicas) && epochs.len() == 1 {
                 let honest = random.draw() % copies.len() as u64;
                 copies.swap_remove(honest as usize);
                 chosen.extend(copies);
@@ -199,7 +199,7 @@ impl CorruptArgs {
         damaged: &BTreeSet<DamagedReplica>,
     ) -> Result<(), Failure> {
         let began = Instant::now();
-        let copies = self.common.size.0 * u64::from(self.common.replicas);
+        let copies = self.common.size.0 * u64::from(self.common.cluster.replicas);
         let longest = HEALING + Duration::from_secs(copies / READ_BACK);
         loop {
             let status = testbed.cluster.leader().await?.status;
@@ -221,7 +221,7 @@ impl CorruptArgs {
     }
 
     fn setup(&self) -> Result<DrillSetup, Failure> {
-        let servers = u64::from(self.common.servers);
+        let servers = u64::from(self.common.cluster.servers);
         let bytes = self.common.size.0 * servers;
         // Room for what survivors take over, and for entries that are dead by then.
         let taken_over = bytes / (servers - self.crashes()) * 3 / 2;
@@ -238,7 +238,7 @@ impl CorruptArgs {
     }
 
     fn check(&self) -> Result<(), Failure> {
-        let replicas = u32::from(self.common.replicas);
+        let replicas = u32::from(self.common.cluster.replicas);
         if replicas < 2 {
             return Err(Failure::usage(
                 "--replicas: with fewer than 2 no intact copy would be left",
@@ -248,7 +248,7 @@ impl CorruptArgs {
             CopiesToDamage::Healed => replicas + 3,
             CopiesToDamage::One | CopiesToDamage::AllButOne | CopiesToDamage::Stale => replicas + 2,
         };
-        if self.common.servers < needed {
+        if self.common.cluster.servers < needed {
             return Err(Failure::usage(format_args!(
                 "--servers: with {replicas} replicas this drill needs {needed} or more"
             )));

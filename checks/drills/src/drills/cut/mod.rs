@@ -109,7 +109,7 @@ struct Damage {
 impl CutArgs {
     /// Runs the drill.
     pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
-        let hosts = 1 + self.common.coordinators + self.common.servers;
+        let hosts = 1 + self.common.cluster.coordinators + self.common.cluster.servers;
         let mut network = match NamespaceNetwork::make(hosts as usize) {
             Err(Failure::Failed(_, why)) => {
                 let mut report = Report::new("cut");

@@ -47,7 +47,7 @@ pub struct UpgradeDrillArgs {
 impl UpgradeDrillArgs {
     /// Runs the drill.
     pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
-        if self.common.replicas == 0 {
+        if self.common.cluster.replicas == 0 {
             return Err(Failure::usage(
                 "--replicas 0: a server without copies loses its data when it is replaced",
             ));

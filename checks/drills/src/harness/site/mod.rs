@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use ramkeep_cli_support::cluster::plan::plan_cluster;
-use ramkeep_cli_support::{Failure, Global, Size, UpArgs, units};
+use ramkeep_cli_support::{Failure, Global, Size, SuspicionArgs, UpArgs};
 use ramkeep_cluster::{ChildProcess, Cluster, ClusterDirectory, Planned};
 use rustix::process::Signal;
 use tokio::task::JoinSet;
@@ -36,10 +36,8 @@ pub(crate) struct SiteFlags {
     /// Memory of each backup for replicas that are on its disk [default: no limit]
     #[arg(long, value_name = "SIZE")]
     replica_memory: Option<Size>,
-    /// Silence after which a server is asked whether it is alive. Without an answer it is declared
-    /// crashed 300ms later, or up to 2s later if the machines have stalled lately
-    #[arg(long, default_value = "500ms", value_parser = units::duration)]
-    suspect_after: Duration,
+    #[command(flatten)]
+    suspicion: SuspicionArgs,
 }
 
 /// What a round adds to the flags.
@@ -83,7 +81,7 @@ impl Site {
     ) -> Result<Self, Failure> {
         let mut up = UpArgs { servers: flags.servers, port: free_ports()?, ..UpArgs::default() };
         up.resources.memory = flags.memory;
-        up.settings.suspect_after = flags.suspect_after;
+        up.settings.suspicion = flags.suspicion;
         let mut plan = plan_cluster(&up, global, &[])?;
         let mut machines = Vec::new();
         for planned in &mut plan.coordinators {
