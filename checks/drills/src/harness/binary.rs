@@ -18,7 +18,7 @@ use crate::harness::workload::{ClusterAccess, RECOVERY_DEADLINE};
 const INTRODUCTION: Duration = Duration::from_secs(20);
 
 /// The old binary of an upgrade or, without a path, the drill's own. Its commands come from
-/// [`ramkeep_cluster::Binary`], but do not block the workload, and are killed when they are dropped.
+/// [`ramkeep_cluster::Binary`], but do not block the workload. Dropping one kills it.
 #[derive(Clone, Debug)]
 pub(crate) struct DrillBinary(Option<PathBuf>);
 
