@@ -143,7 +143,7 @@ async fn run(args: &OutageArgs) -> BenchResult<()> {
                 }
                 OutageSubject::Valkey => print_row(&title, "Valkey", rounds),
                 OutageSubject::PlainCopy => {
-                    println!("| {title} | a plain copy | {} | | |", times(rounds))
+                    println!("| {title} | a plain copy | {} | | |", times(rounds));
                 }
             }
         }
