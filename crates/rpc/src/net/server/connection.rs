@@ -260,6 +260,7 @@ impl Connection {
     fn count_unread(&mut self) {
         if let Some(unread) = &mut self.unread {
             unread.set(self.out.unsent(), self.dispatch.held());
+            unread.set_pinned(self.out.pinned());
         }
     }
 

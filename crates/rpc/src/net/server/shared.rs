@@ -41,8 +41,8 @@ pub(super) struct ListenerState {
     changed: Notify,
     /// Bytes of replies that clients have not read.
     unread: AtomicUsize,
-    /// Those of them that are not held, so that only their clients keep them here.
-    unsent: AtomicUsize,
+    /// Bytes of buffers that the unsent replies of clients pin.
+    pinned: AtomicUsize,
     /// The microsecond from which a client that waits for memory may evict another.
     next_eviction: AtomicU64,
     /// Bytes of buffers that incomplete or waiting requests pin.
@@ -118,23 +118,19 @@ pub(super) struct Unread {
     shared: Arc<ListenerState>,
     used: Arc<SlotUsage>,
     bytes: usize,
-    unsent: usize,
+    pinned: usize,
 }
 
 impl Unread {
     /// Starts at zero.
     pub(super) fn new(permit: &ConnectionPermit) -> Self {
-        Self { shared: permit.shared.clone(), used: permit.used.clone(), bytes: 0, unsent: 0 }
+        Self { shared: permit.shared.clone(), used: permit.used.clone(), bytes: 0, pinned: 0 }
     }
 
     /// Sets this client's bytes of unsent and of held replies.
     #[inline]
     pub(super) fn set(&mut self, unsent: usize, held: usize) {
         self.used.unread.store(unsent, Ordering::Relaxed);
-        if unsent != self.unsent {
-            self.shared.unsent.fetch_add(unsent.wrapping_sub(self.unsent), Ordering::Relaxed);
-            self.unsent = unsent;
-        }
         let bytes = unsent + held;
         if bytes == self.bytes {
             return;
@@ -148,6 +144,15 @@ impl Unread {
         self.bytes = bytes;
     }
 
+    /// Sets the bytes that this client's unsent replies pin.
+    #[inline]
+    pub(super) fn set_pinned(&mut self, pinned: usize) {
+        if pinned != self.pinned {
+            self.shared.pinned.fetch_add(pinned.wrapping_sub(self.pinned), Ordering::Relaxed);
+            self.pinned = pinned;
+        }
+    }
+
     /// Spares this client from eviction for not reading, until the next [`Self::set`]. A round over
     /// hundreds of clients can outlast [`STALLED_AT_WORST`], and would evict them all in turn.
     pub(super) fn excuse(&self) {
@@ -157,7 +162,7 @@ impl Unread {
     /// Whether all clients together leave so much unread that no new reply may be made.
     #[inline]
     pub(super) fn is_full(&self) -> bool {
-        self.shared.unsent.load(Ordering::Relaxed) > MAX_UNREAD_AT_WORST
+        self.shared.pinned.load(Ordering::Relaxed) > MAX_UNREAD_AT_WORST
     }
 
     /// Evicts a client that does not read, on behalf of this one, whose requests wait for memory.
@@ -185,6 +190,7 @@ impl Unread {
 impl Drop for Unread {
     fn drop(&mut self) {
         self.set(0, 0);
+        self.set_pinned(0);
     }
 }
 
@@ -198,7 +204,7 @@ impl ListenerState {
             slots: Mutex::default(),
             changed: Notify::new(),
             unread: AtomicUsize::new(0),
-            unsent: AtomicUsize::new(0),
+            pinned: AtomicUsize::new(0),
             next_eviction: AtomicU64::new(0),
             unhandled: AtomicUsize::new(0),
         })

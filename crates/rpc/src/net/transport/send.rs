@@ -25,6 +25,8 @@ pub(crate) struct SendQueue {
     most: usize,
     /// The capacity that its buffer keeps when it is empty.
     kept: usize,
+    /// The greatest length at which the buffer was compacted since it was last empty.
+    longest: usize,
 }
 
 impl Outbox for SendQueue {
@@ -33,6 +35,7 @@ impl Outbox for SendQueue {
         if self.bytes.capacity() == 0 {
             self.bytes = spare::take(&SENDING).unwrap_or_default();
         } else if self.compacts() {
+            self.longest = self.longest.max(self.bytes.len());
             self.bytes.drain(..self.sent);
             self.sent = 0;
         }
@@ -58,7 +61,7 @@ impl Outbox for SendQueue {
 
 impl Default for SendQueue {
     fn default() -> Self {
-        Self { bytes: Vec::new(), sent: 0, most: MAX_UNSENT, kept: SEND_BUFFER }
+        Self { bytes: Vec::new(), sent: 0, most: MAX_UNSENT, kept: SEND_BUFFER, longest: 0 }
     }
 }
 
@@ -72,6 +75,12 @@ impl SendQueue {
     #[inline]
     pub(crate) fn limit(&mut self, most: usize) {
         self.most = most;
+    }
+
+    /// The memory that the unsent bytes keep in use. Sent bytes are freed only with the last of them.
+    #[inline]
+    pub(crate) fn pinned(&self) -> usize {
+        self.longest.max(self.bytes.len())
     }
 
     /// Gives the buffer back if it is empty.
@@ -101,6 +110,7 @@ impl SendQueue {
         }
         let moved = self.sent - before;
         self.bytes.clear();
+        self.longest = 0;
         self.sent = 0;
         self.rest();
         Ok(moved)
@@ -125,6 +135,7 @@ mod tests {
                 let unsent = queue.unsent();
                 assert_eq!(queue.buffer().len(), occupied, "{sent} of {len}");
                 assert_eq!(queue.unsent(), unsent);
+                assert_eq!(queue.pinned(), len);
             }
         }
     }
