@@ -79,7 +79,7 @@ fn gets_all_after_a_long_round(reads_meanwhile: bool) -> bool {
     std::thread::sleep(STALL);
     ask(&mut slow, 0);
     barrier.wait();
-    ask(&mut second, 32);
+    ask(&mut second, 16);
     match reads_meanwhile {
         true => left -= read(&mut first, left, STALL),
         false => std::thread::sleep(STALL),
@@ -87,6 +87,15 @@ fn gets_all_after_a_long_round(reads_meanwhile: bool) -> bool {
     barrier.wait();
     // The turn that sends this answer is the one that evicts.
     second.receive().unwrap();
+    if !reads_meanwhile {
+        // The kernel may have enlarged the first client's buffers, which looks like reading. So the
+        // memory is needed once more. The connection then gets time to close, because its last
+        // flush would go on for as long as a fast reader keeps up.
+        std::thread::sleep(STALL);
+        ask(&mut slow, 16);
+        slow.receive().unwrap();
+        std::thread::sleep(STALL);
+    }
     read(&mut first, left, PATIENCE) == left
 }
 
