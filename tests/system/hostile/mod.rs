@@ -480,11 +480,15 @@ fn many_clients_that_read_nothing_cost_little_more_than_a_few() {
     // The backup prepares frames whenever the machine is idle, and those stay resident.
     let without_frames = || memory_of(server.pid.unsigned_abs(), "RssAnon").unwrap();
     let before = without_frames();
+    let descriptors = || std::fs::read_dir(format!("/proc/{}/fd", server.pid)).unwrap().count();
+    let open_before = descriptors();
     // All ask at once, so that the server has every request before any client counts as stalled.
     let streams: Vec<_> = (0..STALLED).map(|_| greeted(server, from)).collect();
     let stalled: Vec<_> = streams.into_iter().map(|stream| ask(server, stream)).collect();
     let mut peak = 0;
     for stream in &stalled {
+        // The server may fill the sockets of all the others first.
+        stream.set_read_timeout(Some(12 * ANSWER)).unwrap();
         let answered = stream.peek(&mut [0]).map_err(|error| error.kind());
         assert_ne!(answered, Err(ErrorKind::WouldBlock), "neither answered nor closed");
         peak = peak.max(without_frames());
@@ -492,6 +496,7 @@ fn many_clients_that_read_nothing_cost_little_more_than_a_few() {
     let most = crate::harness::MEMORY * 12 / 10 + FOR_UNREAD;
     assert!(peak < most, "from {before} to {peak}, over {most}");
     drop(stalled);
+    await_that("their connections are closed", || descriptors() < open_before + CROWD);
     await_that("their memory comes back", || without_frames() < before + GROWTH / 2);
     target.assert_unharmed("many who read nothing");
 }

@@ -342,6 +342,13 @@ impl EventSource for Connection {
         self.wait_for_turn();
     }
 
+    /// Spares the worker megabytes of replies to a client that has left a backlog behind.
+    fn note_failure(&mut self) {
+        if self.is_client() && self.dispatch.left() {
+            self.step(|_| Err(io::Error::from(io::ErrorKind::ConnectionReset).into()));
+        }
+    }
+
     fn receive(&mut self) -> Option<usize> {
         if self.unseen || self.dispatch.left() || !self.socket.may_have_bytes() || !self.may_read()
         {

@@ -362,6 +362,9 @@ impl EventLoop {
             }
             entry.make_ready(key, &mut self.ready);
             if !entry.has_rings {
+                if flags.contains(EventFlags::ERR) {
+                    entry.source.note_failure();
+                }
                 entry.has_event = true;
                 entry.stream().inspect(|stream| stream.note_arrival());
                 self.sockets_hot_until = now.0 + SOCKETS_HOT_MICROS;

@@ -29,6 +29,9 @@ pub(crate) trait EventSource: Send {
     /// The peer has made the room that the source waited for. The turn may come much later.
     fn note_room(&mut self) {}
 
+    /// Its socket has failed, so nothing that it sends can arrive.
+    fn note_failure(&mut self) {}
+
     /// Reads ahead of [`Self::handle`]. Returns how many bytes came, or 0 for their end.
     fn receive(&mut self) -> Option<usize> {
         None
