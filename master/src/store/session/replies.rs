@@ -23,8 +23,9 @@ use crate::store::durability::{Durability, Durable};
 /// Sent bytes are dropped from the buffer once there are this many.
 const COMPACT_AT: usize = 64 << 10;
 
-/// Capacity that the empty buffer keeps.
-const KEPT_BYTES: usize = 1 << 20;
+/// Capacity that the empty buffer keeps. It is small, because no limit counts it, and each of
+/// thousands of connections has such a buffer.
+const KEPT_BYTES: usize = 32 << 10;
 
 /// How a connection sends a large value from segment memory.
 #[derive(Clone, Copy)]

@@ -259,8 +259,9 @@ impl Connection {
     #[inline]
     fn count_unread(&mut self) {
         if let Some(unread) = &mut self.unread {
-            unread.set(self.out.unsent(), self.dispatch.held());
-            unread.set_pinned(self.out.pinned());
+            let held = self.dispatch.held();
+            unread.set(self.out.unsent(), held);
+            unread.set_pinned(self.out.pinned() + held);
         }
     }
 

@@ -41,7 +41,7 @@ pub(super) struct ListenerState {
     changed: Notify,
     /// Bytes of replies that clients have not read.
     unread: AtomicUsize,
-    /// Bytes of buffers that the unsent replies of clients pin.
+    /// Bytes of buffers that the held and unsent replies of clients pin.
     pinned: AtomicUsize,
     /// The microsecond from which a client that waits for memory may evict another.
     next_eviction: AtomicU64,
@@ -144,7 +144,7 @@ impl Unread {
         self.bytes = bytes;
     }
 
-    /// Sets the bytes that this client's unsent replies pin.
+    /// Sets the bytes that this client's held and unsent replies pin.
     #[inline]
     pub(super) fn set_pinned(&mut self, pinned: usize) {
         if pinned != self.pinned {
