@@ -56,6 +56,8 @@ pub const MAX_SCRIPT: usize = 1 << 20;
 /// Steps of one call of Lua's library that cannot be interrupted, such as the product of the lengths of a
 /// text and a pattern with a class.
 pub const MAX_LIBRARY_STEPS: usize = 1 << 32;
+/// Operators that a script may run between two looks at its clock. Each can read a long string.
+pub const MAX_UNCHECKED_OPERATORS: usize = 8;
 /// Bytes of the interpreters that a front keeps for further scripts.
 pub const MAX_IDLE_INTERPRETERS: usize = 64 << 20;
 /// Bytes of compiled scripts that a front keeps. Beyond that it forgets them all.

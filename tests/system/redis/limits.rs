@@ -149,6 +149,18 @@ fn one_deadline_covers_all_of_a_multi_and_of_a_script() {
 }
 
 #[test]
+fn a_script_without_loops_and_calls_ends_with_its_time() {
+    let (cluster, _) = cluster();
+    let front = front(&cluster, &["--script-time", "200ms"]);
+    let mut redis = connect(&front.member.address);
+    for statement in ["c = a < b ", "c = a + 1 ", "c = tonumber(a) "] {
+        let strings = "local a = string.rep('0', 1e7) local b, c = a .. 1";
+        let reply = redis.eval(&format!("{strings} {}", statement.repeat(60_000)));
+        assert!(reply.contains("see --script-time"), "{statement}: {reply}");
+    }
+}
+
+#[test]
 fn endless_scripts_block_no_other_and_end_with_their_clients() {
     let (cluster, _) = cluster();
     let patient = front(&cluster, &["--deadline", "100s", "--script-time", "100s"]);

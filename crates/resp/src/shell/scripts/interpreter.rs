@@ -13,7 +13,7 @@ use mlua::{
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
 use super::clock::ScriptClock;
-use super::{json, message_pack, values};
+use super::{interrupts, json, message_pack, values};
 use crate::data::CommandResult;
 use crate::limits::MAX_LIBRARY_STEPS;
 use crate::protocol::{Protocol, Reply, Request};
@@ -83,9 +83,10 @@ fn message(error: &mlua::Error) -> String {
 
 pub(super) fn compile(text: &[u8]) -> CommandResult<Vec<u8>> {
     let compiled = Compiler::new().set_mutable_globals(["KEYS", "ARGV"]).compile(text);
-    compiled.map_err(|error| {
-        format!("Error compiling script (new function): user_script:{}", message(&error)).into()
-    })
+    let bytecode = compiled.map_err(|error| {
+        format!("Error compiling script (new function): user_script:{}", message(&error))
+    })?;
+    interrupts::insert(&bytecode)
 }
 
 /// A function for `library.lua`. It returns whether it has succeeded, and then its results or its error.

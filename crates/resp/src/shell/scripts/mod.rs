@@ -6,8 +6,10 @@
 //!    it are read-only.
 //! 3. No script waits for another. Its interpreter is charged to its try, which bounds their number.
 
+mod bytecode;
 mod clock;
 mod interpreter;
+mod interrupts;
 mod json;
 mod message_pack;
 mod running;
