@@ -8,7 +8,7 @@ use ramkeep_rpc::{Batch, Peer, PollMode, Router, Session, Wake};
 use ramkeep_wire::Micros;
 use ramkeep_wire::envelope::{self, HEADER_LEN, Kind};
 use ramkeep_wire::hello::Refusal;
-use ramkeep_wire::limits::MAX_UNREAD;
+use ramkeep_wire::limits::{MAX_UNREAD, MAX_UNREAD_AT_WORST};
 
 use crate::common::{PATIENCE, Raw, Server, enveloped};
 
@@ -43,6 +43,15 @@ impl Session for Generous {
     }
 }
 
+fn generous(barrier: &Arc<Barrier>) -> Server {
+    let shared = barrier.clone();
+    let service = Arc::new(move |_: &Peer, _: Wake| -> Box<dyn Session> {
+        Box::new(Generous(shared.clone()))
+    });
+    let router = Router::new().route(&[Kind::StatusRequest], service);
+    Server::routed(PollMode::Never, router)
+}
+
 fn ask(client: &mut Raw, mebibytes: u8) {
     let request = enveloped(Kind::StatusRequest, &[mebibytes]);
     client.0.write_all(&request).unwrap();
@@ -60,12 +69,7 @@ fn read(client: &mut Raw, most: u64, silence: Duration) -> u64 {
 /// Returns whether the first client gets all its replies.
 fn gets_all_after_a_long_round(reads_meanwhile: bool) -> bool {
     let barrier = Arc::new(Barrier::new(2));
-    let shared = barrier.clone();
-    let service = Arc::new(move |_: &Peer, _: Wake| -> Box<dyn Session> {
-        Box::new(Generous(shared.clone()))
-    });
-    let router = Router::new().route(&[Kind::StatusRequest], service);
-    let server = Server::routed(PollMode::Never, router);
+    let server = generous(&barrier);
     let [mut first, mut slow, mut second] = [(); 3].map(|()| {
         let mut client = Raw::open(&server.address);
         ask(&mut client, 1);
@@ -107,4 +111,22 @@ fn a_client_that_reads_is_not_evicted_while_it_waits_for_its_turn() {
 #[test]
 fn a_client_that_reads_nothing_is_evicted_when_another_needs_the_memory() {
     assert!(!gets_all_after_a_long_round(false));
+}
+
+#[test]
+fn requests_that_wait_for_memory_are_answered_when_a_deaf_client_is_evicted() {
+    let server = generous(&Arc::new(Barrier::new(2)));
+    let mut deaf = Raw::open(&server.address);
+    let mut others = [(); 8].map(|()| Raw::open(&server.address));
+    let asked = MAX_UNREAD_AT_WORST + 32 * MIB;
+    ask(&mut deaf, (asked / MIB) as u8);
+    assert_eq!(read(&mut deaf, 1, PATIENCE), 1);
+    // The second round shows that their sockets are read again after the wait.
+    for _ in 0..2 {
+        others.iter_mut().for_each(|client| ask(client, 1));
+        for client in &mut others {
+            client.receive().unwrap();
+        }
+    }
+    assert!(read(&mut deaf, asked as u64, PATIENCE) < asked as u64);
 }

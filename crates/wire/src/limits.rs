@@ -47,8 +47,8 @@ pub const MAX_UNSENT: usize = 8 << 20;
 /// Bytes that all clients of a listener together may leave unread, before each of them may leave no
 /// more than [`MIN_UNSENT`].
 pub const MAX_UNREAD: usize = 64 << 20;
-/// Bytes that the unsent replies of a listener's clients may pin. Above this, their requests wait
-/// until some client has read its replies or is evicted.
+/// Bytes that the held and unsent replies of a listener's clients may pin. Above this, their
+/// requests wait until some client has read its replies or is evicted.
 pub const MAX_UNREAD_AT_WORST: usize = 3 * MAX_UNREAD;
 /// Bytes that a client may leave unread however many others do; past that it gets one reply at a
 /// time.

@@ -51,6 +51,8 @@ pub(super) struct Connection {
     unseen: bool,
     /// Something was sent or handled in this turn.
     moved: bool,
+    /// When to offer the requests again, if this turn had no memory for their replies.
+    retry_at: Option<Micros>,
     /// Set when the connection takes no more requests.
     ending: Option<Box<CloseReason>>,
     out: SendQueue,
@@ -178,6 +180,7 @@ impl Connection {
             unseen: !first.is_empty(),
             received: ReceiveBuffer::new(first),
             moved: false,
+            retry_at: None,
             ending: None,
             out: SendQueue::default(),
             shared,
@@ -229,8 +232,7 @@ impl Connection {
         }
         if (self.unseen || self.dispatch.left()) && self.may_read() {
             if let Some(unread) = self.unread.as_ref().filter(|unread| unread.is_full()) {
-                unread.make_room(now);
-                // The requests are offered again in the next round.
+                self.retry_at = Some(unread.make_room(now));
                 self.unseen = true;
                 return Ok(());
             }
@@ -395,6 +397,9 @@ impl EventSource for Connection {
         self.permit.set_unhandled(self.received.pinned());
         if self.ending.is_some() || self.permit.is_evicted() {
             return NextTurn::Never;
+        }
+        if let Some(at) = self.retry_at.take() {
+            return NextTurn::At(at);
         }
         let reads = self.may_read();
         let left = self.dispatch.left();

@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 
 use super::slots::{ConnectionSlots, SlotId, SlotUsage, Tenant};
 use crate::net::clock;
+use crate::net::throttle::LogThrottle;
 use crate::net::transport::stream::Source;
 use crate::protocol::hello::Opened;
 use crate::protocol::identity::Identity;
@@ -166,13 +167,23 @@ impl Unread {
     }
 
     /// Evicts a client that does not read, on behalf of this one, whose requests wait for memory.
+    /// Returns when to try again. That time is the same for all who wait, so they keep their order.
     #[cold]
-    pub(super) fn make_room(&self, now: Micros) {
+    pub(super) fn make_room(&self, now: Micros) -> Micros {
+        static WAITS: LogThrottle = LogThrottle::new();
         let next = &self.shared.next_eviction;
         if now.0 >= next.load(Ordering::Relaxed) {
             next.store((now + BETWEEN_EVICTIONS).0, Ordering::Relaxed);
             self.shared.slots.lock().evict_stalled(now, STALLED_AT_WORST);
+            if let Some(times) = WAITS.count(now) {
+                tracing::warn!(
+                    limit = MAX_UNREAD_AT_WORST,
+                    times,
+                    "requests wait: too many bytes of replies are unread, or wait for backups"
+                );
+            }
         }
+        Micros(next.load(Ordering::Relaxed))
     }
 
     /// The bytes that one client may leave unread now. Never zero, so that a client that reads

@@ -381,13 +381,20 @@ impl EventLoop {
             return;
         }
         self.first_due = Micros::NEVER;
-        for &key in &self.timed {
+        // A source that asks for a time again joins at the end, so the longest wait ends first.
+        self.timed.retain(|&key| {
             let entry = &mut self.entries[key];
             match entry.next {
-                NextTurn::At(due) if due > now => self.first_due = self.first_due.min(due),
-                _ => entry.make_ready(key, &mut self.ready),
+                NextTurn::At(due) if due > now => {
+                    self.first_due = self.first_due.min(due);
+                    true
+                }
+                _ => {
+                    entry.make_ready(key, &mut self.ready);
+                    false
+                }
             }
-        }
+        });
     }
 
     /// Arms all doorbells, and waits for an event, a message or the alarm.
