@@ -33,7 +33,7 @@ pub(super) fn status(
     // Writing to a string cannot fail.
     let _ = writeln!(
         text,
-        "cluster {}: {} copies of each write; coordinator {} leads, ballot {ballot}\n",
+        "cluster {}: {} copies of each write on backups; coordinator {} leads, ballot {ballot}\n",
         status.cluster, status.settings.replicas, status.leader
     );
     let _ = writeln!(text, "{}\n", crate::settings::cluster::text(&status.settings));
@@ -87,7 +87,7 @@ fn coordinators(status: &ClusterStatus) -> Columns<5> {
             coordinator.address.clone(),
             role.to_owned(),
             decided.unwrap_or_else(|| "?".to_owned()),
-            heard.unwrap_or_else(|| "never".to_owned()),
+            heard.unwrap_or_else(|| "not by this leader".to_owned()),
         ]);
     }
     columns
