@@ -18,7 +18,7 @@ use ramkeep_wire::transaction::{
 use ramkeep_wire::{ClientLease, KeyHash, Micros, ProtocolVersion, RpcId, TableId};
 
 use super::measuring::SecondChance;
-use super::slots::{OperationPhase, StepOwner};
+use super::slots::{EndedStep, OperationPhase, StepOwner};
 use super::{CallId, ClientSession, LATE, NotStarted, OpId};
 use crate::encoded::bare_item;
 use crate::error::Error;
@@ -59,16 +59,6 @@ pub(super) struct OpenCommit {
     /// Whether the result of one of them is unknown.
     is_in_doubt: bool,
     second_chance: Option<SecondChance>,
-}
-
-/// An operation of a commit that is over.
-#[derive(Debug)]
-pub(super) struct EndedStep {
-    /// The commit, and the key's place in it.
-    pub(super) of: StepOwner,
-    /// Whether an earlier try of it may have been applied.
-    pub(super) is_uncertain: bool,
-    pub(super) result: Result<Outcome, Error>,
 }
 
 impl OpenCommit {

@@ -3,25 +3,13 @@
 use ramkeep_wire::data::{self, Item};
 use ramkeep_wire::{Micros, RpcId};
 
-use super::commits::EndedStep;
 use super::coordinators::AnswerOwner;
-use super::slots::{Awaited, OperationPhase};
-use super::{CallId, ClientSession, LATE, OpId};
+use super::slots::{Awaited, EndedStep, OperationPhase};
+use super::{CallId, ClientSession, LATE, NotStarted, OpId};
 use crate::error::Error;
 use crate::limits::{MAX_PENDING, MAX_PENDING_BYTES};
 use crate::operations::AnyOperation;
 use crate::types::{Operation, Outcome};
-
-/// Why an operation did not begin.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotStarted {
-    /// Too many operations are under way. Try again when one has finished.
-    #[error("too many operations are under way")]
-    Full,
-    /// The operation cannot succeed.
-    #[error(transparent)]
-    Refused(#[from] Error),
-}
 
 impl<L: Clone> ClientSession<L> {
     /// Begins an operation of `call`, which ends at `deadline` at the latest.

@@ -11,8 +11,7 @@ use ramkeep_wire::data::Op;
 use ramkeep_wire::transaction::{Watch, WatchPurpose};
 use ramkeep_wire::{ClientLease, Micros, Version};
 
-use super::commits::EndedStep;
-use super::slots::StepOwner;
+use super::slots::{EndedStep, StepOwner};
 use super::{ClientSession, NotStarted, OpId};
 use crate::encoded::bare_item;
 use crate::error::Error;

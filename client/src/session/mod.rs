@@ -58,25 +58,35 @@ use ramkeep_wire::{Micros, ServerId};
 
 pub use self::calls::CallId;
 use self::calls::OpenCalls;
-use self::commits::{EndedStep, OpenCommit};
+use self::commits::OpenCommit;
 use self::connections::ConnectionState;
 pub use self::connections::{Connect, OpenConnection, Target};
 use self::coordinators::{AnswerOwner, MapRefreshes};
 use self::lease::Lease;
-pub use self::lifecycle::NotStarted;
 use self::map::Routes;
 use self::measuring::Measuring;
 #[cfg(feature = "shell")]
 pub(crate) use self::room::{Room, WINDOW};
 use self::servers::KnownServer;
 pub use self::slots::OpId;
-use self::slots::Slots;
+use self::slots::{EndedStep, Slots};
 use crate::counters::Counters;
 use crate::error::Error;
 use crate::types::Outcome;
 
 /// The error of an operation that reached its deadline before it could begin.
 pub(crate) const LATE: Error = Error::Timeout { maybe_applied: false };
+
+/// Why an operation did not begin.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NotStarted {
+    /// Too many operations are under way. Try again when one has finished.
+    #[error("too many operations are under way")]
+    Full,
+    /// The operation cannot succeed.
+    #[error(transparent)]
+    Refused(#[from] Error),
+}
 
 /// One client of a cluster, with at most one connection to each server and coordinator.
 #[derive(Debug)]

@@ -91,6 +91,16 @@ pub(super) struct StepOwner {
     pub(super) index: u16,
 }
 
+/// An operation of a commit that is over.
+#[derive(Debug)]
+pub(super) struct EndedStep {
+    /// The commit, and the key's place in it.
+    pub(super) of: StepOwner,
+    /// Whether an earlier try of it may have been applied.
+    pub(super) is_uncertain: bool,
+    pub(super) result: Result<Outcome, Error>,
+}
+
 /// One operation.
 #[derive(Debug)]
 pub(super) struct OperationSlot {
