@@ -19,6 +19,8 @@ const PART: u8 = 1;
 pub(crate) const BY_SCORE: u8 = u8::MAX;
 /// Bytes of such an entry before its member.
 pub(crate) const SCORE_END: usize = 9;
+/// A larger node of a collection is split, as far as it has entries for that.
+pub const NODE_BYTES: usize = 2_048;
 
 /// The type of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -15,7 +15,8 @@ mod tree;
 pub use collection::{Collection, Registration};
 pub(crate) use format::{BY_SCORE, SCORE_END};
 pub use format::{
-    KeyType, StoredValue, client_key, has_stamp, object_key, part_key, part_of, registered_id,
+    KeyType, NODE_BYTES, StoredValue, client_key, has_stamp, object_key, part_key, part_of,
+    registered_id,
 };
 pub use gathering::{FreeNumbers, GatheredParts};
 pub use glob::{Pattern, PatternSteps};
@@ -25,7 +26,7 @@ pub use memory::{Charge, Exceeded, ReadWindow, WorkMemory};
 pub use meter::Meter;
 pub use root::{BuiltCollection, CollectionContents, CollectionRoot};
 pub use salvage::{CollectionDamage, salvage};
-pub use tree::{Entry, NODE_BYTES};
+pub use tree::Entry;
 
 use crate::protocol::Reply;
 

@@ -14,11 +14,9 @@ use std::ops::Range;
 use bytes::{Buf, Bytes};
 use fastrand::Rng;
 
-use super::format::{read_bytes, read_number, write_bytes, write_number};
+use super::format::{NODE_BYTES, read_bytes, read_number, write_bytes, write_number};
 use super::{CommandResult, Keyspace, Stop, each, part_key};
 
-/// A larger node is split, as far as it has entries for that.
-pub const NODE_BYTES: usize = 2_048;
 /// An entry counts so many bytes more, because each command takes its nodes apart.
 const ENTRY_BYTES: usize = 24;
 /// Free numbers in the root. More go into a chain of parts.
