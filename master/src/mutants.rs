@@ -216,6 +216,8 @@ planted::mutants! {
     WORK_WITHOUT_BUDGET = "work-without-budget",
     /// Master: sorted indexes keep their memory, although a replay or a restore needs it.
     INDEXES_BEFORE_DATA = "indexes-before-data",
+    /// Master: clients fill all the room that a replay has.
+    NO_RESTART_RESERVE = "no-restart-reserve",
     /// Master: a head that must close for a drain needs one more free segment than an append.
     HEAD_WAITS_FOR_SURVIVOR = "head-waits-for-survivor",
     /// Master: reads a key that is locked for a change.

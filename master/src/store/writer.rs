@@ -55,7 +55,7 @@ pub struct Writer {
 pub(super) struct Appending<'a> {
     pub(super) entry: NewEntry<'a>,
     pub(super) value_len: usize,
-    /// Whether it needs no room, because its memory is held otherwise.
+    /// Whether it needs none of the clients' room, because its caller has found the memory.
     pub(super) is_paid: bool,
 }
 

@@ -166,6 +166,16 @@ fn with_long_keys(
 }
 
 #[test]
+pub(crate) fn a_master_that_clients_have_filled_still_takes_a_small_partition() {
+    let (copies, mut order) = crashed();
+    let (mut world, keys) = with_long_keys(&copies, 64, false, u64::MAX);
+    order.tablets[0].range.last.0 /= 4;
+    let reply = world.recover(&order);
+    assert!(matches!(reply, OrderReply::Recovered(_)), "{reply:?}");
+    assert!(world.store.stats().objects > keys);
+}
+
+#[test]
 fn what_is_recovered_without_sorted_indexes_is_recovered_with_them() {
     let (copies, order) = crashed();
     let estimate = Estimate { bytes: 28_000, objects: world::OBJECTS };

@@ -388,6 +388,7 @@ fn a_backup_that_crashes_between_is_replaced_by_another_holder() {
 planted::caught! {
     ramkeep_master::mutants::FIRST_DIGEST_COUNTS => a_log_that_was_cleaned_is_recovered_at_any_moment,
     ramkeep_master::mutants::ADMIT_UNMEASURED => admission::what_does_not_fit_is_refused_before_anything_is_appended,
+    ramkeep_master::mutants::NO_RESTART_RESERVE => admission::a_master_that_clients_have_filled_still_takes_a_small_partition,
     ramkeep_master::mutants::PROMISE_NOTHING => admission::what_is_promised_to_a_replay_no_client_takes,
     ramkeep_master::mutants::REPLAY_BEFORE_PROOF => where_memory_is_short_nothing_is_appended_before_all_is_proved,
     ramkeep_master::mutants::FIRST_DAMAGE_ONLY => all_segments_that_no_copy_proves_are_named_at_once,

@@ -198,7 +198,9 @@ fn an_index_gives_way_to_a_restore_and_not_to_a_write() {
 fn a_dropped_index_gives_its_room_back_at_once() {
     let (store, full) = full_with_index();
     index(&store, false);
-    assert_eq!(store.room_for_writes(), store.stats().room);
+    let stats = store.stats();
+    let restart_reserve = stats.memory / 64;
+    assert_eq!(store.room_for_writes() + restart_reserve, stats.room);
     assert_eq!(settle(&store, Op::Write, full + 1), Status::Ok);
 }
 

@@ -1,4 +1,4 @@
-//! Sorted indexes in full memory, and large documents in indexed tables.
+//! Restarts, drains and sorted indexes in full memory, and large documents in indexed tables.
 
 use std::path::Path;
 use std::time::Duration;
@@ -58,6 +58,21 @@ fn count(table: &BlockingTable) -> usize {
 fn waiting(cluster: &Cluster) -> Vec<Value> {
     let status = cluster.json(&["status"]);
     status["waiting_indexes"].as_array().unwrap().clone()
+}
+
+#[test]
+fn a_cluster_that_refuses_all_writes_starts_again() {
+    let data = tempfile::tempdir().unwrap();
+    let cluster = up(data.path());
+    let table = connect(&cluster).create_table("t").unwrap();
+    let batches = (0..).step_by(BATCH).map(|first| {
+        let objects = keys(first..first + BATCH).into_iter().map(|key| (key, "v"));
+        table.multi_write(&Vec::from_iter(objects)).iter().flatten().count()
+    });
+    let written: usize = batches.take_while(|&accepted| accepted > 0).sum();
+    assert_eq!(table.write("x".repeat(KEY_LEN), "v"), Err(Error::OutOfMemory));
+    let cluster = restart(cluster, data.path());
+    assert_eq!(count(&connect(&cluster).table("t").unwrap()), written);
 }
 
 #[test]

@@ -22,6 +22,7 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         master::INDEXES_BEFORE_DATA,
+        master::NO_RESTART_RESERVE,
         "master/tests/store/ranges.rs: the indexes of a seed are too small",
     ),
     (

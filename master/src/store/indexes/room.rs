@@ -172,7 +172,7 @@ impl Writer {
 
 impl Store {
     /// The bytes that clients may still write. [`Store::stats`] has the room for a replay, which
-    /// includes the memory of the sorted indexes.
+    /// includes the memory of the sorted indexes and the reserve for restarts.
     #[must_use]
     pub fn room_for_writes(&self) -> u64 {
         self.writer().room(0)

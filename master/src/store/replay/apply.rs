@@ -230,7 +230,14 @@ impl Writer {
             return Ok(false);
         }
         let entry = expiry::kept_unless(mutants::REPLAY_FORGETS_EXPIRY, entry);
-        let new = Appending { entry, value_len: object.value.len(), is_paid: false };
+        // A replay has more room than the append would allow a client.
+        let key_len = object.key.len();
+        let takes = room::stays(key_len, entry.encoded_len());
+        let frees = current.map_or(0, |old| room::stays(key_len, old.len));
+        if takes > frees + self.room_for_replays(takes) {
+            return Err(self.no_memory());
+        }
+        let new = Appending { entry, value_len: object.value.len(), is_paid: true };
         self.append_object(guard, owned, new, current, None)?;
         self.deadlines.note(object.expiry);
         if dead.is_some() {

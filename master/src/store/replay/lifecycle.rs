@@ -112,8 +112,11 @@ impl Writer {
         self.replay_phase(id)?;
         // Reserve only the overhead (object sizes, index), to see how much log space remains.
         self.promise(id, need.overhead());
-        let needs = need.total() + kept;
-        let room = room(self, 0) + need.beside;
+        // The room falls by whole segments, so less overhead than that may cost nothing. If the
+        // leader were told of it, it would give up on a log that the masters together can take.
+        let rounding = need.beside.min(self.log.segment_size() as u64);
+        let needs = need.total() - rounding + kept;
+        let room = room(self, 0) + need.beside - rounding;
         self.promise(id, Need::default());
         match needs <= room || mutants::ADMIT_UNMEASURED.is_planted() {
             true => Ok(()),

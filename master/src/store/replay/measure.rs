@@ -63,7 +63,7 @@ impl Replay {
         let need = Need::at_worst(bytes, last);
         let mut writer = store.writer();
         let kept = writer.account.budget() / KEPT_FREE;
-        writer.check_room(self.id, need, kept, Writer::room)?;
+        writer.check_room(self.id, need, kept, Writer::room_for_replays)?;
         writer.admit(self.id, need)
     }
 
@@ -81,7 +81,7 @@ impl Replay {
         let kept = writer.account.budget() / KEPT_FREE;
         let room = match is_drain {
             true => Writer::room_for_data,
-            false => Writer::room,
+            false => Writer::room_for_replays,
         };
         writer.check_room(self.id, need, kept, room)?;
         writer.admit(self.id, need)

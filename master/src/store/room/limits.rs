@@ -8,6 +8,13 @@ use crate::mutants;
 use crate::store::answer::RefusedOp;
 use crate::store::writer::Writer;
 
+/// Clients leave `1 / RESTART_RESERVE` of the memory to replays. After a restart, hashes divide the
+/// logs only roughly evenly, so masters that were full could not take them back without it.
+const RESTART_RESERVE: u64 = 64;
+/// They also leave room for `1 / INDEX_RESERVE` more of the hash index, because a replay reserves
+/// the most that its index may take.
+const INDEX_RESERVE: u64 = 8;
+
 impl Writer {
     /// What this master reports of its memory.
     #[must_use]
@@ -56,8 +63,17 @@ impl Writer {
         })
     }
 
-    /// Log bytes left for objects, if the next object has `next` bytes.
+    /// Log bytes left for the objects of clients, if the next object has `next` bytes (SAFETY 86).
     pub(in crate::store) fn room(&self, next: u64) -> u64 {
+        if mutants::NO_RESTART_RESERVE.is_planted() {
+            return self.room_for_replays(next);
+        }
+        let beside = self.indexes.bytes() + self.index.index().bytes() / INDEX_RESERVE;
+        self.room_beside(beside, next).saturating_sub(self.account.budget() / RESTART_RESERVE)
+    }
+
+    /// The same with the reserve for restarts.
+    pub(in crate::store) fn room_for_replays(&self, next: u64) -> u64 {
         self.room_beside(self.indexes.bytes(), next)
     }
 
@@ -68,8 +84,8 @@ impl Writer {
     }
 
     #[inline]
-    fn room_beside(&self, sorted: u64, next: u64) -> u64 {
-        let indexes = self.index.index().bytes() + sorted;
+    fn room_beside(&self, beside: u64, next: u64) -> u64 {
+        let indexes = self.index.index().bytes() + beside;
         let room = self.account.room(&self.log, indexes, next);
         room.saturating_sub(self.completions.bytes_beyond())
     }
