@@ -76,6 +76,16 @@ fn a_cluster_that_refuses_all_writes_starts_again() {
 }
 
 #[test]
+fn a_drain_may_fill_the_others_to_more_than_four_fifths() {
+    let data = tempfile::tempdir().unwrap();
+    let cluster = up(data.path());
+    let table = connect(&cluster).create_table("t").unwrap();
+    assert_eq!(fill(&table, 11_200), 11_200);
+    cluster.json(&["drain", &cluster.of_role("server")[0].id.to_string()]);
+    assert_eq!(count(&table), 11_200);
+}
+
+#[test]
 fn an_order_that_does_not_fit_is_taken_back_and_the_cluster_starts_again() {
     let data = tempfile::tempdir().unwrap();
     let cluster = up(data.path());

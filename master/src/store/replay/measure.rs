@@ -24,6 +24,8 @@ use crate::store::{Store, Writer};
 
 /// A replay skips measuring only if `1 / KEPT_FREE` of the memory stays free for clients.
 const KEPT_FREE: u64 = 8;
+/// A drain leaves only this part, because its data cannot stay where it is.
+const KEPT_FREE_BY_DRAIN: u64 = 32;
 
 /// No object's entry is shorter.
 const SHORTEST_OBJECT: u64 = object_len(MIN_KEY, 0) as u64;
@@ -78,7 +80,8 @@ impl Replay {
     ) -> Result<(), ReplayError> {
         let need = Need::at_worst(bytes, Some(objects));
         let mut writer = store.writer();
-        let kept = writer.account.budget() / KEPT_FREE;
+        let part = if is_drain { KEPT_FREE_BY_DRAIN } else { KEPT_FREE };
+        let kept = writer.account.budget() / part;
         let room = match is_drain {
             true => Writer::room_for_data,
             false => Writer::room_for_replays,
