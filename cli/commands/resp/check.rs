@@ -38,6 +38,7 @@ struct CheckTotals {
     collections: u64,
     damaged: u64,
     repaired: u64,
+    gone: u64,
     lost: u64,
 }
 
@@ -121,6 +122,7 @@ impl CheckArgs {
 impl CheckTotals {
     fn count(&mut self, state: &CollectionState) {
         self.damaged += u64::from(*state != CollectionState::Gone);
+        self.gone += u64::from(matches!(state, CollectionState::Gone));
         self.repaired += u64::from(matches!(state, CollectionState::Repaired(..)));
         if let CollectionState::Damaged(_, damage) | CollectionState::Repaired(_, damage) = state {
             self.lost += damage.lost();
@@ -128,10 +130,13 @@ impl CheckTotals {
     }
 
     fn print(&self, output: Printer) -> io::Result<()> {
-        let text = format!(
+        let mut text = format!(
             "{} collections: {} damaged, {} repaired; {} elements are gone",
             self.collections, self.damaged, self.repaired, self.lost
         );
+        if self.gone > 0 {
+            text += &format!("; further collections that were removed or lost: {}", self.gone);
+        }
         let json = json!({
             "collections": self.collections,
             "damaged": self.damaged,
