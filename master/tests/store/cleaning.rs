@@ -196,7 +196,8 @@ fn writers_that_outrun_the_cleaner_leave_it_room_to_work() {
 #[test]
 fn tombstones_alone_never_fill_a_log() {
     // A dead object without a value takes no more than the tombstone that it is as well.
-    let sizes = [1_000, 2_000, 3_000, 4_000];
+    // The last size fills 99 % of the room that clients have.
+    let sizes = [1_000, 2_000, 3_000, 3_950];
     for (keys, rots) in sizes.into_iter().flat_map(|keys| [(keys, false), (keys, true)]) {
         let store = store(true, SEGMENT, 24);
         let mut connection = Connection::default();

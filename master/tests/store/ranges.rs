@@ -198,9 +198,11 @@ fn an_index_gives_way_to_a_restore_and_not_to_a_write() {
 fn a_dropped_index_gives_its_room_back_at_once() {
     let (store, full) = full_with_index();
     index(&store, false);
-    let stats = store.stats();
-    let restart_reserve = stats.memory / 64;
-    assert_eq!(store.room_for_writes() + restart_reserve, stats.room);
+    let never_indexed = self::store(true, 16 << 10, 16);
+    for key in 0..full {
+        assert_eq!(settle(&never_indexed, Op::Write, key), Status::Ok);
+    }
+    assert_eq!(store.room_for_writes(), never_indexed.room_for_writes());
     assert_eq!(settle(&store, Op::Write, full + 1), Status::Ok);
 }
 
