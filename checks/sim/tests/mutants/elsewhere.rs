@@ -21,8 +21,11 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         "master/tests/store/work.rs: the objects of a seed are too small",
     ),
     (
-        master::INDEXES_BEFORE_DATA,
         master::NO_RESTART_RESERVE,
+        "master/tests/recovery/admission.rs: seeds excuse a recovery that has little room",
+    ),
+    (
+        master::INDEXES_BEFORE_DATA,
         "master/tests/store/ranges.rs: the indexes of a seed are too small",
     ),
     (
