@@ -343,6 +343,23 @@ proptest! {
     }
 }
 
+/// A reader of the snapshot would commit a transaction whose locks a power failure can still lose.
+#[test]
+fn a_snapshot_has_no_transaction_that_a_power_failure_aborts() {
+    let mut bench = Bench::new(4_096);
+    bench.master.store().durability().meet_disks();
+    assert_eq!(bench.mutate(1, 100), Status::Ok);
+    // A vote waits for the disks in this way, as `store/syncing.rs` shows.
+    let vote = bench.master.store().await_sync();
+    assert_eq!(bench.mutate(2, 100), Status::Ok);
+    bench.steps([PREPARE, Pause, Resume]);
+    assert_eq!(bench.ask(LIST), NotYet);
+    // The plain write behind the vote need not be synced.
+    bench.master.store().durability().set_synced(vote);
+    assert!(matches!(bench.ask(LIST), SnapshotResponse::Segments { .. }));
+}
+
 planted::caught! {
+    mutants::EXPORT_UNSYNCED_LOCKS => a_snapshot_has_no_transaction_that_a_power_failure_aborts,
     mutants::EXPORT_WITHOUT_LEASE => nothing_is_shown_without_the_lease_or_out_of_turn,
 }

@@ -67,9 +67,9 @@ pub(super) fn balance_follows_joins_and_drains_and_keeps_the_map_small(lines: Li
 
 pub(super) fn balance_comes_to_rest_with_large_objects(lines: Lines) -> Played {
     // Two objects fill a segment, as those of 1 MB do. Each prefix gives them other hashes, and
-    // with these a fixed slack moves a range to and fro.
+    // with the last one a fixed slack moves a range to and fro.
     let value = "x".repeat(3_800);
-    for prefix in [9, 15, 17] {
+    for prefix in [9, 15, 17, 20] {
         let keys = Vec::from_iter((0..60).map(|key| format!("{prefix}-{key}")));
         let mut stage = ScenarioStage::balancing(3, lines)?;
         let mut masters = vec![stage.master, stage.add_master()?, stage.add_master()?];

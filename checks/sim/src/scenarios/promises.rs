@@ -175,7 +175,7 @@ pub(super) fn safety_76_a_crashed_backup_is_no_copy(lines: Lines) -> Played {
 
 pub(super) fn safety_76_a_drained_server_is_no_room_for_a_recovery(lines: Lines) -> Played {
     let mut plans = servers_in("abcd");
-    plans.iter_mut().for_each(|one| one.segments = 20);
+    plans.iter_mut().for_each(|one| one.segments = 30);
     let mut stage = ScenarioStage::of_servers(&plans, lines)?;
     stage.add_servers(&servers_in("e"))?;
     let drained = stage.backups[4];

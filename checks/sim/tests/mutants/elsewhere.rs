@@ -32,7 +32,7 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         server::COMMIT_UNSYNCED_LOCK,
         "crates/server/src/core/resolver.rs: a lock is seldom old and unsynced",
     ),
-    (master::EXPORT_UNSYNCED_LOCKS, "a seed with tellers, snapshots and power failures"),
+    (master::EXPORT_UNSYNCED_LOCKS, "master/tests/snapshot.rs: very few seeds cut at that moment"),
     (
         master::VOTE_BEFORE_SYNC,
         "master/tests/store/syncing.rs, and seeds with tellers and power failures",

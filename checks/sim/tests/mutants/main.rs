@@ -329,24 +329,6 @@ fn seeds_catch_a_transaction_that_the_power_tears() {
     assert!((0..SEEDS).any(|seed| finds(&seed)));
 }
 
-/// In this seed a snapshot is cut after both keys of a transfer are locked, and the power fails
-/// before the locks are synced.
-#[test]
-fn a_snapshot_has_no_transaction_that_a_power_failure_aborts() {
-    let findings = |mutant| {
-        let options = Options {
-            fronts: true,
-            transactions: true,
-            moves: true,
-            power: true,
-            ..options(1_189, mutant)
-        };
-        run(options).findings.concat()
-    };
-    assert!(findings(Some(master::EXPORT_UNSYNCED_LOCKS)).contains("both overwrote"));
-    assert_eq!(findings(None), "");
-}
-
 #[test]
 fn seeds_catch_the_faults_of_transactions() {
     for &(mutant, first) in OF_TRANSACTIONS {
