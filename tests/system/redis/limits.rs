@@ -154,8 +154,11 @@ fn a_script_without_loops_and_calls_ends_with_its_time() {
     let front = front(&cluster, &["--script-time", "200ms"]);
     let mut redis = connect(&front.member.address);
     for statement in ["c = a < b ", "c = a + 1 ", "c = tonumber(a) "] {
-        let strings = "local a = string.rep('0', 1e7) local b, c = a .. 1";
-        let reply = redis.eval(&format!("{strings} {}", statement.repeat(60_000)));
+        let strings = "local a = string.rep('0', 2e7) local b, c = a .. 1";
+        // Run to its end, it would outlast the deadline. Compiling it must not count.
+        let script = format!("{strings} {}", statement.repeat(10_000));
+        assert_eq!(redis.call(&["SCRIPT", "LOAD", &script]).0, '$');
+        let reply = redis.eval(&script);
         assert!(reply.contains("see --script-time"), "{statement}: {reply}");
     }
 }
