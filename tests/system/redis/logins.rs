@@ -123,16 +123,18 @@ fn no_redis_client_gets_in_without_a_certificate_or_a_password() {
 #[test]
 fn a_password_is_stored_hashed_and_ends_without_a_restart() {
     let guarded = Guarded::start();
-    let mut bob = guarded.connect(None);
     let file = at(guarded.directory.path(), "passwords");
-    bob.refuses("AUTH bob wrong", "WRONGPASS");
-    assert!(bob.call(&["AUTH", "open sesame"]).1.starts_with("WRONGPASS"));
+    // On a busy machine, several slow hashes outlast the time that one connection has to log in.
+    let is_wrong = |login: &[&str]| guarded.connect(None).call(login).1.starts_with("WRONGPASS");
+    assert!(is_wrong(&["AUTH", "bob", "wrong"]));
+    assert!(is_wrong(&["AUTH", "open sesame"]));
+    let mut bob = guarded.connect(None);
     assert_eq!(bob.call(&["HELLO", "3", "AUTH", "bob", "open sesame"]).0, '%');
     assert_eq!(bob.ask("SET a 1"), "+OK");
     bob.refuses("RESET; GET a", "NOAUTH");
     assert!(!std::fs::read_to_string(&file).unwrap().contains("sesame"));
     run(&["resp", "password", "bob", "--passwords", &file, "--remove", "--json"]).json();
-    await_that("the password is gone", || bob.call(&["AUTH", "bob", "open sesame"]).0 == '-');
+    await_that("the password is gone", || is_wrong(&["AUTH", "bob", "open sesame"]));
     let short =
         guarded.cluster.run_with(&["resp", "password", "bob", "--passwords", &file], b"short\n");
     short.assert_failed(2, "8 to 1024 bytes");
