@@ -138,7 +138,8 @@ fn a_cluster_that_an_indexed_table_has_filled_starts_again_and_can_lose_a_server
 /// Each envelope takes its server many turns. `master/tests/store/work.rs` counts their work.
 #[test]
 fn one_batch_removes_large_indexed_documents_each_once() -> Result<(), Error> {
-    let cluster = ramkeep_testkit::Cluster::start_blocking()?;
+    // Each cluster hashes keys differently, so one master must have room for all documents.
+    let cluster = ramkeep_testkit::Cluster::builder().memory(96 << 20).start_blocking()?;
     let client = cluster.blocking_client().with_deadline(Duration::from_secs(120));
     let table = client.create_table("t")?;
     for name in ["a", "b", "c", "d", "e", "f", "g", "n"] {
