@@ -42,6 +42,7 @@ pub mod time;
 pub mod transaction;
 pub mod tries;
 mod version;
+mod window;
 
 pub use certificate::{Certificate, CertificateKey, SegmentKind};
 pub use clients::{EndedClients, EndedRound, KnownEnded};
@@ -51,3 +52,4 @@ pub use lease::{ClientLease, LeaseSeal, LeaseSecret, Secrets};
 pub use time::{Micros, WallTime};
 pub use tries::{HeldTry, TryId};
 pub use version::ProtocolVersion;
+pub use window::TransferWindow;
