@@ -8,6 +8,8 @@ use ramkeep_wire::replicate::{ReplicateAck, ReplicateStatus, flags};
 use ramkeep_wire::{Micros, SegmentId, ServerId};
 
 use super::Replication;
+use super::members::log_replacement;
+use super::paths::TrafficClass;
 use super::placement::Health;
 
 /// How long a backup is left alone after a refusal for its failed disk. Each try costs a change of
@@ -50,13 +52,17 @@ impl Replication {
             return;
         };
         let possible = segment.is_possible(ack);
-        let paced = segment.is_paced() && ack.flags & flags::ON_DISK == 0;
+        let class = segment.class();
+        let paced = class == TrafficClass::PacedCopy && ack.flags & flags::ON_DISK == 0;
         let Some(replica) = segment.replicas.iter_mut().find(|r| r.backup == from) else {
             return;
         };
         let sent = replica.in_flight.pop_front();
-        if let Some(sent) = sent.filter(|_| paced) {
-            self.pace.answered(now, sent);
+        if let Some(sent) = &sent {
+            self.paths.answered(now, from, sent, class);
+            if paced && !self.paths.is_distant(from) {
+                self.pace.answered(now, sent.sent_at);
+            }
         }
         if ack.status == ReplicateStatus::Done && possible {
             replica.acknowledged(now, ack);
@@ -68,9 +74,16 @@ impl Replication {
                 self.syncing.wake();
             }
             if let Some(sent) = sent {
-                self.leases.granted(now, from, sent, ack.lease_us);
+                self.leases.granted(now, from, sent.sent_at, ack.lease_us);
             }
             return;
+        }
+        // A full backup refuses to open replicas again and again, and `status` shows that.
+        if replica.acked.opened {
+            match ack.status {
+                ReplicateStatus::Done => log_replacement(from, "it acknowledged what was not sent"),
+                status => log_replacement(from, &format!("it refused a message: {status:?}")),
+            }
         }
         if ack.status == ReplicateStatus::NoFrame && !replica.acked.opened {
             // This backup holds nothing of the segment that a recovery could use.

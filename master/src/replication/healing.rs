@@ -5,7 +5,8 @@
 //! 1. Segments that lack a replica take turns. Two kinds are urgent and not paced: segments without
 //!    any closed replica, and new survivors, for which the cleaner waits.
 //! 2. Paced copies have at most one message in flight. After its answer they pause `REST` times
-//!    as long as the answer took, so healing slows down on a loaded machine.
+//!    as long as the answer took, so healing slows down on a loaded machine. Copies to a
+//!    distant backup follow a window instead (`paths.rs`), because their time is not work.
 //! 3. A backup that does not answer holds up others for [`STALLED`] at most, and gets no further
 //!    copy.
 //! 4. While frames are few, survivors get them in the order of their ids. Sources leave in that
@@ -16,6 +17,7 @@ use std::time::Duration;
 
 use ramkeep_wire::{Micros, SegmentId, ServerId};
 
+use super::paths::TrafficClass;
 use super::replica::Replica;
 use super::segment::Replicated;
 use super::{COPY_TRIES, MAX_COPIES, MAX_PACED, Replication};
@@ -110,6 +112,15 @@ impl Replicated {
     pub(super) fn is_paced(&self) -> bool {
         self.closed_everywhere && !self.is_bare()
     }
+
+    /// What the segment's messages are to a window.
+    pub(super) fn class(&self) -> TrafficClass {
+        match self.closed_everywhere {
+            false => TrafficClass::Head,
+            true if self.is_bare() => TrafficClass::UrgentCopy,
+            true => TrafficClass::PacedCopy,
+        }
+    }
 }
 
 impl Replication {
@@ -160,7 +171,7 @@ impl Replication {
             && !mutants::SURVIVORS_OUT_OF_TURN.is_planted()
     }
 
-    /// Whether a message of a paced copy may be sent.
+    /// Whether a message of a paced copy may be sent to a backup that is not distant.
     pub(super) fn may_copy(&self, now: Micros) -> bool {
         if now < self.pace.rests_until {
             return false;
@@ -168,7 +179,20 @@ impl Replication {
         let active = self.active.iter().filter_map(|id| self.segments.get(id));
         let paced = active.filter(|segment| segment.is_paced());
         let mut replicas = paced.flat_map(|segment| &segment.replicas);
-        replicas.all(|one| one.in_flight.is_empty() || is_stalled(now, one))
+        replicas.all(|one| {
+            one.in_flight.is_empty() || is_stalled(now, one) || self.paths.is_distant(one.backup)
+        })
+    }
+
+    /// The backup and the bytes in flight of each copy that may share a window with this segment.
+    pub(super) fn copies_beside(&self, id: SegmentId) -> Vec<(ServerId, u32)> {
+        let closed = |id: &SegmentId| self.segments.get(id).filter(|one| one.closed_everywhere);
+        if closed(&id).is_none() {
+            return Vec::new();
+        }
+        let others = self.active.iter().filter(|other| **other != id).filter_map(closed);
+        let replicas = others.flat_map(|segment| &segment.replicas);
+        replicas.map(|one| (one.backup, one.unanswered())).collect()
     }
 
     /// The backups with a stalled copy. They get no further copies.

@@ -20,6 +20,7 @@ impl Replication {
             return;
         }
         self.greeted.insert(server);
+        self.paths.connected(server);
         self.keep_link(server);
         self.look_for_orphans(server);
         self.damaged.connected(server);
@@ -28,6 +29,11 @@ impl Replication {
     /// The connection to a backup broke or could not be made: heads replace it at once, and so do
     /// segments that were being copied to it.
     pub fn link_down(&mut self, server: ServerId) {
+        self.disconnect(server, "its connection broke");
+    }
+
+    fn disconnect(&mut self, server: ServerId, reason: &str) {
+        self.paths.forget(server);
         self.backups.set(server, Health::Away);
         // Messages in flight will never be answered.
         let segments = self.segments.values_mut();
@@ -37,7 +43,7 @@ impl Replication {
             }
         }
         self.late_acks.retain(|(of, _), _| *of != server);
-        self.replace(server);
+        self.replace(server, reason);
         // Nothing will tell when this backup has synced its closed replicas.
         let is_unsynced = |id: &&SegmentId| {
             let replicas = self.segments.get(*id).into_iter().flat_map(|one| &one.replicas);
@@ -56,7 +62,7 @@ impl Replication {
         if self.backups.health(server) == Health::Crashed {
             return;
         }
-        self.link_down(server);
+        self.disconnect(server, "it was declared crashed");
         self.backups.set(server, Health::Crashed);
         let held = self.segments.iter().filter(|(_, s)| s.is_on(server));
         let held: Vec<SegmentId> = held.map(|(id, _)| *id).collect();
@@ -82,6 +88,12 @@ impl Replication {
             let on = segment.replicas.iter().find(|one| one.backup == server);
             segment.closed_everywhere && on.is_some_and(|replica| replica.acked.closed)
         })
+    }
+
+    /// How many replicas the closed segments should have.
+    #[must_use]
+    pub fn closed_replicas(&self) -> usize {
+        (self.segments.len() - self.heads().count()) * self.config.replicas
     }
 
     /// The next closed replica of a wanted segment, ordered by backup and segment. Wraps around.
@@ -153,12 +165,15 @@ impl Replication {
     }
 
     /// Takes a backup out of all sets in which it does not yet hold a closed replica.
-    fn replace(&mut self, server: ServerId) {
+    fn replace(&mut self, server: ServerId, reason: &str) {
         let open = |id: &&SegmentId| {
             let segment = self.segments.get(*id);
             segment.is_some_and(|segment| segment.is_open_on(server))
         };
         let held: Vec<SegmentId> = self.active.iter().filter(open).copied().collect();
+        if !held.is_empty() {
+            log_replacement(server, reason);
+        }
         for id in held {
             self.lose(id, server);
         }
@@ -209,11 +224,11 @@ impl Replication {
         // Replace several at once only after a quiet period.
         let most = if self.change_back_off_us == 0 { MAX_SUSPECTED } else { 1 };
         for _ in 0..most {
-            let Some(slow) = self.slow(now) else { return };
+            let Some((slow, reason)) = self.slow(now) else { return };
             self.back_off(now);
             let until = now + Duration::from_micros(self.config.retry_us);
             self.backups.doubt(slow, Health::Suspect { until });
-            self.replace(slow);
+            self.replace(slow, &reason);
         }
     }
 
@@ -225,7 +240,8 @@ impl Replication {
     }
 
     /// A backup that can be replaced, and has let a message wait too long or holds a head back.
-    fn slow(&self, now: Micros) -> Option<ServerId> {
+    /// Returns the reason too.
+    fn slow(&self, now: Micros) -> Option<(ServerId, String)> {
         self.active.iter().find_map(|id| {
             let segment = self.segments.get(id)?;
             let limit = if segment.closed_everywhere {
@@ -234,10 +250,15 @@ impl Replication {
                 self.config.slow_backup_us
             };
             let mut replicas = segment.replicas.iter();
-            let Some(replica) = replicas.find(|replica| replica.has_waited(now, limit)) else {
-                return self.holds_back_alone(now, segment);
+            let silent =
+                replicas.find_map(|one| Some((one, self.paths.undue_silence(now, one, limit)?)));
+            let Some((replica, silence)) = silent else {
+                let backup = self.holds_back_alone(now, segment)?;
+                return Some((backup, "its disk does not keep up".to_owned()));
             };
-            self.has_spare(now, segment).then_some(replica.backup)
+            let bytes = replica.unanswered();
+            let reason = || format!("it was silent for {silence:.0?}, with {bytes} bytes in flight");
+            self.has_spare(now, segment).then(|| (replica.backup, reason()))
         })
     }
 
@@ -300,6 +321,12 @@ impl Replication {
         }
         self.examine_later(id);
     }
+}
+
+/// Tells the operator why replicas leave a backup.
+#[cold]
+pub(super) fn log_replacement(backup: ServerId, reason: &str) {
+    tracing::info!(%backup, reason, "a backup is replaced");
 }
 
 /// Whether an abandoned backup still owes answers. It may be paused, so it is not chosen until it

@@ -11,7 +11,7 @@
 //! 4. A replica that replaces another counts only when it is complete (SAFETY 3).
 //! 5. A segment that is neither active nor lacking is closed on k backups, so far as they live.
 //! 6. Reads need a lease from every backup that could supply a head to a recovery: `lease.rs`.
-//! 7. Copies of closed segments leave most of the bandwidth to clients: `healing.rs`.
+//! 7. Copies of closed segments do not make clients wait: `healing.rs`, `paths.rs`.
 //! 8. What `pump` does is bounded by what is open or being copied, not by the log's size.
 //! 9. The first message on each connection to a backup lists the log's segments. The backup frees
 //!    all other replicas of this log, so a lost message leaks no frames.
@@ -32,6 +32,7 @@ mod members;
 mod newcomers;
 mod orphans;
 mod output;
+mod paths;
 pub mod placement;
 mod random;
 pub mod replica;
@@ -61,6 +62,8 @@ use links::Links;
 use newcomers::Newcomers;
 use orphans::Orphans;
 pub use output::ReplicationOutput;
+use paths::BackupPaths;
+pub use paths::MIN_HEAD_WINDOW;
 use placement::Backups;
 pub use replica::{MAX_COPIES, MAX_PACED};
 use segment::Replicated;
@@ -130,7 +133,8 @@ pub struct ReplicationConfig {
     pub me: ServerId,
     /// Copies of each segment on backups.
     pub replicas: usize,
-    /// Longest time without an acknowledgement before a head's backup is replaced, microseconds.
+    /// Time without an acknowledgement before a head's backup is replaced, microseconds. A slow
+    /// network extends it, up to `slow_copy_us`.
     pub slow_backup_us: u64,
     /// The same limit for a copy of a closed segment, for which no client waits.
     pub slow_copy_us: u64,
@@ -143,6 +147,8 @@ pub struct ReplicationConfig {
     pub coordinator_fresh_us: u64,
     /// How long writes wait for enough backups before they are refused (SAFETY 9).
     pub backup_wait_us: u64,
+    /// The bytes that may always be in flight to a head's replica.
+    pub min_head_window: u32,
     /// Seeds the placement of replicas.
     pub seed: u64,
 }
@@ -152,6 +158,7 @@ pub struct ReplicationConfig {
 pub struct Replication {
     config: ReplicationConfig,
     backups: Backups,
+    paths: BackupPaths,
     segments: BTreeMap<SegmentId, Replicated>,
     /// Heads that are not closed on k backups, and closed segments that are being copied: all that
     /// `pump` has to look at.
@@ -200,6 +207,7 @@ impl Replication {
     pub fn new(config: ReplicationConfig) -> Self {
         Self {
             backups: Backups::new(config.me, config.replicas, config.seed),
+            paths: BackupPaths::new(&config),
             config,
             segments: BTreeMap::new(),
             active: BTreeSet::new(),

@@ -16,21 +16,25 @@ pub const MAX_COPIES: usize = 3;
 /// Concurrent copies of segments that still have a replica. These copies take turns anyway.
 pub const MAX_PACED: usize = 2;
 
-/// Bytes in one message of a copy under way, so that it does not hold up the head's messages; with
+/// The most bytes in one piece of a segment, so that it does not hold up the head's messages; with
 /// its header it fits the buffer that connections receive into.
 pub const COPY_CHUNK: u32 = 248 << 10;
 
-/// Messages in flight of a copy of a closed segment.
+/// What a copy may have in flight although others fill the window. So each copy advances, and
+/// notices a silent backup.
+const LEAST_PIECE: u32 = 4 << 10;
+
+/// Pieces in flight of a copy of a closed segment, unless the backup is distant.
 pub const COPY_IN_FLIGHT: usize = 2;
-/// Bytes in flight to one replica, past which nothing more is sent to it.
+/// The largest window of a head's replica, and of all copies to one backup.
 pub const MAX_BYTES_IN_FLIGHT: u32 = 2 << 20;
 
-/// What is left of a segment goes in one message if it is no more than this.
+/// The largest rest of a segment that goes in one message.
 const MAX_MESSAGE: u32 = MAX_REPLICATE_BYTES as u32 / 2;
 
 // The most bytes that can queue up for a backup that does not read: two heads, and the copies.
-const UNREAD: usize = 2 * (MAX_BYTES_IN_FLIGHT + MAX_MESSAGE) as usize
-    + (MAX_COPIES + MAX_PACED) * COPY_IN_FLIGHT * COPY_CHUNK as usize;
+const UNREAD: usize = 3 * (MAX_BYTES_IN_FLIGHT + MAX_MESSAGE) as usize
+    + (MAX_COPIES + MAX_PACED) * LEAST_PIECE as usize;
 const _: () = assert!(UNREAD < MAX_UNSENT);
 
 /// What a replica has, as sent or as acknowledged.
@@ -70,6 +74,32 @@ pub struct ReplicaGoal {
     pub lease: bool,
 }
 
+/// How much may be on its way to a replica.
+#[derive(Clone, Copy, Debug)]
+pub struct SendLimits {
+    /// Bytes in flight, past which nothing more is sent.
+    pub window: u32,
+    /// The bytes of the window that other replicas use.
+    pub taken: u32,
+    /// The bytes of one message. A longer rest goes in pieces of half this size.
+    pub message: u32,
+    /// How many such pieces may be in flight.
+    pub pieces: usize,
+}
+
+/// A message in flight.
+#[derive(Clone, Copy, Debug)]
+pub struct Unacknowledged {
+    /// When it was sent.
+    pub sent_at: Micros,
+    /// Where its bytes start.
+    pub offset: u32,
+    /// How many bytes of the segment it carries.
+    pub bytes: u32,
+    /// The bytes in flight in its window when it was sent, its own included.
+    pub window_used: u32,
+}
+
 /// The next message to a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NextMessage {
@@ -101,8 +131,8 @@ pub struct Replica {
     pub asked: u32,
     /// Whether the backup has said that this replica is unsynced, which only one with a disk does.
     pub has_disk: bool,
-    /// Send times of the unacknowledged messages, oldest first.
-    pub in_flight: VecDeque<Micros>,
+    /// The unacknowledged messages, oldest first.
+    pub in_flight: VecDeque<Unacknowledged>,
     /// When the oldest of them was sent, or the last acknowledgement came.
     pub waiting_since: Micros,
 }
@@ -126,10 +156,17 @@ impl Replica {
         }
     }
 
+    /// The bytes in flight.
+    #[must_use]
+    #[inline]
+    pub fn unanswered(&self) -> u32 {
+        self.in_flight.front().map_or(0, |oldest| self.sent.length - oldest.offset)
+    }
+
     /// The next message, if one is needed and may be sent now.
     #[must_use]
     #[inline]
-    pub fn next_step(&self, wanted: &ReplicaGoal) -> Option<NextMessage> {
+    pub fn next_step(&self, wanted: &ReplicaGoal, limits: &SendLimits) -> Option<NextMessage> {
         let sent = &self.sent;
         let up_to_date = sent.opened
             && sent.certified == wanted.length
@@ -138,15 +175,18 @@ impl Replica {
         if up_to_date || sent.closed {
             return None;
         }
-        let copying = wanted.length - sent.length > MAX_MESSAGE;
-        let window =
-            if copying && !wanted.lease { COPY_IN_FLIGHT } else { MAX_REPLICATES_IN_FLIGHT };
-        let unanswered = sent.length.saturating_sub(self.acked.length);
-        let full = self.in_flight.len() >= window || unanswered >= MAX_BYTES_IN_FLIGHT;
-        if full && !self.in_flight.is_empty() {
+        let left = wanted.length - sent.length;
+        let (bytes, most_messages) = if limits.taken + self.unanswered() >= limits.window {
+            (left.min(LEAST_PIECE), 1)
+        } else if left > limits.message.min(MAX_MESSAGE) {
+            ((limits.message / 2).min(COPY_CHUNK), limits.pieces)
+        } else {
+            (left, MAX_REPLICATES_IN_FLIGHT)
+        };
+        if self.in_flight.len() >= most_messages {
             return None;
         }
-        let length = if copying { sent.length + COPY_CHUNK } else { wanted.length };
+        let length = sent.length + bytes;
         let whole = length == wanted.length;
         let flag = |set: bool, flag: u8| if set { flag } else { 0 };
         Some(NextMessage {
@@ -159,9 +199,9 @@ impl Replica {
         })
     }
 
-    /// Notes that `step` was sent under `epoch`.
-    pub fn sent(&mut self, now: Micros, step: &NextMessage, epoch: ReplicationEpoch) {
-        self.waits_from(now);
+    /// Notes that `step` was sent under `epoch`, while others had `taken` bytes of the window.
+    pub fn sent(&mut self, now: Micros, step: &NextMessage, epoch: ReplicationEpoch, taken: u32) {
+        self.note_in_flight(now, step.length - step.offset, taken);
         let whole = step.flags & flags::COMPLETE != 0;
         self.sent = Progress {
             opened: true,
@@ -185,12 +225,18 @@ impl Replica {
         })
     }
 
-    /// Notes a message in flight, sent at `now`.
+    /// Notes an empty message in flight, sent at `now`.
     pub fn waits_from(&mut self, now: Micros) {
+        self.note_in_flight(now, 0, 0);
+    }
+
+    fn note_in_flight(&mut self, now: Micros, bytes: u32, taken: u32) {
         if self.in_flight.is_empty() {
             self.waiting_since = now;
         }
-        self.in_flight.push_back(now);
+        let offset = self.sent.length;
+        let window_used = taken + self.unanswered() + bytes;
+        self.in_flight.push_back(Unacknowledged { sent_at: now, offset, bytes, window_used });
     }
 
     /// Whether a message has waited for an answer for more than `limit` microseconds.
@@ -273,6 +319,12 @@ mod tests {
     use super::*;
 
     const EPOCH: ReplicationEpoch = ReplicationEpoch(1);
+    const WIDE: SendLimits = SendLimits {
+        window: MAX_BYTES_IN_FLIGHT,
+        taken: 0,
+        message: MAX_MESSAGE,
+        pieces: COPY_IN_FLIGHT,
+    };
 
     fn wanted(length: u32, close: bool) -> ReplicaGoal {
         ReplicaGoal { length, epoch: EPOCH, close, lease: true }
@@ -281,18 +333,18 @@ mod tests {
     #[test]
     fn a_replica_opens_appends_and_closes_in_that_order() {
         let mut replica = Replica::new(ServerId(1));
-        let open = replica.next_step(&wanted(100, false)).expect("an unopened replica is opened");
+        let open = replica.next_step(&wanted(100, false), &WIDE).expect("an unopened replica is opened");
         assert_eq!((open.offset, open.length), (0, 100));
         assert_eq!(open.flags, flags::OPEN | flags::COMPLETE | flags::LEASE);
-        replica.sent(Micros(0), &open, EPOCH);
-        assert_eq!(replica.next_step(&wanted(100, false)), None);
-        let more = replica.next_step(&wanted(150, false)).expect("new bytes are sent at once");
+        replica.sent(Micros(0), &open, EPOCH, 0);
+        assert_eq!(replica.next_step(&wanted(100, false), &WIDE), None);
+        let more = replica.next_step(&wanted(150, false), &WIDE).expect("new bytes are sent at once");
         assert_eq!((more.flags, more.offset), (flags::COMPLETE | flags::LEASE, 100));
-        replica.sent(Micros(0), &more, EPOCH);
-        let close = replica.next_step(&wanted(150, true)).expect("a sealed replica is closed");
+        replica.sent(Micros(0), &more, EPOCH, 0);
+        let close = replica.next_step(&wanted(150, true), &WIDE).expect("a sealed replica is closed");
         assert_eq!(close.flags & flags::CLOSED, flags::CLOSED);
-        replica.sent(Micros(0), &close, EPOCH);
-        assert_eq!(replica.next_step(&wanted(150, true)), None);
+        replica.sent(Micros(0), &close, EPOCH, 0);
+        assert_eq!(replica.next_step(&wanted(150, true), &WIDE), None);
     }
 
     #[test]
@@ -300,8 +352,8 @@ mod tests {
         let mut replica = Replica::new(ServerId(1));
         let target = wanted(2 << 20, true);
         let mut steps = 0;
-        while let Some(step) = replica.next_step(&target) {
-            replica.sent(Micros(0), &step, EPOCH);
+        while let Some(step) = replica.next_step(&target, &WIDE) {
+            replica.sent(Micros(0), &step, EPOCH, 0);
             replica.in_flight.clear();
             steps += 1;
             let last = step.length == 2 << 20;
@@ -313,10 +365,21 @@ mod tests {
     #[test]
     fn a_new_epoch_is_told_even_when_no_byte_is_new() {
         let mut replica = Replica::new(ServerId(1));
-        let open = replica.next_step(&wanted(100, false)).expect("opens");
-        replica.sent(Micros(0), &open, EPOCH);
+        let open = replica.next_step(&wanted(100, false), &WIDE).expect("opens");
+        replica.sent(Micros(0), &open, EPOCH, 0);
         let next = ReplicaGoal { epoch: ReplicationEpoch(2), ..wanted(100, false) };
-        let step = replica.next_step(&next).expect("the epoch is told");
+        let step = replica.next_step(&next, &WIDE).expect("the epoch is told");
         assert_eq!((step.offset, step.length), (100, 100));
+    }
+
+    #[test]
+    fn a_copy_keeps_one_small_piece_in_flight_while_others_fill_the_window() {
+        let mut replica = Replica::new(ServerId(1));
+        let full = SendLimits { taken: WIDE.window, ..WIDE };
+        let target = wanted(2 << 20, true);
+        let step = replica.next_step(&target, &full).expect("nothing is in flight");
+        replica.sent(Micros(0), &step, EPOCH, full.taken);
+        assert_eq!(replica.unanswered(), LEAST_PIECE);
+        assert_eq!(replica.next_step(&target, &full), None);
     }
 }

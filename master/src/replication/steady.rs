@@ -43,6 +43,8 @@ impl Replication {
             may_copy: false,
             renew_us,
             backups: &self.backups,
+            paths: &self.paths,
+            other_copies: &[],
             is_late: false,
         };
         self.pumped = now;

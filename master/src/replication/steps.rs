@@ -2,11 +2,12 @@
 
 use ramkeep_wire::disk::DiskState;
 use ramkeep_wire::replicate::{Replicate, flags};
-use ramkeep_wire::{Certificate, Micros, ReplicationEpoch, SegmentId};
+use ramkeep_wire::{Certificate, Micros, ReplicationEpoch, SegmentId, ServerId};
 
 use super::lease::Leases;
+use super::paths::BackupPaths;
 use super::placement::Backups;
-use super::replica::{NextMessage, ReplicaGoal};
+use super::replica::{NextMessage, ReplicaGoal, SendLimits};
 use super::segment::Replicated;
 use super::{LogSegment, ReplicatedLog, Replication, ReplicationOutput};
 use crate::mutants;
@@ -16,12 +17,22 @@ pub(super) struct StepRules<'a> {
     pub(super) id: SegmentId,
     pub(super) info: LogSegment,
     pub(super) may_close: bool,
-    /// Whether a paced copy may send one message.
+    /// Whether a paced copy may send one message to a backup that is not distant.
     pub(super) may_copy: bool,
     pub(super) renew_us: u64,
     pub(super) backups: &'a Backups,
+    pub(super) paths: &'a BackupPaths,
+    /// The backup and the bytes in flight of each copy of another closed segment.
+    pub(super) other_copies: &'a [(ServerId, u32)],
     /// Whether heads are held back, because disks are late.
     pub(super) is_late: bool,
+}
+
+impl StepRules<'_> {
+    fn copy_limits(&self, to: ServerId) -> SendLimits {
+        let same = self.other_copies.iter().filter(|(backup, _)| *backup == to);
+        self.paths.copy_limits(to, same.map(|(_, bytes)| bytes).sum())
+    }
 }
 
 /// A resting master renews this many times less often. The answers tell it when frames run short.
@@ -46,6 +57,7 @@ impl Replication {
         // Heads are never paced, because clients wait for them.
         let may_copy = paced && self.may_copy(now);
         let renew_us = self.renew_us();
+        let other_copies = self.copies_beside(id);
         let Some(segment) = self.segments.get_mut(&id) else {
             return;
         };
@@ -56,6 +68,8 @@ impl Replication {
             may_copy,
             renew_us,
             backups: &self.backups,
+            paths: &self.paths,
+            other_copies: &other_copies,
             is_late: self.syncing.is_late,
         };
         segment.send_steps(now, &rules, &mut self.leases, log, send);
@@ -106,11 +120,13 @@ impl Replicated {
             // Readers wait for a change of backups, and too few open replicas refuse writes.
             let is_held =
                 (is_over_budget || (rules.is_late && wanted.lease)) && self.change.is_none();
-            while let Some(step) = replica.next_step(&wanted) {
+            let limits =
+                if wanted.lease { rules.paths.head_limits(to) } else { rules.copy_limits(to) };
+            while let Some(step) = replica.next_step(&wanted, &limits) {
                 if is_held && replica.sent.opened {
                     break;
                 }
-                if paced && !std::mem::take(&mut may_copy) {
+                if paced && !rules.paths.is_distant(to) && !std::mem::take(&mut may_copy) {
                     break;
                 }
                 let certificate = if step.flags & flags::COMPLETE == 0 || info.sealed.is_none() {
@@ -131,7 +147,7 @@ impl Replicated {
                     message.flags |= flags::CLEANS;
                 }
                 send(ReplicationOutput::Replicate { to, message });
-                replica.sent(now, &step, wanted.epoch);
+                replica.sent(now, &step, wanted.epoch, limits.taken);
             }
             let is_due = |_: &_| wanted.lease && leases.due(now, to, rules.renew_us);
             if let Some(step) = replica.renewal().filter(is_due) {

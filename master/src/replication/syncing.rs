@@ -23,7 +23,7 @@ use ramkeep_wire::disk::DiskState;
 use ramkeep_wire::replicate::{Replicate, flags};
 use ramkeep_wire::{Certificate, LogPosition, Micros, SegmentId, SegmentKind, ServerId};
 
-use super::members::owes_answers;
+use super::members::{log_replacement, owes_answers};
 use super::placement::Backups;
 use super::replica::Replica;
 use super::segment::Replicated;
@@ -274,9 +274,12 @@ impl Replication {
     /// Replaces an unsynced closed replica whose backup does not say what its disk has.
     fn abandon_silent(&mut self, now: Micros, id: SegmentId) {
         let limit = self.config.slow_copy_us;
-        let is_silent = |one: &&Replica| one.is_unsynced() && one.has_waited(now, limit);
+        let is_silent = |one: &&Replica| {
+            one.is_unsynced() && self.paths.undue_silence(now, one, limit).is_some()
+        };
         let segment = self.segments.get(&id);
         if let Some(silent) = segment.and_then(|one| one.replicas.iter().find(is_silent)) {
+            log_replacement(silent.backup, "it does not say what its disk has");
             self.lose(id, silent.backup);
         }
     }
@@ -363,6 +366,9 @@ impl Replication {
             |segment: &Replicated| segment.is_on(server) && self.has_sound_spare(now, segment);
         let held = self.segments.iter().filter(|(_, segment)| can_move(segment));
         let held: Vec<SegmentId> = held.map(|(id, _)| *id).collect();
+        if !held.is_empty() {
+            log_replacement(server, "its disk has failed");
+        }
         for id in held {
             self.lose(id, server);
         }

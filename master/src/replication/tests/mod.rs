@@ -2,6 +2,7 @@
 
 mod healing;
 mod lease;
+mod paths;
 mod world;
 
 use std::collections::BTreeSet;
@@ -480,8 +481,9 @@ proptest! {
     #[test]
     fn what_is_durable_is_never_contradicted_by_a_countable_replica(
         events in prop::collection::vec(event(), 1..400),
+        min_head_window in MIN_HEAD_WINDOW..=replica::MAX_BYTES_IN_FLIGHT,
     ) {
-        let mut world = World::new(2, 5);
+        let mut world = World::with(ReplicationConfig { min_head_window, ..world::config(2) }, 5);
         for event in events {
             world.now = Micros(world.now.0 + 1);
             happen(&mut world, event);

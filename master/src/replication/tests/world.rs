@@ -11,7 +11,7 @@ use super::super::*;
 const ME: ServerId = ServerId(100);
 pub(super) const HEADER: u32 = 10;
 
-fn config(replicas: usize) -> ReplicationConfig {
+pub(super) fn config(replicas: usize) -> ReplicationConfig {
     ReplicationConfig {
         me: ME,
         replicas,
@@ -21,6 +21,7 @@ fn config(replicas: usize) -> ReplicationConfig {
         retry_us: 500,
         coordinator_fresh_us: u64::MAX,
         backup_wait_us: 2_000,
+        min_head_window: replica::MAX_BYTES_IN_FLIGHT,
         seed: 1,
     }
 }
@@ -201,9 +202,13 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn new(replicas: usize, backups: u64) -> Self {
+        Self::with(config(replicas), backups)
+    }
+
+    pub(super) fn with(config: ReplicationConfig, backups: u64) -> Self {
         let mut world = Self {
             log: FakeLog::new(),
-            replication: Replication::new(config(replicas)),
+            replication: Replication::new(config),
             backups: (1..=backups).map(|id| (ServerId(id), FakeBackup::default())).collect(),
             sent: BTreeMap::new(),
             acks: BTreeMap::new(),
