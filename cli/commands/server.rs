@@ -194,6 +194,7 @@ impl ServerArgs {
             coordinators: coordinators.iter().map(Address::to_string).collect(),
             memory: self.resources.memory.0,
             prefault: self.resources.prefault,
+            scrub_every: self.resources.scrub_every,
         })
     }
 }

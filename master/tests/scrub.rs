@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
+use std::time::Duration;
 
-use ramkeep_master::core::{CHUNK, Master, MasterConfig, Sink};
+use ramkeep_master::core::{CHUNK, Master, MasterConfig, ScrubAsk, Sink};
 use ramkeep_wire::backup::{BackupRequest, BackupResponse, ReplicaInfo};
 use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::coordinator::{
@@ -181,7 +182,27 @@ impl World {
 
     /// Answers one request, if there is one; whether a damaged replica was found.
     fn scrub(&mut self) -> Option<bool> {
-        let ask = self.master.poll_scrub()?;
+        let ask = self.master.poll_scrub(CHUNK)?;
+        Some(self.answer(&ask))
+    }
+
+    /// Scrubs at the ticks of an idle server. Returns the bytes that were read in each second.
+    fn scrub_for(&mut self, seconds: usize, pass: Duration) -> Vec<u32> {
+        let mut read = vec![0; seconds];
+        for tick in 0..10 * seconds {
+            self.now += 100_000;
+            if let Some(ask) = self.master.poll_paced_scrub(Micros(self.now), pass)
+                && let BackupRequest::Fetch { length, .. } = ask.request
+            {
+                read[tick / 10] += length;
+                assert!(!self.answer(&ask), "no replica is damaged");
+            }
+        }
+        read
+    }
+
+    /// Returns whether a damaged replica was found.
+    fn answer(&self, ask: &ScrubAsk) -> bool {
         let BackupRequest::Fetch { master, segment, offset, length } = ask.request else {
             panic!("{ask:?}")
         };
@@ -189,13 +210,13 @@ impl World {
         let found = self.held.get(&(ask.to, segment));
         let Some((replica, bytes)) = found else {
             let answer = (BackupResponse::Unknown, &[][..]);
-            return Some(self.master.handle_scrubbed(Some(&answer)));
+            return self.master.handle_scrubbed(Some(&answer));
         };
         let part = &bytes[offset as usize..(offset + length) as usize];
         let replica = *replica;
         let length = part.len() as u32;
         let answer = (BackupResponse::Bytes { replica, length }, part);
-        Some(self.master.handle_scrubbed(Some(&answer)))
+        self.master.handle_scrubbed(Some(&answer))
     }
 
     /// Reads everything back a few times.
@@ -292,7 +313,7 @@ fn a_replica_is_called_damaged_only_after_it_was_read_twice() {
     let name = world.oldest();
     world.damage(name);
     let reads_it = |world: &World| {
-        let ask = world.master.poll_scrub().unwrap();
+        let ask = world.master.poll_scrub(CHUNK).unwrap();
         let fetch =
             |segment| BackupRequest::Fetch { master: ME, segment, offset: 0, length: CHUNK };
         (ask.to, ask.request) == (name.0, fetch(name.1))
@@ -313,9 +334,9 @@ fn a_replica_is_called_damaged_only_after_it_was_read_twice() {
 #[test]
 fn a_backup_that_does_not_answer_does_not_keep_others_from_being_read() {
     let world = World::new(3);
-    let silent = world.master.poll_scrub().unwrap().to;
+    let silent = world.master.poll_scrub(CHUNK).unwrap().to;
     assert!(!world.master.handle_scrubbed(None));
-    assert_ne!(world.master.poll_scrub().unwrap().to, silent);
+    assert_ne!(world.master.poll_scrub(CHUNK).unwrap().to, silent);
 }
 
 #[test]
@@ -378,4 +399,42 @@ fn a_segment_that_nobody_can_repair_keeps_no_help_from_others() {
     }
     let is_there = |segment| world.master.store().writer().log().info(segment).is_some();
     assert!(is_there(lost) && !is_there(repaired));
+}
+
+#[test]
+fn a_pass_reads_every_replica_once_and_evenly() {
+    let mut world = World::new(3);
+    let closed = world.held.values().filter(|(info, _)| info.closed);
+    let all: u32 = closed.map(|(info, _)| info.length).sum();
+    let pass = Duration::from_secs(60);
+    // The first turn passes without a read.
+    world.scrub_for(10, pass);
+    let read = world.scrub_for(60, pass);
+    assert_eq!(read.iter().sum::<u32>(), all);
+    assert!(read.iter().all(|bytes| *bytes < 3 * all / 60), "{read:?}");
+}
+
+#[test]
+fn a_slow_pass_reads_a_replica_in_small_pieces_and_without_a_break() {
+    let mut world = World::new(3);
+    let pass = Duration::from_secs(24 * 3_600);
+    assert_eq!(world.scrub_for(10, pass), [0; 10]);
+    world.now += pass.as_micros() as u64 / (2 * CLOSED);
+    assert_eq!(world.scrub_for(10, pass), [8 << 10; 10]);
+}
+
+#[test]
+fn corrupt_memory_is_repaired_at_once_however_rare_scrubbing_is() {
+    for pass in [Duration::ZERO, Duration::MAX] {
+        let mut world = World::new(3);
+        assert_eq!(world.scrub_for(10, pass), [0; 10]);
+        let (_, segment) = world.oldest();
+        world.rot(segment);
+        world.scrub_for(1, pass);
+        for _ in 0..200 {
+            world.settle();
+            let _ = world.master.clean(Some(usize::MAX / 2));
+        }
+        assert!(world.master.store().writer().log().info(segment).is_none(), "it has left");
+    }
 }

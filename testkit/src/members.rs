@@ -18,6 +18,7 @@ use ramkeep_cluster::ClusterDirectory;
 use ramkeep_coordinator::shell::{Running, ShellConfig, ShellError};
 use ramkeep_monitor::health::{Evidence, Expectations, judge};
 use ramkeep_rpc::{Address, Identity, PollMode, Transport, WorkerPool, clock};
+use ramkeep_server::core::SCRUB_EVERY;
 use ramkeep_server::shell::{ServerOptions, ServerShell};
 use ramkeep_wire::coordinator::{Roles, Settings};
 use ramkeep_wire::{PeerId, ServerId};
@@ -127,6 +128,7 @@ impl Members {
             coordinators: vec![self.coordinator()],
             memory: self.memory,
             prefault: false,
+            scrub_every: SCRUB_EVERY,
         };
         let server = EmbeddedServer::start(options, &directory, self.geometry).await?;
         self.servers.push_back(server);

@@ -15,6 +15,7 @@ use ramkeep_coordinator::core::default_settings;
 use ramkeep_rpc::{
     Address, Batch, Identity, Peer, PollMode, Router, Serving, Session, Wake, WorkerPool, clock,
 };
+use ramkeep_server::core::SCRUB_EVERY;
 use ramkeep_server::shell::{ServerOptions, ServerShell};
 use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::coordinator::{Answer, Request, Response, Roles, ServerList, Settings};
@@ -84,6 +85,7 @@ fn start() -> FuzzedServer {
         coordinators: vec![at_leader.to_string()],
         memory: 64 << 20,
         prefault: false,
+        scrub_every: SCRUB_EVERY,
     };
     let identity = Identity::new(None);
     let worker = pool.first_worker();

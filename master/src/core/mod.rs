@@ -18,6 +18,7 @@ mod pump;
 mod replicated_log;
 mod reports;
 mod scrub;
+mod scrub_pace;
 mod snapshot;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -32,7 +33,8 @@ use ramkeep_wire::{
 };
 
 pub use config::MasterConfig;
-pub use scrub::{CHUNK, ScrubAsk};
+pub use scrub::ScrubAsk;
+pub use scrub_pace::CHUNK;
 
 use crate::lease::LeaseEnd;
 use crate::locks::lock_soon;
@@ -40,7 +42,7 @@ use crate::moves::Mover;
 use crate::mutants;
 use crate::recovery::RecoveryMaster;
 use crate::replication::lease::{RENEWALS_PER_LEASE, SUSPECT_EIGHTHS};
-use crate::replication::{Replication, ReplicationConfig, ReplicationOutput};
+use crate::replication::{MIN_HEAD_WINDOW, Replication, ReplicationConfig, ReplicationOutput};
 use crate::store::{Cleaned, Gate, MasterLease, Store, StoreConfig, StoreError};
 use copies::CopyHashes;
 use scrub::Scrub;
@@ -159,6 +161,7 @@ impl Master {
             retry_us: lease_us,
             coordinator_fresh_us: u64::from(settings.heartbeat_us) * FRESH_HEARTBEATS,
             backup_wait_us: u64::from(settings.backup_wait_us),
+            min_head_window: MIN_HEAD_WINDOW,
             seed: config.seed,
         });
         let control = ControlPlane {

@@ -6,21 +6,20 @@
 //!    copy passes. If the master's copy fails too, no replica is freed or reported.
 //! 2. A segment that is corrupt in memory is repaired from a verified replica. While such segments
 //!    exist, every second read serves a repair.
-//! 3. One request of `CHUNK` bytes at a time, and none while a crashed master's tablets wait.
+//! 3. One request at a time (`scrub_pace.rs`), and none while a crashed master's tablets wait.
 //! 4. Only the certificate judges a replica. No entry is read, so none can be too new.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use ramkeep_wire::backup::{BackupRequest, BackupResponse, ReplicaInfo};
 use ramkeep_wire::certificate::{CertificateKey, Certifier, Claim};
 use ramkeep_wire::coordinator::DamagedReplica;
 use ramkeep_wire::limits::{MAX_DAMAGED_REPORTED, MAX_REPLICATE_BYTES};
-use ramkeep_wire::{Certificate, SegmentId, ServerId};
+use ramkeep_wire::{Certificate, Micros, SegmentId, ServerId};
 
+use super::scrub_pace::{CHUNK, ScrubPace, ScrubWork};
 use super::{ControlPlane, Master};
-
-/// Bytes read back at a time: with its header the answer fits the buffers of connections.
-pub const CHUNK: u32 = 248 << 10;
 
 const _: () = assert!(CHUNK as usize <= MAX_REPLICATE_BYTES);
 
@@ -30,6 +29,7 @@ const MAX_WAITS: u32 = 32;
 /// The progress and findings of scrubbing.
 #[derive(Debug, Default)]
 pub(super) struct Scrub {
+    pace: ScrubPace,
     /// The last replica whose reading was begun.
     done: (ServerId, SegmentId),
     reading: Option<ScrubRead>,
@@ -47,6 +47,8 @@ struct ScrubRead {
     claim: Claim,
     certificate: Certificate,
     certifier: Certifier,
+    /// The most bytes of the current request.
+    piece: u32,
     /// Whether this is the second read of the replica.
     again: bool,
     /// How often the backup has asked for a wait.
@@ -88,7 +90,7 @@ impl ScrubRead {
 
     /// Bytes of the next request.
     fn wanted(&self) -> u32 {
-        (self.claim.length - self.certifier.length()).min(CHUNK)
+        (self.claim.length - self.certifier.length()).min(self.piece)
     }
 
     fn judge(&mut self, answer: Option<&(BackupResponse, &[u8])>) -> ScrubVerdict {
@@ -147,6 +149,7 @@ mod tests {
             certificate: certifier.certify(&claim),
             claim,
             certifier: Certifier::new(&key),
+            piece: CHUNK,
             again: true,
             copy: None,
         };
@@ -182,6 +185,7 @@ mod tests {
             certificate: replica.certificate,
             claim,
             certifier: Certifier::new(&key),
+            piece: CHUNK,
             again: false,
             waits: 0,
             copy: None,
@@ -202,8 +206,27 @@ pub struct ScrubAsk {
 }
 
 impl Master {
-    /// The next request. Call again only after its answer was handled.
-    pub fn poll_scrub(&self) -> Option<ScrubAsk> {
+    /// The request that is due if a pass over all replicas takes `pass`. Zero turns scrubbing off.
+    /// Call again only after the answer was handled.
+    pub fn poll_paced_scrub(&self, now: Micros, pass: Duration) -> Option<ScrubAsk> {
+        let mut control = self.control.lock();
+        if !control.scrub.pace.is_due(now) {
+            return None;
+        }
+        let work = ScrubWork {
+            pass,
+            replicas: control.replication.closed_replicas() as u32,
+            segment_size: self.config.settings.segment_size,
+            is_reading: control.scrub.reading.is_some(),
+            needs_repair: !self.store.writer().log().rotten().is_empty(),
+        };
+        let piece = control.scrub.pace.next_piece(now, &work)?;
+        drop(control);
+        self.poll_scrub(piece)
+    }
+
+    /// The next request, for at most `piece` bytes. Call again only after its answer was handled.
+    pub fn poll_scrub(&self, piece: u32) -> Option<ScrubAsk> {
         if self.is_fenced() {
             return None;
         }
@@ -219,7 +242,8 @@ impl Master {
         if control.scrub.reading.is_none() {
             control.scrub.reading = self.next_reading(control);
         }
-        let reading = control.scrub.reading.as_ref()?;
+        let reading = control.scrub.reading.as_mut()?;
+        reading.piece = piece;
         let offset = reading.certifier.length();
         Some(ScrubAsk {
             to: reading.from,
@@ -258,6 +282,7 @@ impl Master {
             claim,
             certificate: info.sealed?,
             certifier: Certifier::new(&self.config.key),
+            piece: CHUNK,
             again: false,
             waits: 0,
             copy: wanted.map(|_| Vec::new()),

@@ -380,6 +380,17 @@ mod tests {
     }
 
     #[test]
+    fn servers_get_a_time_for_scrubbing_unless_it_is_the_default() {
+        let passed = |line: &str| {
+            let plan = plan_cluster(&args(line), &Global::default(), &[]).unwrap();
+            let mut pairs = plan.servers[0].arguments.windows(2);
+            pairs.find(|two| two[0] == "--scrub-every").map(|two| two[1].clone())
+        };
+        assert_eq!(passed("--port 0 --memory 64MiB"), None);
+        assert_eq!(passed("--port 0 --memory 64MiB --scrub-every 0"), Some("0s".into()));
+    }
+
+    #[test]
     fn a_group_has_one_three_or_five_coordinators() {
         for count in 0..7 {
             let args = args(&format!("--coordinators {count}"));

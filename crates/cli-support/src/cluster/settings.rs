@@ -12,6 +12,8 @@ use crate::units::{self, Size};
 
 /// The default of `--replicas` in every command that makes a cluster.
 pub const DEFAULT_REPLICAS: u8 = 2;
+/// The default of `--scrub-every`.
+const DEFAULT_SCRUB_EVERY: &str = "24h";
 
 /// How a cluster replicates and recovers. `coordinator` and `up` share these flags.
 #[derive(Clone, Debug, Args)]
@@ -62,7 +64,7 @@ pub struct SuspicionArgs {
     pub suspect_after: Duration,
 }
 
-/// How a server uses memory and cores. `server` and `up` share these flags.
+/// How a server uses memory, cores and the network. `server` and `up` share these flags.
 #[derive(Clone, Debug, Args)]
 pub struct ResourceArgs {
     /// Memory of a master, for its log and index
@@ -77,6 +79,9 @@ pub struct ResourceArgs {
     /// How a server waits for requests: adaptive, always, never
     #[arg(long, default_value_t = PollMode::Adaptive)]
     pub poll: PollMode,
+    /// A master reads back and verifies all its replicas once in this time; 0 turns that off
+    #[arg(long, default_value = DEFAULT_SCRUB_EVERY, value_parser = units::duration)]
+    pub scrub_every: Duration,
 }
 
 impl ResourceArgs {
@@ -87,5 +92,9 @@ impl ResourceArgs {
             .flag("--workers", self.workers.to_string())
             .flag("--poll", self.poll.to_string())
             .switch("--prefault", self.prefault);
+        // The server may be of a release that lacks this flag.
+        if units::duration(DEFAULT_SCRUB_EVERY) != Ok(self.scrub_every) {
+            server.flag("--scrub-every", format_duration(self.scrub_every).to_string());
+        }
     }
 }

@@ -16,9 +16,8 @@ use ramkeep_wire::{BootId, ClusterId, ServerId};
 
 /// The default pause between two attempts to connect to a backup.
 pub const RECONNECT: Duration = Duration::from_millis(50);
-/// The default pause between two scrub requests. It reads 5 MB/s, so two copies of 256 MiB are
-/// checked every two minutes.
-pub const SCRUB_EVERY: Duration = Duration::from_millis(50);
+/// The default time of one pass of scrubbing over all replicas.
+pub const SCRUB_EVERY: Duration = Duration::from_secs(24 * 3_600);
 
 /// Kinds of envelopes for [`DataConnection::handle`](super::DataConnection::handle).
 pub const DATA_KINDS: &[Kind] = &[Kind::DataRequest];
@@ -82,7 +81,7 @@ pub struct ServerConfig {
     pub seed: u64,
     /// Between two attempts to connect to a backup.
     pub reconnect: Duration,
-    /// Between two requests of scrubbing.
+    /// The time of one pass of scrubbing over all replicas. Zero turns it off.
     pub scrub_every: Duration,
 }
 

@@ -23,7 +23,7 @@ use tokio::sync::{SetOnce, mpsc};
 use super::threads::{Background, Threads};
 use super::{cleaning, memory, populating};
 use crate::core::{
-    DataConnection, DataPlane, LinkCarrier, OutboundPurpose, RECONNECT, SCRUB_EVERY, ServerConfig,
+    DataConnection, DataPlane, LinkCarrier, OutboundPurpose, RECONNECT, ServerConfig,
     ServerCore, ServerEnd, ServerOutput,
 };
 
@@ -43,6 +43,8 @@ pub struct ServerOptions {
     pub domain: Option<String>,
     /// Make all memory resident at start, instead of shortly before its use.
     pub prefault: bool,
+    /// The time of one pass of scrubbing over all replicas. Zero turns it off.
+    pub scrub_every: Duration,
 }
 
 /// Why a server cannot start.
@@ -118,7 +120,7 @@ impl ServerShell {
             nonce: random()?,
             seed: u64::from_le_bytes(random()?),
             reconnect: RECONNECT,
-            scrub_every: SCRUB_EVERY,
+            scrub_every: options.scrub_every,
         };
         let shared = backup.as_ref().map(BackupService::core);
         let core = ServerCore::new(config, identity.clone(), shared);

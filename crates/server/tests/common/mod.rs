@@ -7,6 +7,7 @@ use ramkeep_master::store::MasterLease;
 use ramkeep_rpc::{
     Batch, Identity, Peer, PollMode, Router, Serving, Session, Wake, WorkerPool, clock,
 };
+use ramkeep_server::core::SCRUB_EVERY;
 use ramkeep_server::shell::{ServerOptions, ServerShell};
 use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::coordinator::{
@@ -147,6 +148,7 @@ impl Running {
             coordinators: vec![leader.address().to_string()],
             memory,
             prefault: false,
+            scrub_every: SCRUB_EVERY,
         };
         let identity = Identity::new(None);
         let worker = pool.first_worker();
