@@ -43,7 +43,10 @@ impl Replication {
             }
         }
         self.late_acks.retain(|(of, _), _| *of != server);
-        self.replace(server, reason);
+        if self.replace(server) {
+            // This is no warning, because every orderly stop causes it.
+            tracing::info!(backup = %server, reason, "a backup is replaced");
+        }
         // Nothing will tell when this backup has synced its closed replicas.
         let is_unsynced = |id: &&SegmentId| {
             let replicas = self.segments.get(*id).into_iter().flat_map(|one| &one.replicas);
@@ -164,19 +167,18 @@ impl Replication {
         self.orphans.due = true;
     }
 
-    /// Takes a backup out of all sets in which it does not yet hold a closed replica.
-    fn replace(&mut self, server: ServerId, reason: &str) {
+    /// Takes a backup out of all sets in which it does not yet hold a closed replica. Returns
+    /// whether there were any.
+    fn replace(&mut self, server: ServerId) -> bool {
         let open = |id: &&SegmentId| {
             let segment = self.segments.get(*id);
             segment.is_some_and(|segment| segment.is_open_on(server))
         };
         let held: Vec<SegmentId> = self.active.iter().filter(open).copied().collect();
-        if !held.is_empty() {
-            log_replacement(server, reason);
+        for id in &held {
+            self.lose(*id, server);
         }
-        for id in held {
-            self.lose(id, server);
-        }
+        !held.is_empty()
     }
 
     /// Takes a backup out of a segment's set.
@@ -228,7 +230,9 @@ impl Replication {
             self.back_off(now);
             let until = now + Duration::from_micros(self.config.retry_us);
             self.backups.doubt(slow, Health::Suspect { until });
-            self.replace(slow, &reason);
+            if self.replace(slow) {
+                log_replacement(slow, &reason);
+            }
         }
     }
 
@@ -323,10 +327,10 @@ impl Replication {
     }
 }
 
-/// Tells the operator why replicas leave a backup.
+/// Tells the operator why this master gives up a backup that is still connected.
 #[cold]
 pub(super) fn log_replacement(backup: ServerId, reason: &str) {
-    tracing::info!(%backup, reason, "a backup is replaced");
+    tracing::warn!(%backup, reason, "a backup is replaced");
 }
 
 /// Whether an abandoned backup still owes answers. It may be paused, so it is not chosen until it

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use ramkeep_wire::{Micros, SegmentId, ServerId};
 
-use super::members::{log_replacement, owes_answers};
+use super::members::owes_answers;
 use super::segment::Replicated;
 use super::{COPY_TRIES, Replication};
 use crate::mutants;
@@ -112,7 +112,8 @@ impl Replication {
         match ready.next() {
             Some((id, from)) => {
                 if self.active.contains(&id) {
-                    log_replacement(from, "it drains, or shares a failure domain with a copy");
+                    let reason = "it drains, or shares a failure domain with a copy";
+                    tracing::info!(backup = %from, reason, "a backup is replaced");
                     self.back_off(now);
                 }
                 self.relocate(id, from);
