@@ -254,6 +254,10 @@ planted::mutants! {
     READERS_STARVE = "readers-starve",
     /// Master: believes without a bound that transactions shrink.
     OVERDRAW_WITHOUT_END = "overdraw-without-end",
+    /// Master: shows a committed object before it is durable, although a crash can lower its version.
+    SHOW_UNCERTAIN_VERSION = "show-uncertain-version",
+    /// Master: after a connection's committed removal, its misses wait for no earlier removal.
+    OWN_REMOVAL_SHOWS_OTHERS = "own-removal-shows-others",
     /// Master: a sorted index does not follow an overwrite or a removal.
     INDEX_KEEPS_OLD_VALUE = "index-keeps-old-value",
     /// Master: a page of a range has objects of hashes that it does not cover.

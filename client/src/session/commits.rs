@@ -52,6 +52,8 @@ pub(super) struct OpenCommit {
     keys: Vec<CommitKey>,
     first: RpcId,
     lease: ClientLease,
+    /// False if its only prepare applies the change, so that no decision follows.
+    takes_locks: bool,
     /// What is being sent; `None`: the prepares.
     decision: Option<Decision>,
     /// The operations that are not over.
@@ -115,7 +117,8 @@ impl<L: Clone> ClientSession<L> {
         }
         let id = self.next_request();
         let lease = self.lease.held();
-        let is_judged_whole = self.conversation.peers().cluster_version() >= ProtocolVersion::V14;
+        let has_flags = self.conversation.peers().cluster_version() >= ProtocolVersion::V14;
+        let commits = has_flags && prepares.needs_no_lock();
         let mut all = Vec::new();
         let mut value = Vec::new();
         let mut first = None;
@@ -125,7 +128,8 @@ impl<L: Clone> ClientSession<L> {
         for ((index, (planned, shrinks)), key) in (0..).zip(plans).zip(&mut keys) {
             let prepare = Prepare {
                 priority: prepares.priority,
-                shrinks: if is_judged_whole { shrinks } else { Shrinks::default() },
+                shrinks: if has_flags { shrinks } else { Shrinks::default() },
+                commits,
                 intent: Intent {
                     change: planned.change,
                     index,
@@ -146,13 +150,14 @@ impl<L: Clone> ClientSession<L> {
             let owner = StepOwner { id, index };
             key.prepare = Some(self.begin_step(now, owner, &item, key.hash, lease, deadline));
         }
-        let may_repeat = is_judged_whole && repeats.is_none() && prepares.gains_by_measuring();
+        let may_repeat = has_flags && repeats.is_none() && prepares.gains_by_measuring();
         let commit = OpenCommit {
             request: repeats.unwrap_or(id),
             left: keys.len(),
             keys,
             first: first.unwrap_or_default(),
             lease,
+            takes_locks: !commits,
             decision: None,
             is_in_doubt: false,
             second_chance: may_repeat.then(|| SecondChance {
@@ -250,7 +255,9 @@ impl<L: Clone> ClientSession<L> {
                 self.take_measure(now, step);
                 continue;
             };
-            if let Some(decision) = self.take_step(now, &mut commit, step) {
+            if let Some(decision) = self.take_step(now, &mut commit, step)
+                && commit.takes_locks
+            {
                 self.decide(now, id, &mut commit, decision);
             }
             if commit.left > 0 && commit.decision.is_none_or(|one| one == Decision::Commit) {
@@ -349,6 +356,7 @@ mod tests {
                 keys: vec![CommitKey { table, hash, prepare, may_be_locked }; 2],
                 first: RpcId(1),
                 lease: ClientLease::NONE,
+                takes_locks: true,
                 decision: Some(Decision::Commit),
                 left: 2,
                 is_in_doubt: false,

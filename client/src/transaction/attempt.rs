@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! 1. A key is read from its master once in a try. Later reads give that, or the try's own change.
-//! 2. A try counts only if all that it has read was there at one moment: its prepares check that
-//!    under locks, or else a second read of each key finds it unchanged (SAFETY 69).
+//! 2. A try counts only if all that it has read was there at one moment: its prepares check that,
+//!    or else a second read of each key finds it unchanged (SAFETY 69).
 //! 3. A try that breaks a limit sends no prepare.
 //! 4. Every key that it may have reserved is noted, until that reservation has ended or is given back.
 

@@ -83,6 +83,13 @@ impl Prepares {
         session.commit(now, call, self, deadline)
     }
 
+    /// Whether one master can check and apply it in one step. A key that grows on its caller's word
+    /// needs a lock, because masters bound that growth by their locks.
+    pub(crate) fn needs_no_lock(&self) -> bool {
+        matches!(&self.keys[..], [only] if only.change != Change::Read)
+            && (!self.is_declared_shrinking || add_nothing(&self.keys, |payload| payload))
+    }
+
     /// What the prepare of each key says of the whole.
     pub(crate) fn shrinks(&self) -> impl Iterator<Item = Shrinks> {
         let is_declared = self.is_declared_shrinking;
@@ -128,6 +135,21 @@ mod tests {
             is_declared_shrinking: false,
         };
         Vec::from_iter(prepares.shrinks().map(|one| (one.memory, one.table)))
+    }
+
+    #[test]
+    fn a_single_change_needs_no_lock_unless_it_grows_on_its_callers_word() {
+        let needs_no_lock = |keys: Vec<PlannedKey>, is_declared_shrinking| {
+            let priority = Priority::default();
+            Prepares { priority, keys: keys.into(), is_declared_shrinking }.needs_no_lock()
+        };
+        let write = |len| key(1, StoredSize::Value(100), Some(len));
+        let read = || PlannedKey { change: Change::Read, ..write(0) };
+        assert!(needs_no_lock(vec![write(101)], false));
+        assert!(needs_no_lock(vec![write(100)], true));
+        assert!(!needs_no_lock(vec![write(101)], true));
+        assert!(!needs_no_lock(vec![read()], false));
+        assert!(!needs_no_lock(vec![write(1), read()], false));
     }
 
     #[test]

@@ -9,7 +9,7 @@
 //!  commit      the peers of its lock
 //!  intent      change u8 | index u16 | peers u16 | peers * (table u32 | hash u64) | value
 //!  priority    ticket u64 | age in microseconds u32
-//!  prepare     priority | [shrinks u8, if its highest bit is set] | intent
+//!  prepare     priority | [flags u8, if its highest bit is set] | intent
 //!  watch       priority | hold in microseconds u32 | purpose u8
 //! ```
 
@@ -289,10 +289,11 @@ pub struct Shrinks {
     pub table: bool,
 }
 
-/// The bits of the byte for [`Shrinks`]. The first byte of an intent never has the highest.
-const SHRINKS: u8 = 0x80;
+/// The flags of a prepare. The first byte of an intent never has the highest bit.
+const HAS_FLAGS: u8 = 0x80;
 const SHRINKS_MEMORY: u8 = 1;
 const SHRINKS_TABLE: u8 = 2;
+const COMMITS: u8 = 4;
 
 /// The value of a prepare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -301,6 +302,9 @@ pub struct Prepare<'a> {
     pub priority: Priority,
     /// Anything but the default needs version 14.
     pub shrinks: Shrinks,
+    /// Whether the master applies the change at once, without a lock or a decision. Only a change
+    /// without peers may ask for that, and `shrinks` does not count for it. Needs version 14.
+    pub commits: bool,
     /// The change.
     pub intent: Intent<'a>,
 }
@@ -309,10 +313,8 @@ impl<'a> Prepare<'a> {
     /// Appends it.
     pub fn write(&self, out: &mut Vec<u8>) {
         self.priority.write(out);
-        if self.shrinks != Shrinks::default() {
-            let memory = u8::from(self.shrinks.memory) * SHRINKS_MEMORY;
-            let table = u8::from(self.shrinks.table) * SHRINKS_TABLE;
-            out.push(SHRINKS | memory | table);
+        if self.flags() != 0 {
+            out.push(HAS_FLAGS | self.flags());
         }
         self.intent.write(out);
     }
@@ -322,22 +324,32 @@ impl<'a> Prepare<'a> {
     pub fn read(value: &'a [u8]) -> Option<Self> {
         let mut reader = Reader(value);
         let priority = Priority::read(&mut reader)?;
-        let bits = match reader.0.first()? & !(SHRINKS_MEMORY | SHRINKS_TABLE) {
-            SHRINKS => reader.u8().ok()?,
+        let bits = match reader.0.first()? & !(SHRINKS_MEMORY | SHRINKS_TABLE | COMMITS) {
+            HAS_FLAGS => reader.u8().ok()?,
             _ => 0,
         };
         let shrinks =
             Shrinks { memory: bits & SHRINKS_MEMORY != 0, table: bits & SHRINKS_TABLE != 0 };
-        Some(Self { priority, shrinks, intent: Intent::read(reader)? })
+        let commits = bits & COMMITS != 0;
+        let intent = Intent::read(reader)?;
+        let may_commit = intent.peers.is_empty() && intent.change != Change::Read;
+        (may_commit || !commits).then_some(Self { priority, shrinks, commits, intent })
     }
 
     /// The first version whose masters understand this value of a prepare.
     #[must_use]
     pub fn since(value: &[u8]) -> ProtocolVersion {
-        match Prepare::read(value).is_some_and(|one| one.shrinks != Shrinks::default()) {
+        match Prepare::read(value).is_some_and(|one| one.flags() != 0) {
             true => ProtocolVersion::V14,
             false => ProtocolVersion::V13,
         }
+    }
+
+    fn flags(&self) -> u8 {
+        let memory = u8::from(self.shrinks.memory) * SHRINKS_MEMORY;
+        let table = u8::from(self.shrinks.table) * SHRINKS_TABLE;
+        let commits = u8::from(self.commits) * COMMITS;
+        memory | table | commits
     }
 }
 

@@ -4,6 +4,7 @@ mod calls;
 mod calls_model;
 mod cleaning;
 mod cleaning_model;
+mod commits;
 mod concurrent;
 mod corruption;
 mod crowds;

@@ -18,7 +18,7 @@ const SHRINKS: Shrinks = Shrinks { memory: true, table: true };
 /// A quarter of it is the margin for locks, and an eighth the most debt.
 const SEGMENT: u32 = 16 << 10;
 
-fn patiently(store: &Store, mut run: impl FnMut() -> Status) -> Status {
+pub(crate) fn patiently(store: &Store, mut run: impl FnMut() -> Status) -> Status {
     let tries = std::iter::repeat_with(|| {
         make_durable(store);
         run()
@@ -46,7 +46,7 @@ fn add(store: &Store, clients: &mut RangeFrom<u64>, len: usize, shrinks: Shrinks
 }
 
 /// A full store. Its keys are numbers of four bytes, with values of 900 bytes from 0 on.
-fn full() -> Store {
+pub(crate) fn full() -> Store {
     let store = store(true, SEGMENT, 8);
     let mut keys = 0_u32..;
     for len in [900, 1] {

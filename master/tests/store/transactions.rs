@@ -35,6 +35,7 @@ pub(crate) fn prepare_item(change: Change, value: &[u8], shrinks: Shrinks) -> Ve
     let prepare = Prepare {
         priority: Priority::default(),
         shrinks,
+        commits: false,
         intent: Intent { change, index: 0, peers: &peers, value },
     };
     prepare.write(&mut item);
@@ -71,9 +72,9 @@ fn watch(store: &Store, key: &[u8]) -> Reply {
     reserve(store, key, Priority::default())
 }
 
-const NOW: WallTime = WallTime(10_000_000);
+pub(crate) const NOW: WallTime = WallTime(10_000_000);
 
-fn reserve(store: &Store, key: &[u8], priority: Priority) -> Reply {
+pub(crate) fn reserve(store: &Store, key: &[u8], priority: Priority) -> Reply {
     let watch = Watch { priority, hold: Duration::from_millis(100), purpose: WatchPurpose::Read };
     let mut item = Vec::new();
     watch.write(&mut item);
@@ -81,7 +82,7 @@ fn reserve(store: &Store, key: &[u8], priority: Priority) -> Reply {
     call(store, &mut client, ask(Op::Watch, key, &item))
 }
 
-fn filled() -> Store {
+pub(crate) fn filled() -> Store {
     let store = store(true, 4_096, 8);
     assert_eq!(plain(&store, Op::Write, b"k", b"old").status, Status::Ok);
     store

@@ -1,4 +1,5 @@
-//! The prepare: locks a key for a transaction, and logs its vote.
+//! The prepare: locks a key for a transaction, and logs its vote. The only key of a transaction needs
+//! no lock, and can change at once.
 //!
 //! # Invariants
 //! 1. A prepare never waits for a lock, so transactions cannot deadlock.
@@ -6,10 +7,10 @@
 //!    it the memory that the commit needs (SAFETY 70).
 
 use ramkeep_wire::data::{Item, Op, Status};
-use ramkeep_wire::transaction::{Change, Lock, Prepare, RecordKind};
+use ramkeep_wire::transaction::{Change, Intent, Lock, Prepare, RecordKind, Shrinks};
 use ramkeep_wire::{Version, WallTime};
 
-use super::{Mutation, MutationResult};
+use super::{Mutation, MutationResult, ObjectContent};
 use crate::mutants;
 use crate::store::answer::{MutationAnswer, RefusedOp};
 use crate::store::{Owned, WallClock};
@@ -43,6 +44,10 @@ impl Mutation<'_> {
         if !self.takes_turn(&prepare, wall) || self.is_rejected() {
             return Err(RefusedOp(Status::Rejected));
         }
+        let given = item.attributes.ttl.map(|ttl| wall.now() + ttl);
+        if prepare.commits {
+            return self.commit_at_once(&intent, item.attributes.counter, given);
+        }
         let writes = matches!(intent.change, Change::Write | Change::WriteKeepingTtl);
         let growth = match writes {
             true => self.admit(intent.value, prepare.shrinks)?,
@@ -50,8 +55,7 @@ impl Mutation<'_> {
         };
         let lock = Lock {
             seen: self.current.map_or(Version(0), |old| old.version),
-            expiry: self
-                .deadline(intent.change, item.attributes.ttl.map(|ttl| wall.now() + ttl))?,
+            expiry: self.deadline(intent.change, given)?,
             growth: growth as u32,
             counter: item.attributes.counter,
             key: self.owned.key(),
@@ -75,6 +79,25 @@ impl Mutation<'_> {
         let completion = Some(call.completion(self.owned, version, None));
         let end = writer.append_object(self.guard, owned, record, None, completion)?;
         Ok(MutationAnswer::appended(version, writer.appended(end)))
+    }
+
+    /// Applies the change of a transaction's only key. `given` is the deadline of the request.
+    fn commit_at_once(
+        &mut self,
+        intent: &Intent<'_>,
+        counter: bool,
+        given: Option<WallTime>,
+    ) -> MutationResult {
+        if intent.change == Change::Remove {
+            let removed = self.remove()?;
+            // An absent key has version 0, which would be a vote of no.
+            return Ok(MutationAnswer { version: removed.version.max(Version(1)), ..removed });
+        }
+        let growth = self.admit(intent.value, Shrinks::default())?;
+        let expiry = self.deadline(intent.change, given)?;
+        let content = ObjectContent { value: intent.value, counter, expiry, version: None };
+        // As with a lock, a full master takes a value that is no longer, even with a new deadline.
+        self.append(content, None, growth == 0)
     }
 
     /// Whether no lock, reader or reservation goes first. If so, its own reservation ends.

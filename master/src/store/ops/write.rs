@@ -96,8 +96,9 @@ impl Mutation<'_> {
         Ok(more)
     }
 
+    /// Writes a value that was admitted. If it `is_paid`, it needs none of the clients' room.
     #[inline]
-    fn append(
+    pub(super) fn append(
         &mut self,
         content: ObjectContent<'_>,
         sum: Option<i64>,
@@ -156,10 +157,10 @@ impl Writer {
         guard: &Guard,
         owned: Owned<'_>,
         content: ObjectContent<'_>,
-    ) -> Result<(), RefusedOp> {
+    ) -> Result<MutationAnswer, RefusedOp> {
         let mut mutation = Mutation::untracked(self, guard, owned, RejectRules::default());
         let is_paid = !mutants::COMMIT_NEEDS_ROOM.is_planted();
-        mutation.append(content, None, is_paid).map(drop)
+        mutation.append(content, None, is_paid)
     }
 
     /// The refusal by a quota. It is temporary while objects of an abandoned replay still count.

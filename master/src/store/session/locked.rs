@@ -60,11 +60,11 @@ impl OperationBatch<'_> {
                     attributes,
                     ..response(item.id, Status::Ok, value)
                 };
-                self.output.put(*shown, false, reply, &found);
+                self.output.put(self.decided.shown(*shown), false, reply, &found);
             }
             Ok((WatchedKey::Absent(token), shown)) => {
                 let absent = response(item.id, Status::Absent, token);
-                self.output.put(*shown, false, reply, &absent);
+                self.output.put(self.decided.shown(*shown), false, reply, &absent);
             }
             &Err(refusal) => self.answer_mutation(reply, item.id, &refusal),
         }
@@ -81,7 +81,9 @@ impl OperationBatch<'_> {
         }
         let needs_sync = decision == Decision::Commit && self.commit_needs_sync(&participant);
         let writer = self.writer.as_mut().expect("it is locked");
-        writer.decide(self.store, &self.guard, &participant, decision)?;
+        if let Some(change) = writer.decide(self.store, &self.guard, &participant, decision)? {
+            self.decided.note(change, self.store.durability());
+        }
         if needs_sync {
             self.answer_when_synced(reply, &response(item.id, Status::Ok, &[]), false);
             return Ok(());

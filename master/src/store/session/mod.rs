@@ -14,6 +14,7 @@
 //!    goes on from there in a later batch, so the items keep their order.
 
 mod counts;
+mod decided;
 mod locked;
 mod peer;
 mod replies;
@@ -41,6 +42,7 @@ use super::writer::Writer;
 use crate::lease::MasterLease;
 use crate::mutants;
 use counts::Tally;
+use decided::DecidedChanges;
 use peer::DataPeer;
 use replies::{HeldReplies, ReplySink, response};
 use samples::{Sample, Sampler};
@@ -70,6 +72,7 @@ pub struct DataSession {
     held: HeldReplies,
     /// The replies to transactions that wait for the backups' disks. They hold up no others.
     syncing: HeldReplies,
+    decided: DecidedChanges,
     scans: Scans,
     sampler: Sampler,
     /// Operations are refused while the output has more bytes than this.
@@ -98,6 +101,7 @@ pub struct OperationBatch<'s> {
     lease: &'s mut ClientLease,
     output: ReplySink<'s>,
     syncing: &'s mut HeldReplies,
+    decided: &'s mut DecidedChanges,
     direct: Option<DirectReplies<'s>>,
     /// The sender of the current envelope.
     caller: CallingClient,
@@ -117,6 +121,7 @@ impl DataSession {
             lease: ClientLease::NONE,
             held: HeldReplies::default(),
             syncing: HeldReplies::for_disks(),
+            decided: DecidedChanges::default(),
             scans: Scans::default(),
             sampler: Sampler::NEW,
             room: MAX_UNSENT,
@@ -173,6 +178,7 @@ impl DataSession {
             caller: CallingClient::default(),
             output: ReplySink::new(out, &mut self.held, self.room),
             syncing: &mut self.syncing,
+            decided: &mut self.decided,
         }
     }
 
@@ -524,7 +530,7 @@ impl<'s> OperationBatch<'s> {
         {
             self.start = self.output.replies.len();
         } else {
-            self.output.put(read.shown, false, reply, &item);
+            self.output.put(self.decided.shown(read.shown), false, reply, &item);
         }
         true
     }

@@ -6,16 +6,26 @@
 //! 2. A commit is never refused for memory or quota. The lock has held both (SAFETY 70).
 
 use ramkeep_memory::Guard;
-use ramkeep_wire::Version;
 use ramkeep_wire::data::Status;
 use ramkeep_wire::entry::{NewEntry, Object};
 use ramkeep_wire::transaction::{Change, Decision, Lock, Participant, RecordKind};
+use ramkeep_wire::{LogPosition, Version};
 
 use crate::mutants;
-use crate::store::answer::RefusedOp;
+use crate::store::answer::{RefusedOp, Shown};
 use crate::store::ops::ObjectContent;
 use crate::store::writer::{Appending, CurrentObject};
 use crate::store::{Owned, Store, Writer};
+
+/// A committed change that is not durable yet. After a crash, its lock makes the same change again
+/// (SAFETY SAFETY_TRIPS_1).
+#[derive(Clone, Copy, Debug)]
+pub(in crate::store) struct CertainChange {
+    /// Where it ends in the log.
+    pub(in crate::store) end: LogPosition,
+    /// Whether all else is durable that a read of it reveals: the lock, and earlier removals.
+    pub(in crate::store) basis: Shown,
+}
 
 impl Store {
     /// Applies a decision. Returns false if that is not possible now.
@@ -34,7 +44,7 @@ impl Writer {
         guard: &Guard,
         participant: &Participant,
         decision: Decision,
-    ) -> Result<(), RefusedOp> {
+    ) -> Result<Option<CertainChange>, RefusedOp> {
         let tablets = store.tablets();
         let Participant { table, hash, .. } = *participant;
         let Some(place) = tablets.owned_at(table, &[], hash) else {
@@ -45,20 +55,22 @@ impl Writer {
         }
         let records = &self.transactions.records;
         let is_recorded = records.has(participant, RecordKind::Commit);
+        let mut certain = None;
         if records.has(participant, RecordKind::Lock) {
             // Corrupt memory can hide a record until its repair.
             let found = store.record(guard, participant, RecordKind::Lock);
             let found = found.ok_or(RefusedOp(Status::RetryLater))?;
             self.verify(guard, found.reference)?;
             match (decision, is_recorded) {
-                (Decision::Forget, false) => return Ok(()),
+                (Decision::Forget, false) => return Ok(None),
                 (Decision::Abort, false) => {}
                 _ => {
                     let lock = Lock::read(found.object.value).ok_or(RefusedOp(Status::Invalid))?;
                     if !is_recorded {
                         self.record_commit(guard, participant, lock.intent.peers)?;
                     }
-                    self.apply(guard, place.with_key(lock.key), &lock)?;
+                    let locked = store.durability().entry(found.reference.slot(), found.end());
+                    certain = self.apply(guard, place.with_key(lock.key), &lock, locked)?;
                 }
             }
             self.end_record(participant, RecordKind::Lock, &CurrentObject::of(&found))?;
@@ -68,7 +80,7 @@ impl Writer {
         {
             self.end_record(participant, RecordKind::Commit, &CurrentObject::of(&found))?;
         }
-        Ok(())
+        Ok(certain)
     }
 
     /// Notes that a participant has committed, for the peers that are still locked (SAFETY 68).
@@ -110,14 +122,28 @@ impl Writer {
         }
     }
 
-    fn apply(&mut self, guard: &Guard, owned: Owned<'_>, lock: &Lock<'_>) -> Result<(), RefusedOp> {
+    /// Makes the change of a lock. `locked` tells whether that lock is durable.
+    fn apply(
+        &mut self,
+        guard: &Guard,
+        owned: Owned<'_>,
+        lock: &Lock<'_>,
+        locked: Shown,
+    ) -> Result<Option<CertainChange>, RefusedOp> {
         let current = self.current(guard, owned);
         if current.map_or(Version(0), |old| old.version) != lock.seen {
-            return Ok(());
+            return Ok(None);
         }
         match (lock.intent.change, current) {
-            (Change::Read, _) | (Change::Remove, None) => Ok(()),
-            (Change::Remove, Some(old)) => self.remove_object(None, owned, &old).map(drop),
+            (Change::Read, _) | (Change::Remove, None) => Ok(None),
+            (Change::Remove, Some(old)) => {
+                let basis = match mutants::OWN_REMOVAL_SHOWS_OTHERS.is_planted() {
+                    true => locked,
+                    false => locked.and(self.log.durability().miss()),
+                };
+                let removed = self.remove_object(None, owned, &old)?;
+                Ok(removed.err().map(|end| CertainChange { end, basis }))
+            }
             (Change::Write | Change::WriteKeepingTtl, _) => {
                 let content = ObjectContent {
                     value: lock.intent.value,
@@ -125,7 +151,12 @@ impl Writer {
                     expiry: lock.expiry,
                     version: None,
                 };
-                self.put_locked(guard, owned, content)
+                let written = self.put_locked(guard, owned, content)?;
+                // Any other version depends on the master, and the next one may give a lower.
+                let is_certain = current.is_some_and(|old| written.version == old.version.next())
+                    || mutants::SHOW_UNCERTAIN_VERSION.is_planted();
+                let end = written.shown.err().filter(|_| is_certain);
+                Ok(end.map(|end| CertainChange { end, basis: locked }))
             }
         }
     }

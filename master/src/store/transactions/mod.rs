@@ -20,6 +20,7 @@ use ramkeep_memory::Guard;
 use ramkeep_wire::transaction::{Participant, RecordKind};
 use ramkeep_wire::{KeyHash, TableId};
 
+pub(super) use decide::CertainChange;
 pub(super) use readers::{ReaderKind, WaitingReaders};
 pub(super) use records::{LockFilter, Records};
 pub(super) use reservations::Reservations;

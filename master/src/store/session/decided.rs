@@ -1,0 +1,52 @@
+//! Lets a connection read what it has just committed, without a wait for the backups.
+//!
+//! A client sends the decision of a commit in the background, so its next read arrives right behind.
+//!
+//! # Invariants
+//! 1. A change is here only if a crash cannot take back what a read of it shows
+//!    (SAFETY SAFETY_TRIPS_1).
+//! 2. Only the connection that sent the decision reads early. So a false decision misleads nobody else.
+
+use std::collections::VecDeque;
+
+use ramkeep_wire::LogPosition;
+
+use crate::store::answer::Shown;
+use crate::store::durability::{Durability, Durable};
+use crate::store::transactions::CertainChange;
+
+/// The changes that one connection remembers. Reads of further ones wait for the backups.
+const MAX_DECIDED_CHANGES: usize = 256;
+
+/// Where the changes of a connection's latest decisions end, in order, each with the proof of its basis.
+#[derive(Debug, Default)]
+pub(super) struct DecidedChanges(VecDeque<(LogPosition, Durable)>);
+
+impl DecidedChanges {
+    /// Remembers a change, and forgets those that have become durable.
+    pub(super) fn note(&mut self, change: CertainChange, durability: &Durability) {
+        let basis = self.shown(change.basis);
+        let durable = durability.position();
+        let over = self.0.partition_point(|(end, _)| *end <= durable);
+        self.0.drain(..over);
+        if let Ok(proof) = basis
+            && self.0.len() < MAX_DECIDED_CHANGES
+        {
+            self.0.push_back((change.end, proof));
+        }
+    }
+
+    /// When this connection may see the result of a read of one key.
+    #[inline]
+    pub(super) fn shown(&self, to_others: Shown) -> Shown {
+        to_others.or_else(|position| self.find(position))
+    }
+
+    #[inline(never)]
+    fn find(&self, position: LogPosition) -> Shown {
+        match self.0.binary_search_by_key(&position, |(end, _)| *end) {
+            Ok(at) => Ok(self.0[at].1),
+            Err(_) => Err(position),
+        }
+    }
+}
