@@ -1,7 +1,7 @@
 //! What the front for Redis clients needs beside the public interface. Any release may change it.
 
 use super::call::run_batch;
-use super::{Table, Transaction};
+use super::{Client, Table, Transaction};
 use crate::error::Error;
 use crate::transaction::Stamp;
 use crate::types::{Operation, Outcome};
@@ -13,6 +13,12 @@ pub async fn run_all<'o>(
     operation: impl Fn(usize) -> Operation<'o>,
 ) -> Vec<Result<Outcome, Error>> {
     run_batch(&of.shard, count, operation, |one| one, of.deadline).await
+}
+
+/// Whether the client knows that its cluster has transactions.
+#[must_use]
+pub fn has_transactions(client: &Client) -> bool {
+    client.shards.all[0].lock_own().is_ok_and(|state| state.session.has_transactions())
 }
 
 /// Reads a key that the transaction has not changed, and returns its stamp.

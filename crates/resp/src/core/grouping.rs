@@ -5,13 +5,14 @@
 //! 2. No two operations of a group have the same key, because they take effect in any order.
 
 use std::collections::VecDeque;
+use std::iter::once;
 
 use bytes::Bytes;
 use foldhash::{HashSet, HashSetExt};
 
 use super::jobs::{ParsedRequest, Step};
 use super::native::NativeOperation;
-use crate::commands::Keys;
+use crate::commands::{KeyEffect, Keys, Runner};
 use crate::limits::MAX_GROUP;
 
 /// From so many commands on, a pipeline is faster as one transaction than one command after the other.
@@ -36,6 +37,45 @@ pub(super) enum CommandGroup {
     Operations(Vec<NativeOperation>),
     /// The commands share a transaction.
     Transaction { len: usize },
+}
+
+/// A short pipeline that begins with a write, and could be one transaction instead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ShortPipeline {
+    pub(super) len: usize,
+    /// Whether it has one key, which a transaction changes anyway. The write joins that at no cost.
+    pub(super) is_free: bool,
+}
+
+impl ShortPipeline {
+    /// The one that begins with the write `first`, unless no command can join that.
+    pub(super) fn of(first: &Step, waiting: &VecDeque<ParsedRequest>) -> Option<Self> {
+        let followers = || waiting.iter().map_while(|parsed| parsed.as_ref().ok());
+        let len = transaction_len(first, followers());
+        let others = || followers().take(len - 1);
+        if len == 1 || removes_earlier_key(once(first).chain(others())) {
+            return None;
+        }
+        let has_same_key = |step: &Step| {
+            matches!(step.command.runner, Runner::Data(_))
+                && step.command.keys_of(&step.request).eq(first.command.keys_of(&first.request))
+        };
+        let commits =
+            |step: &Step| step.command.native.is_none() && step.command.effect != KeyEffect::Reads;
+        Some(Self { len, is_free: others().all(has_same_key) && others().any(commits) })
+    }
+}
+
+/// Whether a command takes away from a key that an earlier one names. A `WATCH` does not see a key
+/// that comes and goes within one transaction.
+fn removes_earlier_key<'s>(steps: impl Iterator<Item = &'s Step> + Clone) -> bool {
+    let keys = |step: &'s Step| step.command.keys_of(&step.request);
+    steps.clone().enumerate().any(|(at, step)| {
+        // Each command counts with its first key, so that long lists of keys take linear time.
+        let mut earlier = steps.clone().take(at).filter_map(|earlier| keys(earlier).next());
+        step.command.effect == KeyEffect::Removes
+            && earlier.any(|earlier| keys(step).any(|key| key == earlier))
+    })
 }
 
 /// The group that begins with `first`. `now` gives the milliseconds since 1970, and `is_contended`
@@ -162,6 +202,21 @@ mod tests {
     fn an_ordered_pipeline_runs_one_by_one_unless_it_is_long() {
         assert_eq!(choose(Ordered, "get a; get b; get c"), Operations(1));
         assert_eq!(choose(Ordered, "get a; get b; get c; get d"), Transaction(4));
+    }
+
+    #[test]
+    fn a_write_joins_for_free_only_a_change_of_its_own_key() {
+        let after_incr = |rest: &str| {
+            let waiting = VecDeque::from_iter(rest.split_terminator("; ").map(parse));
+            ShortPipeline::of(&parse("incr a").unwrap(), &waiting)
+        };
+        assert_eq!(after_incr("expire a 9; ttl a"), Some(ShortPipeline { len: 3, is_free: true }));
+        for rest in ["expire b 9", "ttl a", "incr a", "del b", "copy a b", "eval script 1 a"] {
+            assert_eq!(after_incr(rest), Some(ShortPipeline { len: 2, is_free: false }), "{rest}");
+        }
+        for rest in ["", "multi; expire a 9", "nonsense", "del a", "set b 1; del c b"] {
+            assert_eq!(after_incr(rest), None, "{rest}");
+        }
     }
 
     #[test]

@@ -62,6 +62,9 @@ pub trait FrontHost: Debug + Sized + 'static {
         operation: impl Fn(usize) -> Operation<'o>,
     ) -> Vec<Result<Outcome, Error>>;
 
+    /// Whether the cluster's version is known to allow transactions.
+    fn has_transactions(&self) -> bool;
+
     /// Begins a transaction that only reads, and is never checked.
     fn transaction(&self) -> Self::Transaction;
 

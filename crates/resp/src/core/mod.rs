@@ -11,6 +11,7 @@ mod flush;
 mod grouping;
 mod host;
 mod jobs;
+mod latencies;
 mod native;
 mod objects;
 mod pacing;
@@ -29,6 +30,7 @@ pub use self::databases::{Databases, User, table_name};
 pub use self::fault::CommandFault;
 pub use self::host::{FrontHost, HostTransaction};
 pub use self::jobs::{AtomicJob, Caller, InvalidRequest, JobOutcome, ParsedRequest, Step, Watched};
+use self::latencies::WriteLatencies;
 use self::parts::PartCache;
 pub use self::pipeline::Pipeline;
 use self::queues::Queues;
@@ -63,6 +65,7 @@ pub struct FrontCore<H: FrontHost> {
     /// The memory for the requests, commands and replies of all its connections.
     pub memory: WorkMemory,
     deadline: Duration,
+    latencies: WriteLatencies,
     parts: PartCache,
     queues: Queues,
 }
@@ -76,6 +79,7 @@ impl<H: FrontHost> FrontCore<H> {
             databases: Databases::new(host.clone()),
             memory: WorkMemory::new(limits.work_memory),
             deadline: limits.deadline,
+            latencies: WriteLatencies::default(),
             parts: PartCache::default(),
             queues: Queues::default(),
             host,

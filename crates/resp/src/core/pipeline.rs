@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::iter::once;
 use std::rc::Rc;
 
-use super::grouping::{BatchRule, CommandGroup, next_group};
+use super::grouping::{BatchRule, CommandGroup, ShortPipeline, next_group};
 use super::host::wall_micros;
 use super::native::NativeOperation;
 use super::{AtomicJob, Caller, FrontCore, FrontHost, ParsedRequest, Step, User};
@@ -57,7 +57,15 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
         match next_group(&first, waiting, rule, now, |key| front.queues.has(*self.db, key)) {
             CommandGroup::Operations(operations) => {
                 let window = window.filter(|_| operations.iter().any(NativeOperation::is_read));
+                let is_one_write = matches!(&operations[..], [only] if !only.is_read());
+                if is_one_write && let Some(short) = self.faster_together(&first, waiting) {
+                    return Box::pin(self.transact_short(first, waiting, short)).await;
+                }
+                let began = is_one_write.then(|| front.host.now());
                 let replies = front.run_natively(self.user, *self.db, &operations).await;
+                if let Some(began) = began {
+                    front.latencies.alone.note(front.host.now().since(began));
+                }
                 drop(window);
                 for (step, reply) in take_group(first, waiting, operations.len()).zip(replies) {
                     match reply {
@@ -70,6 +78,31 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
                 drop(window);
                 Box::pin(self.transact(first, waiting, len)).await;
             }
+        }
+    }
+
+    /// The short pipeline that begins with the write `first`, if it should run as one transaction.
+    fn faster_together(
+        &self,
+        first: &Step,
+        waiting: &VecDeque<ParsedRequest>,
+    ) -> Option<ShortPipeline> {
+        let short = ShortPipeline::of(first, waiting)?;
+        let is_faster = short.is_free || self.front.latencies.choose_transaction(short.len);
+        (is_faster && self.front.host.has_transactions()).then_some(short)
+    }
+
+    /// Runs a short pipeline as one transaction, and notes the time of one that may wait for disks.
+    async fn transact_short(
+        &mut self,
+        first: Step,
+        waiting: &mut VecDeque<ParsedRequest>,
+        short: ShortPipeline,
+    ) {
+        let began = self.front.host.now();
+        self.transact(first, waiting, short.len).await;
+        if !short.is_free {
+            self.front.latencies.together.note(self.front.host.now().since(began));
         }
     }
 

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use ramkeep_client::internal::{Stamp, check_every_read, declare_shrinking, run_all, stamp};
+use ramkeep_client::internal::{
+    Stamp, check_every_read, declare_shrinking, has_transactions, run_all, stamp,
+};
 use ramkeep_client::{
     Client, Error, NewObject, NewValue, Object, Operation, Outcome, Table, Transaction,
 };
@@ -89,6 +91,10 @@ impl FrontHost for ClientHost {
         operation: impl Fn(usize) -> Operation<'o>,
     ) -> impl Future<Output = Vec<Result<Outcome, Error>>> {
         run_all(table, count, operation)
+    }
+
+    fn has_transactions(&self) -> bool {
+        has_transactions(&self.client)
     }
 
     fn transaction(&self) -> Transaction {

@@ -193,6 +193,11 @@ impl MapHost {
         Self { cluster: cluster.clone(), tasks: RefCell::default() }
     }
 
+    /// Lets the queues of keys make one round trip each.
+    pub(crate) fn step_queues(&self) {
+        self.tasks.borrow_mut().retain_mut(|task| step(task.as_mut()).is_pending());
+    }
+
     /// Lets the collector and the sweeper make one round trip each.
     pub(crate) fn step_tasks(&self) {
         for task in self.tasks.borrow_mut().iter_mut() {
@@ -251,6 +256,10 @@ impl FrontHost for MapHost {
     ) -> Vec<Result<Outcome, Error>> {
         round_trip().await;
         (0..count).map(|at| self.cluster.apply(operation(at))).collect()
+    }
+
+    fn has_transactions(&self) -> bool {
+        true
     }
 
     fn transaction(&self) -> MapTransaction {

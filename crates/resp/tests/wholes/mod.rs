@@ -1,9 +1,10 @@
 //! Exports, loads and repairs of large collections, with writers, collectors and deaths between any two of
-//! their round trips.
+//! their round trips. The same cluster shows how short pipelines run.
 
 mod checking;
 mod host;
 mod loading;
+mod pipelines;
 mod stage;
 
 use ramkeep_resp::mutants;

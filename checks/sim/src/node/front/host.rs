@@ -8,6 +8,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ramkeep_client::internal::Attempt;
 use ramkeep_client::session::{CallId, ClientSession, NotStarted, OpId};
 use ramkeep_client::{AnyOperation, Error, Operation, Outcome};
 use ramkeep_resp::commands::{self, Command};
@@ -270,6 +271,10 @@ impl FrontHost for SimHost {
         operation: impl Fn(usize) -> Operation<'o>,
     ) -> Vec<OpResult> {
         self.run_until(self.deadline(), count, operation).await
+    }
+
+    fn has_transactions(&self) -> bool {
+        Attempt::is_allowed(&self.state().session)
     }
 
     fn transaction(&self) -> SimTransaction {

@@ -72,12 +72,11 @@ impl SimTransaction {
     }
 
     async fn require_transactions(&self) -> Result<(), Error> {
-        let is_allowed = || Attempt::is_allowed(&self.host.state().session);
-        if !is_allowed() {
+        if !self.host.has_transactions() {
             self.host.refresh_map(self.attempt.deadline()).await?;
         }
         let feature = "a transaction";
-        is_allowed().then_some(()).ok_or(Error::NeedsUpgrade { feature })
+        self.host.has_transactions().then_some(()).ok_or(Error::NeedsUpgrade { feature })
     }
 }
 

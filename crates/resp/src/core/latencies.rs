@@ -1,0 +1,87 @@
+//! Finds out whether a few writes are faster as one transaction than one after the other.
+//!
+//! A transaction saves round trips, but takes more work and waits for the disks. So the answer depends
+//! on the network and on the disks, and the front measures both ways. No result depends on it.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+/// With faster writes, the round trips are not worth the work of a transaction.
+const SLOW_WRITE: Duration = Duration::from_millis(1);
+/// The least of so many times counts, so a single stall changes nothing.
+const SAMPLES: usize = 3;
+/// One in so many choices takes the slower way, to see whether it has become faster.
+const PROBE_EVERY: u32 = 256;
+
+/// The latest times of one way. A way that was seldom taken counts as fast.
+#[derive(Debug, Default)]
+pub(super) struct RecentTimes(Cell<[Duration; SAMPLES]>);
+
+impl RecentTimes {
+    pub(super) fn note(&self, took: Duration) {
+        let mut times = self.0.get();
+        times.rotate_right(1);
+        times[0] = took;
+        self.0.set(times);
+    }
+
+    fn least(&self) -> Duration {
+        self.0.get().into_iter().min().unwrap_or_default()
+    }
+}
+
+/// How long the writes of a front have taken lately.
+#[derive(Debug, Default)]
+pub(super) struct WriteLatencies {
+    /// A write as one operation.
+    pub(super) alone: RecentTimes,
+    /// A short pipeline as one transaction.
+    pub(super) together: RecentTimes,
+    choices: Cell<u32>,
+}
+
+impl WriteLatencies {
+    /// Chooses whether a short pipeline of `len` commands runs as one transaction.
+    pub(super) fn choose_transaction(&self, len: usize) -> bool {
+        let alone = self.alone.least();
+        if alone < SLOW_WRITE {
+            return false;
+        }
+        self.choices.update(|choices| (choices + 1) % PROBE_EVERY);
+        let is_probe = self.choices.get() == 0;
+        let is_faster = self.together.least() < alone * len as u32;
+        is_faster != is_probe
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How many of [`PROBE_EVERY`] pipelines become transactions, if the ways take these microseconds.
+    fn transactions(latencies: &WriteLatencies, alone: u64, together: u64) -> u32 {
+        let mut count = 0;
+        for _ in 0..PROBE_EVERY {
+            if latencies.choose_transaction(3) {
+                latencies.together.note(Duration::from_micros(together));
+                count += 1;
+            } else {
+                latencies.alone.note(Duration::from_micros(alone));
+            }
+        }
+        count
+    }
+
+    #[test]
+    fn the_choice_follows_the_network_and_the_disks_as_they_change() {
+        let latencies = WriteLatencies::default();
+        let settled = |alone, together| {
+            transactions(&latencies, alone, together);
+            transactions(&latencies, alone, together)
+        };
+        assert_eq!(settled(4_000, 4_500), PROBE_EVERY - 1, "a far cluster");
+        assert_eq!(settled(4_000, 20_000), 1, "slow disks");
+        assert_eq!(settled(4_000, 4_500), PROBE_EVERY - 1, "fast disks");
+        assert_eq!(settled(100, 150), 0, "a near cluster");
+    }
+}
