@@ -1,5 +1,5 @@
-//! What the commands, the drills and the load generator share: failures, output, common flags, and
-//! how to reach or start a cluster.
+//! What the commands, the drills and the load generator share: failures, output, common flags, how
+//! to reach or start a cluster, and an emulated network.
 //!
 //! This crate is internal to Ramkeep: any release may change it.
 #![forbid(unsafe_code)]
@@ -17,6 +17,7 @@ mod disk;
 mod failure;
 mod global;
 pub mod machine;
+pub mod network;
 pub mod output;
 pub mod runtime;
 pub mod save;

@@ -49,6 +49,11 @@ impl Report {
         Self { drill, lines: Vec::new(), checks: Vec::new() }
     }
 
+    /// The report of a drill that cannot run on this machine.
+    pub(crate) fn skipped(drill: &'static str, why: &str) -> Self {
+        Self { drill, lines: vec![facts! { skipped: why }], checks: Vec::new() }
+    }
+
     /// Adds facts that belong together: people read them on one line.
     pub(crate) fn add(&mut self, facts: Facts) {
         self.lines.push(facts);

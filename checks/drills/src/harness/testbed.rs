@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use paxos::rng::SplitMix;
 use ramkeep_cli_support::cluster::plan::{Host, plan_cluster};
-use ramkeep_cli_support::{Failure, Global, Size, UpArgs};
-use ramkeep_cluster::{Cluster, Planned};
+use ramkeep_cli_support::{Failure, Global, Size, UpArgs, authority};
+use ramkeep_cluster::{Cluster, ClusterDirectory, Planned};
+use ramkeep_wire::Role;
 
 use super::counts::{Tally, ms};
 use super::down::Down;
@@ -56,6 +57,21 @@ pub(crate) struct DrillSetup {
     /// The namespace and the credentials of the clients.
     pub(crate) clients: ClusterAccess,
     svg: Option<PathBuf>,
+}
+
+impl DrillSetup {
+    /// Gives certificates to the processes, and one with this role to the clients, so that they can
+    /// run on separate hosts. `root` keeps the files.
+    pub(crate) fn certify(&mut self, root: &ClusterDirectory, role: Role) -> Result<(), Failure> {
+        let secrets = root.directory("secrets")?;
+        let authority = secrets.join("authority");
+        let own = secrets.join("client");
+        authority::make_authority(&authority)?;
+        authority::certify(&authority, role, "client", 1, &own)?;
+        self.cluster.authority = Some(authority);
+        self.clients.credentials.certificate = Some(own);
+        Ok(())
+    }
 }
 
 impl CommonFlags {

@@ -1,14 +1,16 @@
 //! `drill cut`: cuts and heals links between processes, and measures how soon work resumes.
 
-mod network;
+mod pinger;
 mod sides;
 
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
-use ramkeep_cli_support::{Failure, authority, units};
+use ramkeep_cli_support::network::{HostPair, NamespaceNetwork};
+use ramkeep_cli_support::{Failure, units};
 use ramkeep_cluster::ClusterDirectory;
 use ramkeep_cluster::watch::PATIENCE;
+use ramkeep_wire::Role;
 use serde_json::{Value, json};
 
 use crate::harness::background::{Background, RepeatCounts};
@@ -16,7 +18,7 @@ use crate::harness::counts::ms;
 use crate::harness::flags::CommonFlags;
 use crate::harness::report::{Report, facts, table};
 use crate::harness::testbed::{DrillSetup, Round, Testbed};
-use network::{HostPair, NamespaceNetwork, POLL_EVERY, Pinger};
+use pinger::{POLL_EVERY, Pinger};
 use sides::CutSide;
 
 /// Pause before the next cut, after all work has resumed.
@@ -29,7 +31,7 @@ const SECONDS: u64 = 60;
 enum CutLink {
     /// Between the clients and one server
     Client,
-    /// Pause between two servers
+    /// Between two servers
     Server,
     /// Between the leading coordinator and all other hosts
     Coordinator,
@@ -111,11 +113,7 @@ impl CutArgs {
     pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
         let hosts = 1 + self.common.cluster.coordinators + self.common.cluster.servers;
         let mut network = match NamespaceNetwork::make(hosts as usize) {
-            Err(Failure::Failed(_, why)) => {
-                let mut report = Report::new("cut");
-                report.add(facts! { skipped: why });
-                return Ok(report);
-            }
+            Err(Failure::Failed(_, why)) => return Ok(Report::skipped("cut", &why)),
             made => made?,
         };
         // Keeps the certificates.
@@ -172,16 +170,9 @@ impl CutArgs {
         let lengths: u64 = cuts.iter().map(|cut| cut.time.as_secs()).sum();
         let seconds = lengths + SECONDS * (1 + cuts.len() as u64);
         let mut setup = self.common.setup(seconds, 0)?;
-        let secrets = root.directory("secrets")?;
-        let authority = secrets.join("authority");
-        let own = secrets.join("client");
-        authority::make_authority(&authority)?;
-        let role = ramkeep_wire::Role::Client;
-        authority::certify(&authority, role, "client", 1, &own)?;
-        setup.cluster.authority = Some(authority);
-        setup.hosts = network.hosts[1..].to_vec();
-        setup.clients.credentials.certificate = Some(own);
-        setup.clients.namespace = network.hosts[0].namespace.clone();
+        setup.certify(root, Role::Client)?;
+        setup.hosts = (1..network.hosts()).map(|host| network.host(host)).collect();
+        setup.clients.namespace = Some(network.namespace(0).clone());
         Ok(setup)
     }
 }
@@ -198,7 +189,7 @@ impl Cut {
         let shared = &testbed.workload.shared;
         let tally = || shared.tally(|group| damage.servers.contains(&group.owner.0));
         let before = tally();
-        let pinger = network.pinger(damage.directions[0])?;
+        let pinger = Pinger::new(network, damage.directions[0])?;
         pinger.until_through().await?;
         let what = format!("cut {}", self.name());
         testbed.timeline.note(Instant::now(), what);
@@ -287,7 +278,7 @@ impl Cut {
                     sides.push(side);
                     beside.push(running);
                 }
-                let all = 0..network.hosts.len();
+                let all = 0..network.hosts();
                 (host, all.filter(|one| *one != host).collect())
             }
         };
