@@ -23,8 +23,8 @@ use clap::Subcommand;
 use ramkeep_cli_support::{Failure, FailureKind, Global, Printer, runtime};
 
 use crate::drills::{
-    all, bank, churn, clients, cold, coordinator, corrupt, crash, cut, disk, expiry, load, outage,
-    pause, power, rejoin, rolling, scale, upgrade,
+    all, bank, churn, clients, cold, coordinator, corrupt, crash, cut, disk, expiry, load, network,
+    outage, pause, power, rejoin, rolling, scale, upgrade,
 };
 use crate::harness::report::Report;
 use crate::harness::testbed::Round;
@@ -59,6 +59,8 @@ pub enum DrillArgs {
     Clients(clients::ClientsArgs),
     /// Cut links between processes, and check that work resumes when the links heal
     Cut(cut::CutArgs),
+    /// Delay, narrow and partly cut links, and check that work goes on while that lasts
+    Network(network::NetworkDrillArgs),
     /// Kill servers while objects expire, and check that none returns and none goes early
     Expiry(expiry::ExpiryDrillArgs),
     /// Replace every process of an older release, go back, replace again, and finish the upgrade
@@ -136,6 +138,7 @@ impl DrillArgs {
             Self::Churn(args) => args.run(round).await,
             Self::Clients(args) => args.run(round).await,
             Self::Cut(args) => args.run(round).await,
+            Self::Network(args) => args.run(round).await,
             Self::Expiry(args) => args.run(round).await,
             Self::Upgrade(args) => args.run(round).await,
             Self::Rolling(args) => args.run(round).await,

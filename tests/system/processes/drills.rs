@@ -29,6 +29,17 @@ pub(crate) fn passing_drill(binary: &Binary, flags: &[&str]) -> Value {
     report
 }
 
+/// Runs a drill that makes network namespaces, and must pass.
+fn drill_in_namespaces(flags: &[&str]) -> Value {
+    let mut as_root = Command::new("unshare");
+    as_root.args(["--map-root-user", env!("CARGO_BIN_EXE_ramkeep")]);
+    as_root.env("RAMKEEP_SUSPECT_AFTER", "2s");
+    let report = CommandOutput(as_root.args(flags).arg("--json").output().unwrap()).json();
+    assert!(report["skipped"].is_null(), "{report}");
+    assert_eq!(report["passed"], true, "{report}");
+    report
+}
+
 pub(crate) fn assert_none(report: &Value, fields: &[&str]) {
     for field in fields {
         assert_eq!(report[field], 0, "{field} of {report}");
@@ -149,17 +160,30 @@ fn while_many_clients_are_connected_servers_come_and_die_and_the_status_is_told(
 #[ignore = "needs iproute2 and the right to make namespaces"]
 fn a_link_that_was_cut_for_a_second_is_used_again() {
     let flags = ["drill", "cut", "--for", "1s", "--way", "both", "--size", "2MiB"];
-    let mut as_root = Command::new("unshare");
-    as_root.args(["--map-root-user", env!("CARGO_BIN_EXE_ramkeep")]);
-    as_root.env("RAMKEEP_SUSPECT_AFTER", "2s");
-    let report = CommandOutput(as_root.args(flags).arg("--json").output().unwrap()).json();
-    assert!(report["skipped"].is_null(), "{report}");
-    assert_eq!(report["passed"], true, "{report}");
+    let report = drill_in_namespaces(&flags);
     assert_none(&report, &["lost_writes", "failed_operations", "sides_stuck"]);
     let cuts = report["cuts"].as_array().unwrap();
     assert_eq!(cuts.len(), 3, "clients, a server and the leader: {report}");
     for side in cuts.iter().flat_map(|cut| cut["sides"].as_array().unwrap()) {
         assert!(side["first_ms"].as_f64() <= side["all_ms"].as_f64(), "{side}");
+    }
+}
+
+#[test]
+#[ignore = "needs iproute2, /dev/net/tun and the right to make namespaces"]
+fn all_keys_take_writes_on_slow_links_and_while_a_partial_cut_lasts() {
+    let flags = ["drill", "network", "--for", "1s", "--within", "25s", "--size", "2MiB"];
+    let cases = ["delay", "narrow", "firewall", "leader-only", "bad-link"];
+    let report = drill_in_namespaces(&[&flags[..], &["--case", &cases.join(",")]].concat());
+    assert_none(&report, &["lost_writes", "failed_operations", "cases_late", "needless_crashes"]);
+    assert_eq!(report["rounds_passed"], cases.len(), "{report}");
+    let [delay, narrow, firewall, leader_only, _] = &report["each"].as_array().unwrap()[..] else {
+        panic!("{report}");
+    };
+    assert!(delay["median_ms"].as_f64() >= Some(20.0), "packets are not delayed: {delay}");
+    assert_some(narrow, &["acknowledged_writes"]);
+    for case in [firewall, leader_only] {
+        assert_eq!(case["taken_out"], case["victims"], "{case}");
     }
 }
 
@@ -176,6 +200,9 @@ fn shares_and_links_that_are_none_are_wrong_usage() {
         (&["clients", "--clients", "0"], "--clients"),
         (&["cut", "--link", "moon"], "moon"),
         (&["cut", "--for", "long"], "--for"),
+        (&["network", "--case", "moon"], "moon"),
+        (&["network", "--servers", "3"], "4 or more"),
+        (&["network", "--victim", "5"], "--victim"),
     ] {
         let done = run(&[&["drill"], flags].concat());
         done.assert_failed(2, words);
