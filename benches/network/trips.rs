@@ -1,0 +1,173 @@
+//! Counts the round trips of commands, as their time divided by that of a round trip.
+
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+use futures_util::future::try_join_all;
+use ramkeep_benches::resp::{Connection, Reply};
+use ramkeep_benches::rounds::repeat;
+use ramkeep_benches::{BenchResult, print_head, quantile};
+use ramkeep_cli_support::network::LinkShape;
+use ramkeep_client::{Client, Table};
+use tokio::time::sleep;
+
+use crate::region::EmulatedRegion;
+use crate::tcp;
+
+/// The round trip is so long that computing hardly counts.
+const DISTANT: LinkShape = LinkShape { round_trip: Duration::from_millis(20), mbit: None };
+/// Keys that are written first, so that every connection is open.
+const WARM_UP_KEYS: usize = 24;
+/// Single calls of which the median is taken.
+const SINGLE_CALLS: usize = 5;
+/// Pause before a single call, in which the work behind earlier calls ends.
+const REST: Duration = Duration::from_millis(100);
+/// How long a call is repeated on one key.
+const REPEATED: Duration = Duration::from_secs(1);
+/// How long two fronts contend for one list.
+const CONTENDED: Duration = Duration::from_secs(4);
+
+/// What is timed.
+#[derive(Clone, Copy, Debug)]
+enum TimedCall {
+    Read,
+    Write,
+    /// A transaction that reads and writes one key.
+    Transaction,
+    /// Commands that are sent together. `$` stands for the key, and `#` for the call's number.
+    Redis(&'static [&'static str]),
+}
+
+const SET: TimedCall = TimedCall::Redis(&["SET $ #"]);
+const HSET: TimedCall = TimedCall::Redis(&["HSET $ field #"]);
+const LPUSH: TimedCall = TimedCall::Redis(&["LPUSH $ #"]);
+
+/// The name of each row, the call that creates its keys, and the call that is timed.
+const ROWS: [(&str, TimedCall, TimedCall); 10] = [
+    ("native read", TimedCall::Write, TimedCall::Read),
+    ("native write", TimedCall::Write, TimedCall::Write),
+    ("native transaction that reads and writes one key", TimedCall::Write, TimedCall::Transaction),
+    ("GET", SET, TimedCall::Redis(&["GET $"])),
+    ("SET", SET, SET),
+    ("HSET", HSET, HSET),
+    ("LPUSH", LPUSH, LPUSH),
+    ("EXPIRE", SET, TimedCall::Redis(&["EXPIRE $ 600"])),
+    ("a pipeline of three SETs", SET, TimedCall::Redis(&["SET $ #", "SET $b #", "SET $c #"])),
+    ("a pipeline of INCR and EXPIRE", SET, TimedCall::Redis(&["INCR $", "EXPIRE $ 600"])),
+];
+
+/// The round trips of one round.
+#[derive(Debug, Default)]
+struct TripCounts {
+    /// For each row, those of a call on a key at rest.
+    single: Vec<f64>,
+    /// For each row, those of a call that follows another on the same key.
+    repeated: Vec<f64>,
+    /// Those of the slower of two fronts that push to one list.
+    contended: f64,
+}
+
+/// A native client, and a Redis client beside its front.
+struct TripCaller {
+    client: Client,
+    table: Table,
+    front: Connection,
+}
+
+/// Measures, and prints the table.
+pub(crate) async fn print(region: &mut EmulatedRegion, rounds: u32) -> BenchResult<()> {
+    let rounds = repeat(rounds, async || round(region).await).await?;
+    print_head(&["call", "round trips", "repeated on one key"]);
+    for (at, (name, ..)) in ROWS.iter().enumerate() {
+        let single = rounds.median(|counts| counts.single[at]);
+        let repeated = rounds.median(|counts| counts.repeated[at]);
+        println!("| {name} | {single:.1} | {repeated:.1} |");
+    }
+    let contended = rounds.median(|counts| counts.contended);
+    println!("| LPUSH on one list from two fronts, the slower one | | {contended:.1} |");
+    Ok(())
+}
+
+async fn round(region: &mut EmulatedRegion) -> BenchResult<TripCounts> {
+    let cluster = region.start(DISTANT, 2).await?;
+    let round_trip = tcp::round_trip(&region.network)?;
+    let trips = |time: Duration| time.div_duration_f64(round_trip);
+    let client = region.connect(&cluster).await?;
+    let table = client.create_table("trips").await?;
+    let mut callers = Vec::new();
+    for front in &cluster.fronts {
+        let front = Connection::over(TcpStream::connect(front.address())?)?;
+        let caller = TripCaller { client: client.clone(), table: table.clone(), front };
+        let keys = Vec::from_iter((0..WARM_UP_KEYS).map(|number| format!("warm{number}")));
+        caller.create(TimedCall::Write, &keys).await?;
+        caller.create(SET, &keys).await?;
+        callers.push(caller);
+    }
+    let mut counts = TripCounts::default();
+    let caller = &callers[0];
+    for (row, (_, creation, call)) in ROWS.into_iter().enumerate() {
+        let keys = Vec::from_iter((0..SINGLE_CALLS).map(|number| format!("key{row}.{number}")));
+        caller.create(creation, &keys).await?;
+        counts.single.push(trips(caller.single(call, &keys).await?));
+        counts.repeated.push(trips(caller.repeated(call, &keys[0], REPEATED).await?));
+    }
+    let pushing = callers.iter().map(|caller| caller.repeated(LPUSH, "list", CONTENDED));
+    counts.contended = trips(quantile(try_join_all(pushing).await?, 1.0));
+    Ok(counts)
+}
+
+impl TripCaller {
+    async fn create(&self, call: TimedCall, keys: &[String]) -> BenchResult<()> {
+        try_join_all(keys.iter().map(|key| self.call(call, key, 0))).await.map(drop)
+    }
+
+    /// The median time of one call on each key.
+    async fn single(&self, call: TimedCall, keys: &[String]) -> BenchResult<Duration> {
+        let mut times = Vec::new();
+        for key in keys {
+            sleep(REST).await;
+            let began = Instant::now();
+            self.call(call, key, u32::MAX).await?;
+            times.push(began.elapsed());
+        }
+        Ok(quantile(times, 0.5))
+    }
+
+    /// The mean time of calls that follow each other without a pause.
+    async fn repeated(&self, call: TimedCall, key: &str, time: Duration) -> BenchResult<Duration> {
+        let began = Instant::now();
+        let mut calls = 0;
+        while calls == 0 || began.elapsed() < time {
+            self.call(call, key, calls).await?;
+            calls += 1;
+        }
+        Ok(began.elapsed() / calls)
+    }
+
+    /// The value is `number`, so that each call changes its key.
+    async fn call(&self, call: TimedCall, key: &str, number: u32) -> BenchResult<()> {
+        let value = number.to_string();
+        match call {
+            TimedCall::Read => self.table.read(key).await.map(drop)?,
+            TimedCall::Write => self.table.write(key, &value).await.map(drop)?,
+            TimedCall::Transaction => {
+                let committed = self.client.transact(async |transaction| {
+                    transaction.read(&self.table, key).await?;
+                    transaction.write(&self.table, key, &value);
+                    Ok::<_, ramkeep_client::Error>(())
+                });
+                committed.await?;
+            }
+            TimedCall::Redis(commands) => {
+                let commands = commands.iter().map(|one| one.replace('$', key));
+                let commands = Vec::from_iter(commands.map(|one| one.replace('#', &value)));
+                for reply in try_join_all(commands.iter().map(|one| self.front.ask(one))).await? {
+                    if let Reply::Error(why) = reply {
+                        return Err(format!("the front refuses {commands:?}: {why}").into());
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}
