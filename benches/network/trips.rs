@@ -19,13 +19,15 @@ const DISTANT: LinkShape = LinkShape { round_trip: Duration::from_millis(20), mb
 /// Keys that are written first, so that every connection is open.
 const WARM_UP_KEYS: usize = 24;
 /// Single calls of which the median is taken.
-const SINGLE_CALLS: usize = 5;
+const SINGLE_CALLS: usize = 7;
 /// Pause before a single call, in which the work behind earlier calls ends.
 const REST: Duration = Duration::from_millis(100);
 /// How long a call is repeated on one key.
 const REPEATED: Duration = Duration::from_secs(1);
-/// How long two fronts contend for one list.
-const CONTENDED: Duration = Duration::from_secs(4);
+/// How long two fronts contend for one list. A short list stays one object meanwhile.
+const CONTENDED: Duration = Duration::from_millis(2_500);
+/// The contended lists, and the elements that they have at first.
+const LISTS: [(&str, usize); 2] = [("short", 1), ("long", 1_000)];
 
 /// What is timed.
 #[derive(Clone, Copy, Debug)]
@@ -63,8 +65,8 @@ struct TripCounts {
     single: Vec<f64>,
     /// For each row, those of a call that follows another on the same key.
     repeated: Vec<f64>,
-    /// Those of the slower of two fronts that push to one list.
-    contended: f64,
+    /// For each list, those of the slower of two fronts that push to it.
+    contended: Vec<f64>,
 }
 
 /// A native client, and a Redis client beside its front.
@@ -83,8 +85,10 @@ pub(crate) async fn print(region: &mut EmulatedRegion, rounds: u32) -> BenchResu
         let repeated = rounds.median(|counts| counts.repeated[at]);
         println!("| {name} | {single:.1} | {repeated:.1} |");
     }
-    let contended = rounds.median(|counts| counts.contended);
-    println!("| LPUSH on one list from two fronts, the slower one | | {contended:.1} |");
+    for (at, (list, _)) in LISTS.iter().enumerate() {
+        let contended = rounds.median(|counts| counts.contended[at]);
+        println!("| LPUSH on a {list} list, from the slower of two fronts | | {contended:.1} |");
+    }
     Ok(())
 }
 
@@ -111,8 +115,11 @@ async fn round(region: &mut EmulatedRegion) -> BenchResult<TripCounts> {
         counts.single.push(trips(caller.single(call, &keys).await?));
         counts.repeated.push(trips(caller.repeated(call, &keys[0], REPEATED).await?));
     }
-    let pushing = callers.iter().map(|caller| caller.repeated(LPUSH, "list", CONTENDED));
-    counts.contended = trips(quantile(try_join_all(pushing).await?, 1.0));
+    for (list, elements) in LISTS {
+        caller.front.ask(&format!("LPUSH {list}{}", " 0".repeat(elements))).await?.bytes()?;
+        let pushing = callers.iter().map(|caller| caller.repeated(LPUSH, list, CONTENDED));
+        counts.contended.push(trips(quantile(try_join_all(pushing).await?, 1.0)));
+    }
     Ok(counts)
 }
 
