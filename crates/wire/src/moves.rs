@@ -8,9 +8,12 @@ use serde::{Deserialize, Serialize};
 use crate::clients::EndedClients;
 use crate::ids::{LogPosition, MoveId, ServerId};
 use crate::order::{LastReport, TabletGrant};
+use crate::postcards::{self, Malformed};
 
 /// Ranges in one move.
 pub const MAX_MOVED_RANGES: usize = 256;
+/// Pulls in flight in one move.
+pub const MAX_PULLS: usize = 128;
 
 /// The reason of an abort after a rescue, when neither master could be asked.
 pub const END_UNKNOWN: &str = "both servers stopped before a rescue could ask them: if the move was \
@@ -73,6 +76,35 @@ pub struct Pull {
     pub part: u64,
     /// All that came before the first `Following` is synced at the target, so the source may freeze.
     pub is_ready: bool,
+    /// Follows the other fields from cluster version 14 on. Without it, one pull is in flight.
+    #[serde(skip)]
+    pub window: Option<PullWindow>,
+}
+
+impl Pull {
+    /// The payload.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = postcards::encode(self);
+        bytes.extend(self.window.iter().flat_map(postcards::encode));
+        bytes
+    }
+
+    /// The pull in a payload.
+    pub fn read(payload: &[u8]) -> Result<Self, Malformed> {
+        let (pull, rest) = postcards::decode_front::<Self>(payload)?;
+        let window = if rest.is_empty() { None } else { Some(postcards::decode(rest)?) };
+        Ok(Self { window, ..pull })
+    }
+}
+
+/// What a source must know if several pulls are in flight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PullWindow {
+    /// The target has all parts below this number.
+    pub received: u64,
+    /// The size that the part should have.
+    pub bytes: u32,
 }
 
 /// The source's answer to a [`Pull`].
@@ -125,4 +157,21 @@ pub struct MovesReport {
     pub rates: Vec<(ServerId, u64)>,
     /// Why the leader begins no move although one is due, or why its last one has failed.
     pub obstacle: Option<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_window_follows_the_bytes_of_version_13() {
+        let plain = Pull { id: MoveId(3), part: 9, is_ready: true, window: None };
+        let sized = Pull { window: Some(PullWindow { received: 7, bytes: 100 }), ..plain };
+        assert_eq!(plain.to_bytes(), [3, 9, 1]);
+        assert_eq!(sized.to_bytes(), [3, 9, 1, 7, 100]);
+        for pull in [plain, sized] {
+            assert_eq!(Pull::read(&pull.to_bytes()), Ok(pull));
+        }
+        assert!(Pull::read(&[3, 9, 1, 7]).is_err());
+    }
 }

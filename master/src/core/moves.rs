@@ -2,7 +2,7 @@
 
 use ramkeep_wire::moves::{Move, MoveStage, Pull, PullReply};
 use ramkeep_wire::order::{OrderCommand, OrderReply, TabletGrant};
-use ramkeep_wire::{LogPosition, Micros, MoveId, ServerId, postcards};
+use ramkeep_wire::{LogPosition, Micros, MoveId, ProtocolVersion, ServerId, postcards};
 
 use super::{ControlPlane, Master, MasterConfig};
 use crate::moves::Side;
@@ -76,8 +76,15 @@ impl Master {
     }
 
     /// The next pull, and its source. The server always calls [`Master::handle_pulled`] afterwards.
-    pub fn poll_pull(&self, now: Micros) -> Option<(ServerId, Pull)> {
-        self.move_timeout().filter(|due| *due <= now)?;
+    pub fn poll_pull(&self, now: Micros, cluster: ProtocolVersion) -> Option<(ServerId, Pull)> {
+        let has_windows = cluster >= ProtocolVersion::V14;
+        let is_due = match &self.mover.lock().current {
+            Some((_, Side::Target(target))) => target.is_pull_due(now, has_windows),
+            _ => false,
+        };
+        if !is_due {
+            return None;
+        }
         let replication = &mut self.control.lock().replication;
         let Some((one, Side::Target(target))) = &mut self.mover.lock().current else {
             return None;
@@ -86,15 +93,15 @@ impl Master {
             target.fail(&self.store, "its backups are short of frames".to_owned());
         }
         let is_synced = |end| replication.reaches_disks(end);
-        Some((one.from, target.poll_pull(now, &self.store, one.id, is_synced)?))
+        Some((one.from, target.poll_pull(now, one.id, has_windows, is_synced)?))
     }
 
     /// Takes the payload that answers a pull; `None` if there is no answer.
-    pub fn handle_pulled(&self, now: Micros, id: MoveId, payload: Option<&[u8]>) {
+    pub fn handle_pulled(&self, now: Micros, pull: &Pull, payload: Option<&[u8]>) {
         if let Some((one, Side::Target(target))) = &mut self.mover.lock().current
-            && one.id == id
+            && one.id == pull.id
         {
-            target.handle_reply(now, &self.store, payload);
+            target.handle_reply(now, &self.store, pull.part, payload);
         }
     }
 

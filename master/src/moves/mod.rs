@@ -5,8 +5,12 @@
 //! 1. A master takes part in one move at a time, and never in one that is over (SAFETY 60).
 //! 2. Only the coordinators' decision ends a move here. A master that fails says so and waits.
 
+mod pace;
+mod pulling;
 mod source;
 mod target;
+
+use std::time::Duration;
 
 use ramkeep_wire::moves::{Move, MoveStage, Recalled};
 use ramkeep_wire::order::OrderReply;
@@ -16,6 +20,12 @@ use crate::mutants;
 use crate::store::Store;
 pub(crate) use source::Source;
 pub(crate) use target::Target;
+
+/// The target's pause when the source has nothing, or the log takes nothing. It also looks at the
+/// durable position this often.
+const PAUSE: Duration = Duration::from_millis(1);
+/// The most bytes that a target asks for at a time.
+const MAX_PULLED: usize = 8 << 20;
 
 /// A master's side of a move.
 #[derive(Debug)]

@@ -2,16 +2,18 @@
 //!
 //! # Invariants
 //! 1. The last part is made after the freeze, and after all keys that had changed by then.
-//! 2. A part is kept until the next is asked for, so a lost reply loses nothing.
+//! 2. A part is kept until the target has confirmed it, so a lost reply loses nothing.
 //! 3. Only a decided abort thaws the ranges (SAFETY 58).
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use ramkeep_wire::entry::NewEntry;
-use ramkeep_wire::moves::{Move, Pull, PullReply};
+use ramkeep_wire::moves::{MAX_PULLS, Move, Pull, PullReply};
 use ramkeep_wire::order::{OrderReply, TabletGrant};
 use ramkeep_wire::{Micros, postcards};
 
+use super::MAX_PULLED;
 use crate::mutants;
 use crate::store::{Handover, MAX_BEHIND, PART_BYTES, Store, put_entry};
 
@@ -19,14 +21,13 @@ use crate::store::{Handover, MAX_BEHIND, PART_BYTES, Store, put_entry};
 const MAX_FREEZE: Duration = Duration::from_secs(2);
 /// After this many parts that have not gained on the writers, the source freezes anyway.
 const MAX_PARTS_IN_VAIN: u32 = 64;
+/// While it keeps so many bytes of parts, the source makes no new one.
+const MAX_KEPT: usize = 2 * MAX_PULLED;
 
 /// The source's side of a move.
 #[derive(Debug)]
 pub(crate) struct Source {
-    /// The number of the next new part.
-    next: u64,
-    /// The payload of the part before it.
-    sent: Vec<u8>,
+    kept: KeptParts,
     /// The least memory that changed keys have taken since the walk, and the parts made since.
     least_behind: Option<(usize, u32)>,
     /// When it froze, and what is left to send.
@@ -39,7 +40,7 @@ impl Source {
         if !store.begin_outflow(&order.ranges) {
             return Err(OrderReply::CannotMove("it does not serve the ranges".to_owned()));
         }
-        Ok(Self { next: 0, sent: Vec::new(), least_behind: None, frozen: None, failure: None })
+        Ok(Self { kept: KeptParts::default(), least_behind: None, frozen: None, failure: None })
     }
 
     pub(super) fn report(&self) -> OrderReply {
@@ -66,14 +67,13 @@ impl Source {
         ranges: &[TabletGrant],
         pull: &Pull,
     ) -> Option<&[u8]> {
-        if pull.part == self.next && self.failure.is_none() {
+        self.kept.forget_below(pull.window.map_or(pull.part, |window| window.received));
+        if self.kept.takes(pull.part) && self.failure.is_none() {
             let mut entries = Vec::with_capacity(PART_BYTES);
-            let reply = self.next_part(now, store, ranges, pull.is_ready, &mut entries)?;
-            self.sent = postcards::encode(&reply);
-            self.sent.extend_from_slice(&entries);
-            self.next += 1;
+            let reply = self.next_part(now, store, ranges, pull, &mut entries)?;
+            self.kept.push([postcards::encode(&reply), entries].concat());
         }
-        (pull.part.checked_add(1) == Some(self.next)).then_some(&self.sent)
+        self.kept.payload(pull.part)
     }
 
     /// Whether more parts would not shorten the freeze.
@@ -87,17 +87,20 @@ impl Source {
         now: Micros,
         store: &Store,
         ranges: &[TabletGrant],
-        is_ready: bool,
+        pull: &Pull,
         part: &mut Vec<u8>,
     ) -> Option<PullReply> {
-        if self.next == 0 {
+        if pull.part == 0 {
             let (bytes, objects) = store.estimate(ranges);
             return Some(PullReply::Size { bytes, objects });
         }
-        if is_ready && self.frozen.is_none() && self.is_near() {
+        if pull.is_ready && self.frozen.is_none() && self.is_near() {
             self.frozen = Some((now, store.freeze(ranges)));
         }
-        let progress = store.read_outflow(part)?;
+        // Full parts keep the freeze short.
+        let window = pull.window.filter(|_| self.frozen.is_none());
+        let size = window.map_or(PART_BYTES, |window| PART_BYTES.min(window.bytes as usize));
+        let progress = store.read_outflow(part, size)?;
         if progress.behind > MAX_BEHIND {
             self.failure = Some("its keys change faster than they can be sent".to_owned());
             return None;
@@ -124,6 +127,42 @@ impl Source {
     }
 }
 
+/// The payloads of the parts that the target may ask for again.
+#[derive(Debug, Default)]
+struct KeptParts {
+    /// The number of the oldest.
+    first: u64,
+    payloads: VecDeque<Vec<u8>>,
+    bytes: usize,
+}
+
+impl KeptParts {
+    fn forget_below(&mut self, number: u64) {
+        while self.first < number
+            && let Some(payload) = self.payloads.pop_front()
+        {
+            self.first += 1;
+            self.bytes -= payload.len();
+        }
+    }
+
+    /// Whether this is the next new part, and there is room for it.
+    fn takes(&self, number: u64) -> bool {
+        let count = self.payloads.len();
+        number == self.first + count as u64 && count < MAX_PULLS && self.bytes < MAX_KEPT
+    }
+
+    fn push(&mut self, payload: Vec<u8>) {
+        self.bytes += payload.len();
+        self.payloads.push_back(payload);
+    }
+
+    fn payload(&self, number: u64) -> Option<&[u8]> {
+        let at = usize::try_from(number.checked_sub(self.first)?).ok()?;
+        self.payloads.get(at).map(Vec::as_slice)
+    }
+}
+
 /// Adds the next of what follows the objects (SAFETY 59).
 fn hand_over(left: &mut Handover, part: &mut Vec<u8>) -> PullReply {
     while part.len() < PART_BYTES
@@ -142,5 +181,28 @@ fn hand_over(left: &mut Handover, part: &mut Vec<u8>) -> PullReply {
         PullReply::Last
     } else {
         PullReply::Following
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parts_are_kept_until_they_are_confirmed_and_within_bounds() {
+        for (len, most) in [(1, MAX_PULLS as u64), (MAX_KEPT / 4, 4)] {
+            let mut kept = KeptParts::default();
+            for number in 0..most {
+                assert!(kept.takes(number) && !kept.takes(number + 1));
+                kept.push(vec![number as u8; len]);
+            }
+            assert!(!kept.takes(most));
+            kept.forget_below(2);
+            // A pull from an earlier connection arrives late.
+            kept.forget_below(1);
+            assert!(kept.takes(most));
+            assert_eq!(kept.payload(1), None);
+            assert_eq!(kept.payload(2).unwrap()[0], 2);
+        }
     }
 }

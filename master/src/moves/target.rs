@@ -1,12 +1,11 @@
 //! The target of a move: pulls parts from the source, and replays them as a recovery does.
 //!
 //! # Invariants
-//! 1. One part is under way or replayed at a time, and at most [`PARTS_AHEAD`] are not durable. So
-//!    the clients of both masters wait for little more than one part.
+//! 1. One window bounds the pulls, and another what is replayed and not durable. So the clients of
+//!    both masters wait only behind short queues.
 //! 2. The move is reported as done only when all of it is synced (SAFETY 57). It cannot fail after
 //!    that, because the commit may be decided.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use ramkeep_wire::certificate::Claim;
@@ -17,13 +16,12 @@ use ramkeep_wire::{
     ClusterId, LogPosition, Micros, MoveId, ReplicationEpoch, SegmentId, SegmentKind, postcards,
 };
 
+use super::PAUSE;
+use super::pace::MovePace;
+use super::pulling::{PulledPart, Puller};
 use crate::mutants;
 use crate::store::{FinishedReplay, Replay, ReplayError, ReplayStep, Store, take_one_by_one};
 
-/// Parts that may be replayed and not durable.
-const PARTS_AHEAD: usize = 8;
-/// The pause when the source has nothing, or the log takes nothing.
-const PAUSE: Duration = Duration::from_millis(1);
 /// A move fails if one step takes this long.
 const MAX_STALL: Duration = Duration::from_secs(10);
 const MIB: f64 = (1 << 20) as f64;
@@ -32,10 +30,8 @@ const MIB: f64 = (1 << 20) as f64;
 enum TargetStep {
     /// Objects from an earlier ownership are swept.
     Purging,
-    /// The next part is to be asked for.
-    Due,
-    /// It was asked for.
-    Pulling,
+    /// The next part has not arrived, or the backups are behind.
+    Waiting,
     Replaying {
         part: ProvedSegment,
         at: usize,
@@ -53,15 +49,16 @@ pub(crate) struct Target {
     /// Stands for the segment that parts are replayed as.
     claim: Claim,
     step: TargetStep,
-    next: u64,
+    puller: Puller,
+    pace: MovePace,
+    /// Bytes of the parts that are replayed.
     bytes: u64,
-    /// Where the last parts end in the log.
-    ends: VecDeque<LogPosition>,
     /// Where the log stood when the source had first caught up with its writers.
     walked: Option<LogPosition>,
     /// When the last part came that brought the end nearer.
     progressed: Option<Micros>,
     resume_at: Micros,
+    next_look: Micros,
     /// Whether the source drains. Only then may sorted indexes give way to the move.
     pub(crate) is_drain: bool,
 }
@@ -93,12 +90,13 @@ impl Target {
             replay,
             claim,
             step: TargetStep::Purging,
-            next: 0,
+            puller: Puller::new(),
+            pace: MovePace::new(),
             bytes: 0,
-            ends: VecDeque::new(),
             walked: None,
             progressed: None,
             resume_at: Micros(0),
+            next_look: Micros(0),
             is_drain: false,
         })
     }
@@ -136,70 +134,143 @@ impl Target {
 
     /// Gives up, unless all has arrived.
     pub(crate) fn fail(&mut self, store: &Store, why: String) {
-        if !matches!(self.step, TargetStep::Finished(_) | TargetStep::Failed(_)) {
+        if !self.is_over() {
             store.end_replay(self.replay.id());
             self.step = TargetStep::Failed(why);
         }
     }
 
-    /// When there is more to do that no reply brings.
-    pub(crate) fn next_timeout(&self) -> Option<Micros> {
-        match self.step {
-            TargetStep::Pulling | TargetStep::Finished(_) | TargetStep::Failed(_) => None,
-            _ => Some(self.resume_at),
-        }
+    fn is_over(&self) -> bool {
+        matches!(self.step, TargetStep::Finished(_) | TargetStep::Failed(_))
     }
 
-    /// The pull that is due.
+    /// When there is more to do that no reply brings.
+    pub(crate) fn next_timeout(&self) -> Option<Micros> {
+        (!self.is_over()).then_some(self.next_look)
+    }
+
+    pub(crate) fn is_pull_due(&self, now: Micros, has_windows: bool) -> bool {
+        matches!(self.step, TargetStep::Waiting | TargetStep::Replaying { .. })
+            && self.puller.is_due(now, has_windows, self.pace.reserve())
+    }
+
+    /// The pull that is due. `has_windows` says whether the source can read a window.
     pub(crate) fn poll_pull(
         &mut self,
         now: Micros,
-        store: &Store,
         id: MoveId,
+        has_windows: bool,
         is_synced: impl FnOnce(LogPosition) -> bool,
     ) -> Option<Pull> {
-        if !matches!(self.step, TargetStep::Due) || now < self.resume_at {
+        if !self.is_pull_due(now, has_windows) {
             return None;
         }
-        let durable = store.durability().position();
-        self.ends.retain(|end| *end > durable);
-        if self.ends.len() >= PARTS_AHEAD {
-            self.resume_at = now + PAUSE;
-            return None;
-        }
-        self.step = TargetStep::Pulling;
-        let part = self.next;
         let is_ready = self.walked.is_some_and(is_synced);
-        Some(Pull { id, part, is_ready })
+        Some(Pull { is_ready, ..self.puller.pull(now, id, has_windows) })
     }
 
-    /// Takes the answer to the last pull; `None` if it was lost.
-    pub(crate) fn handle_reply(&mut self, now: Micros, store: &Store, payload: Option<&[u8]>) {
-        if !matches!(self.step, TargetStep::Pulling) {
-            return;
-        }
-        self.step = TargetStep::Due;
-        let taken = match payload.map(postcards::decode_front) {
-            None | Some(Ok((PullReply::Later, _))) => {
-                self.resume_at = now + PAUSE;
-                Ok(())
-            }
-            Some(Ok((reply, entries))) => self.take_part(now, store, &reply, entries),
-            Some(Err(error)) => Err(format!("a part is malformed: {error}")),
-        };
-        taken.unwrap_or_else(|why| self.fail(store, why));
-    }
-
-    fn take_part(
+    /// Takes the answer to the pull of part `number`; `None` if it was lost.
+    pub(crate) fn handle_reply(
         &mut self,
         now: Micros,
         store: &Store,
-        reply: &PullReply,
-        entries: &[u8],
-    ) -> Result<(), String> {
-        self.next += 1;
-        self.bytes += entries.len() as u64;
-        match reply {
+        number: u64,
+        payload: Option<&[u8]>,
+    ) {
+        let part = match payload.map(postcards::decode_front) {
+            None | Some(Ok((PullReply::Later, _))) => None,
+            Some(Ok((reply, entries))) => Some(PulledPart { reply, entries: entries.to_vec() }),
+            Some(Err(error)) => return self.fail(store, format!("a part is malformed: {error}")),
+        };
+        self.puller.handle_answer(now, number, part);
+    }
+
+    /// Does the work that is due. Returns whether the log may have grown.
+    pub(crate) fn drive(&mut self, now: Micros, store: &Store) -> bool {
+        if self.is_over() {
+            return false;
+        }
+        // The server's timer rings at whole milliseconds.
+        self.next_look = Micros((now.0 + 1).next_multiple_of(PAUSE.as_micros() as u64));
+        self.pace.handle_durable(now, store.durability().position());
+        if now.since(*self.progressed.get_or_insert(now)) >= MAX_STALL {
+            self.fail(store, format!("it has waited {MAX_STALL:?} for {}", self.awaited()));
+            return false;
+        }
+        let allowance = self.pace.allowance(now, self.puller.is_near());
+        let may_begin = allowance > 0 && self.puller.has_part();
+        if now < self.resume_at || (matches!(self.step, TargetStep::Waiting) && !may_begin) {
+            return false;
+        }
+        let start = store.writer().log().appended_position();
+        let before = self.bytes;
+        match self.advance(now, store, before + allowance as u64) {
+            Ok(true) => {}
+            Ok(false) => self.resume_at = now + PAUSE,
+            Err(error) => self.fail(store, error.to_string()),
+        }
+        let end = store.writer().log().appended_position();
+        if end > start && self.bytes > before {
+            self.pace.replayed(now, (self.bytes - before) as usize, end);
+        }
+        true
+    }
+
+    fn awaited(&self) -> &'static str {
+        match self.step {
+            TargetStep::Purging => "the sweep of old objects",
+            _ if self.walked.is_some() => "its backups' disks, or the source's writers",
+            TargetStep::Waiting if !self.puller.has_part() => "the source",
+            _ => "its own backups or its cleaner",
+        }
+    }
+
+    /// Goes on until a part is needed, or `until` bytes of the move are replayed. Returns false if it
+    /// must pause first, also to let its worker do other work.
+    fn advance(&mut self, now: Micros, store: &Store, until: u64) -> Result<bool, ReplayError> {
+        let budget = store.writer().budget();
+        loop {
+            self.step = match &mut self.step {
+                TargetStep::Purging if self.replay.purge(store)? => return Ok(false),
+                TargetStep::Purging => TargetStep::Waiting,
+                TargetStep::Waiting if self.bytes < until && self.puller.has_part() => {
+                    if store.writer().has_spent(budget) {
+                        return Ok(false);
+                    }
+                    self.begin_part(now, store).unwrap_or_else(|why| self.fail(store, why));
+                    continue;
+                }
+                TargetStep::Replaying { part, at, is_last } => {
+                    match self.replay.step(store, &part.segment(), *at)? {
+                        ReplayStep::At(next) => {
+                            *at = next;
+                            if store.writer().has_spent(budget) {
+                                return Ok(false);
+                            }
+                            continue;
+                        }
+                        ReplayStep::Wait(_) => return Ok(false),
+                        ReplayStep::Done => {
+                            self.bytes += part.segment().contents().len() as u64;
+                            if *is_last { TargetStep::Finishing } else { TargetStep::Waiting }
+                        }
+                    }
+                }
+                TargetStep::Finishing => match self.replay.finish(store)? {
+                    Some(finished) => TargetStep::Finished(finished),
+                    None => return Ok(false),
+                },
+                _ => return Ok(true),
+            };
+        }
+    }
+
+    /// Begins to replay the next part, if it has arrived.
+    fn begin_part(&mut self, now: Micros, store: &Store) -> Result<(), String> {
+        let Some(PulledPart { reply, entries }) = self.puller.pop() else {
+            return Ok(());
+        };
+        match &reply {
             &PullReply::Size { bytes, objects } => {
                 let admitted = self.replay.admit_move(store, bytes, objects, self.is_drain);
                 admitted.map_err(|error| match error {
@@ -216,75 +287,16 @@ impl Target {
             PullReply::Following if self.walked.is_none() => {
                 self.walked = Some(store.writer().log().appended_position());
             }
-            // It follows the writers while its disks catch up.
-            PullReply::Following if entries.is_empty() => self.resume_at = now + PAUSE,
             PullReply::Ended(page) => store.clients_ended(page),
             _ => {}
         }
-        if *reply != PullReply::Following {
+        if reply != PullReply::Following {
             self.progressed = Some(now);
         }
-        let part = ProvedSegment::from_extract(self.claim, entries.to_vec());
+        let part = ProvedSegment::from_extract(self.claim, entries);
         let part = part.map_err(|error| format!("the source has a corrupt object: {error}"))?;
-        let is_last = *reply == PullReply::Last;
+        let is_last = reply == PullReply::Last;
         self.step = TargetStep::Replaying { part, at: 0, is_last };
         Ok(())
-    }
-
-    /// Does the work that is due. Returns whether the log may have grown.
-    pub(crate) fn drive(&mut self, now: Micros, store: &Store) -> bool {
-        if now.since(*self.progressed.get_or_insert(now)) >= MAX_STALL {
-            let awaited = match self.step {
-                TargetStep::Purging => "the sweep of old objects",
-                _ if self.walked.is_some() => "its backups' disks, or the source's writers",
-                TargetStep::Pulling => "the source",
-                _ => "the source, its own backups or its cleaner",
-            };
-            self.fail(store, format!("it has waited {MAX_STALL:?} for {awaited}"));
-        }
-        let has_work = matches!(self.step, TargetStep::Replaying { .. } | TargetStep::Finishing);
-        if now < self.resume_at || !(has_work || matches!(self.step, TargetStep::Purging)) {
-            return false;
-        }
-        match self.advance(store) {
-            Ok(true) => {}
-            Ok(false) => self.resume_at = now + PAUSE,
-            Err(error) => self.fail(store, error.to_string()),
-        }
-        has_work
-    }
-
-    /// Goes on until a part is needed. Returns false if it must pause first, also to let its worker
-    /// do other work.
-    fn advance(&mut self, store: &Store) -> Result<bool, ReplayError> {
-        let budget = store.writer().budget();
-        loop {
-            self.step = match &mut self.step {
-                TargetStep::Purging if self.replay.purge(store)? => return Ok(false),
-                TargetStep::Purging => TargetStep::Due,
-                TargetStep::Replaying { part, at, is_last } => {
-                    match self.replay.step(store, &part.segment(), *at)? {
-                        ReplayStep::At(next) => {
-                            *at = next;
-                            if store.writer().has_spent(budget) {
-                                return Ok(false);
-                            }
-                            continue;
-                        }
-                        ReplayStep::Wait(_) => return Ok(false),
-                        ReplayStep::Done if *is_last => TargetStep::Finishing,
-                        ReplayStep::Done => {
-                            self.ends.push_back(store.writer().log().appended_position());
-                            TargetStep::Due
-                        }
-                    }
-                }
-                TargetStep::Finishing => match self.replay.finish(store)? {
-                    Some(finished) => TargetStep::Finished(finished),
-                    None => return Ok(false),
-                },
-                _ => return Ok(true),
-            };
-        }
     }
 }

@@ -29,6 +29,7 @@ mod probes;
 mod pulls;
 mod resolver;
 mod server;
+mod silence;
 mod traffic;
 
 pub use data::DataConnection;

@@ -9,64 +9,84 @@ use std::time::Duration;
 use ramkeep_master::core::Master;
 use ramkeep_rpc::outbound::{CallRules, Calls, OutboundEnd, OutboundId, OutboundRules};
 use ramkeep_wire::envelope::{Envelope, Kind};
-use ramkeep_wire::{Micros, MoveId, Party, ServerId, postcards};
+use ramkeep_wire::moves::{MAX_PULLS, Pull};
+use ramkeep_wire::{Micros, MoveId, Party, ServerId};
 
-const OUTBOUND: OutboundRules = OutboundRules { rest: Duration::from_millis(10), max_waiting: 1 };
-const CALLS: CallRules = CallRules { patience: Duration::from_millis(500), max_in_flight: 1 };
+use super::interface::Outlet;
+use super::silence::{MAX_PATIENCE, SilenceWatch};
 
-/// The pull that is on its way.
+/// How long a source on a fast link may be silent.
+const PATIENCE: Duration = Duration::from_millis(500);
+const OUTBOUND: OutboundRules =
+    OutboundRules { rest: Duration::from_millis(10), max_waiting: MAX_PULLS };
+const CALLS: CallRules = CallRules { patience: MAX_PATIENCE, max_in_flight: MAX_PULLS };
+
+/// The pulls that are on their way.
 #[derive(Debug)]
 pub(super) struct Pulls {
-    calls: Calls<ServerId, MoveId>,
+    calls: Calls<ServerId, Pull>,
     /// The source that there is a connection to, and its move.
     source: Option<(ServerId, MoveId)>,
+    silence: SilenceWatch,
 }
 
 impl Pulls {
     pub(super) fn new(id_space: u8) -> Self {
-        Self { calls: Calls::new(id_space, OUTBOUND, CALLS), source: None }
+        let calls = Calls::new(id_space, OUTBOUND, CALLS);
+        Self { calls, source: None, silence: SilenceWatch::default() }
     }
 
-    pub(super) fn calls(&mut self) -> &mut Calls<ServerId, MoveId> {
+    pub(super) fn calls(&mut self) -> &mut Calls<ServerId, Pull> {
         &mut self.calls
     }
 
     /// Replays what has come, and asks for more. Returns whether the master needs a pump.
-    pub(super) fn advance(&mut self, now: Micros, master: &Master) -> bool {
-        let late = self.calls.handle_tick(now);
+    pub(super) fn advance(&mut self, now: Micros, master: &Master, outlet: &Outlet) -> bool {
         if !master.moves() {
-            self.disconnect();
+            self.disconnect(now, master);
             return false;
         }
-        if !late.is_empty() {
-            self.disconnect();
+        let late = self.calls.handle_tick(now);
+        if !late.is_empty() || self.silence.is_overdue(now, PATIENCE) {
+            self.disconnect(now, master);
         }
-        for (_, id) in late {
-            master.handle_pulled(now, id, None);
+        for (_, pull) in late {
+            master.handle_pulled(now, &pull, None);
         }
-        let has_appended = master.drive_move(now);
-        let Some((from, pull)) = master.poll_pull(now) else {
-            return has_appended;
-        };
+        let mut pump = master.drive_move(now);
+        let version = outlet.asking.conversation().peers().cluster_version();
+        while let Some((from, pull)) = master.poll_pull(now, version) {
+            self.send(now, master, from, pull);
+            // The pull may have asked the backups for a sync.
+            pump = true;
+        }
+        pump
+    }
+
+    fn send(&mut self, now: Micros, master: &Master, from: ServerId, pull: Pull) {
         if self.source != Some((from, pull.id)) {
-            self.disconnect();
+            self.disconnect(now, master);
             self.source = Some((from, pull.id));
         }
         let addresses = master.addresses_of(from);
         let party = Party::server(from);
-        let payload = postcards::encode(&pull);
-        let called = self.calls.call(now, &from, &addresses, party, Kind::Pull, &payload, pull.id);
-        if called.is_err() {
-            master.handle_pulled(now, pull.id, None);
+        match self.calls.call(now, &from, &addresses, party, Kind::Pull, &pull.to_bytes(), pull) {
+            Ok(()) => self.silence.asked(now),
+            Err(pull) => master.handle_pulled(now, &pull, None),
         }
-        // The pull may have asked the backups for a sync.
-        true
     }
 
-    fn disconnect(&mut self) {
+    fn disconnect(&mut self, now: Micros, master: &Master) {
         if let Some((source, _)) = self.source.take() {
-            self.calls.forget(&source);
+            let lost = self.calls.forget(&source);
+            self.lose(now, master, &lost);
         }
+    }
+
+    /// Reports the pulls of a connection that has ended.
+    fn lose(&mut self, now: Micros, master: &Master, lost: &[Pull]) {
+        self.silence = SilenceWatch::default();
+        lost.iter().for_each(|pull| master.handle_pulled(now, pull, None));
     }
 
     pub(super) fn handle_received(
@@ -76,8 +96,9 @@ impl Pulls {
         connection: OutboundId,
         envelope: &Envelope<'_>,
     ) {
-        if let Some((_, id)) = self.calls.handle_received(connection, envelope) {
-            master.handle_pulled(now, id, Some(envelope.payload));
+        if let Some((_, pull)) = self.calls.handle_received(connection, envelope) {
+            self.silence.answered(now);
+            master.handle_pulled(now, &pull, Some(envelope.payload));
         }
     }
 
@@ -88,9 +109,8 @@ impl Pulls {
         connection: OutboundId,
         end: &OutboundEnd,
     ) {
-        let ended = self.calls.handle_down(now, connection, end);
-        for id in ended.into_iter().flat_map(|ended| ended.calls) {
-            master.handle_pulled(now, id, None);
+        if let Some(ended) = self.calls.handle_down(now, connection, end) {
+            self.lose(now, master, &ended.calls);
         }
     }
 }

@@ -20,7 +20,7 @@ use crate::store::tablets::Tablets;
 use crate::store::writer::Writer;
 use crate::store::{Store, work};
 
-/// Bytes of a part, unless its only entry is longer.
+/// The most bytes of a part, unless its only entry is longer.
 pub(crate) const PART_BYTES: usize = 64 << 10;
 /// Buckets of the index that are walked for one part.
 const PART_BUCKETS: usize = 256;
@@ -68,8 +68,9 @@ impl Store {
         are_served
     }
 
-    /// Appends the next entries of the outflow to `part`. `None` if there is no outflow.
-    pub(crate) fn read_outflow(&self, part: &mut Vec<u8>) -> Option<OutflowProgress> {
+    /// Appends the next entries of the outflow to `part`, up to `size` bytes. `None` if there is no
+    /// outflow.
+    pub(crate) fn read_outflow(&self, part: &mut Vec<u8>, size: usize) -> Option<OutflowProgress> {
         let guard = self.pin();
         let mut writer = self.writer();
         let mut outflow = writer.moves.outflow.take()?;
@@ -82,11 +83,12 @@ impl Store {
             entries: self.entries(&guard),
             guard: &guard,
             part,
+            size,
         };
         // What waits for a repair is tried again with the next part.
         let _ = match walks {
-            true => reading.changes(PART_BYTES / 2).and_then(|()| reading.walk()),
-            false => reading.changes(PART_BYTES),
+            true => reading.changes(size / 2).and_then(|()| reading.walk()),
+            false => reading.changes(size),
         };
         let is_walked = outflow.cursor.is_none();
         let behind = outflow.behind;
@@ -158,6 +160,7 @@ struct PartBuilder<'a> {
     entries: Entries<'a>,
     guard: &'a Guard,
     part: &'a mut Vec<u8>,
+    size: usize,
 }
 
 impl PartBuilder<'_> {
@@ -224,7 +227,7 @@ impl PartBuilder<'_> {
     /// Adds an object if the part has room for it.
     fn put(&mut self, at: Reference) -> Result<bool, RefusedOp> {
         let len = self.entries.object(at).map_or(0, |one| one.entry_len());
-        if !self.part.is_empty() && self.part.len() + len > PART_BYTES {
+        if !self.part.is_empty() && self.part.len() + len > self.size {
             return Ok(false);
         }
         self.writer.verify(self.guard, at)?;

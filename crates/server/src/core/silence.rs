@@ -1,0 +1,102 @@
+//! Tracks the peers that answer no probes, so that the leader can judge partial cuts.
+//!
+//! # Invariants
+//! 1. Any answer ends a silence, however late it is. So a link that is only full is not silent.
+//! 2. A server whose peers all answer reports nothing, except once when the last silence ends.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ramkeep_wire::coordinator::{MAX_PROBED, PEER_SILENT_AFTER};
+use ramkeep_wire::{Micros, ServerId};
+
+/// The interval between two reports, and between the extra probes of a peer that does not answer.
+const ROUND_EVERY: Duration = Duration::from_millis(100);
+
+/// The peers that owe an answer.
+#[derive(Debug, Default)]
+pub(super) struct Silences {
+    /// The time of each peer's first probe since its last answer.
+    since: BTreeMap<ServerId, Micros>,
+    next_round: Micros,
+    /// Whether the last report named a peer.
+    has_reported: bool,
+}
+
+/// What is due because of silent peers.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct SilenceRound {
+    /// The peers to probe out of turn.
+    pub(super) probes: Vec<ServerId>,
+    /// The peers to report to the leader.
+    pub(super) report: Option<Vec<ServerId>>,
+}
+
+impl Silences {
+    pub(super) fn probed(&mut self, now: Micros, peer: ServerId) {
+        self.since.entry(peer).or_insert(now);
+    }
+
+    pub(super) fn answered(&mut self, peer: ServerId) {
+        self.since.remove(&peer);
+    }
+
+    pub(super) fn retain(&mut self, is_living: impl Fn(ServerId) -> bool) {
+        self.since.retain(|peer, _| is_living(*peer));
+    }
+
+    pub(super) fn poll_round(&mut self, now: Micros) -> SilenceRound {
+        if now < self.next_round {
+            return SilenceRound::default();
+        }
+        self.next_round = now + ROUND_EVERY;
+        let silent = self.silent_for(now, PEER_SILENT_AFTER);
+        let had_reported = std::mem::replace(&mut self.has_reported, !silent.is_empty());
+        SilenceRound {
+            probes: self.silent_for(now, ROUND_EVERY),
+            report: (had_reported || self.has_reported).then_some(silent),
+        }
+    }
+
+    fn silent_for(&self, now: Micros, time: Duration) -> Vec<ServerId> {
+        let silent = self.since.iter().filter(|(_, since)| now.since(**since) >= time);
+        silent.map(|(peer, _)| *peer).take(MAX_PROBED).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PEER: ServerId = ServerId(2);
+
+    fn at(ms: u64) -> Micros {
+        Micros(ms * 1_000)
+    }
+
+    #[test]
+    fn a_silent_peer_is_probed_again_and_reported_until_it_answers() {
+        let mut silences = Silences::default();
+        silences.probed(at(0), PEER);
+        assert_eq!(silences.poll_round(at(100)), SilenceRound { probes: vec![PEER], report: None });
+        silences.probed(at(100), PEER);
+        assert_eq!(silences.poll_round(at(500)).report, Some(vec![PEER]));
+        assert_eq!(silences.poll_round(at(550)), SilenceRound::default());
+        assert_eq!(silences.poll_round(at(600)).report, Some(vec![PEER]));
+        silences.answered(PEER);
+        assert_eq!(silences.poll_round(at(700)).report, Some(Vec::new()));
+        assert_eq!(silences.poll_round(at(800)), SilenceRound::default());
+    }
+
+    #[test]
+    fn neither_a_slow_peer_nor_a_dead_one_is_reported() {
+        let mut silences = Silences::default();
+        silences.probed(at(0), ServerId(3));
+        silences.retain(|peer| peer == PEER);
+        for ms in (0..4_000).step_by(400) {
+            silences.probed(at(ms), PEER);
+            assert_eq!(silences.poll_round(at(ms + 400)).report, None);
+            silences.answered(PEER);
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! The target's pulls: how many are in flight, how large their parts are, and which to repeat.
+//!
+//! # Invariants
+//! 1. Parts leave in the order of their numbers, and none is skipped (SAFETY 57). After a lost
+//!    answer, the target asks again for that part and for all later ones.
+//! 2. Parts that wait for the replay count against the window.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use ramkeep_wire::moves::{MAX_PULLS, Pull, PullReply, PullWindow};
+use ramkeep_wire::{Micros, MoveId, TransferWindow};
+
+use super::{MAX_PULLED, PAUSE};
+use crate::store::PART_BYTES;
+
+/// The smallest part that the target asks for.
+const MIN_PART: usize = 4 << 10;
+/// The smallest window.
+const MIN_PULLED: usize = 4 * MIN_PART;
+/// A window is divided into so many parts, so that a narrow link gets small ones.
+const PARTS_OF_WINDOW: usize = 8;
+/// A source that answers this quickly is *near*. It gets one pull at a time, because further pulls
+/// would only keep its worker from its clients.
+const NEAR: Duration = Duration::from_micros(500);
+
+/// A part that has arrived.
+#[derive(Debug)]
+pub(super) struct PulledPart {
+    pub(super) reply: PullReply,
+    pub(super) entries: Vec<u8>,
+}
+
+impl PulledPart {
+    /// Empty parts count too, so that their number is bounded.
+    fn weight(&self) -> usize {
+        self.entries.len().max(MIN_PART)
+    }
+}
+
+#[derive(Debug)]
+struct SentPull {
+    at: Micros,
+    /// The bytes that it may bring.
+    bytes: usize,
+    /// Those of all pulls in flight when it was sent.
+    in_flight: usize,
+}
+
+/// The parts between the source and the replay.
+#[derive(Debug)]
+pub(super) struct Puller {
+    window: TransferWindow,
+    /// By the number of the part.
+    sent: BTreeMap<u64, SentPull>,
+    in_flight: usize,
+    /// All parts below this number have arrived.
+    received: u64,
+    arrived: VecDeque<PulledPart>,
+    backlog: usize,
+    /// Bytes of the last part. A large object makes a part longer than the pull has asked for.
+    last_len: usize,
+    /// A pull has brought no part, so the next one waits until all others have ended.
+    has_gap: bool,
+    has_all: bool,
+    resume_at: Micros,
+}
+
+impl Puller {
+    pub(super) fn new() -> Self {
+        Self {
+            window: TransferWindow::new(MIN_PULLED, MAX_PULLED),
+            sent: BTreeMap::new(),
+            in_flight: 0,
+            received: 0,
+            arrived: VecDeque::new(),
+            backlog: 0,
+            last_len: 0,
+            has_gap: false,
+            has_all: false,
+            resume_at: Micros(0),
+        }
+    }
+
+    pub(super) fn is_near(&self) -> bool {
+        self.window.round_trip().is_some_and(|time| time < NEAR)
+    }
+
+    /// Whether to send a pull. `reserve` bytes may wait for the replay beside the window.
+    pub(super) fn is_due(&self, now: Micros, has_windows: bool, reserve: usize) -> bool {
+        if self.has_all || now < self.resume_at {
+            return false;
+        }
+        if !has_windows || self.has_gap || self.received == 0 || self.is_near() {
+            return self.sent.is_empty() && self.backlog <= reserve;
+        }
+        let used = self.in_flight + self.backlog.saturating_sub(reserve);
+        used < self.window.limit() && self.sent.len() < MAX_PULLS
+    }
+
+    /// Makes the pull that is due.
+    pub(super) fn pull(&mut self, now: Micros, id: MoveId, has_windows: bool) -> Pull {
+        let asked = match has_windows && !self.is_near() {
+            true => (self.window.limit() / PARTS_OF_WINDOW).clamp(MIN_PART, PART_BYTES),
+            false => PART_BYTES,
+        };
+        let part = self.received + self.sent.len() as u64;
+        let bytes = asked.max(self.last_len);
+        self.in_flight += bytes;
+        self.sent.insert(part, SentPull { at: now, bytes, in_flight: self.in_flight });
+        self.has_gap = false;
+        let window = PullWindow { received: self.received, bytes: asked as u32 };
+        Pull { id, part, is_ready: false, window: has_windows.then_some(window) }
+    }
+
+    /// Takes the answer to the pull of part `number`; `None` if it has brought no part.
+    pub(super) fn handle_answer(&mut self, now: Micros, number: u64, part: Option<PulledPart>) {
+        let Some(sent) = self.sent.remove(&number) else {
+            return;
+        };
+        self.in_flight -= sent.bytes;
+        let Some(part) = part.filter(|_| number == self.received && !self.has_all) else {
+            self.has_gap = true;
+            self.resume_at = now + PAUSE;
+            return;
+        };
+        self.window.answered(sent.bytes, sent.in_flight, now.since(sent.at));
+        // The target follows the writers while its disks catch up.
+        if part.reply == PullReply::Following && part.entries.is_empty() {
+            self.resume_at = now + PAUSE;
+        }
+        self.received += 1;
+        self.has_all = part.reply == PullReply::Last;
+        self.last_len = part.entries.len();
+        self.backlog += part.weight();
+        self.arrived.push_back(part);
+    }
+
+    pub(super) fn has_part(&self) -> bool {
+        !self.arrived.is_empty()
+    }
+
+    /// The next part to replay.
+    pub(super) fn pop(&mut self) -> Option<PulledPart> {
+        let part = self.arrived.pop_front()?;
+        self.backlog -= part.weight();
+        Some(part)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FAR: Duration = Duration::from_millis(20);
+
+    fn due_pulls(puller: &mut Puller, now: Micros, has_windows: bool) -> Vec<Pull> {
+        let mut pulls = Vec::new();
+        while puller.is_due(now, has_windows, 0) {
+            pulls.push(puller.pull(now, MoveId(1), has_windows));
+        }
+        pulls
+    }
+
+    /// Answers with a full part, whose bytes are its number.
+    fn answer(puller: &mut Puller, now: Micros, pull: &Pull) {
+        let len = pull.window.map_or(PART_BYTES, |window| window.bytes as usize);
+        let part = PulledPart { reply: PullReply::Walking, entries: vec![pull.part as u8; len] };
+        puller.handle_answer(now, pull.part, Some(part));
+    }
+
+    /// A puller after some round trips on a link without a queue, and the time then.
+    fn after(rounds: usize, round_trip: Duration, has_windows: bool) -> (Puller, Micros) {
+        let mut puller = Puller::new();
+        let mut now = Micros(0);
+        for _ in 0..rounds {
+            let pulls = due_pulls(&mut puller, now, has_windows);
+            now = Micros(now.0 + round_trip.as_micros() as u64);
+            pulls.iter().for_each(|pull| answer(&mut puller, now, pull));
+            while puller.pop().is_some() {}
+        }
+        (puller, now)
+    }
+
+    #[test]
+    fn only_a_far_source_that_knows_windows_gets_several_pulls() {
+        for (round_trip, has_windows, expected) in
+            [(FAR, true, MAX_PULLS), (FAR, false, 1), (NEAR / 2, true, 1)]
+        {
+            let (mut puller, now) = after(50, round_trip, has_windows);
+            let pulls = due_pulls(&mut puller, now, has_windows);
+            assert_eq!(pulls.len(), expected);
+            let asked = pulls[0].window.map(|window| window.bytes as usize);
+            assert_eq!(asked, has_windows.then_some(PART_BYTES));
+        }
+    }
+
+    #[test]
+    fn a_lost_part_is_pulled_again_and_no_later_one_overtakes_it() {
+        let (mut puller, now) = after(1, FAR, true);
+        let pulls = due_pulls(&mut puller, now, true);
+        answer(&mut puller, now + FAR, &pulls[0]);
+        puller.handle_answer(now + FAR, pulls[1].part, None);
+        assert!(!puller.is_due(now + FAR * 2, true, usize::MAX));
+        pulls[2..].iter().for_each(|pull| answer(&mut puller, now + FAR * 2, pull));
+        assert_eq!(puller.pop().unwrap().entries[0], 1);
+        assert!(!puller.has_part());
+        let again = due_pulls(&mut puller, now + FAR * 3, true);
+        assert_eq!([again[0].part, again[1].part], [2, 3]);
+        assert_eq!(again[1].window.unwrap().received, 2);
+    }
+
+    #[test]
+    fn a_replay_that_stalls_stops_the_pulls() {
+        let (mut puller, now) = after(1, FAR, true);
+        for round in 0..20 {
+            for pull in due_pulls(&mut puller, now + FAR * round, true) {
+                answer(&mut puller, now + FAR * (round + 1), &pull);
+            }
+        }
+        assert!(!puller.is_due(now + FAR * 20, true, 0));
+        assert!(puller.backlog < 4 * MIN_PULLED);
+    }
+}
