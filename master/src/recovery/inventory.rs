@@ -14,6 +14,8 @@ use ramkeep_wire::coordinator::{ServerEntry, ServerList, ServerState};
 use ramkeep_wire::limits::{MAX_INVENTORY, MAX_SEGMENTS_PER_LOG};
 use ramkeep_wire::{Micros, SegmentId, ServerId};
 
+use super::windows::PartSize;
+
 /// A backup that has failed for this long counts as lost.
 pub(super) const PATIENCE: Duration = Duration::from_secs(3);
 /// The longest wait that a backup can ask for: above any lease.
@@ -37,6 +39,7 @@ pub(super) struct SourceBackup {
     /// An inventory request is out.
     pub(super) asked: bool,
     pub(super) in_flight: usize,
+    pub(super) part_size: PartSize,
     /// Fetches begun so far, for load balancing.
     pub(super) fetches: u64,
     retry_at: Micros,
@@ -71,6 +74,7 @@ impl SourceBackup {
     }
 
     pub(super) fn failed(&mut self, now: Micros) {
+        self.part_size = PartSize::default();
         self.fails(now, RETRY, PATIENCE);
     }
 

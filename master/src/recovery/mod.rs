@@ -29,6 +29,7 @@ pub mod gather;
 mod inventory;
 mod replayer;
 mod team;
+mod windows;
 
 use std::collections::{BTreeSet, VecDeque};
 

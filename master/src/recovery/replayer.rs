@@ -5,9 +5,8 @@
 //!    recoveries are locked only to take a job or report its result.
 //! 2. Entries of an unproved segment are never used, nor handed on.
 //! 3. The step that detects a failed or abandoned replay also ends it.
-//! 4. A replay runs at most twice [`MAX_AHEAD`] and one batch ahead of the durable position. Client
-//!    writes queue behind the replay, and a backup that lags far gets bytes without a certificate,
-//!    which make nothing durable. Client writes do not count toward the limit.
+//! 4. A replay runs at most its window and one batch ahead of the durable position, because client
+//!    writes queue behind it. Client writes do not count toward the window.
 
 use std::ops::DerefMut;
 
@@ -15,16 +14,14 @@ use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::entry::{DigestItem, Entry};
 use ramkeep_wire::order::{Estimate, LastReport, RecoveryOrder};
 use ramkeep_wire::segment::{ProvedSegment, SegmentError, VerifiedSegment};
-use ramkeep_wire::{LogPosition, SegmentId, ServerId};
+use ramkeep_wire::{LogPosition, Micros, SegmentId, ServerId};
 
 use super::extractor::{Extractor, Extracts};
 use super::gather::{FetchedReplica, ReplayJob, SuppliedSegment};
+use super::windows::ReplayLead;
 use super::{RecoveryId, RecoveryMaster, ReplayerTask};
 use crate::mutants;
 use crate::store::{FinishedReplay, IndexGrowth, Replay, ReplayError, ReplayStep, Store};
-
-/// After this many bytes a replay waits until its earlier bytes are durable.
-const MAX_AHEAD: usize = 1 << 20;
 
 /// The result of a replayer's job.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -129,10 +126,7 @@ pub struct Replayer {
     estimate: Option<Estimate>,
     /// Whether memory is reserved for the whole replay.
     admitted: bool,
-    /// Bytes taken in since the log stood at `behind`, which must be durable before many more
-    /// follow.
-    ahead: usize,
-    behind: LogPosition,
+    lead: ReplayLead,
     work: ReplayerState,
 }
 
@@ -153,8 +147,7 @@ impl Replayer {
             last: order.last,
             estimate,
             admitted: false,
-            ahead: 0,
-            behind: LogPosition::ZERO,
+            lead: ReplayLead::new(),
             work: ReplayerState::Purge,
         }
     }
@@ -163,11 +156,13 @@ impl Replayer {
     /// caller stops after [`Driven::Finished`] or [`Driven::Ended`].
     pub fn drive<R: DerefMut<Target = RecoveryMaster>>(
         &mut self,
+        now: Micros,
         id: RecoveryId,
         store: &Store,
         recoveries: impl FnOnce() -> R,
     ) -> Driven {
-        if self.is_far_ahead(store) {
+        let appended = || store.writer().log().appended_position();
+        if self.lead.must_wait(now, store.durability().position(), appended) {
             return Driven::WaitsForBackups;
         }
         match self.step(store) {
@@ -226,18 +221,6 @@ impl Replayer {
     fn fail(&mut self, reason: String) -> ReplayerStep {
         self.work = ReplayerState::Over;
         ReplayerStep::Said(ReplayerOutcome::Failed(reason))
-    }
-
-    fn is_far_ahead(&mut self, store: &Store) -> bool {
-        if self.ahead < MAX_AHEAD {
-            return false;
-        }
-        if store.durability().position() < self.behind {
-            return true;
-        }
-        self.behind = store.writer().log().appended_position();
-        self.ahead = 0;
-        false
     }
 
     fn try_step(&mut self, store: &Store) -> Result<ReplayerStep, ReplayError> {
@@ -393,7 +376,7 @@ impl Replayer {
     ) -> Result<ReplayerStep, ReplayError> {
         let (at, stepped) = match self.replay.step(store, &proved.segment(), at)? {
             ReplayStep::At(next) => {
-                self.ahead += next - at;
+                self.lead.replayed(next - at);
                 (next, ReplayerStep::Worked)
             }
             ReplayStep::Wait(again) => (again, ReplayerStep::Wait),

@@ -15,13 +15,12 @@ use ramkeep_wire::order::RecoveryOrder;
 use ramkeep_wire::{Micros, SegmentId, ServerId, TryId, postcards};
 
 use super::extractor::Extracts;
+use super::windows::PartSize;
 
 /// Extracts that wait in each direction between two members.
 pub const MAX_EXTRACTS: usize = 4;
 /// The pause before a member that was not ready is asked again.
 pub const OFFER_AGAIN: Duration = Duration::from_millis(2);
-/// Bytes in one part. With its header it fits a connection's buffer.
-const PART_BYTES: usize = 248 << 10;
 /// A member that takes no whole extract for so long is dropped.
 const SEND_PATIENCE: Duration = Duration::from_secs(1);
 /// A member that sends none for so long is dropped. The member may first have to drop a third one.
@@ -37,6 +36,7 @@ struct OutgoingExtract {
     taken: usize,
     /// Where the part in flight ends.
     in_flight: Option<usize>,
+    sent_at: Micros,
     /// If the member was not ready: when to ask again, with an empty part.
     offer_at: Option<Micros>,
 }
@@ -50,6 +50,7 @@ struct OtherMember {
     arriving: BTreeMap<SegmentId, Vec<u8>>,
     arrived: BTreeMap<SegmentId, Vec<u8>>,
     outgoing: BTreeMap<SegmentId, OutgoingExtract>,
+    part_size: PartSize,
     sends_since: Option<Micros>,
     awaits_since: Option<Micros>,
 }
@@ -179,9 +180,10 @@ impl Team {
             let (&segment, extract) = member.outgoing.iter_mut().rfind(|(_, extract)| {
                 extract.in_flight.is_none() && extract.offer_at.is_none_or(|at| at <= now)
             })?;
-            let most = extract.offer_at.take().map_or(PART_BYTES, |_| 0);
+            let most = extract.offer_at.take().map_or(member.part_size.bytes(), |_| 0);
             let end = extract.bytes.len().min(extract.taken + most);
             extract.in_flight = Some(end);
+            extract.sent_at = now;
             let mut payload = postcards::encode(&ExtractPart {
                 to: TryId { attempt: member.attempt, ..self.me },
                 team: self.attempts.clone(),
@@ -209,6 +211,9 @@ impl Team {
         let Some(mut extract) = member.outgoing.remove(&segment) else {
             return;
         };
+        if let Some(end) = extract.in_flight {
+            member.part_size.answered(end - extract.taken, now.since(extract.sent_at));
+        }
         match (reply, extract.in_flight.take()) {
             (Some(ExtractReply::Taken), Some(end)) if end == extract.bytes.len() => {
                 // An extract earns only part of the patience back, so a slow member is dropped.

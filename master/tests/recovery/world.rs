@@ -374,7 +374,7 @@ impl World {
         let (id, Some(replayer)) = &mut self.replayers[at] else {
             return false;
         };
-        match replayer.drive(*id, &self.store, || &mut self.recoveries) {
+        match replayer.drive(self.now, *id, &self.store, || &mut self.recoveries) {
             Driven::Worked | Driven::Told => {}
             Driven::WaitsForBackups => {
                 self.waited += 1;

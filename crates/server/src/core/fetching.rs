@@ -4,12 +4,11 @@
 //! # Invariants
 //! 1. Every request of a recovery or of scrubbing gets exactly one answer, which is `None` if the
 //!    request was lost.
-//! 2. If a request waits for [`PATIENCE`], its connection is closed and all requests on it are
-//!    lost. Answers come in order, so the later ones are late as well.
+//! 2. If a peer is silent for too long, its connection is closed and all requests on it are lost.
 //! 3. This server's own backup is called directly, a few requests at a time, so that other work
 //!    does not wait long.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use ramkeep_backup::{Backup, FrameStore};
@@ -24,13 +23,14 @@ use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::extract::ExtractReply;
 use ramkeep_wire::{Micros, Party, ServerId, postcards};
 
+use super::silence::{MAX_PATIENCE, SilenceWatch};
 use crate::mutants;
 
 /// Scrubbing is this many times slower while the master lease rests. At full speed it would be most
 /// of an idle server's work.
 const RESTING_SCRUB: u32 = 5;
 
-/// How long a backup may take to answer.
+/// How long a backup on a fast link may be silent.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// Requests under way to one backup: all that recoveries may have, and one of scrubbing.
 const MAX_IN_FLIGHT: usize = MAX_RECOVERIES * (MAX_ASKS + MAX_EXTRACTS) + 1;
@@ -38,7 +38,7 @@ const MAX_IN_FLIGHT: usize = MAX_RECOVERIES * (MAX_ASKS + MAX_EXTRACTS) + 1;
 const OWN_AT_A_TIME: usize = 4;
 /// No pause before reconnecting: a recovery has its own delay before a retry.
 const OUTBOUND: OutboundRules = OutboundRules { rest: Duration::ZERO, max_waiting: MAX_IN_FLIGHT };
-const CALLS: CallRules = CallRules { patience: PATIENCE, max_in_flight: MAX_IN_FLIGHT };
+const CALLS: CallRules = CallRules { patience: MAX_PATIENCE, max_in_flight: MAX_IN_FLIGHT };
 
 /// The purpose of a fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +53,7 @@ pub(super) enum FetchFor {
 pub(super) struct Fetches {
     me: ServerId,
     calls: Calls<ServerId, FetchFor>,
+    silences: BTreeMap<ServerId, SilenceWatch>,
     /// Queued requests for this server's own backup.
     own: VecDeque<(FetchFor, BackupRequest)>,
     /// When to offer an extract again.
@@ -69,6 +70,7 @@ impl Fetches {
         Self {
             me,
             calls: Calls::new(id_space, OUTBOUND, CALLS),
+            silences: BTreeMap::new(),
             own: VecDeque::new(),
             offer_at: None,
             scrub_every,
@@ -125,16 +127,20 @@ impl Fetches {
     fn expire(&mut self, now: Micros, master: &Master) -> bool {
         let mut pump = false;
         for (server, by) in self.calls.handle_tick(now) {
-            pump |= self.disconnect(now, master, server, by);
+            pump |= self.lose(now, master, by) | self.disconnect(now, master, server);
+        }
+        let overdue = self.silences.iter().filter(|(_, watch)| watch.is_overdue(now, PATIENCE));
+        for server in Vec::from_iter(overdue.map(|(server, _)| *server)) {
+            pump |= self.disconnect(now, master, server);
         }
         pump
     }
 
-    /// Closes the connection on which request `by` failed, and reports all its requests as lost.
-    fn disconnect(&mut self, now: Micros, master: &Master, server: ServerId, by: FetchFor) -> bool {
-        let pump = self.lose(now, master, by);
-        let others = self.calls.forget(&server).into_iter();
-        others.fold(pump, |pump, by| pump | self.lose(now, master, by))
+    /// Closes a connection, and reports all its requests as lost.
+    fn disconnect(&mut self, now: Micros, master: &Master, server: ServerId) -> bool {
+        self.silences.remove(&server);
+        let lost = self.calls.forget(&server).into_iter();
+        lost.fold(false, |pump, by| pump | self.lose(now, master, by))
     }
 
     /// Sends the next scrub request, if it is due.
@@ -202,6 +208,9 @@ impl Fetches {
         let addresses = master.addresses_of(to);
         let party = Party::server(to);
         let called = self.calls.call(now, &to, &addresses, party, kind, payload, by);
+        if called.is_ok() {
+            self.silences.entry(to).or_default().asked(now);
+        }
         called.is_err() && self.lose(now, master, by)
     }
 
@@ -216,6 +225,7 @@ impl Fetches {
         let Some((server, by)) = self.calls.handle_received(connection, envelope) else {
             return false;
         };
+        self.silences.entry(server).or_default().answered(now);
         if let FetchFor::Extract(id, name) = by {
             let reply = postcards::decode(envelope.payload).ok();
             if reply == Some(ExtractReply::Later) {
@@ -228,7 +238,7 @@ impl Fetches {
             Ok(read) => self.answer(now, master, by, Some(read)),
             Err(error) => {
                 tracing::debug!(backup = %server, %error, "a backup's answer can't be read");
-                self.disconnect(now, master, server, by)
+                self.lose(now, master, by) | self.disconnect(now, master, server)
             }
         }
     }
@@ -244,6 +254,7 @@ impl Fetches {
         let Some(ended) = self.calls.handle_down(now, connection, end) else {
             return false;
         };
+        self.silences.remove(&ended.key);
         if !ended.calls.is_empty() {
             tracing::debug!(backup = %ended.key, %end, "a backup did not answer");
         }
@@ -291,6 +302,7 @@ impl Fetches {
             for server in idle.into_iter().filter(|server| *server != kept) {
                 // Open requests belong to a recovery that has ended.
                 calls.forget(&server);
+                self.silences.remove(&server);
             }
         }
     }

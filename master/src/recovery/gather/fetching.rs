@@ -5,16 +5,10 @@
 
 use ramkeep_wire::backup::{BackupRequest, ReplicaInfo, part_lengths};
 use ramkeep_wire::certificate::Claim;
-use ramkeep_wire::limits::MAX_REPLICATE_BYTES;
 use ramkeep_wire::{Micros, SegmentId, SegmentKind, ServerId};
 
 use super::{AskId, Fetch, FetchAim, FetchTarget, FetchedReplica, Gather, Inventory, MAX_FETCHES};
-
-/// Bytes per request. The answer and its header fit a connection's buffer, and the backup can serve
-/// other requests in between.
-const FETCH_BYTES: u32 = 248 << 10;
-
-const _: () = assert!(FETCH_BYTES as usize <= MAX_REPLICATE_BYTES);
+use crate::recovery::windows::MIN_PART;
 
 impl Gather {
     pub(super) fn ask_bytes(&mut self, now: Micros) -> Option<(ServerId, AskId, BackupRequest)> {
@@ -24,17 +18,18 @@ impl Gather {
             !fetch.asked && backup.is_some_and(|backup| backup.may_ask(now))
         };
         let fetch = self.fetches.iter_mut().find(may_ask)?;
+        let size = backups.get(&fetch.from)?.part_size.bytes();
         fetch.asked = true;
         let offset = fetch.contents.len() as u32;
         let request = BackupRequest::Fetch {
             master: self.master,
             segment: fetch.claim.segment,
             offset,
-            length: (fetch.claim.length - offset).min(FETCH_BYTES),
+            length: (fetch.claim.length - offset).min(size as u32),
         };
         let from = fetch.from;
         let segment = fetch.claim.segment;
-        Some(self.ask(from, FetchTarget::Bytes(segment, offset), request))
+        Some(self.ask(now, from, FetchTarget::Bytes(segment, offset), request))
     }
 
     /// Begins to fetch the newest segment that has a copy within reach, if there is room.
@@ -116,7 +111,8 @@ impl Gather {
         let fetch = &self.fetches[at];
         let left = fetch.claim.length as usize - fetch.contents.len();
         let right = replica.segment == segment && self.fits(segment, &needed, replica);
-        if !right || !part_lengths(fetch.claim.length as usize, left).contains(&bytes.len()) {
+        let least = MIN_PART.min(*part_lengths(fetch.claim.length as usize, left).start());
+        if !right || !(least..=left).contains(&bytes.len()) {
             self.handle_bad(segment, from);
             return;
         }

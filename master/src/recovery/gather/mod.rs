@@ -118,6 +118,14 @@ enum FetchTarget {
     Bytes(SegmentId, u32),
 }
 
+/// A request in flight.
+#[derive(Debug)]
+struct SentAsk {
+    to: ServerId,
+    asked: FetchTarget,
+    at: Micros,
+}
+
 /// The half of a recovery that talks to backups.
 #[derive(Debug)]
 pub(super) struct Gather {
@@ -142,7 +150,7 @@ pub(super) struct Gather {
     /// The end is proved, and not replayed.
     end_waits: bool,
     fetches: Vec<Fetch>,
-    asks: BTreeMap<AskId, (ServerId, FetchTarget)>,
+    asks: BTreeMap<AskId, SentAsk>,
     last_ask: u64,
     /// Whole segments for the replayer.
     fetched: VecDeque<FetchedReplica>,
@@ -219,7 +227,7 @@ impl Gather {
             }
         }
         let backups = &self.inventory.backups;
-        self.asks.retain(|_, (server, _)| backups.contains_key(server));
+        self.asks.retain(|_, ask| backups.contains_key(&ask.to));
     }
 
     pub(super) fn take_bad(&mut self) -> Vec<DamagedReplica> {
@@ -293,13 +301,14 @@ impl Gather {
 
     fn ask(
         &mut self,
+        now: Micros,
         to: ServerId,
         asked: FetchTarget,
         request: BackupRequest,
     ) -> (ServerId, AskId, BackupRequest) {
         self.last_ask += 1;
         let id = AskId(self.last_ask);
-        self.asks.insert(id, (to, asked));
+        self.asks.insert(id, SentAsk { to, asked, at: now });
         if let Some(backup) = self.inventory.backups.get_mut(&to) {
             backup.in_flight += 1;
         }
@@ -315,8 +324,8 @@ impl Gather {
         backup.asked = true;
         let server = *server;
         let after = backup.after;
-        let master = self.master;
-        Some(self.ask(server, FetchTarget::Inventory, BackupRequest::Inventory { master, after }))
+        let request = BackupRequest::Inventory { master: self.master, after };
+        Some(self.ask(now, server, FetchTarget::Inventory, request))
     }
 
     /// Whether a replica, as its backup describes it, matches the needed segment.
@@ -334,7 +343,7 @@ impl Gather {
         id: AskId,
         answer: Option<(BackupResponse, &[u8])>,
     ) {
-        let Some((from, asked)) = self.asks.remove(&id) else {
+        let Some(SentAsk { to: from, asked, at }) = self.asks.remove(&id) else {
             return;
         };
         let Some(backup) = self.inventory.backups.get_mut(&from) else {
@@ -365,6 +374,7 @@ impl Gather {
                 FetchTarget::Bytes(segment, offset),
                 Some((BackupResponse::Bytes { replica, .. }, bytes)),
             ) => {
+                backup.part_size.answered(bytes.len(), now.since(at));
                 self.answered(from);
                 self.handle_bytes(segment, offset, from, &replica, bytes);
             }
