@@ -1,4 +1,4 @@
-//! Chooses the next move that empties a draining master, or evens out the masters by bytes.
+//! Chooses the next moves that empty draining masters, or even out the masters by bytes.
 //!
 //! # Invariants
 //! 1. A master's *share* is the same part of its capacity for all that stay. That leaves the most room
@@ -9,6 +9,8 @@
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::MasterStats;
 use ramkeep_wire::limits::MAX_VALUE;
+
+use crate::limits::MAX_OPEN_MOVES;
 
 /// Masters are even if none is further from its share than this part of it...
 const EVEN_BY_SHARE: u64 = 20;
@@ -44,6 +46,18 @@ impl MasterFill {
     fn fits(&self) -> u64 {
         self.stats.room.saturating_sub(self.capacity() / KEPT_FREE) / 2
     }
+}
+
+/// Leaves out the masters that keep failing, unless a drain needs their room.
+pub(super) fn without_failing(
+    masters: Vec<MasterFill>,
+    keeps_failing: impl Fn(ServerId) -> bool,
+) -> Vec<MasterFill> {
+    let mut sound = masters.clone();
+    sound.retain(|one| one.drains || !keeps_failing(one.server));
+    let room: u64 = sound.iter().filter(|one| !one.drains).map(MasterFill::fits).sum();
+    let lacks_room = |one: &MasterFill| one.drains && one.has_tablets && one.stats.live >= room;
+    if sound.iter().any(lacks_room) { masters } else { sound }
 }
 
 /// A move whose ranges the source is to choose.
@@ -146,6 +160,33 @@ impl<'a> Shares<'a> {
         }
     }
 
+    /// `first`, and the moves of other masters that can run beside it.
+    pub(super) fn round_with(&self, first: WantedMove) -> Vec<WantedMove> {
+        let mut round = vec![first];
+        while round.len() < MAX_OPEN_MOVES
+            && let Some(next) = self.beside(&round)
+        {
+            round.push(next);
+        }
+        round
+    }
+
+    /// The best partner of a master may be taken. So both masters must need the move.
+    fn beside(&self, round: &[WantedMove]) -> Option<WantedMove> {
+        let is_free = |one: &&MasterFill| {
+            round.iter().all(|other| other.from != one.server && other.to != one.server)
+        };
+        let is_far = |one: &MasterFill, bytes: u64| bytes > self.slack(one) + self.skew;
+        let targets = self.staying().filter(is_free).filter(|one| is_far(one, self.lack(one)));
+        let target = targets.max_by_key(|one| self.lack(one))?;
+        let draining = || self.masters.iter().filter(|one| one.drains && one.has_tablets);
+        if draining().next().is_some() {
+            return draining().find(is_free).map(|source| self.drain_to(source, target));
+        }
+        let sources = self.staying().filter(is_free).filter(|one| is_far(one, self.excess(one)));
+        self.level(sources.max_by_key(|one| self.excess(one))?, target).ok()
+    }
+
     fn drain(&self, source: &MasterFill) -> Result<WantedMove, String> {
         let rank = |one: &&MasterFill| (!one.has_failed, self.lack(one), one.stats.room);
         let Some(target) = self.staying().max_by_key(rank) else {
@@ -155,20 +196,24 @@ impl<'a> Shares<'a> {
                 source.server
             ));
         };
+        Ok(self.drain_to(source, target))
+    }
+
+    fn drain_to(&self, source: &MasterFill, target: &MasterFill) -> WantedMove {
         let lack = self.lack(target);
         let more = self.usual_slack(target) / 2;
         let takes_all = source.stats.live <= lack + more;
         let bytes = if takes_all { u64::MAX } else { lack.max(more) };
-        Ok(WantedMove::new(source, target, bytes))
+        WantedMove::new(source, target, bytes)
     }
 
     fn even_out(&self) -> Result<Option<WantedMove>, String> {
         let furthest = |by: fn(&Self, &MasterFill) -> u64| {
             let rank = |one| (by(self, one) > self.slack(one) + self.skew, by(self, one));
             let one = self.staying().max_by_key(|one| rank(one))?;
-            Some((one, rank(one)))
+            Some((one, rank(one).0))
         };
-        let Some(((source, (is_over, excess)), (target, (is_under, lack)))) =
+        let Some(((source, is_over), (target, is_under))) =
             furthest(Self::excess).zip(furthest(Self::lack))
         else {
             return Ok(None);
@@ -181,16 +226,21 @@ impl<'a> Shares<'a> {
         if let Some(one) = self.staying().find(empties) {
             return Err(format!("server {} is freeing memory", one.server));
         }
+        self.level(source, target).map(Some)
+    }
+
+    /// The move that brings two masters nearer to their shares.
+    fn level(&self, source: &MasterFill, target: &MasterFill) -> Result<WantedMove, String> {
         // Among many masters each is close to its share. A few go beyond it, instead of all moving.
-        let gives = excess.max(self.slack(source) / 2).min(source.stats.live);
-        let mut bytes = gives.min(lack.max(self.slack(target) / 2));
+        let gives = self.excess(source).max(self.slack(source) / 2).min(source.stats.live);
+        let mut bytes = gives.min(self.lack(target).max(self.slack(target) / 2));
         if source.stats.room < source.capacity() / NEARLY_FULL {
             bytes = bytes.min(source.capacity() / NEARLY_FULL);
         }
         if target.fits() < bytes.min(self.usual_slack(target) / 2) {
             return Err("no master has room for a move: add a server".to_owned());
         }
-        Ok(Some(WantedMove::new(source, target, bytes.min(target.fits()))))
+        Ok(WantedMove::new(source, target, bytes.min(target.fits())))
     }
 }
 
@@ -234,6 +284,39 @@ pub(super) mod tests {
             assert!(made.len() <= 4 * masters.len(), "{made:?}");
         }
         made
+    }
+
+    /// The sources and targets of the next round.
+    fn round(masters: &[MasterFill]) -> Vec<(u64, u64)> {
+        let all = shares(masters);
+        let moves = all.round_with(all.next_move(true).unwrap().unwrap());
+        moves.iter().map(|one| (one.from.0, one.to.0)).collect()
+    }
+
+    #[test]
+    fn masters_that_need_a_move_make_it_side_by_side() {
+        let fill = |(id, mib): (u64, u64)| master(id, GIB, mib << 20);
+        let mut masters = Vec::from_iter((0..).zip([400, 300, 202, 198, 100, 0]).map(fill));
+        assert_eq!(round(&masters), [(0, 5), (1, 4)]);
+        masters[2].drains = true;
+        assert_eq!(round(&masters), [(2, 5)]);
+        masters[3].drains = true;
+        assert_eq!(round(&masters), [(2, 5), (3, 4)]);
+        let many = Vec::from_iter((0..40).map(|id| master(id, GIB, id % 2 * GIB / 2)));
+        assert_eq!(round(&many).len(), MAX_OPEN_MOVES);
+    }
+
+    #[test]
+    fn a_master_that_keeps_failing_gets_data_only_if_a_drain_needs_its_room() {
+        let target = |live, drains| {
+            let first = MasterFill { drains, ..master(0, GIB, live) };
+            let all = vec![first, master(1, GIB, live), master(2, GIB, 0)];
+            let fills = without_failing(all, |server| server == ServerId(2));
+            shares(&fills).next_move(true).unwrap().map(|one| one.to.0)
+        };
+        assert_eq!(target(GIB / 2, false), None);
+        assert_eq!(target(GIB / 8, true), Some(1));
+        assert_eq!(target(GIB / 2, true), Some(2));
     }
 
     #[test]

@@ -93,8 +93,8 @@ impl Coordinator {
     pub(super) fn advance_moves(&mut self) {
         let open: Vec<Move> = self.state.moves().open().cloned().collect();
         let is_closed = |id: &MoveId, _: &mut _| open.iter().all(|one| one.id != *id);
-        let closed = self.leader.moves.watches.extract_if(.., is_closed).last();
-        if let Some((id, _)) = closed {
+        let closed = self.leader.moves.watches.extract_if(.., is_closed);
+        for (id, _) in Vec::from_iter(closed) {
             self.move_closed(id);
         }
         for one in &open {

@@ -1,7 +1,8 @@
 //! Begins the moves that drain servers and even out the masters: by bytes first, then by load.
 //!
 //! # Invariants
-//! 1. The leader begins one move at a time, and only with reports from after the last one.
+//! 1. The leader begins moves in *rounds*, in which no two share a master. It plans a round only with
+//!    reports from after the last one.
 //! 2. Whatever holds a move up has a reason for operators.
 
 use std::collections::BTreeMap;
@@ -13,7 +14,7 @@ use ramkeep_wire::moves::{Balancing, MoveReport, MovesReport};
 use ramkeep_wire::order::{OrderCommand, TabletGrant};
 use ramkeep_wire::{ListVersion, Micros, MoveId, ProtocolVersion, ServerId};
 
-use super::by_bytes::{MasterFill, Shares, WantedMove};
+use super::by_bytes::{MasterFill, Shares, WantedMove, without_failing};
 use super::by_load::Traffic;
 use super::merging::MergeRound;
 use super::settling::Settling;
@@ -33,10 +34,12 @@ pub(super) struct Planner {
     lagging: Option<String>,
     /// The live bytes of each master at the last look, unless a move has ended since.
     live: BTreeMap<ServerId, u64>,
-    /// The masters of the last move that have not reported since its end.
+    /// The masters of the last moves that have not reported since their end.
     awaited: Vec<ServerId>,
-    /// The move whose ranges were asked for.
-    wanted: Option<WantedMove>,
+    /// The moves whose ranges were asked for.
+    wanted: Vec<WantedMove>,
+    /// Whether their ranges may be parts of tablets.
+    may_split: bool,
     /// Whether the last move that was wanted is for load.
     is_for_load: bool,
     cut: Cut,
@@ -96,9 +99,11 @@ impl Coordinator {
     pub(super) fn move_closed(&mut self, id: MoveId) {
         let report = self.state.moves().reports().find(|one| one.what.id == id);
         let masters = report.iter().flat_map(|one| [one.what.from, one.what.to]);
-        self.leader.moves.planner.awaited = masters.collect();
-        match report.and_then(|one| one.why.clone()) {
-            Some(why) => self.plan_failed(format!("move {id} was aborted: {why}")),
+        let awaited = &mut self.leader.moves.planner.awaited;
+        awaited.extend(masters);
+        awaited.retain(|one| self.state.living(*one).is_ok());
+        match report.and_then(|one| Some((one.what.from, one.why.clone()?))) {
+            Some((from, why)) => self.plan_failed(from, format!("move {id} was aborted: {why}")),
             None => self.leader.moves.planner.failure = None,
         }
         let next_look = self.now + self.heartbeat_interval() * PLAN_HEARTBEATS;
@@ -114,17 +119,22 @@ impl Coordinator {
         awaited.retain(|one| *one != server);
     }
 
-    fn plan_failed(&mut self, why: String) {
-        self.leader.moves.planner.settling.cancel();
+    fn plan_failed(&mut self, source: ServerId, why: String) {
+        self.leader.moves.planner.settling.cancel(source);
         let Planner { list, failure, .. } = &mut self.leader.moves.planner;
         let list = *list;
         let repeated = failure.as_ref().filter(|last| last.until.1 == list);
-        let pause = repeated.map_or(MOVE_AGAIN, |last| (last.pause * 2).min(MOVE_AGAIN_LAST));
+        let pause = match repeated {
+            None => MOVE_AGAIN,
+            // Moves that fail together count once.
+            Some(last) if self.now < last.until.0 => last.pause,
+            Some(last) => (last.pause * 2).min(MOVE_AGAIN_LAST),
+        };
         let until = (self.now + pause, list);
         *failure = Some(Failure { why, pause, until });
     }
 
-    /// Looks at the masters if it is time, and asks for the ranges of the next move.
+    /// Looks at the masters if it is time, and asks for the ranges of the next moves.
     pub(super) fn plan_moves(&mut self) {
         if self.plan_due().is_none_or(|due| self.now < due) {
             return;
@@ -148,7 +158,7 @@ impl Coordinator {
         planner.live = fills.iter().map(|one| (one.server, one.stats.live)).collect();
         let shares = planner.settling.look(&fills, segment_size);
         match shares.next_move(self.state.moves().is_balancing()) {
-            Ok(Some(wanted)) => self.ask_for_bytes(wanted),
+            Ok(Some(wanted)) => self.ask_for_bytes(&shares, wanted),
             Ok(None) if self.state.moves().is_balancing() => self.tend_even_masters(&shares),
             Ok(None) | Err(_) => self.leader.moves.planner.failure = None,
         }
@@ -162,18 +172,28 @@ impl Coordinator {
         planner.lagging.is_none() && !planner.failure.as_ref().is_some_and(rests)
     }
 
-    fn ask_for_bytes(&mut self, wanted: WantedMove) {
+    fn ask_for_bytes(&mut self, shares: &Shares<'_>, first: WantedMove) {
         let planner = &mut self.leader.moves.planner;
         // Bytes do not wait because a hot range could not be moved.
         if std::mem::take(&mut planner.is_for_load) {
             planner.failure = None;
         }
-        if self.may_begin() {
-            let planner = &mut self.leader.moves.planner;
-            planner.wanted = Some(wanted);
-            let may_split = planner.cut == Cut::Anywhere;
+        if !self.may_begin() {
+            return;
+        }
+        let planner = &mut self.leader.moves.planner;
+        let cut = planner.cut;
+        let may_split = cut == Cut::Anywhere;
+        // After a refusal or a failure, one move tries alone.
+        let round = match may_split && planner.failure.is_none() {
+            true => planner.settling.round_with(shares, first),
+            false => vec![first],
+        };
+        planner.may_split = may_split;
+        planner.wanted.clone_from(&round);
+        for wanted in round {
             let drains = self.state.moves().draining().contains(&wanted.from);
-            let bytes = if planner.cut == Cut::Nowhere && drains { u64::MAX } else { wanted.bytes };
+            let bytes = if cut == Cut::Nowhere && drains { u64::MAX } else { wanted.bytes };
             self.order(wanted.from, OrderCommand::Offer { bytes, may_split });
         }
     }
@@ -193,7 +213,7 @@ impl Coordinator {
         match planner.traffic.next_move(shares) {
             Some((wanted, per_mille)) if self.may_begin() => {
                 let planner = &mut self.leader.moves.planner;
-                planner.wanted = Some(wanted);
+                planner.wanted = vec![wanted];
                 planner.is_for_load = true;
                 let bytes = wanted.bytes;
                 self.order(wanted.from, OrderCommand::OfferHot { per_mille, bytes });
@@ -221,7 +241,7 @@ impl Coordinator {
         self.state.settings().map_or(0, |all| all.segment_size)
     }
 
-    /// The ready masters, or why they cannot be compared.
+    /// The ready masters that may give or get data, or why they cannot be compared.
     fn fills(&self) -> Result<Vec<MasterFill>, String> {
         if self.state.tables().unsettled().next().is_some() {
             return Err("a table is being recovered, made or dropped".to_owned());
@@ -247,13 +267,15 @@ impl Coordinator {
                 has_failed: last.is_some_and(|one| one.why.is_some() && one.what.to == server),
             })
         };
-        servers.filter(|(_, one)| one.is_ready_master()).map(fill).collect()
+        let ready = servers.filter(|(_, one)| one.is_ready_master());
+        let fills: Result<Vec<MasterFill>, String> = ready.map(fill).collect();
+        Ok(without_failing(fills?, |server| self.is_backed_off(server)))
     }
 
     /// A master has named ranges to give away.
     pub(in crate::core) fn offered(&mut self, server: ServerId, ranges: Vec<TabletGrant>) {
         let planner = &mut self.leader.moves.planner;
-        let wanted = planner.wanted.take_if(|one| one.from == server);
+        let wanted = planner.wanted.extract_if(.., |one| one.from == server).next();
         let Some(wanted @ WantedMove { from, to, .. }) = wanted else {
             return;
         };
@@ -266,7 +288,7 @@ impl Coordinator {
                 true => "is hot, but by one key or by more data than can leave it",
                 false => "has no tablet of a fitting size",
             };
-            return self.plan_failed(format!("server {from} {lack}"));
+            return self.plan_failed(from, format!("server {from} {lack}"));
         }
         planner.settling.begin(wanted, planner.is_for_load);
         // The end of the move brings the next look forward.
@@ -274,18 +296,23 @@ impl Coordinator {
         self.propose(&Command::BeginMove { ranges, from, to }, Origin::PlannedMove);
     }
 
-    pub(in crate::core) fn planned_move_decided(&mut self, outcome: &CommandOutcome) {
+    pub(in crate::core) fn planned_move_decided(
+        &mut self,
+        command: &Command,
+        outcome: &CommandOutcome,
+    ) {
+        let &Command::BeginMove { from, .. } = command else { return };
         let planner = &mut self.leader.moves.planner;
         let is_limit = matches!(outcome, Err(Refused::Limit(what)) if what.ends_with(MOVE_WHOLE));
-        let was_split = std::mem::take(&mut planner.cut) == Cut::Anywhere;
+        planner.cut = Cut::Anywhere;
         match outcome {
-            Err(_) if is_limit && was_split && !planner.is_for_load => {
-                planner.settling.cancel();
+            Err(_) if is_limit && planner.may_split && !planner.is_for_load => {
+                planner.settling.cancel(from);
                 planner.cut = Cut::BetweenTablets;
                 planner.next_look = self.now;
                 self.dirty = true;
             }
-            Err(why) => self.plan_failed(why.to_string()),
+            Err(why) => self.plan_failed(from, why.to_string()),
             Ok(_) => {}
         }
     }

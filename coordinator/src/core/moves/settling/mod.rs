@@ -39,8 +39,8 @@ pub(super) struct Settling {
     /// The sources of moves since the slack has changed.
     sources: BTreeSet<ServerId>,
     empty_moves: u32,
-    /// The move since the last look, and the bytes below which it is empty.
-    begun: Option<(WantedMove, u64)>,
+    /// The moves since the last look, each with the bytes below which it is empty.
+    begun: Vec<(WantedMove, u64)>,
 }
 
 impl Settling {
@@ -52,16 +52,27 @@ impl Settling {
     /// Takes the masters' reports, and returns the shares by which the next move is chosen.
     pub(super) fn look<'a>(&mut self, fills: &'a [MasterFill], segment_size: u32) -> Shares<'a> {
         let usual = Shares::of(fills, segment_size);
-        self.judge_move(&usual);
+        for (wanted, least) in std::mem::take(&mut self.begun) {
+            self.judge_move(&usual, wanted, least);
+        }
         self.follow_data(&usual);
         let next = self.shares(fills, segment_size).next_move(true);
-        let goes_back = |next: WantedMove| {
-            self.masters.contains_key(&next.from) && self.sources.contains(&next.to)
-        };
+        let goes_back = |next: WantedMove| self.goes_back(next);
         if next.ok().flatten().is_some_and(goes_back) || self.empty_moves >= MAX_EMPTY_MOVES {
             self.set_widenings(self.widenings + 1);
         }
         self.shares(fills, segment_size)
+    }
+
+    /// The moves that may begin together with `first`, which is among them.
+    pub(super) fn round_with(&self, shares: &Shares<'_>, first: WantedMove) -> Vec<WantedMove> {
+        let mut round = shares.round_with(first);
+        round.retain(|one| *one == first || !self.goes_back(*one));
+        round
+    }
+
+    fn goes_back(&self, next: WantedMove) -> bool {
+        self.masters.contains_key(&next.from) && self.sources.contains(&next.to)
     }
 
     /// The leader begins a move. One for load is meant to take few bytes.
@@ -70,19 +81,17 @@ impl Settling {
             true => 0,
             false => wanted.bytes.div_ceil(EMPTY_MOVE),
         };
-        self.begun = Some((wanted, least));
+        self.begun.push((wanted, least));
     }
 
-    /// The move was refused or aborted.
-    pub(super) fn cancel(&mut self) {
-        self.begun = None;
+    /// The move of this source was refused or aborted.
+    pub(super) fn cancel(&mut self, source: ServerId) {
+        self.begun.retain(|(wanted, _)| wanted.from != source);
     }
 
-    /// Notes what the last move has taken. A drain ends by itself, and is a change of the data.
-    fn judge_move(&mut self, shares: &Shares<'_>) {
-        let Some((WantedMove { from, to, .. }, least)) = self.begun.take() else {
-            return;
-        };
+    /// Notes what a move has taken. A drain ends by itself, and is a change of the data.
+    fn judge_move(&mut self, shares: &Shares<'_>, wanted: WantedMove, least: u64) {
+        let WantedMove { from, to, .. } = wanted;
         let growth = |server| {
             let now = shares.staying().find(|one| one.server == server)?;
             Some(i128::from(now.stats.live) - i128::from(self.masters.get(&server)?.seen))

@@ -65,13 +65,18 @@ impl Cluster {
 
     /// Makes the moves that are wanted, up to `most`. Returns their number.
     fn settle(&mut self, most: usize) -> usize {
-        for made in 0..most {
+        let mut made = 0;
+        while made < most {
             let fills = self.fills();
-            let Ok(Some(wanted)) = self.settling.look(&fills, SEGMENT).next_move(true) else {
+            let shares = self.settling.look(&fills, SEGMENT);
+            let Ok(Some(first)) = shares.next_move(true) else {
                 return made;
             };
-            self.settling.begin(wanted, false);
-            self.carry_out(wanted);
+            for wanted in self.settling.round_with(&shares, first) {
+                self.settling.begin(wanted, false);
+                self.carry_out(wanted);
+                made += 1;
+            }
         }
         most
     }
