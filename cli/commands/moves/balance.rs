@@ -77,7 +77,7 @@ async fn until_even(coordinators: &CoordinatorClient, output: Printer) -> Result
             }
             (None, None) => "the masters are not even yet".to_owned(),
         };
-        waiting.pause(reason).await;
+        waiting.pause(reason, &report).await;
     }
 }
 

@@ -81,7 +81,7 @@ impl DrainArgs {
             if self.no_wait {
                 return Ok(output.line(text, &json(false))?);
             }
-            waiting.pause(text).await;
+            waiting.pause(text, &moves).await;
         }
     }
 }

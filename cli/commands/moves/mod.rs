@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ramkeep_cli_support::{ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer};
 use ramkeep_wire::coordinator::Request;
-use ramkeep_wire::moves::{MoveReport, MoveStage};
+use ramkeep_wire::moves::{MoveReport, MoveStage, MovesReport};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -38,10 +38,13 @@ impl WaitReporter {
         Self { output, topic, told, tell_at }
     }
 
-    /// Waits until the next look at the progress.
-    async fn pause(&mut self, reason: String) {
+    /// Waits until the next look at the progress. Only an obstacle makes `reason` a warning.
+    async fn pause(&mut self, reason: String, moves: &MovesReport) {
         if reason != self.told && self.tell_at <= Instant::now() {
-            self.output.warn(self.topic, &reason);
+            match moves.obstacle {
+                Some(_) => self.output.warn(self.topic, &reason),
+                None => self.output.progress(self.topic, &reason),
+            }
             self.told = reason;
             self.tell_at = Instant::now() + TELL_AFTER;
         }

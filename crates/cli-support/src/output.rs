@@ -106,6 +106,17 @@ impl Printer {
         }
     }
 
+    /// Writes how far a command is to standard error. In JSON, scripts find `kind` under `warning`
+    /// too, as in every line there that is no error.
+    pub fn progress(self, kind: &str, message: &str) {
+        let message = &one_line(message);
+        let object = json!({ "progress": kind, "warning": kind, "message": message });
+        match self.json {
+            true => spool::say_object(&object),
+            false => spool::say(format_args!("ramkeep: {message}")),
+        }
+    }
+
     /// Writes a value, with a newline only on a terminal. For text output only.
     pub fn bytes(self, bytes: &[u8]) -> io::Result<()> {
         debug_assert!(!self.json);
