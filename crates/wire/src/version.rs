@@ -15,7 +15,7 @@ impl ProtocolVersion {
     /// operations that set, keep or renew a time to live.
     pub const V13: Self = Self(13);
     /// Adds what keeps transactions and collections whole through power failures, restores and
-    /// full memory.
+    /// full memory, and the reports of failing links.
     pub const V14: Self = Self(14);
 
     /// The oldest version that this build speaks.

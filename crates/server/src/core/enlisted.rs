@@ -16,7 +16,7 @@ use ramkeep_wire::coordinator::{
 };
 use ramkeep_wire::envelope::Envelope;
 use ramkeep_wire::order::{Order, OrderCommand};
-use ramkeep_wire::{Ballot, ClusterId, Micros, Party, ServerId};
+use ramkeep_wire::{Ballot, ClusterId, Micros, Party, ProtocolVersion, ServerId};
 
 use super::fetching::Fetches;
 use super::interface::{
@@ -172,11 +172,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                 self.resolve(now, plane.master(), outlet);
                 self.pump(now, outlet);
             }
-            for request in self.probes.handle_tick(now) {
-                let until = Some(now + TELL_PATIENCE);
-                // If the queue is full, a later probe sees the symptom again.
-                let _ = outlet.asking.ask(now, RequestPurpose::Suspicion, request, until);
-            }
+            self.probe(now, outlet);
             let is_calm = self.probes.is_calm() && self.master().is_none_or(|one| one.is_calm());
             // Even the longer pause ends within a lease that a reader gets meanwhile.
             let rests = self.master().is_none_or(|one| one.rests());
@@ -198,6 +194,21 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         }
         if self.next_healing().is_some_and(|due| due <= now) {
             self.pump(now, outlet);
+        }
+    }
+
+    /// Probes other servers, and tells the leader of those that do not answer.
+    fn probe(&mut self, now: Micros, outlet: &mut Outlet) {
+        let mut requests = self.probes.handle_tick(now);
+        if outlet.asking.conversation().peers().cluster_version() >= ProtocolVersion::V14
+            && let Some(peers) = self.probes.poll_silent(now)
+        {
+            requests.push(Request::SilentPeers { by: self.me, peers });
+        }
+        for request in requests {
+            let until = Some(now + TELL_PATIENCE);
+            // If the queue is full, a later probe sees the symptom again.
+            let _ = outlet.asking.ask(now, RequestPurpose::Suspicion, request, until);
         }
     }
 

@@ -1,4 +1,4 @@
-//! Servers probe each other at random, so that a hung server is soon suspected even without traffic
+//! Servers probe each other in turn, so that a hung server is soon suspected even without traffic
 //! (RAMCloud, TOCS 2015, section 5.1).
 //!
 //! # Invariants
@@ -8,18 +8,15 @@
 //! 3. The prober reports only symptoms. The coordinators verify and decide whether the server is
 //!    dead (SAFETY 6 and 10).
 //!
-//! Pure: time is an argument, and choices come from a seeded generator.
+//! Pure: time is an argument, and the intervals come from a seeded generator.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use ramkeep_master::replication::placement::Random;
-use ramkeep_wire::coordinator::{Request, ServerList, ServerState, Symptom};
+use ramkeep_wire::coordinator::{MAX_PROBED, Request, ServerList, ServerState, Symptom};
 use ramkeep_wire::limits::{PROBE_INTERVAL, PROBE_PATIENCE, PROBE_PAUSE};
 use ramkeep_wire::{ListVersion, Micros, ServerId};
-
-/// A server probes only so many others, those with the next ids. Each takes a connection.
-const MAX_PROBED: usize = 32;
 
 /// An action that the prober asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,7 +60,7 @@ struct OpenProbe {
 }
 
 impl Prober {
-    /// The prober of server `me`. `seed` determines its choices.
+    /// The prober of server `me`. `seed` spreads its probes in time.
     #[must_use]
     pub fn new(me: ServerId, seed: u64) -> Self {
         Self {
@@ -82,8 +79,14 @@ impl Prober {
     /// Whether a server is one to be probed.
     #[must_use]
     pub fn knows(&self, server: ServerId) -> bool {
+        self.addresses_of(server).is_some()
+    }
+
+    /// Where a living peer listens.
+    pub(super) fn addresses_of(&self, server: ServerId) -> Option<&[String]> {
         // The server list is ordered by id.
-        self.peers.binary_search_by_key(&server, |peer| peer.0).is_ok()
+        let at = self.peers.binary_search_by_key(&server, |peer| peer.0).ok()?;
+        Some(&self.peers[at].1)
     }
 
     /// Whether no probe waits for its answer.
@@ -131,11 +134,9 @@ impl Prober {
             return;
         }
         let all = self.peers.len();
-        let first = match all > MAX_PROBED {
-            true => self.peers.partition_point(|peer| peer.0 < self.me),
-            false => 0,
-        };
-        let at = (self.random.next_u64() % all.min(MAX_PROBED) as u64) as usize;
+        let first = self.peers.partition_point(|peer| peer.0 < self.me);
+        // Taking turns bounds the time until a failing link is noticed.
+        let at = (self.last % all.min(MAX_PROBED) as u64) as usize;
         let (server, addresses) = self.peers[(first + at) % all].clone();
         self.last += 1;
         let number = self.last;

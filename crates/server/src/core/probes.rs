@@ -12,9 +12,11 @@ use ramkeep_rpc::outbound::{
 };
 use ramkeep_wire::coordinator::{Request, ServerList, Symptom};
 use ramkeep_wire::envelope::{Envelope, Kind};
+use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Micros, Party, ServerId};
 
 use super::prober::{ProbeStep, Prober};
+use super::silence::Silences;
 
 /// A probe without an answer is abandoned after this time, long after [`Prober`] has noticed.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -26,15 +28,21 @@ const CALLS: CallRules = CallRules { patience: PATIENCE, max_in_flight: 1 };
 #[derive(Debug)]
 pub(super) struct Probes {
     prober: Prober,
-    calls: Calls<ServerId, u64>,
+    /// Each call has the prober's number, unless it is out of turn.
+    calls: Calls<ServerId, Option<u64>>,
+    silences: Silences,
 }
 
 impl Probes {
     pub(super) fn new(id_space: u8, me: ServerId, seed: u64) -> Self {
-        Self { prober: Prober::new(me, seed), calls: Calls::new(id_space, OUTBOUND, CALLS) }
+        Self {
+            prober: Prober::new(me, seed),
+            calls: Calls::new(id_space, OUTBOUND, CALLS),
+            silences: Silences::default(),
+        }
     }
 
-    pub(super) fn calls(&mut self) -> &mut Calls<ServerId, u64> {
+    pub(super) fn calls(&mut self) -> &mut Calls<ServerId, Option<u64>> {
         &mut self.calls
     }
 
@@ -45,6 +53,7 @@ impl Probes {
     /// Stops probing the servers that the list does not name as living.
     pub(super) fn take_list(&mut self, list: &ServerList) {
         self.prober.take_list(list);
+        self.silences.retain(|peer| self.prober.knows(peer));
         let known: Vec<ServerId> = self.calls.outbound().keys().copied().collect();
         for server in known {
             if !self.prober.knows(server) {
@@ -63,7 +72,7 @@ impl Probes {
         while let Some(step) = self.prober.poll_step() {
             match step {
                 ProbeStep::Probe { number, server, addresses } => {
-                    self.probe(now, number, server, &addresses);
+                    self.probe(now, Some(number), server, &addresses);
                 }
                 ProbeStep::Tell(request) => told.push(request),
             }
@@ -71,14 +80,30 @@ impl Probes {
         told
     }
 
-    fn probe(&mut self, now: Micros, number: u64, server: ServerId, addresses: &[String]) {
+    /// Probes the peers that owe an answer again. Returns the silent ones if a report is due.
+    pub(super) fn poll_silent(&mut self, now: Micros) -> Option<Vec<ServerId>> {
+        let round = self.silences.poll_round(now);
+        for server in round.probes {
+            if let Some(addresses) = self.prober.addresses_of(server).map(<[String]>::to_vec) {
+                self.probe(now, None, server, &addresses);
+            }
+        }
+        round.report
+    }
+
+    fn probe(&mut self, now: Micros, number: Option<u64>, server: ServerId, addresses: &[String]) {
+        self.silences.probed(now, server);
         let to = Party::server(server);
         // Fails if a probe is still in flight. The prober's timeout then notices the silence.
         let _ = self.calls.call(now, &server, addresses, to, Kind::Probe, &[], number);
     }
 
     pub(super) fn handle_received(&mut self, connection: OutboundId, envelope: &Envelope<'_>) {
-        if let Some((_, number)) = self.calls.handle_received(connection, envelope) {
+        // The answer to an abandoned probe also shows that the link works.
+        if let Some(server) = self.calls.outbound().key(connection) {
+            self.silences.answered(*server);
+        }
+        if let Some((_, Some(number))) = self.calls.handle_received(connection, envelope) {
             self.prober.handle_answer(number);
         }
     }
@@ -87,8 +112,12 @@ impl Probes {
         let Some(ended) = self.calls.handle_down(now, connection, end) else {
             return;
         };
+        // A peer that is too busy for another connection has been reached.
+        if matches!(end, OutboundEnd::Refused(Refusal::Busy)) {
+            self.silences.answered(ended.key);
+        }
         if let Some(symptom) = symptom(&ended) {
-            for number in ended.calls {
+            for number in ended.calls.into_iter().flatten() {
                 self.prober.handle_failed(number, symptom);
             }
         }
@@ -100,7 +129,7 @@ impl Probes {
     }
 }
 
-fn symptom(ended: &EndedCalls<ServerId, u64>) -> Option<Symptom> {
+fn symptom(ended: &EndedCalls<ServerId, Option<u64>>) -> Option<Symptom> {
     match ended.lost {
         _ if ended.was_up => Some(Symptom::Closed),
         CallLost::Nobody => Some(Symptom::Refused),

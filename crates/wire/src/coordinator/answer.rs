@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ClusterStatus, Domain, GroupCounters, ListChanges, MappedTable, PowerLoss, ServerList,
-    Settings, TabletMap,
+    ClusterStatus, Domain, FailureReport, GroupCounters, ListChanges, MappedTable, PowerLoss,
+    ServerList, Settings, TabletMap,
 };
 use crate::access::Rights;
 use crate::certificate::CertificateKey;
@@ -53,7 +53,7 @@ pub enum Answer {
     EpochRecorded,
     /// To `Suspect`, `RenewClientLease`, `CloseClientLease`, `HoldCrashes` and, once it is decided,
     /// `ReplaceCoordinator`, `AcceptLoss`, `Block`, `RaiseVersion`, `RenameTables`, `SetDomain`,
-    /// `SetDraining`, `SetBalancing`, `BalanceOnce` and `SetIndex`.
+    /// `SetDraining`, `SetBalancing`, `BalanceOnce` and `SetIndex`. Also to `SilentPeers`.
     Noted,
     /// To `OpenClientLease`.
     ClientLease {
@@ -120,6 +120,8 @@ pub enum Answer {
     Indexes(Indexes),
     /// To `Copies`: the living masters that have counted theirs, by id.
     Copies(Vec<(ServerId, CopyCount)>),
+    /// To `Failures`.
+    Failures(FailureReport),
 }
 
 impl Answer {
@@ -138,7 +140,7 @@ impl Answer {
             | Self::Refused(Refused::NotUpgraded(_) | Refused::NoSuchIndex | Refused::Index(_)) => {
                 ProtocolVersion::V13
             }
-            Self::Copies(_) => ProtocolVersion::V14,
+            Self::Copies(_) | Self::Failures(_) => ProtocolVersion::V14,
             _ => ProtocolVersion::V12,
         }
     }

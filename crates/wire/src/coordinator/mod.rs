@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 mod answer;
 mod changes;
 mod domain;
+mod failures;
 mod heartbeat;
 mod loss;
 mod map;
@@ -17,6 +18,9 @@ mod status;
 pub use answer::{Answer, GroupFacts, Refused, Response};
 pub use changes::ListChanges;
 pub use domain::{Domain, MAX_DOMAIN_NAME};
+pub use failures::{
+    BackedOffServer, FailingLink, FailureReport, MAX_NAMED_LINKS, MAX_PROBED, PEER_SILENT_AFTER,
+};
 pub use heartbeat::{BackupStats, CleaningStats, DamagedReplica, Heartbeat, MasterStats};
 pub use loss::{AcceptedLoss, Loss, PowerLoss};
 pub use map::{MappedTable, Tablet, TabletMap, TabletOwner, TabletState};

@@ -201,6 +201,15 @@ pub enum Request {
     ReplaceTables(Vec<(TableId, String)>),
     /// Where the masters' copies are.
     Copies,
+    /// A server names the peers that do not answer its probes. It repeats this while there are any.
+    SilentPeers {
+        /// The reporting server.
+        by: ServerId,
+        /// At most [`MAX_PROBED`](super::MAX_PROBED). They replace those of its last report.
+        peers: Vec<ServerId>,
+    },
+    /// The links and servers that fail.
+    Failures,
 }
 
 impl Request {
@@ -221,7 +230,9 @@ impl Request {
             | Self::SetIndex { .. }
             | Self::Indexes
             | Self::RenameTables(_) => ProtocolVersion::V13,
-            Self::ReplaceTables(_) | Self::Copies => ProtocolVersion::V14,
+            Self::ReplaceTables(_) | Self::Copies | Self::SilentPeers { .. } | Self::Failures => {
+                ProtocolVersion::V14
+            }
             _ => ProtocolVersion::V12,
         }
     }
@@ -236,6 +247,7 @@ impl Request {
             | Self::Heartbeat(_)
             | Self::RecordEpoch { .. }
             | Self::SetDomain { .. }
+            | Self::SilentPeers { .. }
             | Self::Suspect { .. } => &[Unknown, Server],
             Self::OpenClientLease { .. }
             | Self::RenewClientLease { .. }
@@ -264,6 +276,7 @@ impl Request {
             | Self::PowerLosses
             | Self::Indexes
             | Self::Copies
+            | Self::Failures
             | Self::Counters => return true,
         };
         senders.contains(&role)
