@@ -96,6 +96,22 @@ pub const CLOSED_CRASH_AFTER: Duration = Duration::from_millis(150);
 pub const PROBE_CLOSED_EVERY: Duration = Duration::from_millis(50);
 /// The shortest interval between suspicions of a server that other servers' reports start.
 pub const REPORT_SPACING: Duration = Duration::from_millis(100);
+/// A heartbeat that is this late shows a pause. The server's links are then judged afresh.
+pub const STEADY_SLACK: Duration = Duration::from_millis(400);
+/// How long a server's report of silent peers counts.
+pub const LINK_REPORT_LASTS: Duration = Duration::from_millis(600);
+/// Orders that are lost in a row before the leader's link to a server counts as failing.
+pub const MIN_LOST_ORDERS: u32 = 2;
+/// Operators are told of a link that has failed this much longer than `Settings::suspect_us`.
+pub const LINK_NAMED_AFTER: Duration = Duration::from_secs(1);
+/// How long the links of a server on probation must work. A cut is reported within this time.
+pub const PROBATION: Duration = Duration::from_secs(3);
+/// How long balancing avoids an address after its second failure; doubles up to [`BACKOFF_MOST`].
+pub const BACKOFF_FIRST: Duration = Duration::from_secs(30);
+/// The longest time for which balancing avoids an address.
+pub const BACKOFF_MOST: Duration = Duration::from_secs(16 * 60);
+/// The failures of an address are forgotten after so long without another.
+pub const FAILURES_FORGOTTEN: Duration = Duration::from_secs(30 * 60);
 /// A tick that is this late shows that the coordinator had no CPU. The delay is subtracted from the
 /// servers' silence.
 pub const STARVED: Duration = Duration::from_millis(20);
@@ -185,6 +201,7 @@ const _: () = assert!(MAX_LIST_BYTES + MAX_SERVERS * (MAX_DOMAIN_NAME + 2) < MAX
 const _: () = assert!(MAX_TABLETS_PER_TABLE * TABLET_BYTES + 1_024 < MAX_MAP_BYTES);
 const _: () = assert!(SNAPSHOT_AFTER < MAX_RECORD);
 const _: () = assert!(MOST_GRACE.as_millis() < NEWCOMER_WAIT.as_millis());
+const _: () = assert!(BACKOFF_MOST.as_secs() < FAILURES_FORGOTTEN.as_secs());
 // One reply of a server fits one command.
 const _: () = assert!(MAX_TABLETS_PER_ORDER * TABLET_BYTES + COMMAND_BYTES <= MAX_COMMAND);
 // What a request may bring fits a command, and a full batch of the longest ones fits a record.

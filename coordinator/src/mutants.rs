@@ -53,6 +53,12 @@ planted::mutants! {
     MISSING_SEGMENT_IGNORED = "missing-segment-ignored",
     /// Coordinator: a server that another takes for dead is declared crashed unverified.
     BELIEVE_PEERS = "believe-peers",
+    /// Leader: takes out a server that a single other server cannot reach.
+    ONE_WITNESS_IS_ENOUGH = "one-witness-is-enough",
+    /// Leader: takes out a master whose data the others cannot recover.
+    TAKE_OUT_REGARDLESS = "take-out-regardless",
+    /// Leader: the successor of a server that was cut off is in service at once.
+    NO_PROBATION = "no-probation",
     /// Coordinator: gives a partition to the master of an abandoned try.
     TAKE_LATE_RECOVERED = "take-late-recovered",
     /// Coordinator: says that nothing of a crashed master is needed once its replay is planned.

@@ -111,6 +111,8 @@ fn act(request: &Request, state: &State) -> Option<String> {
         | Request::PowerLosses
         | Request::Domains
         | Request::Copies
+        | Request::SilentPeers { .. }
+        | Request::Failures
         | Request::SetDomain { .. }
         | Request::Counters => return None,
     })

@@ -1,7 +1,7 @@
 //! Failure detection: suspects silent servers, probes them, and judges them dead.
 //!
 //! # Invariants
-//! 1. A heartbeat or any reply clears a suspicion.
+//! 1. A heartbeat, a report or any reply clears a suspicion, however late it is.
 //! 2. A server is declared crashed only after it had time to answer several probes and did not.
 //! 3. Silence counts only while this coordinator runs and leads. Timers restart after an election
 //!    or a pause (SAFETY 8), and time without CPU is subtracted ([`Liveness::starved`]).
@@ -15,6 +15,7 @@ use ramkeep_wire::coordinator::{Heartbeat, SuspicionCounts};
 use ramkeep_wire::{ListVersion, Micros, ProtocolVersion};
 
 use super::copies::CopyWatch;
+use super::cuts::LinkWatch;
 use crate::limits::{
     CLOSED_CRASH_AFTER, GRACE_FADES, GRACE_PER_STALL, LEAST_GRACE, MIN_PROBES, MOST_GRACE,
     PROBE_CLOSED_EVERY, PROBE_EVERY, REPORT_SPACING,
@@ -56,6 +57,8 @@ pub(super) struct Liveness {
     pub(super) heartbeat: Option<Heartbeat>,
     /// Where its copies are.
     pub(super) copies: CopyWatch,
+    /// Which of its links fail.
+    pub(super) links: LinkWatch,
     /// The newest version that it speaks, once it has reported.
     pub(super) version: Option<ProtocolVersion>,
     /// The newest server list that it is known to have.
@@ -115,6 +118,11 @@ impl Liveness {
 
     pub(super) fn is_suspected(&self) -> bool {
         self.suspicion.is_some()
+    }
+
+    /// Whether its port has refused a connection during this suspicion.
+    pub(super) fn has_ended(&self) -> bool {
+        self.suspicion.as_ref().is_some_and(|suspicion| suspicion.refused > 0)
     }
 
     /// Subtracts `late` from the silence, because this coordinator did not run for that long.

@@ -15,8 +15,10 @@
 
 mod audit;
 mod backlog;
+mod backoff;
 mod claims;
 mod copies;
+mod cuts;
 mod damaged;
 mod decided;
 mod detector;
@@ -52,7 +54,9 @@ use crate::mutants;
 use crate::state::State;
 use audit::Audit;
 use backlog::Backlog;
+use backoff::FailedAddresses;
 use claims::DirectoryClaim;
+use cuts::Cuts;
 use damaged::DamageReports;
 use detector::{Grace, Liveness};
 use duties::{Duties, Duty};
@@ -116,7 +120,11 @@ struct LeaderState {
     /// More than half of the servers report a higher ballot: another group leads.
     deposed: bool,
     watches: BTreeMap<ServerId, Liveness>,
+    /// Whether `watches` has followed the server list yet.
+    has_watched: bool,
     grace: Grace,
+    cuts: Cuts,
+    addresses: FailedAddresses,
     /// No silent server is declared crashed until then, because the cluster is stopping.
     holds_crashes_until: Micros,
     reported: BTreeMap<ServerId, PendingReports>,

@@ -16,13 +16,30 @@ impl Coordinator {
         reply: OrderReply,
     ) {
         self.wake(now);
-        if self.hear(server).is_some() {
+        if let Some(watch) = self.hear(server) {
+            watch.links.answered();
             if *command == OrderCommand::Probe {
                 self.claim_is_refused(server);
             }
             self.order_answered(server, command, reply);
         }
         self.reconcile();
+    }
+
+    /// A server answered a call that had been given up. So it lives, and its link is only slow.
+    pub fn handle_late_reply(&mut self, now: Micros, server: ServerId) {
+        self.wake(now);
+        if let Some(watch) = self.hear(server) {
+            watch.links.answered();
+        }
+        self.reconcile();
+    }
+
+    /// The process at a server's address is too busy for another connection. So the link works.
+    pub fn handle_busy(&mut self, server: ServerId) {
+        if let Some(watch) = self.leader.watches.get_mut(&server) {
+            watch.links.answered();
+        }
     }
 
     /// The queue to a server is full. The order is given again when there is room.
@@ -45,12 +62,14 @@ impl Coordinator {
     /// was lost or not answered in time.
     pub fn handle_probe_failed(&mut self, now: Micros, server: ServerId, refused: bool) {
         self.wake(now);
-        if let Some(watch) = self.leader.watches.get_mut(&server)
-            && refused
-        {
-            watch.refused(now);
-            self.dirty = true;
-            self.claim_is_free(server);
+        if let Some(watch) = self.leader.watches.get_mut(&server) {
+            watch.links.lost_order();
+            if refused {
+                watch.refused(now);
+                self.dirty = true;
+                self.claim_is_free(server);
+            }
+            self.look_at_links();
         }
         self.reconcile();
     }

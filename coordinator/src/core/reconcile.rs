@@ -6,6 +6,7 @@ use std::time::Duration;
 use ramkeep_wire::order::{Order, OrderCommand, TabletGrant};
 use ramkeep_wire::{ListVersion, LogPosition, Micros, ServerId, TableId};
 
+use super::backoff::FailureCause;
 use super::detector::{DetectorVerdict, Liveness};
 use super::duties::{self, Duty};
 use super::waiting::WaitOutcome;
@@ -59,6 +60,7 @@ impl Coordinator {
             self.answer_waiting();
         }
         self.judge();
+        self.judge_cuts();
         self.check_claims();
         self.fence();
         self.advance_recoveries();
@@ -79,6 +81,7 @@ impl Coordinator {
             .map(|watch| watch.due(suspect))
             .chain(self.leader.fences.values().copied())
             .chain(self.leader.duties.due())
+            .chain(self.leader.cuts.next_look)
             .chain(self.recoveries.due())
             .chain(self.waiting.due())
             .chain(self.claims_due())
@@ -101,13 +104,19 @@ impl Coordinator {
             }
         }
         self.leader.reported.retain(|server, _| state.living(*server).is_ok());
-        for (server, found) in state.servers().iter() {
-            if !found.is_crashed() {
-                let watch = self.leader.watches.entry(server).or_insert(Liveness::new(now));
-                if begins && mutants::TIMERS_NOT_AFRESH.is_planted() {
-                    *watch = Liveness::long_silent();
-                }
-            }
+        let watches = &self.leader.watches;
+        let living = state.servers().iter().filter(|(_, found)| !found.is_crashed());
+        let unwatched = living.map(|(server, _)| server).filter(|one| !watches.contains_key(one));
+        let unwatched = Vec::from_iter(unwatched);
+        let is_new_leader = !std::mem::replace(&mut self.leader.has_watched, true);
+        for server in unwatched {
+            let watch = match begins && mutants::TIMERS_NOT_AFRESH.is_planted() {
+                true => Liveness::long_silent(),
+                false => Liveness::new(now),
+            };
+            self.leader.watches.insert(server, watch);
+            self.inherit_failures(server);
+            self.begin_probation(server, is_new_leader);
         }
     }
 
@@ -243,7 +252,7 @@ impl Coordinator {
                 DetectorVerdict::Fine | DetectorVerdict::Wait => {}
                 DetectorVerdict::Dead if now >= self.leader.holds_crashes_until => {
                     watch.declaring = true;
-                    dead.push(*server);
+                    dead.push((*server, watch.has_ended()));
                 }
                 DetectorVerdict::Probe | DetectorVerdict::Dead => {
                     watch.probed(now);
@@ -254,7 +263,10 @@ impl Coordinator {
         for server in asked {
             self.order(server, OrderCommand::Probe);
         }
-        for server in dead {
+        for (server, has_ended) in dead {
+            if !has_ended {
+                self.note_failure(server, FailureCause::Silence);
+            }
             self.propose(&Command::DeclareCrashed { server }, Origin::Crash(server));
         }
     }
@@ -321,15 +333,14 @@ impl Coordinator {
 
     fn give_orders(&mut self) {
         for (server, duty) in self.leader.duties.take_due(self.now) {
-            let leader = &mut self.leader;
-            let state = &self.state;
-            let changes = match (duty, leader.watches.get(&server)) {
-                (Duty::Update, Some(watch)) => leader.lists.changes(state, watch.confirmed),
+            let confirmed = self.leader.watches.get(&server).map(|watch| watch.confirmed);
+            let changes = match (duty, confirmed) {
+                (Duty::Update, Some(known)) => self.list_changes(known),
                 _ => None,
             };
             let order = changes
                 .map(OrderCommand::ChangeServers)
-                .or_else(|| leader.duties.order(state, &self.recoveries, server, duty));
+                .or_else(|| self.leader.duties.order(&self.state, &self.recoveries, server, duty));
             match order {
                 Some(command) => self.order(server, command),
                 None => self.leader.duties.done(server, duty),
@@ -347,5 +358,8 @@ impl Coordinator {
             order: Order { ballot: self.ballot(), command },
         };
         self.outputs.push_back(order);
+        if let Some(watch) = self.leader.watches.get_mut(&server) {
+            watch.links.ordered(self.now);
+        }
     }
 }

@@ -48,7 +48,7 @@ impl Coordinator {
         let speaker = match request {
             Request::Heartbeat(report) => report.server,
             Request::RecordEpoch { master, .. } => *master,
-            Request::Suspect { by, .. } => *by,
+            Request::Suspect { by, .. } | Request::SilentPeers { by, .. } => *by,
             Request::SetDomain { server, .. } => *server,
             Request::Enlist(enlist) => return self.may_enlist(proved, enlist),
             _ => return Ok(()),

@@ -57,6 +57,7 @@ impl Coordinator {
         match request {
             Request::Heartbeat(report) => self.heartbeat(token, report, version),
             Request::Suspect { server, by, symptom } => self.suspect(token, server, by, symptom),
+            Request::SilentPeers { by, peers } => self.silent_peers(token, by, &peers),
             Request::RenewClientLease { lease } => self.renew(token, lease.client),
             Request::CreateTable { name, once } => {
                 self.create_table(token, name, Principal { user, once });
@@ -81,6 +82,7 @@ impl Coordinator {
             Request::PowerLosses => self.reply(token, Answer::PowerLosses(self.power_losses())),
             Request::Domains => self.reply(token, Answer::Domains(self.state.domains())),
             Request::Copies => self.reply(token, Answer::Copies(self.copies())),
+            Request::Failures => self.reply(token, Answer::Failures(self.failures())),
             Request::Moves => self.reply(token, Answer::Moves(self.moves_report())),
             Request::Indexes => self.reply(token, Answer::Indexes(self.state.indexes().clone())),
             Request::HoldCrashes => {
@@ -123,6 +125,9 @@ impl Coordinator {
     pub(super) fn propose_request(&mut self, token: u64, user: Option<String>, request: Request) {
         if let Err(why) = self.may_propose(&request) {
             return self.refuse(token, why);
+        }
+        if request == Request::BalanceOnce {
+            self.leader.addresses.forgive();
         }
         let command = match request {
             Request::Enlist(request) => self.enlistment(request),
@@ -205,6 +210,7 @@ impl Coordinator {
         let reported = self.leader.reported.get(&server);
         let ready = report.ready
             && found.state == ServerState::Joining
+            && !self.leader.watches.get(&server).is_some_and(|one| one.links.is_on_probation())
             && !reported.is_some_and(|reported| reported.ready);
         let known = reported.and_then(|reported| reported.floor).max(found.floor);
         let floor = report.floor.filter(|floor| known.is_none_or(|k| k < *floor));
@@ -222,7 +228,10 @@ impl Coordinator {
         self.list_confirmed(server, report.list);
         let damaged = report.damaged.iter();
         damaged.for_each(|replica| self.leader.damaged.note(*replica));
+        let now = self.now;
+        let interval = self.heartbeat_interval();
         if let Some(watch) = self.hear(server) {
+            watch.links.beat(now, interval, &report);
             watch.heartbeat = Some(report);
             watch.version = Some(version);
             self.claim_is_refused(server);
@@ -252,7 +261,7 @@ impl Coordinator {
         over: Vec<HeldTry>,
     ) -> Answer {
         let is_behind = known < self.state.list_version();
-        let changes = is_behind.then(|| self.leader.lists.changes(&self.state, known));
+        let changes = is_behind.then(|| self.list_changes(known));
         match changes.flatten() {
             Some(changes) => Answer::HeardWithChanges { changes, lease_us, ended, over },
             None => Answer::Heard {
@@ -267,6 +276,8 @@ impl Coordinator {
     fn suspect(&mut self, token: u64, server: ServerId, by: ServerId, symptom: Symptom) {
         match self.state.living(by) {
             Ok(_) => {
+                // Behind a full link, a server's next heartbeat waits for the answer to its last one.
+                self.hear(by);
                 if mutants::BELIEVE_PEERS.is_planted() {
                     let crashed = Command::DeclareCrashed { server };
                     self.propose(&crashed, Origin::Crash(server));
@@ -306,7 +317,7 @@ impl Coordinator {
             true => constants.secrets,
             false => Secrets::default(),
         };
-        let answer = match self.leader.lists.changes(&self.state, ListVersion(0)) {
+        let answer = match self.list_changes(ListVersion(0)) {
             Some(changes) => {
                 Answer::EnlistedWithDomains { server, cluster, key, secrets, settings, changes }
             }

@@ -12,6 +12,7 @@
 use ramkeep_rpc::outbound::{CallLost, OutboundEnd, OutboundId};
 use ramkeep_wire::backup::BackupResponse;
 use ramkeep_wire::envelope::{Envelope, Kind};
+use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::order::OrderReply;
 use ramkeep_wire::{Micros, Party, ServerId, postcards};
 
@@ -65,6 +66,9 @@ impl Frontend {
         let Some((server, server_request)) =
             self.server_requests.handle_received(connection, envelope)
         else {
+            if let Some(server) = self.server_requests.outbound().key(connection) {
+                self.core.handle_late_reply(now, *server);
+            }
             return;
         };
         let taken = match &server_request {
@@ -101,6 +105,9 @@ impl Frontend {
         };
         tracing::debug!(server = %ended.key, %end, "no connection with a server");
         self.tell_lost(now, ended.key, ended.lost);
+        if matches!(end, OutboundEnd::Refused(Refusal::Busy)) {
+            self.core.handle_busy(ended.key);
+        }
         for server_request in ended.calls {
             self.report_unanswered(now, ended.key, &server_request);
         }

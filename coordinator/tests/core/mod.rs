@@ -2,6 +2,7 @@
 
 mod budgets;
 mod claims;
+mod cuts;
 mod damage;
 mod group;
 mod later_versions;

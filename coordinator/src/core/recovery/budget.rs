@@ -105,7 +105,7 @@ impl RecoveryView<'_> {
     }
 
     pub(super) fn is_joined(&self) -> bool {
-        let mut servers = self.state.servers().iter();
+        let mut servers = self.state.servers().iter().filter(|(id, _)| !self.is_on_probation(*id));
         servers.all(|(_, one)| !one.roles.master || one.state != ServerState::Joining)
     }
 }

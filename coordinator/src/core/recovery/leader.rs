@@ -96,6 +96,7 @@ impl Coordinator {
             && let Some(watch) = self.leader.watches.get_mut(&server)
         {
             watch.hear(now);
+            watch.links.answered();
         }
         if let Some(master) = self.recoveries.questions.answered(token)
             && let Some(progress) = self.recoveries.active.get_mut(&master)

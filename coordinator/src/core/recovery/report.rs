@@ -103,6 +103,13 @@ impl Coordinator {
         self.view().shortages()
     }
 
+    /// What the recovery of `master` would lack, if all servers in `gone` crashed.
+    pub(crate) fn shortage_without(&self, master: ServerId, gone: &[ServerId]) -> Option<String> {
+        let mut view = self.view();
+        view.backups.retain(|server, _| !gone.contains(server));
+        view.shortage_of_all(master, gone)
+    }
+
     /// Handles an operator's request to accept a loss. The request must name exactly the missing
     /// data.
     pub(crate) fn accept_loss(&mut self, token: u64, accepted: AcceptedLoss) {

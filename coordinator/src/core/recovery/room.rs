@@ -67,9 +67,9 @@ impl<'v> RecoveryView<'v> {
         self.state.moves().draining().contains(&server) && !mutants::DRAINING_IS_ROOM.is_planted()
     }
 
-    /// Those of `servers` that do not drain, if they are `enough`, or else all.
+    /// Those of `servers` that neither drain nor are on probation, if `enough`, or else all.
     fn staying(&self, mut servers: Vec<ServerId>, enough: u64) -> Vec<ServerId> {
-        let stays = |server: &ServerId| !self.drains(*server);
+        let stays = |server: &ServerId| !self.drains(*server) && !self.is_on_probation(*server);
         if servers.iter().copied().filter(stays).count() as u64 >= enough {
             servers.retain(stays);
         }
@@ -222,6 +222,17 @@ impl<'v> RecoveryView<'v> {
             }));
         }
         all
+    }
+
+    /// The memory or frames that the data of all servers in `gone` would lack. `master` is one of them.
+    pub(super) fn shortage_of_all(&self, master: ServerId, gone: &[ServerId]) -> Option<String> {
+        let each = gone.iter().filter_map(|server| self.master_stats(*server));
+        let stats = each.reduce(MasterStats::and)?;
+        let mut others = self.recovery_masters(master);
+        others.retain(|server| !gone.contains(server));
+        let memory = self.memory_should_it_die(master, stats, &others);
+        let (_, text) = memory.or_else(|| self.frames_should_it_die(master, stats, &others))?;
+        Some(text)
     }
 
     /// The masters among which the tablets of `dead` would be divided.

@@ -29,17 +29,24 @@ impl RecoveryView<'_> {
         found.is_some_and(|dead| dead.crashed_in <= self.known)
     }
 
+    pub(super) fn is_on_probation(&self, server: ServerId) -> bool {
+        self.watches.get(&server).is_some_and(|watch| watch.links.is_on_probation())
+    }
+
     /// The living backups, as the search for the end of this master's log sees them.
     pub(super) fn living_backups(&self, master: ServerId) -> BTreeMap<ServerId, LivingBackup> {
         let servers = self.state.servers();
         let crashed_in = servers.by_id(master).and_then(|dead| dead.crashed_in);
         let seen = self.backups.iter().map(|(server, boot)| {
-            let confirmed = self.watches.get(server).map(|watch| watch.confirmed);
+            let watch = self.watches.get(server);
+            let is_deaf = watch.is_some_and(|watch| watch.links.is_deaf());
+            let confirmed = watch.map(|watch| watch.confirmed);
             let enlisted = servers.by_id(*server).map(|found| found.enlisted_in);
             let living = LivingBackup {
                 boot: *boot,
                 refuses: confirmed >= crashed_in,
                 is_new: enlisted > crashed_in,
+                is_cut_off: is_deaf && self.is_on_probation(*server),
             };
             (*server, living)
         });

@@ -181,6 +181,7 @@ impl World {
             let token = self.ask_of(peer, report);
             let answer = self.machine(peer).answers.remove(&token);
             assert!(answer.is_some(), "reports are answered at once");
+            self.learn_if_deaf(server);
         }
     }
 }

@@ -61,6 +61,10 @@ pub struct Fake {
     pub kept: u32,
     /// Its first head is not open yet.
     pub joins: bool,
+    /// Segments of its log that lack a copy.
+    pub under_replicated: u32,
+    /// Orders and questions do not reach it. It learns the server list from its heartbeats.
+    pub is_deaf: bool,
 }
 
 impl Fake {
@@ -85,6 +89,7 @@ impl Fake {
                 memory: self.free,
                 room: self.free,
                 live: self.live,
+                under_replicated: self.under_replicated,
                 ..MasterStats::default()
             }),
             backup: Some(BackupStats {
@@ -143,6 +148,9 @@ impl World {
         let Some(fake) = self.servers.get_mut(&server) else {
             return;
         };
+        if fake.is_deaf {
+            return self.input(ALONE, |core, now| core.handle_probe_failed(now, server, false));
+        }
         let reply = match &order.command {
             OrderCommand::Recover(recovery) => self.recover(server, recovery),
             OrderCommand::RecoverEstimated(recovery, estimate) => {
@@ -225,7 +233,7 @@ impl World {
         if self.killed.contains(&server) {
             return None;
         }
-        let fake = self.servers.get(&server)?;
+        let fake = self.servers.get(&server).filter(|fake| !fake.is_deaf)?;
         let (BackupRequest::Inventory { master, .. } | BackupRequest::Fetch { master, .. }) =
             request
         else {
@@ -318,6 +326,22 @@ impl World {
         self.server(server).joins = true;
         self.beat(server);
         server
+    }
+
+    /// The successor of a server, behind a firewall.
+    pub fn serve_deaf(&mut self, nonce: u8, replaces: ServerId) -> ServerId {
+        let (server, _) = self.join(nonce, Some(replaces));
+        self.server(server).is_deaf = true;
+        server
+    }
+
+    /// A deaf server reads the answer to its heartbeat.
+    pub(super) fn learn_if_deaf(&mut self, server: ServerId) {
+        if self.servers.get(&server).is_some_and(|fake| fake.is_deaf) {
+            let list = self.state().server_list();
+            let now = self.now;
+            self.server(server).learn(&list, now);
+        }
     }
 
     /// A server that has not processed its first server list.

@@ -6,7 +6,8 @@
 //!    It skips a backup that enlisted after the crash after a lease plus [`NEWCOMER_WAIT`]. It
 //!    skips a silent backup that refuses the dead master after a lease plus [`SILENT_WAIT`]. And it
 //!    skips a backup that sends no part of a listed replica for that long, or that sends
-//!    [`MAX_BAD_HEADS`] heads which fail their certificates.
+//!    [`MAX_BAD_HEADS`] heads which fail their certificates. For a silent backup that is known to
+//!    be cut off, it waits only for the lease.
 //! 2. A search has one open question per backup, and ignores answers to other questions.
 //! 3. Only backups that are known to refuse the dead master are asked.
 //! 4. The size of an inventory is bounded.
@@ -40,6 +41,8 @@ pub(super) struct LivingBackup {
     pub(super) refuses: bool,
     /// The backup enlisted after the crash.
     pub(super) is_new: bool,
+    /// The backup is on probation, and the leader cannot reach it.
+    pub(super) is_cut_off: bool,
 }
 
 /// The inventory that one backup has sent so far.
@@ -203,6 +206,7 @@ impl EndSearch {
     fn judge_listings(&mut self, now: Micros) -> bool {
         let open = self.listings.values().filter(|listing| listing.is_awaited());
         let patience = open.map(|listing| match listing.living {
+            LivingBackup { is_cut_off: true, refuses: true, .. } => Some(self.begins),
             LivingBackup { is_new: true, .. } => Some(self.begins + NEWCOMER_WAIT),
             LivingBackup { refuses: true, .. } if !mutants::WAIT_FOR_THE_SILENT.is_planted() => {
                 Some(self.begins + SILENT_WAIT)

@@ -25,7 +25,7 @@ fn dead() -> CrashedLog {
 
 /// One that was there when M crashed, and has heard of it.
 fn there() -> LivingBackup {
-    LivingBackup { boot: BootId([0; 16]), refuses: true, is_new: false }
+    LivingBackup { boot: BootId([0; 16]), refuses: true, is_new: false, is_cut_off: false }
 }
 
 fn closed(segment: u64) -> ReplicaInfo {

@@ -1,0 +1,108 @@
+//! What the leader knows of one server's links.
+//!
+//! # Invariants
+//! 1. A server's word on a link counts only while the server repeats it.
+//! 2. The leader's own link fails only if orders were lost, and none was answered since.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ramkeep_wire::coordinator::{Heartbeat, MAX_PROBED, PEER_SILENT_AFTER};
+use ramkeep_wire::{ListVersion, Micros, ServerId};
+
+use crate::limits::{LINK_REPORT_LASTS, MIN_LOST_ORDERS, STEADY_SLACK};
+
+/// The links of a living server.
+#[derive(Debug, Default)]
+pub(in crate::core) struct LinkWatch {
+    /// Since when heartbeats have come without a gap, and when the next gap would begin.
+    steady_since: Micros,
+    steady_until: Micros,
+    /// The time of the first order since the last answer.
+    unanswered_since: Option<Micros>,
+    lost_orders: u32,
+    /// The peers of its last report, each with the time when it was first named.
+    silent_peers: BTreeMap<ServerId, Micros>,
+    report_ends: Micros,
+    /// The newest server list under which its log had all its copies.
+    pub(super) whole_in: Option<ListVersion>,
+    /// Set while the server is on probation: since when it has been fit.
+    pub(super) probation: Option<Micros>,
+}
+
+impl LinkWatch {
+    /// The watch of a server whose predecessor was cut off. It counts as deaf until it answers.
+    pub(super) fn after_a_cut(now: Micros) -> Self {
+        Self {
+            unanswered_since: Some(now),
+            lost_orders: MIN_LOST_ORDERS,
+            probation: Some(now),
+            ..Self::default()
+        }
+    }
+
+    /// A heartbeat has come. The next one is due after `interval`.
+    pub(in crate::core) fn beat(&mut self, now: Micros, interval: Duration, report: &Heartbeat) {
+        if now >= self.steady_until {
+            self.steady_since = now;
+        }
+        self.steady_until = now + interval + STEADY_SLACK;
+        if report.master.is_some_and(|stats| stats.under_replicated == 0) {
+            self.whole_in = Some(report.list);
+        }
+    }
+
+    pub(in crate::core) fn ordered(&mut self, now: Micros) {
+        self.unanswered_since.get_or_insert(now);
+    }
+
+    pub(in crate::core) fn lost_order(&mut self) {
+        self.lost_orders = self.lost_orders.saturating_add(1);
+    }
+
+    pub(in crate::core) fn answered(&mut self) {
+        self.unanswered_since = None;
+        self.lost_orders = 0;
+    }
+
+    pub(in crate::core) fn is_on_probation(&self) -> bool {
+        self.probation.is_some()
+    }
+
+    pub(in crate::core) fn is_deaf(&self) -> bool {
+        self.lost_orders >= MIN_LOST_ORDERS
+    }
+
+    /// The server names all its silent peers.
+    pub(super) fn report(&mut self, now: Micros, peers: impl Iterator<Item = ServerId>) {
+        let mut before = std::mem::take(&mut self.silent_peers);
+        if now >= self.report_ends {
+            before.clear();
+        }
+        let dated = |peer: ServerId| (peer, before.get(&peer).copied().unwrap_or(now));
+        self.silent_peers = peers.take(MAX_PROBED).map(dated).collect();
+        self.report_ends = now + LINK_REPORT_LASTS;
+    }
+
+    /// For how long heartbeats have come without a gap. `None` during a gap.
+    pub(super) fn steady_for(&self, now: Micros) -> Option<Duration> {
+        (now < self.steady_until).then(|| now.since(self.steady_since))
+    }
+
+    /// For how long the leader's orders have been lost.
+    pub(super) fn deaf_for(&self, now: Micros) -> Option<Duration> {
+        self.unanswered_since.filter(|_| self.is_deaf()).map(|since| now.since(since))
+    }
+
+    /// The peers that the server cannot reach, each with the length of its silence.
+    pub(super) fn silent_peers(&self, now: Micros) -> impl Iterator<Item = (ServerId, Duration)> {
+        let is_fresh = now < self.report_ends;
+        let named = self.silent_peers.iter().filter(move |_| is_fresh);
+        named.map(move |(peer, since)| (*peer, now.since(*since) + PEER_SILENT_AFTER))
+    }
+
+    /// Whether the leader must test its own link to the server.
+    pub(super) fn needs_probes(&self) -> bool {
+        self.lost_orders > 0 || self.is_on_probation()
+    }
+}
