@@ -7,7 +7,7 @@ use ramkeep_cli_support::{CoordinatorClient, Failure};
 use ramkeep_monitor::domains::Domains;
 use ramkeep_monitor::{ClusterView, Process};
 use ramkeep_rpc::{Address, Caller, Identity, clock};
-use ramkeep_wire::coordinator::{Answer, ClusterStatus, Request, ServerState};
+use ramkeep_wire::coordinator::{Answer, ClusterStatus, FailureReport, Request, ServerState};
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::report::ProcessReport;
 use ramkeep_wire::{ClusterId, Party, WallTime, postcards};
@@ -36,12 +36,24 @@ pub(crate) async fn view(coordinators: &CoordinatorClient) -> Result<ClusterView
     };
     Ok(ClusterView {
         power_losses: coordinators.power_losses(&status).await?,
+        failures: failures(coordinators).await?,
         ballot: response.ballot,
         version: coordinators.cluster_version(),
         status,
         domains,
         moves,
     })
+}
+
+/// The links and servers that fail. The leader reports them from cluster version 14 on.
+async fn failures(coordinators: &CoordinatorClient) -> Result<FailureReport, Failure> {
+    if coordinators.cluster_version() < Request::Failures.since() {
+        return Ok(FailureReport::default());
+    }
+    match coordinators.ask(&Request::Failures).await?.answer {
+        Answer::Failures(report) => Ok(report),
+        other => Err(Failure::unexpected(&other)),
+    }
 }
 
 /// Asks the coordinator or server `party` at `address`.

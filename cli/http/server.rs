@@ -29,7 +29,8 @@ impl Site for ServerSite {
         }
         // Its own list has the crash of its predecessor, whose replicas the masters must replace.
         let expected = Expectations { list: own.list, ..Expectations::default() };
-        judge(&Evidence::of_status(&view.status, expected)).readiness()
+        let failures = Some(&view.failures);
+        judge(&Evidence { failures, ..Evidence::of_status(&view.status, expected) }).readiness()
     }
 
     async fn page(&self, path: &str) -> Option<Page> {

@@ -48,6 +48,16 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Writes are refused with {{ $labels.result }}. Add a server."
+      - alert: RamkeepLinkFails
+        expr: ramkeep_link_failing_seconds > 30
+        labels: { severity: critical }
+        annotations:
+          summary: "The link from {{ $labels.from }} to server {{ $labels.to }} fails. `ramkeep status` has the addresses."
+      - alert: RamkeepServerKeepsFailing
+        expr: max_over_time(ramkeep_servers_backed_off[5m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "A server keeps failing, so balancing avoids it. The leader's log has its address."
       - alert: RamkeepNextCrashNotRecoverable
         expr: ramkeep_resource_shortage{when="after_crash"} == 1
         for: 10m

@@ -24,6 +24,8 @@ tests:
       - { series: 'ramkeep_resource_shortage{kind="frames",server="1",when="after_crash"}', values: _x5 1x44 }
       - { series: 'ramkeep_operations_total{kind="write",result="out_of_memory"}', values: 0x4 10+10x44 }
       - { series: 'ramkeep_process_dropped_lines_total{role="server",id="1"}', values: 0x4 10+10x44 }
+      - { series: 'ramkeep_link_failing_seconds{from="leader",to="4"}', values: _x5 10+60x44 }
+      - { series: 'ramkeep_servers_backed_off', values: 0x4 1x44 }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 4m, exp_samples: [] }
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -37,6 +39,8 @@ tests:
           - { labels: '{alertname="RamkeepShortage"}', value: 1 }
           - { labels: '{alertname="RamkeepCopiesMissing"}', value: 1 }
           - { labels: '{alertname="RamkeepWritesRefused"}', value: 1 }
+          - { labels: '{alertname="RamkeepLinkFails"}', value: 1 }
+          - { labels: '{alertname="RamkeepServerKeepsFailing"}', value: 1 }
           - { labels: '{alertname="RamkeepNextCrashNotRecoverable"}', value: 1 }
           - { labels: '{alertname="RamkeepCoordinatorSilent"}', value: 1 }
           - { labels: '{alertname="RamkeepServerGone"}', value: 1 }

@@ -4,9 +4,13 @@ use ramkeep_cli_support::one_line;
 use ramkeep_monitor::health::{Concern, Finding, Health};
 
 /// The findings that stand above all else.
-pub(super) const AT_THE_TOP: [Concern; 6] = [
+pub(super) const AT_THE_TOP: [Concern; 10] = [
     Concern::Insecure,
     Concern::ExpiringCertificate,
+    Concern::FailingLink,
+    Concern::LastingCut,
+    Concern::Probation,
+    Concern::FlappingServer,
     Concern::LostFiles,
     Concern::DroppedLines,
     Concern::UnfinishedUpgrade,

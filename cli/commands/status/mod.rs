@@ -16,7 +16,7 @@ use ramkeep_monitor::domains::Domains;
 use ramkeep_monitor::health::{Evidence, Expectations, judge};
 use ramkeep_monitor::indexes::WaitingIndexes;
 use ramkeep_monitor::recoveries::power_losses;
-use ramkeep_monitor::{ClusterView, Process, json, prometheus};
+use ramkeep_monitor::{ClusterView, Process, failures, json, prometheus};
 use ramkeep_rpc::Address;
 use ramkeep_wire::Party;
 use ramkeep_wire::coordinator::MappedTable;
@@ -151,6 +151,7 @@ fn cluster_json(
     let draining = moves.iter().flat_map(|one| &one.draining);
     json["draining"] = Vec::from_iter(draining.map(|server| server.0)).into();
     json["balance"] = moves.as_ref().map(|moves| progress::json(status, moves)).into();
+    failures::add_json(&mut json, status, &seen.view.failures);
     with_reports(json, args, &seen.certificates, &seen.processes)
 }
 

@@ -3,10 +3,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use ramkeep_wire::TableId;
-use ramkeep_wire::coordinator::{CoordinatorReport, ServerReport};
+use ramkeep_wire::coordinator::{CoordinatorReport, ServerEntry, ServerReport, ServerState};
 use ramkeep_wire::moves::MoveReport;
 use ramkeep_wire::report::{LATENCY_BOUNDS_US, TrafficReport};
+use ramkeep_wire::{ServerId, TableId};
 use serde_json::{Value, json};
 
 use crate::health::follows;
@@ -16,6 +16,8 @@ use crate::{ClusterView, Process};
 
 /// The tables that the page lists.
 const TABLES_SHOWN: usize = 10;
+/// The dead servers without a successor that the page lists.
+const DEAD_SHOWN: usize = 16;
 
 /// The largest tables, with the bytes that `processes` have reported of them.
 pub fn largest_tables(processes: &[Process]) -> Vec<(TableId, u64)> {
@@ -34,7 +36,7 @@ pub fn largest_tables(processes: &[Process]) -> Vec<(TableId, u64)> {
 pub fn json(view: &ClusterView, processes: &[Process], names: &BTreeMap<TableId, String>) -> Value {
     let status = &view.status;
     let verdict = verdict(view, processes);
-    let servers = view.shown_servers().map(|one| {
+    let servers = listed_servers(view).into_values().map(|one| {
         let at = processes.binary_search_by_key(&one.entry.server.0, |process| process.id);
         server(view, one, at.ok().map(|at| &processes[at]))
     });
@@ -68,6 +70,25 @@ pub fn json(view: &ClusterView, processes: &[Process], names: &BTreeMap<TableId,
     })
 }
 
+/// The servers on the page. A dead one stays until another takes its address or its directory.
+fn listed_servers(view: &ClusterView) -> BTreeMap<ServerId, &ServerReport> {
+    let all = &view.status.servers;
+    let has_successor = |dead: &ServerEntry| {
+        let mut later = all.iter().map(|one| &one.entry).filter(|one| one.server > dead.server);
+        later.any(|one| one.replaces == Some(dead.server) || one.addresses == dead.addresses)
+    };
+    let crashed = all.iter().rev().filter(|one| one.entry.state == ServerState::Crashed);
+    let dead = crashed.filter(|one| !has_successor(&one.entry)).take(DEAD_SHOWN);
+    view.shown_servers().chain(dead).map(|one| (one.entry.server, one)).collect()
+}
+
+fn domain(view: &ClusterView, id: ServerId) -> Option<String> {
+    let mut domains = view.domains.iter().flat_map(|all| &all.servers);
+    let living = domains.find(|(_, all)| all.contains(&id)).map(|(name, _)| name.to_string());
+    let crashed = view.failures.crashed.iter().find(|(server, _)| *server == id);
+    living.or_else(|| crashed.map(|(_, name)| name.to_string()))
+}
+
 fn coordinator(view: &ClusterView, one: &CoordinatorReport) -> Value {
     let state = match follows(&view.status, one) {
         _ if one.peer == view.status.leader => "leads",
@@ -90,14 +111,13 @@ fn server(view: &ClusterView, report: &ServerReport, process: Option<&Process>) 
     let heartbeat = report.heartbeat.as_ref();
     let replicas = heartbeat.and_then(|one| one.backup).map(|backup| backup.used);
     let (state, level) = server_state(view, report, process);
-    let mut domains = view.domains.iter().flat_map(|all| &all.servers);
     let memory = heartbeat.and_then(|one| one.master).map(|stats| {
         json!({ "live": stats.live, "capacity": stats.live + stats.room, "objects": stats.objects })
     });
     json!({
         "id": id.0,
         "address": report.entry.addresses.first(),
-        "domain": domains.find(|(_, all)| all.contains(&id)).map(|(name, _)| name.to_string()),
+        "domain": domain(view, id),
         "state": state,
         "level": level.name(),
         "memory": memory,

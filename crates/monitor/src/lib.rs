@@ -8,6 +8,7 @@
 pub mod dashboard;
 pub mod disks;
 pub mod domains;
+pub mod failures;
 pub mod figures;
 mod front;
 pub mod health;

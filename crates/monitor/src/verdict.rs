@@ -49,6 +49,8 @@ pub fn verdict(view: &ClusterView, processes: &[Process]) -> Verdict {
         (Level::Down, "No: a recovery needs you".to_owned())
     } else if health.has(Concern::Recovery) {
         (Level::Down, "A crashed server is being recovered".to_owned())
+    } else if health.has(Concern::LastingCut) {
+        (Level::Down, "Servers are cut off".to_owned())
     } else if health.has(Concern::NoServer) {
         (Level::Down, "No server is up".to_owned())
     } else if health.has(Concern::SingleCopy) {

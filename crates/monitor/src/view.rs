@@ -1,6 +1,6 @@
 //! All that the leader tells of its cluster.
 
-use ramkeep_wire::coordinator::{ClusterStatus, PowerLoss, ServerReport, ServerState};
+use ramkeep_wire::coordinator::{ClusterStatus, FailureReport, PowerLoss, ServerReport, ServerState};
 use ramkeep_wire::moves::MovesReport;
 use ramkeep_wire::{Ballot, ProtocolVersion};
 
@@ -21,6 +21,8 @@ pub struct ClusterView {
     pub domains: Option<Domains>,
     /// `None` in a cluster of version 12.
     pub moves: Option<MovesReport>,
+    /// The links and servers that fail. Empty in a cluster below version 14.
+    pub failures: FailureReport,
 }
 
 impl ClusterView {

@@ -70,7 +70,8 @@ test("the page follows a crash, a join, a new leader and the loss of its coordin
   await shows("#activity", /Moved .* to server 5/);
   run("balance", "now");
   await shows("#verdict", /^Yes/);
-  assert.deepEqual(await page.locator("#servers td:first-child").allTextContents(), ["1", "3", "4", "5"]);
+  assert.deepEqual(await page.locator("#servers td:first-child").allTextContents(), ["1", "2", "3", "4", "5"]);
+  await shows("#servers tbody tr", /^2127\.0\.0\.1:\d+[^–]+crashed/);
   await picture("wide");
 
   run("table", "create", MARKUP);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ramkeep_wire::coordinator::{ClusterStatus, MappedTable};
+use ramkeep_wire::coordinator::{ClusterStatus, FailureReport, MappedTable};
 use ramkeep_wire::moves::MovesReport;
 use ramkeep_wire::order::ServerStatus;
 use ramkeep_wire::{ListVersion, ProtocolVersion, ServerId};
@@ -22,6 +22,8 @@ pub struct Evidence<'a> {
     pub domains: Option<&'a Domains>,
     /// The moves and drains.
     pub moves: Option<&'a MovesReport>,
+    /// The links and servers that fail.
+    pub failures: Option<&'a FailureReport>,
     /// The processes that were asked for their reports, also those that did not answer.
     pub processes: &'a [Process],
     /// The servers' own figures, if they were asked. Their heartbeats alone do not count then.
@@ -48,6 +50,7 @@ impl<'a> Evidence<'a> {
             version: Some(view.version),
             domains: view.domains.as_ref(),
             moves: view.moves.as_ref(),
+            failures: Some(&view.failures),
             processes,
             ..Self::default()
         }

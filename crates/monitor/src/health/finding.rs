@@ -58,6 +58,10 @@ pub enum Concern {
     Recovery,
     /// A recovery cannot go on.
     StuckRecovery,
+    /// A process cannot reach a server that runs.
+    FailingLink,
+    /// Servers are cut off, and the leader cannot take them out.
+    LastingCut,
     /// Segments lack a copy.
     LackingCopies,
     /// Segments are corrupt in their master's memory.
@@ -90,6 +94,10 @@ pub enum Concern {
     DroppedLines,
     /// A process speaks a newer version than the cluster.
     UnfinishedUpgrade,
+    /// A server stays joining until its links work.
+    Probation,
+    /// Balancing avoids a server that keeps failing.
+    FlappingServer,
     /// No server is up.
     NoServer,
     /// More or fewer servers are up than the caller expects.
@@ -146,6 +154,9 @@ impl Concern {
             | Self::NoReport
             | Self::DroppedLines
             | Self::UnfinishedUpgrade => HealthCheck::Processes,
+            Self::FailingLink | Self::LastingCut | Self::Probation | Self::FlappingServer => {
+                HealthCheck::Network
+            }
             Self::Recovery
             | Self::StuckRecovery
             | Self::LackingCopies
@@ -178,6 +189,8 @@ impl Concern {
         matches!(
             self,
             Self::LaggingCoordinator
+                | Self::FailingLink
+                | Self::Probation
                 | Self::Recovery
                 | Self::StuckRecovery
                 | Self::TabletsDown
@@ -227,11 +240,13 @@ pub enum HealthCheck {
     Certificates,
     /// What restores have left.
     Restores,
+    /// Whether the processes reach each other.
+    Network,
 }
 
 impl HealthCheck {
     /// Each check with its name, in the doctor's order.
-    pub const ALL: [(Self, &str); 11] = [
+    pub const ALL: [(Self, &str); 12] = [
         (Self::Processes, "processes"),
         (Self::Copies, "copies"),
         (Self::Limits, "limits"),
@@ -243,5 +258,6 @@ impl HealthCheck {
         (Self::Balance, "balance"),
         (Self::Certificates, "certificates"),
         (Self::Restores, "restores"),
+        (Self::Network, "network"),
     ];
 }

@@ -12,6 +12,7 @@ mod disks;
 mod evidence;
 mod finding;
 mod machines;
+mod network;
 mod processes;
 mod room;
 #[cfg(test)]
@@ -31,6 +32,10 @@ pub fn judge(evidence: &Evidence<'_>) -> Health {
     processes::access(evidence, &mut found);
     processes::answers(evidence, &mut found);
     if let Some(status) = evidence.status {
+        // A cut comes before its effects, because `/readyz` gives only the first reason.
+        if let Some(failures) = evidence.failures {
+            network::check(status, failures, &mut found);
+        }
         coordinators::check(status, evidence, &mut found);
         copies::check(status, evidence, &mut found);
         room::masters(status, evidence.processes, &mut found);

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use ramkeep_wire::coordinator::{
-    ClusterStatus, CoordinatorReport, Heartbeat, MasterStats, RecoveryReport, Roles, ServerEntry,
+    BackedOffServer, ClusterStatus, CoordinatorReport, Domain, FailingLink, FailureReport,
+    Heartbeat, MasterStats, RecoveryReport, Roles, ServerEntry,
     ServerReport, ServerState, Settings, Shortage, ShortageKind, TabletCount, TabletState,
 };
 use ramkeep_wire::order::ServerStatus;
@@ -25,11 +26,11 @@ fn whole() -> ClusterStatus {
         decided: Some(SLOT),
         silent_us: Some(30_000),
     };
-    let server = |server| ServerReport {
+    let server = |server: ServerId| ServerReport {
         entry: ServerEntry {
             server,
             roles: Roles::BOTH,
-            addresses: Vec::new(),
+            addresses: vec![format!("s{server}")],
             state: ServerState::Up,
             replaces: None,
             recovered: false,
@@ -59,6 +60,18 @@ fn whole() -> ClusterStatus {
         recovered: Vec::new(),
         damaged: Vec::new(),
         shortages: Vec::new(),
+    }
+}
+
+fn view_of(status: ClusterStatus) -> ClusterView {
+    ClusterView {
+        status: Box::new(status),
+        ballot: Ballot { round: 1, peer: PeerId(1) },
+        version: ProtocolVersion::OLDEST,
+        power_losses: Vec::new(),
+        domains: None,
+        moves: None,
+        failures: FailureReport::default(),
     }
 }
 
@@ -238,18 +251,42 @@ fn the_verdict_gives_each_risk_once_and_the_most_urgent_first() {
     heartbeat(&mut status, 1).master = lacking(3);
     assert_eq!(lacking_segments(&status, LIST), Some(5));
     assert_eq!(lacking_segments(&status, ListVersion(8)), None);
-    let view = ClusterView {
-        status: Box::new(status),
-        ballot: Ballot { round: 1, peer: PeerId(1) },
-        version: ProtocolVersion::OLDEST,
-        power_losses: Vec::new(),
-        domains: None,
-        moves: None,
-    };
+    let view = view_of(status);
     let verdict = verdict(&view, &[]);
     assert_eq!(verdict.level, Level::Risk);
     assert_eq!(
         verdict.reasons,
         ["Segments that lack a copy: 5.", "Coordinator 2 does not follow."]
     );
+}
+
+#[test]
+fn a_failing_link_is_named_before_its_effects_and_a_back_off_only_warns() {
+    let mut view = view_of(whole());
+    view.failures.backed_off.push(BackedOffServer { server: ServerId(3), failures: 2, left_us: 1 });
+    let health = judge(&Evidence::of_view(&view, &[]));
+    assert!(health.has(Concern::FlappingServer));
+    assert_eq!(health.missing(), None);
+
+    heartbeat(&mut view.status, 0).master = lacking(2);
+    view.failures.links.push(FailingLink { from: Some(ServerId(1)), to: ServerId(2), for_us: 1 });
+    let health = judge(&Evidence::of_view(&view, &[]));
+    assert_eq!(health.readiness().unwrap_err(), "server 1 (s1) cannot reach server 2 (s2)");
+    assert_eq!(health.findings[0].severity, Severity::Problem);
+}
+
+#[test]
+fn the_dashboard_lists_a_dead_server_until_it_has_a_successor() {
+    let mut view = view_of(whole());
+    view.status.servers[1].entry.state = ServerState::Crashed;
+    view.failures.crashed.push((ServerId(2), Domain::Named("west".to_owned())));
+    let second = |view: &ClusterView| {
+        crate::dashboard::json(view, &[], &Default::default())["servers"][1].clone()
+    };
+    let dead = second(&view);
+    assert_eq!(dead["state"], "crashed");
+    assert_eq!(dead["address"], "s2");
+    assert_eq!(dead["domain"], "west");
+    view.status.servers[2].entry.replaces = Some(ServerId(2));
+    assert_eq!(second(&view)["id"], 3);
 }

@@ -59,6 +59,7 @@ pub fn coordinator(
     if let Some(view) = cluster {
         metrics.cluster(view);
         metrics.coordinators_down(&view.status);
+        metrics.failures(view);
         metrics.single("client_leases", "Client leases that are open", group.client_leases);
         view.moves.iter().for_each(|moves| metrics.moves(moves));
     }
@@ -147,6 +148,21 @@ impl Metrics {
             Some(([label("server", &id), name].concat(), *bytes))
         });
         self.bytes("table", "Keys and values of the largest tables on this server").set(named);
+    }
+
+    fn failures(&mut self, view: &ClusterView) {
+        let failures = &view.failures;
+        let each = failures.links.iter().map(|link| {
+            let from = link.from.map_or("leader".to_owned(), |server| server.to_string());
+            ([label("from", &from), label("to", &link.to)].concat(), link.for_us)
+        });
+        self.seconds("link_failing", "Time for which a link has failed").set(each);
+        let help = "Failing links that the leader names";
+        self.single("links_failing", help, failures.links.len() as u64);
+        let help = "Servers that get no data until their links work";
+        self.single("servers_on_probation", help, failures.probation.len() as u64);
+        let help = "Servers that balancing avoids, because they keep failing";
+        self.single("servers_backed_off", help, failures.backed_off.len() as u64);
     }
 
     fn coordinators_down(&mut self, status: &ClusterStatus) {

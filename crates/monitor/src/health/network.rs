@@ -1,0 +1,40 @@
+//! Checks the links between the processes, and the servers that keep failing.
+
+use ramkeep_wire::ServerId;
+use ramkeep_wire::coordinator::{ClusterStatus, FailureReport};
+
+use super::finding::Severity::{Problem, Warning};
+use super::finding::{Concern, Finding};
+use crate::failures::address;
+
+pub(super) fn check(status: &ClusterStatus, failures: &FailureReport, found: &mut Vec<Finding>) {
+    let named = |server: ServerId| match address(status, server) {
+        Some(address) => format!("server {server} ({address})"),
+        None => format!("server {server}"),
+    };
+    for link in &failures.links {
+        let from = link.from.map_or("the leader".to_owned(), named);
+        let text = format!("{from} cannot reach {}", named(link.to));
+        let risk = format!("A link fails: {text}.");
+        let remedy = "check the firewalls and routes between them";
+        found.push(Finding::new(Concern::FailingLink, Problem, text).remedy(remedy).risk(risk));
+    }
+    if let Some(why) = &failures.obstacle {
+        let text = format!("the leader takes out no server to end the cut, because {why}");
+        found.push(Finding::new(Concern::LastingCut, Problem, text));
+    }
+    for server in &failures.probation {
+        let text = format!("{} gets no data until its links work", named(*server));
+        found.push(Finding::new(Concern::Probation, Warning, text));
+    }
+    for one in &failures.backed_off {
+        let text = format!(
+            "{} keeps failing ({} times), so balancing gives it no data for {} s",
+            named(one.server),
+            one.failures,
+            one.left_us.div_ceil(1_000_000)
+        );
+        let remedy = "check its machine and its link; `ramkeep balance now` ends the wait";
+        found.push(Finding::new(Concern::FlappingServer, Warning, text).remedy(remedy));
+    }
+}
