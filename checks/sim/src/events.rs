@@ -38,7 +38,6 @@ impl<E> Events<E> {
 
     /// When the next event happens.
     #[must_use]
-    #[cfg(test)]
     pub(crate) fn next_at(&self) -> Option<Micros> {
         self.queue.keys().next().map(|(at, _)| *at)
     }

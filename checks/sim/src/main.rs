@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use clap::Parser;
 use planted::Mutant;
 use sim::check::redis::RedisCounts;
 use sim::crash_points::CrashPoint;
-use sim::faults::{Fault, VictimRole};
+use sim::faults::{CutKind, Fault, VictimRole};
 use sim::run::{Options, PowerCounts, RunReport, run};
 use sim::scenarios::{self, Scenario};
 use sim::trace::Lines;
@@ -60,6 +60,9 @@ struct Arguments {
     /// In each seed frames are on disks, and the power fails.
     #[arg(long, conflicts_with_all = ["crash_at", "liar", "mixed"])]
     power: bool,
+    /// In each seed links have bandwidth and delay, and the cluster must work around a partial cut.
+    #[arg(long, conflicts_with_all = ["crash_at", "liar", "mixed", "power"])]
+    network: bool,
     /// Each seed chooses which of --snapshots, --moves, --transactions, --fronts and --power it has too.
     #[arg(long, conflicts_with_all = ["crash_at", "liar", "mixed"])]
     drawn: bool,
@@ -202,12 +205,21 @@ fn options(arguments: &Arguments, seed: u64) -> Options {
         moves: arguments.moves,
         fronts: arguments.fronts,
         power: arguments.power,
+        network: arguments.network,
         lines: lines(arguments),
     };
     match arguments.drawn {
         true => options.with_drawn_switches(),
         false => options,
     }
+}
+
+/// The seeds that came through one kind of cut.
+#[derive(Debug, Default)]
+struct CutTotals {
+    seeds: u64,
+    taken_out: u64,
+    stall: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -232,6 +244,7 @@ struct Totals {
     tries: [u64; 3],
     redis: RedisCounts,
     power: PowerCounts,
+    cuts: BTreeMap<CutKind, CutTotals>,
     faults: BTreeMap<Fault, u32>,
     virtual_seconds: f64,
     struck: BTreeMap<(CrashPoint, VictimRole), u32>,
@@ -262,6 +275,12 @@ impl Totals {
         self.snapshots.1 += report.snapshots.1;
         self.redis.add(&report.redis);
         self.power.add(&report.power);
+        if let Some(cut) = report.cut {
+            let totals = self.cuts.entry(cut.kind).or_default();
+            totals.seeds += 1;
+            totals.taken_out += u64::from(cut.taken_out.is_some());
+            totals.stall = totals.stall.max(cut.stall);
+        }
         for (fault, times) in &report.faults {
             *self.faults.entry(*fault).or_default() += times;
         }
@@ -291,6 +310,15 @@ impl Totals {
         }
         if verbose {
             println!("seed {}: trace {:016x}", report.seed, report.trace);
+        }
+    }
+
+    fn print_cuts(&self) {
+        for (kind, CutTotals { seeds, taken_out, stall }) in &self.cuts {
+            println!(
+                "{kind:?}: {seeds} seeds, a server was taken out in {taken_out}; \
+                 writes waited for at most {stall:?}"
+            );
         }
     }
 
@@ -334,6 +362,7 @@ impl Totals {
             println!("fronts: {}", self.redis);
         }
         println!("faults: {:?}", self.faults);
+        self.print_cuts();
         let power = &self.power;
         if !power.stops.is_empty() {
             println!(

@@ -73,4 +73,6 @@ pub enum DriverStep {
     Move,
     /// Kills or pauses a front.
     Fronts,
+    /// Takes a step of the trial of a partial cut.
+    Cut,
 }

@@ -169,4 +169,12 @@ scenarios! {
     safety_76_drawn_clusters_recover_in_the_promised_room,
     drain_says_that_it_lacks_backups,
     drain_says_that_it_lacks_frames,
+    cut_a_server_behind_a_firewall_is_taken_out,
+    cut_a_server_that_hears_only_the_leader_is_taken_out,
+    cut_one_bad_link_takes_out_at_most_one_server,
+    cut_a_liar_takes_out_at_most_one_server,
+    cut_a_flapping_server_gets_no_data_back,
+    link_a_drain_at_20_ms_uses_half_of_the_link,
+    link_a_load_on_100_mbit_replaces_no_backup,
+    link_an_idle_cluster_is_nearly_silent,
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use sim::faults::CutKind;
 use sim::run::{Options, RunReport, run};
 use sim::trace::Lines;
 
@@ -130,6 +131,32 @@ fn fronts_run_with_all_other_switches_and_give_the_same_bytes_twice() {
     let counts = report.redis;
     assert!(counts.done > 100 && counts.kills > 0, "{counts}");
     assert!(counts.snapshots > 0 && counts.audits == 1, "{counts}");
+    assert_eq!(report.trace, run(options).trace);
+}
+
+#[test]
+fn clusters_work_around_every_kind_of_partial_cut() {
+    for (seed, kind) in (0..).zip(CutKind::ALL) {
+        let report = run(Options { network: true, ..Options::of(seed) });
+        assert_eq!(report.findings, Vec::<String>::new(), "seed {seed}");
+        assert_eq!(report.cut.map(|cut| cut.kind), Some(kind));
+    }
+}
+
+#[test]
+fn a_partial_cut_runs_with_the_other_switches_and_gives_the_same_bytes_twice() {
+    let options = Options {
+        network: true,
+        snapshots: true,
+        moves: true,
+        transactions: true,
+        fronts: true,
+        ..Options::of(0)
+    };
+    let report = run(options);
+    assert_eq!(report.findings, Vec::<String>::new());
+    assert!(report.cut.is_some_and(|cut| cut.taken_out.is_some()));
+    assert!(report.snapshots.0 > 0 && report.tries[0] > 0 && report.redis.done > 0, "{report:?}");
     assert_eq!(report.trace, run(options).trace);
 }
 

@@ -8,6 +8,7 @@ pub mod ledger;
 pub mod linear;
 pub mod log_end;
 mod model;
+pub(crate) mod progress;
 pub mod redis;
 pub mod serial;
 mod sums;

@@ -5,10 +5,11 @@
 //! 1. Losses stay within the promise. A dead master's log keeps a copy. A living master, which has
 //!    its log in memory, lacks at most `most_lost` copies (see [`promise`]).
 //! 2. A coordinator is wiped only if the wiped and the stopped ones together remain a minority.
-//! 3. No pause or cut but [`Fault::LoseMaster`] lasts long enough for a living master to be declared
-//!    crashed.
+//! 3. No pause or cut but [`Fault::LoseMaster`] keeps a living master from the coordinators for so
+//!    long that it is declared crashed. Long cuts from its backups can still take it out.
 //! 4. A directory is never started while a process runs that has another copy of it.
 
+mod cuts;
 mod directories;
 mod frames;
 mod group;
@@ -21,9 +22,11 @@ mod rare;
 mod strangers;
 mod upgrade;
 
+pub(crate) use cuts::{CutPlan, CutTrial};
 pub(crate) use rare::RareFaults;
 pub(crate) use upgrade::Upgrade;
 
+pub use cuts::{CutKind, CutOutcome};
 pub use frames::{flip, spoil};
 pub use kinds::{Fault, VictimRole};
 

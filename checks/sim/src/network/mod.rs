@@ -5,6 +5,7 @@
 //! side learns of it at a time of its own, and so bytes of an old connection may be taken after
 //! those of a new one: that is where loss, repetition (by the sender's retries) and reordering come
 //! from. A cut holds bytes back, as retransmission would, until it ends or the connection breaks.
+//! Bandwidth is unlimited, unless the network has [`HostLinks`].
 //!
 //! # Invariants
 //! 1. In one direction of one connection, envelopes arrive in the order sent, none twice.
@@ -12,16 +13,19 @@
 //! 3. Every envelope is parsed as it leaves: nothing but valid envelopes travels.
 
 mod faults;
+mod links;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ramkeep_wire::{Micros, envelope};
 
+use self::links::{CONNECT_DEADLINE, Flow};
 use crate::events::Events;
 use crate::rng::Rng;
 
 pub use faults::{CUT_BREAKS_AFTER, Direction};
+pub use links::{HostLinks, LinkShape, PartialCut};
 
 /// One life of a process: a restart is another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -167,6 +171,8 @@ pub struct Network {
     slow: BTreeMap<(ProcessId, ProcessId), (u64, Micros)>,
     /// Processes that take no more connections, until then.
     full: BTreeMap<ProcessId, Micros>,
+    /// The links of the hosts. Set them before any process starts.
+    pub links: Option<HostLinks>,
     /// Envelopes sent, for the report.
     pub envelopes: u64,
     /// The envelopes that each process has sent, and their bytes.
@@ -185,6 +191,7 @@ impl Network {
             cuts: BTreeMap::new(),
             slow: BTreeMap::new(),
             full: BTreeMap::new(),
+            links: None,
             envelopes: 0,
             sent: BTreeMap::new(),
         }
@@ -206,6 +213,10 @@ impl Network {
             events.at(now + delay, failed(ConnectFailure::PortRefuses).into());
             return connection;
         };
+        if self.links.as_ref().is_some_and(|links| links.is_cut([from, to])) {
+            events.at(now + CONNECT_DEADLINE, failed(ConnectFailure::NoAnswer).into());
+            return connection;
+        }
         let there = self.arrival(now, from, to);
         let back = self.arrival(there, to, from);
         // A full backlog drops connection requests silently, as the kernel does.
@@ -256,7 +267,7 @@ impl Network {
         self.envelopes += 1;
         let sent = self.sent.entry(from).or_default();
         *sent = (sent.0 + 1, sent.1 + bytes.len() as u64);
-        let Some(known) = self.connections.get(&connection) else {
+        let Some(known) = self.connections.get_mut(&connection) else {
             return;
         };
         let side = known.side(from);
@@ -264,18 +275,36 @@ impl Network {
         if known.broken {
             return;
         }
-        let arrival = self.arrival(events.now(), from, to);
-        let Some(known) = self.connections.get_mut(&connection) else {
-            return;
-        };
-        let pipe = &mut known.pipes[side];
+        let number = known.pipes[side].sent;
+        known.pipes[side].sent += 1;
+        let now = events.now();
+        let flow = Flow { connection, side };
+        let event = NetEvent::Deliver { connection, at: to, number, bytes: bytes.to_vec() };
+        match self.links_between(from, to) {
+            Some(links) => links.push(now, flow, event, bytes.len()),
+            None => self.propagate(events, now, flow, event),
+        }
+    }
+
+    /// Schedules the arrival of an event that is on the wire from `since` on.
+    fn propagate<E: From<NetEvent>>(
+        &mut self,
+        events: &mut Events<E>,
+        since: Micros,
+        flow: Flow,
+        event: NetEvent,
+    ) {
+        let from = self.connections[&flow.connection].ends[flow.side];
+        let arrival = self.arrival(since, from, event.at());
+        let known = self.connections.get_mut(&flow.connection).expect("it was just found");
+        let pipe = &mut known.pipes[flow.side];
         pipe.last = pipe.last.max(arrival);
-        let number = pipe.sent;
-        pipe.sent += 1;
-        events.at(
-            pipe.last,
-            NetEvent::Deliver { connection, at: to, number, bytes: bytes.to_vec() }.into(),
-        );
+        events.at(pipe.last, event.into());
+    }
+
+    /// The links, if these processes need them to reach each other.
+    fn links_between(&mut self, one: ProcessId, two: ProcessId) -> Option<&mut HostLinks> {
+        self.links.as_mut().filter(|links| links.are_apart(one, two))
     }
 
     /// Whether a due event still happens. Updates the state of its connection.
@@ -295,12 +324,16 @@ impl Network {
     /// The new time of a due event, if it is postponed: a broken connection may deliver late.
     #[must_use]
     pub fn postponed(&self, now: Micros, event: &NetEvent) -> Option<Micros> {
-        let NetEvent::Deliver { connection, at, .. } = event else {
+        let NetEvent::Deliver { connection, at, number, .. } = event else {
             return None;
         };
         let known = self.connections.get(connection)?;
-        let late = known.pipes[1 - known.side(*at)].late_until;
-        (late > now).then_some(late)
+        let side = known.side(*at);
+        let pipe = &known.pipes[1 - side];
+        let late = pipe.late_until;
+        // An envelope that is due at that very time must not overtake the postponed ones.
+        let overtakes = !known.told[side] && (pipe.delivered + 1..pipe.lost_from).contains(number);
+        (late > now || (late == now && overtakes)).then_some(late)
     }
 
     fn arrives(&mut self, connection: ConnectionId, at: ProcessId, number: u64) -> bool {
@@ -352,7 +385,11 @@ impl Network {
         known.broken = true;
         let at = known.ends[1 - side];
         let when = known.pipes[side].last;
-        events.at(when, NetEvent::Broken { connection, at }.into());
+        let event = NetEvent::Broken { connection, at };
+        match self.links_between(by, at) {
+            Some(links) => links.push(events.now(), Flow { connection, side }, event, 0),
+            None => events.at(when, event.into()),
+        }
     }
 
     /// The open connections with `process` at an end.
@@ -379,7 +416,8 @@ impl Network {
 
     fn arrival(&mut self, now: Micros, from: ProcessId, to: ProcessId) -> Micros {
         let held = self.cuts.get(&(from, to)).copied().unwrap_or(now).max(now);
-        held + self.delay(now, from, to)
+        let way = self.links_between(from, to).map(|links| links.shape.round_trip / 2);
+        held + way.unwrap_or_default() + self.delay(now, from, to)
     }
 
     fn delay(&mut self, now: Micros, from: ProcessId, to: ProcessId) -> Duration {

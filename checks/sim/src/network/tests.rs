@@ -38,6 +38,7 @@ impl Pair {
 
     fn next(&mut self) -> Option<NetEvent> {
         loop {
+            self.network.carry(&mut self.events);
             let event = self.events.pop()?;
             if let Some(late) = self.network.postponed(self.events.now(), &event) {
                 self.events.at(late, event);
@@ -219,4 +220,141 @@ fn repairing_tells_of_a_half_open_connection() {
     let told = told.map(|event| event.at());
     assert_eq!(told.collect::<Vec<_>>(), [A, B]);
     assert!(pair.events.now() < Micros(1_000_000));
+}
+
+const C: ProcessId = ProcessId(3);
+/// One byte takes a microsecond.
+const NARROW: LinkShape =
+    LinkShape { megabits: 8, round_trip: Duration::from_millis(20), burst: 2_000 };
+
+impl Pair {
+    /// Each process runs on the machine of its own number. Only the links delay anything.
+    fn on_links() -> Self {
+        let mut links = HostLinks::new(NARROW);
+        for process in [A, B, C] {
+            links.place(process, process.0 as usize);
+        }
+        let delays = Delays { usual: (0, 0), late_per_mille: 0, late: (0, 0) };
+        let mut network = Network::new(Rng::new(1), delays);
+        network.links = Some(links);
+        Self { network, events: Events::default() }
+    }
+
+    fn links(&mut self) -> &mut HostLinks {
+        self.network.links.as_mut().unwrap()
+    }
+
+    fn begin_cut(&mut self, cut: PartialCut) {
+        let now = self.events.now();
+        self.links().cut(now, cut);
+    }
+
+    /// Makes a connection, if that is possible.
+    fn open(&mut self, from: ProcessId, to: ProcessId) -> Option<ConnectionId> {
+        let connection = self.network.connect(&mut self.events, from, Some(to));
+        loop {
+            match self.next()? {
+                NetEvent::Opened { .. } => return Some(connection),
+                NetEvent::Failed { .. } => return None,
+                _ => {}
+            }
+        }
+    }
+
+    /// Sends an envelope that occupies a link for 100 ms.
+    fn send_bulk(&mut self, connection: ConnectionId, from: ProcessId, number: u64) {
+        let mut out = Vec::new();
+        let header = Header::new(Kind::DataRequest, number, Party::NONE, Party::NONE);
+        envelope::append(&mut out, header, &vec![0; 100_000 - envelope::HEADER_LEN]);
+        self.network.send(&mut self.events, connection, from, &out);
+    }
+
+    /// The envelopes that arrive from now on, each with the milliseconds until then.
+    fn arrivals(&mut self) -> Vec<(u64, u128)> {
+        let start = self.events.now();
+        let mut seen = Vec::new();
+        while let Some(event) = self.next() {
+            if let NetEvent::Deliver { bytes, .. } = event {
+                seen.push((correlation(&bytes), self.events.now().since(start).as_millis()));
+            }
+        }
+        seen
+    }
+}
+
+#[test]
+fn connections_share_each_direction_of_a_link_evenly() {
+    for (senders, times) in [([A, A], [208, 210]), ([B, C], [208, 210]), ([A, C], [110, 110])] {
+        let mut pair = Pair::on_links();
+        let one = pair.open(A, B).unwrap();
+        let two = pair.open(A, C).unwrap();
+        pair.send_bulk(one, senders[0], 1);
+        pair.send_bulk(two, senders[1], 2);
+        assert_eq!(pair.arrivals(), [(1, times[0]), (2, times[1])], "{senders:?}");
+    }
+}
+
+#[test]
+fn a_message_waits_for_all_of_its_own_connection_and_one_burst_of_another() {
+    let mut pair = Pair::on_links();
+    let busy = pair.open(A, B).unwrap();
+    let idle = pair.open(A, B).unwrap();
+    pair.send_bulk(busy, A, 1);
+    pair.send(busy, A, 2);
+    pair.network.close(&mut pair.events, busy, A);
+    pair.send(idle, A, 3);
+    assert_eq!(pair.arrivals(), [(3, 12), (1, 110), (2, 110)]);
+    assert_eq!(pair.network.connections_of(B), [idle]);
+}
+
+#[test]
+fn processes_of_one_host_need_no_link() {
+    let mut pair = Pair::on_links();
+    pair.links().put_on(1, 2);
+    pair.begin_cut(PartialCut::Unplugged(2));
+    assert_eq!(pair.open(A, C), None);
+    let connection = pair.open(A, B).unwrap();
+    pair.send_bulk(connection, A, 1);
+    assert_eq!(pair.arrivals(), [(1, 0)]);
+}
+
+#[test]
+fn a_partial_cut_stops_only_the_connects_that_cross_it() {
+    for (cut, expected) in [
+        (PartialCut::Firewall(2), [false, true, false, true]),
+        (PartialCut::HearsOnly(2, 1), [true, true, false, true]),
+        (PartialCut::Between(1, 2, Direction::OneWay), [false, false, true, true]),
+        (PartialCut::Unplugged(2), [false, false, false, true]),
+    ] {
+        let mut pair = Pair::on_links();
+        pair.begin_cut(cut);
+        let ends = [(A, B), (B, A), (C, B), (A, C)];
+        assert_eq!(ends.map(|(from, to)| pair.open(from, to).is_some()), expected, "{cut:?}");
+    }
+}
+
+#[test]
+fn a_firewall_breaks_accepted_connections_late_and_leaves_the_others() {
+    let mut pair = Pair::on_links();
+    let accepted = pair.open(A, B).unwrap();
+    let own = pair.open(B, A).unwrap();
+    let start = pair.events.now();
+    pair.begin_cut(PartialCut::Firewall(2));
+    pair.send(accepted, A, 1);
+    pair.send(own, A, 2);
+    assert_eq!(pair.arrivals(), [(2, 10)]);
+    assert_eq!(pair.events.now(), start + links::UNACKNOWLEDGED);
+    assert_eq!(pair.network.connections_of(B), [own]);
+}
+
+#[test]
+fn a_short_cut_loses_nothing() {
+    let mut pair = Pair::on_links();
+    let connection = pair.open(A, B).unwrap();
+    pair.begin_cut(PartialCut::Unplugged(2));
+    pair.send(connection, A, 1);
+    assert_eq!(pair.open(A, B), None);
+    pair.links().mend();
+    assert_eq!(pair.delivered_to(B), [1]);
+    assert_eq!(pair.network.connections_of(B), [connection]);
 }

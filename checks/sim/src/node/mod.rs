@@ -22,7 +22,7 @@ pub use coordinator::CoordinatorNode;
 pub use frame_disk::{DiskTrouble, FrameDisk};
 pub use front::{FrontConfig, FrontNode, SimHost};
 pub use liar::{Liar, Lie};
-pub use server::ServerNode;
+pub use server::{ServerNode, ServerPaces};
 pub use snapshots::{SnapshotNode, SnapshotOrder, SnapshotOutcome};
 
 /// A simulated process.

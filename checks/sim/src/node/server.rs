@@ -41,8 +41,20 @@ const PACES: [u64; 5] = [30, 300, 300, 2_000, 8_000];
 const EXPIRY_LAG: u32 = 100;
 /// How long writes wait for others to join them, as during a busy round of a worker.
 const GROUP_COMMIT: Duration = Duration::from_micros(200);
-/// A replica is read back every so many milliseconds.
-const SCRUBS: [u64; 4] = [10, 50, 200, 1_000];
+/// All replicas are read back once in so many milliseconds.
+const SCRUBS: [u64; 4] = [200, 1_000, 4_000, 10_000];
+/// The steps and the pause of [`ServerPaces::Steady`].
+const STEADY_STEPS: usize = 20;
+const STEADY_PACE: Duration = Duration::from_millis(1);
+
+/// How fast a server's background work goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ServerPaces {
+    /// Each pace is drawn from the server's seed, and may be extreme.
+    Drawn,
+    /// Replays and cleaning keep up with the network, and scrubbing is as configured.
+    Steady,
+}
 
 /// The running replayers and their pace.
 #[derive(Debug)]
@@ -94,13 +106,14 @@ pub struct ServerNode {
     stopped: bool,
     /// Set if the backup lies.
     liar: Option<Liar>,
+    /// The servers whose answers to probes are ignored.
+    slandered: Vec<ServerId>,
     /// Observations for the checkers.
     pub watch: ServerWatch,
 }
 
 impl ServerNode {
-    /// A process that listens at `address`, with `frames` if it is a backup. Its paces are drawn
-    /// from `config.seed`.
+    /// A process that listens at `address`, with `frames` if it is a backup.
     #[must_use]
     pub fn new(
         address: String,
@@ -108,9 +121,10 @@ impl ServerNode {
         frames: Option<MemoryStore>,
         now: Micros,
         release: ProtocolVersion,
+        paces: ServerPaces,
     ) -> Self {
         let mut rng = Rng::new(config.seed).fork(7);
-        let replays = ReplayThreads {
+        let mut replays = ReplayThreads {
             replayers: Vec::new(),
             stalls_next: false,
             stalled: None,
@@ -120,13 +134,21 @@ impl ServerNode {
         };
         // A separate stream, so that these draws do not shift the others.
         let mut rng_of_cleaner = Rng::new(config.seed).fork(8);
-        let cleaning = Cleaning {
+        let mut cleaning = Cleaning {
             free: *rng_of_cleaner.choose(&[None, Some(1_000), Some(1_000)]),
             steps: *rng_of_cleaner.choose(&STEPS),
             pace: Duration::from_micros(*rng_of_cleaner.choose(&PACES)),
             next: None,
         };
-        config.scrub_every = Duration::from_millis(*rng.choose(&SCRUBS));
+        match paces {
+            ServerPaces::Drawn => config.scrub_every = Duration::from_millis(*rng.choose(&SCRUBS)),
+            ServerPaces::Steady => {
+                replays.steps = STEADY_STEPS;
+                replays.pace = STEADY_PACE;
+                cleaning.steps = STEADY_STEPS;
+                cleaning.pace = STEADY_PACE;
+            }
+        }
         let open = |store| Backup::open(store, config.boot, now).expect("formatted by the world");
         let backup = frames.map(|store| Arc::new(Mutex::new(open(store))));
         let mut serves = [DATA_KINDS, CONTROL_KINDS].concat();
@@ -151,6 +173,7 @@ impl ServerNode {
             queued: CarrierQueue::default(),
             stopped: false,
             liar: None,
+            slandered: Vec::new(),
             watch: ServerWatch::default(),
         }
     }
@@ -288,6 +311,11 @@ impl ServerNode {
 
     fn receive(&mut self, now: Micros, outbound: OutboundId, bytes: &[u8]) {
         let envelope = delivered(bytes);
+        if envelope.header.from.as_server().is_some_and(|peer| self.slandered.contains(&peer))
+            && OutboundPurpose::of(outbound) == Some(OutboundPurpose::Probes)
+        {
+            return;
+        }
         match self.core.plane() {
             Some(plane) if OutboundPurpose::of(outbound) == Some(OutboundPurpose::Links) => {
                 if plane.handle_received(now, outbound.number, &envelope) {
@@ -357,6 +385,12 @@ impl ServerNode {
     /// Ends [`Self::lie`].
     pub fn stop_lying(&mut self) {
         self.liar = None;
+    }
+
+    /// From now on it tells the leader that just these servers are silent, although it works with
+    /// them.
+    pub fn slander(&mut self, servers: Vec<ServerId>) {
+        self.slandered = servers;
     }
 
     fn data(

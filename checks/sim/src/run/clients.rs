@@ -29,6 +29,8 @@ pub(super) struct RunClients {
     /// The typical time between changes of short-lived clients, in microseconds.
     every: u64,
     patient: bool,
+    /// The longest times between two calls that a client chooses from, in microseconds.
+    thinks: [u64; 2],
     /// Tables that they work on.
     tables: usize,
     /// A separate stream for tables, so that these draws do not shift the others.
@@ -61,6 +63,7 @@ impl RunClients {
             next: 0,
             every: *rng.choose(&[60_000, 300_000]),
             patient,
+            thinks: [500, 10_000],
             tables: *more.choose(&[1, 1, 2, 5]),
             more,
             tellers: None,
@@ -73,6 +76,20 @@ impl RunClients {
     pub(super) fn expect_losses(&mut self) {
         self.mix.expiring_per_mille = 0;
         self.mix.operations = ProtocolVersion::V12;
+    }
+
+    /// Spreads the usual amount of work over a long run, in one table.
+    pub(super) fn spread_out(&mut self) {
+        self.thinks = [20_000, 100_000];
+        self.every = 1_000_000;
+        self.tables = 1;
+    }
+
+    /// Starts a quick client without work of its own, for the last calls. Returns its machine.
+    pub(super) fn start_reader(&mut self, world: &mut World) -> usize {
+        self.thinks = [500; 2];
+        self.patient = true;
+        self.start_one(world, 0)
     }
 
     /// Starts all clients. Returns their machines, permanent clients first.
@@ -121,7 +138,7 @@ impl RunClients {
             sessions: *self.rng.choose(&[1, 1, 2, 3]),
             deadline: if self.patient { PATIENT } else { deadline },
             depth: *self.rng.choose(&[1, 2, 8]),
-            think: *self.rng.choose(&[500, 10_000]),
+            think: *self.rng.choose(&self.thinks),
         };
         let steps = steps as usize;
         let operations = self.mix.operations.min(world.releases.usual);

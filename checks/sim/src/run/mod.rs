@@ -5,6 +5,7 @@ mod durability;
 mod fronts;
 mod group;
 mod moves;
+mod network;
 mod operator;
 mod power;
 mod quiet;
@@ -31,7 +32,7 @@ use crate::check::check_history;
 use crate::check::log_end::MasterRecord;
 use crate::check::redis::RedisCounts;
 use crate::crash_points::{CrashPoint, Decisions, RecoveryPeaks};
-use crate::faults::{self, Fault, Faults, Upgrade, VictimRole};
+use crate::faults::{self, CutOutcome, CutTrial, Fault, Faults, Upgrade, VictimRole};
 use crate::rng::Rng;
 use crate::schedule::DriverStep;
 use crate::trace::Lines;
@@ -68,6 +69,8 @@ pub struct Options {
     pub fronts: bool,
     /// Frames are on disks and the power fails, instead of the seed's other faults.
     pub power: bool,
+    /// Links have bandwidth and delay, and a partial cut holds, instead of any other fault.
+    pub network: bool,
     /// How much of the trace is kept as text.
     pub lines: Lines,
 }
@@ -87,6 +90,7 @@ impl Options {
             transactions: false,
             fronts: false,
             power: false,
+            network: false,
             lines: Lines::No,
         }
     }
@@ -99,7 +103,7 @@ impl Options {
         self.moves |= rng.percent(DRAWN_PERCENT);
         self.transactions |= rng.percent(DRAWN_PERCENT);
         self.fronts |= rng.percent(DRAWN_PERCENT);
-        self.power |= rng.percent(DRAWN_PERCENT);
+        self.power |= rng.percent(DRAWN_PERCENT) && !self.network;
         self
     }
 }
@@ -155,6 +159,8 @@ pub struct RunReport {
     pub redis: RedisCounts,
     /// What happened to the power.
     pub power: PowerCounts,
+    /// How the cluster came through its partial cut.
+    pub cut: Option<CutOutcome>,
     /// The last lines of the trace, if kept.
     pub lines: Vec<String>,
 }
@@ -162,7 +168,8 @@ pub struct RunReport {
 /// Runs one seed.
 #[must_use]
 pub fn run(options: Options) -> RunReport {
-    let play = || planted::with(options.mutant, || Run::new(options).finish_all());
+    let draw = || if options.network { Run::on_links(options) } else { Run::new(options) };
+    let play = || planted::with(options.mutant, || draw().finish_all());
     let ran = catch_unwind(AssertUnwindSafe(play));
     ran.unwrap_or_else(|panic| {
         let text = panic
@@ -184,6 +191,7 @@ struct Run {
     faults: Faults,
     upgrade: Option<Upgrade>,
     power: Option<PowerPlan>,
+    cut: Option<CutTrial>,
     replicas: usize,
     /// The frames of each backup.
     frames: u32,
@@ -296,6 +304,7 @@ impl Run {
             }
             DriverStep::Fronts if !self.quiet => self.strike_front(),
             DriverStep::Move => self.step_moves(),
+            DriverStep::Cut => self.step_cut(),
             DriverStep::Power => self.step_power(),
             DriverStep::Health => return self.check_health(now),
             _ => {}

@@ -41,7 +41,7 @@ impl RunMoves {
     /// The operator, if the seed has one. `world` has no coordinators yet.
     pub(super) fn draw(options: Options, world: &mut World) -> Option<Self> {
         let mut rng = Rng::new(options.seed).fork(89);
-        let is_drawn = rng.percent(PERCENT) && options.seed >= FIRST_SEED;
+        let is_drawn = rng.percent(PERCENT) && options.seed >= FIRST_SEED && !options.network;
         if !(is_drawn || options.moves || options.crash_at >= Some(CrashPoint::MoveBegun)) {
             return None;
         }

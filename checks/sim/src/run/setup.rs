@@ -51,7 +51,7 @@ const LEAST_FRAMES: u32 = 16;
 pub const SEGMENTS: u64 = 80;
 
 /// Bytes of a master's index, which does not grow much here.
-const INDEX: u64 = 72 << 10;
+pub(super) const INDEX: u64 = 72 << 10;
 
 /// The sizes of a master's memory that a seed chooses from, in segments.
 const ROOMS: [u64; 4] = [SEGMENTS, 24, 12, 12];
@@ -79,7 +79,7 @@ impl Run {
         let group_only = rng.percent(10) && !options.power;
         let mut settings = settings(&mut rng, replicas);
         let mut power = options.power.then(|| PowerPlan::draw(options.seed, &mut settings));
-        let replicas = settings.replicas.into();
+        let replicas = usize::from(settings.replicas);
         let kind = power.as_ref().map(|one| one.kind);
         let is_gentle = group_only || kind == Some(PowerKind::BadDisk);
         // Crowded runs recover several masters at a time, in several partitions.
@@ -107,34 +107,50 @@ impl Run {
         }
         faults.rare = RareFaults::new(rng.fork(8), group_only, beyond);
         let mut run = Self {
-            faults,
             upgrade: options
                 .mixed
                 .then(|| Upgrade::new(Rng::new(options.seed).fork(86), !group_only)),
             power,
-            replicas,
             frames,
             admins,
-            snapshots: RunSnapshots::default(),
             moves,
-            fronts: None,
             group_only,
             beyond,
+            clients,
+            ..Self::plain(world, faults, people)
+        };
+        run.schedule_all(&mut rng, options, is_gentle);
+        run
+    }
+
+    /// A run that has no plans, and knows no clients yet.
+    pub(super) fn plain(world: World, faults: Faults, people: RunClients) -> Self {
+        Self {
+            faults,
+            upgrade: None,
+            power: None,
+            cut: None,
+            replicas: world.config.settings.replicas.into(),
+            frames: FRAMES,
+            admins: Vec::new(),
+            snapshots: RunSnapshots::default(),
+            moves: None,
+            fronts: None,
+            group_only: false,
+            beyond: false,
             quiet_since: Micros(0),
             joined: None,
             people,
-            clients,
+            clients: Vec::new(),
             quiet: false,
             read_since: None,
             deaths: 0,
             slot: 0,
             dead: BTreeMap::new(),
             decisions: Decisions::default(),
-            report: RunReport { seed: options.seed, ..RunReport::default() },
+            report: RunReport { seed: world.config.seed, ..RunReport::default() },
             world,
-        };
-        run.schedule_all(&mut rng, options, is_gentle);
-        run
+        }
     }
 
     /// Schedules the first steps of the faults, the snapshots, the fronts and the moves.

@@ -30,7 +30,7 @@ impl Run {
     /// Starts the operators, if the seed has any.
     pub(super) fn plan_snapshots(&mut self, options: Options) {
         let mut rng = Rng::new(options.seed).fork(88);
-        let is_drawn = rng.percent(PERCENT) && options.seed >= FIRST_SEED;
+        let is_drawn = rng.percent(PERCENT) && options.seed >= FIRST_SEED && !options.network;
         if !is_drawn && !options.snapshots {
             return;
         }

@@ -18,7 +18,7 @@ const PERCENT: u64 = 40;
 /// The stream from which a run draws its tellers, if it has any.
 pub(super) fn draw(options: Options) -> Option<Rng> {
     let mut rng = Rng::new(options.seed).fork(95);
-    let is_drawn = rng.percent(PERCENT) && options.seed >= FIRST_SEED;
+    let is_drawn = rng.percent(PERCENT) && options.seed >= FIRST_SEED && !options.network;
     (is_drawn || options.transactions).then_some(rng)
 }
 

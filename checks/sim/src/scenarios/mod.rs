@@ -1,6 +1,7 @@
 //! The stories of `docs/safety.md`, each played out: a small cluster, a script, an assertion.
 
 mod balance;
+mod cuts;
 mod detection;
 mod domains;
 mod drops;
@@ -10,6 +11,7 @@ mod group;
 mod identities;
 mod leases;
 mod lies;
+mod links;
 mod moves;
 mod power;
 mod promises;
@@ -28,6 +30,7 @@ use crate::trace::Lines;
 
 pub use domains::a_rack_is_lost;
 pub use stage::ScenarioStage;
+pub(crate) use stage::add_scripted_client;
 
 /// The result of a scenario. An error describes the failed expectation.
 pub type Played = Result<(), String>;
@@ -194,6 +197,14 @@ pub const ALL: &[Scenario] = scenarios![
     promises::safety_76_drawn_clusters_recover_in_the_promised_room,
     promises::drain_says_that_it_lacks_backups,
     promises::drain_says_that_it_lacks_frames,
+    cuts::cut_a_server_behind_a_firewall_is_taken_out,
+    cuts::cut_a_server_that_hears_only_the_leader_is_taken_out,
+    cuts::cut_one_bad_link_takes_out_at_most_one_server,
+    cuts::cut_a_liar_takes_out_at_most_one_server,
+    cuts::cut_a_flapping_server_gets_no_data_back,
+    links::link_a_drain_at_20_ms_uses_half_of_the_link,
+    links::link_a_load_on_100_mbit_replaces_no_backup,
+    links::link_an_idle_cluster_is_nearly_silent,
 ];
 
 impl Scenario {

@@ -15,7 +15,7 @@ use crate::clock::Clock;
 use crate::disk::CoordinatorDisk;
 use crate::network::ProcessId;
 use crate::node::coordinator::CoordinatorConfig;
-use crate::node::{AdminNode, ClientNode, CoordinatorNode, ServerNode, SimNode};
+use crate::node::{AdminNode, ClientNode, CoordinatorNode, ServerNode, ServerPaces, SimNode};
 use crate::workload::Workload;
 use crate::workload::client::{ClientBooks, ClientConfig};
 use crate::workload::tables::{AdminConfig, TableBooks};
@@ -237,8 +237,12 @@ impl World {
                     _ => None,
                 };
                 self.releases.of_servers.insert(config.nonce, place.release);
-                let mut node =
-                    ServerNode::new(place.address.clone(), config, frames, now, place.release);
+                let paces = match self.network.links {
+                    Some(_) => ServerPaces::Steady,
+                    None => ServerPaces::Drawn,
+                };
+                let address = place.address.clone();
+                let mut node = ServerNode::new(address, config, frames, now, place.release, paces);
                 if let Some(disk) = place.frame_disk {
                     node.use_disk(disk);
                 }
@@ -255,6 +259,9 @@ impl World {
     fn spawn(&mut self, machine: usize, node: SimNode) {
         let process = ProcessId(self.next_process);
         self.next_process += 1;
+        if let Some(links) = &mut self.network.links {
+            links.place(process, machine);
+        }
         let place = &mut self.machines[machine];
         place.process = Some(process);
         place.lost = None;

@@ -11,6 +11,7 @@ mod busy_timer;
 mod death;
 pub mod directories;
 mod fronts;
+mod links;
 mod machines;
 mod power;
 mod releases;
@@ -319,6 +320,7 @@ impl World {
     /// Handles the next event. Returns `None` if there is none, and the step if it is for the
     /// driver.
     pub fn step(&mut self) -> Option<Option<DriverStep>> {
+        self.network.carry(&mut self.events);
         let event = self.events.pop()?;
         match event {
             Event::Step(step) => return Some(Some(step)),

@@ -3,6 +3,7 @@
 mod after;
 mod disks;
 mod layout;
+mod links;
 mod moves;
 
 use std::collections::BTreeSet;
@@ -459,7 +460,7 @@ impl ScenarioStage {
 }
 
 /// Adds a client that does only what a script tells it.
-pub(super) fn add_scripted_client(world: &mut World, number: u32) -> usize {
+pub(crate) fn add_scripted_client(world: &mut World, number: u32) -> usize {
     let config = ClientConfig {
         tables: 1,
         number,

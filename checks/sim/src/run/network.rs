@@ -1,0 +1,115 @@
+//! A run on links with bandwidth and delay. Its only fault is a partial cut, which holds until its
+//! verdict. Then the network is repaired, because the last checks need every process.
+
+use std::time::Duration;
+
+use ramkeep_wire::coordinator::{Request, Roles};
+
+use super::clients::RunClients;
+use super::moves::RunMoves;
+use super::setup::INDEX;
+use super::{FRAMES, Options, Run, SEGMENTS, transactions};
+use crate::faults::{CutKind, CutPlan, CutTrial, Faults};
+use crate::network::LinkShape;
+use crate::rng::Rng;
+use crate::schedule::DriverStep;
+use crate::workload::tables::AdminConfig;
+use crate::world::World;
+
+/// The share of a trial's steps that check durability. That check replays every log.
+const CHECK_PERCENT: u64 = 3;
+/// The admin, whose tables come and go throughout the cut.
+const ADMIN: AdminConfig = AdminConfig { number: 0, think: 600_000, rounds: 8, leases: 0 };
+
+impl Run {
+    /// Draws the links, the cluster and the cut.
+    pub(super) fn on_links(options: Options) -> Self {
+        let mut rng = Rng::new(options.seed).fork(98);
+        let segment_size: u32 = *rng.choose(&[8 << 10, 16 << 10]);
+        let shape = draw_shape(&mut rng);
+        let mut world = World::on_links(options.seed, shape, segment_size, options.lines);
+        world.config.partition_bytes = *rng.choose(&[4 << 10, 1 << 30]);
+        world.balances = rng.percent(70);
+        let moves = RunMoves::draw(options, &mut world);
+        let roles = vec![Roles::BOTH; *rng.choose(&[4, 4, 4, 5, 6])];
+        let memory = INDEX + SEGMENTS * u64::from(segment_size);
+        let servers = world.boot_on_links(&roles, FRAMES, memory);
+        let plan = draw_plan(&mut rng, &world, servers);
+        let cut = Some(CutTrial::new(&mut world, plan));
+        let is_patient = rng.percent(50);
+        let mut people = RunClients::new(rng.fork(7), is_patient, false);
+        people.spread_out();
+        people.tellers = transactions::draw(options);
+        let clients = people.start_all(&mut world);
+        let admins = vec![world.add_admin(ADMIN)];
+        let now = world.events.now();
+        world.schedule(now, DriverStep::Cut);
+        world.schedule(now + plan.calm, DriverStep::ReplaceClients);
+        let faults = Faults::new(rng.fork(5), 1);
+        let mut run = Self { cut, moves, clients, admins, ..Self::plain(world, faults, people) };
+        run.plan_snapshots(options);
+        run.plan_fronts(options, true);
+        run.step_moves();
+        run
+    }
+
+    /// Takes a step of the trial. After its verdict, the run ends as any other.
+    pub(super) fn step_cut(&mut self) {
+        let Some(trial) = &mut self.cut else {
+            return;
+        };
+        let now = self.world.events.now();
+        match trial.step(&mut self.world) {
+            Ok(None) => {
+                if self.world.rng.percent(CHECK_PERCENT) {
+                    self.check_durability();
+                }
+                self.world.schedule(now + CutTrial::STEP, DriverStep::Cut);
+            }
+            Ok(Some(outcome)) => {
+                trial.repair(&mut self.world);
+                self.world.say(format_args!("-- the network is repaired after {outcome:?}"));
+                self.report.cut = Some(outcome);
+                self.check_durability();
+                self.wind_down();
+                self.world.schedule(now, DriverStep::Quiet);
+            }
+            Err(why) => self.find(&why),
+        }
+    }
+
+    /// Ends the workloads and the balancing, and makes the last checks quick.
+    fn wind_down(&mut self) {
+        self.world.links().shape = LinkShape::FAST;
+        self.stop_workloads();
+        self.clients.insert(0, self.people.start_reader(&mut self.world));
+        let operator = self.world.add_admin(AdminConfig::default());
+        self.world.instruct_admin(operator, |books| books.ask_for(Request::SetBalancing(false)));
+    }
+}
+
+/// The logs are small, so only the narrowest links have long queues.
+fn draw_shape(rng: &mut Rng) -> LinkShape {
+    LinkShape {
+        megabits: *rng.choose(&[10, 100, 1_000]),
+        round_trip: Duration::from_micros(*rng.choose(&[200, 1_000, 2_000, 2_000, 20_000])),
+        burst: *rng.choose(&[1_500, 16 << 10]),
+    }
+}
+
+/// Seeds take the kinds in turn, so that a few seeds have them all.
+fn draw_plan(rng: &mut Rng, world: &World, mut servers: Vec<usize>) -> CutPlan {
+    let kind = CutKind::ALL[world.config.seed as usize % CutKind::ALL.len()];
+    let other = match world.leaders_host() {
+        Some(host) if kind == CutKind::HearsOnlyLeader => host,
+        _ => *rng.choose(&servers),
+    };
+    servers.retain(|machine| *machine != other);
+    CutPlan {
+        kind,
+        victim: *rng.choose(&servers),
+        other,
+        calm: rng.micros(500_000..2_000_000),
+        restart_after: rng.micros(100_000..1_000_000),
+    }
+}

@@ -1,0 +1,77 @@
+//! A cluster on links with bandwidth and delay, laid out and timed as a user's would be.
+
+use std::time::Duration;
+
+use ramkeep_coordinator::limits::{PARTITION_BYTES, SNAPSHOT_AFTER};
+use ramkeep_server::core::RECONNECT;
+use ramkeep_wire::coordinator::{Roles, ServerState, Settings};
+
+use super::{World, WorldConfig};
+use crate::network::{Delays, HostLinks, LinkShape};
+use crate::trace::Lines;
+
+/// The coordinators, each on the host of one of the first servers.
+const COORDINATORS: u32 = 3;
+/// How long the servers of a new cluster may take to be up.
+const BOOT_TAKES: Duration = Duration::from_secs(10);
+
+impl World {
+    /// A world without machines, on links of this shape. Its timeouts are the defaults of `ramkeep`.
+    #[must_use]
+    pub fn on_links(seed: u64, shape: LinkShape, segment_size: u32, lines: Lines) -> Self {
+        let mut world = Self::new(WorldConfig {
+            seed,
+            settings: Settings {
+                replicas: 2,
+                lease_us: 200_000,
+                backup_wait_us: 2_000_000,
+                heartbeat_us: 100_000,
+                suspect_us: 500_000,
+                segment_size,
+            },
+            delays: Delays { late_per_mille: 0, ..Delays::default() },
+            sync: vec![(500, 2_000)],
+            partition_bytes: PARTITION_BYTES,
+            snapshot_after: SNAPSHOT_AFTER,
+            reconnect: RECONNECT,
+            lines,
+        });
+        world.network.links = Some(HostLinks::new(shape));
+        world
+    }
+
+    /// The links of a world that [`Self::on_links`] has made.
+    pub fn links(&mut self) -> &mut HostLinks {
+        self.network.links.as_mut().expect("the world is on links")
+    }
+
+    /// Starts the coordinators and a server for each of `roles`, and runs until all are up. Returns
+    /// the servers' machines.
+    pub fn boot_on_links(&mut self, roles: &[Roles], frames: u32, memory: u64) -> Vec<usize> {
+        let coordinators = self.add_coordinators(COORDINATORS);
+        let servers = Vec::from_iter(roles.iter().map(|one| self.add_server(*one, frames, memory)));
+        for (coordinator, server) in coordinators.into_iter().zip(&servers) {
+            self.links().put_on(coordinator, *server);
+        }
+        let end = self.events.now() + BOOT_TAKES;
+        while self.servers_up() < servers.len() {
+            if self.events.now() > end || self.step().is_none() {
+                self.wrongs.push(format!("not all servers are up after {BOOT_TAKES:?}"));
+                break;
+            }
+        }
+        servers
+    }
+
+    /// The machine of the server that shares its host with the leader.
+    #[must_use]
+    pub fn leaders_host(&self) -> Option<usize> {
+        Some(self.network.links.as_ref()?.host(self.leader()?))
+    }
+
+    fn servers_up(&self) -> usize {
+        self.group.state().map_or(0, |state| {
+            state.servers().iter().filter(|(_, one)| one.state == ServerState::Up).count()
+        })
+    }
+}
