@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use ramkeep_wire::bytes::Reader;
-use ramkeep_wire::data::{ScanCursor, ScanObject};
+use ramkeep_wire::data::{ScanBounds, ScanCursor, ScanObject};
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE, MIN_KEY};
 use ramkeep_wire::{KeyHash, KeyHasher, Spot, TableId};
 
@@ -38,6 +38,8 @@ pub struct ScanPosition {
     near: KeyHash,
     /// The unfinished groups, as a stack.
     groups: Vec<ScannedRanges>,
+    /// The bounds of every page. The scan ends at their last spot.
+    bounds: Option<ScanBounds>,
 }
 
 /// Hash ranges that share one cursor.
@@ -62,7 +64,7 @@ impl ScanPosition {
         let everything =
             ScannedRanges { hashes: vec![KeyHash(0)..=KeyHash(u64::MAX)], at, after: Bytes::new() };
         let groups = vec![everything];
-        Self { near, groups }
+        Self { near, groups, bounds: None }
     }
 
     /// The position of all objects from a spot on.
@@ -98,6 +100,21 @@ impl ScanPosition {
     pub(crate) fn cursor(&self) -> ScanCursor<'_> {
         let ScannedRanges { hashes, at, after } = self.next();
         ScanCursor { hashes: hashes.clone(), at: *at, after }
+    }
+
+    /// The value of the next request.
+    pub(crate) fn request(&self) -> Vec<u8> {
+        let mut value = Vec::new();
+        if let Some(bounds) = self.bounds {
+            bounds.write(&mut value);
+        }
+        self.cursor().write(&mut value);
+        value
+    }
+
+    /// The last spot of the scan.
+    fn end(&self) -> Spot {
+        self.bounds.unwrap_or(ScanBounds::WIDEST).end
     }
 
     /// Splits the next group. `divide` returns the hashes to request now, then those for later.
@@ -149,6 +166,9 @@ impl ScanPosition {
         if until < cursor.at {
             return Err("a page of a scan that goes back");
         }
+        if until > self.end() {
+            return Err("a page of a scan that goes beyond its bounds");
+        }
         let end = objects.last().filter(|_| last.0 == until);
         let next = self.clone().go_on(until, end.map(|(key, _)| key.clone()).unwrap_or_default());
         Ok(Page { objects, next })
@@ -157,9 +177,10 @@ impl ScanPosition {
     /// Advances past a page that covers the spots up to `until`. If `key` is not empty, the page
     /// covers the last spot only up to that key. Returns `None` after the last page.
     fn go_on(mut self, until: Spot, key: Bytes) -> Option<Self> {
+        let end = self.end();
         let group = self.groups.last_mut()?;
         let place = match key.is_empty() {
-            true => until.next(),
+            true => until.next().filter(|next| *next <= end),
             false => Some(until),
         };
         match place {
@@ -170,6 +191,40 @@ impl ScanPosition {
             None => drop(self.groups.pop()),
         }
         (!self.groups.is_empty()).then_some(self)
+    }
+}
+
+/// How the position of a scan becomes those of its lanes.
+#[cfg(feature = "shell")]
+impl ScanPosition {
+    /// One position for each group.
+    pub(crate) fn into_groups(self) -> impl Iterator<Item = Self> {
+        let Self { near, groups, bounds } = self;
+        groups.into_iter().map(move |group| Self { near, groups: vec![group], bounds })
+    }
+
+    /// Asks for pages of at most so many bytes. The cluster's version must allow bounds.
+    pub(crate) fn limit_page(&mut self, bytes: usize) {
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        self.bounds = Some(ScanBounds { end: self.end(), bytes });
+    }
+
+    /// Takes away the second half of the remaining spots, if more than `least` remain. Only a
+    /// position with bounds and a single group is split.
+    pub(crate) fn split_off(&mut self, least: u64) -> Option<Self> {
+        let bounds = self.bounds?;
+        let [group] = &self.groups[..] else {
+            return None;
+        };
+        let left = bounds.end.0 - group.at.0;
+        if left <= least {
+            return None;
+        }
+        let middle = Spot(group.at.0 + left / 2);
+        let hashes = group.hashes.clone();
+        let groups = vec![ScannedRanges { hashes, at: middle.next()?, after: Bytes::new() }];
+        self.bounds = Some(ScanBounds { end: middle, ..bounds });
+        Some(Self { near: self.near, groups, bounds: Some(bounds) })
     }
 }
 

@@ -148,6 +148,24 @@ async fn a_scan_brings_every_object_once() {
     assert!(scan.next().await.is_none());
 }
 
+#[tokio::test]
+async fn a_caller_that_blocks_past_the_deadline_fails_no_page_that_was_read_ahead() {
+    const DEADLINE: Duration = Duration::from_secs(1);
+    let cluster = Cluster::start(3);
+    let table = cluster.client().await.create_table("t").await.unwrap();
+    let items: Vec<_> = (0..5_000).map(|n| (format!("key-{n:05}"), "value")).collect();
+    table.multi_write(&items).await;
+    let mut scan = table.with_deadline(DEADLINE).scan();
+    scan.next().await.unwrap().unwrap();
+    std::thread::sleep(2 * DEADLINE);
+    let mut found = 1;
+    while let Some(entry) = scan.next().await {
+        entry.unwrap();
+        found += 1;
+    }
+    assert_eq!(found, items.len());
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_tasks_share_a_client() {
     let cluster = Cluster::start(2);

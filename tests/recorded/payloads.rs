@@ -6,7 +6,7 @@ use std::time::Duration;
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::coordinator::{Request, Response};
-use ramkeep_wire::data::{self, Items, Op, ResponseItem, ScanCursor, ScanObject};
+use ramkeep_wire::data::{self, Items, Op, ResponseItem, ScanBounds, ScanCursor, ScanObject};
 use ramkeep_wire::envelope::{self, Envelope, Kind};
 use ramkeep_wire::extract::{ExtractPart, ExtractReply};
 use ramkeep_wire::hello::{Hello, Proof, Refusal, Welcome};
@@ -118,7 +118,11 @@ fn data_request(payload: &[u8]) -> (Vec<u8>, String) {
     while let Some(item) = items.next_item().unwrap() {
         if item.op == Op::Scan {
             let mut cursor = Vec::new();
-            ScanCursor::read(item.value).unwrap().write(&mut cursor);
+            let (bounds, rest) = ScanBounds::read(item.value).unwrap();
+            if let Some(bounds) = bounds {
+                bounds.write(&mut cursor);
+            }
+            ScanCursor::read(rest).unwrap().write(&mut cursor);
             assert_eq!(cursor, item.value);
         }
         item.write(&mut bytes);

@@ -1,5 +1,7 @@
-//! The pure part of reads that merge the pages of all masters: ranges of an index, and steps of a scan.
+//! The pure part of reads that merge the pages of all masters: ranges of an index, and scans.
 
+#[cfg(feature = "shell")]
+pub(crate) mod lanes;
 mod reader;
 mod scan;
 

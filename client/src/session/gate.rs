@@ -25,6 +25,12 @@ impl<L: Clone> ClientSession<L> {
             || mutants::IGNORE_CLUSTER_VERSION.is_planted()
     }
 
+    /// Whether all servers are known to read the bounds of a scan's page.
+    #[cfg(feature = "shell")]
+    pub(crate) fn has_scan_bounds(&self) -> bool {
+        self.conversation.peers().cluster_version() >= ProtocolVersion::V14
+    }
+
     /// Makes an operation wait until the leader has told the cluster's version.
     #[cold]
     pub(super) fn ask_version(&mut self, op: OpId) {

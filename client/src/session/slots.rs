@@ -257,8 +257,7 @@ impl Slots {
         };
         position.divide(|hashes| routes.divide(slot.table, slot.hash, hashes));
         slot.hash = position.hash();
-        let mut value = Vec::new();
-        position.cursor().write(&mut value);
+        let value = position.request();
         let before = std::mem::take(&mut slot.item);
         if let Ok(item) = Item::read(&mut Reader(&before)) {
             Item { value: &value, ..item }.write(&mut slot.item);

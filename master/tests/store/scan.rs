@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use ramkeep_master::store::{MAX_SCANS, Store};
 use ramkeep_wire::bytes::Reader;
-use ramkeep_wire::data::{Op, ScanCursor, ScanObject, Status};
+use ramkeep_wire::data::{Op, ScanBounds, ScanCursor, ScanObject, Status};
 use ramkeep_wire::limits::{MAX_SCAN_PAGE, MAX_VALUE};
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{KeyHash, KeyHasher, Spot, TableId};
@@ -254,4 +254,28 @@ fn scans_that_cannot_be_are_refused() {
     let put_off = |status: &Status| *status == Status::RetryLater;
     let statuses: Vec<_> = connection.replies().into_values().map(|reply| reply.status).collect();
     assert_eq!(statuses.iter().filter(|status| put_off(status)).count(), 3);
+}
+
+#[test]
+fn a_page_stays_within_its_bounds() {
+    let store = store(false, 1 << 20, 6);
+    for n in 0..1_000 {
+        write(&store, TABLE, n, &[0; 400]);
+    }
+    let all = scan(&store, EVERYTHING, |_, _| {});
+    let bounded = |first: usize, last: usize, bytes: u32| {
+        let mut value = Vec::new();
+        ScanBounds { end: spot(&all[last].0), bytes }.write(&mut value);
+        value.extend(cursor(EVERYTHING, spot(&all[first].0), b""));
+        value
+    };
+    let connection = &mut Connection::default();
+    let middle = page(&store, connection, &bounded(100, 200, u32::MAX));
+    assert_eq!(middle.objects, all[100..=200]);
+    assert_eq!(middle.until, spot(&all[200].0));
+    assert_eq!(page(&store, connection, &bounded(100, 200, 0)).objects, all[100..=100]);
+    assert!((3_000..=4_000).contains(&page(&store, connection, &bounded(0, 999, 4_000)).len));
+    assert!(page(&store, connection, &bounded(0, 999, u32::MAX)).len <= MAX_SCAN_PAGE);
+    let backwards = bounded(200, 100, 4_000);
+    assert_eq!(connection.call(&store, ask(Op::Scan, b"", &backwards)).status, Status::Invalid);
 }

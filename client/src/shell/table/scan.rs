@@ -1,38 +1,58 @@
-//! Enumerating a table, page by page.
+//! Enumerating a table, with several pages in flight.
 
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_core::Stream;
-use ramkeep_wire::TableId;
+use ramkeep_rpc::clock;
+use ramkeep_wire::{Micros, TableId};
 
 use super::Table;
 use crate::error::Error;
 use crate::position::ScanPosition;
+use crate::range::lanes::{PageRequest, ScanLanes};
 use crate::shell::call::{run_single, unexpected};
+use crate::shell::shard::Shard;
 use crate::shell::shards::Shards;
 use crate::types::{Object, Operation, Outcome, Page};
+
+/// A failed page is asked for again if the caller has spent more than `1 / AWAY_PART` of its deadline
+/// on earlier objects. The caller may have blocked the thread that receives the page.
+const AWAY_PART: u32 = 8;
 
 type NextPage = Pin<Box<dyn Future<Output = Result<Page, Error>> + Send>>;
 
 /// All objects of a table: a [`Stream`] of `Result<(key, Object), Error>`. After an error it goes
 /// on where it failed.
 ///
-/// The table's deadline applies to each page separately.
+/// The table's deadline applies to each page separately. The scan reads up to 32 pages ahead.
 #[must_use = "streams do nothing unless polled"]
 pub struct Scan {
+    /// Keeps the client open.
     shards: Arc<Shards>,
+    shard: Arc<Shard>,
     table: TableId,
     deadline: Duration,
     ready: VecDeque<(Bytes, Object)>,
-    /// Where the next page begins; none after the last.
-    next: Option<ScanPosition>,
-    fetching: Option<NextPage>,
+    /// When the caller got the first object of `ready`.
+    ready_since: Option<Micros>,
+    lanes: ScanLanes,
+    /// The oldest is first.
+    pages: Vec<PageInFlight>,
+}
+
+struct PageInFlight {
+    request: PageRequest,
+    call: NextPage,
+    /// Set when `call` has ended.
+    result: Option<Result<Page, Error>>,
+    /// The time that the caller has spent on earlier objects since the request.
+    away: Duration,
 }
 
 impl Table {
@@ -50,13 +70,17 @@ impl Table {
     }
 
     fn scan_from(&self, from: ScanPosition) -> Scan {
+        let first = &self.shards.all[0];
+        let has_bounds = first.lock_own().is_ok_and(|state| state.session.has_scan_bounds());
         Scan {
             shards: self.shards.clone(),
+            shard: self.shards.next(),
             table: self.id,
             deadline: self.deadline,
             ready: VecDeque::new(),
-            next: Some(from),
-            fetching: None,
+            ready_since: None,
+            lanes: ScanLanes::new(from, has_bounds),
+            pages: Vec::new(),
         }
     }
 }
@@ -65,13 +89,61 @@ impl Scan {
     /// The next object, `None` after the last. As the stream's `next`, without an extension trait.
     ///
     /// # Cancel safety
-    /// Cancel safe: the scan keeps the pending page, so no object is skipped.
+    /// Cancel safe: the scan keeps the pending pages, so no object is skipped.
     pub async fn next(&mut self) -> Option<Result<(Bytes, Object), Error>> {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 
+    /// Makes the objects of the oldest page that has come ready, if there is one.
+    fn take_page(&mut self, now: Micros) -> Result<(), Error> {
+        if let Some(since) = self.ready_since.take() {
+            self.pages.iter_mut().for_each(|page| page.away += now.since(since));
+        }
+        let ended = self.pages.extract_if(.., |page| page.result.is_some()).next();
+        let Some(PageInFlight { request, result: Some(result), away, .. }) = ended else {
+            return Ok(());
+        };
+        match result {
+            Ok(mut page) => {
+                self.lanes.handle_page(now, request, &mut page);
+                self.ready_since = (!page.objects.is_empty()).then_some(now);
+                self.ready.extend(page.objects);
+            }
+            Err(_) if away > self.deadline / AWAY_PART => self.lanes.handle_failed(request),
+            Err(error) => {
+                // The other pages would repeat the error.
+                for page in self.pages.drain(..) {
+                    self.lanes.handle_failed(page.request);
+                }
+                self.lanes.handle_failed(request);
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks for the pages that the window has room for, and polls all.
+    fn poll_pages(&mut self, now: Micros, cx: &mut Context<'_>) {
+        let before = self.pages.len();
+        while let Some(request) = self.lanes.poll_request(now) {
+            let call = self.fetch(request.position().clone());
+            self.pages.push(PageInFlight { request, call, result: None, away: Duration::ZERO });
+        }
+        for page in self.pages.iter_mut().filter(|page| page.result.is_none()) {
+            if let Poll::Ready(result) = page.call.as_mut().poll(cx) {
+                page.result = Some(result);
+            }
+        }
+        // The driver may not run until the caller has used all pages that have come.
+        if self.pages.len() > before && !self.ready.is_empty() {
+            let mut state = self.shard.lock();
+            self.shard.pump(&mut state, clock::now());
+            Shard::release(state);
+        }
+    }
+
     fn fetch(&self, from: ScanPosition) -> NextPage {
-        let shard = self.shards.next();
+        let shard = self.shard.clone();
         let table = self.table;
         let deadline = self.deadline;
         Box::pin(async move {
@@ -93,17 +165,12 @@ impl Stream for Scan {
             if let Some(object) = self.ready.pop_front() {
                 return Poll::Ready(Some(Ok(object)));
             }
-            if self.fetching.is_none() {
-                self.fetching = self.next.clone().map(|from| self.fetch(from));
+            let now = clock::now();
+            self.take_page(now)?;
+            self.poll_pages(now, cx);
+            if self.ready.is_empty() && self.pages.iter().all(|page| page.result.is_none()) {
+                return if self.pages.is_empty() { Poll::Ready(None) } else { Poll::Pending };
             }
-            let Some(fetching) = &mut self.fetching else {
-                return Poll::Ready(None);
-            };
-            let page = ready!(fetching.as_mut().poll(cx));
-            self.fetching = None;
-            let page = page?;
-            self.ready.extend(page.objects);
-            self.next = page.next;
         }
     }
 }
@@ -112,7 +179,7 @@ impl std::fmt::Debug for Scan {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Scan")
             .field("table", &self.table)
-            .field("next", &self.next)
+            .field("lanes", &self.lanes)
             .finish_non_exhaustive()
     }
 }

@@ -17,4 +17,4 @@ pub use request::{
     item_len, set_count, set_lease,
 };
 pub use response::{RESPONSE_ITEM_LEN, ResponseItem, Status};
-pub use scan::{ScanCursor, ScanObject};
+pub use scan::{ScanBounds, ScanCursor, ScanObject};

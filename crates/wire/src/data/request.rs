@@ -19,6 +19,7 @@
 
 use super::attributes::Attributes;
 use super::error::DataError;
+use super::scan::ScanBounds;
 use crate::bytes::{FieldWriter, Reader};
 use crate::ids::{ClientId, RpcId, TableId, Version};
 use crate::lease::{ClientLease, LeaseSeal};
@@ -49,6 +50,7 @@ pub enum Op {
     /// live is set only if the counter has none.
     Increment = 4,
     /// A page of a table: the key is empty, the value a [`ScanCursor`](super::ScanCursor).
+    /// [`ScanBounds`] may stand before the cursor.
     Scan = 5,
     /// Set the time to live of a key's object. An item without one makes the object stay.
     Expire = 6,
@@ -263,9 +265,8 @@ impl<'a> Item<'a> {
     pub fn since(&self) -> ProtocolVersion {
         match self.op {
             Op::Increment if self.attributes.ttl.is_some() => ProtocolVersion::V13,
-            Op::Read | Op::Write | Op::Remove | Op::Increment | Op::Scan | Op::Expire => {
-                ProtocolVersion::V12
-            }
+            Op::Read | Op::Write | Op::Remove | Op::Increment | Op::Expire => ProtocolVersion::V12,
+            Op::Scan => ScanBounds::since(self.value),
             Op::WriteKeepingTtl | Op::Touch | Op::Restore => ProtocolVersion::V13,
             Op::Decide | Op::Range => ProtocolVersion::V13,
             Op::Watch => Watch::since(self.value),

@@ -4,10 +4,57 @@ use std::ops::RangeInclusive;
 
 use super::attributes::{Attributes, COUNTER, TTL};
 use super::error::DataError;
+use crate::ProtocolVersion;
 use crate::bytes::Reader;
 use crate::hash::{KeyHash, Spot};
 use crate::ids::Version;
-use crate::limits::{MAX_KEY, MAX_SCAN_RANGES};
+use crate::limits::{MAX_KEY, MAX_SCAN_PAGE, MAX_SCAN_RANGES};
+
+/// Where a page ends at the latest. With bounds, a client can ask one master for several pages at a
+/// time, and for small pages on a narrow link.
+///
+/// Before the cursor in an item's value: `end u64 | 0 u16 | bytes u32`. A cursor has the number of
+/// its ranges in the place of the 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ScanBounds {
+    /// The last spot that the page may cover. It is not before the cursor's.
+    pub end: Spot,
+    /// The page's largest size, unless its first object alone is larger. At most
+    /// [`MAX_SCAN_PAGE`] counts.
+    pub bytes: u32,
+}
+
+impl ScanBounds {
+    /// The bounds of a request that names none.
+    pub const WIDEST: Self = Self { end: Spot(u64::MAX), bytes: MAX_SCAN_PAGE as u32 };
+
+    /// Appends the bounds.
+    pub fn write(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.end.0.to_le_bytes());
+        out.extend_from_slice(&0_u16.to_le_bytes());
+        out.extend_from_slice(&self.bytes.to_le_bytes());
+    }
+
+    /// Divides an item's value into its bounds, if it has any, and its cursor.
+    pub fn read(value: &[u8]) -> Result<(Option<Self>, &[u8]), DataError> {
+        let mut reader = Reader(value);
+        let end = Spot(reader.u64()?);
+        if reader.u16()? != 0 {
+            return Ok((None, value));
+        }
+        let bytes = reader.u32()?;
+        Ok((Some(Self { end, bytes }), reader.0))
+    }
+
+    /// The first version whose servers read this value of a scan.
+    #[must_use]
+    pub fn since(value: &[u8]) -> ProtocolVersion {
+        match Self::read(value) {
+            Ok((Some(_), _)) => ProtocolVersion::V14,
+            _ => ProtocolVersion::V12,
+        }
+    }
+}
 
 /// The position of a scan over some hash ranges, in order of (spot, key).
 ///

@@ -17,7 +17,9 @@ use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
 use ramkeep_memory::Guard;
-use ramkeep_wire::data::{Attributes, Item, Op, RESPONSE_ITEM_LEN, ScanCursor, ScanObject, Status};
+use ramkeep_wire::data::{
+    Attributes, Item, Op, RESPONSE_ITEM_LEN, ScanBounds, ScanCursor, ScanObject, Status,
+};
 use ramkeep_wire::entry::Object;
 use ramkeep_wire::envelope::Header;
 use ramkeep_wire::limits::{MAX_KEY, MAX_PAYLOAD, MAX_SCAN_PAGE, MAX_VALUE, MAX_WORK};
@@ -52,6 +54,7 @@ struct OpenPage {
     table: TableId,
     /// The hash ranges to scan.
     hashes: Vec<RangeInclusive<KeyHash>>,
+    bounds: ScanBounds,
     /// The next spot to scan.
     at: Spot,
     /// At the spot `at`, only keys after this one are shown (empty: all).
@@ -111,7 +114,12 @@ impl Scans {
 
     /// Queues a scan, or returns the status that refuses it.
     pub(super) fn add(&mut self, header: &Header, item: &Item<'_>) -> Result<(), Status> {
-        let cursor = ScanCursor::read(item.value).map_err(|_| Status::Invalid)?;
+        let (bounds, cursor) = ScanBounds::read(item.value).map_err(|_| Status::Invalid)?;
+        let bounds = bounds.unwrap_or(ScanBounds::WIDEST);
+        let cursor = ScanCursor::read(cursor).map_err(|_| Status::Invalid)?;
+        if bounds.end < cursor.at {
+            return Err(Status::Invalid);
+        }
         if self.queue.len() >= MAX_SCANS {
             return Err(Status::RetryLater);
         }
@@ -120,6 +128,7 @@ impl Scans {
             id: item.id,
             table: item.table,
             hashes: cursor.hashes,
+            bounds,
             at: cursor.at,
             after: cursor.after.to_vec(),
             page: vec![0; PAGE_HEADER],
@@ -230,7 +239,7 @@ impl OpenPage {
                 .then(|| self.first_locked(store, wall));
             self.end = match locked.flatten() {
                 Some(spot) => (spot > self.at).then(|| Spot(spot.0 - 1)),
-                None => Some(Spot(u64::MAX)),
+                None => Some(self.bounds.end),
             };
         }
         self.end.is_some()
@@ -242,7 +251,7 @@ impl OpenPage {
         let locks = writer.transactions.records.changing(self.table);
         let wanted = locks.filter(|one| self.has(one.hash));
         let spots = wanted.map(|one| one.hash.spot());
-        let first = spots.filter(|spot| *spot >= self.at).min();
+        let first = spots.filter(|spot| (self.at..=self.bounds.end).contains(spot)).min();
         let is_refused = first == Some(self.at);
         writer.transactions.note_page(self.table, KeyHash(self.at.0), is_refused, wall);
         first
@@ -288,7 +297,7 @@ impl OpenPage {
         }
         self.after.clear();
         self.buckets -= 1;
-        let end = self.end.unwrap_or(Spot(u64::MAX));
+        let end = self.end.unwrap_or(self.bounds.end);
         match spots.end().next() {
             Some(next) if self.buckets > 0 && next <= end => {
                 self.at = next;
@@ -315,7 +324,8 @@ impl OpenPage {
     fn put(&mut self, store: &Store, found: &LocatedObject<'_>, attributes: Attributes) -> bool {
         let Object { version, key, value, .. } = found.object;
         let len = found.object.entry_len();
-        if self.page.len() > PAGE_HEADER && self.page.len() + len > MAX_SCAN_PAGE {
+        let most = MAX_SCAN_PAGE.min(self.bounds.bytes as usize);
+        if self.page.len() > PAGE_HEADER && self.page.len() + len > most {
             return false;
         }
         ScanObject { version, key, value, attributes }.write(&mut self.page);
