@@ -135,6 +135,10 @@ impl Bench {
         let parts = offsets.map(|offset| self.ask_for_bytes(Fetch { segment, offset }));
         let bytes: Vec<u8> = parts.flat_map(|(_, bytes)| bytes).collect();
         assert_eq!(bytes.len(), length as usize);
+        for (length, end) in [(5, 6), (u32::MAX, bytes.len().min(1 + SNAPSHOT_PART))] {
+            let step = SnapshotStep::FetchUpTo { segment, offset: 1, length };
+            assert_eq!(self.ask_for_bytes(step).1, bytes[1..end]);
+        }
         bytes
     }
 
@@ -225,6 +229,7 @@ fn nothing_is_shown_without_the_lease_or_out_of_turn() {
     bench.steps([Resume]);
     assert_eq!(bench.ask(LIST), NotYet);
     assert_eq!(bench.ask(Fetch { segment, offset: 0 }), out_of_turn);
+    assert_eq!(bench.ask(SnapshotStep::FetchUpTo { segment, offset: 0, length: 1 }), out_of_turn);
     bench.grant_lease();
     assert!(matches!(bench.ask(LIST), SnapshotResponse::Segments { .. }));
     assert_eq!(bench.ask(Pause), out_of_turn);

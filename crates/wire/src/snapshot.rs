@@ -67,6 +67,15 @@ pub enum SnapshotStep {
         /// A segment in which the operator found an entry that does not fit its checksum.
         corrupt: Option<SegmentId>,
     },
+    /// A `Fetch` of a part that may be smaller. It needs cluster version 14.
+    FetchUpTo {
+        /// The segment.
+        segment: SegmentId,
+        /// The first byte.
+        offset: u32,
+        /// The most bytes to send.
+        length: u32,
+    },
 }
 
 /// The payload of a `SnapshotResponse`.
@@ -92,7 +101,7 @@ pub enum SnapshotResponse {
         /// For how long writes have waited for this snapshot's memory, in all.
         delayed_us: u64,
     },
-    /// To `Fetch`. The bytes follow this message in the payload.
+    /// To `Fetch` and `FetchUpTo`. The bytes follow this message in the payload.
     Part,
     /// The master does not take part in this try.
     Refused(SnapshotRefusal),

@@ -109,10 +109,18 @@ impl Master {
     pub fn handle_snapshot(&self, now: Micros, request: &SnapshotRequest, out: &mut Vec<u8>) {
         let answer = self.snapshot_step(now, request);
         let answer = match (answer, &request.step) {
-            (Ok(part), SnapshotStep::Fetch { segment, offset }) => {
+            (
+                Ok(part),
+                SnapshotStep::Fetch { segment, offset }
+                | SnapshotStep::FetchUpTo { segment, offset, .. },
+            ) => {
+                let most = match request.step {
+                    SnapshotStep::FetchUpTo { length, .. } => length as usize,
+                    _ => usize::MAX,
+                };
                 let send = |bytes: &[u8]| {
                     out.extend(postcards::encode(&part));
-                    out.extend_from_slice(bytes);
+                    out.extend_from_slice(&bytes[..bytes.len().min(most)]);
                 };
                 match self.store.exported_part(*segment, *offset, send) {
                     Some(()) => return,
@@ -166,9 +174,10 @@ impl Master {
             (SnapshotStep::Advance { done }, SnapshotPhase::Exporting) => {
                 return Ok(self.advance_export(done, one.delayed));
             }
-            (SnapshotStep::Fetch { .. }, SnapshotPhase::Exporting) => {
-                return Ok(SnapshotResponse::Part);
-            }
+            (
+                SnapshotStep::Fetch { .. } | SnapshotStep::FetchUpTo { .. },
+                SnapshotPhase::Exporting,
+            ) => return Ok(SnapshotResponse::Part),
             // A request that is repeated.
             (SnapshotStep::Prepare { .. }, _)
             | (SnapshotStep::Pause, SnapshotPhase::Paused(_))

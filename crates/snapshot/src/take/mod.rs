@@ -8,6 +8,7 @@ mod copying;
 mod cut;
 mod cutting;
 mod error;
+mod exporter;
 mod masters;
 mod options;
 mod reader;

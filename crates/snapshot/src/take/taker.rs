@@ -220,7 +220,8 @@ impl Taker {
             self.report.pauses += 1;
             self.report.paused = cutting.paused;
             let cut = self.catalog.cut(cuts);
-            let copying = Copying::new(now, &mut self.masters, &cut, &self.options);
+            let version = self.catalog.cluster_version();
+            let copying = Copying::new(now, &mut self.masters, &cut, &self.options, version);
             self.phase = TakePhase::Copying(copying);
             self.outputs.push_back(TakeOutput::Cut(Box::new(cut)));
         }
