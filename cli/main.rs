@@ -10,6 +10,7 @@
 
 mod commands;
 mod http;
+mod pipeline;
 mod process;
 mod settings;
 mod survey;

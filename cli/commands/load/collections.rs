@@ -15,7 +15,7 @@ use ramkeep_cli_support::{Failure, Printer};
 use ramkeep_resp::core::collections::AssembledCollection;
 use ramkeep_resp::data::{CollectionDamage, CollectionRoot, GatheredParts, part_key, part_of};
 
-use super::limits::BATCH_BYTES;
+use super::limits::CHUNK_BYTES;
 use super::row::Row;
 use super::spool::PartSpool;
 use crate::commands::resp::{Collections, damage_text};
@@ -100,7 +100,7 @@ impl<'a> CollectionRows<'a> {
     /// Whether enough collections are ready.
     pub(super) fn is_full(&self) -> bool {
         let bytes: usize = self.ready.iter().map(|one| one.counted.bytes).sum();
-        self.ready.len() >= COLLECTIONS_AT_ONCE || bytes >= BATCH_BYTES
+        self.ready.len() >= COLLECTIONS_AT_ONCE || bytes >= CHUNK_BYTES
     }
 
     /// Returns whether the row belongs to a large collection. The caller stores any other.

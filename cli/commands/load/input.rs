@@ -15,14 +15,14 @@ use flate2::read::MultiGzDecoder;
 const SIGNATURE: u64 = 10;
 
 /// Bytes that are read as they are needed.
-pub(super) type InputBytes = Box<dyn BufRead>;
+pub(super) type InputBytes = Box<dyn BufRead + Send>;
 
 /// Unpacks and decodes `file`. `encoding` applies if it has no byte order mark.
 pub(super) fn decoded(
-    file: impl Read + 'static,
+    file: impl Read + Send + 'static,
     encoding: Option<&'static Encoding>,
 ) -> Result<InputBytes, String> {
-    let mut input: Box<dyn Read> = Box::new(file);
+    let mut input: Box<dyn Read + Send> = Box::new(file);
     let mut start = beginning(&mut input, SIGNATURE)?;
     if start.starts_with(&[0x1f, 0x8b]) {
         input = Box::new(Gzip(MultiGzDecoder::new(Cursor::new(start).chain(input))));

@@ -26,7 +26,7 @@ pub(super) struct JsonRow {
 }
 
 /// The values of a file, in order. An error names its line.
-pub(super) type JsonRows = Box<dyn Iterator<Item = Result<JsonRow, String>>>;
+pub(super) type JsonRows = Box<dyn Iterator<Item = Result<JsonRow, String>> + Send>;
 
 /// One value on each line that is not blank. With `tolerant`, a line that is not JSON is noted
 /// there and taken as it is: Python writes `NaN`, for instance.

@@ -1,8 +1,10 @@
 //! `ramkeep load`: puts the rows of a file into a table.
 
 mod ambiguities;
+mod chunks;
 mod collections;
 mod csv;
+mod feed;
 mod heading;
 mod input;
 mod json;
@@ -33,7 +35,7 @@ use ambiguities::Ambiguities;
 use collections::CollectionRows;
 use restore::Restore;
 use rows::ReadingArgs;
-use store::LoadTotals;
+use store::PlainLoad;
 
 /// Load a file's rows into a table.
 ///
@@ -88,8 +90,8 @@ impl LoadArgs {
         let collections = open_collections(&client, &self.table).await?;
         let mut large = CollectionRows::new(&collections, &self.table, self.salvage, output);
         let start = Instant::now();
-        let mut loaded = LoadTotals::default();
-        let ended = loaded.store(&self.connect, &table, rows, &mut large, &bar).await;
+        let mut loaded = PlainLoad::new(&self.connect, &table);
+        let ended = loaded.run(rows, &mut large, &bar).await;
         bar.finish_and_clear();
         ambiguities.warn(output);
         ended.map_err(|failure| large.explain(failure))?;
@@ -120,7 +122,7 @@ impl LoadArgs {
 }
 
 /// Opens a file (`-` is standard input), and makes a progress bar of its length.
-fn open(path: &Path) -> Result<(Box<dyn Read>, ProgressBar), Failure> {
+fn open(path: &Path) -> Result<(Box<dyn Read + Send>, ProgressBar), Failure> {
     let style = ProgressStyle::with_template("{bar:40} {bytes}/{total_bytes} {msg} {eta}");
     let bar = ProgressBar::no_length().with_style(style.expect("a constant template"));
     if path.as_os_str() == "-" {
@@ -135,7 +137,7 @@ fn open(path: &Path) -> Result<(Box<dyn Read>, ProgressBar), Failure> {
 fn report(
     output: Printer,
     table: &str,
-    loaded: &LoadTotals,
+    loaded: &PlainLoad<'_>,
     elapsed: Duration,
 ) -> Result<(), Failure> {
     let stored = loaded.stored();

@@ -8,10 +8,9 @@
 //!    that still lacks parts there is not.
 //! 4. The key of a large collection keeps its version. Its parts are new, so its elements are compared.
 
-use std::collections::HashSet;
 use std::time::{Duration, SystemTime};
 
-use futures_util::future::join_all;
+use futures_util::future::{LocalBoxFuture, join_all};
 use indicatif::ProgressBar;
 use ramkeep_cli_support::output::escaped;
 use ramkeep_cli_support::shortages::write_failed;
@@ -21,7 +20,7 @@ use ramkeep_wire::ProtocolVersion;
 use serde_json::json;
 
 use super::collections::{Arrival, CollectionRows, PartRows};
-use super::limits::{BATCH_BYTES, BATCH_ROWS};
+use super::feed::{RowWriter, feed};
 use super::versioned::VersionedRow;
 use crate::commands::resp::Collections;
 
@@ -30,6 +29,24 @@ enum RestoredCollection {
     New,
     Replacing,
     Present,
+}
+
+/// Why the table lacks a row.
+pub(super) enum UnrestoredRow {
+    /// An operation for this line has failed.
+    Failed(u64, Error),
+    /// The key has reached the row's version in another way.
+    Conflict(Failure),
+}
+
+/// The counts of one batch, and its first row that the table lacks.
+#[derive(Default)]
+pub(super) struct RestoredBatch {
+    restored: usize,
+    replaced: usize,
+    present: usize,
+    bytes: usize,
+    failed: Option<UnrestoredRow>,
 }
 
 /// A restore into one table, and what it has done so far.
@@ -52,7 +69,7 @@ impl<'a> Restore<'a> {
     /// Restores rows up to the end or the first failure.
     pub(super) async fn run(
         &mut self,
-        rows: impl Iterator<Item = Result<VersionedRow, String>>,
+        rows: impl Iterator<Item = Result<VersionedRow, String>> + Send + 'static,
         large: &mut CollectionRows<'_>,
         bar: &ProgressBar,
     ) -> Result<(), Failure> {
@@ -96,81 +113,19 @@ impl<'a> Restore<'a> {
         Ok(output.line(text, &json)?)
     }
 
-    fn counts(&self) -> String {
-        let counts = format!("{} restored, {} there already", self.restored, self.present);
-        match self.replaced {
-            0 => counts,
-            replaced => format!("{counts}, {replaced} replaced"),
-        }
-    }
-
     async fn write_all(
         &mut self,
-        rows: impl Iterator<Item = Result<VersionedRow, String>>,
+        rows: impl Iterator<Item = Result<VersionedRow, String>> + Send + 'static,
         large: &mut CollectionRows<'_>,
         bar: &ProgressBar,
     ) -> Result<(), Failure> {
-        let mut batch = Vec::new();
-        let mut keys = HashSet::new();
-        let mut bytes = 0;
-        let mut end = Ok(());
-        for one in rows.map_while(|row| row.map_err(|why| end = Err(why)).ok()) {
-            // The writes of a batch run in any order, so a batch has each key once.
-            let is_full = batch.len() == BATCH_ROWS || bytes >= BATCH_BYTES || large.is_full();
-            if is_full || keys.contains(&one.row.key) || large.is_ready(&one.row.key) {
-                self.write(&batch).await?;
-                self.write_collections(large).await?;
-                bar.set_message(self.counts());
-                batch.clear();
-                keys.clear();
-                bytes = 0;
-            }
-            if large.take(&one.row)? {
-                continue;
-            }
-            bytes += one.row.size();
-            keys.insert(one.row.key.clone());
-            batch.push(one);
-        }
-        self.write(&batch).await?;
-        self.write_collections(large).await?;
-        end.map_err(Failure::new)?;
-        while large.stop_waiting()? {
-            self.write_collections(large).await?;
+        if let Some(why) = feed(self, rows, large, bar).await? {
+            return Err(Failure::new(why));
         }
         let PartRows { rows, bytes } = large.finish().await?;
         self.restored += rows;
         self.bytes += bytes;
         Ok(())
-    }
-
-    /// Counts every ready collection that the table has afterwards, and fails for the first other.
-    async fn write_collections(&mut self, large: &mut CollectionRows<'_>) -> Result<(), Failure> {
-        let collections = large.collections;
-        let restore = async |arrival: Arrival| {
-            let rows = arrival.parts.rows + 1;
-            let bytes = arrival.parts.bytes + arrival.row.size();
-            let outcome = self.write_collection(collections, arrival).await;
-            (rows, bytes, outcome)
-        };
-        let all = join_all(large.arrivals().await?.into_iter().map(restore)).await;
-        let mut first = None;
-        for (rows, bytes, outcome) in all {
-            match outcome {
-                Ok(RestoredCollection::New) => self.restored += rows,
-                Ok(RestoredCollection::Replacing) => {
-                    self.restored += rows;
-                    self.replaced += 1;
-                }
-                Ok(RestoredCollection::Present) => self.present += rows,
-                Err(failure) => {
-                    first = first.or(Some(failure));
-                    continue;
-                }
-            }
-            self.bytes += bytes;
-        }
-        first.map_or(Ok(()), Err)
     }
 
     async fn write_collection(
@@ -214,19 +169,96 @@ impl<'a> Restore<'a> {
         }
     }
 
-    /// Counts every row of the batch that the table has afterwards, and fails for the first other.
-    async fn write(&mut self, batch: &[VersionedRow]) -> Result<(), Failure> {
+    async fn failure(&self, line: u64, error: &Error) -> Failure {
+        let failure = match error {
+            Error::Denied => Failure::from(error.clone()).because("only operators keep versions"),
+            _ => write_failed(self.connect, self.table.name(), error).await,
+        };
+        failure.within(format_args!("line {line}"))
+    }
+}
+
+impl<'a> RowWriter<'a> for Restore<'a> {
+    type Item = VersionedRow;
+    type Written = RestoredBatch;
+    type Failed = UnrestoredRow;
+    const MERGES_ROWS: bool = false;
+
+    fn write(&self, batch: Vec<VersionedRow>) -> LocalBoxFuture<'a, RestoredBatch> {
+        let table = self.table;
+        Box::pin(async move {
+            let mut written = RestoredBatch::default();
+            written.write(table, &batch).await;
+            written
+        })
+    }
+
+    fn count(&mut self, written: RestoredBatch) -> Option<UnrestoredRow> {
+        self.restored += written.restored;
+        self.replaced += written.replaced;
+        self.present += written.present;
+        self.bytes += written.bytes;
+        written.failed
+    }
+
+    async fn explain(&self, failed: UnrestoredRow) -> Failure {
+        match failed {
+            UnrestoredRow::Failed(line, error) => self.failure(line, &error).await,
+            UnrestoredRow::Conflict(failure) => failure,
+        }
+    }
+
+    /// Counts every ready collection that the table has afterwards, and fails for the first other.
+    async fn write_collections(&mut self, large: &mut CollectionRows<'_>) -> Result<(), Failure> {
+        let collections = large.collections;
+        let restore = async |arrival: Arrival| {
+            let rows = arrival.parts.rows + 1;
+            let bytes = arrival.parts.bytes + arrival.row.size();
+            let outcome = self.write_collection(collections, arrival).await;
+            (rows, bytes, outcome)
+        };
+        let all = join_all(large.arrivals().await?.into_iter().map(restore)).await;
+        let mut first = None;
+        for (rows, bytes, outcome) in all {
+            match outcome {
+                Ok(RestoredCollection::New) => self.restored += rows,
+                Ok(RestoredCollection::Replacing) => {
+                    self.restored += rows;
+                    self.replaced += 1;
+                }
+                Ok(RestoredCollection::Present) => self.present += rows,
+                Err(failure) => {
+                    first = first.or(Some(failure));
+                    continue;
+                }
+            }
+            self.bytes += bytes;
+        }
+        first.map_or(Ok(()), Err)
+    }
+
+    fn counts(&self) -> String {
+        let counts = format!("{} restored, {} there already", self.restored, self.present);
+        match self.replaced {
+            0 => counts,
+            replaced => format!("{counts}, {replaced} replaced"),
+        }
+    }
+}
+
+impl RestoredBatch {
+    /// Counts every row of the batch that the table has afterwards.
+    async fn write(&mut self, table: &Table, batch: &[VersionedRow]) {
         let keys: Vec<_> = batch.iter().map(|one| &one.row.key).collect();
-        let before = match self.table.multi_read(&keys).await {
+        let before = match table.multi_read(&keys).await {
             Ok(before) => before,
-            Err(error) => return Err(self.failure(batch[0].row.line, &error).await),
+            Err(error) => return self.fail(UnrestoredRow::Failed(batch[0].row.line, error)),
         };
         let now = SystemTime::now();
         let items =
             batch.iter().map(|one| (&one.row.key, restored(one, one.row.object().value, now)));
-        let results = self.table.multi_restore(&items.collect::<Vec<_>>()).await;
+        let results = table.multi_restore(&items.collect::<Vec<_>>()).await;
         let mut rejected = Vec::new();
-        let mut failed = None;
         for ((one, result), before) in batch.iter().zip(results).zip(before) {
             match result {
                 Ok(_) => {
@@ -235,34 +267,27 @@ impl<'a> Restore<'a> {
                     self.bytes += one.row.size();
                 }
                 Err(Error::Rejected { .. }) => rejected.push(one),
-                Err(error) => failed = failed.or(Some((one.row.line, error))),
+                Err(error) => self.fail(UnrestoredRow::Failed(one.row.line, error)),
             }
         }
         let keys: Vec<_> = rejected.iter().map(|one| &one.row.key).collect();
-        let found = match (failed, self.table.multi_read(&keys).await) {
-            (None, Ok(found)) => found,
-            (None, Err(error)) => return Err(self.failure(rejected[0].row.line, &error).await),
-            (Some((line, error)), _) => return Err(self.failure(line, &error).await),
+        let found = match table.multi_read(&keys).await {
+            Ok(found) => found,
+            Err(error) => return self.fail(UnrestoredRow::Failed(rejected[0].row.line, error)),
         };
-        let mut first = None;
         for (one, found) in rejected.into_iter().zip(found) {
             match conflict(one, found.as_ref()) {
-                Some(failure) => first = first.or(Some(failure)),
+                Some(failure) => self.fail(UnrestoredRow::Conflict(failure)),
                 None => {
                     self.present += 1;
                     self.bytes += one.row.size();
                 }
             }
         }
-        first.map_or(Ok(()), Err)
     }
 
-    async fn failure(&self, line: u64, error: &Error) -> Failure {
-        let failure = match error {
-            Error::Denied => Failure::from(error.clone()).because("only operators keep versions"),
-            _ => write_failed(self.connect, self.table.name(), error).await,
-        };
-        failure.within(format_args!("line {line}"))
+    fn fail(&mut self, why: UnrestoredRow) {
+        self.failed.get_or_insert(why);
     }
 }
 

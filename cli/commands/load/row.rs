@@ -96,6 +96,12 @@ impl Row {
     }
 }
 
+impl AsRef<Self> for Row {
+    fn as_ref(&self) -> &Self {
+        self
+    }
+}
+
 /// Whether `json` has a key, a value and a version, and only fields that `export` writes.
 pub(super) fn is_exported(json: &Value) -> bool {
     json.as_object().is_some_and(|fields| {

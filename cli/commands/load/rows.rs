@@ -44,7 +44,7 @@ impl Format {
 }
 
 /// The rows of an input, in order. An error names its line, and no row may be taken after it.
-pub(super) type Rows = Box<dyn Iterator<Item = Result<Row, String>>>;
+pub(super) type Rows = Box<dyn Iterator<Item = Result<Row, String>> + Send>;
 
 /// How a file is read.
 #[derive(Debug, Args)]
@@ -92,7 +92,7 @@ impl ReadingArgs {
     /// first row is bad.
     pub(super) fn rows(
         &self,
-        file: impl Read + 'static,
+        file: impl Read + Send + 'static,
         format: Option<Format>,
         ambiguities: &Ambiguities,
     ) -> Result<Rows, String> {
@@ -129,7 +129,7 @@ impl ReadingArgs {
     }
 
     /// The lines of a file, without those that are to be skipped.
-    pub(super) fn lines(&self, file: impl Read + 'static) -> Result<TextLines, String> {
+    pub(super) fn lines(&self, file: impl Read + Send + 'static) -> Result<TextLines, String> {
         let input = TextLines::after(decoded(file, self.encoding)?, self.skip_lines)?;
         Ok(TextLines::new(input, self.skip_lines))
     }

@@ -8,20 +8,29 @@
 use std::collections::{HashMap, HashSet};
 use std::hash::BuildHasher;
 
-use futures_util::future::join_all;
+use futures_util::future::{LocalBoxFuture, join_all};
 use indicatif::ProgressBar;
 use ramkeep_cli_support::shortages::write_failed;
 use ramkeep_cli_support::{ConnectArgs, Failure};
-use ramkeep_client::{NewObject, NewValue, Reject, Table};
+use ramkeep_client::{Error, NewObject, NewValue, Reject, Table};
 
 use super::collections::{Arrival, CollectionRows, PartRows};
-use super::limits::{BATCH_BYTES, BATCH_ROWS};
+use super::feed::{RowWriter, feed};
 use super::row::Row;
 use super::rows::Rows;
 
-/// What is stored so far.
-#[derive(Default)]
-pub(super) struct LoadTotals {
+/// A row that the cluster has not stored.
+pub(super) struct UnstoredRow {
+    line: u64,
+    error: Error,
+    /// The number of rows before it.
+    before: usize,
+}
+
+/// A load that gives its objects new versions, and what it has stored so far.
+pub(super) struct PlainLoad<'a> {
+    connect: &'a ConnectArgs,
+    table: &'a Table,
     pub(super) rows: usize,
     pub(super) bytes: usize,
     /// The first line whose key an earlier row had.
@@ -32,68 +41,80 @@ pub(super) struct LoadTotals {
     parts: usize,
 }
 
-impl LoadTotals {
+impl<'a> PlainLoad<'a> {
+    pub(super) fn new(connect: &'a ConnectArgs, table: &'a Table) -> Self {
+        let keys = HashSet::new();
+        Self { connect, table, rows: 0, bytes: 0, first_repeat: None, keys, parts: 0 }
+    }
+
     /// How many distinct keys are stored.
     pub(super) fn stored(&self) -> usize {
         self.keys.len() + self.parts
     }
 
     /// Stores rows up to the end or the first failure.
-    pub(super) async fn store(
+    pub(super) async fn run(
         &mut self,
-        connect: &ConnectArgs,
-        table: &Table,
         rows: Rows,
         large: &mut CollectionRows<'_>,
         bar: &ProgressBar,
     ) -> Result<(), Failure> {
-        let mut batch = Vec::new();
-        let mut bytes = 0;
-        let mut end = Ok(());
-        for row in rows.map_while(|row| row.map_err(|why| end = Err(why)).ok()) {
-            if large.is_ready(&row.key) {
-                self.write_all(connect, table, &mut batch, large).await?;
-                bytes = 0;
-            }
-            if !large.take(&row)? {
-                bytes += row.size();
-                batch.push(row);
-            }
-            if batch.len() == BATCH_ROWS || bytes >= BATCH_BYTES || large.is_full() {
-                self.write_all(connect, table, &mut batch, large).await?;
-                bar.set_message(format!("{} rows", self.rows));
-                bytes = 0;
-            }
-        }
-        self.write_all(connect, table, &mut batch, large).await?;
-        let stored = format!("rows stored: {}, all before this line", self.rows);
-        end.map_err(|why| Failure::new(why).because(stored))?;
-        while large.stop_waiting()? {
-            self.write_collections(connect, table, large).await?;
+        if let Some(why) = feed(self, rows, large, bar).await? {
+            let stored = format!("rows stored: {}, all before this line", self.rows);
+            return Err(Failure::new(why).because(stored));
         }
         self.count_parts(large.finish().await?);
         Ok(())
     }
 
-    /// Writes the batch, and then the collections that are ready.
-    async fn write_all(
-        &mut self,
-        connect: &ConnectArgs,
-        table: &Table,
-        batch: &mut Vec<Row>,
-        large: &mut CollectionRows<'_>,
-    ) -> Result<(), Failure> {
-        self.write(connect, table, batch).await?;
-        batch.clear();
-        self.write_collections(connect, table, large).await
+    fn count_parts(&mut self, parts: PartRows) {
+        self.rows += parts.rows;
+        self.parts += parts.rows;
+        self.bytes += parts.bytes;
     }
 
-    async fn write_collections(
-        &mut self,
-        connect: &ConnectArgs,
-        table: &Table,
-        large: &mut CollectionRows<'_>,
-    ) -> Result<(), Failure> {
+    fn count_row(&mut self, row: &Row) {
+        self.rows += 1;
+        self.bytes += row.size();
+        if !self.keys.insert(self.keys.hasher().hash_one(&row.key)) {
+            self.first_repeat.get_or_insert(row.line);
+        }
+    }
+}
+
+impl<'a> RowWriter<'a> for PlainLoad<'a> {
+    type Item = Row;
+    type Written = Vec<(Row, Option<Error>)>;
+    type Failed = UnstoredRow;
+    const MERGES_ROWS: bool = true;
+
+    fn write(&self, batch: Vec<Row>) -> LocalBoxFuture<'a, Self::Written> {
+        Box::pin(put_rows(self.table, batch))
+    }
+
+    fn count(&mut self, written: Self::Written) -> Option<UnstoredRow> {
+        let mut first = None;
+        for (row, error) in written {
+            match error {
+                None => self.count_row(&row),
+                Some(error) => {
+                    first.get_or_insert(UnstoredRow { line: row.line, error, before: self.rows });
+                }
+            }
+        }
+        first
+    }
+
+    async fn explain(&self, failed: UnstoredRow) -> Failure {
+        let UnstoredRow { line, error, before } = failed;
+        let after = self.rows - before;
+        let stored = format!("rows stored: all {before} before this line, and {after} after it");
+        let failure = write_failed(self.connect, self.table.name(), &error).await;
+        failure.within(format_args!("line {line}")).because(stored)
+    }
+
+    async fn write_collections(&mut self, large: &mut CollectionRows<'_>) -> Result<(), Failure> {
+        let table = self.table;
         let collections = large.collections;
         let load = async |arrival: Arrival| {
             let row = arrival.row;
@@ -109,7 +130,7 @@ impl LoadTotals {
         for (row, parts, loaded) in join_all(large.arrivals().await?.into_iter().map(load)).await {
             match loaded {
                 Ok(_) => {
-                    self.count(&row);
+                    self.count_row(&row);
                     self.count_parts(parts);
                 }
                 Err(error) => failed = failed.or(Some((row.line, error))),
@@ -119,54 +140,30 @@ impl LoadTotals {
             return Ok(());
         };
         let stored = format!("rows stored: {}; load the file again", self.rows);
-        let failure = write_failed(connect, table.name(), &error).await;
+        let failure = write_failed(self.connect, table.name(), &error).await;
         Err(failure.within(format_args!("line {line}")).because(stored))
     }
 
-    fn count_parts(&mut self, parts: PartRows) {
-        self.rows += parts.rows;
-        self.parts += parts.rows;
-        self.bytes += parts.bytes;
+    fn counts(&self) -> String {
+        format!("{} rows", self.rows)
     }
+}
 
-    async fn write(
-        &mut self,
-        connect: &ConnectArgs,
-        table: &Table,
-        batch: &[Row],
-    ) -> Result<(), Failure> {
-        // The writes of a batch run in any order, so each key is sent once, with its last value.
-        let mut indexes = HashMap::new();
-        let mut items = Vec::new();
-        for row in batch {
-            let index = *indexes.entry(&row.key).or_insert(items.len());
-            match items.get_mut(index) {
-                Some((_, object)) => *object = row.object(),
-                None => items.push((&row.key, row.object())),
-            }
-        }
-        let results = table.multi_put(&items).await;
-        let mut failed = None;
-        for row in batch {
-            match &results[indexes[&row.key]] {
-                Ok(_) => self.count(row),
-                Err(error) => failed = failed.or(Some((row.line, error, self.rows))),
-            }
-        }
-        let Some((line, error, before)) = failed else {
-            return Ok(());
-        };
-        let after = self.rows - before;
-        let stored = format!("rows stored: all {before} before this line, and {after} after it");
-        let failure = write_failed(connect, table.name(), error).await;
-        Err(failure.within(format_args!("line {line}")).because(stored))
-    }
-
-    fn count(&mut self, row: &Row) {
-        self.rows += 1;
-        self.bytes += row.size();
-        if !self.keys.insert(self.keys.hasher().hash_one(&row.key)) {
-            self.first_repeat.get_or_insert(row.line);
+/// Returns each row, with its error if it is not stored.
+async fn put_rows(table: &Table, batch: Vec<Row>) -> Vec<(Row, Option<Error>)> {
+    // The writes of a batch run in any order, so each key is sent once, with its last value.
+    let mut by_key = HashMap::with_capacity(batch.len());
+    let mut indexes = Vec::with_capacity(batch.len());
+    let mut items = Vec::with_capacity(batch.len());
+    for row in &batch {
+        let index = *by_key.entry(&row.key).or_insert(items.len());
+        indexes.push(index);
+        match items.get_mut(index) {
+            Some((_, object)) => *object = row.object(),
+            None => items.push((&row.key, row.object())),
         }
     }
+    let results = table.multi_put(&items).await;
+    let errors = indexes.into_iter().map(|index: usize| results[index].clone().err());
+    batch.into_iter().zip(errors).collect()
 }

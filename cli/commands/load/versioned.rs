@@ -16,6 +16,12 @@ pub(super) struct VersionedRow {
     pub(super) version: Version,
 }
 
+impl AsRef<Row> for VersionedRow {
+    fn as_ref(&self) -> &Row {
+        &self.row
+    }
+}
+
 /// The rows in order. An error names its line, and no row may be taken after it. With `counters`,
 /// each value of 8 bytes is a counter.
 pub(super) fn rows(

@@ -162,6 +162,22 @@ fn a_quota_stops_a_load_until_it_is_removed() {
 }
 
 #[test]
+fn an_export_of_many_pages_has_the_last_row_of_each_key_once() {
+    const KEYS: usize = 7_000;
+    let cluster = Cluster::start(&["--coordinators", "1", "--servers", "2", "--replicas", "1"]);
+    let row = |n: usize| json!({ "k": n % KEYS, "n": format!("{n:0200}") }).to_string();
+    let rows = Vec::from_iter((0..3 * KEYS).map(row));
+    let loaded = run(&cluster, "load - -t t --format jsonl --key k --json", rows.join("\n"));
+    assert_eq!(loaded.json()["stored"], KEYS);
+    let value = |line: &str| line.parse::<Value>().unwrap()["value"].as_str().unwrap().to_owned();
+    let mut found = Vec::from_iter(printed(&cluster, "export t").lines().map(value));
+    let mut last = rows[2 * KEYS..].to_vec();
+    found.sort();
+    last.sort();
+    assert!(found == last, "{} objects are exported", found.len());
+}
+
+#[test]
 fn the_use_of_a_quota_is_the_sum_over_all_owners_or_unknown() {
     let cluster = Cluster::start(&["--coordinators", "1", "--servers", "2", "--replicas", "0"]);
     for table in ["t", "other"] {

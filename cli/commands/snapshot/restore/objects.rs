@@ -4,21 +4,22 @@
 //! 1. Each key is written once, into a table that began empty. So it is the first of its key.
 //! 2. A key that is made after the restore starts above every version of the snapshot.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, SystemTime};
 
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::StreamExt;
 use ramkeep_cli_support::Failure;
-use ramkeep_client::{NewValue, RestoredObject, Version};
-use ramkeep_snapshot::shell::{Batch, Contents, SavedObject};
+use ramkeep_client::{Error, NewValue, RestoredObject, Version};
+use ramkeep_snapshot::shell::{Contents, SavedObject};
 use ramkeep_wire::limits::MAX_RESTORED_VERSION;
 
 use super::super::{Activity, failure};
 use super::TargetCluster;
 use super::staging::StagedTable;
+use crate::pipeline::{BatchSize, WritePipeline};
 
-/// Batches that wait for their answers at the same time.
-const BATCHES_AT_ONCE: usize = 8;
+/// Batches of the snapshot that are read ahead, so that writes go on while a file is read.
+const BATCHES_AHEAD: usize = 16;
 
 /// What a restore has written.
 #[derive(Clone, Copy, Debug, Default)]
@@ -37,51 +38,83 @@ pub(super) async fn write(
 ) -> Result<RestoreTotals, Failure> {
     let activity = Activity::counting("restoring");
     let tables = BTreeMap::from_iter(tables.iter().map(|one| (one.wanted.saved.id, one)));
-    let write = |batch: Batch| write_batch(target, tables[&batch.table], batch);
-    let batches = contents.batches().map_err(failure).map_ok(write);
-    let mut batches = std::pin::pin!(batches.try_buffer_unordered(BATCHES_AT_ONCE));
+    let mut batches = std::pin::pin!(contents.batches().fuse());
+    let mut pipeline = WritePipeline::new();
     let mut all = RestoreTotals::default();
-    while let Some(written) = batches.next().await.transpose()? {
-        all.objects += written.objects;
-        all.bytes += written.bytes;
-        all.expired += written.expired;
-        activity.show(all.bytes, contents.usage().bytes);
-    }
-    Ok(all)
-}
-
-async fn write_batch(
-    target: &TargetCluster<'_>,
-    staged: &StagedTable<'_>,
-    batch: Batch,
-) -> Result<RestoreTotals, Failure> {
-    let now = SystemTime::now();
-    let mut bytes = 0;
-    let mut items = Vec::new();
-    for saved in &batch.objects {
-        if let Some(object) = restored(saved, now) {
-            bytes += (saved.key.len() + saved.value.len()) as u64;
-            items.push((&saved.key, object));
+    // The objects that are read and not sent, with their tables.
+    let mut ahead = VecDeque::<(u32, VecDeque<SavedObject>)>::new();
+    loop {
+        while pipeline.has_room()
+            && let Some((table, mut unsent)) = ahead.pop_front()
+        {
+            let now = SystemTime::now();
+            let mut size = BatchSize::default();
+            let mut objects = Vec::new();
+            while !pipeline.fills_batch(size)
+                && let Some(saved) = unsent.pop_front()
+            {
+                if deadline(&saved).is_some_and(|deadline| deadline <= now) {
+                    all.expired += 1;
+                } else {
+                    size.add(saved.key.len() + saved.value.len());
+                    objects.push(saved);
+                }
+            }
+            if !unsent.is_empty() {
+                ahead.push_front((table, unsent));
+            }
+            if !objects.is_empty() {
+                pipeline.begin(size, write_batch(tables[&table], objects));
+            }
+        }
+        tokio::select! {
+            biased;
+            Some(written) = pipeline.next() => {
+                let WrittenObjects { name, objects, result } = written;
+                target.explain(name, result).await?;
+                let sizes = objects.iter().map(|saved| saved.key.len() + saved.value.len());
+                all.bytes += sizes.sum::<usize>() as u64;
+                all.objects += objects.len();
+                activity.show(all.bytes, contents.usage().bytes);
+            }
+            Some(batch) = batches.next(), if ahead.len() < BATCHES_AHEAD => {
+                let batch = batch.map_err(failure)?;
+                ahead.push_back((batch.table, batch.objects.into()));
+            }
+            else => return Ok(all),
         }
     }
-    let results = staged.table.multi_restore(&items).await;
-    let result = results.into_iter().try_for_each(|one| one.map(drop));
-    target.explain(staged.wanted.name, result).await?;
-    Ok(RestoreTotals { objects: items.len(), bytes, expired: batch.objects.len() - items.len() })
 }
 
-/// `None` if the object has expired.
-fn restored(saved: &SavedObject, now: SystemTime) -> Option<RestoredObject<'_>> {
+/// A batch that has ended.
+struct WrittenObjects<'a> {
+    /// The name that their table will have.
+    name: &'a str,
+    objects: Vec<SavedObject>,
+    result: Result<(), Error>,
+}
+
+async fn write_batch<'a>(
+    staged: &'a StagedTable<'_>,
+    objects: Vec<SavedObject>,
+) -> WrittenObjects<'a> {
+    let items = Vec::from_iter(objects.iter().map(|saved| (&saved.key, restored(saved))));
+    let results = staged.table.multi_restore(&items).await;
+    let result = results.into_iter().try_for_each(|one| one.map(drop));
+    WrittenObjects { name: staged.wanted.name, objects, result }
+}
+
+fn deadline(saved: &SavedObject) -> Option<SystemTime> {
+    saved.expiry.map(|expiry| SystemTime::UNIX_EPOCH + Duration::from_micros(expiry.0))
+}
+
+fn restored(saved: &SavedObject) -> RestoredObject<'_> {
     let value = match saved.value[..].try_into() {
         Ok(number) if saved.counter => NewValue::Counter(i64::from_le_bytes(number)),
         _ => NewValue::Bytes(&saved.value),
     };
     let object = RestoredObject::new(value, saved.version).first_of_its_key();
-    let Some(expiry) = saved.expiry else {
-        return Some(object);
-    };
-    let deadline = SystemTime::UNIX_EPOCH + Duration::from_micros(expiry.0);
-    (deadline > now).then(|| object.expiring_at(deadline))
+    deadline(saved).map_or(object, |deadline| object.expiring_at(deadline))
 }
 
 /// Makes every owner of the tables give new keys `safe` or a higher version. A master does so once

@@ -1,0 +1,49 @@
+//! Reads rows on a thread of their own. An input that stalls must not stop the writes in flight,
+//! because their deadlines run on.
+
+use ramkeep_cli_support::Failure;
+use tokio::sync::mpsc::{Receiver, Sender, channel};
+
+use super::limits::{CHUNK_BYTES, CHUNK_ROWS, CHUNKS_AHEAD};
+use super::row::Row;
+
+/// The next rows, or why the next row is unreadable. Nothing follows an error.
+pub(super) type RowChunk<T> = Result<Vec<T>, String>;
+
+/// Starts the thread. It ends with the input, or at the first chunk that nobody takes.
+pub(super) fn read_ahead<T: AsRef<Row> + Send + 'static>(
+    rows: impl Iterator<Item = Result<T, String>> + Send + 'static,
+) -> Result<Receiver<RowChunk<T>>, Failure> {
+    let (sender, receiver) = channel(CHUNKS_AHEAD);
+    let thread = std::thread::Builder::new().name("ramkeep-input".to_owned());
+    match thread.spawn(move || send_all(rows, &sender)) {
+        Ok(_) => Ok(receiver),
+        Err(error) => Err(Failure::new(format_args!("cannot start a thread: {error}"))),
+    }
+}
+
+/// Returns `None` if the load has ended first.
+fn send_all<T: AsRef<Row>>(
+    rows: impl Iterator<Item = Result<T, String>>,
+    sender: &Sender<RowChunk<T>>,
+) -> Option<()> {
+    let send = |chunk: RowChunk<T>| sender.blocking_send(chunk).ok();
+    let mut chunk = Vec::new();
+    let mut bytes = 0;
+    for row in rows {
+        let row = match row {
+            Ok(row) => row,
+            Err(why) => {
+                send(Ok(chunk))?;
+                return send(Err(why));
+            }
+        };
+        bytes += row.as_ref().size();
+        chunk.push(row);
+        if chunk.len() == CHUNK_ROWS || bytes >= CHUNK_BYTES {
+            send(Ok(std::mem::take(&mut chunk)))?;
+            bytes = 0;
+        }
+    }
+    send(Ok(chunk))
+}
