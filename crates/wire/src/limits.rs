@@ -9,6 +9,12 @@ pub const LEAST_SEGMENT_SIZE: usize = 2 << 20;
 /// The target number of segments in a master's memory. With this many, partly filled segments waste
 /// little, and a digest is still short.
 const SEGMENTS_OF_MEMORY: u64 = 512;
+/// Clients leave `1 / RESTART_RESERVE` of the memory to replays. After a restart, hashes divide the
+/// logs only roughly evenly, so masters that were full could not take them back without it.
+pub const RESTART_RESERVE: u64 = 64;
+/// They also leave room for `1 / INDEX_RESERVE` more of the hash index, because a replay reserves
+/// the most that its index may take.
+pub const INDEX_RESERVE: u64 = 8;
 /// Longest key.
 pub const MAX_KEY: usize = (64 << 10) - 1;
 /// Shortest key.

@@ -7,6 +7,7 @@ use ramkeep_cli_support::servers::update_figures;
 use ramkeep_cli_support::{Failure, FailureKind, Size};
 use ramkeep_snapshot::shell::Usage;
 use ramkeep_wire::coordinator::{MasterStats, ServerState};
+use ramkeep_wire::limits::{INDEX_RESERVE, RESTART_RESERVE};
 
 use super::super::{Activity, count};
 use super::TargetCluster;
@@ -21,7 +22,7 @@ pub(super) async fn check(target: &TargetCluster<'_>, usage: Usage) -> Result<()
         MasterStats { live: usage.log_bytes, objects: usage.objects, ..MasterStats::default() };
     let mut before = None;
     loop {
-        let rooms = rooms(target).await?;
+        let rooms = rooms(target, restored.takes() - restored.live).await?;
         // Without a master, the first table says what is wrong.
         let Some(&least) = rooms.iter().min() else {
             return Ok(());
@@ -43,13 +44,43 @@ pub(super) async fn check(target: &TargetCluster<'_>, usage: Usage) -> Result<()
     }
 }
 
-/// The free bytes of each master that serves.
-async fn rooms(target: &TargetCluster<'_>) -> Result<Vec<u64>, Failure> {
+/// The bytes that each serving master has for a restore that adds `index` bytes to the hash indexes.
+async fn rooms(target: &TargetCluster<'_>, index: u64) -> Result<Vec<u64>, Failure> {
     let mut status = target.coordinators.status().await?;
     update_figures(&mut status, &target.connect.credentials.identity()?).await;
     let servers = status.servers.iter();
     let serving =
         servers.filter(|one| one.entry.state == ServerState::Up && one.entry.roles.master);
-    let rooms = serving.map(|one| Some(one.heartbeat.as_ref()?.master?.room));
-    Ok(rooms.map(|room| room.unwrap_or(u64::MAX)).collect())
+    let masters = Vec::from_iter(serving.map(|one| one.heartbeat.as_ref()?.master));
+    let share = index / masters.len().max(1) as u64;
+    let segment_size = u64::from(status.settings.segment_size);
+    let room = |stats: &MasterStats| room_for_clients(stats, share, segment_size);
+    Ok(masters.iter().map(|stats| stats.as_ref().map_or(u64::MAX, room)).collect())
+}
+
+/// A master reports the room for replays. A restore writes as a client, so it cannot use the reserve
+/// for restarts (SAFETY 86). `new_index` of its bytes go to the hash index.
+fn room_for_clients(stats: &MasterStats, new_index: u64, segment_size: u64) -> u64 {
+    // The log gives way to the index in whole segments.
+    let log_beside = |index: u64| stats.memory.saturating_sub(index) / segment_size * segment_size;
+    let index = stats.index + new_index;
+    let given_way = log_beside(stats.index) - log_beside(index + index / INDEX_RESERVE);
+    stats.room.saturating_sub(stats.memory / RESTART_RESERVE + given_way.saturating_sub(new_index))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn the_reserve_for_restarts_is_no_room() {
+        let stats =
+            MasterStats { memory: 128 * MIB, room: 50 * MIB, index: MIB, ..MasterStats::default() };
+        assert_eq!(room_for_clients(&stats, 0, 2 * MIB), 48 * MIB);
+        // The index would fill its segment, so its reserve takes another.
+        assert_eq!(room_for_clients(&stats, MIB, 2 * MIB), 47 * MIB);
+        assert_eq!(room_for_clients(&MasterStats { room: MIB, ..stats }, 0, 2 * MIB), 0);
+    }
 }

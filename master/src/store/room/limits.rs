@@ -2,18 +2,12 @@
 
 use ramkeep_wire::coordinator::MasterStats;
 use ramkeep_wire::data::Status;
+use ramkeep_wire::limits::{INDEX_RESERVE, RESTART_RESERVE};
 
 use super::account;
 use crate::mutants;
 use crate::store::answer::RefusedOp;
 use crate::store::writer::Writer;
-
-/// Clients leave `1 / RESTART_RESERVE` of the memory to replays. After a restart, hashes divide the
-/// logs only roughly evenly, so masters that were full could not take them back without it.
-const RESTART_RESERVE: u64 = 64;
-/// They also leave room for `1 / INDEX_RESERVE` more of the hash index, because a replay reserves
-/// the most that its index may take.
-const INDEX_RESERVE: u64 = 8;
 
 impl Writer {
     /// What this master reports of its memory.
