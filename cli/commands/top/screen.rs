@@ -121,11 +121,22 @@ fn draw(lines: &[ScreenLine], shown: &[ScreenLine], width: usize) -> io::Result<
     let mut out = io::BufWriter::new(io::stdout());
     for (row, line) in lines.iter().enumerate() {
         if shown.get(row) != Some(line) {
-            let cut = line.style().apply(format!("{:.width$}", line.content()));
+            let cut = line.style().apply(fitted(line.content(), width));
             queue!(out, MoveTo(0, row as u16), Clear(ClearType::CurrentLine), Print(cut))?;
         }
     }
     out.flush()
+}
+
+/// The part of a line that fits. A figure is shown whole or not at all.
+fn fitted(line: &str, width: usize) -> &str {
+    let Some((end, next)) = line.char_indices().nth(width) else {
+        return line;
+    };
+    let word_start = line[..end].rfind(' ').map_or(0, |space| space + 1);
+    let word = line[word_start..].split(' ').next().unwrap_or_default();
+    let cuts_figure = next != ' ' && word.contains(|one: char| one.is_ascii_digit());
+    &line[..if cuts_figure { word_start } else { end }]
 }
 
 fn color(level: Level) -> Color {
@@ -211,6 +222,19 @@ fn chart(history: &VecDeque<u64>, width: usize) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_width_cuts_a_figure() {
+        let line = "12 up  3.2MiB 104500 <512µs";
+        let words = Vec::from_iter(line.split_whitespace());
+        for width in 0..40 {
+            let shown = fitted(line, width);
+            assert!(shown.chars().count() <= width);
+            assert!(shown.split_whitespace().all(|word| word == "u" || words.contains(&word)));
+        }
+        assert_eq!(fitted(line, 13), "12 up  3.2MiB");
+        assert_eq!(fitted(line, 27), line);
+    }
 
     #[test]
     fn the_chart_is_scaled_to_the_bars_that_fit() {
