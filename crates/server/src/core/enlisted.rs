@@ -189,7 +189,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         };
         self.pass_on_requests(now, plane.master(), outlet);
         self.recover(now, plane.master(), outlet);
-        if self.pulls.advance(now, plane.master()) {
+        if self.pulls.advance(now, plane.master(), outlet) {
             outlet.pump();
         }
         if self.next_healing().is_some_and(|due| due <= now) {
@@ -421,7 +421,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             OutboundPurpose::Pulls => {
                 if let Some(master) = self.plane.as_ref().map(|plane| plane.master()) {
                     self.pulls.handle_received(now, master, connection, envelope);
-                    if self.pulls.advance(now, master) {
+                    if self.pulls.advance(now, master, outlet) {
                         outlet.pump();
                     }
                 }

@@ -23,12 +23,8 @@ use ramkeep_wire::envelope::{Envelope, Kind};
 use ramkeep_wire::extract::ExtractReply;
 use ramkeep_wire::{Micros, Party, ServerId, postcards};
 
-use super::silence::{MAX_PATIENCE, SilenceWatch};
+use super::patience::{MAX_PATIENCE, SilenceWatch};
 use crate::mutants;
-
-/// Scrubbing is this many times slower while the master lease rests. At full speed it would be most
-/// of an idle server's work.
-const RESTING_SCRUB: u32 = 5;
 
 /// How long a backup on a fast link may be silent.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -59,7 +55,6 @@ pub(super) struct Fetches {
     /// When to offer an extract again.
     offer_at: Option<Micros>,
     scrub_every: Duration,
-    next_scrub: Micros,
     is_scrubbing: bool,
     /// The backup that was scrubbed last.
     scrubbed: ServerId,
@@ -74,7 +69,6 @@ impl Fetches {
             own: VecDeque::new(),
             offer_at: None,
             scrub_every,
-            next_scrub: Micros(0),
             is_scrubbing: false,
             scrubbed: me,
         }
@@ -145,12 +139,10 @@ impl Fetches {
 
     /// Sends the next scrub request, if it is due.
     fn scrub(&mut self, now: Micros, master: &Master) -> bool {
-        if self.is_scrubbing || now < self.next_scrub {
+        if self.is_scrubbing {
             return false;
         }
-        let slower = if master.rests() { RESTING_SCRUB } else { 1 };
-        self.next_scrub = now + self.scrub_every * slower;
-        let Some(ScrubAsk { to, request }) = master.poll_scrub() else {
+        let Some(ScrubAsk { to, request }) = master.poll_paced_scrub(now, self.scrub_every) else {
             return false;
         };
         self.is_scrubbing = true;

@@ -23,6 +23,7 @@ mod interface;
 mod joining;
 mod links;
 mod orders;
+mod patience;
 mod plane;
 mod prober;
 mod probes;

@@ -7,6 +7,7 @@ use ramkeep_wire::envelope::{self, Envelope, Kind};
 use ramkeep_wire::extract::{ExtractPart, ExtractReply};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::limits::{MAX_ITEMS, is_in_reach};
+use ramkeep_wire::moves::Pull;
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply, ServerStatus};
 use ramkeep_wire::snapshot::{SnapshotRefusal, SnapshotResponse};
 use ramkeep_wire::transaction::Participant;
@@ -148,7 +149,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         envelope: &Envelope<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
-        let pull = postcards::decode(envelope.payload);
+        let pull = Pull::read(envelope.payload);
         let pull = pull.map_err(|error| Refusal::Malformed(error.to_string()))?;
         let (Some(plane), Some(from)) = (&self.plane, envelope.header.from.as_server()) else {
             return Err(Refusal::Malformed("only masters move tablets".into()));

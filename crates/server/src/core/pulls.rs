@@ -13,7 +13,7 @@ use ramkeep_wire::moves::{MAX_PULLS, Pull};
 use ramkeep_wire::{Micros, MoveId, Party, ServerId};
 
 use super::interface::Outlet;
-use super::silence::{MAX_PATIENCE, SilenceWatch};
+use super::patience::{MAX_PATIENCE, SilenceWatch};
 
 /// How long a source on a fast link may be silent.
 const PATIENCE: Duration = Duration::from_millis(500);

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use ramkeep_master::recovery::{Driven, RecoveryId, Replayer, ReplayerOutcome};
-use ramkeep_rpc::Link;
+use ramkeep_rpc::{Link, clock};
 use ramkeep_wire::LogPosition;
 
 use super::server::ServerShell;
@@ -61,7 +61,7 @@ fn replay(
     let mut spent = ReplayTimes::new();
     while !master.is_fenced() && !is_stopped.load(Ordering::Relaxed) {
         send_if_enough(plane, &mut sent);
-        let driven = replayer.drive(id, store, || master.recoveries());
+        let driven = replayer.drive(clock::now(), id, store, || master.recoveries());
         spent.add(|spent| &mut spent.working);
         match driven {
             Driven::Worked => {}

@@ -23,8 +23,8 @@ use tokio::sync::{SetOnce, mpsc};
 use super::threads::{Background, Threads};
 use super::{cleaning, memory, populating};
 use crate::core::{
-    DataConnection, DataPlane, LinkCarrier, OutboundPurpose, RECONNECT, ServerConfig,
-    ServerCore, ServerEnd, ServerOutput,
+    DataConnection, DataPlane, LinkCarrier, OutboundPurpose, RECONNECT, ServerConfig, ServerCore,
+    ServerEnd, ServerOutput,
 };
 
 /// How often the resident memory of the process is measured.
