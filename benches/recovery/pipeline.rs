@@ -273,7 +273,7 @@ impl InProcessBackups {
         let store = master.store();
         let mut sent = LogPosition::ZERO;
         loop {
-            let drive = || replayer.drive(id, store, || master.recoveries());
+            let drive = || replayer.drive(AFTER, id, store, || master.recoveries());
             match timed(&mut spent.replaying, drive) {
                 Driven::Worked | Driven::Told => {}
                 Driven::WaitsForBackups => {

@@ -68,6 +68,7 @@ fn samples() -> Samples {
     all.add::<ramkeep_wire::moves::MoveStage>("MoveStage");
     all.add::<ramkeep_wire::moves::Pull>("Pull");
     all.add::<ramkeep_wire::moves::PullReply>("PullReply");
+    all.add::<ramkeep_wire::moves::PullWindow>("PullWindow");
     all.add::<ramkeep_wire::moves::Recalled>("Recalled");
     all.add::<ramkeep_wire::moves::Balancing>("Balancing");
     all.add::<ramkeep_wire::indexes::SortedBy>("SortedBy");

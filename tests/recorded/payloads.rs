@@ -78,7 +78,7 @@ fn rewrite_payload(kind: Kind, payload: &[u8]) -> (Vec<u8>, String) {
         Kind::SnapshotResponse => postcard_and_bytes::<SnapshotResponse>(payload),
         Kind::StopRequest => postcard::<StopRequest>(payload, first_word),
         Kind::StopResponse => postcard::<StopResponse>(payload, first_word),
-        Kind::Pull => postcard::<Pull>(payload, first_word),
+        Kind::Pull => postcard_and_bytes::<Pull>(payload),
         Kind::PullReply => postcard_and_bytes::<PullReply>(payload),
         Kind::InspectRequest => postcard::<InspectRequest>(payload, first_word),
         Kind::InspectResponse => postcard::<InspectResponse>(payload, first_word),

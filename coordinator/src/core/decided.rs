@@ -205,7 +205,7 @@ impl Coordinator {
         match origin {
             Origin::Own | Origin::Expire(_) => {}
             Origin::Move(id) => self.move_decided(id),
-            Origin::PlannedMove => self.planned_move_decided(&outcome),
+            Origin::PlannedMove => self.planned_move_decided(command, &outcome),
             Origin::Fence(server) => _ = self.leader.fences.remove(&server),
             Origin::Confirmed(server, duty, pieces) => {
                 // The state now says which of these pieces are still pending.

@@ -1,6 +1,8 @@
 //! All that the leader tells of its cluster.
 
-use ramkeep_wire::coordinator::{ClusterStatus, FailureReport, PowerLoss, ServerReport, ServerState};
+use ramkeep_wire::coordinator::{
+    ClusterStatus, FailureReport, PowerLoss, ServerReport, ServerState,
+};
 use ramkeep_wire::moves::MovesReport;
 use ramkeep_wire::{Ballot, ProtocolVersion};
 

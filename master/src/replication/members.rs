@@ -261,7 +261,8 @@ impl Replication {
                 return Some((backup, "its disk does not keep up".to_owned()));
             };
             let bytes = replica.unanswered();
-            let reason = || format!("it was silent for {silence:.0?}, with {bytes} bytes in flight");
+            let reason =
+                || format!("it was silent for {silence:.0?}, with {bytes} bytes in flight");
             self.has_spare(now, segment).then(|| (replica.backup, reason()))
         })
     }

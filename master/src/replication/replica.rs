@@ -333,15 +333,18 @@ mod tests {
     #[test]
     fn a_replica_opens_appends_and_closes_in_that_order() {
         let mut replica = Replica::new(ServerId(1));
-        let open = replica.next_step(&wanted(100, false), &WIDE).expect("an unopened replica is opened");
+        let open =
+            replica.next_step(&wanted(100, false), &WIDE).expect("an unopened replica is opened");
         assert_eq!((open.offset, open.length), (0, 100));
         assert_eq!(open.flags, flags::OPEN | flags::COMPLETE | flags::LEASE);
         replica.sent(Micros(0), &open, EPOCH, 0);
         assert_eq!(replica.next_step(&wanted(100, false), &WIDE), None);
-        let more = replica.next_step(&wanted(150, false), &WIDE).expect("new bytes are sent at once");
+        let more =
+            replica.next_step(&wanted(150, false), &WIDE).expect("new bytes are sent at once");
         assert_eq!((more.flags, more.offset), (flags::COMPLETE | flags::LEASE, 100));
         replica.sent(Micros(0), &more, EPOCH, 0);
-        let close = replica.next_step(&wanted(150, true), &WIDE).expect("a sealed replica is closed");
+        let close =
+            replica.next_step(&wanted(150, true), &WIDE).expect("a sealed replica is closed");
         assert_eq!(close.flags & flags::CLOSED, flags::CLOSED);
         replica.sent(Micros(0), &close, EPOCH, 0);
         assert_eq!(replica.next_step(&wanted(150, true), &WIDE), None);

@@ -134,6 +134,7 @@ fn assert_names_agree(text: &str) {
     let mut exported = names_in(text);
     exported.extend([
         "resource_shortage",
+        "link_failing_seconds",
         "coordinator_silent_seconds",
         "certificate_expiry_timestamp_seconds",
     ]);

@@ -531,7 +531,7 @@ impl ServerNode {
         let mut told = false;
         self.replays.replayers.retain_mut(|(id, replayer)| {
             for _ in 0..most {
-                match replayer.drive(*id, master.store(), || master.recoveries()) {
+                match replayer.drive(now, *id, master.store(), || master.recoveries()) {
                     Driven::Worked => {}
                     Driven::Told => told = true,
                     Driven::WaitsForBackups | Driven::WaitsForSegments => return true,

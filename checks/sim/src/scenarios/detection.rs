@@ -73,7 +73,7 @@ pub(super) fn detection_one_that_hangs_is_told_of_by_others_and_dies_by_the_lead
     stage.write("k", "v")?;
     let hangs = stage.backups[2];
     let process = stage.process(hangs);
-    // Probe targets are random, so one pause may go unnoticed.
+    // Each server probes one peer at a time, so one pause may go unnoticed.
     let is_told_of = (0..4).any(|_| is_told_of(&mut stage, hangs).is_ok_and(|told| told));
     ensure(is_told_of, "no report made the leader suspect the hanging server")?;
     // Each stall that the server survives makes the leader more patient.

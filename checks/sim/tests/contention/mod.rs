@@ -1,6 +1,7 @@
 //! Transactions on hot keys and above a quota, by the cores of client and master in virtual time.
 
 mod rig;
+mod trips;
 
 use std::task::Poll;
 use std::time::Duration;

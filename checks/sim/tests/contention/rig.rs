@@ -1,10 +1,11 @@
-//! One client and one master without backups, in virtual time. A round trip takes [`STEP`].
+//! One client and one master, in virtual time. A round trip takes [`STEP`].
 
 use std::time::Duration;
 
 use ramkeep_client::session::{ClientSession, Target};
 use ramkeep_master::store::{DataSession, MasterLease, Store, StoreConfig, WallClock};
 use ramkeep_rpc::Identity;
+use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::coordinator::{
     Answer, MappedTable, Request, Response, Tablet, TabletMap, TabletOwner, TabletState,
 };
@@ -26,6 +27,8 @@ pub(crate) struct Rig {
     pub(crate) store: Store,
     pub(crate) now: Micros,
     connection: DataSession,
+    /// The number of that connection in the client.
+    number: u64,
     version: ProtocolVersion,
 }
 
@@ -63,13 +66,22 @@ fn envelopes(mut bytes: &[u8]) -> impl Iterator<Item = Envelope<'_>> {
 }
 
 impl Rig {
-    /// A cluster of this version, whose client has its map.
+    /// A cluster of this version without backups, whose client has its map.
     pub(crate) fn new(version: ProtocolVersion) -> Self {
+        Self::with_key(version, None)
+    }
+
+    /// The same with backups, which are a round trip away from the master.
+    pub(crate) fn replicated(version: ProtocolVersion) -> Self {
+        Self::with_key(version, Some(CertificateKey([5; 32])))
+    }
+
+    fn with_key(version: ProtocolVersion, key: Option<CertificateKey>) -> Self {
         let config = StoreConfig {
             cluster: CLUSTER,
             secrets: Secrets::default(),
             master: MASTER,
-            key: None,
+            key,
             memory: 32 << 20,
             segment_size: 2 << 20,
             first_segment: SegmentId(1),
@@ -79,6 +91,7 @@ impl Rig {
             store: Store::new(config).unwrap(),
             now: Micros(1_000_000),
             connection: DataSession::new(None),
+            number: 0,
             version,
         };
         rig.store.take_tablets(&[WHOLE]).unwrap();
@@ -94,6 +107,9 @@ impl Rig {
     pub(crate) fn step(&mut self) {
         self.session.handle_tick(self.now);
         let mut answers = Vec::new();
+        if self.connection.holds() {
+            answers.push((Target::Server(MASTER), self.number, self.replicate()));
+        }
         while let Some((target, connection)) = self.session.next_send(self.now) {
             let mut sent = Vec::new();
             self.session.fill(self.now, target, &mut sent, usize::MAX);
@@ -102,6 +118,9 @@ impl Rig {
             answers.push((target, connection.number, out));
         }
         while let Some(request) = self.session.poll_connect() {
+            if let Target::Server(_) = request.target {
+                self.number = request.number;
+            }
             self.session.connected(request.target, request.number, (), CLUSTER);
         }
         self.now = self.now + STEP;
@@ -110,6 +129,20 @@ impl Rig {
                 self.session.receive(self.now, from, number, &one).unwrap();
             }
         }
+    }
+
+    /// The backups acknowledge what the last step has appended. Returns the replies that waited for it.
+    fn replicate(&mut self) -> Vec<u8> {
+        let mut writer = self.store.writer();
+        let log = writer.log_mut();
+        let head = log.head();
+        let length = log.info(head).unwrap().length;
+        log.set_durable(head, length);
+        drop(writer);
+        let wall = self.wall();
+        let mut out = Vec::new();
+        self.connection.release(&self.store, WallClock(&|| wall), || MasterLease::Held, &mut out);
+        out
     }
 
     fn serve(&mut self, target: Target, request: &Envelope<'_>, out: &mut Vec<u8>) {

@@ -5,6 +5,18 @@ use super::{Mutant, backup, control, coordinator, master, rpc, server, snapshot}
 /// Faults that whole runs don't show, with where they are caught instead.
 pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     (
+        coordinator::ONE_WITNESS_IS_ENOUGH,
+        "coordinator/src/core/cuts/fitness.rs: the cuts of most seeds are too short",
+    ),
+    (
+        coordinator::TAKE_OUT_REGARDLESS,
+        "coordinator/tests/core/cuts.rs: seeds with lasting cuts have room",
+    ),
+    (
+        coordinator::NO_PROBATION,
+        "coordinator/tests/core/cuts.rs: the cuts of most seeds are too short",
+    ),
+    (
         ramkeep_client::mutants::FORGET_BEFORE_DURABLE,
         "client/src/session/commits.rs: a client seldom dies between two decisions",
     ),
@@ -279,6 +291,11 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     (control::TAKE_OLD_BALLOT, "crates/control/tests/planted_faults.rs: as above"),
     (control::RESEND_AS_ANOTHER, "crates/control/tests/planted_faults.rs: as above"),
     (control::TAKE_OLD_CORRELATION, "crates/control/tests/planted_faults.rs: as above"),
+    (
+        master::SHOW_UNCERTAIN_VERSION,
+        "master/tests/store/commits.rs: a master seldom dies between a decision and its replication",
+    ),
+    (master::OWN_REMOVAL_SHOWS_OTHERS, "master/tests/store/commits.rs: as above"),
     (master::OVERDRAW_WITHOUT_END, "master/tests/store/overdraft.rs: no teller lies"),
     (
         master::RESERVE_FOR_EVER,

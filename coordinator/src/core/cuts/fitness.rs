@@ -1,9 +1,9 @@
 //! Decides from the failing links which servers cannot do their job, and whether the rest can.
 //!
 //! # Invariants
-//! 1. The word of one server makes no other server unfit (SAFETY_CUTS_1).
+//! 1. The word of one server makes no other server unfit (SAFETY 87).
 //! 2. Only unfit servers are chosen, at most k of them, and only if the rest then works
-//!    (SAFETY_CUTS_2).
+//!    (SAFETY 88).
 
 use std::collections::BTreeMap;
 

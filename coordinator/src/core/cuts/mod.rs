@@ -5,7 +5,7 @@
 //!    or lack of CPU counts, whether of a server or of this leader.
 //! 2. A link must fail for as long as the most patient detector would wait for a silent server.
 //! 3. A master is taken out only if the others have a copy of its log, and room for its data
-//!    (SAFETY_CUTS_2).
+//!    (SAFETY 88).
 //! 4. While all links work, nothing here runs.
 
 mod fitness;

@@ -1,7 +1,7 @@
 //! Keeps the successor of a server that was cut off from all work, until its links have proved good.
 //!
 //! # Invariants
-//! 1. A server on probation stays joining, so it gets no tablets (SAFETY_CUTS_3).
+//! 1. A server on probation stays joining, so it gets no tablets (SAFETY 89).
 //! 2. The server lists name it as draining, so it gets no replicas while there are other backups.
 //!    Its enlistment and its readiness both change the list's version, so all masters learn of both.
 

@@ -164,6 +164,7 @@ fn is_question(request: &Request) -> bool {
             | Request::PowerLosses
             | Request::Domains
             | Request::Copies
+            | Request::Failures
             | Request::Moves
             | Request::Indexes
     )

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use ramkeep_wire::coordinator::{
     BackedOffServer, ClusterStatus, CoordinatorReport, Domain, FailingLink, FailureReport,
-    Heartbeat, MasterStats, RecoveryReport, Roles, ServerEntry,
-    ServerReport, ServerState, Settings, Shortage, ShortageKind, TabletCount, TabletState,
+    Heartbeat, MasterStats, RecoveryReport, Roles, ServerEntry, ServerReport, ServerState,
+    Settings, Shortage, ShortageKind, TabletCount, TabletState,
 };
 use ramkeep_wire::order::ServerStatus;
 use ramkeep_wire::{Ballot, ClusterId, ListVersion, PeerId, ProtocolVersion, ServerId};

@@ -53,7 +53,7 @@ impl ShortPipeline {
         let followers = || waiting.iter().map_while(|parsed| parsed.as_ref().ok());
         let len = transaction_len(first, followers());
         let others = || followers().take(len - 1);
-        if len == 1 || removes_earlier_key(once(first).chain(others())) {
+        if len == 1 || removes_earlier_key(&once(first).chain(others())) {
             return None;
         }
         let has_same_key = |step: &Step| {
@@ -68,7 +68,7 @@ impl ShortPipeline {
 
 /// Whether a command takes away from a key that an earlier one names. A `WATCH` does not see a key
 /// that comes and goes within one transaction.
-fn removes_earlier_key<'s>(steps: impl Iterator<Item = &'s Step> + Clone) -> bool {
+fn removes_earlier_key<'s>(steps: &(impl Iterator<Item = &'s Step> + Clone)) -> bool {
     let keys = |step: &'s Step| step.command.keys_of(&step.request);
     steps.clone().enumerate().any(|(at, step)| {
         // Each command counts with its first key, so that long lists of keys take linear time.

@@ -17,7 +17,8 @@ fn groups(round_trip: Duration, requests: &[&str], expected: &[Reply]) -> [usize
     let cluster = Rc::new(MapCluster::default());
     cluster.table("db0");
     let front = FrontCore::new(MapHost::new(&cluster), FrontLimits::default());
-    let parse = |line: &&str| Step::of(line.split(' ').map(|word| word.to_owned().into()).collect());
+    let parse =
+        |line: &&str| Step::of(line.split(' ').map(|word| word.to_owned().into()).collect());
     std::array::from_fn(|_| {
         let mut waiting = VecDeque::from_iter(requests.iter().map(parse));
         let mut replies = Vec::new();

@@ -4,7 +4,7 @@
 //!
 //! # Invariants
 //! 1. A change is here only if a crash cannot take back what a read of it shows
-//!    (SAFETY SAFETY_TRIPS_1).
+//!    (SAFETY 90).
 //! 2. Only the connection that sent the decision reads early. So a false decision misleads nobody else.
 
 use std::collections::VecDeque;

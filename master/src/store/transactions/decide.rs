@@ -18,7 +18,7 @@ use crate::store::writer::{Appending, CurrentObject};
 use crate::store::{Owned, Store, Writer};
 
 /// A committed change that is not durable yet. After a crash, its lock makes the same change again
-/// (SAFETY SAFETY_TRIPS_1).
+/// (SAFETY 90).
 #[derive(Clone, Copy, Debug)]
 pub(in crate::store) struct CertainChange {
     /// Where it ends in the log.

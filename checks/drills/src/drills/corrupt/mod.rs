@@ -41,9 +41,11 @@ const MANY: usize = 12;
 const AGE: Duration = Duration::from_millis(500);
 
 /// Timeout for a live master to verify all its replicas: `HEALING`, plus one second per `READ_BACK`
-/// bytes. Masters read at twice that rate.
+/// bytes. Masters read faster than that.
 const HEALING: Duration = Duration::from_secs(60);
 const READ_BACK: u64 = 2 << 20;
+/// One pass of scrubbing, where the victim must find the damage itself.
+const SCRUB_EVERY: Duration = Duration::from_secs(5);
 /// Pause between two status requests.
 const POLL_EVERY: Duration = Duration::from_millis(100);
 
@@ -91,6 +93,9 @@ impl CorruptArgs {
         let mut setup = self.setup()?;
         // The victim is paused while its replicas are damaged. Its recovery must not begin yet.
         setup.cluster.settings.suspicion.suspect_after = PATIENCE;
+        if self.copies == CopiesToDamage::Healed {
+            setup.cluster.resources.scrub_every = SCRUB_EVERY;
+        }
         let mut testbed = Testbed::begin("corrupt", round, setup).await?;
         let victim = testbed.random.below(testbed.cluster.servers.len() as u64) as usize;
         let dead = ServerId(testbed.cluster.servers[victim].announcement.id);
