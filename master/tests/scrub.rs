@@ -340,6 +340,27 @@ fn a_backup_that_does_not_answer_does_not_keep_others_from_being_read() {
 }
 
 #[test]
+fn a_growing_log_does_not_keep_a_pass_at_one_backup() {
+    let mut world = World::new(2);
+    let head = |world: &World| world.master.store().writer().log().head();
+    let mut numbers = 1_000..;
+    let mut backups = Vec::new();
+    while backups.len() < CLOSED as usize + 3 {
+        let ask = world.master.poll_scrub(CHUNK).unwrap();
+        world.answer(&ask);
+        if matches!(ask.request, BackupRequest::Fetch { offset: 0, .. }) {
+            backups.push(ask.to);
+            let before = head(&world);
+            while head(&world) == before {
+                world.write(numbers.next().unwrap());
+                world.settle();
+            }
+        }
+    }
+    assert_ne!(backups.first(), backups.last());
+}
+
+#[test]
 fn a_recovery_that_does_not_end_holds_up_reading_back_for_a_while_only() {
     let mut world = World::new(4);
     assert!(world.scrub().is_some());

@@ -32,6 +32,8 @@ pub(super) struct Scrub {
     pace: ScrubPace,
     /// The last replica whose reading was begun.
     done: (ServerId, SegmentId),
+    /// The newest segment of this pass. Without it, a growing log would keep a pass at one backup.
+    newest: SegmentId,
     reading: Option<ScrubRead>,
     /// Whether the last read was the turn of repairs.
     repairs: bool,
@@ -270,7 +272,14 @@ impl Master {
             scrub.asked = wanted;
             wanted
         } else {
-            scrub.done = replication.next_closed(scrub.done, |_| true)?;
+            let next = replication.next_closed(scrub.done, |id| id <= scrub.newest);
+            scrub.done = match next.filter(|next| *next > scrub.done) {
+                Some(next) => next,
+                None => {
+                    scrub.newest = self.store.writer().log().head();
+                    replication.next_closed(Default::default(), |_| true)?
+                }
+            };
             scrub.done
         };
         let mut writer = self.store.writer();
