@@ -18,8 +18,8 @@ const SHORT_LINK_PART: usize = 248 << 10;
 /// The largest part if every answer takes at least [`LONG_LINK`].
 const MAX_PART: usize = 1 << 20;
 const LONG_LINK: Duration = Duration::from_millis(4);
-/// The bounds of the bytes that are replayed and not durable. A backup that lags further gets bytes
-/// without a certificate, which make nothing durable.
+/// The bounds of the bytes that are replayed and not durable. The writes of clients wait
+/// behind them.
 const MIN_AHEAD: usize = 256 << 10;
 const MAX_AHEAD: usize = 2 << 20;
 

@@ -78,8 +78,9 @@ impl Replication {
             }
             return;
         }
-        // A full backup refuses to open replicas again and again, and `status` shows that.
-        if replica.acked.opened {
+        // A full backup refuses to open replicas again and again, and `status` shows that. A fence
+        // ends this master.
+        if replica.acked.opened && ack.status != ReplicateStatus::Fenced {
             match ack.status {
                 ReplicateStatus::Done => log_replacement(from, "it acknowledged what was not sent"),
                 status => log_replacement(from, &format!("it refused a message: {status:?}")),

@@ -29,9 +29,13 @@ pub(super) struct StepRules<'a> {
 }
 
 impl StepRules<'_> {
+    /// Each copy gets an equal share of the window, so that healing does not starve the cleaner.
     fn copy_limits(&self, to: ServerId) -> SendLimits {
-        let same = self.other_copies.iter().filter(|(backup, _)| *backup == to);
-        self.paths.copy_limits(to, same.map(|(_, bytes)| bytes).sum())
+        let same = self.other_copies.iter().filter(|(backup, bytes)| *backup == to && *bytes > 0);
+        let copies = same.clone().count() as u32 + 1;
+        let all = self.paths.copy_limits(to, same.map(|(_, bytes)| bytes).sum());
+        let window = all.window.min(all.taken + all.window / copies);
+        SendLimits { window, message: all.message / copies, ..all }
     }
 }
 
