@@ -50,6 +50,10 @@ impl FailedAddresses {
         self.records.get(address(server)).is_some_and(|record| record.is_cut_off)
     }
 
+    pub(super) fn cut_off(&mut self, server: &Server) {
+        self.records.entry(address(server).to_owned()).or_default().is_cut_off = true;
+    }
+
     pub(super) fn reconnected(&mut self, server: &Server) {
         if let Some(record) = self.records.get_mut(address(server)) {
             record.is_cut_off = false;

@@ -209,7 +209,12 @@ impl Coordinator {
         let since = whole_in.or(servers.by_id(master).map(|one| one.enlisted_in));
         let away = servers.away();
         let crashed = servers.iter().filter(|(_, one)| one.roles.backup && one.crashed_in > since);
-        crashed.filter(|(server, _)| whole_in.is_some() || away.contains(server)).count()
+        let lost = crashed.filter(|(server, _)| whole_in.is_some() || away.contains(server));
+        let lost = BTreeMap::from_iter(lost);
+        // The servers that followed each other in one directory held one copy.
+        let firsts =
+            lost.values().filter(|one| one.replaces.is_none_or(|id| !lost.contains_key(&id)));
+        firsts.count()
     }
 
     fn take_out(&mut self, server: ServerId, why: Unfitness) {

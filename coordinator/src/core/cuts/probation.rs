@@ -52,6 +52,8 @@ impl Coordinator {
             let links = &mut watch.links;
             if !is_fit {
                 links.probation = Some(now);
+                // A new leader has no record yet, and a restart must not end the probation.
+                self.leader.addresses.cut_off(found);
             }
             let fit_for = links.probation.map(|since| now.since(since));
             if fit_for.min(links.steady_for(now)) >= Some(PROBATION) {

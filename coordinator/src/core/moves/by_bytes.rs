@@ -48,13 +48,13 @@ impl MasterFill {
     }
 }
 
-/// Leaves out the masters that keep failing, unless a drain needs their room.
+/// Leaves out the masters that keep failing, unless they are full or a drain needs their room.
 pub(super) fn without_failing(
     masters: Vec<MasterFill>,
     keeps_failing: impl Fn(ServerId) -> bool,
 ) -> Vec<MasterFill> {
     let mut sound = masters.clone();
-    sound.retain(|one| one.drains || !keeps_failing(one.server));
+    sound.retain(|one| one.drains || one.fits() == 0 || !keeps_failing(one.server));
     let room: u64 = sound.iter().filter(|one| !one.drains).map(MasterFill::fits).sum();
     let lacks_room = |one: &MasterFill| one.drains && one.has_tablets && one.stats.live >= room;
     if sound.iter().any(lacks_room) { masters } else { sound }
@@ -317,6 +317,14 @@ pub(super) mod tests {
         assert_eq!(target(GIB / 2, false), None);
         assert_eq!(target(GIB / 8, true), Some(1));
         assert_eq!(target(GIB / 2, true), Some(2));
+    }
+
+    #[test]
+    fn a_full_master_that_keeps_failing_gives_data_away() {
+        let mut full = master(0, GIB, GIB / 2);
+        full.stats.room = 0;
+        let fills = without_failing(vec![full, master(1, GIB, 0)], |server| server == ServerId(0));
+        assert_eq!(round(&fills), [(0, 1)]);
     }
 
     #[test]
