@@ -3,8 +3,12 @@
 //! A transaction saves round trips, but takes more work and waits for the disks. So the answer depends
 //! on the network and on the disks, and the front measures both ways. No result depends on it.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::{Rc, Weak};
 use std::time::Duration;
+
+use ramkeep_wire::Micros;
 
 /// With faster writes, the round trips are not worth the work of a transaction.
 const SLOW_WRITE: Duration = Duration::from_millis(1);
@@ -12,6 +16,9 @@ const SLOW_WRITE: Duration = Duration::from_millis(1);
 const SAMPLES: usize = 3;
 /// One in so many choices takes the slower way, to see whether it has become faster.
 const PROBE_EVERY: u32 = 256;
+/// A transaction has stalled after the time of so many writes, and at least [`MIN_STALL`].
+const STALL_WRITES: u32 = 8;
+const MIN_STALL: Duration = Duration::from_millis(100);
 
 /// The latest times of one way. A way that was seldom taken counts as fast.
 #[derive(Debug, Default)]
@@ -38,9 +45,26 @@ pub(super) struct WriteLatencies {
     /// A short pipeline as one transaction.
     pub(super) together: RecentTimes,
     choices: Cell<u32>,
+    /// When the chosen transactions began, oldest first.
+    open: RefCell<VecDeque<Weak<Micros>>>,
 }
 
 impl WriteLatencies {
+    /// Counts a chosen transaction as open until the result is dropped.
+    pub(super) fn begin(&self, now: Micros) -> Rc<Micros> {
+        let began = Rc::new(now);
+        self.open.borrow_mut().push_back(Rc::downgrade(&began));
+        began
+    }
+
+    /// Whether a master seems to be down. Further transactions would lock the keys of healthy masters.
+    pub(super) fn has_stalled(&self, now: Micros) -> bool {
+        let mut open = self.open.borrow_mut();
+        while open.pop_front_if(|one| one.strong_count() == 0).is_some() {}
+        let limit = MIN_STALL.max(self.alone.least() * STALL_WRITES);
+        open.front().and_then(Weak::upgrade).is_some_and(|began| now.since(*began) > limit)
+    }
+
     /// Chooses whether a short pipeline of `len` commands runs as one transaction.
     pub(super) fn choose_transaction(&self, len: usize) -> bool {
         let alone = self.alone.least();
@@ -70,6 +94,17 @@ mod tests {
             }
         }
         count
+    }
+
+    #[test]
+    fn a_stall_lasts_until_its_transaction_ends() {
+        let latencies = WriteLatencies::default();
+        drop(latencies.begin(Micros(0)));
+        let hanging = latencies.begin(Micros(1_000_000));
+        assert!(!latencies.has_stalled(Micros(1_050_000)));
+        assert!(latencies.has_stalled(Micros(1_200_000)));
+        drop(hanging);
+        assert!(!latencies.has_stalled(Micros(1_200_000)));
     }
 
     #[test]

@@ -88,7 +88,10 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
         waiting: &VecDeque<ParsedRequest>,
     ) -> Option<ShortPipeline> {
         let short = ShortPipeline::of(first, waiting)?;
-        let is_faster = short.is_free || self.front.latencies.choose_transaction(short.len);
+        let latencies = &self.front.latencies;
+        let is_faster = short.is_free
+            || (!latencies.has_stalled(self.front.host.now())
+                && latencies.choose_transaction(short.len));
         (is_faster && self.front.host.has_transactions()).then_some(short)
     }
 
@@ -100,6 +103,7 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
         short: ShortPipeline,
     ) {
         let began = self.front.host.now();
+        let _open = (!short.is_free).then(|| self.front.latencies.begin(began));
         self.transact(first, waiting, short.len).await;
         if !short.is_free {
             self.front.latencies.together.note(self.front.host.now().since(began));
