@@ -1,7 +1,7 @@
 //! Chooses the ports of the processes that `up` starts.
 
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 
 use super::args::UpArgs;
 use crate::failure::Failure;
@@ -33,8 +33,18 @@ pub(super) fn coordinator_ports(args: &UpArgs) -> Result<Vec<u16>, Failure> {
 fn free_ports(count: usize) -> Result<Vec<u16>, Failure> {
     let held: std::io::Result<Vec<TcpListener>> =
         (0..count).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect();
-    let ports = held.and_then(|held| held.iter().map(|l| Ok(l.local_addr()?.port())).collect());
+    let ports = held.and_then(|held| held.iter().map(reserve).collect());
     ports.map_err(|error| Failure::new(format_args!("no free port to listen on: {error}")))
+}
+
+/// Returns the listener's port, and leaves a connection in TIME_WAIT there. For a minute, the kernel
+/// then gives the port only to a process that asks for it by number.
+fn reserve(listener: &TcpListener) -> std::io::Result<u16> {
+    let address = listener.local_addr()?;
+    let _client = TcpStream::connect(address)?;
+    // The end that closes first is the one that waits.
+    drop(listener.accept()?);
+    Ok(address.port())
 }
 
 /// Finds ports that are free now. A server whose port is taken later fails with an error.
