@@ -426,10 +426,11 @@ fn a_segment_that_nobody_can_repair_keeps_no_help_from_others() {
 fn a_pass_reads_every_replica_once_and_evenly() {
     let mut world = World::new(3);
     let closed = world.held.values().filter(|(info, _)| info.closed);
+    let turn = 60 / closed.clone().count();
     let all: u32 = closed.map(|(info, _)| info.length).sum();
     let pass = Duration::from_secs(60);
     // The first turn passes without a read.
-    world.scrub_for(10, pass);
+    world.scrub_for(turn, pass);
     let read = world.scrub_for(60, pass);
     assert_eq!(read.iter().sum::<u32>(), all);
     assert!(read.iter().all(|bytes| *bytes < 3 * all / 60), "{read:?}");
@@ -440,7 +441,8 @@ fn a_slow_pass_reads_a_replica_in_small_pieces_and_without_a_break() {
     let mut world = World::new(3);
     let pass = Duration::from_secs(24 * 3_600);
     assert_eq!(world.scrub_for(10, pass), [0; 10]);
-    world.now += pass.as_micros() as u64 / (2 * CLOSED);
+    let replicas = world.held.values().filter(|(info, _)| info.closed).count();
+    world.now += pass.as_micros() as u64 / replicas as u64;
     assert_eq!(world.scrub_for(10, pass), [8 << 10; 10]);
 }
 
