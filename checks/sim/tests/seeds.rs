@@ -77,7 +77,7 @@ fn a_cluster_is_upgraded_under_faults() {
 fn a_cluster_of_version_13_is_upgraded_under_faults_and_transactions() {
     let mut has_gone_back = false;
     let mut has_risen = false;
-    for seed in [1_001, 1_003, 1_005] {
+    for seed in [1_001, 1_003, 1_005, 1_009] {
         let report = run(Options {
             mixed: true,
             transactions: true,

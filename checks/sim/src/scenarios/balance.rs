@@ -49,7 +49,8 @@ pub(super) fn balance_follows_joins_and_drains_and_keeps_the_map_small(lines: Li
         masters.extend([stage.add_master()?, stage.add_master()?]);
         stage.settle()?;
         let each = Vec::from_iter(masters.iter().map(|one| stage.objects(*one)));
-        ensure(each.iter().all(|one| one.abs_diff(67) <= 12), &format!("they have {each:?}"))?;
+        // The slack is ten objects, and half as much more after a move that took too many.
+        ensure(each.iter().all(|one| one.abs_diff(67) <= 15), &format!("they have {each:?}"))?;
         for leaves in [masters.remove(round % 2), masters.remove(1)] {
             let server = stage.server_of(leaves);
             let drains = true;

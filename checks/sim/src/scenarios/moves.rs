@@ -52,10 +52,10 @@ pub(super) fn safety_57_changes_follow_the_walk(lines: Lines) -> Played {
     let (mut stage, target) = ScenarioStage::new(3, lines)?.with_target()?;
     (0..5).try_for_each(|_| stage.write("often", "written"))?;
     stage.remove("often")?;
-    // Until the target's log is durable, the source does not freeze.
-    stage.cut_from_backups(target, Direction::Both, 150);
     let id = stage.begin_move(stage.quarters(0, 3), stage.master, target)?;
     stage.until("the walk", |stage| stage.objects(target) > KEYS as u64)?;
+    // Until the target's log is durable, the source does not freeze.
+    stage.cut_from_backups(target, Direction::Both, 150);
     stage.remove("k0")?;
     stage.write("x", "new")?;
     stage.write("y", "made")?;
