@@ -135,6 +135,20 @@ fn fronts_run_with_all_other_switches_and_give_the_same_bytes_twice() {
 }
 
 #[test]
+fn collectors_behind_slow_disks_divide_the_commits_that_masters_give_up() {
+    let report = run(Options {
+        snapshots: true,
+        moves: true,
+        transactions: true,
+        fronts: true,
+        power: true,
+        ..Options::of(8)
+    });
+    assert_eq!(report.findings, Vec::<String>::new());
+    assert_eq!(report.redis.audits, 1);
+}
+
+#[test]
 fn clusters_work_around_every_kind_of_partial_cut() {
     for (seed, kind) in (0..).zip(CutKind::ALL) {
         let report = run(Options { network: true, ..Options::of(seed) });

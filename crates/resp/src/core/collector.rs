@@ -9,6 +9,7 @@
 //! 4. An entry bears the mark of its table. A load brings the parts before their key. So an entry without
 //!    that mark removes nothing until it has waited for [`GRACE`]. It gets the mark when its key is there.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -30,6 +31,8 @@ const MAX_REST: Duration = Duration::from_secs(2);
 const AT_ONCE: usize = 128;
 /// A commit that is late is repeated with half its parts, as long as that leaves so many.
 const LEAST_AT_ONCE: usize = 4;
+/// It is late after so many attempts, or at its deadline.
+const MAX_ATTEMPTS: u32 = 3;
 /// How long an entry without its table's mark waits for its key.
 pub(super) const GRACE: Duration = Duration::from_secs(24 * 3_600);
 /// It gets this time to live when its wait begins.
@@ -195,7 +198,13 @@ pub(super) async fn remove_parts<H: FrontHost>(
         let is_last = bound - first < at_once as u32;
         let numbers = (first..=bound).take(at_once).chain(is_last.then_some(0));
         let keys = Vec::from_iter(numbers.map(|number| part_key(own.id, number)));
+        let may_halve = keys.len() >= 2 * LEAST_AT_ONCE;
+        let attempts = Cell::new(0);
         let remove = async |transaction: &mut H::Transaction| {
+            attempts.set(attempts.get() + 1);
+            if may_halve && attempts.get() > MAX_ATTEMPTS {
+                return Err(Error::Conflict);
+            }
             for key in &keys {
                 transaction.put(&table.handle, key, None);
             }
@@ -209,7 +218,7 @@ pub(super) async fn remove_parts<H: FrontHost>(
                 }
             }
             // Behind slow disks, masters give a large commit up before all its keys are locked.
-            Err(Error::Timeout { .. }) if keys.len() >= 2 * LEAST_AT_ONCE => {
+            Err(Error::Timeout { .. } | Error::Conflict) if may_halve => {
                 at_once = keys.len() / 2;
                 continue;
             }
