@@ -20,6 +20,8 @@ use crate::state::Server;
 pub(super) enum FailureCause {
     Silence,
     Cut,
+    /// A single link has kept its keys locked.
+    Link,
 }
 
 /// The failures of servers, by their first address.
@@ -36,6 +38,8 @@ struct AddressRecord {
     failed_at: Micros,
     /// A server here was cut off, and none has passed its probation since.
     is_cut_off: bool,
+    /// That was for a single link, so the probation lasts until all links work.
+    needs_all_links: bool,
 }
 
 impl AddressRecord {
@@ -50,6 +54,10 @@ impl FailedAddresses {
         self.records.get(address(server)).is_some_and(|record| record.is_cut_off)
     }
 
+    pub(super) fn needs_all_links(&self, server: &Server) -> bool {
+        self.records.get(address(server)).is_some_and(|record| record.needs_all_links)
+    }
+
     pub(super) fn cut_off(&mut self, server: &Server) {
         self.records.entry(address(server).to_owned()).or_default().is_cut_off = true;
     }
@@ -57,6 +65,7 @@ impl FailedAddresses {
     pub(super) fn reconnected(&mut self, server: &Server) {
         if let Some(record) = self.records.get_mut(address(server)) {
             record.is_cut_off = false;
+            record.needs_all_links = false;
         }
     }
 
@@ -85,7 +94,8 @@ impl Coordinator {
         }
         record.failures = record.failures.saturating_add(1);
         record.failed_at = self.now;
-        record.is_cut_off |= cause == FailureCause::Cut;
+        record.is_cut_off |= cause != FailureCause::Silence;
+        record.needs_all_links |= cause == FailureCause::Link;
         let wait = record.wait();
         if !wait.is_zero() {
             let failures = record.failures;

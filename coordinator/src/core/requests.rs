@@ -57,7 +57,9 @@ impl Coordinator {
         match request {
             Request::Heartbeat(report) => self.heartbeat(token, report, version),
             Request::Suspect { server, by, symptom } => self.suspect(token, server, by, symptom),
-            Request::SilentPeers { by, peers } => self.silent_peers(token, by, &peers),
+            Request::SilentPeers { by, peers, needed } => {
+                self.silent_peers(token, by, &peers, needed)
+            }
             Request::RenewClientLease { lease } => self.renew(token, lease.client),
             Request::CreateTable { name, once } => {
                 self.create_table(token, name, Principal { user, once });

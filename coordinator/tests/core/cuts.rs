@@ -19,7 +19,7 @@ fn failures(world: &mut World) -> FailureReport {
 fn cut(world: &mut World, reporters: &[ServerId], peers: &[ServerId], ms: u64) {
     for _ in 0..ms / 100 {
         for by in reporters {
-            world.ask(Request::SilentPeers { by: *by, peers: peers.to_vec() });
+            world.ask(Request::SilentPeers { by: *by, peers: peers.to_vec(), needed: None });
         }
         world.run(100);
     }
@@ -83,9 +83,27 @@ fn one_bad_link_is_named_for_as_long_as_it_is_reported() {
 }
 
 #[test]
+fn one_bad_link_that_keeps_keys_locked_takes_out_one_end_until_it_is_repaired() {
+    let (mut world, [m, b, ..], _) = cast();
+    for _ in 0..30 {
+        for (by, peer) in [(m, b), (b, m)] {
+            world.ask(Request::SilentPeers { by, peers: vec![peer], needed: Some(peer) });
+        }
+        world.run(100);
+    }
+    assert_eq!([m, b].map(|one| world.state_of(one)), [Crashed, Up]);
+    world.vanish(m);
+    let next = world.serve(5, Some(m));
+    cut(&mut world, &[next, b], &[next, b], 10_000);
+    assert_eq!([next, b].map(|one| world.state_of(one)), [Joining, Up]);
+    world.run(4_500);
+    assert_eq!(world.state_of(next), Up);
+}
+
+#[test]
 fn only_a_server_reports_links_and_only_its_own() {
     let (mut world, [m, b, c, d], _) = cast();
-    let report = Request::SilentPeers { by: m, peers: vec![c, d] };
+    let report = Request::SilentPeers { by: m, peers: vec![c, d], needed: None };
     assert!(!report.may_come_from(Role::Client));
     let token = world.ask_from(ALONE, Party::server(b), report);
     let answer = world.given(token);

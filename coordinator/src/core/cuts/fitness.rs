@@ -16,9 +16,11 @@ use crate::mutants;
 const MIN_WITNESSES: usize = 2;
 
 /// Why a server cannot do its job. The greatest goes first: taking out other servers can cure only
-/// the first kind.
+/// the first two kinds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub(super) enum Unfitness {
+    #[error("its keys stay locked until it reaches server {0}")]
+    LockedKeys(ServerId),
     #[error("{0} other servers cannot reach it")]
     Unreachable(usize),
     #[error("it reaches too few backups")]
@@ -43,6 +45,8 @@ pub(super) enum CutObstacle {
 pub(super) struct Connectivity<'a> {
     pub(super) members: BTreeMap<ServerId, Roles>,
     pub(super) failing: &'a [FailingLink],
+    /// The servers whose locks wait for a vote, each with the peer that owes it.
+    pub(super) needed: BTreeMap<ServerId, ServerId>,
     pub(super) replicas: usize,
 }
 
@@ -93,7 +97,19 @@ impl Connectivity<'_> {
             true => 1,
             false => (probers / 2 + 1).max(MIN_WITNESSES),
         };
-        (witnesses >= enough).then_some(Unfitness::Unreachable(witnesses))
+        // If several servers wait for one, taking out that one is enough.
+        let waiting = self.needed.keys().filter(|one| self.blocker_of(**one) == Some(server));
+        if witnesses >= enough || waiting.count() >= MIN_WITNESSES {
+            return Some(Unfitness::Unreachable(witnesses));
+        }
+        self.blocker_of(server).map(Unfitness::LockedKeys)
+    }
+
+    /// The member whose vote this member needs, and cannot get.
+    fn blocker_of(&self, server: ServerId) -> Option<ServerId> {
+        let peer = *self.needed.get(&server)?;
+        let fails = self.failing.iter().any(|link| link.from == Some(server) && link.to == peer);
+        (fails && [server, peer].iter().all(|one| self.members.contains_key(one))).then_some(peer)
     }
 
     fn reaches_too_few_backups(&self, server: ServerId) -> bool {
@@ -124,7 +140,8 @@ mod tests {
             for_us: 0,
         }));
         let members = (1..=count).map(|id| (ServerId(id), Roles::BOTH)).collect();
-        let chosen = Connectivity { members, failing: &failing, replicas }.choose()?;
+        let needed = BTreeMap::new();
+        let chosen = Connectivity { members, failing: &failing, needed, replicas }.choose()?;
         Ok(chosen.keys().map(|server| server.0).collect())
     }
 

@@ -50,14 +50,26 @@ impl Coordinator {
         }
     }
 
+    /// Whether operators are told that the link from one server to the other fails.
+    pub(super) fn is_link_failing(&self, from: ServerId, to: ServerId) -> bool {
+        self.leader.cuts.named.iter().any(|link| link.from == Some(from) && link.to == to)
+    }
+
     /// Handles a server's report of the peers that it cannot reach.
-    pub(super) fn silent_peers(&mut self, token: u64, by: ServerId, peers: &[ServerId]) {
+    pub(super) fn silent_peers(
+        &mut self,
+        token: u64,
+        by: ServerId,
+        peers: &[ServerId],
+        needed: Option<ServerId>,
+    ) {
         if let Err(why) = self.state.living(by) {
             return self.refuse(token, why);
         }
         let now = self.now;
         if let Some(watch) = self.hear(by) {
             watch.links.report(now, peers.iter().copied().filter(|peer| *peer != by));
+            watch.links.needed = needed;
             self.look_at_links();
         }
         self.reply(token, Answer::Noted);
@@ -155,7 +167,11 @@ impl Coordinator {
     /// The servers that are in service, with these links.
     fn connectivity<'a>(&self, failing: &'a [FailingLink]) -> Connectivity<'a> {
         let up = self.state.servers().iter().filter(|(_, one)| one.state == ServerState::Up);
+        let watches = self.leader.watches.iter();
         Connectivity {
+            needed: watches
+                .filter_map(|(server, one)| Some((*server, one.links.needed?)))
+                .collect(),
             members: up.map(|(server, one)| (server, one.roles)).collect(),
             failing,
             replicas: self.state.settings().map_or(0, |all| usize::from(all.replicas)),
@@ -222,7 +238,8 @@ impl Coordinator {
         if let Some(watch) = self.leader.watches.get_mut(&server) {
             watch.declaring = true;
         }
-        self.note_failure(server, FailureCause::Cut);
+        let is_one_link = matches!(why, Unfitness::LockedKeys(_));
+        self.note_failure(server, if is_one_link { FailureCause::Link } else { FailureCause::Cut });
         self.propose(&Command::DeclareCrashed { server }, Origin::Crash(server));
     }
 }

@@ -47,7 +47,10 @@ impl Coordinator {
         let now = self.now;
         for server in self.on_probation() {
             let Ok(found) = self.state.living(server) else { continue };
-            let is_fit = self.connectivity(failing).admits(server, found.roles);
+            // Back in service, it could make the other end of its link unfit too.
+            let lacks_a_link = self.leader.addresses.needs_all_links(found)
+                && failing.iter().any(|link| link.from == Some(server));
+            let is_fit = !lacks_a_link && self.connectivity(failing).admits(server, found.roles);
             let Some(watch) = self.leader.watches.get_mut(&server) else { continue };
             let links = &mut watch.links;
             if !is_fit {
@@ -64,7 +67,7 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn on_probation(&self) -> Vec<ServerId> {
+    pub(in crate::core) fn on_probation(&self) -> Vec<ServerId> {
         let tested = self.leader.watches.iter().filter(|(_, one)| one.links.is_on_probation());
         tested.map(|(server, _)| *server).collect()
     }

@@ -24,6 +24,8 @@ pub(in crate::core) struct LinkWatch {
     /// The peers of its last report, each with the time when it was first named.
     silent_peers: BTreeMap<ServerId, Micros>,
     report_ends: Micros,
+    /// The one among them for whose vote its keys stay locked.
+    pub(super) needed: Option<ServerId>,
     /// The newest server list under which its log had all its copies.
     pub(super) whole_in: Option<ListVersion>,
     /// Set while the server is on probation: since when it has been fit.
@@ -95,7 +97,10 @@ impl LinkWatch {
     }
 
     /// The peers that the server cannot reach, each with the length of its silence.
-    pub(super) fn silent_peers(&self, now: Micros) -> impl Iterator<Item = (ServerId, Duration)> {
+    pub(in crate::core) fn silent_peers(
+        &self,
+        now: Micros,
+    ) -> impl Iterator<Item = (ServerId, Duration)> {
         let is_fresh = now < self.report_ends;
         let named = self.silent_peers.iter().filter(move |_| is_fresh);
         named.map(move |(peer, since)| (*peer, now.since(*since) + PEER_SILENT_AFTER))

@@ -33,7 +33,8 @@ pub(super) struct MasterFill {
     pub(super) shrinks: bool,
     pub(super) drains: bool,
     pub(super) has_tablets: bool,
-    /// It was the target of the last move, which failed. A drain tries another next.
+    /// It was the target of the last move, which failed, or it cannot reach a draining server. A
+    /// drain prefers another.
     pub(super) has_failed: bool,
 }
 

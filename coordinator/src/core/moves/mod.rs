@@ -108,7 +108,7 @@ impl Coordinator {
     fn coordinator_without(&self, slot: Slot) -> Option<String> {
         let mut members = self.consensus.node().members().into_iter();
         let peer = members.find(|one| one.decided < Some(slot))?.member.id.0;
-        Some(format!("coordinator {peer} does not follow: start or replace it"))
+        Some(format!("coordinator {peer} does not follow: start or replace it, or repair its link"))
     }
 
     fn advance_move(&mut self, one: &Move) {

@@ -264,7 +264,13 @@ impl Coordinator {
                 shrinks: before.is_some_and(|live| *live > stats.live),
                 drains: draining.contains(&server),
                 has_tablets: owners.contains(&server),
-                has_failed: last.is_some_and(|one| one.why.is_some() && one.what.to == server),
+                has_failed: last.is_some_and(|one| one.why.is_some() && one.what.to == server)
+                    || self
+                        .state
+                        .moves()
+                        .draining()
+                        .iter()
+                        .any(|source| self.is_link_failing(server, *source)),
             })
         };
         let ready = servers.filter(|(_, one)| one.is_ready_master());

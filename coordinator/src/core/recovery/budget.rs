@@ -82,7 +82,10 @@ impl RecoveryView<'_> {
             }
         }
         let servers = self.state.servers().iter();
-        let takers = self.state.takers();
+        let mut takers = self.state.takers();
+        if !takers.iter().all(|one| self.is_cut_from_backups(*one)) {
+            takers.retain(|one| !self.is_cut_from_backups(*one));
+        }
         let ready = servers.filter(|(id, _)| takers.binary_search(id).is_ok());
         let mut all: Vec<_> = ready
             .map(|(id, server)| {

@@ -100,7 +100,10 @@ impl Coordinator {
     /// The resources that the cluster lacks now, or would lack if a server died.
     #[must_use]
     pub fn shortages(&self) -> Vec<Shortage> {
-        self.view().shortages()
+        let mut view = self.view();
+        let on_probation = self.on_probation();
+        view.backups.retain(|server, _| !on_probation.contains(server));
+        view.shortages()
     }
 
     /// What the recovery of `master` would lack, if all servers in `gone` crashed.

@@ -86,6 +86,14 @@ impl<'v> RecoveryView<'v> {
         self.staying(self.backups_but(except), self.shape().1)
     }
 
+    /// Whether failing links leave a master fewer backups than a segment needs.
+    pub(super) fn is_cut_from_backups(&self, master: ServerId) -> bool {
+        let Some(watch) = self.watches.get(&master) else { return false };
+        let silent = watch.links.silent_peers(self.now);
+        let lost = silent.filter(|(peer, _)| self.backups.contains_key(peer)).count() as u64;
+        lost > 0 && (self.backups_but(&[master]).len() as u64) < self.shape().1 + lost
+    }
+
     /// The backups that some master uses, without the `dead`.
     fn shared_backups(&self, dead: &[ServerId]) -> Vec<ServerId> {
         self.staying(self.backups_but(dead), self.shape().1 + 1)
@@ -192,7 +200,8 @@ impl<'v> RecoveryView<'v> {
         }
         let servers = self.state.servers().iter();
         let living = servers.filter(|(_, one)| one.roles.master && !one.is_crashed());
-        let masters: Vec<ServerId> = living.map(|(id, _)| id).collect();
+        let masters =
+            Vec::from_iter(living.map(|(id, _)| id).filter(|id| !self.is_on_probation(*id)));
         let mut all: Vec<_> = masters.iter().filter_map(|by| self.lacks_backups(*by)).collect();
         let known = |id: &ServerId| Some((*id, self.master_stats(*id)?));
         let deaths: Vec<_> = masters.iter().filter_map(known).collect();

@@ -43,7 +43,7 @@ pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut
             let text = format!("coordinator {id} does not follow the leader");
             found.push(
                 Finding::new(Concern::LaggingCoordinator, severity, text)
-                    .remedy("see its log")
+                    .remedy("see its log, and check its link to the leader")
                     .risk(format!("Coordinator {id} does not follow.")),
             );
         } else if is_stale || !has_caught_up(one, slot) {

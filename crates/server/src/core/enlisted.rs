@@ -203,7 +203,8 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         if outlet.asking.conversation().peers().cluster_version() >= ProtocolVersion::V14
             && let Some(peers) = self.probes.poll_silent(now)
         {
-            requests.push(Request::SilentPeers { by: self.me, peers });
+            let needed = self.resolver.needed_among(now, &peers);
+            requests.push(Request::SilentPeers { by: self.me, peers, needed });
         }
         for request in requests {
             let until = Some(now + TELL_PATIENCE);

@@ -25,6 +25,8 @@ use crate::mutants;
 
 /// A record is old after one to two of these. A living client ends its own far sooner.
 const PATIENCE: Duration = Duration::from_millis(150);
+/// After this time, no client is expected to end an old lock.
+const ABANDONED_AFTER: Duration = Duration::from_secs(1);
 /// The log tells of records that have waited so long, and again after each such time.
 const TELL_AFTER: Duration = Duration::from_secs(5);
 /// The least time between two requests for the map.
@@ -166,6 +168,17 @@ impl Resolver {
         }
         self.decide(master);
         self.tell(now);
+    }
+
+    /// One of the `silent` servers, if an abandoned lock waits for its vote.
+    pub(super) fn needed_among(&self, now: Micros, silent: &[ServerId]) -> Option<ServerId> {
+        let abandoned = self.records.iter().filter(|((_, kind), record)| {
+            *kind == RecordKind::Lock && now.since(record.found) >= ABANDONED_AFTER
+        });
+        let peers = abandoned.flat_map(|(_, record)| &record.peers);
+        let awaited = peers.filter(|(_, vote)| vote.is_none());
+        let tablets = awaited.filter_map(|(peer, _)| self.map.tablet(peer).flatten());
+        tablets.map(|tablet| tablet.owner).find(|owner| silent.contains(owner))
     }
 
     /// Applies the decisions that are known, as far as one budget of work allows.
@@ -315,7 +328,7 @@ impl Resolver {
                 waits_for_table = %peer.table,
                 waits_for_server = self.map.tablet(peer).flatten().map(|one| one.owner.0),
                 records = self.records.len(),
-                "keys stay locked until all tablets of their transactions are served; see `ramkeep status`"
+                "keys stay locked until this master reaches all tablets of their transactions; see `ramkeep status`"
             );
         }
     }

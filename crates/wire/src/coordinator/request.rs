@@ -207,6 +207,8 @@ pub enum Request {
         by: ServerId,
         /// At most [`MAX_PROBED`](super::MAX_PROBED). They replace those of its last report.
         peers: Vec<ServerId>,
+        /// One of them, if keys of the reporting server stay locked until that peer votes.
+        needed: Option<ServerId>,
     },
     /// The links and servers that fail.
     Failures,
