@@ -29,6 +29,7 @@ const NICENESS: i32 = -15;
 /// A running delay line. Dropping it removes the device and its route.
 #[derive(Debug)]
 pub(super) struct DelayLine {
+    middle: Namespace,
     /// The thread ends when the pipe is closed.
     running: Option<(PipeWriter, JoinHandle<()>)>,
 }
@@ -53,7 +54,7 @@ impl DelayLine {
                 tracing::error!(%error, "packets are no longer delayed");
             }
         });
-        Ok(Self { running: Some((stop, thread.map_err(Failure::new)?)) })
+        Ok(Self { middle: middle.clone(), running: Some((stop, thread.map_err(Failure::new)?)) })
     }
 }
 
@@ -64,6 +65,8 @@ impl Drop for DelayLine {
             // A panic of the thread has been printed already.
             let _ = thread.join();
         }
+        // Without debug assertions, tappers 0.4.2 does not close the device. With them it is gone.
+        let _ = ip(&self.middle, [format!("link delete {DEVICE}")]);
     }
 }
 
