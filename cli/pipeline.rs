@@ -23,6 +23,12 @@ const OBJECT_OVERHEAD: usize = 48;
 const ROUND_TRIPS: u32 = 2;
 /// The first batches go one by one, and so measure the link without a queue.
 const FIRST_BATCHES: u64 = 4;
+/// The mean time follows about so many batches.
+const SMOOTHING: u32 = 8;
+/// Quicker batches are not spread, because the timer counts whole milliseconds.
+const SPREAD_FROM: Duration = Duration::from_millis(16);
+/// The longest pause between the starts of two batches.
+const MAX_SPACING: Duration = Duration::from_millis(20);
 
 /// How much a batch holds.
 #[derive(Clone, Copy, Debug, Default)]
@@ -53,12 +59,22 @@ pub(crate) struct WritePipeline<'a, T> {
     pace: TransferPace,
     in_flight: usize,
     ended: u64,
+    /// The mean time of recent batches.
+    usual: Duration,
+    next_start: Instant,
 }
 
 impl<'a, T: 'a> WritePipeline<'a, T> {
     pub(crate) fn new() -> Self {
         let pace = TransferPace::new(MAX_BATCH, MAX_WINDOW, ROUND_TRIPS);
-        Self { batches: FuturesOrdered::new(), pace, in_flight: 0, ended: 0 }
+        Self {
+            batches: FuturesOrdered::new(),
+            pace,
+            in_flight: 0,
+            ended: 0,
+            usual: Duration::ZERO,
+            next_start: Instant::now(),
+        }
     }
 
     /// Whether a batch of this size should take no more objects.
@@ -89,11 +105,26 @@ impl<'a, T: 'a> WritePipeline<'a, T> {
         let bytes = size.bytes;
         self.in_flight += bytes;
         let in_flight = self.in_flight;
+        let due = self.schedule(bytes);
         self.batches.push_back(Box::pin(async move {
+            if due > Instant::now() {
+                tokio::time::sleep_until(due.into()).await;
+            }
             let start = Instant::now();
             let result = write.await;
             EndedBatch { result, bytes, in_flight, elapsed: start.elapsed() }
         }));
+    }
+
+    /// When the next batch starts. The batches of a window are spread over their time in flight.
+    /// Batches that start together also end together, and the link idles in between.
+    fn schedule(&mut self, bytes: usize) -> Instant {
+        let due = self.next_start.max(Instant::now());
+        if !self.pace.is_near() && self.usual >= SPREAD_FROM {
+            let share = bytes as f64 / self.pace.limit().max(bytes) as f64;
+            self.next_start = due + self.usual.mul_f64(share).min(MAX_SPACING);
+        }
+        due
     }
 
     /// The result of the oldest batch, or `None` if no batch is in flight. It is cancel safe.
@@ -101,6 +132,11 @@ impl<'a, T: 'a> WritePipeline<'a, T> {
         let batch = self.batches.next().await?;
         self.ended += 1;
         self.in_flight -= batch.bytes;
+        self.usual = match self.ended <= FIRST_BATCHES {
+            true => batch.elapsed,
+            // One wait for a recovery must not slow the batches after it.
+            false => (self.usual * (SMOOTHING - 1) + batch.elapsed.min(2 * self.usual)) / SMOOTHING,
+        };
         self.pace.answered(batch.bytes, batch.in_flight, batch.elapsed);
         Some(batch.result)
     }
