@@ -22,7 +22,7 @@ use super::replica::{COPY_IN_FLIGHT, MAX_BYTES_IN_FLIGHT, Replica, SendLimits, U
 pub const MIN_HEAD_WINDOW: u32 = 64 << 10;
 /// The first and smallest window of the copies to a distant backup.
 const MIN_COPY_WINDOW: usize = 16 << 10;
-/// The window of heads ignores this much delay beyond the round trip. A busy machine causes
+/// The window of heads takes a quicker answer for one over an empty link. A busy machine causes
 /// such delays too, and smaller messages would only add to its work.
 const HARMLESS_DELAY: Duration = Duration::from_millis(20);
 /// From this round trip on, a message spends its time in the network rather than in the machines.
@@ -137,7 +137,7 @@ impl BackupPaths {
             let queue = if class == TrafficClass::PacedCopy { PACED_QUEUE } else { STANDING_QUEUE };
             limit_base(&mut path.strict, round_trip + queue);
         } else if elapsed > HARMLESS_DELAY || in_flight >= path.lenient.limit() / 2 {
-            path.lenient.answered(bytes, in_flight, elapsed.max(round_trip + HARMLESS_DELAY));
+            path.lenient.answered(bytes, in_flight, elapsed.max(HARMLESS_DELAY));
             limit_base(&mut path.lenient, round_trip + STANDING_QUEUE);
         }
     }
