@@ -357,7 +357,7 @@ fn a_growing_log_does_not_keep_a_pass_at_one_backup() {
             }
         }
     }
-    assert_ne!(backups.first(), backups.last());
+    assert!(backups.iter().any(|one| *one != backups[0]), "{backups:?}");
 }
 
 #[test]

@@ -58,7 +58,7 @@ impl Coordinator {
             Request::Heartbeat(report) => self.heartbeat(token, report, version),
             Request::Suspect { server, by, symptom } => self.suspect(token, server, by, symptom),
             Request::SilentPeers { by, peers, needed } => {
-                self.silent_peers(token, by, &peers, needed)
+                self.silent_peers(token, by, &peers, needed);
             }
             Request::RenewClientLease { lease } => self.renew(token, lease.client),
             Request::CreateTable { name, once } => {
