@@ -83,6 +83,11 @@ impl Replication {
         if replica.acked.opened && ack.status != ReplicateStatus::Fenced {
             match ack.status {
                 ReplicateStatus::Done => log_replacement(from, "it acknowledged what was not sent"),
+                // This is no warning, because a backup that stops refuses everything.
+                ReplicateStatus::Refused => {
+                    let reason = "it refused a message";
+                    tracing::info!(backup = %from, reason, "a backup is replaced");
+                }
                 status => log_replacement(from, &format!("it refused a message: {status:?}")),
             }
         }
