@@ -49,6 +49,13 @@ pub(super) struct Planner {
     pub(super) merging: MergeRound,
 }
 
+impl Planner {
+    /// Whether one of these reports is from before the end of its master's last move.
+    fn awaits_any(&self, fills: &[MasterFill]) -> bool {
+        fills.iter().any(|one| self.awaited.contains(&one.server))
+    }
+}
+
 /// What the next offer by bytes may be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Cut {
@@ -152,7 +159,7 @@ impl Coordinator {
         planner.lagging = lagging;
         planner.list = self.state.list_version();
         let Ok(fills) = fills else { return };
-        if fills.iter().any(|one| planner.awaited.contains(&one.server)) {
+        if planner.awaits_any(&fills) {
             return;
         }
         planner.live = fills.iter().map(|one| (one.server, one.stats.live)).collect();
@@ -331,7 +338,8 @@ impl Coordinator {
             |balances| self.shares(fills.as_ref().map_err(Clone::clone)?).next_move(balances);
         let failure = || planner.failure.as_ref().map(|one| one.why.clone());
         let is_free = decided.open().next().is_none();
-        let are_near = fills.as_ref().is_ok_and(|all| self.shares(all).are_near());
+        let are_near =
+            fills.as_ref().is_ok_and(|all| !planner.awaits_any(all) && self.shares(all).are_near());
         let obstacle = match next(decided.is_balancing()) {
             _ if !self.wants_moves() || !is_free => None,
             Err(why) => Some(why),
