@@ -38,6 +38,8 @@ struct ReplayedBatch {
     bytes: usize,
     /// The bytes that were not durable then, its own included.
     ahead: usize,
+    /// It waits while the backups open a new head, so its time says nothing of the link.
+    awaits_head: bool,
 }
 
 /// The batches that are replayed and not durable.
@@ -47,12 +49,19 @@ pub(super) struct MovePace {
     batches: VecDeque<ReplayedBatch>,
     ahead: usize,
     next_batch: Micros,
+    durable: LogPosition,
 }
 
 impl MovePace {
     pub(super) fn new() -> Self {
         let window = TransferWindow::new(MIN_AHEAD, MAX_AHEAD);
-        Self { window, batches: VecDeque::new(), ahead: 0, next_batch: Micros(0) }
+        Self {
+            window,
+            batches: VecDeque::new(),
+            ahead: 0,
+            next_batch: Micros(0),
+            durable: LogPosition::ZERO,
+        }
     }
 
     /// The bytes that may be replayed at once.
@@ -72,22 +81,42 @@ impl MovePace {
         self.spacing().map_or(0, |_| 2 * self.window.limit() / BATCHES_OF_WINDOW)
     }
 
+    /// The bytes that a part should have at most. A part is replayed whole, so a larger one would
+    /// fill the link's queue.
+    pub(super) fn largest_part(&self) -> usize {
+        self.spacing().map_or(usize::MAX, |_| self.window.limit() / BATCHES_OF_WINDOW / 2)
+    }
+
     /// Notes a batch of `bytes`, after which the log ends at `end`.
     pub(super) fn replayed(&mut self, now: Micros, bytes: usize, end: LogPosition) {
         self.ahead += bytes;
-        self.batches.push_back(ReplayedBatch { at: now, end, bytes, ahead: self.ahead });
+        let awaits_head = end.segment() != self.durable.segment();
+        self.batches.push_back(ReplayedBatch {
+            at: now,
+            end,
+            bytes,
+            ahead: self.ahead,
+            awaits_head,
+        });
         self.next_batch = now + self.spacing().unwrap_or_default();
     }
 
     pub(super) fn handle_durable(&mut self, now: Micros, durable: LogPosition) {
+        self.durable = durable;
+        // A batch needs time to pass even an empty link.
+        let passage = self.spacing().unwrap_or_default() * 2;
         let count = self.batches.partition_point(|batch| batch.end <= durable);
         for batch in self.batches.drain(..count) {
             self.ahead -= batch.bytes;
             let elapsed = now.since(batch.at);
+            if batch.awaits_head && self.window.round_trip().is_some() {
+                continue;
+            }
             // The target polls, so even its shortest time may be too long by a pause. That much of
             // a queue is hidden.
             let queued = elapsed.saturating_sub(self.window.round_trip().unwrap_or(elapsed));
-            self.window.answered(batch.bytes, batch.ahead, elapsed + queued.min(PAUSE));
+            let counted = elapsed + queued.min(PAUSE) - queued.min(passage);
+            self.window.answered(batch.bytes, batch.ahead, counted);
         }
     }
 
@@ -133,6 +162,24 @@ mod tests {
             }
         }
         (busy as f64 / MICROS as f64, longest)
+    }
+
+    #[test]
+    fn the_wait_for_a_new_head_does_not_shrink_the_window() {
+        let mut pace = MovePace::new();
+        let mut now = Micros(0);
+        let mut offset = 0;
+        let mut batch = |segment, millis| {
+            offset += 1;
+            let end = LogPosition::new(SegmentId(segment), offset);
+            pace.replayed(now, pace.window.limit(), end);
+            now = now + Duration::from_millis(millis);
+            pace.handle_durable(now, end);
+            pace.window.limit()
+        };
+        let limit = batch(1, 20).max(batch(1, 20));
+        assert_eq!(batch(2, 80), limit);
+        assert!(batch(2, 80) < limit);
     }
 
     #[test]

@@ -98,10 +98,18 @@ impl Puller {
         used < self.window.limit() && self.sent.len() < MAX_PULLS
     }
 
-    /// Makes the pull that is due.
-    pub(super) fn pull(&mut self, now: Micros, id: MoveId, has_windows: bool) -> Pull {
+    /// Makes the pull that is due. The replay wants parts of at most `largest` bytes.
+    pub(super) fn pull(
+        &mut self,
+        now: Micros,
+        id: MoveId,
+        has_windows: bool,
+        largest: usize,
+    ) -> Pull {
         let asked = match has_windows && !self.is_near() {
-            true => (self.window.limit() / PARTS_OF_WINDOW).clamp(MIN_PART, PART_BYTES),
+            true => {
+                (self.window.limit() / PARTS_OF_WINDOW).min(largest).clamp(MIN_PART, PART_BYTES)
+            }
             false => PART_BYTES,
         };
         let part = self.received + self.sent.len() as u64;
@@ -157,7 +165,7 @@ mod tests {
     fn due_pulls(puller: &mut Puller, now: Micros, has_windows: bool) -> Vec<Pull> {
         let mut pulls = Vec::new();
         while puller.is_due(now, has_windows, 0) {
-            pulls.push(puller.pull(now, MoveId(1), has_windows));
+            pulls.push(puller.pull(now, MoveId(1), has_windows, usize::MAX));
         }
         pulls
     }

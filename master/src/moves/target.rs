@@ -166,7 +166,8 @@ impl Target {
             return None;
         }
         let is_ready = self.walked.is_some_and(is_synced);
-        Some(Pull { is_ready, ..self.puller.pull(now, id, has_windows) })
+        let pull = self.puller.pull(now, id, has_windows, self.pace.largest_part());
+        Some(Pull { is_ready, ..pull })
     }
 
     /// Takes the answer to the pull of part `number`; `None` if it was lost.
