@@ -104,6 +104,8 @@ pub const LINK_REPORT_LASTS: Duration = Duration::from_millis(600);
 pub const MIN_LOST_ORDERS: u32 = 2;
 /// Operators are told of a link that has failed this much longer than `Settings::suspect_us`.
 pub const LINK_NAMED_AFTER: Duration = Duration::from_secs(1);
+/// A coordinator that cannot reach the servers gives up the lead at most once in this time.
+pub const STEP_DOWN_EVERY: Duration = Duration::from_secs(60);
 /// How long the links of a server on probation must work. A cut is reported within this time.
 pub const PROBATION: Duration = Duration::from_secs(3);
 /// How long balancing avoids an address after its second failure; doubles up to [`BACKOFF_MOST`].

@@ -171,6 +171,8 @@ pub struct Coordinator {
     /// A decision was unreadable, so no more are applied.
     stopped: bool,
     leases_checked: Micros,
+    /// From when this coordinator may give up the lead because of its links.
+    may_step_down_at: Micros,
     recoveries: Recoveries,
     waiting: Waiting,
     replacing: Vec<Replacing>,
@@ -216,6 +218,7 @@ impl Coordinator {
             syncs: 0,
             stopped: false,
             leases_checked: now,
+            may_step_down_at: now,
             recoveries: Recoveries::default(),
             waiting: Waiting::default(),
             replacing: Vec::new(),

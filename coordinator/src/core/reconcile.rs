@@ -68,6 +68,7 @@ impl Coordinator {
         self.give_orders();
         self.advance_moves();
         self.leader.next_look = self.next_look();
+        self.step_down_if_cut_off();
     }
 
     /// When the next timed work is due. A sign of life may postpone that work; the tick then does

@@ -61,6 +61,35 @@ fn a_server_behind_a_firewall_is_taken_out_and_its_successor_waits_until_the_cut
 }
 
 #[test]
+fn a_leader_that_alone_reaches_no_server_steps_down_and_the_last_one_stays() {
+    let mut world = World::group();
+    let servers = [1, 2, 3, 4].map(|nonce| world.up(nonce));
+    world.alive.extend(servers);
+    let lose_orders = |world: &mut World, peers: &[u32], ms: u64| {
+        for _ in 0..ms / 100 {
+            for peer in peers {
+                for server in servers {
+                    world.input(*peer, |core, now| core.handle_probe_failed(now, server, false));
+                }
+            }
+            world.run(100);
+        }
+    };
+    let first = world.leader();
+    lose_orders(&mut world, &[first], 5_000);
+    assert_ne!(world.leader(), first);
+
+    lose_orders(&mut world, &[1, 2, 3], 15_000);
+    let last = world.leader();
+    for _ in 0..10 {
+        lose_orders(&mut world, &[1, 2, 3], 1_000);
+        assert_eq!(world.leader(), last);
+    }
+    assert_eq!(failures(&mut world).links.len(), servers.len());
+    assert_eq!(servers.map(|one| world.state_of(one)), [Up; 4]);
+}
+
+#[test]
 fn a_liar_takes_out_only_itself_also_after_it_has_rejoined() {
     let (mut world, [m, b, c, d], _) = cast();
     cut(&mut world, &[m], &[b, c, d], 3_000);

@@ -10,6 +10,7 @@
 
 mod fitness;
 mod probation;
+mod stepping_down;
 mod watch;
 
 use std::collections::BTreeMap;

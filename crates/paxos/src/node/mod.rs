@@ -112,6 +112,16 @@ impl Node {
         self.finish_input();
     }
 
+    /// Gives up the lead, and lets the other members stand for election first.
+    pub fn step_down(&mut self, now: Time) {
+        self.now = self.now.max(now);
+        if matches!(self.role, NodeRole::Leading(_)) {
+            self.become_follower(None);
+            self.election_due = self.election_due.map(|due| due + self.setup.timing.election * 2);
+        }
+        self.finish_input();
+    }
+
     /// When [`Node::handle_timeout`] is due.
     #[must_use]
     pub fn next_timeout(&self) -> Option<Time> {
