@@ -103,8 +103,8 @@ impl MovePace {
 
     pub(super) fn handle_durable(&mut self, now: Micros, durable: LogPosition) {
         self.durable = durable;
-        // A batch needs time to pass even an empty link.
-        let passage = self.spacing().unwrap_or_default() * 2;
+        // A batch needs time to pass even an empty link. On a short link, the window allows for that.
+        let passage = (self.spacing().unwrap_or_default() * 2).saturating_sub(PAUSE);
         let count = self.batches.partition_point(|batch| batch.end <= durable);
         for batch in self.batches.drain(..count) {
             self.ahead -= batch.bytes;
