@@ -265,9 +265,9 @@ impl<S: FrameStore> Backup<S> {
         self.frames.count() < self.frames.geometry().frames() as usize
     }
 
-    /// Frames that hold a replica.
+    /// Frames that hold a replica, or are pinned by a loan.
     fn used(&self) -> usize {
-        self.replicas.len() + self.inherited.len()
+        self.replicas.len() + self.inherited.len() + self.frames.pinned.len()
     }
 
     fn frames_for_recovery(&self) -> usize {

@@ -8,6 +8,8 @@
 //!    between can't bring back an older state of the replica.
 //! 4. Some free frames are allocated in the file system before they are needed. So the backup
 //!    notices a full file system while it still has frames for cleaning.
+//! 5. A frame that is freed while its contents are lent is *pinned*. It has no valid slot, but it
+//!    becomes free only after the last loan has ended.
 
 use ramkeep_wire::{
     BootId, Certificate, ClusterId, ReplicationEpoch, SegmentId, SegmentKind, ServerId,
@@ -151,6 +153,8 @@ pub struct Frames<S> {
     pub(crate) ready: usize,
     /// How many free frames are missing from `free`, because a thread prepares them.
     pub(crate) lent: usize,
+    /// The frames that become free when their loans end.
+    pub(crate) pinned: Vec<u32>,
     /// The last allocation failed: the file system is full.
     is_full: bool,
     /// How many frames do not fit the file system. An estimate: other programs may use it too.
@@ -200,6 +204,7 @@ impl<S: FrameStore> Frames<S> {
             free: Vec::with_capacity(wanted.frames() as usize),
             ready: 0,
             lent: 0,
+            pinned: Vec::new(),
             is_full: false,
             lacking: 0,
         };
@@ -230,6 +235,7 @@ impl<S: FrameStore> Frames<S> {
             }
             match checkpoint::replica_in(page, &header, synced.map(|one| one.0), self.boot) {
                 Some(slot) => found.replicas.push((FrameId(index), slot)),
+                None if self.store.is_lent(index) => self.pinned.push(index),
                 None => self.free.push(index),
             }
             // An invalid slot may hold a sequence number that must not be used again.
@@ -337,6 +343,7 @@ impl<S: FrameStore> Frames<S> {
 
     /// Allocates file system space for the next free frames, a few in each call.
     pub fn allocate_ahead(&mut self) {
+        self.reap();
         // The frame that is about to be taken, and one more.
         let mut wanted = 2;
         for _ in 0..TRIES {
@@ -467,8 +474,19 @@ impl<S: FrameStore> Frames<S> {
         self.free_behind(frame, self.ready);
     }
 
+    /// Frees the pinned frames whose loans have ended.
+    pub(crate) fn reap(&mut self) {
+        while let Some(at) = self.pinned.iter().position(|index| !self.store.is_lent(*index)) {
+            let index = self.pinned.swap_remove(at);
+            self.free(FrameId(index));
+        }
+    }
+
     fn free_behind(&mut self, frame: FrameId, others: usize) {
         self.clear(frame.0);
+        if self.store.is_lent(frame.0) && !mutants::REUSE_LENT_FRAME.is_planted() {
+            return self.pinned.push(frame.0);
+        }
         debug_assert!(!self.free.contains(&frame.0), "a frame was freed twice");
         // The frame is allocated, unless it is inherited and the file was truncated.
         if self.store.reserve(Area::Frame(frame.0)).is_ok() {

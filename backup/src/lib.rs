@@ -14,6 +14,7 @@ mod disk;
 mod frames;
 mod held;
 pub mod layout;
+mod lending;
 mod lists;
 mod mapped;
 mod masters;

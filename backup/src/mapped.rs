@@ -5,6 +5,7 @@
 
 use std::io;
 
+use bytes::Bytes;
 use ramkeep_memory::{Region, RegionTaken, SharedFile};
 
 use crate::layout::{Geometry, HEADER, SUPERBLOCK_AREA};
@@ -128,7 +129,7 @@ impl MappedStore {
     }
 
     /// Lends out a free frame.
-    pub(crate) fn lend(&mut self, index: u32) -> Option<Spare> {
+    pub(crate) fn lend_spare(&mut self, index: u32) -> Option<Spare> {
         let frame = &mut self.frames[index as usize];
         Some(Spare {
             index,
@@ -202,6 +203,14 @@ impl FrameStore for MappedStore {
 
     fn is_on_disk(&self) -> bool {
         self.is_on_disk
+    }
+
+    fn lend(&mut self, frame: u32, length: usize) -> Bytes {
+        Bytes::from_owner(self.region(Area::Frame(frame)).lend(HEADER..HEADER + length))
+    }
+
+    fn is_lent(&self, frame: u32) -> bool {
+        self.frames[frame as usize].region.as_ref().is_some_and(Region::is_lent)
     }
 
     fn evicted(&mut self, frame: u32) {

@@ -1,8 +1,11 @@
 //! A store of frames on the heap, which can simulate kills, power failures and damage.
 
 use std::io;
+use std::sync::{Arc, Weak};
 
-use crate::layout::{Geometry, SUPERBLOCK_AREA};
+use bytes::Bytes;
+
+use crate::layout::{Geometry, HEADER, SUPERBLOCK_AREA};
 use crate::simulated_disk::{SimulatedDisk, range_of};
 use crate::store::{Area, FrameStore};
 
@@ -21,6 +24,20 @@ pub struct MemoryStore {
     /// Frames that may still be reserved; `None` for no limit.
     room: Option<u32>,
     disk: Option<SimulatedDisk>,
+    /// The frames that were lent, each with the pin that its copy holds.
+    loans: Vec<(u32, Weak<()>)>,
+}
+
+/// A copy of a frame's contents. It pins the frame, as a loan of a mapped frame does.
+struct LentCopy {
+    bytes: Vec<u8>,
+    _pin: Arc<()>,
+}
+
+impl AsRef<[u8]> for LentCopy {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
 }
 
 impl MemoryStore {
@@ -35,6 +52,7 @@ impl MemoryStore {
             left: None,
             room: None,
             disk: None,
+            loans: Vec::new(),
         }
     }
 
@@ -83,9 +101,10 @@ impl MemoryStore {
         self.left = Some(bytes);
     }
 
-    /// Another process has opened the store: bytes are stored again.
+    /// Another process has opened the store: bytes are stored again, and nothing is lent.
     pub fn revive(&mut self) {
         self.left = None;
+        self.loans.clear();
     }
 
     /// The system has room for `frames` more frames.
@@ -152,6 +171,9 @@ impl FrameStore for MemoryStore {
     }
 
     fn write(&mut self, area: Area, offset: usize, bytes: &[u8]) {
+        if let Area::Frame(frame) = area {
+            assert!(offset < HEADER || !self.is_lent(frame), "frame {frame} is lent");
+        }
         let granted = self.spend(bytes.len(), false);
         let target = self.writing(area, offset, bytes.len());
         target[..granted].copy_from_slice(&bytes[..granted]);
@@ -190,5 +212,17 @@ impl FrameStore for MemoryStore {
 
     fn is_on_disk(&self) -> bool {
         self.disk.is_some()
+    }
+
+    fn lend(&mut self, frame: u32, length: usize) -> Bytes {
+        let pin = Arc::new(());
+        self.loans.retain(|(_, pin)| pin.strong_count() > 0);
+        self.loans.push((frame, Arc::downgrade(&pin)));
+        let bytes = self.bytes(Area::Frame(frame))[HEADER..HEADER + length].to_vec();
+        Bytes::from_owner(LentCopy { bytes, _pin: pin })
+    }
+
+    fn is_lent(&self, frame: u32) -> bool {
+        self.loans.iter().any(|(lent, pin)| *lent == frame && pin.strong_count() > 0)
     }
 }

@@ -36,4 +36,6 @@ planted::mutants! {
     SUPERSEDE_UNSYNCED = "supersede-unsynced",
     /// Backup: takes more than its disk can write on battery.
     IGNORE_BATTERY = "ignore-battery",
+    /// Backup: reuses a freed frame while its contents are still lent.
+    REUSE_LENT_FRAME = "reuse-lent-frame",
 }

@@ -152,7 +152,7 @@ impl<S: FrameStore> Backup<S> {
     }
 
     /// The complete replica with this name: the new one if there is one, else the inherited one.
-    fn complete(&self, name: ReplicaName) -> Option<(FrameId, ReplicaInfo)> {
+    pub(crate) fn complete(&self, name: ReplicaName) -> Option<(FrameId, ReplicaInfo)> {
         let fresh = self
             .replicas
             .get(&name)

@@ -43,7 +43,7 @@ impl Frames<MappedStore> {
         let index = self.free.remove(at);
         self.ready -= usize::from(self.store.has_room(index));
         self.lent += 1;
-        self.store.lend(index)
+        self.store.lend_spare(index)
     }
 
     fn give_back(&mut self, spare: Spare) {
@@ -82,6 +82,7 @@ impl Backup<MappedStore> {
 
     /// Lends out a free frame to [`Spare::release`], if it is not needed for the stock or for writes.
     pub fn lend_surplus(&mut self) -> Option<Spare> {
+        self.frames.reap();
         let kept = self.stock().max(self.spares_for_writes());
         let spare = self.frames.lend_surplus(kept)?;
         if let Some(disk) = &mut self.disk {

@@ -4,8 +4,11 @@
 //! 1. After a kill the areas hold what was stored before it, in the order of the calls: a
 //!    [`store_release`](FrameStore::store_release) is there only if every write before it is.
 //! 2. Areas never move or change size, and start at multiples of 8 bytes.
+//! 3. The contents of a frame are not written while they are lent. Its header page may be.
 
 use std::io;
+
+use bytes::Bytes;
 
 use crate::layout::Geometry;
 
@@ -49,6 +52,12 @@ pub trait FrameStore {
 
     /// Whether there is a disk below, so that synced bytes outlive a reboot.
     fn is_on_disk(&self) -> bool;
+
+    /// Lends the first `length` bytes of a frame's contents, until the last clone is dropped.
+    fn lend(&mut self, frame: u32, length: usize) -> Bytes;
+
+    /// Whether bytes that [`lend`](Self::lend) returned for this frame still live.
+    fn is_lent(&self, frame: u32) -> bool;
 
     /// The contents of a frame are about to leave RAM.
     fn evicted(&mut self, _frame: u32) {}

@@ -5,6 +5,7 @@ mod common;
 mod directory;
 mod disk;
 mod golden;
+mod lending;
 mod lists;
 mod model;
 mod planted_faults;

@@ -7,7 +7,7 @@
 //!   a [`Guard`]; a freed slot is reused only when no guard that could see it remains.
 //! - [`AtomicArray`]: a reservation of atomic words that costs memory only where it is touched.
 //! - [`SharedFile`]: a locked file in tmpfs or on disk, handed out as [`Region`]s that never
-//!   overlap.
+//!   overlap. A [`Loan`] lets other threads read a part of a region.
 //! - [`Rings`]: a stream of bytes each way between two processes that do not trust each other.
 //!
 //! # Invariants
@@ -42,5 +42,5 @@ pub use guard::Guard;
 pub use heap::{give_back_large_buffers, reserve_huge};
 pub use rings::{Awaited, BrokenRing, NARROW_BYTES, RING_BYTES, Rings};
 pub use segment::{Appender, ClosedSlot, Full, SegmentMemory, Slot};
-pub use shared::{Region, RegionTaken, SharedFile, SharedFileError};
+pub use shared::{Loan, Region, RegionTaken, SharedFile, SharedFileError};
 pub use signals::block_signals_of_writes;

@@ -6,6 +6,7 @@
 //!    unmapping. Meanwhile the file is never shorter than the mapping.
 //! 2. Regions do not overlap: each byte belongs to at most one [`Region`], and is written only
 //!    through `&mut` of it.
+//! 3. While a [`Loan`] lives, its bytes do not change, and no other region can take them.
 //!
 //! The lock is advisory. A program that writes or truncates the file without the lock breaks
 //! invariant 1 from outside, as a write to `/proc/PID/mem` would. Only the owner can access the
@@ -21,7 +22,7 @@ use std::ops::{Deref, DerefMut, Range};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use memmap2::{Advice, MmapOptions, MmapRaw};
@@ -236,7 +237,10 @@ impl SharedFile {
         }
         taken.insert(range.start, range.end);
         drop(taken);
-        Ok(Region { file: Arc::clone(&self.inner), start: range.start, len: range.len() })
+        let start = range.start;
+        let len = range.len();
+        let claim = Arc::new(RangeClaim { file: Arc::clone(&self.inner), start });
+        Ok(Region { file: Arc::clone(&self.inner), start, len, claim, lent_from: len })
     }
 }
 
@@ -270,22 +274,97 @@ pub struct Region {
     file: Arc<FileMapping>,
     start: usize,
     len: usize,
+    /// Shared with the loans.
+    claim: Arc<RangeClaim>,
+    /// No loan that lives begins before this offset.
+    lent_from: usize,
+}
+
+/// Keeps the bytes of a region taken, until the region and all its loans are gone.
+#[derive(Debug)]
+struct RangeClaim {
+    file: Arc<FileMapping>,
+    start: usize,
+}
+
+impl Drop for RangeClaim {
+    fn drop(&mut self) {
+        self.file.taken.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.start);
+    }
+}
+
+/// Bytes of a [`Region`] that any thread may read. A loan may outlive its region, and keeps the
+/// file mapped and locked.
+#[derive(Debug)]
+pub struct Loan {
+    claim: Arc<RangeClaim>,
+    /// Where the bytes lie in the mapping.
+    in_map: Range<usize>,
+}
+
+impl AsRef<[u8]> for Loan {
+    fn as_ref(&self) -> &[u8] {
+        let start = self.claim.file.map.as_ptr().wrapping_add(self.in_map.start);
+        // SAFETY: `Region::lend` checked that the range lies in the mapping, which lives as long as
+        // the claim. The claim keeps other regions away, and `Region::check_writable` keeps its own
+        // region from changing these bytes (invariant 3).
+        unsafe { std::slice::from_raw_parts(start, self.in_map.len()) }
+    }
 }
 
 impl Region {
     /// Copies `bytes` to `offset`.
     ///
     /// # Panics
-    /// If they reach past the region's end.
+    /// If they reach past the region's end, or past the start of a loan.
     pub fn write(&mut self, offset: usize, bytes: &[u8]) {
-        copy_cold(&mut self[offset..offset + bytes.len()], bytes);
+        copy_cold(self.writable(offset..offset + bytes.len()), bytes);
+    }
+
+    /// Lends `range` for reading. Until the loan is dropped, only the bytes before it may change.
+    ///
+    /// # Panics
+    /// If the range reaches past the region's end.
+    pub fn lend(&mut self, range: Range<usize>) -> Loan {
+        assert!(range.start <= range.end && range.end <= self.len);
+        self.lent_from = self.lent_from.min(range.start);
+        let in_map = self.in_map() + range.start..self.in_map() + range.end;
+        Loan { claim: Arc::clone(&self.claim), in_map }
+    }
+
+    /// Whether a loan of this region lives.
+    #[must_use]
+    pub fn is_lent(&self) -> bool {
+        Arc::strong_count(&self.claim) > 1
+    }
+
+    /// Panics unless `range` lies in the region, and before all its loans.
+    #[inline]
+    fn check_writable(&mut self, range: &Range<usize>) {
+        assert!(range.start <= range.end && range.end <= self.len, "{range:?} is out of range");
+        if range.end > self.lent_from {
+            assert!(!self.is_lent(), "bytes {range:?} of the region are lent");
+            // The last reads of the loans come before the caller's writes.
+            fence(Ordering::Acquire);
+            self.lent_from = self.len;
+        }
+    }
+
+    #[inline]
+    fn writable(&mut self, range: Range<usize>) -> &mut [u8] {
+        self.check_writable(&range);
+        // SAFETY: as in `deref`. The range lies in the region, and no loan covers it. So `&mut self`
+        // is the only access to it (invariants 2 and 3).
+        unsafe { std::slice::from_raw_parts_mut(self.base().add(range.start), range.len()) }
     }
 
     /// Stores a little-endian number after everything written before it.
     ///
     /// # Panics
-    /// If the place is not in the region, or not aligned to 8 bytes in the file.
+    /// If the place is not in the region, not before its loans, or not aligned to 8 bytes in the
+    /// file.
     pub fn store_u64_release(&mut self, offset: usize, value: u64) {
+        self.check_writable(&(offset..offset + size_of::<u64>()));
         self.word(offset).store(value.to_le(), Ordering::Release);
     }
 
@@ -326,9 +405,9 @@ impl Region {
     /// zeros, or stay if the file system cannot do that. Call [`reserve`](Self::reserve) afterwards.
     ///
     /// # Panics
-    /// If the range reaches past the region's end.
+    /// If the range reaches past the region's end, or past the start of a loan.
     pub fn discard(&mut self, range: Range<usize>) {
-        assert!(range.start <= range.end && range.end <= self.len);
+        self.check_writable(&range);
         let file = &self.file.file;
         let start = (self.start + range.start) as u64;
         // Zeroing locks out page faults in the whole file, so it is skipped where it is needless.
@@ -344,9 +423,9 @@ impl Region {
     /// synced. Only a hint.
     ///
     /// # Panics
-    /// If the range reaches past the region's end.
+    /// If the range reaches past the region's end, or past the start of a loan.
     pub fn release(&mut self, range: Range<usize>) {
-        assert!(range.start <= range.end && range.end <= self.len);
+        self.check_writable(&range);
         let range = self.start + range.start..self.start + range.end;
         if self.is_on_disk() {
             let inner = Arc::clone(&self.file);
@@ -439,8 +518,8 @@ impl Region {
         let bytes = &self[offset..offset + size_of::<u64>()];
         assert!(bytes.as_ptr().cast::<AtomicU64>().is_aligned(), "word at odd offset {offset}");
         // SAFETY: eight aligned bytes of this region in a writable mapping. They are stored to only
-        // through `&mut self`, so no `&[u8]` of them is alive when they change (invariant 2). The
-        // pointer comes from the mapping, not from `bytes`, so that it may be written through.
+        // through `&mut self`, so no `&[u8]` of them is alive when they change (invariants 2 and 3).
+        // The pointer comes from the mapping, not from `bytes`, so that it may be written through.
         unsafe { AtomicU64::from_ptr(self.base().add(offset).cast()) }
     }
 
@@ -467,14 +546,8 @@ impl Deref for Region {
 }
 
 impl DerefMut for Region {
+    /// Panics while a loan of the region lives.
     fn deref_mut(&mut self) -> &mut [u8] {
-        // SAFETY: as in `deref`; `&mut self` is the only access to the range (invariant 2).
-        unsafe { std::slice::from_raw_parts_mut(self.base(), self.len) }
-    }
-}
-
-impl Drop for Region {
-    fn drop(&mut self) {
-        self.file.taken.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.start);
+        self.writable(0..self.len)
     }
 }

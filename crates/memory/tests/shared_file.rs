@@ -1,8 +1,9 @@
 //! What a shared, locked file promises.
 
 use std::fs;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use ramkeep_memory::{SharedFile, SharedFileError};
+use ramkeep_memory::{Region, SharedFile, SharedFileError};
 
 fn folder() -> tempfile::TempDir {
     tempfile::tempdir().expect("a folder for the test")
@@ -165,4 +166,32 @@ fn evicting_and_loading_change_no_byte() {
     }
     region.discard(4096..len - 1);
     assert!(region[..4096].iter().all(|found| *found == 9) && region[len - 1] == 9);
+}
+
+#[test]
+fn lent_bytes_cannot_be_changed_or_taken_until_the_loan_ends() {
+    let changes: [fn(&mut Region); 5] = [
+        |region| region.write(4095, b"ab"),
+        |region| region.store_u64_release(4096, 1),
+        |region| region.discard(0..8192),
+        |region| region.release(0..8192),
+        |region| region[0] = 1,
+    ];
+    let folder = folder();
+    let file = SharedFile::open(&folder.path().join("frames"), 8192).unwrap();
+    let mut region = file.region(0..8192).unwrap();
+    for change in changes {
+        region.write(4096, b"lent");
+        let loan = region.lend(4096..4100);
+        region.write(4090, b"header");
+        assert!(catch_unwind(AssertUnwindSafe(|| change(&mut region))).is_err());
+        assert_eq!(loan.as_ref(), b"lent");
+        drop(loan);
+        change(&mut region);
+    }
+    let loan = region.lend(4090..4095);
+    drop(region);
+    assert!(file.region(0..8192).is_err());
+    drop(loan);
+    assert!(file.region(0..8192).is_ok());
 }

@@ -191,6 +191,10 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         "backup/tests/planted_faults.rs: late bytes are refused by their connection already",
     ),
     (
+        backup::REUSE_LENT_FRAME,
+        "backup/tests/lending.rs: a simulated loan is a copy, and seldom outlasts its replica",
+    ),
+    (
         backup::SHOW_INCOMPLETE,
         "backup/tests/planted_faults.rs: small segments are copied in one message",
     ),
