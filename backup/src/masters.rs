@@ -94,6 +94,13 @@ impl Masters {
         self.lease_us
     }
 
+    /// Forgets the grants to a master that has stopped serving for good (SAFETY 103).
+    pub(crate) fn take_lease_back(&mut self, master: ServerId) {
+        if let Some(known) = self.known.get_mut(&master) {
+            known.granted_until = Micros::default();
+        }
+    }
+
     /// Notes a message on `link`, and returns whether that is the master's newest connection.
     pub(crate) fn is_newest(&mut self, now: Micros, master: ServerId, link: u64) -> bool {
         let known = self.remember(now, master);

@@ -64,6 +64,34 @@ impl<S: FrameStore> Backup<S> {
                     Err(refusal) => refusal.into(),
                 }
             }
+            BackupRequest::InventoryWith { master, adopted, after } => {
+                match self.may_see(now, from, master).and(self.may_see(now, from, adopted)) {
+                    Ok(()) => {
+                        BackupResponse::Inventory(self.inventory_with(master, adopted, after))
+                            .into()
+                    }
+                    Err(refusal) => refusal.into(),
+                }
+            }
+            BackupRequest::FetchWith { master, adopted, segment, offset, length } => {
+                let writer = if segment.is_adopted() { adopted } else { master };
+                let segment = segment.original();
+                let fetch = BackupRequest::Fetch { master: writer, segment, offset, length };
+                let mut answer = self.handle_request(now, from, fetch);
+                if let BackupResponse::Bytes { replica, .. } = &mut answer.response
+                    && writer != master
+                {
+                    *replica = adopted_by(master, replica);
+                }
+                answer
+            }
+            BackupRequest::ReturnLease { master } if from.as_server() == Some(master) => {
+                self.masters.take_lease_back(master);
+                BackupResponse::Done.into()
+            }
+            BackupRequest::ReturnLease { .. } => {
+                refused("only a master returns its own lease").into()
+            }
         }
     }
 
@@ -113,6 +141,26 @@ impl<S: FrameStore> Backup<S> {
         let mut page: Vec<ReplicaInfo> = fresh.take(MAX_INVENTORY).collect();
         page.extend(old.take(MAX_INVENTORY));
         page.sort_by_key(|replica| replica.segment);
+        page.truncate(MAX_INVENTORY);
+        page
+    }
+
+    /// As [`Self::inventory`], followed by the closed replicas of `adopted`.
+    fn inventory_with(
+        &self,
+        master: ServerId,
+        adopted: ServerId,
+        after: Option<SegmentId>,
+    ) -> Vec<ReplicaInfo> {
+        let mut page = self.inventory(master, after);
+        let mut after = after.filter(|id| id.is_adopted()).map(SegmentId::original);
+        while page.len() < MAX_INVENTORY {
+            let more = self.inventory(adopted, after);
+            let Some(last) = more.last() else { break };
+            after = Some(last.segment);
+            let closed = more.iter().filter(|replica| replica.closed);
+            page.extend(closed.map(|replica| adopted_by(master, replica)));
+        }
         page.truncate(MAX_INVENTORY);
         page
     }
@@ -200,6 +248,11 @@ impl<S: FrameStore> Backup<S> {
             inherited: true,
         }
     }
+}
+
+/// A replica as it is named in the log that has adopted it.
+fn adopted_by(master: ServerId, replica: &ReplicaInfo) -> ReplicaInfo {
+    ReplicaInfo { master, segment: replica.segment.adopted(), ..*replica }
 }
 
 fn refused(reason: &str) -> BackupResponse {

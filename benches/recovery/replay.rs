@@ -39,7 +39,8 @@ fn prove(log: &[ClosedReplica]) {
     let copies: Vec<_> = log.iter().map(|replica| replica.contents.clone()).collect();
     let begin = cpu_time();
     for (replica, contents) in log.iter().zip(copies) {
-        ProvedSegment::prove(replica.claim, replica.certificate, contents, &DEAD_KEY).unwrap();
+        ProvedSegment::prove(replica.claim, replica.certificate, contents, &DEAD_KEY.into())
+            .unwrap();
     }
     let seconds = (cpu_time() - begin).as_secs_f64();
     println!("{:32} {:6.0} MB/s", "proving alone", bytes as f64 / seconds / 1e6);
@@ -58,7 +59,7 @@ fn measure(name: &str, log: &[ClosedReplica], prove: bool) {
         if prove {
             let claim = replica.claim;
             let certificate = replica.certificate;
-            let proved = ProvedSegment::prove(claim, certificate, contents, &DEAD_KEY);
+            let proved = ProvedSegment::prove(claim, certificate, contents, &DEAD_KEY.into());
             run(&mut replay, &store, &proved.unwrap().segment());
         } else {
             // Check every entry's checksum, without the certificate.
@@ -92,7 +93,7 @@ fn run(replay: &mut Replay, store: &Store, segment: &VerifiedSegment<'_>) {
 impl ClosedReplica {
     fn proved(&self) -> ProvedSegment {
         let contents = self.contents.clone();
-        ProvedSegment::prove(self.claim, self.certificate, contents, &DEAD_KEY).unwrap()
+        ProvedSegment::prove(self.claim, self.certificate, contents, &DEAD_KEY.into()).unwrap()
     }
 }
 

@@ -17,6 +17,7 @@ use clap::Args;
 use ramkeep_backup::DiskOptions;
 use ramkeep_backup::layout::{Geometry, LayoutError, MAX_FRAMES};
 use ramkeep_backup::shell::{BackupService, OpenError, Stock, geometry, superblock};
+use ramkeep_cli_support::StopSignal;
 use ramkeep_cli_support::connect::{self, DEFAULT_COORDINATORS};
 use ramkeep_cli_support::{
     CredentialArgs, DiskArgs, Failure, Printer, ResourceArgs, Size, StopSignals, machine, runtime,
@@ -195,6 +196,7 @@ impl ServerArgs {
             memory: self.resources.memory.0,
             prefault: self.resources.prefault,
             scrub_every: self.resources.scrub_every,
+            standby_from: self.resources.standby_from.0,
         })
     }
 }
@@ -242,6 +244,7 @@ enum ServerExit {
 struct StartProgress {
     listening: Vec<Serving>,
     has_joined: bool,
+    shell: Option<Arc<ServerShell>>,
 }
 
 async fn serve_and_seal(
@@ -277,7 +280,14 @@ async fn serve_and_seal(
         return ended;
     };
     process::systemd::status("sealing its replicas");
-    let sealed = sealer.stop(cause).await;
+    // With SIGPWR or `ramkeep shutdown`, no other server is meant to take over.
+    let stops_alone = matches!(cause, StopCause::Signal(signal) if signal != StopSignal::Power);
+    let leaving = async {
+        if let Some(shell) = progress.shell.as_ref().filter(|_| stops_alone) {
+            shell.leave().await;
+        }
+    };
+    let ((), sealed) = tokio::join!(leaving, sealer.stop(cause));
     // The server runs on meanwhile, until the pending writes are durable.
     for one in progress.listening {
         one.stop(STOP_GRACE).await;
@@ -297,6 +307,7 @@ async fn serve(
     let identity = &sealer.identity;
     let shell = ServerShell::new(args.options()?, backup, identity.clone(), pool.first_worker())
         .map_err(Failure::new)?;
+    progress.shell = Some(shell.clone());
     progress.listening = listen(args, pool, identity, &shell.router())?;
     let addresses = args.advertised(&progress.listening)?;
     let http = show(args, &shell, identity)?;

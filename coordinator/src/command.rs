@@ -298,6 +298,25 @@ pub enum Command {
     },
     /// Drops the tables that have these names, and promises the names to other tables.
     ReplaceTables(Vec<(TableId, String)>),
+    /// As [`Command::PartitionRecovered`], but the new owner's log needs segments of the crashed
+    /// master. They stay until [`Command::AdoptionEnded`], or until that owner is recovered.
+    PartitionAdopted {
+        /// The crashed master.
+        master: ServerId,
+        /// The try that succeeded.
+        attempt: u32,
+        /// The standby that has adopted the segments.
+        by: ServerId,
+        /// The tablets, each with the standby's log position at the start of the replay.
+        taken: Vec<(TabletGrant, LogPosition)>,
+    },
+    /// A master's log no longer needs the segments that it has adopted.
+    AdoptionEnded {
+        /// The crashed master that wrote them.
+        master: ServerId,
+        /// The master that has adopted them.
+        by: ServerId,
+    },
 }
 
 impl Command {
@@ -319,7 +338,9 @@ impl Command {
             | Self::Balanced
             | Self::SetIndex { .. }
             | Self::MergeTablets { .. } => ProtocolVersion::V13,
-            Self::ReplaceTables(_) => ProtocolVersion::V14,
+            Self::ReplaceTables(_) | Self::PartitionAdopted { .. } | Self::AdoptionEnded { .. } => {
+                ProtocolVersion::V14
+            }
             _ => ProtocolVersion::V12,
         }
     }

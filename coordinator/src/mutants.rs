@@ -1,6 +1,10 @@
 //! The faults that tests can plant in this crate; see [`planted`].
 
 planted::mutants! {
+    /// Coordinator: has a crashed master's replicas freed although its standby has adopted them.
+    ADOPTED_FREED_EARLY = "adopted-freed-early",
+    /// Coordinator: after a rescue, recovers a master again whose tablets its standby serves.
+    RESCUE_FORGETS_ADOPTION = "rescue-forgets-adoption",
     /// Coordinator: keeps sessions of another cluster that opened before it had a cluster.
     KEEP_OLD_SESSIONS = "keep-old-sessions",
     /// Coordinator: a living server is declared crashed when a copy of its directory enlists.

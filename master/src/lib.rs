@@ -11,4 +11,5 @@ mod moves;
 pub mod mutants;
 pub mod recovery;
 pub mod replication;
+mod standby;
 pub mod store;

@@ -1,6 +1,48 @@
 //! The faults that tests can plant in this crate; see [`planted`].
 
 planted::mutants! {
+    /// Standby: indexes later segments while it lacks one.
+    FOLLOW_PAST_GAP = "follow-past-gap",
+    /// Standby: drops a freed segment before it has indexed a late survivor.
+    DROP_BEFORE_SURVIVORS = "drop-before-survivors",
+    /// Master: lets its standby index a segment that is not synced.
+    FOLLOW_UNSYNCED = "follow-unsynced",
+    /// Standby: keeps its index when a range comes back to the master.
+    FOLLOW_RETURNED_RANGE = "follow-returned-range",
+    /// Standby: does not index again the segments in which a new tablet has entries.
+    FOLLOW_SKIPS_NEW_TABLET = "follow-skips-new-tablet",
+    /// Standby: serves the objects of segments that the last digest does not name.
+    ADOPT_GONE_SEGMENTS = "adopt-gone-segments",
+    /// Standby: forgets the completions in the adopted segments.
+    ADOPT_FORGETS_CALLS = "adopt-forgets-calls",
+    /// Standby: leaves locks and commit records in the adopted segments.
+    ADOPT_FORGETS_RECORDS = "adopt-forgets-records",
+    /// Standby: quotas do not count the adopted objects.
+    ADOPT_FORGETS_QUOTA = "adopt-forgets-quota",
+    /// Standby: uses an entry of a replica without its checksum.
+    ADOPTED_UNVERIFIED = "adopted-unverified",
+    /// Standby: the removal of an adopted object has only the usual tombstone.
+    NO_ADOPTED_TOMBSTONE = "no-adopted-tombstone",
+    /// Standby: the cleaner drops the tombstones of adopted objects.
+    ADOPTED_TOMBSTONES_DIE = "adopted-tombstones-die",
+    /// Standby: the replay of the tail leaves no tombstones for adopted objects.
+    TAIL_BURIES_NOTHING = "tail-buries-nothing",
+    /// Standby: keeps a tombstone of the tail only if it names an adopted segment.
+    TAIL_TRUSTS_VICTIM = "tail-trusts-victim",
+    /// Standby: ignores that an object of the tail is the tombstone of an adopted one.
+    TAIL_FORGETS_REPLACES = "tail-forgets-replaces",
+    /// Recovery: counts every entry of an adopted segment.
+    ADOPTED_IGNORES_TAKEOVER = "adopted-ignores-takeover",
+    /// Standby: a scan shows only the objects that are in its log.
+    SCAN_SKIPS_ADOPTED = "scan-skips-adopted",
+    /// Standby: answers a range before all objects are in its sorted indexes.
+    RANGE_WHILE_ADOPTED = "range-while-adopted",
+    /// Standby: a move sends only the objects that are in its log.
+    MOVE_SKIPS_ADOPTED = "move-skips-adopted",
+    /// Standby: cuts its log for a snapshot although it needs adopted segments.
+    SNAPSHOT_WHILE_ADOPTED = "snapshot-while-adopted",
+    /// Standby: gives the adopted segments up before its copies are synced.
+    ABSORBED_UNSYNCED = "absorbed-unsynced",
     /// Master: cuts its log for a snapshot, and goes on with mutations.
     CUT_WITHOUT_PAUSE = "cut-without-pause",
     /// Master: confirms a pause that has ended by itself.

@@ -19,6 +19,7 @@ use ramkeep_coordinator::shell::{Running, ShellConfig, ShellError};
 use ramkeep_monitor::health::{Evidence, Expectations, judge};
 use ramkeep_rpc::{Address, Identity, PollMode, Transport, WorkerPool, clock};
 use ramkeep_server::core::SCRUB_EVERY;
+use ramkeep_server::core::STANDBY_FROM;
 use ramkeep_server::shell::{ServerOptions, ServerShell};
 use ramkeep_wire::coordinator::{Roles, Settings};
 use ramkeep_wire::{PeerId, ServerId};
@@ -129,6 +130,7 @@ impl Members {
             memory: self.memory,
             prefault: false,
             scrub_every: SCRUB_EVERY,
+            standby_from: Some(STANDBY_FROM),
         };
         let server = EmbeddedServer::start(options, &directory, self.geometry).await?;
         self.servers.push_back(server);

@@ -16,6 +16,7 @@ use ramkeep_wire::order::{Order, OrderReply, ServerStatus};
 use ramkeep_wire::replicate::{Replicate, ReplicateAck};
 use ramkeep_wire::report::ProcessReport;
 use ramkeep_wire::snapshot::{SnapshotRequest, SnapshotResponse};
+use ramkeep_wire::standby::{FollowReply, Listing};
 use ramkeep_wire::stop::{StopRequest, StopResponse};
 use ramkeep_wire::transaction::{Participant, Votes};
 use ramkeep_wire::{TableId, postcards};
@@ -84,6 +85,8 @@ fn rewrite_payload(kind: Kind, payload: &[u8]) -> (Vec<u8>, String) {
         Kind::InspectResponse => postcard::<InspectResponse>(payload, first_word),
         Kind::VoteRequest => postcard::<Vec<Participant>>(payload, first_word),
         Kind::VoteResponse => postcard::<Votes>(payload, first_word),
+        Kind::Follow => postcard::<Listing>(payload, first_word),
+        Kind::FollowReply => postcard::<FollowReply>(payload, first_word),
         // The other kinds have no payload.
         _ => (Vec::new(), String::new()),
     }

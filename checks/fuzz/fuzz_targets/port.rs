@@ -86,6 +86,7 @@ fn start() -> FuzzedServer {
         memory: 64 << 20,
         prefault: false,
         scrub_every: SCRUB_EVERY,
+        standby_from: None,
     };
     let identity = Identity::new(None);
     let worker = pool.first_worker();

@@ -112,6 +112,8 @@ fn act(request: &Request, state: &State) -> Option<String> {
         | Request::Domains
         | Request::Copies
         | Request::SilentPeers { .. }
+        | Request::Standbys { .. }
+        | Request::Leaving { .. }
         | Request::Failures
         | Request::SetDomain { .. }
         | Request::Counters => return None,

@@ -34,6 +34,8 @@ pub(super) enum Duty {
     Update,
     /// Replay a partition of a crashed master's log, as this try.
     Recover(TryId),
+    /// Copy what it has adopted of this crashed master.
+    Absorb(ServerId),
 }
 
 impl Duty {
@@ -52,9 +54,10 @@ impl Duty {
             OrderCommand::TakeRecovered(_) => Some(Self::TakeRecovered),
             OrderCommand::DropTables(_) => Some(Self::Drop),
             OrderCommand::UpdateServers(_) | OrderCommand::ChangeServers(_) => Some(Self::Update),
-            OrderCommand::Recover(recovery) | OrderCommand::RecoverEstimated(recovery, _) => {
-                Some(Self::Recover(recovery.id()))
-            }
+            OrderCommand::Recover(recovery)
+            | OrderCommand::RecoverEstimated(recovery, _)
+            | OrderCommand::RecoverWith(recovery, ..) => Some(Self::Recover(recovery.id())),
+            OrderCommand::Absorb(master) => Some(Self::Absorb(*master)),
         }
     }
 }
@@ -243,7 +246,7 @@ impl Duties {
         due.map(|(key, pace)| {
             let wait = match key.1 {
                 Duty::Recover(_) if pace.tries < RECOVER_SOON => RECOVER_POLL / 4,
-                Duty::Recover(_) => RECOVER_POLL,
+                Duty::Recover(_) | Duty::Absorb(_) => RECOVER_POLL,
                 _ => (RETRY_FIRST * (1 << pace.tries.min(8))).min(RETRY_MOST),
             };
             pace.when = OrderTiming::At(now + wait);
@@ -273,6 +276,7 @@ impl Duties {
     ) -> Option<OrderCommand> {
         match duty {
             Duty::Recover(id) => return recoveries.order(state, server, id),
+            Duty::Absorb(master) => return Some(OrderCommand::Absorb(master)),
             Duty::Update => return Some(OrderCommand::UpdateServers(state.server_list())),
             Duty::Take | Duty::TakeRecovered | Duty::Drop => {}
         }
@@ -334,7 +338,7 @@ fn owed(state: &State) -> BTreeMap<(ServerId, Duty), BTreeSet<TabletGrant>> {
     owed
 }
 
-/// The duties without pieces: replays and updates of the server list.
+/// The duties without pieces: replays, adoptions and updates of the server list.
 fn others(
     state: &State,
     confirmed: &impl Fn(ServerId) -> (ListVersion, Micros),
@@ -342,6 +346,9 @@ fn others(
     let mut all = BTreeSet::new();
     for (server, id) in recovery::under_way(state) {
         all.insert((server, Duty::Recover(id)));
+    }
+    for (by, adoption) in state.adoptions().filter(|(by, _)| state.living(*by).is_ok()) {
+        all.insert((by, Duty::Absorb(adoption.master)));
     }
     for (server, found) in state.servers().iter() {
         if !found.is_crashed() && confirmed(server).0 < state.list_version() {

@@ -32,6 +32,7 @@ mod recovery;
 mod replies;
 mod request_checks;
 mod requests;
+mod standbys;
 mod tablet_batch;
 mod upgrade;
 mod waiting;
@@ -63,6 +64,7 @@ use duties::{Duties, Duty};
 use list_history::ListHistory;
 use moves::MoveWork;
 use recovery::Recoveries;
+use standbys::Standbys;
 use upgrade::ShownVersion;
 use waiting::{WaitCondition, Waiting};
 
@@ -135,6 +137,7 @@ struct LeaderState {
     duties: Duties,
     lists: ListHistory,
     moves: MoveWork,
+    standbys: Standbys,
     damaged: DamageReports,
     /// The versions of servers, tables and recoveries at the last reconciliation. `None` forces
     /// another one.

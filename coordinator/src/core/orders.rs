@@ -119,11 +119,14 @@ impl Coordinator {
             }
             (OrderCommand::Probe, _) | (_, OrderReply::StaleBallot(_)) => {}
             (
-                OrderCommand::Recover(recovery) | OrderCommand::RecoverEstimated(recovery, _),
+                OrderCommand::Recover(recovery)
+                | OrderCommand::RecoverEstimated(recovery, _)
+                | OrderCommand::RecoverWith(recovery, ..),
                 reply,
             ) => {
                 self.recover_answered(server, recovery, reply);
             }
+            (OrderCommand::Absorb(master), reply) => self.absorb_answered(server, *master, &reply),
             (OrderCommand::Move(order), reply) => self.move_answered(server, order, reply),
             (OrderCommand::Recall(id), OrderReply::Recalled(recalled)) => {
                 self.move_recalled(server, *id, recalled);

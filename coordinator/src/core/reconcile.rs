@@ -45,6 +45,7 @@ impl Coordinator {
                 self.leader.followed = versions;
                 self.follow_servers();
                 self.follow_duties();
+                self.leader.standbys.follow(&self.state);
                 self.recoveries.follow(self.now, &self.state);
                 self.dirty = true;
             }

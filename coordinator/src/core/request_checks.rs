@@ -48,8 +48,10 @@ impl Coordinator {
         let speaker = match request {
             Request::Heartbeat(report) => report.server,
             Request::RecordEpoch { master, .. } => *master,
-            Request::Suspect { by, .. } | Request::SilentPeers { by, .. } => *by,
-            Request::SetDomain { server, .. } => *server,
+            Request::Suspect { by, .. }
+            | Request::SilentPeers { by, .. }
+            | Request::Standbys { by, .. } => *by,
+            Request::SetDomain { server, .. } | Request::Leaving { server } => *server,
             Request::Enlist(enlist) => return self.may_enlist(proved, enlist),
             _ => return Ok(()),
         };

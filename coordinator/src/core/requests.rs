@@ -60,6 +60,8 @@ impl Coordinator {
             Request::SilentPeers { by, peers, needed } => {
                 self.silent_peers(token, by, &peers, needed);
             }
+            Request::Standbys { by, masters } => self.note_standbys(token, by, masters),
+            Request::Leaving { server } => self.leaving(token, server),
             Request::RenewClientLease { lease } => self.renew(token, lease.client),
             Request::CreateTable { name, once } => {
                 self.create_table(token, name, Principal { user, once });

@@ -9,6 +9,7 @@
 //! 5. Every change of the server list raises its version. The same holds for the tablet map.
 //! 6. A refused command changes nothing, except that its result may be stored.
 
+mod adoptions;
 mod clients;
 mod domains;
 mod indexes;
@@ -38,6 +39,7 @@ use serde::{Deserialize, Serialize};
 use crate::command::{Applied, Command, CommandOutcome, Principal};
 use crate::mutants;
 
+pub use adoptions::Adoption;
 pub use clients::ClientLeases;
 pub use losses::Losses;
 pub(crate) use losses::check_loss;
@@ -88,6 +90,9 @@ pub struct State {
     moves: Moves,
     #[serde(skip)]
     indexes: Indexes,
+    /// By the master whose log needs the segments.
+    #[serde(skip)]
+    adoptions: BTreeMap<ServerId, Adoption>,
 }
 
 impl State {
@@ -138,6 +143,10 @@ impl State {
             Command::PartitionRecovered { master, attempt, by, taken } => {
                 self.partition_recovered(*master, *attempt, *by, taken)
             }
+            Command::PartitionAdopted { master, attempt, by, taken } => {
+                self.partition_adopted(*master, *attempt, *by, taken)
+            }
+            &Command::AdoptionEnded { master, by } => self.adoption_ended(master, by),
             Command::AcceptLoss(accepted) => self.accept_loss(accepted),
             Command::GiveUpPlan { master, end } => self.replace_plan(*master, end),
             &Command::GiveBackPartition { master, attempt } => self.give_back(master, attempt),

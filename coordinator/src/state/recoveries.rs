@@ -71,6 +71,15 @@ impl PlannedRecoveries {
         self.changes
     }
 
+    pub(super) fn note_change(&mut self) {
+        self.changes += 1;
+    }
+
+    /// Whether lost coordinators may have planned the recovery of this master.
+    pub(crate) fn may_be_forgotten(&self, master: ServerId) -> bool {
+        self.tried.get(&master).is_some_and(|tried| *tried >= SKIPPED_IDS)
+    }
+
     /// The recovery of this master, once it is planned.
     #[must_use]
     pub fn by_master(&self, master: ServerId) -> Option<&RecoveryRecord> {
@@ -347,7 +356,10 @@ impl State {
             if self.recoveries.by_master.remove(&master).is_some() {
                 self.recoveries.changes += 1;
             }
-            self.recovered(master);
+            self.end_adoption(master);
+            if !self.is_adopted(master) {
+                self.recovered(master);
+            }
         }
     }
 }

@@ -6,7 +6,7 @@
 //! 3. A snapshot at version 12 is the state in postcard, which begins with 0 or 1. Later ones begin
 //!    with their version, so a build can tell that it is too old before it reads on. The named
 //!    domains, the moves and the indexes follow the state, if there are any. The tables that wait
-//!    to replace others come last, if there are any.
+//!    to replace others come next, and the adoptions last, if there are any.
 
 use std::collections::BTreeMap;
 
@@ -33,6 +33,10 @@ impl State {
             return postcards::encode(self);
         }
         let later = (&self.domains, &self.moves, &self.indexes);
+        if !self.adoptions.is_empty() {
+            let successors = &self.tables.successors;
+            return postcards::encode(&(self.version, self, later, successors, &self.adoptions));
+        }
         if !self.tables.successors.is_empty() {
             return postcards::encode(&(self.version, self, later, &self.tables.successors));
         }
@@ -60,7 +64,11 @@ impl State {
             _ => postcards::decode_front(rest)?,
         };
         if !rest.is_empty() {
-            state.tables.successors = postcards::decode(rest)?;
+            let (successors, rest) = postcards::decode_front(rest)?;
+            state.tables.successors = successors;
+            if !rest.is_empty() {
+                state.adoptions = postcards::decode(rest)?;
+            }
         }
         Ok(Self { version, domains, moves, indexes, ..state })
     }

@@ -60,6 +60,8 @@ impl Session for Orders {
                 | OrderCommand::OfferHot { .. }
                 | OrderCommand::Count
                 | OrderCommand::CountCopies
+                | OrderCommand::RecoverWith(..)
+                | OrderCommand::Absorb(_)
                 | OrderCommand::Merge(_)
                 | OrderCommand::Recall(_) => OrderReply::NotReady,
             };

@@ -40,6 +40,7 @@ pub use fork::ProcessMark;
 pub use fork::run_forked;
 pub use guard::Guard;
 pub use heap::{give_back_large_buffers, reserve_huge};
+pub use mapping::prefetch_start;
 pub use rings::{Awaited, BrokenRing, NARROW_BYTES, RING_BYTES, Rings};
 pub use segment::{Appender, ClosedSlot, Full, SegmentMemory, Slot};
 pub use shared::{Loan, Region, RegionTaken, SharedFile, SharedFileError};

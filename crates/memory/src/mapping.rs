@@ -81,6 +81,13 @@ impl Mapping {
     }
 }
 
+/// Asks the processor for the first 64 bytes of `bytes`, which may lie in two cache lines.
+#[inline]
+pub fn prefetch_start(bytes: &[u8]) {
+    prefetch(bytes.as_ptr());
+    prefetch(bytes.as_ptr().wrapping_add(63));
+}
+
 /// Asks the processor for the cache line at `address`, which need not be valid.
 #[inline]
 pub(crate) fn prefetch(address: *const u8) {

@@ -1,6 +1,8 @@
 //! The faults that tests can plant in this crate; see [`planted`].
 
 planted::mutants! {
+    /// Server: returns its leases when it leaves, and goes on answering reads.
+    LEAVE_WITHOUT_FENCE = "leave-without-fence",
     /// Server: an order under an old ballot is carried out.
     OBEY_OLD_BALLOTS = "obey-old-ballots",
     /// Server: a replaced connection to a backup is kept as current.

@@ -67,9 +67,7 @@ impl Session for FakeBackup {
                     let length = bytes.len() as u32;
                     (BackupResponse::Bytes { replica, length }, bytes)
                 }
-                BackupRequest::Free { .. } | BackupRequest::Keep { .. } => {
-                    panic!("recovery frees nothing")
-                }
+                other => panic!("this recovery has no reason to ask {other:?}"),
             };
             let start = envelope::begin(out, envelope.header.reply(Kind::BackupResponse));
             out.extend_from_slice(&postcards::encode(&response));

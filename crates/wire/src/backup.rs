@@ -47,6 +47,51 @@ pub enum BackupRequest {
         /// How many at most; bounded by `limits::MAX_REPLICATE_BYTES`.
         length: u32,
     },
+    /// `Inventory` of a log that has adopted segments. Their closed replicas follow the master's own,
+    /// under its name and their [adopted](SegmentId::adopted) ids. In a cluster of version 14.
+    InventoryWith {
+        /// The master of the log.
+        master: ServerId,
+        /// The master that wrote the adopted segments.
+        adopted: ServerId,
+        /// Only segments after this one.
+        after: Option<SegmentId>,
+    },
+    /// `Fetch` of a replica as `InventoryWith` names it. In a cluster of version 14.
+    FetchWith {
+        /// The master of the log.
+        master: ServerId,
+        /// The master that wrote the adopted segments.
+        adopted: ServerId,
+        /// Which segment.
+        segment: SegmentId,
+        /// The offset of the first byte.
+        offset: u32,
+        /// How many at most.
+        length: u32,
+    },
+    /// The master has stopped serving for good, so nobody need wait for its lease. In a cluster of
+    /// version 14.
+    ReturnLease {
+        /// The master, which must be the sender.
+        master: ServerId,
+    },
+}
+
+impl BackupRequest {
+    /// The same request about a log that may have adopted the segments of another master.
+    #[must_use]
+    pub fn with_adopted(self, adopted: Option<ServerId>) -> Self {
+        match (self, adopted) {
+            (Self::Inventory { master, after }, Some(adopted)) => {
+                Self::InventoryWith { master, adopted, after }
+            }
+            (Self::Fetch { master, segment, offset, length }, Some(adopted)) => {
+                Self::FetchWith { master, adopted, segment, offset, length }
+            }
+            (request, _) => request,
+        }
+    }
 }
 
 /// A replica comes in at most this many parts, or a backup could send a byte at a time.

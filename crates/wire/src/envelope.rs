@@ -127,6 +127,10 @@ kinds! {
     VoteRequest = 54 by SERVERS,
     /// Its answer: [`crate::transaction::Votes`].
     VoteResponse = 55 by SERVERS,
+    /// From a master to its standby: [`crate::standby::Listing`].
+    Follow = 56 by SERVERS,
+    /// Its answer: [`crate::standby::FollowReply`].
+    FollowReply = 57 by SERVERS,
 }
 
 impl Kind {
@@ -146,6 +150,7 @@ impl Kind {
             | Self::VoteResponse
             | Self::StopRequest
             | Self::StopResponse => ProtocolVersion::V13,
+            Self::Follow | Self::FollowReply => ProtocolVersion::V14,
             _ => ProtocolVersion::V12,
         }
     }
@@ -167,6 +172,7 @@ impl Kind {
             Self::PullReply => Some(Self::Pull),
             Self::InspectResponse => Some(Self::InspectRequest),
             Self::VoteResponse => Some(Self::VoteRequest),
+            Self::FollowReply => Some(Self::Follow),
             Self::StopResponse => Some(Self::StopRequest),
             _ => None,
         }

@@ -243,6 +243,27 @@ pub struct LogPosition(pub u64);
 impl SegmentId {
     /// No segment has this id, or a higher one: positions have 40 bits for it.
     pub const END: Self = Self(1 << (64 - LogPosition::OFFSET_BITS));
+    /// A master's own segments have lower ids. A segment that it has adopted has its original id plus
+    /// this. In a tombstone, this id itself stands for all adopted segments.
+    pub const ADOPTED: Self = Self(Self::END.0 / 2);
+
+    /// The id of this segment in the log that has adopted it.
+    #[must_use]
+    pub fn adopted(self) -> Self {
+        Self(self.0 | Self::ADOPTED.0)
+    }
+
+    /// The id that an adopted segment has in the log of the master that wrote it.
+    #[must_use]
+    pub fn original(self) -> Self {
+        Self(self.0 & !Self::ADOPTED.0)
+    }
+
+    /// Whether this is the id of an adopted segment.
+    #[must_use]
+    pub fn is_adopted(self) -> bool {
+        self.0 & Self::ADOPTED.0 != 0
+    }
 }
 
 impl LogPosition {

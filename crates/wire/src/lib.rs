@@ -38,6 +38,7 @@ pub mod replicate;
 pub mod report;
 pub mod segment;
 pub mod snapshot;
+pub mod standby;
 pub mod stop;
 pub mod time;
 pub mod transaction;

@@ -13,6 +13,7 @@ use crate::ids::{
     Ballot, ListVersion, LogPosition, MoveId, ReplicationEpoch, SegmentId, ServerId, TableId,
 };
 use crate::moves::{Move, Recalled};
+use crate::standby::{Absorbing, AdoptedLog};
 use crate::tries::TryId;
 
 /// A tablet that a master is given.
@@ -181,6 +182,11 @@ pub enum OrderCommand {
     RecoverEstimated(RecoveryOrder, Estimate),
     /// Say where the copies of your log are. Nothing changes. In a cluster of version 14.
     CountCopies,
+    /// [`OrderCommand::Recover`] for a master that had adopted segments. In a cluster of version 14.
+    RecoverWith(RecoveryOrder, Option<Estimate>, AdoptedLog),
+    /// Say whether your log still needs the segments of this crashed master. Nothing changes. In a
+    /// cluster of version 14.
+    Absorb(ServerId),
 }
 
 /// An order.
@@ -262,11 +268,15 @@ pub enum OrderReply {
     Recalled(Recalled),
     /// To `CountCopies`.
     Copies(CopyCount),
+    /// To `Recover`: as `Recovered`, but this master's log needs segments of the crashed master.
+    Adopted(Vec<LogPosition>),
+    /// To `Absorb`: the log still needs them. Otherwise the answer is `Done`.
+    Absorbing(Absorbing),
 }
 
 /// What a crashed master last reported of its log: not more than a few hundred milliseconds before
 /// its death.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastReport {
     /// Bytes of the tombstones that its objects may need.
     pub reserved: u64,

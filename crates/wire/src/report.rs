@@ -6,6 +6,7 @@ use crate::coordinator::GroupCounters;
 use crate::disk::DiskReport;
 use crate::ids::{BootId, TableId};
 use crate::postcards::{self, Malformed};
+use crate::standby::FailoverReport;
 use crate::version::ProtocolVersion;
 
 /// The upper bounds of the buckets of [`Latencies`], in microseconds. One more bucket takes the rest.
@@ -49,6 +50,9 @@ pub struct TrafficReport {
     /// Its sorted indexes. They follow the rest of the report: see [`ProcessReport::to_bytes`].
     #[serde(skip)]
     pub indexes: IndexReport,
+    /// Its standby, and what it has adopted. This follows the indexes.
+    #[serde(skip)]
+    pub failover: FailoverReport,
 }
 
 /// The sorted indexes of a master.
@@ -99,16 +103,17 @@ pub struct ProcessReport {
 }
 
 impl ProcessReport {
-    /// The payload for a peer of this version. From version 14 on, an [`IndexReport`] follows the
-    /// report unless it is empty.
+    /// The payload for a peer of this version. From version 14 on, an [`IndexReport`] and a
+    /// [`FailoverReport`] follow the report, unless both are empty.
     #[must_use]
     pub fn to_bytes(&self, peer: ProtocolVersion) -> Vec<u8> {
         let mut bytes = postcards::encode(self);
         if let Some(traffic) = &self.traffic
-            && traffic.indexes != IndexReport::default()
+            && (traffic.indexes != IndexReport::default()
+                || traffic.failover != FailoverReport::default())
             && peer >= ProtocolVersion::V14
         {
-            bytes.extend(postcards::encode(&traffic.indexes));
+            bytes.extend(postcards::encode(&(&traffic.indexes, &traffic.failover)));
         }
         bytes
     }
@@ -120,7 +125,8 @@ impl ProcessReport {
     pub fn read(bytes: &[u8]) -> Result<Self, Malformed> {
         let (mut report, rest) = postcards::decode_front::<Self>(bytes)?;
         if !rest.is_empty() {
-            report.traffic.get_or_insert_default().indexes = postcards::decode(rest)?;
+            let traffic = report.traffic.get_or_insert_default();
+            (traffic.indexes, traffic.failover) = postcards::decode(rest)?;
         }
         Ok(report)
     }

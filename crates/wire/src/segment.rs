@@ -9,7 +9,7 @@
 use crate::certificate::{Certificate, CertificateKey, Claim, verify};
 use crate::entry::{self, Entry, EntryError};
 use crate::extract::ORIGIN_LEN;
-use crate::ids::SegmentId;
+use crate::ids::{SegmentId, ServerId};
 use crate::mutants;
 
 /// Bytes that claim to be a segment's, from a backup or a file.
@@ -35,6 +35,50 @@ pub struct ProvedSegment {
     claim: Claim,
     gap: usize,
     contents: Vec<u8>,
+}
+
+/// What proves the segments of one log.
+#[derive(Clone, Copy, Debug)]
+pub struct LogKeys {
+    /// The key of the log's master.
+    pub own: CertificateKey,
+    /// The master whose segments the log has adopted, and its key.
+    pub adopted: Option<(ServerId, CertificateKey)>,
+}
+
+impl From<CertificateKey> for LogKeys {
+    fn from(own: CertificateKey) -> Self {
+        Self { own, adopted: None }
+    }
+}
+
+impl LogKeys {
+    /// Whether a segment that a digest names belongs to the log. The segments of an adoption that
+    /// the coordinators have not decided, or have ended, do not (SAFETY 96).
+    #[must_use]
+    pub fn has(&self, segment: SegmentId) -> bool {
+        !segment.is_adopted()
+            || self.adopted.is_some()
+            || mutants::UNDECIDED_ADOPTION_COUNTS.is_planted()
+    }
+
+    /// The master whose segments the log has adopted.
+    #[must_use]
+    pub fn adopted_master(&self) -> Option<ServerId> {
+        self.adopted.map(|(master, _)| master)
+    }
+
+    /// The claim that the writer of a segment has certified, and the writer's key.
+    fn original(&self, claim: Claim) -> (Claim, CertificateKey) {
+        match self.adopted {
+            Some((master, key))
+                if claim.segment.is_adopted() && !mutants::ADOPTED_UNDER_OWN_KEY.is_planted() =>
+            {
+                (Claim { master, segment: claim.segment.original(), ..claim }, key)
+            }
+            _ => (claim, self.own),
+        }
+    }
 }
 
 /// Why a segment is not what it claims to be.
@@ -92,6 +136,13 @@ impl<'a> UnverifiedSegment<'a> {
             offset += len;
         }
         Ok(VerifiedSegment { claim: self.claim, gap: 0, contents: self.contents })
+    }
+
+    /// As [`Self::verify`], for a segment that may be adopted. It keeps the id that was claimed.
+    pub fn verify_in(self, log: &LogKeys) -> Result<VerifiedSegment<'a>, SegmentError> {
+        let (claim, key) = log.original(self.claim);
+        let verified = Self { claim, ..self }.verify(&key)?;
+        Ok(VerifiedSegment { claim: self.claim, ..verified })
     }
 
     /// What an error means in bytes that are as their master wrote them.
@@ -174,14 +225,14 @@ impl<'a> Iterator for VerifiedEntries<'a> {
 }
 
 impl ProvedSegment {
-    /// Proves bytes as [`UnverifiedSegment::verify`] does.
+    /// Proves bytes as [`UnverifiedSegment::verify_in`] does.
     pub fn prove(
         claim: Claim,
         certificate: Certificate,
         contents: Vec<u8>,
-        key: &CertificateKey,
+        log: &LogKeys,
     ) -> Result<Self, SegmentError> {
-        match UnverifiedSegment::new(claim, certificate, &contents).verify(key) {
+        match UnverifiedSegment::new(claim, certificate, &contents).verify_in(log) {
             Err(SegmentError::Certificate) if mutants::NOT_PROVED.is_planted() => {}
             verified => drop(verified?),
         }

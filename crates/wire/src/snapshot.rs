@@ -128,8 +128,8 @@ pub enum SnapshotRefusal {
     /// The master has forgotten the try, or never knew it.
     #[error("the master gave the snapshot up, because it heard nothing of it for too long")]
     Forgotten,
-    /// The server has no master, or was declared crashed.
-    #[error("the server is not a serving master")]
+    /// The server has no master, was declared crashed, or needs adopted segments.
+    #[error("the server is not a serving master, or is still copying the data of a crashed one")]
     NoMaster,
     /// The request is not the next step, or names bytes that the master does not hold for it.
     #[error("the request does not fit the state of the snapshot")]

@@ -16,7 +16,7 @@ impl ProtocolVersion {
     pub const V13: Self = Self(13);
     /// Adds what keeps transactions and collections whole through power failures, restores and
     /// full memory, and the reports of failing links.
-    /// A transaction of one key can commit without a lock.
+    /// A transaction of one key can commit without a lock, and masters have standbys.
     pub const V14: Self = Self(14);
 
     /// The oldest version that this build speaks.

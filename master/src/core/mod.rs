@@ -1,7 +1,7 @@
 //! The master's core: the store, its replication, and its messages to the coordinator.
 //!
 //! # Invariants
-//! 1. Lock order: control, recoveries or snapshot or mover, the store's writer, the head's certifier.
+//! 1. Lock order: control, recoveries or snapshot or mover or repair, following, the store's writer, the head's certifier.
 //!    Messages to one backup leave in the order in which replication derived them, because they are
 //!    handed over under the control lock.
 //! 2. Orders with a lower ballot than one seen are refused.
@@ -20,6 +20,7 @@ mod reports;
 mod scrub;
 mod scrub_pace;
 mod snapshot;
+mod standby;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -43,6 +44,7 @@ use crate::mutants;
 use crate::recovery::RecoveryMaster;
 use crate::replication::lease::{RENEWALS_PER_LEASE, SUSPECT_EIGHTHS};
 use crate::replication::{MIN_HEAD_WINDOW, Replication, ReplicationConfig, ReplicationOutput};
+use crate::standby::{Appointer, Following, Repair};
 use crate::store::{Cleaned, Gate, MasterLease, Store, StoreConfig, StoreError};
 use copies::CopyHashes;
 use scrub::Scrub;
@@ -87,6 +89,8 @@ pub struct Master {
     recoveries: Mutex<RecoveryMaster>,
     snapshot: Mutex<Option<SnapshotTry>>,
     mover: Mutex<Mover>,
+    following: Following,
+    repair: Mutex<Repair>,
     /// Changes with [`Master::backups`]. The shell polls it.
     links_version: AtomicU64,
     is_calm: AtomicBool,
@@ -105,6 +109,7 @@ struct ControlPlane {
     /// Records that failed and are tried again from the time given.
     failed_records: Vec<(Micros, SegmentId, ReplicationEpoch, bool)>,
     scrub: Scrub,
+    appointer: Appointer,
     copies: CopyHashes,
     waited: CleanerWaits,
     /// Where the log ended at the last tick.
@@ -174,6 +179,7 @@ impl Master {
             requests: Vec::new(),
             failed_records: Vec::new(),
             scrub: Scrub::default(),
+            appointer: Appointer::default(),
             copies: CopyHashes::default(),
             waited: CleanerWaits::default(),
             appended: LogPosition::ZERO,
@@ -184,6 +190,8 @@ impl Master {
             recoveries: Mutex::new(RecoveryMaster::new(config.cluster)),
             snapshot: Mutex::default(),
             mover: Mutex::default(),
+            following: Following::default(),
+            repair: Mutex::default(),
             config,
             store,
             control: Mutex::new(control),
@@ -355,8 +363,10 @@ impl Master {
         drop(writer);
         let sweeps = self.store.sweep(SWEEP_BUCKETS);
         self.watch_move(now);
+        self.review_standbys(now, &control.list);
         let has_work = self.store.review_indexes() || self.store.next_record().is_some();
-        let takes_part = self.watch_snapshot(now) || self.moves();
+        let takes_part =
+            self.watch_snapshot(now) || self.moves() || self.store.tablets().is_adopting();
         let appended = self.store.writer().log().appended_position();
         let is_calm = std::mem::replace(&mut control.appended, appended) == appended
             && !(sweeps || has_work)

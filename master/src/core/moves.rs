@@ -18,7 +18,9 @@ impl Master {
         let reply =
             mover.handle_order(&self.store, cluster, me, order, |end| self.is_synced(control, end));
         if let Some((current, Side::Target(target))) = &mut mover.current {
-            target.is_drain = control.list.draining.contains(&current.from);
+            // During a recovery, only a standby that lacks memory gives ranges away.
+            target.is_drain = control.list.draining.contains(&current.from)
+                || control.replication.awaits_recovery();
         }
         reply
     }
@@ -27,7 +29,7 @@ impl Master {
         OrderReply::Recalled(self.mover.lock().recall(id, |end| self.is_synced(control, end)))
     }
 
-    fn is_synced(&self, control: &mut ControlPlane, end: LogPosition) -> bool {
+    pub(super) fn is_synced(&self, control: &mut ControlPlane, end: LogPosition) -> bool {
         self.store.durability().reached(end).is_some()
             && (control.replication.reaches_disks(end) || mutants::MOVED_UNSYNCED.is_planted())
     }
@@ -89,7 +91,8 @@ impl Master {
         let Some((one, Side::Target(target))) = &mut self.mover.lock().current else {
             return None;
         };
-        if replication.runs_short_of_frames() {
+        // The frames of a crashed master come back only after the moves of its standby.
+        if replication.runs_short_of_frames() && !replication.awaits_recovery() {
             target.fail(&self.store, "its backups are short of frames".to_owned());
         }
         let is_synced = |end| replication.reaches_disks(end);

@@ -3,9 +3,11 @@
 use ramkeep_wire::LogPosition;
 use ramkeep_wire::coordinator::{ServerEntry, ServerList, ServerState};
 use ramkeep_wire::order::{Estimate, Order, OrderCommand, OrderReply, RecoveryOrder};
+use ramkeep_wire::standby::AdoptedLog;
 
 use super::{ControlPlane, Master, is_living_backup, listed};
 use crate::mutants;
+use crate::recovery::TryInputs;
 use crate::store::{Gate, NotTaken, Shedding, take_one_by_one};
 
 impl Master {
@@ -30,10 +32,14 @@ impl Master {
             OrderCommand::TakeRecovered(recovered) => {
                 self.take_tablets(&control, &recovered, |some| self.store.take_recovered(some))
             }
-            OrderCommand::Recover(order) => self.recover(&mut control, order, None),
+            OrderCommand::Recover(order) => self.recover(&mut control, order, None, None),
             OrderCommand::RecoverEstimated(order, estimate) => {
-                self.recover(&mut control, order, Some(estimate))
+                self.recover(&mut control, order, Some(estimate), None)
             }
+            OrderCommand::RecoverWith(order, estimate, adopted) => {
+                self.recover(&mut control, order, estimate, Some(adopted))
+            }
+            OrderCommand::Absorb(master) => self.absorption(&mut control, master),
             OrderCommand::Move(order) => self.handle_move(&mut control, &order),
             OrderCommand::Offer { bytes, may_split } => {
                 OrderReply::Offered(self.store.offer(bytes, may_split))
@@ -68,6 +74,7 @@ impl Master {
         control: &mut ControlPlane,
         order: RecoveryOrder,
         estimate: Option<Estimate>,
+        adopted: Option<AdoptedLog>,
     ) -> OrderReply {
         if self.is_fenced() || !control.replication.ready() {
             return OrderReply::NotReady;
@@ -84,7 +91,8 @@ impl Master {
         self.store.clients_ended(&order.ended);
         let id = order.id();
         let mut recoveries = self.recoveries();
-        let reply = recoveries.handle_order(&self.store, order, estimate, &control.list);
+        let inputs = || TryInputs { estimate, adopted, follower: self.following.take(id.master) };
+        let reply = recoveries.handle_order_with(&self.store, order, &control.list, inputs);
         // The crashed master's replicas are freed after this reply (SAFETY 46).
         let is_early = mutants::RECOVERED_UNSYNCED.is_planted()
             || mutants::RECOVERED_BEFORE_DURABLE.is_planted();
@@ -92,7 +100,10 @@ impl Master {
             Some((end, unfinished)) if !control.replication.reaches_disks(end) && !is_early => {
                 unfinished
             }
-            _ => reply,
+            _ => match reply {
+                OrderReply::Recovered(at) => self.recovered(control, at),
+                reply => reply,
+            },
         }
     }
 
@@ -174,6 +185,6 @@ impl Master {
     }
 }
 
-fn waits_for_recovery(entry: &ServerEntry) -> bool {
+pub(super) fn waits_for_recovery(entry: &ServerEntry) -> bool {
     entry.roles.master && entry.state == ServerState::Crashed && !entry.recovered
 }

@@ -135,7 +135,11 @@ impl Master {
 
     fn snapshot_step(&self, now: Micros, request: &SnapshotRequest) -> SnapshotAnswer {
         let current = &mut *self.snapshot.lock();
-        if self.is_fenced() {
+        // A cut has only the segments of the master's own log (SAFETY 97).
+        let lacks_objects = self.store.tablets().is_adopting()
+            && matches!(request.step, SnapshotStep::Prepare { .. } | SnapshotStep::Pause)
+            && !mutants::SNAPSHOT_WHILE_ADOPTED.is_planted();
+        if self.is_fenced() || lacks_objects {
             return Err(SnapshotRefusal::NoMaster);
         }
         if let SnapshotStep::Prepare { write_delay_us } = request.step {

@@ -43,13 +43,16 @@ use ramkeep_wire::{
 };
 
 use crate::mutants;
+use crate::store::Follower;
 use crate::store::tablets::first_overlap;
 use crate::store::{FinishedReplay, Replay, ReplayError, ReplayId, Store};
 pub use extractor::Extracts;
 use gather::Gather;
 pub use gather::{AskId, ReplayJob};
+use ramkeep_wire::standby::AdoptedLog;
 pub use replayer::{Driven, Replayer, ReplayerOutcome};
 pub use team::{ExtractName, MAX_EXTRACTS, OFFER_AGAIN};
+pub(crate) use windows::ReplayLead;
 
 /// Recoveries that one master works on at a time.
 pub const MAX_RECOVERIES: usize = 8;
@@ -76,6 +79,17 @@ pub struct FetchRequest {
     pub id: FetchId,
     /// The request.
     pub request: BackupRequest,
+}
+
+/// What a try starts with, beside its order.
+#[derive(Debug, Default)]
+pub struct TryInputs {
+    /// The size of its partition, if it need not measure.
+    pub estimate: Option<Estimate>,
+    /// The log whose segments the crashed master had adopted.
+    pub adopted: Option<AdoptedLog>,
+    /// This server's index of the crashed master's log, if it is its standby.
+    pub follower: Option<Follower>,
 }
 
 /// What a replayer does next.
@@ -141,6 +155,20 @@ impl RecoveryMaster {
         estimate: Option<Estimate>,
         list: &ServerList,
     ) -> OrderReply {
+        self.handle_order_with(store, order, list, || TryInputs {
+            estimate,
+            ..TryInputs::default()
+        })
+    }
+
+    /// As [`Self::handle_order`]. Calls `inputs` only if the try starts.
+    pub fn handle_order_with(
+        &mut self,
+        store: &Store,
+        order: RecoveryOrder,
+        list: &ServerList,
+        inputs: impl FnOnce() -> TryInputs,
+    ) -> OrderReply {
         self.forget_served(store);
         let durable = store.durability().position();
         if let Some(known) = self.active.iter_mut().find(|active| active.is_of(&order)) {
@@ -159,7 +187,7 @@ impl RecoveryMaster {
             store.end_replay(lower.replay);
         }
         match store.begin_replay(&order.tablets) {
-            Ok(replay) => self.start(order, estimate, replay, list).report(durable),
+            Ok(replay) => self.start(order, inputs(), replay, list).report(durable),
             Err(ReplayError::InUse) => OrderReply::NotReady,
             Err(error) => OrderReply::CannotRecover(format!("the replay failed: {error}")),
         }
@@ -198,16 +226,17 @@ impl RecoveryMaster {
     fn start(
         &mut self,
         order: RecoveryOrder,
-        estimate: Option<Estimate>,
+        inputs: TryInputs,
         replay: Replay,
         list: &ServerList,
     ) -> &Active {
         self.last += 1;
         let id = RecoveryId(self.last);
         let mut gather = Gather::new(self.cluster, &order);
+        gather.adopted = inputs.adopted.as_ref().map(|log| log.master);
         gather.take_list(list);
         let replay_id = replay.id();
-        let replayer = Replayer::new(&order, estimate, replay);
+        let replayer = Replayer::new(&order, inputs, replay);
         let TryId { master, attempt } = order.id();
         tracing::info!(%master, tablets = order.tablets.len(), attempt, "replay begins");
         self.started.push_back((id, replayer));

@@ -10,17 +10,20 @@
 
 use std::ops::DerefMut;
 
-use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::entry::{DigestItem, Entry};
 use ramkeep_wire::order::{Estimate, LastReport, RecoveryOrder};
+use ramkeep_wire::segment::LogKeys;
 use ramkeep_wire::segment::{ProvedSegment, SegmentError, VerifiedSegment};
+use ramkeep_wire::standby::AdoptedLog;
 use ramkeep_wire::{LogPosition, Micros, SegmentId, ServerId};
 
+use super::TryInputs;
 use super::extractor::{Extractor, Extracts};
 use super::gather::{FetchedReplica, ReplayJob, SuppliedSegment};
 use super::windows::ReplayLead;
 use super::{RecoveryId, RecoveryMaster, ReplayerTask};
 use crate::mutants;
+use crate::store::Follower;
 use crate::store::{FinishedReplay, IndexGrowth, Replay, ReplayError, ReplayStep, Store};
 
 /// The result of a replayer's job.
@@ -106,17 +109,29 @@ enum ReplayerStep {
 #[derive(Debug)]
 enum ReplayerState {
     Purge,
+    /// The follower indexes what it has got.
+    CatchUp,
     Idle,
     Job(ReplayJob),
     Measure(ProvedSegment),
-    Replay { proved: ProvedSegment, at: usize },
+    KeepTombstones {
+        proved: ProvedSegment,
+        at: usize,
+    },
+    Replay {
+        proved: ProvedSegment,
+        at: usize,
+    },
     Over,
 }
 
 /// Proves and replays the fetched segments of one recovery.
 #[derive(Debug)]
 pub struct Replayer {
-    key: CertificateKey,
+    keys: LogKeys,
+    /// The log whose segments the crashed master had adopted, until the replay knows of it.
+    adopted: Option<AdoptedLog>,
+    follower: Option<Follower>,
     extractor: Extractor,
     replay: Replay,
     /// The end, once it is proved and until it is replayed.
@@ -131,16 +146,22 @@ pub struct Replayer {
 }
 
 impl Replayer {
-    pub(super) fn new(
-        order: &RecoveryOrder,
-        estimate: Option<Estimate>,
-        mut replay: Replay,
-    ) -> Self {
+    pub(super) fn new(order: &RecoveryOrder, inputs: TryInputs, mut replay: Replay) -> Self {
         if order.given_up.is_some() {
             replay.skip_lost_versions();
         }
+        let TryInputs { estimate, adopted, follower } = inputs;
+        // An accepted loss may have taken what the follower has, and a team needs every segment.
+        let is_plain = order.given_up.is_none() && order.team.is_empty() && adopted.is_none();
+        let mut follower = follower.filter(|_| is_plain);
+        if let Some(follower) = &mut follower {
+            follower.follow_tablets(&order.tablets);
+        }
+        let adopted_key = adopted.as_ref().map(|log| (log.master, log.key));
         Self {
-            key: order.key,
+            keys: LogKeys { own: order.key, adopted: adopted_key },
+            adopted,
+            follower,
             extractor: Extractor::new(&order.team),
             replay,
             end: None,
@@ -226,8 +247,19 @@ impl Replayer {
     fn try_step(&mut self, store: &Store) -> Result<ReplayerStep, ReplayError> {
         match std::mem::replace(&mut self.work, ReplayerState::Over) {
             ReplayerState::Purge => {
-                let more = self.replay.purge(store)?;
-                self.work = if more { ReplayerState::Purge } else { ReplayerState::Idle };
+                if let Some(log) = self.adopted.take() {
+                    self.replay.add_adopted(&log)?;
+                }
+                self.work = match self.replay.purge(store)? {
+                    true => ReplayerState::Purge,
+                    false if self.follower.is_some() => ReplayerState::CatchUp,
+                    false => ReplayerState::Idle,
+                };
+                Ok(ReplayerStep::Worked)
+            }
+            ReplayerState::CatchUp => {
+                let more = self.follower.as_mut().is_some_and(|one| one.step() == Ok(true));
+                self.work = if more { ReplayerState::CatchUp } else { ReplayerState::Idle };
                 Ok(ReplayerStep::Worked)
             }
             ReplayerState::Idle => {
@@ -242,6 +274,7 @@ impl Replayer {
                 let memory = proved.into_contents();
                 Ok(ReplayerStep::Said(ReplayerOutcome::Proved { segment, memory }))
             }
+            ReplayerState::KeepTombstones { proved, at } => self.keep_tombstones(store, proved, at),
             ReplayerState::Replay { proved, at } => self.replay_batch(store, proved, at),
             ReplayerState::Over => Err(ReplayError::Ended),
         }
@@ -254,7 +287,10 @@ impl Replayer {
             }
             ReplayJob::Proof(supplied) => self.open(store, supplied, ReplayerState::Measure),
             ReplayJob::Segment(supplied) => {
-                let replay = |proved| ReplayerState::Replay { proved, at: 0 };
+                let replay: fn(_) -> _ = match self.replay.adopts() {
+                    true => |proved| ReplayerState::KeepTombstones { proved, at: 0 },
+                    false => |proved| ReplayerState::Replay { proved, at: 0 },
+                };
                 self.open(store, supplied, replay)
             }
             ReplayJob::Admit => {
@@ -273,7 +309,10 @@ impl Replayer {
                     IndexGrowth::Waits => ReplayerStep::Wait,
                     IndexGrowth::Done => {
                         let proved = self.end.take().ok_or(ReplayError::Ended)?;
-                        return self.replay_batch(store, proved, 0);
+                        return match self.replay.adopts() {
+                            true => self.keep_tombstones(store, proved, 0),
+                            false => self.replay_batch(store, proved, 0),
+                        };
                     }
                 };
                 self.work = ReplayerState::Job(ReplayJob::ReplayEnd);
@@ -333,7 +372,7 @@ impl Replayer {
         let from = fetched.from;
         let segment = claim.segment;
         self.work = ReplayerState::Idle;
-        match ProvedSegment::prove(claim, fetched.certificate, fetched.contents, &self.key) {
+        match ProvedSegment::prove(claim, fetched.certificate, fetched.contents, &self.keys) {
             Ok(proved) => then(self, proved),
             Err(SegmentError::TooNew(why)) => Ok(self.fail(format!("{why}: upgrade this server"))),
             Err(_) => Ok(ReplayerStep::Said(ReplayerOutcome::Bad { segment, from })),
@@ -342,17 +381,23 @@ impl Replayer {
 
     fn measure(&mut self, proved: &ProvedSegment) {
         if !self.admitted {
-            self.replay.measure(&self.key, &proved.segment());
+            self.replay.measure(&self.keys.own, &proved.segment());
         }
     }
 
     /// Reads the digest of the proved end. The log's length and the estimate decide whether to
     /// measure first.
     fn tell_digest(&mut self, store: &Store, end: ProvedSegment) -> ReplayerStep {
-        let Some(items) = digest_of(&end.segment()) else {
+        let Some(mut items) = digest_of(&end.segment()) else {
             let segment = end.segment().claim().segment;
             return self.fail(format!("the log's end, {segment:?}, has no digest"));
         };
+        items.retain(|item| self.keys.has(item.segment));
+        if let Some(items) = self.adopt(store, &items, &end) {
+            self.admitted = true;
+            self.end = Some(end);
+            return ReplayerStep::Said(ReplayerOutcome::Digest { items, admitted: true });
+        }
         let lengths = items.iter().map(|item| u64::from(item.length));
         let bytes = lengths.sum::<u64>() + end.segment().contents().len() as u64;
         let admitted = self.replay.admit_all(store, bytes, self.last);
@@ -366,6 +411,46 @@ impl Replayer {
         self.end = Some(end);
         let admitted = self.admitted;
         ReplayerStep::Said(ReplayerOutcome::Digest { items, admitted })
+    }
+
+    /// Adopts what the follower has indexed of a digest, and returns the other segments.
+    fn adopt(
+        &mut self,
+        store: &Store,
+        digest: &[DigestItem],
+        end: &ProvedSegment,
+    ) -> Option<Vec<DigestItem>> {
+        let follower = self.follower.take()?;
+        let master = follower.master();
+        let end = end.segment().contents().len() as u64;
+        let tail = self.replay.adopt(store, follower, self.keys.own, digest, end, self.last);
+        match &tail {
+            Some(tail) => {
+                let adopted = digest.len() - tail.len();
+                tracing::info!(%master, adopted, replayed = tail.len(), "a standby takes over");
+            }
+            None => tracing::warn!(%master, "the standby cannot adopt, and replays the whole log"),
+        }
+        tail
+    }
+
+    fn keep_tombstones(
+        &mut self,
+        store: &Store,
+        proved: ProvedSegment,
+        at: usize,
+    ) -> Result<ReplayerStep, ReplayError> {
+        let step = self.replay.keep_tombstones(store, &proved.segment(), at)?;
+        self.work = match step {
+            ReplayStep::At(at) | ReplayStep::Wait(at) => {
+                ReplayerState::KeepTombstones { proved, at }
+            }
+            ReplayStep::Done => ReplayerState::Replay { proved, at: 0 },
+        };
+        Ok(match step {
+            ReplayStep::Wait(_) => ReplayerStep::Wait,
+            ReplayStep::At(_) | ReplayStep::Done => ReplayerStep::Worked,
+        })
     }
 
     fn replay_batch(

@@ -55,7 +55,7 @@ impl PartSize {
 /// Keeps a replay near the durable position. After each half of the window, the half before it
 /// must be durable.
 #[derive(Debug)]
-pub(super) struct ReplayLead {
+pub(crate) struct ReplayLead {
     window: TransferWindow,
     /// Bytes that were taken in since the last half ended.
     bytes: usize,
@@ -66,7 +66,7 @@ pub(super) struct ReplayLead {
 }
 
 impl ReplayLead {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             window: TransferWindow::new(MIN_AHEAD, MAX_AHEAD),
             bytes: 0,
@@ -76,12 +76,12 @@ impl ReplayLead {
         }
     }
 
-    pub(super) fn replayed(&mut self, bytes: usize) {
+    pub(crate) fn replayed(&mut self, bytes: usize) {
         self.bytes += bytes;
     }
 
     /// Whether the replay must wait for the backups. `appended` gives the end of the log.
-    pub(super) fn must_wait(
+    pub(crate) fn must_wait(
         &mut self,
         now: Micros,
         durable: LogPosition,

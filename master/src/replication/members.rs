@@ -123,6 +123,12 @@ impl Replication {
         self.recovering_since = any.then_some(since);
     }
 
+    /// Whether backups keep the replicas of a crashed master.
+    #[must_use]
+    pub fn awaits_recovery(&self) -> bool {
+        self.recovering_since.is_some()
+    }
+
     /// Whether a recovery is under way in the cluster. Background work yields to it for a limited
     /// time.
     #[must_use]
@@ -310,8 +316,11 @@ impl Replication {
             let taken = |backup| {
                 segment.is_on(backup) || owes_answers(late, backup) || stalled.contains(&backup)
             };
-            // A backup that has damaged this segment before is the last choice.
-            let shunned = |backup| taken(backup) || self.damaged.was_on(backup, id);
+            // A backup that has damaged this segment before is the last choice, unless it is the standby.
+            let standby = self.backups.standby;
+            let shunned = |backup| {
+                taken(backup) || (self.damaged.was_on(backup, id) && standby != Some(backup))
+            };
             let holders = segment.backups();
             let meant = self.newcomers.copy.filter(|(copied, _)| *copied == id);
             let meant = meant

@@ -38,6 +38,7 @@ mod random;
 pub mod replica;
 mod segment;
 mod spreading;
+mod standby;
 mod steady;
 mod steps;
 mod syncing;
@@ -176,6 +177,8 @@ pub struct Replication {
     /// Segments that should be on other backups.
     spreading: Spreading,
     newcomers: Newcomers,
+    /// When to look for segments that the standby lacks.
+    next_standby_look: Micros,
     /// The connections beyond the copyset.
     links: Links,
     /// Replicas that scrubbing found damaged.
@@ -218,6 +221,7 @@ impl Replication {
             syncing: Syncing::default(),
             spreading: Spreading::default(),
             newcomers: Newcomers::default(),
+            next_standby_look: Micros(0),
             links: Links::default(),
             damaged: DamagedReplicas::default(),
             frames_of: BTreeMap::new(),
@@ -258,6 +262,7 @@ impl Replication {
         self.replace_slow(now);
         self.damaged.free(&self.segments, &self.backups, send);
         self.spread(now);
+        self.serve_standby(now);
         self.serve_newcomers(now);
         self.begin_copies(now);
         self.follow_disks(now, log);

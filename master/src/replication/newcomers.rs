@@ -22,7 +22,7 @@ pub(super) struct Newcomers {
     lacking: BTreeSet<ServerId>,
     is_balancing: bool,
     next_look: Micros,
-    /// The segment that is being copied, and for which newcomer.
+    /// The segment that is being copied, and for which newcomer or standby.
     pub(super) copy: Option<(SegmentId, ServerId)>,
 }
 
@@ -58,16 +58,22 @@ impl Replication {
         }
     }
 
+    /// Whether the replica of the last relocation is synced. Call it while nothing is being copied.
+    pub(super) fn has_relocation_ended(&mut self) -> bool {
+        self.newcomers.copy.take_if(|(id, _)| !self.syncing.closed.contains(id));
+        self.newcomers.copy.is_none()
+    }
+
     /// A segment, the backup that it leaves, and the newcomer. Forgets those that have their share.
     fn next_for_a_newcomer(&mut self, now: Micros) -> Option<(SegmentId, ServerId, ServerId)> {
-        // The last relocation ends when its replica is synced.
-        let last = self.newcomers.copy.take_if(|(id, _)| !self.syncing.closed.contains(id));
-        if last.is_none() && self.newcomers.copy.is_some() {
+        if !self.has_relocation_ended() {
             return None;
         }
         let copyset = &self.backups.copyset;
         let closed = || self.segments.iter().filter(|(_, one)| one.closed_everywhere);
         let mut counts = BTreeMap::from_iter(copyset.members().iter().map(|one| (*one, 0_usize)));
+        // The standby keeps its replica of every segment.
+        counts.retain(|server, _| Some(*server) != self.backups.standby);
         for replica in closed().flat_map(|(_, one)| &one.replicas) {
             counts.entry(replica.backup).and_modify(|count| *count += 1);
         }
@@ -87,7 +93,7 @@ impl Replication {
         };
         let is_ready = |to| self.backups.is_well(now, to) && !owes_answers(&self.late_acks, to);
         let mut next = None;
-        self.newcomers.lacking.retain(|to| match count(*to) < share {
+        self.newcomers.lacking.retain(|to| match count(*to) < share && counts.contains_key(to) {
             true if next.is_none() && is_ready(*to) => {
                 next = best_for(*to);
                 next.is_some()

@@ -66,6 +66,8 @@ struct LaggingDisk {
 #[derive(Debug)]
 pub struct Backups {
     pub(super) copyset: Copyset,
+    /// The backup that is preferred among equally good ones.
+    pub(super) standby: Option<ServerId>,
     health: BTreeMap<ServerId, Health>,
     /// Backups whose last acknowledgement reported few free frames.
     nearly_full: BTreeSet<ServerId>,
@@ -81,6 +83,7 @@ impl Backups {
     pub fn new(me: ServerId, replicas: usize, seed: u64) -> Self {
         Self {
             copyset: Copyset::new(me, replicas),
+            standby: None,
             health: BTreeMap::new(),
             nearly_full: BTreeSet::new(),
             counts: OnceCell::new(),
@@ -211,7 +214,8 @@ impl Backups {
         let rank = |id| {
             let disk = self.disk(id);
             let holders = holders.iter().copied();
-            (disk.max(DiskState::Late), self.copyset.copies_beside(id, holders), disk)
+            let is_other = self.standby != Some(id) || self.nearly_full.contains(&id);
+            (disk.max(DiskState::Late), self.copyset.copies_beside(id, holders), disk, is_other)
         };
         let best = self.spares(now, taken).map(rank).min()?;
         let spares = self.spares(now, taken).filter(|id| rank(*id) == best);

@@ -64,6 +64,7 @@ impl Replication {
             || self.syncing.is_late
             || self.spreading.is_due(now)
             || self.newcomers.is_due(now)
+            || self.is_standby_due(now)
             || self.short_since.is_some()
             || self.change_back_off_us > 0
             || now >= self.pumped + OWN_PAUSE

@@ -27,6 +27,11 @@ impl Durable {
         Self(())
     }
 
+    /// For an object in an adopted segment, which was synced on all its backups (SAFETY 93).
+    pub(super) fn of_adopted() -> Self {
+        Self(())
+    }
+
     /// The planted fault of acknowledging early.
     pub(super) fn planted() -> Self {
         assert!(mutants::ACK_EARLY.is_planted(), "only a planted fault acknowledges unproved");

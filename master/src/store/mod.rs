@@ -23,6 +23,7 @@ mod removals;
 pub mod replay;
 mod room;
 mod session;
+mod standby;
 #[allow(clippy::module_inception, reason = "a private module, re-exported")]
 mod store;
 mod sweep;
@@ -44,6 +45,8 @@ pub use read::ReadAnswer;
 pub(crate) use replay::IndexGrowth;
 pub use replay::{FinishedReplay, Replay, ReplayError, ReplayId, ReplayStep};
 pub use session::{DataSession, DirectReplies, MAX_SCANS, OperationBatch};
+pub(crate) use standby::DamagedSegment;
+pub use standby::{DamagedLoan, EndedAdoption, FollowedLog, Follower, LentReplica, StandbyStep};
 pub use store::{Gate, Store, StoreConfig, StoreError};
 pub use tablets::{NotTaken, Overlap, Owned, OwnedTablet, Tablets};
 pub use work::WorkBudget;

@@ -97,6 +97,7 @@ impl Store {
             writer.moves.released.remove(table);
             writer.transactions.records.closing.remove(table);
         }
+        writer.disown_adopted(&Vec::from_iter(tables.iter().map(whole)));
         let gone = BTreeSet::from_iter(tables);
         writer.moves.discarded.retain(|one| !gone.contains(&one.table));
         let mut served = Tablets::clone(&self.tablets.load());
@@ -104,11 +105,6 @@ impl Store {
         if dropped.is_empty() {
             return false;
         }
-        let whole = |table: &TableId| TabletGrant {
-            table: *table,
-            first: KeyHash(0),
-            last: KeyHash(u64::MAX),
-        };
         let ranges: Vec<TabletGrant> = dropped.iter().map(whole).collect();
         writer.completions.forget_where(&ranges);
         writer.moves.shedding.renew();
@@ -124,6 +120,10 @@ impl Store {
         change(&mut tablets);
         self.tablets.store(Arc::new(tablets));
     }
+}
+
+fn whole(table: &TableId) -> TabletGrant {
+    TabletGrant { table: *table, first: KeyHash(0), last: KeyHash(u64::MAX) }
 }
 
 /// Takes tablets one by one after `take` has refused them together, so that a bad tablet does not

@@ -14,6 +14,8 @@ use ramkeep_wire::coordinator::MasterStats;
 use ramkeep_wire::data::{DataError, Status};
 use ramkeep_wire::inspect::HotKeys;
 use ramkeep_wire::limits::SEGMENT_SIZE;
+use ramkeep_wire::order::LastReport;
+use ramkeep_wire::standby::DataSize;
 use ramkeep_wire::{
     ClientLease, ClusterId, EndedClients, KeyHasher, LeaseSecret, Micros, Secrets, SegmentId,
     ServerId, TableId,
@@ -32,6 +34,7 @@ use super::removals::Removals;
 use super::replay::Replays;
 use super::room::{Account, LEAST_SEGMENTS, Quotas, WriteRate};
 use super::session::{OperationCounts, Samples};
+use super::standby::{Absorber, Adoptions};
 use super::sweep::Sweep;
 use super::tablets::Tablets;
 use super::transactions::{LockFilter, Transactions};
@@ -115,6 +118,8 @@ pub struct Store {
     pub(super) samples: CachePadded<Mutex<Samples>>,
     /// Locked before the writer.
     pub(super) cleaner: Mutex<Cleaner>,
+    /// Locked before the writer.
+    pub(super) absorber: Mutex<Option<Absorber>>,
     /// Padded, so that locking does not invalidate the cache lines of readers.
     writer: CachePadded<Mutex<Writer>>,
 }
@@ -175,6 +180,7 @@ impl Store {
             counts: CachePadded::default(),
             samples: CachePadded::default(),
             cleaner: Mutex::default(),
+            absorber: Mutex::default(),
             writer: CachePadded::new(Mutex::new(Writer {
                 log,
                 index: index_writer,
@@ -184,6 +190,7 @@ impl Store {
                 deadlines: Deadlines::NONE,
                 charged: 0,
                 replays: Replays::default(),
+                adoptions: Adoptions::default(),
                 quotas: Quotas::default(),
                 completions: Completions::saving(account.results()),
                 moves: Departures::default(),
@@ -267,6 +274,15 @@ impl Store {
         all.sort_unstable_by_key(|(table, bytes)| (std::cmp::Reverse(*bytes), *table));
         all.truncate(most);
         all
+    }
+
+    /// How much live data this master has, for its standby.
+    #[must_use]
+    pub fn data_size(&self) -> DataSize {
+        let writer = self.writer();
+        let MasterStats { live, objects, reserved, unused, .. } = writer.stats();
+        let objects = LastReport { reserved, objects, unused };
+        DataSize { live, objects, tables: writer.quotas.all_used().collect() }
     }
 
     /// The operations so far: the code of a kind, that of a status, and their count.

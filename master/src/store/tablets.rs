@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 
 use ramkeep_wire::data::{HashRanges, Status};
+use ramkeep_wire::entry::Object;
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::transaction::{Participant, RecordKey};
 use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, ServerId, TableId, Version};
@@ -53,6 +54,11 @@ impl<'k> Owned<'k> {
     pub(super) fn with_key(self, key: &[u8]) -> Owned<'_> {
         let Self { table, hash, .. } = self;
         Owned { table, hash, key }
+    }
+
+    /// The key of an adopted object, whose tablet the adoption has.
+    pub(super) fn adopted(object: &Object<'k>, hash: KeyHash) -> Self {
+        Self { table: object.table, hash, key: object.key }
     }
 
     /// A record of a participant, which is owned if the participant's key is.
@@ -109,12 +115,26 @@ pub struct Tablets {
     pub(super) frozen: Vec<TabletGrant>,
     /// The sorted ranges of the last move from here, and its target.
     pub(super) moved: (Vec<TabletGrant>, ServerId),
+    /// Whether a key that the index lacks may have an object in adopted segments.
+    pub(super) is_adopting: bool,
 }
 
 impl Tablets {
     /// An empty set of tablets.
     pub(super) fn new(hasher: KeyHasher) -> Self {
-        Self { hasher, owned: Vec::new(), frozen: Vec::new(), moved: Default::default() }
+        Self {
+            hasher,
+            owned: Vec::new(),
+            frozen: Vec::new(),
+            moved: Default::default(),
+            is_adopting: false,
+        }
+    }
+
+    /// Whether the master has adopted segments.
+    #[must_use]
+    pub fn is_adopting(&self) -> bool {
+        self.is_adopting
     }
 
     /// How keys are hashed.

@@ -22,6 +22,7 @@ use super::moves::Departures;
 use super::removals::Removals;
 use super::replay::Replays;
 use super::room::{self, Account, Quotas, WriteRate};
+use super::standby::Adoptions;
 use super::sweep::Sweep;
 use super::tablets::Owned;
 use super::transactions::Transactions;
@@ -43,6 +44,7 @@ pub struct Writer {
     /// All work so far other than appending to the log.
     pub(super) charged: u64,
     pub(super) replays: Replays,
+    pub(super) adoptions: Adoptions,
     pub(super) completions: Completions,
     pub(crate) moves: Departures,
     pub(super) write_rate: WriteRate,
@@ -147,7 +149,7 @@ impl Writer {
         let mut first = group.len() - 1;
         if let Some(old) = current.filter(|_| !replaces) {
             first -= 1;
-            group[first] = self.tombstone(owned, &old);
+            group[first] = NewEntry::Tombstone(self.tombstone(owned, &old));
         }
         if let Some(completion) = completion {
             first -= 1;
@@ -300,6 +302,12 @@ impl Writer {
     ) -> Result<Appended, RefusedOp> {
         let tombstone = self.tombstone(owned, old);
         let completion = call.map(|call| call.completion(owned, old.version, None));
+        if self.adoptions.active.is_some()
+            && let Some(victim) = self.adopted_victim(owned, old.version)?
+        {
+            return self.append_with_adopted_tombstone(owned, completion, tombstone, victim);
+        }
+        let tombstone = NewEntry::Tombstone(tombstone);
         let group = [completion.unwrap_or(tombstone), tombstone];
         let takes = u64::from(mutants::REMOVAL_NEEDS_ROOM.is_planted()) * old.len as u64;
         self.append(&group[usize::from(completion.is_none())..], takes, 0)
@@ -352,13 +360,13 @@ impl Writer {
         self.announce(KeyChange::Discarded { key_len, old });
     }
 
-    fn tombstone<'k>(&self, owned: Owned<'k>, old: &CurrentObject) -> NewEntry<'k> {
-        NewEntry::Tombstone(Tombstone {
+    fn tombstone<'k>(&self, owned: Owned<'k>, old: &CurrentObject) -> Tombstone<'k> {
+        Tombstone {
             table: owned.table(),
             version: old.version,
             segment: self.log.segment_of(old.reference),
             key: owned.key(),
-        })
+        }
     }
 
     /// Appends a group that adds `takes` bytes of live data and frees `gives` bytes.

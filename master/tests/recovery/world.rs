@@ -200,9 +200,7 @@ impl Backup {
                     }
                 }
             }
-            BackupRequest::Free { .. } | BackupRequest::Keep { .. } => {
-                panic!("recovery frees nothing")
-            }
+            other => panic!("this recovery has no reason to ask {other:?}"),
         })
     }
 }

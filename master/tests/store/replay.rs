@@ -67,7 +67,7 @@ pub(crate) fn log_of(store: &Store, master: ServerId) -> Vec<ProvedSegment> {
                 }
             };
             let contents = log.bytes(&guard, id, 0..info.length).unwrap().to_vec();
-            ProvedSegment::prove(claim, certificate, contents, &KEY).unwrap()
+            ProvedSegment::prove(claim, certificate, contents, &KEY.into()).unwrap()
         })
         .collect()
 }
@@ -412,7 +412,7 @@ fn with_entries(log: &ProvedSegment, entries: &[NewEntry<'_>]) -> ProvedSegment 
     let claim = Claim::closed(CLUSTER, MASTER, segment, kind, contents.len() as u32);
     let mut certifier = Certifier::new(&KEY);
     certifier.update(&contents);
-    ProvedSegment::prove(claim, certifier.certify(&claim), contents, &KEY).unwrap()
+    ProvedSegment::prove(claim, certifier.certify(&claim), contents, &KEY.into()).unwrap()
 }
 
 #[test]

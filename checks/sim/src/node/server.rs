@@ -496,6 +496,7 @@ impl ServerNode {
                         self.replays.replayers.push((id, replayer));
                     }
                 }
+                ServerOutput::Left => {}
                 ServerOutput::Pump => {
                     let plane = self.core.plane().expect("a master is pumped");
                     plane.pump(context.now);

@@ -11,6 +11,7 @@ mod by_bytes;
 mod by_load;
 mod merging;
 mod planner;
+mod relief;
 mod settling;
 
 use std::collections::BTreeMap;

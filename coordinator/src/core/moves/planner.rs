@@ -12,11 +12,13 @@ use paxos::Slot;
 use ramkeep_wire::coordinator::Refused;
 use ramkeep_wire::moves::{Balancing, MoveReport, MovesReport};
 use ramkeep_wire::order::{OrderCommand, TabletGrant};
+use ramkeep_wire::standby::Absorbing;
 use ramkeep_wire::{ListVersion, Micros, MoveId, ProtocolVersion, ServerId};
 
 use super::by_bytes::{MasterFill, Shares, WantedMove, without_failing};
 use super::by_load::Traffic;
 use super::merging::MergeRound;
+use super::relief;
 use super::settling::Settling;
 use crate::command::{Command, CommandOutcome};
 use crate::core::{Coordinator, Origin};
@@ -92,7 +94,27 @@ impl Coordinator {
 
     fn wants_moves(&self) -> bool {
         let moves = self.state.moves();
-        moves.is_balancing() || !moves.draining().is_empty()
+        moves.is_balancing() || !moves.draining().is_empty() || self.overfull_standby().is_some()
+    }
+
+    /// A standby that cannot copy what it has adopted before some of that moves away.
+    fn overfull_standby(&self) -> Option<(ServerId, Absorbing)> {
+        let mut all = self.leader.standbys.absorbing();
+        all.find(|(_, progress)| progress.excess > 0).map(|(by, progress)| (by, *progress))
+    }
+
+    /// Asks an overfull standby for the ranges of its next move.
+    fn relieve(&mut self, from: ServerId, progress: &Absorbing, fills: &[MasterFill]) {
+        if let Ok(wanted) = relief::next_move(from, progress, fills)
+            && self.may_begin()
+        {
+            let planner = &mut self.leader.moves.planner;
+            planner.is_for_load = false;
+            planner.may_split = planner.cut == Cut::Anywhere;
+            planner.wanted = vec![wanted];
+            let may_split = planner.may_split;
+            self.order(from, OrderCommand::Offer { bytes: wanted.bytes, may_split });
+        }
     }
 
     /// When the masters are looked at next.
@@ -162,6 +184,10 @@ impl Coordinator {
         if planner.awaits_any(&fills) {
             return;
         }
+        if let Some((from, progress)) = self.overfull_standby() {
+            return self.relieve(from, &progress, &fills);
+        }
+        let planner = &mut self.leader.moves.planner;
         planner.live = fills.iter().map(|one| (one.server, one.stats.live)).collect();
         let shares = planner.settling.look(&fills, segment_size);
         match shares.next_move(self.state.moves().is_balancing()) {
@@ -252,6 +278,10 @@ impl Coordinator {
     fn fills(&self) -> Result<Vec<MasterFill>, String> {
         if self.state.tables().unsettled().next().is_some() {
             return Err("a table is being recovered, made or dropped".to_owned());
+        } else if let Some((by, _)) = self.state.adoptions().next()
+            && self.overfull_standby().is_none()
+        {
+            return Err(format!("server {by} is copying the data of a crashed master"));
         } else if self.now < self.leader.holds_crashes_until {
             return Err("the cluster is stopping".to_owned());
         }
@@ -303,7 +333,10 @@ impl Coordinator {
             };
             return self.plan_failed(from, format!("server {from} {lack}"));
         }
-        planner.settling.begin(wanted, planner.is_for_load);
+        // The balance is judged anew after a takeover.
+        if self.state.adopted_master(from).is_none() {
+            planner.settling.begin(wanted, planner.is_for_load);
+        }
         // The end of the move brings the next look forward.
         planner.next_look = self.now + MOVE_AGAIN;
         self.propose(&Command::BeginMove { ranges, from, to }, Origin::PlannedMove);
@@ -334,8 +367,13 @@ impl Coordinator {
         let decided = self.state.moves();
         let planner = &self.leader.moves.planner;
         let fills = self.fills();
-        let next =
-            |balances| self.shares(fills.as_ref().map_err(Clone::clone)?).next_move(balances);
+        let next = |balances| {
+            let fills = fills.as_ref().map_err(Clone::clone)?;
+            match self.overfull_standby() {
+                Some((from, progress)) => relief::next_move(from, &progress, fills).map(Some),
+                None => self.shares(fills).next_move(balances),
+            }
+        };
         let failure = || planner.failure.as_ref().map(|one| one.why.clone());
         let is_free = decided.open().next().is_none();
         let are_near =

@@ -107,8 +107,11 @@ impl RecoveryProgress {
         let view = round.view;
         let budget = &mut round.budget;
         let Some(found) = self.found else { return };
-        if !view.is_joined() && view.now < self.since + JOIN_WAIT {
-            return self.wait(view, "waiting for servers that are joining".into());
+        if let Some(why) = self.awaits_claims(master, found.bytes, view) {
+            return self.wait(view, why);
+        }
+        if let Some(by) = view.serving_standby(master).filter(|_| !self.has_failed) {
+            return self.propose_plan(master, &[Share { by, weight: 1 }], round);
         }
         let stats = report.and_then(|report| report.master);
         if self.refused + REFUSAL_COUNTS <= view.now {
@@ -123,10 +126,17 @@ impl RecoveryProgress {
         let bytes = takes + (takes >> (SLACK - self.refusals.min(MAX_REFUSALS)));
         let objects = stats.map_or(0, |stats| stats.objects);
         let candidates = view.candidates(budget, &self.less);
+        let standby = self.standby(master, bytes, &candidates, view);
+        if standby.is_none() && !view.is_joined() && view.now < self.since + JOIN_WAIT {
+            return self.wait(view, "waiting for servers that are joining".into());
+        }
         if candidates.is_empty() {
             return self.stop(view.now, master, "no master is ready to replay".into());
         }
-        let masters = partitions::choose(&candidates, bytes, objects, view.partitioning.bytes);
+        let masters = match standby {
+            Some(by) => vec![Share { by, weight: 1 }],
+            None => partitions::choose(&candidates, bytes, objects, view.partitioning.bytes),
+        };
         let free: u64 = candidates.iter().map(|one| one.free).sum();
         if known.is_some() && is_exact && free < takes {
             let why = format!(

@@ -24,6 +24,8 @@ impl Coordinator {
             backups: backups.map(|(id, server)| (id, server.boot)).collect(),
             partitioning: self.partitioning,
             accepts_power_losses: self.accepts_power_losses,
+            standbys: &self.leader.standbys,
+            can_move: self.hears_all_coordinators(),
         }
     }
 

@@ -22,6 +22,7 @@ mod replay;
 mod report;
 mod room;
 mod search;
+mod standby;
 mod steps;
 mod view;
 
@@ -137,9 +138,10 @@ impl Recoveries {
             team: team(state, record),
         };
         let estimate = progress.and_then(|progress| progress.estimates.get(&by));
-        Some(match estimate {
-            Some(estimate) => OrderCommand::RecoverEstimated(order, *estimate),
-            None => OrderCommand::Recover(order),
+        Some(match (estimate.copied(), state.adopted_by(master)) {
+            (estimate, Some(adopted)) => OrderCommand::RecoverWith(order, estimate, adopted),
+            (Some(estimate), None) => OrderCommand::RecoverEstimated(order, estimate),
+            (None, None) => OrderCommand::Recover(order),
         })
     }
 
@@ -153,6 +155,7 @@ impl Recoveries {
                 budget.add(*master, progress.takes(*master, view));
             }
         }
+        view.budget_adoptions(&mut budget);
         self.questions.forget_the_dead(view);
         let mut round =
             RecoveryRound { view, questions: &mut self.questions, room, budget, acts: Vec::new() };

@@ -35,25 +35,27 @@ impl Coordinator {
         if reply != OrderReply::NotReady {
             replay.told.took(&recovery.ended);
         }
+        let is_adopted = matches!(reply, OrderReply::Adopted(_));
         match reply {
             OrderReply::Recovering { segments, of, .. } => {
                 replay.said = TryStatus::Replays { done: segments, of };
             }
             OrderReply::NotReady => replay.said = TryStatus::NotReady,
-            OrderReply::Recovered(at) if at.len() == recovery.tablets.len() => {
+            OrderReply::Recovered(at) | OrderReply::Adopted(at)
+                if at.len() == recovery.tablets.len() =>
+            {
                 if replay.proposed {
                     return;
                 }
                 replay.proposed = true;
                 progress.proposed += 1;
-                tracing::info!(%server, %master, attempt, "a partition is recovered");
+                tracing::info!(%server, %master, attempt, is_adopted, "a partition is recovered");
                 progress.moments.replayed = Some(self.now);
                 let ranges = recovery.tablets.iter().map(|lost| lost.range);
-                let command = Command::PartitionRecovered {
-                    master,
-                    attempt,
-                    by: server,
-                    taken: ranges.zip(at).collect(),
+                let taken = ranges.zip(at).collect();
+                let command = match is_adopted {
+                    true => Command::PartitionAdopted { master, attempt, by: server, taken },
+                    false => Command::PartitionRecovered { master, attempt, by: server, taken },
                 };
                 self.propose(&command, Origin::Recovery(master));
             }

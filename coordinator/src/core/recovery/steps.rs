@@ -13,7 +13,9 @@
 use std::collections::BTreeMap;
 
 use ramkeep_wire::ServerId;
+use ramkeep_wire::backup::BackupRequest;
 use ramkeep_wire::coordinator::{AcceptedLoss, Heartbeat};
+use ramkeep_wire::segment::LogKeys;
 
 use super::end::{CrashedLog, FoundEnd, UnprovedEnd};
 use super::progress::{RecoveryProgress, SearchPhase};
@@ -113,7 +115,10 @@ impl RecoveryProgress {
         };
         let view = round.view;
         let dead = crashed_log(view.state, master)?;
-        let ask = &mut |server, request| round.ask(master, server, request);
+        let adopted = dead.keys.adopted_master();
+        let ask = &mut |server, request: BackupRequest| {
+            round.ask(master, server, request.with_adopted(adopted))
+        };
         view.note_gone(master, &mut self.gone);
         let finder = &self.finder;
         let gone = &mut self.gone;
@@ -231,10 +236,12 @@ fn reassign(progress: &mut RecoveryProgress, master: ServerId, round: &mut Recov
 pub(super) fn crashed_log(state: &State, master: ServerId) -> Option<CrashedLog> {
     let found = state.servers().by_id(master)?;
     let epochs = found.epochs.iter();
+    let adopted = state.adopted_master(master);
+    let adopted = adopted.and_then(|adopted| Some((adopted, state.servers().by_id(adopted)?.key)));
     Some(CrashedLog {
         cluster: state.constants()?.cluster,
         master,
-        key: found.key,
+        keys: LogKeys { own: found.key, adopted },
         replicas: state.settings()?.replicas,
         floor: found.floor,
         epochs: epochs.map(|(id, recorded)| (*id, recorded.epoch)).collect(),

@@ -8,6 +8,7 @@ use super::end::CrashedBackups;
 use super::partitions::Partitioning;
 use super::search::LivingBackup;
 use crate::core::detector::Liveness;
+use crate::core::standbys::Standbys;
 use crate::state::State;
 
 /// The cluster as recoveries see it.
@@ -20,6 +21,9 @@ pub(super) struct RecoveryView<'a> {
     pub(super) backups: BTreeMap<ServerId, BootId>,
     pub(super) partitioning: Partitioning,
     pub(super) accepts_power_losses: bool,
+    pub(super) standbys: &'a Standbys,
+    /// Whether all coordinators follow the leader, so that moves may begin.
+    pub(super) can_move: bool,
 }
 
 impl RecoveryView<'_> {

@@ -265,7 +265,7 @@ impl World {
                 let replica = *info;
                 Some((BackupResponse::Bytes { replica, length }, part))
             }
-            BackupRequest::Free { .. } | BackupRequest::Keep { .. } => None,
+            _ => None,
         }
     }
 

@@ -1,5 +1,6 @@
 //! The flags that `up` shares with the processes that it starts. Each group passes itself on.
 
+use std::str::FromStr;
 use std::time::Duration;
 
 use clap::Args;
@@ -14,6 +15,26 @@ use crate::units::{self, Size};
 pub const DEFAULT_REPLICAS: u8 = 2;
 /// The default of `--scrub-every`.
 const DEFAULT_SCRUB_EVERY: &str = "24h";
+/// The default of `--standby-from`.
+const DEFAULT_STANDBY_FROM: &str = "16MiB";
+
+/// The bytes of live data from which a master has a standby; `None` for `never`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StandbyFrom(pub Option<u64>);
+
+impl FromStr for StandbyFrom {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "never" => Ok(Self(None)),
+            _ => match text.parse::<Size>() {
+                Ok(size) => Ok(Self(Some(size.0))),
+                Err(why) => Err(format!("{why}; or write never")),
+            },
+        }
+    }
+}
 
 /// How a cluster replicates and recovers. `coordinator` and `up` share these flags.
 #[derive(Clone, Debug, Args)]
@@ -82,6 +103,10 @@ pub struct ResourceArgs {
     /// A master reads back and verifies all its replicas once in this time; 0 turns that off
     #[arg(long, default_value = DEFAULT_SCRUB_EVERY, value_parser = units::duration)]
     pub scrub_every: Duration,
+    /// A master has a standby, which takes over at once after a crash, from this much data on. With
+    /// `never` the server neither has nor is a standby
+    #[arg(long, default_value = DEFAULT_STANDBY_FROM, value_name = "SIZE")]
+    pub standby_from: StandbyFrom,
 }
 
 impl ResourceArgs {
@@ -92,9 +117,13 @@ impl ResourceArgs {
             .flag("--workers", self.workers.to_string())
             .flag("--poll", self.poll.to_string())
             .switch("--prefault", self.prefault);
-        // The server may be of a release that lacks this flag.
+        // The server may be of a release that lacks these flags.
         if units::duration(DEFAULT_SCRUB_EVERY) != Ok(self.scrub_every) {
             server.flag("--scrub-every", format_duration(self.scrub_every).to_string());
+        }
+        if DEFAULT_STANDBY_FROM.parse() != Ok(self.standby_from) {
+            let from = self.standby_from.0.map_or("never".to_owned(), |bytes| bytes.to_string());
+            server.flag("--standby-from", from);
         }
     }
 }

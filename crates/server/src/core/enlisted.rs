@@ -27,6 +27,7 @@ use super::plane::DataPlane;
 use super::probes::Probes;
 use super::pulls::Pulls;
 use super::resolver::Resolver;
+use super::standby::StandbyCalls;
 use crate::mutants;
 
 /// The interval between ticks.
@@ -71,6 +72,12 @@ pub(super) struct Enlisted<S, C> {
     fetches: Fetches,
     pulls: Pulls,
     resolver: Resolver,
+    standby_calls: StandbyCalls,
+    pub(super) standby_from: Option<u64>,
+    /// Whether the last report named masters that this server can take over from.
+    has_claims: bool,
+    /// Whether this server has stopped serving of its own accord.
+    is_leaving: bool,
     /// Whether this server was declared crashed.
     is_crashed: bool,
 }
@@ -115,6 +122,10 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             fetches: Fetches::new(OutboundPurpose::Fetches as u8, me, config.scrub_every),
             pulls: Pulls::new(OutboundPurpose::Pulls as u8),
             resolver: Resolver::new(OutboundPurpose::Votes as u8),
+            standby_calls: StandbyCalls::new(OutboundPurpose::Standby as u8),
+            standby_from: config.standby_from,
+            has_claims: false,
+            is_leaving: false,
             is_crashed: false,
         }
     }
@@ -134,7 +145,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
 
     /// Whether an answer, a server list or a backup says that this server was declared crashed.
     pub(super) fn is_over(&self) -> bool {
-        let is_fenced = self.master().is_some_and(|master| master.is_fenced());
+        let is_fenced = !self.is_leaving && self.master().is_some_and(|master| master.is_fenced());
         (self.is_crashed || is_fenced) && !mutants::OUTLIVE_THE_DECISION.is_planted()
     }
 
@@ -170,6 +181,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                 plane.master().handle_tick(now);
                 self.connect_backups(now, &plane);
                 self.resolve(now, plane.master(), outlet);
+                let from = self.standby_from.filter(|_| outlet.has_version(ProtocolVersion::V14));
+                plane.set_may_have_standby(from.is_some());
+                self.standby_calls.handle_tick(now, plane.master(), from);
                 self.pump(now, outlet);
             }
             self.probe(now, outlet);
@@ -200,7 +214,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
     /// Probes other servers, and tells the leader of those that do not answer.
     fn probe(&mut self, now: Micros, outlet: &mut Outlet) {
         let mut requests = self.probes.handle_tick(now);
-        if outlet.asking.conversation().peers().cluster_version() >= ProtocolVersion::V14
+        if outlet.has_version(ProtocolVersion::V14)
             && let Some(peers) = self.probes.poll_silent(now)
         {
             let needed = self.resolver.needed_among(now, &peers);
@@ -286,10 +300,41 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             return;
         }
         self.next_report = now + self.report_every;
+        self.claim_standbys(now, outlet);
         let request = Request::Heartbeat(self.heartbeat(resident));
         let until = Some(now + ASK_PATIENCE);
         let asked = outlet.asking.ask(now, RequestPurpose::Report, request, until);
         self.is_reporting = asked.is_ok();
+    }
+
+    /// Names the masters that this server can take over from. A leader that has its heartbeat then
+    /// knows them too (SAFETY 99).
+    fn claim_standbys(&mut self, now: Micros, outlet: &mut Outlet) {
+        let masters = self.master().map(|master| master.standby_claims()).unwrap_or_default();
+        let had_claims = std::mem::replace(&mut self.has_claims, !masters.is_empty());
+        if had_claims || self.has_claims {
+            let request = Request::Standbys { by: self.me, masters };
+            // If the queue is full, the heartbeat is not sent either.
+            let _ =
+                outlet.asking.ask(now, RequestPurpose::Standbys, request, Some(now + ASK_PATIENCE));
+        }
+    }
+
+    /// Stops serving for good, so that others can take over at once. The backups get their leases back,
+    /// and the leader is told (SAFETY 102). Returns false if the cluster cannot use that.
+    pub(super) fn leave(&mut self, now: Micros, outlet: &mut Outlet) -> bool {
+        let has_backups = self.master().is_some_and(|master| master.has_backups());
+        let may_leave = has_backups && outlet.has_version(ProtocolVersion::V14);
+        let Some(plane) = self.plane.as_ref().filter(|_| may_leave) else {
+            return false;
+        };
+        self.is_leaving = true;
+        if !mutants::LEAVE_WITHOUT_FENCE.is_planted() {
+            plane.master().fence();
+        }
+        plane.links().return_leases(self.me);
+        let request = Request::Leaving { server: self.me };
+        outlet.asking.ask(now, RequestPurpose::Leaving, request, Some(now + TELL_PATIENCE)).is_ok()
     }
 
     fn heartbeat(&self, resident: u64) -> Heartbeat {
@@ -329,9 +374,11 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             None => tracing::debug!(asked = ?answered.owner, "no coordinator answers"),
         }
         match answered.owner {
-            RequestPurpose::Suspicion | RequestPurpose::Enlistment | RequestPurpose::Domain => {
-                return;
-            }
+            RequestPurpose::Suspicion
+            | RequestPurpose::Enlistment
+            | RequestPurpose::Domain
+            | RequestPurpose::Standbys => return,
+            RequestPurpose::Leaving => return outlet.outputs.push_back(ServerOutput::Left),
             RequestPurpose::Map => {
                 let page = response.and_then(|response| match &response.answer {
                     Answer::Map(page) => Some(page.clone()),
@@ -394,6 +441,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             OutboundPurpose::Votes => {
                 self.resolver.calls().handle_up(connection, local, peer);
             }
+            OutboundPurpose::Standby => {
+                self.standby_calls.calls().handle_up(connection, local, peer);
+            }
             OutboundPurpose::Links => {
                 let up = self.links.handle_up(connection, local, peer);
                 if let (Some(server), Some(plane)) = (up, &self.plane)
@@ -419,6 +469,11 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             OutboundPurpose::Control | OutboundPurpose::Links => {}
             OutboundPurpose::Votes => self.resolver.handle_received(connection, envelope),
             OutboundPurpose::Probes => self.probes.handle_received(connection, envelope),
+            OutboundPurpose::Standby => {
+                if let Some(plane) = &self.plane {
+                    self.standby_calls.handle_received(now, plane.master(), connection, envelope);
+                }
+            }
             OutboundPurpose::Pulls => {
                 if let Some(master) = self.plane.as_ref().map(|plane| plane.master()) {
                     self.pulls.handle_received(now, master, connection, envelope);
@@ -469,6 +524,11 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                 }
             }
             OutboundPurpose::Votes => self.resolver.handle_down(now, connection, end),
+            OutboundPurpose::Standby => {
+                if let Some(plane) = &self.plane {
+                    self.standby_calls.handle_down(now, plane.master(), connection, end);
+                }
+            }
             OutboundPurpose::Links => self.backup_lost(outlet, now, connection, end),
         }
     }
@@ -501,6 +561,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         let probes = links.or_else(|| self.probes.calls().outbound().poll_output());
         let fetches = probes.or_else(|| self.fetches.calls().outbound().poll_output());
         let pulls = fetches.or_else(|| self.pulls.calls().outbound().poll_output());
-        pulls.or_else(|| self.resolver.calls().outbound().poll_output())
+        let votes = pulls.or_else(|| self.resolver.calls().outbound().poll_output());
+        votes.or_else(|| self.standby_calls.calls().outbound().poll_output())
     }
 }

@@ -10,6 +10,7 @@ use ramkeep_control::Asking;
 use ramkeep_master::recovery::{RecoveryId, Replayer};
 use ramkeep_master::store::StoreError;
 use ramkeep_rpc::outbound::{OutboundAction, OutboundId};
+use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::coordinator::{Refused, Roles};
 use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::{BootId, ClusterId, ServerId};
@@ -18,6 +19,9 @@ use ramkeep_wire::{BootId, ClusterId, ServerId};
 pub const RECONNECT: Duration = Duration::from_millis(50);
 /// The default time of one pass of scrubbing over all replicas.
 pub const SCRUB_EVERY: Duration = Duration::from_secs(24 * 3_600);
+
+/// The default size of live data from which a master has a standby. Less is replayed about as soon.
+pub const STANDBY_FROM: u64 = 16 << 20;
 
 /// Kinds of envelopes for [`DataConnection::handle`](super::DataConnection::handle).
 pub const DATA_KINDS: &[Kind] = &[Kind::DataRequest];
@@ -31,6 +35,7 @@ pub const CONTROL_KINDS: &[Kind] = &[
     Kind::Pull,
     Kind::InspectRequest,
     Kind::VoteRequest,
+    Kind::Follow,
 ];
 
 /// The purpose of a connection. Its number is the `space` of the connection's id.
@@ -49,11 +54,20 @@ pub enum OutboundPurpose {
     Pulls,
     /// To the masters that are asked for votes.
     Votes,
+    /// To the master's standby, and to the backups that repair an adopted segment.
+    Standby,
 }
 
 impl OutboundPurpose {
-    const ALL: [Self; 6] =
-        [Self::Control, Self::Links, Self::Probes, Self::Fetches, Self::Pulls, Self::Votes];
+    const ALL: [Self; 7] = [
+        Self::Control,
+        Self::Links,
+        Self::Probes,
+        Self::Fetches,
+        Self::Pulls,
+        Self::Votes,
+        Self::Standby,
+    ];
 
     /// The purpose of one of this core's connections.
     #[must_use]
@@ -83,6 +97,9 @@ pub struct ServerConfig {
     pub reconnect: Duration,
     /// The time of one pass of scrubbing over all replicas. Zero turns it off.
     pub scrub_every: Duration,
+    /// The master has a standby once it has so many bytes of live data. With `None` it has none, and
+    /// the server stands by for no other.
+    pub standby_from: Option<u64>,
 }
 
 /// An action that the caller must perform.
@@ -107,6 +124,8 @@ pub enum ServerOutput {
     StartReplay(RecoveryId, Box<Replayer>),
     /// Call [`DataPlane::pump`](super::DataPlane::pump).
     Pump,
+    /// The leader has heard that the server leaves, or no coordinator answers.
+    Left,
     /// The server has ended. This is the last output.
     End(ServerEnd),
 }
@@ -140,6 +159,8 @@ pub(super) enum RequestPurpose {
     Suspicion,
     Domain,
     Map,
+    Standbys,
+    Leaving,
 }
 
 /// The backup, shared with the workers that answer replication.
@@ -153,6 +174,11 @@ pub(super) struct Outlet {
 }
 
 impl Outlet {
+    /// Whether the cluster may use what this version adds.
+    pub(super) fn has_version(&self, version: ProtocolVersion) -> bool {
+        self.asking.conversation().peers().cluster_version() >= version
+    }
+
     pub(super) fn pump(&mut self) {
         let last = self.outputs.back();
         if !matches!(last, Some(ServerOutput::Pump)) {

@@ -168,16 +168,18 @@ impl<C: LinkCarrier> BackupLinks<C> {
         }
     }
 
+    /// Tells all backups that the master `me` needs their leases no more.
+    pub(super) fn return_leases(&self, me: ServerId) {
+        let mut sink = LinkSink::new(me, self);
+        for link in self.all().iter() {
+            sink.ask(link.server, &BackupRequest::ReturnLease { master: me });
+        }
+    }
+
     /// Sends the messages that are due, and removes connections on which sending fails. Returns
     /// whether the durable position moved.
     pub(super) fn pump(&self, now: Micros, master: &Master) -> bool {
-        let mut sink = LinkSink {
-            me: master.me(),
-            links: self,
-            current: None,
-            lost: Vec::new(),
-            summed: Vec::new(),
-        };
+        let mut sink = LinkSink::new(master.me(), self);
         let moved = master.pump(now, &mut sink);
         let lost = sink.lost;
         if !lost.is_empty() {
@@ -208,7 +210,11 @@ struct LinkSink<'a, C> {
     summed: Vec<((SegmentId, u32, u32), TailSum)>,
 }
 
-impl<C: LinkCarrier> LinkSink<'_, C> {
+impl<'a, C: LinkCarrier> LinkSink<'a, C> {
+    fn new(me: ServerId, links: &'a BackupLinks<C>) -> Self {
+        Self { me, links, current: None, lost: Vec::new(), summed: Vec::new() }
+    }
+
     fn send(&mut self, kind: Kind, to: ServerId, build: impl FnOnce(&mut Vec<u8>)) {
         self.send_with(kind, to, |carrier, header| {
             carrier.send(|out| {

@@ -31,12 +31,13 @@ mod pulls;
 mod resolver;
 mod server;
 mod silence;
+mod standby;
 mod traffic;
 
 pub use data::DataConnection;
 pub use interface::{
-    CONTROL_KINDS, DATA_KINDS, OutboundPurpose, RECONNECT, SCRUB_EVERY, ServerConfig, ServerEnd,
-    ServerOutput,
+    CONTROL_KINDS, DATA_KINDS, OutboundPurpose, RECONNECT, SCRUB_EVERY, STANDBY_FROM, ServerConfig,
+    ServerEnd, ServerOutput,
 };
 pub use links::{BackupLink, BackupLinks, LinkCarrier, LinkTable};
 pub use plane::DataPlane;

@@ -1,5 +1,5 @@
 //! Answers control requests: orders of the coordinators, status requests, probes, extracts, pulls,
-//! votes and the steps of snapshots.
+//! votes, listings and the steps of snapshots.
 
 use ramkeep_backup::{Backup, FrameStore};
 use ramkeep_rpc::Batch;
@@ -10,6 +10,7 @@ use ramkeep_wire::limits::{MAX_ITEMS, is_in_reach};
 use ramkeep_wire::moves::Pull;
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply, ServerStatus};
 use ramkeep_wire::snapshot::{SnapshotRefusal, SnapshotResponse};
+use ramkeep_wire::standby::FollowReply;
 use ramkeep_wire::transaction::Participant;
 use ramkeep_wire::{Ballot, Micros, Party, TableId, postcards};
 
@@ -18,6 +19,7 @@ use super::links::LinkCarrier;
 use super::plane::DataPlane;
 use super::resolver::votes_of;
 use super::server::{Life, ServerCore};
+use super::standby;
 use crate::mutants;
 
 impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
@@ -99,6 +101,10 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
                 self.outlet.pump();
             }
             Kind::SnapshotRequest => enlisted.handle_snapshot(now, envelope, out)?,
+            Kind::Follow => {
+                let reply = postcards::encode(&enlisted.handle_listing(now, envelope)?);
+                envelope::append(out, header.reply(Kind::FollowReply), &reply);
+            }
             other => {
                 return Err(Refusal::Malformed(format!("{other:?} is not a control request")));
             }
@@ -188,6 +194,21 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         Ok(plane.master().recoveries().handle_part(from, &part, bytes))
     }
 
+    fn handle_listing(&self, now: Micros, envelope: &Envelope<'_>) -> Result<FollowReply, Refusal> {
+        let listing = postcards::decode(envelope.payload);
+        let listing = listing.map_err(|error| Refusal::Malformed(error.to_string()))?;
+        let Some(from) = envelope.header.from.as_server() else {
+            return Err(Refusal::Malformed("only masters have standbys".into()));
+        };
+        Ok(match (&self.plane, &self.backup, self.standby_from) {
+            (Some(plane), Some(backup), Some(_)) => {
+                standby::answer_listing(now, plane.master(), backup, from, listing)
+            }
+            (_, _, None) => FollowReply::Refused("it has --standby-from never".into()),
+            _ => FollowReply::Refused("it lacks a master or a backup".into()),
+        })
+    }
+
     fn handle_snapshot(
         &mut self,
         now: Micros,
@@ -235,10 +256,13 @@ fn without_a_master(command: &OrderCommand) -> OrderReply {
         | OrderCommand::OfferHot { .. }
         | OrderCommand::Count
         | OrderCommand::CountCopies
+        | OrderCommand::Absorb(_)
         | OrderCommand::Merge(_)
         | OrderCommand::Recall(_)
         | OrderCommand::ChangeServers(_) => OrderReply::NotReady,
-        OrderCommand::Recover(_) | OrderCommand::RecoverEstimated(..) => {
+        OrderCommand::Recover(_)
+        | OrderCommand::RecoverEstimated(..)
+        | OrderCommand::RecoverWith(..) => {
             OrderReply::CannotRecover("this server has no master".into())
         }
     }

@@ -38,6 +38,8 @@ pub struct DataPlane<C> {
     wakes: AtomicU64,
     /// Whether a held reply waits for the master lease.
     lease_wanted: AtomicBool,
+    /// Whether the settings and the cluster version allow a standby.
+    may_have_standby: AtomicBool,
     unsent: Wake,
     /// Woken whenever more is durable.
     follower: OnceLock<Waker>,
@@ -55,6 +57,7 @@ impl<C: LinkCarrier> DataPlane<C> {
             holders: AtomicUsize::new(0),
             wakes: AtomicU64::new(0),
             lease_wanted: AtomicBool::new(false),
+            may_have_standby: AtomicBool::new(false),
             unsent: Wake::new(),
             follower: OnceLock::new(),
             meters: Box::default(),
@@ -70,7 +73,12 @@ impl<C: LinkCarrier> DataPlane<C> {
     /// What the master has served.
     #[must_use]
     pub fn traffic(&self) -> TrafficReport {
-        self.meters.report(self.master.store())
+        let failover = self.master.failover_report(self.may_have_standby.load(Ordering::Relaxed));
+        self.meters.report(self.master.store(), failover)
+    }
+
+    pub(super) fn set_may_have_standby(&self, may: bool) {
+        self.may_have_standby.store(may, Ordering::Relaxed);
     }
 
     /// Answers an operator's question about the clients of `plane`.

@@ -171,6 +171,15 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         }
     }
 
+    /// Stops serving for good, and lets the cluster take over without waiting for a lease or a probe.
+    /// Returns whether [`ServerOutput::Left`] or [`ServerOutput::End`] will follow.
+    pub fn leave(&mut self, now: Micros) -> bool {
+        match &mut self.life {
+            Life::Enlisted(enlisted) => enlisted.leave(now, &mut self.outlet),
+            Life::Unborn | Life::Joining(_) | Life::Ended(_) => false,
+        }
+    }
+
     /// Bytes of this process in memory, for its reports.
     pub fn set_resident(&mut self, bytes: u64) {
         self.resident = bytes;

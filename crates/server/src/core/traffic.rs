@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use ramkeep_master::store::Store;
 use ramkeep_wire::Micros;
 use ramkeep_wire::report::{LATENCY_BOUNDS_US, Latencies, MAX_REPORTED_TABLES, TrafficReport};
+use ramkeep_wire::standby::FailoverReport;
 
 use super::clients::{ClientMeter, Clients, TimedBatch};
 
@@ -50,7 +51,7 @@ pub(super) struct Meters {
 }
 
 impl Meters {
-    pub(super) fn report(&self, store: &Store) -> TrafficReport {
+    pub(super) fn report(&self, store: &Store, failover: FailoverReport) -> TrafficReport {
         let (connections, connections_opened) = self.clients.counts();
         TrafficReport {
             operations: store.operations().collect(),
@@ -63,6 +64,7 @@ impl Meters {
             lease_waits: self.lease_waits.load(Relaxed),
             tables: store.largest_tables(MAX_REPORTED_TABLES),
             indexes: store.index_report(),
+            failover,
         }
     }
 }

@@ -11,6 +11,7 @@ mod populating;
 mod ports;
 mod replaying;
 mod server;
+mod standing_by;
 mod threads;
 
 pub use memory::memory_of;

@@ -21,7 +21,7 @@ use ramkeep_wire::{ClusterId, Micros, Party, ServerId};
 use tokio::sync::{SetOnce, mpsc};
 
 use super::threads::{Background, Threads};
-use super::{cleaning, memory, populating};
+use super::{cleaning, memory, populating, standing_by};
 use crate::core::{
     DataConnection, DataPlane, LinkCarrier, OutboundPurpose, RECONNECT, ServerConfig, ServerCore,
     ServerEnd, ServerOutput,
@@ -45,6 +45,8 @@ pub struct ServerOptions {
     pub prefault: bool,
     /// The time of one pass of scrubbing over all replicas. Zero turns it off.
     pub scrub_every: Duration,
+    /// As in [`ServerConfig`].
+    pub standby_from: Option<u64>,
 }
 
 /// Why a server cannot start.
@@ -74,6 +76,8 @@ pub struct ServerShell {
     calm: Arc<Threads>,
     /// The thread that makes memory resident.
     pub(super) populating: Arc<Threads>,
+    /// The thread of a standby.
+    standing_by: Arc<Threads>,
     prefault: bool,
     /// Wakes the timer early.
     pub(super) timer: Wake,
@@ -82,6 +86,8 @@ pub struct ServerShell {
     /// Whether acknowledgements have arrived that still need a pump.
     acknowledged: AtomicBool,
     joined: SetOnce<ServerId>,
+    /// Set once the server has left, or has ended.
+    left: SetOnce<()>,
     ended: Mutex<Option<ServerEnd>>,
 }
 
@@ -121,6 +127,7 @@ impl ServerShell {
             seed: u64::from_le_bytes(random()?),
             reconnect: RECONNECT,
             scrub_every: options.scrub_every,
+            standby_from: options.standby_from,
         };
         let shared = backup.as_ref().map(BackupService::core);
         let core = ServerCore::new(config, identity.clone(), shared);
@@ -136,11 +143,13 @@ impl ServerShell {
             threads: Arc::default(),
             calm: Arc::default(),
             populating: Arc::default(),
+            standing_by: Arc::default(),
             prefault: options.prefault,
             timer: Wake::new(),
             sleeps_until: AtomicU64::new(0),
             acknowledged: AtomicBool::new(false),
             joined: SetOnce::new(),
+            left: SetOnce::new(),
             ended: Mutex::new(None),
         }))
     }
@@ -190,7 +199,18 @@ impl ServerShell {
         if self.plane().is_some_and(|plane| !plane.master().is_calm()) {
             self.calm.unpark();
         }
+        if self.plane().is_some_and(|plane| plane.master().has_standby_work()) {
+            self.standing_by.unpark();
+        }
         due
+    }
+
+    /// Stops serving for good, so that the cluster takes over at once. Returns when the leader has
+    /// heard of that, or cannot.
+    pub async fn leave(&self) {
+        if self.with_core(ServerCore::leave) {
+            self.left.wait().await;
+        }
     }
 
     /// Waits until the server is enlisted, and returns its id.
@@ -270,7 +290,9 @@ impl ServerShell {
             }
             ServerOutput::StartReplay(id, replayer) => me.start_replay(id, *replayer),
             ServerOutput::Pump => return true,
+            ServerOutput::Left => drop(self.left.set(())),
             ServerOutput::End(end) => {
+                drop(self.left.set(()));
                 *self.ended.lock() = Some(end);
                 self.timer.wake();
             }
@@ -293,6 +315,7 @@ impl ServerShell {
             self.calm.clone(),
             self.populating.clone(),
         );
+        standing_by::stand_by(&self.background, plane, self.standing_by.clone());
         cleaning::clean(&self.background, plane, self.threads.clone(), self.calm.clone());
         // The core emits `Adopt` only once.
         drop(self.plane.set(plane.clone()));

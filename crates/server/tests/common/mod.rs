@@ -149,6 +149,7 @@ impl Running {
             memory,
             prefault: false,
             scrub_every: SCRUB_EVERY,
+            standby_from: None,
         };
         let identity = Identity::new(None);
         let worker = pool.first_worker();

@@ -144,6 +144,7 @@ impl Stage {
             seed: 5,
             reconnect: RECONNECT,
             scrub_every: SCRUB_EVERY,
+            standby_from: None,
         };
         let settings = Settings {
             replicas,
@@ -210,7 +211,7 @@ impl Stage {
                     let plane = self.core.plane().unwrap().clone();
                     plane.pump(self.now);
                 }
-                ServerOutput::StartReplay(..) => {}
+                ServerOutput::StartReplay(..) | ServerOutput::Left => {}
                 ServerOutput::End(end) => self.ends.push(end),
             }
         }

@@ -53,7 +53,8 @@ pub enum Answer {
     EpochRecorded,
     /// To `Suspect`, `RenewClientLease`, `CloseClientLease`, `HoldCrashes` and, once it is decided,
     /// `ReplaceCoordinator`, `AcceptLoss`, `Block`, `RaiseVersion`, `RenameTables`, `SetDomain`,
-    /// `SetDraining`, `SetBalancing`, `BalanceOnce` and `SetIndex`. Also to `SilentPeers`.
+    /// `SetDraining`, `SetBalancing`, `BalanceOnce` and `SetIndex`. Also to `SilentPeers`,
+    /// `Standbys` and `Leaving`.
     Noted,
     /// To `OpenClientLease`.
     ClientLease {

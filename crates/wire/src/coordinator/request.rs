@@ -10,6 +10,7 @@ use crate::ids::{
 use crate::indexes::SortedBy;
 use crate::lease::ClientLease;
 use crate::order::TabletGrant;
+use crate::standby::Readiness;
 use crate::version::ProtocolVersion;
 
 /// Tables that one request renames or replaces.
@@ -212,6 +213,19 @@ pub enum Request {
     },
     /// The links and servers that fail.
     Failures,
+    /// A server names the masters that it can take over from. While there are any, it sends this
+    /// before each heartbeat.
+    Standbys {
+        /// The reporting server.
+        by: ServerId,
+        /// They replace those of its last report.
+        masters: Vec<(ServerId, Readiness)>,
+    },
+    /// A server has stopped serving for good, and may be declared crashed at once.
+    Leaving {
+        /// The server.
+        server: ServerId,
+    },
 }
 
 impl Request {
@@ -232,9 +246,12 @@ impl Request {
             | Self::SetIndex { .. }
             | Self::Indexes
             | Self::RenameTables(_) => ProtocolVersion::V13,
-            Self::ReplaceTables(_) | Self::Copies | Self::SilentPeers { .. } | Self::Failures => {
-                ProtocolVersion::V14
-            }
+            Self::ReplaceTables(_)
+            | Self::Copies
+            | Self::SilentPeers { .. }
+            | Self::Failures
+            | Self::Standbys { .. }
+            | Self::Leaving { .. } => ProtocolVersion::V14,
             _ => ProtocolVersion::V12,
         }
     }
@@ -250,6 +267,8 @@ impl Request {
             | Self::RecordEpoch { .. }
             | Self::SetDomain { .. }
             | Self::SilentPeers { .. }
+            | Self::Standbys { .. }
+            | Self::Leaving { .. }
             | Self::Suspect { .. } => &[Unknown, Server],
             Self::OpenClientLease { .. }
             | Self::RenewClientLease { .. }

@@ -131,6 +131,8 @@ struct SentAsk {
 pub(super) struct Gather {
     cluster: ClusterId,
     master: ServerId,
+    /// The master whose segments the log has adopted.
+    pub(super) adopted: Option<ServerId>,
     end: LogEnd,
     inventory: Inventory,
     pub(super) team: Team,
@@ -177,6 +179,7 @@ impl Gather {
         Self {
             cluster,
             master: order.master,
+            adopted: None,
             end: order.end,
             inventory: Inventory::default(),
             team: Team::new(order),
@@ -312,7 +315,7 @@ impl Gather {
         if let Some(backup) = self.inventory.backups.get_mut(&to) {
             backup.in_flight += 1;
         }
-        (to, id, request)
+        (to, id, request.with_adopted(self.adopted))
     }
 
     fn ask_inventory(&mut self, now: Micros) -> Option<(ServerId, AskId, BackupRequest)> {

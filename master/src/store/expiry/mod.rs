@@ -88,7 +88,7 @@ impl Store {
 }
 
 impl Writer {
-    /// The object of a key, after removing it if it is overdue.
+    /// The object of a key, after copying it if it is adopted, and removing it if it is overdue.
     #[inline]
     pub(super) fn living(
         &mut self,
@@ -96,6 +96,7 @@ impl Writer {
         owned: Owned<'_>,
         wall: WallClock<'_>,
     ) -> Result<Option<CurrentObject>, RefusedOp> {
+        self.claim_key(guard, owned)?;
         match self.current(guard, owned) {
             Some(old) if old.expiry.is_some_and(|deadline| deadline <= wall.now()) => {
                 if self.transactions.records.is_locked(owned.place())

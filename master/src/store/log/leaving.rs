@@ -15,8 +15,8 @@ use ramkeep_memory::Slot;
 use ramkeep_wire::entry::{NewEntry, SegmentHeader};
 use ramkeep_wire::{LogPosition, SegmentId, SegmentKind};
 
+use super::Log;
 use super::segment::{ClosedSegment, OpenSegment};
-use super::{Log, digest_len};
 use crate::mutants;
 
 /// Ids between a head and the next that survivors can have.
@@ -122,7 +122,7 @@ impl Log {
     /// new head, unless the current head has room for another digest.
     pub(in crate::store) fn open_survivor(&mut self, segments: usize) -> Option<OpenSegment> {
         let free = segments.saturating_sub(self.segment_count());
-        let spare = usize::from(self.room() < digest_len(self.segment_count() + 1));
+        let spare = usize::from(self.room() < self.digest_len(self.segment_count() + 1));
         let mut last = self.leaving.last;
         if mutants::SURVIVOR_ABOVE_HEAD.is_planted() {
             last = last.max(SegmentId(self.head.id.0 + SURVIVOR_IDS / 2));
@@ -211,8 +211,8 @@ impl Log {
         let mut all = left as u64;
         let mut tombstones = 0;
         let mut segments = 0;
-        // Tombstones for objects in a corrupt segment stay live.
-        let rotten = self.leaving.rotten.iter();
+        // Tombstones for objects in a corrupt or adopted segment stay live.
+        let rotten = self.leaving.rotten.iter().chain([&SegmentId::ADOPTED]);
         let rotten: Vec<Slot> = rotten.filter_map(|id| self.slot_of(*id)).collect();
         for (id, closed) in &self.closed {
             if !self.is_cleanable(*id) {
@@ -373,14 +373,8 @@ impl Log {
         if self.leaving.left_out.is_some() || self.leaving.ready() == 0 {
             return;
         }
-        if self.room() >= digest_len(self.segment_count()) {
-            let items = self.digest();
-            self.append_own(&[NewEntry::Digest(&items)]);
-            self.leave_out();
-        } else {
-            // If the log is rolling over already or lacks memory, a later call retries.
-            let _ = self.roll(0, segments);
-        }
+        // If the log is rolling over already or lacks memory, a later call retries.
+        let _ = self.restate(segments);
     }
 
     /// Records which sources the digest just appended omits.
@@ -411,6 +405,11 @@ impl Log {
             self.leaving.gone.push(source.id);
             self.leaving.steps.gone += 1;
         }
+    }
+
+    /// The closed segments, except the survivors that no digest may name yet.
+    pub(crate) fn safe_segments(&self) -> impl Iterator<Item = SegmentId> {
+        self.closed.keys().copied().filter(|id| !self.leaving.unsafe_yet.contains(id))
     }
 
     /// The oldest segment that is in the log, or whose leaving replication has not heard of.

@@ -14,6 +14,7 @@
 //! Replication decides which positions are durable. A log without a key has no replicas: it hashes
 //! nothing, and appended entries are durable at once.
 
+mod adopted;
 mod config;
 mod export;
 mod frames;
@@ -110,6 +111,8 @@ pub struct Log {
     closed: BTreeMap<SegmentId, ClosedSegment>,
     /// The slots of all segments, with the survivor that is being filled. Each overwrite asks.
     slots: HashMap<SegmentId, Slot, FixedState>,
+    /// The segments of a crashed master that digests name too.
+    adopted: Vec<DigestItem>,
     safe_version: Version,
     /// The safe version that heads record. It includes those of replays that are not served yet.
     recorded_version: Version,
@@ -154,9 +157,11 @@ impl Log {
             head: OpenSegment::new(first, SegmentKind::Head, appender, key),
             previous: None,
             closed: BTreeMap::new(),
+            adopted: Vec::new(),
             safe_version: Version(1),
             recorded_version: Version(1),
-            usage: Usage::new(slots, size),
+            // One more slot stands for adopted segments.
+            usage: Usage::new(slots + 1, size),
             leaving: Leaving::new(first),
             export: Export::default(),
             frames: FrameBudget::default(),
@@ -375,7 +380,7 @@ impl Log {
     #[must_use]
     #[inline]
     pub(super) fn fresh_room(&self, segments: usize) -> usize {
-        (self.config.segment_size as usize).saturating_sub(fixed_len(segments))
+        (self.config.segment_size as usize).saturating_sub(fixed_len(segments + self.adopted.len()))
     }
 
     /// Bytes of a segment.
@@ -389,7 +394,10 @@ impl Log {
     #[must_use]
     #[inline]
     pub(super) fn max_segments(&self) -> usize {
-        self.config.max_segments
+        match self.adopted.len() {
+            0 => self.config.max_segments,
+            adopted => self.config.max_segments.min(most_segments(self.segment_size()) - adopted),
+        }
     }
 
     /// The segment in which the entry at `reference` stands.
@@ -444,15 +452,15 @@ impl Log {
         if self.previous.is_some() {
             return Err(AppendError::Rolling);
         }
-        if segments > budget.min(self.config.max_segments) {
+        if segments > budget.min(self.max_segments()) {
             return Err(AppendError::Full);
         }
         let appender = self.memory.claim().ok_or(AppendError::Full)?;
         self.head.seal(&self.config, &self.memory);
         let id = SegmentId(self.head.id.0 + SURVIVOR_IDS + 1);
-        // Ids run out after 2^34 heads. Recovery then moves the data to younger logs.
+        // Ids run out after 2^33 heads. Recovery then moves the data to younger logs.
         assert!(
-            id < SegmentId::END,
+            id < SegmentId::ADOPTED,
             "the log has run out of segment ids; other masters will recover its data"
         );
         self.opened(appender.slot(), id);
@@ -504,7 +512,8 @@ impl Log {
         });
         let forgotten = mutants::DIGEST_FORGETS_SEGMENT.is_planted();
         let own = DigestItem { segment: self.head.id, length: 0, certificate: Certificate::NONE };
-        closed.chain(previous.filter(|_| !forgotten)).chain([own]).collect()
+        let all = closed.chain(previous.filter(|_| !forgotten)).chain([own]);
+        all.chain(self.adopted.iter().copied()).collect()
     }
 
     fn append_active(&mut self, previous: SegmentId) {

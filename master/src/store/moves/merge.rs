@@ -40,7 +40,9 @@ impl Store {
         self.change_tablets(&writer, |tablets| {
             tablets.merge(|one, next| {
                 let later = if one.takeover < next.takeover { next } else { one };
-                is_asked(one)
+                // Recovery tells the adopted tablets by their takeover.
+                writer.adoptions.active.is_none()
+                    && is_asked(one)
                     && is_asked(next)
                     && (one.takeover == next.takeover || !writer.has_stale(later, oldest))
             });

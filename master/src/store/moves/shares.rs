@@ -28,7 +28,7 @@ impl Store {
             *tables.entry(tablet.range.table).or_default() += width(&tablet.range) as f64;
         }
         let writer = self.writer();
-        let all = writer.account.payload.max(1) as f64;
+        let all = writer.stats().payload.max(1) as f64;
         for (table, hashes) in &mut tables {
             *hashes = writer.quotas.used(*table) as f64 / all / *hashes;
         }
@@ -62,7 +62,11 @@ impl Store {
 
     /// Ranges with about `bytes` of entries. Empty tablets are among them only if all is asked for.
     pub(crate) fn offer(&self, bytes: u64, may_split: bool) -> Vec<TabletGrant> {
-        choose(&self.sized_tablets(), bytes, may_split)
+        let mut tablets = self.sized_tablets();
+        let writer = self.writer();
+        tablets.retain(|(_, range)| writer.is_offered(range));
+        drop(writer);
+        choose(&tablets, bytes, may_split)
     }
 
     /// The range with most of the last operations, among those that have at most `per_mille` of them

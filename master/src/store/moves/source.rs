@@ -7,6 +7,7 @@
 //! 3. A corrupt object is neither sent nor skipped before it is repaired.
 
 use ramkeep_memory::Guard;
+use ramkeep_wire::Spot;
 use ramkeep_wire::entry::{Completion, NewEntry, Tombstone};
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::{EndedClients, LogPosition, SegmentId, ServerId, Version, extract};
@@ -16,6 +17,7 @@ use crate::index::Reference;
 use crate::mutants;
 use crate::store::answer::RefusedOp;
 use crate::store::entries::Entries;
+use crate::store::standby::AdoptedObject;
 use crate::store::tablets::Tablets;
 use crate::store::writer::Writer;
 use crate::store::{Store, work};
@@ -132,6 +134,7 @@ impl Store {
             ranges.iter().for_each(|range| tablets.cut_out(range));
         });
         writer.completions.forget_where(ranges);
+        writer.disown_adopted(ranges);
         if !mutants::RELEASE_KEEPS_QUOTA.is_planted() {
             writer.quotas.divide(&self.access(), &self.tablets());
         }
@@ -172,9 +175,12 @@ impl PartBuilder<'_> {
             let hash = self.writer.hasher.hash(table, &key);
             let owned = self.outflow.ranges.owned_entry(table, &key, hash);
             let found = owned.and_then(|owned| self.writer.current(self.guard, owned));
-            let is_put = match found {
-                Some(object) => self.put(object.reference),
-                None => {
+            let adopted = owned.map_or(Ok(None), |owned| self.writer.uncopied(self.guard, owned));
+            let is_put = match (found, adopted) {
+                (Some(object), _) => self.put(object.reference),
+                (None, Err(refused)) => Err(refused),
+                (None, Ok(Some(adopted))) => Ok(self.put_adopted(&adopted)),
+                (None, Ok(None)) => {
                     // The replay names a segment of its own log.
                     let segment = SegmentId(1);
                     let key = &key[..];
@@ -195,11 +201,12 @@ impl PartBuilder<'_> {
     fn walk(&mut self) -> Result<(), RefusedOp> {
         let mut bucket = Vec::new();
         let budget = self.writer.budget();
+        let is_adopting = self.writer.adoptions.active.is_some();
         for _ in 0..PART_BUCKETS {
             let Some(at) = self.outflow.cursor else { break };
             let spots = self.writer.index.index().bucket_at(at, &mut bucket);
             bucket.iter().for_each(|one| self.entries.prefetch(*one));
-            let mut is_full = false;
+            let (mut is_full, end) = self.walk_adopted(at, *spots.end())?;
             for &reference in &bucket {
                 let object = self.entries.object(reference);
                 self.writer.charge(object.map_or(0, |one| work::of_look(one.key)));
@@ -211,12 +218,13 @@ impl PartBuilder<'_> {
                     continue;
                 };
                 let leaves = self.outflow.ranges.tablet_of(object.table.base(), hash).is_some();
-                if leaves && !self.put(reference)? {
+                let is_due = !is_adopting || (at..=end).contains(&hash.spot());
+                if leaves && is_due && !self.put(reference)? {
                     self.outflow.send_later(object.table, object.key, Version(0));
                     is_full = true;
                 }
             }
-            self.outflow.cursor = spots.end().next();
+            self.outflow.cursor = end.next();
             if is_full || self.writer.has_spent(budget) {
                 break;
             }
@@ -224,10 +232,43 @@ impl PartBuilder<'_> {
         Ok(())
     }
 
+    /// Adds the adopted objects that are not in the log, from `at` to `last` or to the end of their
+    /// bucket. Returns whether the part is full, and the last spot that it has covered.
+    fn walk_adopted(&mut self, at: Spot, last: Spot) -> Result<(bool, Spot), RefusedOp> {
+        let found = self.writer.uncopied_at(self.guard, at)?;
+        let Some((objects, end)) = found.filter(|_| !mutants::MOVE_SKIPS_ADOPTED.is_planted())
+        else {
+            return Ok((false, last));
+        };
+        let mut is_full = false;
+        for one in objects.iter().filter(|one| one.hash.spot() <= last) {
+            let object = one.object();
+            let leaves = self.outflow.ranges.tablet_of(object.table.base(), one.hash).is_some();
+            if leaves && !self.put_adopted(one) {
+                self.outflow.send_later(object.table, object.key, Version(0));
+                is_full = true;
+            }
+        }
+        Ok((is_full, end.min(last)))
+    }
+
+    /// Adds an adopted object if the part has room for it.
+    fn put_adopted(&mut self, one: &AdoptedObject) -> bool {
+        let has_room = self.has_room(one.entry.len());
+        if has_room {
+            extract::append(self.part, 0, &one.entry);
+        }
+        has_room
+    }
+
+    fn has_room(&self, len: usize) -> bool {
+        self.part.is_empty() || self.part.len() + len <= self.size
+    }
+
     /// Adds an object if the part has room for it.
     fn put(&mut self, at: Reference) -> Result<bool, RefusedOp> {
         let len = self.entries.object(at).map_or(0, |one| one.entry_len());
-        if !self.part.is_empty() && self.part.len() + len > self.size {
+        if !self.has_room(len) {
             return Ok(false);
         }
         self.writer.verify(self.guard, at)?;

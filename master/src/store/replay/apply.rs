@@ -43,7 +43,7 @@ impl Replay {
         segment: &VerifiedSegment<'_>,
         offset: usize,
     ) -> usize {
-        let tablets = &self.tablets;
+        let scope = &self.scope;
         let chosen = self.chosen.as_ref();
         let id = segment.claim().segment;
         let contents = segment.contents();
@@ -63,7 +63,7 @@ impl Replay {
                 Entry::Tombstone(dead) => Some(dead.version),
                 Entry::Completion(completion) => {
                     let position = LogPosition::new(id, segment.origin(at));
-                    calls::note(&mut self.calls, tablets, completion, position);
+                    calls::note(&mut self.calls, scope, completion, position);
                     continue;
                 }
                 Entry::SafeVersion(version) => {
@@ -72,10 +72,11 @@ impl Replay {
                 }
                 Entry::SegmentHeader(_) | Entry::Digest(_) | Entry::Active(_) => continue,
             };
-            let Some((table, hash)) = entry.place(tablets.hasher()) else {
+            let Some((table, hash)) = entry.place(scope.tablets.hasher()) else {
                 continue;
             };
-            let Some(tablet) = tablets.tablet_of(table, hash) else {
+            let position = LogPosition::new(id, segment.origin(at));
+            let Some(counts) = scope.counts(table, hash, position) else {
                 continue;
             };
             if let Some(version) = removed {
@@ -84,8 +85,7 @@ impl Replay {
                     self.removals.note_table(table, version);
                 }
             }
-            let before = LogPosition::new(id, segment.origin(at)) < tablet.takeover;
-            if before && !mutants::REPLAY_IGNORES_TAKEOVER.is_planted() {
+            if !counts && !mutants::REPLAY_IGNORES_TAKEOVER.is_planted() {
                 continue;
             }
             if chosen.as_mut().is_some_and(|chosen| !chosen.has(segment.origin(at))) {
@@ -153,7 +153,7 @@ impl Replay {
         contents: &[u8],
     ) -> Result<BatchProgress, RefusedOp> {
         let budget = writer.budget();
-        let tablets = &self.tablets;
+        let tablets = &self.scope.tablets;
         let tombstones = &mut self.tombstones;
         let bytes = |wanted: &WantedEntry| {
             let at = wanted.offset as usize;
@@ -229,6 +229,10 @@ impl Writer {
         if current.is_some_and(|current| current.version >= version) {
             return Ok(false);
         }
+        let is_adopting = self.adoptions.active.is_some();
+        if is_adopting && self.is_outdated_by_adopted(owned, version)? {
+            return Ok(false);
+        }
         let entry = expiry::kept_unless(mutants::REPLAY_FORGETS_EXPIRY, entry);
         // A replay has more room than the append would allow a client.
         let key_len = object.key.len();
@@ -240,6 +244,9 @@ impl Writer {
         let new = Appending { entry, value_len: object.value.len(), is_paid: true };
         self.append_object(guard, owned, new, current, None)?;
         self.deadlines.note(object.expiry);
+        if is_adopting && current.is_none() {
+            self.count_copy(object, owned.hash());
+        }
         if dead.is_some() {
             tombstones.forget(owned);
         }

@@ -4,9 +4,9 @@ use ramkeep_wire::LogPosition;
 use ramkeep_wire::entry::{Completion, NewEntry};
 
 use super::error::{ReplayError, waits};
+use super::scope::Scope;
 use crate::mutants;
 use crate::store::calls::Completions;
-use crate::store::tablets::Tablets;
 use crate::store::writer::Writer;
 
 /// Completions appended under one hold of the writer's lock.
@@ -19,13 +19,12 @@ pub(super) const CALL_BYTES: u64 = 64;
 #[inline]
 pub(super) fn note(
     calls: &mut Completions,
-    tablets: &Tablets,
+    scope: &Scope,
     completion: &Completion,
     at: LogPosition,
 ) {
     let wanted = calls.apply_ack(completion);
-    let tablet = tablets.tablet_of(completion.table, completion.hash);
-    if wanted && tablet.is_some_and(|tablet| at >= tablet.takeover) {
+    if wanted && scope.counts(completion.table, completion.hash, at) == Some(true) {
         calls.replayed(completion, LogPosition::ZERO, None);
     }
 }

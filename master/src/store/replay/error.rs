@@ -34,6 +34,9 @@ pub enum ReplayError {
     /// Corrupt memory may hold older objects of the ranges.
     #[error("corrupt memory may hold older objects of these tablets, and is not repaired yet")]
     Rotten,
+    /// A takeover has met a damaged entry in the standby's own replicas.
+    #[error("a replica that the standby has indexed is damaged")]
+    Damaged,
     /// Its try was ended, or its tables were dropped.
     #[error("the replay was cancelled: its try has ended or its tables were dropped")]
     Ended,
@@ -45,6 +48,7 @@ pub(super) fn waits(refused: RefusedOp) -> Result<(), ReplayError> {
     match refused.0 {
         Status::RetryLater => Ok(()),
         Status::TooLarge => Err(ReplayError::TooLarge),
+        Status::Invalid => Err(ReplayError::Damaged),
         _ => Err(ReplayError::OutOfMemory),
     }
 }

@@ -97,6 +97,7 @@ impl Writer {
             known.safe = safe;
             known.promised = Need::default();
             self.sum_promised();
+            self.note_takeover(id, takeover, false);
             self.sweep_dropped(id);
         }
     }
@@ -164,7 +165,7 @@ impl Writer {
     /// Runs `place` with `bytes` from the replay's reservation. Refunds them unless `place` returns
     /// true.
     #[inline]
-    pub(super) fn spend<E>(
+    pub(in crate::store) fn spend<E>(
         &mut self,
         id: ReplayId,
         bytes: u64,
@@ -237,6 +238,7 @@ impl Writer {
         self.account.kept -= ended.kept;
         self.sum_promised();
         self.completions.forget_where(&ended.ranges);
+        self.disown_adopted(&ended.ranges);
         self.moves.discarded.extend(&ended.ranges);
         let ranges = ended.ranges.into_iter().filter(|_| ended.has_placed);
         ranges.for_each(|range| self.sweep.add(range));
@@ -244,15 +246,23 @@ impl Writer {
 
     /// Removes a range from its finished replay, because the master now serves it.
     pub(in crate::store) fn replay_taken(&mut self, range: &TabletGrant) {
-        let finished =
-            |known: &&mut RegisteredReplay| matches!(known.phase, ReplayPhase::Finished(_));
-        for known in self.replays.known.iter_mut().filter(finished) {
-            if let Ok(at) = known.ranges.binary_search(range) {
+        let mut taken = None;
+        for known in &mut self.replays.known {
+            if let ReplayPhase::Finished(takeover) = known.phase
+                && let Ok(at) = known.ranges.binary_search(range)
+            {
                 known.ranges.remove(at);
                 self.log.raise_safe_version(known.safe);
+                taken = Some((known.id, takeover));
             }
         }
-        self.replays.known.retain(|known| !known.ranges.is_empty());
+        if let Some((id, takeover)) = taken {
+            self.note_takeover(id, takeover, true);
+        }
+        // A replay that only holds a reservation has no ranges either.
+        self.replays.known.retain(|known| {
+            !known.ranges.is_empty() || !matches!(known.phase, ReplayPhase::Finished(_))
+        });
     }
 
     /// Handles a dropped table. Replays continue with their other tables.
@@ -274,6 +284,16 @@ impl Writer {
                 ReplayPhase::Purging | ReplayPhase::Replaying(_) => {}
             }
         }
+    }
+
+    /// Takes the tables that were dropped during a replay out of its adoption.
+    pub(super) fn disown_dropped(&mut self, id: ReplayId) {
+        let Some(known) = self.replays.known_mut(id) else {
+            return;
+        };
+        let dropped = known.ranges.iter().filter(|range| known.dropped.contains(&range.table));
+        let dropped = Vec::from_iter(dropped.copied());
+        self.disown_adopted(&dropped);
     }
 
     /// Removes the dropped tables from a finished replay and schedules their sweep.

@@ -69,6 +69,16 @@ impl Replay {
         writer.admit(self.id, need)
     }
 
+    /// Admits the replay of the `bytes` bytes of a log that a takeover does not adopt.
+    pub(super) fn admit_tail(
+        &mut self,
+        writer: &mut Writer,
+        bytes: u64,
+        last: Option<LastReport>,
+    ) -> Result<(), ReplayError> {
+        writer.admit(self.id, Need::at_worst(bytes, last))
+    }
+
     /// Admits a move of `bytes` bytes of entries, if they fit with a margin. Sorted indexes give way
     /// only to a drain: the data of any other move can stay where it is.
     pub(crate) fn admit_move(
@@ -130,7 +140,7 @@ impl Replay {
                 }
                 Entry::Tombstone(dead) => (dead.table, dead.key, dead.version, None),
                 Entry::Completion(completion) => {
-                    calls::note(&mut self.calls, &self.tablets, completion, at_position);
+                    calls::note(&mut self.calls, &self.scope, completion, at_position);
                     continue;
                 }
                 Entry::SafeVersion(_)
@@ -139,9 +149,10 @@ impl Replay {
                 | Entry::Active(_) => continue,
             };
             let (table, key, version, takes) = found;
-            let place = entry.place(self.tablets.hasher());
-            let tablet = place.and_then(|(table, hash)| self.tablets.tablet_of(table, hash));
-            if tablet.is_some_and(|tablet| at_position >= tablet.takeover) {
+            let place = entry.place(self.scope.tablets.hasher());
+            let counts =
+                place.and_then(|(table, hash)| self.scope.counts(table, hash, at_position));
+            if counts == Some(true) {
                 let key = winners.key.fingerprint(table, key);
                 let found = Winner { version, at: at_position, takes };
                 winners.note(key, found);

@@ -26,6 +26,8 @@ mod growth;
 mod lifecycle;
 mod measure;
 mod registry;
+mod scope;
+mod takeover;
 mod tombstones;
 mod winners;
 
@@ -35,15 +37,17 @@ use ramkeep_wire::order::LostTablet;
 use ramkeep_wire::segment::VerifiedSegment;
 use ramkeep_wire::{KeyHash, LogPosition, Version};
 
+use self::scope::Scope;
 use super::Store;
 use super::calls::Completions;
 use super::removals::Removals;
-use super::tablets::Tablets;
+use super::room::Need;
 use crate::mutants;
 use apply::BatchProgress;
 pub use error::ReplayError;
 use error::waits;
 pub(crate) use growth::IndexGrowth;
+use ramkeep_wire::standby::AdoptedLog;
 use registry::ReplayPhase;
 pub use registry::{ReplayId, Replays};
 use tombstones::Tombstones;
@@ -81,8 +85,9 @@ pub struct FinishedReplay {
 #[derive(Debug)]
 pub struct Replay {
     id: ReplayId,
-    /// The tablets with the crashed master's takeovers.
-    tablets: Tablets,
+    scope: Scope,
+    /// Whether it has adopted most of the log (`takeover.rs`).
+    adopts: bool,
     tombstones: Tombstones,
     /// Versions of new keys must be at least this.
     safe: Version,
@@ -119,22 +124,16 @@ impl Store {
     /// # Errors
     /// If a tablet overlaps one that is served or replayed here, or another of the tablets.
     pub fn begin_replay(&self, lost: &[LostTablet]) -> Result<Replay, ReplayError> {
-        let mut tablets = Tablets::new(*self.hasher());
-        for one in lost {
-            let taken = tablets.take(one.range, one.takeover);
-            taken.map_err(|_| ReplayError::Ranges)?;
-        }
-        let ranges: Vec<_> = tablets.iter().map(|tablet| tablet.range).collect();
-        if ranges.len() < lost.len() {
-            return Err(ReplayError::Ranges);
-        }
+        let scope = Scope::new(*self.hasher(), lost)?;
+        let ranges: Vec<_> = scope.tablets.iter().map(|tablet| tablet.range).collect();
         let mut writer = self.writer();
         let id = writer.register_replay(&ranges, &self.tablets())?;
         let calls = Completions::knowing(writer.completions.ended());
         drop(writer);
         Ok(Replay {
             id,
-            tablets,
+            scope,
+            adopts: false,
             tombstones: Tombstones::default(),
             safe: Version(1),
             has_lost: false,
@@ -145,6 +144,15 @@ impl Store {
             chosen: None,
             expected: 0,
         })
+    }
+
+    /// Reserves memory by a replay that has no tablets, and that never finishes.
+    pub(in crate::store) fn reserve(&self, need: Need) -> Result<Replay, ReplayError> {
+        let replay = self.begin_replay(&[])?;
+        let mut writer = self.writer();
+        writer.begin_replaying(replay.id);
+        writer.admit(replay.id, need).inspect_err(|_| writer.end_replay(replay.id))?;
+        Ok(replay)
     }
 
     /// Ends a replay from outside: it appends nothing more, and what it appended is swept in time.
@@ -161,6 +169,14 @@ impl Replay {
         self.id
     }
 
+    /// The crashed master had adopted segments of this log.
+    ///
+    /// # Errors
+    /// If its tablets overlap.
+    pub fn add_adopted(&mut self, log: &AdoptedLog) -> Result<(), ReplayError> {
+        self.scope.add_adopted(log)
+    }
+
     /// Some of the log was given up: new versions will be above any that it can have used.
     pub fn skip_lost_versions(&mut self) {
         self.has_lost = true;
@@ -174,7 +190,7 @@ impl Replay {
         let guard = store.pin();
         let mut writer = store.writer();
         if mutants::STALLED_TRY_ENDS_REPLAY.is_planted() && writer.replay_phase(self.id).is_err() {
-            let ranges: Vec<_> = self.tablets.iter().map(|tablet| tablet.range).collect();
+            let ranges: Vec<_> = self.scope.tablets.iter().map(|tablet| tablet.range).collect();
             writer.end_overlapping_replay(&ranges);
         }
         if writer.replay_phase(self.id)? != ReplayPhase::Purging {
@@ -234,6 +250,9 @@ impl Replay {
         self.tombstones = Tombstones::default();
         writer.set_kept(self.id, self.calls.len() as u64 * calls::CALL_BYTES);
         if !calls::append(&mut writer, &mut self.calls)? {
+            return Ok(None);
+        }
+        if self.adopts && !writer.settle_adoption(&store.pin())? {
             return Ok(None);
         }
         let safe = match mutants::REPLAY_FORGETS_SAFE_VERSION.is_planted() {

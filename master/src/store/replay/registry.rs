@@ -78,6 +78,11 @@ impl Replays {
         Some(known.find(|known| known.ranges.iter().any(is_wanted))?.id)
     }
 
+    /// Whether a replay has neither ended nor handed all its ranges over.
+    pub(in crate::store) fn has(&self, id: ReplayId) -> bool {
+        self.known.iter().any(|known| known.id == id)
+    }
+
     /// Whether a replay may still append.
     pub(in crate::store) fn are_running(&self) -> bool {
         let runs = |known: &RegisteredReplay| !matches!(known.phase, ReplayPhase::Finished(_));

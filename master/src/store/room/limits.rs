@@ -15,7 +15,7 @@ impl Writer {
     pub fn stats(&self) -> MasterStats {
         let index = self.index_bytes();
         let segments = self.log.segment_count();
-        MasterStats {
+        let mut stats = MasterStats {
             memory: self.account.budget(),
             used: segments as u64 * self.log.segment_size() as u64 + index + self.account.kept,
             live: self.account.live,
@@ -31,7 +31,9 @@ impl Writer {
             results: self.completions.bytes(),
             rotten: self.log.rotten().len() as u32,
             cleaning: self.account.cleaning,
-        }
+        };
+        self.count_adopted(&mut stats);
+        stats
     }
 
     /// Times that a mutation was told to wait for the cleaner.
@@ -49,7 +51,8 @@ impl Writer {
     /// memory.
     #[cold]
     pub(in crate::store) fn no_memory(&mut self) -> RefusedOp {
-        let comes_back = self.sweep.gives_back() || self.moves.shedding.waits();
+        let comes_back =
+            self.sweep.gives_back() || self.moves.shedding.waits() || self.has_excess();
         self.account.cleaning.waits += u64::from(comes_back);
         RefusedOp(match comes_back {
             true => Status::RetryLater,

@@ -13,6 +13,7 @@
 //! 6. A batch stops after the item that spends its budget of work, also within an envelope. Its caller
 //!    goes on from there in a later batch, so the items keep their order.
 
+mod adopted;
 mod counts;
 mod decided;
 mod locked;
@@ -446,6 +447,9 @@ impl<'s> OperationBatch<'s> {
     #[inline]
     fn read(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) {
         let is_changing = self.store.locks.may_have(hash) && self.is_changing(item, hash);
+        if self.tablets.is_adopting && !is_changing && self.read_adopted(reply, item, hash) {
+            return;
+        }
         let Some(owned) = self.tablets.owned_at(item.table, item.key, hash) else {
             return self.redirect(reply, item, hash);
         };

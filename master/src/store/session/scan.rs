@@ -69,6 +69,8 @@ struct OpenPage {
     last: Spot,
     /// The last spot that the page may cover, once the locks were looked at.
     end: Option<Spot>,
+    /// The last spot up to which this page has had the adopted objects copied into the log.
+    claimed: Option<Spot>,
 }
 
 /// The state of a page.
@@ -76,9 +78,9 @@ struct OpenPage {
 enum PageProgress {
     /// There are buckets to look at.
     Building,
-    /// An overdue object was removed from the next bucket, so it is looked at again.
+    /// The next bucket has lost an overdue object or gained adopted ones, so it is looked at again.
     /// That took so much work.
-    Removed(u64),
+    Changed(u64),
     /// The page is complete up to this spot. More keys may follow at the last object's spot.
     Until(Spot),
     /// An object waits for its memory to be repaired, or is overdue and can't be removed now.
@@ -90,7 +92,7 @@ enum PageProgress {
 pub(super) struct Scans {
     queue: VecDeque<OpenPage>,
     scratch: ScanScratch,
-    /// Whether a scan has appended tombstones.
+    /// Whether a scan has appended tombstones, or copies of adopted objects.
     has_removed: bool,
     /// The work of these removals.
     pub(super) work: u64,
@@ -136,6 +138,7 @@ impl Scans {
             wait: LogPosition::ZERO,
             last: Spot(0),
             end: None,
+            claimed: None,
         });
         Ok(())
     }
@@ -183,7 +186,7 @@ impl Scans {
             progress = scan.bucket(store, guard, wall, &mut self.scratch);
             match progress {
                 PageProgress::Building => {}
-                PageProgress::Removed(work) => {
+                PageProgress::Changed(work) => {
                     self.has_removed = true;
                     self.work += work;
                     if self.work >= most_work {
@@ -200,7 +203,7 @@ impl Scans {
             progress = PageProgress::Refused(Status::WrongServer);
         }
         let until = match progress {
-            PageProgress::Building | PageProgress::Removed(_) => return,
+            PageProgress::Building | PageProgress::Changed(_) => return,
             PageProgress::Until(spot) => spot,
             PageProgress::Refused(status) => {
                 output.refuse(&scan.header, scan.id, status);
@@ -265,7 +268,11 @@ impl OpenPage {
         wall: WallClock<'_>,
         scratch: &mut ScanScratch,
     ) -> PageProgress {
+        let is_adopting = store.tablets().is_adopting;
         let spots = store.index().bucket_at(self.at, &mut scratch.bucket);
+        if is_adopting && self.claimed < Some(*spots.end()) {
+            return self.claim_adopted(store, guard);
+        }
         let entries = store.entries(guard);
         scratch.bucket.iter().for_each(|reference| entries.prefetch(*reference));
         scratch.wanted.clear();
@@ -304,6 +311,19 @@ impl OpenPage {
                 PageProgress::Building
             }
             _ => PageProgress::Until(end.min(*spots.end())),
+        }
+    }
+
+    /// Has the next adopted objects copied into the log, where the page finds them.
+    #[cold]
+    fn claim_adopted(&mut self, store: &Store, guard: &Guard) -> PageProgress {
+        let from = self.claimed.and_then(Spot::next).unwrap_or(self.at);
+        match store.claim_spots(guard, self.table, from) {
+            Ok((last, work)) => {
+                self.claimed = Some(last);
+                PageProgress::Changed(work)
+            }
+            Err(RefusedOp(status)) => PageProgress::Refused(status),
         }
     }
 
@@ -356,7 +376,7 @@ fn remove_overdue(
         return PageProgress::Refused(Status::RetryLater);
     }
     match writer.expire_for_reader(store, guard, owned, wall) {
-        Ok(()) => PageProgress::Removed(writer.work() - before),
+        Ok(()) => PageProgress::Changed(writer.work() - before),
         Err(RefusedOp(status)) => PageProgress::Refused(status),
     }
 }

@@ -130,6 +130,9 @@ impl Writer {
         lock: &Lock<'_>,
         locked: Shown,
     ) -> Result<Option<CertainChange>, RefusedOp> {
+        if self.adoptions.active.is_some() {
+            self.claim(guard, owned, true)?;
+        }
         let current = self.current(guard, owned);
         if current.map_or(Version(0), |old| old.version) != lock.seen {
             return Ok(None);

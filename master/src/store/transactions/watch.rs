@@ -63,6 +63,9 @@ impl Writer {
         wall: WallClock<'_>,
     ) -> Result<(WatchedKey<'g>, Shown), MutationAnswer> {
         self.admit_watch(owned, watch, may_write, wall)?;
+        if self.uncopied(guard, owned)?.is_some() {
+            self.expire_for_reader(store, guard, owned, wall)?;
+        }
         loop {
             let read = store.read(guard, owned);
             let Some(object) = read.object else {

@@ -24,7 +24,7 @@ mod suspects;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::backup::ReplicaInfo;
-use ramkeep_wire::certificate::{CertificateKey, Claim, SegmentKind};
+use ramkeep_wire::certificate::{Claim, SegmentKind};
 use ramkeep_wire::coordinator::Loss;
 use ramkeep_wire::entry::{DigestItem, Entry};
 use ramkeep_wire::limits::{MAX_ASSERTED_DEAD, MAX_GIVEN_UP};
@@ -37,6 +37,7 @@ use ramkeep_wire::{
 use crate::mutants;
 pub(super) use explain::and_more;
 use explain::maybe_with;
+use ramkeep_wire::segment::LogKeys;
 pub(super) use suspects::Suspects;
 
 /// What the replicated state says of a crashed master's log.
@@ -44,7 +45,7 @@ pub(super) use suspects::Suspects;
 pub(super) struct CrashedLog {
     pub(super) cluster: ClusterId,
     pub(super) master: ServerId,
-    pub(super) key: CertificateKey,
+    pub(super) keys: LogKeys,
     /// The copies of each segment.
     pub(super) replicas: u8,
     /// Open replicas below it never count.
@@ -295,7 +296,7 @@ impl Finder {
         let replica = &held.replica;
         let claim = dead.claim(replica);
         let unverified = UnverifiedSegment::new(claim, replica.certificate, contents);
-        match unverified.verify(&dead.key) {
+        match unverified.verify_in(&dead.keys) {
             Ok(verified) => {
                 let mut facts = HeadFacts::default();
                 for (_, entry) in verified.entries() {
@@ -329,7 +330,7 @@ impl Finder {
     pub(super) fn prove(&mut self, dead: &CrashedLog, held: &HeldReplica, contents: &[u8]) {
         let replica = &held.replica;
         let unverified = UnverifiedSegment::new(dead.claim(replica), replica.certificate, contents);
-        let verified = unverified.verify(&dead.key);
+        let verified = unverified.verify_in(&dead.keys);
         if let Err(SegmentError::TooNew(why)) = verified {
             self.too_new.insert(proved(replica), why);
             return;
@@ -465,7 +466,7 @@ impl Finder {
         let is_there = |item: &DigestItem| sound.contains(&named(item));
         let own = last.map(|(replica, _)| replica.segment);
         let digest = last.into_iter().flat_map(|(_, facts)| facts.digest.iter().flatten());
-        let others = digest.filter(|item| Some(item.segment) != own);
+        let others = digest.filter(|item| Some(item.segment) != own && dead.keys.has(item.segment));
         let (there, missing): (Vec<&DigestItem>, Vec<_>) = others.partition(|item| is_there(item));
         let mut unproved = missing.iter().filter_map(|item| unread.get(&named(item)));
         if let Some(held) = unproved.next() {
@@ -511,7 +512,9 @@ impl Finder {
 }
 
 fn is_certified_head(replica: &ReplicaInfo) -> bool {
-    replica.kind == SegmentKind::Head && replica.certificate.is_some()
+    replica.kind == SegmentKind::Head
+        && replica.certificate.is_some()
+        && !replica.segment.is_adopted()
 }
 
 /// The longest replica. A tie goes to an open replica, whose certificate also verifies the others.

@@ -89,5 +89,5 @@ fn kept_until(replicas: &[&HeldReplica]) -> Option<WallTime> {
 }
 
 fn mark_of(held: &HeldReplica) -> Option<SyncMark> {
-    SyncMark::from_boot(held.replica.boot)
+    SyncMark::from_boot(held.replica.boot).filter(|_| !held.replica.segment.is_adopted())
 }

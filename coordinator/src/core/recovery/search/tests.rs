@@ -15,7 +15,7 @@ fn dead() -> CrashedLog {
         replicas: 2,
         cluster: ClusterId([1; 16]),
         master: M,
-        key: CertificateKey([1; 32]),
+        keys: CertificateKey([1; 32]).into(),
         floor: None,
         epochs: BTreeMap::new(),
         accepted: None,

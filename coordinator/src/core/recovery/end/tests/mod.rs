@@ -5,6 +5,7 @@ use ramkeep_wire::entry::NewEntry;
 
 use super::*;
 use log::{Log, Replica, Segment};
+use ramkeep_wire::CertificateKey;
 
 #[path = "../../../../../tests/core/world/log.rs"]
 #[allow(unreachable_pub, reason = "a module of a test")]
@@ -83,7 +84,7 @@ fn dead() -> CrashedLog {
         replicas: 2,
         cluster: CLUSTER,
         master: M,
-        key: KEY,
+        keys: KEY.into(),
         floor: None,
         epochs: BTreeMap::new(),
         accepted: None,
@@ -357,7 +358,7 @@ fn a_replica_whose_certificate_does_not_fit_is_set_aside() {
     assert_eq!(found.unwrap().end.length as usize, good.bytes.len());
     assert_eq!(read, [A, B]);
     // With another master's key, or for another cluster, none of it fits.
-    let other = CrashedLog { key: CertificateKey([8; 32]), ..dead() };
+    let other = CrashedLog { keys: CertificateKey([8; 32]).into(), ..dead() };
     assert!(end(&other, &stored).is_err());
 }
 

@@ -1,0 +1,97 @@
+//! Decides whether a crashed master's standby takes over, instead of a scattered recovery.
+//!
+//! # Invariants
+//! 1. A standby gets one try. After any failure, and after an accepted loss, the log is scattered.
+//! 2. A standby that lacks memory takes over only if moves can relieve it at once.
+//! 3. After a rescue, the leader hears every master before it plans. A standby may serve the tablets
+//!    by a decision that was lost, and only it may get them then (SAFETY 99).
+
+use ramkeep_wire::ServerId;
+use ramkeep_wire::standby::Readiness;
+
+use super::budget::{Budget, PlanNeeds, PlanResources};
+use super::partitions::Candidate;
+use super::progress::RecoveryProgress;
+use super::view::RecoveryView;
+use crate::limits::JOIN_WAIT;
+use crate::mutants;
+
+/// A new leader waits for the claims of standbys only for a log of this many bytes. A smaller one is
+/// replayed in about that time.
+const WORTH_A_WAIT: u64 = 32 << 20;
+/// Moves need `1 / FREE_FOR_MOVES` of the masters' memory beside the data.
+const FREE_FOR_MOVES: u64 = 8;
+
+impl RecoveryView<'_> {
+    /// A master whose claims this leader has not heard yet.
+    fn unheard_master(&self) -> Option<ServerId> {
+        let mut masters = self.state.servers().iter().filter(|(_, one)| one.is_ready_master());
+        let is_unheard = |id| self.watches.get(&id).is_some_and(|one| one.heartbeat.is_none());
+        masters.find(|(id, _)| is_unheard(*id)).map(|(id, _)| id)
+    }
+
+    /// The living server that serves the tablets of a crashed master, although they are down.
+    pub(super) fn serving_standby(&self, master: ServerId) -> Option<ServerId> {
+        let (standby, readiness) = self.standbys.of(self.now, master)?;
+        let is_forgotten = mutants::RESCUE_FORGETS_ADOPTION.is_planted();
+        let is_decided = self.state.adopted_master(standby).is_some();
+        (readiness == Readiness::Serves && !is_decided && !is_forgotten).then_some(standby)
+    }
+
+    /// Counts the frames that standbys need for the data that they are copying (SAFETY 24).
+    pub(super) fn budget_adoptions(&self, budget: &mut Budget) {
+        for (by, progress) in self.standbys.absorbing().filter(|(_, one)| one.excess == 0) {
+            if let Some(master) = self.state.adopted_master(by) {
+                let frames = self.frames_for(progress.left, 1);
+                budget.add(master, PlanNeeds::AtMost(PlanResources { shares: Vec::new(), frames }));
+            }
+        }
+    }
+}
+
+impl RecoveryProgress {
+    /// Why a log of `bytes` bytes is not planned before more servers have reported.
+    pub(super) fn awaits_claims(
+        &self,
+        master: ServerId,
+        bytes: u64,
+        view: &RecoveryView<'_>,
+    ) -> Option<String> {
+        let is_rescued = view.state.recoveries().may_be_forgotten(master)
+            && !mutants::RESCUE_FORGETS_ADOPTION.is_planted();
+        let may_have_standby = bytes >= WORTH_A_WAIT
+            && view.now < self.since + JOIN_WAIT
+            && view.standbys.of(view.now, master).is_none();
+        let unheard = view.unheard_master().filter(|_| is_rescued || may_have_standby)?;
+        Some(format!("waiting to hear whether {unheard:?} is its standby"))
+    }
+
+    /// The standby that should take over all tablets, whose data takes `bytes` of memory.
+    pub(super) fn standby(
+        &self,
+        master: ServerId,
+        bytes: u64,
+        candidates: &[Candidate],
+        view: &RecoveryView<'_>,
+    ) -> Option<ServerId> {
+        let state = view.state;
+        let (standby, readiness) = view.standbys.of(view.now, master)?;
+        let is_plain = !self.has_failed
+            && state.recoveries().by_master(master).is_none()
+            && state.losses().of(master).is_none()
+            && [master, standby].iter().all(|one| state.adopted_master(*one).is_none())
+            && candidates.iter().any(|one| one.server == standby && one.busy == 0);
+        let has_room = match readiness {
+            Readiness::HasRoom => true,
+            Readiness::NeedsMoves => {
+                let free = candidates.iter().map(|one| {
+                    let memory = state.living(one.server).map_or(0, |server| server.memory);
+                    one.free.saturating_sub(memory / FREE_FOR_MOVES)
+                });
+                view.can_move && free.sum::<u64>() >= bytes
+            }
+            Readiness::Serves => false,
+        };
+        (is_plain && has_room).then_some(standby)
+    }
+}

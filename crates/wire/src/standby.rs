@@ -1,0 +1,126 @@
+//! The messages of standbys, in postcard (`docs/design/standbys.md`). All are of version 14.
+//!
+//! A master sends its standby a [`Listing`] of its log, and the standby indexes its own replicas of
+//! these segments. After the master's crash, the standby *adopts* them: its digest names them, and it
+//! serves their objects while it copies them into its own log.
+
+use serde::{Deserialize, Serialize};
+
+use crate::certificate::CertificateKey;
+use crate::ids::{LogPosition, SegmentId, ServerId, TableId};
+use crate::order::{LastReport, LostTablet};
+
+/// The masters that one server stands by for.
+pub const MAX_FOLLOWED: usize = 2;
+
+/// What a master tells its standby (`Kind::Follow`).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Listing {
+    /// Whether a server that follows another master should accept too.
+    pub may_share: bool,
+    /// The closed segments that a digest would name, ascending.
+    pub segments: Vec<ListedSegment>,
+    /// The master's tablets, with their takeovers.
+    pub tablets: Vec<LostTablet>,
+    /// The master's live data.
+    pub size: DataSize,
+}
+
+/// A closed segment of a master's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListedSegment {
+    /// The segment.
+    pub id: SegmentId,
+    /// Whether it is synced on all its backups, and the standby is one of them.
+    pub is_ready: bool,
+}
+
+/// How much live data a master has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataSize {
+    /// Bytes of the objects' entries.
+    pub live: u64,
+    /// The number of objects, and what they need beside their entries.
+    pub objects: LastReport,
+    /// The bytes of keys and values in each table.
+    pub tables: Vec<(TableId, u64)>,
+}
+
+/// The answer to a [`Listing`] (`Kind::FollowReply`).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FollowReply {
+    /// The server is the master's standby.
+    Follows(FollowProgress),
+    /// The server is not, for this reason.
+    Refused(String),
+}
+
+/// How far a standby is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FollowProgress {
+    /// The listed segments that it has not indexed. A takeover replays them.
+    pub behind: u32,
+    /// What it could do if the master crashed now; `None` if it could not take over.
+    pub readiness: Option<Readiness>,
+    /// A segment whose replica on the standby is damaged.
+    pub damaged: Option<SegmentId>,
+}
+
+/// What a server can do for a master that crashes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Readiness {
+    /// It can take over, and has room for all the data.
+    HasRoom,
+    /// It can take over, if other masters take a part of the data afterwards.
+    NeedsMoves,
+    /// It has taken over. No other server may recover that master.
+    Serves,
+}
+
+/// The log of an earlier master, whose segments the digest of a crashed master may name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AdoptedLog {
+    /// The earlier master.
+    pub master: ServerId,
+    /// Proves its segments.
+    pub key: CertificateKey,
+    /// The adopted tablets, with the earlier master's takeovers.
+    pub tablets: Vec<LostTablet>,
+    /// Their takeover at the adopting master. A range that has left and returned has another, and
+    /// the adopted segments do not count for it.
+    pub takeover: LogPosition,
+}
+
+/// What a master that has adopted segments has yet to do.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Absorbing {
+    /// Bytes of the objects that are not in its own log yet.
+    pub left: u64,
+    /// Bytes that must move to other masters before the rest fits in its memory.
+    pub excess: u64,
+    /// An adopted segment of which it has no intact replica, by its original id.
+    pub damaged: Option<SegmentId>,
+}
+
+/// What would happen if a master crashed, and what it does for one that has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailoverReport {
+    /// Its own standby.
+    pub standby: StandbyState,
+    /// The crashed master whose segments it has adopted.
+    pub adopted: Option<(ServerId, Absorbing)>,
+}
+
+/// The standby of a master.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StandbyState {
+    /// The master wants none: they are turned off, or it has no backups.
+    #[default]
+    Off,
+    /// The master has so little data that it needs none.
+    NotNeeded,
+    /// The master has none, for this reason.
+    Missing(String),
+    /// This server is its standby.
+    Appointed(ServerId, FollowProgress),
+}

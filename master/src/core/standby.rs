@@ -1,0 +1,246 @@
+//! Connects this master with its own standby, and with the masters that it stands by for.
+
+use std::collections::BTreeMap;
+
+use ramkeep_wire::backup::{BackupRequest, BackupResponse};
+use ramkeep_wire::coordinator::{ServerEntry, ServerList, ServerState};
+use ramkeep_wire::limits::MAX_TABLETS_PER_TABLE;
+use ramkeep_wire::order::{LostTablet, OrderReply};
+use ramkeep_wire::standby::{
+    FailoverReport, FollowReply, ListedSegment, Listing, Readiness, StandbyState,
+};
+use ramkeep_wire::{LogPosition, Micros, SegmentId, ServerId};
+
+use super::{ControlPlane, Master, is_living_backup, listed};
+use crate::mutants;
+use crate::standby::{FetchedRepair, LogOutline};
+use crate::store::{LentReplica, OwnedTablet, StandbyStep};
+
+/// A master with more tablets has no standby. A takeover has them all in one plan.
+const MAX_TABLETS_WITH_STANDBY: usize = 4 * MAX_TABLETS_PER_TABLE;
+
+impl Master {
+    /// The next listing of the log, and the server that is or may become the standby. The server
+    /// always calls [`Master::handle_follow_reply`] afterwards. A master wants a standby once it has
+    /// had `from` bytes of live data.
+    pub fn poll_listing(&self, now: Micros, from: u64) -> Option<(ServerId, Listing)> {
+        if !self.has_backups() || self.is_fenced() {
+            return None;
+        }
+        let control = &mut *self.control.lock();
+        if !control.appointer.is_due(now) {
+            return None;
+        }
+        control.appointer.is_wanted =
+            control.appointer.is_wanted || self.store.stats().live >= from;
+        if !control.appointer.is_wanted {
+            return None;
+        }
+        let candidates = self.standby_candidates(control);
+        let writer = self.store.writer();
+        let log = writer.log();
+        let outline = LogOutline {
+            head: log.head(),
+            previous_head: log.previous_head(),
+            cleaned: log.cleaner_steps(),
+            tablets: self.store.tablets().iter().count(),
+        };
+        let next = control.appointer.poll(now, outline, &candidates);
+        control.replication.set_standby(control.appointer.standby());
+        let (to, may_share) = next?;
+        // Tablets and segments are of one moment, because both change under the writer's lock.
+        let ids = Vec::from_iter(log.safe_segments());
+        let lost = |&OwnedTablet { range, takeover }: &_| LostTablet { range, takeover };
+        let tablets = self.store.tablets().iter().map(lost).collect();
+        drop(writer);
+        let name = |id| ListedSegment { id, is_ready: control.replication.is_ready_on(id, to) };
+        let segments = ids.into_iter().map(name).collect();
+        Some((to, Listing { may_share, segments, tablets, size: self.store.data_size() }))
+    }
+
+    /// The servers that could be the standby. Those that follow this one by id come first, so that
+    /// masters which choose at the same time choose different ones.
+    fn standby_candidates(&self, control: &ControlPlane) -> Vec<ServerId> {
+        let is_master = |entry: &ServerEntry| entry.roles.master && entry.state == ServerState::Up;
+        let is_fit = |server| listed(&control.list, server).is_some_and(is_master);
+        let mut all = control.replication.farthest_backups(is_fit);
+        all.sort_unstable_by_key(|server| server.0.wrapping_sub(self.config.me.0));
+        all
+    }
+
+    /// Takes the answer to a listing; `None` if there is none. Call [`Master::pump`] afterwards.
+    pub fn handle_follow_reply(&self, now: Micros, from: ServerId, reply: Option<FollowReply>) {
+        let control = &mut *self.control.lock();
+        if let Some(FollowReply::Follows(progress)) = &reply
+            && let Some(segment) = progress.damaged
+        {
+            control.replication.replica_damaged(segment, from);
+        }
+        control.appointer.handle_reply(now, from, reply);
+        control.replication.set_standby(control.appointer.standby());
+    }
+
+    /// The segments of another master's listing whose replicas this server's backup should lend.
+    ///
+    /// # Errors
+    /// Why this server does not stand by for that master.
+    pub fn wanted_replicas(
+        &self,
+        master: ServerId,
+        listing: &Listing,
+    ) -> Result<Vec<SegmentId>, String> {
+        let control = self.control.lock();
+        if control.list.draining.contains(&self.config.me) {
+            return Err("it drains".to_owned());
+        }
+        if listed(&control.list, master).is_none_or(|entry| entry.state == ServerState::Crashed) {
+            return Err("it does not know the master as living".to_owned());
+        }
+        drop(control);
+        if listing.tablets.len() > MAX_TABLETS_WITH_STANDBY {
+            return Err(format!("the master has more than {MAX_TABLETS_WITH_STANDBY} tablets"));
+        }
+        self.following.wanted(&self.store, master, listing)
+    }
+
+    /// Takes another master's listing, with the [wanted](Master::wanted_replicas) replicas.
+    pub fn handle_listing(
+        &self,
+        now: Micros,
+        master: ServerId,
+        listing: Listing,
+        lent: BTreeMap<SegmentId, LentReplica>,
+    ) -> FollowReply {
+        let control = self.control.lock();
+        let indexes = &control.list.indexes;
+        let mut tables = listing.tablets.iter().map(|tablet| tablet.range.table);
+        let is_sorted = tables.any(|table| indexes.of(table).next().is_some());
+        drop(control);
+        let following = &self.following;
+        FollowReply::Follows(following.take_listing(
+            now,
+            &self.store,
+            master,
+            listing,
+            lent,
+            is_sorted,
+        ))
+    }
+
+    /// Whether backups keep the replicas of a crashed master.
+    #[must_use]
+    pub fn awaits_recovery(&self) -> bool {
+        self.control.lock().replication.awaits_recovery()
+    }
+
+    /// Stops standing by for a living master.
+    pub fn stop_following(&self, now: Micros, master: ServerId) {
+        let control = self.control.lock();
+        self.following.dismiss(now, |one, _| one == master && !awaits_recovery(&control.list, one));
+    }
+
+    /// Gives up the followers that nobody needs, and forgets an adoption that is over.
+    pub(super) fn review_standbys(&self, now: Micros, list: &ServerList) {
+        let is_over = |master| listed(list, master).is_none_or(|entry| entry.recovered);
+        self.following.dismiss(now, |master, is_silent| {
+            is_over(master) || (is_silent && !awaits_recovery(list, master))
+        });
+        self.store.forget_adoption(is_over);
+    }
+
+    /// The masters that this server could take over from, or has taken over from.
+    #[must_use]
+    pub fn standby_claims(&self) -> Vec<(ServerId, Readiness)> {
+        let mut claims = self.following.claims(&self.store);
+        claims.extend(self.store.taken_over_from().map(|master| (master, Readiness::Serves)));
+        claims
+    }
+
+    /// Whether [`Master::stand_by`] has work.
+    #[must_use]
+    pub fn has_standby_work(&self) -> bool {
+        self.following.has_work() || self.store.tablets().is_adopting()
+    }
+
+    /// Does a step of a standby's work: indexes replicas, or copies adopted objects. Call it from a
+    /// background thread.
+    pub fn stand_by(&self, now: Micros) -> StandbyStep {
+        if self.is_fenced() {
+            return StandbyStep::Rests;
+        }
+        let has_followed = self.following.step(&self.store);
+        if !self.store.tablets().is_adopting() {
+            return if has_followed { StandbyStep::Followed } else { StandbyStep::Rests };
+        }
+        let fetched = self.repair.lock().take_fetched();
+        if let Some(FetchedRepair { segment, kind, contents }) = fetched {
+            let is_intact = self.store.repair_adopted(segment, kind, contents.into());
+            self.repair.lock().proved(is_intact);
+        }
+        match self.store.absorb(now) {
+            absorbed @ StandbyStep::Absorbed { .. } => absorbed,
+            _ if has_followed => StandbyStep::Followed,
+            _ => StandbyStep::Waits,
+        }
+    }
+
+    /// The next request for a replica of a damaged adopted segment. The server always calls
+    /// [`Master::handle_repair`] afterwards.
+    pub fn poll_repair(&self, now: Micros) -> Option<(ServerId, BackupRequest)> {
+        if !self.store.tablets().is_adopting() {
+            return None;
+        }
+        let control = self.control.lock();
+        let backups = control.list.servers.iter().filter(|entry| is_living_backup(entry));
+        let mut repair = self.repair.lock();
+        let damaged = self.store.damaged_adopted(repair.last);
+        repair.poll(now, damaged, backups.map(|entry| entry.server))
+    }
+
+    /// Takes a backup's answer to that request; `None` if there is none.
+    pub fn handle_repair(&self, answer: Option<(BackupResponse, &[u8])>) {
+        self.repair.lock().handle_answer(answer);
+    }
+
+    /// The reply that says a partition is recovered, with these takeovers. The crashed master's
+    /// replicas must stay while the log needs them (SAFETY 98).
+    pub(super) fn recovered(&self, control: &mut ControlPlane, at: Vec<LogPosition>) -> OrderReply {
+        let Some(&takeover) = at.first() else {
+            return OrderReply::Recovered(at);
+        };
+        if self.store.has_adopted_at(takeover) {
+            return OrderReply::Adopted(at);
+        }
+        match self.store.ended_adoption().filter(|ended| ended.takeover == Some(takeover)) {
+            Some(ended) if !self.is_synced(control, ended.end) => OrderReply::NotReady,
+            _ => OrderReply::Recovered(at),
+        }
+    }
+
+    /// Says whether the log still needs the segments of a crashed master.
+    pub(super) fn absorption(&self, control: &mut ControlPlane, master: ServerId) -> OrderReply {
+        if let Some((_, progress)) = self.store.absorbing().filter(|(of, _)| *of == master) {
+            return OrderReply::Absorbing(progress);
+        }
+        let ended = self.store.ended_adoption().filter(|ended| ended.master == master);
+        let is_early = mutants::ABSORBED_UNSYNCED.is_planted();
+        match ended.is_none_or(|ended| self.is_synced(control, ended.end) || is_early) {
+            true => OrderReply::Done,
+            false => OrderReply::Absorbing(Default::default()),
+        }
+    }
+
+    /// Its standby, and what it has adopted. `may_have_standby` is false if they are turned off.
+    #[must_use]
+    pub fn failover_report(&self, may_have_standby: bool) -> FailoverReport {
+        let standby = match may_have_standby && self.has_backups() {
+            true => self.control.lock().appointer.state(),
+            false => StandbyState::Off,
+        };
+        FailoverReport { standby, adopted: self.store.absorbing() }
+    }
+}
+
+fn awaits_recovery(list: &ServerList, master: ServerId) -> bool {
+    listed(list, master).is_some_and(super::orders::waits_for_recovery)
+}

@@ -1,0 +1,147 @@
+//! A master finds a standby, and keeps it informed of its log.
+//!
+//! # Invariants
+//! 1. One listing is on its way at a time, and each gets exactly one answer, which is `None` if it was
+//!    lost.
+//! 2. A master keeps its standby as long as it can, because another needs a copy of the whole log.
+//! 3. Servers that stand by for nobody are asked first, so that each holds about as many replicas.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ramkeep_wire::standby::{FollowProgress, FollowReply, StandbyState};
+use ramkeep_wire::{Micros, SegmentId, ServerId};
+
+use crate::store::CleanerSteps;
+
+/// The pause between two listings while the log changes, or the standby is behind.
+const LIST_SOON: Duration = Duration::from_millis(20);
+/// The longest pause between two listings.
+const LIST_AGAIN: Duration = Duration::from_millis(500);
+/// A standby that answers no listing for this long is given up.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// The pause after all servers have refused. It doubles whenever a standby resigns, because each
+/// appointment relocates replicas.
+const FIRST_REST: Duration = Duration::from_secs(2);
+const LONGEST_REST: Duration = Duration::from_secs(600);
+/// The most characters of a refusal that are kept.
+const MAX_REASON: usize = 200;
+
+/// While this stays the same, a listing would name the same segments and about the same tablets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LogOutline {
+    pub(crate) head: SegmentId,
+    pub(crate) previous_head: Option<SegmentId>,
+    pub(crate) cleaned: CleanerSteps,
+    pub(crate) tablets: usize,
+}
+
+/// The search for a standby, and the listings for it.
+#[derive(Debug, Default)]
+pub(crate) struct Appointer {
+    /// Whether the master has had enough data to want a standby.
+    pub(crate) is_wanted: bool,
+    standby: Option<(ServerId, FollowProgress)>,
+    answered: Micros,
+    is_asking: bool,
+    /// When the last listing left, and the log at that time.
+    sent: (Micros, LogOutline),
+    /// The servers that have refused in this round, with their reasons.
+    refused: BTreeMap<ServerId, String>,
+    /// Whether this round also asks the servers that stand by for another master.
+    may_share: bool,
+    rests_until: Micros,
+    rest: Duration,
+    /// Why the last round found no standby.
+    obstacle: Option<String>,
+}
+
+impl Appointer {
+    pub(crate) fn standby(&self) -> Option<ServerId> {
+        self.standby.map(|(server, _)| server)
+    }
+
+    /// Whether [`Self::poll`] may have something to send.
+    pub(crate) fn is_due(&self, now: Micros) -> bool {
+        !self.is_asking && now >= self.rests_until && now.since(self.sent.0) >= LIST_SOON
+    }
+
+    /// The server that gets the next listing, and whether it may stand by for another master too.
+    /// `candidates` are the servers that could be the standby, the best first.
+    pub(crate) fn poll(
+        &mut self,
+        now: Micros,
+        log: LogOutline,
+        candidates: &[ServerId],
+    ) -> Option<(ServerId, bool)> {
+        if let Some((standby, _)) = self.standby.take_if(|(one, _)| !candidates.contains(one)) {
+            tracing::info!(%standby, "the standby has crashed, drains, or is in a worse domain");
+            self.begin_round(false);
+        }
+        let next = match self.standby {
+            Some((standby, progress)) => {
+                let has_news = log != self.sent.1 || progress.behind > 0;
+                (has_news || now.since(self.sent.0) >= LIST_AGAIN).then_some((standby, true))
+            }
+            None => self.next_candidate(now, candidates),
+        }?;
+        self.is_asking = true;
+        self.sent = (now, log);
+        Some(next)
+    }
+
+    fn next_candidate(&mut self, now: Micros, all: &[ServerId]) -> Option<(ServerId, bool)> {
+        if let Some(next) = all.iter().find(|one| !self.refused.contains_key(one)) {
+            return Some((*next, self.may_share));
+        }
+        if self.may_share {
+            self.obstacle = Some(match self.refused.first_key_value() {
+                Some((server, why)) => format!("no server accepts; server {server}: {why}"),
+                None => "no other server has both a master and a backup".to_owned(),
+            });
+            self.rests_until = now + self.rest.max(FIRST_REST);
+        }
+        self.begin_round(!self.may_share);
+        None
+    }
+
+    fn begin_round(&mut self, may_share: bool) {
+        self.refused.clear();
+        self.may_share = may_share;
+    }
+
+    /// Takes the answer to the last listing.
+    pub(crate) fn handle_reply(&mut self, now: Micros, from: ServerId, reply: Option<FollowReply>) {
+        self.is_asking = false;
+        let why = match reply {
+            Some(FollowReply::Follows(progress)) => {
+                if self.standby.replace((from, progress)).is_none() {
+                    tracing::info!(standby = %from, "a standby is appointed");
+                }
+                self.answered = now;
+                self.obstacle = None;
+                return;
+            }
+            None if self.standby.is_some() && now.since(self.answered) < PATIENCE => return,
+            None => "it does not answer".to_owned(),
+            Some(FollowReply::Refused(why)) => why.chars().take(MAX_REASON).collect(),
+        };
+        if self.standby.take().is_some() {
+            tracing::warn!(standby = %from, why, "the standby is given up");
+            self.begin_round(false);
+            self.rests_until = now + self.rest;
+            self.rest = (self.rest * 2).clamp(FIRST_REST, LONGEST_REST);
+            self.obstacle = Some(format!("server {from} has stopped standing by: {why}"));
+        }
+        self.refused.insert(from, why);
+    }
+
+    pub(crate) fn state(&self) -> StandbyState {
+        match (self.standby, &self.obstacle) {
+            (Some((server, progress)), _) => StandbyState::Appointed(server, progress),
+            (None, _) if !self.is_wanted => StandbyState::NotNeeded,
+            (None, Some(why)) => StandbyState::Missing(why.clone()),
+            (None, None) => StandbyState::Missing("the master is looking for one".to_owned()),
+        }
+    }
+}

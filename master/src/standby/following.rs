@@ -1,0 +1,238 @@
+//! The masters that this server stands by for. A worker takes their listings, and a background thread
+//! has their followers index the replicas.
+//!
+//! # Invariants
+//! 1. The worker never waits for a follower, except to hand it to a takeover.
+//! 2. A follower that is spoiled, or that has met damage, is replaced by a new one.
+//! 3. A follower's index lies in memory that the master could use and does not.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use ramkeep_wire::standby::{FollowProgress, Listing, MAX_FOLLOWED, Readiness};
+use ramkeep_wire::{Micros, SegmentId, ServerId};
+
+use crate::store::{DamagedLoan, FollowedLog, Follower, LentReplica, Store};
+
+/// A living master that sends no listing for this long has another standby, or is cut off.
+const SILENCE: Duration = Duration::from_secs(10);
+/// A follower learns of ended client leases with one listing in so many.
+const LISTINGS_PER_SWEEP: u64 = 16;
+/// The steps of one follower in a turn.
+const STEPS: usize = 4;
+
+/// One followed master.
+#[derive(Debug, Default)]
+struct Followed {
+    heard: Micros,
+    log: FollowedLog,
+    listings: u64,
+    /// Whether the follower has not seen `log` yet.
+    has_news: bool,
+    has_work: bool,
+    /// How many listed segments the follower has indexed.
+    indexed: usize,
+    /// Whether its tables have sorted indexes, whose ranges would wait for moves.
+    is_sorted: bool,
+    /// A damaged replica that the master has not heard of.
+    damaged: Option<SegmentId>,
+    follower: Arc<Mutex<Option<Follower>>>,
+}
+
+impl Followed {
+    fn readiness(&self, store: &Store) -> Option<Readiness> {
+        let listed = self.log.segments.len();
+        // With less, several masters would replay the log sooner than this one replays the rest.
+        if self.indexed == 0 || 2 * self.indexed < listed {
+            return None;
+        }
+        match store.could_adopt(listed, &self.log.size)? {
+            true => Some(Readiness::HasRoom),
+            false => (!self.is_sorted).then_some(Readiness::NeedsMoves),
+        }
+    }
+}
+
+/// The followed masters.
+#[derive(Debug, Default)]
+pub(crate) struct Following {
+    masters: Mutex<BTreeMap<ServerId, Followed>>,
+}
+
+impl Following {
+    /// The segments of a listing whose replicas the backup should lend.
+    ///
+    /// # Errors
+    /// Why this server does not stand by for that master. It no longer does then.
+    pub(crate) fn wanted(
+        &self,
+        store: &Store,
+        master: ServerId,
+        listing: &Listing,
+    ) -> Result<Vec<SegmentId>, String> {
+        let mut masters = self.masters.lock();
+        let others = || masters.iter().filter(|(id, _)| **id != master).map(|(_, one)| one);
+        let most = if listing.may_share { MAX_FOLLOWED } else { 1 };
+        if !masters.contains_key(&master) && others().count() >= most {
+            return Err(format!("it stands by for {} already", others().count()));
+        }
+        let sizes = others().map(|one| &one.log.size).chain([&listing.size]);
+        let objects = sizes.fold(0, |sum: u64, size| sum.saturating_add(size.objects.objects));
+        if crate::index::bytes_for(objects) > store.stats().room {
+            masters.remove(&master);
+            return Err("it has no free memory for another index".to_owned());
+        }
+        let known = masters.get(&master);
+        let is_wanted = |id: &SegmentId| {
+            known.is_none_or(|known| {
+                known.damaged != Some(*id) && !matches!(known.log.segments.get(id), Some(Some(_)))
+            })
+        };
+        let ready = listing.segments.iter().filter(|one| one.is_ready);
+        Ok(ready.map(|one| one.id).filter(is_wanted).collect())
+    }
+
+    /// Takes a listing, with the replicas that were [wanted](Self::wanted).
+    pub(crate) fn take_listing(
+        &self,
+        now: Micros,
+        store: &Store,
+        master: ServerId,
+        listing: Listing,
+        mut lent: BTreeMap<SegmentId, LentReplica>,
+        is_sorted: bool,
+    ) -> FollowProgress {
+        let mut masters = self.masters.lock();
+        let followed = masters.entry(master).or_default();
+        let mut known = std::mem::take(&mut followed.log.segments);
+        let ids = listing.segments.iter().map(|one| one.id).filter(|id| !id.is_adopted());
+        let segments = ids.map(|id| (id, known.remove(&id).flatten().or_else(|| lent.remove(&id))));
+        let Listing { tablets, size, .. } = listing;
+        followed.log = FollowedLog { segments: segments.collect(), tablets, size };
+        followed.heard = now;
+        followed.listings += 1;
+        followed.has_news = true;
+        followed.has_work = true;
+        followed.is_sorted = is_sorted;
+        FollowProgress {
+            behind: followed.log.segments.len().saturating_sub(followed.indexed) as u32,
+            readiness: followed.readiness(store),
+            damaged: followed.damaged.take(),
+        }
+    }
+
+    /// Stops standing by for the masters that `is_over` selects. It also learns whether one is silent.
+    pub(crate) fn dismiss(&self, now: Micros, is_over: impl Fn(ServerId, bool) -> bool) {
+        self.masters.lock().retain(|id, one| !is_over(*id, now.since(one.heard) >= SILENCE));
+    }
+
+    /// Whether a follower has work.
+    pub(crate) fn has_work(&self) -> bool {
+        self.masters.lock().values().any(|one| one.has_work)
+    }
+
+    /// The masters that this server could take over from.
+    pub(crate) fn claims(&self, store: &Store) -> Vec<(ServerId, Readiness)> {
+        let masters = self.masters.lock();
+        masters.iter().filter_map(|(id, one)| Some((*id, one.readiness(store)?))).collect()
+    }
+
+    /// Hands the follower of a crashed master to its takeover.
+    pub(crate) fn take(&self, master: ServerId) -> Option<Follower> {
+        let followed = self.masters.lock().remove(&master)?;
+        let mut follower = followed.follower.lock().take()?;
+        // The thread may have taken the last listing without applying it yet.
+        follower.follow(followed.log);
+        Some(follower)
+    }
+
+    /// Lets each follower do some steps. Returns whether one had work.
+    pub(crate) fn step(&self, store: &Store) -> bool {
+        let mut after = ServerId(0);
+        while let Some(master) = self.next_with_work(after) {
+            self.step_one(store, master);
+            after = master;
+        }
+        after != ServerId(0)
+    }
+
+    fn next_with_work(&self, after: ServerId) -> Option<ServerId> {
+        let masters = self.masters.lock();
+        masters.iter().find(|(id, one)| **id > after && one.has_work).map(|(id, _)| *id)
+    }
+
+    fn step_one(&self, store: &Store, master: ServerId) {
+        let mut masters = self.masters.lock();
+        let Some(followed) = masters.get_mut(&master) else {
+            return;
+        };
+        let news = std::mem::take(&mut followed.has_news).then(|| followed.log.clone());
+        let sweeps = news.is_some() && followed.listings.is_multiple_of(LISTINGS_PER_SWEEP);
+        let shared = Arc::clone(&followed.follower);
+        drop(masters);
+        let turn = Turn::run(store, master, &mut shared.lock(), news, sweeps);
+        let mut masters = self.masters.lock();
+        let Some(followed) = masters.get_mut(&master) else {
+            return;
+        };
+        followed.indexed = turn.indexed.unwrap_or(followed.indexed);
+        followed.has_work = turn.has_more || followed.has_news;
+        if let Some(DamagedLoan(segment)) = turn.damaged {
+            tracing::warn!(%master, %segment, "a replica is damaged; its master is told");
+            followed.damaged = Some(segment);
+            followed.log.segments.entry(segment).and_modify(|replica| *replica = None);
+        }
+    }
+}
+
+/// What some steps of a follower have given.
+#[derive(Debug, Default)]
+struct Turn {
+    has_more: bool,
+    /// How many listed segments are indexed, if that may have changed.
+    indexed: Option<usize>,
+    damaged: Option<DamagedLoan>,
+}
+
+impl Turn {
+    /// A follower that is spoiled ends, and the next listing begins another.
+    fn run(
+        store: &Store,
+        master: ServerId,
+        held: &mut Option<Follower>,
+        news: Option<FollowedLog>,
+        sweeps: bool,
+    ) -> Self {
+        if held.is_none() && news.is_some() {
+            let made = Follower::new(store, master);
+            *held = made.inspect_err(|error| tracing::warn!(%error, "cannot stand by")).ok();
+        }
+        let mut turn = Self::default();
+        let Some(follower) = held else {
+            return turn;
+        };
+        let mut has_changed = news.is_some();
+        if let Some(log) = news {
+            follower.follow(log);
+        }
+        if sweeps {
+            follower.forget_ended_clients(store);
+        }
+        for _ in 0..STEPS {
+            let stepped = follower.step();
+            turn.has_more = stepped == Ok(true);
+            turn.damaged = stepped.err();
+            has_changed |= follower.is_between_segments();
+            if !turn.has_more {
+                break;
+            }
+        }
+        turn.indexed = match held.take_if(|follower| follower.is_spoiled()) {
+            Some(_) => Some(0),
+            None => held.as_ref().filter(|_| has_changed).map(|follower| follower.progress().0),
+        };
+        turn
+    }
+}

@@ -1,0 +1,10 @@
+//! The talk between masters and their standbys (`docs/design/standbys.md`). The store's part is in
+//! `store/standby/`.
+
+mod appointing;
+mod following;
+mod repair;
+
+pub(crate) use appointing::{Appointer, LogOutline};
+pub(crate) use following::Following;
+pub(crate) use repair::{FetchedRepair, Repair};

@@ -1,0 +1,56 @@
+//! Which entries of a crashed master's log count for a replay (SAFETY 20).
+
+use ramkeep_wire::order::LostTablet;
+use ramkeep_wire::standby::AdoptedLog;
+use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, TableId};
+
+use super::ReplayError;
+use crate::mutants;
+use crate::store::tablets::Tablets;
+
+/// The tablets of a replay, with the takeovers of the masters that wrote their entries.
+#[derive(Debug)]
+pub(super) struct Scope {
+    /// With the crashed master's takeovers.
+    pub(super) tablets: Tablets,
+    /// The tablets that it had adopted, with the takeovers of their earlier master, and its own
+    /// takeover of them.
+    adopted: Option<(Tablets, LogPosition)>,
+}
+
+impl Scope {
+    pub(super) fn new(hasher: KeyHasher, lost: &[LostTablet]) -> Result<Self, ReplayError> {
+        Ok(Self { tablets: tablets_of(hasher, lost)?, adopted: None })
+    }
+
+    /// The crashed master had adopted segments of this log.
+    pub(super) fn add_adopted(&mut self, log: &AdoptedLog) -> Result<(), ReplayError> {
+        self.adopted = Some((tablets_of(*self.tablets.hasher(), &log.tablets)?, log.takeover));
+        Ok(())
+    }
+
+    /// Whether the entry of a key at this position counts. `None` if the key is not replayed here.
+    #[inline]
+    pub(super) fn counts(&self, table: TableId, hash: KeyHash, at: LogPosition) -> Option<bool> {
+        let tablet = self.tablets.tablet_of(table, hash)?;
+        if !at.segment().is_adopted() || mutants::ADOPTED_IGNORES_TAKEOVER.is_planted() {
+            return Some(at >= tablet.takeover);
+        }
+        let original = LogPosition::new(at.segment().original(), at.offset());
+        Some(self.adopted.as_ref().is_some_and(|(earlier, takeover)| {
+            *takeover == tablet.takeover
+                && earlier.tablet_of(table, hash).is_some_and(|one| original >= one.takeover)
+        }))
+    }
+}
+
+fn tablets_of(hasher: KeyHasher, lost: &[LostTablet]) -> Result<Tablets, ReplayError> {
+    let mut tablets = Tablets::new(hasher);
+    for one in lost {
+        tablets.take(one.range, one.takeover).map_err(|_| ReplayError::Ranges)?;
+    }
+    match tablets.iter().count() == lost.len() {
+        true => Ok(tablets),
+        false => Err(ReplayError::Ranges),
+    }
+}

@@ -1,0 +1,49 @@
+//! Reads objects that are only in adopted segments. They are durable, so a read neither copies nor
+//! waits for backups.
+
+use ramkeep_wire::KeyHash;
+use ramkeep_wire::data::{Item, ResponseItem, Status};
+use ramkeep_wire::envelope::Header;
+
+use super::OperationBatch;
+use crate::store::answer::RefusedOp;
+use crate::store::durability::Durable;
+
+impl OperationBatch<'_> {
+    /// Answers a read from the adopted segments. Returns false if the master's own index decides
+    /// instead: it has the key, or the adopted segments do not.
+    #[cold]
+    pub(super) fn read_adopted(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) -> bool {
+        let owned = self.tablets.owned_at(item.table, item.key, hash);
+        if owned.is_none_or(|owned| self.store.read(&self.guard, owned).object.is_some()) {
+            return false;
+        }
+        self.lock();
+        let writer = self.writer.as_mut().expect("just locked");
+        let Some(owned) = self.tablets.owned_at(item.table, item.key, hash) else {
+            return false;
+        };
+        let adopted = match writer.uncopied(&self.guard, owned) {
+            Ok(Some(adopted)) => adopted,
+            Ok(None) => return false,
+            Err(RefusedOp(status)) => {
+                self.output.refuse(reply, item.id, status);
+                return true;
+            }
+        };
+        let object = adopted.object();
+        let Some(attributes) = self.wall.attributes(&object) else {
+            self.read_overdue(reply, item.id, owned);
+            return true;
+        };
+        let found = ResponseItem {
+            id: item.id,
+            status: Status::Ok,
+            version: object.version,
+            value: object.value,
+            attributes,
+        };
+        self.output.put(Ok(Durable::of_adopted()), false, reply, &found);
+        true
+    }
+}

@@ -1,0 +1,341 @@
+//! Follows the log of a living master: indexes the segments that it closes, and drops those that its
+//! cleaner frees. Nothing here is durable, and any doubt is ended by beginning anew.
+//!
+//! # Invariants
+//! 1. Segments are indexed in ascending order, and never past one that is not here. A survivor may
+//!    come late, with objects that are dead by then. So no segment is dropped while a listed one
+//!    below an indexed one is not indexed: its entries may be what proves those objects dead
+//!    (SAFETY 91).
+//! 2. Only entries of the master's tablets count, from their takeovers on. A new tablet has the
+//!    segments from its takeover on indexed again. A range that comes back, or whose takeover changes,
+//!    ends the follower (SAFETY 94).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use ramkeep_memory::Slot;
+use ramkeep_wire::entry::{self, DigestItem, Entry};
+use ramkeep_wire::limits::MAX_TABLETS;
+use ramkeep_wire::order::{LostTablet, TabletGrant};
+use ramkeep_wire::standby::DataSize;
+use ramkeep_wire::{KeyHash, LogPosition, SegmentId, ServerId};
+
+use super::remainder::Remainder;
+use super::replicas::{DamagedLoan, KeyEntry, LentReplica, ReplicaIndex};
+use crate::index::Reference;
+use crate::mutants;
+use crate::store::calls::Completions;
+use crate::store::removals::Removals;
+use crate::store::{Store, Tablets};
+
+/// The most entries and bytes of one step.
+const STEP_ENTRIES: usize = 128;
+const STEP_BYTES: usize = 64 << 10;
+/// The entry that a key has in the index is prefetched this many entries before its turn.
+const AHEAD: usize = 8;
+/// The most freed segments whose frames a follower keeps while it waits for a missing one.
+const MAX_PINNED: usize = 16;
+
+/// The latest state of a master's log.
+#[derive(Clone, Debug, Default)]
+pub struct FollowedLog {
+    /// Its closed segments, each with this server's replica once that is ready.
+    pub segments: BTreeMap<SegmentId, Option<LentReplica>>,
+    /// Its tablets.
+    pub tablets: Vec<LostTablet>,
+    /// Its live data.
+    pub size: DataSize,
+}
+
+/// A pass through the entries of one replica.
+#[derive(Clone, Copy, Debug)]
+struct Walk {
+    slot: Slot,
+    at: usize,
+    is_drop: bool,
+}
+
+/// What a takeover gets from a follower.
+#[derive(Debug)]
+pub(in crate::store) struct FollowedData {
+    pub(in crate::store) replicas: ReplicaIndex,
+    /// The segments of the last digest that are indexed, and the others.
+    pub(in crate::store) indexed: Vec<DigestItem>,
+    pub(in crate::store) tail: Vec<DigestItem>,
+    pub(in crate::store) calls: Completions,
+    pub(in crate::store) removals: Removals,
+    pub(in crate::store) remainder: Remainder,
+}
+
+/// The index of another master's log, in this server's replicas of it.
+#[derive(Debug)]
+pub struct Follower {
+    master: ServerId,
+    log: FollowedLog,
+    /// All ranges that the master has had since this follower began.
+    tablets: Tablets,
+    replicas: ReplicaIndex,
+    /// The slots of the replicas that the index may name.
+    slots: BTreeMap<SegmentId, Slot>,
+    /// Those of them that are not indexed completely.
+    unfinished: BTreeSet<SegmentId>,
+    /// The highest segment whose indexing has begun.
+    highest: SegmentId,
+    walk: Option<Walk>,
+    /// Results of calls that clients may still retry.
+    calls: Completions,
+    removals: Removals,
+    is_spoiled: bool,
+}
+
+impl Follower {
+    /// A follower that has indexed nothing.
+    ///
+    /// # Errors
+    /// If the system has no address space for its index.
+    pub fn new(store: &Store, master: ServerId) -> io::Result<Self> {
+        let (budget, calls) = {
+            let writer = store.writer();
+            (writer.account.budget(), Completions::knowing(writer.completions.ended()))
+        };
+        let buckets = budget / size_of::<ramkeep_memory::CacheLine>() as u64;
+        let buckets = usize::try_from(buckets).unwrap_or(usize::MAX).min(1 << 31);
+        Ok(Self {
+            master,
+            log: FollowedLog::default(),
+            tablets: Tablets::new(*store.hasher()),
+            replicas: ReplicaIndex::new(*store.hasher(), buckets)?,
+            slots: BTreeMap::new(),
+            unfinished: BTreeSet::new(),
+            highest: SegmentId(0),
+            walk: None,
+            calls,
+            removals: Removals::default(),
+            is_spoiled: false,
+        })
+    }
+
+    /// The followed master.
+    #[must_use]
+    pub fn master(&self) -> ServerId {
+        self.master
+    }
+
+    /// Whether this follower cannot go on, so that a new one must begin.
+    #[must_use]
+    pub fn is_spoiled(&self) -> bool {
+        self.is_spoiled
+    }
+
+    /// How many listed segments are indexed, and how many are not.
+    #[must_use]
+    pub fn progress(&self) -> (usize, usize) {
+        let indexed = self.log.segments.keys().filter(|id| self.is_indexed(**id)).count();
+        (indexed, self.log.segments.len() - indexed)
+    }
+
+    /// Whether it is between two segments, where its progress changes.
+    #[must_use]
+    pub fn is_between_segments(&self) -> bool {
+        self.walk.is_none()
+    }
+
+    /// Takes the latest state of the log.
+    pub fn follow(&mut self, log: FollowedLog) {
+        self.follow_tablets(&log.tablets);
+        self.log = log;
+    }
+
+    /// Forgets the results of the clients whose leases `store` knows to have ended.
+    pub fn forget_ended_clients(&mut self, store: &Store) {
+        let pages = store.writer().completions.ended().pages();
+        pages.iter().for_each(|page| self.calls.clients_ended(page));
+    }
+
+    /// Learns of tablets that the master has.
+    pub fn follow_tablets(&mut self, tablets: &[LostTablet]) {
+        for lost in tablets {
+            if self.knows(lost) {
+                continue;
+            }
+            if mutants::FOLLOW_RETURNED_RANGE.is_planted() {
+                self.tablets.cut_out(&lost.range);
+            }
+            self.is_spoiled |= self.tablets.overlapping(&lost.range).is_some()
+                || self.tablets.take(lost.range, lost.takeover).is_err();
+            if !mutants::FOLLOW_SKIPS_NEW_TABLET.is_planted() {
+                let since = self.slots.range(lost.takeover.segment()..);
+                self.unfinished.extend(since.map(|(id, _)| *id));
+                self.walk.take_if(|walk| !walk.is_drop);
+            }
+        }
+        self.is_spoiled |= self.tablets.iter().count() > MAX_TABLETS;
+    }
+
+    /// Whether all of a tablet is known, with this takeover.
+    fn knows(&self, lost: &LostTablet) -> bool {
+        let TabletGrant { table, mut first, last } = lost.range;
+        while let Some(known) = self.tablets.tablet_of(table, first)
+            && known.takeover == lost.takeover
+        {
+            if last <= known.range.last {
+                return true;
+            }
+            first = KeyHash(known.range.last.0 + 1);
+        }
+        false
+    }
+
+    /// Indexes or drops some entries. Returns false if there is nothing to do.
+    ///
+    /// # Errors
+    /// If a replica is damaged. The follower is spoiled then.
+    pub fn step(&mut self) -> Result<bool, DamagedLoan> {
+        if self.is_spoiled {
+            return Ok(false);
+        }
+        let stepped = match self.walk.take().or_else(|| self.next_walk()) {
+            Some(walk) if walk.is_drop => self.drop_some(walk).map(|()| true),
+            Some(walk) => self.index_some(walk).map(|()| true),
+            None => self.replicas.shrink(),
+        };
+        self.is_spoiled |= stepped.is_err();
+        stepped
+    }
+
+    fn is_indexed(&self, id: SegmentId) -> bool {
+        self.slots.contains_key(&id) && !self.unfinished.contains(&id)
+    }
+
+    fn next_walk(&mut self) -> Option<Walk> {
+        let skips = mutants::FOLLOW_PAST_GAP.is_planted();
+        let mut listed = self.log.segments.iter();
+        let next = listed.find(|(id, one)| !self.is_indexed(**id) && (one.is_some() || !skips));
+        let may_drop = next.is_none_or(|(id, _)| *id > self.highest)
+            || mutants::DROP_BEFORE_SURVIVORS.is_planted();
+        let mut gone = self.slots.iter().filter(|(id, _)| !self.log.segments.contains_key(id));
+        if may_drop && let Some((_, &slot)) = gone.next() {
+            return Some(Walk { slot, at: 0, is_drop: true });
+        }
+        let (&id, replica) = next?;
+        let slot = match (self.slots.get(&id), replica) {
+            (Some(slot), _) => *slot,
+            (None, Some(replica)) => self.replicas.slots.add(id, replica.clone()),
+            (None, None) => {
+                self.is_spoiled |= gone.count() > MAX_PINNED;
+                return None;
+            }
+        };
+        self.slots.insert(id, slot);
+        self.unfinished.insert(id);
+        self.highest = self.highest.max(id);
+        Some(Walk { slot, at: 0, is_drop: false })
+    }
+
+    fn index_some(&mut self, walk: Walk) -> Result<(), DamagedLoan> {
+        let indexed = self.replicas.slots.at(walk.slot).expect("a walk has its replica");
+        let id = indexed.id;
+        let contents = indexed.replica.contents.clone();
+        let mut batch = Vec::with_capacity(STEP_ENTRIES);
+        let mut at = walk.at;
+        while at < contents.len().min(walk.at + STEP_BYTES) && batch.len() < STEP_ENTRIES {
+            let (entry, len) = entry::read(&contents[at..]).map_err(|_| DamagedLoan(id))?;
+            let is_own_header = matches!(&entry, Entry::SegmentHeader(header)
+                if header.master == self.master && header.segment == id);
+            if is_own_header != (at == 0) {
+                return Err(DamagedLoan(id));
+            }
+            if let Some(hash) = self.note_beside_index(&entry, LogPosition::new(id, at as u32)) {
+                self.replicas.index().prefetch(hash);
+                let keyed = KeyEntry::of(&entry, Reference::new(walk.slot, at), len);
+                batch.extend(keyed.map(|keyed| (keyed, hash)));
+            }
+            at += len;
+        }
+        for (turn, (entry, hash)) in batch.iter().enumerate() {
+            if let Some((_, later)) = batch.get(turn + AHEAD) {
+                self.replicas.prefetch_likely(*later);
+            }
+            self.is_spoiled |= !self.replicas.note(entry, *hash)?;
+        }
+        match at < contents.len() {
+            true => self.walk = Some(Walk { at, ..walk }),
+            false => _ = self.unfinished.remove(&id),
+        }
+        Ok(())
+    }
+
+    /// Notes completions and removals. Returns the hash of an object or tombstone that counts.
+    fn note_beside_index(&mut self, entry: &Entry<'_>, at: LogPosition) -> Option<KeyHash> {
+        let (table, hash) = entry.place(self.tablets.hasher())?;
+        let counts = self.tablets.tablet_of(table, hash).is_some_and(|one| at >= one.takeover);
+        match entry {
+            Entry::Completion(completion) => {
+                if self.calls.apply_ack(completion) && counts {
+                    self.calls.replayed(completion, LogPosition::ZERO, None);
+                }
+                return None;
+            }
+            Entry::Tombstone(dead) if counts && !dead.table.is_shadow() => {
+                self.removals.note_table(table, dead.version);
+            }
+            _ => {}
+        }
+        counts.then_some(hash)
+    }
+
+    /// Takes some entries of a freed segment out of the index, and gives its replica back after the
+    /// last one.
+    fn drop_some(&mut self, walk: Walk) -> Result<(), DamagedLoan> {
+        let indexed = self.replicas.slots.at(walk.slot).expect("a walk has its replica");
+        let id = indexed.id;
+        if indexed.references == 0 {
+            self.replicas.slots.release(walk.slot);
+            self.slots.remove(&id);
+            self.unfinished.remove(&id);
+            return Ok(());
+        }
+        let contents = &indexed.replica.contents;
+        let mut batch = Vec::with_capacity(STEP_ENTRIES);
+        let mut at = walk.at;
+        // After the last entry the read fails: a damaged key has hidden an entry from this walk.
+        while batch.len() < STEP_ENTRIES && (at == walk.at || at < contents.len()) {
+            let (entry, len) = entry::read_again(&contents[at..]).map_err(|_| DamagedLoan(id))?;
+            if matches!(entry, Entry::Object(_) | Entry::Tombstone(_))
+                && let Some((_, hash)) = entry.place(self.tablets.hasher()).filter(|_| at > 0)
+            {
+                self.replicas.index().prefetch(hash);
+                batch.push((hash, Reference::new(walk.slot, at)));
+            }
+            at += len;
+        }
+        batch.into_iter().for_each(|(hash, reference)| self.replicas.forget(hash, reference));
+        self.walk = Some(Walk { at, ..walk });
+        Ok(())
+    }
+
+    /// Ends the following, for a takeover of these tablets from a log with this last digest. `None`
+    /// if the index is of no use for that (SAFETY 93).
+    pub(in crate::store) fn into_data(
+        self,
+        digest: &[DigestItem],
+        tablets: &Tablets,
+    ) -> Option<FollowedData> {
+        let is_held = |item: &&DigestItem| self.slots.contains_key(&item.segment);
+        let (indexed, tail): (Vec<DigestItem>, Vec<DigestItem>) = digest.iter().partition(is_held);
+        let fits = |item: &DigestItem| {
+            let held = self.replicas.slots.at(self.slots[&item.segment]);
+            self.is_indexed(item.segment)
+                && held.is_some_and(|held| {
+                    held.replica.certificate == item.certificate
+                        && held.replica.contents.len() == item.length as usize
+                })
+        };
+        if self.is_spoiled || indexed.is_empty() || !indexed.iter().all(fits) {
+            return None;
+        }
+        let remainder = Remainder::new(&self.log.size, &self.log.tablets, tablets);
+        let Self { replicas, calls, removals, .. } = self;
+        Some(FollowedData { replicas, indexed, tail, calls, removals, remainder })
+    }
+}

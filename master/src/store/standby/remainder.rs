@@ -1,0 +1,124 @@
+//! Estimates the adopted data that is not in this master's log yet. The estimate begins with the last
+//! report of the crashed master.
+
+use std::collections::BTreeMap;
+
+use ramkeep_wire::TableId;
+use ramkeep_wire::coordinator::MasterStats;
+use ramkeep_wire::order::{LostTablet, TabletGrant};
+use ramkeep_wire::standby::DataSize;
+
+use crate::index;
+use crate::store::Tablets;
+use crate::store::room::{Need, width};
+
+/// The data that is left to copy.
+#[derive(Clone, Debug, Default)]
+pub(in crate::store) struct Remainder {
+    /// Bytes of keys and values, by table.
+    tables: BTreeMap<TableId, u64>,
+    /// Bytes of entries.
+    live: u64,
+    objects: u64,
+    /// Bytes that their tombstones may take beyond that, and that ends of segments may waste.
+    reserved: u64,
+    unused: u64,
+}
+
+impl Remainder {
+    /// All of a master's data.
+    pub(in crate::store) fn whole(size: &DataSize) -> Self {
+        Self {
+            tables: size.tables.iter().copied().collect(),
+            live: size.live,
+            objects: size.objects.objects,
+            reserved: size.objects.reserved,
+            unused: size.objects.unused,
+        }
+    }
+
+    /// The part of a master's data that lies in the `adopted` ones of `all` its tablets.
+    pub(super) fn new(size: &DataSize, all: &[LostTablet], adopted: &Tablets) -> Self {
+        let had = hashes_by_table(all.iter().map(|one| one.range));
+        let has = hashes_by_table(adopted.iter().map(|one| one.range));
+        let mut remainder = Self::whole(size);
+        for (table, _) in &size.tables {
+            let hashes = |of: &BTreeMap<TableId, u128>| of.get(table).copied().unwrap_or(0);
+            remainder.keep_part(*table, hashes(&has), hashes(&had));
+        }
+        remainder
+    }
+
+    /// Only `kept` of `all` hashes of a table stay. Returns the bytes of keys and values that go.
+    pub(super) fn keep_part(&mut self, table: TableId, kept: u128, all: u128) -> u64 {
+        if kept >= all && kept > 0 {
+            return 0;
+        }
+        let payload = self.payload().max(1);
+        let bytes = self.tables.entry(table).or_default();
+        let gone = *bytes - (u128::from(*bytes) * kept / all.max(1)) as u64;
+        *bytes -= gone;
+        for figure in [&mut self.live, &mut self.objects, &mut self.reserved, &mut self.unused] {
+            *figure -= (u128::from(*figure) * u128::from(gone) / u128::from(payload)) as u64;
+        }
+        gone
+    }
+
+    /// An object with so many bytes of key and value, and of entry, is in the log. Returns the bytes
+    /// of keys and values by which the estimate has fallen.
+    pub(super) fn copied(&mut self, table: TableId, payload: usize, entry: usize) -> u64 {
+        self.live = self.live.saturating_sub(entry as u64);
+        self.objects = self.objects.saturating_sub(1);
+        let Some(bytes) = self.tables.get_mut(&table) else {
+            return 0;
+        };
+        let gone = (payload as u64).min(*bytes);
+        *bytes -= gone;
+        gone
+    }
+
+    /// The bytes of keys and values, by table.
+    pub(super) fn tables(&self) -> impl Iterator<Item = (TableId, u64)> {
+        self.tables.iter().map(|(table, bytes)| (*table, *bytes))
+    }
+
+    pub(super) fn live(&self) -> u64 {
+        self.live
+    }
+
+    pub(super) fn objects(&self) -> u64 {
+        self.objects
+    }
+
+    fn payload(&self) -> u64 {
+        self.tables.values().fold(0, |sum, bytes| sum.saturating_add(*bytes))
+    }
+
+    /// The memory that the copies need. Their keys are in two indexes until all are copied.
+    pub(in crate::store) fn need(&self) -> Need {
+        // More fits nowhere, and sums of needs must not overflow.
+        let bounded = |bytes: u64| bytes.min(u64::MAX >> 8);
+        Need {
+            bytes: bounded(self.live.saturating_add(self.reserved)),
+            ends: bounded(self.unused),
+            beside: bounded(index::bytes_for(self.objects)) * 2,
+            ..Need::default()
+        }
+    }
+
+    /// Counts the data as the master's own.
+    pub(super) fn add_to(&self, stats: &mut MasterStats) {
+        stats.live = stats.live.saturating_add(self.live);
+        stats.objects = stats.objects.saturating_add(self.objects);
+        stats.payload = stats.payload.saturating_add(self.payload());
+        stats.index = stats.index.saturating_add(index::bytes_for(self.objects));
+    }
+}
+
+fn hashes_by_table(ranges: impl Iterator<Item = TabletGrant>) -> BTreeMap<TableId, u128> {
+    let mut tables = BTreeMap::new();
+    for range in ranges.filter(|range| range.first <= range.last) {
+        *tables.entry(range.table).or_default() += width(&range);
+    }
+    tables
+}

@@ -1,0 +1,257 @@
+//! An index over replicas of another master's log, which stay in this server's frames.
+//!
+//! # Invariants
+//! 1. The index names at most one entry of a key: that of the highest version. At equal versions a
+//!    tombstone wins, and then the later copy. So the order of indexing does not matter.
+//! 2. No entry is used before its checksum is verified, not even to compare its key (SAFETY 101).
+
+use std::collections::BTreeSet;
+use std::io;
+
+use bytes::Bytes;
+use ramkeep_memory::Slot;
+use ramkeep_wire::entry::{self, Entry};
+use ramkeep_wire::{Certificate, KeyHash, KeyHasher, SegmentId, TableId, Version};
+
+use crate::index::{EntryHashes, Index, IndexWriter, Reference};
+use crate::mutants;
+
+/// Pairs of buckets that one step merges.
+const MERGES: usize = 64;
+
+/// A closed replica that this server's backup has lent. Its frame is not reused while this lives.
+#[derive(Clone, Debug)]
+pub struct LentReplica {
+    /// The certificate that its master has sent.
+    pub certificate: Certificate,
+    /// Its bytes.
+    pub contents: Bytes,
+}
+
+/// The lent replica of this segment is damaged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DamagedLoan(pub SegmentId);
+
+/// A replica with a slot in the index.
+#[derive(Debug)]
+pub(super) struct IndexedReplica {
+    pub(super) id: SegmentId,
+    pub(super) replica: LentReplica,
+    /// How many of its entries the index names.
+    pub(super) references: u32,
+}
+
+/// An object or a tombstone, as far as it matters to the index.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KeyEntry<'a> {
+    pub(super) table: TableId,
+    pub(super) key: &'a [u8],
+    pub(super) version: Version,
+    pub(super) is_tombstone: bool,
+    pub(super) reference: Reference,
+    pub(super) len: usize,
+}
+
+impl<'a> KeyEntry<'a> {
+    /// `None` for the entries that have no key.
+    pub(super) fn of(entry: &Entry<'a>, reference: Reference, len: usize) -> Option<Self> {
+        let (table, key, version) = match entry {
+            Entry::Object(object) => (object.table, object.key, object.version),
+            Entry::Tombstone(dead) => (dead.table, dead.key, dead.version),
+            _ => return None,
+        };
+        let is_tombstone = matches!(entry, Entry::Tombstone(_));
+        Some(Self { table, key, version, is_tombstone, reference, len })
+    }
+}
+
+/// The replicas, by their slots.
+#[derive(Debug)]
+pub(super) struct ReplicaSlots {
+    hasher: KeyHasher,
+    slots: Vec<Option<IndexedReplica>>,
+}
+
+impl ReplicaSlots {
+    pub(super) fn at(&self, slot: Slot) -> Option<&IndexedReplica> {
+        self.slots.get(slot.0 as usize)?.as_ref()
+    }
+
+    pub(super) fn at_mut(&mut self, slot: Slot) -> Option<&mut IndexedReplica> {
+        self.slots.get_mut(slot.0 as usize)?.as_mut()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (Slot, &IndexedReplica)> {
+        let all = (0..).map(Slot).zip(&self.slots);
+        all.filter_map(|(slot, one)| Some((slot, one.as_ref()?)))
+    }
+
+    pub(super) fn add(&mut self, id: SegmentId, replica: LentReplica) -> Slot {
+        let free = self.slots.iter().position(Option::is_none).unwrap_or(self.slots.len());
+        if free == self.slots.len() {
+            self.slots.push(None);
+        }
+        self.slots[free] = Some(IndexedReplica { id, replica, references: 0 });
+        Slot(free as u32)
+    }
+
+    /// Gives a replica back. Entries of it that the index still names count as absent, so its slot
+    /// must then get no other replica.
+    pub(super) fn release(&mut self, slot: Slot) {
+        self.slots[slot.0 as usize] = None;
+    }
+
+    /// The verified entry at `reference`; `None` if its replica was given back.
+    pub(super) fn entry(&self, reference: Reference) -> Result<Option<KeyEntry<'_>>, DamagedLoan> {
+        let Some(indexed) = self.at(reference.slot()) else {
+            return Ok(None);
+        };
+        let bytes = &indexed.replica.contents[reference.offset()..];
+        let read = match mutants::ADOPTED_UNVERIFIED.is_planted() {
+            true => entry::read_again(bytes),
+            false => entry::read(bytes),
+        };
+        let found = read.ok().and_then(|(entry, len)| KeyEntry::of(&entry, reference, len));
+        found.map(Some).ok_or(DamagedLoan(indexed.id))
+    }
+
+    /// The bytes of an entry of these replicas.
+    pub(super) fn bytes_of(&self, entry: &KeyEntry<'_>) -> Bytes {
+        let indexed = self.at(entry.reference.slot()).expect("the entry borrows its replica");
+        let start = entry.reference.offset();
+        indexed.replica.contents.slice(start..start + entry.len)
+    }
+
+    fn segment_of(&self, reference: Reference) -> SegmentId {
+        self.at(reference.slot()).map(|indexed| indexed.id).unwrap_or_default()
+    }
+
+    fn tail(&self, reference: Reference) -> Option<&[u8]> {
+        self.at(reference.slot())?.replica.contents.get(reference.offset()..)
+    }
+}
+
+impl EntryHashes for ReplicaSlots {
+    /// The index itself notices a hash that does not belong to the entry's bucket.
+    fn hash_of(&self, reference: Reference) -> Option<KeyHash> {
+        let (entry, _) = entry::read_again(self.tail(reference)?).ok()?;
+        entry.place(&self.hasher).map(|(_, hash)| hash)
+    }
+
+    fn prefetch_key(&self, reference: Reference) {
+        if let Some(bytes) = self.tail(reference) {
+            ramkeep_memory::prefetch_start(bytes);
+        }
+    }
+}
+
+/// The newest entry of each key in some replicas.
+#[derive(Debug)]
+pub(in crate::store) struct ReplicaIndex {
+    index: IndexWriter,
+    pub(super) slots: ReplicaSlots,
+    /// The locks and commit records among the objects.
+    pub(super) records: BTreeSet<Reference>,
+}
+
+impl ReplicaIndex {
+    pub(super) fn new(hasher: KeyHasher, max_buckets: usize) -> io::Result<Self> {
+        let (_, index) = Index::new(max_buckets)?;
+        let slots = ReplicaSlots { hasher, slots: Vec::new() };
+        Ok(Self { index, slots, records: BTreeSet::new() })
+    }
+
+    pub(super) fn index(&self) -> &Index {
+        self.index.index()
+    }
+
+    /// Whether the index names this entry.
+    pub(super) fn has(&self, hash: KeyHash, reference: Reference) -> bool {
+        self.index.has(hash, reference)
+    }
+
+    /// Prefetches the entry that probably belongs to a key whose bucket was prefetched.
+    pub(super) fn prefetch_likely(&self, hash: KeyHash) {
+        if let Some(likely) = self.index().likely(hash) {
+            self.slots.prefetch_key(likely);
+        }
+    }
+
+    /// The newest entry of a key.
+    pub(super) fn find(
+        &self,
+        table: TableId,
+        key: &[u8],
+        hash: KeyHash,
+    ) -> Result<Option<KeyEntry<'_>>, DamagedLoan> {
+        let mut found = Ok(None);
+        self.index().lookup(hash, |reference| match self.slots.entry(reference) {
+            Ok(Some(entry)) if entry.table == table && entry.key == key => {
+                found = Ok(Some(entry));
+                true
+            }
+            Ok(_) => false,
+            Err(damaged) => {
+                found = Err(damaged);
+                false
+            }
+        });
+        found
+    }
+
+    /// Names `new` in the index, unless its key has a newer entry. Returns false if the index is
+    /// full.
+    pub(super) fn note(&mut self, new: &KeyEntry<'_>, hash: KeyHash) -> Result<bool, DamagedLoan> {
+        let rank = |one: &KeyEntry<'_>| {
+            let segment = self.slots.segment_of(one.reference);
+            (one.version, one.is_tombstone, segment, one.reference.offset())
+        };
+        let old = self.find(new.table, new.key, hash)?;
+        if old.is_some_and(|old| rank(&old) >= rank(new)) {
+            return Ok(true);
+        }
+        match old.map(|old| old.reference) {
+            Some(old) => {
+                let replaced = self.index.replace(hash, old, new.reference);
+                assert!(replaced, "the index lost the entry that was found in it");
+                self.count_out(old);
+            }
+            None if self.index.insert(hash, new.reference, &self.slots).is_err() => {
+                return Ok(false);
+            }
+            None => self.check_moved_entries()?,
+        }
+        if let Some(indexed) = self.slots.at_mut(new.reference.slot()) {
+            indexed.references += 1;
+        }
+        if new.table.is_shadow() && !new.is_tombstone {
+            self.records.insert(new.reference);
+        }
+        Ok(true)
+    }
+
+    /// Takes an entry out of the index, if it is there.
+    pub(super) fn forget(&mut self, hash: KeyHash, reference: Reference) {
+        if self.index.remove(hash, reference) {
+            self.count_out(reference);
+        }
+    }
+
+    /// Gives some memory of a sparse index back. Returns whether there is more to give.
+    pub(super) fn shrink(&mut self) -> Result<bool, DamagedLoan> {
+        let has_more = self.index.shrink(MERGES, &self.slots);
+        self.check_moved_entries().map(|()| has_more)
+    }
+
+    fn check_moved_entries(&mut self) -> Result<(), DamagedLoan> {
+        let rotten = self.index.take_rotten();
+        rotten.map_or(Ok(()), |rotten| Err(DamagedLoan(self.slots.segment_of(rotten))))
+    }
+
+    fn count_out(&mut self, reference: Reference) {
+        if let Some(indexed) = self.slots.at_mut(reference.slot()) {
+            indexed.references -= 1;
+        }
+        self.records.remove(&reference);
+    }
+}
