@@ -94,7 +94,7 @@ impl Masters {
         self.lease_us
     }
 
-    /// Forgets the grants to a master that has stopped serving for good (SAFETY 103).
+    /// Forgets the grants to a master that has stopped serving for good (SAFETY 102).
     pub(crate) fn take_lease_back(&mut self, master: ServerId) {
         if let Some(known) = self.known.get_mut(&master) {
             known.granted_until = Micros::default();

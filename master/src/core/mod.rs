@@ -1,9 +1,9 @@
 //! The master's core: the store, its replication, and its messages to the coordinator.
 //!
 //! # Invariants
-//! 1. Lock order: control, recoveries or snapshot or mover or repair, following, the store's writer, the head's certifier.
-//!    Messages to one backup leave in the order in which replication derived them, because they are
-//!    handed over under the control lock.
+//! 1. Lock order: control, recoveries or snapshot or mover or repair, following, the store's writer,
+//!    the head's certifier. Messages to one backup leave in the order in which replication derived
+//!    them, because they are handed over under the control lock.
 //! 2. Orders with a lower ballot than one seen are refused.
 //! 3. Once fenced, always fenced: nothing is replicated, granted or recorded any more.
 //! 4. The end of the lease is published before the messages that shorten it are sent.

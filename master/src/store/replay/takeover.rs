@@ -126,7 +126,11 @@ impl Writer {
             Entry::Object(object) => {
                 object.tombstone().filter(|dead| self.has_adopted_segment(dead.segment))
             }
-            _ => None,
+            Entry::Completion(_)
+            | Entry::SafeVersion(_)
+            | Entry::SegmentHeader(_)
+            | Entry::Digest(_)
+            | Entry::Active(_) => None,
         }
     }
 }

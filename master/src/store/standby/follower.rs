@@ -74,7 +74,7 @@ pub struct Follower {
     log: FollowedLog,
     /// All ranges that the master has had since this follower began.
     tablets: Tablets,
-    replicas: ReplicaIndex,
+    pub(super) replicas: ReplicaIndex,
     /// The slots of the replicas that the index may name.
     slots: BTreeMap<SegmentId, Slot>,
     /// Those of them that are not indexed completely.
@@ -279,7 +279,12 @@ impl Follower {
             Entry::Tombstone(dead) if counts && !dead.table.is_shadow() => {
                 self.removals.note_table(table, dead.version);
             }
-            _ => {}
+            Entry::Tombstone(_)
+            | Entry::Object(_)
+            | Entry::SafeVersion(_)
+            | Entry::SegmentHeader(_)
+            | Entry::Digest(_)
+            | Entry::Active(_) => {}
         }
         counts.then_some(hash)
     }

@@ -7,6 +7,8 @@
 mod absorber;
 mod adoption;
 mod copying;
+#[cfg(feature = "inspect")]
+mod flipping;
 mod follower;
 mod remainder;
 mod replicas;

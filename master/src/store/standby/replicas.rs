@@ -58,7 +58,11 @@ impl<'a> KeyEntry<'a> {
         let (table, key, version) = match entry {
             Entry::Object(object) => (object.table, object.key, object.version),
             Entry::Tombstone(dead) => (dead.table, dead.key, dead.version),
-            _ => return None,
+            Entry::Completion(_)
+            | Entry::SafeVersion(_)
+            | Entry::SegmentHeader(_)
+            | Entry::Digest(_)
+            | Entry::Active(_) => return None,
         };
         let is_tombstone = matches!(entry, Entry::Tombstone(_));
         Some(Self { table, key, version, is_tombstone, reference, len })
