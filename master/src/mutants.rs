@@ -7,6 +7,8 @@ planted::mutants! {
     DROP_BEFORE_SURVIVORS = "drop-before-survivors",
     /// Master: lets its standby index a segment that is not synced.
     FOLLOW_UNSYNCED = "follow-unsynced",
+    /// Master: lets its standby index a survivor that no durable digest names.
+    FOLLOW_UNNAMED_SURVIVOR = "follow-unnamed-survivor",
     /// Standby: keeps its index when a range comes back to the master.
     FOLLOW_RETURNED_RANGE = "follow-returned-range",
     /// Standby: does not index again the segments in which a new tablet has entries.

@@ -49,7 +49,7 @@ impl Master {
         control.replication.set_standby(control.appointer.standby());
         let (to, may_share) = next?;
         // Tablets and segments are of one moment, because both change under the writer's lock.
-        let ids = Vec::from_iter(log.safe_segments());
+        let ids = Vec::from_iter(log.listed_segments());
         let lost = |&OwnedTablet { range, takeover }: &_| LostTablet { range, takeover };
         let tablets = self.store.tablets().iter().map(lost).collect();
         drop(writer);

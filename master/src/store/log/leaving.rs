@@ -9,7 +9,7 @@
 //!    its memory and replicas, because a recovery may use the previous digest.
 //! 4. Once an entry of a source is relocated, that source will leave.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ramkeep_memory::Slot;
 use ramkeep_wire::entry::{NewEntry, SegmentHeader};
@@ -56,6 +56,9 @@ pub(super) struct Leaving {
     last: SegmentId,
     /// Survivors that are sealed, but not closed on all their backups yet.
     unsafe_yet: BTreeSet<SegmentId>,
+    /// Survivors that are, but that a recovery may still ignore. Each has the end of the first digest
+    /// that names it, once there is one.
+    unnamed: BTreeMap<SegmentId, Option<LogPosition>>,
     /// Closed heads that the backups have not synced. They do not leave yet.
     unsynced: BTreeSet<SegmentId>,
     /// In the order in which they were begun.
@@ -176,6 +179,7 @@ impl Log {
             self.durability.head_is_durable(slot, length);
         }
         self.leaving.steps.safe += u64::from(was_not);
+        self.leaving.unnamed.extend(was_not.then_some((id, None)));
     }
 
     /// Notes whether the backups have synced a closed head. Until then it stays in the log.
@@ -377,10 +381,13 @@ impl Log {
         let _ = self.restate(segments);
     }
 
-    /// Records which sources the digest just appended omits.
+    /// Records which sources the digest just appended omits, and which survivors it is the first to name.
     pub(super) fn leave_out(&mut self) {
+        let appended = self.appended_position();
+        let durable = self.durability.position();
+        self.leaving.unnamed.retain(|_, end| *end.get_or_insert(appended) > durable);
         let ready = self.leaving.ready();
-        self.leaving.left_out = (ready > 0).then(|| (ready, self.appended_position()));
+        self.leaving.left_out = (ready > 0).then_some((ready, appended));
         self.leaving.steps.left_out += u64::from(ready > 0);
     }
 
@@ -407,9 +414,16 @@ impl Log {
         }
     }
 
-    /// The closed segments, except the survivors that no digest may name yet.
-    pub(crate) fn safe_segments(&self) -> impl Iterator<Item = SegmentId> {
-        self.closed.keys().copied().filter(|id| !self.leaving.unsafe_yet.contains(id))
+    /// The closed segments that a standby may index. A survivor is among them only once a durable digest
+    /// names it, because its copies hide their originals in that index (SAFETY 93).
+    pub fn listed_segments(&self) -> impl Iterator<Item = SegmentId> {
+        let durable = self.durability.position();
+        let Leaving { unsafe_yet, unnamed, .. } = &self.leaving;
+        let is_named = move |id: &SegmentId| {
+            unnamed.get(id).is_none_or(|end| end.is_some_and(|end| end <= durable))
+                || mutants::FOLLOW_UNNAMED_SURVIVOR.is_planted()
+        };
+        self.closed.keys().copied().filter(|id| !unsafe_yet.contains(id)).filter(is_named)
     }
 
     /// The oldest segment that is in the log, or whose leaving replication has not heard of.
