@@ -7,6 +7,7 @@ use ramkeep_backup::{Backup, FrameStore};
 use ramkeep_coordinator::state::State;
 use ramkeep_wire::backup::{BackupRequest, BackupResponse, ReplicaInfo};
 use ramkeep_wire::coordinator::{ServerState, Tablet};
+use ramkeep_wire::standby::{AdoptedLog, StandbyState};
 use ramkeep_wire::{KeyHasher, LogPosition, Micros, Party, SegmentId, ServerId};
 
 use crate::check::durable::{self, Discrepancy};
@@ -69,6 +70,7 @@ pub fn master_record(state: &State, master: ServerId) -> Option<MasterRecord> {
             .iter()
             .map(|(segment, recorded)| (*segment, recorded.epoch))
             .collect(),
+        adopted: state.adopted_by(master),
     })
 }
 
@@ -137,6 +139,18 @@ pub fn held(world: &mut World, master: ServerId) -> Vec<HeldSegments> {
             world.with_server(machine, |node, _| read(node)).flatten()
         };
         all.extend(found.map(|replicas| HeldSegments { machine, replicas }));
+    }
+    all
+}
+
+/// As [`held`], together with the segments of the master whose log that one has adopted.
+#[must_use]
+pub fn held_of_log(world: &mut World, record: &MasterRecord) -> Vec<HeldSegments> {
+    let mut all = held(world, record.master);
+    if let Some(adopted) = &record.adopted {
+        for (own, earlier) in all.iter_mut().zip(held(world, adopted.master)) {
+            own.replicas.extend(earlier.replicas);
+        }
     }
     all
 }
@@ -225,7 +239,14 @@ fn check_without(
         why,
     })?;
     let counts = |place: &TableKey, at| owned(place).is_some_and(|takeover| at >= takeover);
-    let replayed = durable::replay(&log.segments, &counts);
+    let mut replayed = durable::replay(&log.segments, &counts);
+    if let Some(adopted) = &record.adopted {
+        let hasher = recorded(world).map(|state| hasher(&state)).unwrap_or_default();
+        replayed.add(&log.adopted, &|place, at| {
+            owned(place) == Some(adopted.takeover)
+                && earlier_takeover(&hasher, adopted, place).is_some_and(|takeover| at >= takeover)
+        });
+    }
     let loses =
         |loss| DurabilityBreach::Loses { master: record.master, without: without.to_vec(), loss };
     if let Some((place, state)) = replayed.reused.first() {
@@ -237,6 +258,13 @@ fn check_without(
         }
     }
     Ok(())
+}
+
+/// The takeover that a key's tablet had in an adopted log.
+fn earlier_takeover(hasher: &KeyHasher, log: &AdoptedLog, place: &TableKey) -> Option<LogPosition> {
+    let hash = hasher.hash(place.0, &place.1);
+    let mut tablets = log.tablets.iter().filter(|one| one.range.table == place.0);
+    tablets.find(|one| (one.range.first..=one.range.last).contains(&hash)).map(|one| one.takeover)
 }
 
 /// All subsets of `items` with just `size` members; of fewer if there are not so many.
@@ -291,6 +319,20 @@ pub fn head(world: &World, machine: usize) -> Option<SegmentId> {
 #[must_use]
 pub fn is_master(world: &World, machine: usize) -> bool {
     matches!(&world.machines[machine].role, MachineRole::Server(config) if config.roles.master)
+}
+
+/// Whether the master that runs there has tablets, and a standby that could take them over.
+#[must_use]
+pub fn has_ready_standby(world: &World, machine: usize) -> bool {
+    let master = world.master(machine).filter(|master| master.tablets() > 0);
+    let state = master.map(|master| master.failover_report(true).standby);
+    matches!(state, Some(StandbyState::Appointed(_, progress)) if progress.readiness.is_some())
+}
+
+/// Whether the log of the master that runs there names adopted segments.
+#[must_use]
+pub fn is_adopting(world: &World, machine: usize) -> bool {
+    world.master(machine).is_some_and(|master| master.store().tablets().is_adopting())
 }
 
 /// Whether a backup and no master runs there.

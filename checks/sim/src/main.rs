@@ -13,7 +13,7 @@ use planted::Mutant;
 use sim::check::redis::RedisCounts;
 use sim::crash_points::CrashPoint;
 use sim::faults::{CutKind, Fault, VictimRole};
-use sim::run::{Options, PowerCounts, RunReport, run};
+use sim::run::{Options, PowerCounts, RunReport, StandbyCounts, run};
 use sim::scenarios::{self, Scenario};
 use sim::trace::Lines;
 
@@ -63,6 +63,9 @@ struct Arguments {
     /// In each seed links have bandwidth and delay, and the cluster must work around a partial cut.
     #[arg(long, conflicts_with_all = ["crash_at", "liar", "mixed", "power"])]
     network: bool,
+    /// In each seed masters have standbys, servers also leave, and faults are aimed at takeovers.
+    #[arg(long)]
+    standbys: bool,
     /// Each seed chooses which of --snapshots, --moves, --transactions, --fronts and --power it has too.
     #[arg(long, conflicts_with_all = ["crash_at", "liar", "mixed"])]
     drawn: bool,
@@ -206,6 +209,7 @@ fn options(arguments: &Arguments, seed: u64) -> Options {
         fronts: arguments.fronts,
         power: arguments.power,
         network: arguments.network,
+        standbys: arguments.standbys,
         lines: lines(arguments),
     };
     match arguments.drawn {
@@ -244,6 +248,7 @@ struct Totals {
     tries: [u64; 3],
     redis: RedisCounts,
     power: PowerCounts,
+    standbys: StandbyCounts,
     cuts: BTreeMap<CutKind, CutTotals>,
     faults: BTreeMap<Fault, u32>,
     virtual_seconds: f64,
@@ -275,6 +280,7 @@ impl Totals {
         self.snapshots.1 += report.snapshots.1;
         self.redis.add(&report.redis);
         self.power.add(&report.power);
+        self.standbys.add(&report.standbys);
         if let Some(cut) = report.cut {
             let totals = self.cuts.entry(cut.kind).or_default();
             totals.seeds += 1;
@@ -360,6 +366,9 @@ impl Totals {
         println!("transactions: {committed} committed, {aborted} aborted, {unknown} left in doubt");
         if self.redis.sent > 0 {
             println!("fronts: {}", self.redis);
+        }
+        if self.standbys != StandbyCounts::default() {
+            println!("standbys: {}", self.standbys);
         }
         println!("faults: {:?}", self.faults);
         self.print_cuts();

@@ -36,6 +36,12 @@ impl LostCopies {
         self.down.len() + self.gone + self.shortfall
     }
 
+    /// The worse of the losses of two logs, with and without the machines that will restart.
+    #[must_use]
+    pub fn worst(&self, other: &Self) -> [usize; 2] {
+        [self.copies().max(other.copies()), self.for_good().max(other.for_good())]
+    }
+
     /// Copies that may be lacking once all processes are back.
     #[must_use]
     pub fn for_good(&self) -> usize {
@@ -127,7 +133,7 @@ fn replicas(state: &State) -> usize {
 }
 
 /// Masters that own tablets, owned some when they died, or may get some. A dead master may still
-/// get a table until it is declared crashed.
+/// get a table until it is declared crashed. Its log also counts while a standby has adopted it.
 #[must_use]
 pub fn with_logs(world: &World, state: &State) -> Vec<ServerId> {
     let may_get = |found: &Server| found.roles.master && !found.is_crashed();
@@ -137,6 +143,7 @@ pub fn with_logs(world: &World, state: &State) -> Vec<ServerId> {
         all.filter(|(server, found)| has_log(*server, found)).map(|(server, _)| server).collect();
     // A recovery master may take over tablets before that is decided.
     found.extend(running(world, |machine| inspect::is_master(world, machine)));
+    found.extend(state.adoptions().map(|(_, adoption)| adoption.master));
     found.sort_unstable();
     found.dedup();
     found

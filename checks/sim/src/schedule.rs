@@ -75,4 +75,8 @@ pub enum DriverStep {
     Fronts,
     /// Takes a step of the trial of a partial cut.
     Cut,
+    /// Ends a master, so that its standby takes over.
+    FailOver,
+    /// Disturbs the takeover or the adoption on this machine.
+    Adoption(usize),
 }

@@ -36,16 +36,21 @@ pub type EntryFilter<'a> = dyn Fn(&TableKey, LogPosition) -> bool + 'a;
 #[must_use]
 pub fn replay(segments: &[VerifiedSegment<'_>], counts: &EntryFilter<'_>) -> Replayed {
     let mut replayed = Replayed::default();
-    for segment in segments {
-        let id = segment.claim().segment;
-        for (at, entry) in segment.entries() {
-            replayed.take(&entry, |place| counts(place, LogPosition::new(id, at as u32)));
-        }
-    }
+    replayed.add(segments, counts);
     replayed
 }
 
 impl Replayed {
+    /// Replays further segments.
+    pub fn add(&mut self, segments: &[VerifiedSegment<'_>], counts: &EntryFilter<'_>) {
+        for segment in segments {
+            let id = segment.claim().segment;
+            for (at, entry) in segment.entries() {
+                self.take(&entry, |place| counts(place, LogPosition::new(id, at as u32)));
+            }
+        }
+    }
+
     fn take(&mut self, entry: &Entry<'_>, counts: impl Fn(&TableKey) -> bool) {
         let (place, state, value) = match entry {
             Entry::Object(o) => {

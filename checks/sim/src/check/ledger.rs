@@ -41,6 +41,8 @@ pub(super) struct Handover {
     /// Where the recovery ended that master's log, or where the log stood at the move's commit.
     pub(super) end: LogPosition,
     pub(super) is_move: bool,
+    /// Whether the new owner has adopted segments, and so has replayed only the rest.
+    pub(super) is_adoption: bool,
     /// What was accepted as lost of it.
     pub(super) loss: Option<Loss>,
     /// The tablet, with its new owner.
@@ -141,6 +143,7 @@ impl Ledger {
                     from,
                     end: ends.get(&from).copied().unwrap_or(LogPosition::ZERO),
                     is_move,
+                    is_adoption: !is_move && state.adopted_master(tablet.owner) == Some(from),
                     loss: state.losses().of(from).cloned(),
                     tablet: *tablet,
                     replayed: self.durable_end(tablet.owner),

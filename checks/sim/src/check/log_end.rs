@@ -10,6 +10,8 @@
 //! 4. Among equally valid replicas the shortest is taken: if it is enough, every choice is. If a
 //!    replica may have been rolled back, the longest is taken, open or closed, as in a real
 //!    recovery.
+//! 5. The adopted segments of a digest count only while the coordinators have that adoption. They are
+//!    proved under the name and key of the master that wrote them (SAFETY 96).
 
 use std::collections::BTreeMap;
 
@@ -17,6 +19,7 @@ use ramkeep_wire::backup::ReplicaInfo;
 use ramkeep_wire::certificate::Claim;
 use ramkeep_wire::entry::{DigestItem, Entry};
 use ramkeep_wire::segment::{UnverifiedSegment, VerifiedSegment};
+use ramkeep_wire::standby::AdoptedLog;
 use ramkeep_wire::{CertificateKey, ClusterId, ReplicationEpoch, SegmentId, SegmentKind, ServerId};
 
 /// What the coordinator has recorded of a master.
@@ -32,6 +35,8 @@ pub struct MasterRecord {
     pub floor: Option<(SegmentId, ReplicationEpoch)>,
     /// Replication epochs recorded for its heads.
     pub epochs: BTreeMap<SegmentId, ReplicationEpoch>,
+    /// The log whose segments it has adopted.
+    pub adopted: Option<AdoptedLog>,
 }
 
 /// Which replica of the last head is the end.
@@ -82,6 +87,8 @@ pub enum Unrecoverable {
 pub struct ProvedLog<'a> {
     /// Its segments.
     pub segments: Vec<VerifiedSegment<'a>>,
+    /// The segments that it has adopted, under their original ids.
+    pub adopted: Vec<VerifiedSegment<'a>>,
     /// The replicas that a certificate, header or entry proved wrong.
     pub bad: Vec<(ServerId, SegmentId)>,
 }
@@ -126,11 +133,22 @@ pub fn log_end<'a>(
     let head = heads.remove(&end).ok_or(Unrecoverable::NoHead)?;
     let digest = head.digest.ok_or(Unrecoverable::NoDigest(end))?;
     let mut segments = Vec::new();
+    let mut adopted = Vec::new();
+    let earlier = record.adopted.as_ref().map(|log| MasterRecord {
+        master: log.master,
+        key: log.key,
+        ..record.clone()
+    });
     for item in digest.iter().filter(|item| item.segment != end) {
-        segments.push(closed_segment(record, found, end, item, &mut bad)?);
+        if !item.segment.is_adopted() {
+            segments.push(closed_segment(record, found, end, item, &mut bad)?);
+        } else if let Some(earlier) = &earlier {
+            let item = DigestItem { segment: item.segment.original(), ..*item };
+            adopted.push(closed_segment(earlier, found, end, &item, &mut bad)?);
+        }
     }
     segments.push(head.segment);
-    Ok(ProvedLog { segments, bad })
+    Ok(ProvedLog { segments, adopted, bad })
 }
 
 impl MasterRecord {

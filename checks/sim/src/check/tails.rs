@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. A recovery replays exactly what the crashed master's log had before its end, and a move what
-//!    its source's log had at the commit.
+//!    its source's log had at the commit. A standby may copy an object later, but only that one.
 //! 2. A durable change lies behind that end only if the loss of a tail was accepted.
 //! 3. A new version is above all that were ever durable, also the lost ones.
 //! 4. Without the operations that saw a lost change, each key is linearizable. For that check the
@@ -71,6 +71,8 @@ struct KeyPath<'a> {
     lost: BTreeSet<KeyState>,
     /// The stamps between which clients may have seen a lost state.
     doubtful: Vec<(u64, u64)>,
+    /// Whether the present owner has adopted the key.
+    is_adopted: bool,
 }
 
 impl<'a> KeyPath<'a> {
@@ -106,7 +108,12 @@ impl<'a> KeyPath<'a> {
             let replayed = replayed.map(|one| (one.state, one.value));
             let last = self.kept.last_key_value().map(|(one, value)| (*one, *value));
             let exists = |(state, _): &(KeyState, _)| state.version().is_some();
-            if replayed.filter(exists) != last.filter(exists) && (has_all || replayed.is_some()) {
+            // The tail of an adopted log may have nothing of the key, or only an old tombstone.
+            self.is_adopted = handover.is_adoption;
+            let is_left =
+                self.is_adopted && replayed.is_none_or(|one| !exists(&one) && Some(one) < last);
+            let differs = replayed.filter(exists) != last.filter(exists) && !is_left;
+            if differs && (has_all || replayed.is_some()) {
                 let [replayed, last] = [replayed, last].map(|one| one.map(|(state, _)| state));
                 return Err(format!(
                     "the log of {:?} has {last:?} before {:?}, but {owner:?} replayed {replayed:?}",
@@ -122,7 +129,8 @@ impl<'a> KeyPath<'a> {
     }
 
     fn is_copy(&self, change: &LoggedChange<'_>) -> bool {
-        self.kept.get(&change.state) == Some(&change.value)
+        let is_last = || self.kept.keys().next_back() == Some(&change.state);
+        self.kept.get(&change.state) == Some(&change.value) && (!self.is_adopted || is_last())
     }
 
     /// Invariant 3.

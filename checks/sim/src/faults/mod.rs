@@ -19,6 +19,7 @@ mod links;
 mod masters;
 mod points;
 mod rare;
+mod standbys;
 mod strangers;
 mod upgrade;
 

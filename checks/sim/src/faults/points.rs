@@ -68,14 +68,19 @@ impl Faults {
         self.dies(world, machine)
     }
 
+    /// How a machine's process may die within the promise.
+    pub(super) fn draw_death(&mut self, world: &World, machine: usize) -> Option<Death> {
+        // A killed process comes back with its frames: it is enough that nothing is lost for good.
+        match self.rng.percent(30) {
+            true if self.may_lose(world, &[machine]) => Some(Death::PowerLoss),
+            _ if self.beyond || promise::covers_a_cold_start(world) => Some(Death::Kill),
+            _ => None,
+        }
+    }
+
     fn dies(&mut self, world: &mut World, machine: usize) -> Option<()> {
         let running = process(world, machine)?;
-        // A killed process comes back with its frames: it is enough that nothing is lost for good.
-        let death = match self.rng.percent(30) {
-            true if self.may_lose(world, &[machine]) => Death::PowerLoss,
-            _ if self.beyond || promise::covers_a_cold_start(world) => Death::Kill,
-            _ => return None,
-        };
+        let death = self.draw_death(world, machine)?;
         if is_master(world, machine) && !self.may_kill_masters(1) {
             return None;
         }

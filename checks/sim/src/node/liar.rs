@@ -184,23 +184,28 @@ impl Liar {
         said: BackupResponse,
         bytes: Vec<u8>,
     ) -> (BackupResponse, Vec<u8>) {
-        let fetches = matches!(asked, BackupRequest::Fetch { .. });
-        let asks = fetches || matches!(asked, BackupRequest::Inventory { .. });
+        use BackupRequest::{Fetch, FetchWith, Inventory, InventoryWith};
+        let fetches = matches!(asked, Fetch { .. } | FetchWith { .. });
+        let asks = fetches || matches!(asked, Inventory { .. } | InventoryWith { .. });
         if (asks && self.lies(Lie::Delays)) || (fetches && self.lies(Lie::Stalls)) {
             let wait_us = *self.rng.choose(&[1_000, u64::MAX]);
             return (BackupResponse::NotYet { wait_us }, Vec::new());
         }
         match (asked, said) {
-            (BackupRequest::Inventory { master, after }, BackupResponse::Inventory(all)) => {
+            (
+                Inventory { master, after } | InventoryWith { master, after, .. },
+                BackupResponse::Inventory(all),
+            ) => {
                 let all = self.inventory(*master, *after, all);
                 (BackupResponse::Inventory(all), bytes)
             }
-            (BackupRequest::Fetch { offset, .. }, BackupResponse::Bytes { replica, .. }) => {
-                match self.lies(Lie::Withholds) {
-                    true => (BackupResponse::Unknown, Vec::new()),
-                    false => self.bytes(*offset, replica, bytes),
-                }
-            }
+            (
+                Fetch { offset, .. } | FetchWith { offset, .. },
+                BackupResponse::Bytes { replica, .. },
+            ) => match self.lies(Lie::Withholds) {
+                true => (BackupResponse::Unknown, Vec::new()),
+                false => self.bytes(*offset, replica, bytes),
+            },
             (_, said) => (said, bytes),
         }
     }

@@ -9,6 +9,7 @@ mod liar;
 pub mod server;
 mod sessions;
 mod snapshots;
+mod standing_by;
 
 use ramkeep_wire::Micros;
 

@@ -26,6 +26,7 @@ use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
 
 use super::frame_disk::DiskWork;
+use super::standing_by::StandingBy;
 use super::{FrameDisk, Liar, Lie};
 use crate::connections::{CarrierQueue, ConnectionEvent, Connections, OutboundCarrier};
 use crate::context::{Context, delivered};
@@ -96,6 +97,10 @@ pub struct ServerNode {
     /// Set if the frames are on a disk.
     disk: Option<DiskWork>,
     is_sealing: bool,
+    /// Whether it has begun to leave the cluster, and whether it has finished.
+    is_leaving: bool,
+    has_left: bool,
+    pub(crate) standing_by: StandingBy,
     replays: ReplayThreads,
     cleaning: Cleaning,
     /// When the search for overdue objects goes on.
@@ -156,6 +161,7 @@ impl ServerNode {
             serves.extend(ramkeep_backup::KINDS);
         }
         let identity = Identity::new(None).speaking(release);
+        let standing_by = StandingBy::new(Rng::new(config.seed).fork(9), paces);
         let core = ServerCore::new(config, identity.clone(), backup);
         Self {
             address,
@@ -166,6 +172,9 @@ impl ServerNode {
             copies: BTreeMap::new(),
             disk: None,
             is_sealing: false,
+            is_leaving: false,
+            has_left: false,
+            standing_by,
             replays,
             cleaning,
             expires_at: now,
@@ -203,6 +212,27 @@ impl ServerNode {
         self.work_disk(context);
     }
 
+    /// The process begins to leave the cluster. Returns false if it cannot.
+    pub fn leave(&mut self, context: &mut Context<'_>) -> bool {
+        if !self.stopped && !self.is_leaving {
+            self.is_leaving = self.core.leave(context.now);
+            self.act(context);
+        }
+        self.is_leaving
+    }
+
+    /// Whether it has begun to leave.
+    #[must_use]
+    pub fn is_leaving(&self) -> bool {
+        self.is_leaving
+    }
+
+    /// Whether its leaving is over.
+    #[must_use]
+    pub fn has_left(&self) -> bool {
+        self.is_leaving && (self.has_left || self.stopped)
+    }
+
     /// Whether it was told to stop.
     #[must_use]
     pub fn is_sealing(&self) -> bool {
@@ -215,7 +245,7 @@ impl ServerNode {
         let is_over = |mut backup: MutexGuard<'_, Backup<MemoryStore>>| {
             backup.is_synced() || backup.disk_report(Micros(0)).error.is_some()
         };
-        self.is_sealing && self.backup().is_none_or(is_over)
+        self.is_sealing && self.is_leaving == self.has_left() && self.backup().is_none_or(is_over)
     }
 
     /// Its identity; 0 until it is enlisted.
@@ -260,9 +290,9 @@ impl ServerNode {
     pub(super) fn next_timeout(&self) -> Option<Micros> {
         let connections = self.connections.next_timeout();
         let replays = (!self.replays.replayers.is_empty()).then_some(self.replays.next);
-        let all =
-            [self.core.next_timeout(), connections, replays, self.cleaning.next, self.sends_at];
-        let next = all.into_iter().flatten().min().filter(|_| !self.stopped);
+        let threads = [replays, self.cleaning.next, self.standing_by.next];
+        let all = [self.core.next_timeout(), connections, self.sends_at];
+        let next = all.into_iter().chain(threads).flatten().min().filter(|_| !self.stopped);
         let disk = self.disk.as_ref().and_then(DiskWork::next_timeout);
         next.into_iter().chain(disk).min()
     }
@@ -435,6 +465,9 @@ impl ServerNode {
             self.expires_at = next + self.cleaning.pace * lag;
         }
         self.clean(context.now);
+        if let Some(plane) = self.core.plane().filter(|_| !self.stopped) {
+            self.standing_by.act(context.now, plane);
+        }
         self.send_writes(context.now);
         loop {
             self.perform_all(context);
@@ -496,7 +529,7 @@ impl ServerNode {
                         self.replays.replayers.push((id, replayer));
                     }
                 }
-                ServerOutput::Left => {}
+                ServerOutput::Left => self.has_left = true,
                 ServerOutput::Pump => {
                     let plane = self.core.plane().expect("a master is pumped");
                     plane.pump(context.now);

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use ramkeep_coordinator::state::State;
 use ramkeep_wire::ServerId;
 use ramkeep_wire::backup::ReplicaInfo;
+use ramkeep_wire::coordinator::Tablet;
 
 use super::{CrashedMaster, Run};
 use crate::check::log_end::MasterRecord;
@@ -80,14 +81,32 @@ impl Run {
         record: &MasterRecord,
         lost: &LostCopies,
     ) {
-        let owned = inspect::tablets(coordinator, record.master);
+        let mut owned = inspect::tablets(coordinator, record.master);
+        // The adopted tablets need two logs. No loss of the earlier one excuses the other tablets.
+        if let Some(adopted) = &record.adopted {
+            let lost = lost.worst(&self.lost_of_adopted(coordinator, record));
+            self.check_tablets(coordinator, record, &owned, lost);
+            owned.retain(|tablet| tablet.takeover != adopted.takeover);
+        }
+        let record = MasterRecord { adopted: None, ..record.clone() };
+        self.check_tablets(coordinator, &record, &owned, [lost.copies(), lost.for_good()]);
+    }
+
+    /// `lost` counts the lacking copies with and without the machines that will restart.
+    fn check_tablets(
+        &mut self,
+        coordinator: &State,
+        record: &MasterRecord,
+        owned: &[Tablet],
+        lost: [usize; 2],
+    ) {
         if owned.is_empty() {
             return;
         }
-        let held = inspect::held(&mut self.world, record.master);
+        let held = inspect::held_of_log(&mut self.world, record);
         let hasher = inspect::hasher(coordinator);
         let ownership = |place: &TableKey| {
-            let tablet = inspect::tablet_of(&hasher, &owned, place);
+            let tablet = inspect::tablet_of(&hasher, owned, place);
             tablet.map(|tablet| tablet.takeover)
         };
         // Lost frames count against the promise until they are repaired, even if their machine has
@@ -96,7 +115,7 @@ impl Run {
         let without = without.filter(|m| self.world.machines[*m].process.is_none());
         let without = without.collect();
         let none = BTreeSet::new();
-        for (down, lost) in [(&without, lost.copies()), (&none, lost.for_good())] {
+        for (down, lost) in [&without, &none].into_iter().zip(lost) {
             let Some(more) = self.replicas.checked_sub(lost + 1) else {
                 continue;
             };
@@ -122,14 +141,21 @@ impl Run {
         promise::lost(&self.world, coordinator, master, &losses)
     }
 
+    /// The copies that the adopted segments of a log lack.
+    fn lost_of_adopted(&self, coordinator: &State, record: &MasterRecord) -> LostCopies {
+        let dead = record.adopted.as_ref().and_then(|log| self.dead.get_key_value(&log.master));
+        dead.map(|(master, dead)| self.lost_of_dead(coordinator, *master, dead)).unwrap_or_default()
+    }
+
     /// Dead masters whose tablets are down, and whether the promise says that they come back.
     pub(super) fn unserved(&self, coordinator: &State) -> Vec<(ServerId, bool)> {
         let down =
             |(server, _): &(&ServerId, _)| !inspect::tablets(coordinator, **server).is_empty();
         let promised = |(server, dead): (&ServerId, &CrashedMaster)| {
             let lost = self.lost_of_dead(coordinator, *server, dead);
+            let [_, for_good] = lost.worst(&self.lost_of_adopted(coordinator, &dead.record));
             // Beyond the promise, the operator accepts the loss, so the tablets must return too.
-            let promised = lost.for_good() < self.replicas || self.beyond;
+            let promised = for_good < self.replicas || self.beyond;
             (*server, promised && self.fits(coordinator, *server))
         };
         self.dead.iter().filter(down).map(promised).collect()

@@ -12,6 +12,7 @@ mod quiet;
 mod room;
 mod setup;
 mod snapshots;
+mod standbys;
 mod transactions;
 
 use self::clients::RunClients;
@@ -21,6 +22,8 @@ pub use self::power::PowerCounts;
 use self::power::PowerPlan;
 pub use self::setup::{FRAMES, SEGMENTS, settings};
 use self::snapshots::RunSnapshots;
+use self::standbys::RunStandbys;
+pub use self::standbys::StandbyCounts;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -71,6 +74,8 @@ pub struct Options {
     pub power: bool,
     /// Links have bandwidth and delay, and a partial cut holds, instead of any other fault.
     pub network: bool,
+    /// Masters have standbys, servers also leave, and faults are aimed at takeovers.
+    pub standbys: bool,
     /// How much of the trace is kept as text.
     pub lines: Lines,
 }
@@ -91,6 +96,7 @@ impl Options {
             fronts: false,
             power: false,
             network: false,
+            standbys: false,
             lines: Lines::No,
         }
     }
@@ -161,6 +167,8 @@ pub struct RunReport {
     pub power: PowerCounts,
     /// How the cluster came through its partial cut.
     pub cut: Option<CutOutcome>,
+    /// What standbys did.
+    pub standbys: StandbyCounts,
     /// The last lines of the trace, if kept.
     pub lines: Vec<String>,
 }
@@ -202,6 +210,7 @@ struct Run {
     snapshots: RunSnapshots,
     moves: Option<RunMoves>,
     fronts: Option<RunFronts>,
+    standbys: Option<RunStandbys>,
     /// Only coordinators are harmed: no operation of a client may fail.
     group_only: bool,
     /// Losses may exceed the promise. The cluster may refuse lost data, but never invent data.
@@ -240,6 +249,7 @@ impl Run {
                 Some(None) => {
                     self.notice_deaths();
                     self.notice_moves();
+                    self.notice_standbys();
                     self.notice_points();
                 }
             }
@@ -303,6 +313,8 @@ impl Run {
                 self.world.schedule(now + POLL, DriverStep::Health);
             }
             DriverStep::Fronts if !self.quiet => self.strike_front(),
+            DriverStep::FailOver if !self.quiet => self.fail_over(),
+            DriverStep::Adoption(machine) if !self.quiet => self.disturb_adoption(machine),
             DriverStep::Move => self.step_moves(),
             DriverStep::Cut => self.step_cut(),
             DriverStep::Power => self.step_power(),

@@ -8,6 +8,7 @@ use ramkeep_wire::coordinator::{Request, Roles};
 use super::clients::RunClients;
 use super::moves::RunMoves;
 use super::setup::INDEX;
+use super::standbys::RunStandbys;
 use super::{FRAMES, Options, Run, SEGMENTS, transactions};
 use crate::faults::{CutKind, CutPlan, CutTrial, Faults};
 use crate::network::LinkShape;
@@ -31,6 +32,7 @@ impl Run {
         world.config.partition_bytes = *rng.choose(&[4 << 10, 1 << 30]);
         world.balances = rng.percent(70);
         let moves = RunMoves::draw(options, &mut world);
+        let mut standbys = RunStandbys::draw(options, &mut world);
         let roles = vec![Roles::BOTH; *rng.choose(&[4, 4, 4, 5, 6])];
         let memory = INDEX + SEGMENTS * u64::from(segment_size);
         let servers = world.boot_on_links(&roles, FRAMES, memory);
@@ -42,11 +44,13 @@ impl Run {
         people.tellers = transactions::draw(options);
         let clients = people.start_all(&mut world);
         let admins = vec![world.add_admin(ADMIN)];
+        standbys.iter_mut().for_each(|one| one.add_cold_objects(&mut world));
         let now = world.events.now();
         world.schedule(now, DriverStep::Cut);
         world.schedule(now + plan.calm, DriverStep::ReplaceClients);
         let faults = Faults::new(rng.fork(5), 1);
-        let mut run = Self { cut, moves, clients, admins, ..Self::plain(world, faults, people) };
+        let mut run =
+            Self { cut, moves, clients, admins, standbys, ..Self::plain(world, faults, people) };
         run.plan_snapshots(options);
         run.plan_fronts(options, true);
         run.step_moves();

@@ -142,6 +142,7 @@ impl Run {
             return vec!["the coordinators have decided nothing".into()];
         };
         lacking.extend(self.down(&coordinator));
+        lacking.extend(self.adoptions_lack(&coordinator));
         let masters = inspect::living_masters(&self.world, &coordinator);
         for (machine, server) in &masters {
             let stats =
@@ -155,7 +156,8 @@ impl Run {
             }
         }
         if lacking.is_empty() {
-            let all_served = self.unserved(&coordinator).is_empty();
+            let all_served =
+                self.unserved(&coordinator).is_empty() && coordinator.adoptions().next().is_none();
             lacking.extend(self.leaks(&masters, all_served));
         }
         lacking

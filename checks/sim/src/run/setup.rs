@@ -14,6 +14,7 @@ use super::clients::RunClients;
 use super::moves::RunMoves;
 use super::power::{PowerKind, PowerPlan};
 use super::snapshots::RunSnapshots;
+use super::standbys::RunStandbys;
 use super::{Options, Run, RunReport};
 use crate::crash_points::{CrashPoint, Decisions};
 use crate::faults::{Faults, RareFaults, Upgrade};
@@ -61,6 +62,11 @@ const MIXED_PERCENT: u64 = 15;
 /// The least time for faults in such a seed: mostly enough to replace every process.
 const UPGRADE_TAKES: Duration = Duration::from_secs(6);
 
+/// The further time for faults in a seed with standbys.
+const TAKEOVERS_TAKE: Duration = Duration::from_secs(3);
+/// The share of those seeds in which masters differ in memory, so that some standbys need relief.
+const UNEVEN_PERCENT: u64 = 40;
+
 fn draw_replicas(rng: &mut Rng, seed: u64) -> u8 {
     let replicas = *rng.choose(&[1, 2, 2, 2, 3]);
     // Draws from a fork do not shift the seed's other draws.
@@ -86,6 +92,7 @@ impl Run {
         let crowded = !group_only && rng.percent(25);
         let mut world = new_world(&mut rng, options, settings, is_gentle, crowded);
         let moves = RunMoves::draw(options, &mut world);
+        let mut standbys = RunStandbys::draw(options, &mut world);
         power.iter_mut().for_each(|plan| plan.equip(&mut world, moves.is_some()));
         add_coordinators(&mut rng, &mut world, options.mixed);
         // Where only coordinators may be harmed, no server is replaced.
@@ -97,6 +104,9 @@ impl Run {
         people.tellers = super::transactions::draw(options);
         let clients = people.start_all(&mut world);
         let admins = add_admins(&mut rng, &mut world);
+        if let Some(standbys) = standbys.as_mut().filter(|_| !is_gentle) {
+            standbys.add_cold_objects(&mut world);
+        }
         let deep = rng.percent(25);
         let beyond = !group_only && (rng.percent(10) || replicas == 0) && !options.power;
         let mut faults = new_faults(&rng, replicas, group_only, crowded);
@@ -114,6 +124,7 @@ impl Run {
             frames,
             admins,
             moves,
+            standbys,
             group_only,
             beyond,
             clients,
@@ -136,6 +147,7 @@ impl Run {
             snapshots: RunSnapshots::default(),
             moves: None,
             fronts: None,
+            standbys: None,
             group_only: false,
             beyond: false,
             quiet_since: Micros(0),
@@ -186,6 +198,13 @@ impl Run {
         let start = self.world.events.now();
         let active = match options.mixed {
             true => active.max(UPGRADE_TAKES),
+            false => active,
+        };
+        let active = match options.standbys && !group_only {
+            true => {
+                self.world.schedule(start + calm, DriverStep::FailOver);
+                active + TAKEOVERS_TAKE
+            }
             false => active,
         };
         self.world.schedule(start + calm, DriverStep::Upgrade);
@@ -262,12 +281,14 @@ fn add_servers(rng: &mut Rng, world: &mut World, crowded: bool, mixed: bool) -> 
     let seed = world.config.seed;
     let replicas = u64::from(world.config.settings.replicas);
     let segments = *Rng::new(seed).fork(79).choose(&ROOMS);
-    let memory = INDEX + segments * u64::from(world.config.settings.segment_size);
+    // Only a server with both roles can be a standby.
+    let has_standbys = world.standby_from.is_some();
     let masters = match crowded {
         true => rng.below(3..7),
-        false => rng.below(1..5),
+        false => rng.below(1..5) + u64::from(has_standbys),
     };
-    let both: Vec<bool> = (0..masters).map(|_| rng.percent(50)).collect();
+    let both_percent = if has_standbys { 90 } else { 50 };
+    let both: Vec<bool> = (0..masters).map(|_| rng.percent(both_percent)).collect();
     let spare = rng.below(1..4) + replicas;
     let backups = spare + both.iter().filter(|backs_up| **backs_up).count() as u64;
     // Just enough for all that masters have memory for, if one backup is missing; or for half
@@ -287,7 +308,10 @@ fn add_servers(rng: &mut Rng, world: &mut World, crowded: bool, mixed: bool) -> 
     let frames = if is_cut { 2 * frames + 16 } else { frames };
     let masters = both.into_iter().map(|backup| (true, backup));
     let mut releases = Rng::new(seed).fork(87);
+    let is_uneven = has_standbys && rng.percent(UNEVEN_PERCENT);
     for (master, backup) in masters.chain((0..spare).map(|_| (false, true))) {
+        let segments = if is_uneven { *rng.choose(&ROOMS) } else { segments };
+        let memory = INDEX + segments * u64::from(world.config.settings.segment_size);
         world.releases.draw(&mut releases, if mixed { 70 } else { 0 });
         world.add_server(Roles { master, backup }, frames, memory);
     }

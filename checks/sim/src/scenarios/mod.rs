@@ -20,6 +20,7 @@ mod refusals;
 mod replication;
 mod snapshots;
 mod stage;
+mod standbys;
 mod tries;
 mod upgrades;
 mod windows;
@@ -205,6 +206,17 @@ pub const ALL: &[Scenario] = scenarios![
     links::link_a_drain_at_20_ms_uses_half_of_the_link,
     links::link_a_load_on_100_mbit_replaces_no_backup,
     links::link_an_idle_cluster_is_nearly_silent,
+    standbys::safety_93_an_unsynced_segment_is_replayed_and_not_adopted,
+    standbys::safety_96_a_second_crash_is_recovered_from_both_logs,
+    standbys::safety_96_an_undecided_adoption_is_no_part_of_a_log,
+    standbys::safety_97_a_move_takes_adopted_objects_along,
+    standbys::safety_97_a_snapshot_waits_for_the_end_of_an_adoption,
+    standbys::safety_98_adopted_segments_outlive_unsynced_copies,
+    standbys::safety_99_a_rescue_finds_the_standby_that_serves,
+    standbys::safety_101_a_damaged_adopted_replica_is_fetched_again,
+    standbys::safety_102_a_master_that_leaves_answers_nothing,
+    standbys::safety_102_nobody_waits_for_a_lease_that_was_returned,
+    standbys::standby_that_lacks_memory_serves_at_once_and_is_relieved,
 ];
 
 impl Scenario {

@@ -1,5 +1,6 @@
-//! Pausing and killing processes.
+//! Pausing, stopping and killing processes.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use ramkeep_backup::{Area, FrameStore, MemoryStore};
@@ -8,8 +9,11 @@ use ramkeep_wire::BootId;
 use super::directories::owners_of;
 use super::{Death, Disk, FramesLost, MachineRole, World};
 use crate::network::ProcessId;
-use crate::node::SimNode;
+use crate::node::{ServerNode, SimNode};
 use crate::schedule::Event;
+
+/// How long the machine of a server that has left stays without a process, in microseconds.
+const AWAY_AFTER_LEAVING: Range<u64> = 1_000..500_000;
 
 impl World {
     /// A process handles nothing for a time.
@@ -49,6 +53,18 @@ impl World {
         if let Some(running) = self.processes.get_mut(&process) {
             running.dies_after = Some(bytes);
         }
+    }
+
+    /// The server on a machine begins to leave the cluster. Unless it also seals, it then ends and is
+    /// started again. Returns false if it cannot leave.
+    pub fn leave(&mut self, machine: usize) -> bool {
+        let leaves = !self.is_paused(machine)
+            && self.with_server(machine, ServerNode::leave).is_some_and(|leaves| leaves);
+        if leaves {
+            let address = self.machines[machine].address.clone();
+            self.say(format_args!("-- {address} leaves"));
+        }
+        leaves
     }
 
     /// Ends a process.
@@ -125,9 +141,16 @@ impl World {
         }
     }
 
-    /// Removes a coordinator process that has stopped by itself, or a server that has sealed.
+    /// Removes a coordinator process that has stopped by itself, or a server that has sealed or left.
     pub(super) fn end(&mut self, process: ProcessId) {
         self.end_sealed(process);
+        if let Some(machine) = self.machine_of(process)
+            && self.server(machine).is_some_and(|node| node.has_left() && !node.is_sealing())
+        {
+            self.kill(process, Death::Kill);
+            let at = self.events.now() + self.rng.micros(AWAY_AFTER_LEAVING);
+            self.events.at(at, Event::Restart(machine));
+        }
         let running = self.processes.get(&process).map(|running| &running.node);
         if let Some(SimNode::Coordinator(node)) = running
             && node.has_ended()
@@ -159,9 +182,10 @@ impl World {
         self.running(machine).is_some_and(|running| running.paused)
     }
 
-    /// Whether the process on a machine is about to be killed in a store.
+    /// Whether the process on a machine is about to be killed in a store, or leaves.
     #[must_use]
     pub fn is_dying(&self, machine: usize) -> bool {
         self.running(machine).is_some_and(|running| running.dies_after.is_some())
+            || self.server(machine).is_some_and(ServerNode::is_leaving)
     }
 }

@@ -74,7 +74,7 @@ impl World {
             seed: 0,
             reconnect: self.config.reconnect,
             scrub_every: SCRUB_EVERY,
-            standby_from: None,
+            standby_from: self.standby_from,
         };
         self.add(MachineRole::Server(config), address, disk, boot)
     }

@@ -199,6 +199,8 @@ pub struct World {
     pub accepts_power_losses: bool,
     /// Whether coordinators that are added balance without being asked.
     pub balances: bool,
+    /// From how many live bytes the masters that are added have standbys, if at all.
+    pub standby_from: Option<u64>,
     /// Kept where power failures may cut logs short.
     pub ledger: Option<Ledger>,
     /// The books of clients that have ended.
@@ -240,6 +242,7 @@ impl World {
             domains: Vec::new(),
             accepts_power_losses: false,
             balances: false,
+            standby_from: None,
             ledger: None,
             departed: Vec::new(),
             room: None,

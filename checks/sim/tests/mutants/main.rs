@@ -15,6 +15,7 @@ use ramkeep_master::mutants as master;
 use ramkeep_rpc::mutants as rpc;
 use ramkeep_server::mutants as server;
 use ramkeep_snapshot::mutants as snapshot;
+use ramkeep_wire::mutants as wire;
 use sim::run::{Options, RunReport, run};
 use sim::scenarios::{ALL, Scenario};
 use sim::trace::Lines;
@@ -65,9 +66,17 @@ fn every_planted_fault_is_caught() {
         |mutant: &&Mutant| ELSEWHERE.iter().any(|(elsewhere, _)| elsewhere == *mutant);
     let all = sim::mutants();
     // Their own test is quicker than a search through all scenarios.
-    let own =
-        [OF_POWER, OF_DOMAINS, OF_MOVES, OF_SNAPSHOTS, OF_UPGRADES, OF_COORDINATORS, OF_STALLS]
-            .concat();
+    let own = [
+        OF_POWER,
+        OF_DOMAINS,
+        OF_MOVES,
+        OF_SNAPSHOTS,
+        OF_UPGRADES,
+        OF_COORDINATORS,
+        OF_STALLS,
+        OF_STANDBYS,
+    ]
+    .concat();
     let has_own = |mutant: &&Mutant| own.iter().any(|(one, _)| one == *mutant);
     let needs_tellers = |mutant: &&Mutant| OF_TRANSACTIONS.iter().any(|(one, _)| one == *mutant);
     let needs_fronts = |mutant: &&Mutant| OF_FRONTS.iter().any(|(one, ..)| one == *mutant);
@@ -228,6 +237,25 @@ const OF_MOVES: &[(Mutant, &str)] = &[
     (coordinator::END_TO_BOTH_AT_ONCE, "safety_63_a_rescue_finds_the_end_of_a_move"),
     (master::RELEASE_KEEPS_QUOTA, "move_divides_the_quota"),
 ];
+
+/// Faults of standbys, each with its scenario.
+const OF_STANDBYS: &[(Mutant, &str)] = &[
+    (master::FOLLOW_UNSYNCED, "safety_93_an_unsynced_segment_is_replayed_and_not_adopted"),
+    (wire::ADOPTED_UNDER_OWN_KEY, "safety_96_a_second_crash_is_recovered_from_both_logs"),
+    (wire::UNDECIDED_ADOPTION_COUNTS, "safety_96_an_undecided_adoption_is_no_part_of_a_log"),
+    (master::MOVE_SKIPS_ADOPTED, "safety_97_a_move_takes_adopted_objects_along"),
+    (master::SNAPSHOT_WHILE_ADOPTED, "safety_97_a_snapshot_waits_for_the_end_of_an_adoption"),
+    (coordinator::ADOPTED_FREED_EARLY, "safety_96_a_second_crash_is_recovered_from_both_logs"),
+    (master::ABSORBED_UNSYNCED, "safety_98_adopted_segments_outlive_unsynced_copies"),
+    (coordinator::RESCUE_FORGETS_ADOPTION, "safety_99_a_rescue_finds_the_standby_that_serves"),
+    (master::ADOPTED_UNVERIFIED, "safety_101_a_damaged_adopted_replica_is_fetched_again"),
+    (server::LEAVE_WITHOUT_FENCE, "safety_102_a_master_that_leaves_answers_nothing"),
+];
+
+#[test]
+fn faults_of_standbys_are_caught_by_their_own_scenario() {
+    are_caught_by_their_own_scenario(OF_STANDBYS);
+}
 
 #[test]
 fn faults_of_moves_are_caught_by_their_own_scenario() {

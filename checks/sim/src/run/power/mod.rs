@@ -116,6 +116,10 @@ impl PowerPlan {
     /// Prepares a world that has no machines yet.
     pub(super) fn equip(&mut self, world: &mut World, has_moves: bool) {
         self.has_moves = has_moves;
+        // A backup whose frames may leave RAM lends none.
+        if world.standby_from.is_some() && self.rng.percent(85) {
+            self.options.replica_memory = None;
+        }
         let kinds = if self.options.sync_every.is_zero() { 2 } else { 4 };
         let draw = |_| FrameDisk {
             options: self.options,

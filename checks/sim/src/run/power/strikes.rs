@@ -9,6 +9,7 @@ use super::{PowerKind, PowerPlan};
 use crate::crash_points::{CrashPoint, Reached};
 use crate::network::{Direction, ProcessId};
 use crate::node::{DiskTrouble, SimNode};
+use crate::run::standbys::TakeoverStage;
 use crate::run::{POLL, Run};
 use crate::schedule::DriverStep;
 use crate::world::{Death, World};
@@ -16,6 +17,9 @@ use crate::{faults, inspect};
 
 /// How long a failure waits for its aim.
 const AIMS_FOR: Duration = Duration::from_secs(1);
+/// How long it waits for a stage of a takeover, and how often it looks for a ready standby first.
+const TAKEOVER_AIMS_FOR: Duration = Duration::from_secs(3);
+const FAILOVER_LOOKS: u32 = 20;
 
 /// How a machine stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +42,8 @@ pub(super) enum Aim {
     Healing,
     /// An operator fetches the segments of a snapshot.
     Snapshot,
+    /// A standby's takeover reaches this stage.
+    Takeover(TakeoverStage),
 }
 
 /// A step of the agenda.
@@ -49,6 +55,8 @@ pub(super) enum PowerStep {
     /// The clients get more work.
     Load,
     PlainFault,
+    /// Kills a master whose standby is ready, and aims at the takeover. It looks so many more times.
+    FailOver(u32),
     /// Stops some machines.
     Strike,
     /// The same, if the failure of this episode still waits for its aim.
@@ -68,7 +76,7 @@ impl Run {
         let world = &mut self.world;
         let mut machines = 0..world.machines.len();
         let is_reached = match plan.aim {
-            None => false,
+            None | Some(Aim::Takeover(_)) => false,
             Some(Aim::Point(point)) => points.iter().any(|one| one.point == point),
             Some(Aim::Healing) => machines.any(|m| world.master(m).is_some_and(|m| m.is_healing())),
             Some(Aim::Snapshot) => {
@@ -76,16 +84,29 @@ impl Run {
             }
         };
         if is_reached {
-            plan.aim = None;
-            plan.counts.aimed += 1;
-            let most = *plan.rng.choose(&[1, 1, 2_000, 30_000]);
-            let after = plan.rng.micros(0..most);
-            plan.plan(world, after, PowerStep::Strike);
+            plan.hit_aim(world);
+        }
+    }
+
+    /// Strikes if the next failure waits for this stage of a takeover.
+    pub(in crate::run) fn aim_power_at(&mut self, stage: TakeoverStage) {
+        if let Some(plan) =
+            self.power.as_mut().filter(|plan| plan.aim == Some(Aim::Takeover(stage)))
+        {
+            plan.hit_aim(&mut self.world);
         }
     }
 }
 
 impl PowerPlan {
+    fn hit_aim(&mut self, world: &mut World) {
+        self.aim = None;
+        self.counts.aimed += 1;
+        let most = *self.rng.choose(&[1, 1, 2_000, 30_000]);
+        let after = self.rng.micros(0..most);
+        self.plan(world, after, PowerStep::Strike);
+    }
+
     pub(super) fn take(&mut self, step: PowerStep, run: &mut Run) {
         let world = &mut run.world;
         match step {
@@ -97,13 +118,20 @@ impl PowerPlan {
             }
             PowerStep::Load => self.load(run),
             PowerStep::PlainFault => drop(self.plain_fault(world)),
+            PowerStep::FailOver(looks) => self.fail_over(world, looks),
             PowerStep::Strike => self.strike(world),
             PowerStep::GiveUpAim(episode) => {
                 if self.aim.take_if(|_| episode == self.episodes).is_some() {
                     self.strike(world);
                 }
             }
-            PowerStep::Stop(machine, stop) => self.stop(world, machine, stop),
+            PowerStep::Stop(machine, stop) => {
+                // SIGTERM also makes a server leave.
+                let leaves =
+                    stop == Stop::Orderly && run.standbys.is_some() && world.leave(machine);
+                run.report.standbys.leaves += usize::from(leaves);
+                self.stop(world, machine, stop);
+            }
             PowerStep::Off(process) => {
                 if let Some(machine) = world.machine_of(process) {
                     world.cut_power(machine);
@@ -162,6 +190,9 @@ impl PowerPlan {
             let after = self.rng.micros(0..lasts.as_micros() as u64);
             self.plan(world, after, PowerStep::PlainFault);
         }
+        if world.standby_from.is_some() && self.rng.percent(70) {
+            return self.plan(world, lasts, PowerStep::FailOver(FAILOVER_LOOKS));
+        }
         match self.rng.percent(50) {
             true => self.plan(world, lasts, PowerStep::Strike),
             false => self.take_aim(world),
@@ -198,7 +229,7 @@ impl PowerPlan {
             Aim::Point(point) if point < CrashPoint::SourceBegun => {
                 world.master(*machine).is_some_and(|one| one.tablets() > 0)
             }
-            Aim::Point(_) | Aim::Snapshot => false,
+            Aim::Point(_) | Aim::Snapshot | Aim::Takeover(_) => false,
         };
         let victims: Vec<usize> = world.server_machines().filter(is_victim).collect();
         if let Some(victim) = self.rng.pick(&victims).filter(|_| !self.is_busy()) {
@@ -206,6 +237,23 @@ impl PowerPlan {
         }
         self.aim = Some(aim);
         self.plan(world, AIMS_FOR, PowerStep::GiveUpAim(self.episodes));
+    }
+
+    fn fail_over(&mut self, world: &mut World, looks: u32) {
+        use TakeoverStage::{Copied, Copying, Replaying};
+        let is_ready =
+            |one: &usize| inspect::has_ready_standby(world, *one) && !world.is_sealing(*one);
+        let victims = Vec::from_iter(world.server_machines().filter(is_ready));
+        match self.rng.pick(&victims) {
+            Some(victim) => {
+                self.kill(world, victim);
+                self.aim =
+                    Some(Aim::Takeover(*self.rng.choose(&[Replaying, Copying, Copying, Copied])));
+                self.plan(world, TAKEOVER_AIMS_FOR, PowerStep::GiveUpAim(self.episodes));
+            }
+            None if looks > 0 => self.plan(world, POLL, PowerStep::FailOver(looks - 1)),
+            None => self.strike(world),
+        }
     }
 
     fn kill(&mut self, world: &mut World, machine: usize) {

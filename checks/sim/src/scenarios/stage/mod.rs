@@ -5,6 +5,7 @@ mod disks;
 mod layout;
 mod links;
 mod moves;
+mod standbys;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,6 +17,7 @@ use ramkeep_wire::{LogPosition, Micros, ProtocolVersion, SegmentId, ServerId, Ta
 
 pub(super) use self::disks::disk;
 pub(super) use self::layout::ServerPlan;
+pub(super) use self::standbys::StandbyPlan;
 use super::Played;
 use crate::check::check_history;
 use crate::check::log_end::MasterRecord;

@@ -1,0 +1,298 @@
+//! The standbys of a run. Masters crash or leave while their standbys are ready, and further faults
+//! wait for the moments of each takeover.
+//!
+//! # Invariants
+//! 1. A run without standbys draws nothing here.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use ramkeep_coordinator::state::State;
+use ramkeep_wire::coordinator::Request;
+use ramkeep_wire::order::TabletGrant;
+use ramkeep_wire::{KeyHash, MoveId, SegmentId, ServerId};
+
+use super::{Options, Run};
+use crate::faults::Fault;
+use crate::history::Invocation;
+use crate::rng::Rng;
+use crate::scenarios::add_scripted_client;
+use crate::schedule::DriverStep;
+use crate::workload::ClientStep;
+use crate::world::{MachineRole, World};
+use crate::{faults, inspect};
+
+/// The most masters that end for a takeover in one run.
+const MOST_FAILOVERS: u64 = 5;
+/// The most standbys that end during their takeovers.
+const MOST_SECOND_CRASHES: u32 = 3;
+/// The number of the client that writes the cold objects, which no other has.
+const COLD_CLIENT: u32 = 2_000_000;
+/// How many cold objects a run has, and the bytes of each value.
+const COLD_OBJECTS: [u64; 4] = [10, 40, 100, 200];
+const COLD_VALUE: usize = 700;
+/// The cold objects take at most `1 / COLD_PART` of the masters' memory.
+const COLD_PART: u64 = 6;
+/// Operations on cold objects at each moment of a takeover.
+const COLD_STEPS: u64 = 8;
+/// A master has room for a relief if so many segments are free.
+const RELIEF_SEGMENTS: u64 = 3;
+
+/// What standbys have done.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StandbyCounts {
+    /// Adoptions that were decided.
+    pub takeovers: usize,
+    /// Those of them whose standby was declared crashed before their end.
+    pub second_crashes: usize,
+    /// Moves from a standby whose memory was too small.
+    pub reliefs: usize,
+    /// Damaged adopted segments that were fetched again.
+    pub repairs: usize,
+    /// Servers that began to leave.
+    pub leaves: usize,
+}
+
+impl StandbyCounts {
+    /// Adds the counts of another run.
+    pub fn add(&mut self, other: &Self) {
+        self.takeovers += other.takeovers;
+        self.second_crashes += other.second_crashes;
+        self.reliefs += other.reliefs;
+        self.repairs += other.repairs;
+        self.leaves += other.leaves;
+    }
+}
+
+impl fmt::Display for StandbyCounts {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { takeovers, second_crashes, reliefs, repairs, leaves } = self;
+        write!(
+            out,
+            "{takeovers} takeovers, {second_crashes} second crashes during an adoption, \
+             {reliefs} relief moves, {repairs} repairs; {leaves} servers left"
+        )
+    }
+}
+
+/// How far a standby's takeover is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TakeoverStage {
+    /// Its log names adopted segments, and nothing is decided.
+    Replaying,
+    /// The adoption is decided.
+    Copying,
+    /// Its log no longer names the segments, but the coordinators have not heard of that.
+    Copied,
+}
+
+/// The plan and the observations of a run with standbys.
+#[derive(Debug)]
+pub(super) struct RunStandbys {
+    rng: Rng,
+    failovers_left: u64,
+    second_crashes_left: u32,
+    /// The machine of the client with the cold objects, and their number.
+    cold: Option<(usize, u64)>,
+    cold_writes: u64,
+    stages: BTreeMap<ServerId, TakeoverStage>,
+    /// Each adoption by its standby and its crashed master, and whether that standby has crashed.
+    adoptions: BTreeMap<(ServerId, ServerId), bool>,
+    reliefs: BTreeSet<MoveId>,
+    /// The first adopted segment that each standby knows to be damaged.
+    damaged: BTreeMap<ServerId, SegmentId>,
+}
+
+impl RunStandbys {
+    /// The plan, if the seed has standbys. `world` has no servers yet.
+    pub(super) fn draw(options: Options, world: &mut World) -> Option<Self> {
+        let mut rng = options.standbys.then(|| Rng::new(options.seed).fork(99))?;
+        let segment = u64::from(world.config.settings.segment_size);
+        world.standby_from = Some(*rng.choose(&[0, 0, 0, segment / 4]));
+        Some(Self {
+            failovers_left: rng.below(1..MOST_FAILOVERS + 1),
+            second_crashes_left: MOST_SECOND_CRASHES,
+            cold: None,
+            cold_writes: 0,
+            stages: BTreeMap::new(),
+            adoptions: BTreeMap::new(),
+            reliefs: BTreeSet::new(),
+            damaged: BTreeMap::new(),
+            rng,
+        })
+    }
+
+    /// Starts a client that writes objects which then lie still, so that adopted segments have them.
+    pub(super) fn add_cold_objects(&mut self, world: &mut World) {
+        let memory = world.machines.iter().filter_map(|machine| match &machine.role {
+            MachineRole::Server(config) if config.roles.master => Some(config.memory),
+            _ => None,
+        });
+        let most = memory.sum::<u64>() / COLD_PART / COLD_VALUE as u64;
+        let objects = most.min(*self.rng.choose(&COLD_OBJECTS));
+        let machine = add_scripted_client(world, COLD_CLIENT);
+        self.cold = Some((machine, objects));
+        let steps = (0..objects).map(|key| ClientStep::Key(cold_key(key), self.cold_write()));
+        world.instruct_client(machine, steps.collect());
+    }
+
+    fn cold_write(&mut self) -> Invocation {
+        self.cold_writes += 1;
+        Invocation::write(format!("{:.<COLD_VALUE$}", self.cold_writes))
+    }
+
+    /// Reads, overwrites and removes some cold objects.
+    fn stir_cold_objects(&mut self, world: &mut World) {
+        let Some((machine, objects)) = self.cold else {
+            return;
+        };
+        let steps = (0..COLD_STEPS).map(|_| {
+            let action = match self.rng.index(4) {
+                0 => Invocation::Read,
+                1 => self.cold_write(),
+                _ => Invocation::remove(),
+            };
+            ClientStep::Key(cold_key(self.rng.below(0..objects)), action)
+        });
+        world.instruct_client(machine, steps.collect());
+    }
+
+    /// Notes the repairs and the reliefs of a running standby. Returns the stage that it has just reached.
+    fn observe(
+        &mut self,
+        world: &World,
+        state: &State,
+        machine: usize,
+        counts: &mut StandbyCounts,
+    ) -> Option<TakeoverStage> {
+        let master = world.master(machine)?;
+        let me = master.me();
+        let stage = match (inspect::is_adopting(world, machine), state.adopted_master(me)) {
+            (true, None) => TakeoverStage::Replaying,
+            (true, Some(_)) => TakeoverStage::Copying,
+            (false, Some(_)) => TakeoverStage::Copied,
+            (false, None) => return self.stages.remove(&me).and(None),
+        };
+        let progress = master.store().absorbing().map(|(_, one)| one).unwrap_or_default();
+        let was_damaged = self.damaged.remove(&me);
+        self.damaged.extend(progress.damaged.map(|segment| (me, segment)));
+        let is_repaired = was_damaged.is_some_and(|was| progress.damaged.is_none_or(|is| is > was));
+        counts.repairs += usize::from(is_repaired && stage == TakeoverStage::Copying);
+        let moves = state.moves().open().filter(|one| one.from == me && progress.excess > 0);
+        self.reliefs.extend(moves.map(|one| one.id));
+        (self.stages.insert(me, stage) != Some(stage)).then_some(stage)
+    }
+
+    /// Asks for a move of some tablets, or of their upper halves, away from a standby.
+    fn move_from(&mut self, world: &mut World, machine: usize) -> Option<()> {
+        let state = inspect::recorded(world)?;
+        let from = world.master(machine)?.me();
+        let to =
+            self.rng.pick(&Vec::from_iter(state.takers().into_iter().filter(|to| *to != from)))?;
+        let mut ranges = Vec::new();
+        for tablet in inspect::tablets(&state, from) {
+            let first = match self.rng.index(3) {
+                0 => continue,
+                1 => KeyHash(tablet.first.0.midpoint(tablet.last.0)),
+                _ => tablet.first,
+            };
+            ranges.push(TabletGrant { table: tablet.table, first, last: tablet.last });
+        }
+        let leader = world.leader().filter(|leader| !world.is_paused(*leader))?;
+        let request = Request::BeginMove { ranges, from, to };
+        world.with_coordinator(leader, |node, context| node.ask(context, &request))
+    }
+}
+
+fn cold_key(number: u64) -> Vec<u8> {
+    format!("cold{number}").into_bytes()
+}
+
+impl Run {
+    /// Counts what standbys do, and aims faults at the stages that they have just reached.
+    pub(super) fn notice_standbys(&mut self) {
+        let (Some(plan), Some(state)) = (&mut self.standbys, inspect::recorded(&self.world)) else {
+            return;
+        };
+        let counts = &mut self.report.standbys;
+        for (by, adoption) in state.adoptions() {
+            let has_crashed = state.servers().by_id(by).is_some_and(|one| one.is_crashed());
+            plan.adoptions.insert((by, adoption.master), has_crashed);
+        }
+        let observe = |one| Some((one, plan.observe(&self.world, &state, one, counts)?));
+        let reached = Vec::from_iter(self.world.server_machines().filter_map(observe));
+        counts.takeovers = plan.adoptions.len();
+        counts.second_crashes = plan.adoptions.values().filter(|crashed| **crashed).count();
+        counts.reliefs = plan.reliefs.len();
+        if self.quiet || self.cut.is_some() {
+            return;
+        }
+        for (machine, stage) in &reached {
+            plan.stir_cold_objects(&mut self.world);
+            for _ in 0..plan.rng.index(if *stage == TakeoverStage::Copying { 4 } else { 2 }) {
+                let most = *plan.rng.choose(&[1, 3_000, 30_000, 300_000]);
+                let at = self.world.events.now() + plan.rng.micros(0..most);
+                self.world.schedule(at, DriverStep::Adoption(*machine));
+            }
+        }
+        reached.into_iter().for_each(|(_, stage)| self.aim_power_at(stage));
+    }
+
+    /// Ends a master, and schedules the next such step.
+    pub(super) fn fail_over(&mut self) {
+        let Some(plan) = self.standbys.as_mut().filter(|plan| plan.failovers_left > 0) else {
+            return;
+        };
+        let world = &mut self.world;
+        faults::note_recovered(world);
+        let leaves = plan.rng.percent(35);
+        let ended = self.faults.pick_for_failover(world).and_then(|machine| match leaves {
+            true => self.faults.stop_server(world, machine),
+            false => self.faults.crash_server(world, machine),
+        });
+        plan.failovers_left -= u64::from(ended.is_some());
+        self.report.standbys.leaves += usize::from(leaves && ended.is_some());
+        let most = if ended.is_some() { 2_000_000 } else { 200_000 };
+        world.schedule(world.events.now() + plan.rng.micros(1_000..most), DriverStep::FailOver);
+    }
+
+    /// Disturbs a takeover. In a run with disks, only the plan of power failures ends processes.
+    pub(super) fn disturb_adoption(&mut self, machine: usize) {
+        let Some(plan) = &mut self.standbys else {
+            return;
+        };
+        let world = &mut self.world;
+        let has_disks = self.power.is_some();
+        match plan.rng.index(12) {
+            0..3 => {
+                _ = self.faults.damage_adopted(world, machine, !has_disks && plan.rng.percent(50))
+            }
+            3..5 => _ = plan.move_from(world, machine),
+            _ if has_disks => {}
+            5 => _ = self.faults.strike_with(world, Fault::KillLeader),
+            6 => _ = self.faults.strike_with(world, Fault::KillBackup),
+            _ if plan.second_crashes_left == 0 => {}
+            way => {
+                plan.second_crashes_left -= 1;
+                match way == 7 && self.faults.stop_server(world, machine).is_some() {
+                    true => self.report.standbys.leaves += 1,
+                    false => _ = self.faults.crash_server(world, machine),
+                }
+            }
+        }
+    }
+
+    /// An adoption that should have ended, or that waits in vain for room on another master.
+    pub(super) fn adoptions_lack(&self, state: &State) -> Option<String> {
+        let masters = inspect::living_masters(&self.world, state);
+        let least = RELIEF_SEGMENTS * u64::from(self.world.config.settings.segment_size);
+        let has_room = |machine| self.world.master(machine).is_some_and(|m| m.stats().room > least);
+        masters.iter().find_map(|(machine, server)| {
+            let progress = self.world.master(*machine)?.store().absorbing();
+            let is_overfull = progress.is_some_and(|(_, one)| one.excess > 0)
+                && !masters.iter().any(|(other, _)| other != machine && has_room(*other));
+            let lasts = progress.is_some() || state.adopted_master(*server).is_some();
+            (lasts && !is_overfull).then(|| format!("{server:?} still adopts: {progress:?}"))
+        })
+    }
+}
