@@ -49,8 +49,14 @@ impl StandbyCalls {
     }
 
     /// Sends what is due. `standby_from` is the size at which the master wants a standby, if it may
-    /// have one.
-    pub(super) fn handle_tick(&mut self, now: Micros, master: &Master, standby_from: Option<u64>) {
+    /// have one. This server's own `backup` answers at once.
+    pub(super) fn handle_tick<S: FrameStore>(
+        &mut self,
+        now: Micros,
+        master: &Master,
+        backup: Option<&Mutex<Backup<S>>>,
+        standby_from: Option<u64>,
+    ) {
         for (server, call) in self.calls.handle_tick(now) {
             lose(now, master, server, call);
             self.disconnect(now, master, server);
@@ -58,8 +64,16 @@ impl StandbyCalls {
         if let Some((to, listing)) = standby_from.and_then(|from| master.poll_listing(now, from)) {
             self.call(now, master, to, StandbyCall::Listing, &postcards::encode(&listing));
         }
-        if let Some((to, request)) = master.poll_repair(now) {
-            self.call(now, master, to, StandbyCall::Repair, &postcards::encode(&request));
+        match (master.poll_repair(now), backup) {
+            (Some((to, request)), Some(backup)) if to == master.me() => {
+                let mut backup = backup.lock();
+                let answer = backup.handle_request(now, Party::server(to), request);
+                master.handle_repair(Some((answer.response, answer.bytes)));
+            }
+            (Some((to, request)), _) => {
+                self.call(now, master, to, StandbyCall::Repair, &postcards::encode(&request));
+            }
+            (None, _) => {}
         }
     }
 
