@@ -4,7 +4,9 @@
 //! # Invariants
 //! 1. The worker never waits for a follower, except to hand it to a takeover.
 //! 2. A follower that is spoiled, or that has met damage, is replaced by a new one.
-//! 3. A follower's index lies in memory that the master could use and does not.
+//! 3. Each loan is renewed now and then. A master may have replaced the replica, and the old frame, which
+//!    is often damaged, would stay pinned (SAFETY 100).
+//! 4. A follower's index lies in memory that the master could use and does not.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,6 +22,8 @@ use crate::store::{DamagedLoan, FollowedLog, Follower, LentReplica, Store};
 const SILENCE: Duration = Duration::from_secs(10);
 /// A follower learns of ended client leases with one listing in so many.
 const LISTINGS_PER_SWEEP: u64 = 16;
+/// Each loan is renewed with one listing in so many.
+const LISTINGS_PER_LOAN: u64 = 16;
 /// The steps of one follower in a turn.
 const STEPS: usize = 4;
 
@@ -85,13 +89,16 @@ impl Following {
             return Err("it has no free memory for another index".to_owned());
         }
         let known = masters.get(&master);
-        let is_wanted = |id: &SegmentId| {
+        let is_wanted = |place: u64, id: SegmentId| {
             known.is_none_or(|known| {
-                known.damaged != Some(*id) && !matches!(known.log.segments.get(id), Some(Some(_)))
+                let is_held = matches!(known.log.segments.get(&id), Some(Some(_)));
+                let is_due = (place + known.listings).is_multiple_of(LISTINGS_PER_LOAN);
+                known.damaged != Some(id) && (!is_held || is_due)
             })
         };
-        let ready = listing.segments.iter().filter(|one| one.is_ready);
-        Ok(ready.map(|one| one.id).filter(is_wanted).collect())
+        let all = (0..).zip(&listing.segments);
+        let wanted = all.filter(|(place, one)| one.is_ready && is_wanted(*place, one.id));
+        Ok(wanted.map(|(_, one)| one.id).collect())
     }
 
     /// Takes a listing, with the replicas that were [wanted](Self::wanted).
@@ -108,7 +115,7 @@ impl Following {
         let followed = masters.entry(master).or_default();
         let mut known = std::mem::take(&mut followed.log.segments);
         let ids = listing.segments.iter().map(|one| one.id).filter(|id| !id.is_adopted());
-        let segments = ids.map(|id| (id, known.remove(&id).flatten().or_else(|| lent.remove(&id))));
+        let segments = ids.map(|id| (id, lent.remove(&id).or_else(|| known.remove(&id).flatten())));
         let Listing { tablets, size, .. } = listing;
         followed.log = FollowedLog { segments: segments.collect(), tablets, size };
         followed.heard = now;

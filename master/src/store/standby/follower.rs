@@ -21,7 +21,7 @@ use ramkeep_wire::standby::DataSize;
 use ramkeep_wire::{KeyHash, LogPosition, SegmentId, ServerId};
 
 use super::remainder::Remainder;
-use super::replicas::{DamagedLoan, KeyEntry, LentReplica, ReplicaIndex};
+use super::replicas::{DamagedLoan, IndexedReplica, KeyEntry, LentReplica, ReplicaIndex};
 use crate::index::Reference;
 use crate::mutants;
 use crate::store::calls::Completions;
@@ -140,9 +140,19 @@ impl Follower {
         self.walk.is_none()
     }
 
-    /// Takes the latest state of the log.
+    /// Takes the latest state of the log. A new loan of an indexed replica replaces the old one.
     pub fn follow(&mut self, log: FollowedLog) {
         self.follow_tablets(&log.tablets);
+        for (id, slot) in &self.slots {
+            if let Some(Some(new)) = log.segments.get(id)
+                && let Some(IndexedReplica { replica, .. }) = self.replicas.slots.at_mut(*slot)
+                && replica.contents.as_ptr() != new.contents.as_ptr()
+                && replica.certificate == new.certificate
+                && replica.contents.len() == new.contents.len()
+            {
+                replica.contents = new.contents.clone();
+            }
+        }
         self.log = log;
     }
 
