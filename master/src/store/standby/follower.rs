@@ -21,7 +21,7 @@ use ramkeep_wire::standby::DataSize;
 use ramkeep_wire::{KeyHash, LogPosition, SegmentId, ServerId};
 
 use super::remainder::Remainder;
-use super::replicas::{DamagedLoan, KeyEntry, LentReplica, ReplicaIndex};
+use super::replicas::{DamagedLoan, IndexedReplica, KeyEntry, LentReplica, ReplicaIndex};
 use crate::index::Reference;
 use crate::mutants;
 use crate::store::calls::Completions;
@@ -74,7 +74,7 @@ pub struct Follower {
     log: FollowedLog,
     /// All ranges that the master has had since this follower began.
     tablets: Tablets,
-    replicas: ReplicaIndex,
+    pub(super) replicas: ReplicaIndex,
     /// The slots of the replicas that the index may name.
     slots: BTreeMap<SegmentId, Slot>,
     /// Those of them that are not indexed completely.
@@ -140,9 +140,19 @@ impl Follower {
         self.walk.is_none()
     }
 
-    /// Takes the latest state of the log.
+    /// Takes the latest state of the log. A new loan of an indexed replica replaces the old one.
     pub fn follow(&mut self, log: FollowedLog) {
         self.follow_tablets(&log.tablets);
+        for (id, slot) in &self.slots {
+            if let Some(Some(new)) = log.segments.get(id)
+                && let Some(IndexedReplica { replica, .. }) = self.replicas.slots.at_mut(*slot)
+                && replica.contents.as_ptr() != new.contents.as_ptr()
+                && replica.certificate == new.certificate
+                && replica.contents.len() == new.contents.len()
+            {
+                replica.contents = new.contents.clone();
+            }
+        }
         self.log = log;
     }
 
@@ -279,7 +289,12 @@ impl Follower {
             Entry::Tombstone(dead) if counts && !dead.table.is_shadow() => {
                 self.removals.note_table(table, dead.version);
             }
-            _ => {}
+            Entry::Tombstone(_)
+            | Entry::Object(_)
+            | Entry::SafeVersion(_)
+            | Entry::SegmentHeader(_)
+            | Entry::Digest(_)
+            | Entry::Active(_) => {}
         }
         counts.then_some(hash)
     }
