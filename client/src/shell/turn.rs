@@ -3,7 +3,7 @@
 use std::ptr;
 use std::task::{Context, Poll, Waker};
 
-use ramkeep_rpc::polling::{is_core_busy, pause};
+use ramkeep_rpc::polling::{may_poll, pause};
 use ramkeep_rpc::{PollMode, clock};
 use ramkeep_wire::Micros;
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -119,7 +119,7 @@ impl Shard {
         match self.mode {
             PollMode::Always => true,
             PollMode::Never => false,
-            PollMode::Adaptive => !spin::is_crowded(now) && !is_core_busy(now),
+            PollMode::Adaptive => !spin::is_crowded(now) && may_poll(now),
         }
     }
 

@@ -14,6 +14,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use ramkeep_rpc::{clock, polling};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -232,10 +233,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
         if self.input.is_empty() && self.input.try_reclaim(2 * SEND_BYTES) {
             self.input = BytesMut::new();
         }
+        let mut waits_since = None;
         poll_fn(|cx| {
             let _ = self.poll_send(cx)?;
             unsent.force(self.output.len());
-            poll_receive(&mut self.stream, &mut self.input, cx)
+            let since = *waits_since.get_or_insert_with(clock::now);
+            let received = ready!(poll_receive(&mut self.stream, &mut self.input, cx));
+            polling::note_request(since);
+            Poll::Ready(received)
         })
         .await
     }

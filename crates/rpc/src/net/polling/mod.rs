@@ -1,8 +1,9 @@
 //! When to poll and when to sleep.
 //!
 //! Waking a thread is the largest cost of a small request. But polling through a long gap costs
-//! more. So a thread polls only while the recent gaps in its traffic were short.
+//! more. So a thread polls only while the wakes that it saves outweigh its waits.
 
+mod density;
 pub(super) mod poller;
 pub(super) mod yielding;
 
@@ -11,6 +12,8 @@ use std::str::FromStr;
 
 use ramkeep_wire::Micros;
 
+pub use density::note_request;
+use density::{DENSE_GAP, Density, has_light_load};
 pub use yielding::{is_core_busy, pause};
 
 /// How a process waits for its sockets.
@@ -53,17 +56,8 @@ impl fmt::Display for PollMode {
     }
 }
 
-/// A thread polls while its mean gap is below this many microseconds. Two peers that both sleep
-/// must get below it, so it is above the time of two wakes.
-const DENSE_GAP_MICROS: u64 = 60;
 /// One wait polls for at most this many dense gaps.
 const MAX_POLLED_GAPS: u64 = 3;
-/// One gap counts as at most this many dense gaps, so that a single pause does not end polling.
-const MAX_COUNTED_GAPS: u64 = 8;
-/// The mean follows about this many gaps.
-const GAPS_REMEMBERED: u64 = 16;
-/// Gaps below this many microseconds lie between the steps of one request. They start no polling.
-const STEP_MICROS: u64 = 3;
 /// What a doorbell costs both sides, in microseconds.
 const DOORBELL_MICROS: u64 = 4;
 /// Received bytes that are worth a microsecond of polling: about one small write.
@@ -73,12 +67,20 @@ const LARGE_ARRIVAL: usize = 48 << 10;
 /// Empty looks after which a ring is no longer polled. Together they cost as much as one doorbell.
 pub(crate) const MAX_EMPTY_LOOKS: u32 = 1_024;
 
+/// Whether this thread may poll at all. It sleeps instead beside a thread that computes, and while the
+/// requests that it [notes](note_request) are few.
+#[must_use]
+#[inline]
+pub fn may_poll(now: Micros) -> bool {
+    !is_core_busy(now) && !has_light_load()
+}
+
 /// Decides how long a wait polls.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pace {
     mode: PollMode,
-    /// The moving mean of the gaps, times [`GAPS_REMEMBERED`].
-    gaps: u64,
+    density: Density,
+    /// What the next arrival earns, in microseconds.
     dense_gap: u64,
     since: Micros,
     is_streaming: bool,
@@ -88,8 +90,8 @@ impl Pace {
     pub(crate) fn new(mode: PollMode, now: Micros) -> Self {
         Self {
             mode,
-            gaps: DENSE_GAP_MICROS * GAPS_REMEMBERED,
-            dense_gap: DENSE_GAP_MICROS,
+            density: Density::default(),
+            dense_gap: DENSE_GAP,
             since: now,
             is_streaming: false,
         }
@@ -103,8 +105,8 @@ impl Pace {
     /// Longer gaps are worth polling through with many polled `rings`, because sleeping costs a
     /// doorbell for each. So they are after many `bytes`, whose operations share the cost.
     pub(crate) fn weigh(&mut self, rings: usize, bytes: usize) {
-        let for_batch = DENSE_GAP_MICROS.min(bytes as u64 / BYTES_PER_MICRO);
-        self.dense_gap = DENSE_GAP_MICROS + DOORBELL_MICROS * rings as u64 + for_batch;
+        let for_batch = DENSE_GAP.min(bytes as u64 / BYTES_PER_MICRO);
+        self.dense_gap = DENSE_GAP + DOORBELL_MICROS * rings as u64 + for_batch;
     }
 
     /// A client has sent `bytes` at once in the round that has just ended.
@@ -114,16 +116,8 @@ impl Pace {
 
     /// Bytes came, and a new wait begins.
     pub(crate) fn traffic(&mut self, now: Micros) {
-        let gap = now.0.saturating_sub(self.since.0);
-        if gap >= STEP_MICROS || self.is_dense() {
-            self.gaps -= self.gaps / GAPS_REMEMBERED;
-            self.gaps += gap.min(MAX_COUNTED_GAPS * DENSE_GAP_MICROS);
-        }
+        self.density.note(now.0.saturating_sub(self.since.0), self.dense_gap);
         self.start(now);
-    }
-
-    fn is_dense(&self) -> bool {
-        self.gaps < self.dense_gap * GAPS_REMEMBERED
     }
 
     /// Whether to poll again after an empty look, rather than sleep.
@@ -132,10 +126,10 @@ impl Pace {
             PollMode::Never => false,
             PollMode::Always => true,
             PollMode::Adaptive => {
-                self.is_dense()
+                self.density.is_dense()
                     && !self.is_streaming
                     && now.0 < self.since.0 + MAX_POLLED_GAPS * self.dense_gap
-                    && !is_core_busy(now)
+                    && may_poll(now)
             }
         }
     }
@@ -165,14 +159,17 @@ mod tests {
         assert_eq!(polled(&[&[100; 99]]), 0);
         let durable_write = [1_000, 0, 1, 30, 0, 5, 1, 0, 0, 0];
         assert_eq!(polled(&[&durable_write.repeat(99)]), 0);
+        let light_load = [300, 0, 1, 30, 0, 5, 1, 0, 0, 0];
+        assert_eq!(polled(&[&[5; 99], &light_load.repeat(99)]), 0, "its steps keep no polling up");
+        assert_eq!(polled(&[&[1_000; 99], &[1; 999], &[1_000]]), 180, "requests in a close row");
     }
 
     #[test]
     fn a_batch_is_worth_a_longer_gap_but_not_any() {
         let polls = |gap: u64, bytes| {
             let mut pace = Pace::new(PollMode::Adaptive, Micros(0));
-            (1..100).for_each(|arrival| pace.traffic(Micros(arrival * gap)));
             pace.weigh(0, bytes);
+            (1..100).for_each(|arrival| pace.traffic(Micros(arrival * gap)));
             pace.keeps_on(Micros(100 * gap))
         };
         assert!(polls(90, 10_000) && !polls(90, 200) && !polls(150, 1 << 20));
