@@ -468,7 +468,12 @@ impl<S: FrameStore> Backup<S> {
                 vacant.insert(StoredReplica::new(frame, identity, message.epoch))
             }
         };
-        let verdict = replica.judge(message, self.frames.contents(replica.frame));
+        let verdict = match replica.judge(message, self.frames.contents(replica.frame)) {
+            WriteVerdict::Apply { .. } if !self.frames.make_room(replica.frame, message.length) => {
+                WriteVerdict::Refuse(ReplicateStatus::NoFrame)
+            }
+            verdict => verdict,
+        };
         let status = match verdict {
             WriteVerdict::Refuse(status) => status,
             WriteVerdict::Gap => {

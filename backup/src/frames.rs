@@ -7,7 +7,8 @@
 //! 3. A free frame has no valid slot. Freeing clears the older slot first, so that a kill in
 //!    between can't bring back an older state of the replica.
 //! 4. Some free frames are allocated in the file system before they are needed. So the backup
-//!    notices a full file system while it still has frames for cleaning.
+//!    notices a full file system while it still has frames for cleaning. Where that takes RAM, they
+//!    may be only a share of the frames in use. No byte is written before it is allocated.
 //! 5. A frame that is freed while its contents are lent is *pinned*. It has no valid slot, but it
 //!    becomes free only after the last loan has ended.
 
@@ -25,7 +26,7 @@ use crate::store::{Area, FrameStore};
 
 /// One frame in `AHEAD_PART` is allocated in advance, within the two bounds below, and never more
 /// than a quarter of all frames.
-const AHEAD_PART: usize = 16;
+pub(crate) const AHEAD_PART: usize = 16;
 const LEAST_AHEAD: usize = 16;
 const MOST_AHEAD: usize = 64;
 
@@ -152,7 +153,12 @@ pub struct Frames<S> {
     /// How many frames at the top of `free` are allocated in the file system.
     pub(crate) ready: usize,
     /// How many free frames are missing from `free`, because a thread prepares them.
-    pub(crate) lent: usize,
+    pub(crate) preparing: usize,
+    /// How many frames this process has taken.
+    pub(crate) taken: u64,
+    /// Whether only the thread that prepares frames allocates them in advance. A frame that it has
+    /// not prepared is allocated when it is needed.
+    pub(crate) allocates_by_use: bool,
     /// The frames that become free when their loans end.
     pub(crate) pinned: Vec<u32>,
     /// The last allocation failed: the file system is full.
@@ -203,7 +209,9 @@ impl<S: FrameStore> Frames<S> {
             checkpointed: vec![1; wanted.frames() as usize],
             free: Vec::with_capacity(wanted.frames() as usize),
             ready: 0,
-            lent: 0,
+            preparing: 0,
+            taken: 0,
+            allocates_by_use: false,
             pinned: Vec::new(),
             is_full: false,
             lacking: 0,
@@ -280,7 +288,7 @@ impl<S: FrameStore> Frames<S> {
     /// The number of free frames that fit the file system.
     #[must_use]
     pub fn free_count(&self) -> usize {
-        let with_room = (self.free.len() + self.lent).saturating_sub(self.lacking);
+        let with_room = (self.free.len() + self.preparing).saturating_sub(self.lacking);
         with_room.max(self.ready)
     }
 
@@ -296,9 +304,27 @@ impl<S: FrameStore> Frames<S> {
         self.lacking = all - self.store.most_frames();
     }
 
+    /// The number of frames that are not free.
+    pub(crate) fn in_use(&self) -> usize {
+        self.geometry().frames() as usize - self.free.len() - self.preparing
+    }
+
+    /// Whether the file system is far from full.
+    pub(crate) fn is_roomy(&self) -> bool {
+        !self.is_full && (self.lacking == 0 || self.free_count() >= MOST_AHEAD)
+    }
+
     /// How many free frames should be allocated in advance.
     #[must_use]
     pub fn ahead(&self) -> usize {
+        match self.allocates_by_use {
+            true => self.most_ahead().min(self.in_use() / AHEAD_PART),
+            false => self.most_ahead(),
+        }
+    }
+
+    /// The same, whatever the use.
+    pub(crate) fn most_ahead(&self) -> usize {
         let frames = self.count();
         let part = (frames / AHEAD_PART).clamp(LEAST_AHEAD, MOST_AHEAD);
         part.min(frames.div_ceil(4))
@@ -348,7 +374,8 @@ impl<S: FrameStore> Frames<S> {
         let mut wanted = 2;
         for _ in 0..TRIES {
             let next = self.free.len().checked_sub(self.ready + 1);
-            let is_wanted = wanted > 0 && (self.is_full || self.ready <= self.ahead());
+            let is_short = !self.allocates_by_use && self.ready <= self.ahead();
+            let is_wanted = wanted > 0 && (self.is_full || is_short);
             let Some(next) = next.filter(|_| is_wanted) else {
                 break;
             };
@@ -369,12 +396,36 @@ impl<S: FrameStore> Frames<S> {
     /// Takes a free frame; `None` if there is none, or [`Frames::allocate_ahead`] found no room for
     /// one.
     pub fn take(&mut self) -> Option<FrameId> {
-        let index = *self.free.last().filter(|_| self.ready > 0)?;
-        self.ready -= 1;
+        let index = *self.free.last()?;
+        match self.ready {
+            0 if self.allocates_by_use && !self.is_full => self.allocate_late(index)?,
+            0 => return None,
+            _ => self.ready -= 1,
+        }
         self.free.pop();
+        self.taken += 1;
         // A kill or damage may have left a slot behind; the new replica must not inherit it.
         self.clear(index);
         Some(FrameId(index))
+    }
+
+    /// Allocates a frame that is taken unprepared. In a roomy file system its contents are allocated
+    /// as they come, so that the head of a small log takes little RAM.
+    fn allocate_late(&mut self, index: u32) -> Option<()> {
+        let allocated = match self.is_roomy() {
+            true => self.store.reserve_start(index, 0),
+            false => self.store.reserve(Area::Frame(index)),
+        };
+        self.is_full = allocated.is_err();
+        allocated.ok()
+    }
+
+    /// Allocates a frame's contents up to `length`. Returns false if the file system is full.
+    #[inline]
+    pub(crate) fn make_room(&mut self, frame: FrameId, length: u32) -> bool {
+        let has_room = self.store.reserve_start(frame.0, length as usize).is_ok();
+        self.is_full |= !has_room;
+        has_room
     }
 
     /// Copies bytes to `offset` of a frame's contents.
@@ -488,7 +539,7 @@ impl<S: FrameStore> Frames<S> {
             return self.pinned.push(frame.0);
         }
         debug_assert!(!self.free.contains(&frame.0), "a frame was freed twice");
-        // The frame is allocated, unless it is inherited and the file was truncated.
+        // The frame is allocated, unless it was to grow, or is inherited and the file was truncated.
         if self.store.reserve(Area::Frame(frame.0)).is_ok() {
             self.free.insert(self.free.len() - others, frame.0);
             self.ready += 1;

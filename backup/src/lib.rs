@@ -37,4 +37,5 @@ pub use layout::Geometry;
 pub use mapped::{MappedStore, Spare};
 pub use memory_store::MemoryStore;
 pub use requests::BackupAnswer;
+pub use spares::{FrameDemand, SpareTarget};
 pub use store::{Area, FrameStore};

@@ -1,7 +1,7 @@
 //! Frames in a locked, mapped file: in tmpfs they outlive the process, on disk also the machine.
 //!
 //! # Invariants
-//! 1. Only a free frame is lent out to be prepared. A frame that is lent out is never taken.
+//! 1. Only a free frame becomes a [`Spare`], and it is not taken before it is given back.
 
 use std::io;
 
@@ -18,13 +18,16 @@ pub struct MappedStore {
     superblock: Region,
     frames: Vec<MappedFrame>,
     is_on_disk: bool,
+    /// Whether a huge page may span two frames. It then keeps a part of a free frame resident.
+    pub(crate) shares_pages: bool,
 }
 
 #[derive(Debug)]
 struct MappedFrame {
-    /// Missing while it is lent out.
+    /// Missing while a [`Spare`] has it.
     region: Option<Region>,
-    has_room: bool,
+    /// So many bytes at its start are known to be allocated in the file system.
+    room: usize,
     prepared: bool,
     /// Its memory was given back, and it was not used since.
     is_released: bool,
@@ -35,6 +38,8 @@ struct MappedFrame {
 pub struct Spare {
     pub(crate) index: u32,
     region: Region,
+    shares_pages: bool,
+    has_room: bool,
     prepared: bool,
     is_released: bool,
     /// Whether its last contents are only on the disk.
@@ -43,6 +48,8 @@ pub struct Spare {
 
 /// Bytes that are prepared in one step. Other threads may run between steps.
 const PREPARE_STEP: usize = 256 << 10;
+/// A frame that is allocated as it fills doubles its room, by at most this many bytes at a time.
+const MOST_GROWTH: usize = 1 << 20;
 
 impl Spare {
     /// Makes the frame's memory resident, and calls `pause` between steps. If the system has no
@@ -53,13 +60,31 @@ impl Spare {
         if self.is_evicted {
             self.region.discard(HEADER..self.region.len());
         }
-        self.prepared = prepare(&mut self.region, pause).is_ok();
+        self.prepared = self.populate(pause).is_ok();
+        self.has_room = self.prepared;
+    }
+
+    fn populate(&mut self, pause: impl Fn()) -> io::Result<()> {
+        let region = &mut self.region;
+        match (region.is_on_disk(), self.shares_pages) {
+            (true, _) => {}
+            (false, true) => region.use_huge_pages(&pause),
+            (false, false) => region.use_own_huge_pages(&pause),
+        }
+        region.reserve()?;
+        let len = region.len();
+        for start in (0..len).step_by(PREPARE_STEP) {
+            pause();
+            region.populate(start..len.min(start + PREPARE_STEP));
+        }
+        Ok(())
     }
 
     /// Gives the frame's memory back to the system. The header stays: a start reads all headers,
     /// and in a full tmpfs a hole cannot be read.
     pub fn release(&mut self) {
         self.region.release(HEADER..self.region.len());
+        self.has_room &= self.region.is_on_disk();
         self.prepared = false;
         self.is_released = true;
     }
@@ -69,19 +94,6 @@ impl Spare {
     pub fn is_prepared(&self) -> bool {
         self.prepared
     }
-}
-
-fn prepare(region: &mut Region, pause: impl Fn()) -> io::Result<()> {
-    if !region.is_on_disk() {
-        region.use_huge_pages(&pause);
-    }
-    region.reserve()?;
-    let len = region.len();
-    for start in (0..len).step_by(PREPARE_STEP) {
-        pause();
-        region.populate(start..len.min(start + PREPARE_STEP));
-    }
-    Ok(())
 }
 
 impl MappedStore {
@@ -96,13 +108,13 @@ impl MappedStore {
                 let start = geometry.frame_at(index);
                 Ok(MappedFrame {
                     region: Some(file.region(start..start + geometry.frame_len())?),
-                    has_room: false,
+                    room: 0,
                     prepared: false,
                     is_released: false,
                 })
             })
             .collect::<Result<_, RegionTaken>>()?;
-        Ok(Self { geometry, superblock, frames, is_on_disk: file.is_on_disk() })
+        Ok(Self { geometry, superblock, frames, is_on_disk: file.is_on_disk(), shares_pages: true })
     }
 
     #[inline]
@@ -117,7 +129,7 @@ impl MappedStore {
 
     /// Whether the frame is known to be allocated in the file system.
     pub(crate) fn has_room(&self, index: u32) -> bool {
-        self.frames[index as usize].has_room
+        self.frames[index as usize].room == self.geometry.frame_len()
     }
 
     pub(crate) fn is_prepared(&self, index: u32) -> bool {
@@ -130,10 +142,13 @@ impl MappedStore {
 
     /// Lends out a free frame.
     pub(crate) fn lend_spare(&mut self, index: u32) -> Option<Spare> {
+        let has_room = self.has_room(index);
         let frame = &mut self.frames[index as usize];
         Some(Spare {
             index,
             region: frame.region.take()?,
+            shares_pages: self.shares_pages,
+            has_room,
             prepared: frame.prepared,
             is_released: false,
             is_evicted: false,
@@ -144,7 +159,7 @@ impl MappedStore {
     pub(crate) fn take_back(&mut self, spare: Spare) {
         self.frames[spare.index as usize] = MappedFrame {
             region: Some(spare.region),
-            has_room: spare.prepared,
+            room: usize::from(spare.has_room) * self.geometry.frame_len(),
             prepared: spare.prepared,
             is_released: spare.is_released,
         };
@@ -184,8 +199,22 @@ impl FrameStore for MappedStore {
         if !self.has_room(index) {
             self.region(area).reserve()?;
             let frame = &mut self.frames[index as usize];
-            frame.has_room = true;
+            frame.room = self.geometry.frame_len();
             frame.is_released = false;
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn reserve_start(&mut self, frame: u32, length: usize) -> io::Result<()> {
+        let mapped = &mut self.frames[frame as usize];
+        mapped.is_released = false;
+        let room = mapped.room;
+        if room < HEADER + length {
+            let grown = room + room.min(MOST_GROWTH);
+            let wanted = grown.max(HEADER + length).min(self.geometry.frame_len());
+            self.region(Area::Frame(frame)).reserve_part(room..wanted)?;
+            self.frames[frame as usize].room = wanted;
         }
         Ok(())
     }

@@ -197,6 +197,10 @@ impl FrameStore for MemoryStore {
         Ok(())
     }
 
+    fn reserve_start(&mut self, frame: u32, _length: usize) -> io::Result<()> {
+        self.reserve(Area::Frame(frame))
+    }
+
     fn most_frames(&self) -> usize {
         let all = self.frames.len();
         let have = self.frames.iter().filter(|frame| !frame.is_empty());

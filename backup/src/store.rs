@@ -41,6 +41,13 @@ pub trait FrameStore {
     /// An IO error, such as no space left.
     fn reserve(&mut self, area: Area) -> io::Result<()>;
 
+    /// Makes sure that there is room for a frame's header and the first `length` bytes of its
+    /// contents. Cannot fail after [`reserve`](Self::reserve).
+    ///
+    /// # Errors
+    /// An IO error, such as no space left.
+    fn reserve_start(&mut self, frame: u32, length: usize) -> io::Result<()>;
+
     /// How many frames are allocated or could be allocated.
     fn most_frames(&self) -> usize;
 

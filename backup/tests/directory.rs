@@ -17,7 +17,7 @@ use ramkeep_wire::*;
 use crate::common::*;
 
 fn open(directory: &Path) -> Result<BackupService, OpenError> {
-    BackupService::open(directory, geometry(3), Micros(0), Stock::WhenQuiet, DiskOptions::default())
+    BackupService::open(directory, geometry(3), Micros(0), Stock::ByUse, DiskOptions::default())
 }
 
 fn enlisted(directory: &Path, server: ServerId) -> BackupService {
@@ -156,7 +156,7 @@ fn frames_are_prepared_ahead_and_all_of_them_can_be_used() {
         folder.path(),
         geometry(9),
         Micros(0),
-        Stock::WhenQuiet,
+        Stock::ByUse,
         DiskOptions::default(),
     )
     .unwrap();
@@ -309,7 +309,7 @@ fn frames_of_a_newer_version_are_refused_as_such_and_left_alone() {
             folder.path(),
             geometry(5),
             Micros(0),
-            Stock::WhenQuiet,
+            Stock::ByUse,
             DiskOptions::default(),
         );
         let refused = refused.unwrap_err().to_string();
@@ -363,7 +363,7 @@ fn frames_of_another_cluster_or_size_are_refused() {
             folder.path(),
             wanted,
             Micros(0),
-            Stock::WhenQuiet,
+            Stock::ByUse,
             DiskOptions::default(),
         )
         .unwrap_err();
@@ -373,7 +373,7 @@ fn frames_of_another_cluster_or_size_are_refused() {
         folder.path(),
         geometry(5),
         Micros(0),
-        Stock::WhenQuiet,
+        Stock::ByUse,
         DiskOptions::default(),
     )
     .unwrap();
@@ -406,7 +406,7 @@ fn frames_that_are_being_prepared_count_as_free() {
         directory.path(),
         geometry(4),
         Micros(0),
-        Stock::WhenQuiet,
+        Stock::ByUse,
         DiskOptions::default(),
     )
     .unwrap();
@@ -417,31 +417,4 @@ fn frames_that_are_being_prepared_count_as_free() {
     assert!(!backup.has_few_frames());
     lent.into_iter().for_each(|spare| backup.give_back(spare));
     assert_eq!(backup.free_frames(), 4);
-}
-
-#[test]
-fn free_frames_beyond_the_stock_give_their_memory_back_and_can_be_used_again() {
-    use std::os::unix::fs::MetadataExt;
-    const FRAMES: usize = 40;
-    let directory = tempfile::tempdir_in("/dev/shm").unwrap();
-    let geometry = Geometry::new(FRAMES as u32, 64 << 10).unwrap();
-    let options = DiskOptions::default();
-    let service = BackupService::open(directory.path(), geometry, Micros(0), Stock::Never, options);
-    let core = service.as_ref().unwrap().core();
-    let mut backup = core.lock();
-    let allocated = || fs::metadata(directory.path().join("frames")).unwrap().blocks() * 512;
-    for _ in 0..2 {
-        while let Some(mut spare) = backup.lend_spare(FRAMES) {
-            spare.prepare(|| ());
-            backup.give_back(spare);
-        }
-        assert!(allocated() >= (FRAMES as u64 - 1) * (64 << 10));
-        while let Some(mut spare) = backup.lend_surplus() {
-            spare.release();
-            backup.give_back(spare);
-        }
-        // Twelve are kept for writes, and every frame keeps its header.
-        assert!((12 * (64 << 10)..16 * (64 << 10)).contains(&allocated()));
-        assert_eq!(backup.free_frames() as usize, FRAMES);
-    }
 }

@@ -11,4 +11,5 @@ mod model;
 mod planted_faults;
 mod replication_rules;
 mod restart;
+mod spares;
 mod torn_writes;

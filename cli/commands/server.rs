@@ -392,7 +392,7 @@ async fn open_backup(
             }
         }
     }
-    let stock = if args.resources.prefault { Stock::AtOnce } else { Stock::WhenQuiet };
+    let stock = if args.resources.prefault { Stock::AtOnce } else { Stock::ByUse };
     let open =
         || BackupService::open(&args.data, geometry, clock::now(), stock, args.disk_options());
     let backup = machine::once_released(open, |error| matches!(error, OpenError::InUse(_)))

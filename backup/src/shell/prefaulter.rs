@@ -1,6 +1,7 @@
-//! Threads that make free frames resident, so that no worker waits for page faults. One thread
-//! replaces the frames that are taken. The other fills a larger stock at low priority, and gives
-//! back the memory of the free frames beyond it.
+//! Threads that make free frames resident, so that no worker waits for page faults. Usually one
+//! thread keeps as many spares as the use calls for, and gives back the memory of all other free
+//! frames. With `--prefault`, one thread replaces the frames that are taken, and another fills a
+//! larger stock at low priority.
 
 use std::io;
 use std::sync::Arc;
@@ -9,10 +10,11 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use ramkeep_rpc::clock;
 
 use crate::core::Backup;
 use crate::mapped::MappedStore;
-use crate::spares::SPARES;
+use crate::spares::{FrameDemand, SPARES};
 
 /// The lowest priority that there is.
 const LOWEST_PRIORITY: i32 = 19;
@@ -21,68 +23,49 @@ const LOWEST_PRIORITY: i32 = 19;
 /// load, frames are only replaced as they are taken.
 const QUIET: Duration = Duration::from_millis(100);
 
-/// Free frames beyond the stock give their memory back after no frame was taken for this long.
-const RELEASE_AFTER: Duration = Duration::from_secs(10);
+/// How often the spares are reviewed while no frame is taken.
+const REVIEW_EVERY: Duration = Duration::from_millis(500);
 
-/// When the stock of prepared frames is filled.
+/// Which free frames are kept prepared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stock {
-    /// At low priority, once no frame was taken for a moment.
-    WhenQuiet,
-    /// At start, with twice as many frames. Refilled as with [`Stock::WhenQuiet`], so that
-    /// refilling does not slow a recovery down. No frame gives its memory back.
+    /// A share of the frames in use, and more while frames are taken. The others give their memory
+    /// back.
+    ByUse,
+    /// A share of all frames, from the start. The stock is refilled at low priority once no frame was
+    /// taken for a moment, so that this does not slow a recovery down. No frame gives its memory back.
     AtOnce,
     /// No frame is prepared, so writes wait for page faults. The backup takes less memory, and it
     /// ends at once, also on a machine that has no time for a thread of low priority.
     Never,
 }
 
-/// The two threads. Dropping this joins them, so no frame stays lent out.
+/// The threads. Dropping this joins them, so no frame stays lent out.
 #[derive(Debug)]
 pub(super) struct Prefaulter {
-    next: Preparing,
-    stock: Preparing,
+    threads: Vec<Preparing>,
 }
 
 impl Prefaulter {
-    /// `None` for [`Stock::Never`].
-    pub(super) fn start(
-        core: &Arc<Mutex<Backup<MappedStore>>>,
-        stock: Stock,
-    ) -> io::Result<Option<Self>> {
-        let wanted = match stock {
-            Stock::WhenQuiet => core.lock().stock(),
-            Stock::AtOnce => 2 * core.lock().stock(),
-            Stock::Never => return Ok(None),
+    pub(super) fn start(core: &Arc<Mutex<Backup<MappedStore>>>, stock: Stock) -> io::Result<Self> {
+        let threads = match stock {
+            Stock::ByUse => {
+                core.lock().follow_use();
+                vec![Preparing::start("prefaulter", core, Preparer::follow_use)?]
+            }
+            Stock::AtOnce => {
+                let next = Preparing::start("prefaulter", core, Preparer::replace_taken)?;
+                next.wake();
+                vec![next, Preparing::start("frame stock", core, Preparer::fill_stock)?]
+            }
+            Stock::Never => Vec::new(),
         };
-        let prefaulter = Self {
-            next: Preparing::start("prefaulter", core, move |frames| {
-                while frames.woken.recv().is_ok() {
-                    let wanted = frames.core.lock().spares_for_writes();
-                    // Replace the frame that was taken, and gain on `wanted`.
-                    let _ = (0..=SPARES).all(|_| prepare_one(&frames.core, wanted));
-                }
-            })?,
-            stock: Preparing::start("frame stock", core, move |frames| {
-                if stock == Stock::AtOnce && frames.prepare(wanted, Duration::ZERO).is_none() {
-                    return;
-                }
-                lower_priority();
-                while frames.await_wake(stock == Stock::WhenQuiet).is_some()
-                    && frames.prepare(wanted, QUIET).is_some()
-                {}
-            })?,
-        };
-        if stock == Stock::AtOnce {
-            prefaulter.next.wake();
-        }
-        Ok(Some(prefaulter))
+        Ok(Self { threads })
     }
 
-    /// Wakes both threads after a frame was taken.
+    /// Wakes the threads after a frame was taken.
     pub(super) fn wake(&self) {
-        self.next.wake();
-        self.stock.wake();
+        self.threads.iter().for_each(Preparing::wake);
     }
 }
 
@@ -126,19 +109,31 @@ impl Preparing {
 }
 
 impl Preparer {
-    /// Waits until a frame is taken. Meanwhile it `releases` the surplus. Returns `None` when the
-    /// channel is closed.
-    fn await_wake(&self, releases: bool) -> Option<()> {
-        let mut wait = RELEASE_AFTER;
-        loop {
-            wait = match self.woken.recv_timeout(wait) {
-                Ok(()) => return Some(()),
-                Err(RecvTimeoutError::Disconnected) => return None,
-                Err(RecvTimeoutError::Timeout) if releases && release_one(&self.core) => {
-                    Duration::ZERO
-                }
-                Err(RecvTimeoutError::Timeout) => RELEASE_AFTER,
-            };
+    /// Prepares or releases one frame at a time, until the channel is closed.
+    fn follow_use(&self) {
+        let mut demand = FrameDemand::default();
+        let mut wait = REVIEW_EVERY;
+        while self.woken.recv_timeout(wait) != Err(RecvTimeoutError::Disconnected) {
+            let target = demand.review(clock::now(), &self.core.lock());
+            let has_worked =
+                prepare_one(&self.core, target.wanted) || release_one(&self.core, target.kept);
+            wait = if has_worked { Duration::ZERO } else { REVIEW_EVERY };
+        }
+    }
+
+    fn replace_taken(&self) {
+        while self.woken.recv().is_ok() {
+            let wanted = self.core.lock().spares_for_writes();
+            // Replace the frame that was taken, and gain on `wanted`.
+            let _ = (0..=SPARES).all(|_| prepare_one(&self.core, wanted));
+        }
+    }
+
+    fn fill_stock(&self) {
+        let wanted = self.core.lock().stock();
+        if self.prepare(wanted, Duration::ZERO).is_some() {
+            lower_priority();
+            while self.woken.recv().is_ok() && self.prepare(wanted, QUIET).is_some() {}
         }
     }
 
@@ -171,8 +166,8 @@ fn prepare_one(core: &Mutex<Backup<MappedStore>>, wanted: usize) -> bool {
 }
 
 /// Gives back the memory of one frame without the lock; false when there is no surplus.
-fn release_one(core: &Mutex<Backup<MappedStore>>) -> bool {
-    let Some(mut spare) = core.lock().lend_surplus() else {
+fn release_one(core: &Mutex<Backup<MappedStore>>, kept: usize) -> bool {
+    let Some(mut spare) = core.lock().lend_surplus(kept) else {
         return false;
     };
     spare.release();

@@ -51,7 +51,7 @@ pub struct BackupService {
 /// The fields drop in this order: the threads end, the frames are unmapped, the lock is released.
 #[derive(Debug)]
 struct BackupState {
-    prefaulter: Option<Prefaulter>,
+    prefaulter: Prefaulter,
     disk: Option<DiskThreads>,
     core: Arc<Mutex<Backup<MappedStore>>>,
     _lock: DirectoryLock,
@@ -170,7 +170,7 @@ impl Session for BackupSession {
         while out.len() <= MAX_UNSENT && !self.connection.is_full() {
             let Some(envelope) = batch.next() else { break };
             let mut core = self.shared.core.lock();
-            let free = core.free_frames();
+            let taken = core.frames.taken;
             let lacked = core.lacks_room();
             let held = self.connection.holds();
             core.answer(now, &mut self.connection, &envelope, out, batch.direct())?;
@@ -180,10 +180,8 @@ impl Session for BackupSession {
             if core.lacks_room() && !lacked {
                 warn_of_room(&core);
             }
-            if core.free_frames() < free
-                && let Some(prefaulter) = &self.shared.prefaulter
-            {
-                prefaulter.wake();
+            if core.frames.taken > taken {
+                self.shared.prefaulter.wake();
             }
         }
         Ok(())

@@ -75,7 +75,7 @@ fn start() -> FuzzedServer {
         &frames,
         geometry,
         clock::now(),
-        Stock::WhenQuiet,
+        Stock::ByUse,
         DiskOptions::default(),
     )
     .expect("new frames");

@@ -375,8 +375,20 @@ impl Region {
     /// # Errors
     /// An IO error, such as no space left.
     pub fn reserve(&self) -> io::Result<()> {
+        self.reserve_part(0..self.len)
+    }
+
+    /// As [`reserve`](Self::reserve), for `range` only.
+    ///
+    /// # Errors
+    /// An IO error, such as no space left.
+    ///
+    /// # Panics
+    /// If the range is empty, or reaches past the region's end.
+    pub fn reserve_part(&self, range: Range<usize>) -> io::Result<()> {
+        assert!(range.start < range.end && range.end <= self.len);
         // A write to a page needs the disk's blocks under all of it, also those of a neighbour.
-        let touched = pages::around(&(self.start..self.start + self.len));
+        let touched = pages::around(&(self.start + range.start..self.start + range.end));
         let end = touched.end.min(self.file.within.len());
         let start = touched.start as u64;
         let len = (end - touched.start) as u64;
@@ -484,14 +496,26 @@ impl Region {
     /// Contents stay, also those of neighbours that share a huge page. Only a hint: it works in
     /// tmpfs, for regions of at least a huge page, and while the system has such pages and room.
     pub fn use_huge_pages(&mut self, pause: impl Fn()) {
+        let first = self.start - self.start % HUGE_PAGE;
+        self.gather_pages(first..self.start + self.len, pause);
+    }
+
+    /// As [`use_huge_pages`](Self::use_huge_pages), but only for huge pages that lie wholly in the
+    /// region. So no neighbour becomes resident.
+    pub fn use_own_huge_pages(&mut self, pause: impl Fn()) {
+        let end = self.start + self.len;
+        self.gather_pages(self.start.next_multiple_of(HUGE_PAGE)..end - end % HUGE_PAGE, pause);
+    }
+
+    /// Gathers the huge pages that begin in the bytes `starts` of the file.
+    fn gather_pages(&mut self, starts: Range<usize>, pause: impl Fn()) {
         // Unlike a reservation, pages stay allocated if the rest of the region does not fit.
         let fits = |free| free >= (self.len + 2 * HUGE_PAGE) as u64;
         if !pages::wants_huge_pages() || self.len < HUGE_PAGE || !self.free_space().is_ok_and(fits)
         {
             return;
         }
-        let first = self.start - self.start % HUGE_PAGE;
-        for page in (first..self.start + self.len).step_by(HUGE_PAGE) {
+        for page in starts.step_by(HUGE_PAGE) {
             if page + HUGE_PAGE > self.file.within.len() {
                 return;
             }

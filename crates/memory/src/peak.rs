@@ -1,0 +1,35 @@
+//! How much memory was needed lately. Memory that is given back and taken again costs page faults,
+//! so its owner keeps the peak of its need for a moment.
+
+use std::time::Duration;
+
+/// A peak counts for at least this long.
+const PEAK_PERIOD: Duration = Duration::from_secs(1);
+
+/// The highest of the amounts that were noted in this period and in the one before.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RecentPeak {
+    since: Duration,
+    present: usize,
+    previous: usize,
+}
+
+impl RecentPeak {
+    /// Notes the `amount` that is needed at the time `now`, and returns the peak.
+    pub fn note(&mut self, now: Duration, amount: usize) -> usize {
+        if now.saturating_sub(self.since) >= PEAK_PERIOD {
+            *self = Self { since: now, present: 0, previous: self.present };
+        }
+        self.present = self.present.max(amount);
+        self.present.max(self.previous)
+    }
+}
+
+#[cfg(test)]
+#[test]
+fn a_peak_lasts_for_one_to_two_periods() {
+    let mut peak = RecentPeak::default();
+    let notes = [(0, 2), (900, 9), (1_000, 3), (1_900, 4), (2_000, 1), (3_000, 1)];
+    let peaks = notes.map(|(ms, amount)| peak.note(Duration::from_millis(ms), amount));
+    assert_eq!(peaks, [2, 9, 9, 9, 4, 1]);
+}
