@@ -188,6 +188,7 @@ impl Store {
                 completions: Completions::saving(account.results()),
                 moves: Departures::default(),
                 write_rate: WriteRate::default(),
+                following: None,
                 transactions: Transactions::new(locks),
                 indexes: SortedIndexes::default(),
                 account,

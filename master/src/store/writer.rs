@@ -13,6 +13,7 @@ use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, SegmentId, TableId, Version,
 
 use super::answer::{RefusedOp, Shown};
 use super::calls::{Completions, Fresh};
+use super::cleaner::Following;
 use super::durability::Durable;
 use super::entries::{Entries, LocatedObject};
 use super::expiry::Deadlines;
@@ -46,6 +47,8 @@ pub struct Writer {
     pub(super) completions: Completions,
     pub(crate) moves: Departures,
     pub(super) write_rate: WriteRate,
+    /// `None` unless the RAM follows the data.
+    pub(super) following: Option<Following>,
     pub(super) transactions: Transactions,
     pub(super) indexes: SortedIndexes,
 }

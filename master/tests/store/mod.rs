@@ -12,6 +12,7 @@ mod direct;
 pub(crate) mod durable;
 mod expiry;
 mod fairness;
+mod following;
 mod log;
 mod memory;
 mod model;

@@ -1,4 +1,4 @@
-//! A log stays near its live data although its memory is far from full.
+//! Dead and sparse segments leave a log although its memory is far from full.
 
 use ramkeep_master::store::{Cleaned, Store};
 use ramkeep_wire::{LogPosition, Micros};
@@ -9,12 +9,12 @@ use super::support::{TABLE, replay, store};
 
 const VALUE: Option<&[u8]> = Some(&[7; 100]);
 
-fn segments(store: &Store) -> usize {
+pub(crate) fn segments(store: &Store) -> usize {
     store.writer().log().segment_count()
 }
 
 /// Runs the cleaner until it rests, and lets its last digest become durable.
-fn shrink(store: &Store) {
+pub(crate) fn shrink(store: &Store) {
     for _ in 0..20 {
         let rests = (0..10_000).any(|_| {
             all_is_durable(store);
@@ -32,7 +32,7 @@ fn rest(store: &Store) {
     shrink(store);
 }
 
-fn recovered_keys(store: &Store) -> Vec<u32> {
+pub(crate) fn recovered_keys(store: &Store) -> Vec<u32> {
     let keys = replay(store, LogPosition(u64::MAX)).into_keys();
     let mut keys = Vec::from_iter(keys.map(|key| u32::from_le_bytes(key.try_into().unwrap())));
     keys.sort_unstable();
@@ -79,23 +79,6 @@ fn a_quiet_master_packs_its_sparse_segments_and_then_rests() {
     store.writer().watch_writes(Micros(300_000_000));
     assert_eq!(store.clean_and_shrink(), Cleaned::Rests);
     assert_eq!(store.stats().cleaning, work);
-}
-
-#[test]
-fn only_a_quiet_master_gives_memory_back_and_none_that_was_prefaulted() {
-    let store = store(true, SEGMENT, 80);
-    (0..2_000).for_each(|key| change(&store, TABLE, key, VALUE));
-    (0..2_000).for_each(|key| change(&store, TABLE, key, None));
-    let resident = |gives_back| {
-        (0..10).for_each(|_| store.memory().reclaim());
-        while store.populate_ahead(1, gives_back) {}
-        store.memory().touched_slots()
-    };
-    assert!(resident(true) > 30);
-    rest(&store);
-    assert!(resident(false) > 30);
-    assert_eq!(resident(true), segments(&store) + 1);
-    assert!(segments(&store) <= 2);
 }
 
 planted::caught! {

@@ -19,6 +19,8 @@ const DURABLE_WAIT: Duration = Duration::from_millis(2);
 /// The cleaner works at least this long before it yields its core again. With less, switching threads
 /// costs as much as cleaning.
 const MIN_STINT: Duration = Duration::from_micros(40);
+/// The cleaner packs at most one segment in this time, so that reads and the network hardly notice.
+const PACK_EVERY: Duration = Duration::from_millis(200);
 
 /// Cleans the log on a thread of its own, which ends with the server. `threads` wake it when more
 /// is durable, and `calm` when the master gets work.
@@ -32,6 +34,8 @@ pub(super) fn clean(
     let work = move |is_stopped: &AtomicBool| {
         let mut expires_at = clock::now();
         let mut yields_at = clock::now();
+        let mut packs_at = clock::now();
+        let mut is_packing = false;
         while !is_stopped.load(Ordering::Relaxed)
             && let Some(plane) = weak.upgrade()
         {
@@ -40,6 +44,10 @@ pub(super) fn clean(
                 expires_at = plane.remove_overdue(now, clock::wall());
             }
             let master = plane.master();
+            if now >= packs_at {
+                is_packing = master.store().allow_packing();
+                packs_at = now + PACK_EVERY;
+            }
             match master.clean(None) {
                 Cleaned::Worked if now < yields_at => {}
                 Cleaned::Worked => yields_at = give_way(),
@@ -55,7 +63,7 @@ pub(super) fn clean(
                     if master.is_calm() && !master.store().has_overdue(clock::wall()) =>
                 {
                     drop(plane);
-                    calm.wait(CALM_WAIT);
+                    calm.wait(if is_packing { PACK_EVERY } else { CALM_WAIT });
                 }
                 Cleaned::Rests => {
                     drop(plane);

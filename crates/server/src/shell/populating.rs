@@ -11,13 +11,13 @@ use crate::core::DataPlane;
 
 /// The longest pause between two checks for memory that will be needed next.
 const POPULATE: Duration = Duration::from_millis(25);
-/// The most segments that are kept ready for clients.
-const MOST_AHEAD: usize = 16;
+/// The most segments that are kept ready for clients, beside the next head.
+const MOST_AHEAD: usize = 15;
 
 /// Starts a thread that makes memory resident ahead of its use, so that workers do not lose
-/// milliseconds to page faults. Unless it has made `all` resident, it also gives back what a quiet
-/// master does not need. The thread ends with the server. `calm` wakes it when the master
-/// gets work, and `replays` when a replay has used up a segment.
+/// milliseconds to page faults. Unless it has made `all` resident, the master's RAM follows its
+/// data, and the thread gives back the rest. The thread ends with the server. `calm` wakes it when the
+/// master gets work, and `replays` when a replay has used up a segment.
 pub(super) fn populate_ahead(
     background: &Background,
     plane: &Arc<DataPlane<Link>>,
@@ -25,6 +25,9 @@ pub(super) fn populate_ahead(
     calm: Arc<Threads>,
     replays: Arc<Threads>,
 ) {
+    if !all {
+        plane.master().store().follow_data();
+    }
     let weak = Arc::downgrade(plane);
     let work = move |is_stopped: &AtomicBool| {
         if let Some(plane) = weak.upgrade().filter(|_| all) {
@@ -34,15 +37,15 @@ pub(super) fn populate_ahead(
             && let Some(plane) = weak.upgrade()
         {
             let store = plane.master().store();
-            let filled = store.segments_filled_lately(clock::now(), POPULATE);
-            let ahead = MOST_AHEAD.min(1 + filled as usize);
-            let has_more = store.populate_ahead(ahead, !all);
+            let now = clock::now();
+            let filled = MOST_AHEAD.min(store.segments_filled_lately(now, POPULATE) as usize);
+            let has_more = store.populate_ahead(now, filled);
             let is_calm = plane.master().is_calm();
             drop(plane);
             match (has_more, is_calm) {
                 (true, _) => std::thread::yield_now(),
                 (false, true) => calm.wait(CALM_WAIT),
-                (false, false) => replays.wait(POPULATE / ahead as u32),
+                (false, false) => replays.wait(POPULATE / (1 + filled as u32)),
             }
         }
     };

@@ -15,6 +15,7 @@
 
 mod aside;
 mod batch;
+mod following;
 mod shrinking;
 
 use ramkeep_memory::Slot;
@@ -26,6 +27,7 @@ use super::writer::Writer;
 use crate::mutants;
 use aside::AsideCopy;
 use batch::{RelocationBatch, RelocationProgress};
+pub(super) use following::Following;
 use shrinking::LogOutline;
 
 /// A survivor is sealed early once this many emptied segments wait for it. A larger log allows 1 /
@@ -72,7 +74,7 @@ pub enum Cleaned {
 struct CleanerGoal {
     /// Segments that are free for clients. `None`: what suits the log.
     free: Option<usize>,
-    /// A log near its live data.
+    /// No dead or sparse segments.
     shrinks: bool,
 }
 
@@ -101,6 +103,8 @@ pub(super) struct Cleaner {
     spared: Option<u64>,
     /// The log when no segment was worth cleaning to shrink it.
     searched: Option<LogOutline>,
+    /// Whether one more segment may be packed.
+    may_pack: bool,
 }
 
 impl Store {
@@ -110,7 +114,7 @@ impl Store {
         self.cleaner.lock().step(self, CleanerGoal { free, shrinks: false })
     }
 
-    /// As [`Self::clean`] with the log's own target. Beyond that, it keeps the log near its live data.
+    /// As [`Self::clean`] with the log's own target. Beyond that, it frees segments that cost little.
     pub fn clean_and_shrink(&self) -> Cleaned {
         self.cleaner.lock().step(self, CleanerGoal { free: None, shrinks: true })
     }
@@ -163,6 +167,7 @@ impl Writer {
     /// Bytes that the caller should clean for the writes since the last call. The amount grows from
     /// zero as free segments fall below half of the target, so writers slow down before they must
     /// wait, and not while the cleaner's thread keeps up. A writer that had to wait owes the maximum.
+    /// Writers also help when a log that follows its data is far too long.
     pub fn owes_help(&mut self) -> u64 {
         let work = self.account.cleaning;
         let before = std::mem::replace(&mut self.account.helped, work);
@@ -174,7 +179,8 @@ impl Writer {
         let least = self.usually_free(clients).div_ceil(2);
         let lacking = least.saturating_sub(free) as u64;
         let written = work.written - before.written;
-        (written * HELP * lacking / least as u64).min(MOST_HELP)
+        let for_length = written * self.following.as_ref().map_or(0, |following| following.help);
+        (written * HELP * lacking / least as u64).max(for_length).min(MOST_HELP)
     }
 
     /// Bytes of the live objects, tombstones and completions in a slot.
@@ -235,7 +241,9 @@ impl Cleaner {
         let wanted = goal.free.unwrap_or_else(|| writer.usually_free(clients));
         let is_enough = writer.log.clients_segments() + wanted <= clients;
         let is_needed = !is_enough || matches!(writer.log.frames, FrameBudget::Full { .. });
-        let may_shrink = goal.shrinks && !store.is_exporting() && !writer.replays.are_running();
+        let follows = writer.following.is_some();
+        let may_shrink =
+            (goal.shrinks || follows) && !store.is_exporting() && !writer.replays.are_running();
         if !is_needed && !may_shrink {
             return Cleaned::Rests;
         }
@@ -245,10 +253,13 @@ impl Cleaner {
         if head_waits || is_ahead || writer.log.waits_for_export() {
             return if is_needed { Cleaned::Waits } else { Cleaned::Rests };
         }
-        let most = (clients / WAITING_PART).clamp(WAITING, MOST_WAITING);
+        let length = if follows && !is_needed { writer.log.segment_count() } else { clients };
+        let most = (length / WAITING_PART).clamp(WAITING, MOST_WAITING);
         let choice = match is_needed {
             true => self.choose(&mut writer, most),
-            false => self.choose_to_shrink(&writer, most),
+            false => self
+                .choose_to_follow(&writer, most)
+                .unwrap_or_else(|| self.choose_to_shrink(&writer, most)),
         };
         match choice {
             CleanerChoice::Clean(source) if writer.is_dead(&source) => {

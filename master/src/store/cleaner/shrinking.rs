@@ -1,5 +1,5 @@
-//! Cleaning that no writer needs: it keeps a log near its live data, so that memory is reused before
-//! fresh pages are taken, and goes back to the system.
+//! Cleaning that costs little or nothing, and needs no limit: dead and sparse segments leave, so that
+//! memory is reused before fresh pages are taken.
 //!
 //! # Invariants
 //! 1. While clients write, only dead segments leave. That copies and reads nothing.

@@ -15,19 +15,22 @@ impl Store {
         self.memory().populate_all();
     }
 
-    /// Faults in the memory that is needed next, `ahead` segments for clients. Releases log memory
-    /// that the index needs, and if `gives_back`, all that a quiet master does not need.
+    /// Faults in the memory that is needed next, given the segments that were `filled` lately.
+    /// Releases log memory that the index needs. After [`Self::follow_data`], it also releases all
+    /// that was not needed in the last moments before `now`.
     ///
     /// Call from a background thread. Returns true if it took or gave a segment's memory; there may
     /// be more to do.
-    pub fn populate_ahead(&self, ahead: usize, gives_back: bool) -> bool {
+    pub fn populate_ahead(&self, now: Micros, filled: usize) -> bool {
         self.index().populate_ahead();
-        let writer = self.writer();
+        let mut writer = self.writer();
         let promised = writer.account.promised.bytes as usize / self.memory().slot_size();
-        let ahead = ahead + POPULATED_FOR_REPLAYS.min(promised);
+        let next_head = writer.following.is_none() || writer.write_rate.is_writing();
+        let ahead = filled + usize::from(next_head) + POPULATED_FOR_REPLAYS.min(promised);
+        let needed = writer.log.segment_count() + ahead;
         let mut most = writer.segments();
-        if gives_back && writer.write_rate.quiet_period().is_some() {
-            most = most.min(writer.log.segment_count() + ahead);
+        if let Some(following) = &mut writer.following {
+            most = most.min(following.resident.note(now.since(Micros(0)), needed));
         }
         drop(writer);
         self.memory().release_beyond(most) || self.memory().populate_next(ahead, most)
@@ -44,9 +47,10 @@ impl Store {
 }
 
 impl Writer {
-    /// Lets time pass for the judgement whether the master is quiet.
+    /// Lets time pass for the judgement whether the master is quiet, and whether writers help.
     pub fn watch_writes(&mut self, now: Micros) {
         let written = self.account.cleaning.written;
         self.write_rate.note_written(now, written, self.log.segment_size() as u64);
+        self.review_help();
     }
 }

@@ -1,4 +1,4 @@
-//! How fast the log grows. A busy master prepares memory ahead, and a quiet one gives memory back.
+//! How fast the log grows. A busy master prepares memory ahead, and an idle one packs its log.
 
 use std::time::Duration;
 
@@ -6,6 +6,9 @@ use ramkeep_wire::Micros;
 
 /// A master is quiet once less than a segment was written to it in this time.
 const QUIET_AFTER: Duration = Duration::from_secs(10);
+/// The writes pause once less than `1 / PAUSE_PART` of a segment was written in this time.
+const PAUSE_AFTER: Duration = Duration::from_secs(1);
+const PAUSE_PART: u64 = 64;
 
 /// The start of a period over which the growth of a count is measured.
 #[derive(Clone, Copy, Debug, Default)]
@@ -14,12 +17,28 @@ struct PeriodStart {
     count: u64,
 }
 
-/// The growth of the log over a long and a short period.
+impl PeriodStart {
+    /// Begins a new period at `present` once the count has grown by `enough`, or `length` has passed.
+    /// Returns whether it grew enough, if the period has ended.
+    fn renew(&mut self, present: Self, enough: u64, length: Duration) -> Option<bool> {
+        let is_busy = present.count - self.count >= enough;
+        let has_ended = is_busy || present.time.since(self.time) >= length;
+        if has_ended {
+            *self = present;
+        }
+        has_ended.then_some(is_busy)
+    }
+}
+
+/// The growth of the log over periods of several lengths.
 #[derive(Debug, Default)]
 pub(in crate::store) struct WriteRate {
     /// Counts written bytes. The cleaner's do not count, because a quiet master cleans.
     long: Option<PeriodStart>,
     is_quiet: bool,
+    /// Counts the same bytes.
+    middle: PeriodStart,
+    is_writing: bool,
     /// Counts filled segments, the cleaner's too.
     short: PeriodStart,
     /// The segments that were filled in the last short period.
@@ -27,15 +46,22 @@ pub(in crate::store) struct WriteRate {
 }
 
 impl WriteRate {
-    /// Judges whether the master is quiet, from all bytes that were `written` until `now`.
+    /// Judges whether the master is quiet and whether the writes pause, from all bytes that were
+    /// `written` until `now`.
     pub(in crate::store) fn note_written(&mut self, now: Micros, written: u64, segment_size: u64) {
         let present = PeriodStart { time: now, count: written };
         let start = self.long.get_or_insert(present);
-        let is_busy = written - start.count >= segment_size;
-        if is_busy || now.since(start.time) >= QUIET_AFTER {
-            *start = present;
+        if let Some(is_busy) = start.renew(present, segment_size, QUIET_AFTER) {
             self.is_quiet = !is_busy;
         }
+        if let Some(is_busy) = self.middle.renew(present, segment_size / PAUSE_PART, PAUSE_AFTER) {
+            self.is_writing = is_busy;
+        }
+    }
+
+    /// False while the writes pause, and before they begin.
+    pub(in crate::store) fn is_writing(&self) -> bool {
+        self.is_writing
     }
 
     /// When the present long period began, if the master is quiet.

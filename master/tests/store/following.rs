@@ -1,0 +1,145 @@
+//! A master's RAM follows its live data, and its budget is only the limit.
+
+use ramkeep_master::store::{Cleaned, Store};
+use ramkeep_wire::Micros;
+use ramkeep_wire::data::{RejectRules, Status};
+
+use super::cleaning::{Random, change};
+use super::durable::all_is_durable;
+use super::shrinking::{recovered_keys, segments, shrink};
+use super::support::{TABLE, owned, store};
+
+/// Large beside a digest.
+const SEGMENT: u32 = 64 << 10;
+const VALUE: &[u8] = &[7; 900];
+const KEYS: u32 = 2_000;
+/// The segments of the budget. The keys fill about a sixth of them.
+const BUDGET: u64 = 200;
+/// The head, an open survivor, and the sources that wait for that.
+const IN_TRANSIT: usize = 5;
+
+fn filled(follows: bool) -> Store {
+    let store = store(true, SEGMENT, BUDGET);
+    if follows {
+        store.follow_data();
+    }
+    (0..KEYS).for_each(|key| change(&store, TABLE, key, Some(VALUE)));
+    store
+}
+
+fn live_segments(store: &Store) -> usize {
+    store.stats().live.div_ceil(u64::from(SEGMENT)) as usize
+}
+
+/// Makes `count` overwrites, none of which may wait. Calls `after` with the help that each owes.
+/// Returns the greatest length of the log.
+fn overwrite(store: &Store, count: u32, after: impl Fn(u64)) -> usize {
+    let mut random = Random(1);
+    let mut longest = 0;
+    for _ in 0..count {
+        let key = (random.below(KEYS.into()) as u32).to_le_bytes();
+        let guard = store.pin();
+        let tablets = store.tablets();
+        let mut writer = store.writer();
+        let answer = writer.write(&guard, owned(&tablets, &key), VALUE, RejectRules::default());
+        assert_eq!(answer.status, Status::Ok);
+        writer.watch_writes(Micros(0));
+        let owes = writer.owes_help();
+        drop((writer, guard));
+        all_is_durable(store);
+        after(owes);
+        longest = longest.max(segments(store));
+    }
+    longest
+}
+
+/// Lets the master find that its writes pause. It is not quiet yet.
+fn pause(store: &Store) {
+    for seconds in [0, 1, 2] {
+        store.writer().watch_writes(Micros(seconds * 1_000_000));
+    }
+}
+
+/// Lets the cleaner pack until it wants no more.
+fn pack(store: &Store) {
+    pause(store);
+    store.allow_packing();
+    let ends = (0..1_000).any(|_| {
+        shrink(store);
+        !store.allow_packing()
+    });
+    assert!(ends, "{:?}", store.stats());
+}
+
+#[test]
+fn under_overwrites_a_log_stays_a_third_above_its_live_data() {
+    let store = filled(true);
+    let longest = overwrite(&store, 4 * KEYS, |owes| {
+        assert_eq!(owes, 0, "the cleaner keeps up");
+        shrink(&store);
+    });
+    assert!(longest <= live_segments(&store) * 4 / 3 + IN_TRANSIT, "{longest}");
+    let work = store.stats().cleaning;
+    assert!(work.relocated < work.written * 3 / 2, "{work:?}");
+}
+
+#[test]
+fn a_log_that_does_not_follow_its_data_is_not_copied_while_it_has_room() {
+    let store = filled(false);
+    let longest = overwrite(&store, 2 * KEYS, |_| shrink(&store));
+    assert!(longest > 2 * live_segments(&store));
+    pack(&store);
+    assert_eq!(store.stats().cleaning.relocated, 0);
+}
+
+#[test]
+fn writers_keep_the_log_short_if_the_cleaners_thread_never_runs() {
+    let store = filled(true);
+    let longest = overwrite(&store, 4 * KEYS, |owes| {
+        if owes > 0 {
+            store.help(owes);
+        }
+    });
+    assert!(longest <= 2 * live_segments(&store), "{longest}");
+}
+
+#[test]
+fn no_write_waits_for_the_limit() {
+    let store = filled(true);
+    assert!(overwrite(&store, 3 * KEYS, |_| ()) > 3 * live_segments(&store));
+    assert_eq!(store.stats().cleaning.waits, 0);
+}
+
+#[test]
+fn when_writes_pause_the_log_is_packed_at_the_callers_pace_and_the_cleaner_rests() {
+    let store = filled(true);
+    overwrite(&store, 2 * KEYS, |_| shrink(&store));
+    let begun = || store.writer().log().cleaner_steps().begun;
+    let before = begun();
+    pause(&store);
+    store.allow_packing();
+    shrink(&store);
+    assert_eq!(begun(), before + 1);
+    pack(&store);
+    assert!(segments(&store) <= live_segments(&store) * 9 / 8 + 2, "{:?}", store.stats());
+    assert_eq!(store.clean_and_shrink(), Cleaned::Rests);
+    assert_eq!(recovered_keys(&store), Vec::from_iter(0..KEYS));
+}
+
+#[test]
+fn free_segments_give_their_memory_back_after_a_moment_but_not_if_it_was_prefaulted() {
+    for follows in [true, false] {
+        let store = filled(follows);
+        let resident = |seconds: u64| {
+            (0..10).for_each(|_| store.memory().reclaim());
+            while store.populate_ahead(Micros(seconds * 1_000_000), 0) {}
+            store.memory().touched_slots()
+        };
+        let full = resident(0);
+        (0..KEYS).for_each(|key| change(&store, TABLE, key, None));
+        pack(&store);
+        assert!(segments(&store) <= 2);
+        assert!(resident(1) >= full);
+        assert_eq!(resident(2) == segments(&store), follows);
+    }
+}
