@@ -1,10 +1,14 @@
 //! All RAM that three copies of the same objects take: in a cluster as `ramkeep up` starts it, and
-//! in redis with two replicas. Both are counted empty, after loading, and after overwrites.
+//! in redis with two replicas. Both are counted empty, after loading, and after overwrites. The
+//! cluster is also counted during the overwrites, at its peak.
 #![forbid(unsafe_code)]
 
 use std::io::{Read as _, Write as _};
 use std::net::SocketAddr;
 use std::process::ExitCode;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
 
 use clap::{Parser, value_parser};
 use ramkeep_benches::cluster::BenchCluster;
@@ -21,6 +25,8 @@ const BATCH: u64 = 1_000;
 /// Ramkeep is overwritten until writes have filled its memory this many times. Its logs have
 /// stopped growing by then.
 const LAPS: f64 = 1.5;
+/// The pause between two counts during the overwrites.
+const PEAK_PAUSE: Duration = Duration::from_millis(500);
 
 /// Compares the RAM of Ramkeep and redis, each with three copies of 20-byte keys and 100-byte values.
 #[derive(Debug, Parser)]
@@ -67,8 +73,10 @@ fn compare(args: &FootprintArgs) -> BenchResult<()> {
 
         let load =
             format!("--workload write --keys {objects} --value-size {VALUE_BYTES} --depth 512");
-        cluster.age(&load, LAPS)?;
+        let peak = peak_during(&ours, || cluster.age(&load, LAPS))?;
         write_all_keys(primary, objects)?;
+        let name = format!("{count}, during overwrites");
+        print_counts(&name, objects, peak, Footprint::settled(&theirs)?);
         print_row(&format!("{count}, overwritten"), objects, &ours, &theirs)?;
     }
     println!(
@@ -78,8 +86,11 @@ fn compare(args: &FootprintArgs) -> BenchResult<()> {
 }
 
 fn print_row(name: &str, objects: u64, ours: &[u32], theirs: &[u32]) -> BenchResult<()> {
-    let ours = Footprint::settled(ours)?;
-    let theirs = Footprint::settled(theirs)?;
+    print_counts(name, objects, Footprint::settled(ours)?, Footprint::settled(theirs)?);
+    Ok(())
+}
+
+fn print_counts(name: &str, objects: u64, ours: Footprint, theirs: Footprint) {
     let each = |all: Footprint| all.total().checked_div(objects).map(|bytes| bytes.to_string());
     println!(
         "| {name} | {} | {} | {} | {} | {} | {:.2} |",
@@ -90,7 +101,25 @@ fn print_row(name: &str, objects: u64, ours: &[u32], theirs: &[u32]) -> BenchRes
         each(theirs).unwrap_or_default(),
         ours.total() as f64 / theirs.total() as f64,
     );
-    Ok(())
+}
+
+/// The highest count of these processes while `work` runs.
+fn peak_during(pids: &[u32], work: impl FnOnce() -> BenchResult<()>) -> BenchResult<Footprint> {
+    let (working, ended) = mpsc::channel::<()>();
+    thread::scope(|scope| {
+        let counting = scope.spawn(move || {
+            let mut counts = Vec::new();
+            while ended.recv_timeout(PEAK_PAUSE) == Err(RecvTimeoutError::Timeout) {
+                counts.extend(Footprint::count(pids));
+            }
+            counts.into_iter().max_by_key(|count| count.total())
+        });
+        let worked = work();
+        drop(working);
+        let peak = counting.join().map_err(|_| "the counting thread panicked")?;
+        worked?;
+        peak.map_or_else(|| Footprint::count(pids), Ok)
+    })
 }
 
 /// Writes the keys of `ramkeep bench` to redis. Each batch waits for the replicas, so that no buffer

@@ -14,8 +14,8 @@ use crate::BenchResult;
 use crate::directory::is_in_memory;
 use crate::process::installed;
 
-/// The pause between two counts. Backups fill their stock of frames meanwhile.
-const PAUSE: Duration = Duration::from_secs(1);
+/// The pause between two counts. A server that still packs its log gives memory back in this time.
+const PAUSE: Duration = Duration::from_secs(3);
 /// Counts after which the memory must be steady.
 const MAX_COUNTS: usize = 60;
 /// Two counts that differ by fewer bytes are equal.
