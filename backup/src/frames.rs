@@ -30,6 +30,10 @@ pub(crate) const AHEAD_PART: usize = 16;
 const LEAST_AHEAD: usize = 16;
 const MOST_AHEAD: usize = 64;
 
+/// A frame is allocated as it fills only while fewer frames are in use. Such a frame may fail to grow,
+/// and its master then loses the replica.
+const MOST_GROWING: usize = 8;
+
 /// The most allocation attempts in one call, when the file system is full.
 const TRIES: usize = 16;
 
@@ -409,10 +413,10 @@ impl<S: FrameStore> Frames<S> {
         Some(FrameId(index))
     }
 
-    /// Allocates a frame that is taken unprepared. In a roomy file system its contents are allocated
-    /// as they come, so that the head of a small log takes little RAM.
+    /// Allocates a frame that is taken unprepared. The first frames in a roomy file system are
+    /// allocated as they fill, so that the heads of empty logs take little RAM.
     fn allocate_late(&mut self, index: u32) -> Option<()> {
-        let allocated = match self.is_roomy() {
+        let allocated = match self.is_roomy() && self.in_use() < MOST_GROWING {
             true => self.store.reserve_start(index, 0),
             false => self.store.reserve(Area::Frame(index)),
         };

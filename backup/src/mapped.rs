@@ -18,8 +18,6 @@ pub struct MappedStore {
     superblock: Region,
     frames: Vec<MappedFrame>,
     is_on_disk: bool,
-    /// Whether a huge page may span two frames. It then keeps a part of a free frame resident.
-    pub(crate) shares_pages: bool,
 }
 
 #[derive(Debug)]
@@ -38,7 +36,6 @@ struct MappedFrame {
 pub struct Spare {
     pub(crate) index: u32,
     region: Region,
-    shares_pages: bool,
     has_room: bool,
     prepared: bool,
     is_released: bool,
@@ -60,24 +57,8 @@ impl Spare {
         if self.is_evicted {
             self.region.discard(HEADER..self.region.len());
         }
-        self.prepared = self.populate(pause).is_ok();
+        self.prepared = prepare(&mut self.region, pause).is_ok();
         self.has_room = self.prepared;
-    }
-
-    fn populate(&mut self, pause: impl Fn()) -> io::Result<()> {
-        let region = &mut self.region;
-        match (region.is_on_disk(), self.shares_pages) {
-            (true, _) => {}
-            (false, true) => region.use_huge_pages(&pause),
-            (false, false) => region.use_own_huge_pages(&pause),
-        }
-        region.reserve()?;
-        let len = region.len();
-        for start in (0..len).step_by(PREPARE_STEP) {
-            pause();
-            region.populate(start..len.min(start + PREPARE_STEP));
-        }
-        Ok(())
     }
 
     /// Gives the frame's memory back to the system. The header stays: a start reads all headers,
@@ -94,6 +75,19 @@ impl Spare {
     pub fn is_prepared(&self) -> bool {
         self.prepared
     }
+}
+
+fn prepare(region: &mut Region, pause: impl Fn()) -> io::Result<()> {
+    if !region.is_on_disk() {
+        region.use_huge_pages(&pause);
+    }
+    region.reserve()?;
+    let len = region.len();
+    for start in (0..len).step_by(PREPARE_STEP) {
+        pause();
+        region.populate(start..len.min(start + PREPARE_STEP));
+    }
+    Ok(())
 }
 
 impl MappedStore {
@@ -114,7 +108,7 @@ impl MappedStore {
                 })
             })
             .collect::<Result<_, RegionTaken>>()?;
-        Ok(Self { geometry, superblock, frames, is_on_disk: file.is_on_disk(), shares_pages: true })
+        Ok(Self { geometry, superblock, frames, is_on_disk: file.is_on_disk() })
     }
 
     #[inline]
@@ -147,7 +141,6 @@ impl MappedStore {
         Some(Spare {
             index,
             region: frame.region.take()?,
-            shares_pages: self.shares_pages,
             has_room,
             prepared: frame.prepared,
             is_released: false,
@@ -157,7 +150,13 @@ impl MappedStore {
 
     /// Takes back what was lent out.
     pub(crate) fn take_back(&mut self, spare: Spare) {
-        self.frames[spare.index as usize] = MappedFrame {
+        let index = spare.index as usize;
+        // The last huge page of a prepared frame reaches into the next frame, and leaves with it.
+        let has_left = self.frames[index].prepared && spare.is_released;
+        if let Some(next) = self.frames.get_mut(index + 1).filter(|_| has_left) {
+            next.is_released = false;
+        }
+        self.frames[index] = MappedFrame {
             region: Some(spare.region),
             room: usize::from(spare.has_room) * self.geometry.frame_len(),
             prepared: spare.prepared,

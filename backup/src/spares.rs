@@ -106,10 +106,12 @@ impl Frames<MappedStore> {
         self.store.take_back(spare);
         self.preparing -= 1;
         let has_room = self.store.has_room(index);
+        let unallocated = &self.free[..self.free.len() - self.ready];
         let at = match (is_prepared, has_room) {
             (true, _) => self.free.len(),
-            (false, true) => self.free.len() - self.ready,
-            (false, false) => 0,
+            (false, true) => unallocated.len(),
+            // The lowest is prepared first, because neighbours share huge pages.
+            (false, false) => unallocated.partition_point(|other| *other > index),
         };
         self.free.insert(at, index);
         self.ready += usize::from(has_room);
@@ -120,7 +122,6 @@ impl Backup<MappedStore> {
     /// Lets the RAM of the frames follow their use. Call it before the first message, and then keep
     /// the spares that a [`FrameDemand`] asks for.
     pub fn follow_use(&mut self) {
-        self.frames.store.shares_pages = false;
         // Space on a disk takes no RAM. A small tmpfs is soon full, and needs its reserve.
         self.frames.allocates_by_use = self.disk.is_none() && self.frames.is_roomy();
     }

@@ -496,26 +496,14 @@ impl Region {
     /// Contents stay, also those of neighbours that share a huge page. Only a hint: it works in
     /// tmpfs, for regions of at least a huge page, and while the system has such pages and room.
     pub fn use_huge_pages(&mut self, pause: impl Fn()) {
-        let first = self.start - self.start % HUGE_PAGE;
-        self.gather_pages(first..self.start + self.len, pause);
-    }
-
-    /// As [`use_huge_pages`](Self::use_huge_pages), but only for huge pages that lie wholly in the
-    /// region. So no neighbour becomes resident.
-    pub fn use_own_huge_pages(&mut self, pause: impl Fn()) {
-        let end = self.start + self.len;
-        self.gather_pages(self.start.next_multiple_of(HUGE_PAGE)..end - end % HUGE_PAGE, pause);
-    }
-
-    /// Gathers the huge pages that begin in the bytes `starts` of the file.
-    fn gather_pages(&mut self, starts: Range<usize>, pause: impl Fn()) {
         // Unlike a reservation, pages stay allocated if the rest of the region does not fit.
         let fits = |free| free >= (self.len + 2 * HUGE_PAGE) as u64;
         if !pages::wants_huge_pages() || self.len < HUGE_PAGE || !self.free_space().is_ok_and(fits)
         {
             return;
         }
-        for page in starts.step_by(HUGE_PAGE) {
+        let first = self.start - self.start % HUGE_PAGE;
+        for page in (first..self.start + self.len).step_by(HUGE_PAGE) {
             if page + HUGE_PAGE > self.file.within.len() {
                 return;
             }
