@@ -12,11 +12,11 @@ use super::support::{TABLE, owned, store};
 /// Large beside a digest.
 const SEGMENT: u32 = 64 << 10;
 const VALUE: &[u8] = &[7; 900];
-const KEYS: u32 = 2_000;
+const KEYS: u32 = 4_000;
 /// The segments of the budget. The keys fill about a sixth of them.
-const BUDGET: u64 = 200;
+const BUDGET: u64 = 400;
 /// The head, an open survivor, and the sources that wait for that.
-const IN_TRANSIT: usize = 5;
+const IN_TRANSIT: usize = 7;
 
 fn filled(follows: bool) -> Store {
     let store = store(true, SEGMENT, BUDGET);

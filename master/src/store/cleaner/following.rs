@@ -13,18 +13,20 @@ use crate::store::log::OpenSegment;
 use crate::store::writer::Writer;
 
 /// The dead bytes that a log may hold: a part of its live bytes, but at least some segments.
+/// Where segments are large, `bytes` take their place.
 #[derive(Clone, Copy, Debug)]
 struct DeadAllowance {
     part: u64,
     segments: u64,
+    bytes: u64,
 }
 
 /// While clients write. Even overwrites then cost about one copied byte for each written byte.
-const WHILE_WRITING: DeadAllowance = DeadAllowance { part: 3, segments: 4 };
+const WHILE_WRITING: DeadAllowance = DeadAllowance { part: 3, segments: 16, bytes: 32 << 20 };
 /// While the writes pause. Cleaning down to this is *packing*.
-const WHILE_PAUSED: DeadAllowance = DeadAllowance { part: 8, segments: 1 };
+const WHILE_PAUSED: DeadAllowance = DeadAllowance { part: 8, segments: 1, bytes: u64::MAX };
 /// Beyond this, the cleaner's thread does not keep up, and writers help.
-const WITHOUT_HELP: DeadAllowance = DeadAllowance { part: 2, segments: 6 };
+const WITHOUT_HELP: DeadAllowance = DeadAllowance { part: 2, segments: 24, bytes: 48 << 20 };
 
 /// Writers clean one byte per written byte for each segment beyond [`WITHOUT_HELP`], up to this. It
 /// frees as much as was written from sources that are three quarters live.
@@ -72,7 +74,7 @@ impl Writer {
         let size = log.segment_size() as u64;
         let objects = self.account.live + log.unused_ends(self.account.live);
         let live = objects + log.usage().all_tombstones() + self.completions.bytes();
-        let dead = (live / allowance.part).max(allowance.segments * size);
+        let dead = (live / allowance.part).max(allowance.bytes.min(allowance.segments * size));
         let staying = log.segment_count().saturating_sub(1 + log.waiting_sources());
         (staying as u64).saturating_sub((live + dead) / size)
     }
