@@ -71,10 +71,11 @@ impl Master {
     /// Takes the answer to a listing; `None` if there is none. Call [`Master::pump`] afterwards.
     pub fn handle_follow_reply(&self, now: Micros, from: ServerId, reply: Option<FollowReply>) {
         let control = &mut *self.control.lock();
-        if let Some(FollowReply::Follows(progress)) = &reply
-            && let Some(segment) = progress.damaged
-        {
-            control.replication.replica_damaged(segment, from);
+        if let Some(FollowReply::Follows(progress)) = &reply {
+            control.replication.standby_follows(from);
+            if let Some(segment) = progress.damaged {
+                control.replication.replica_damaged(segment, from);
+            }
         }
         control.appointer.handle_reply(now, from, reply);
         control.replication.set_standby(control.appointer.standby());

@@ -24,6 +24,14 @@ impl Replication {
         self.backups.standby = standby;
     }
 
+    /// A standby goes on following. Outside a recovery it does so only with enough frames, which no
+    /// acknowledgement would say: a backup with few frames is sent nothing that can go elsewhere.
+    pub fn standby_follows(&mut self, standby: ServerId) {
+        if !self.awaits_recovery() {
+            self.backups.set_few_frames(standby, false);
+        }
+    }
+
     /// The members of the copyset for which `is_fit` holds, and that share the least with this
     /// master's failure domain.
     pub fn farthest_backups(&self, is_fit: impl Fn(ServerId) -> bool) -> Vec<ServerId> {
