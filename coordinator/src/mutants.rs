@@ -3,6 +3,8 @@
 planted::mutants! {
     /// Coordinator: has a crashed master's replicas freed although its standby has adopted them.
     ADOPTED_FREED_EARLY = "adopted-freed-early",
+    /// Coordinator: offers a standby's log without its adoption as a power loss.
+    PREFIX_BEFORE_ADOPTION = "prefix-before-adoption",
     /// Coordinator: after a rescue, recovers a master again whose tablets its standby serves.
     RESCUE_FORGETS_ADOPTION = "rescue-forgets-adoption",
     /// Coordinator: keeps sessions of another cluster that opened before it had a cluster.

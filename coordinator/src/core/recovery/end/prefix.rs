@@ -10,6 +10,8 @@
 //!    than a power failure explains, and is not offered.
 //! 3. Fewer than k of the backups that may hold the log are away. So a copy of all that was synced
 //!    is here, and a backup of each head has fenced the master.
+//! 4. Adopted segments were synced, and have other backups. So no power failure explains that one is
+//!    missing, and an earlier head would lack the adopted tablets altogether (SAFETY 98).
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -64,6 +66,13 @@ impl Finder {
                 FinderStep::Stuck(stuck) => stuck.missing,
                 step => return Some(step),
             };
+            // A loss that is too large to be named may have adopted segments too.
+            let lacks_adopted = loss.as_ref().map_or(dead.keys.adopted.is_some(), |loss| {
+                loss.segments.iter().any(|segment| segment.is_adopted())
+            });
+            if lacks_adopted && !mutants::PREFIX_BEFORE_ADOPTION.is_planted() {
+                return None;
+            }
             let is_whole = loss.as_ref().is_some_and(|loss| loss.segments.is_empty());
             if is_whole {
                 let why = match away {
