@@ -192,6 +192,11 @@ impl<S: FrameStore> Backup<S> {
         BackupAnswer { response, bytes }
     }
 
+    /// Frees the frames whose replicas are gone and whose loans have ended since.
+    pub fn free_returned_frames(&mut self) {
+        self.frames.reap();
+    }
+
     /// The bytes of a complete replica, for a checker. Unlike a fetch, this loads nothing.
     #[must_use]
     pub fn peek(&self, master: ServerId, segment: SegmentId) -> Option<&[u8]> {

@@ -183,6 +183,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                 self.resolve(now, plane.master(), outlet);
                 let from = self.standby_from.filter(|_| outlet.has_version(ProtocolVersion::V14));
                 plane.set_may_have_standby(from.is_some());
+                if let Some(backup) = self.backup.as_ref().filter(|_| from.is_some()) {
+                    backup.lock().free_returned_frames();
+                }
                 self.standby_calls.handle_tick(now, plane.master(), self.backup.as_deref(), from);
                 self.pump(now, outlet);
             }
