@@ -25,6 +25,7 @@ mod restore;
 mod scan;
 mod session;
 mod shrinking;
+mod standby;
 mod support;
 mod syncing;
 mod tablets;

@@ -9,7 +9,7 @@ use ramkeep_wire::{KeyHash, LogPosition, SegmentId};
 use super::replay::{begin, empty, finish, log_of, lost, replay_segment};
 use super::support::{Connection, MASTER, TABLE, store};
 
-fn limit(store: &Store, bytes: u64) {
+pub(crate) fn limit(store: &Store, bytes: u64) {
     let mut access = Access::default();
     access.set_quota(TABLE, Some(bytes)).unwrap();
     store.set_access(access);

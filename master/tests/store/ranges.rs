@@ -14,7 +14,7 @@ use super::expiry::call;
 use super::support::{Connection, TABLE, ask, store};
 use super::transactions::{decide, locks, plain};
 
-fn index(store: &Store, exists: bool) {
+pub(crate) fn index(store: &Store, exists: bool) {
     let mut all = Indexes::default();
     let name = "n".to_owned();
     let is_numeric = false;
@@ -24,7 +24,7 @@ fn index(store: &Store, exists: bool) {
     store.set_indexes(&all);
 }
 
-fn build(store: &Store) {
+pub(crate) fn build(store: &Store) {
     for _ in 0..20 {
         make_durable(store);
         while store.review_indexes() && store.build_indexes() {}

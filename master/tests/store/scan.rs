@@ -30,9 +30,9 @@ pub(crate) fn everything() -> Vec<u8> {
     cursor(EVERYTHING, Spot(0), b"")
 }
 
-struct Page {
-    until: Spot,
-    objects: Vec<(Vec<u8>, Vec<u8>)>,
+pub(crate) struct Page {
+    pub(crate) until: Spot,
+    pub(crate) objects: Vec<(Vec<u8>, Vec<u8>)>,
     len: usize,
 }
 
@@ -48,7 +48,7 @@ fn page(store: &Store, connection: &mut Connection, cursor: &[u8]) -> Page {
     panic!("the scan never ends");
 }
 
-fn read_page(bytes: &[u8]) -> Page {
+pub(crate) fn read_page(bytes: &[u8]) -> Page {
     let mut reader = Reader(bytes);
     let until = Spot(reader.u64().unwrap());
     let mut objects = Vec::new();

@@ -1,0 +1,169 @@
+//! What the cores around two stores do: listings, crashes, takeovers and recoveries.
+
+use ramkeep_master::store::{
+    FollowedLog, Follower, LentReplica, Replay, ReplayError, ReplayStep, StandbyStep, Store,
+};
+use ramkeep_wire::certificate::Claim;
+use ramkeep_wire::entry::{DigestItem, Entry};
+use ramkeep_wire::order::{LostTablet, RecoveredTablet};
+use ramkeep_wire::segment::{LogKeys, ProvedSegment};
+use ramkeep_wire::standby::AdoptedLog;
+use ramkeep_wire::{LogPosition, Micros, SegmentId, ServerId};
+
+use crate::store::durable::make_durable;
+use crate::store::replay::{begin, empty, finish, log_of, lost, replay_segment};
+use crate::store::support::{KEY, MASTER, TABLE, contents, whole};
+
+/// The id of a store that [`empty`] makes.
+const STANDBY: ServerId = ServerId(8);
+/// More steps than the copying of any adoption here takes.
+const MOST_STEPS: usize = 2_000;
+
+fn tablets_of(store: &Store) -> Vec<LostTablet> {
+    store.tablets().iter().map(|one| lost(one.range, one.takeover)).collect()
+}
+
+/// A listing of a store's log, with the replicas that `is_lent` selects.
+pub(super) fn listing(store: &Store, mut is_lent: impl FnMut(SegmentId) -> bool) -> FollowedLog {
+    let ids = Vec::from_iter(store.writer().log().listed_segments());
+    let lend = |id| {
+        let certificate = store.writer().log().info(id).unwrap().sealed.unwrap();
+        LentReplica { certificate, contents: contents(store, id).into() }
+    };
+    let segments = ids.into_iter().map(|id| (id, is_lent(id).then(|| lend(id)))).collect();
+    FollowedLog { segments, tablets: tablets_of(store), size: store.data_size() }
+}
+
+/// Makes the heads durable, and leaves the survivors as they are.
+pub(super) fn heads_are_durable(store: &Store) {
+    let mut writer = store.writer();
+    let log = writer.log_mut();
+    if let Some(previous) = log.previous_head() {
+        log.predecessor_closed(previous);
+    }
+    let head = log.head();
+    let length = log.info(head).unwrap().length;
+    log.set_durable(head, length);
+}
+
+/// What the backups and the coordinators have of a crashed master.
+pub(super) struct CrashedLog {
+    /// The last digest, without its own head.
+    pub(super) digest: Vec<DigestItem>,
+    /// The segments of the master's memory; the last one is the end.
+    segments: Vec<ProvedSegment>,
+    tablets: Vec<LostTablet>,
+}
+
+impl CrashedLog {
+    pub(super) fn of_master(store: &Store) -> Self {
+        Self::of(store, MASTER)
+    }
+
+    fn of(store: &Store, master: ServerId) -> Self {
+        heads_are_durable(store);
+        let segments = log_of(store, master);
+        let end = segments.last().unwrap().segment();
+        let mut digest = Vec::new();
+        for (_, entry) in end.entries() {
+            if let Entry::Digest(found) = entry {
+                digest = found.iter().filter(|item| item.segment != end.claim().segment).collect();
+            }
+        }
+        Self { digest, segments, tablets: tablets_of(store) }
+    }
+
+    /// A log of the whole table. The last of its segments is the end.
+    pub(super) fn of_segments(segments: Vec<ProvedSegment>, digest: Vec<DigestItem>) -> Self {
+        Self { digest, segments, tablets: vec![lost(whole(TABLE), LogPosition::ZERO)] }
+    }
+
+    pub(super) fn segment(&self, id: SegmentId) -> &ProvedSegment {
+        self.segments.iter().find(|one| one.segment().claim().segment == id).unwrap()
+    }
+
+    fn end(&self) -> &ProvedSegment {
+        self.segments.last().unwrap()
+    }
+
+    /// Has `standby` take over. Returns the takeover; `None` if it adopts nothing.
+    pub(super) fn take_over(
+        &self,
+        standby: &Store,
+        mut follower: Follower,
+    ) -> Result<Option<LogPosition>, ReplayError> {
+        let mut replay = begin(standby, &self.tablets);
+        follower.follow_tablets(&self.tablets);
+        while follower.step() == Ok(true) {}
+        let end = self.end().segment().contents().len() as u64;
+        let Some(tail) = replay.adopt(standby, follower, KEY, &self.digest, end, None) else {
+            return Ok(None);
+        };
+        let tail = tail.iter().rev().map(|item| self.segment(item.segment));
+        for segment in [self.end()].into_iter().chain(tail) {
+            keep_tombstones(&mut replay, standby, segment)?;
+            replay_segment(&mut replay, standby, segment)?;
+        }
+        Ok(Some(self.serve(&mut replay, standby)))
+    }
+
+    fn serve(&self, replay: &mut Replay, store: &Store) -> LogPosition {
+        let takeover = finish(replay, store).takeover;
+        let taken = self.tablets.iter().map(|one| RecoveredTablet { range: one.range, takeover });
+        store.take_recovered(&Vec::from_iter(taken)).unwrap();
+        takeover
+    }
+
+    /// Another master that has recovered the standby which adopted this log at `takeover`.
+    pub(super) fn recover_both(&self, standby: &Store, takeover: LogPosition) -> Store {
+        let second = Self::of(standby, STANDBY);
+        let target = empty(45);
+        let mut replay = begin(&target, &second.tablets);
+        let tablets = self.tablets.clone();
+        replay.add_adopted(&AdoptedLog { master: MASTER, key: KEY, tablets, takeover }).unwrap();
+        replay_segment(&mut replay, &target, second.end()).unwrap();
+        for item in second.digest.iter().rev() {
+            match item.segment.is_adopted() {
+                true => replay_segment(&mut replay, &target, &self.as_adopted(item)),
+                false => replay_segment(&mut replay, &target, second.segment(item.segment)),
+            }
+            .unwrap();
+        }
+        second.serve(&mut replay, &target);
+        target
+    }
+
+    /// A segment as a backup shows it under the standby's name.
+    fn as_adopted(&self, item: &DigestItem) -> ProvedSegment {
+        let original = self.segment(item.segment.original()).segment();
+        let claim = Claim { master: STANDBY, segment: item.segment, ..*original.claim() };
+        let keys = LogKeys { own: KEY, adopted: Some((MASTER, KEY)) };
+        ProvedSegment::prove(claim, item.certificate, original.contents().to_vec(), &keys).unwrap()
+    }
+}
+
+fn keep_tombstones(
+    replay: &mut Replay,
+    store: &Store,
+    segment: &ProvedSegment,
+) -> Result<(), ReplayError> {
+    let mut at = 0;
+    loop {
+        at = match replay.keep_tombstones(store, &segment.segment(), at)? {
+            ReplayStep::At(next) => next,
+            ReplayStep::Wait(again) => {
+                make_durable(store);
+                again
+            }
+            ReplayStep::Done => return Ok(()),
+        };
+    }
+}
+
+/// Copies what can be copied. Returns whether the adoption has ended.
+pub(super) fn absorb_all(standby: &Store) -> bool {
+    (0..MOST_STEPS).any(|_| {
+        make_durable(standby);
+        standby.absorb(Micros(0)) == StandbyStep::Rests
+    })
+}
