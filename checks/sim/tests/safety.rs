@@ -183,6 +183,7 @@ scenarios! {
     safety_97_a_move_takes_adopted_objects_along,
     safety_97_a_snapshot_waits_for_the_end_of_an_adoption,
     safety_98_adopted_segments_outlive_unsynced_copies,
+    safety_98_a_missing_adopted_segment_is_no_power_loss,
     safety_99_a_rescue_finds_the_standby_that_serves,
     safety_101_a_damaged_adopted_replica_is_fetched_again,
     safety_102_a_master_that_leaves_answers_nothing,

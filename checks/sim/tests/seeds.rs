@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use sim::faults::CutKind;
-use sim::run::{Options, RunReport, run};
+use sim::run::{Options, RunReport, StandbyCounts, run};
 use sim::trace::Lines;
 
 /// Few, for builds without optimisation; `.ci/run` and `.ci/soak` run more.
@@ -171,6 +171,28 @@ fn a_partial_cut_runs_with_the_other_switches_and_gives_the_same_bytes_twice() {
     assert_eq!(report.findings, Vec::<String>::new());
     assert!(report.cut.is_some_and(|cut| cut.taken_out.is_some()));
     assert!(report.snapshots.0 > 0 && report.tries[0] > 0 && report.redis.done > 0, "{report:?}");
+    assert_eq!(report.trace, run(options).trace);
+}
+
+#[test]
+fn seeds_with_standbys_reach_second_crashes_reliefs_and_repairs() {
+    let mut all = StandbyCounts::default();
+    let has_reached_all = (0..60).any(|seed| {
+        let report = run(Options { standbys: true, ..Options::of(seed) });
+        assert_eq!(report.findings, Vec::<String>::new(), "seed {seed}");
+        all.add(&report.standbys);
+        let StandbyCounts { takeovers, second_crashes, reliefs, repairs, leaves } = all;
+        ![takeovers, second_crashes, reliefs, repairs, leaves].contains(&0)
+    });
+    assert!(has_reached_all, "{all}");
+}
+
+#[test]
+fn standbys_run_with_the_other_switches_and_give_the_same_bytes_twice() {
+    let options = Options { standbys: true, ..Options::of(5) }.with_drawn_switches();
+    let report = run(options);
+    assert_eq!(report.findings, Vec::<String>::new());
+    assert!(options.power && report.standbys.second_crashes > 0, "{}", report.standbys);
     assert_eq!(report.trace, run(options).trace);
 }
 

@@ -8,8 +8,17 @@ use crate::world::World;
 
 /// The most bits that flip in adopted segments at once.
 const MOST_FLIPS: u64 = 6;
+/// The mean time between two faults that leaves standbys time to get ready, in microseconds.
+const CALM_GAP: u64 = 600_000;
 
 impl Faults {
+    /// Makes the other faults rare in most runs.
+    pub(crate) fn leave_time_for_standbys(&mut self) {
+        if self.rng.percent(70) {
+            self.gap = CALM_GAP;
+        }
+    }
+
     /// A master with a ready standby, or now and then any master.
     pub(crate) fn pick_for_failover(&mut self, world: &World) -> Option<usize> {
         let wanted = if self.rng.percent(5) { is_master } else { has_ready_standby };

@@ -58,8 +58,10 @@ impl Run {
         if !lacking.is_empty() && now > gives_up && !settles {
             let lacking = lacking.join("; ");
             let free = self.free_frames();
+            let standbys = self.standby_states();
             self.find(&format!(
-                "not whole again after {CONVERGENCE:?}: {lacking}; free frames: {free:?}"
+                "not whole again after {CONVERGENCE:?}: {lacking}; free frames: {free:?}; \
+                 standbys: {standbys:?}"
             ));
             return true;
         }

@@ -202,6 +202,7 @@ impl Run {
         };
         let active = match options.standbys && !group_only {
             true => {
+                self.faults.leave_time_for_standbys();
                 self.world.schedule(start + calm, DriverStep::FailOver);
                 active + TAKEOVERS_TAKE
             }

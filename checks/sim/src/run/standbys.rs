@@ -10,6 +10,7 @@ use std::fmt;
 use ramkeep_coordinator::state::State;
 use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::order::TabletGrant;
+use ramkeep_wire::standby::StandbyState;
 use ramkeep_wire::{KeyHash, MoveId, SegmentId, ServerId};
 
 use super::{Options, Run};
@@ -29,7 +30,7 @@ const MOST_SECOND_CRASHES: u32 = 3;
 /// The number of the client that writes the cold objects, which no other has.
 const COLD_CLIENT: u32 = 2_000_000;
 /// How many cold objects a run has, and the bytes of each value.
-const COLD_OBJECTS: [u64; 4] = [10, 40, 100, 200];
+const COLD_OBJECTS: [u64; 4] = [30, 60, 100, 200];
 const COLD_VALUE: usize = 700;
 /// The cold objects take at most `1 / COLD_PART` of the masters' memory.
 const COLD_PART: u64 = 6;
@@ -149,8 +150,8 @@ impl RunStandbys {
         let steps = (0..COLD_STEPS).map(|_| {
             let action = match self.rng.index(4) {
                 0 => Invocation::Read,
-                1 => self.cold_write(),
-                _ => Invocation::remove(),
+                1 => Invocation::remove(),
+                _ => self.cold_write(),
             };
             ClientStep::Key(cold_key(self.rng.below(0..objects)), action)
         });
@@ -252,6 +253,10 @@ impl Run {
         });
         plan.failovers_left -= u64::from(ended.is_some());
         self.report.standbys.leaves += usize::from(leaves && ended.is_some());
+        if ended.is_none() {
+            // A standby is ready only once a segment is closed.
+            plan.stir_cold_objects(world);
+        }
         let most = if ended.is_some() { 2_000_000 } else { 200_000 };
         world.schedule(world.events.now() + plan.rng.micros(1_000..most), DriverStep::FailOver);
     }
@@ -280,6 +285,14 @@ impl Run {
                 }
             }
         }
+    }
+
+    /// What each living master says of its standby.
+    pub(super) fn standby_states(&self) -> Vec<(ServerId, StandbyState)> {
+        let masters = self.world.server_machines().filter_map(|one| self.world.master(one));
+        masters
+            .map(|one| (one.me(), one.failover_report(self.standbys.is_some()).standby))
+            .collect()
     }
 
     /// An adoption that should have ended, or that waits in vain for room on another master.

@@ -212,6 +212,7 @@ pub const ALL: &[Scenario] = scenarios![
     standbys::safety_97_a_move_takes_adopted_objects_along,
     standbys::safety_97_a_snapshot_waits_for_the_end_of_an_adoption,
     standbys::safety_98_adopted_segments_outlive_unsynced_copies,
+    standbys::safety_98_a_missing_adopted_segment_is_no_power_loss,
     standbys::safety_99_a_rescue_finds_the_standby_that_serves,
     standbys::safety_101_a_damaged_adopted_replica_is_fetched_again,
     standbys::safety_102_a_master_that_leaves_answers_nothing,

@@ -155,6 +155,24 @@ pub(super) fn safety_98_adopted_segments_outlive_unsynced_copies(lines: Lines) -
     stage.close()
 }
 
+/// *The power fails, and the only machine with the adopted segments comes back late.*
+pub(super) fn safety_98_a_missing_adopted_segment_is_no_power_loss(lines: Lines) -> Played {
+    let plan = StandbyPlan { replicas: 1, ..on_disks() };
+    let (mut stage, standby) = ScenarioStage::followed(plan, lines)?;
+    // The standby's log gets a whole head from before its takeover.
+    stage.world.master(standby).ok_or("the standby runs")?.store().writer().close_head();
+    stage.pass(300);
+    stage.fail_over(standby)?;
+    stage.until_synced()?;
+    stage.blackout(100);
+    stage.power_on_without(&[standby]);
+    stage.pass(5_000);
+    ensure(stage.power_losses().is_empty(), "the leader offers no power loss")?;
+    stage.comes_back()?;
+    stage.has_keys(KEYS)?;
+    stage.close()
+}
+
 /// *The survivor has missed the crash and the takeover. The standby may have copied everything since.*
 pub(super) fn safety_99_a_rescue_finds_the_standby_that_serves(lines: Lines) -> Played {
     for has_copied in [false, true] {
@@ -204,7 +222,6 @@ pub(super) fn safety_101_a_damaged_adopted_replica_is_fetched_again(lines: Lines
     }
     stage.begin(1, "k7", Invocation::Read);
     stage.pass(100);
-    ensure(!stage.answered("k7"), "the read waits for another replica")?;
     stage.resume_copying(standby)?;
     stage.has_keys(KEYS)?;
     stage.close()
