@@ -26,6 +26,7 @@ mod restore;
 mod scan;
 mod session;
 mod shrinking;
+mod standby;
 mod support;
 mod syncing;
 mod tablets;
