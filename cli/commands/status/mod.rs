@@ -12,10 +12,12 @@ mod wait;
 
 use clap::Args;
 use ramkeep_cli_support::{ConnectArgs, CoordinatorClient, Failure, Printer, servers};
+use ramkeep_monitor::adoptions::Adoption;
 use ramkeep_monitor::domains::Domains;
 use ramkeep_monitor::health::{Evidence, Expectations, judge};
 use ramkeep_monitor::indexes::WaitingIndexes;
 use ramkeep_monitor::recoveries::power_losses;
+use ramkeep_monitor::standbys::Failover;
 use ramkeep_monitor::{ClusterView, Process, failures, json, prometheus};
 use ramkeep_rpc::Address;
 use ramkeep_wire::Party;
@@ -151,6 +153,10 @@ fn cluster_json(
     let draining = moves.iter().flat_map(|one| &one.draining);
     json["draining"] = Vec::from_iter(draining.map(|server| server.0)).into();
     json["balance"] = moves.as_ref().map(|moves| progress::json(status, moves)).into();
+    let failovers = Failover::of_view(&seen.view, &seen.processes);
+    json["standbys"] = failovers.iter().map(Failover::json).collect();
+    let adoptions = Adoption::of_view(&seen.view, &seen.processes);
+    json["adoptions"] = adoptions.iter().map(Adoption::json).collect();
     failures::add_json(&mut json, status, &seen.view.failures);
     with_reports(json, args, &seen.certificates, &seen.processes)
 }

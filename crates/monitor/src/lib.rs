@@ -5,6 +5,7 @@
 //! It does no IO and knows nothing of the command line, so a server can use it too.
 #![forbid(unsafe_code)]
 
+pub mod adoptions;
 pub mod dashboard;
 pub mod disks;
 pub mod domains;
@@ -14,10 +15,12 @@ mod front;
 pub mod health;
 pub mod indexes;
 pub mod json;
+pub mod outage;
 mod process;
 pub mod prometheus;
 pub mod promise;
 pub mod recoveries;
+pub mod standbys;
 pub mod traffic;
 pub mod verdict;
 mod view;

@@ -1,0 +1,101 @@
+//! Crashed masters whose standbys have taken over, and are still copying their data.
+//!
+//! # Invariants
+//! 1. The leader's status alone shows that there is an adoption. So a standby that does not answer
+//!    cannot hide one, and its own report only adds the progress.
+
+use ramkeep_wire::ServerId;
+use ramkeep_wire::coordinator::{ClusterStatus, ServerEntry, ServerState};
+use ramkeep_wire::moves::MovesReport;
+use ramkeep_wire::standby::Absorbing;
+use serde_json::{Value, json};
+
+use crate::figures::size_text;
+use crate::{ClusterView, Process};
+
+/// Whether the replicas of a crashed master are still needed, although all its tablets have new owners.
+pub fn is_adopted(status: &ClusterStatus, entry: &ServerEntry) -> bool {
+    entry.state == ServerState::Crashed
+        && !entry.recovered
+        && status.tablets.iter().all(|some| some.owner != entry.server)
+        && status.recoveries.iter().all(|one| one.master != entry.server)
+}
+
+/// The crashed masters that are [adopted](is_adopted), by id.
+pub fn adopted(status: &ClusterStatus) -> impl Iterator<Item = ServerId> {
+    let entries = status.servers.iter().map(|one| &one.entry);
+    entries.filter(|entry| is_adopted(status, entry)).map(|entry| entry.server)
+}
+
+/// The data of a crashed master on its way into the log of its standby.
+#[derive(Clone, Debug)]
+pub struct Adoption {
+    /// The crashed master.
+    pub master: ServerId,
+    /// The standby, and what it has yet to do. `None` if no server reports that it is copying.
+    pub progress: Option<(ServerId, Absorbing)>,
+    /// What holds up the moves that the standby needs.
+    pub obstacle: Option<String>,
+}
+
+impl Adoption {
+    /// All adoptions, by the crashed master.
+    pub fn of_view(view: &ClusterView, processes: &[Process]) -> Vec<Self> {
+        Self::all(&view.status, view.moves.as_ref(), processes)
+    }
+
+    pub(crate) fn all(
+        status: &ClusterStatus,
+        moves: Option<&MovesReport>,
+        processes: &[Process],
+    ) -> Vec<Self> {
+        let of = |master| {
+            let progress = processes.iter().find_map(|one| {
+                let (of, progress) = one.traffic()?.failover.adopted?;
+                (of == master).then_some((ServerId(one.id), progress))
+            });
+            let needs_moves = progress.is_some_and(|(_, progress)| progress.excess > 0);
+            let obstacle = moves.filter(|_| needs_moves).and_then(|moves| moves.obstacle.clone());
+            Self { master, progress, obstacle }
+        };
+        adopted(status).map(of).collect()
+    }
+
+    /// Why the copying waits. `None` if it goes on.
+    pub fn wait(&self) -> Option<String> {
+        let (_, Absorbing { excess, damaged, .. }) = self.progress?;
+        if let Some(segment) = damaged {
+            return Some(format!("it has found no intact replica of segment {segment}"));
+        }
+        let moving = format!("{} must first move to other masters", size_text(excess));
+        match &self.obstacle {
+            Some(why) => Some(format!("{moving}, and cannot: {why}")),
+            None => (excess > 0).then_some(moving),
+        }
+    }
+
+    /// The progress for people, without the reason of a wait.
+    pub fn text(&self) -> String {
+        let master = self.master;
+        match self.progress {
+            Some((by, Absorbing { left, .. })) => format!(
+                "server {by} has taken over from server {master}, and has {} left to copy",
+                size_text(left)
+            ),
+            None => format!("the data of server {master} is not copied to its new master yet"),
+        }
+    }
+
+    /// For programs.
+    pub fn json(&self) -> Value {
+        let progress = self.progress.map(|(_, progress)| progress);
+        json!({
+            "master": self.master.0,
+            "standby": self.progress.map(|(by, _)| by.0),
+            "left": progress.map(|one| one.left),
+            "excess": progress.map(|one| one.excess),
+            "damaged_segment": progress.and_then(|one| one.damaged).map(|segment| segment.0),
+            "waits": self.wait(),
+        })
+    }
+}

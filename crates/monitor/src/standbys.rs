@@ -1,0 +1,215 @@
+//! What would follow the crash of each master: a takeover by its standby, or a scattered recovery.
+//!
+//! # Invariants
+//! 1. A standby counts as ready only if the leader would choose it, as far as the reports show that.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ramkeep_wire::ServerId;
+use ramkeep_wire::coordinator::{ClusterStatus, MasterStats, ServerReport};
+use ramkeep_wire::standby::{FailoverReport, FollowProgress, Readiness, StandbyState};
+use serde_json::{Value, json};
+
+use crate::domains::Domains;
+use crate::figures::up_servers;
+use crate::health::follows;
+use crate::outage::{OutageFactors, expected_outage};
+use crate::{ClusterView, Process};
+
+/// The leader keeps one part in so many of each master's memory free for moves.
+const FREE_FOR_MOVES: u64 = 8;
+
+/// Whether a master has a standby that would take over.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StandbyStatus {
+    /// This server would take over.
+    Ready(ServerId, FollowProgress),
+    /// This server is appointed, but would not take over, for this reason.
+    NotReady(ServerId, FollowProgress, String),
+    /// The master wants one and has none, for this reason.
+    Missing(String),
+    /// The master has less data than `--standby-from`.
+    NotNeeded,
+    /// The master has `--standby-from never` or no backups, or the cluster's version is too old.
+    Off,
+    /// The master has not answered.
+    Unknown,
+}
+
+impl StandbyStatus {
+    /// The state in one word, for programs.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Ready(..) => "ready",
+            Self::NotReady(..) => "not_ready",
+            Self::Missing(_) => "missing",
+            Self::NotNeeded => "not_needed",
+            Self::Off => "off",
+            Self::Unknown => "unknown",
+        }
+    }
+
+    /// The appointed server, and how far it is.
+    pub fn appointed(&self) -> Option<(ServerId, FollowProgress)> {
+        match self {
+            Self::Ready(server, progress) | Self::NotReady(server, progress, _) => {
+                Some((*server, *progress))
+            }
+            _ => None,
+        }
+    }
+
+    /// Why no standby would take over. `None` if one would.
+    pub fn obstacle(&self) -> Option<&str> {
+        match self {
+            Self::Ready(..) => None,
+            Self::NotReady(_, _, why) | Self::Missing(why) => Some(why),
+            Self::NotNeeded => Some("it has less data than --standby-from"),
+            Self::Off => Some("standbys are off"),
+            Self::Unknown => Some("it has not answered"),
+        }
+    }
+
+    /// The state for people.
+    pub fn text(&self) -> String {
+        match self {
+            Self::Ready(server, progress) => match progress.readiness {
+                Some(Readiness::NeedsMoves) => {
+                    format!("server {server} is ready, and would pass data on to other masters")
+                }
+                _ => format!("server {server} is ready"),
+            },
+            Self::NotReady(server, _, why) => format!("server {server} is not ready: {why}"),
+            Self::Unknown => "unknown: it has not answered".to_owned(),
+            _ => format!("none: {}", self.obstacle().unwrap_or_default()),
+        }
+    }
+}
+
+/// What would follow the crash of one master.
+#[derive(Clone, Debug)]
+pub struct Failover {
+    /// The master.
+    pub master: ServerId,
+    /// Its standby.
+    pub standby: StandbyStatus,
+    /// The outage after a kill. `None` without a report, or if there are no replicas to recover from.
+    pub outage: Option<Duration>,
+}
+
+impl Failover {
+    /// That of each master that is up, by id.
+    pub fn of_view(view: &ClusterView, processes: &[Process]) -> Vec<Self> {
+        Self::all(&view.status, view.domains.as_ref(), processes)
+    }
+
+    pub(crate) fn all(
+        status: &ClusterStatus,
+        domains: Option<&Domains>,
+        processes: &[Process],
+    ) -> Vec<Self> {
+        let masters = || up_servers(status).filter(|one| one.entry.roles.master);
+        let ids = BTreeSet::from_iter(masters().map(|one| one.entry.server));
+        // Nothing tells the machines apart, but by default each is a failure domain.
+        let groups = domains.iter().flat_map(|all| all.servers.values());
+        let machines = groups.filter(|group| group.iter().any(|id| ids.contains(id))).count();
+        let of = |master: &ServerReport| {
+            let standby = standby_of(master, status, processes);
+            let behind = match standby {
+                StandbyStatus::Ready(_, progress) => Some(progress.behind),
+                _ => None,
+            };
+            let is_known = standby != StandbyStatus::Unknown && status.settings.replicas > 0;
+            let outage = stats(master).filter(|_| is_known).map(|stats| {
+                expected_outage(OutageFactors {
+                    log_bytes: stats.used.saturating_sub(stats.index),
+                    objects: stats.objects,
+                    segment_size: status.settings.segment_size.into(),
+                    replicas: status.settings.replicas,
+                    machines: machines.min(ids.len() - 1) as u64,
+                    behind,
+                })
+            });
+            Self { master: master.entry.server, standby, outage }
+        };
+        masters().map(of).collect()
+    }
+
+    /// Whether a standby would take over.
+    pub fn is_ready(&self) -> bool {
+        matches!(self.standby, StandbyStatus::Ready(..))
+    }
+
+    /// For programs.
+    pub fn json(&self) -> Value {
+        let appointed = self.standby.appointed();
+        let progress = appointed.map(|(_, progress)| progress);
+        json!({
+            "master": self.master.0,
+            "state": self.standby.name(),
+            "standby": appointed.map(|(server, _)| server.0),
+            "behind": progress.map(|one| one.behind),
+            "needs_moves": progress.is_some_and(|one| one.readiness == Some(Readiness::NeedsMoves)),
+            "reason": self.standby.obstacle(),
+            "expected_outage_ms": self.outage.map(|outage| outage.as_millis() as u64),
+        })
+    }
+}
+
+fn stats(server: &ServerReport) -> Option<MasterStats> {
+    server.heartbeat.as_ref()?.master
+}
+
+fn report_of(server: ServerId, processes: &[Process]) -> Option<&FailoverReport> {
+    let mut own = processes.iter().filter(|one| one.id == server.0);
+    own.find_map(Process::traffic).map(|traffic| &traffic.failover)
+}
+
+fn standby_of(
+    master: &ServerReport,
+    status: &ClusterStatus,
+    processes: &[Process],
+) -> StandbyStatus {
+    let Some(report) = report_of(master.entry.server, processes) else {
+        return StandbyStatus::Unknown;
+    };
+    let (standby, progress) = match &report.standby {
+        StandbyState::Off => return StandbyStatus::Off,
+        StandbyState::NotNeeded => return StandbyStatus::NotNeeded,
+        StandbyState::Missing(why) => return StandbyStatus::Missing(why.clone()),
+        StandbyState::Appointed(standby, progress) => (*standby, *progress),
+    };
+    let theirs = report_of(standby, processes);
+    let why = match progress.readiness {
+        _ if up_servers(status).all(|one| one.entry.server != standby) => "it has crashed",
+        _ if theirs.is_none() => "it does not answer",
+        _ if report.adopted.is_some() => "this master is copying the data of a crashed one",
+        _ if theirs.is_some_and(|one| one.adopted.is_some()) => {
+            "it is copying the data of a crashed master"
+        }
+        None if progress.behind > 0 => {
+            "it has indexed too few of the segments, or has no memory for a takeover"
+        }
+        None => "the log has no closed segment yet, or it has no memory for a takeover",
+        Some(Readiness::NeedsMoves) if !can_move(status) => {
+            "it lacks memory, and data cannot move while a coordinator is missing"
+        }
+        Some(Readiness::NeedsMoves) if !fits_elsewhere(master, status) => {
+            "it lacks memory, and so do the other masters"
+        }
+        Some(_) => return StandbyStatus::Ready(standby, progress),
+    };
+    StandbyStatus::NotReady(standby, progress, why.to_owned())
+}
+
+fn can_move(status: &ClusterStatus) -> bool {
+    status.coordinators.iter().all(|one| !one.member || follows(status, one))
+}
+
+/// Whether the other masters have room for this one's data, and for moving it.
+fn fits_elsewhere(master: &ServerReport, status: &ClusterStatus) -> bool {
+    let others = up_servers(status).filter(|one| one.entry.server != master.entry.server);
+    let free = |one: MasterStats| one.room.saturating_sub(one.memory / FREE_FOR_MOVES);
+    others.filter_map(stats).map(free).sum::<u64>() >= stats(master).map_or(0, |own| own.live)
+}
