@@ -13,10 +13,9 @@ use std::str::FromStr;
 use clap::{Parser, ValueEnum, value_parser};
 use ramkeep_benches::rounds::{Series, in_turns};
 use ramkeep_benches::{BenchResult, end, print_head, short};
-use rustix::process::Signal;
 
 use crate::ramkeep::FailingRamkeep;
-use crate::round::{KEY_BYTES, Outage};
+use crate::round::{KEY_BYTES, Outage, Trial};
 use crate::valkey::FailingValkey;
 
 /// Bytes of an object's entry beside its key and value.
@@ -51,12 +50,15 @@ impl FromStr for DataSize {
 }
 
 /// How the master fails.
-#[derive(Clone, Copy, Debug, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Fault {
     /// SIGKILL. Ramkeep notices the closed connections; Valkey waits for its timeout
     Kill,
     /// SIGSTOP. Both wait for the same timeout
-    Hang,
+    #[value(alias = "hang")]
+    Stop,
+    /// SIGTERM. The server tells its cluster that it leaves
+    Term,
 }
 
 /// What a row of the table measures.
@@ -64,6 +66,8 @@ enum Fault {
 enum OutageSubject<'a> {
     /// The `ramkeep` with this path, or else the one beside this program.
     Ramkeep(Option<&'a str>),
+    /// The one beside this program, without standbys.
+    Scattered,
     Valkey,
     PlainCopy,
 }
@@ -80,8 +84,14 @@ struct OutageArgs {
     )]
     sizes: Vec<DataSize>,
     /// How the master fails
-    #[arg(long, value_enum, default_value = "hang")]
+    #[arg(long, value_enum, default_value = "stop")]
     fault: Fault,
+    /// Overwrite so many objects of that master each second, before and during its failure
+    #[arg(long, value_name = "RATE", default_value_t = 0)]
+    overwrites: u32,
+    /// Also measure the scattered recovery, in a cluster with `--standby-from never`
+    #[arg(long)]
+    scattered: bool,
     /// Further flags of `ramkeep up`
     #[arg(long, default_value = "", allow_hyphen_values = true)]
     up: String,
@@ -108,26 +118,32 @@ async fn run(args: &OutageArgs) -> BenchResult<()> {
         "store",
         "outage, s",
         "range",
+        "takeovers",
+        "copying, s",
         "others' p99, quiet and meanwhile, ms",
+        "overwrites a second",
         "acknowledged writes lost",
     ]);
-    let signal = match args.fault {
-        Fault::Kill => Signal::KILL,
-        Fault::Hang => Signal::STOP,
-    };
     let mut subjects = vec![OutageSubject::Ramkeep(None)];
+    subjects.extend(args.scattered.then_some(OutageSubject::Scattered));
     subjects.extend(args.also.as_deref().map(|path| OutageSubject::Ramkeep(Some(path))));
     subjects.extend(args.valkey.then_some(OutageSubject::Valkey));
     subjects.push(OutageSubject::PlainCopy);
     for &size in &args.sizes {
+        let trial = Trial { size, fault: args.fault, overwrites: args.overwrites };
         let measure = async |subject: &OutageSubject<'_>| match *subject {
             OutageSubject::Ramkeep(program) => {
                 let (store, _cluster) = FailingRamkeep::start(program, size, &args.up).await?;
-                round::measure(store, size, signal).await
+                round::measure(store, trial).await
+            }
+            OutageSubject::Scattered => {
+                let flags = format!("--standby-from never {}", args.up);
+                let (store, _cluster) = FailingRamkeep::start(None, size, &flags).await?;
+                round::measure(store, trial).await
             }
             OutageSubject::Valkey => {
                 let (store, _cluster) = FailingValkey::start().await?;
-                round::measure(store, size, signal).await
+                round::measure(store, trial).await
             }
             OutageSubject::PlainCopy => {
                 let seconds = plain_copy::measure(size.log_bytes())?.as_secs_f64();
@@ -141,9 +157,10 @@ async fn run(args: &OutageArgs) -> BenchResult<()> {
                 OutageSubject::Ramkeep(path) => {
                     print_row(&title, path.unwrap_or("Ramkeep"), rounds);
                 }
+                OutageSubject::Scattered => print_row(&title, "Ramkeep, scattered", rounds),
                 OutageSubject::Valkey => print_row(&title, "Valkey", rounds),
                 OutageSubject::PlainCopy => {
-                    println!("| {title} | a plain copy | {} | | |", times(rounds));
+                    println!("| {title} | a plain copy | {} | | | | | |", times(rounds));
                 }
             }
         }
@@ -163,11 +180,17 @@ fn times(rounds: &Series<Outage>) -> String {
 }
 
 fn print_row(title: &str, store: &str, rounds: &Series<Outage>) {
+    let copying = Series(Vec::from_iter(rounds.0.iter().filter_map(|one| one.copying_seconds)));
+    let takeovers = match copying.0.len() {
+        0 => "|".to_owned(),
+        count => format!("{count} of {} | {:.2}", rounds.0.len(), copying.median(|one| *one)),
+    };
     println!(
-        "| {title} | {store} | {} | {:.2}, {:.2} | {} of {} |",
+        "| {title} | {store} | {} | {takeovers} | {:.2}, {:.2} | {:.0} | {} of {} |",
         times(rounds),
         rounds.median(|one| one.quiet_p99_ms),
         rounds.median(|one| one.others_p99_ms),
+        rounds.median(|one| one.overwrites),
         rounds.0.iter().map(|one| one.lost).sum::<usize>(),
         rounds.0.iter().map(|one| one.acknowledged).sum::<usize>(),
     );

@@ -1,13 +1,17 @@
 //! Four servers with two copies, of which one is filled and fails.
 
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
 use ramkeep_benches::BenchResult;
-use ramkeep_benches::cluster::BenchCluster;
+use ramkeep_benches::cluster::{BenchCluster, run};
 use ramkeep_benches::directory::as_word;
 use ramkeep_benches::process::Cores;
 use ramkeep_client::{Client, PollMode, Table};
 use ramkeep_wire::KeyHasher;
 use ramkeep_wire::coordinator::Tablet;
 use tempfile::TempDir;
+use tokio::time::sleep;
 
 use crate::DataSize;
 use crate::round::{FailingStore, PATIENCE};
@@ -15,8 +19,16 @@ use crate::round::{FailingStore, PATIENCE};
 const TABLE: &str = "outage";
 /// A master has twice the log's bytes, and this many MiB.
 const MORE_MEMORY: u64 = 128;
+/// The pause between two runs of `ramkeep status` while the standby catches up.
+const STATUS_EVERY: Duration = Duration::from_millis(200);
+/// The pause between two questions to the leader while the standby copies.
+const ASK_EVERY: Duration = Duration::from_millis(20);
 
 pub(crate) struct FailingRamkeep {
+    client: Client,
+    program: PathBuf,
+    /// The arguments of `ramkeep status` for this cluster.
+    status: String,
     table: Table,
     hasher: KeyHasher,
     /// The victim's tablet.
@@ -49,6 +61,9 @@ impl FailingRamkeep {
         let store = Self {
             table,
             hasher: client.key_hasher(),
+            client,
+            program: cluster.up.binary.path().to_owned(),
+            status: format!("status --coordinators {}", cluster.up.coordinators.join(",")),
             tablet,
             pids: cluster.all_pids(),
             victim: victim.ok_or("`up` has not announced the tablet's owner")?,
@@ -77,5 +92,38 @@ impl FailingStore for FailingRamkeep {
 
     async fn write(&self, key: &str, value: &[u8]) -> BenchResult<()> {
         Ok(self.table.write(key, value).await.map(drop)?)
+    }
+
+    async fn until_prepared(&self) -> BenchResult<()> {
+        let began = Instant::now();
+        loop {
+            let status = run(&self.program, &self.status)?;
+            // A release without standbys has no such list.
+            let mut all = status["standbys"].as_array().into_iter().flatten();
+            let Some(own) = all.find(|one| one["master"] == self.tablet.owner.0) else {
+                return Ok(());
+            };
+            match own["state"].as_str() {
+                Some("off" | "not_needed") => return Ok(()),
+                Some("ready") if own["behind"] == 0 => return Ok(()),
+                _ if began.elapsed() < PATIENCE => sleep(STATUS_EVERY).await,
+                _ => return Err(format!("no standby is ready after {PATIENCE:?}: {own}").into()),
+            }
+        }
+    }
+
+    async fn until_copied(&self) -> BenchResult<bool> {
+        let began = Instant::now();
+        let mut is_adopted = false;
+        while began.elapsed() < PATIENCE {
+            let status = self.client.status().await?;
+            let mut entries = status.servers.iter().map(|one| &one.entry);
+            if entries.all(|entry| entry.server != self.tablet.owner || entry.recovered) {
+                return Ok(is_adopted);
+            }
+            is_adopted |= status.tablets.iter().all(|some| some.owner != self.tablet.owner);
+            sleep(ASK_EVERY).await;
+        }
+        Err(format!("the standby has not copied the data after {PATIENCE:?}").into())
     }
 }

@@ -2,9 +2,12 @@
 //!
 //! # Invariants
 //! 1. The outage ends when [`PROBES`] keys of the failed master are read, which meets all its parts.
+//!    After SIGTERM the master may serve a little longer, so the outage is the longest such reading.
 //! 2. The wait of another master's read counts from the time at which it was due.
+//! 3. The other masters are measured until a standby has copied all that it has taken over.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -13,11 +16,12 @@ use ramkeep_benches::BenchResult;
 use ramkeep_benches::footprint::Footprint;
 use ramkeep_benches::load::{BackgroundLoad, LoadLane};
 use ramkeep_benches::store::Random;
+use ramkeep_cluster::blocking::is_gone;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, sleep_until};
 
-use crate::DataSize;
+use crate::{DataSize, Fault};
 
 pub(crate) const KEY_BYTES: usize = 20;
 /// No operation waits longer.
@@ -33,6 +37,10 @@ const PACE: Duration = Duration::from_millis(1);
 /// Writes under way at the failure, and for how long they run before it.
 const WRITERS: usize = 16;
 const WRITING: Duration = Duration::from_millis(50);
+/// The overwrites run for this long before anything is measured.
+const OVERWRITING: Duration = Duration::from_secs(3);
+/// A signal has taken effect after this time. It is also the pause between two readings of the probes.
+const SIGNAL_DELAY: Duration = Duration::from_millis(5);
 
 /// A cluster, and a client of it whose calls wait through a failure.
 pub(crate) trait FailingStore: Send + Sync + 'static {
@@ -49,12 +57,31 @@ pub(crate) trait FailingStore: Send + Sync + 'static {
     fn read(&self, key: &str) -> impl Future<Output = BenchResult<bool>> + Send;
 
     fn write(&self, key: &str, value: &[u8]) -> impl Future<Output = BenchResult<()>> + Send;
+
+    /// Waits until the process that would replace the victim has caught up with it.
+    fn until_prepared(&self) -> impl Future<Output = BenchResult<()>>;
+
+    /// After the outage, waits until the victim's data is copied. Returns whether any had to be.
+    fn until_copied(&self) -> impl Future<Output = BenchResult<bool>>;
+}
+
+/// What a round does.
+#[derive(Clone, Copy)]
+pub(crate) struct Trial {
+    pub(crate) size: DataSize,
+    pub(crate) fault: Fault,
+    /// Overwrites of the victim's objects each second.
+    pub(crate) overwrites: u32,
 }
 
 /// What a round has shown.
 #[derive(Default)]
 pub(crate) struct Outage {
     pub(crate) seconds: f64,
+    /// From the end of the outage until the standby has copied the data. `None` without a takeover.
+    pub(crate) copying_seconds: Option<f64>,
+    /// The overwrites a second that the victim has answered before its failure.
+    pub(crate) overwrites: f64,
     pub(crate) quiet_p99_ms: f64,
     pub(crate) others_p99_ms: f64,
     pub(crate) acknowledged: usize,
@@ -73,9 +100,13 @@ fn keys<S: FailingStore>(
     all.filter(move |key| store.is_of_victim(key) == of_victim)
 }
 
-async fn fill<S: FailingStore>(store: &Arc<S>, size: DataSize) -> BenchResult<()> {
+fn value_of(size: DataSize) -> Vec<u8> {
     let mut random = Random::default();
-    let value = Vec::from_iter((0..size.value_bytes).map(|_| random.below(256) as u8));
+    Vec::from_iter((0..size.value_bytes).map(|_| random.below(256) as u8))
+}
+
+async fn fill<S: FailingStore>(store: &Arc<S>, size: DataSize) -> BenchResult<()> {
+    let value = value_of(size);
     let mut writers = JoinSet::new();
     for lane in 0..FILL_DEPTH {
         let store = store.clone();
@@ -121,49 +152,104 @@ async fn write_new(
     Err("there are no more keys".into())
 }
 
-pub(crate) async fn measure(
-    store: impl FailingStore,
-    size: DataSize,
-    signal: Signal,
-) -> BenchResult<Outage> {
+/// Overwrites the keys that one lane of the fill has written, at its part of the rate, and counts
+/// them. What it cannot write in time is left out.
+async fn overwrite(
+    store: Arc<impl FailingStore>,
+    trial: Trial,
+    lane: usize,
+    count: Arc<AtomicU64>,
+) -> BenchResult<()> {
+    let value = value_of(trial.size);
+    let pace = Duration::from_secs_f64(1.0 / f64::from(trial.overwrites));
+    let mut ticks = interval_at(Instant::now() + pace * lane as u32, pace * FILL_DEPTH as u32);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let filled = (trial.size.objects as usize).div_ceil(FILL_DEPTH);
+    loop {
+        for key in keys(&*store, true, lane, FILL_DEPTH).take(filled) {
+            ticks.tick().await;
+            store.write(&key, &value).await?;
+            count.fetch_add(1, Relaxed);
+        }
+    }
+}
+
+/// Lets the victim fail, and returns the time for which its keys could not be read.
+async fn fail(store: &impl FailingStore, fault: Fault) -> BenchResult<Duration> {
+    let lanes = (0..PROBES).map(|lane| keys(store, true, lane, FILL_DEPTH).next());
+    let probes = Vec::from_iter(lanes.flatten());
+    let pid = store.victim().try_into()?;
+    let victim = Pid::from_raw(pid).ok_or("there is no process 0")?;
+    let signal = match fault {
+        Fault::Kill => Signal::KILL,
+        Fault::Stop => Signal::STOP,
+        Fault::Term => Signal::TERM,
+    };
+    let began = Instant::now();
+    kill_process(victim, signal)?;
+    let mut answered = began;
+    let mut longest = Duration::ZERO;
+    while began.elapsed() < PATIENCE {
+        sleep(SIGNAL_DELAY).await;
+        let is_last = fault != Fault::Term || is_gone(pid);
+        let found = try_join_all(probes.iter().map(|key| store.read(key))).await;
+        longest = longest.max(answered.elapsed());
+        answered = Instant::now();
+        // A stopped process would not end with its cluster.
+        if fault == Fault::Stop {
+            kill_process(victim, Signal::KILL)?;
+        }
+        if found?.contains(&false) {
+            return Err("an object from the fill is lost".into());
+        }
+        if is_last {
+            return Ok(longest);
+        }
+    }
+    Err(format!("the server still runs {PATIENCE:?} after SIGTERM").into())
+}
+
+pub(crate) async fn measure(store: impl FailingStore, trial: Trial) -> BenchResult<Outage> {
     let store = Arc::new(store);
-    fill(&store, size).await?;
+    fill(&store, trial.size).await?;
+    store.until_prepared().await?;
     // As in a cluster that has run for a while, backups have their stock of frames, and replicas
     // have caught up.
     Footprint::settled(store.pids())?;
     let mut load = BackgroundLoad::default();
+    let overwritten = Arc::new(AtomicU64::new(0));
+    if trial.overwrites > 0 {
+        for lane in 0..FILL_DEPTH {
+            load.spawn(overwrite(store.clone(), trial, lane, overwritten.clone()));
+        }
+        sleep(OVERWRITING).await;
+    }
     load.spawn(read_others(store.clone(), load.lane()));
+    overwritten.store(0, Relaxed);
     sleep(QUIET).await;
+    let overwrites = overwritten.load(Relaxed) as f64 / QUIET.as_secs_f64();
     let quiet_p99_ms = load.take_waits()?.p99_ms;
     let written = Arc::new(Mutex::default());
+    let mut writers = BackgroundLoad::default();
     for writer in 0..WRITERS {
-        load.spawn(write_new(store.clone(), writer, written.clone()));
+        writers.spawn(write_new(store.clone(), writer, written.clone()));
     }
     sleep(WRITING).await;
-    let lanes = (0..PROBES).map(|lane| keys(&*store, true, lane, FILL_DEPTH).next());
-    let probes = Vec::from_iter(lanes.flatten());
-    let victim = Pid::from_raw(store.victim().try_into()?).ok_or("there is no process 0")?;
     load.take_waits()?;
-    let began = Instant::now();
-    kill_process(victim, signal)?;
-    // A signal takes effect a little later.
-    sleep(PACE * 5).await;
-    let found = try_join_all(probes.iter().map(|key| store.read(key))).await;
-    let seconds = began.elapsed().as_secs_f64();
-    let meanwhile = load.take_waits();
-    // A stopped process would not end with its cluster. A killed one is gone already.
-    if signal != Signal::KILL {
-        kill_process(victim, Signal::KILL)?;
-    }
-    let others_p99_ms = meanwhile?.p99_ms;
+    let seconds = fail(&*store, trial.fault).await?.as_secs_f64();
+    let served = Instant::now();
+    // These writers have no pace, so they would be a load that the quiet time has not had.
+    writers.take_waits()?;
+    writers.stop().await;
+    let copying_seconds = store.until_copied().await?.then(|| served.elapsed().as_secs_f64());
+    let others_p99_ms = load.take_waits()?.p99_ms;
     load.stop().await;
-    if found?.contains(&false) {
-        return Err("an object from the fill is lost".into());
-    }
     let written = std::mem::take(&mut *written.lock());
     let found = try_join_all(written.iter().map(|key| store.read(key))).await?;
     Ok(Outage {
         seconds,
+        copying_seconds,
+        overwrites,
         quiet_p99_ms,
         others_p99_ms,
         acknowledged: written.len(),

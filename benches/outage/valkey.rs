@@ -95,4 +95,14 @@ impl FailingStore for FailingValkey {
         let reply = self.call(key, &[b"SET", key.as_bytes(), value]).await?;
         reply.bytes().map(drop)
     }
+
+    /// `WAIT` returns when the replicas have all that this connection has written.
+    async fn until_prepared(&self) -> BenchResult<()> {
+        let wait = format!("WAIT {REPLICAS} {}", PATIENCE.as_millis());
+        self.nodes[0].ask(&wait).await.map(drop)
+    }
+
+    async fn until_copied(&self) -> BenchResult<bool> {
+        Ok(false)
+    }
 }
