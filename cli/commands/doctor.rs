@@ -6,7 +6,7 @@ use ramkeep_cli_support::{
     ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer, one_line,
 };
 use ramkeep_monitor::health::{
-    Evidence, Health, HealthCheck, Machine, RestoreLeftover, Severity, judge,
+    Evidence, Finding, Health, HealthCheck, Machine, RestoreLeftover, Severity, judge,
 };
 use ramkeep_snapshot::shell::StagingName;
 use ramkeep_wire::coordinator::{MappedTable, TabletState};
@@ -64,6 +64,14 @@ fn leftover(table: &MappedTable) -> Option<RestoreLeftover> {
     })
 }
 
+/// A note can stand under a check that is ok, so it says what it is.
+fn marked(finding: &Finding) -> String {
+    match finding.severity {
+        Severity::Note => format!("note: {finding}"),
+        _ => finding.to_string(),
+    }
+}
+
 /// Prints each check, and fails if one has a problem.
 fn report(mut health: Health, output: Printer) -> Result<(), Failure> {
     health.findings.retain(|one| one.severity > Severity::Detail);
@@ -77,11 +85,11 @@ fn report(mut health: Health, output: Printer) -> Result<(), Failure> {
         let worst = findings.first().map(|one| one.severity);
         failed.extend((worst == Some(Severity::Problem)).then_some(name));
         let result = match worst {
-            None | Some(Severity::Detail) => "ok",
+            None | Some(Severity::Detail | Severity::Note) => "ok",
             Some(Severity::Warning) => "warning",
             Some(Severity::Problem) => "problem",
         };
-        let texts = Vec::from_iter(findings.iter().map(ToString::to_string));
+        let texts = Vec::from_iter(findings.iter().copied().map(marked));
         let count = findings.len();
         lines.push(format!("{result:<8} {name}"));
         let shown = texts.iter().take(MAX_FINDINGS_SHOWN);

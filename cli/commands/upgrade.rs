@@ -92,7 +92,7 @@ fn not_upgraded(why: &Refused) -> Failure {
     ))
 }
 
-/// The crashed servers whose data is not served again yet.
+/// The crashed servers whose replicas are still needed.
 fn unrecovered(status: &ClusterStatus) -> Vec<ServerId> {
     let entries = status.servers.iter().map(|report| &report.entry);
     let waiting = entries.filter(|entry| entry.state == ServerState::Crashed && !entry.recovered);

@@ -41,7 +41,8 @@ impl Site for ServerSite {
         let id = status.as_ref().map_or(0, |own| own.server.0);
         let process = own_process("server", id, &self.identity);
         let tables = process.traffic().into_iter().flat_map(|traffic| &traffic.tables);
-        let names = self.leader.names(tables.map(|(table, _)| *table)).await;
-        Some(metrics_page(scrape::server(&process, status.as_ref(), &names)))
+        let names = self.leader.names(tables.map(|(table, _)| *table));
+        let (names, view) = tokio::join!(names, self.leader.view());
+        Some(metrics_page(scrape::server(&process, status.as_ref(), &names, view.ok().as_deref())))
     }
 }

@@ -42,6 +42,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Segments of server {{ $labels.server }} lack a copy, or share a failure domain."
+      - alert: RamkeepTakeoverUnfinished
+        expr: ramkeep_adopted_left_bytes > 0
+        for: 30m
+        labels: { severity: critical }
+        annotations:
+          summary: "Server {{ $labels.server }} has not copied the data of a crashed master. `ramkeep status` says why."
       - alert: RamkeepWritesRefused
         expr: sum by (result) (rate(ramkeep_operations_total{result=~"out_of_memory|not_enough_backups"}[2m])) > 0
         for: 1m

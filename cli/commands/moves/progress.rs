@@ -2,6 +2,7 @@
 
 use ramkeep_cli_support::Size;
 use ramkeep_cli_support::output::printable;
+use ramkeep_monitor::adoptions::adopted;
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{ClusterStatus, ShortageKind};
 use ramkeep_wire::moves::{Balancing, END_UNKNOWN, MovesReport};
@@ -27,6 +28,9 @@ pub(super) fn remains(
         let mut now = status.shortages.iter().filter(|one| one.is_now);
         let why = match replicas > 0 && now.any(|one| one.kind != ShortageKind::Memory) {
             true => "; the other backups lack room for them, see `ramkeep status`",
+            false if adopted(status).next().is_some() => {
+                "; a standby must first copy the data of a crashed master, see `ramkeep status`"
+            }
             false => "",
         };
         Some(format!("tablets left: {tablets}, replicas left: {replicas}{why}"))

@@ -8,6 +8,7 @@ mod power;
 
 use clap::{Args, Subcommand};
 use ramkeep_cli_support::{ConnectArgs, CoordinatorClient, Failure, Printer};
+use ramkeep_monitor::adoptions::adopted;
 use ramkeep_monitor::recoveries::{accepted_json, losses, power_losses, recovery};
 use ramkeep_wire::coordinator::{AcceptedLoss, Answer, ClusterStatus, Loss, Request};
 use ramkeep_wire::limits::SEGMENT_SIZE;
@@ -99,6 +100,9 @@ async fn list(connect: &ConnectArgs, output: Printer) -> Result<(), Failure> {
         0 => "no recoveries under way\n".to_owned(),
         _ => recoveries(&status).to_string(),
     };
+    for master in adopted(&status) {
+        text += &format!("the data of server {master} is being copied; see `ramkeep status`\n");
+    }
     text += &notes(&status, &cut, true);
     Ok(output.line(text.trim_end(), &json)?)
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressStyle};
 use ramkeep_cli_support::coordinators::refusal;
 use ramkeep_cli_support::{ConnectArgs, CoordinatorClient, Failure, FailureKind, Printer};
+use ramkeep_monitor::adoptions::may_be_adopted;
 use ramkeep_monitor::recoveries::{power_loss_text, power_losses, recovery};
 use ramkeep_wire::coordinator::{
     Answer, ClusterStatus, PowerLoss, RecoveryReport, Refused, Request, ServerState,
@@ -89,8 +90,8 @@ async fn accept(coordinators: &CoordinatorClient, loss: &PowerLoss) -> Result<bo
 fn is_searching(status: &ClusterStatus) -> bool {
     let entries = || status.servers.iter().map(|one| &one.entry);
     let is_shown = |server| status.recoveries.iter().any(|one| one.master == server);
-    let has_hidden = entries()
-        .any(|one| one.state == ServerState::Crashed && !one.recovered && !is_shown(one.server));
+    let mut down = entries().filter(|one| !one.recovered && !may_be_adopted(status, one));
+    let has_hidden = down.any(|one| one.state == ServerState::Crashed && !is_shown(one.server));
     let searches =
         |one: &RecoveryReport| !one.stuck && (has_hidden || one.moments.end_us.is_none());
     let mut servers = status.servers.iter();

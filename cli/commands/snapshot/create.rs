@@ -6,14 +6,18 @@ use clap::Args;
 use ramkeep_cli_support::{
     ConnectArgs, CoordinatorClient, Failure, Printer, Size, StopSignals, units,
 };
+use ramkeep_monitor::adoptions::adopted;
 use ramkeep_snapshot::shell::{
-    Draft, Label, Manifest, ShareCheck, Taken, TakingEvent, parse_name, take,
+    Draft, Error, Label, Manifest, ShareCheck, Taken, TakingEvent, parse_name, take,
 };
-use ramkeep_snapshot::take::TakeOptions;
+use ramkeep_snapshot::take::{TakeError, TakeOptions};
 use ramkeep_wire::limits::MAX_SNAPSHOT_WRITE_DELAY;
 
 use super::list::snapshot_json;
 use super::{Activity, PlaceArgs, admit, count, failure, unless_stopped};
+
+/// How long the leader may take to say why no log could be cut.
+const DIAGNOSIS_PATIENCE: Duration = Duration::from_secs(1);
 
 /// Arguments of `snapshot create`.
 #[derive(Clone, Debug, Args)]
@@ -116,7 +120,25 @@ impl CreateArgs {
         let identity = self.connect.credentials.identity()?;
         let coordinators = self.connect.addresses();
         let taken = take(draft, identity, coordinators, options, &tell, signals.recv()).await;
-        taken.map_err(failure)
+        match taken {
+            Err(error @ Error::Take(TakeError::NoCut { .. })) => {
+                Err(self.with_adoption(failure(error)).await)
+            }
+            taken => taken.map_err(failure),
+        }
+    }
+
+    /// Says what to wait for, if a standby is still copying. No log can be cut meanwhile.
+    async fn with_adoption(&self, failure: Failure) -> Failure {
+        let connect = ConnectArgs { deadline: DIAGNOSIS_PATIENCE, ..self.connect.clone() };
+        let status = async { CoordinatorClient::of(&connect)?.status().await };
+        match status.await.ok().and_then(|status| adopted(&status).next()) {
+            Some(master) => failure.because(format_args!(
+                "the data of server {master} is still being copied after a takeover, so allow a \
+                 longer --deadline, or see `ramkeep status`"
+            )),
+            None => failure,
+        }
     }
 }
 

@@ -33,7 +33,7 @@ pub(super) fn paragraph(health: &Health, concerns: &[Concern]) -> String {
 fn marked(finding: &Finding) -> String {
     match finding.concern {
         Concern::Insecure => finding.text.clone(),
-        Concern::ReplicasInMemory => format!("note: {}", finding.text),
+        Concern::ReplicasInMemory | Concern::NoStandby => format!("note: {}", finding.text),
         Concern::UnfinishedUpgrade | Concern::LimitingDisk => finding.to_string(),
         Concern::Shortage => format!("LACKING: {finding}"),
         _ => format!("warning: {finding}"),

@@ -7,6 +7,7 @@ mod findings;
 mod observation;
 pub(crate) mod recoveries;
 mod server;
+mod standbys;
 mod text;
 mod wait;
 

@@ -39,6 +39,7 @@ pub(super) fn status(
     let _ = writeln!(text, "{}\n", crate::settings::cluster::text(&status.settings));
     let _ = writeln!(text, "Coordinators\n{}", coordinators(status));
     let _ = writeln!(text, "Servers\n{}", servers(status, all));
+    text += &super::standbys::text(view, processes, health);
     text.extend(
         domains.as_ref().map(|one| super::domains::text(one, status.settings.replicas, all)),
     );

@@ -1,8 +1,9 @@
 //! Crashed masters whose standbys have taken over, and are still copying their data.
 //!
 //! # Invariants
-//! 1. The leader's status alone shows that there is an adoption. So a standby that does not answer
-//!    cannot hide one, and its own report only adds the progress.
+//! 1. The leader's status shows every master that [may be adopted](may_be_adopted). What protects data
+//!    relies on that, so a standby that does not answer cannot hide an adoption.
+//! 2. An adoption is named only if this leader has seen the takeover, or the standby reports it.
 
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{ClusterStatus, ServerEntry, ServerState};
@@ -13,18 +14,31 @@ use serde_json::{Value, json};
 use crate::figures::size_text;
 use crate::{ClusterView, Process};
 
-/// Whether the replicas of a crashed master are still needed, although all its tablets have new owners.
-pub fn is_adopted(status: &ClusterStatus, entry: &ServerEntry) -> bool {
+/// Whether a crashed master has no tablets, and is not recovered. Either its standby is copying its
+/// data, or it had no tablets and is not fenced yet.
+pub fn may_be_adopted(status: &ClusterStatus, entry: &ServerEntry) -> bool {
     entry.state == ServerState::Crashed
+        && entry.roles.master
         && !entry.recovered
         && status.tablets.iter().all(|some| some.owner != entry.server)
         && status.recoveries.iter().all(|one| one.master != entry.server)
 }
 
-/// The crashed masters that are [adopted](is_adopted), by id.
-pub fn adopted(status: &ClusterStatus) -> impl Iterator<Item = ServerId> {
+/// The masters that [may be adopted](may_be_adopted), by id.
+pub fn possibly_adopted(status: &ClusterStatus) -> impl Iterator<Item = ServerId> {
     let entries = status.servers.iter().map(|one| &one.entry);
-    entries.filter(|entry| is_adopted(status, entry)).map(|entry| entry.server)
+    entries.filter(|entry| may_be_adopted(status, entry)).map(|entry| entry.server)
+}
+
+/// The crashed masters whose standbys have taken over under this leader, and are still copying.
+pub fn adopted(status: &ClusterStatus) -> impl Iterator<Item = ServerId> {
+    possibly_adopted(status).filter(|master| has_lost_tablets(status, *master))
+}
+
+/// Whether this leader has given the tablets of a crashed master to new owners.
+pub(crate) fn has_lost_tablets(status: &ClusterStatus, master: ServerId) -> bool {
+    let mut ended = status.recovered.iter();
+    ended.any(|one| one.master == master && one.moments.planned_us.is_some())
 }
 
 /// The data of a crashed master on its way into the log of its standby.
@@ -56,9 +70,10 @@ impl Adoption {
             });
             let needs_moves = progress.is_some_and(|(_, progress)| progress.excess > 0);
             let obstacle = moves.filter(|_| needs_moves).and_then(|moves| moves.obstacle.clone());
-            Self { master, progress, obstacle }
+            let is_certain = progress.is_some() || has_lost_tablets(status, master);
+            is_certain.then_some(Self { master, progress, obstacle })
         };
-        adopted(status).map(of).collect()
+        possibly_adopted(status).filter_map(of).collect()
     }
 
     /// Why the copying waits. `None` if it goes on.

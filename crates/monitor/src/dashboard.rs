@@ -9,7 +9,9 @@ use ramkeep_wire::report::{LATENCY_BOUNDS_US, TrafficReport};
 use ramkeep_wire::{ServerId, TableId};
 use serde_json::{Value, json};
 
+use crate::adoptions::Adoption;
 use crate::health::follows;
+use crate::standbys::Failover;
 use crate::traffic::OperationCounts;
 use crate::verdict::{server_state, verdict};
 use crate::{ClusterView, Process};
@@ -36,9 +38,13 @@ pub fn largest_tables(processes: &[Process]) -> Vec<(TableId, u64)> {
 pub fn json(view: &ClusterView, processes: &[Process], names: &BTreeMap<TableId, String>) -> Value {
     let status = &view.status;
     let verdict = verdict(view, processes);
+    let failovers = Failover::of_view(view, processes);
     let servers = listed_servers(view).into_values().map(|one| {
         let at = processes.binary_search_by_key(&one.entry.server.0, |process| process.id);
-        server(view, one, at.ok().map(|at| &processes[at]))
+        let mut json = server(view, one, at.ok().map(|at| &processes[at]));
+        let own = failovers.iter().find(|of| of.master == one.entry.server);
+        json["failover"] = own.map(failover).into();
+        json
     });
     let tables = largest_tables(processes).into_iter();
     let tables =
@@ -65,6 +71,7 @@ pub fn json(view: &ClusterView, processes: &[Process], names: &BTreeMap<TableId,
         "tables": Vec::from_iter(tables),
         "recoveries": Vec::from_iter(recoveries),
         "recovered": Vec::from_iter(recovered),
+        "adoptions": Vec::from_iter(Adoption::of_view(view, processes).iter().map(adoption)),
         "moves": Vec::from_iter(moves.map(one_move)),
         "obstacle": view.moves.as_ref().and_then(|report| report.obstacle.as_ref()),
     })
@@ -97,6 +104,19 @@ fn coordinator(view: &ClusterView, one: &CoordinatorReport) -> Value {
         false => "does not follow",
     };
     json!({ "id": one.peer.0, "state": state })
+}
+
+fn failover(one: &Failover) -> Value {
+    let standby = one.standby.appointed().filter(|_| one.is_ready());
+    json!({
+        "standby": standby.map(|(server, _)| server.0),
+        "text": one.standby.text(),
+        "outage_us": one.outage.map(|outage| outage.as_micros() as u64),
+    })
+}
+
+fn adoption(one: &Adoption) -> Value {
+    json!({ "master": one.master.0, "text": one.text(), "waits": one.wait() })
 }
 
 fn one_move(one: &MoveReport) -> Value {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use ramkeep_wire::coordinator::{MasterStats, Settings};
+
 /// From a kill until the crash is decided. A hang takes longer.
 const DETECTION: Duration = Duration::from_millis(200);
 /// The steps of a takeover that do not depend on the data.
@@ -36,6 +38,20 @@ pub struct OutageFactors {
     pub behind: Option<u32>,
 }
 
+impl OutageFactors {
+    /// Those of a master without a standby, whose log one machine replays.
+    pub(crate) fn of(stats: &MasterStats, settings: &Settings) -> Self {
+        Self {
+            log_bytes: stats.used.saturating_sub(stats.index),
+            objects: stats.objects,
+            segment_size: settings.segment_size.into(),
+            replicas: settings.replicas,
+            machines: 1,
+            behind: None,
+        }
+    }
+}
+
 /// For how long the master's keys would be unavailable. The network's rate is not counted.
 pub fn expected_outage(factors: OutageFactors) -> Duration {
     let OutageFactors { log_bytes, objects, .. } = factors;
@@ -57,6 +73,12 @@ pub fn expected_outage(factors: OutageFactors) -> Duration {
             DETECTION + whole_replay.div_f64(shares as f64)
         }
     }
+}
+
+/// An expected outage for people, with no more digits than the model deserves.
+pub fn outage_text(outage: Duration) -> String {
+    let seconds = outage.as_secs_f64();
+    format!("{seconds:.*} s", usize::from(seconds < 10.0))
 }
 
 #[cfg(test)]

@@ -2,12 +2,16 @@
 //!
 //! # Invariants
 //! 1. Nothing is promised for data whose copies nobody has counted (SAFETY 76).
+//! 2. No master counts or heals adopted segments. They lack the copy of their crashed master, and any
+//!    that a later crash may have taken.
 
 use std::fmt;
 
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{ClusterStatus, ServerReport, ServerState, TabletState};
 use ramkeep_wire::copies::CopyCount;
+
+use crate::adoptions::{has_lost_tablets, possibly_adopted};
 
 /// How much may be lost at once, with its disks, without losing an acknowledged write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,6 +27,8 @@ pub struct Losses {
 pub enum Shortfall {
     /// This master has crashed, and is not recovered yet.
     Recovery(ServerId),
+    /// This master has crashed, and its standby is still copying its data.
+    Adoption(ServerId),
     /// This master has not told the leader of its copies.
     Unreported(ServerId),
     /// A segment of this master lacks a replica.
@@ -36,6 +42,9 @@ impl fmt::Display for Shortfall {
         match self {
             Self::Recovery(id) => {
                 write!(f, "the copies of server {id} are not counted until it is recovered")
+            }
+            Self::Adoption(id) => {
+                write!(f, "the data of server {id} is still being copied after a takeover")
             }
             Self::Unreported(id) => write!(f, "server {id} has not reported its copies yet"),
             Self::Replicas(id) => {
@@ -88,7 +97,22 @@ impl Promise {
                 Err(_) => promise.limit_by_heartbeat(master),
             }
         }
+        for master in possibly_adopted(status) {
+            promise.limit_by_adoption(status, master);
+        }
         promise
+    }
+
+    fn limit_by_adoption(&mut self, status: &ClusterStatus, master: ServerId) {
+        let lost = 1 + later_crashes(status, master);
+        let most = Losses {
+            servers: usize::from(status.settings.replicas).saturating_sub(lost),
+            domains: self.possible.domains.saturating_sub(lost),
+        };
+        match has_lost_tablets(status, master) {
+            true => self.limit(most, Shortfall::Adoption(master)),
+            false => self.limit(most, Shortfall::Recovery(master)),
+        }
     }
 
     fn limit_by_count(&mut self, master: ServerId, count: CopyCount) {
@@ -124,4 +148,14 @@ impl Promise {
     pub fn is_known(&self) -> bool {
         !matches!(self.shortfall, Some(Shortfall::Unreported(_)))
     }
+}
+
+/// Counts the other crashed backups, except those that this leader has recovered before `master`.
+fn later_crashes(status: &ClusterStatus, master: ServerId) -> usize {
+    let order = |server| status.recovered.iter().position(|one| one.master == server);
+    let takeover = order(master);
+    let entries = status.servers.iter().map(|one| &one.entry);
+    let crashed = entries.filter(|one| one.state == ServerState::Crashed && one.roles.backup);
+    let is_earlier = |server| order(server).is_some_and(|at| Some(at) < takeover);
+    crashed.filter(|one| one.server != master && !is_earlier(one.server)).count()
 }

@@ -92,6 +92,8 @@ impl StandbyStatus {
 pub struct Failover {
     /// The master.
     pub master: ServerId,
+    /// Its live bytes.
+    pub live: u64,
     /// Its standby.
     pub standby: StandbyStatus,
     /// The outage after a kill. `None` without a report, or if there are no replicas to recover from.
@@ -121,17 +123,13 @@ impl Failover {
                 _ => None,
             };
             let is_known = standby != StandbyStatus::Unknown && status.settings.replicas > 0;
+            let machines = machines.min(ids.len() - 1) as u64;
             let outage = stats(master).filter(|_| is_known).map(|stats| {
-                expected_outage(OutageFactors {
-                    log_bytes: stats.used.saturating_sub(stats.index),
-                    objects: stats.objects,
-                    segment_size: status.settings.segment_size.into(),
-                    replicas: status.settings.replicas,
-                    machines: machines.min(ids.len() - 1) as u64,
-                    behind,
-                })
+                let factors = OutageFactors::of(&stats, &status.settings);
+                expected_outage(OutageFactors { machines, behind, ..factors })
             });
-            Self { master: master.entry.server, standby, outage }
+            let live = stats(master).map_or(0, |stats| stats.live);
+            Self { master: master.entry.server, live, standby, outage }
         };
         masters().map(of).collect()
     }
@@ -181,9 +179,10 @@ fn standby_of(
         StandbyState::Appointed(standby, progress) => (*standby, *progress),
     };
     let theirs = report_of(standby, processes);
+    let was_asked = processes.iter().any(|one| one.role == "server" && one.id == standby.0);
     let why = match progress.readiness {
         _ if up_servers(status).all(|one| one.entry.server != standby) => "it has crashed",
-        _ if theirs.is_none() => "it does not answer",
+        _ if was_asked && theirs.is_none() => "it does not answer",
         _ if report.adopted.is_some() => "this master is copying the data of a crashed one",
         _ if theirs.is_some_and(|one| one.adopted.is_some()) => {
             "it is copying the data of a crashed master"

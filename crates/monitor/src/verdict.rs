@@ -3,6 +3,7 @@
 use ramkeep_wire::coordinator::{ServerReport, ServerState};
 use ramkeep_wire::disk::DiskReport;
 
+use crate::adoptions::may_be_adopted;
 use crate::health::{Concern, Evidence, judge};
 use crate::{ClusterView, Process};
 
@@ -79,6 +80,9 @@ pub fn server_state(
     let is_empty = backup.is_none_or(|backup| backup.used == 0)
         && view.status.tablets.iter().all(|some| some.owner != id);
     match report.entry.state {
+        ServerState::Crashed if may_be_adopted(&view.status, &report.entry) => {
+            ("crashed", Level::Risk)
+        }
         ServerState::Crashed => ("crashed", Level::Down),
         ServerState::Joining => ("joining", Level::Risk),
         ServerState::Up if drains && is_empty => ("drained", Level::Good),

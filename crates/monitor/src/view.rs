@@ -6,6 +6,7 @@ use ramkeep_wire::coordinator::{
 use ramkeep_wire::moves::MovesReport;
 use ramkeep_wire::{Ballot, ProtocolVersion};
 
+use crate::adoptions::may_be_adopted;
 use crate::domains::Domains;
 
 /// The leader's answers of one moment.
@@ -28,12 +29,13 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
-    /// The living servers, and those whose recovery is not over.
+    /// The living servers, and those whose recovery or adoption is not over.
     pub fn shown_servers(&self) -> impl Iterator<Item = &ServerReport> {
         self.status.servers.iter().filter(|one| {
             let mut recoveries = self.status.recoveries.iter();
             one.entry.state != ServerState::Crashed
                 || recoveries.any(|of| of.master == one.entry.server)
+                || may_be_adopted(&self.status, &one.entry)
         })
     }
 }

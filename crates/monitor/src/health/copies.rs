@@ -6,6 +6,7 @@ use ramkeep_wire::coordinator::{ClusterStatus, ServerReport, ServerState, Tablet
 use super::evidence::Evidence;
 use super::finding::Severity::{Detail, Problem, Warning};
 use super::finding::{Concern, Finding};
+use crate::adoptions::Adoption;
 use crate::domains::Domains;
 use crate::figures::{masters, total, up_servers};
 
@@ -86,6 +87,7 @@ fn servers(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut Vec<Find
     use Concern::{UnconfirmedServer, UnsettledServer};
     let expected = evidence.expected;
     let newest = newest_list(status);
+    let adoptions = Adoption::all(status, None, evidence.processes);
     for one in &status.servers {
         let id = one.entry.server;
         let list = one.heartbeat.as_ref().map(|report| report.list);
@@ -93,6 +95,7 @@ fn servers(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut Vec<Find
         let is_mute = evidence.answers.is_some_and(|all| all.iter().all(|own| own.server != id));
         let (concern, what) = match one.entry.state {
             ServerState::Crashed if one.entry.recovered || is_recovering => continue,
+            ServerState::Crashed if adoptions.iter().any(|of| of.master == id) => continue,
             ServerState::Crashed => (UnsettledServer, "is not recovered yet"),
             ServerState::Joining => (UnconfirmedServer, "is joining"),
             ServerState::Up if expected.stopped.contains(&id) => {

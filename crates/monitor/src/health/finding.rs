@@ -45,6 +45,8 @@ impl fmt::Display for Finding {
 pub enum Severity {
     /// It is a step of normal work, or another finding names its cause. The doctor leaves it out.
     Detail,
+    /// It is worth knowing, and changes no result.
+    Note,
     /// It may be meant, or passes by itself.
     Warning,
     /// It costs data or service, or will.
@@ -62,6 +64,10 @@ pub enum Concern {
     FailingLink,
     /// Servers are cut off, and the leader cannot take them out.
     LastingCut,
+    /// A standby that has taken over cannot go on copying.
+    StuckAdoption,
+    /// A standby has taken over, and is copying the data.
+    Adoption,
     /// Segments lack a copy.
     LackingCopies,
     /// Segments are corrupt in their master's memory.
@@ -112,6 +118,8 @@ pub enum Concern {
     TabletsChanging,
     /// The cluster keeps no replicas.
     SingleCopy,
+    /// A large master has no ready standby.
+    NoStandby,
     /// A process may open too few files.
     FewFiles,
     /// Full servers would not fit into their machine or cgroup.
@@ -159,6 +167,9 @@ impl Concern {
             }
             Self::Recovery
             | Self::StuckRecovery
+            | Self::StuckAdoption
+            | Self::Adoption
+            | Self::NoStandby
             | Self::LackingCopies
             | Self::CorruptMemory
             | Self::NoServer
@@ -195,6 +206,7 @@ impl Concern {
                 | Self::StuckRecovery
                 | Self::TabletsDown
                 | Self::UnconfirmedServer
+                | Self::Adoption
                 | Self::LackingCopies
                 | Self::Shortage
         )

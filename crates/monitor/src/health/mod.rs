@@ -15,6 +15,7 @@ mod machines;
 mod network;
 mod processes;
 mod room;
+mod standbys;
 #[cfg(test)]
 mod tests;
 mod thresholds;
@@ -38,6 +39,7 @@ pub fn judge(evidence: &Evidence<'_>) -> Health {
         }
         coordinators::check(status, evidence, &mut found);
         copies::check(status, evidence, &mut found);
+        standbys::check(status, evidence, &mut found);
         room::masters(status, evidence.processes, &mut found);
     }
     processes::reports(evidence.processes, &mut found);

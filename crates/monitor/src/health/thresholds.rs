@@ -13,5 +13,7 @@ pub(super) const SILENT_AFTER: Duration = Duration::from_secs(2);
 pub(super) const MAX_SLOTS_BEHIND: u64 = 64;
 /// A master with less than one part in so many left is nearly full.
 pub(super) const LOW_ROOM_PART: u64 = 10;
+/// A master with this many live bytes gets a note if it has no ready standby.
+pub(super) const LARGE_MASTER: u64 = 16 << 20;
 /// Clocks may differ by so much.
 pub(super) const MAX_CLOCK_OFFSET: Duration = Duration::from_millis(500);

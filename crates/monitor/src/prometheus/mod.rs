@@ -21,12 +21,14 @@ use ramkeep_wire::report::ProcessReport;
 use ramkeep_wire::{Ballot, ServerId};
 
 use self::registry::{Labels, Metrics, deprecated, label};
+use crate::adoptions::adopted;
 use crate::disks::{self, disk_state, limit_flag};
 use crate::figures::frames_bound;
 use crate::health::{Concern, Evidence, Health, judge};
 use crate::json::{server_state, shortage_kind, tablet_state};
 use crate::promise::{Losses, Promise};
 use crate::recoveries::ACCEPT_POWER_LOSS;
+use crate::standbys::{Failover, StandbyStatus};
 use crate::{ClusterView, Process};
 
 /// In the order of a server's and of a tablet's life.
@@ -109,6 +111,8 @@ pub fn status(
     metrics.masters(&Vec::from_iter(reports().filter_map(|(id, one)| Some((id, one.master?)))));
     metrics.backups(&Vec::from_iter(reports().filter_map(|(id, one)| Some((id, one.backup?)))));
     metrics.disks(processes);
+    metrics.failovers(view, processes);
+    metrics.adopted(processes);
     metrics.certificates(certificates);
     metrics.processes(processes);
     metrics.text()
@@ -200,6 +204,27 @@ impl Metrics {
         }
         let help = "Time that mutations waited for the cleaner";
         self.seconds("cleaner_waited", help).set(each(|one| one.cleaning.waited_us));
+    }
+
+    /// What would follow a crash of the masters among `processes`.
+    fn failovers(&mut self, view: &ClusterView, processes: &[Process]) {
+        let mut all = Failover::of_view(view, processes);
+        all.retain(|one| one.standby != StandbyStatus::Unknown);
+        let of = |one: &Failover| label("server", &one.master);
+        self.count("standby_ready", "1 if a standby would take over from this master")
+            .set(all.iter().map(|one| (of(one), one.is_ready().into())));
+        let help = "For how long the master's keys would be unavailable after a kill, by a model";
+        self.seconds("expected_outage", help)
+            .set(all.iter().filter_map(|one| Some((of(one), one.outage?.as_micros() as u64))));
+    }
+
+    fn adopted(&mut self, processes: &[Process]) {
+        let left = processes.iter().filter_map(|one| {
+            let adopted = one.traffic()?.failover.adopted;
+            Some((label("server", &one.id), adopted.map_or(0, |(_, progress)| progress.left)))
+        });
+        let help = "Data of a crashed master that this master has taken over, and not copied yet";
+        self.bytes("adopted_left", help).set(left);
     }
 
     fn backups(&mut self, backups: &[(ServerId, BackupStats)]) {
@@ -303,6 +328,8 @@ impl Metrics {
             "Recoveries that can't go on without something that is missing",
             health.about(Concern::StuckRecovery).count() as u64,
         );
+        let help = "Takeovers under this leader whose standbys have not copied the data yet";
+        self.single("adoptions", help, adopted(status).count() as u64);
         self.seconds("recovery_age", "Time since an unfinished recovery began")
             .set(under_way().map(|one| (of(one.master.0), one.since_us)));
         let help = "Time from declaring the master crashed until its last tablet had a new owner";

@@ -22,10 +22,12 @@ use crate::{ClusterView, FrontReport, Process};
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The metrics of a server. It has no `status` until it has joined. `names` are those of its tables.
+/// Without the leader's `cluster`, it says nothing of its standby.
 pub fn server(
     process: &Process,
     status: Option<&ServerStatus>,
     names: &BTreeMap<TableId, String>,
+    cluster: Option<&ClusterView>,
 ) -> Result<String, fmt::Error> {
     let mut metrics = Metrics::of_process();
     metrics.own(process);
@@ -34,6 +36,10 @@ pub fn server(
         metrics.masters(status.master.map(|stats| (id, stats)).as_slice());
         metrics.backups(status.backup.map(|stats| (id, stats)).as_slice());
         metrics.disks(std::slice::from_ref(process));
+        metrics.adopted(std::slice::from_ref(process));
+        if let Some(view) = cluster {
+            metrics.failovers(view, std::slice::from_ref(process));
+        }
         if let Some(stats) = status.master {
             let is_so = is_nearly_full(id, stats, std::slice::from_ref(process));
             let help = "1 if the master has little room left";

@@ -14,6 +14,8 @@ use super::*;
 use crate::verdict::{Level, verdict};
 use crate::{ClusterView, Process};
 
+mod standbys;
+
 const LIST: ListVersion = ListVersion(7);
 const SLOT: u64 = 100;
 

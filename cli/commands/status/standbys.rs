@@ -1,0 +1,41 @@
+//! The standbys of the masters, and the takeovers that are not finished, for people.
+
+use ramkeep_cli_support::output::printable;
+use ramkeep_cli_support::{Columns, one_line};
+use ramkeep_monitor::adoptions::Adoption;
+use ramkeep_monitor::health::{Concern, Health};
+use ramkeep_monitor::outage::outage_text;
+use ramkeep_monitor::standbys::Failover;
+use ramkeep_monitor::{ClusterView, Process};
+
+use super::findings::lines;
+
+/// A row for each master, and a line for each adoption and finding.
+pub(super) fn text(view: &ClusterView, processes: &[Process], health: &Health) -> String {
+    let failovers = Failover::of_view(view, processes);
+    let mut text = String::new();
+    if view.status.settings.replicas > 0 && !failovers.is_empty() {
+        text += &format!("Standbys\n{}", table(&failovers));
+    }
+    for adoption in Adoption::of_view(view, processes) {
+        let wait = adoption.wait().map(|why| format!("; {why}")).unwrap_or_default();
+        text += &one_line(&format!("Copying: {}{wait}", adoption.text()));
+        text.push('\n');
+    }
+    text += &lines(health, &[Concern::StuckAdoption, Concern::NoStandby]);
+    if text.is_empty() { text } else { text + "\n" }
+}
+
+fn table(failovers: &[Failover]) -> Columns<4> {
+    let mut columns = Columns::new([">master", ">outage after a kill", ">behind", "standby"]);
+    for one in failovers {
+        let behind = one.standby.appointed().map(|(_, progress)| progress.behind.to_string());
+        columns.row([
+            one.master.to_string(),
+            one.outage.map_or_else(|| "?".to_owned(), outage_text),
+            behind.unwrap_or_else(|| "-".to_owned()),
+            printable(&one.standby.text()).to_string(),
+        ]);
+    }
+    columns
+}

@@ -1,0 +1,52 @@
+//! Checks whether masters have standbys, and whether those that have taken over get on.
+
+use ramkeep_wire::coordinator::ClusterStatus;
+
+use super::evidence::Evidence;
+use super::finding::Severity::{Note, Warning};
+use super::finding::{Concern, Finding};
+use super::thresholds::LARGE_MASTER;
+use crate::adoptions::Adoption;
+use crate::outage::outage_text;
+use crate::standbys::Failover;
+
+pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut Vec<Finding>) {
+    for adoption in Adoption::all(status, evidence.moves, evidence.processes) {
+        found.extend(stuck(&adoption));
+        let master = adoption.master;
+        let risk =
+            format!("The data of server {master} lacks a copy until its standby has copied it.");
+        let finding = Finding::new(Concern::Adoption, Warning, adoption.text());
+        found.push(finding.remedy("wait for it before you stop another server").risk(risk));
+    }
+    let large = Failover::all(status, evidence.domains, evidence.processes).into_iter();
+    found.extend(large.filter(|one| one.live >= LARGE_MASTER).filter_map(|one| unprepared(&one)));
+}
+
+fn stuck(adoption: &Adoption) -> Option<Finding> {
+    let (by, progress) = adoption.progress?;
+    let remedy = match (progress.damaged, &adoption.obstacle) {
+        (Some(_), _) => format!(
+            "if that stays, bring back a backup that has one, or restart server {by}, whose \
+             recovery then names the loss for `ramkeep recovery accept-loss`"
+        ),
+        (None, Some(_)) => "if that stays, start every coordinator, and add a server".to_owned(),
+        (None, None) => return None,
+    };
+    let master = adoption.master;
+    let why = adoption.wait()?;
+    let text = format!("server {by} cannot copy the data of server {master}, because {why}");
+    let risk =
+        format!("Server {by} cannot copy the data of server {master}; see `ramkeep status`.");
+    Some(Finding::new(Concern::StuckAdoption, Warning, text).remedy(&remedy).risk(risk))
+}
+
+fn unprepared(failover: &Failover) -> Option<Finding> {
+    let why = failover.standby.obstacle()?;
+    let text = format!(
+        "server {} has no ready standby ({why}), so its crash would take about {}",
+        failover.master,
+        outage_text(failover.outage?)
+    );
+    Some(Finding::new(Concern::NoStandby, Note, text))
+}

@@ -1,0 +1,148 @@
+//! Standbys and adoptions, as the judgement and the promise see them.
+
+use ramkeep_wire::SegmentId;
+use ramkeep_wire::copies::CopyCount;
+use ramkeep_wire::moves::{Balancing, MovesReport};
+use ramkeep_wire::report::{ProcessReport, TrafficReport};
+use ramkeep_wire::standby::{Absorbing, FailoverReport, FollowProgress, Readiness, StandbyState};
+
+use super::*;
+use crate::domains::Domains;
+use crate::standbys::Failover;
+
+const GIB: u64 = 1 << 30;
+
+fn reporting(id: u64, failover: FailoverReport) -> Process {
+    let traffic = Some(TrafficReport { failover, ..TrafficReport::default() });
+    let report = Some(ProcessReport { traffic, ..ProcessReport::default() });
+    let version = Some(ProtocolVersion::OLDEST);
+    Process { role: "server", id, address: String::new(), version, report }
+}
+
+/// Server 1 is large, and has appointed server 2.
+fn appointed(readiness: Option<Readiness>) -> (ClusterView, Vec<Process>) {
+    let mut status = whole();
+    for at in 0..3 {
+        let live = if at == 0 { GIB } else { 0 };
+        let stats = MasterStats { live, used: live, room: 2 * GIB, ..MasterStats::default() };
+        heartbeat(&mut status, at).master = Some(stats);
+    }
+    let progress = FollowProgress { readiness, ..FollowProgress::default() };
+    let standby = StandbyState::Appointed(ServerId(2), progress);
+    let own = reporting(1, FailoverReport { standby, adopted: None });
+    (view_of(status), vec![own, reporting(2, FailoverReport::default())])
+}
+
+fn crash(status: &mut ClusterStatus, id: u64, recovered: bool) {
+    let mut server = status.servers[0].clone();
+    server.entry = ServerEntry { server: ServerId(id), recovered, ..server.entry };
+    server.entry.state = ServerState::Crashed;
+    server.heartbeat = None;
+    status.servers.push(server);
+    let mut ended = RecoveryReport { master: ServerId(id), ..recovery(false) };
+    ended.moments.planned_us = Some(1);
+    status.recovered.push(ended);
+}
+
+#[test]
+fn a_large_master_without_a_ready_standby_is_only_a_note() {
+    let (view, processes) = appointed(Some(Readiness::HasRoom));
+    assert_eq!(judge(&Evidence::of_view(&view, &processes)).findings, []);
+    let takeover = Failover::of_view(&view, &processes)[0].outage.unwrap();
+
+    let (view, processes) = appointed(None);
+    let health = judge(&Evidence::of_view(&view, &processes));
+    let found = Vec::from_iter(health.findings.iter().map(|one| (one.concern, one.severity)));
+    assert_eq!(found, [(Concern::NoStandby, Severity::Note)]);
+    assert_eq!(health.missing(), None);
+    assert_eq!(verdict(&view, &processes).level, Level::Good);
+    assert!(Failover::of_view(&view, &processes)[0].outage.unwrap() > 4 * takeover);
+}
+
+#[test]
+fn a_standby_that_the_leader_would_pass_over_is_not_ready() {
+    let obstacle = |change: fn(&mut ClusterStatus, &mut Process)| {
+        let (mut view, mut processes) = appointed(Some(Readiness::NeedsMoves));
+        change(&mut view.status, &mut processes[1]);
+        let failover = Failover::of_view(&view, &processes).remove(0);
+        failover.standby.obstacle().unwrap_or("none").to_owned()
+    };
+    assert_eq!(obstacle(|_, _| {}), "none");
+    for (why, words) in [
+        (obstacle(|_, it| it.report = None), "does not answer"),
+        (obstacle(|it, _| it.servers[1].entry.state = ServerState::Crashed), "has crashed"),
+        (obstacle(|it, _| it.coordinators[1].silent_us = None), "a coordinator is missing"),
+        (obstacle(|it, _| (1..3).for_each(|at| heartbeat(it, at).master = None)), "the other"),
+    ] {
+        assert!(why.contains(words), "{why}");
+    }
+}
+
+#[test]
+fn the_leaders_status_alone_shows_that_an_adoption_lacks_a_copy() {
+    let mut status = whole();
+    crash(&mut status, 4, false);
+    let health = judge(&Evidence::of_status(&status, Expectations::default()));
+    assert!(health.missing().unwrap().contains("server 4 is not copied"), "{health:?}");
+    assert!(health.readiness().is_err());
+    assert_eq!(verdict(&view_of(status), &[]).level, Level::Risk);
+}
+
+#[test]
+fn an_empty_master_that_is_not_fenced_yet_is_no_adoption() {
+    let mut status = whole();
+    crash(&mut status, 4, false);
+    status.recovered.clear();
+    let evidence = Evidence::of_status(&status, Expectations::default());
+    assert_eq!(judge(&evidence).missing().unwrap(), "server 4 is not recovered yet");
+    assert_eq!(judge(&evidence).readiness(), Ok(()));
+
+    // A new leader's status looks the same during an adoption, so the standby's report decides.
+    let adopted = Some((ServerId(4), Absorbing::default()));
+    let processes = &[reporting(2, FailoverReport { adopted, ..FailoverReport::default() })];
+    assert!(judge(&Evidence { processes, ..evidence }).has(Concern::Adoption));
+}
+
+#[test]
+fn an_adoption_that_cannot_go_on_has_a_remedy() {
+    let stuck = |progress: Absorbing, obstacle: Option<&str>| {
+        let mut view = view_of(whole());
+        crash(&mut view.status, 4, false);
+        view.moves = Some(MovesReport {
+            moves: Vec::new(),
+            draining: Vec::new(),
+            balancing: Balancing::Off,
+            is_even: true,
+            rates: Vec::new(),
+            obstacle: obstacle.map(str::to_owned),
+        });
+        let adopted = Some((ServerId(4), progress));
+        let processes = [reporting(2, FailoverReport { adopted, ..FailoverReport::default() })];
+        let health = judge(&Evidence::of_view(&view, &processes));
+        health.about(Concern::StuckAdoption).next().map(ToString::to_string)
+    };
+    let copying = Absorbing { left: GIB, ..Absorbing::default() };
+    let overfull = Absorbing { excess: GIB, ..copying };
+    assert_eq!(stuck(copying, Some("it is copying")), None);
+    assert_eq!(stuck(overfull, None), None);
+    assert!(stuck(overfull, Some("no room")).unwrap().contains("no room: if that stays"));
+    let damaged = stuck(Absorbing { damaged: Some(SegmentId(7)), ..copying }, None).unwrap();
+    assert!(damaged.contains("segment 7") && damaged.contains("restart server 2"), "{damaged}");
+}
+
+#[test]
+fn an_adoption_lowers_the_promise_by_one_and_so_does_each_later_crash() {
+    let survived = |crashes: &[(u64, bool)]| {
+        let mut status = whole();
+        crashes.iter().for_each(|(id, recovered)| crash(&mut status, *id, *recovered));
+        let each = [1, 2, 3].map(|id| (ServerId(id), Domain::Named(id.to_string())));
+        let count = CopyCount { list: LIST, backups: 2, domains: 2, drain: None };
+        let copies = [1, 2, 3].map(|id| (ServerId(id), count));
+        let losses = Domains::of(&status, &each, &[], &copies).promise.survived;
+        [losses.servers, losses.domains]
+    };
+    assert_eq!(survived(&[(4, true)]), [2, 2]);
+    assert_eq!(survived(&[(4, false)]), [1, 1]);
+    assert_eq!(survived(&[(5, true), (4, false)]), [1, 1]);
+    assert_eq!(survived(&[(4, false), (5, true)]), [0, 0]);
+}
