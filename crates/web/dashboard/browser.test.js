@@ -52,11 +52,13 @@ test("the page follows a crash, a join, a new leader and the loss of its coordin
   await page.goto(origin);
   await shows("#verdict", /^Yes/);
   assert.equal(await page.locator("#servers tbody tr").count(), 4);
+  await shows("#standbys", "Standby of server 1, 2, 3, 4: none: it has less data than --standby-from");
 
   start("bench", "--workload=b", "--keys=80000", "--value-size=1000", "--rate=20000", "--seconds=300");
   await shows("#tables", /bench7\d(\.\d)? MiB/);
   await shows("#rate", /^[\d.]+ k$/);
   await shows("#read-p99", /\d [µm]s/);
+  await shows("#servers td.standby", /^server \d$/);
   await picture("calm");
 
   process.kill(members.find((one) => one.role === "server" && one.id === 2).pid, "SIGKILL");

@@ -68,6 +68,10 @@ export function eventsBetween(before, after) {
     if (before.recovered.some((one) => one.master === master)) continue;
     events.push({ text: `The data of server ${master} was recovered in ${duration(took_us)}`, level: "good" });
   }
+  for (const { master } of before.adoptions) {
+    if (after.adoptions.some((one) => one.master === master)) continue;
+    events.push({ text: `The data of server ${master} is copied into a living master's log`, level: "good" });
+  }
   for (const { id } of living(after).filter(({ id }) => !lived.has(id))) {
     events.push({ text: `Server ${id} has joined`, level: "good" });
   }

@@ -48,9 +48,10 @@ function fill(share, text, level = "") {
  * @param {Server} server
  * @param {number | null} rate
  */
-function serverRow({ id, address, domain, state, level, memory, replicas }, rate) {
+function serverRow({ id, address, domain, state, level, memory, replicas, failover }, rate) {
   const share = memory ? memory.live / Math.max(memory.capacity, 1) : 0;
   const text = memory && `${size(memory.live)} of ${size(memory.capacity)}`;
+  const standby = failover && (failover.standby === null ? "none" : `server ${failover.standby}`);
   return make(
     "tr",
     "",
@@ -61,8 +62,24 @@ function serverRow({ id, address, domain, state, level, memory, replicas }, rate
     make("td", "data", text ? fill(share, text, share > NEARLY_FULL ? "risk" : "") : "–"),
     make("td", "more number", count(memory?.objects ?? null)),
     make("td", "more number", count(replicas)),
+    Object.assign(make("td", "more standby", standby ?? "–"), { title: failover?.text ?? "" }),
+    make("td", "more number", duration(failover?.outage_us ?? null)),
     make("td", "number", count(rate)),
   );
+}
+
+/**
+ * Says why masters have no ready standby. Those with the same reason share a line.
+ * @param {Cluster} cluster
+ */
+function showStandbys({ servers }) {
+  /** @type {Map<string, number[]>} */
+  const byReason = new Map();
+  for (const { id, failover } of servers) {
+    if (failover?.standby === null) byReason.set(failover.text, [...(byReason.get(failover.text) ?? []), id]);
+  }
+  const lines = [...byReason].map(([text, ids]) => make("li", "", `Standby of server ${ids.join(", ")}: ${text}`));
+  find("#standbys").replaceChildren(...lines);
 }
 
 /** @param {Cluster} cluster */
@@ -81,11 +98,15 @@ function showTables({ tables, table_count }) {
  * @param {Cluster} cluster
  * @param {Entry[]} events
  */
-function showActivity({ recoveries, moves, obstacle }, events) {
+function showActivity({ recoveries, adoptions, moves, obstacle }, events) {
   /** @type {Entry[]} */
   const entries = [];
   for (const { master, phase, stuck } of recoveries) {
     entries.push({ when: stuck ? "stuck" : "recovering", text: `Server ${master}: ${phase}`, level: "down" });
+  }
+  for (const { master, text, waits } of adoptions) {
+    const when = waits === null ? "copying" : "waiting";
+    entries.push({ when, text: `Server ${master}: ${waits === null ? text : `${text}; ${waits}`}`, level: "risk" });
   }
   for (const { from, to, bytes } of moves.filter((one) => !one.closed)) {
     entries.push({ when: "moving", text: `From server ${from} to server ${to}: ${size(bytes)} so far`, level: "good" });
@@ -114,6 +135,7 @@ export function show(cluster, rates, events) {
   find("#servers tbody").replaceChildren(...rows);
   const coordinators = cluster.coordinators.map(({ id, state }) => `${id}\u00a0${state}`);
   write("#coordinators", `Coordinators: ${coordinators.join(" · ")}`);
+  showStandbys(cluster);
   showActivity(cluster, events);
   showTables(cluster);
 }

@@ -20,6 +20,16 @@ export interface Server {
   memory: { live: number; capacity: number; objects: number } | null;
   replicas: number | null;
   traffic: Traffic | null;
+  /** What would follow its crash. Null unless it is a master that is up. */
+  failover: Failover | null;
+}
+
+export interface Failover {
+  /** The server that would take over. */
+  standby: number | null;
+  /** Which server is ready, or why none is. */
+  text: string;
+  outage_us: number | null;
 }
 
 export interface Cluster {
@@ -39,6 +49,7 @@ export interface Cluster {
   tables: { name: string; bytes: number }[];
   recoveries: { master: number; phase: string; stuck: boolean }[];
   recovered: { master: number; took_us: number | null }[];
+  adoptions: { master: number; text: string; waits: string | null }[];
   moves: { id: number; from: number; to: number; bytes: number; closed: boolean; why: string | null }[];
   obstacle: string | null;
 }
