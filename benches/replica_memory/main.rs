@@ -116,6 +116,8 @@ fn measure(args: &ReplicaMemoryArgs, frames: FramesIn) -> BenchResult<RamSample>
     if frames == FramesIn::Limited {
         flags += &format!(" --replica-memory {}", args.replica_memory);
     }
+    // A takeover would not show how long a recovery takes to read the replicas.
+    flags += " --standby-from never";
     let cluster = BenchCluster::start(Cores::choose(false)?, &flags)?;
     let load = format!(
         "bench --workload write --keys {} --value-size {VALUE_BYTES} --depth 128 --seconds {} \

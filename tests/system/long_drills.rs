@@ -14,7 +14,7 @@ fn drill_of(flags: &[&str]) -> Value {
 fn the_tablets_of_a_killed_server_are_served_by_others_with_nothing_lost() {
     let picture = std::env::temp_dir().join(format!("crash-{}.svg", std::process::id()));
     let path = picture.to_str().unwrap();
-    let flags = ["crash", "--size", "16MiB", "--rounds", "2", "--seed", "7", "--steady", "100ms"];
+    let flags = ["crash", "--size", "24MiB", "--rounds", "2", "--seed", "7", "--steady", "100ms"];
     let report = drill_of(&[&flags[..], &["--svg", path]].concat());
     assert_eq!(report["drill"], "crash");
     assert_some(&report, &["bytes_recovered"]);
@@ -29,6 +29,8 @@ fn the_tablets_of_a_killed_server_are_served_by_others_with_nothing_lost() {
     let svg = std::fs::read_to_string(&picture).unwrap();
     std::fs::remove_file(&picture).unwrap();
     assert!(svg.starts_with("<svg") && svg.contains("replayed"));
+    assert!(report["takeovers"] == 2 && report["copy_ms"].as_f64() > Some(0.0), "{report}");
+    assert!(svg.contains("taken over") && svg.contains("copied"));
 }
 
 /// Runs `drill corrupt` for enough rounds that recovery reads at least one damaged replica.

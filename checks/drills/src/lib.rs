@@ -33,7 +33,7 @@ use crate::harness::timeline::Timeline;
 /// What to break.
 #[derive(Clone, Debug, Subcommand)]
 pub enum DrillArgs {
-    /// Kill servers, and check that others recover their tablets without loss
+    /// Kill servers, and check that standbys or other masters take over without loss
     Crash(crash::CrashArgs),
     /// Damage a server's replicas, kill it, and check that recovery uses only intact ones
     Corrupt(corrupt::CorruptArgs),

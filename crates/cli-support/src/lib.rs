@@ -28,7 +28,9 @@ pub mod spool;
 pub mod units;
 
 pub use cluster::args::UpArgs;
-pub use cluster::settings::{ClusterSettingArgs, DEFAULT_REPLICAS, ResourceArgs, SuspicionArgs};
+pub use cluster::settings::{
+    ClusterSettingArgs, DEFAULT_REPLICAS, ResourceArgs, StandbyFrom, SuspicionArgs,
+};
 pub use columns::Columns;
 pub use connect::ConnectArgs;
 pub use coordinators::CoordinatorClient;

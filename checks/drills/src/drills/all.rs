@@ -33,8 +33,11 @@ pub struct AllArgs {
 }
 
 /// The command lines of the drills. The first runs `--crashes` times, the others `--rounds` times.
-const DRILLS: [&str; 10] = [
+const DRILLS: [&str; 13] = [
     "crash",
+    "crash --scattered",
+    "crash --signal term",
+    "crash --kills 2",
     "crash --kills 2 --at-once",
     "crash --kills 2 --during-recovery",
     "crash --coordinator",

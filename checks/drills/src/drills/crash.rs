@@ -1,21 +1,23 @@
-//! `drill crash`: servers are killed under a verified workload; others recover their tablets.
+//! `drill crash`: servers are killed under a verified workload; their standbys take over, or
+//! other masters share the recovery.
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
-use ramkeep_cli_support::{Failure, Size};
+use ramkeep_cli_support::{Failure, Size, StandbyFrom};
 use ramkeep_client::{Client, PollMode};
 use ramkeep_wire::limits::MAX_TABLES;
 
 use crate::harness::background::{Background, RepeatCounts, repeat};
+use crate::harness::counts::ms;
 use crate::harness::down::Down;
 use crate::harness::faults::{DrillFault, FaultBatch, FaultOutcome};
 use crate::harness::fill::{ClusterMemory, parse_share};
 use crate::harness::flags::{CommonFlags, Rounds};
 use crate::harness::healing::latency_impact;
 use crate::harness::puts::Puts;
-use crate::harness::report::{Report, facts};
+use crate::harness::report::{Facts, Report, facts};
 use crate::harness::testbed::{DrillSetup, LEAST_MEMORY, Round, Testbed};
 use crate::harness::values::sizes;
 use crate::harness::workload::{Amount, KeyGroup, RECOVERY_DEADLINE, TABLE};
@@ -24,12 +26,21 @@ use crate::harness::workload::{Amount, KeyGroup, RECOVERY_DEADLINE, TABLE};
 const SECONDS: u64 = 120;
 /// Longest random wait before a kill, in milliseconds.
 const MOMENTS: u64 = 500;
+/// The second kill spares the first victim's standby in one of so many rounds.
+const SPARES_STANDBY: u64 = 4;
+/// Before a standby is killed, the longest random wait is a millisecond for so many bytes of a master.
+/// The standby needs longer to copy them.
+const COPIED_PER_MS: u64 = 1 << 20;
 /// Pause between two clients of one loop. It is about the start time of a process, so a loop causes
 /// the load of `ramkeep put` in a shell loop.
 const CHURN_PACE: Duration = Duration::from_millis(20);
 
 /// The end of the `--help` text.
 const AFTERWARDS: &str = "\
+The drill waits until a victim's standby is ready, if the victim has enough data for one. JSON: takeovers and \
+scattered (crashes that went each way), copy_ms (from the end of the outage until the standby has copied the data), \
+standbys_killed_copying.
+
 When all is recovered, some values are written to each tablet that is served. JSON: puts, puts_failed, \
 tablets_unserved. Tablets may stay down if the live data of the killed servers does not fit into the memory \
 of the others, and `status` says that they are stuck, and why: tablets_down counts those, \
@@ -44,17 +55,56 @@ enum Victims {
     Backup,
 }
 
+/// How a victim is stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum VictimSignal {
+    /// SIGKILL: its connections close
+    Kill,
+    /// SIGTERM: it tells the cluster that it leaves
+    Term,
+    /// SIGSTOP: it falls silent
+    Stop,
+}
+
+impl VictimSignal {
+    fn fault(self, at: usize) -> DrillFault {
+        match self {
+            Self::Kill => DrillFault::Server(at),
+            Self::Term => DrillFault::Terminate(at),
+            Self::Stop => DrillFault::Hang(at),
+        }
+    }
+}
+
+/// A process that the drill kills.
+#[derive(Clone, Copy, Debug)]
+struct Victim {
+    /// Its index among the cluster's servers.
+    at: usize,
+    id: u64,
+    /// It is the standby of the previous victim, and is killed while it copies.
+    is_standby: bool,
+}
+
 /// Flags of `drill crash`.
 #[derive(Clone, Debug, Args)]
 #[command(mut_arg("size", |arg| arg.default_value("256MiB").help("Data of each master")))]
 #[command(after_help = AFTERWARDS)]
 pub struct CrashArgs {
-    /// Processes to kill in a round, each after the recovery of the previous one
+    /// Processes to kill in a round, each after the recovery of the previous one. In most rounds, the
+    /// second is the standby that is still copying the data of the first
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=8))]
     kills: u32,
     /// Kill them together
     #[arg(long)]
     at_once: bool,
+    /// Turn standbys off, so that other masters share the replay of the whole log. This also holds
+    /// with --during-recovery, --coordinator and --partition-size
+    #[arg(long)]
+    scattered: bool,
+    /// The signal that a victim gets
+    #[arg(long, value_enum, default_value_t = VictimSignal::Kill)]
+    signal: VictimSignal,
     /// Kill each process during the recovery of the previous one
     #[arg(long, conflicts_with = "at_once")]
     during_recovery: bool,
@@ -108,11 +158,12 @@ impl CrashArgs {
         let churn = self.churn(&testbed);
         let calm = Instant::now();
         tokio::time::sleep(self.steady).await;
-        let victims = self.victims(&mut testbed);
+        let mut victims = self.victims(&mut testbed);
+        self.prepare(&mut testbed, &mut victims).await?;
         let before = ClusterMemory::of(&testbed.cluster.leader().await?.status);
-        let fits = before.holds(&victims.iter().map(|(_, id)| *id).collect::<Vec<_>>());
+        let fits = before.holds(&victims.iter().map(|one| one.id).collect::<Vec<_>>());
 
-        let recovery = self.kill(&mut testbed, victims, fits).await?;
+        let recovery = self.kill(&mut testbed, &victims, fits).await?;
         let mut facts = recovery.facts();
         let owned = match self.role {
             Victims::Server => {
@@ -125,6 +176,9 @@ impl CrashArgs {
             bytes_recovered: owned * u64::from(self.kills),
         });
         testbed.report.add(facts);
+        if self.role == Victims::Server {
+            testbed.report.add(ways(&recovery));
+        }
         if let (Some(healing), Some(first)) = (recovery.healing, recovery.crashes.first()) {
             let samples = &testbed.workload.shared.samples;
             let felt = latency_impact(samples, calm..first.killed, healing.0..healing.1);
@@ -159,6 +213,9 @@ impl CrashArgs {
             setup.cluster.backups = self.kills + 1;
         }
         setup.cluster.settings.partition_size = self.partition_size;
+        if self.is_scattered() {
+            setup.cluster.resources.standby_from = StandbyFrom(None);
+        }
         setup.cluster.resources.poll = self.poll;
         setup.data.sizes = self.value_size.clone();
         setup.data.tables = self.tables;
@@ -168,6 +225,11 @@ impl CrashArgs {
             setup.cluster.resources.memory = self.common.memory.unwrap_or(Size(LEAST_MEMORY));
         }
         Ok(setup)
+    }
+
+    /// A takeover has one partition, and is over too soon to be disturbed.
+    fn is_scattered(&self) -> bool {
+        self.scattered || self.during_recovery || self.coordinator || self.partition_size.is_some()
     }
 
     /// Clients that come and go, each with a lease of its own.
@@ -186,13 +248,13 @@ impl CrashArgs {
         (self.client_churn > 0).then(|| repeat(self.client_churn, CHURN_PACE, come_and_go))
     }
 
-    /// Chooses the victims. Returns their indexes and ids, in the order of the kills.
-    fn victims(&self, testbed: &mut Testbed) -> Vec<(usize, u64)> {
+    /// Chooses the victims, in the order of the kills.
+    fn victims(&self, testbed: &mut Testbed) -> Vec<Victim> {
         let wanted = self.role == Victims::Backup;
         let all = testbed.cluster.servers.iter().enumerate();
-        let mut all: Vec<(usize, u64)> = all
+        let mut all: Vec<Victim> = all
             .filter(|(_, one)| one.is_backup() == wanted)
-            .map(|(at, one)| (at, one.announcement.id))
+            .map(|(at, one)| Victim { at, id: one.announcement.id, is_standby: false })
             .collect();
         let mut victims = Vec::new();
         while victims.len() < self.kills as usize && !all.is_empty() {
@@ -202,40 +264,91 @@ impl CrashArgs {
         victims
     }
 
+    /// Waits for the standbys of the first victims. Often makes that standby the second victim.
+    async fn prepare(&self, testbed: &mut Testbed, victims: &mut [Victim]) -> Result<(), Failure> {
+        if self.role == Victims::Backup {
+            return Ok(());
+        }
+        if self.at_once {
+            for victim in victims {
+                testbed.until_standby(victim.id).await?;
+            }
+            return Ok(());
+        }
+        let standby = testbed.until_standby(victims[0].id).await?;
+        let mut servers = testbed.cluster.servers.iter();
+        let at = servers.position(|one| Some(one.announcement.id) == standby);
+        if let (Some(at), Some(id)) = (at, standby)
+            && victims.len() > 1
+            && testbed.random.below(SPARES_STANDBY) > 0
+        {
+            let place = victims.iter().position(|one| one.id == id).unwrap_or(1);
+            victims.swap(1, place);
+            victims[1] = Victim { at, id, is_standby: true };
+        }
+        Ok(())
+    }
+
     /// Kills the victims as the flags say. Stops early if tablets stay down.
     async fn kill(
         &self,
         testbed: &mut Testbed,
-        victims: Vec<(usize, u64)>,
+        victims: &[Victim],
         fits: bool,
     ) -> Result<FaultOutcome, Failure> {
-        let mut victims: Vec<DrillFault> =
-            victims.iter().map(|(at, _)| DrillFault::Server(*at)).collect();
-        let together = if self.at_once { victims.len() } else { 1 };
+        let together = if self.at_once || self.during_recovery { victims.len() } else { 1 };
+        let mut batches = victims.chunks(together).peekable();
         let mut all = FaultOutcome::default();
-        while !victims.is_empty() {
-            let wait = testbed.random.draw() % MOMENTS;
-            tokio::time::sleep(Duration::from_millis(wait)).await;
+        let mut killed_copying = 0;
+        while let Some(batch) = batches.next() {
+            let is_first = all.crashes.is_empty();
+            self.await_moment(testbed, batch[0], is_first).await?;
+            killed_copying += u64::from(batch[0].is_standby && testbed.is_copying().await?);
+            let leaves_copying = batches.peek().is_some_and(|next| next[0].is_standby);
             let mut faults = FaultBatch {
-                at_once: victims.drain(..together).collect(),
-                heal: self.heal || self.role == Victims::Backup,
+                at_once: batch.iter().map(|one| self.signal.fault(one.at)).collect(),
+                heal: (self.heal && !leaves_copying) || self.role == Victims::Backup,
                 may_stay_down: !fits,
+                leaves_copying,
                 ..FaultBatch::default()
             };
             if self.during_recovery {
-                faults.while_recovering = std::mem::take(&mut victims);
+                faults.while_recovering = faults.at_once.split_off(1);
             }
-            if self.coordinator && all.crashes.is_empty() {
+            if self.coordinator && is_first {
                 faults.while_recovering.push(DrillFault::Leader);
             }
             let recovery = testbed.inject(faults).await?;
+            for victim in batch {
+                testbed.cluster.kill_server(victim.at).await?;
+            }
             all.crashes.extend(recovery.crashes);
             all.healing = all.healing.or(recovery.healing);
             if !testbed.down.is_empty() {
                 break;
             }
         }
+        testbed.report.add(facts! { standbys_killed_copying: killed_copying });
         Ok(all)
+    }
+
+    /// Waits for a random moment at which to kill this victim.
+    async fn await_moment(
+        &self,
+        testbed: &mut Testbed,
+        victim: Victim,
+        is_first: bool,
+    ) -> Result<(), Failure> {
+        let mut moments = MOMENTS;
+        if victim.is_standby {
+            let owned = testbed.workload.shared.bytes / u64::from(self.common.cluster.servers);
+            moments = owned.div_ceil(COPIED_PER_MS).max(1);
+        } else if !is_first && self.role == Victims::Server {
+            testbed.until_standby(victim.id).await?;
+        }
+        let wait = testbed.random.draw() % moments;
+        tokio::time::sleep(Duration::from_millis(wait)).await;
+        Ok(())
     }
 
     /// Writes to every tablet that is served, and reports which are not, and how full memory is.
@@ -295,5 +408,16 @@ impl CrashArgs {
             ));
         }
         Ok(())
+    }
+}
+
+/// Which way the crashes of masters went.
+fn ways(outcome: &FaultOutcome) -> Facts {
+    let takeovers = outcome.crashes.iter().filter(|one| one.is_takeover).count();
+    let copying = outcome.crashes.iter().filter_map(|one| one.copying).max();
+    facts! {
+        takeovers: takeovers,
+        scattered: outcome.crashes.len() - takeovers,
+        copy_ms: ms(copying.unwrap_or_default()),
     }
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use ramkeep_cli_support::Failure;
 use ramkeep_cluster::watch::{ASK_EVERY, LeaderStatus, PATIENCE, state};
+use ramkeep_monitor::adoptions::adopted;
 use ramkeep_wire::coordinator::{ClusterStatus, ServerState, TabletState};
 use rustix::process::Signal;
 use serde_json::{Map, Value};
@@ -33,6 +34,8 @@ pub(crate) enum DrillFault {
     Server(usize),
     /// Stops the server with this index, so that it falls silent and closes no connection.
     Hang(usize),
+    /// Sends SIGTERM to the server with this index, so that it leaves.
+    Terminate(usize),
     /// Kills the leader; it is started again when all is recovered.
     Leader,
     /// Kills every process, and starts all of them again at once.
@@ -52,6 +55,8 @@ pub(crate) struct FaultBatch {
     pub(crate) heal: bool,
     /// Stop waiting if the status reports the recovery as stuck, with a reason.
     pub(crate) may_stay_down: bool,
+    /// Return while a standby still copies what it has taken over.
+    pub(crate) leaves_copying: bool,
 }
 
 /// The restart of a victim with older frames.
@@ -91,6 +96,10 @@ pub(crate) struct RecoveredCrash {
     /// Until all probe keys were read and every tablet was served.
     unavailable: Duration,
     parts: Vec<Part>,
+    /// Whether its standby took over. Otherwise the recovery was scattered.
+    pub(crate) is_takeover: bool,
+    /// From the end of the outage until the standby had copied the data, if the drill waited for that.
+    pub(crate) copying: Option<Duration>,
 }
 
 impl FaultOutcome {
@@ -126,6 +135,7 @@ struct WatchedCrash {
     is_backup: bool,
     killed: Instant,
     steps: RecoverySteps,
+    is_takeover: bool,
     /// Yields when the first and the last probe key was read. Empty if the server owned no keys.
     reads: JoinSet<Result<(Instant, Instant), Failure>>,
 }
@@ -179,6 +189,11 @@ impl Testbed {
         }
         let (served, down) =
             watch.until_served(faults.while_recovering, faults.may_stay_down).await?;
+        watch.testbed.cluster.restart_dead_coordinators().await?;
+        let mut copied = None;
+        if down.is_empty() && !faults.leaves_copying {
+            copied = watch.until_copied().await?;
+        }
         let mut healed = None;
         if faults.heal {
             healed = Some(watch.until_healed(known).await?);
@@ -187,14 +202,16 @@ impl Testbed {
         for crash in watch.crashes {
             crashes.push(match healed {
                 Some(healed) if crash.is_backup => crash.end_of_backup(served, healed),
-                _ => crash.end(served, down.is_empty()).await?,
+                _ => crash.end(served, copied, down.is_empty()).await?,
             });
         }
         let restart = watch.restart;
-        self.cluster.restart_dead_coordinators().await?;
         let worst = crashes.iter().max_by_key(|one| one.unavailable);
         let parts = worst.into_iter().flat_map(|one| &one.parts);
         parts.for_each(|part| self.timeline.part(part.clone()));
+        if let Some(copied) = copied {
+            self.timeline.part(Part { name: "copying, no outage", from: served, to: copied });
+        }
         let over = crashes.iter().map(|one| one.killed + one.unavailable);
         let over = over.max().unwrap_or(served).max(served);
         let gone = &self.cluster.gone;
@@ -221,13 +238,17 @@ impl RecoveryWatch<'_> {
                 timeline.note(self.since, format_args!("server {id} killed"));
                 self.watch_crash(id, is_backup, shared.of(id));
             }
-            DrillFault::Hang(at) => {
+            DrillFault::Hang(at) | DrillFault::Terminate(at) => {
+                let (signal, what) = match fault {
+                    DrillFault::Hang(_) => (Signal::STOP, "stopped"),
+                    _ => (Signal::TERM, "terminated"),
+                };
                 let server = &self.testbed.cluster.servers[at];
                 let id = server.announcement.id;
                 let is_backup = server.is_backup();
-                server.signal(Signal::STOP)?;
+                server.signal(signal)?;
                 self.testbed.cluster.gone.insert(id);
-                timeline.note(self.since, format_args!("server {id} stopped"));
+                timeline.note(self.since, format_args!("server {id} {what}"));
                 self.watch_crash(id, is_backup, shared.of(id));
             }
             DrillFault::Leader => {
@@ -264,6 +285,7 @@ impl RecoveryWatch<'_> {
             is_backup,
             killed: self.since,
             steps: RecoverySteps::default(),
+            is_takeover: false,
             reads,
         });
     }
@@ -330,10 +352,25 @@ impl RecoveryWatch<'_> {
             if state(&led.status, id) == Some(ServerState::Crashed) {
                 news.extend(crash.steps.detect(led.at));
             }
+            if !crash.is_takeover && adopted(&led.status).any(|master| master.0 == id) {
+                crash.is_takeover = true;
+                let at = crash.steps.committed().unwrap_or(led.at);
+                news.push((at, "taken over: its standby has adopted its segments"));
+            }
             for (at, what) in news {
                 timeline.note(at, format_args!("server {id} {what}"));
             }
         }
+    }
+
+    /// Waits until standbys have copied what they have taken over. Returns when, if there was any.
+    async fn until_copied(&self) -> Result<Option<Instant>, Failure> {
+        let copied = self.testbed.until_copied().await?;
+        if self.crashes.iter().all(|one| !one.is_takeover) {
+            return Ok(None);
+        }
+        self.testbed.timeline.note(copied, "copied: the standby has all the data in its own log");
+        Ok(Some(copied))
     }
 
     /// Whether to stop waiting for the tablets that are down.
@@ -383,15 +420,18 @@ fn is_disturbed_by(status: &ClusterStatus, fault: DrillFault) -> bool {
     let mut tablets = status.tablets.iter();
     match fault {
         DrillFault::Everything => tablets.any(|one| one.state == TabletState::Recovering),
-        DrillFault::Server(_) | DrillFault::Hang(_) | DrillFault::Leader => {
-            !status.recoveries.is_empty()
-        }
+        _ => !status.recoveries.is_empty(),
     }
 }
 
 impl WatchedCrash {
     /// Completes the measurements. `served` is when all tablets were served or the drill gave up.
-    async fn end(mut self, served: Instant, is_whole: bool) -> Result<RecoveredCrash, Failure> {
+    async fn end(
+        mut self,
+        served: Instant,
+        copied: Option<Instant>,
+        is_whole: bool,
+    ) -> Result<RecoveredCrash, Failure> {
         self.steps.close(served);
         let committed = self.steps.committed().unwrap_or(served);
         let (first, last) = match is_whole {
@@ -401,6 +441,8 @@ impl WatchedCrash {
                 None => (committed, committed),
             },
         };
+        // A server that got SIGTERM may have answered the first reads itself.
+        let first = if Some(first) < self.steps.detected() { served } else { first };
         let last = last.max(served);
         let after = |at: Instant| at.duration_since(self.killed);
         Ok(RecoveredCrash {
@@ -412,6 +454,8 @@ impl WatchedCrash {
             served: after(served),
             unavailable: after(last),
             parts: self.steps.parts(self.killed, last),
+            is_takeover: self.is_takeover,
+            copying: copied.filter(|_| self.is_takeover).map(|at| at.duration_since(served)),
         })
     }
 
@@ -427,6 +471,8 @@ impl WatchedCrash {
             served: Duration::ZERO,
             unavailable: Duration::ZERO,
             parts: vec![part("detect", self.killed, detected), part("copy", detected, healed)],
+            is_takeover: false,
+            copying: None,
         }
     }
 }

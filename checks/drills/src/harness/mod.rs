@@ -22,6 +22,7 @@ pub(crate) mod resizing;
 pub(crate) mod samples;
 pub(crate) mod site;
 pub(crate) mod stale_client;
+pub(crate) mod standbys;
 pub(crate) mod steps;
 pub(crate) mod testbed;
 pub(crate) mod timeline;

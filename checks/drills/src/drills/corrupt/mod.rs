@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use paxos::rng::SplitMix;
-use ramkeep_cli_support::Failure;
+use ramkeep_cli_support::{Failure, StandbyFrom};
 use ramkeep_cluster::Cluster;
 use ramkeep_cluster::watch::PATIENCE;
 use ramkeep_wire::coordinator::{ClusterStatus, DamagedReplica};
@@ -232,6 +232,8 @@ impl CorruptArgs {
         let taken_over = bytes / (servers - self.crashes()) * 3 / 2;
         let mut setup = self.common.setup(SECONDS, taken_over)?;
         setup.data = DataSet::of(bytes);
+        // A takeover reads only the standby's replicas, and a new standby makes replicas move.
+        setup.cluster.resources.standby_from = StandbyFrom(None);
         Ok(setup)
     }
 

@@ -73,7 +73,7 @@ fn draw(scene: &Scene<'_>) -> Option<String> {
 }
 
 /// Colours of parts, in order, by class.
-const PART_COLOURS: usize = 7;
+const PART_COLOURS: usize = 8;
 /// The first of them that does not look like an outage.
 const FIRST_CALM_COLOUR: usize = 4;
 
@@ -92,7 +92,7 @@ const STYLE: &str = "
   .line { fill: none; stroke-width: 1.6; stroke-linejoin: round } .a { stroke: #0b62c4 } .b { stroke: #c4420b }
   .c { stroke: #6e40aa; stroke-dasharray: 4 3 } .end { text-anchor: end } .middle { text-anchor: middle }
   .part { opacity: .22 } .p0 { fill: #d1242f } .p1 { fill: #e0883c } .p2 { fill: #c9a800 } .p3 { fill: #3fa845 }
-  .p4 { fill: #1f9e9e } .p5 { fill: #3d6fe0 } .p6 { fill: #9a55d4 }
+  .p4 { fill: #1f9e9e } .p5 { fill: #3d6fe0 } .p6 { fill: #9a55d4 } .p7 { fill: #8c98a5 }
   .s0 { fill: #4e8fd6 } .s1 { fill: #f0a04b } .s2 { fill: #5cb270 } .s3 { fill: #e06c75 } .s4 { fill: #a483d6 }
   .s5 { fill: #4dbdbd } .s6 { fill: #d6c14a } .s7 { fill: #d98cc0 } .on-band { fill: #1b1f24; font-size: 11px }
   @media (prefers-color-scheme: dark) {
