@@ -153,7 +153,8 @@ impl Cluster {
         Self::launch(memory, flags, Stdio::piped())
     }
 
-    fn launch(memory: u64, flags: &[&str], log: Stdio) -> Self {
+    /// Starts a cluster with so many bytes for each master, whose processes log to `log`.
+    pub(crate) fn launch(memory: u64, flags: &[&str], log: Stdio) -> Self {
         let memory = memory.to_string();
         let flags = [&["--memory", &memory], flags].concat();
         let up = Up::start_logging(&binary(), &flags, log).unwrap();

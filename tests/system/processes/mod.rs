@@ -29,6 +29,7 @@ mod renewal;
 mod restoring;
 mod rights;
 mod settings;
+mod standbys;
 mod starting;
 mod stopping;
 mod supervision;
