@@ -42,7 +42,8 @@ impl OutageFactors {
     /// Those of a master without a standby, whose log one machine replays.
     pub(crate) fn of(stats: &MasterStats, settings: &Settings) -> Self {
         Self {
-            log_bytes: stats.used.saturating_sub(stats.index),
+            // Adopted objects are live, but take none of the master's memory.
+            log_bytes: stats.used.saturating_sub(stats.index).max(stats.live),
             objects: stats.objects,
             segment_size: settings.segment_size.into(),
             replicas: settings.replicas,

@@ -57,11 +57,11 @@ function serverRow({ id, address, domain, state, level, memory, replicas, failov
     "",
     make("td", "", String(id)),
     make("td", "more dim", address),
-    make("td", "more dim", domain ?? "–"),
+    make("td", "most dim", domain ?? "–"),
     make("td", `state ${level}`, state),
     make("td", "data", text ? fill(share, text, share > NEARLY_FULL ? "risk" : "") : "–"),
     make("td", "more number", count(memory?.objects ?? null)),
-    make("td", "more number", count(replicas)),
+    make("td", "most number", count(replicas)),
     Object.assign(make("td", "more standby", standby ?? "–"), { title: failover?.text ?? "" }),
     make("td", "more number", duration(failover?.outage_us ?? null)),
     make("td", "number", count(rate)),
@@ -104,9 +104,9 @@ function showActivity({ recoveries, adoptions, moves, obstacle }, events) {
   for (const { master, phase, stuck } of recoveries) {
     entries.push({ when: stuck ? "stuck" : "recovering", text: `Server ${master}: ${phase}`, level: "down" });
   }
-  for (const { master, text, waits } of adoptions) {
-    const when = waits === null ? "copying" : "waiting";
-    entries.push({ when, text: `Server ${master}: ${waits === null ? text : `${text}; ${waits}`}`, level: "risk" });
+  for (const { text, waits } of adoptions) {
+    const sentence = text[0].toUpperCase() + text.slice(1) + (waits === null ? "" : `; ${waits}`);
+    entries.push({ when: waits === null ? "copying" : "waiting", text: sentence, level: "risk" });
   }
   for (const { from, to, bytes } of moves.filter((one) => !one.closed)) {
     entries.push({ when: "moving", text: `From server ${from} to server ${to}: ${size(bytes)} so far`, level: "good" });

@@ -281,6 +281,7 @@ fn a_failing_link_is_named_before_its_effects_and_a_back_off_only_warns() {
 fn the_dashboard_lists_a_dead_server_until_it_has_a_successor() {
     let mut view = view_of(whole());
     view.status.servers[1].entry.state = ServerState::Crashed;
+    view.status.servers[1].entry.recovered = true;
     view.failures.crashed.push((ServerId(2), Domain::Named("west".to_owned())));
     let second = |view: &ClusterView| {
         crate::dashboard::json(view, &[], &Default::default())["servers"][1].clone()
