@@ -199,7 +199,7 @@ impl Master {
     }
 
     /// Takes a backup's answer to that request; `None` if there is none.
-    pub fn handle_repair(&self, answer: Option<(BackupResponse, &[u8])>) {
+    pub fn handle_repair(&self, answer: Option<&(BackupResponse, &[u8])>) {
         self.repair.lock().handle_answer(answer);
     }
 

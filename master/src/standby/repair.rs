@@ -77,7 +77,7 @@ impl Repair {
     }
 
     /// Takes the answer to the last request.
-    pub(crate) fn handle_answer(&mut self, answer: Option<(BackupResponse, &[u8])>) {
+    pub(crate) fn handle_answer(&mut self, answer: Option<&(BackupResponse, &[u8])>) {
         self.is_asking = false;
         let (Some(wanted), Some(mut contents)) = (self.wanted, self.contents.take()) else {
             return;

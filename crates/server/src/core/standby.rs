@@ -68,7 +68,7 @@ impl StandbyCalls {
             (Some((to, request)), Some(backup)) if to == master.me() => {
                 let mut backup = backup.lock();
                 let answer = backup.handle_request(now, Party::server(to), request);
-                master.handle_repair(Some((answer.response, answer.bytes)));
+                master.handle_repair(Some(&(answer.response, answer.bytes)));
             }
             (Some((to, request)), _) => {
                 self.call(now, master, to, StandbyCall::Repair, &postcards::encode(&request));
@@ -115,7 +115,7 @@ impl StandbyCalls {
                 master.handle_follow_reply(now, from, postcards::decode(envelope.payload).ok());
             }
             Some((_, StandbyCall::Repair)) => {
-                master.handle_repair(BackupResponse::read(envelope.payload).ok());
+                master.handle_repair(BackupResponse::read(envelope.payload).ok().as_ref());
             }
             None => {}
         }

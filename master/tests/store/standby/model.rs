@@ -92,7 +92,7 @@ impl Model {
         match reply.status {
             Status::Ok => self.note(key, value, reply.version),
             status => {
-                assert!(matches!(status, Status::RetryLater | Status::WrongServer), "{status:?}")
+                assert!(matches!(status, Status::RetryLater | Status::WrongServer), "{status:?}");
             }
         }
     }
