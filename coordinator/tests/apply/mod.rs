@@ -1,5 +1,6 @@
 //! The state machine alone: what any sequence of commands must leave true.
 
+mod adoptions;
 mod clients;
 mod many_tables;
 mod merges;

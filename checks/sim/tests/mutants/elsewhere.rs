@@ -315,6 +315,10 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     (ramkeep_resp::mutants::STORE_WITHOUT_LEASE, "crates/resp/tests/wholes/loading.rs"),
     (ramkeep_resp::mutants::COLLECT_UNSYNCED, "crates/resp/tests/wholes/loading.rs"),
     (ramkeep_resp::mutants::REPAIR_OVERWRITES, "crates/resp/tests/wholes/checking.rs"),
+    (
+        coordinator::PREFIX_BEFORE_ADOPTION,
+        "coordinator/src/core/recovery/end/tests: the floor mostly rules the earlier head out",
+    ),
     (master::FOLLOW_PAST_GAP, "master/tests/store/standby/late.rs"),
     (master::DROP_BEFORE_SURVIVORS, "master/tests/store/standby/late.rs"),
     (master::FOLLOW_UNNAMED_SURVIVOR, "master/tests/store/standby/model.rs"),

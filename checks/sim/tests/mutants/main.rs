@@ -247,7 +247,6 @@ const OF_STANDBYS: &[(Mutant, &str)] = &[
     (master::SNAPSHOT_WHILE_ADOPTED, "safety_97_a_snapshot_waits_for_the_end_of_an_adoption"),
     (coordinator::ADOPTED_FREED_EARLY, "safety_96_a_second_crash_is_recovered_from_both_logs"),
     (master::ABSORBED_UNSYNCED, "safety_98_adopted_segments_outlive_unsynced_copies"),
-    (coordinator::PREFIX_BEFORE_ADOPTION, "safety_98_a_missing_adopted_segment_is_no_power_loss"),
     (coordinator::RESCUE_FORGETS_ADOPTION, "safety_99_a_rescue_finds_the_standby_that_serves"),
     (master::ADOPTED_UNVERIFIED, "safety_101_a_damaged_adopted_replica_is_fetched_again"),
     (server::LEAVE_WITHOUT_FENCE, "safety_102_a_master_that_leaves_answers_nothing"),

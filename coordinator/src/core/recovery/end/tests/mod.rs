@@ -7,6 +7,7 @@ use super::*;
 use log::{Log, Replica, Segment};
 use ramkeep_wire::CertificateKey;
 
+mod adopted;
 #[path = "../../../../../tests/core/world/log.rs"]
 #[allow(unreachable_pub, reason = "a module of a test")]
 mod log;
