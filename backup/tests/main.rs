@@ -1,6 +1,7 @@
 //! The integration tests of the backup.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod adoptions;
 mod common;
 mod directory;
 mod disk;
