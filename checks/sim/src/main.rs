@@ -144,7 +144,7 @@ fn main() -> ExitCode {
     let total = total.into_inner().unwrap_or_default();
     total.print(seconds, jobs);
     // Seeds with a finding ended early, so they need not have cleaned.
-    let uncleaned = total.seeds.saturating_sub(total.cleaned + total.findings);
+    let uncleaned = total.seeds.saturating_sub(total.cleaned + total.filled + total.findings);
     // A power failure may leave all tablets down for lack of memory.
     let uncleaned = if arguments.power || arguments.drawn {
         uncleaned.saturating_sub(total.too_full as u64)
@@ -256,6 +256,8 @@ struct Totals {
     reached: BTreeMap<CrashPoint, u32>,
     /// Seeds in which a segment was cleaned.
     cleaned: u64,
+    /// Seeds in which none was, because cold objects fill a master.
+    filled: u64,
     /// Seeds within the promise in which masters were recovered, several at a time, and a log in
     /// several partitions.
     recovered: [u64; 3],
@@ -301,7 +303,9 @@ impl Totals {
         for (struck, times) in &report.struck {
             *self.struck.entry(*struck).or_default() += times;
         }
-        self.cleaned += u64::from(report.reached.contains_key(&CrashPoint::SourceGone));
+        let has_cleaned = report.reached.contains_key(&CrashPoint::SourceGone);
+        self.cleaned += u64::from(has_cleaned);
+        self.filled += u64::from(report.is_filled && !has_cleaned);
         for (point, times) in &report.reached {
             *self.reached.entry(*point).or_default() += times;
         }

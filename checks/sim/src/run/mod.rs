@@ -167,6 +167,8 @@ pub struct RunReport {
     pub power: PowerCounts,
     /// How the cluster came through its partial cut.
     pub cut: Option<CutOutcome>,
+    /// Whether a run with standbys ended with a full master. Cold objects may leave it nothing to clean.
+    pub is_filled: bool,
     /// What standbys did.
     pub standbys: StandbyCounts,
     /// The last lines of the trace, if kept.

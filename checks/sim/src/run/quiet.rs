@@ -202,6 +202,7 @@ impl Run {
             .into_iter()
             .flat_map(|owner| inspect::tablets(&state, owner))
             .collect();
+        self.report.is_filled = self.standbys.is_some() && !full.is_empty();
         let hasher = inspect::hasher(&state);
         let failed = |place: &TableKey, operation: &&RecordedOp| {
             let ended = matches!(operation.outcome, Observed::Failed | Observed::Unknown);

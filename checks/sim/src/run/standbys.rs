@@ -270,7 +270,7 @@ impl Run {
         let has_disks = self.power.is_some();
         match plan.rng.index(12) {
             0..3 => {
-                _ = self.faults.damage_adopted(world, machine, !has_disks && plan.rng.percent(50))
+                _ = self.faults.damage_adopted(world, machine, !has_disks && plan.rng.percent(50));
             }
             3..5 => _ = plan.move_from(world, machine),
             _ if has_disks => {}

@@ -107,7 +107,7 @@ impl ServerWatch {
     fn ordered<S: FrameStore>(&mut self, order: &[u8], reply: &[u8], backup: Option<&Backup<S>>) {
         match postcards::decode(reply) {
             Ok(OrderReply::Recovered(_) | OrderReply::Adopted(_)) => {
-                self.points.push(CrashPoint::SaidSo)
+                self.points.push(CrashPoint::SaidSo);
             }
             Ok(OrderReply::StaleBallot(_)) => self.stale_orders += 1,
             Ok(OrderReply::Done) => self.has_fenced(order, backup),
