@@ -89,12 +89,7 @@ impl Coordinator {
             Request::Failures => self.reply(token, Answer::Failures(self.failures())),
             Request::Moves => self.reply(token, Answer::Moves(self.moves_report())),
             Request::Indexes => self.reply(token, Answer::Indexes(self.state.indexes().clone())),
-            Request::HoldCrashes => {
-                if !mutants::IGNORE_CRASH_HOLD.is_planted() {
-                    self.leader.holds_crashes_until = self.now + CRASH_HOLD;
-                }
-                self.reply(token, Answer::Noted);
-            }
+            Request::HoldCrashes => self.hold_crashes(token),
             // Answered already.
             Request::Counters => {}
             Request::ReplaceCoordinator { lost, by } => {
@@ -123,6 +118,13 @@ impl Coordinator {
             | Request::SetIndex { .. }
             | Request::Block { .. } => self.propose_request(token, user, request),
         }
+    }
+
+    fn hold_crashes(&mut self, token: u64) {
+        if !mutants::IGNORE_CRASH_HOLD.is_planted() {
+            self.leader.holds_crashes_until = self.now + CRASH_HOLD;
+        }
+        self.reply(token, Answer::Noted);
     }
 
     /// Proposes the command for a request. `user` is set if the sender's rights must be checked.

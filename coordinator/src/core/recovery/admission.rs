@@ -14,7 +14,7 @@ use ramkeep_wire::coordinator::{Heartbeat, Tablet, TabletState};
 use ramkeep_wire::order::Estimate;
 use ramkeep_wire::{ProtocolVersion, ServerId, TableId};
 
-use super::budget::{Allotment, PlanNeeds, PlanResources};
+use super::budget::{Allotment, Budget, PlanNeeds, PlanResources};
 use super::partitions::{self, Share};
 use super::progress::{Obstacle, RecoveryProgress, TryStatus};
 use super::questions::RecoveryRound;
@@ -133,10 +133,8 @@ impl RecoveryProgress {
         if candidates.is_empty() {
             return self.stop(view.now, master, "no master is ready to replay".into());
         }
-        let masters = match standby {
-            Some(by) => vec![Share { by, weight: 1 }],
-            None => partitions::choose(&candidates, bytes, objects, view.partitioning.bytes),
-        };
+        let scatter = || partitions::choose(&candidates, bytes, objects, view.partitioning.bytes);
+        let masters = standby.map_or_else(scatter, |by| vec![Share { by, weight: 1 }]);
         let free: u64 = candidates.iter().map(|one| one.free).sum();
         if known.is_some() && is_exact && free < takes {
             let why = format!(
@@ -150,17 +148,8 @@ impl RecoveryProgress {
             return self.stop(view.now, master, why);
         }
         let frames = view.frames_for(bytes, masters.len());
-        let begun = view.state.recoveries().by_master(master).is_some();
-        if let Some(first) = budget.first.filter(|_| !begun) {
-            let free = view.free_frames();
-            if budget.unknown || free < budget.frames + frames {
-                let taken = budget.frames;
-                let why = format!(
-                    "waiting for the recovery of {first:?}, which needs {taken} of the {free} free \
-                     frames; this recovery needs {frames}"
-                );
-                return self.wait(view, why);
-            }
+        if let Some(why) = awaits_frames(master, frames, budget, view) {
+            return self.wait(view, why);
         }
         let allotted = PlanResources {
             shares: Vec::from_iter(masters.iter().map(|share| Allotment {
@@ -216,4 +205,23 @@ impl RecoveryProgress {
             round.propose(master, Command::PlanRecovery { master, end, parts });
         }
     }
+}
+
+/// Why a recovery that needs so many frames does not begin beside the others.
+fn awaits_frames(
+    master: ServerId,
+    frames: u64,
+    budget: &Budget,
+    view: &RecoveryView<'_>,
+) -> Option<String> {
+    let begun = view.state.recoveries().by_master(master).is_some();
+    let first = budget.first.filter(|_| !begun)?;
+    let free = view.free_frames();
+    let taken = budget.frames;
+    (budget.unknown || free < taken + frames).then(|| {
+        format!(
+            "waiting for the recovery of {first:?}, which needs {taken} of the {free} free frames; \
+             this recovery needs {frames}"
+        )
+    })
 }
