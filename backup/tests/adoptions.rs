@@ -1,6 +1,7 @@
 //! The requests for standbys: a log with adopted segments, and a lease that is returned.
 
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
+use ramkeep_wire::replicate::flags;
 use ramkeep_wire::*;
 
 use crate::common::*;
@@ -12,11 +13,14 @@ const LATER: Micros = Micros(100_000_000);
 
 /// The master has two closed segments and an open one. Its standby has a head.
 fn with_two_logs() -> Memory {
-    let mut backup = backup(4);
-    for (master, id, flags) in
-        [(MASTER, 1, CLOSE), (MASTER, 2, CLOSE), (MASTER, 3, MORE), (STANDBY, 1, MORE)]
-    {
-        send(&mut backup, Segment::new(master, id).grow(100), 0, OPEN | flags);
+    let mut backup = backup(8);
+    for (master, id, how) in [
+        (MASTER, 1, CLOSE),
+        (MASTER, 2, CLOSE),
+        (MASTER, 3, MORE),
+        (STANDBY, 1, MORE | flags::LEASE),
+    ] {
+        send(&mut backup, Segment::new(master, id).grow(100), 0, OPEN | how);
     }
     backup
 }
