@@ -26,9 +26,12 @@ use crate::store::{Area, FrameStore};
 
 /// One frame in `AHEAD_PART` is allocated in advance, within the two bounds below, and never more
 /// than a quarter of all frames.
-pub(crate) const AHEAD_PART: usize = 16;
+const AHEAD_PART: usize = 16;
 const LEAST_AHEAD: usize = 16;
 const MOST_AHEAD: usize = 64;
+/// The lower bound if the part is of the frames in use. Masters with an even load open their heads
+/// together, and cleaning needs frames for heads and for survivors.
+const LEAST_BY_USE: usize = 4;
 
 /// A frame is allocated as it fills only while fewer frames are in use. Such a frame may fail to grow,
 /// and its master then loses the replica.
@@ -322,9 +325,14 @@ impl<S: FrameStore> Frames<S> {
     #[must_use]
     pub fn ahead(&self) -> usize {
         match self.allocates_by_use {
-            true => self.most_ahead().min(self.in_use() / AHEAD_PART),
+            true => self.ahead_by_use(),
             false => self.most_ahead(),
         }
+    }
+
+    /// The same as a share of the frames in use.
+    pub(crate) fn ahead_by_use(&self) -> usize {
+        (self.in_use() / AHEAD_PART).max(LEAST_BY_USE).min(self.most_ahead())
     }
 
     /// The same, whatever the use.

@@ -12,7 +12,7 @@ use ramkeep_wire::{Micros, SegmentId};
 
 use crate::core::Backup;
 use crate::disk::Disk;
-use crate::frames::{AHEAD_PART, FrameId, Frames};
+use crate::frames::{FrameId, Frames};
 use crate::mapped::{MappedStore, Spare};
 
 /// Frames that are prepared beyond those that are allocated in advance. Each master opens one head at
@@ -23,9 +23,6 @@ pub(crate) const SPARES: usize = 2;
 const STOCK_SHARE: usize = 4;
 /// With `--replica-memory`, at most one in this many of the frames in RAM is a spare.
 const RESIDENT_SHARE: usize = 4;
-/// The fewest spares of a backup on a disk whose replicas fill. Masters with an even load open their
-/// heads together, and a write to an unprepared frame may first read its page from the disk.
-const LEAST_ON_DISK: usize = 4;
 /// A frame that was taken counts half as much after each such time.
 const HALF_LIFE: Duration = Duration::from_millis(100);
 /// The most spares that are prepared because frames were taken lately.
@@ -127,15 +124,17 @@ impl Backup<MappedStore> {
     }
 
     /// The spares of a backup in which no frame was taken lately. It needs none while all its replicas
-    /// are less than half full.
+    /// are new and less than half full.
     fn spares_at_rest(&self) -> usize {
         let frames = &self.frames;
         if self.disk.is_none() && !frames.allocates_by_use {
             return self.spares_for_writes();
         }
         let fills = self.replicas.values().any(|one| one.held >= self.segment_size() / 2);
-        let least = if self.disk.is_some() { LEAST_ON_DISK } else { 1 };
-        frames.most_ahead().min(frames.in_use() / AHEAD_PART).max(usize::from(fills) * least)
+        match fills || !self.inherited.is_empty() {
+            true => frames.ahead_by_use(),
+            false => 0,
+        }
     }
 
     /// Lends out a free frame to [`Spare::prepare`], if fewer than `wanted` are prepared. While the

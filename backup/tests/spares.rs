@@ -76,7 +76,7 @@ fn small_replicas_take_little_ram_and_no_spare_until_one_is_half_full() {
         let offset = segment.bytes.len();
         sparing.send(segment.grow(10_000.min(FRAME - offset)), offset);
     }
-    assert_eq!(sparing.review(1), 2);
+    assert_eq!(sparing.review(1), 1 + 4);
     assert!(sparing.backup.peek(MASTER, SEGMENT).unwrap() == segment.bytes);
 }
 
@@ -85,11 +85,11 @@ fn spares_follow_the_rate_and_the_frames_in_use_and_freed_frames_leave_after_a_m
     let mut sparing = SparingBackup::new();
     for start in [0, 10] {
         sparing.fill(32);
-        assert_eq!(sparing.review(start), 32 + 2 + 16, "many were taken lately");
-        assert_eq!(sparing.review(start + 1), 32 + 2 + 16);
-        assert_eq!(sparing.review(start + 2), 32 + 2);
+        assert_eq!(sparing.review(start), 32 + 4 + 16, "many were taken lately");
+        assert_eq!(sparing.review(start + 1), 32 + 4 + 16);
+        assert_eq!(sparing.review(start + 2), 32 + 4);
         sparing.backup.free_master(MASTER);
-        assert_eq!(sparing.review(start + 3), 32 + 2);
+        assert_eq!(sparing.review(start + 3), 32 + 4);
         assert_eq!(sparing.review(start + 4), 0);
         assert_eq!(sparing.backup.free_frames(), FRAMES as usize);
     }
