@@ -55,11 +55,11 @@ impl Store {
         };
         let is_copied = absorber.as_ref().is_some_and(|one| one.slots.is_empty());
         if is_copied || adoption.tablets.iter().next().is_none() {
-            let master = adoption.master;
-            if !writer.end_adoption(self) {
+            let Some(ended) = writer.end_adoption(self) else {
                 return StandbyStep::Waits;
-            }
-            tracing::info!(%master, "the adopted segments are no longer needed");
+            };
+            drop(writer);
+            tracing::info!(master = %ended.master, "the adopted segments are no longer needed");
             *absorber = None;
             return StandbyStep::Absorbed { hurries: false };
         }

@@ -223,12 +223,10 @@ impl Writer {
         }
     }
 
-    /// Gives the adopted segments up, once a digest without them is appended. Returns false if the
-    /// log has no room for that digest yet.
-    pub(super) fn end_adoption(&mut self, store: &Store) -> bool {
-        let Some(end) = self.log.disown(self.segments_of_cleaner()) else {
-            return false;
-        };
+    /// Gives the adopted segments up, once a digest without them is appended. Returns them, to be
+    /// freed without the lock; `None` if the log has no room for that digest yet.
+    pub(super) fn end_adoption(&mut self, store: &Store) -> Option<Box<Adoption>> {
+        let end = self.log.disown(self.segments_of_cleaner())?;
         let adoption = self.adoptions.active.take().expect("only an adoption ends");
         for (table, bytes) in adoption.remainder.tables() {
             self.quotas.changed(table, bytes as usize, 0);
@@ -240,7 +238,7 @@ impl Writer {
             self.end_replay(reservation);
         }
         store.change_tablets(self, |tablets| tablets.is_adopting = false);
-        true
+        Some(adoption)
     }
 }
 
