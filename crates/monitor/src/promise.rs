@@ -1,9 +1,8 @@
 //! The losses that the data survives, by where its copies are.
 //!
 //! # Invariants
-//! 1. Nothing is promised for data whose copies nobody has counted (SAFETY 76).
-//! 2. No master counts or heals adopted segments. They lack the copy of their crashed master, and any
-//!    that a later crash may have taken.
+//! 1. Nothing is promised for data whose copies nobody has counted (SAFETY 76). No master counts those
+//!    of adopted segments.
 
 use std::fmt;
 
@@ -98,21 +97,13 @@ impl Promise {
             }
         }
         for master in possibly_adopted(status) {
-            promise.limit_by_adoption(status, master);
+            let why = match has_lost_tablets(status, master) {
+                true => Shortfall::Adoption(master),
+                false => Shortfall::Recovery(master),
+            };
+            promise.limit(Losses::default(), why);
         }
         promise
-    }
-
-    fn limit_by_adoption(&mut self, status: &ClusterStatus, master: ServerId) {
-        let lost = 1 + later_crashes(status, master);
-        let most = Losses {
-            servers: usize::from(status.settings.replicas).saturating_sub(lost),
-            domains: self.possible.domains.saturating_sub(lost),
-        };
-        match has_lost_tablets(status, master) {
-            true => self.limit(most, Shortfall::Adoption(master)),
-            false => self.limit(most, Shortfall::Recovery(master)),
-        }
     }
 
     fn limit_by_count(&mut self, master: ServerId, count: CopyCount) {
@@ -148,14 +139,4 @@ impl Promise {
     pub fn is_known(&self) -> bool {
         !matches!(self.shortfall, Some(Shortfall::Unreported(_)))
     }
-}
-
-/// Counts the other crashed backups, except those that this leader has recovered before `master`.
-fn later_crashes(status: &ClusterStatus, master: ServerId) -> usize {
-    let order = |server| status.recovered.iter().position(|one| one.master == server);
-    let takeover = order(master);
-    let entries = status.servers.iter().map(|one| &one.entry);
-    let crashed = entries.filter(|one| one.state == ServerState::Crashed && one.roles.backup);
-    let is_earlier = |server| order(server).is_some_and(|at| Some(at) < takeover);
-    crashed.filter(|one| one.server != master && !is_earlier(one.server)).count()
 }

@@ -165,7 +165,7 @@ async fn a_standby_that_lacks_memory_serves_and_passes_data_on_although_balancin
     assert!(adoption["master"] == VICTIM && adoption["left"].as_u64() > Some(0), "{status}");
     assert!(adoption["waits"].as_str().unwrap().contains("must first move"), "{status}");
     assert!(status["whole"] == false && status["recoveries"] == json!([]), "{status}");
-    assert!(status["domains"]["server_losses_survived"].as_u64() <= Some(1), "{status}");
+    assert_eq!(status["domains"]["server_losses_survived"], 0, "{status}");
     let metrics = prepared.cluster.run(&["status", "--prometheus"]).stdout();
     assert!(metrics.contains("ramkeep_adoptions 1"), "{metrics}");
     let text = prepared.cluster.run(&["status"]).stdout();

@@ -131,7 +131,7 @@ fn an_adoption_that_cannot_go_on_has_a_remedy() {
 }
 
 #[test]
-fn an_adoption_lowers_the_promise_by_one_and_so_does_each_later_crash() {
+fn nothing_is_promised_during_an_adoption() {
     let survived = |crashes: &[(u64, bool)]| {
         let mut status = whole();
         crashes.iter().for_each(|(id, recovered)| crash(&mut status, *id, *recovered));
@@ -142,7 +142,6 @@ fn an_adoption_lowers_the_promise_by_one_and_so_does_each_later_crash() {
         [losses.servers, losses.domains]
     };
     assert_eq!(survived(&[(4, true)]), [2, 2]);
-    assert_eq!(survived(&[(4, false)]), [1, 1]);
-    assert_eq!(survived(&[(5, true), (4, false)]), [1, 1]);
+    assert_eq!(survived(&[(4, false)]), [0, 0]);
     assert_eq!(survived(&[(4, false), (5, true)]), [0, 0]);
 }
