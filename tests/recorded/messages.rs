@@ -71,6 +71,11 @@ fn samples() -> Samples {
     all.add::<ramkeep_wire::moves::PullWindow>("PullWindow");
     all.add::<ramkeep_wire::moves::Recalled>("Recalled");
     all.add::<ramkeep_wire::moves::Balancing>("Balancing");
+    all.add::<ramkeep_wire::standby::Listing>("Listing");
+    all.add::<ramkeep_wire::standby::FollowReply>("FollowReply");
+    all.add::<ramkeep_wire::standby::Readiness>("Readiness");
+    all.add::<ramkeep_wire::standby::FailoverReport>("FailoverReport");
+    all.add::<ramkeep_wire::standby::StandbyState>("StandbyState");
     all.add::<ramkeep_wire::indexes::SortedBy>("SortedBy");
     all.add::<ramkeep_wire::transaction::Participant>("Participant");
     all.add::<ramkeep_wire::transaction::Vote>("Vote");
