@@ -283,8 +283,12 @@ async fn serve_and_seal(
     // With SIGPWR or `ramkeep shutdown`, no other server is meant to take over.
     let stops_alone = matches!(cause, StopCause::Signal(signal) if signal != StopSignal::Power);
     let leaving = async {
-        if let Some(shell) = progress.shell.as_ref().filter(|_| stops_alone) {
-            shell.leave().await;
+        if let Some(shell) = progress.shell.as_ref().filter(|shell| stops_alone && shell.leave()) {
+            // No pending write becomes durable any more, and its client must ask the next master.
+            for one in progress.listening.drain(..) {
+                one.stop(Duration::ZERO).await;
+            }
+            shell.until_left().await;
         }
     };
     let ((), sealed) = tokio::join!(leaving, sealer.stop(cause));

@@ -205,12 +205,15 @@ impl ServerShell {
         due
     }
 
-    /// Stops serving for good, so that the cluster takes over at once. Returns when the leader has
-    /// heard of that, or cannot.
-    pub async fn leave(&self) {
-        if self.with_core(ServerCore::leave) {
-            self.left.wait().await;
-        }
+    /// Stops serving for good, so that the cluster takes over at once. Returns false if the cluster
+    /// cannot use that.
+    pub fn leave(&self) -> bool {
+        self.with_core(ServerCore::leave)
+    }
+
+    /// After [`Self::leave`], waits until the leader has heard of it, or cannot.
+    pub async fn until_left(&self) {
+        self.left.wait().await;
     }
 
     /// Waits until the server is enlisted, and returns its id.
