@@ -375,8 +375,20 @@ impl Region {
     /// # Errors
     /// An IO error, such as no space left.
     pub fn reserve(&self) -> io::Result<()> {
+        self.reserve_part(0..self.len)
+    }
+
+    /// As [`reserve`](Self::reserve), for `range` only.
+    ///
+    /// # Errors
+    /// An IO error, such as no space left.
+    ///
+    /// # Panics
+    /// If the range is empty, or reaches past the region's end.
+    pub fn reserve_part(&self, range: Range<usize>) -> io::Result<()> {
+        assert!(range.start < range.end && range.end <= self.len);
         // A write to a page needs the disk's blocks under all of it, also those of a neighbour.
-        let touched = pages::around(&(self.start..self.start + self.len));
+        let touched = pages::around(&(self.start + range.start..self.start + range.end));
         let end = touched.end.min(self.file.within.len());
         let start = touched.start as u64;
         let len = (end - touched.start) as u64;
