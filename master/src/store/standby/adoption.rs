@@ -67,6 +67,8 @@ pub(in crate::store) struct Adoption {
     pub(super) replicas: ReplicaIndex,
     /// The adopted segments, by their original ids. The index has further ones until the replay ends.
     pub(super) segments: BTreeSet<SegmentId>,
+    /// Whether the takeover has appended its digest with them.
+    pub(super) is_named: bool,
     pub(super) remainder: Remainder,
     /// Bytes of the tombstones that stay live until the end.
     pub(super) tombstones: u64,
@@ -104,6 +106,7 @@ impl Adoption {
             tablets,
             replicas,
             segments: BTreeSet::new(),
+            is_named: false,
             remainder,
             tombstones: 0,
             damaged: BTreeSet::new(),

@@ -321,7 +321,11 @@ impl Writer {
                 return Ok(false);
             }
         }
-        Ok(self.log.restate(self.segments_of_cleaner()).is_some())
+        // Only once: a new head may take a segment of the cleaner, which a waiting replay needs.
+        let segments = self.segments_of_cleaner();
+        let adoption = self.adoptions.active.as_mut().ok_or(ReplayError::Ended)?;
+        adoption.is_named = adoption.is_named || self.log.restate(segments).is_some();
+        Ok(adoption.is_named)
     }
 }
 

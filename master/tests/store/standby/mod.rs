@@ -83,6 +83,24 @@ fn a_read_of_an_adopted_object_appends_nothing() {
     assert_eq!(standby.writer().log().appended_position(), end);
 }
 
+/// A replay that waits for the cleaner tries to finish again and again.
+#[test]
+fn a_takeover_appends_its_digest_once() {
+    let master = master();
+    let standby = empty(45);
+    let follower = follow(&master, &standby);
+    let replay = CrashedLog::of_master(&master).replay_tail(&standby, follower);
+    let mut replay = replay.unwrap().unwrap();
+    (0..3).for_each(|_| assert!(replay.finish(&standby).unwrap().is_some()));
+    let mut naming = 0;
+    each_entry(&standby, LogPosition(u64::MAX), |_, entry| {
+        if let Entry::Digest(digest) = entry {
+            naming += usize::from(digest.iter().any(|item| item.segment.is_adopted()));
+        }
+    });
+    assert_eq!(naming, 1);
+}
+
 #[test]
 fn a_call_whose_result_is_adopted_does_not_run_again() {
     let master = master();

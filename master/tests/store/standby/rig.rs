@@ -90,8 +90,18 @@ impl CrashedLog {
     pub(super) fn take_over(
         &self,
         standby: &Store,
-        mut follower: Follower,
+        follower: Follower,
     ) -> Result<Option<LogPosition>, ReplayError> {
+        let replay = self.replay_tail(standby, follower)?;
+        Ok(replay.map(|mut replay| self.serve(&mut replay, standby)))
+    }
+
+    /// The same, up to the finish of its replay.
+    pub(super) fn replay_tail(
+        &self,
+        standby: &Store,
+        mut follower: Follower,
+    ) -> Result<Option<Replay>, ReplayError> {
         let mut replay = begin(standby, &self.tablets);
         follower.follow_tablets(&self.tablets);
         while follower.step() == Ok(true) {}
@@ -104,7 +114,7 @@ impl CrashedLog {
             keep_tombstones(&mut replay, standby, segment)?;
             replay_segment(&mut replay, standby, segment)?;
         }
-        Ok(Some(self.serve(&mut replay, standby)))
+        Ok(Some(replay))
     }
 
     fn serve(&self, replay: &mut Replay, store: &Store) -> LogPosition {
