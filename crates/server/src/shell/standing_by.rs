@@ -31,7 +31,7 @@ pub(super) fn stand_by(background: &Background, plane: &Arc<DataPlane<Link>>, ne
             drop(plane);
             match step {
                 StandbyStep::Followed | StandbyStep::Absorbed { hurries: true } => {
-                    thread::yield_now()
+                    thread::yield_now();
                 }
                 StandbyStep::Absorbed { hurries: false } => thread::sleep(COPYING_REST),
                 StandbyStep::Waits => thread::sleep(WAIT),
