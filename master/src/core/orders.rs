@@ -101,7 +101,7 @@ impl Master {
                 unfinished
             }
             _ => match reply {
-                OrderReply::Recovered(at) => self.recovered(control, at),
+                OrderReply::Recovered(at) => self.recovered(control, id.master, at),
                 reply => reply,
             },
         }

@@ -205,14 +205,20 @@ impl Master {
 
     /// The reply that says a partition is recovered, with these takeovers. The crashed master's
     /// replicas must stay while the log needs them (SAFETY 98).
-    pub(super) fn recovered(&self, control: &mut ControlPlane, at: Vec<LogPosition>) -> OrderReply {
+    pub(super) fn recovered(
+        &self,
+        control: &mut ControlPlane,
+        master: ServerId,
+        at: Vec<LogPosition>,
+    ) -> OrderReply {
         let Some(&takeover) = at.first() else {
             return OrderReply::Recovered(at);
         };
-        if self.store.has_adopted_at(takeover) {
+        if self.store.has_adopted_at(master, takeover) {
             return OrderReply::Adopted(at);
         }
-        match self.store.ended_adoption().filter(|ended| ended.takeover == Some(takeover)) {
+        let ended = self.store.ended_adoption().filter(|ended| ended.master == master);
+        match ended.filter(|ended| ended.takeover == Some(takeover)) {
             Some(ended) if !self.is_synced(control, ended.end) => OrderReply::NotReady,
             _ => OrderReply::Recovered(at),
         }

@@ -269,9 +269,11 @@ impl Store {
         Some((adoption.master, progress))
     }
 
-    /// Whether the tablets with this takeover need adopted segments.
-    pub(crate) fn has_adopted_at(&self, takeover: LogPosition) -> bool {
-        self.writer().adoptions.active.as_ref().is_some_and(|one| one.takeover == Some(takeover))
+    /// Whether the tablets of `master` with this takeover need adopted segments. Replays of several
+    /// masters may have the same takeover.
+    pub(crate) fn has_adopted_at(&self, master: ServerId, takeover: LogPosition) -> bool {
+        let active = &self.writer().adoptions.active;
+        active.as_ref().is_some_and(|one| one.master == master && one.takeover == Some(takeover))
     }
 
     /// The last adoption, if it has ended.
