@@ -210,3 +210,11 @@ fn seeds_draw_every_combination_of_the_switches() {
 fn a_full_master_ends_its_search_for_overdue_objects_in_time() {
     assert_eq!(play(449, Lines::No).findings, Vec::<String>::new());
 }
+
+/// A standby begins a takeover and a plain replay at the same position. Only one is an adoption.
+#[test]
+fn a_replay_beside_a_takeover_is_no_adoption() {
+    let report = run(Options { standbys: true, ..Options::of(185) });
+    assert_eq!(report.findings, Vec::<String>::new());
+    assert!(report.standbys.takeovers > 0);
+}
