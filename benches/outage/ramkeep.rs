@@ -34,7 +34,6 @@ pub(crate) struct FailingRamkeep {
     /// The victim's tablet.
     tablet: Tablet,
     victim: u32,
-    pids: Vec<u32>,
 }
 
 impl FailingRamkeep {
@@ -65,7 +64,6 @@ impl FailingRamkeep {
             program: cluster.up.binary.path().to_owned(),
             status: format!("status --coordinators {}", cluster.up.coordinators.join(",")),
             tablet,
-            pids: cluster.all_pids(),
             victim: victim.ok_or("`up` has not announced the tablet's owner")?,
         };
         Ok((store, (cluster, frames)))
@@ -75,10 +73,6 @@ impl FailingRamkeep {
 impl FailingStore for FailingRamkeep {
     fn victim(&self) -> u32 {
         self.victim
-    }
-
-    fn pids(&self) -> &[u32] {
-        &self.pids
     }
 
     fn is_of_victim(&self, key: &str) -> bool {

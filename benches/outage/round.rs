@@ -13,7 +13,6 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use ramkeep_benches::BenchResult;
-use ramkeep_benches::footprint::Footprint;
 use ramkeep_benches::load::{BackgroundLoad, LoadLane};
 use ramkeep_benches::store::Random;
 use ramkeep_cluster::blocking::is_gone;
@@ -46,9 +45,6 @@ const SIGNAL_DELAY: Duration = Duration::from_millis(5);
 pub(crate) trait FailingStore: Send + Sync + 'static {
     /// The process that fails.
     fn victim(&self) -> u32;
-
-    /// All processes of the cluster.
-    fn pids(&self) -> &[u32];
 
     /// Whether that process owns the key at the start.
     fn is_of_victim(&self, key: &str) -> bool;
@@ -213,9 +209,6 @@ pub(crate) async fn measure(store: impl FailingStore, trial: Trial) -> BenchResu
     let store = Arc::new(store);
     fill(&store, trial.size).await?;
     store.until_prepared().await?;
-    // As in a cluster that has run for a while, backups have their stock of frames, and replicas
-    // have caught up.
-    Footprint::settled(store.pids())?;
     let mut load = BackgroundLoad::default();
     let overwritten = Arc::new(AtomicU64::new(0));
     if trial.overwrites > 0 {

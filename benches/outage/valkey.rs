@@ -24,7 +24,6 @@ pub(crate) struct FailingValkey {
     /// A connection to each node.
     nodes: Vec<Connection>,
     victim: u32,
-    pids: Vec<u32>,
     /// The node that has answered last for the first primary's slots.
     owner: AtomicUsize,
 }
@@ -34,7 +33,6 @@ impl FailingValkey {
         let cluster = ValkeyCluster::start(REPLICAS, FLAGS).await?;
         let store = Self {
             nodes: Vec::from_iter(cluster.nodes.iter().map(|node| node.admin.clone())),
-            pids: Vec::from_iter(cluster.nodes.iter().map(|node| node.process.pid())),
             victim: cluster.nodes[0].process.pid(),
             owner: AtomicUsize::new(0),
         };
@@ -76,10 +74,6 @@ impl FailingValkey {
 impl FailingStore for FailingValkey {
     fn victim(&self) -> u32 {
         self.victim
-    }
-
-    fn pids(&self) -> &[u32] {
-        &self.pids
     }
 
     fn is_of_victim(&self, key: &str) -> bool {
