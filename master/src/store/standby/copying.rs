@@ -26,6 +26,8 @@ use crate::store::{Store, Writer, room, work};
 const WAITS: RefusedOp = RefusedOp(Status::RetryLater);
 /// Fails a takeover. It may have met a freed segment, which cannot be fetched again.
 const DAMAGED: RefusedOp = RefusedOp(Status::Invalid);
+/// While the adopted data does not fit, scans leave one part in so many of the memory to writes.
+const KEPT_FROM_SCANS: u64 = 8;
 
 /// A verified object in an adopted segment.
 #[derive(Clone, Debug)]
@@ -187,6 +189,11 @@ impl Writer {
         self.deadlines.note(object.expiry);
         self.count_copy(&object, hash);
         Ok(())
+    }
+
+    /// Whether a scan must wait for moves, because its copies would take the last room of the writers.
+    fn keeps_room_from_scans(&self) -> bool {
+        self.has_excess() && self.room(0) < self.account.budget() / KEPT_FROM_SCANS
     }
 
     /// An object that the crashed master has counted is in this master's log.
@@ -352,7 +359,7 @@ impl Store {
         let tablets = self.tablets();
         let is_served = |one: &AdoptedObject| tablets.owned_at(table, &[], one.hash).is_some();
         for one in objects.iter().filter(|one| one.object().table == table && is_served(one)) {
-            if self.write_refusal().is_some() {
+            if self.write_refusal().is_some() || writer.keeps_room_from_scans() {
                 return Err(WAITS);
             }
             writer.copy_adopted(guard, &one.entry, one.hash, false).or(Err(WAITS))?;

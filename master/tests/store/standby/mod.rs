@@ -237,6 +237,24 @@ fn a_full_standby_reads_adopted_objects_and_changes_them_once_it_has_room() {
 }
 
 #[test]
+fn a_scan_leaves_room_for_writes_while_the_adopted_data_does_not_fit() {
+    let master = master();
+    (0..150).for_each(|key| drop(plain(&master, Op::Write, &[key], &[key; 200])));
+    let standby = take_over(&master, empty(12)).standby;
+    assert!(!absorb_all(&standby));
+    let mut at = Spot(0);
+    for _ in 0..300 {
+        make_durable(&standby);
+        let reply = plain(&standby, Op::Scan, b"", &cursor(EVERYTHING, at, b""));
+        if reply.status != Status::RetryLater {
+            at = read_page(&reply.value).until.next().expect("not all objects fit");
+        }
+    }
+    make_durable(&standby);
+    assert_eq!(plain(&standby, Op::Write, b"new", &[0; 200]).status, Status::Ok);
+}
+
+#[test]
 fn a_damaged_object_waits_for_a_replica_that_is_proved() {
     let master = master();
     plain(&master, Op::Write, b"k", b"value");
