@@ -19,6 +19,8 @@ use crate::{ClusterView, Process};
 
 /// The leader keeps one part in so many of each master's memory free for moves.
 const FREE_FOR_MOVES: u64 = 8;
+/// The leader adds one part in so many to a master's data, because hashes cut it unevenly.
+const PLANNING_MARGIN: u64 = 16;
 
 /// Whether a master has a standby that would take over.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -190,7 +192,10 @@ fn standby_of(
         None if progress.behind > 0 => {
             "it has indexed too few of the segments, or has no memory for a takeover"
         }
-        None => "the log has no closed segment yet, or it has no memory for a takeover",
+        None => {
+            "the log has no closed segment yet, or it has no memory for a takeover; \
+             ordered and indexed tables must fit entirely"
+        }
         Some(Readiness::NeedsMoves) if !can_move(status) => {
             "it lacks memory, and data cannot move while a coordinator is missing"
         }
@@ -210,5 +215,6 @@ fn can_move(status: &ClusterStatus) -> bool {
 fn fits_elsewhere(master: &ServerReport, status: &ClusterStatus) -> bool {
     let others = up_servers(status).filter(|one| one.entry.server != master.entry.server);
     let free = |one: MasterStats| one.room.saturating_sub(one.memory / FREE_FOR_MOVES);
-    others.filter_map(stats).map(free).sum::<u64>() >= stats(master).map_or(0, |own| own.live)
+    let takes = stats(master).map_or(0, |own| own.takes());
+    others.filter_map(stats).map(free).sum::<u64>() >= takes + takes / PLANNING_MARGIN
 }
