@@ -56,6 +56,7 @@ impl Duty {
             OrderCommand::UpdateServers(_) | OrderCommand::ChangeServers(_) => Some(Self::Update),
             OrderCommand::Recover(recovery)
             | OrderCommand::RecoverEstimated(recovery, _)
+            | OrderCommand::TakeOver(recovery, _)
             | OrderCommand::RecoverWith(recovery, ..) => Some(Self::Recover(recovery.id())),
             OrderCommand::Absorb(master) => Some(Self::Absorb(*master)),
         }

@@ -121,6 +121,7 @@ impl Coordinator {
             (
                 OrderCommand::Recover(recovery)
                 | OrderCommand::RecoverEstimated(recovery, _)
+                | OrderCommand::TakeOver(recovery, _)
                 | OrderCommand::RecoverWith(recovery, ..),
                 reply,
             ) => {

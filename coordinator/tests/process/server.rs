@@ -60,6 +60,7 @@ impl Session for Orders {
                 | OrderCommand::OfferHot { .. }
                 | OrderCommand::Count
                 | OrderCommand::CountCopies
+                | OrderCommand::TakeOver(..)
                 | OrderCommand::RecoverWith(..)
                 | OrderCommand::Absorb(_)
                 | OrderCommand::Merge(_)

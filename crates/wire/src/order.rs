@@ -187,6 +187,9 @@ pub enum OrderCommand {
     /// Say whether your log still needs the segments of this crashed master. Nothing changes. In a
     /// cluster of version 14.
     Absorb(ServerId),
+    /// [`OrderCommand::Recover`] for the standby, which gets all tablets and may adopt segments. In a
+    /// cluster of version 14.
+    TakeOver(RecoveryOrder, Option<Estimate>),
 }
 
 /// An order.

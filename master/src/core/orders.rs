@@ -2,13 +2,12 @@
 
 use ramkeep_wire::LogPosition;
 use ramkeep_wire::coordinator::{ServerEntry, ServerList, ServerState};
-use ramkeep_wire::order::{Estimate, Order, OrderCommand, OrderReply, RecoveryOrder};
-use ramkeep_wire::standby::AdoptedLog;
+use ramkeep_wire::order::{Order, OrderCommand, OrderReply, RecoveryOrder};
 
 use super::{ControlPlane, Master, is_living_backup, listed};
 use crate::mutants;
 use crate::recovery::TryInputs;
-use crate::store::{Gate, NotTaken, Shedding, take_one_by_one};
+use crate::store::{Follower, Gate, NotTaken, Shedding, take_one_by_one};
 
 impl Master {
     /// Carries out an order of the coordinator.
@@ -32,12 +31,20 @@ impl Master {
             OrderCommand::TakeRecovered(recovered) => {
                 self.take_tablets(&control, &recovered, |some| self.store.take_recovered(some))
             }
-            OrderCommand::Recover(order) => self.recover(&mut control, order, None, None),
+            OrderCommand::Recover(order) => {
+                self.recover(&mut control, order, |_| TryInputs::default())
+            }
             OrderCommand::RecoverEstimated(order, estimate) => {
-                self.recover(&mut control, order, Some(estimate), None)
+                let inputs = |_| TryInputs { estimate: Some(estimate), ..TryInputs::default() };
+                self.recover(&mut control, order, inputs)
             }
             OrderCommand::RecoverWith(order, estimate, adopted) => {
-                self.recover(&mut control, order, estimate, Some(adopted))
+                let inputs = |_| TryInputs { estimate, adopted: Some(adopted), follower: None };
+                self.recover(&mut control, order, inputs)
+            }
+            OrderCommand::TakeOver(order, estimate) => {
+                let inputs = |follower| TryInputs { estimate, adopted: None, follower };
+                self.recover(&mut control, order, inputs)
             }
             OrderCommand::Absorb(master) => self.absorption(&mut control, master),
             OrderCommand::Move(order) => self.handle_move(&mut control, &order),
@@ -69,12 +76,12 @@ impl Master {
         }
     }
 
+    /// If the try starts, `inputs` gets this server's follower of the crashed master.
     fn recover(
         &self,
         control: &mut ControlPlane,
         order: RecoveryOrder,
-        estimate: Option<Estimate>,
-        adopted: Option<AdoptedLog>,
+        inputs: impl FnOnce(Option<Follower>) -> TryInputs,
     ) -> OrderReply {
         if self.is_fenced() || !control.replication.ready() {
             return OrderReply::NotReady;
@@ -91,7 +98,7 @@ impl Master {
         self.store.clients_ended(&order.ended);
         let id = order.id();
         let mut recoveries = self.recoveries();
-        let inputs = || TryInputs { estimate, adopted, follower: self.following.take(id.master) };
+        let inputs = || inputs(self.following.take(id.master));
         let reply = recoveries.handle_order_with(&self.store, order, &control.list, inputs);
         // The crashed master's replicas are freed after this reply (SAFETY 46).
         let is_early = mutants::RECOVERED_UNSYNCED.is_planted()

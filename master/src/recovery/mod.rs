@@ -88,7 +88,7 @@ pub struct TryInputs {
     pub estimate: Option<Estimate>,
     /// The log whose segments the crashed master had adopted.
     pub adopted: Option<AdoptedLog>,
-    /// This server's index of the crashed master's log, if it is its standby.
+    /// This server's index of the crashed master's log, if it is to take over.
     pub follower: Option<Follower>,
 }
 

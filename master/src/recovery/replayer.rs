@@ -150,10 +150,7 @@ impl Replayer {
         if order.given_up.is_some() {
             replay.skip_lost_versions();
         }
-        let TryInputs { estimate, adopted, follower } = inputs;
-        // An accepted loss may have taken what the follower has, and a team needs every segment.
-        let is_plain = order.given_up.is_none() && order.team.is_empty() && adopted.is_none();
-        let mut follower = follower.filter(|_| is_plain);
+        let TryInputs { estimate, adopted, mut follower } = inputs;
         if let Some(follower) = &mut follower {
             follower.follow_tablets(&order.tablets);
         }

@@ -138,8 +138,11 @@ impl Recoveries {
             team: team(state, record),
         };
         let estimate = progress.and_then(|progress| progress.estimates.get(&by));
+        let takes_over = record.partitions.len() == 1
+            && progress.is_some_and(|one| one.standby == Some(by) && !one.has_failed);
         Some(match (estimate.copied(), state.adopted_by(master)) {
             (estimate, Some(adopted)) => OrderCommand::RecoverWith(order, estimate, adopted),
+            (estimate, None) if takes_over => OrderCommand::TakeOver(order, estimate),
             (Some(estimate), None) => OrderCommand::RecoverEstimated(order, estimate),
             (None, None) => OrderCommand::Recover(order),
         })

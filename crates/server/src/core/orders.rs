@@ -262,6 +262,7 @@ fn without_a_master(command: &OrderCommand) -> OrderReply {
         | OrderCommand::ChangeServers(_) => OrderReply::NotReady,
         OrderCommand::Recover(_)
         | OrderCommand::RecoverEstimated(..)
+        | OrderCommand::TakeOver(..)
         | OrderCommand::RecoverWith(..) => {
             OrderReply::CannotRecover("this server has no master".into())
         }
