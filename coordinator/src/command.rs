@@ -317,6 +317,16 @@ pub enum Command {
         /// The master that has adopted them.
         by: ServerId,
     },
+    /// A crashed standby had taken over by a decision that a rescue has lost. All tablets of its
+    /// master wait for the standby's log instead.
+    AdoptionFound {
+        /// The master that crashed first.
+        master: ServerId,
+        /// Its standby.
+        by: ServerId,
+        /// The takeover of the tablets in the standby's log.
+        takeover: LogPosition,
+    },
 }
 
 impl Command {
@@ -338,9 +348,10 @@ impl Command {
             | Self::Balanced
             | Self::SetIndex { .. }
             | Self::MergeTablets { .. } => ProtocolVersion::V13,
-            Self::ReplaceTables(_) | Self::PartitionAdopted { .. } | Self::AdoptionEnded { .. } => {
-                ProtocolVersion::V14
-            }
+            Self::ReplaceTables(_)
+            | Self::PartitionAdopted { .. }
+            | Self::AdoptionEnded { .. }
+            | Self::AdoptionFound { .. } => ProtocolVersion::V14,
             _ => ProtocolVersion::V12,
         }
     }

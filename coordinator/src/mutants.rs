@@ -7,6 +7,8 @@ planted::mutants! {
     PREFIX_BEFORE_ADOPTION = "prefix-before-adoption",
     /// Coordinator: after a rescue, recovers a master again whose tablets its standby serves.
     RESCUE_FORGETS_ADOPTION = "rescue-forgets-adoption",
+    /// Coordinator: after a rescue, frees the log of a master without tablets before it has read it.
+    RESCUE_FREES_UNREAD = "rescue-frees-unread",
     /// Coordinator: keeps sessions of another cluster that opened before it had a cluster.
     KEEP_OLD_SESSIONS = "keep-old-sessions",
     /// Coordinator: a living server is declared crashed when a copy of its directory enlists.

@@ -35,6 +35,8 @@ planted::mutants! {
     TAIL_FORGETS_REPLACES = "tail-forgets-replaces",
     /// Recovery: counts every entry of an adopted segment.
     ADOPTED_IGNORES_TAKEOVER = "adopted-ignores-takeover",
+    /// Standby: serves adopted tablets without a mark in its log.
+    TAKEOVER_UNMARKED = "takeover-unmarked",
     /// Standby: a scan shows only the objects that are in its log.
     SCAN_SKIPS_ADOPTED = "scan-skips-adopted",
     /// Standby: answers a range before all objects are in its sorted indexes.

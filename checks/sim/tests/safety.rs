@@ -185,6 +185,7 @@ scenarios! {
     safety_98_adopted_segments_outlive_unsynced_copies,
     safety_98_a_missing_adopted_segment_is_no_power_loss,
     safety_99_a_rescue_finds_the_standby_that_serves,
+    safety_99_a_rescue_finds_the_takeover_in_the_log_of_a_crashed_standby,
     safety_101_a_damaged_adopted_replica_is_fetched_again,
     safety_102_a_master_that_leaves_answers_nothing,
     safety_102_nobody_waits_for_a_lease_that_was_returned,

@@ -287,6 +287,7 @@ impl Coordinator {
         let ripe: Vec<ServerId> = servers
             .filter(|(_, s)| s.is_crashed() && !s.fenced && s.crashed_in <= known)
             .map(|(id, _)| id)
+            .filter(|id| !self.may_need_log_of(*id))
             .collect();
         // A command that seemed lost may be decided after all. Stop waiting for fenced servers.
         self.leader.fences.retain(|server, at| *at == Micros::NEVER || ripe.contains(server));

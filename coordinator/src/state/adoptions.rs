@@ -8,10 +8,11 @@
 use ramkeep_wire::coordinator::Refused;
 use ramkeep_wire::order::{LostTablet, TabletGrant};
 use ramkeep_wire::standby::AdoptedLog;
-use ramkeep_wire::{LogPosition, ServerId};
+use ramkeep_wire::{LogPosition, ProtocolVersion, ServerId};
 use serde::{Deserialize, Serialize};
 
 use super::State;
+use super::tables::grant;
 use crate::command::{Applied, CommandOutcome};
 use crate::mutants;
 
@@ -45,6 +46,13 @@ impl State {
         self.adoptions.get(&by).map(|adoption| adoption.master)
     }
 
+    /// Whether a master may have had a part in a takeover that a rescue has lost (SAFETY 99).
+    pub(crate) fn may_hide_takeover(&self, master: ServerId) -> bool {
+        self.recoveries.may_be_forgotten(master)
+            && self.cluster_version() >= ProtocolVersion::V14
+            && self.settings().is_some_and(|settings| settings.replicas > 0)
+    }
+
     /// Whether a log needs the segments of this crashed master.
     pub(super) fn is_adopted(&self, master: ServerId) -> bool {
         self.adoptions.values().any(|adoption| adoption.master == master)
@@ -58,20 +66,47 @@ impl State {
         by: ServerId,
         taken: &[(TabletGrant, LogPosition)],
     ) -> CommandOutcome {
-        let record = self.recoveries.by_master(master);
-        let part = record.and_then(|record| record.partition(attempt));
-        let (Some(part), Some(&(_, takeover))) = (part, taken.first()) else {
-            return Err(Refused::Invalid(format!("try {attempt} is over")));
-        };
+        let tablets = self.replayed_partition(master, attempt, by, taken)?.tablets.clone();
+        let &(_, takeover) = taken.first().ok_or(Refused::Unknown)?;
         if self.adoptions.contains_key(&by) || self.adoptions.contains_key(&master) {
             return Err(Refused::Invalid("a log needs the segments of one other at most".into()));
         }
-        self.adoptions.insert(by, Adoption { master, tablets: part.tablets.clone(), takeover });
-        let outcome = self.partition_recovered(master, attempt, by, taken);
-        if outcome.is_err() {
-            self.adoptions.remove(&by);
+        self.adoptions.insert(by, Adoption { master, tablets, takeover });
+        self.give_replayed(master, by, taken);
+        Ok(Applied::Done)
+    }
+
+    pub(super) fn adoption_found(
+        &mut self,
+        master: ServerId,
+        by: ServerId,
+        takeover: LogPosition,
+    ) -> CommandOutcome {
+        self.check_crashed(master)?;
+        self.check_crashed(by)?;
+        let lost = self.tables.lost().filter(|tablet| tablet.owner == master);
+        let tablets = Vec::from_iter(
+            lost.map(|one| LostTablet { range: grant(one), takeover: one.takeover }),
+        );
+        let is_freed = self.servers.by_id(by).is_none_or(|standby| standby.recovered);
+        if tablets.is_empty() || is_freed || by == master {
+            return Err(Refused::Invalid(format!("{master:?} or {by:?} is recovered")));
         }
-        outcome
+        for one in [master, by] {
+            self.give_up_plan(one);
+            // No takeover happens before these have ended, so the rescue has lost that too.
+            self.end_adoption(one);
+        }
+        self.tables.edit(tablets.iter().map(|lost| lost.range.table).collect(), |tablet| {
+            if tablet.owner == master {
+                tablet.owner = by;
+                tablet.takeover = takeover;
+            }
+        });
+        self.adoptions.insert(by, Adoption { master, tablets, takeover });
+        self.settle_recovery(master);
+        self.map_changed();
+        Ok(Applied::Done)
     }
 
     pub(super) fn adoption_ended(&mut self, master: ServerId, by: ServerId) -> CommandOutcome {

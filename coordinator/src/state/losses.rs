@@ -1,7 +1,7 @@
 //! Losses that operators have accepted (SAFETY 19).
 //!
 //! # Invariants
-//! 1. A loss is accepted only for a crashed master whose tablets wait for its log. Accepting
+//! 1. A loss is accepted only for a crashed master whose log is waited for. Accepting
 //!    abandons any earlier plan, so all later tries replay the same log.
 //! 2. A backup that is asserted dead was declared crashed, and no server has returned with its
 //!    frames.
@@ -60,7 +60,7 @@ impl State {
         }
         let tables = &self.tables;
         let is_waited_for = |master: ServerId| tables.lost().any(|tablet| tablet.owner == master);
-        if !is_waited_for(*master) {
+        if !is_waited_for(*master) && !self.may_hide_takeover(*master) {
             let what = format!("no tablet waits for the log of {master:?}");
             return Err(Refused::Invalid(what));
         }

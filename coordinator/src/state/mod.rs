@@ -147,6 +147,9 @@ impl State {
                 self.partition_adopted(*master, *attempt, *by, taken)
             }
             &Command::AdoptionEnded { master, by } => self.adoption_ended(master, by),
+            &Command::AdoptionFound { master, by, takeover } => {
+                self.adoption_found(master, by, takeover)
+            }
             Command::AcceptLoss(accepted) => self.accept_loss(accepted),
             Command::GiveUpPlan { master, end } => self.replace_plan(*master, end),
             &Command::GiveBackPartition { master, attempt } => self.give_back(master, attempt),

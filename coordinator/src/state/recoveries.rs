@@ -77,7 +77,8 @@ impl PlannedRecoveries {
 
     /// Whether lost coordinators may have planned the recovery of this master.
     pub(crate) fn may_be_forgotten(&self, master: ServerId) -> bool {
-        self.tried.get(&master).is_some_and(|tried| *tried >= SKIPPED_IDS)
+        let planned = self.by_master(master).map(|record| &record.attempts);
+        planned.or(self.tried.get(&master)).is_some_and(|tried| *tried >= SKIPPED_IDS)
     }
 
     /// The recovery of this master, once it is planned.
@@ -247,13 +248,14 @@ impl State {
         Ok(Applied::Done)
     }
 
-    pub(super) fn partition_recovered(
-        &mut self,
+    /// The partition that `by` has replayed, if its report is current and complete.
+    pub(super) fn replayed_partition(
+        &self,
         master: ServerId,
         attempt: u32,
         by: ServerId,
         taken: &[(TabletGrant, LogPosition)],
-    ) -> CommandOutcome {
+    ) -> Result<&Partition, Refused> {
         self.living(by)?;
         let record = self.recoveries.by_master.get(&master);
         let part = record.and_then(|record| record.partition(attempt));
@@ -268,11 +270,32 @@ impl State {
         if !given.eq(taken.iter().map(|(range, _)| range)) || !placed {
             return Err(invalid("these are not the tablets that were given"));
         }
+        Ok(part)
+    }
+
+    pub(super) fn partition_recovered(
+        &mut self,
+        master: ServerId,
+        attempt: u32,
+        by: ServerId,
+        taken: &[(TabletGrant, LogPosition)],
+    ) -> CommandOutcome {
+        self.replayed_partition(master, attempt, by, taken)?;
+        self.give_replayed(master, by, taken);
+        Ok(Applied::Done)
+    }
+
+    /// Gives the tablets of a replayed partition to their recovery master.
+    pub(super) fn give_replayed(
+        &mut self,
+        master: ServerId,
+        by: ServerId,
+        taken: &[(TabletGrant, LogPosition)],
+    ) {
         let taken: BTreeMap<_, _> = taken.iter().copied().collect();
         self.tables.replayed(master, by, &taken);
         self.settle_recovery(master);
         self.map_changed();
-        Ok(Applied::Done)
     }
 
     pub(super) fn replace_plan(&mut self, master: ServerId, end: &LogEnd) -> CommandOutcome {

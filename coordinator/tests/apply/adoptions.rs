@@ -72,6 +72,25 @@ fn a_refused_adoption_changes_nothing() {
     assert_eq!(state.to_bytes(), before);
 }
 
+#[test]
+fn an_adoption_that_is_found_lets_the_tablets_wait_for_the_crashed_standby() {
+    let (mut state, master, [by, _], table) = crashed();
+    let list = state.list_version();
+    decide(&mut state, &Command::RaiseVersion { version: ProtocolVersion::NEWEST, list });
+    decide(&mut state, &plan(master, 7, &[(&[range(table, 0, u64::MAX)], by)]));
+    let found = Command::AdoptionFound { master, by, takeover: TAKEOVER };
+    assert_invalid(&mut state, &found);
+    crash(&mut state, by);
+    decide(&mut state, &found);
+    assert_eq!(states(&state, table), [(by, TabletState::Down, TAKEOVER)]);
+    assert_eq!(state.adopted_by(by).unwrap().tablets[0].takeover, LogPosition(77));
+    for server in [master, by] {
+        decide(&mut state, &Command::Fenced { server });
+        assert!(!is_recovered(&state, server));
+    }
+    assert_invalid(&mut state, &found);
+}
+
 planted::caught! {
     ramkeep_coordinator::mutants::ADOPTED_FREED_EARLY => an_adopted_log_stays_until_its_own_standby_ends_the_adoption,
 }

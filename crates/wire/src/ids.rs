@@ -244,7 +244,8 @@ impl SegmentId {
     /// No segment has this id, or a higher one: positions have 40 bits for it.
     pub const END: Self = Self(1 << (64 - LogPosition::OFFSET_BITS));
     /// A master's own segments have lower ids. A segment that it has adopted has its original id plus
-    /// this. In a tombstone, this id itself stands for all adopted segments.
+    /// this. In a tombstone, this id itself stands for all adopted segments. In a digest, it
+    /// is the mark of a takeover.
     pub const ADOPTED: Self = Self(Self::END.0 / 2);
 
     /// The id of this segment in the log that has adopted it.

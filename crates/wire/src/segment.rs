@@ -57,9 +57,8 @@ impl LogKeys {
     /// the coordinators have not decided, or have ended, do not (SAFETY 96).
     #[must_use]
     pub fn has(&self, segment: SegmentId) -> bool {
-        !segment.is_adopted()
-            || self.adopted.is_some()
-            || mutants::UNDECIDED_ADOPTION_COUNTS.is_planted()
+        let has_adopted = self.adopted.is_some() || mutants::UNDECIDED_ADOPTION_COUNTS.is_planted();
+        !segment.is_adopted() || (has_adopted && segment != SegmentId::ADOPTED)
     }
 
     /// The master whose segments the log has adopted.

@@ -6,7 +6,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::certificate::CertificateKey;
+use crate::bytes::Reader;
+use crate::certificate::{Certificate, CertificateKey};
+use crate::entry::DigestItem;
 use crate::ids::{LogPosition, SegmentId, ServerId, TableId};
 use crate::order::{LastReport, LostTablet};
 
@@ -89,6 +91,36 @@ pub struct AdoptedLog {
     /// Their takeover at the adopting master. A range that has left and returned has another, and
     /// the adopted segments do not count for it.
     pub takeover: LogPosition,
+}
+
+/// Says that a log has served all tablets of a crashed master. It is the last item of that log's
+/// digests, and outlives coordinators that are lost (SAFETY 99).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TakeoverMark {
+    /// The crashed master.
+    pub master: ServerId,
+    /// The takeover of its tablets.
+    pub takeover: LogPosition,
+}
+
+impl TakeoverMark {
+    /// The mark as an item of a digest. It names no segment.
+    #[must_use]
+    pub fn to_item(self) -> DigestItem {
+        let mut certificate = Certificate::NONE;
+        certificate.hash[..8].copy_from_slice(&self.master.0.to_le_bytes());
+        certificate.hash[8..16].copy_from_slice(&self.takeover.0.to_le_bytes());
+        DigestItem { segment: SegmentId::ADOPTED, length: 0, certificate }
+    }
+
+    /// The mark of a digest, if it has one.
+    #[must_use]
+    pub fn of(digest: &[DigestItem]) -> Option<Self> {
+        let item = digest.last().filter(|item| item.segment == SegmentId::ADOPTED)?;
+        let mut reader = Reader(&item.certificate.hash);
+        let master = ServerId(reader.u64().ok()?);
+        Some(Self { master, takeover: LogPosition(reader.u64().ok()?) })
+    }
 }
 
 /// What a master that has adopted segments has yet to do.

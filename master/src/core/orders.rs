@@ -126,7 +126,7 @@ impl Master {
         }
         match take(given) {
             Ok(positions) => OrderReply::Taken(positions.into_iter().map(Some).collect()),
-            Err(NotTaken::Sweeping(_)) => OrderReply::NotReady,
+            Err(NotTaken::Sweeping(_) | NotTaken::Unmarked) => OrderReply::NotReady,
             Err(_) => OrderReply::Taken(take_one_by_one(given, take, |why| {
                 tracing::error!(%why, "cannot take a tablet from the coordinator");
             })),

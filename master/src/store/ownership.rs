@@ -77,6 +77,9 @@ impl Store {
                 Ok(tablets.take(*grant, began.unwrap_or(now))?)
             })
             .collect::<Result<_, NotTaken>>()?;
+        if !writer.mark_takeover(grants) {
+            return Err(NotTaken::Unmarked);
+        }
         for grant in grants {
             writer.replay_taken(grant);
         }

@@ -101,6 +101,9 @@ pub enum NotTaken {
     /// Objects from an earlier ownership must be swept first. That goes on by itself.
     #[error("{0:?} cannot be taken until its old objects are swept")]
     Sweeping(TabletGrant),
+    /// The mark of a takeover needs a new head. That comes by itself.
+    #[error("the adopted tablets cannot be taken until the log has a new head")]
+    Unmarked,
     /// The order was delayed until after a move.
     #[error("{0:?} is no new tablet: ranges of its table have moved away")]
     Released(TabletGrant),

@@ -139,7 +139,7 @@ pub fn log_end<'a>(
         key: log.key,
         ..record.clone()
     });
-    for item in digest.iter().filter(|item| item.segment != end) {
+    for item in digest.iter().filter(|item| ![end, SegmentId::ADOPTED].contains(&item.segment)) {
         if !item.segment.is_adopted() {
             segments.push(closed_segment(record, found, end, item, &mut bad)?);
         } else if let Some(earlier) = &earlier {

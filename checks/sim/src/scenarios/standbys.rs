@@ -46,6 +46,30 @@ impl ScenarioStage {
         self.has_keys(KEYS)
     }
 
+    /// The standby takes over and changes two keys. Then all coordinators that know of it are lost.
+    /// Returns the other one, which `knows_the_plan` or not even the crash.
+    fn fail_over_unrecorded(
+        &mut self,
+        standby: usize,
+        knows_the_plan: bool,
+    ) -> Result<usize, String> {
+        let leader = self.leader()?;
+        let mut lost = self.coordinators.clone();
+        let follower = lost.iter().position(|one| *one != leader).ok_or("there are three")?;
+        let survivor = lost.remove(follower);
+        self.pass(100);
+        self.kill_master();
+        if knows_the_plan {
+            self.until("the takeover begins", |stage| inspect::is_adopting(&stage.world, standby))?;
+        }
+        self.kill(survivor);
+        self.until_served_by(standby)?;
+        ensure(self.is_adoption_decided(), "the standby has adopted the log")?;
+        self.change_two_keys()?;
+        lost.into_iter().for_each(|machine| self.kill(machine));
+        Ok(survivor)
+    }
+
     /// Kills the standby, and runs until a new master has recovered its tablets.
     fn crash_again(&mut self, standby: usize) -> Played {
         let next = self.add_master()?;
@@ -179,15 +203,7 @@ pub(super) fn safety_99_a_rescue_finds_the_standby_that_serves(lines: Lines) -> 
         let plan = StandbyPlan { coordinators: 3, ..StandbyPlan::USUAL };
         let (mut stage, standby) = ScenarioStage::followed(plan, lines)?;
         let next = stage.add_master()?;
-        let leader = stage.leader()?;
-        let mut lost = stage.coordinators.clone();
-        let follower = lost.iter().position(|one| *one != leader).ok_or("there are three")?;
-        let survivor = lost.remove(follower);
-        stage.pass(100);
-        stage.kill(survivor);
-        stage.fail_over(standby)?;
-        stage.change_two_keys()?;
-        lost.into_iter().for_each(|machine| stage.kill(machine));
+        let survivor = stage.fail_over_unrecorded(standby, false)?;
         if has_copied {
             stage.resume_copying(standby)?;
         }
@@ -196,6 +212,34 @@ pub(super) fn safety_99_a_rescue_finds_the_standby_that_serves(lines: Lines) -> 
             stage.is_served() && [standby, next].iter().any(|one| stage.owns(stage.server_of(*one)))
         })?;
         stage.kill(standby);
+        stage.until_served_by(next)?;
+        stage.has_changed_keys()?;
+        stage.close()?;
+    }
+    Ok(())
+}
+
+/// *The same, but the standby crashes before the rescue. It has a tablet of its own, or none.*
+pub(super) fn safety_99_a_rescue_finds_the_takeover_in_the_log_of_a_crashed_standby(
+    lines: Lines,
+) -> Played {
+    for case in 0..8 {
+        let [has_copied, has_tablet, knows_the_plan] = [1, 2, 4].map(|bit| case & bit != 0);
+        let plan = StandbyPlan { coordinators: 3, ..StandbyPlan::USUAL };
+        let (mut stage, standby) = ScenarioStage::followed(plan, lines)?;
+        if has_tablet {
+            let id = stage.begin_move(stage.quarters(0, 1), stage.master, standby)?;
+            stage.until_moved(id)?;
+            stage.until_followed()?;
+        }
+        let next = stage.add_master()?;
+        let survivor = stage.fail_over_unrecorded(standby, knows_the_plan)?;
+        if has_copied {
+            stage.resume_copying(standby)?;
+            stage.pass(50);
+        }
+        stage.kill(standby);
+        stage.world.rescue(survivor)?;
         stage.until_served_by(next)?;
         stage.has_changed_keys()?;
         stage.close()?;

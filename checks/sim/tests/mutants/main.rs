@@ -248,6 +248,14 @@ const OF_STANDBYS: &[(Mutant, &str)] = &[
     (coordinator::ADOPTED_FREED_EARLY, "safety_96_a_second_crash_is_recovered_from_both_logs"),
     (master::ABSORBED_UNSYNCED, "safety_98_adopted_segments_outlive_unsynced_copies"),
     (coordinator::RESCUE_FORGETS_ADOPTION, "safety_99_a_rescue_finds_the_standby_that_serves"),
+    (
+        coordinator::RESCUE_FREES_UNREAD,
+        "safety_99_a_rescue_finds_the_takeover_in_the_log_of_a_crashed_standby",
+    ),
+    (
+        master::TAKEOVER_UNMARKED,
+        "safety_99_a_rescue_finds_the_takeover_in_the_log_of_a_crashed_standby",
+    ),
     (master::ADOPTED_UNVERIFIED, "safety_101_a_damaged_adopted_replica_is_fetched_again"),
     (server::LEAVE_WITHOUT_FENCE, "safety_102_a_master_that_leaves_answers_nothing"),
 ];

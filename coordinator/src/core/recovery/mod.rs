@@ -20,6 +20,7 @@ mod progress;
 mod questions;
 mod replay;
 mod report;
+mod rescued;
 mod room;
 mod search;
 mod standby;
@@ -83,6 +84,9 @@ impl Recoveries {
                 *down += if is_down { some.count } else { 0 };
                 *lost += some.count;
             }
+        }
+        for master in rescued::possible_standbys(state) {
+            counts.entry(master).or_default();
         }
         let over = |master: &ServerId, _: &mut RecoveryProgress| !counts.contains_key(master);
         for (master, mut progress) in self.active.extract_if(.., over) {
@@ -149,6 +153,7 @@ impl Recoveries {
     }
 
     fn advance(&mut self, view: &RecoveryView<'_>) -> Vec<RecoveryEffect> {
+        self.review_doubts(view);
         let searches = self.active.values().filter(|one| one.is_searching());
         let room = MAX_SEARCHES.saturating_sub(searches.count());
         let mut budget = Budget::default();

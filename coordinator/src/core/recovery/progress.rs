@@ -8,6 +8,7 @@ use ramkeep_wire::{EndedRound, ListVersion, Micros, ServerId};
 
 use super::budget::PlanResources;
 use super::end::{CrashedBackups, Finder, FoundEnd, PowerCut};
+use super::rescued::RescueDoubt;
 use super::search::EndSearch;
 use crate::limits::{ASK_AGAIN, ASK_AT_LEAST};
 use crate::mutants;
@@ -109,6 +110,8 @@ pub(super) struct RecoveryProgress {
     /// Commands proposed and not decided.
     pub(super) proposed: usize,
     pub(super) obstacle: Option<Obstacle>,
+    /// Why the log may not be replayed yet, after a rescue.
+    pub(super) doubt: Option<RescueDoubt>,
     /// The last reason that was logged, without its figures.
     told: Option<String>,
     /// The loss that an operator would have to accept.
@@ -238,7 +241,7 @@ impl RecoveryProgress {
 
     fn step_due(&self) -> Option<Micros> {
         // If a replay failed although the log is complete, no further search is due.
-        let searches = self.cannot() && !self.checked;
+        let searches = (self.cannot() && !self.checked) || (self.lost == 0 && self.found.is_none());
         let idle = self.down == 0 && !searches;
         if idle || self.proposed > 0 {
             return None;

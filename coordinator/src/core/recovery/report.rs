@@ -139,6 +139,9 @@ impl Coordinator {
         if let Some(Obstacle::Stuck(why)) = &progress.obstacle {
             return (why.clone() + &set_aside(progress), true);
         }
+        if let Some(doubt) = progress.doubt.filter(|_| !progress.is_searching()) {
+            return (doubt.text(), false);
+        }
         if let Some(record) = self.state.recoveries().by_master(master) {
             return replays(record, progress, &self.view());
         }

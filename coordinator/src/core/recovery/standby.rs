@@ -24,7 +24,7 @@ const FREE_FOR_MOVES: u64 = 8;
 
 impl RecoveryView<'_> {
     /// A master whose claims this leader has not heard yet.
-    fn unheard_master(&self) -> Option<ServerId> {
+    pub(super) fn unheard_master(&self) -> Option<ServerId> {
         let mut masters = self.state.servers().iter().filter(|(_, one)| one.is_ready_master());
         let is_unheard = |id| self.watches.get(&id).is_some_and(|one| one.heartbeat.is_none());
         masters.find(|(id, _)| is_unheard(*id)).map(|(id, _)| id)
@@ -57,12 +57,13 @@ impl RecoveryProgress {
         bytes: u64,
         view: &RecoveryView<'_>,
     ) -> Option<String> {
-        let is_rescued = view.state.recoveries().may_be_forgotten(master)
-            && !mutants::RESCUE_FORGETS_ADOPTION.is_planted();
+        if let Some(doubt) = self.doubt {
+            return Some(doubt.text());
+        }
         let may_have_standby = bytes >= WORTH_A_WAIT
             && view.now < self.since + JOIN_WAIT
             && view.standbys.of(view.now, master).is_none();
-        let unheard = view.unheard_master().filter(|_| is_rescued || may_have_standby)?;
+        let unheard = view.unheard_master().filter(|_| may_have_standby)?;
         Some(format!("waiting to hear whether {unheard:?} is its standby"))
     }
 

@@ -41,6 +41,7 @@ impl RecoveryProgress {
         round: &mut RecoveryRound<'_>,
     ) {
         let view = round.view;
+        self.restore_takeover(master, round);
         if self.proposed > 0 || view.state.moves().doubts(master) {
             return;
         }
@@ -202,7 +203,7 @@ fn reassign(progress: &mut RecoveryProgress, master: ServerId, round: &mut Recov
             true => progress.checked,
             false => !lives || starved,
         };
-        if replay.proposed || !is_known {
+        if replay.proposed || !is_known || progress.doubt.is_some() {
             continue;
         }
         let first = part.tablets.first().map(|lost| lost.range);

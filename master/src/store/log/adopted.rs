@@ -7,6 +7,7 @@
 
 use ramkeep_memory::Slot;
 use ramkeep_wire::entry::{DigestItem, NewEntry};
+use ramkeep_wire::standby::TakeoverMark;
 use ramkeep_wire::{LogPosition, SegmentId};
 
 use super::{Log, most_segments};
@@ -29,10 +30,27 @@ impl Log {
         }
     }
 
+    /// Appends a digest with this mark, which each further one has too. Returns false if that needs a
+    /// new head, which the log cannot have within `segments` yet.
+    pub(in crate::store) fn mark_takeover(&mut self, mark: TakeoverMark, segments: usize) -> bool {
+        self.adopted.push(mark.to_item());
+        let is_marked = self.restate(segments).is_some();
+        if !is_marked {
+            self.adopted.pop();
+        }
+        is_marked
+    }
+
+    /// Leaves the mark of the takeover out of further digests.
+    pub(in crate::store) fn unmark_takeover(&mut self) {
+        self.adopted.pop_if(|item| item.segment == SegmentId::ADOPTED);
+    }
+
     /// Appends a digest without the adopted segments, and returns where it ends. `None`: it needs a
     /// new head, which the log cannot have within `segments` yet.
     pub(in crate::store) fn disown(&mut self, segments: usize) -> Option<LogPosition> {
-        let adopted = std::mem::take(&mut self.adopted);
+        let mark = TakeoverMark::of(&self.adopted).map(TakeoverMark::to_item);
+        let adopted = std::mem::replace(&mut self.adopted, Vec::from_iter(mark));
         let Some(end) = self.restate(segments) else {
             self.adopted = adopted;
             return None;

@@ -111,7 +111,7 @@ pub struct Log {
     closed: BTreeMap<SegmentId, ClosedSegment>,
     /// The slots of all segments, with the survivor that is being filled. Each overwrite asks.
     slots: HashMap<SegmentId, Slot, FixedState>,
-    /// The segments of a crashed master that digests name too.
+    /// The segments of a crashed master that digests name too, and then the mark of the takeover.
     adopted: Vec<DigestItem>,
     safe_version: Version,
     /// The safe version that heads record. It includes those of replays that are not served yet.

@@ -17,7 +17,7 @@ use ramkeep_wire::coordinator::MasterStats;
 use ramkeep_wire::entry::DigestItem;
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::segment::UnverifiedSegment;
-use ramkeep_wire::standby::{Absorbing, DataSize};
+use ramkeep_wire::standby::{Absorbing, DataSize, TakeoverMark};
 use ramkeep_wire::{
     CertificateKey, KeyHash, LogPosition, SegmentId, SegmentKind, ServerId, TableId,
 };
@@ -182,6 +182,20 @@ impl Writer {
         }
     }
 
+    /// Marks the log before the first adopted tablet is served (SAFETY 99). Returns false if these
+    /// tablets must wait for that.
+    pub(in crate::store) fn mark_takeover(&mut self, grants: &[TabletGrant]) -> bool {
+        if let Some(adoption) = self.adoptions.active.as_ref().filter(|one| !one.was_served)
+            && let Some(takeover) = adoption.takeover
+            && grants.iter().any(|grant| adoption.tablets.overlapping(grant).is_some())
+            && !mutants::TAKEOVER_UNMARKED.is_planted()
+        {
+            let mark = TakeoverMark { master: adoption.master, takeover };
+            return self.log.mark_takeover(mark, self.segments_of_cleaner());
+        }
+        true
+    }
+
     /// The adoption, once all its tablets are served or given up.
     pub(super) fn served_adoption(&self) -> Option<&Adoption> {
         let active = self.adoptions.active.as_deref();
@@ -289,7 +303,10 @@ impl Store {
 
     /// Forgets an adoption that has ended, if nothing of its master is needed any more.
     pub fn forget_adoption(&self, is_over: impl Fn(ServerId) -> bool) {
-        self.writer().adoptions.ended.take_if(|one| is_over(one.master));
+        let mut writer = self.writer();
+        if writer.adoptions.ended.take_if(|one| is_over(one.master)).is_some() {
+            writer.log.unmark_takeover();
+        }
     }
 
     /// An adopted segment that needs an intact replica. Takes the one after `last` first.

@@ -48,7 +48,7 @@ pub(super) fn heads_are_durable(store: &Store) {
 
 /// What the backups and the coordinators have of a crashed master.
 pub(super) struct CrashedLog {
-    /// The last digest, without its own head.
+    /// The last digest, without its own head and the mark of a takeover.
     pub(super) digest: Vec<DigestItem>,
     /// The segments of the master's memory; the last one is the end.
     segments: Vec<ProvedSegment>,
@@ -67,7 +67,8 @@ impl CrashedLog {
         let mut digest = Vec::new();
         for (_, entry) in end.entries() {
             if let Entry::Digest(found) = entry {
-                digest = found.iter().filter(|item| item.segment != end.claim().segment).collect();
+                let left_out = [end.claim().segment, SegmentId::ADOPTED];
+                digest = found.iter().filter(|item| !left_out.contains(&item.segment)).collect();
             }
         }
         Self { digest, segments, tablets: tablets_of(store) }
@@ -120,6 +121,7 @@ impl CrashedLog {
     fn serve(&self, replay: &mut Replay, store: &Store) -> LogPosition {
         let takeover = finish(replay, store).takeover;
         let taken = self.tablets.iter().map(|one| RecoveredTablet { range: one.range, takeover });
+        make_durable(store);
         store.take_recovered(&Vec::from_iter(taken)).unwrap();
         takeover
     }

@@ -30,6 +30,7 @@ use ramkeep_wire::entry::{DigestItem, Entry};
 use ramkeep_wire::limits::{MAX_ASSERTED_DEAD, MAX_GIVEN_UP};
 use ramkeep_wire::order::LogEnd;
 use ramkeep_wire::segment::{SegmentError, TooNew, UnverifiedSegment};
+use ramkeep_wire::standby::TakeoverMark;
 use ramkeep_wire::{
     BootId, ClusterId, ListVersion, LogPosition, ReplicationEpoch, SegmentId, ServerId, WallTime,
 };
@@ -132,6 +133,8 @@ pub(super) struct Finder {
     too_new: BTreeMap<HeadClaim, TooNew>,
     /// Segments that a recovery master could not prove.
     pub(super) suspects: Suspects,
+    /// The latest takeover of which a verified head has the mark.
+    pub(super) mark: Option<TakeoverMark>,
 }
 
 /// The fields of a claim that differ within one log, and the certificate's hash.
@@ -310,6 +313,8 @@ impl Finder {
                         | Entry::SegmentHeader(_) => {}
                     }
                 }
+                let mark = facts.digest.as_deref().and_then(TakeoverMark::of);
+                self.mark = self.mark.into_iter().chain(mark).max_by_key(|one| one.takeover);
                 self.facts.insert(proved(replica), facts);
                 true
             }

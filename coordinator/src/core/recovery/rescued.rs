@@ -1,0 +1,138 @@
+//! Finds a takeover that a rescue of the coordinators has lost, if the standby has crashed too
+//! (SAFETY 99). A standby that lives reports its takeover itself.
+//!
+//! # Invariants
+//! 1. A master from before a rescue is *in doubt* until this leader hears it. Its log is not replayed
+//!    before the last digests of all other crashed masters are read.
+//! 2. Meanwhile no such log is freed unread, even if the map gives it no tablet.
+//! 3. A log whose digest has the mark of a takeover gets the tablets of the master in doubt.
+
+use ramkeep_wire::ServerId;
+use ramkeep_wire::standby::TakeoverMark;
+
+use super::Recoveries;
+use super::progress::RecoveryProgress;
+use super::questions::RecoveryRound;
+use super::view::RecoveryView;
+use crate::command::Command;
+use crate::core::Coordinator;
+use crate::mutants;
+use crate::state::State;
+
+/// The crashed masters whose logs are read for a mark, whether they have tablets or not.
+pub(super) fn possible_standbys(state: &State) -> impl Iterator<Item = ServerId> {
+    let unfenced = state.servers().iter().filter(|(_, one)| one.is_crashed() && !one.fenced);
+    let is_read = !mutants::RESCUE_FREES_UNREAD.is_planted();
+    unfenced.map(|(id, _)| id).filter(move |id| is_read && state.may_hide_takeover(*id))
+}
+
+impl RecoveryProgress {
+    /// Whether the last digest of the log is known, although other segments may be missing.
+    fn has_last_digest(&self) -> bool {
+        self.found.is_some()
+            || self.moments.planned.is_some()
+            || self.missing.as_ref().is_some_and(|loss| loss.tail.is_none())
+    }
+}
+
+impl Recoveries {
+    /// Notes which replays must wait.
+    pub(super) fn review_doubts(&mut self, view: &RecoveryView<'_>) {
+        let rescued = self.active.keys().copied().filter(|id| view.state.may_hide_takeover(*id));
+        for master in Vec::from_iter(rescued) {
+            let doubt = self.doubt_about(master, view);
+            self.active.entry(master).and_modify(|progress| progress.doubt = doubt);
+        }
+    }
+
+    fn doubt_about(&self, master: ServerId, view: &RecoveryView<'_>) -> Option<RescueDoubt> {
+        if mutants::RESCUE_FORGETS_ADOPTION.is_planted() {
+            return None;
+        }
+        if let Some(unheard) = view.unheard_master() {
+            return Some(RescueDoubt::Unheard(unheard));
+        }
+        let mark = self.active.get(&master)?.finder.mark;
+        if let Some(mark) = mark.filter(|mark| self.is_in_doubt(mark.master, view.state)) {
+            return Some(RescueDoubt::TookOver(mark));
+        }
+        if !self.is_in_doubt(master, view.state) || view.serving_standby(master).is_some() {
+            return None;
+        }
+        let (other, _) = self.active.iter().find(|(id, other)| {
+            let is_marked = other.finder.mark.is_some_and(|mark| mark.master == master);
+            **id != master
+                && view.state.may_hide_takeover(**id)
+                && (is_marked || !other.has_last_digest())
+        })?;
+        Some(RescueDoubt::Unread(*other))
+    }
+
+    /// Whether a crashed master's tablets may be in another log.
+    fn is_in_doubt(&self, master: ServerId, state: &State) -> bool {
+        state.may_hide_takeover(master)
+            && self.active.get(&master).is_some_and(|progress| progress.lost > 0)
+            && !self.reports.contains_key(&master)
+    }
+}
+
+/// Why a log is not replayed yet after a rescue.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum RescueDoubt {
+    /// This master has neither reported nor been declared crashed.
+    Unheard(ServerId),
+    /// The log of this crashed master may have the tablets.
+    Unread(ServerId),
+    /// The log has further tablets.
+    TookOver(TakeoverMark),
+}
+
+impl RescueDoubt {
+    /// The text for `status`.
+    pub(super) fn text(self) -> String {
+        match self {
+            Self::Unheard(other) => {
+                format!("after a rescue, waiting to hear whether {other:?} is its standby")
+            }
+            Self::Unread(other) => {
+                format!(
+                    "after a rescue, waiting for the log of {other:?}, which may have taken over"
+                )
+            }
+            Self::TookOver(TakeoverMark { master, .. }) => {
+                format!("after a rescue, the log also gets the tablets of {master:?}")
+            }
+        }
+    }
+}
+
+impl RecoveryProgress {
+    /// Proposes the takeover that this log has shown, if any. The end is then searched again, with the
+    /// adopted segments.
+    pub(super) fn restore_takeover(&mut self, by: ServerId, round: &mut RecoveryRound<'_>) {
+        if let Some(RescueDoubt::TookOver(TakeoverMark { master, takeover })) = self.doubt
+            && self.proposed == 0
+            && !round.view.state.moves().doubts(master)
+        {
+            tracing::warn!(%master, %by, "the rescue has lost a takeover; it is restored");
+            self.end_search();
+            self.found = None;
+            self.missing = None;
+            self.proposed += 1;
+            round.propose(by, Command::AdoptionFound { master, by, takeover });
+        }
+    }
+}
+
+impl Coordinator {
+    /// Whether a crashed master must not count as fenced yet. Without tablets, that would free its log.
+    pub(in crate::core) fn may_need_log_of(&self, server: ServerId) -> bool {
+        let recoveries = &self.recoveries;
+        let Some(progress) = recoveries.active.get(&server).filter(|one| one.lost == 0) else {
+            return false;
+        };
+        let is_in_doubt = |master: &ServerId| recoveries.is_in_doubt(*master, &self.state);
+        recoveries.doubt_about(server, &self.view()).is_some()
+            || (!progress.has_last_digest() && recoveries.active.keys().any(is_in_doubt))
+    }
+}
