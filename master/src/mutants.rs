@@ -39,8 +39,10 @@ planted::mutants! {
     TAKEOVER_UNMARKED = "takeover-unmarked",
     /// Standby: a scan shows only the objects that are in its log.
     SCAN_SKIPS_ADOPTED = "scan-skips-adopted",
-    /// Standby: answers a range before all objects are in its sorted indexes.
-    RANGE_WHILE_ADOPTED = "range-while-adopted",
+    /// Standby: a range shows only the objects that are in its log.
+    RANGE_SKIPS_ADOPTED = "range-skips-adopted",
+    /// Standby: answers a range from an index that its follower had not finished.
+    RANGE_OF_UNSORTED_ADOPTED = "range-of-unsorted-adopted",
     /// Standby: a move sends only the objects that are in its log.
     MOVE_SKIPS_ADOPTED = "move-skips-adopted",
     /// Standby: cuts its log for a snapshot although it needs adopted segments.

@@ -189,13 +189,8 @@ fn standby_of(
         _ if theirs.is_some_and(|one| one.adopted.is_some()) => {
             "it is copying the data of a crashed master"
         }
-        None if progress.behind > 0 => {
-            "it has indexed too few of the segments, or has no memory for a takeover"
-        }
-        None => {
-            "the log has no closed segment yet, or it has no memory for a takeover; \
-             ordered and indexed tables must fit entirely"
-        }
+        None if progress.behind > 0 => "it has indexed too few of the segments",
+        None => "the log has no closed segment yet, or too many for the standby's digest",
         Some(Readiness::NeedsMoves) if !can_move(status) => {
             "it lacks memory, and data cannot move while a coordinator is missing"
         }

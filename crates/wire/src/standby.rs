@@ -46,6 +46,8 @@ pub struct DataSize {
     pub objects: LastReport,
     /// The bytes of keys and values in each table.
     pub tables: Vec<(TableId, u64)>,
+    /// Bytes of its sorted indexes.
+    pub sorted: u64,
 }
 
 /// The answer to a [`Listing`] (`Kind::FollowReply`).

@@ -1,6 +1,6 @@
 //! Connects this master with its own standby, and with the masters that it stands by for.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::coordinator::{ServerEntry, ServerList, ServerState};
@@ -112,11 +112,9 @@ impl Master {
         listing: Listing,
         lent: BTreeMap<SegmentId, LentReplica>,
     ) -> FollowReply {
-        let control = self.control.lock();
-        let indexes = &control.list.indexes;
-        let mut tables = listing.tablets.iter().map(|tablet| tablet.range.table);
-        let is_sorted = tables.any(|table| indexes.of(table).next().is_some());
-        drop(control);
+        let tables = BTreeSet::from_iter(listing.tablets.iter().map(|tablet| tablet.range.table));
+        let mut indexes = self.control.lock().list.indexes.clone();
+        indexes.retain(|table, _| tables.contains(&table));
         let following = &self.following;
         FollowReply::Follows(following.take_listing(
             now,
@@ -124,7 +122,7 @@ impl Master {
             master,
             listing,
             lent,
-            is_sorted,
+            indexes,
         ))
     }
 

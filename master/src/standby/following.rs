@@ -6,14 +6,15 @@
 //! 2. A follower that is spoiled, or that has met damage, is replaced by a new one.
 //! 3. Each loan is renewed now and then. A master may have replaced the replica, and the old frame, which
 //!    is often damaged, would stay pinned (SAFETY 100).
-//! 4. A follower's index lies in memory that the master could use and does not.
+//! 4. A follower's indexes lie in memory that the master could use and does not.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use ramkeep_wire::standby::{FollowProgress, Listing, MAX_FOLLOWED, Readiness};
+use ramkeep_wire::indexes::Indexes;
+use ramkeep_wire::standby::{DataSize, FollowProgress, Listing, MAX_FOLLOWED, Readiness};
 use ramkeep_wire::{Micros, SegmentId, ServerId};
 
 use crate::store::{DamagedLoan, FollowedLog, Follower, LentReplica, Store};
@@ -38,8 +39,8 @@ struct Followed {
     has_work: bool,
     /// How many listed segments the follower has indexed.
     indexed: usize,
-    /// Whether its tables have sorted indexes, whose ranges would wait for moves.
-    is_sorted: bool,
+    /// Bytes of the follower's sorted indexes. The master's own may be smaller, if one has given way.
+    sorted: u64,
     /// A damaged replica that the master has not heard of.
     damaged: Option<SegmentId>,
     follower: Arc<Mutex<Option<Follower>>>,
@@ -54,9 +55,14 @@ impl Followed {
         }
         match store.could_adopt(listed, &self.log.size)? {
             true => Some(Readiness::HasRoom),
-            false => (!self.is_sorted).then_some(Readiness::NeedsMoves),
+            false => Some(Readiness::NeedsMoves),
         }
     }
+}
+
+/// The memory of a follower for data of this size, whose sorted indexes have `sorted` bytes so far.
+fn memory_for(size: &DataSize, sorted: u64) -> u64 {
+    crate::index::bytes_for(size.objects.objects).saturating_add(size.sorted.max(sorted))
 }
 
 /// The followed masters.
@@ -82,9 +88,9 @@ impl Following {
         if !masters.contains_key(&master) && others().count() >= most {
             return Err(format!("it stands by for {} already", others().count()));
         }
-        let sizes = others().map(|one| &one.log.size).chain([&listing.size]);
-        let objects = sizes.fold(0, |sum: u64, size| sum.saturating_add(size.objects.objects));
-        if crate::index::bytes_for(objects) > store.stats().room {
+        let own = memory_for(&listing.size, masters.get(&master).map_or(0, |one| one.sorted));
+        let all = others().map(|one| memory_for(&one.log.size, one.sorted));
+        if all.fold(own, u64::saturating_add) > store.room_for_followers() {
             masters.remove(&master);
             return Err("it has no free memory for another index".to_owned());
         }
@@ -109,7 +115,7 @@ impl Following {
         master: ServerId,
         listing: Listing,
         mut lent: BTreeMap<SegmentId, LentReplica>,
-        is_sorted: bool,
+        indexes: Indexes,
     ) -> FollowProgress {
         let mut masters = self.masters.lock();
         let followed = masters.entry(master).or_default();
@@ -117,12 +123,11 @@ impl Following {
         let ids = listing.segments.iter().map(|one| one.id).filter(|id| !id.is_adopted());
         let segments = ids.map(|id| (id, lent.remove(&id).or_else(|| known.remove(&id).flatten())));
         let Listing { tablets, size, .. } = listing;
-        followed.log = FollowedLog { segments: segments.collect(), tablets, size };
+        followed.log = FollowedLog { segments: segments.collect(), tablets, size, indexes };
         followed.heard = now;
         followed.listings += 1;
         followed.has_news = true;
         followed.has_work = true;
-        followed.is_sorted = is_sorted;
         FollowProgress {
             behind: followed.log.segments.len().saturating_sub(followed.indexed) as u32,
             readiness: followed.readiness(store),
@@ -185,6 +190,7 @@ impl Following {
             return;
         };
         followed.indexed = turn.indexed.unwrap_or(followed.indexed);
+        followed.sorted = turn.sorted;
         followed.has_work = turn.has_more || followed.has_news;
         if let Some(DamagedLoan(segment)) = turn.damaged {
             tracing::warn!(%master, %segment, "a replica is damaged; its master is told");
@@ -200,6 +206,8 @@ struct Turn {
     has_more: bool,
     /// How many listed segments are indexed, if that may have changed.
     indexed: Option<usize>,
+    /// Bytes of the sorted indexes.
+    sorted: u64,
     damaged: Option<DamagedLoan>,
 }
 
@@ -228,7 +236,7 @@ impl Turn {
             follower.forget_ended_clients(store);
         }
         for _ in 0..STEPS {
-            let stepped = follower.step();
+            let stepped = follower.work();
             turn.has_more = stepped == Ok(true);
             turn.damaged = stepped.err();
             has_changed |= follower.is_between_segments();
@@ -240,6 +248,7 @@ impl Turn {
             Some(_) => Some(0),
             None => held.as_ref().filter(|_| has_changed).map(|follower| follower.progress().0),
         };
+        turn.sorted = held.as_ref().map_or(0, Follower::sorted_bytes);
         turn
     }
 }

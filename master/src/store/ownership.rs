@@ -125,7 +125,7 @@ impl Store {
     }
 }
 
-fn whole(table: &TableId) -> TabletGrant {
+pub(super) fn whole(table: &TableId) -> TabletGrant {
     TabletGrant { table: *table, first: KeyHash(0), last: KeyHash(u64::MAX) }
 }
 

@@ -283,7 +283,8 @@ impl Store {
         let writer = self.writer();
         let MasterStats { live, objects, reserved, unused, .. } = writer.stats();
         let objects = LastReport { reserved, objects, unused };
-        DataSize { live, objects, tables: writer.quotas.all_used().collect() }
+        let tables = writer.quotas.all_used().collect();
+        DataSize { live, objects, tables, sorted: writer.indexes.bytes() }
     }
 
     /// The operations so far: the code of a kind, that of a status, and their count.

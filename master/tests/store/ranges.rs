@@ -11,17 +11,21 @@ use ramkeep_wire::{KeyHash, KeyHasher, Version, postcards};
 
 use super::durable::make_durable;
 use super::expiry::call;
-use super::support::{Connection, TABLE, ask, store};
+use super::support::{Connection, Reply, TABLE, ask, store};
 use super::transactions::{decide, locks, plain};
 
 pub(crate) fn index(store: &Store, exists: bool) {
+    store.set_indexes(&definitions(exists));
+}
+
+pub(crate) fn definitions(exists: bool) -> Indexes {
     let mut all = Indexes::default();
     let name = "n".to_owned();
     let is_numeric = false;
     if exists {
         all.add(TABLE, "by n", SortedBy::Field { name, is_numeric }).unwrap();
     }
-    store.set_indexes(&all);
+    all
 }
 
 pub(crate) fn build(store: &Store) {
@@ -65,7 +69,10 @@ pub(crate) fn request(last: KeyHash) -> Vec<u8> {
 
 /// The keys of the first page of the hashes up to `last`, and whether it is the only page.
 fn page_of(store: &Store, last: KeyHash) -> Result<(String, bool), Status> {
-    let reply = plain(store, Op::Range, &[0; 8], &request(last));
+    keys_of(&plain(store, Op::Range, &[0; 8], &request(last)))
+}
+
+pub(crate) fn keys_of(reply: &Reply) -> Result<(String, bool), Status> {
     (reply.status == Status::Ok).then_some(()).ok_or(reply.status)?;
     let (RangeHeader { until, .. }, objects) = postcards::decode_front(&reply.value).unwrap();
     let mut reader = Reader(objects);

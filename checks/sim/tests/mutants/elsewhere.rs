@@ -335,5 +335,6 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     (master::ADOPT_FORGETS_RECORDS, "master/tests/store/standby/mod.rs"),
     (master::ADOPT_FORGETS_QUOTA, "master/tests/store/standby/mod.rs"),
     (master::SCAN_SKIPS_ADOPTED, "master/tests/store/standby/mod.rs"),
-    (master::RANGE_WHILE_ADOPTED, "master/tests/store/standby/mod.rs"),
+    (master::RANGE_SKIPS_ADOPTED, "master/tests/store/standby/sorted.rs"),
+    (master::RANGE_OF_UNSORTED_ADOPTED, "master/tests/store/standby/sorted.rs"),
 ];

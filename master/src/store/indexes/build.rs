@@ -24,11 +24,11 @@ use crate::store::{Store, Writer, work};
 const BUCKETS: usize = 32;
 
 impl BuildState {
-    /// The state of an empty index whose table has so many bytes here.
-    pub(super) fn new(table_bytes: u64) -> Self {
-        match table_bytes {
-            0 => Self::Built,
-            _ => Self::Walking(Spot(0)),
+    /// The state of an empty index whose table `has_objects` here, or has none.
+    pub(super) fn new(has_objects: bool) -> Self {
+        match has_objects {
+            true => Self::Walking(Spot(0)),
+            false => Self::Built,
         }
     }
 }
@@ -49,15 +49,39 @@ impl SortedIndex {
 }
 
 impl SortedIndexes {
+    /// Makes the indexes that are new among `wanted`, and drops all others.
+    pub(in crate::store) fn define(
+        &mut self,
+        wanted: &Indexes,
+        has_objects: impl Fn(TableId) -> bool,
+    ) {
+        let mut known = std::mem::take(&mut self.tables);
+        for (table, name, by) in wanted.iter() {
+            let known = known.entry(table).or_default();
+            let is_it = |index: &mut SortedIndex| index.name == name && index.by == *by;
+            let index = known.extract_if(.., is_it).next();
+            let index = index.unwrap_or_else(|| SortedIndex {
+                name: name.to_owned(),
+                by: by.clone(),
+                set: SortedSet::default(),
+                state: BuildState::new(has_objects(table)),
+            });
+            self.tables.entry(table).or_default().push(index);
+        }
+        for dropped in known.into_values().flatten() {
+            self.discard(dropped.set);
+        }
+    }
+
     /// The first table whose indexes are being built, and the spot of the one that is furthest behind.
-    fn unbuilt(&self) -> Option<(TableId, Spot)> {
+    pub(in crate::store) fn unbuilt(&self) -> Option<(TableId, Spot)> {
         self.tables.iter().find_map(|(table, all)| {
             Some((*table, all.iter().filter_map(SortedIndex::cursor).min()?))
         })
     }
 
     /// Adds an object to the indexes that lack its spot. Returns the work that this took.
-    fn add_walked(&mut self, object: &Object<'_>, spot: Spot) -> u64 {
+    pub(in crate::store) fn add_walked(&mut self, object: &Object<'_>, spot: Spot) -> u64 {
         let Some(all) = self.tables.get_mut(&object.table) else {
             return 0;
         };
@@ -75,7 +99,7 @@ impl SortedIndexes {
     }
 
     /// The walk of a table has passed all spots below `next`; `None`: all spots.
-    fn walked(&mut self, table: TableId, next: Option<Spot>) {
+    pub(in crate::store) fn walked(&mut self, table: TableId, next: Option<Spot>) {
         for index in self.tables.get_mut(&table).into_iter().flatten() {
             if let Some(cursor) = index.cursor() {
                 let next = next.map(|next| next.max(cursor));
@@ -89,22 +113,7 @@ impl Store {
     /// Makes the indexes that are new among `wanted`, and drops all others.
     pub fn set_indexes(&self, wanted: &Indexes) {
         let writer = &mut *self.writer();
-        let mut known = std::mem::take(&mut writer.indexes.tables);
-        for (table, name, by) in wanted.iter() {
-            let known = known.entry(table).or_default();
-            let is_it = |index: &mut SortedIndex| index.name == name && index.by == *by;
-            let index = known.extract_if(.., is_it).next();
-            let index = index.unwrap_or_else(|| SortedIndex {
-                name: name.to_owned(),
-                by: by.clone(),
-                set: SortedSet::default(),
-                state: BuildState::new(writer.quotas.used(table)),
-            });
-            writer.indexes.tables.entry(table).or_default().push(index);
-        }
-        for dropped in known.into_values().flatten() {
-            writer.indexes.discard(dropped.set);
-        }
+        writer.indexes.define(wanted, |table| writer.quotas.used(table) > 0);
         self.builds.store(true, Ordering::Release);
     }
 

@@ -6,6 +6,7 @@
 //! 2. Their memory counts against the budget, like that of the hash index. They give it up when data
 //!    needs it (`room.rs`).
 
+mod adopted;
 mod build;
 mod range;
 mod room;

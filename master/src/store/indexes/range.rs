@@ -22,11 +22,12 @@ use ramkeep_wire::limits::{
 use ramkeep_wire::transaction::{Change, Lock, RecordKind};
 use ramkeep_wire::{KeyHash, TableId, postcards};
 
+use super::set::{SortedSet, union};
 use super::sort_key::{Interval, SortKeys, intervals, split};
 use super::{BuildState, SortedIndex};
 use crate::mutants;
 use crate::store::answer::RefusedOp;
-use crate::store::entries::LocatedObject;
+use crate::store::standby::AdoptedObject;
 use crate::store::{Store, Tablets, WallClock, Writer, work};
 
 /// Sort keys that are looked at for one page. During a move most of them can be another master's.
@@ -110,7 +111,7 @@ impl Writer {
         let context = PageContext { store, guard, table, request, own, work: Cell::new(0) };
         let index = self.usable_index(table, request)?;
         let by = index.by.clone();
-        let candidates = self.candidates(&context, index);
+        let candidates = self.candidates(&context, index, self.adopted_set(table, &by)?);
         self.charge(context.work.get());
         let page = candidates.and_then(|all| self.page(&context, &by, all, others, wall));
         let name = self.hasher.hash(table, item.value);
@@ -191,6 +192,7 @@ impl Writer {
         &self,
         context: &PageContext<'_>,
         index: &SortedIndex,
+        adopted: Option<&SortedSet>,
     ) -> Result<Candidates, RefusedOp> {
         let RangeRequest { is_reversed, .. } = *context.request;
         let limit = (context.request.limit as usize).clamp(1, MAX_RANGE_PAGE);
@@ -222,7 +224,10 @@ impl Writer {
             true
         };
         let visit_all = |one: &Interval| {
-            index.set.visit(&one.first, one.end.as_deref(), is_reversed, &mut visit)
+            let sets = [&index.set].into_iter().chain(adopted);
+            let each = sets.map(|set| set.between(&one.first, one.end.as_deref(), is_reversed));
+            let all = each.reduce(|own, adopted| union(own, adopted, is_reversed));
+            all.into_iter().flatten().all(&mut visit)
         };
         if !wanted.iter().all(visit_all) || coming.is_some() {
             found.until = Some((visited > 0).then_some(last).ok_or(BUSY)?);
@@ -258,8 +263,11 @@ impl Writer {
             if is_changing && !mutants::SCAN_IGNORES_LOCKS.is_planted() {
                 return at;
             }
-            let found = owned.and_then(|owned| Some((owned, entries.find(store.index(), owned)?)));
-            let Some((owned, LocatedObject { object, .. })) = found else {
+            let Some(owned) = owned else { continue };
+            let Ok(adopted) = self.uncopied(guard, owned) else { return at };
+            let own = entries.find(store.index(), owned).map(|found| found.object);
+            let Some(object) = own.or_else(|| adopted.as_ref().map(AdoptedObject::object)) else {
+                self.forget_adopted_sort_key(context.table, by, candidates.sort_key(at));
                 continue;
             };
             if !page.is_empty() && page.len() + prefix.len() + object.entry_len() > MAX_SCAN_PAGE {
@@ -267,8 +275,9 @@ impl Writer {
             }
             let actual = SortKeys::of([by].into_iter(), key, object.value);
             self.charge(actual.parsed);
-            // Corrupt memory can leave a sort key behind.
+            // Corrupt memory or a takeover can leave a sort key behind.
             if actual.into_first().as_deref() != Some(candidates.sort_key(at)) {
+                self.forget_adopted_sort_key(context.table, by, candidates.sort_key(at));
                 continue;
             }
             let Some(attributes) = wall.attributes(&object) else {

@@ -136,7 +136,7 @@ impl Writer {
                 if let BuildState::NoRoom(awaited) = index.state
                     && (room >= awaited.room || self.quotas.used(table) < awaited.table_bytes)
                 {
-                    index.state = BuildState::new(self.quotas.used(table));
+                    index.state = BuildState::new(self.quotas.used(table) > 0);
                     has_resumed = true;
                 }
             }

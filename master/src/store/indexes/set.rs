@@ -166,29 +166,47 @@ impl SortedSet {
         }
     }
 
-    /// Visits the strings from `first` on and below `end`, until `visit` returns false. Returns
-    /// whether it has visited all.
-    pub(super) fn visit(
-        &self,
-        first: &[u8],
-        end: Option<&[u8]>,
+    /// The strings from `first` on and below `end`.
+    pub(super) fn between<'a>(
+        &'a self,
+        first: &'a [u8],
+        end: Option<&'a [u8]>,
         is_reversed: bool,
-        mut visit: impl FnMut(&[u8]) -> bool,
-    ) -> bool {
-        let is_below_end = |string: &&[u8]| end.is_none_or(|end| *string < end);
+    ) -> SortedStrings<'a> {
+        let is_below_end = move |string: &&[u8]| end.is_none_or(|end| *string < end);
         if is_reversed {
             let below = (Unbounded, end.map_or(Unbounded, Excluded));
             let leaves = self.leaves.range::<[u8], _>(below).rev();
             let all = leaves.flat_map(|(_, leaf)| Vec::from_iter(strings(leaf)).into_iter().rev());
-            let all = all.map(|(_, string)| string).skip_while(|one| !is_below_end(one));
-            return all.take_while(|one| *one >= first).all(visit);
+            let all = all.map(|(_, string)| string).skip_while(move |one| !is_below_end(one));
+            return Box::new(all.take_while(move |one| *one >= first));
         }
         let mut below = self.leaves.range::<[u8], _>((Unbounded, Included(first)));
         let above = self.leaves.range::<[u8], _>((Excluded(first), Unbounded));
         let leaves = below.next_back().into_iter().chain(above);
         let all = leaves.flat_map(|(_, leaf)| strings(leaf)).map(|one| one.1);
-        all.skip_while(|one| *one < first).take_while(is_below_end).all(&mut visit)
+        Box::new(all.skip_while(move |one| *one < first).take_while(is_below_end))
     }
+}
+
+/// Distinct strings, ascending or descending.
+pub(super) type SortedStrings<'a> = Box<dyn Iterator<Item = &'a [u8]> + 'a>;
+
+/// The strings of both, each once.
+pub(super) fn union<'a>(
+    one: SortedStrings<'a>,
+    other: SortedStrings<'a>,
+    is_reversed: bool,
+) -> SortedStrings<'a> {
+    let mut both = [one.peekable(), other.peekable()];
+    Box::new(std::iter::from_fn(move || {
+        let firsts = both.iter_mut().filter_map(|side| side.peek().copied());
+        let next = if is_reversed { firsts.max() } else { firsts.min() }?;
+        for side in &mut both {
+            side.next_if_eq(&next);
+        }
+        Some(next)
+    }))
 }
 
 #[cfg(test)]
@@ -206,6 +224,23 @@ mod tests {
 
     proptest! {
         #[test]
+        fn a_union_has_each_string_once(
+            both in prop::array::uniform2(prop::collection::vec(string(), 0..60)),
+            is_reversed: bool,
+        ) {
+            let mut sets = [SortedSet::default(), SortedSet::default()];
+            for (set, strings) in sets.iter_mut().zip(&both) {
+                strings.iter().for_each(|string| set.insert(string));
+            }
+            let [one, other] = sets.each_ref().map(|set| set.between(&[], None, is_reversed));
+            let mut found = Vec::from_iter(union(one, other, is_reversed));
+            if is_reversed {
+                found.reverse();
+            }
+            prop_assert_eq!(found, Vec::from_iter(BTreeSet::from_iter(both.concat())));
+        }
+
+        #[test]
         fn it_holds_what_a_plain_set_holds(
             steps in prop::collection::vec((string(), prop::bool::weighted(0.6)), 0..600),
             first in string(),
@@ -222,12 +257,7 @@ mod tests {
             let is_inside = |one: &&Vec<u8>| **one >= first && end.as_ref().is_none_or(|end| *one < end);
             let mut expected = Vec::from_iter(model.iter().filter(is_inside).cloned());
             for is_reversed in [false, true] {
-                let mut found = Vec::new();
-                let visit = |one: &[u8]| {
-                    found.push(one.to_vec());
-                    true
-                };
-                prop_assert!(set.visit(&first, end.as_deref(), is_reversed, visit));
+                let found = Vec::from_iter(set.between(&first, end.as_deref(), is_reversed));
                 prop_assert_eq!(&found, &expected);
                 expected.reverse();
             }

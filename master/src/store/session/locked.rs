@@ -99,10 +99,6 @@ impl OperationBatch<'_> {
 
     fn range(&mut self, reply: &Header, item: &Item<'_>) -> Result<(), RefusedOp> {
         let writer = self.writer.as_mut().expect("it is locked");
-        // Sorted indexes have only the objects of the log (SAFETY 97).
-        if writer.has_adopted(item.table) && !mutants::RANGE_WHILE_ADOPTED.is_planted() {
-            return Err(RefusedOp(Status::RetryLater));
-        }
         let page = writer.range(self.store, &self.guard, &self.tablets, item, self.wall)?;
         let end = writer.log.appended_position();
         let shown = match mutants::RANGE_BEFORE_DURABLE.is_planted() {

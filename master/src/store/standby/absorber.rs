@@ -2,11 +2,12 @@
 //!
 //! # Invariants
 //! 1. The copying begins only when all that is left fits in memory, and that memory is reserved.
-//!    Until then the leader moves ranges away (SAFETY 26).
+//!    Until then the leader moves ranges away (SAFETY 26). Sorted indexes give way only if it does not.
 //! 2. It pauses while a range moves away, because nothing in a frozen range may change (SAFETY 58).
 //! 3. A segment counts as copied only if each of its entries was verified.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
 use ramkeep_memory::Slot;
@@ -25,6 +26,8 @@ use crate::store::{IndexGrowth, Replay, Store, Writer};
 /// The most entries and bytes that are copied under one hold of the writer's lock.
 const BATCH_ENTRIES: usize = 64;
 const BATCH_BYTES: usize = 64 << 10;
+/// If no move makes room for this long, sorted indexes give way to the copies.
+const MOVE_PATIENCE: Duration = Duration::from_secs(3);
 
 /// How far the copying is.
 #[derive(Debug)]
@@ -64,12 +67,13 @@ impl Store {
             return StandbyStep::Absorbed { hurries: false };
         }
         if writer.moves.outflow.is_some() || self.write_refusal().is_some() {
+            writer.adoptions.active.iter_mut().for_each(|one| one.awaits_move = None);
             return StandbyStep::Waits;
         }
-        let hurries = adoption.tablets.iter().any(|one| writer.indexes.covers(one.range.table));
+        let hurries = writer.ranges_await_copies();
         drop(writer);
         if absorber.is_none() {
-            *absorber = Absorber::begin(self);
+            *absorber = Absorber::begin(now, self);
         }
         match absorber.as_mut().is_some_and(|one| one.step(now, self)) {
             true => StandbyStep::Absorbed { hurries },
@@ -80,14 +84,20 @@ impl Store {
 
 impl Absorber {
     /// Reserves the memory for all that is left. If it does not fit, notes by how much.
-    fn begin(store: &Store) -> Option<Self> {
+    fn begin(now: Micros, store: &Store) -> Option<Self> {
         let mut writer = store.writer();
         let adoption = writer.adoptions.active.as_ref()?;
         let need = adoption.remainder.need();
         let objects = adoption.remainder.objects();
         let slots = adoption.replicas.slots.iter().map(|(slot, _)| slot).collect();
-        let excess = writer.excess_of(&need);
-        writer.adoptions.active.as_mut()?.excess = excess;
+        let since = adoption.awaits_move.unwrap_or(now);
+        let excess = match now.since(since) < MOVE_PATIENCE {
+            true => writer.excess_with_indexes(&adoption.remainder),
+            false => writer.excess_of(&need),
+        };
+        let adoption = writer.adoptions.active.as_mut()?;
+        adoption.excess = excess;
+        adoption.awaits_move = Some(since);
         drop(writer);
         if excess > 0 {
             return None;

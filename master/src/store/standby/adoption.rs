@@ -19,12 +19,13 @@ use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::segment::UnverifiedSegment;
 use ramkeep_wire::standby::{Absorbing, DataSize, TakeoverMark};
 use ramkeep_wire::{
-    CertificateKey, KeyHash, LogPosition, SegmentId, SegmentKind, ServerId, TableId,
+    CertificateKey, KeyHash, LogPosition, Micros, SegmentId, SegmentKind, ServerId, TableId,
 };
 
 use super::remainder::Remainder;
 use super::replicas::{DamagedLoan, ReplicaIndex};
 use crate::mutants;
+use crate::store::ownership::whole;
 use crate::store::replay::ReplayId;
 use crate::store::room::{Need, width};
 use crate::store::{Store, Tablets, Writer};
@@ -64,7 +65,7 @@ pub(in crate::store) struct Adoption {
     was_served: bool,
     /// The adopted ranges that have not left.
     pub(super) tablets: Tablets,
-    pub(super) replicas: ReplicaIndex,
+    pub(in crate::store) replicas: ReplicaIndex,
     /// The adopted segments, by their original ids. The index has further ones until the replay ends.
     pub(super) segments: BTreeSet<SegmentId>,
     /// Whether the takeover has appended its digest with them.
@@ -78,6 +79,8 @@ pub(in crate::store) struct Adoption {
     pub(super) reservation: Option<ReplayId>,
     /// The bytes that must move to other masters.
     pub(super) excess: u64,
+    /// Since when it waits for the next such move.
+    pub(super) awaits_move: Option<Micros>,
 }
 
 /// An adopted segment that is to be fetched from another backup.
@@ -112,6 +115,7 @@ impl Adoption {
             damaged: BTreeSet::new(),
             reservation: None,
             excess: 0,
+            awaits_move: None,
         }
     }
 
@@ -145,6 +149,13 @@ impl Writer {
     /// The bytes by which adopted data of this size exceeds the free memory.
     pub(super) fn excess_of(&self, need: &Need) -> u64 {
         (need.total() + self.account.budget() / KEPT_FREE).saturating_sub(self.room_for_data(0))
+    }
+
+    /// The same if no sorted index is to give way.
+    pub(super) fn excess_with_indexes(&self, remainder: &Remainder) -> u64 {
+        let mut need = remainder.need();
+        need.beside += remainder.sorted().min(self.account.budget()) + self.indexes.bytes();
+        self.excess_of(&need)
     }
 
     /// Adopts segments. The quotas count their objects from now on (SAFETY 97).
@@ -204,7 +215,10 @@ impl Writer {
 
     /// Whether some objects of a table may be only in adopted segments.
     pub(in crate::store) fn has_adopted(&self, table: TableId) -> bool {
-        self.adoptions.active.as_ref().is_some_and(|adoption| adoption.hashes_of(table) > 0)
+        self.adoptions
+            .active
+            .as_ref()
+            .is_some_and(|adoption| adoption.tablets.overlapping(&whole(&table)).is_some())
     }
 
     /// Whether moves must make room before the adopted data can be copied.
@@ -261,11 +275,16 @@ impl Writer {
 
 impl Store {
     /// Whether this master could take over from one with so many segments and this data. If so,
-    /// tells whether that data fits in its memory.
+    /// tells whether that data fits in its memory, so that no sorted index must give way.
     pub(crate) fn could_adopt(&self, segments: usize, size: &DataSize) -> Option<bool> {
-        let need = Remainder::whole(size).need();
+        let all = Remainder::whole(size);
         let writer = self.writer();
-        writer.may_adopt(segments).then(|| writer.excess_of(&need) == 0)
+        writer.may_adopt(segments).then(|| writer.excess_with_indexes(&all) == 0)
+    }
+
+    /// The memory that this master could use and does not, for the indexes of its followers.
+    pub(crate) fn room_for_followers(&self) -> u64 {
+        self.writer().room_for_replays(0)
     }
 
     /// The crashed master whose segments the log names, and what is left to do.

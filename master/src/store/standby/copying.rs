@@ -188,6 +188,11 @@ impl Writer {
         }
         self.deadlines.note(object.expiry);
         self.count_copy(&object, hash);
+        if let Some(adoption) = &mut self.adoptions.active
+            && adoption.replicas.sorted.covers(object.table)
+        {
+            self.charged += adoption.replicas.sorted.changed(object.table, Some(&object), None);
+        }
         Ok(())
     }
 

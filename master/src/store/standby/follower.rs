@@ -15,6 +15,7 @@ use std::io;
 
 use ramkeep_memory::Slot;
 use ramkeep_wire::entry::{self, DigestItem, Entry};
+use ramkeep_wire::indexes::Indexes;
 use ramkeep_wire::limits::MAX_TABLETS;
 use ramkeep_wire::order::{LostTablet, TabletGrant};
 use ramkeep_wire::standby::DataSize;
@@ -45,6 +46,8 @@ pub struct FollowedLog {
     pub tablets: Vec<LostTablet>,
     /// Its live data.
     pub size: DataSize,
+    /// The sorted indexes of its tables.
+    pub indexes: Indexes,
 }
 
 /// A pass through the entries of one replica.
@@ -143,6 +146,9 @@ impl Follower {
     /// Takes the latest state of the log. A new loan of an indexed replica replaces the old one.
     pub fn follow(&mut self, log: FollowedLog) {
         self.follow_tablets(&log.tablets);
+        if log.indexes != self.log.indexes {
+            self.replicas.define_sorted(&log.indexes);
+        }
         for (id, slot) in &self.slots {
             if let Some(Some(new)) = log.segments.get(id)
                 && let Some(IndexedReplica { replica, .. }) = self.replicas.slots.at_mut(*slot)
@@ -204,13 +210,32 @@ impl Follower {
         if self.is_spoiled {
             return Ok(false);
         }
-        let stepped = match self.walk.take().or_else(|| self.next_walk()) {
-            Some(walk) if walk.is_drop => self.drop_some(walk).map(|()| true),
-            Some(walk) => self.index_some(walk).map(|()| true),
-            None => self.replicas.shrink(),
+        let Some(walk) = self.walk.take().or_else(|| self.next_walk()) else {
+            return Ok(false);
         };
+        let stepped = if walk.is_drop { self.drop_some(walk) } else { self.index_some(walk) };
         self.is_spoiled |= stepped.is_err();
-        stepped
+        stepped.map(|()| true)
+    }
+
+    /// As [`Self::step`]. If that has nothing to do, does some of the work that no takeover waits for:
+    /// shrinks the hash index, or builds a new sorted index.
+    ///
+    /// # Errors
+    /// If a replica is damaged. The follower is spoiled then.
+    pub fn work(&mut self) -> Result<bool, DamagedLoan> {
+        if self.step()? || self.is_spoiled {
+            return Ok(!self.is_spoiled);
+        }
+        let worked = self.replicas.shrink().and_then(|more| Ok(more || self.replicas.sort()?));
+        self.is_spoiled |= worked.is_err();
+        worked
+    }
+
+    /// Bytes of its sorted indexes.
+    #[must_use]
+    pub fn sorted_bytes(&self) -> u64 {
+        self.replicas.sorted.bytes()
     }
 
     fn is_indexed(&self, id: SegmentId) -> bool {

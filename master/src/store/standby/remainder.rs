@@ -23,6 +23,8 @@ pub(in crate::store) struct Remainder {
     /// Bytes that their tombstones may take beyond that, and that ends of segments may waste.
     reserved: u64,
     unused: u64,
+    /// Bytes of their sort keys.
+    sorted: u64,
 }
 
 impl Remainder {
@@ -34,6 +36,7 @@ impl Remainder {
             objects: size.objects.objects,
             reserved: size.objects.reserved,
             unused: size.objects.unused,
+            sorted: size.sorted,
         }
     }
 
@@ -58,7 +61,8 @@ impl Remainder {
         let bytes = self.tables.entry(table).or_default();
         let gone = *bytes - (u128::from(*bytes) * kept / all.max(1)) as u64;
         *bytes -= gone;
-        for figure in [&mut self.live, &mut self.objects, &mut self.reserved, &mut self.unused] {
+        let Self { live, objects, reserved, unused, sorted, .. } = self;
+        for figure in [live, objects, reserved, unused, sorted] {
             *figure -= (u128::from(*figure) * u128::from(gone) / u128::from(payload)) as u64;
         }
         gone
@@ -68,6 +72,7 @@ impl Remainder {
     /// of keys and values by which the estimate has fallen.
     pub(super) fn copied(&mut self, table: TableId, payload: usize, entry: usize) -> u64 {
         self.live = self.live.saturating_sub(entry as u64);
+        self.sorted -= self.sorted / self.objects.max(1);
         self.objects = self.objects.saturating_sub(1);
         let Some(bytes) = self.tables.get_mut(&table) else {
             return 0;
@@ -88,6 +93,10 @@ impl Remainder {
 
     pub(super) fn objects(&self) -> u64 {
         self.objects
+    }
+
+    pub(super) fn sorted(&self) -> u64 {
+        self.sorted
     }
 
     fn payload(&self) -> u64 {

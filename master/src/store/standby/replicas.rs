@@ -4,20 +4,25 @@
 //! 1. The index names at most one entry of a key: that of the highest version. At equal versions a
 //!    tombstone wins, and then the later copy. So the order of indexing does not matter.
 //! 2. No entry is used before its checksum is verified, not even to compare its key (SAFETY 101).
+//! 3. The sorted indexes follow the objects that the index names.
 
 use std::collections::BTreeSet;
 use std::io;
 
 use bytes::Bytes;
 use ramkeep_memory::Slot;
-use ramkeep_wire::entry::{self, Entry};
+use ramkeep_wire::entry::{self, Entry, Object, object_in_memory};
+use ramkeep_wire::indexes::Indexes;
 use ramkeep_wire::{Certificate, KeyHash, KeyHasher, SegmentId, TableId, Version};
 
 use crate::index::{EntryHashes, Index, IndexWriter, Reference};
 use crate::mutants;
+use crate::store::indexes::SortedIndexes;
 
 /// Pairs of buckets that one step merges.
 const MERGES: usize = 64;
+/// Buckets that one step adds to a new sorted index.
+const SORTED_BUCKETS: usize = 16;
 
 /// A closed replica that this server's backup has lent. Its frame is not reused while this lives.
 #[derive(Clone, Debug)]
@@ -126,6 +131,11 @@ impl ReplicaSlots {
         indexed.replica.contents.slice(start..start + entry.len)
     }
 
+    /// The object of an entry that was verified; `None` for a tombstone.
+    fn object(&self, verified: Reference) -> Option<Object<'_>> {
+        object_in_memory(self.tail(verified)?)
+    }
+
     fn segment_of(&self, reference: Reference) -> SegmentId {
         self.at(reference.slot()).map(|indexed| indexed.id).unwrap_or_default()
     }
@@ -156,13 +166,23 @@ pub(in crate::store) struct ReplicaIndex {
     pub(super) slots: ReplicaSlots,
     /// The locks and commit records among the objects.
     pub(super) records: BTreeSet<Reference>,
+    /// The sort keys of the objects.
+    pub(in crate::store) sorted: SortedIndexes,
+    /// The tables of which the index has ever named an entry.
+    tables: BTreeSet<TableId>,
 }
 
 impl ReplicaIndex {
     pub(super) fn new(hasher: KeyHasher, max_buckets: usize) -> io::Result<Self> {
         let (_, index) = Index::new(max_buckets)?;
         let slots = ReplicaSlots { hasher, slots: Vec::new() };
-        Ok(Self { index, slots, records: BTreeSet::new() })
+        Ok(Self {
+            index,
+            slots,
+            records: BTreeSet::new(),
+            sorted: SortedIndexes::default(),
+            tables: BTreeSet::new(),
+        })
     }
 
     pub(super) fn index(&self) -> &Index {
@@ -214,7 +234,8 @@ impl ReplicaIndex {
         if old.is_some_and(|old| rank(&old) >= rank(new)) {
             return Ok(true);
         }
-        match old.map(|old| old.reference) {
+        let old = old.map(|old| old.reference);
+        match old {
             Some(old) => {
                 let replaced = self.index.replace(hash, old, new.reference);
                 assert!(replaced, "the index lost the entry that was found in it");
@@ -223,7 +244,14 @@ impl ReplicaIndex {
             None if self.index.insert(hash, new.reference, &self.slots).is_err() => {
                 return Ok(false);
             }
-            None => self.check_moved_entries()?,
+            None => {
+                self.tables.insert(new.table);
+                self.check_moved_entries()?;
+            }
+        }
+        if self.sorted.covers(new.table) {
+            let old = old.and_then(|old| self.slots.object(old));
+            self.sorted.changed(new.table, old.as_ref(), self.slots.object(new.reference).as_ref());
         }
         if let Some(indexed) = self.slots.at_mut(new.reference.slot()) {
             indexed.references += 1;
@@ -236,9 +264,44 @@ impl ReplicaIndex {
 
     /// Takes an entry out of the index, if it is there.
     pub(super) fn forget(&mut self, hash: KeyHash, reference: Reference) {
-        if self.index.remove(hash, reference) {
-            self.count_out(reference);
+        if !self.index.remove(hash, reference) {
+            return;
         }
+        self.count_out(reference);
+        // A damaged entry leaves its sort keys behind, which does no harm.
+        if self.sorted.bytes() > 0
+            && self.slots.entry(reference).is_ok()
+            && let Some(object) = self.slots.object(reference)
+        {
+            self.sorted.changed(object.table, Some(&object), None);
+        }
+    }
+
+    /// Makes the sorted indexes that are new among `wanted`, and drops all others.
+    pub(super) fn define_sorted(&mut self, wanted: &Indexes) {
+        self.sorted.define(wanted, |table| self.tables.contains(&table));
+    }
+
+    /// Builds or frees a little of a sorted index. Returns whether there may be more to do.
+    pub(super) fn sort(&mut self) -> Result<bool, DamagedLoan> {
+        let mut bucket = Vec::new();
+        for _ in 0..SORTED_BUCKETS {
+            let Some((table, from)) = self.sorted.unbuilt() else {
+                return Ok(self.sorted.free_unused());
+            };
+            let spots = self.index().bucket_at(from, &mut bucket);
+            bucket.iter().for_each(|reference| self.slots.prefetch_key(*reference));
+            for &reference in &bucket {
+                if self.slots.entry(reference)?.is_some_and(|entry| entry.table == table)
+                    && let Some(object) = self.slots.object(reference)
+                {
+                    let spot = self.slots.hasher.hash(table, object.key).spot();
+                    self.sorted.add_walked(&object, spot);
+                }
+            }
+            self.sorted.walked(table, spots.end().next());
+        }
+        Ok(true)
     }
 
     /// Gives some memory of a sparse index back. Returns whether there is more to give.

@@ -3,6 +3,7 @@
 mod late;
 mod model;
 mod rig;
+mod sorted;
 
 use std::time::Duration;
 
@@ -18,7 +19,6 @@ use super::calls::{ONE, call_of};
 use super::durable::make_durable;
 use super::expiry::call;
 use super::quotas::limit;
-use super::ranges;
 use super::replay::{SEGMENT, empty};
 use super::scan::{EVERYTHING, cursor, read_page};
 use super::support::{Connection, MASTER, Reply, TABLE, ask, each_entry, store};
@@ -29,7 +29,6 @@ planted::caught! {
     mutants::ADOPT_FORGETS_RECORDS => an_adopted_lock_holds_its_key_until_the_decision,
     mutants::ADOPT_FORGETS_QUOTA => a_quota_counts_adopted_objects_once,
     mutants::SCAN_SKIPS_ADOPTED => a_scan_shows_each_adopted_object_once,
-    mutants::RANGE_WHILE_ADOPTED => a_range_waits_until_its_table_is_copied,
     mutants::ADOPTED_UNVERIFIED => a_damaged_object_waits_for_a_replica_that_is_proved,
 }
 
@@ -190,19 +189,6 @@ fn a_scan_shows_each_adopted_object_once() {
     }
     shown.sort();
     assert_eq!(shown, Vec::from_iter((1..100).map(|key| (vec![key], vec![key; 100]))));
-}
-
-#[test]
-fn a_range_waits_until_its_table_is_copied() {
-    let master = master();
-    plain(&master, Op::Write, b"a", &ranges::value(2));
-    plain(&master, Op::Write, b"b", &ranges::value(1));
-    let standby = take_over(&master, empty(45)).standby;
-    ranges::index(&standby, true);
-    ranges::build(&standby);
-    assert_eq!(ranges::page(&standby), Err(Status::RetryLater));
-    assert!(absorb_all(&standby));
-    assert_eq!(ranges::page(&standby), Ok(("ba".into(), true)));
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_master::mutants;
-use ramkeep_master::store::{Follower, ReplayError, Store};
+use ramkeep_master::store::{FollowedLog, Follower, ReplayError, Store};
 use ramkeep_wire::data::{Op, RejectRules, Status};
 use ramkeep_wire::order::{RecoveredTablet, TabletGrant};
 use ramkeep_wire::{KeyHash, LogPosition, Micros, SegmentId, Version};
@@ -12,6 +12,7 @@ use ramkeep_wire::{KeyHash, LogPosition, Micros, SegmentId, Version};
 use super::rig::{CrashedLog, absorb_all, heads_are_durable, listing};
 use crate::store::cleaning::Random;
 use crate::store::durable::make_durable;
+use crate::store::ranges;
 use crate::store::replay::{SEGMENT, empty, log_of, lost, objects_of, recover};
 use crate::store::support::{Connection, MASTER, Objects, Reply, TABLE, ask, store};
 
@@ -56,7 +57,8 @@ impl Model {
     fn draw_change(&mut self) -> (Vec<u8>, Option<Vec<u8>>) {
         let among = self.choose(&[self.hot, self.hot, self.hot, KEYS]);
         let key = vec![self.random.below(among) as u8];
-        let value = vec![self.random.below(256) as u8; self.random.below(500) as usize];
+        let mut value = ranges::value(self.random.below(10) as u32);
+        value.resize(value.len().max(self.random.below(500) as usize), b' ');
         (key, (self.random.below(3) > 0).then_some(value))
     }
 
@@ -125,6 +127,15 @@ impl Model {
         self.compare(&all_keys().into_iter().filter_map(read).collect(), when);
     }
 
+    /// Reads the index of the numbers, which have one digit. Other values are not in it.
+    fn check_range(&self, store: &Store) {
+        let numbered = self.objects.iter().filter(|(_, (_, value))| value[0] == b'{');
+        let sorted = BTreeSet::from_iter(numbered.map(|(key, (_, value))| (value[5], key[0])));
+        let keys = sorted.into_iter().map(|(_, key)| char::from(key)).collect();
+        let reply = answer(store, Op::Range, &[0; 8], &ranges::request(KeyHash(u64::MAX)));
+        assert_eq!(ranges::keys_of(&reply), Ok((keys, true)));
+    }
+
     fn compare(&self, found: &Objects, when: &str) {
         for key in all_keys() {
             let versions = [found, &self.objects].map(|all| all.get(&key).map(|one| one.0));
@@ -170,6 +181,7 @@ impl Followed {
         model.patience = model.choose(&[1, 4, 30]);
         model.hot = model.choose(&[3, 8, KEYS]);
         let standby = empty(45);
+        ranges::index(&standby, true);
         Self {
             lags: [(); 3].map(|()| model.choose(&[1, 1, 4, 20])),
             model,
@@ -198,15 +210,16 @@ impl Followed {
         if self.follower.is_spoiled() {
             self.follower = Follower::new(&self.standby, MASTER).unwrap();
         }
-        self.follower.follow(listing(&self.master, |id| {
+        let log = listing(&self.master, |id| {
             self.lent.extend((self.model.random.below(self.lags[1]) == 0).then_some(id));
             self.lent.contains(&id)
-        }));
+        });
+        self.follower.follow(FollowedLog { indexes: ranges::definitions(true), ..log });
     }
 
     fn index(&mut self) {
         for _ in 0..self.model.choose(&[1, 3, 30]) {
-            self.follower.step().unwrap();
+            self.follower.work().unwrap();
         }
     }
 
@@ -268,6 +281,7 @@ impl Followed {
             }
             let next = crashed.recover_both(&standby, takeover);
             model.compare(&objects_of(&next, &all_keys()), "after a second crash");
+            model.check_range(&standby);
         }
         model.copied.drain(..).for_each(|id| standby.writer().log_mut().survivor_closed(id));
         assert!(absorb_all(&standby));

@@ -31,7 +31,12 @@ pub(super) fn listing(store: &Store, mut is_lent: impl FnMut(SegmentId) -> bool)
         LentReplica { certificate, contents: contents(store, id).into() }
     };
     let segments = ids.into_iter().map(|id| (id, is_lent(id).then(|| lend(id)))).collect();
-    FollowedLog { segments, tablets: tablets_of(store), size: store.data_size() }
+    FollowedLog {
+        segments,
+        tablets: tablets_of(store),
+        size: store.data_size(),
+        ..FollowedLog::default()
+    }
 }
 
 /// Makes the heads durable, and leaves the survivors as they are.
