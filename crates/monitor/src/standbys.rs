@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{ClusterStatus, MasterStats, ServerReport};
-use ramkeep_wire::standby::{FailoverReport, FollowProgress, Readiness, StandbyState};
+use ramkeep_wire::standby::{
+    FailoverReport, FollowProgress, Readiness, StandbyState, moves_can_spread,
+};
 use serde_json::{Value, json};
 
 use crate::domains::Domains;
@@ -16,11 +18,6 @@ use crate::figures::up_servers;
 use crate::health::follows;
 use crate::outage::{OutageFactors, expected_outage};
 use crate::{ClusterView, Process};
-
-/// The leader keeps one part in so many of each master's memory free for moves.
-const FREE_FOR_MOVES: u64 = 8;
-/// The leader adds one part in so many to a master's data, because hashes cut it unevenly.
-const PLANNING_MARGIN: u64 = 16;
 
 /// Whether a master has a standby that would take over.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -209,7 +206,6 @@ fn can_move(status: &ClusterStatus) -> bool {
 /// Whether the other masters have room for this one's data, and for moving it.
 fn fits_elsewhere(master: &ServerReport, status: &ClusterStatus) -> bool {
     let others = up_servers(status).filter(|one| one.entry.server != master.entry.server);
-    let free = |one: MasterStats| one.room.saturating_sub(one.memory / FREE_FOR_MOVES);
     let takes = stats(master).map_or(0, |own| own.takes());
-    others.filter_map(stats).map(free).sum::<u64>() >= takes + takes / PLANNING_MARGIN
+    moves_can_spread(takes, others.filter_map(stats).map(|one| (one.room, one.memory)))
 }

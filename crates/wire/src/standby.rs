@@ -15,6 +15,18 @@ use crate::order::{LastReport, LostTablet};
 /// The masters that one server stands by for.
 pub const MAX_FOLLOWED: usize = 2;
 
+/// Moves need `1 / FREE_FOR_MOVES` of each master's memory beside the data.
+const FREE_FOR_MOVES: u64 = 8;
+/// Hashes cut data unevenly, so `1 / UNEVEN_PART` is added to it.
+const UNEVEN_PART: u64 = 16;
+
+/// Whether moves can relieve a standby of data that `takes` so many bytes. `masters` has the room and the
+/// memory of each remaining master.
+pub fn moves_can_spread(takes: u64, masters: impl Iterator<Item = (u64, u64)>) -> bool {
+    let free = masters.map(|(room, memory)| room.saturating_sub(memory / FREE_FOR_MOVES));
+    free.fold(0, u64::saturating_add) >= takes.saturating_add(takes / UNEVEN_PART)
+}
+
 /// What a master tells its standby (`Kind::Follow`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listing {

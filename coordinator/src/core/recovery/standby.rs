@@ -7,7 +7,7 @@
 //!    by a decision that was lost, and only it may get them then (SAFETY 99).
 
 use ramkeep_wire::ServerId;
-use ramkeep_wire::standby::Readiness;
+use ramkeep_wire::standby::{Readiness, moves_can_spread};
 
 use super::budget::{Budget, PlanNeeds, PlanResources};
 use super::partitions::Candidate;
@@ -19,8 +19,6 @@ use crate::mutants;
 /// A new leader waits for the claims of standbys only for a log of this many bytes. A smaller one is
 /// replayed in about that time.
 const WORTH_A_WAIT: u64 = 32 << 20;
-/// Moves need `1 / FREE_FOR_MOVES` of the masters' memory beside the data.
-const FREE_FOR_MOVES: u64 = 8;
 
 impl RecoveryView<'_> {
     /// A master whose claims this leader has not heard yet.
@@ -85,11 +83,9 @@ impl RecoveryProgress {
         let has_room = match readiness {
             Readiness::HasRoom => true,
             Readiness::NeedsMoves => {
-                let free = candidates.iter().map(|one| {
-                    let memory = state.living(one.server).map_or(0, |server| server.memory);
-                    one.free.saturating_sub(memory / FREE_FOR_MOVES)
-                });
-                view.can_move && free.sum::<u64>() >= bytes
+                let memory = |server| state.living(server).map_or(0, |server| server.memory);
+                let masters = candidates.iter().map(|one| (one.free, memory(one.server)));
+                view.can_move && moves_can_spread(bytes, masters)
             }
             Readiness::Serves => false,
         };
