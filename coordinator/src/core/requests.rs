@@ -413,7 +413,7 @@ impl Coordinator {
             tablets: self.state.tables().counts().collect(),
             recoveries: self.recovery_reports(),
             losses: self.state.losses().iter().collect(),
-            recovered: self.recoveries.finished(self.now),
+            recovered: self.recoveries.finished(self.now, &self.state),
             damaged: self.leader.damaged.report(),
             shortages: self.shortages(),
         };

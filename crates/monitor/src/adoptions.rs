@@ -3,7 +3,7 @@
 //! # Invariants
 //! 1. The leader's status shows every master that [may be adopted](may_be_adopted). What protects data
 //!    relies on that, so a standby that does not answer cannot hide an adoption.
-//! 2. An adoption is named only if this leader has seen the takeover, or the standby reports it.
+//! 2. An adoption is named only if the leader or the standby reports the takeover.
 
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{ClusterStatus, ServerEntry, ServerState};
@@ -30,12 +30,12 @@ pub fn possibly_adopted(status: &ClusterStatus) -> impl Iterator<Item = ServerId
     entries.filter(|entry| may_be_adopted(status, entry)).map(|entry| entry.server)
 }
 
-/// The crashed masters whose standbys have taken over under this leader, and are still copying.
+/// The crashed masters whose standbys have taken over, and are still copying.
 pub fn adopted(status: &ClusterStatus) -> impl Iterator<Item = ServerId> {
     possibly_adopted(status).filter(|master| has_lost_tablets(status, *master))
 }
 
-/// Whether this leader has given the tablets of a crashed master to new owners.
+/// Whether the tablets of a crashed master were given to new owners.
 pub(crate) fn has_lost_tablets(status: &ClusterStatus, master: ServerId) -> bool {
     let mut ended = status.recovered.iter();
     ended.any(|one| one.master == master && one.moments.planned_us.is_some())

@@ -8,14 +8,14 @@ use ramkeep_wire::coordinator::{
 };
 use ramkeep_wire::{Micros, ServerId};
 
-use super::Recoveries;
 use super::budget::Budget;
 use super::end::and_more;
 use super::progress::{Moments, Obstacle, RecoveryProgress, SearchPhase, TryStatus};
 use super::room::size;
 use super::view::RecoveryView;
+use super::{EndedRecovery, Recoveries};
 use crate::core::Coordinator;
-use crate::state::RecoveryRecord;
+use crate::state::{RecoveryRecord, State};
 
 /// Most recoveries that `status` shows.
 const MAX_REPORTS: usize = 64;
@@ -43,9 +43,10 @@ fn micros(now: Micros, since: Micros) -> u64 {
 }
 
 impl Recoveries {
-    /// The recently finished recoveries, the newest last.
-    pub(crate) fn finished(&self, now: Micros) -> Vec<RecoveryReport> {
-        let ended = self.ended.iter().map(|ended| RecoveryReport {
+    /// The recently finished recoveries, the newest last. A master whose standby is still copying is
+    /// always among them, if need be without its times.
+    pub(crate) fn finished(&self, now: Micros, state: &State) -> Vec<RecoveryReport> {
+        let report = |ended: &EndedRecovery| RecoveryReport {
             master: ended.master,
             phase: "recovered".into(),
             stuck: false,
@@ -53,8 +54,12 @@ impl Recoveries {
             since_us: micros(now, ended.since),
             moments: ended.moments.report(ended.since),
             missing: None,
-        });
-        ended.collect()
+        };
+        let adopted = state.adoptions().map(|(_, adoption)| adoption.master);
+        let unseen = adopted.filter(|master| self.ended.iter().all(|one| one.master != *master));
+        let moments = Moments { planned: Some(now), ..Moments::default() };
+        let unseen = unseen.map(|master| report(&EndedRecovery { master, since: now, moments }));
+        unseen.take(MAX_REPORTS).chain(self.ended.iter().map(report)).collect()
     }
 }
 
