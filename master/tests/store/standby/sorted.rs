@@ -92,8 +92,7 @@ fn a_range_removes_an_adopted_object_that_is_overdue() {
     call(&master, &mut client, ask(Op::Write, b"e", &value(0)));
     let standby = taken_over(&master, || ());
     assert_eq!(page(&standby), Ok(("edcba".into(), true)));
-    let mut late = Connection::default();
-    late.wall = WallTime(100);
+    let mut late = Connection { wall: WallTime(100), ..Connection::default() };
     call(&standby, &mut late, ask(Op::Range, &[0; 8], &request(KeyHash(u64::MAX))));
     assert_eq!(page(&standby), Ok(("dcba".into(), true)));
 }
