@@ -27,7 +27,7 @@ use crate::store::{IndexGrowth, Replay, Store, Writer};
 const BATCH_ENTRIES: usize = 64;
 const BATCH_BYTES: usize = 64 << 10;
 /// If no move makes room for this long, sorted indexes give way to the copies.
-const MOVE_PATIENCE: Duration = Duration::from_secs(3);
+const MOVE_PATIENCE: Duration = Duration::from_secs(5);
 
 /// How far the copying is.
 #[derive(Debug)]
