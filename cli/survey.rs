@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use ramkeep_cli_support::connect::link_to_server;
-use ramkeep_cli_support::{CoordinatorClient, Failure};
+use ramkeep_cli_support::{ConnectArgs, CoordinatorClient, Failure};
+use ramkeep_monitor::adoptions::adopted;
 use ramkeep_monitor::domains::Domains;
 use ramkeep_monitor::{ClusterView, Process};
 use ramkeep_rpc::{Address, Caller, Identity, clock};
@@ -18,6 +19,14 @@ use tokio::time::timeout;
 pub(crate) const REPORT_PATIENCE: Duration = Duration::from_secs(1);
 /// In [`survey_servers`], a server that takes longer counts as silent.
 const SERVER_PATIENCE: Duration = Duration::from_millis(700);
+
+/// Says whose data a standby is still copying, if the leader tells of one at once.
+pub(crate) async fn copying_after_takeover(connect: &ConnectArgs) -> Option<String> {
+    let connect = ConnectArgs { deadline: REPORT_PATIENCE, ..connect.clone() };
+    let status = CoordinatorClient::of(&connect).ok()?.status().await.ok()?;
+    let master = adopted(&status).next()?;
+    Some(format!("the data of server {master} is still being copied after a takeover"))
+}
 
 /// All that the leader tells of its cluster.
 pub(crate) async fn view(coordinators: &CoordinatorClient) -> Result<ClusterView, Failure> {

@@ -12,6 +12,8 @@ use ramkeep_wire::coordinator::{Answer, Refused, Request};
 use ramkeep_wire::indexes::{BY_KEY, SortedBy};
 use serde_json::{Value, json};
 
+use crate::survey::copying_after_takeover;
+
 /// Objects that are looked at to warn of a field that will not sort as expected.
 const SAMPLED: usize = 200;
 
@@ -104,11 +106,15 @@ pub(super) async fn build_or_take_back(
     table: &Table,
     name: &str,
     is_new: bool,
+    output: Printer,
 ) -> Result<(), Failure> {
     let probe = || match name {
         BY_KEY => table.range(..),
         name => table.find_range(name, ..),
     };
+    if let Some(copying) = copying_after_takeover(connect).await {
+        output.progress("takeover", &format!("{copying}, and the sorting may wait for that"));
+    }
     let Err(error) = until_built(probe).await else {
         return Ok(());
     };
@@ -152,7 +158,7 @@ impl CreateIndexArgs {
             false => table.create_index(name, field).await,
         };
         connect.explain(of, made).await?;
-        build_or_take_back(connect, &table, name, is_new).await?;
+        build_or_take_back(connect, &table, name, is_new, output).await?;
         if let Some((kind, text)) = self.doubt(&table, field).await {
             output.warn(kind, &text);
         }

@@ -70,7 +70,7 @@ async fn create(args: &CreateTableArgs, output: Printer) -> Result<(), Failure> 
         found => Some(explained(connect, name, found).await?),
     };
     let table = match args.ordered {
-        true => create_ordered(connect, &client, name, found.as_ref()).await?,
+        true => create_ordered(connect, &client, name, found.as_ref(), output).await?,
         false => explained(connect, name, client.create_table(name).await).await?,
     };
     let created = found.is_none_or(|found| found.id() != table.id());
@@ -89,6 +89,7 @@ async fn create_ordered(
     client: &Client,
     name: &str,
     found: Option<&Table>,
+    output: Printer,
 ) -> Result<Table, Failure> {
     let was_ordered = match found {
         Some(table) => explained(connect, name, table.is_ordered().await).await?,
@@ -98,7 +99,7 @@ async fn create_ordered(
         }
     };
     let table = explained(connect, name, client.create_ordered_table(name).await).await?;
-    build_or_take_back(connect, &table, BY_KEY, !was_ordered).await?;
+    build_or_take_back(connect, &table, BY_KEY, !was_ordered, output).await?;
     Ok(table)
 }
 

@@ -6,7 +6,6 @@ use clap::Args;
 use ramkeep_cli_support::{
     ConnectArgs, CoordinatorClient, Failure, Printer, Size, StopSignals, units,
 };
-use ramkeep_monitor::adoptions::adopted;
 use ramkeep_snapshot::shell::{
     Draft, Error, Label, Manifest, ShareCheck, Taken, TakingEvent, parse_name, take,
 };
@@ -15,9 +14,7 @@ use ramkeep_wire::limits::MAX_SNAPSHOT_WRITE_DELAY;
 
 use super::list::snapshot_json;
 use super::{Activity, PlaceArgs, admit, count, failure, unless_stopped};
-
-/// How long the leader may take to say why no log could be cut.
-const DIAGNOSIS_PATIENCE: Duration = Duration::from_secs(1);
+use crate::survey::copying_after_takeover;
 
 /// Arguments of `snapshot create`.
 #[derive(Clone, Debug, Args)]
@@ -130,12 +127,9 @@ impl CreateArgs {
 
     /// Says what to wait for, if a standby is still copying. No log can be cut meanwhile.
     async fn with_adoption(&self, failure: Failure) -> Failure {
-        let connect = ConnectArgs { deadline: DIAGNOSIS_PATIENCE, ..self.connect.clone() };
-        let status = async { CoordinatorClient::of(&connect)?.status().await };
-        match status.await.ok().and_then(|status| adopted(&status).next()) {
-            Some(master) => failure.because(format_args!(
-                "the data of server {master} is still being copied after a takeover, so allow a \
-                 longer --deadline, or see `ramkeep status`"
+        match copying_after_takeover(&self.connect).await {
+            Some(copying) => failure.because(format_args!(
+                "{copying}, so allow a longer --deadline, or see `ramkeep status`"
             )),
             None => failure,
         }

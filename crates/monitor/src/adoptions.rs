@@ -84,7 +84,7 @@ impl Adoption {
         }
         let moving = format!("{} must first move to other masters", size_text(excess));
         match &self.obstacle {
-            Some(why) => Some(format!("{moving}, and cannot: {why}")),
+            Some(why) => Some(format!("{moving}, and the moves wait: {why}")),
             None => (excess > 0).then_some(moving),
         }
     }
