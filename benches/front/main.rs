@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 mod kills;
+mod light;
 mod ramkeep;
 mod speed;
 mod store;
@@ -18,6 +19,8 @@ use ramkeep_benches::{BenchResult, end};
 enum FrontPart {
     /// Rates and CPU time beside redis with two replicas. Needs redis-server on PATH
     Speed(speed::SpeedArgs),
+    /// CPU time under a light load, beside the Rust client and redis. Needs redis-server on PATH
+    Light(light::LightArgs),
     /// The time to change one element among ten, and among a million
     Sizes,
     /// Increments, transfers and a queue through two fronts, while servers are killed
@@ -28,11 +31,12 @@ fn main() -> ExitCode {
     end("front", run(&FrontPart::parse()))
 }
 
-#[tokio::main(flavor = "current_thread")]
-async fn run(part: &FrontPart) -> BenchResult<()> {
+fn run(part: &FrontPart) -> BenchResult<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match part {
-        FrontPart::Speed(args) => speed::beside_redis(args).await,
-        FrontPart::Sizes => speed::of_sizes().await,
-        FrontPart::Kills(args) => kills::run(args).await,
+        FrontPart::Speed(args) => runtime.block_on(speed::beside_redis(args)),
+        FrontPart::Light(args) => light::run(args),
+        FrontPart::Sizes => runtime.block_on(speed::of_sizes()),
+        FrontPart::Kills(args) => runtime.block_on(kills::run(args)),
     }
 }

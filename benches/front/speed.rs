@@ -92,7 +92,7 @@ pub(crate) struct SpeedArgs {
     up: String,
 }
 
-fn encode(command: &str, key: usize, out: &mut Vec<u8>) {
+pub(crate) fn encode(command: &str, key: usize, out: &mut Vec<u8>) {
     let command = command
         .replace("KEY", &format!("user:profile{key:08x}"))
         .replace("VALUE", &".".repeat(100));

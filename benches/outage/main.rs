@@ -92,6 +92,9 @@ struct OutageArgs {
     /// Also measure the scattered recovery, in a cluster with `--standby-from never`
     #[arg(long)]
     scattered: bool,
+    /// Order the table, and read the keys of the failed master by ranges
+    #[arg(long, conflicts_with = "valkey")]
+    ordered: bool,
     /// Further flags of `ramkeep up`
     #[arg(long, default_value = "", allow_hyphen_values = true)]
     up: String,
@@ -133,12 +136,14 @@ async fn run(args: &OutageArgs) -> BenchResult<()> {
         let trial = Trial { size, fault: args.fault, overwrites: args.overwrites };
         let measure = async |subject: &OutageSubject<'_>| match *subject {
             OutageSubject::Ramkeep(program) => {
-                let (store, _cluster) = FailingRamkeep::start(program, size, &args.up).await?;
+                let (store, _cluster) =
+                    FailingRamkeep::start(program, size, args.ordered, &args.up).await?;
                 round::measure(store, trial).await
             }
             OutageSubject::Scattered => {
                 let flags = format!("--standby-from never {}", args.up);
-                let (store, _cluster) = FailingRamkeep::start(None, size, &flags).await?;
+                let (store, _cluster) =
+                    FailingRamkeep::start(None, size, args.ordered, &flags).await?;
                 round::measure(store, trial).await
             }
             OutageSubject::Valkey => {

@@ -30,6 +30,7 @@ pub(crate) struct FailingRamkeep {
     /// The arguments of `ramkeep status` for this cluster.
     status: String,
     table: Table,
+    is_ordered: bool,
     hasher: KeyHasher,
     /// The victim's tablet.
     tablet: Tablet,
@@ -41,6 +42,7 @@ impl FailingRamkeep {
     pub(crate) async fn start(
         program: Option<&str>,
         size: DataSize,
+        is_ordered: bool,
         flags: &str,
     ) -> BenchResult<(Self, (BenchCluster, TempDir))> {
         let memory = 2 * (size.log_bytes() >> 20) + MORE_MEMORY;
@@ -52,13 +54,17 @@ impl FailingRamkeep {
         let builder = Client::builder().coordinators(cluster.up.coordinators.clone());
         let builder = builder.deadline(PATIENCE).poll_mode(PollMode::Never);
         let client = builder.connect().await?;
-        let table = client.create_table(TABLE).await?;
+        let table = match is_ordered {
+            true => client.create_ordered_table(TABLE).await?,
+            false => client.create_table(TABLE).await?,
+        };
         let map = client.tablet_map().await?;
         let tablet = map.first().and_then(|table| table.tablets.first());
         let tablet = *tablet.ok_or("the table has no tablet")?;
         let victim = cluster.pid_of_server(tablet.owner.0);
         let store = Self {
             table,
+            is_ordered,
             hasher: client.key_hasher(),
             client,
             program: cluster.up.binary.path().to_owned(),
@@ -81,6 +87,9 @@ impl FailingStore for FailingRamkeep {
     }
 
     async fn read(&self, key: &str) -> BenchResult<bool> {
+        if self.is_ordered && self.is_of_victim(key) {
+            return Ok(self.table.range(key..=key).next().await.transpose()?.is_some());
+        }
         Ok(self.table.read(key).await?.is_some())
     }
 
