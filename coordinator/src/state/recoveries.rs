@@ -48,6 +48,12 @@ pub struct RecoveryRecord {
 }
 
 impl RecoveryRecord {
+    /// Whether there was only one try so far, so that one master replays all tablets.
+    #[must_use]
+    pub fn is_first_try(&self) -> bool {
+        self.attempts % SKIPPED_IDS == 1
+    }
+
     /// The partition whose last try has this number.
     #[must_use]
     pub fn partition(&self, attempt: u32) -> Option<&Partition> {

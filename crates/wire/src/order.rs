@@ -187,8 +187,8 @@ pub enum OrderCommand {
     /// Say whether your log still needs the segments of this crashed master. Nothing changes. In a
     /// cluster of version 14.
     Absorb(ServerId),
-    /// [`OrderCommand::Recover`] for the standby, which gets all tablets and may adopt segments. In a
-    /// cluster of version 14.
+    /// [`OrderCommand::Recover`] of all tablets, at the first try. Only then may a standby adopt
+    /// segments. In a cluster of version 14.
     TakeOver(RecoveryOrder, Option<Estimate>),
 }
 

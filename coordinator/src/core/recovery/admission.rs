@@ -161,7 +161,6 @@ impl RecoveryProgress {
         };
         budget.add(master, PlanNeeds::AtMost(allotted.clone()));
         self.allotted = Some(allotted);
-        self.standby = standby;
         let whole = stats.map(|_| Estimate { bytes, objects });
         self.divide_estimate(whole.filter(|_| !is_less), &masters, view);
         self.obstacle = None;

@@ -31,7 +31,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ramkeep_wire::coordinator::{Heartbeat, TabletState};
 use ramkeep_wire::order::{LastReport, OrderCommand, RecoveryOrder, TeamMember};
-use ramkeep_wire::{ClientId, Micros, ServerId, TryId};
+use ramkeep_wire::{ClientId, Micros, ProtocolVersion, ServerId, TryId};
 
 pub(super) use self::partitions::Partitioning;
 use crate::limits::{MAX_PLANNED_TABLETS, MAX_SEARCHES};
@@ -142,8 +142,9 @@ impl Recoveries {
             team: team(state, record),
         };
         let estimate = progress.and_then(|progress| progress.estimates.get(&by));
-        let takes_over = record.partitions.len() == 1
-            && progress.is_some_and(|one| one.standby == Some(by) && !one.has_failed);
+        let takes_over = record.is_first_try()
+            && order.given_up.is_none()
+            && state.cluster_version() >= ProtocolVersion::V14;
         Some(match (estimate.copied(), state.adopted_by(master)) {
             (estimate, Some(adopted)) => OrderCommand::RecoverWith(order, estimate, adopted),
             (estimate, None) if takes_over => OrderCommand::TakeOver(order, estimate),

@@ -130,8 +130,6 @@ pub(super) struct RecoveryProgress {
     pub(super) less: BTreeMap<ServerId, u64>,
     /// The needs of the plan, if this leader made it.
     pub(super) allotted: Option<PlanResources>,
-    /// The standby to which that plan gives all tablets.
-    pub(super) standby: Option<ServerId>,
     /// The sizes by which the masters of that plan replay without measuring.
     pub(super) estimates: BTreeMap<ServerId, Estimate>,
     /// A try has failed or did not fit, so all later ones go without an estimate (SAFETY 64).

@@ -152,8 +152,11 @@ impl World {
             return self.input(ALONE, |core, now| core.handle_probe_failed(now, server, false));
         }
         let reply = match &order.command {
-            OrderCommand::Recover(recovery) => self.recover(server, recovery),
-            OrderCommand::RecoverEstimated(recovery, estimate) => {
+            OrderCommand::Recover(recovery) | OrderCommand::TakeOver(recovery, None) => {
+                self.recover(server, recovery)
+            }
+            OrderCommand::RecoverEstimated(recovery, estimate)
+            | OrderCommand::TakeOver(recovery, Some(estimate)) => {
                 fake.estimates.insert(recovery.attempt, *estimate);
                 self.recover(server, recovery)
             }
