@@ -51,7 +51,11 @@ pub(super) async fn run(
             let writer = task(&tables[at], part);
             match shared.data.churns {
                 true => tasks.spawn(writer.churn()),
-                false => tasks.spawn(writer.write()),
+                false => {
+                    // This takes long with many keys, and no other task may be timing an operation meanwhile.
+                    let own = writer.known_keys();
+                    tasks.spawn(writer.write(own))
+                }
             };
             tasks.spawn(task(&tables[CLIENTS - 1 - at], TASKS_PER_SERVER + part).read());
         }
@@ -115,16 +119,17 @@ impl WorkloadTask {
         all.filter(|number| number % TASKS_PER_SERVER == self.part)
     }
 
-    async fn write(mut self) {
-        // `None`: whether the last write ran is not known.
-        let mut own: Vec<(u64, Option<KnownKey>)> = self
-            .own()
-            .map(|number| {
-                let version = self.shared.records[number as usize].1;
-                let exists = true;
-                (number, Some(KnownKey { version, exists }))
-            })
-            .collect();
+    /// The keys that this task writes, as they were loaded.
+    fn known_keys(&self) -> Vec<(u64, Option<KnownKey>)> {
+        let known = |number: u64| {
+            let version = self.shared.records[number as usize].1;
+            (number, Some(KnownKey { version, exists: true }))
+        };
+        self.own().map(known).collect()
+    }
+
+    /// A key in `own` has `None` once it is not known whether its last write ran.
+    async fn write(mut self, mut own: Vec<(u64, Option<KnownKey>)>) {
         let mut counts = true;
         while !self.stop.is_set() {
             let choice = self.random.draw() % 10;
