@@ -145,7 +145,7 @@ fn measure(target: &LightTarget<'_>, pids: &[u32], args: &LightArgs) -> BenchRes
 pub(crate) fn run(args: &LightArgs) -> BenchResult<()> {
     let cores = Cores::choose(false)?;
     let start = |transport| {
-        BenchCluster::start(cores, &format!("--resp --transport {transport} {}", args.up))
+        BenchCluster::start(cores, format!("--resp --transport {transport} {}", args.up).trim())
     };
     let shared = start("shm")?;
     let tcp = start("tcp")?;

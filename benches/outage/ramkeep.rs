@@ -97,6 +97,11 @@ impl FailingStore for FailingRamkeep {
         Ok(self.table.write(key, value).await.map(drop)?)
     }
 
+    async fn write_all(&self, keys: Vec<String>, value: &[u8]) -> BenchResult<()> {
+        let items = Vec::from_iter(keys.into_iter().map(|key| (key, value)));
+        Ok(self.table.multi_write(&items).await.into_iter().try_for_each(|one| one.map(drop))?)
+    }
+
     async fn until_prepared(&self) -> BenchResult<()> {
         let began = Instant::now();
         loop {

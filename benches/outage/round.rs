@@ -6,6 +6,7 @@
 //! 2. The wait of another master's read counts from the time at which it was due.
 //! 3. The other masters are measured until a standby has copied all that it has taken over.
 
+use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -17,7 +18,6 @@ use ramkeep_benches::load::{BackgroundLoad, LoadLane};
 use ramkeep_benches::store::Random;
 use ramkeep_cluster::blocking::is_gone;
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, sleep_until};
 
 use crate::{DataSize, Fault};
@@ -27,8 +27,12 @@ pub(crate) const KEY_BYTES: usize = 20;
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 /// Keys of the failed master that are read.
 const PROBES: usize = 64;
-/// Writes under way while the master is filled.
-const FILL_DEPTH: usize = 512;
+/// The victim's keys are in so many lanes. Each has one overwrite under way at most.
+const LANES: usize = 512;
+/// Keys that a store gets at a time while it is filled.
+const FILL_BATCH: usize = 1 << 17;
+/// Keys have 16 digits from this number on.
+const FIRST_NUMBER: usize = 10_usize.pow(15);
 /// The other masters are measured for this long before the failure.
 const QUIET: Duration = Duration::from_secs(1);
 /// The time between two reads of other masters.
@@ -53,6 +57,13 @@ pub(crate) trait FailingStore: Send + Sync + 'static {
     fn read(&self, key: &str) -> impl Future<Output = BenchResult<bool>> + Send;
 
     fn write(&self, key: &str, value: &[u8]) -> impl Future<Output = BenchResult<()>> + Send;
+
+    /// Writes many keys of the victim as fast as the store can, before the failure.
+    fn write_all(
+        &self,
+        keys: Vec<String>,
+        value: &[u8],
+    ) -> impl Future<Output = BenchResult<()>> + Send;
 
     /// Waits until the process that would replace the victim has caught up with it.
     fn until_prepared(&self) -> impl Future<Output = BenchResult<()>>;
@@ -91,9 +102,12 @@ fn keys<S: FailingStore>(
     first: usize,
     step: usize,
 ) -> impl Iterator<Item = String> {
-    let all = (first..).step_by(step);
-    let all = all.map(|number| format!("user{number:016}"));
-    all.filter(move |key| store.is_of_victim(key) == of_victim)
+    let mut key = String::new();
+    (FIRST_NUMBER + first..).step_by(step).filter_map(move |number| {
+        key.clear();
+        write!(key, "user{number}").ok()?;
+        (store.is_of_victim(&key) == of_victim).then(|| key.clone())
+    })
 }
 
 fn value_of(size: DataSize) -> Vec<u8> {
@@ -103,19 +117,17 @@ fn value_of(size: DataSize) -> Vec<u8> {
 
 async fn fill<S: FailingStore>(store: &Arc<S>, size: DataSize) -> BenchResult<()> {
     let value = value_of(size);
-    let mut writers = JoinSet::new();
-    for lane in 0..FILL_DEPTH {
+    let count = (size.objects as usize).div_ceil(LANES);
+    let mut all = (0..LANES).flat_map(|lane| keys(&**store, true, lane, LANES).take(count));
+    let mut batch = Vec::from_iter(all.by_ref().take(FILL_BATCH));
+    while !batch.is_empty() {
         let store = store.clone();
         let value = value.clone();
-        let count = (size.objects as usize).div_ceil(FILL_DEPTH);
-        writers.spawn(async move {
-            for key in keys(&*store, true, lane, FILL_DEPTH).take(count) {
-                store.write(&key, &value).await?;
-            }
-            Ok(())
-        });
+        let writing = tokio::spawn(async move { store.write_all(batch, &value).await });
+        batch = all.by_ref().take(FILL_BATCH).collect();
+        writing.await??;
     }
-    writers.join_all().await.into_iter().collect()
+    Ok(())
 }
 
 /// Reads keys of the other masters at a steady pace, and notes the waits.
@@ -158,11 +170,11 @@ async fn overwrite(
 ) -> BenchResult<()> {
     let value = value_of(trial.size);
     let pace = Duration::from_secs_f64(1.0 / f64::from(trial.overwrites));
-    let mut ticks = interval_at(Instant::now() + pace * lane as u32, pace * FILL_DEPTH as u32);
+    let mut ticks = interval_at(Instant::now() + pace * lane as u32, pace * LANES as u32);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    let filled = (trial.size.objects as usize).div_ceil(FILL_DEPTH);
+    let filled = (trial.size.objects as usize).div_ceil(LANES);
     loop {
-        for key in keys(&*store, true, lane, FILL_DEPTH).take(filled) {
+        for key in keys(&*store, true, lane, LANES).take(filled) {
             ticks.tick().await;
             store.write(&key, &value).await?;
             count.fetch_add(1, Relaxed);
@@ -172,7 +184,7 @@ async fn overwrite(
 
 /// Lets the victim fail, and returns the time for which its keys could not be read.
 async fn fail(store: &impl FailingStore, fault: Fault) -> BenchResult<Duration> {
-    let lanes = (0..PROBES).map(|lane| keys(store, true, lane, FILL_DEPTH).next());
+    let lanes = (0..PROBES).map(|lane| keys(store, true, lane, LANES).next());
     let probes = Vec::from_iter(lanes.flatten());
     let pid = store.victim().try_into()?;
     let victim = Pid::from_raw(pid).ok_or("there is no process 0")?;
@@ -212,7 +224,7 @@ pub(crate) async fn measure(store: impl FailingStore, trial: Trial) -> BenchResu
     let mut load = BackgroundLoad::default();
     let overwritten = Arc::new(AtomicU64::new(0));
     if trial.overwrites > 0 {
-        for lane in 0..FILL_DEPTH {
+        for lane in 0..LANES {
             load.spawn(overwrite(store.clone(), trial, lane, overwritten.clone()));
         }
         sleep(OVERWRITING).await;

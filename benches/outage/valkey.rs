@@ -1,8 +1,10 @@
 //! Three primaries with two replicas each, of which the first is filled and fails.
 
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use futures_util::future::try_join_all;
 use ramkeep_benches::BenchResult;
 use ramkeep_benches::resp::{Connection, Reply};
 use ramkeep_benches::valkey::{PRIMARIES, ValkeyCluster, first_owner, slot};
@@ -17,6 +19,8 @@ const FLAGS: &str = "--cluster-node-timeout 800 --cluster-require-full-coverage 
                      --client-output-buffer-limit replica 0 0 0";
 /// A call to the first primary's slots goes to its next node after this time without an answer.
 const SILENCE: Duration = Duration::from_millis(200);
+/// Commands under way while the first primary is filled.
+const FILL_DEPTH: usize = 128;
 /// Pause after a refusal.
 const RETRY: Duration = Duration::from_millis(2);
 
@@ -88,6 +92,20 @@ impl FailingStore for FailingValkey {
     async fn write(&self, key: &str, value: &[u8]) -> BenchResult<()> {
         let reply = self.call(key, &[b"SET", key.as_bytes(), value]).await?;
         reply.bytes().map(drop)
+    }
+
+    /// One `MSET` for each slot.
+    async fn write_all(&self, keys: Vec<String>, value: &[u8]) -> BenchResult<()> {
+        let mut commands: HashMap<usize, Vec<&[u8]>> = HashMap::new();
+        for key in &keys {
+            let words = commands.entry(slot(key)).or_insert_with(|| vec![b"MSET"]);
+            words.extend([key.as_bytes(), value]);
+        }
+        for some in Vec::from_iter(commands.into_values()).chunks(FILL_DEPTH) {
+            let calls = Vec::from_iter(some.iter().map(|words| self.nodes[0].call(words)));
+            try_join_all(calls).await?.iter().try_for_each(|reply| reply.bytes().map(drop))?;
+        }
+        Ok(())
     }
 
     /// `WAIT` returns when the replicas have all that this connection has written.
