@@ -48,6 +48,9 @@ pub(crate) const CONFLICT_LAST: Duration = Duration::from_millis(100);
 pub(crate) const CONFLICT_DOUBLINGS: u32 = 5;
 /// When answers have been owed by a server for this long, the map is asked for anew.
 pub(crate) const SILENCE: Duration = Duration::from_millis(500);
+/// It is asked for again after one part in so many of the silence so far, or after [`SILENCE`]. So the
+/// client adds little to the outage of a server that hangs.
+pub(crate) const SILENCE_PART: u32 = 16;
 /// An operation sent to the wrong server waits this long for a newer map before it tries the old.
 pub(crate) const MAP_PATIENCE: Duration = Duration::from_millis(200);
 /// The interval of the watchdog. It moves a driver that does not run after about five rounds.

@@ -11,7 +11,7 @@ use ramkeep_wire::limits::MAX_IN_FLIGHT_ITEMS;
 
 use super::OpId;
 use super::connections::ConnectionState;
-use crate::limits::{SILENCE, backoff};
+use crate::limits::{SILENCE, SILENCE_PART, backoff};
 
 /// A server of the map.
 #[derive(Debug)]
@@ -27,6 +27,8 @@ pub(super) struct KnownServer<L> {
     pub(super) listed: bool,
     /// The start of the server's current silence.
     pub(super) heard: Micros,
+    /// When its silence last made the client ask for the map.
+    doubted: Micros,
     failures: u32,
     /// Why the connection last failed. Cleared by the next answer.
     pub(super) last_error: Option<String>,
@@ -42,6 +44,7 @@ impl<L> KnownServer<L> {
             in_flight: 0,
             listed: false,
             heard: Micros(0),
+            doubted: Micros(0),
             failures: 0,
             last_error: None,
         }
@@ -103,20 +106,27 @@ impl<L> KnownServer<L> {
         self.in_flight > 0 || (self.is_connecting() && !self.queue.is_empty())
     }
 
-    /// Whether the server has owed answers for so long that it may have been replaced. True once
-    /// per [`SILENCE`].
+    /// Whether the server has owed answers for so long that it may have been replaced. True after
+    /// [`SILENCE`], and then again at growing intervals.
     pub(super) fn is_silent(&mut self, now: Micros) -> bool {
-        let silent = self.is_awaited() && now.since(self.heard) >= SILENCE;
+        let silent = self.is_awaited() && now >= self.next_doubt();
         if silent {
-            self.heard = now;
+            self.doubted = now;
         }
         silent
+    }
+
+    fn next_doubt(&self) -> Micros {
+        match self.doubted > self.heard {
+            true => self.doubted + (self.doubted.since(self.heard) / SILENCE_PART).min(SILENCE),
+            false => self.heard + SILENCE,
+        }
     }
 
     /// When the pause ends or the server counts as silent, whichever is first.
     pub(super) fn next_timeout(&self) -> Option<Micros> {
         let rest = self.resting_until.filter(|_| !self.queue.is_empty());
-        let silence = self.is_awaited().then(|| self.heard + SILENCE);
+        let silence = self.is_awaited().then(|| self.next_doubt());
         rest.into_iter().chain(silence).min()
     }
 }
@@ -133,5 +143,16 @@ mod tests {
         assert!(!server.list());
         server.answered(Micros(1));
         assert!(server.list());
+    }
+
+    #[test]
+    fn a_replaced_server_is_noticed_soon_and_a_slow_one_costs_few_maps() {
+        let mut server = KnownServer::<()>::new(Vec::new());
+        server.in_flight = 1;
+        let asked = Vec::from_iter((1..20_000).filter(|ms| server.is_silent(Micros(ms * 1_000))));
+        assert_eq!(asked[..3], [500, 532, 566]);
+        assert_eq!(asked.iter().filter(|ms| **ms >= 10_000).count(), 20);
+        server.answered(Micros(20_000_000));
+        assert_eq!(server.next_timeout(), Some(Micros(20_500_000)));
     }
 }
