@@ -68,10 +68,11 @@ impl State {
     ) -> CommandOutcome {
         let tablets = self.replayed_partition(master, attempt, by, taken)?.tablets.clone();
         let &(_, takeover) = taken.first().ok_or(Refused::Unknown)?;
-        if self.adoptions.contains_key(&by) || self.adoptions.contains_key(&master) {
+        let has_another = self.adoptions.contains_key(&by) || self.adoptions.contains_key(&master);
+        if has_another && !self.may_hide_takeover(master) {
             return Err(Refused::Invalid("a log needs the segments of one other at most".into()));
         }
-        self.adoptions.insert(by, Adoption { master, tablets, takeover });
+        self.begin_adoption(by, Adoption { master, tablets, takeover });
         self.give_replayed(master, by, taken);
         Ok(Applied::Done)
     }
@@ -92,21 +93,26 @@ impl State {
         if tablets.is_empty() || is_freed || by == master {
             return Err(Refused::Invalid(format!("{master:?} or {by:?} is recovered")));
         }
-        for one in [master, by] {
-            self.give_up_plan(one);
-            // No takeover happens before these have ended, so the rescue has lost that too.
-            self.end_adoption(one);
-        }
+        self.give_up_plan(master);
+        self.give_up_plan(by);
         self.tables.edit(tablets.iter().map(|lost| lost.range.table).collect(), |tablet| {
             if tablet.owner == master {
                 tablet.owner = by;
                 tablet.takeover = takeover;
             }
         });
-        self.adoptions.insert(by, Adoption { master, tablets, takeover });
+        self.begin_adoption(by, Adoption { master, tablets, takeover });
         self.settle_recovery(master);
         self.map_changed();
         Ok(Applied::Done)
+    }
+
+    /// No takeover happens while one of its masters has another adoption. So a rescue has lost the end
+    /// of any that is still here.
+    fn begin_adoption(&mut self, by: ServerId, adoption: Adoption) {
+        self.end_adoption(adoption.master);
+        self.end_adoption(by);
+        self.adoptions.insert(by, adoption);
     }
 
     pub(super) fn adoption_ended(&mut self, master: ServerId, by: ServerId) -> CommandOutcome {

@@ -214,6 +214,8 @@ pub const ALL: &[Scenario] = scenarios![
     standbys::safety_98_adopted_segments_outlive_unsynced_copies,
     standbys::safety_98_a_missing_adopted_segment_is_no_power_loss,
     standbys::safety_99_a_rescue_finds_the_standby_that_serves,
+    standbys::safety_99_a_rescue_ends_an_adoption_that_another_has_followed,
+    standbys::safety_99_a_rescue_waits_for_no_log_that_was_freed,
     standbys::safety_99_a_rescue_finds_the_takeover_in_the_log_of_a_crashed_standby,
     standbys::safety_101_a_damaged_adopted_replica_is_fetched_again,
     standbys::safety_102_a_master_that_leaves_answers_nothing,

@@ -46,6 +46,15 @@ impl ScenarioStage {
         self.has_keys(KEYS)
     }
 
+    /// A follower that knows all decisions so far, and the other coordinators.
+    fn survivor_and_lost(&mut self) -> Result<(usize, Vec<usize>), String> {
+        self.pass(100);
+        let leader = self.leader()?;
+        let mut lost = self.coordinators.clone();
+        let follower = lost.iter().position(|one| *one != leader).ok_or("there are three")?;
+        Ok((lost.remove(follower), lost))
+    }
+
     /// The standby takes over and changes two keys. Then all coordinators that know of it are lost.
     /// Returns the other one, which `knows_the_plan` or not even the crash.
     fn fail_over_unrecorded(
@@ -53,11 +62,7 @@ impl ScenarioStage {
         standby: usize,
         knows_the_plan: bool,
     ) -> Result<usize, String> {
-        let leader = self.leader()?;
-        let mut lost = self.coordinators.clone();
-        let follower = lost.iter().position(|one| *one != leader).ok_or("there are three")?;
-        let survivor = lost.remove(follower);
-        self.pass(100);
+        let (survivor, lost) = self.survivor_and_lost()?;
         self.kill_master();
         if knows_the_plan {
             self.until("the takeover begins", |stage| inspect::is_adopting(&stage.world, standby))?;
@@ -245,6 +250,46 @@ pub(super) fn safety_99_a_rescue_finds_the_takeover_in_the_log_of_a_crashed_stan
         stage.close()?;
     }
     Ok(())
+}
+
+/// *The survivor has missed the end of a master without tablets. Another master crashes.*
+pub(super) fn safety_99_a_rescue_waits_for_no_log_that_was_freed(lines: Lines) -> Played {
+    let plan = StandbyPlan { coordinators: 3, ..StandbyPlan::USUAL };
+    let (mut stage, standby) = ScenarioStage::followed(plan, lines)?;
+    let empty = stage.add_master()?;
+    let (survivor, lost) = stage.survivor_and_lost()?;
+    stage.kill(survivor);
+    stage.kill(empty);
+    stage.pass(2_000);
+    lost.into_iter().for_each(|machine| stage.kill(machine));
+    stage.kill_master();
+    stage.world.rescue(survivor)?;
+    stage.until_served_by(standby)?;
+    stage.has_keys(KEYS)?;
+    stage.close()
+}
+
+/// *The survivor has seen one adoption begin. It has missed its end, and the next takeover.*
+pub(super) fn safety_99_a_rescue_ends_an_adoption_that_another_has_followed(
+    lines: Lines,
+) -> Played {
+    let plan = StandbyPlan { coordinators: 3, ..StandbyPlan::USUAL };
+    let (mut stage, first) = ScenarioStage::followed(plan, lines)?;
+    stage.fail_over(first)?;
+    stage.master = first;
+    let second = stage.add_standby(plan)?;
+    let (survivor, lost) = stage.survivor_and_lost()?;
+    stage.kill(survivor);
+    stage.resume_copying(first)?;
+    stage.until("the adoption ends", |stage| !stage.is_adoption_decided())?;
+    stage.until_followed()?;
+    stage.fail_over(second)?;
+    stage.change_two_keys()?;
+    lost.into_iter().for_each(|machine| stage.kill(machine));
+    stage.world.rescue(survivor)?;
+    stage.until_served_by(second)?;
+    stage.has_changed_keys()?;
+    stage.close()
 }
 
 /// *A bit flips in a value that is only in an adopted segment.*

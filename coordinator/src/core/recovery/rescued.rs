@@ -7,8 +7,9 @@
 //! 2. Meanwhile no such log is freed unread, even if the map gives it no tablet.
 //! 3. A log whose digest has the mark of a takeover gets the tablets of the master in doubt.
 
-use ramkeep_wire::ServerId;
+use ramkeep_wire::coordinator::Loss;
 use ramkeep_wire::standby::TakeoverMark;
+use ramkeep_wire::{LogPosition, ServerId};
 
 use super::Recoveries;
 use super::progress::RecoveryProgress;
@@ -27,11 +28,15 @@ pub(super) fn possible_standbys(state: &State) -> impl Iterator<Item = ServerId>
 }
 
 impl RecoveryProgress {
-    /// Whether the last digest of the log is known, although other segments may be missing.
-    fn has_last_digest(&self) -> bool {
+    /// Whether the last digest of the log is known, although other segments may be missing. A log that
+    /// the lost coordinators have freed counts too: too few backups are away to have all its copies.
+    fn is_examined(&self, state: &State) -> bool {
+        let replicas = state.settings().map_or(0, |settings| usize::from(settings.replicas));
+        let is_freed =
+            |loss: &Loss| loss.tail == Some(LogPosition::ZERO) && loss.dead.len() < replicas;
         self.found.is_some()
             || self.moments.planned.is_some()
-            || self.missing.as_ref().is_some_and(|loss| loss.tail.is_none())
+            || self.missing.as_ref().is_some_and(|loss| loss.tail.is_none() || is_freed(loss))
     }
 }
 
@@ -63,7 +68,7 @@ impl Recoveries {
             let is_marked = other.finder.mark.is_some_and(|mark| mark.master == master);
             **id != master
                 && view.state.may_hide_takeover(**id)
-                && (is_marked || !other.has_last_digest())
+                && (is_marked || !other.is_examined(view.state))
         })?;
         Some(RescueDoubt::Unread(*other))
     }
@@ -96,7 +101,8 @@ impl RescueDoubt {
             }
             Self::Unread(other) => {
                 format!(
-                    "after a rescue, waiting for the log of {other:?}, which may have taken over"
+                    "after a rescue, waiting for the log of {other:?}, which may have taken over; \
+                     if that is stuck, bring its backups back or accept its loss"
                 )
             }
             Self::TookOver(TakeoverMark { master, .. }) => {
@@ -133,6 +139,6 @@ impl Coordinator {
         };
         let is_in_doubt = |master: &ServerId| recoveries.is_in_doubt(*master, &self.state);
         recoveries.doubt_about(server, &self.view()).is_some()
-            || (!progress.has_last_digest() && recoveries.active.keys().any(is_in_doubt))
+            || (!progress.is_examined(&self.state) && recoveries.active.keys().any(is_in_doubt))
     }
 }

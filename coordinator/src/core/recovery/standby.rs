@@ -32,7 +32,7 @@ impl RecoveryView<'_> {
     pub(super) fn serving_standby(&self, master: ServerId) -> Option<ServerId> {
         let (standby, readiness) = self.standbys.of(self.now, master)?;
         let is_forgotten = mutants::RESCUE_FORGETS_ADOPTION.is_planted();
-        let is_decided = self.state.adopted_master(standby).is_some();
+        let is_decided = self.state.adopted_master(standby) == Some(master);
         (readiness == Readiness::Serves && !is_decided && !is_forgotten).then_some(standby)
     }
 

@@ -38,14 +38,20 @@ impl ScenarioStage {
         world.frame_disks.extend(plan.disk);
         world.ledger = plan.disk.map(|_| Ledger::default());
         let mut stage = Self::within(world, plan.coordinators, 3, FRAMES)?;
+        let standby = stage.add_standby(plan)?;
+        Ok((stage, standby))
+    }
+
+    /// Adds a server with both roles, and runs until it is the master's standby.
+    pub(in crate::scenarios) fn add_standby(&mut self, plan: StandbyPlan) -> Result<usize, String> {
         let memory = plan.segments * u64::from(SEGMENT);
-        let standby = stage.world.add_server(Roles::BOTH, FRAMES, memory);
-        stage.backups.push(standby);
-        stage.world.with_server(standby, |node, _| node.standing_by.stalls_copying = true);
-        stage.until("a standby is appointed", |stage| {
+        let standby = self.world.add_server(Roles::BOTH, FRAMES, memory);
+        self.backups.push(standby);
+        self.world.with_server(standby, |node, _| node.standing_by.stalls_copying = true);
+        self.until("a standby is appointed", |stage| {
             matches!(stage.standby_state(), Some(StandbyState::Appointed(..)))
         })?;
-        Ok((stage, standby))
+        Ok(standby)
     }
 
     fn standby_state(&self) -> Option<StandbyState> {
