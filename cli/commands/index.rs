@@ -113,7 +113,10 @@ pub(super) async fn build_or_take_back(
         name => table.find_range(name, ..),
     };
     if let Some(copying) = copying_after_takeover(connect).await {
-        output.progress("takeover", &format!("{copying}, and the sorting may wait for that"));
+        output.progress(
+            "takeover",
+            &format!("{copying}, and the sorting may wait for that; see `ramkeep status`"),
+        );
     }
     let Err(error) = until_built(probe).await else {
         return Ok(());

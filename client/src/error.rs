@@ -176,8 +176,8 @@ fn describe_timeout(maybe_applied: bool) -> &'static str {
     match maybe_applied {
         true => "no answer in time; the operation may or may not have been applied",
         false => {
-            "conflicts on its keys, or a server that is slow or waits, used up the deadline (`ramkeep \
-             status` shows waits); the operation was not applied"
+            "conflicts on its keys, or a server that is slow or waits, used up the deadline; the \
+             operation was not applied"
         }
     }
 }

@@ -8,7 +8,7 @@ use super::finding::{Concern, Finding};
 use super::thresholds::LARGE_MASTER;
 use crate::adoptions::Adoption;
 use crate::outage::outage_text;
-use crate::standbys::Failover;
+use crate::standbys::{Failover, StandbyStatus};
 
 pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut Vec<Finding>) {
     for adoption in Adoption::all(status, evidence.moves, evidence.processes) {
@@ -30,7 +30,7 @@ fn stuck(adoption: &Adoption) -> Option<Finding> {
             "if that stays, bring back a backup that has one, or restart server {by}, whose \
              recovery then names the loss for `ramkeep recovery accept-loss`"
         ),
-        (None, Some(_)) => "if that stays, start every coordinator, and add a server".to_owned(),
+        (None, Some(_)) => "if that stays, start every coordinator, or add a server".to_owned(),
         (None, None) => return None,
     };
     let master = adoption.master;
@@ -42,7 +42,10 @@ fn stuck(adoption: &Adoption) -> Option<Finding> {
 }
 
 fn unprepared(failover: &Failover) -> Option<Finding> {
-    let why = failover.standby.obstacle()?;
+    let why = match &failover.standby {
+        appointed @ StandbyStatus::NotReady(..) => appointed.text(),
+        other => other.obstacle()?.to_owned(),
+    };
     let text = format!(
         "server {} has no ready standby ({why}), so its crash would take about {}",
         failover.master,
