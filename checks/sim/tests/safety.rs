@@ -192,4 +192,5 @@ scenarios! {
     safety_102_a_master_that_leaves_answers_nothing,
     safety_102_nobody_waits_for_a_lease_that_was_returned,
     standby_that_lacks_memory_serves_at_once_and_is_relieved,
+    standby_that_copies_is_shown_by_a_new_leader,
 }

@@ -221,6 +221,7 @@ pub const ALL: &[Scenario] = scenarios![
     standbys::safety_102_a_master_that_leaves_answers_nothing,
     standbys::safety_102_nobody_waits_for_a_lease_that_was_returned,
     standbys::standby_that_lacks_memory_serves_at_once_and_is_relieved,
+    standbys::standby_that_copies_is_shown_by_a_new_leader,
 ];
 
 impl Scenario {

@@ -357,3 +357,16 @@ pub(super) fn standby_that_lacks_memory_serves_at_once_and_is_relieved(lines: Li
     stage.has_keys(5 * KEYS)?;
     stage.close()
 }
+
+pub(super) fn standby_that_copies_is_shown_by_a_new_leader(lines: Lines) -> Played {
+    let plan = StandbyPlan { coordinators: 3, ..StandbyPlan::USUAL };
+    let (mut stage, standby) = ScenarioStage::followed(plan, lines)?;
+    let crashed = stage.master_id();
+    stage.fail_over(standby)?;
+    stage.kill(stage.leader()?);
+    stage.pass(2_000);
+    let mut ended = stage.status()?.recovered.into_iter();
+    let is_shown = ended.any(|one| one.master == crashed && one.moments.planned_us.is_some());
+    ensure(is_shown, "the new leader names the takeover")?;
+    stage.close()
+}
