@@ -47,7 +47,8 @@ impl Export {
 impl Log {
     /// Cuts the log at its end. Replaces an earlier export.
     pub(in crate::store) fn begin_export(&mut self) {
-        let named = self.digest().into_iter();
+        // The mark of a takeover outlasts its adoption, and is no segment.
+        let named = self.digest().into_iter().filter(|one| !one.segment.is_adopted());
         let mut lengths: BTreeMap<_, _> = named.map(|one| (one.segment, one.length)).collect();
         lengths.insert(self.head.id, self.head.length());
         self.export = Export { lengths, aside: BTreeMap::new() };
