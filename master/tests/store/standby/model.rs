@@ -127,13 +127,18 @@ impl Model {
         self.compare(&all_keys().into_iter().filter_map(read).collect(), when);
     }
 
-    /// Reads the index of the numbers, which have one digit. Other values are not in it.
-    fn check_range(&self, store: &Store) {
+    /// Reads the index of the numbers, which have one digit. Other values are not in it. Returns false
+    /// if the index has given way to the data.
+    fn check_range(&self, store: &Store) -> bool {
+        if !store.index_report().waiting.is_empty() {
+            return false;
+        }
         let numbered = self.objects.iter().filter(|(_, (_, value))| value[0] == b'{');
         let sorted = BTreeSet::from_iter(numbered.map(|(key, (_, value))| (value[5], key[0])));
         let keys = sorted.into_iter().map(|(_, key)| char::from(key)).collect();
         let reply = answer(store, Op::Range, &[0; 8], &ranges::request(KeyHash(u64::MAX)));
         assert_eq!(ranges::keys_of(&reply), Ok((keys, true)));
+        true
     }
 
     fn compare(&self, found: &Objects, when: &str) {
@@ -255,20 +260,21 @@ impl Followed {
         self.master.take_recovered(&[RecoveredTablet { range: UPPER, takeover }]).unwrap();
     }
 
-    /// Crashes the master. Returns whether the standby has adopted segments.
-    fn crash(self) -> bool {
+    /// Crashes the master. If the standby adopts segments, returns whether it has kept its index.
+    fn crash(self) -> Option<bool> {
         let Self { mut model, master, standby, follower, .. } = self;
         let crashed = CrashedLog::of_master(&master);
         let takeover = match crashed.take_over(&standby, follower) {
             Ok(Some(takeover)) => takeover,
             // In these small segments, the longer digest takes much of the memory.
-            Ok(None) | Err(ReplayError::OutOfMemory) => return false,
+            Ok(None) | Err(ReplayError::OutOfMemory) => return None,
             Err(error) => panic!("{error}"),
         };
         model.check(&standby, "after the takeover");
         model.copied.clear();
         model.hot = KEYS;
         let copying_lag = model.choose(&[2, 20, 1_000]);
+        let mut has_index = true;
         for steps in [0, 60, 500] {
             for _ in 0..model.random.below(steps + 1) {
                 match model.random.below(10) {
@@ -281,18 +287,18 @@ impl Followed {
             }
             let next = crashed.recover_both(&standby, takeover);
             model.compare(&objects_of(&next, &all_keys()), "after a second crash");
-            model.check_range(&standby);
+            has_index &= model.check_range(&standby);
         }
         model.copied.drain(..).for_each(|id| standby.writer().log_mut().survivor_closed(id));
         assert!(absorb_all(&standby));
         model.compare(&objects_of(&standby, &all_keys()), "after the copying");
         let next = crashed.recover_both(&standby, takeover);
         model.compare(&objects_of(&next, &all_keys()), "without the adopted segments");
-        true
+        Some(has_index)
     }
 }
 
-fn play(seed: u64) -> bool {
+fn play(seed: u64) -> Option<bool> {
     let mut followed = Followed::new(seed);
     for _ in 0..100 + followed.model.random.below(1_200) {
         followed.step();
@@ -302,6 +308,9 @@ fn play(seed: u64) -> bool {
 
 #[test]
 fn no_takeover_or_second_crash_changes_a_key() {
-    let adoptions = (0..SEEDS).filter(|seed| play(*seed)).count();
+    let adopted = Vec::from_iter((0..SEEDS).filter_map(play));
+    let indexed = adopted.iter().filter(|has_index| **has_index).count();
+    assert!(indexed as u64 > SEEDS / 4, "only {indexed} standbys have answered ranges");
+    let adoptions = adopted.len();
     assert!(adoptions as u64 > SEEDS / 2, "only {adoptions} standbys have adopted segments");
 }
