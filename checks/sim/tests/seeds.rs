@@ -218,3 +218,10 @@ fn a_replay_beside_a_takeover_is_no_adoption() {
     assert_eq!(report.findings, Vec::<String>::new());
     assert!(report.standbys.takeovers > 0);
 }
+
+/// Its calls have piled up while a tablet was down.
+#[test]
+fn a_run_waits_for_the_client_of_the_cold_objects() {
+    let report = run(Options { standbys: true, ..Options::of(943) }.with_drawn_switches());
+    assert_eq!(report.findings, Vec::<String>::new());
+}

@@ -140,6 +140,7 @@ impl Run {
         lacking.extend(self.moves_lack());
         lacking.extend(self.transactions_lack());
         lacking.extend(self.fronts_lack());
+        lacking.extend(self.cold_calls_lack());
         let Some(coordinator) = inspect::recorded(&self.world) else {
             return vec!["the coordinators have decided nothing".into()];
         };
