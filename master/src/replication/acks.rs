@@ -103,6 +103,9 @@ impl Replication {
             // After any other refusal the replica is replaced, too.
             _ => Health::Suspect { until },
         };
+        if matches!(health, Health::Broken { .. }) {
+            self.note_broken(from);
+        }
         self.backups.doubt(from, health);
         self.lose(ack.segment, from);
     }

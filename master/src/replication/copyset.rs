@@ -7,9 +7,9 @@
 //! # Invariants
 //! 1. A copyset has k domains besides the master's own, or all that there are.
 //! 2. A server whose domain is not known shares it with nobody.
-//! 3. A backup that drains is no member, unless fewer than k others are left.
+//! 3. A backup that drains is no member, unless fewer than k others are left that take writes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::Domain;
@@ -32,6 +32,8 @@ pub(super) struct Copyset {
     living: BTreeMap<ServerId, Option<usize>>,
     /// The living backups that are to be emptied.
     draining: Vec<ServerId>,
+    /// The living backups that refuse writes, because their disks have failed.
+    broken: BTreeSet<ServerId>,
     /// Ordered by id.
     members: Vec<ServerId>,
     /// Whether some choices of backups are better than others.
@@ -47,6 +49,7 @@ impl Copyset {
             own: None,
             living: BTreeMap::new(),
             draining: Vec::new(),
+            broken: BTreeSet::new(),
             members: Vec::new(),
             has_worse_choices: false,
         }
@@ -71,11 +74,28 @@ impl Copyset {
         self.living = backups.map(|id| (id, number_of(id))).collect();
         let living = draining.iter().filter(|id| self.living.contains_key(id));
         self.draining.extend(living);
-        if self.living.len() < self.replicas + self.draining.len() {
+        self.broken.retain(|server| self.living.contains_key(server));
+        if self.needs_the_draining() {
             self.draining.clear();
         }
         self.choose_members();
         self.layout() != before.0 || self.draining != before.1
+    }
+
+    /// A backup refuses writes until it restarts. Returns whether the members have changed.
+    pub(super) fn note_broken(&mut self, server: ServerId) -> bool {
+        let has_changed = self.broken.insert(server) && self.needs_the_draining();
+        if has_changed {
+            self.draining.clear();
+            self.choose_members();
+        }
+        has_changed
+    }
+
+    fn needs_the_draining(&self) -> bool {
+        let others =
+            self.living.keys().filter(|id| !self.drains(**id) && !self.broken.contains(id));
+        !self.draining.is_empty() && others.count() < self.replicas
     }
 
     /// Whether a larger copyset would have more members.

@@ -37,6 +37,14 @@ impl Replication {
         self.newcomers.follow(self.backups.copyset.members(), list.is_balancing);
     }
 
+    /// A backup refuses writes for its failed disk. Draining backups may have to take its place.
+    pub(super) fn note_broken(&mut self, server: ServerId) {
+        if self.backups.copyset.note_broken(server) {
+            self.links.version += 1;
+            self.examine_all();
+        }
+    }
+
     /// The backups to keep a connection to.
     #[must_use]
     pub fn wanted_links(&self) -> BTreeSet<ServerId> {

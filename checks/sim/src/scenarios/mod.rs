@@ -197,6 +197,7 @@ pub const ALL: &[Scenario] = scenarios![
     promises::safety_76_drawn_clusters_survive_the_promised_losses,
     promises::safety_76_drawn_clusters_recover_in_the_promised_room,
     promises::drain_says_that_it_lacks_backups,
+    promises::drained_backup_stands_in_for_one_whose_disk_fails,
     promises::drain_says_that_it_lacks_frames,
     cuts::cut_a_server_behind_a_firewall_is_taken_out,
     cuts::cut_a_server_that_hears_only_the_leader_is_taken_out,

@@ -4,9 +4,10 @@ use ramkeep_monitor::domains::Domains;
 use ramkeep_monitor::promise::{Losses, Shortfall};
 use ramkeep_wire::coordinator::{Answer, Request, ShortageKind};
 
-use super::stage::{ServerPlan, ensure};
+use super::stage::{ServerPlan, disk, ensure};
 use super::{Played, ScenarioStage};
 use crate::history::{Invocation, Observed};
+use crate::node::DiskTrouble;
 use crate::rng::Rng;
 use crate::trace::Lines;
 use crate::world::Death;
@@ -301,6 +302,20 @@ pub(super) fn drain_says_that_it_lacks_backups(lines: Lines) -> Played {
     stage.until_drained(draining)?;
     stage.pass(200);
     ensure(stage.moves()?.obstacle.is_none(), "nothing waits")
+}
+
+pub(super) fn drained_backup_stands_in_for_one_whose_disk_fails(lines: Lines) -> Played {
+    let mut stage = ScenarioStage::on_disks(disk(0), 2, 3, lines)?;
+    stage.write("x", "old")?;
+    stage.set_draining(stage.backups[2], true)?;
+    stage.until_drained(stage.backups[2])?;
+    // The master closes its connection to that backup.
+    stage.pass(4_000);
+    stage.world.change_disk(stage.backups[0], |disk| disk.trouble = Some(DiskTrouble::Fails));
+    stage.write("x", "new")?;
+    stage.pass(4_000);
+    stage.write("x", "newer")?;
+    stage.waits_for("fewer than 2 other servers with backups")
 }
 
 pub(super) fn drain_says_that_it_lacks_frames(lines: Lines) -> Played {
