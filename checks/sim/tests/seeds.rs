@@ -225,3 +225,10 @@ fn a_run_waits_for_the_client_of_the_cold_objects() {
     let report = run(Options { standbys: true, ..Options::of(943) }.with_drawn_switches());
     assert_eq!(report.findings, Vec::<String>::new());
 }
+
+/// The removal reaches no backup of the source, and the move then leaves the key out.
+#[test]
+fn a_removal_that_only_a_move_keeps_is_no_loss() {
+    let report = run(Options { standbys: true, ..Options::of(2184) }.with_drawn_switches());
+    assert_eq!(report.findings, Vec::<String>::new());
+}

@@ -120,6 +120,11 @@ impl<'a> KeyPath<'a> {
                     handover.from, handover.end
                 ));
             }
+            // Such a change may be a removal, of which the target gets nothing. Invariant 4 then needs
+            // a client that has asked for it.
+            if differs && let Some(version) = last.and_then(|(state, _)| state.version()) {
+                self.kept.insert(KeyState::removed(version), &[]);
+            }
             from = handover.replayed;
         }
         let owner = handovers.last().map(|last| last.tablet.owner);
