@@ -232,3 +232,10 @@ fn a_removal_that_only_a_move_keeps_is_no_loss() {
     let report = run(Options { standbys: true, ..Options::of(2184) }.with_drawn_switches());
     assert_eq!(report.findings, Vec::<String>::new());
 }
+
+/// All masters are full, so writes and scans of the standby wait until a server is added.
+#[test]
+fn a_new_server_ends_an_adoption_that_fits_nowhere() {
+    let report = run(Options { standbys: true, ..Options::of(2663) }.with_drawn_switches());
+    assert_eq!(report.findings, Vec::<String>::new());
+}

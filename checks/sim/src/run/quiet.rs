@@ -34,6 +34,7 @@ impl Run {
         faults::note_recovered(&mut self.world);
         self.check_group_works(now);
         self.give_up_losses(now);
+        self.add_room_for_adoptions();
         if self.waits_for_a_liar(now) {
             self.world.schedule(now + POLL, DriverStep::Health);
             return false;

@@ -96,6 +96,8 @@ pub(super) struct RunStandbys {
     /// The machine of the client with the cold objects, and their number.
     cold: Option<(usize, u64)>,
     cold_writes: u64,
+    /// The last machine that was added for a standby without memory.
+    added: Option<usize>,
     stages: BTreeMap<ServerId, TakeoverStage>,
     /// Each adoption by its standby and its crashed master, and whether that standby has crashed.
     adoptions: BTreeMap<(ServerId, ServerId), bool>,
@@ -115,6 +117,7 @@ impl RunStandbys {
             second_crashes_left: MOST_SECOND_CRASHES,
             cold: None,
             cold_writes: 0,
+            added: None,
             stages: BTreeMap::new(),
             adoptions: BTreeMap::new(),
             reliefs: BTreeSet::new(),
@@ -295,18 +298,33 @@ impl Run {
             .collect()
     }
 
-    /// An adoption that should have ended, or that waits in vain for room on another master.
+    /// An adoption that should have ended.
     pub(super) fn adoptions_lack(&self, state: &State) -> Option<String> {
-        let masters = inspect::living_masters(&self.world, state);
-        let least = RELIEF_SEGMENTS * u64::from(self.world.config.settings.segment_size);
-        let has_room = |machine| self.world.master(machine).is_some_and(|m| m.stats().room > least);
-        masters.iter().find_map(|(machine, server)| {
+        inspect::living_masters(&self.world, state).iter().find_map(|(machine, server)| {
             let progress = self.world.master(*machine)?.store().absorbing();
-            let is_overfull = progress.is_some_and(|(_, one)| one.excess > 0)
-                && !masters.iter().any(|(other, _)| other != machine && has_room(*other));
             let lasts = progress.is_some() || state.adopted_master(*server).is_some();
-            (lasts && !is_overfull).then(|| format!("{server:?} still adopts: {progress:?}"))
+            lasts.then(|| format!("{server:?} still adopts: {progress:?}"))
         })
+    }
+
+    /// Adds a server, as `status` advises, if a standby waits for room that no master has.
+    pub(super) fn add_room_for_adoptions(&mut self) {
+        let world = &mut self.world;
+        let has_joined = |machine| world.master(machine).is_some();
+        let Some(plan) = self.standbys.as_mut().filter(|plan| plan.added.is_none_or(has_joined))
+        else {
+            return;
+        };
+        let least = RELIEF_SEGMENTS * u64::from(world.config.settings.segment_size);
+        let has_room = |machine| world.master(machine).is_some_and(|m| m.stats().room > least);
+        let overfull = world.server_machines().find(|machine| {
+            let progress = world.master(*machine).and_then(|master| master.store().absorbing());
+            progress.is_some_and(|(_, one)| one.excess > 0)
+                && !world.server_machines().any(|other| other != *machine && has_room(other))
+        });
+        if let Some(machine) = overfull {
+            plan.added = world.add_twin(machine);
+        }
     }
 
     /// The last calls are judged only when the client of the cold objects has all its answers too.

@@ -62,11 +62,13 @@ impl Store {
 
     /// Ranges with about `bytes` of entries. Empty tablets are among them only if all is asked for.
     pub(crate) fn offer(&self, bytes: u64, may_split: bool) -> Vec<TabletGrant> {
-        let mut tablets = self.sized_tablets();
+        let all = self.sized_tablets();
         let writer = self.writer();
-        tablets.retain(|(_, range)| writer.is_offered(range));
+        let first = Vec::from_iter(all.iter().copied().filter(|one| writer.leaves_first(&one.1)));
         drop(writer);
-        choose(&tablets, bytes, may_split)
+        let offered = choose(&first, bytes, may_split);
+        // The adopted ranges may be empty, while the master's own data leaves no room to end the adoption.
+        if offered.is_empty() { choose(&all, bytes, may_split) } else { offered }
     }
 
     /// The range with most of the last operations, among those that have at most `per_mille` of them

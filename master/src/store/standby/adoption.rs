@@ -226,10 +226,9 @@ impl Writer {
         self.adoptions.active.as_ref().is_some_and(|adoption| adoption.excess > 0)
     }
 
-    /// Whether a range may move away now. While adopted data does not fit, that goes first.
-    pub(in crate::store) fn is_offered(&self, range: &TabletGrant) -> bool {
-        let adoption = self.served_adoption();
-        adoption.is_none_or(|adoption| adoption.tablets.overlapping(range).is_some())
+    /// Whether a range is adopted. While adopted data does not fit, that moves away first.
+    pub(in crate::store) fn leaves_first(&self, range: &TabletGrant) -> bool {
+        self.served_adoption().is_some_and(|one| one.tablets.overlapping(range).is_some())
     }
 
     /// Counts the adopted objects that are served and not copied.
