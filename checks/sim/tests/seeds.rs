@@ -239,3 +239,10 @@ fn a_new_server_ends_an_adoption_that_fits_nowhere() {
     let report = run(Options { standbys: true, ..Options::of(2663) }.with_drawn_switches());
     assert_eq!(report.findings, Vec::<String>::new());
 }
+
+/// The cut has a removal that becomes durable just after it, and that a power failure then loses.
+#[test]
+fn a_snapshot_may_see_a_removal_that_is_lost_later() {
+    let report = run(Options { standbys: true, ..Options::of(3814) }.with_drawn_switches());
+    assert_eq!(report.findings, Vec::<String>::new());
+}

@@ -55,6 +55,7 @@ pub fn check_tails(ledger: &Ledger, history: &History) -> TailVerdict {
         let changes = changes.get(place).map_or(&[][..], Vec::as_slice);
         let mut key = KeyPath::default();
         let followed = key.follow(ledger, changes, &handovers, &mut verdict.tails);
+        key.widen_doubts(operations);
         if let Err(why) = followed.and_then(|()| key.check(operations)) {
             let key = String::from_utf8_lossy(&place.1);
             verdict.findings.push(format!("{key}: {why}"));
@@ -184,6 +185,19 @@ impl<'a> KeyPath<'a> {
         tail.last_arrived = tail.last_arrived.max(change.arrived);
         tail.lacked_backups |= !loss.dead.is_empty();
         Ok(())
+    }
+
+    /// A snapshot counts as a read at its cut, which has changes that become durable only afterwards. So it
+    /// may have seen a lost removal from the moment at which that was asked for.
+    fn widen_doubts(&mut self, operations: &[RecordedOp]) {
+        let is_lost = |state: KeyState| state.version().is_none() && self.lost.contains(&state);
+        for removal in operations.iter().filter(|one| named_state(one).is_some_and(is_lost)) {
+            for (from, _) in &mut self.doubtful {
+                if (removal.invoked..removal.returned).contains(from) {
+                    *from = removal.invoked;
+                }
+            }
+        }
     }
 
     /// Invariant 4.
