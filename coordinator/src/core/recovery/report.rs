@@ -56,7 +56,8 @@ impl Recoveries {
             missing: None,
         };
         let adopted = state.adoptions().map(|(_, adoption)| adoption.master);
-        let unseen = adopted.filter(|master| self.ended.iter().all(|one| one.master != *master));
+        let planned = || self.ended.iter().filter(|one| one.moments.planned.is_some());
+        let unseen = adopted.filter(|master| planned().all(|one| one.master != *master));
         let moments = Moments { planned: Some(now), ..Moments::default() };
         let unseen = unseen.map(|master| report(&EndedRecovery { master, since: now, moments }));
         unseen.take(MAX_REPORTS).chain(self.ended.iter().map(report)).collect()
