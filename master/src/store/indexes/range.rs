@@ -264,8 +264,9 @@ impl Writer {
                 return at;
             }
             let Some(owned) = owned else { continue };
-            let Ok(adopted) = self.uncopied(guard, owned) else { return at };
             let own = entries.find(store.index(), owned).map(|found| found.object);
+            let adopted = if own.is_some() { Ok(None) } else { self.uncopied(guard, owned) };
+            let Ok(adopted) = adopted else { return at };
             let Some(object) = own.or_else(|| adopted.as_ref().map(AdoptedObject::object)) else {
                 self.forget_adopted_sort_key(context.table, by, candidates.sort_key(at));
                 continue;

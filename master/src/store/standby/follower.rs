@@ -85,6 +85,8 @@ pub struct Follower {
     /// The highest segment whose indexing has begun.
     highest: SegmentId,
     walk: Option<Walk>,
+    /// Whether there is no walk to begin until news comes. Finding that out takes a look at each segment.
+    is_caught_up: bool,
     /// Results of calls that clients may still retry.
     calls: Completions,
     removals: Removals,
@@ -112,6 +114,7 @@ impl Follower {
             unfinished: BTreeSet::new(),
             highest: SegmentId(0),
             walk: None,
+            is_caught_up: false,
             calls,
             removals: Removals::default(),
             is_spoiled: false,
@@ -140,7 +143,7 @@ impl Follower {
     /// Whether it is between two segments, where its progress changes.
     #[must_use]
     pub fn is_between_segments(&self) -> bool {
-        self.walk.is_none()
+        self.walk.is_none() && !self.is_caught_up
     }
 
     /// Takes the latest state of the log. A new loan of an indexed replica replaces the old one.
@@ -170,6 +173,7 @@ impl Follower {
 
     /// Learns of tablets that the master has.
     pub fn follow_tablets(&mut self, tablets: &[LostTablet]) {
+        self.is_caught_up = false;
         for lost in tablets {
             if self.knows(lost) {
                 continue;
@@ -207,10 +211,11 @@ impl Follower {
     /// # Errors
     /// If a replica is damaged. The follower is spoiled then.
     pub fn step(&mut self) -> Result<bool, DamagedLoan> {
-        if self.is_spoiled {
+        if self.is_spoiled || self.is_caught_up {
             return Ok(false);
         }
         let Some(walk) = self.walk.take().or_else(|| self.next_walk()) else {
+            self.is_caught_up = true;
             return Ok(false);
         };
         let stepped = if walk.is_drop { self.drop_some(walk) } else { self.index_some(walk) };
