@@ -269,6 +269,8 @@ pub(crate) fn result_of(
     read_page: impl FnOnce() -> Result<Page, &'static str>,
 ) -> Result<Result<Outcome, Error>, &'static str> {
     match item.status {
+        // The veto of the last of 65,536 keys ends the first prepare too, which is outside its window.
+        Status::Stale if op == Op::Prepare => Ok(Err(Error::Timeout { maybe_applied: true })),
         Status::Stale => Err("the server reports an unfinished mutation as finished"),
         Status::Ok | Status::Rejected if op == Op::Prepare && item.version == Version(0) => {
             Ok(Err(Error::Conflict))

@@ -316,4 +316,6 @@ planted::mutants! {
     RANGE_OF_UNBUILT = "range-of-unbuilt",
     /// Master: counts each copy of a segment as one in another failure domain.
     COUNT_COPIES_AS_DOMAINS = "count-copies-as-domains",
+    /// Transactions: a large commit gets no more time than a small one.
+    NO_PATIENCE = "no-patience",
 }

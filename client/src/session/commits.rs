@@ -7,77 +7,48 @@
 //!    that has never locked and never will. All else is left to the masters.
 //! 3. Commit records are dropped only after every commit is durable (SAFETY 68).
 //! 4. A commit goes on without its caller, so a dropped future leaves no lock behind.
+//! 5. A commit has at most one window under way, so other operations pass between its steps.
 
 use std::time::Duration;
 
-use ramkeep_wire::data::{self, Item, Op};
-use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
-use ramkeep_wire::transaction::{
-    Decision, Intent, Participant, Prepare, RecordKind, Shrinks, TransactionId, write_peer,
+use ramkeep_wire::data::{Item, Op};
+use ramkeep_wire::limits::{
+    COMMIT_WINDOW_BYTES, COMMIT_WINDOW_KEYS, MAX_RPC_WINDOW, MAX_TRANSACTION_KEYS,
 };
-use ramkeep_wire::{ClientLease, KeyHash, Micros, ProtocolVersion, RpcId, TableId};
+use ramkeep_wire::transaction::{Decision, Participant, RecordKind, Shrinks, TransactionId};
+use ramkeep_wire::{ClientLease, KeyHash, Micros, ProtocolVersion};
 
+use super::commit_state::{CommitKey, CommitRound, OpenCommit};
 use super::measuring::SecondChance;
-use super::slots::{EndedStep, OperationPhase, StepOwner};
+use super::slots::{OperationPhase, StepOwner};
 use super::{CallId, ClientSession, LATE, NotStarted, OpId};
 use crate::encoded::bare_item;
 use crate::error::Error;
 use crate::limits::{MAX_PENDING, MAX_PENDING_BYTES};
-use crate::mutants;
 use crate::transaction::Prepares;
-use crate::types::Outcome;
 
 /// How long the client tries to deliver a decision. The masters take over far sooner.
 const DECISION_PATIENCE: Duration = Duration::from_secs(1);
 /// The most bytes of a prepare beside its key, its value and the primary's peers.
 const PREPARE_BYTES: usize = 128;
 
-const _: () = assert!(MAX_TRANSACTION_KEYS <= MAX_PENDING / 2);
-
-/// One key of a commit under way.
-#[derive(Clone, Copy, Debug)]
-struct CommitKey {
-    table: TableId,
-    hash: KeyHash,
-    /// Its prepare, until that is over.
-    prepare: Option<OpId>,
-    may_be_locked: bool,
-}
-
-/// A commit under way.
-#[derive(Debug)]
-pub(super) struct OpenCommit {
-    /// What its caller waits for.
-    request: OpId,
-    keys: Vec<CommitKey>,
-    first: RpcId,
-    lease: ClientLease,
-    /// False if its only prepare applies the change, so that no decision follows.
-    takes_locks: bool,
-    /// What is being sent; `None`: the prepares.
-    decision: Option<Decision>,
-    /// The operations that are not over.
-    left: usize,
-    /// Whether the result of one of them is unknown.
-    is_in_doubt: bool,
-    second_chance: Option<SecondChance>,
-}
-
-impl OpenCommit {
-    /// Takes the result of a commit's decision for one key. Returns the decision that is due.
-    fn take_receipt(&mut self, is_durable: bool) -> Option<Decision> {
-        self.is_in_doubt |= !is_durable;
-        let are_durable = self.left == 0 && !self.is_in_doubt;
-        let forgets = are_durable || mutants::FORGET_BEFORE_DURABLE.is_planted();
-        (forgets && self.keys.len() > 1).then_some(Decision::Forget)
-    }
-}
+const _: () = assert!(COMMIT_WINDOW_KEYS <= MAX_PENDING / 2);
+const _: () = assert!(MAX_TRANSACTION_KEYS as u64 <= MAX_RPC_WINDOW + 1);
 
 impl Prepares {
-    /// The most bytes that its items take.
+    /// The most operations that it has under way.
+    pub(crate) fn slots(&self) -> usize {
+        self.keys.len().min(COMMIT_WINDOW_KEYS)
+    }
+
+    /// The most bytes that their items take.
     pub(crate) fn bytes(&self) -> usize {
-        let sizes = self.keys.iter().map(|one| one.key.len() + one.value.len());
-        sizes.sum::<usize>() + self.keys.len() * PREPARE_BYTES
+        self.size().min(2 * COMMIT_WINDOW_BYTES) + self.slots() * PREPARE_BYTES
+    }
+
+    /// The rpc ids that must be free. A last one beyond the window runs when the first has ended.
+    pub(crate) fn rpc_ids(&self) -> usize {
+        self.keys.len().min(MAX_RPC_WINDOW as usize)
     }
 }
 
@@ -116,57 +87,33 @@ impl<L: Clone> ClientSession<L> {
             self.attention = true;
         }
         let id = self.next_request();
-        let lease = self.lease.held();
-        let has_flags = self.conversation.peers().cluster_version() >= ProtocolVersion::V14;
-        let commits = has_flags && prepares.needs_no_lock();
-        let mut all = Vec::new();
-        let mut value = Vec::new();
-        let mut first = None;
-        keys.iter().for_each(|one| write_peer(&mut all, one.table, one.hash));
-        let (primary, others) = all.split_at(all.len() / keys.len());
-        let plans = prepares.keys.iter().zip(prepares.shrinks());
-        for ((index, (planned, shrinks)), key) in (0..).zip(plans).zip(&mut keys) {
-            let prepare = Prepare {
-                priority: prepares.priority,
-                shrinks: if has_flags { shrinks } else { Shrinks::default() },
-                commits,
-                intent: Intent {
-                    change: planned.change,
-                    index,
-                    peers: if index == 0 { others } else { primary },
-                    value: &planned.value,
-                },
-            };
-            value.clear();
-            prepare.write(&mut value);
-            let rpc = self.rpcs.give();
-            first.get_or_insert(rpc);
-            let item = Item {
-                rpc,
-                rules: planned.rules,
-                attributes: planned.attributes,
-                ..bare_item(Op::Prepare, key.table, &planned.key, &value)
-            };
-            let owner = StepOwner { id, index };
-            key.prepare = Some(self.begin_step(now, owner, &item, key.hash, lease, deadline));
+        let has_flags = self.cluster_version() >= ProtocolVersion::V14;
+        if has_flags {
+            keys.iter_mut()
+                .zip(prepares.shrinks())
+                .for_each(|(key, shrinks)| key.shrinks = shrinks);
         }
-        let may_repeat = has_flags && repeats.is_none() && prepares.gains_by_measuring();
-        let commit = OpenCommit {
+        let primary = prepares.primary();
+        keys.rotate_left(primary);
+        let first = self.rpcs.give();
+        (1..keys.len()).for_each(|_| _ = self.rpcs.give());
+        let mut commit = OpenCommit {
             request: repeats.unwrap_or(id),
-            left: keys.len(),
+            prepares: prepares.clone(),
+            primary,
+            round: CommitRound::new(None, keys.len()),
             keys,
-            first: first.unwrap_or_default(),
-            lease,
-            takes_locks: !commits,
-            decision: None,
-            is_in_doubt: false,
-            second_chance: may_repeat.then(|| SecondChance {
-                request: id,
-                prepares: prepares.clone(),
-                deadline,
-            }),
+            first,
+            lease: self.lease.held(),
+            deadline,
+            patience: if has_flags { prepares.patience() } else { Duration::ZERO },
+            takes_locks: !(has_flags && prepares.needs_no_lock()),
+            reports_last: prepares.is_large(),
+            result: None,
+            may_repeat: has_flags && repeats.is_none() && prepares.gains_by_measuring(),
         };
-        self.commits.insert(id, commit);
+        self.fill_window(now, id, &mut commit);
+        self.commits.insert(id, Box::new(commit));
         self.sweep_if_cut_off();
         Ok(id)
     }
@@ -194,16 +141,20 @@ impl<L: Clone> ClientSession<L> {
         let keys = Vec::from_iter(prepares.keys.iter().map(|one| CommitKey {
             table: one.table,
             hash: self.routes.hasher().hash(one.table, &one.key),
+            shrinks: Shrinks::default(),
             prepare: None,
             may_be_locked: false,
         }));
         let mut places = Vec::from_iter(keys.iter().map(|one| (one.table, one.hash)));
         places.sort_unstable();
-        let has_room = keys.len() <= self.rpcs.room().min(MAX_PENDING - self.slots.len())
+        let has_room = prepares.rpc_ids() <= self.rpcs.room()
+            && prepares.slots() <= MAX_PENDING - self.slots.len()
             && self.slots.bytes() + prepares.bytes() <= MAX_PENDING_BYTES;
         if !self.has_transactions() {
             let feature = "a transaction";
             Err(Error::NeedsUpgrade { feature }.into())
+        } else if self.cluster_version() < ProtocolVersion::V14 && prepares.is_large() {
+            Err(Error::TransactionTooLarge { keys: keys.len(), bytes: prepares.size() }.into())
         } else if places.windows(2).any(|two| two[0] == two[1]) {
             // Keys of one hash share their locks, so the commit would conflict with itself.
             Err(Error::Crowded.into())
@@ -250,67 +201,59 @@ impl<L: Clone> ClientSession<L> {
     #[inline]
     pub(super) fn advance_commits(&mut self, now: Micros) {
         while let Some(step) = self.ended_steps.pop_front() {
-            let id = step.of.id;
+            let mut id = step.of.id;
             let Some(mut commit) = self.commits.remove(&id) else {
                 self.take_measure(now, step);
                 continue;
             };
-            if let Some(decision) = self.take_step(now, &mut commit, step)
-                && commit.takes_locks
+            let mut due = commit.take_step(step);
+            while let Some(next) =
+                self.ended_steps.pop_front_if(|next| due.is_none() && next.of.id == id)
             {
-                self.decide(now, id, &mut commit, decision);
+                due = commit.take_step(next);
             }
-            if commit.left > 0 && commit.decision.is_none_or(|one| one == Decision::Commit) {
+            if due.is_none() {
+                due = self.fill_window(now, id, &mut commit);
+            }
+            if let Some(decision) = due.filter(|_| commit.takes_locks) {
+                // Late results of the last round then find no commit.
+                id = self.next_request();
+                self.end_prepares(&mut commit);
+                commit.round = CommitRound::new(Some(decision), commit.keys.len());
+                self.fill_window(now, id, &mut commit);
+            }
+            let goes_on = commit.awaits_answers();
+            if !(goes_on && commit.reports_last && now < commit.deadline) {
+                self.report(now, &mut commit);
+            }
+            if goes_on {
                 self.commits.insert(id, commit);
             }
         }
     }
 
-    /// Returns the decision that is due.
-    fn take_step(
-        &mut self,
-        now: Micros,
-        commit: &mut OpenCommit,
-        step: EndedStep,
-    ) -> Option<Decision> {
-        let id = commit.request;
-        let key = &mut commit.keys[usize::from(step.of.index)];
-        commit.left -= 1;
-        if commit.decision.is_some() {
-            return commit.take_receipt(step.result.is_ok());
-        }
-        key.prepare = None;
-        key.may_be_locked = step.result.is_ok();
-        match step.result {
-            Ok(_) => {}
-            Err(Error::Timeout { maybe_applied: true } | Error::Protocol(_)) => {
-                commit.is_in_doubt = true;
-                key.may_be_locked = true;
+    /// Gives the result to the caller if it is known, unless the commit gets a second chance.
+    fn report(&mut self, now: Micros, commit: &mut OpenCommit) {
+        let OpenCommit { request, deadline, .. } = *commit;
+        match commit.result.take() {
+            Some(Err(error @ (Error::OutOfMemory | Error::QuotaExceeded))) if commit.may_repeat => {
+                let prepares = commit.prepares.clone();
+                self.measure(now, SecondChance { request, prepares, deadline }, error);
             }
-            Err(Error::TableNotFound) if step.is_uncertain => commit.is_in_doubt = true,
-            Err(error) => {
-                let lacks_room = matches!(error, Error::OutOfMemory | Error::QuotaExceeded);
-                match commit.second_chance.take().filter(|_| lacks_room) {
-                    Some(again) => self.measure(now, again, error),
-                    None => self.complete_request(id, Err(error)),
-                }
-                return Some(Decision::Abort);
-            }
+            Some(result) => self.complete_request(request, result),
+            None => {}
         }
-        match (commit.left, commit.is_in_doubt) {
-            (0, false) => self.complete_request(id, Ok(Outcome::Removed(None))),
-            (0, true) => self.complete_request(id, Err(super::receiving::MAYBE)),
-            _ => return None,
-        }
-        (!commit.is_in_doubt).then_some(Decision::Commit)
     }
 
-    /// Ends the prepares that are left, and sends a decision to the keys that may need it.
-    fn decide(&mut self, now: Micros, id: OpId, commit: &mut OpenCommit, decision: Decision) {
-        let transaction = TransactionId { client: commit.lease.client, first: commit.first };
-        commit.decision = Some(decision);
-        commit.left = 0;
-        for (index, key) in (0..).zip(&mut commit.keys) {
+    /// Gives up the prepares that are not over.
+    fn end_prepares(&mut self, commit: &mut OpenCommit) {
+        if commit.round.decision.is_some() {
+            return;
+        }
+        for index in commit.keys.len() - commit.round.unsent..commit.keys.len() {
+            self.rpcs.finish(commit.rpc(index));
+        }
+        for key in &mut commit.keys {
             if let Some(op) = key.prepare.take() {
                 let slot = self.slots.get(op);
                 // A prepare that has ended meanwhile has no slot any more.
@@ -320,57 +263,57 @@ impl<L: Clone> ClientSession<L> {
                 });
                 self.cancel(op);
             }
-            let table = key.table;
-            let hash = key.hash;
-            let participant = Participant { table, hash, transaction, index };
-            let record = participant.key(RecordKind::Lock);
-            let value = [decision as u8];
-            let item = bare_item(Op::Decide, table, &record, &value);
-            let has_room = self.slots.len() < MAX_PENDING
-                && self.slots.bytes() + data::item_len(&item) <= MAX_PENDING_BYTES;
-            commit.is_in_doubt |= !has_room;
-            if key.may_be_locked && has_room && commit.lease.is_some() {
-                commit.left += 1;
-                let deadline = now + DECISION_PATIENCE;
-                let owner = StepOwner { id, index };
-                self.begin_step(now, owner, &item, hash, commit.lease, deadline);
-            }
         }
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn commit_records_are_dropped_only_when_every_key_has_the_decision_durably() {
-        let decisions = |receipts: [bool; 2]| {
-            let table = TableId(1);
-            let hash = KeyHash(0);
-            let prepare = None;
-            let may_be_locked = true;
-            let mut commit = OpenCommit {
-                request: OpId::control(1),
-                second_chance: None,
-                keys: vec![CommitKey { table, hash, prepare, may_be_locked }; 2],
-                first: RpcId(1),
-                lease: ClientLease::NONE,
-                takes_locks: true,
-                decision: Some(Decision::Commit),
-                left: 2,
-                is_in_doubt: false,
-            };
-            receipts.map(|is_durable| {
-                commit.left -= 1;
-                commit.take_receipt(is_durable)
-            })
-        };
-        assert_eq!(decisions([true, true]), [None, Some(Decision::Forget)]);
-        assert_eq!(decisions([false, true]), [None, None]);
+    /// Begins further operations of a round. Returns an abort if there is no room for any prepare.
+    fn fill_window(&mut self, now: Micros, id: OpId, commit: &mut OpenCommit) -> Option<Decision> {
+        let mut peers = Vec::new();
+        let mut value = Vec::new();
+        while commit.round.may_send() && self.slots.len() < MAX_PENDING {
+            let index = commit.keys.len() - commit.round.unsent;
+            let owner = StepOwner { id, index: index as u16 };
+            commit.round.unsent -= 1;
+            if let Some(decision) = commit.round.decision {
+                self.send_decision(now, owner, commit, decision);
+                continue;
+            }
+            let item = commit.prepare(index, &mut peers, &mut value);
+            let hash = commit.keys[index].hash;
+            let op = self.begin_step(now, owner, &item, hash, commit.lease, commit.deadline);
+            commit.keys[index].prepare = Some(op);
+            commit.round.under_way += 1;
+            commit.round.bytes += commit.planned(index).size();
+        }
+        let round = &commit.round;
+        (round.decision.is_none() && round.unsent > 0 && round.under_way == 0).then(|| {
+            commit.result = Some(Err(Error::Conflict));
+            Decision::Abort
+        })
     }
 
-    planted::caught! {
-        mutants::FORGET_BEFORE_DURABLE => commit_records_are_dropped_only_when_every_key_has_the_decision_durably,
+    /// Sends the decision to a key, if it may need it.
+    fn send_decision(
+        &mut self,
+        now: Micros,
+        owner: StepOwner,
+        commit: &mut OpenCommit,
+        decision: Decision,
+    ) {
+        let index = owner.index;
+        let CommitKey { table, hash, may_be_locked, .. } = commit.keys[usize::from(index)];
+        if !may_be_locked || !commit.lease.is_some() {
+            return;
+        }
+        let transaction = TransactionId { client: commit.lease.client, first: commit.first };
+        let record = Participant { table, hash, transaction, index }.key(RecordKind::Lock);
+        let value = [decision as u8];
+        let item = bare_item(Op::Decide, table, &record, &value);
+        let deadline = match commit.reports_last && now < commit.deadline {
+            true => commit.deadline,
+            false => now + DECISION_PATIENCE,
+        };
+        commit.round.under_way += 1;
+        self.begin_step(now, owner, &item, hash, commit.lease, deadline);
     }
 }

@@ -16,6 +16,11 @@ use crate::mutants;
 use crate::operations::feature_of;
 
 impl<L: Clone> ClientSession<L> {
+    /// The cluster's version, as far as this client knows it.
+    pub(crate) fn cluster_version(&self) -> ProtocolVersion {
+        self.conversation.peers().cluster_version()
+    }
+
     /// Whether all servers read the item.
     #[inline]
     pub(super) fn allows(&self, item: &Item<'_>) -> bool {

@@ -55,7 +55,7 @@ impl<L: Clone> ClientSession<L> {
         let mut value = Vec::new();
         watch.write(&mut value);
         let mut left = 0;
-        for (index, one) in (0..).zip(commit.prepares.keys.iter()) {
+        for (index, one) in (0..=u16::MAX).zip(commit.prepares.keys.iter()) {
             let item = bare_item(Op::Watch, one.table, &one.key, &value);
             if one.is_unmeasured() && self.has_room(&item) {
                 let hash = self.routing_hash(&item, None);

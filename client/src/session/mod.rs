@@ -29,6 +29,7 @@
 //! 6. A cancelled call keeps only the slots for which a server still owes an answer.
 
 mod calls;
+mod commit_state;
 mod commits;
 mod connections;
 mod coordinators;
@@ -58,7 +59,7 @@ use ramkeep_wire::{Micros, ServerId};
 
 pub use self::calls::CallId;
 use self::calls::OpenCalls;
-use self::commits::OpenCommit;
+use self::commit_state::OpenCommit;
 use self::connections::ConnectionState;
 pub use self::connections::{Connect, OpenConnection, Target};
 use self::coordinators::{AnswerOwner, MapRefreshes};
@@ -99,7 +100,7 @@ pub struct ClientSession<L> {
 
     calls: OpenCalls,
     slots: Slots,
-    commits: BTreeMap<OpId, OpenCommit>,
+    commits: BTreeMap<OpId, Box<OpenCommit>>,
     measurings: BTreeMap<OpId, Measuring>,
     /// The operations of commits that have ended during this event.
     ended_steps: VecDeque<EndedStep>,

@@ -64,9 +64,9 @@ impl Room {
     /// What a commit takes.
     pub(crate) fn of_commit(prepares: &Prepares) -> Self {
         Self {
-            slots: prepares.keys.len(),
+            slots: prepares.slots(),
             bytes: prepares.bytes(),
-            rpc_ids: prepares.keys.len(),
+            rpc_ids: prepares.rpc_ids(),
             requests: 0,
         }
     }

@@ -39,6 +39,8 @@ const KEPT_PART: u32 = 4;
 /// After so many conflicts, a try that only reads takes locks if it has missed a key. Removals of
 /// other keys can fail the validation of a miss, and no reservation prevents that.
 const LOCK_MISSES_AFTER: u32 = 8;
+/// It does so one conflict sooner for each so many keys, but never in its first try.
+const KEYS_PER_CONFLICT: usize = 256;
 
 type OpResult = Result<Outcome, Error>;
 
@@ -325,9 +327,11 @@ impl Attempt {
         if keys > MAX_TRANSACTION_KEYS || bytes > MAX_TRANSACTION_BYTES {
             return Err(Error::TransactionTooLarge { keys, bytes });
         }
+        let sooner = (keys / KEYS_PER_CONFLICT) as u32;
+        let locks_misses = self.conflicts >= LOCK_MISSES_AFTER.saturating_sub(sooner).max(1);
         let needs_lock = |one: &KeyUse| {
             let is_miss = one.read().is_some_and(|seen| seen.version == Version(0));
-            one.pending.is_some() || (is_miss && self.conflicts >= LOCK_MISSES_AFTER)
+            one.pending.is_some() || (is_miss && locks_misses)
         };
         if self.keys.values().any(needs_lock) {
             return Ok(Ending::Commit(Prepares {

@@ -6,4 +6,4 @@ mod plan;
 
 pub use self::attempt::{Attempt, Ending, Stamp};
 pub use self::plan::Prepares;
-pub(crate) use self::plan::StoredSize;
+pub(crate) use self::plan::{PlannedKey, StoredSize};

@@ -5,13 +5,21 @@
 //!    unless its caller has declared it, or others change a key that it has not read.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use ramkeep_wire::data::{Attributes, RejectRules};
+use ramkeep_wire::limits::{COMMIT_WINDOW_BYTES, COMMIT_WINDOW_KEYS, MAX_COMMIT_PATIENCE};
 use ramkeep_wire::transaction::{Change, Priority, Shrinks, weight};
 use ramkeep_wire::{Micros, TableId};
 
 use crate::session::{CallId, ClientSession, NotStarted, OpId};
+
+/// The time that a commit may need for each key and each byte, on a busy machine and a slow link.
+const TIME_PER_KEY: Duration = Duration::from_micros(120);
+const TIME_PER_BYTE: Duration = Duration::from_nanos(200);
+/// Masters wait longer than this for every commit.
+const USUAL_TIME: Duration = Duration::from_millis(100);
 
 /// What a key has before a commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +53,11 @@ pub struct Prepares {
 }
 
 impl PlannedKey {
+    /// The bytes of its key and its new value.
+    pub(crate) fn size(&self) -> usize {
+        self.key.len() + self.value.len()
+    }
+
     /// Whether its size decides how much the commit adds, and is not known.
     pub(crate) fn is_unmeasured(&self) -> bool {
         self.change != Change::Read && self.before == StoredSize::Unknown
@@ -81,6 +94,28 @@ impl Prepares {
         deadline: Micros,
     ) -> Result<OpId, NotStarted> {
         session.commit(now, call, self, deadline)
+    }
+
+    /// The bytes of its keys and values.
+    pub(crate) fn size(&self) -> usize {
+        self.keys.iter().map(PlannedKey::size).sum()
+    }
+
+    /// Whether it is sent in several windows.
+    pub(crate) fn is_large(&self) -> bool {
+        self.keys.len() > COMMIT_WINDOW_KEYS || self.size() > COMMIT_WINDOW_BYTES
+    }
+
+    /// How long the masters should leave it to the client, beyond their usual time.
+    pub(crate) fn patience(&self) -> Duration {
+        let time = TIME_PER_KEY * self.keys.len() as u32 + TIME_PER_BYTE * self.size() as u32;
+        time.saturating_sub(USUAL_TIME).min(MAX_COMMIT_PATIENCE)
+    }
+
+    /// The place of the primary among the keys. A long list of peers needs a short value beside it.
+    pub(crate) fn primary(&self) -> usize {
+        let places = (0..self.keys.len()).filter(|_| self.keys.len() > COMMIT_WINDOW_KEYS);
+        places.min_by_key(|at| self.keys[*at].size()).unwrap_or(0)
     }
 
     /// Whether one master can check and apply it in one step. A key that grows on its caller's word

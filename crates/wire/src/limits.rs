@@ -71,9 +71,16 @@ pub const MAX_SCAN_RANGES: usize = 64;
 /// Objects in one page of a range. The master makes a page under its writer's lock.
 pub const MAX_RANGE_PAGE: usize = 256;
 /// Keys that one transaction reads or changes.
-pub const MAX_TRANSACTION_KEYS: usize = 4_096;
+pub const MAX_TRANSACTION_KEYS: usize = 65_536;
 /// Bytes of those keys and of the values that it writes.
-pub const MAX_TRANSACTION_BYTES: usize = 4 << 20;
+pub const MAX_TRANSACTION_BYTES: usize = 40 << 20;
+/// Keys of one commit whose prepares or decisions are under way at once. A transaction with more
+/// needs cluster version 14.
+pub const COMMIT_WINDOW_KEYS: usize = 4_096;
+/// The same for the bytes of keys and values.
+pub const COMMIT_WINDOW_BYTES: usize = 4 << 20;
+/// The longest time that a client can ask masters to wait for the end of its commit.
+pub const MAX_COMMIT_PATIENCE: Duration = Duration::from_secs(8);
 /// The longest turn of a transaction that has reserved a key. A write with the usual deadline outlasts it.
 pub const MAX_RESERVATION: Duration = Duration::from_secs(8);
 /// Indexes of a cluster. An ordered table counts as one.

@@ -9,7 +9,7 @@
 //!  commit      the peers of its lock
 //!  intent      change u8 | index u16 | peers u16 | peers * (table u32 | hash u64) | value
 //!  priority    ticket u64 | age in microseconds u32
-//!  prepare     priority | [flags u8, if its highest bit is set] | intent
+//!  prepare     priority | [flags u8, if its highest bit is set] | [patience in microseconds u32] | intent
 //!  watch       priority | hold in microseconds u32 | purpose u8
 //! ```
 
@@ -18,15 +18,24 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::bytes::Reader;
-use crate::limits::{MAX_GROUP, MAX_KEY, MAX_TRANSACTION_KEYS, MAX_VALUE};
+use crate::limits::{
+    COMMIT_WINDOW_KEYS, MAX_GROUP, MAX_KEY, MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS, MAX_VALUE,
+};
 use crate::{ClientId, KeyHash, LogPosition, ProtocolVersion, RpcId, TableId, Version, WallTime};
 
 const PARTICIPANT_LEN: usize = 12;
-/// The most that a prepare or a lock has beside the key and the new value.
-pub const MAX_INTENT_HEADER: usize = 64 + MAX_TRANSACTION_KEYS * PARTICIPANT_LEN;
+/// Bytes of peers that fit beside the longest value. Further peers take the room of the value.
+const PEERS_BESIDE_VALUE: usize = COMMIT_WINDOW_KEYS * PARTICIPANT_LEN;
+/// The most that a prepare or a lock has beside the key and the longest value.
+pub const MAX_INTENT_HEADER: usize = 64 + PEERS_BESIDE_VALUE;
 /// The longest value of a lock.
 pub const MAX_LOCK: usize = MAX_INTENT_HEADER + MAX_KEY + MAX_VALUE;
 const _: () = assert!(MAX_LOCK + 1_024 <= MAX_GROUP);
+const _: () = assert!(MAX_TRANSACTION_KEYS - 1 <= u16::MAX as usize);
+// With more keys than a window, the shortest value leaves room for all peers.
+const _: () = assert!(
+    MAX_TRANSACTION_KEYS * PARTICIPANT_LEN + MAX_TRANSACTION_BYTES / COMMIT_WINDOW_KEYS < MAX_VALUE
+);
 
 /// One commit. The prepare of its participant `n` has the rpc id `first + n`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -93,7 +102,8 @@ impl Participant {
 
     /// The participants in `peers`: all others for the primary, and else the primary.
     pub fn peers(self, peers: &[u8]) -> impl Iterator<Item = Self> {
-        let places = (u16::from(self.index == 0)..).zip(peers.chunks_exact(PARTICIPANT_LEN));
+        let places =
+            (u16::from(self.index == 0)..=u16::MAX).zip(peers.chunks_exact(PARTICIPANT_LEN));
         places.filter_map(move |(index, peer)| {
             let mut reader = Reader(peer);
             let table = TableId(reader.u32().ok()?);
@@ -167,7 +177,7 @@ impl<'a> Intent<'a> {
         let index = reader.u16().ok()?;
         let count = usize::from(reader.u16().ok()?);
         let peers = reader.take(count * PARTICIPANT_LEN).ok()?;
-        let fits = count.max(index.into()) < MAX_TRANSACTION_KEYS
+        let fits = peers.len() + reader.0.len() <= PEERS_BESIDE_VALUE + MAX_VALUE
             && (index == 0 || count == 1)
             && reader.0.len() <= MAX_VALUE * usize::from(matches!(change, Write | WriteKeepingTtl));
         fits.then_some(Self { change, index, peers, value: reader.0 })
@@ -294,6 +304,7 @@ const HAS_FLAGS: u8 = 0x80;
 const SHRINKS_MEMORY: u8 = 1;
 const SHRINKS_TABLE: u8 = 2;
 const COMMITS: u8 = 4;
+const PATIENCE: u8 = 8;
 
 /// The value of a prepare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -305,6 +316,9 @@ pub struct Prepare<'a> {
     /// Whether the master applies the change at once, without a lock or a decision. Only a change
     /// without peers may ask for that, and `shrinks` does not count for it. Needs version 14.
     pub commits: bool,
+    /// How much longer than usual the master waits before it ends the transaction by itself. Anything
+    /// but zero needs version 14.
+    pub patience: Duration,
     /// The change.
     pub intent: Intent<'a>,
 }
@@ -316,6 +330,9 @@ impl<'a> Prepare<'a> {
         if self.flags() != 0 {
             out.push(HAS_FLAGS | self.flags());
         }
+        if !self.patience.is_zero() {
+            write_micros(out, self.patience);
+        }
         self.intent.write(out);
     }
 
@@ -324,16 +341,19 @@ impl<'a> Prepare<'a> {
     pub fn read(value: &'a [u8]) -> Option<Self> {
         let mut reader = Reader(value);
         let priority = Priority::read(&mut reader)?;
-        let bits = match reader.0.first()? & !(SHRINKS_MEMORY | SHRINKS_TABLE | COMMITS) {
+        let bits = match reader.0.first()? & !(SHRINKS_MEMORY | SHRINKS_TABLE | COMMITS | PATIENCE)
+        {
             HAS_FLAGS => reader.u8().ok()?,
             _ => 0,
         };
         let shrinks =
             Shrinks { memory: bits & SHRINKS_MEMORY != 0, table: bits & SHRINKS_TABLE != 0 };
         let commits = bits & COMMITS != 0;
+        let patience = if bits & PATIENCE != 0 { reader.u32().ok()? } else { 0 };
+        let patience = Duration::from_micros(patience.into());
         let intent = Intent::read(reader)?;
         let may_commit = intent.peers.is_empty() && intent.change != Change::Read;
-        (may_commit || !commits).then_some(Self { priority, shrinks, commits, intent })
+        (may_commit || !commits).then_some(Self { priority, shrinks, commits, patience, intent })
     }
 
     /// The first version whose masters understand this value of a prepare.
@@ -349,7 +369,8 @@ impl<'a> Prepare<'a> {
         let memory = u8::from(self.shrinks.memory) * SHRINKS_MEMORY;
         let table = u8::from(self.shrinks.table) * SHRINKS_TABLE;
         let commits = u8::from(self.commits) * COMMITS;
-        memory | table | commits
+        let patience = u8::from(!self.patience.is_zero()) * PATIENCE;
+        memory | table | commits | patience
     }
 }
 

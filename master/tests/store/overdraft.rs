@@ -5,7 +5,7 @@ use std::ops::RangeFrom;
 use ramkeep_master::store::Store;
 use ramkeep_wire::access::Access;
 use ramkeep_wire::data::{Op, Status};
-use ramkeep_wire::limits::MAX_TRANSACTION_BYTES;
+use ramkeep_wire::limits::COMMIT_WINDOW_BYTES;
 use ramkeep_wire::transaction::{Change, Decision, Shrinks, Watch, WatchPurpose};
 use ramkeep_wire::{ClientId, ProtocolVersion};
 
@@ -106,7 +106,7 @@ fn a_margin_that_other_locks_have_taken_is_a_conflict_and_no_lack_of_memory() {
 
 #[test]
 fn a_table_far_above_its_quota_admits_a_bounded_growth_for_transactions_that_shrink_it() {
-    const LEN: usize = MAX_TRANSACTION_BYTES / 4 - 8;
+    const LEN: usize = COMMIT_WINDOW_BYTES / 4 - 8;
     let store = store(true, 4 << 20, 8);
     let clients = &mut (1..);
     assert!((0..5).all(|_| add(&store, clients, LEN, Shrinks::default()) == Status::Ok));

@@ -36,6 +36,7 @@ pub(crate) fn prepare_item(change: Change, value: &[u8], shrinks: Shrinks) -> Ve
         priority: Priority::default(),
         shrinks,
         commits: false,
+        patience: Duration::ZERO,
         intent: Intent { change, index: 0, peers: &peers, value },
     };
     prepare.write(&mut item);

@@ -43,6 +43,8 @@ pub(super) struct Question {
     record: RecordId,
     /// The peer's place.
     at: usize,
+    /// The place of its vote in the answer. The locks of one transaction share the primary's vote.
+    in_answer: usize,
     /// Whether the peer's tablet was being dropped when it was asked.
     is_dropping: bool,
 }
@@ -85,6 +87,8 @@ pub(super) struct Resolver {
     records: BTreeMap<RecordId, OldRecord>,
     /// When the next number was noted, and that number.
     noted: Option<(Micros, u64)>,
+    /// When it last looked whether there are records.
+    looked: Micros,
     told: Micros,
     map: KnownMap,
 }
@@ -142,6 +146,7 @@ impl Resolver {
             early: BTreeMap::new(),
             records: BTreeMap::new(),
             noted: None,
+            looked: Micros(0),
             told: Micros(0),
             map: KnownMap::default(),
         }
@@ -199,10 +204,14 @@ impl Resolver {
 
     fn find_old(&mut self, now: Micros, master: &Master) {
         let store = master.store();
+        let passed = now.since(std::mem::replace(&mut self.looked, now));
         let Some(next) = store.next_record() else {
             self.noted = None;
             return self.records.clear();
         };
+        if self.noted.is_some() {
+            store.spend_patience(passed);
+        }
         let (since, number) = *self.noted.get_or_insert((now, next));
         if now.since(since) < PATIENCE {
             return;
@@ -236,7 +245,7 @@ impl Resolver {
                 let tablet = self.map.tablet(peer);
                 let is_dropping =
                     tablet.flatten().is_some_and(|one| one.state == TabletState::Dropping);
-                let question = Question { record: *id, at, is_dropping };
+                let question = Question { record: *id, at, in_answer: 0, is_dropping };
                 match tablet {
                     Some(Some(one)) if is_dropping && master.addresses_of(one.owner).is_empty() => {
                         *vote = Some(Vote::Gone);
@@ -252,11 +261,30 @@ impl Resolver {
         all
     }
 
+    /// Keeps the questions that one request can answer, and returns the peers to ask about. Records
+    /// that wait for others ask again and again, so those others go first.
+    fn choose(&self, questions: &mut Vec<Question>) -> Vec<Participant> {
+        questions.sort_by_key(|one| (one.record.1, one.record.0.index != 0));
+        let mut peers = Vec::new();
+        let mut places = BTreeMap::new();
+        questions.retain_mut(|one| {
+            if peers.len() == MAX_ITEMS {
+                return false;
+            }
+            let peer = self.records[&one.record].peers[one.at].0;
+            one.in_answer = *places.entry(peer).or_insert_with(|| {
+                peers.push(peer);
+                peers.len() - 1
+            });
+            true
+        });
+        peers
+    }
+
     fn ask(&mut self, now: Micros, master: &Master, server: ServerId, mut all: Vec<Question>) {
-        all.truncate(MAX_ITEMS);
-        let peers = Vec::from_iter(all.iter().map(|one| self.records[&one.record].peers[one.at].0));
+        let peers = self.choose(&mut all);
         if server == master.me() {
-            return self.take_votes(server, all, votes_of(master, now, &peers));
+            return self.take_votes(server, all, &votes_of(master, now, &peers));
         }
         if self.asked.insert(server, true) == Some(true) {
             return;
@@ -271,11 +299,11 @@ impl Resolver {
         }
     }
 
-    fn take_votes(&mut self, server: ServerId, questions: Vec<Question>, answer: Votes) {
+    fn take_votes(&mut self, server: ServerId, questions: Vec<Question>, answer: &Votes) {
         self.map.is_wanted |=
             answer.votes.iter().any(|vote| matches!(vote, None | Some(Vote::Elsewhere)));
-        let votes = questions.into_iter().zip(answer.votes);
-        let votes = votes.filter_map(|(question, vote)| match vote? {
+        let vote_for = |question: Question| *answer.votes.get(question.in_answer)?;
+        let votes = questions.into_iter().filter_map(|question| match vote_for(question)? {
             Vote::Elsewhere => question.is_dropping.then_some((question, Vote::Gone)),
             vote => Some((question, vote)),
         });
@@ -339,7 +367,7 @@ impl Resolver {
         };
         self.asked.insert(server, false);
         match postcards::decode(envelope.payload) {
-            Ok(votes) => self.take_votes(server, questions, votes),
+            Ok(votes) => self.take_votes(server, questions, &votes),
             Err(_) => self.failed(server),
         }
     }

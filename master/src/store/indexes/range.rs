@@ -16,7 +16,7 @@ use ramkeep_wire::data::{
 };
 use ramkeep_wire::indexes::SortedBy;
 use ramkeep_wire::limits::{
-    MAX_INDEXED_TEXT, MAX_RANGE_PAGE, MAX_SCAN_PAGE, MAX_TABLETS_PER_TABLE, MAX_TRANSACTION_BYTES,
+    COMMIT_WINDOW_BYTES, MAX_INDEXED_TEXT, MAX_RANGE_PAGE, MAX_SCAN_PAGE, MAX_TABLETS_PER_TABLE,
     MAX_WORK,
 };
 use ramkeep_wire::transaction::{Change, Lock, RecordKind};
@@ -34,7 +34,7 @@ use crate::store::{Store, Tablets, WallClock, Writer, work};
 const MAX_VISITED: usize = 16 * MAX_RANGE_PAGE;
 /// The work of finding the sort keys that a table's locks are about to add. With more, a page waits for
 /// their commits.
-const MAX_WORK_ON_LOCKS: u64 = MAX_TRANSACTION_BYTES as u64 + MAX_WORK;
+const MAX_WORK_ON_LOCKS: u64 = COMMIT_WINDOW_BYTES as u64 + MAX_WORK;
 /// Objects whose memory is fetched together.
 const WINDOW: usize = 32;
 

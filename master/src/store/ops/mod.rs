@@ -15,7 +15,7 @@ use ramkeep_memory::Guard;
 use ramkeep_wire::data::{Item, Op, RejectRules, Status};
 use ramkeep_wire::{Version, WallTime};
 
-pub(super) use self::prepare::{has_peers, rights_of};
+pub(super) use self::prepare::rights_of;
 use super::answer::{MutationAnswer, RefusedOp};
 use super::calls::Fresh;
 use super::expiry::WallClock;

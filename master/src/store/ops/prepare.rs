@@ -27,11 +27,6 @@ pub(in crate::store) fn rights_of(item: &Item<'_>) -> Op {
     }
 }
 
-/// Whether a prepare belongs to a commit of several keys.
-pub(in crate::store) fn has_peers(prepare: &Item<'_>) -> bool {
-    Prepare::read(prepare.value).is_some_and(|one| !one.intent.peers.is_empty())
-}
-
 impl Mutation<'_> {
     #[inline(never)]
     pub(super) fn prepare(&mut self, item: &Item<'_>, wall: WallClock<'_>) -> MutationResult {

@@ -13,14 +13,14 @@ use std::collections::BTreeMap;
 
 use ramkeep_wire::TableId;
 use ramkeep_wire::access::Access;
-use ramkeep_wire::limits::MAX_TRANSACTION_BYTES;
+use ramkeep_wire::limits::COMMIT_WINDOW_BYTES;
 use ramkeep_wire::order::TabletGrant;
 
 use super::overdraft::Overdraft;
 use crate::store::tablets::Tablets;
 
-/// All the growth of one transaction may fall to one master.
-const QUOTA_OVERDRAFT: u64 = MAX_TRANSACTION_BYTES as u64;
+/// All the growth of a commit of one window may fall to one master.
+const QUOTA_OVERDRAFT: u64 = COMMIT_WINDOW_BYTES as u64;
 
 /// The use and the quotas of this master's tables.
 #[derive(Debug, Default)]

@@ -8,15 +8,14 @@
 //! 2. The receipt of its commit leaves only when the commit is synced, because the peers then drop
 //!    their commit records.
 
-use ramkeep_wire::data::{Item, ResponseItem, Status};
+use ramkeep_wire::data::{Item, Op, ResponseItem, Status};
 use ramkeep_wire::envelope::Header;
-use ramkeep_wire::transaction::{Lock, Participant, RecordKind};
-use ramkeep_wire::{KeyHash, Version};
+use ramkeep_wire::transaction::{Lock, Participant, Prepare, RecordKind, TransactionId};
+use ramkeep_wire::{KeyHash, RpcId, Version};
 
 use super::OperationBatch;
 use super::replies::response;
 use crate::mutants;
-use crate::store::ops::has_peers;
 
 impl OperationBatch<'_> {
     /// Runs a prepare, and answers with its vote.
@@ -24,12 +23,26 @@ impl OperationBatch<'_> {
     pub(super) fn prepare(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) {
         let answer = self.mutate(item, hash);
         let is_yes = answer.status == Status::Ok && answer.version > Version(0);
-        let waits = is_yes && has_peers(item) && !mutants::VOTE_BEFORE_SYNC.is_planted();
+        let locked = Prepare::read(item.value).filter(|one| is_yes && !one.intent.peers.is_empty());
+        if let Some(prepare) = locked.filter(|one| !one.patience.is_zero()) {
+            self.grant_patience(item, &prepare);
+        }
+        let waits = locked.is_some() && !mutants::VOTE_BEFORE_SYNC.is_planted();
         if !waits || !self.has_backups() {
             return self.answer_mutation(reply, item.id, &answer);
         }
         let yes = ResponseItem { version: answer.version, ..response(item.id, Status::Ok, &[]) };
         self.answer_when_synced(reply, &yes, answer.appended);
+    }
+
+    /// A client that may only read must not hold writers up for so long.
+    fn grant_patience(&mut self, item: &Item<'_>, prepare: &Prepare<'_>) {
+        if self.peer.may(Op::Write, item.table) && !mutants::NO_PATIENCE.is_planted() {
+            let first = RpcId(item.rpc.0.saturating_sub(prepare.intent.index.into()));
+            let transaction = TransactionId { client: self.caller.client, first };
+            let writer = self.writer.as_mut().expect("it is locked");
+            writer.transactions.records.grant_patience(transaction, prepare.patience);
+        }
     }
 
     /// Whether the receipt of this participant's commit must wait for the disks. A participant

@@ -10,8 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use ramkeep_wire::entry::Object;
+use ramkeep_wire::limits::MAX_COMMIT_PATIENCE;
 use ramkeep_wire::transaction::{Change, Lock, Participant, RecordKind, TransactionId, weight};
 use ramkeep_wire::{ClientId, KeyHash, RpcId, TableId, Version};
 
@@ -86,6 +88,8 @@ pub(in crate::store) struct Records {
     pub(super) bytes: u64,
     /// Those bytes for each transaction.
     by_transaction: BTreeMap<TransactionId, u64>,
+    /// The time that large commits have left before their records count as old.
+    patience: BTreeMap<TransactionId, Duration>,
     /// The [`weight`] of all records, and the weight that their commits add.
     pub(super) weight: u64,
     pub(super) adds: u64,
@@ -118,6 +122,7 @@ impl Records {
             next: 0,
             bytes: 0,
             by_transaction: BTreeMap::new(),
+            patience: BTreeMap::new(),
             weight: 0,
             adds: 0,
             closing: BTreeSet::new(),
@@ -166,6 +171,7 @@ impl Records {
             *own.get_mut() -= u64::from(known.bytes);
             if *own.get() == 0 {
                 own.remove();
+                self.patience.remove(&participant.transaction);
             }
         }
         self.weight -= u64::from(known.weight);
@@ -237,5 +243,20 @@ impl Records {
     pub(super) fn older_than(&self, number: u64) -> impl Iterator<Item = &RecordId> {
         let old = self.known.iter().filter(move |(_, one)| one.number < number);
         old.map(|(id, _)| id)
+    }
+
+    /// Gives the client of a transaction that has records more time, once.
+    pub(in crate::store) fn grant_patience(&mut self, transaction: TransactionId, time: Duration) {
+        if self.by_transaction.contains_key(&transaction) {
+            self.patience.entry(transaction).or_insert(time.min(MAX_COMMIT_PATIENCE));
+        }
+    }
+
+    pub(super) fn spend_patience(&mut self, time: Duration) {
+        self.patience.values_mut().for_each(|left| *left = left.saturating_sub(time));
+    }
+
+    pub(super) fn has_patience(&self, transaction: TransactionId) -> bool {
+        self.patience.get(&transaction).is_some_and(|left| !left.is_zero())
     }
 }

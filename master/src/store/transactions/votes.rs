@@ -4,6 +4,8 @@
 //! 1. A participant is called gone only when its prepare can never run: the log has a result for
 //!    it, its client has finished the call, or the client's lease has ended (SAFETY 67).
 
+use std::time::Duration;
+
 use ramkeep_wire::entry::NewEntry;
 use ramkeep_wire::transaction::{Lock, Participant, RecordKind, Vote, Votes};
 use ramkeep_wire::{LogPosition, TableId};
@@ -19,12 +21,19 @@ impl Store {
         (!records.is_empty()).then_some(records.next)
     }
 
-    /// The records of served keys whose numbers are below `number`.
+    /// Takes `time` from the patience that large commits have asked for.
+    pub fn spend_patience(&self, time: Duration) {
+        self.writer().transactions.records.spend_patience(time);
+    }
+
+    /// The records of served keys whose numbers are below `number`, unless their clients have time left.
     #[must_use]
     pub fn records_before(&self, number: u64) -> Vec<(Participant, RecordKind)> {
         let writer = self.writer();
         let tablets = self.tablets();
-        let old = writer.transactions.records.older_than(number).copied();
+        let records = &writer.transactions.records;
+        let old = records.older_than(number).copied();
+        let old = old.filter(|(one, _)| !records.has_patience(one.transaction));
         old.filter(|(one, _)| tablets.owned_at(one.table, &[], one.hash).is_some()).collect()
     }
 

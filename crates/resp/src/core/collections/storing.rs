@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ramkeep_client::{Error, NewObject, NewValue, Operation, Reject};
 use ramkeep_wire::Micros;
-use ramkeep_wire::limits::{MAX_TRANSACTION_BYTES, MAX_VALUE};
+use ramkeep_wire::limits::{COMMIT_WINDOW_BYTES, MAX_VALUE};
 
 use super::{RegistryEntry, TableCollections, unless_denied};
 use crate::core::collector::{FOREIGN_LASTS, GRACE, collect, mark, remove_parts};
@@ -31,7 +31,7 @@ const COMMIT_PARTS: usize = 128;
 /// A commit takes no further part once it has so many bytes.
 const COMMIT_BYTES: usize = 256 << 10;
 
-const _: () = assert!(COMMIT_BYTES + 3 * MAX_VALUE < MAX_TRANSACTION_BYTES);
+const _: () = assert!(COMMIT_BYTES + 3 * MAX_VALUE < COMMIT_WINDOW_BYTES);
 
 /// Parts that no key has yet.
 struct StagedTree<H: FrontHost> {
