@@ -5,6 +5,7 @@ mod cert;
 mod config;
 mod coordinator;
 mod doctor;
+mod evict;
 mod export;
 mod index;
 mod inspect;

@@ -11,6 +11,7 @@ use ramkeep_wire::indexes::BY_KEY;
 use ramkeep_wire::limits::MAX_INDEXES;
 use serde_json::{Value, json};
 
+use super::evict::EvictArgs;
 use super::index::build_or_take_back;
 use super::quota::QuotaArgs;
 
@@ -31,6 +32,10 @@ pub(crate) enum TableArgs {
     /// Each server enforces the share of the quota that matches its share of the table. So a table
     /// with few, large objects can be refused well below its quota.
     Quota(QuotaArgs),
+    /// Show or set the keys that a table may lose when its quota or the memory is full
+    ///
+    /// The keys that were not used for the longest time go first. With `none`, writes fail instead.
+    Evict(EvictArgs),
 }
 
 /// Arguments that name a table.
@@ -59,6 +64,7 @@ pub(crate) async fn run(args: &TableArgs, output: Printer) -> Result<(), Failure
         TableArgs::Drop(named) => drop_table(named, output).await,
         TableArgs::List(connect) => show(connect, output).await,
         TableArgs::Quota(quota) => quota.run(output).await,
+        TableArgs::Evict(evict) => evict.run(output).await,
     }
 }
 

@@ -4,6 +4,8 @@ pub use crate::encoded::EncodedOperation;
 pub use crate::range::{RangeReader, ScanStep, SortedEntry, scan_step};
 #[cfg(feature = "shell")]
 pub use crate::shell::front::{
-    check_every_read, declare_shrinking, has_transactions, run_all, stamp,
+    check_every_read, cluster_version, declare_shrinking, ignore_read, put_shared, run_all,
+    set_eviction, stamp, table_usage,
 };
-pub use crate::transaction::{Attempt, Ending, Prepares, Stamp};
+pub use crate::transaction::{Attempt, Ending, PendingChange, Prepares, Stamp};
+pub use crate::usage::UsageOfMasters;

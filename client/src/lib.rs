@@ -75,6 +75,7 @@ mod range;
 pub mod session;
 mod transaction;
 mod types;
+mod usage;
 
 #[cfg(feature = "shell")]
 mod shell;

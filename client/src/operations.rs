@@ -6,11 +6,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ramkeep_wire::data::{Attributes, Item, Op, ResponseItem, Status};
+use ramkeep_wire::data::{Attributes, Item, Op, ReadDates, ResponseItem, Status};
 use ramkeep_wire::limits::{MAX_KEY, MAX_RESTORED_VERSION, MAX_VALUE, MIN_KEY};
+use ramkeep_wire::transaction::{Watch, WatchPurpose};
 use ramkeep_wire::{RpcId, TableId, Version};
 
-use crate::encoded::EncodedOperation;
+use crate::encoded::{EncodedOperation, bare_item};
 use crate::error::Error;
 use crate::position::ScanPosition;
 use crate::types::{NewObject, NewValue, Object, Operation, Outcome, Page, Reject};
@@ -83,6 +84,10 @@ pub enum AnyOperation<'a> {
     },
     #[doc(hidden)]
     Internal(&'a EncodedOperation),
+    #[doc(hidden)]
+    DatedRead { table: TableId, key: &'a [u8] },
+    #[doc(hidden)]
+    Peek { table: TableId, key: &'a [u8] },
 }
 
 impl<'a> From<Operation<'a>> for AnyOperation<'a> {
@@ -184,6 +189,12 @@ fn derived<'a>(operation: AnyOperation<'a>, buffer: &'a mut [u8; 8]) -> Item<'a>
     match operation {
         AnyOperation::Basic(operation) => basic(operation, buffer),
         AnyOperation::Internal(encoded) => encoded.item(),
+        AnyOperation::DatedRead { table, key } => {
+            bare_item(Op::Watch, table, key, &const { Watch::unreserved(WatchPurpose::Date) })
+        }
+        AnyOperation::Peek { table, key } => {
+            bare_item(Op::Watch, table, key, &const { Watch::unreserved(WatchPurpose::Peek) })
+        }
         AnyOperation::ReadLater { table, key, .. } => basic(Operation::Read { table, key }, buffer),
         AnyOperation::IncrementFor { table, key, delta, ttl } => {
             let mut item = basic(Operation::Increment { table, key, delta }, buffer);
@@ -256,6 +267,7 @@ pub(crate) fn feature_of(op: Op) -> &'static str {
         Op::Restore => "a write that keeps its version",
         Op::Watch | Op::Prepare | Op::Decide => "a transaction",
         Op::Range => "a range",
+        Op::Usage => "counting the keys of a table",
         Op::Read | Op::Write | Op::Remove | Op::Scan | Op::Expire => "this operation",
     }
 }
@@ -306,8 +318,9 @@ fn outcome_of(
 ) -> Result<Outcome, &'static str> {
     let is_absent = item.status == Status::Absent;
     let version = some(item.version);
+    let longest = MAX_VALUE + usize::from(op == Op::Watch) * ReadDates::LEN;
     Ok(match op {
-        Op::Read | Op::Touch | Op::Watch if item.value.len() > MAX_VALUE => {
+        Op::Read | Op::Touch | Op::Watch if item.value.len() > longest => {
             return Err("a value over its limit");
         }
         Op::Read | Op::Touch | Op::Watch if !is_absent => {
@@ -315,7 +328,7 @@ fn outcome_of(
             Outcome::Read(Some(Object::checked(value, item.version, item.attributes)?))
         }
         Op::Read | Op::Touch => Outcome::Read(None),
-        Op::Watch | Op::Range => Outcome::Read(Some(Object {
+        Op::Watch | Op::Range | Op::Usage => Outcome::Read(Some(Object {
             value: Bytes::copy_from_slice(item.value),
             version: Version(0),
             ttl: None,

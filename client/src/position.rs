@@ -67,9 +67,10 @@ impl ScanPosition {
         Self { near, groups, bounds: None }
     }
 
-    /// The position of all objects from a spot on.
-    pub(crate) fn at(spot: Spot) -> Self {
-        Self::sample(KeyHash(0), spot)
+    /// The position of all objects from a spot on. With `keys`, each page [lists](ScanBounds::keys) so many.
+    pub(crate) fn at(spot: Spot, keys: Option<u32>) -> Self {
+        let bounds = keys.map(|keys| ScanBounds { keys, ..ScanBounds::WIDEST });
+        Self { bounds, ..Self::sample(KeyHash(0), spot) }
     }
 
     /// The same position, with the group that is furthest behind as the next.
@@ -206,7 +207,7 @@ impl ScanPosition {
     /// Asks for pages of at most so many bytes. The cluster's version must allow bounds.
     pub(crate) fn limit_page(&mut self, bytes: usize) {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        self.bounds = Some(ScanBounds { end: self.end(), bytes });
+        self.bounds = Some(ScanBounds { end: self.end(), bytes, keys: 0 });
     }
 
     /// Takes away the second half of the remaining spots, if more than `least` remain. Only a

@@ -14,6 +14,7 @@
 use ramkeep_wire::access::{AccessChange, Holder};
 use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::coordinator::{AcceptedLoss, Enlist, Once, Refused, Settings};
+use ramkeep_wire::eviction::EvictionPolicy;
 use ramkeep_wire::indexes::SortedBy;
 use ramkeep_wire::moves::Balancing;
 use ramkeep_wire::order::{LogEnd, RecoveredTablet, TabletGrant};
@@ -327,6 +328,13 @@ pub enum Command {
         /// The takeover of the tablets in the standby's log.
         takeover: LogPosition,
     },
+    /// Sets what a table may lose when it is full.
+    SetEviction {
+        /// The table.
+        table: TableId,
+        /// Its policy.
+        policy: EvictionPolicy,
+    },
 }
 
 impl Command {
@@ -351,6 +359,7 @@ impl Command {
             Self::ReplaceTables(_)
             | Self::PartitionAdopted { .. }
             | Self::AdoptionEnded { .. }
+            | Self::SetEviction { .. }
             | Self::AdoptionFound { .. } => ProtocolVersion::V14,
             _ => ProtocolVersion::V12,
         }

@@ -318,4 +318,14 @@ planted::mutants! {
     COUNT_COPIES_AS_DOMAINS = "count-copies-as-domains",
     /// Transactions: a large commit gets no more time than a small one.
     NO_PATIENCE = "no-patience",
+    /// Eviction: a key leaves the index without a tombstone.
+    EVICT_UNLOGGED = "evict-unlogged",
+    /// Eviction: a locked key goes.
+    EVICT_LOCKED = "evict-locked",
+    /// Eviction: a part goes without its key.
+    EVICT_PARTS = "evict-parts",
+    /// Dated reads: a key counts as absent since before its removal.
+    DATE_IGNORES_REMOVAL = "date-ignores-removal",
+    /// Dated reads: a key counts as unchanged since before its master owned it.
+    DATE_IGNORES_TAKEOVER = "date-ignores-takeover",
 }

@@ -11,7 +11,8 @@ use crate::types::{Object, Operation, Outcome};
 pub type ScanStep = (Vec<(Bytes, Object)>, Option<u64>);
 
 /// A step of a scan whose position is a number of so many `bits`. The first is 0. It asks each master
-/// of the table, and keeps what all of them have covered.
+/// of the table, and keeps what all of them have covered. With `keys`, each master only
+/// [lists](ramkeep_wire::data::ScanBounds::keys) so many, which needs cluster version 14.
 ///
 /// # Errors
 /// That of an operation which it has given to `run`.
@@ -19,6 +20,7 @@ pub async fn scan_step(
     table: TableId,
     cursor: u64,
     bits: u32,
+    keys: Option<u32>,
     hasher: impl FnOnce() -> KeyHasher,
     run: impl AsyncFn(Operation<'_>) -> Result<Outcome, Error>,
 ) -> Result<ScanStep, Error> {
@@ -27,7 +29,7 @@ pub async fn scan_step(
     if cursor >> bits != 0 {
         return Ok((objects, None));
     }
-    let mut next = Some(ScanPosition::at(Spot(cursor << shift)));
+    let mut next = Some(ScanPosition::at(Spot(cursor << shift), keys));
     while let Some(from) = next.as_ref().filter(|from| from.spot().0 >> shift == cursor) {
         let operation = Operation::Scan { table, from };
         let page = match run(operation).await? {

@@ -267,7 +267,7 @@ fn fits(request: &Request, answer: Answer) -> Result<Outcome, Error> {
             | (Request::DropTable { .. }, Answer::Dropped)
             | (Request::ChangeAccess { .. }, Answer::Rights(_))
             | (Request::Servers { .. }, Answer::Servers(_))
-            | (Request::SetIndex { .. }, Answer::Noted)
+            | (Request::SetIndex { .. } | Request::SetEviction { .. }, Answer::Noted)
             | (Request::Indexes, Answer::Indexes(_))
             | (Request::Status, Answer::Status(_))
             | (Request::ReplaceCoordinator { .. }, Answer::Noted)

@@ -1,24 +1,60 @@
 //! What the front for Redis clients needs beside the public interface. Any release may change it.
 
-use super::call::run_batch;
+use bytes::Bytes;
+use ramkeep_wire::ProtocolVersion;
+use ramkeep_wire::coordinator::Request;
+use ramkeep_wire::eviction::EvictionPolicy;
+
+use super::call::{ask, run_batch, run_single};
 use super::{Client, Table, Transaction};
+use crate::encoded::EncodedOperation;
 use crate::error::Error;
-use crate::transaction::Stamp;
-use crate::types::{Operation, Outcome};
+use crate::operations::AnyOperation;
+use crate::transaction::{PendingChange, Stamp};
+use crate::types::Outcome;
+use crate::usage::UsageOfMasters;
 
 /// Runs operations of any kinds at once, with the deadline of a table. They take effect in any order.
-pub async fn run_all<'o>(
+pub async fn run_all<'o, O: Into<AnyOperation<'o>>>(
     of: &Table,
     count: usize,
-    operation: impl Fn(usize) -> Operation<'o>,
+    operation: impl Fn(usize) -> O,
 ) -> Vec<Result<Outcome, Error>> {
     run_batch(&of.shard, count, operation, |one| one, of.deadline).await
 }
 
-/// Whether the client knows that its cluster has transactions.
+/// The cluster's version, as far as the client knows it.
 #[must_use]
-pub fn has_transactions(client: &Client) -> bool {
-    client.shards.all[0].lock_own().is_ok_and(|state| state.session.has_transactions())
+pub fn cluster_version(client: &Client) -> ProtocolVersion {
+    let state = client.shards.all[0].lock_own();
+    state.map(|state| state.session.cluster_version()).unwrap_or_default()
+}
+
+/// Asks the masters of a table for their counts.
+///
+/// # Errors
+/// Those of a read, and [`Error::NeedsUpgrade`].
+pub async fn table_usage(of: &Table) -> Result<UsageOfMasters, Error> {
+    let run = async |one: &EncodedOperation| run_single(&of.shard, one.into(), of.deadline).await;
+    UsageOfMasters::ask(of.id(), |_| None, run).await
+}
+
+/// Sets what a table may lose when it is full. Only operators may do that.
+///
+/// # Errors
+/// Those of a request to the coordinators.
+pub async fn set_eviction(of: &Table, policy: EvictionPolicy) -> Result<(), Error> {
+    ask(&of.shard, Request::SetEviction { table: of.id(), policy }, of.deadline).await.map(drop)
+}
+
+/// Changes a key in a transaction without copying any bytes.
+pub fn put_shared(transaction: &mut Transaction, table: &Table, key: Bytes, change: PendingChange) {
+    transaction.attempt.put_shared(table.id(), key, change);
+}
+
+/// Says that nothing depends on a key that the transaction has read.
+pub fn ignore_read(transaction: &mut Transaction, table: &Table, key: Bytes) {
+    transaction.attempt.ignore_read(table.id(), key);
 }
 
 /// Reads a key that the transaction has not changed, and returns its stamp.

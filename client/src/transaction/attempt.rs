@@ -16,7 +16,7 @@ use ramkeep_wire::limits::{
     MAX_KEY, MAX_RESERVATION, MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS, MAX_VALUE,
 };
 use ramkeep_wire::transaction::{Change, Priority, Watch, WatchPurpose};
-use ramkeep_wire::{Micros, TableId, Version, WallTime};
+use ramkeep_wire::{Micros, ProtocolVersion, TableId, Version, WallTime};
 
 use super::plan::{PlannedKey, Prepares, StoredSize};
 use crate::encoded::EncodedOperation;
@@ -46,10 +46,13 @@ type OpResult = Result<Outcome, Error>;
 
 /// What a try will make of a key.
 #[derive(Clone, Debug)]
-struct PendingChange {
-    change: Change,
-    value: Bytes,
-    attributes: Attributes,
+pub struct PendingChange {
+    /// A write or a removal.
+    pub change: Change,
+    /// The new value.
+    pub value: Bytes,
+    /// Those of the new object.
+    pub attributes: Attributes,
 }
 
 /// A key with its table.
@@ -150,6 +153,12 @@ impl Attempt {
     #[must_use]
     pub fn is_allowed<L: Clone>(session: &ClientSession<L>) -> bool {
         session.has_transactions()
+    }
+
+    /// The version of a session's cluster, as far as the session knows it.
+    #[must_use]
+    pub fn cluster_version<L: Clone>(session: &ClientSession<L>) -> ProtocolVersion {
+        session.cluster_version()
     }
 
     /// The first try.
@@ -286,6 +295,22 @@ impl Attempt {
             Ok(place) => self.keys.entry(place).or_default().pending = Some(pending),
             Err(error) => self.refuse(error),
         }
+    }
+
+    /// Changes a key without copying any bytes. It replaces an earlier change of that key.
+    pub fn put_shared(&mut self, table: TableId, key: Bytes, change: PendingChange) {
+        match (key.len(), change.value.len()) {
+            (0, _) => self.refuse(Error::EmptyKey),
+            (..=MAX_KEY, ..=MAX_VALUE) => {
+                self.keys.entry((table, key)).or_default().pending = Some(change);
+            }
+            _ => self.refuse(Error::TooLarge),
+        }
+    }
+
+    /// Says that nothing depends on a key that was read. The end neither checks nor locks it.
+    pub fn ignore_read(&mut self, table: TableId, key: Bytes) {
+        self.keys.entry((table, key)).and_modify(|one| one.is_read = false);
     }
 
     /// Sets a key's value, and keeps its time to live.

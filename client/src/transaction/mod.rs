@@ -4,6 +4,6 @@
 mod attempt;
 mod plan;
 
-pub use self::attempt::{Attempt, Ending, Stamp};
+pub use self::attempt::{Attempt, Ending, PendingChange, Stamp};
 pub use self::plan::Prepares;
 pub(crate) use self::plan::{PlannedKey, StoredSize};

@@ -368,7 +368,8 @@ impl World {
             | Op::Watch
             | Op::Prepare
             | Op::Decide
-            | Op::Range => {
+            | Op::Range
+            | Op::Usage => {
                 answer(item, Status::Invalid, 0, b"", out);
             }
             Op::Scan => {

@@ -68,6 +68,9 @@ fn act(request: &Request, state: &State) -> Option<String> {
             let quota = bytes.map_or("none".to_owned(), |bytes| format!("{bytes} bytes"));
             format!("set the quota of {} to {quota}", named(*table, state))
         }
+        Request::SetEviction { table, policy } => {
+            format!("set the eviction of {} to {policy}", named(*table, state))
+        }
         Request::SetIndex { table, name, by, .. } => {
             index(name, by.as_ref(), &named(*table, state))
         }

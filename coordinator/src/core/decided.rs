@@ -247,7 +247,10 @@ impl Coordinator {
             }
             (
                 Ok(Applied::Done),
-                Command::Block { .. } | Command::SetQuota { .. } | Command::SetIndex { .. },
+                Command::Block { .. }
+                | Command::SetQuota { .. }
+                | Command::SetEviction { .. }
+                | Command::SetIndex { .. },
             ) => {
                 self.wait(token, WaitCondition::Known(self.state.list_version(), None));
             }

@@ -115,6 +115,7 @@ impl Coordinator {
             | Request::ChangeAccess { .. }
             | Request::OpenClientLease { .. }
             | Request::SetQuota { .. }
+            | Request::SetEviction { .. }
             | Request::SetIndex { .. }
             | Request::Block { .. } => self.propose_request(token, user, request),
         }
@@ -157,6 +158,7 @@ impl Coordinator {
             }
             Request::Block { who, blocked } => Command::Block { who, blocked },
             Request::SetQuota { table, bytes } => Command::SetQuota { table, bytes },
+            Request::SetEviction { table, policy } => Command::SetEviction { table, policy },
             Request::SetIndex { table, name, by: sorted_by, once } => {
                 Command::SetIndex { table, name, sorted_by, by: Principal { user, once } }
             }

@@ -28,6 +28,7 @@ use std::time::Duration;
 use paxos::sessions::{Admission, Sessions};
 use ramkeep_wire::access::{Access, AccessChange, Holder, Rights};
 use ramkeep_wire::coordinator::{Refused, ServerList, Settings, TabletMap};
+use ramkeep_wire::eviction::EvictionPolicy;
 use ramkeep_wire::indexes::Indexes;
 use ramkeep_wire::limits::MAX_NAME;
 use ramkeep_wire::{
@@ -157,6 +158,7 @@ impl State {
             Command::ChangeAccess { change, by } => self.change_access_once(change, by),
             Command::Block { who, blocked } => self.block(who, *blocked),
             Command::SetQuota { table, bytes } => self.set_quota(*table, *bytes),
+            Command::SetEviction { table, policy } => self.set_eviction(*table, *policy),
             Command::RenameTables(names) => self.rename_tables(names),
             Command::ReplaceTables(names) => self.replace_tables(names),
             Command::SetDomain { server, name } => self.set_domain(*server, name),
@@ -306,6 +308,15 @@ impl State {
         self.tables.by_id(table).ok_or(Refused::NoSuchTable)?;
         if self.access.quota(table) != bytes {
             self.access.set_quota(table, bytes).map_err(Refused::Limit)?;
+            self.list_changed();
+        }
+        Ok(Applied::Done)
+    }
+
+    fn set_eviction(&mut self, table: TableId, policy: EvictionPolicy) -> CommandOutcome {
+        self.tables.by_id(table).ok_or(Refused::NoSuchTable)?;
+        if self.access.eviction(table) != policy {
+            self.access.set_eviction(table, policy).map_err(Refused::Limit)?;
             self.list_changed();
         }
         Ok(Applied::Done)

@@ -94,6 +94,7 @@ pub fn operation_name(code: u8) -> &'static str {
         Some(Op::Prepare) => "prepare",
         Some(Op::Decide) => "decide",
         Some(Op::Range) => "range",
+        Some(Op::Usage) => "usage",
         None => "unknown",
     }
 }

@@ -1,4 +1,5 @@
-//! The rights of clients on tables, the quotas of tables, and the blocked certificate names.
+//! The rights of clients on tables, the quotas and eviction policies of tables, and the blocked
+//! certificate names.
 //!
 //! A grant is for one certificate name or for all clients. It covers one table or all tables,
 //! future ones included. A client has the union of all grants that match. Operators and trusted
@@ -11,6 +12,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::data::Op;
+use crate::eviction::EvictionPolicy;
 use crate::ids::TableId;
 use crate::limits::{MAX_BLOCKED, MAX_GRANTS, MAX_GRANTS_PER_TABLE, MAX_QUOTAS};
 
@@ -40,7 +42,7 @@ impl Rights {
     #[inline]
     pub fn of(op: Op) -> Self {
         match op {
-            Op::Read | Op::Scan | Op::Watch | Op::Range => Self::READ,
+            Op::Read | Op::Scan | Op::Watch | Op::Range | Op::Usage => Self::READ,
             Op::Prepare | Op::Decide => Self::NONE,
             Op::Write | Op::Remove | Op::Expire | Op::WriteKeepingTtl => Self::WRITE,
             Op::Increment | Op::Touch => Self::READ.with(Self::WRITE),
@@ -151,6 +153,8 @@ impl fmt::Display for Holder {
 pub struct Access {
     rights: BTreeMap<Scope, Rights>,
     blocked: BTreeSet<Holder>,
+    /// Released messages fix these fields. So a table's eviction policy stands here too, as a number
+    /// under the table's shadow, which has no quota.
     quotas: BTreeMap<TableId, u64>,
 }
 
@@ -180,11 +184,31 @@ impl Access {
         self.quotas.remove(&table);
         if let Some(bytes) = bytes {
             if self.quotas.len() >= MAX_QUOTAS {
-                return Err(format!("{MAX_QUOTAS} tables with a quota"));
+                return Err(format!("{MAX_QUOTAS} quotas and eviction policies"));
             }
             self.quotas.insert(table, bytes);
         }
         Ok(())
+    }
+
+    /// What a table may lose when it is full.
+    #[must_use]
+    pub fn eviction(&self, table: TableId) -> EvictionPolicy {
+        let code = self.quota(table.shadow());
+        EvictionPolicy::EACH.into_iter().find(|one| code == Some(*one as u64)).unwrap_or_default()
+    }
+
+    /// The tables that may lose keys.
+    pub fn evicting_tables(&self) -> impl Iterator<Item = TableId> {
+        self.quotas.range(TableId::END..).map(|(shadow, _)| shadow.base())
+    }
+
+    /// Sets what a table may lose.
+    ///
+    /// # Errors
+    /// The limit that is reached; nothing has changed then.
+    pub fn set_eviction(&mut self, table: TableId, policy: EvictionPolicy) -> Result<(), String> {
+        self.set_quota(table.shadow(), (!policy.is_none()).then_some(policy as u64))
     }
 
     /// Blocks or unblocks a name.
@@ -238,7 +262,7 @@ impl Access {
     pub fn retain(&mut self, is_there: impl Fn(TableId) -> bool) -> bool {
         let before = self.rights.len() + self.quotas.len();
         self.rights.retain(|scope, _| scope.table.is_none_or(&is_there));
-        self.quotas.retain(|table, _| is_there(*table));
+        self.quotas.retain(|table, _| is_there(table.base()));
         self.rights.len() + self.quotas.len() < before
     }
 

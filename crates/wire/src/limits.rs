@@ -157,7 +157,7 @@ pub const MAX_GRANTS_PER_TABLE: usize = 64;
 pub const MAX_BLOCKED: usize = 1_024;
 /// Longest name in a certificate.
 pub const MAX_NAME: usize = 40;
-/// Tables that have a quota.
+/// Quotas and eviction policies of all tables together.
 pub const MAX_QUOTAS: usize = 4_096;
 /// Most bytes of rights, quotas and blocked names in a server list.
 pub const MAX_ACCESS_BYTES: usize = (MAX_GRANTS + MAX_BLOCKED) * (MAX_NAME + 16) + MAX_QUOTAS * 16;

@@ -385,6 +385,11 @@ pub enum WatchPurpose {
     Validate = 1,
     /// The answer has the length of the value in its place, as a `u32`. Needs version 14.
     Measure = 2,
+    /// The answer has [`ReadDates`](crate::data::ReadDates) before the value. Needs version 14.
+    Date = 3,
+    /// The answer has the object even if it is locked, and eviction does not count that as a use.
+    /// Needs version 14.
+    Peek = 4,
 }
 
 /// The value of a watch: a read that a transaction can validate.
@@ -399,6 +404,14 @@ pub struct Watch {
 }
 
 impl Watch {
+    /// The bytes of one that reserves nothing.
+    #[must_use]
+    pub const fn unreserved(purpose: WatchPurpose) -> [u8; 17] {
+        let mut bytes = [0; 17];
+        bytes[16] = purpose as u8;
+        bytes
+    }
+
     /// Appends it.
     pub fn write(&self, out: &mut Vec<u8>) {
         self.priority.write(out);
@@ -416,6 +429,8 @@ impl Watch {
             purpose: match reader.u8().ok()? {
                 0 => WatchPurpose::Read,
                 2 => WatchPurpose::Measure,
+                3 => WatchPurpose::Date,
+                4 => WatchPurpose::Peek,
                 _ => WatchPurpose::Validate,
             },
         };
@@ -425,7 +440,8 @@ impl Watch {
     /// The first version whose masters understand this value of a watch.
     #[must_use]
     pub fn since(value: &[u8]) -> ProtocolVersion {
-        match Self::read(value).is_some_and(|one| one.purpose == WatchPurpose::Measure) {
+        match Self::read(value).is_some_and(|one| one.purpose as u8 >= WatchPurpose::Measure as u8)
+        {
             true => ProtocolVersion::V14,
             false => ProtocolVersion::V13,
         }

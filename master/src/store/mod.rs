@@ -12,6 +12,7 @@ mod cleaner;
 mod cut;
 pub mod durability;
 mod entries;
+mod eviction;
 mod expiry;
 mod indexes;
 pub mod log;

@@ -85,7 +85,7 @@ impl Store {
         }
         writer.quotas.divide(&self.access(), &tablets);
         writer.deadlines.tablets_taken();
-        writer.transactions.absences.tablets_taken();
+        writer.transactions.absences.tablets_taken(writer.log.appended_position());
         self.tablets.store(Arc::new(tablets));
         Ok(taken)
     }
@@ -97,6 +97,7 @@ impl Store {
         for table in tables {
             writer.drop_replays(*table);
             writer.removals.drop_table(*table);
+            writer.quotas.drop_table(*table);
             writer.moves.released.remove(table);
             writer.transactions.records.closing.remove(table);
         }

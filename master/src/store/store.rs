@@ -26,6 +26,7 @@ use super::cleaner::Cleaner;
 use super::cut::CutFlags;
 use super::durability::Durability;
 use super::entries::Entries;
+use super::eviction::{Evictor, LastUses};
 use super::expiry::Deadlines;
 use super::indexes::SortedIndexes;
 use super::log::{Log, LogConfig, LogError, most_segments};
@@ -112,6 +113,7 @@ pub struct Store {
     sessions_since: AtomicU64,
     pub(super) cut: CutFlags,
     pub(super) locks: Arc<LockFilter>,
+    pub(super) uses: Arc<LastUses>,
     /// Whether a sorted index may have to be built or freed.
     pub(super) builds: AtomicBool,
     pub(super) counts: CachePadded<OperationCounts>,
@@ -164,6 +166,7 @@ impl Store {
         let account = Account::new(config.memory);
         let hasher = KeyHasher::new(config.secrets.hash_seed);
         let locks = Arc::<LockFilter>::default();
+        let uses = Arc::new(LastUses::new(config.memory)?);
         Ok(Self {
             memory,
             index,
@@ -176,6 +179,7 @@ impl Store {
             sessions_since: AtomicU64::new(0),
             cut: CutFlags::default(),
             locks: Arc::clone(&locks),
+            uses: Arc::clone(&uses),
             builds: AtomicBool::new(false),
             counts: CachePadded::default(),
             samples: CachePadded::default(),
@@ -188,6 +192,7 @@ impl Store {
                 sweep: Sweep::default(),
                 removals: Removals::default(),
                 deadlines: Deadlines::NONE,
+                evictor: Evictor::new(uses),
                 charged: 0,
                 replays: Replays::default(),
                 adoptions: Adoptions::default(),
@@ -213,6 +218,7 @@ impl Store {
         self.access.store(Arc::new(access));
         let mut writer = self.writer();
         writer.quotas.divide(&self.access(), &self.tablets());
+        writer.evictor.set_policies(&self.access());
     }
 
     /// Verifies the seal of a client lease.

@@ -9,6 +9,7 @@
 use ramkeep_memory::Guard;
 use ramkeep_wire::data::Status;
 use ramkeep_wire::entry::{self, NewEntry, OPTIONAL_LEN, Tombstone, tombstone_len};
+use ramkeep_wire::redis_keys::is_part;
 use ramkeep_wire::{KeyHash, KeyHasher, LogPosition, SegmentId, TableId, Version, WallTime};
 
 use super::answer::{RefusedOp, Shown};
@@ -16,13 +17,14 @@ use super::calls::{Completions, Fresh};
 use super::cleaner::Following;
 use super::durability::Durable;
 use super::entries::{Entries, LocatedObject};
+use super::eviction::Evictor;
 use super::expiry::Deadlines;
 use super::indexes::SortedIndexes;
 use super::log::{AppendError, Appended, Log, MAX_GROUP_ENTRIES};
 use super::moves::Departures;
 use super::removals::Removals;
 use super::replay::Replays;
-use super::room::{self, Account, Quotas, WriteRate};
+use super::room::{self, Account, CountedObject, Quotas, WriteRate};
 use super::standby::Adoptions;
 use super::sweep::Sweep;
 use super::tablets::Owned;
@@ -42,6 +44,7 @@ pub struct Writer {
     pub(super) sweep: Sweep,
     pub(super) removals: Removals,
     pub(super) deadlines: Deadlines,
+    pub(super) evictor: Evictor,
     /// All work so far other than appending to the log.
     pub(super) charged: u64,
     pub(super) replays: Replays,
@@ -74,6 +77,7 @@ pub(super) struct CurrentObject {
     pub(super) len: usize,
     pub(super) value_len: usize,
     pub(super) expiry: Option<WallTime>,
+    is_part: bool,
     /// The segment of the previous version, if this entry acts as that version's tombstone.
     replaces: Option<SegmentId>,
     pub(super) end: u32,
@@ -90,6 +94,7 @@ impl CurrentObject {
             len: object.lasting_len(),
             value_len: object.value.len(),
             expiry: object.expiry,
+            is_part: is_part(object.key),
             replaces: object.replaces,
             end: found.end(),
         }
@@ -104,7 +109,7 @@ enum KeyChange<'a> {
         owned: Owned<'a>,
         old: Option<&'a CurrentObject>,
         reference: Reference,
-        value_len: usize,
+        new: CountedObject,
     },
     /// Its object has a tombstone in the log.
     Removed { owned: Owned<'a>, old: &'a CurrentObject },
@@ -182,11 +187,13 @@ impl Writer {
             }
         }
         self.account.added(key_len, value_len, len);
-        self.announce(KeyChange::Written { owned, old: current.as_ref(), reference, value_len });
+        let is_part = current.map_or_else(|| is_part(owned.key()), |old| old.is_part);
+        let new = CountedObject { bytes: key_len + value_len, is_part, expires: expires(&object) };
+        self.announce(KeyChange::Written { owned, old: current.as_ref(), reference, new });
         Ok(appended.end)
     }
 
-    /// Tells the move, the quotas, the locks and the sorted indexes of a change that the index shows.
+    /// Tells the move, the quotas, eviction, the locks and the sorted indexes of a change in the index.
     /// Each caller has one kind of change, so inlining removes the matches.
     #[inline(always)]
     fn announce(&mut self, change: KeyChange<'_>) {
@@ -202,15 +209,23 @@ impl Writer {
             KeyChange::Removed { owned, old } => (old.table, owned.key().len(), Some(old)),
             KeyChange::Discarded { key_len, old } => (old.table, key_len, Some(old)),
         };
-        let (new, new_bytes) = match change {
-            KeyChange::Written { reference, value_len, .. } => {
-                (Some(reference), key_len + value_len)
-            }
-            KeyChange::Removed { .. } | KeyChange::Discarded { .. } => (None, 0),
+        let before = old.map(|old| CountedObject {
+            bytes: key_len + old.value_len,
+            is_part: old.is_part,
+            expires: old.expiry.is_some(),
+        });
+        let (new, after) = match change {
+            KeyChange::Written { reference, new, .. } => (Some(reference), Some(new)),
+            KeyChange::Removed { .. } | KeyChange::Discarded { .. } => (None, None),
         };
-        let old_bytes = old.map_or(0, |old| key_len + old.value_len);
-        if old_bytes != new_bytes {
-            self.quotas.changed(table, old_bytes, new_bytes);
+        if before != after {
+            self.quotas.replaced(table, before, after);
+        }
+        if let KeyChange::Written { owned, .. } | KeyChange::Removed { owned, .. } = change
+            && self.evictor.is_on()
+        {
+            self.evictor.follow(owned, before, after);
+            old.iter().for_each(|old| self.note_orphan(table, old.reference, new));
         }
         if table.is_shadow() || self.indexes.covers(table) {
             self.follow_objects(table, old.map(|old| old.reference), new);
@@ -274,7 +289,7 @@ impl Writer {
         }
         let end = self.bury(call, owned, old)?;
         self.removals.note(owned, old.version);
-        self.transactions.absences.removed(owned.hash());
+        self.transactions.absences.removed(owned.hash(), end);
         Ok(self.appended(end))
     }
 
@@ -424,6 +439,18 @@ impl Writer {
             return Ok(Durable::planted());
         }
         self.log.durability().reached(end).ok_or(end)
+    }
+}
+
+/// Whether the object in an entry has a deadline.
+#[inline]
+fn expires(entry: &NewEntry<'_>) -> bool {
+    match entry {
+        NewEntry::Object(object) => object.expiry.is_some(),
+        NewEntry::Verbatim(bytes) => {
+            entry::object_in_memory(bytes).is_some_and(|one| one.expiry.is_some())
+        }
+        _ => false,
     }
 }
 

@@ -265,7 +265,7 @@ fn a_page_stays_within_its_bounds() {
     let all = scan(&store, EVERYTHING, |_, _| {});
     let bounded = |first: usize, last: usize, bytes: u32| {
         let mut value = Vec::new();
-        ScanBounds { end: spot(&all[last].0), bytes }.write(&mut value);
+        ScanBounds { end: spot(&all[last].0), bytes, keys: 0 }.write(&mut value);
         value.extend(cursor(EVERYTHING, spot(&all[first].0), b""));
         value
     };

@@ -5,6 +5,7 @@ use std::time::Duration;
 use ramkeep_master::store::Store;
 use ramkeep_wire::access::Access;
 use ramkeep_wire::data::{Op, Status};
+use ramkeep_wire::limits::MAX_COMMIT_PATIENCE;
 use ramkeep_wire::transaction::{
     Change, Decision, Intent, Participant, Prepare, Priority, RecordKind, Shrinks, TransactionId,
     Vote, Watch, WatchPurpose, write_peer,
@@ -253,7 +254,26 @@ fn a_plain_write_that_comes_again_late_is_still_before_younger_transactions() {
     assert_eq!(write(WallTime(NOW.0 + 11_000)), Status::RetryLater);
 }
 
+#[test]
+fn the_locks_of_a_large_commit_are_left_to_its_client_for_a_bounded_time() {
+    let store = filled();
+    let usual = prepare_item(Change::Write, b"new", Shrinks::default());
+    let mut item = Vec::new();
+    Prepare { patience: 2 * MAX_COMMIT_PATIENCE, ..Prepare::read(&usual).unwrap() }
+        .write(&mut item);
+    assert_eq!(
+        call_of(ClientId(1), &store, 0, 1, ask(Op::Prepare, b"k", &item)).status,
+        Status::Ok
+    );
+    assert!(locks(&store, 2, b"other", Change::Write, b""));
+    store.spend_patience(MAX_COMMIT_PATIENCE / 2);
+    assert_eq!(store.records_before(u64::MAX), [(participant(2, b"other"), RecordKind::Lock)]);
+    store.spend_patience(MAX_COMMIT_PATIENCE / 2);
+    assert_eq!(store.records_before(u64::MAX).len(), 2);
+}
+
 planted::caught! {
+    ramkeep_master::mutants::NO_PATIENCE => the_locks_of_a_large_commit_are_left_to_its_client_for_a_bounded_time,
     ramkeep_master::mutants::READ_IGNORES_LOCK => a_key_that_is_locked_for_a_change_is_not_read_scanned_or_changed,
     ramkeep_master::mutants::SCAN_IGNORES_LOCKS => a_key_that_is_locked_for_a_change_is_not_read_scanned_or_changed,
     ramkeep_master::mutants::WRITE_IGNORES_LOCK => readers_share_a_lock_that_keeps_writers_out,

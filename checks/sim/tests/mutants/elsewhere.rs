@@ -18,7 +18,7 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         ramkeep_client::mutants::FORGET_BEFORE_DURABLE,
-        "client/src/session/commits.rs: a client seldom dies between two decisions",
+        "client/src/session/commit_state.rs: a client seldom dies between two decisions",
     ),
     (
         coordinator::REPLACE_BEFORE_DROP,
@@ -319,6 +319,12 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         coordinator::PREFIX_BEFORE_ADOPTION,
         "coordinator/src/core/recovery/end/tests: the floor mostly rules the earlier head out",
     ),
+    (master::EVICT_UNLOGGED, "master/tests/store/eviction.rs"),
+    (master::EVICT_LOCKED, "master/tests/store/eviction.rs"),
+    (master::EVICT_PARTS, "master/tests/store/eviction.rs"),
+    (master::DATE_IGNORES_REMOVAL, "master/tests/store/dates.rs"),
+    (master::DATE_IGNORES_TAKEOVER, "master/tests/store/dates.rs"),
+    (master::NO_PATIENCE, "master/tests/store/transactions.rs"),
     (master::FOLLOW_PAST_GAP, "master/tests/store/standby/late.rs"),
     (master::DROP_BEFORE_SURVIVORS, "master/tests/store/standby/late.rs"),
     (master::FOLLOW_UNNAMED_SURVIVOR, "master/tests/store/standby/model.rs"),

@@ -19,7 +19,7 @@ use super::TargetCluster;
 use super::staging::{StagedTable, TABLES_AT_ONCE};
 use crate::commands::access::access;
 
-/// Gives each table its own grants and its quota.
+/// Gives each table its own grants, its quota and its eviction policy.
 pub(super) async fn restore_for_tables(
     target: &TargetCluster<'_>,
     tables: &[StagedTable<'_>],
@@ -36,6 +36,12 @@ pub(super) async fn restore_for_tables(
         if let bytes @ Some(_) = saved.quota {
             let request = Request::SetQuota { table, bytes };
             target.coordinators.ask(&request).await?;
+        }
+        if !saved.eviction.is_none() {
+            target
+                .coordinators
+                .ask(&Request::SetEviction { table, policy: saved.eviction })
+                .await?;
         }
         Ok(())
     };

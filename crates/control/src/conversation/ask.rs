@@ -146,7 +146,7 @@ pub fn is_slow(request: &Request) -> bool {
             Request::ReplaceCoordinator { .. }
                 | Request::AcceptLoss(_)
                 | Request::Block { .. }
-                | Request::SetQuota { .. }
+                | Request::SetQuota { .. } | Request::SetEviction { .. }
                 | Request::ReplaceTables(_)
         )
         // The leader first checks whether the directory's previous server still runs.

@@ -152,13 +152,14 @@ impl<C: LinkCarrier> DataPlane<C> {
         }
     }
 
-    /// Removes some overdue objects and sends their tombstones. Returns when to call again.
+    /// Removes some overdue objects, evicts, and sends the tombstones. Returns when to call again.
     pub fn remove_overdue(&self, now: Micros, wall: WallTime) -> Micros {
         let step = self.master.store().remove_overdue(wall);
-        if step.removed > 0 {
+        let evicted = self.master.store().evict(wall);
+        if step.removed + evicted.removed > 0 {
             self.pump(now);
         }
-        match step.hurries {
+        match step.hurries || evicted.hurries {
             true => now,
             false => now + EXPIRY_PAUSE,
         }

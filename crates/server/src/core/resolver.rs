@@ -436,8 +436,8 @@ mod tests {
             let votes = vec![Some(vote)];
             let at = LogPosition(9);
             let durable = LogPosition(durable);
-            let question = Question { record, at: 0, is_dropping };
-            resolver.take_votes(ServerId(1), vec![question], Votes { votes, at, durable });
+            let question = Question { record, at: 0, in_answer: 0, is_dropping };
+            resolver.take_votes(ServerId(1), vec![question], &Votes { votes, at, durable });
         }
         resolver.records.get_mut(&record)?.decision(record, LogPosition::ZERO)
     }

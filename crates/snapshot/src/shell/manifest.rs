@@ -11,6 +11,7 @@ use std::time::SystemTime;
 
 use ramkeep_wire::access::{Access, Holder, Rights};
 use ramkeep_wire::coordinator::{MappedTable, Tablet, TabletState};
+use ramkeep_wire::eviction::EvictionPolicy;
 use ramkeep_wire::indexes::{BY_KEY, Indexes, SortedBy};
 use ramkeep_wire::limits::SEGMENT_SIZE;
 use ramkeep_wire::{ClusterId, HashSeed, KeyHash, LogPosition, SegmentId, ServerId, TableId};
@@ -69,6 +70,9 @@ pub struct SavedTable {
     pub name: String,
     /// The bytes of keys and values that it may hold.
     pub quota: Option<u64>,
+    /// What it may lose when it is full.
+    #[serde(default, skip_serializing_if = "EvictionPolicy::is_none")]
+    pub eviction: EvictionPolicy,
     /// The grants on this table alone.
     pub grants: Vec<Grant>,
     /// Whether it is ordered.
@@ -164,6 +168,7 @@ impl Manifest {
             id: table.table.0,
             name: table.name.clone(),
             quota: cut.access.quota(table.table),
+            eviction: cut.access.eviction(table.table),
             grants: grants.remove(&Some(table.table)).unwrap_or_default(),
             ordered: cut.indexes.get(table.table, BY_KEY).is_some(),
             indexes: cut

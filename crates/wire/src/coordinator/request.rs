@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{AcceptedLoss, Enlist, Heartbeat};
 use crate::access::{AccessChange, Holder};
+use crate::eviction::EvictionPolicy;
 use crate::ids::{
     ListVersion, MapVersion, PeerId, ReplicationEpoch, Role, SegmentId, ServerId, TableId,
 };
@@ -226,6 +227,13 @@ pub enum Request {
         /// The server.
         server: ServerId,
     },
+    /// Set what a table may lose when it is full.
+    SetEviction {
+        /// The table.
+        table: TableId,
+        /// Its policy.
+        policy: EvictionPolicy,
+    },
 }
 
 impl Request {
@@ -251,6 +259,7 @@ impl Request {
             | Self::SilentPeers { .. }
             | Self::Failures
             | Self::Standbys { .. }
+            | Self::SetEviction { .. }
             | Self::Leaving { .. } => ProtocolVersion::V14,
             _ => ProtocolVersion::V12,
         }
@@ -281,6 +290,7 @@ impl Request {
             Self::AcceptLoss(_)
             | Self::Block { .. }
             | Self::SetQuota { .. }
+            | Self::SetEviction { .. }
             | Self::RenameTables(_)
             | Self::ReplaceTables(_)
             | Self::BeginMove { .. }

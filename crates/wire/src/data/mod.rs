@@ -3,13 +3,16 @@
 //! Each file draws the layout that it reads and writes.
 
 mod attributes;
+mod dated;
 mod error;
 mod range;
 mod request;
 mod response;
 mod scan;
+mod usage;
 
 pub use attributes::Attributes;
+pub use dated::ReadDates;
 pub use error::DataError;
 pub use range::{HashRanges, RangeHeader, RangeRequest, SortedObject};
 pub use request::{
@@ -18,3 +21,4 @@ pub use request::{
 };
 pub use response::{RESPONSE_ITEM_LEN, ResponseItem, Status};
 pub use scan::{ScanBounds, ScanCursor, ScanObject};
+pub use usage::{EvictionErrand, TableCounts, TableUsage, UsageRequest};

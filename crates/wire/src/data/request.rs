@@ -70,6 +70,9 @@ pub enum Op {
     /// A page of a table in order: the value is a [`RangeRequest`](super::RangeRequest), and the key
     /// its first hash.
     Range = 13,
+    /// What a master has of a table: the value is a [`UsageRequest`](super::UsageRequest), and the key
+    /// its first hash.
+    Usage = 14,
 }
 
 impl Op {
@@ -91,6 +94,7 @@ impl Op {
             11 => Some(Self::Prepare),
             12 => Some(Self::Decide),
             13 => Some(Self::Range),
+            14 => Some(Self::Usage),
             _ => None,
         }
     }
@@ -99,7 +103,7 @@ impl Op {
     #[must_use]
     #[inline]
     pub fn mutates(self) -> bool {
-        !matches!(self, Self::Read | Self::Scan | Self::Watch | Self::Range)
+        !matches!(self, Self::Read | Self::Scan | Self::Watch | Self::Range | Self::Usage)
     }
 
     /// The longest value of its items.
@@ -269,6 +273,7 @@ impl<'a> Item<'a> {
             Op::Scan => ScanBounds::since(self.value),
             Op::WriteKeepingTtl | Op::Touch | Op::Restore => ProtocolVersion::V13,
             Op::Decide | Op::Range => ProtocolVersion::V13,
+            Op::Usage => ProtocolVersion::V14,
             Op::Watch => Watch::since(self.value),
             Op::Prepare => Prepare::since(self.value),
         }
@@ -279,7 +284,7 @@ impl<'a> Item<'a> {
     #[inline]
     pub fn hash(&self, hasher: &KeyHasher) -> KeyHash {
         match self.op {
-            Op::Decide | Op::Range => KeyHash::in_front_of(self.key),
+            Op::Decide | Op::Range | Op::Usage => KeyHash::in_front_of(self.key),
             _ => hasher.hash(self.table, self.key),
         }
     }
@@ -311,7 +316,7 @@ impl<'a> Item<'a> {
         let op = Op::from_code(header[0]).ok_or(DataError::Op(header[0]))?;
         let flags = header[1];
         let known = match op {
-            Op::Read | Op::Scan | Op::Watch | Op::Range => flags::LOOK,
+            Op::Read | Op::Scan | Op::Watch | Op::Range | Op::Usage => flags::LOOK,
             Op::Decide => 0,
             Op::Remove => flags::MUTATION,
             Op::Increment | Op::Expire | Op::Touch => flags::MUTATION | flags::TTL,

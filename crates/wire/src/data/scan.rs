@@ -13,8 +13,8 @@ use crate::limits::{MAX_KEY, MAX_SCAN_PAGE, MAX_SCAN_RANGES};
 /// Where a page ends at the latest. With bounds, a client can ask one master for several pages at a
 /// time, and for small pages on a narrow link.
 ///
-/// Before the cursor in an item's value: `end u64 | 0 u16 | bytes u32`. A cursor has the number of
-/// its ranges in the place of the 0.
+/// Before the cursor in an item's value: `end u64 | 0 u16 | bytes u32 | keys u32`. A cursor has the
+/// number of its ranges in the place of the 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScanBounds {
     /// The last spot that the page may cover. It is not before the cursor's.
@@ -22,17 +22,21 @@ pub struct ScanBounds {
     /// The page's largest size, unless its first object alone is larger. At most
     /// [`MAX_SCAN_PAGE`] counts.
     pub bytes: u32,
+    /// Above 0, the page lists at most so many keys. It then has no [parts](crate::redis_keys::is_part),
+    /// and of each value only the bytes that tell its type.
+    pub keys: u32,
 }
 
 impl ScanBounds {
     /// The bounds of a request that names none.
-    pub const WIDEST: Self = Self { end: Spot(u64::MAX), bytes: MAX_SCAN_PAGE as u32 };
+    pub const WIDEST: Self = Self { end: Spot(u64::MAX), bytes: MAX_SCAN_PAGE as u32, keys: 0 };
 
     /// Appends the bounds.
     pub fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.end.0.to_le_bytes());
         out.extend_from_slice(&0_u16.to_le_bytes());
         out.extend_from_slice(&self.bytes.to_le_bytes());
+        out.extend_from_slice(&self.keys.to_le_bytes());
     }
 
     /// Divides an item's value into its bounds, if it has any, and its cursor.
@@ -43,7 +47,8 @@ impl ScanBounds {
             return Ok((None, value));
         }
         let bytes = reader.u32()?;
-        Ok((Some(Self { end, bytes }), reader.0))
+        let keys = reader.u32()?;
+        Ok((Some(Self { end, bytes, keys }), reader.0))
     }
 
     /// The first version whose servers read this value of a scan.

@@ -64,8 +64,11 @@ impl Writer {
         // Behind a closed gate nothing expires.
         let lacks_room =
             gate.is_none() && matches!(answer.status, Status::OutOfMemory | Status::QuotaExceeded);
-        if lacks_room && self.deadlines.urge(wall.now()) && answer.status == Status::OutOfMemory {
-            answer = MutationAnswer::refused(Status::RetryLater);
+        if lacks_room {
+            let expires = self.deadlines.urge(wall.now()) && answer.status == Status::OutOfMemory;
+            if self.demand_room(item, answer.status, wall.now()) || expires {
+                answer = MutationAnswer::refused(Status::RetryLater);
+            }
         }
         if let Some(call) = call
             && answer.status != Status::RetryLater

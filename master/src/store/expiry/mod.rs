@@ -107,6 +107,7 @@ impl Writer {
                 self.verify(guard, old.reference)?;
                 let _ = self.remove_object(None, owned, &old)?;
                 self.deadlines.freed += old.len as u64;
+                self.quotas.update(owned.table(), |counts| counts.expired += 1);
                 Ok(None)
             }
             current => Ok(current),

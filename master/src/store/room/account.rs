@@ -75,7 +75,7 @@ impl Account {
     }
 
     /// The log's capacity for objects, given the index's size and a next object of `next` bytes.
-    fn capacity(&self, log: &Log, index_bytes: u64, next: u64) -> u64 {
+    pub(in crate::store) fn capacity(&self, log: &Log, index_bytes: u64, next: u64) -> u64 {
         let segments = self.segments(log, index_bytes + self.kept);
         let usable = segments.saturating_sub(NOT_ROOM) * log.fresh_room(segments);
         let usable = usable as u64 - usable as u64 / NOT_FILLED;

@@ -41,10 +41,13 @@ impl Writer {
         self.account.cleaning.waits
     }
 
-    /// Bytes of the hash index and of the sorted indexes.
+    /// Bytes of the hash index, the sorted indexes and the times of last use.
     #[inline]
     pub(in crate::store) fn index_bytes(&self) -> u64 {
-        self.index.index().bytes() + self.indexes.bytes() + self.indexes.unused_bytes()
+        self.index.index().bytes()
+            + self.indexes.bytes()
+            + self.indexes.unused_bytes()
+            + self.evictor.bytes()
     }
 
     /// The refusal when live data fills the log. It is temporary while a sweep or a move is freeing
@@ -82,7 +85,7 @@ impl Writer {
 
     #[inline]
     fn room_beside(&self, beside: u64, next: u64) -> u64 {
-        let indexes = self.index.index().bytes() + beside;
+        let indexes = self.index.index().bytes() + self.evictor.bytes() + beside;
         let room = self.account.room(&self.log, indexes, next);
         room.saturating_sub(self.completions.bytes_beyond())
     }

@@ -12,5 +12,6 @@ mod write_rate;
 pub(super) use account::{Account, LEAST_SEGMENTS, stays};
 pub(super) use need::Need;
 pub(super) use overdraft::Overdraft;
+pub(super) use quotas::CountedObject;
 pub(super) use quotas::{Quotas, width};
 pub(super) use write_rate::WriteRate;

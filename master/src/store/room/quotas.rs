@@ -1,4 +1,4 @@
-//! Quotas: the bytes of keys and values that each table has on this master, and may have.
+//! Quotas: the objects and bytes that each table has on this master, and the bytes that it may have.
 //!
 //! # Invariants
 //! 1. Every object in the index is counted, also in a table without a quota. So a new quota
@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 
 use ramkeep_wire::TableId;
 use ramkeep_wire::access::Access;
+use ramkeep_wire::data::TableCounts;
 use ramkeep_wire::limits::COMMIT_WINDOW_BYTES;
 use ramkeep_wire::order::TabletGrant;
 
@@ -25,8 +26,8 @@ const QUOTA_OVERDRAFT: u64 = COMMIT_WINDOW_BYTES as u64;
 /// The use and the quotas of this master's tables.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Quotas {
-    /// Bytes of live keys and values, for the tables that have any.
-    used: BTreeMap<TableId, u64>,
+    /// For the tables that have anything to count.
+    counts: BTreeMap<TableId, TableCounts>,
     shares: BTreeMap<TableId, QuotaShare>,
 }
 
@@ -37,6 +38,30 @@ struct QuotaShare {
     /// How many of the 2^64 key hashes this master owns.
     hashes: u128,
     overdraft: Overdraft,
+}
+
+/// What the counts of its table know of an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::store) struct CountedObject {
+    /// Those of its key and its value.
+    pub(in crate::store) bytes: usize,
+    pub(in crate::store) is_part: bool,
+    pub(in crate::store) expires: bool,
+}
+
+impl CountedObject {
+    /// Applies `step` to each count that the object is in, with the object's amount.
+    #[inline]
+    fn count(self, counts: &mut TableCounts, step: impl Fn(u64, u64) -> u64) {
+        counts.bytes = step(counts.bytes, self.bytes as u64);
+        if self.is_part {
+            counts.parts = step(counts.parts, 1);
+            counts.part_bytes = step(counts.part_bytes, self.bytes as u64);
+        } else {
+            counts.keys = step(counts.keys, 1);
+            counts.expiring = step(counts.expiring, self.expires.into());
+        }
+    }
 }
 
 impl Quotas {
@@ -75,6 +100,17 @@ impl Quotas {
         fits(0) || fits(unowned.filter(|one| one.table == table).map(|one| width(&one)).sum())
     }
 
+    /// The bytes that [`Quotas::allow`] lets a table have, if it has a quota.
+    pub(in crate::store) fn share(
+        &self,
+        table: TableId,
+        unowned: impl Iterator<Item = TabletGrant>,
+    ) -> Option<u64> {
+        let share = self.shares.get(&table)?;
+        let more: u128 = unowned.filter(|one| one.table == table).map(|one| width(&one)).sum();
+        Some((u128::from(share.quota).saturating_mul(share.hashes + more) >> u64::BITS) as u64)
+    }
+
     /// Whether a table may grow by `bytes` beyond its share, for a transaction that shrinks it.
     #[cold]
     pub(in crate::store) fn overdraw(&mut self, table: TableId, bytes: usize) -> bool {
@@ -86,24 +122,58 @@ impl Quotas {
     /// The bytes of a table's keys and values.
     #[inline]
     pub(in crate::store) fn used(&self, table: TableId) -> u64 {
-        self.used.get(&table).copied().unwrap_or(0)
+        self.counts.get(&table).map_or(0, |counts| counts.bytes)
     }
 
     pub(in crate::store) fn all_used(&self) -> impl Iterator<Item = (TableId, u64)> {
-        self.used.iter().map(|(table, bytes)| (*table, *bytes))
+        let all = self.counts.iter().map(|(table, counts)| (*table, counts.bytes));
+        all.filter(|(_, bytes)| *bytes > 0)
     }
 
-    /// Counts an object whose key and value `had` some bytes and `have` others; 0 for no object.
-    #[inline]
+    pub(in crate::store) fn counts(&self, table: TableId) -> TableCounts {
+        self.counts.get(&table).copied().unwrap_or_default()
+    }
+
+    /// Counts bytes that are promised to a table: it `had` some, and will `have` others.
     pub(in crate::store) fn changed(&mut self, table: TableId, had: usize, have: usize) {
+        self.update(table, |counts| {
+            counts.bytes = counts.bytes.saturating_sub(had as u64) + have as u64;
+        });
+    }
+
+    /// Counts that a key has a `new` object in the place of an `old` one.
+    #[inline]
+    pub(in crate::store) fn replaced(
+        &mut self,
+        table: TableId,
+        old: Option<CountedObject>,
+        new: Option<CountedObject>,
+    ) {
+        self.update(table, |counts| {
+            // Corrupt memory can make an object look longer than it was.
+            old.iter().for_each(|old| old.count(counts, u64::saturating_sub));
+            new.iter().for_each(|new| new.count(counts, u64::wrapping_add));
+        });
+    }
+
+    /// Forgets the history of a table that is dropped. The sweep takes care of its objects.
+    pub(in crate::store) fn drop_table(&mut self, table: TableId) {
+        self.update(table, |counts| *counts = TableCounts { expired: 0, evicted: 0, ..*counts });
+    }
+
+    #[inline]
+    pub(in crate::store) fn update(
+        &mut self,
+        table: TableId,
+        change: impl FnOnce(&mut TableCounts),
+    ) {
         if table.is_shadow() {
             return;
         }
-        let used = self.used.entry(table).or_default();
-        // Corrupt memory can make an object look longer than it was.
-        *used = used.saturating_sub(had as u64) + have as u64;
-        if *used == 0 {
-            self.used.remove(&table);
+        let counts = self.counts.entry(table).or_default();
+        change(counts);
+        if counts.bytes == 0 && counts.expired == 0 && counts.evicted == 0 {
+            self.counts.remove(&table);
         }
     }
 }

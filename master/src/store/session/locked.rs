@@ -1,10 +1,10 @@
 //! The operations that look at locks or sorted indexes. They hold the writer's lock, although most of
 //! them change no object.
 
-use ramkeep_wire::KeyHash;
 use ramkeep_wire::data::{Attributes, Item, Op, ResponseItem, Status};
 use ramkeep_wire::envelope::Header;
 use ramkeep_wire::transaction::{Decision, Participant, Watch, WatchPurpose};
+use ramkeep_wire::{KeyHash, Version};
 
 use super::OperationBatch;
 use super::replies::response;
@@ -22,7 +22,7 @@ impl OperationBatch<'_> {
         writer.transactions.holds_up((item.table, hash), ReaderKind::Plain, self.wall)
     }
 
-    /// Runs a watch, a decide or a range.
+    /// Runs a watch, a decide, a range or a usage.
     #[inline(never)]
     pub(super) fn run_locked(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) {
         self.lock();
@@ -30,6 +30,7 @@ impl OperationBatch<'_> {
             _ if !self.peer.may(item.op, item.table) => Err(RefusedOp(Status::Denied)),
             Op::Watch => self.watch(reply, item, hash),
             Op::Decide => self.decide(reply, item),
+            Op::Usage => self.usage(reply, item),
             _ => self.range(reply, item),
         };
         if let Err(RefusedOp(status)) = ran {
@@ -48,10 +49,25 @@ impl OperationBatch<'_> {
             None => Err(self.tablets.refusal(item.table, hash)),
         };
         match &watched {
-            Ok((WatchedKey::Object(object, attributes), shown)) => {
+            Ok((found, shown)) if watch.purpose == WatchPurpose::Date => {
+                self.dated.clear();
+                writer.dates(found, hash).write(&mut self.dated);
+                if let WatchedKey::Object(found, _) = found {
+                    self.dated.extend_from_slice(found.object.value);
+                }
+                let dated = ResponseItem {
+                    version: Version(1),
+                    ..response(item.id, Status::Ok, &self.dated)
+                };
+                self.output.put(self.decided.shown(*shown), false, reply, &dated);
+            }
+            Ok((WatchedKey::Object(found, attributes), shown)) => {
+                let object = found.object;
                 let len = (object.value.len() as u32).to_le_bytes();
                 let (value, attributes) = match watch.purpose {
-                    WatchPurpose::Read => (object.value, *attributes),
+                    WatchPurpose::Read | WatchPurpose::Date | WatchPurpose::Peek => {
+                        (object.value, *attributes)
+                    }
                     WatchPurpose::Validate => (&[][..], Attributes::NONE),
                     WatchPurpose::Measure => (&len[..], Attributes::NONE),
                 };

@@ -22,6 +22,7 @@ mod replies;
 mod samples;
 mod scan;
 mod syncing;
+mod usage;
 
 use std::sync::Arc;
 
@@ -104,6 +105,8 @@ pub struct OperationBatch<'s> {
     syncing: &'s mut HeldReplies,
     decided: &'s mut DecidedChanges,
     direct: Option<DirectReplies<'s>>,
+    /// Where the answers of dated reads are put together.
+    dated: Vec<u8>,
     /// The sender of the current envelope.
     caller: CallingClient,
     /// Where the answers begin for which the master lease was not checked yet.
@@ -176,6 +179,7 @@ impl DataSession {
             ended: false,
             begun: self.begun,
             direct: None,
+            dated: Vec::new(),
             caller: CallingClient::default(),
             output: ReplySink::new(out, &mut self.held, self.room),
             syncing: &mut self.syncing,
@@ -430,7 +434,7 @@ impl<'s> OperationBatch<'s> {
             Op::Read => self.read(reply, item, hash),
             Op::Touch => self.touch(reply, item, hash),
             Op::Prepare => self.prepare(reply, item, hash),
-            Op::Watch | Op::Decide | Op::Range => self.run_locked(reply, item, hash),
+            Op::Watch | Op::Decide | Op::Range | Op::Usage => self.run_locked(reply, item, hash),
             Op::Scan => {
                 if let Err(status) = self.scans.add(reply, item) {
                     self.output.refuse(reply, item.id, status);
@@ -456,6 +460,7 @@ impl<'s> OperationBatch<'s> {
         if is_changing {
             return self.output.refuse(reply, item.id, Status::RetryLater);
         }
+        self.store.uses.note(item.table, hash);
         if !self.answer_read(reply, item.id, owned, self.wall) {
             self.read_overdue(reply, item.id, owned);
         }
@@ -582,6 +587,9 @@ impl<'s> OperationBatch<'s> {
     #[inline]
     fn unlock(&mut self) {
         if let Some(mut writer) = self.writer.take() {
+            if writer.evictor.is_due() {
+                writer.evict(self.store, &self.guard, self.wall.now());
+            }
             self.work = self.work_with_hold(&writer);
             self.owes = Some(MOST_HELP.min(self.owes.unwrap_or(0) + writer.owes_help()));
             if self.is_spent() {

@@ -23,6 +23,7 @@ use ramkeep_wire::data::{
 use ramkeep_wire::entry::Object;
 use ramkeep_wire::envelope::Header;
 use ramkeep_wire::limits::{MAX_KEY, MAX_PAYLOAD, MAX_SCAN_PAGE, MAX_VALUE, MAX_WORK};
+use ramkeep_wire::redis_keys::{TYPE_LEN, is_part};
 use ramkeep_wire::{KeyHash, LogPosition, Spot, TableId};
 
 use super::peer::DataPeer;
@@ -61,6 +62,8 @@ struct OpenPage {
     after: Vec<u8>,
     /// The page's bytes. They begin with the last spot that the page covers.
     page: Vec<u8>,
+    /// The objects on it.
+    objects: u32,
     /// Buckets that this page may still visit.
     buckets: usize,
     /// The log must be durable up to here before the page is shown.
@@ -134,6 +137,7 @@ impl Scans {
             at: cursor.at,
             after: cursor.after.to_vec(),
             page: vec![0; PAGE_HEADER],
+            objects: 0,
             buckets: BUCKETS_PER_PAGE,
             wait: LogPosition::ZERO,
             last: Spot(0),
@@ -281,7 +285,7 @@ impl OpenPage {
                 store.set_rotten(store.durability().segment_in(reference.slot()));
                 return PageProgress::Refused(Status::RetryLater);
             };
-            if object.table != self.table {
+            if object.table != self.table || (self.bounds.keys > 0 && is_part(object.key)) {
                 continue;
             }
             let hash = store.hasher().hash(object.table, object.key);
@@ -342,12 +346,16 @@ impl OpenPage {
 
     /// Puts an object on the page if there is room; the first always has it.
     fn put(&mut self, store: &Store, found: &LocatedObject<'_>, attributes: Attributes) -> bool {
-        let Object { version, key, value, .. } = found.object;
-        let len = found.object.entry_len();
+        let Object { version, key, mut value, .. } = found.object;
+        if self.bounds.keys > 0 {
+            value = &value[..value.len().min(TYPE_LEN)];
+        }
+        let len = Object { value, ..found.object }.entry_len();
         let most = MAX_SCAN_PAGE.min(self.bounds.bytes as usize);
-        if self.page.len() > PAGE_HEADER && self.page.len() + len > most {
+        if self.objects > 0 && (self.page.len() + len > most || self.objects == self.bounds.keys) {
             return false;
         }
+        self.objects += 1;
         ScanObject { version, key, value, attributes }.write(&mut self.page);
         if let Err(position) = store.durability().entry(found.reference.slot(), found.end()) {
             self.wait = self.wait.max(position);

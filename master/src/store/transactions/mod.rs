@@ -24,6 +24,7 @@ pub(super) use decide::CertainChange;
 pub(super) use readers::{ReaderKind, WaitingReaders};
 pub(super) use records::{LockFilter, Records};
 pub(super) use reservations::Reservations;
+pub(super) use term::WallTerm;
 pub(super) use watch::{Absences, WatchedKey};
 
 use super::entries::{Entries, LocatedObject};

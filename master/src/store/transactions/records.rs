@@ -83,7 +83,7 @@ pub(in crate::store) struct Records {
     known: BTreeMap<RecordId, KnownRecord>,
     filter: Arc<LockFilter>,
     /// The number of the next record.
-    pub(super) next: u64,
+    pub(in crate::store) next: u64,
     /// Bytes of all their entries.
     pub(super) bytes: u64,
     /// Those bytes for each transaction.
@@ -218,7 +218,7 @@ impl Records {
     }
 
     /// The lowest number of a lock for a change in a table.
-    pub(super) fn oldest_changing_lock(&self, table: TableId) -> Option<u64> {
+    pub(in crate::store) fn oldest_changing_lock(&self, table: TableId) -> Option<u64> {
         let all = self.known.range(span(table, KeyHash(0), KeyHash(u64::MAX)));
         let numbers = all.filter_map(|(_, known)| known.changes.then_some(known.number));
         numbers.min()

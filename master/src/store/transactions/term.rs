@@ -9,21 +9,21 @@ const MAX_STEP_BACK: Duration = Duration::from_millis(500);
 
 /// A span of wall time that also ends if the clock jumps far back. The default is over.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct WallTerm {
+pub(in crate::store) struct WallTerm {
     began: WallTime,
     until: WallTime,
 }
 
 impl WallTerm {
-    pub(super) fn new(now: WallTime, length: Duration) -> Self {
+    pub(in crate::store) fn new(now: WallTime, length: Duration) -> Self {
         Self { began: now, until: now + length }
     }
 
-    pub(super) fn lasts(self, now: WallTime) -> bool {
+    pub(in crate::store) fn lasts(self, now: WallTime) -> bool {
         now < self.until && self.began <= now + MAX_STEP_BACK
     }
 
-    pub(super) fn end_by(&mut self, latest: WallTime) {
+    pub(in crate::store) fn end_by(&mut self, latest: WallTime) {
         self.until = self.until.min(latest);
     }
 }

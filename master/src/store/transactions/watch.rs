@@ -2,17 +2,19 @@
 //!
 //! # Invariants
 //! 1. Two misses of a key have the same token only if the key had no object in between (SAFETY 69).
+//! 2. The clock of dated reads is the log's position plus the number of takeovers. So each change and
+//!    each takeover is later than every time that was told before it (SAFETY 104).
 
 use ramkeep_memory::Guard;
-use ramkeep_wire::data::{Attributes, Status};
-use ramkeep_wire::entry::Object;
+use ramkeep_wire::data::{Attributes, ReadDates, Status};
 use ramkeep_wire::transaction::{Watch, WatchPurpose};
-use ramkeep_wire::{KeyHash, Version};
+use ramkeep_wire::{KeyHash, LogPosition, Version};
 
 use super::ReaderKind;
 use super::reservations::KeyClaim;
 use crate::mutants;
 use crate::store::answer::{MutationAnswer, RefusedOp, Shown};
+use crate::store::entries::LocatedObject;
 use crate::store::{Owned, Store, WallClock, Writer};
 
 /// Keys share so many counts of removals. A removal fails the validation of all misses of its count.
@@ -21,24 +23,30 @@ const STRIPES: usize = 4_096;
 /// Counts what can hide from two misses that an object was there.
 #[derive(Debug)]
 pub(in crate::store) struct Absences {
-    removals: Box<[u32; STRIPES]>,
+    /// For each stripe, the number of its removals and the end of the last.
+    removals: Box<[(u32, LogPosition)]>,
     takeovers: u32,
+    /// Where the log stood at the last takeover.
+    taken_at: LogPosition,
 }
 
 impl Default for Absences {
     fn default() -> Self {
-        Self { removals: Box::new([0; STRIPES]), takeovers: 0 }
+        let removals = vec![(0, LogPosition::ZERO); STRIPES].into();
+        Self { removals, takeovers: 0, taken_at: LogPosition::ZERO }
     }
 }
 
 impl Absences {
     #[inline]
-    pub(in crate::store) fn removed(&mut self, hash: KeyHash) {
-        let count = &mut self.removals[hash.0 as usize % STRIPES];
+    pub(in crate::store) fn removed(&mut self, hash: KeyHash, end: LogPosition) {
+        let (count, last) = &mut self.removals[hash.0 as usize % STRIPES];
+        *last = end;
         *count = count.wrapping_add((!mutants::MISS_FORGETS_REMOVALS.is_planted()).into());
     }
 
-    pub(in crate::store) fn tablets_taken(&mut self) {
+    pub(in crate::store) fn tablets_taken(&mut self, at: LogPosition) {
+        self.taken_at = at;
         self.takeovers = self.takeovers.wrapping_add(1);
     }
 }
@@ -46,7 +54,7 @@ impl Absences {
 /// What a watch has found.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::store) enum WatchedKey<'g> {
-    Object(Object<'g>, Attributes),
+    Object(LocatedObject<'g>, Attributes),
     /// The token of the miss.
     Absent([u8; 16]),
 }
@@ -67,13 +75,19 @@ impl Writer {
             self.expire_for_reader(store, guard, owned, wall)?;
         }
         loop {
-            let read = store.read(guard, owned);
-            let Some(object) = read.object else {
-                return Ok((WatchedKey::Absent(self.token(owned.hash())), read.shown));
+            let Some(found) = store.entries(guard).find(store.index(), owned) else {
+                return Ok((
+                    WatchedKey::Absent(self.token(owned.hash())),
+                    store.durability().miss(),
+                ));
             };
-            match wall.attributes(&object) {
+            match wall.attributes(&found.object) {
                 Some(attributes) => {
-                    return Ok((WatchedKey::Object(object, attributes), read.shown));
+                    if watch.purpose != WatchPurpose::Peek {
+                        store.uses.note(owned.table(), owned.hash());
+                    }
+                    let shown = store.durability().entry(found.reference.slot(), found.end());
+                    return Ok((WatchedKey::Object(found, attributes), shown));
                 }
                 None => self.expire_for_reader(store, guard, owned, wall)?,
             }
@@ -92,8 +106,9 @@ impl Writer {
         let ticket = watch.priority.ticket;
         let mut ahead = 0;
         let waits = match watch.purpose {
-            // No result depends on a size.
-            WatchPurpose::Measure => false,
+            // No result depends on these.
+            WatchPurpose::Measure | WatchPurpose::Peek => false,
+            WatchPurpose::Date => all.holds_up(place, ReaderKind::Watch, wall),
             WatchPurpose::Validate => {
                 if ticket != 0 {
                     all.reservations.end(place, ticket);
@@ -124,9 +139,33 @@ impl Writer {
         }
     }
 
+    /// The dates of what a watch has just found.
+    pub(in crate::store) fn dates(&self, found: &WatchedKey<'_>, hash: KeyHash) -> ReadDates {
+        let absences = &self.transactions.absences;
+        let now = self.log.appended_position();
+        let (changed, is_counter) = match found {
+            WatchedKey::Object(found, attributes) => {
+                // The place of a relocated entry tells nothing, but it was written before the head.
+                let is_in_head = found.reference.slot() == self.log.head_slot();
+                let end = if is_in_head { found.end() } else { 0 };
+                (LogPosition::new(now.segment(), end), Some(attributes.counter))
+            }
+            WatchedKey::Absent(_) if mutants::DATE_IGNORES_REMOVAL.is_planted() => {
+                (LogPosition::ZERO, None)
+            }
+            WatchedKey::Absent(_) => (absences.removals[hash.0 as usize % STRIPES].1, None),
+        };
+        let time = |position: LogPosition| position.0 + u64::from(absences.takeovers);
+        let since = match mutants::DATE_IGNORES_TAKEOVER.is_planted() {
+            true => changed.0,
+            false => time(changed.max(absences.taken_at)),
+        };
+        ReadDates { master: self.log.config().master, since, now: time(now), is_counter }
+    }
+
     fn token(&self, hash: KeyHash) -> [u8; 16] {
         let absences = &self.transactions.absences;
-        let removals = absences.removals[hash.0 as usize % STRIPES];
+        let (removals, _) = absences.removals[hash.0 as usize % STRIPES];
         let counts = u64::from(absences.takeovers) << 32 | u64::from(removals);
         (u128::from(self.log.config().master.0) << 64 | u128::from(counts)).to_le_bytes()
     }

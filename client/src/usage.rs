@@ -1,0 +1,71 @@
+//! Asks each master of a table for its counts.
+
+use bytes::Bytes;
+use ramkeep_wire::data::{EvictionErrand, Op, TableCounts, TableUsage, UsageRequest};
+use ramkeep_wire::{KeyHash, TableId, postcards};
+
+use crate::encoded::EncodedOperation;
+use crate::error::Error;
+use crate::types::Outcome;
+
+/// The answers of all masters of a table, in the order of their first tablets.
+#[derive(Clone, Debug, Default)]
+pub struct UsageOfMasters(pub Vec<TableUsage>);
+
+impl UsageOfMasters {
+    /// Asks one master after the other. `errand` gives that of each, by its place among them.
+    ///
+    /// # Errors
+    /// That of an operation which it has given to `run`.
+    pub async fn ask(
+        table: TableId,
+        errand: impl Fn(usize) -> Option<EvictionErrand>,
+        run: impl AsyncFn(&EncodedOperation) -> Result<Outcome, Error>,
+    ) -> Result<Self, Error> {
+        let mut all = Vec::<TableUsage>::new();
+        let mut hashes = vec![(KeyHash(0), KeyHash(u64::MAX))];
+        while let Some(&(first, _)) = hashes.first() {
+            let key = Bytes::copy_from_slice(&first.0.to_le_bytes());
+            let value = postcards::encode(&UsageRequest { hashes, errand: errand(all.len()) });
+            let answer = match run(&EncodedOperation { op: Op::Usage, table, key, value }).await? {
+                Outcome::Read(Some(answer)) => postcards::decode::<TableUsage>(&answer.value).ok(),
+                _ => None,
+            };
+            let advances = |one: &TableUsage| one.others.first().is_none_or(|next| next.0 > first);
+            let malformed =
+                || Error::Protocol("a malformed answer about a table's usage".to_owned());
+            let mut usage = answer.filter(advances).ok_or_else(malformed)?;
+            hashes = std::mem::take(&mut usage.others);
+            // A range has moved to a master that has answered already.
+            if let Some(at) = all.iter().position(|known| known.master == usage.master) {
+                usage.orphans.extend(all.remove(at).orphans);
+                usage.is_exact = false;
+            }
+            all.push(usage);
+        }
+        Ok(Self(all))
+    }
+
+    /// The sums of their counts.
+    #[must_use]
+    pub fn counts(&self) -> TableCounts {
+        let mut sum = TableCounts::default();
+        self.0.iter().for_each(|one| sum += one.counts);
+        sum
+    }
+
+    /// Whether each object is counted once.
+    #[must_use]
+    pub fn is_exact(&self) -> bool {
+        self.0.iter().all(|one| one.is_exact)
+    }
+
+    /// Whether the counts have all transactions that had committed before the `earlier` answers.
+    #[must_use]
+    pub fn has_commits_before(&self, earlier: &Self) -> bool {
+        self.0.iter().all(|one| {
+            let before = earlier.0.iter().find(|known| known.master == one.master);
+            one.oldest_lock.is_none_or(|lock| before.is_some_and(|before| lock >= before.next_lock))
+        })
+    }
+}

@@ -1,0 +1,48 @@
+//! Dated reads: an answer that tells since when a key has had its state (SAFETY 104).
+//!
+//! ```text
+//!  master u64 | since u64 | now u64 | state u8 | value
+//! ```
+//! The state is 0 for an absent key, 1 for bytes and 2 for a counter.
+
+use crate::ServerId;
+use crate::bytes::Reader;
+
+/// The front of such an answer. Its times are of a clock that only this master has, and that advances
+/// with each change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadDates {
+    /// Who answers.
+    pub master: ServerId,
+    /// From this time on, the master has owned the key, and the key has not changed.
+    pub since: u64,
+    /// The time of the read.
+    pub now: u64,
+    /// Whether the value is a counter; `None` if the key is absent.
+    pub is_counter: Option<bool>,
+}
+
+impl ReadDates {
+    /// Its bytes.
+    pub const LEN: usize = 25;
+
+    /// Appends it.
+    pub fn write(&self, out: &mut Vec<u8>) {
+        for number in [self.master.0, self.since, self.now] {
+            out.extend_from_slice(&number.to_le_bytes());
+        }
+        out.push(self.is_counter.map_or(0, |is_counter| 1 + u8::from(is_counter)));
+    }
+
+    /// Reads it from the front of an answer.
+    #[must_use]
+    pub fn read(answer: &[u8]) -> Option<Self> {
+        let mut reader = Reader(answer);
+        Some(Self {
+            master: ServerId(reader.u64().ok()?),
+            since: reader.u64().ok()?,
+            now: reader.u64().ok()?,
+            is_counter: *[None, Some(false), Some(true)].get(usize::from(reader.u8().ok()?))?,
+        })
+    }
+}

@@ -1,0 +1,29 @@
+//! What masters know of the objects of Redis clients (`docs/format.md`). They count and evict keys, but
+//! not the parts of a key's collection.
+
+use crate::postcards;
+
+/// Begins the keys and values that are not a client's own bytes. No UTF-8 text has its first byte.
+pub const MARK: &[u8] = b"\xffRKRESP1";
+/// After the mark: a client's bytes follow.
+pub const ESCAPED: u8 = 0;
+/// After the mark of a key: a collection's id and a part's number follow.
+pub const PART: u8 = 1;
+/// So many bytes of a value tell its type.
+pub const TYPE_LEN: usize = MARK.len() + 1;
+
+/// Whether an object with this key belongs to another key.
+#[must_use]
+#[inline]
+pub fn is_part(key: &[u8]) -> bool {
+    key.starts_with(MARK) && key.get(MARK.len()) != Some(&ESCAPED)
+}
+
+/// The id in the keys of the parts that belong to this value, if it has any.
+#[must_use]
+pub fn id_of_parts(value: &[u8]) -> Option<u64> {
+    let (kind, rest) = value.strip_prefix(MARK)?.split_first()?;
+    // The varints of postcard are LEB128.
+    let ((_added, id), _) = postcards::decode_front::<(u64, u64)>(rest).ok()?;
+    (*kind != ESCAPED && id != 0).then_some(id)
+}
