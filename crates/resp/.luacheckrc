@@ -1,4 +1,9 @@
 -- Luau has the library of Lua 5.1, and these.
 std = "lua51"
-read_globals = { "bit32", table = { fields = { "clone", "freeze", "pack" } }, debug = { fields = { "info" } } }
-globals = { "bit", "cjson", "cmsgpack", "pcall", "redis", "math.mod", "string.gfind", "table.move", "table.sort" }
+read_globals = {
+    "bit32", "debug.info", "string.pack", "string.unpack", "table.clone", "table.freeze", "table.pack",
+}
+globals = {
+    "__joiner", "__varargs", "_VERSION", "bit", "cjson", "cmsgpack", "math", "pcall", "redis", "setmetatable", "string",
+    "struct", "table", "tostring", "unpack",
+}

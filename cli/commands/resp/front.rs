@@ -49,10 +49,10 @@ pub(super) struct FrontArgs {
     #[arg(long)]
     unordered_pipelines: bool,
     /// How long a script may compute, in CPU time
-    #[arg(long, default_value = "1s", value_parser = units::duration)]
+    #[arg(long, default_value = "5s", value_parser = units::duration)]
     script_time: Duration,
     /// The memory that a script may take
-    #[arg(long, default_value = "64MiB")]
+    #[arg(long, default_value = "256MiB")]
     script_memory: Size,
     /// The memory for the requests, running commands and replies of all clients. One command may take half
     #[arg(long, default_value = "2GiB", value_parser = work_memory)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 /// Databases. Number n is the table `db<n>`.
 pub const DATABASES: u8 = 16;
 /// Bytes of one request, and of all commands of a `MULTI`. Each word counts [`WORD_BYTES`] more.
-pub const MAX_REQUEST: usize = 32 << 20;
+pub const MAX_REQUEST: usize = 64 << 20;
 /// The same before a client has logged in.
 pub const MAX_FIRST_REQUEST: usize = 4 << 10;
 /// The memory that a word takes beside its bytes.
@@ -14,8 +14,8 @@ pub const WORD_BYTES: usize = 32;
 pub const MAX_LINE: usize = 64 << 10;
 /// Bytes of a field or a member.
 pub const MAX_MEMBER: usize = 64 << 10;
-/// Bytes of a field's value, or of an element of a list.
-pub const MAX_ELEMENT: usize = 900 << 10;
+/// Bytes of a string, of a field's value, or of an element of a list.
+pub const MAX_STRING: usize = 16 << 20;
 /// Bytes of a reply whose size the request chooses, and of a value that a script gives out.
 pub const MAX_MADE_REPLY: usize = 64 << 20;
 /// Levels of a reply, and of a value that a script encodes or decodes.
@@ -24,7 +24,7 @@ pub const MAX_DEPTH: usize = 100;
 pub const MAX_LCS_CELLS: usize = 1 << 24;
 /// Bytes of unread replies, above which a connection's requests wait.
 pub const MAX_UNREAD: usize = 64 << 20;
-/// Such a connection is closed if its client reads nothing for this time.
+/// Such a connection is closed if its client reads nothing for this time while memory is short.
 pub const UNREAD_PATIENCE: Duration = Duration::from_secs(5);
 /// Connections of a front.
 pub const MAX_CONNECTIONS: usize = 10_000;
@@ -37,7 +37,7 @@ pub const MAX_READ: usize = 512 << 20;
 /// Bytes for the requests, running commands and replies of all connections, unless `--work-memory` says
 /// otherwise. One command, `MULTI` or script may take half.
 pub const DEFAULT_WORK_MEMORY: usize = 2 << 30;
-/// With less, the longest string could not be changed.
+/// With less, a string of 1 MiB could not be changed.
 pub const LEAST_WORK_MEMORY: usize = 16 << 20;
 /// A request, a command or a connection's replies may take so many bytes even if those are used up.
 pub const SMALL_CHARGE: usize = 64 << 10;

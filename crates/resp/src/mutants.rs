@@ -25,4 +25,6 @@ planted::mutants! {
     WATCH_UNCHECKED = "watch-unchecked",
     /// Front: the commands of a pipeline take effect in any order.
     PIPELINES_UNORDERED = "pipelines-unordered",
+    /// Front: reads count as of one instant although a key has changed meanwhile.
+    EVERY_READ_SETTLED = "every-read-settled",
 }

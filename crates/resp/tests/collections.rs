@@ -12,6 +12,7 @@ use ramkeep_resp::protocol::Reply;
 struct Objects {
     all: BTreeMap<Place, StoredValue>,
     commands: u64,
+    node_bytes: Option<usize>,
     /// The round trips and the changed bytes of the last command.
     cost: (usize, usize),
 }
@@ -22,6 +23,7 @@ impl Objects {
         self.commands += 1;
         self.cost = (0, 0);
         let mut keyspace = Keyspace::new(0, 0, self.commands);
+        keyspace.node_bytes = self.node_bytes.unwrap_or(keyspace.node_bytes);
         let reply = loop {
             match commands::of(&request).unwrap().run(&mut keyspace, &request) {
                 Err(Stop::Missing) => self.cost.0 += 1,
@@ -48,7 +50,7 @@ impl Objects {
 /// Objects of a release must be read by every later one, so these bytes never change.
 #[test]
 fn objects_have_the_bytes_of_the_format() {
-    let mut objects = Objects::default();
+    let mut objects = Objects { node_bytes: Some(512), ..Objects::default() };
     let long = "x".repeat(1_500);
     for command in [
         "HSET h f v",
@@ -97,10 +99,35 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
+    fn a_long_string_holds_what_a_vector_holds(
+        steps in prop::collection::vec((0..3_u8, 0..9_000_usize, 1..6_000_usize), 1..30),
+    ) {
+        let mut objects = Objects { node_bytes: Some(128), ..Objects::default() };
+        let mut model = Vec::new();
+        for (letter, (kind, offset, len)) in ('A'..).zip(steps) {
+            let text = letter.to_string().repeat(len);
+            let (command, at) = match kind {
+                0 => ("SET s".to_owned(), 0),
+                1 => ("APPEND s".to_owned(), model.len()),
+                _ => (format!("SETRANGE s {offset}"), offset),
+            };
+            objects.run(&format!("{command} {text}"));
+            model.resize(if kind == 0 { len } else { model.len().max(at + len) }, 0);
+            model[at..at + len].copy_from_slice(text.as_bytes());
+            let whole = Bytes::from(model.clone());
+            let first = offset % whole.len();
+            prop_assert_eq!(objects.run(&format!("GETRANGE s {first} -1")), whole.slice(first..).into());
+            prop_assert_eq!(objects.run("GET s"), whole.into());
+        }
+    }
+
+    #[test]
     fn a_list_holds_what_a_queue_holds(
         steps in prop::collection::vec((0..6_u8, 1..150_usize, 0..1_000_usize), 1..50),
+        // With these nodes, the longer elements have pieces.
+        node_bytes in prop::option::weighted(0.3, Just(60)),
     ) {
-        let mut objects = Objects::default();
+        let mut objects = Objects { node_bytes, ..Objects::default() };
         let mut model = VecDeque::<String>::new();
         let mut made = 0;
         for (kind, count, size) in steps {

@@ -79,7 +79,7 @@ pub fn front(process: &Process, report: &FrontReport) -> Result<String, fmt::Err
     let commands = BTreeMap::from_iter(&report.commands).into_iter();
     metrics
         .counter("resp_commands", "Commands by their names")
-        .set(commands.map(|(name, count)| (label("command", name), *count)));
+        .set(commands.map(|(name, tally)| (label("command", name), tally.calls)));
     metrics
         .counter("resp_errors", "Errors by their first words")
         .set(report.errors.iter().map(|(code, count)| (label("code", code), *count)));

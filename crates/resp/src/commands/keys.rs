@@ -5,11 +5,12 @@ use std::ops::Range;
 use bytes::Bytes;
 use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 
-use super::Args;
 use super::args::SYNTAX;
 use super::members::{ScanOptions, ScanSubject, scan_reply};
+use super::{Args, wrong_subcommand};
 use crate::data::{
-    Collection, CommandResult, KeyListing, KeyType, Keyspace, Pattern, StoredValue, each,
+    Collection, CommandResult, KeyListing, KeyType, Keyspace, OBJECT_HEADER, Pattern, StoredValue,
+    each,
 };
 use crate::limits::DATABASES;
 use crate::protocol::Reply;
@@ -18,6 +19,11 @@ use crate::protocol::numbers::integer;
 const SAME_OBJECT: &str = "source and destination objects are the same";
 /// Redis calls a string of up to so many bytes embedded.
 const EMBEDDED: usize = 44;
+/// `RANDOMKEY` chooses among so many neighbours, because the gaps between keys differ.
+const RANDOM_AMONG: u64 = 16;
+/// The leaves that `MEMORY USAGE` looks at, unless it is told otherwise, and at most.
+const USUAL_SAMPLES: u64 = 5;
+const MAX_SAMPLES: u64 = 4_096;
 
 /// What a command does if the key or field that it would set exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,12 +158,38 @@ pub(super) fn object(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResu
             text if text.len() <= EMBEDDED => "embstr",
             _ => "raw",
         },
+        KeyType::LongString => "raw",
         _ if Collection::open(keyspace, key, kind)?.is_packed() => "listpack",
         KeyType::List => "quicklist",
         KeyType::SortedSet => "skiplist",
         _ => "hashtable",
     };
     Ok(name.into())
+}
+
+/// Only `MEMORY USAGE`: about the bytes that a key takes in the masters, without its copies.
+pub(super) fn memory(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
+    let subcommand = args.option().unwrap_or_default();
+    if subcommand != "usage" || args.rest.is_empty() {
+        return Err(wrong_subcommand(args.name, &subcommand, "USAGE"));
+    }
+    let key = args.word()?;
+    let mut samples = USUAL_SAMPLES;
+    while args.takes("samples") {
+        samples = match u64::try_from(args.integer()?).map_err(|_| SYNTAX)? {
+            0 => MAX_SAMPLES,
+            wanted => wanted.min(MAX_SAMPLES),
+        };
+    }
+    args.end()?;
+    let Some(object) = keyspace.get(key)? else {
+        return Ok(Reply::Null);
+    };
+    let parts = match object.kind() {
+        KeyType::String | KeyType::Unknown => 0,
+        kind => Collection::open(keyspace, key, kind)?.memory_of_parts(keyspace, samples)?,
+    };
+    Ok(((OBJECT_HEADER + key.len() + object.value.len()) as u64 + parts).into())
 }
 
 fn whole(db: u8) -> KeyListing {
@@ -176,13 +208,15 @@ pub(super) fn dbsize(keyspace: &mut Keyspace, _: Args<'_>) -> CommandResult {
 }
 
 pub(super) fn scan(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
-    let ScanOptions { cursor, pattern, kind, .. } = ScanOptions::read(args, ScanSubject::Keys)?;
+    let ScanOptions { cursor, count, pattern, kind } = ScanOptions::read(args, ScanSubject::Keys)?;
     let found = keyspace.listing(KeyListing {
         db: keyspace.db,
         cursor,
+        enough: count,
+        is_page: true,
         pattern: pattern.map(|text| Pattern::new(&text).into()),
         kind,
-        ..KeyListing::default()
+        counts: false,
     })?;
     Ok(scan_reply(found.cursor, found.keys))
 }
@@ -190,7 +224,8 @@ pub(super) fn scan(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
 pub(super) fn randomkey(keyspace: &mut Keyspace, _: Args<'_>) -> CommandResult {
     let start = keyspace.random.u64(..1 << KeyListing::CURSOR_BITS);
     for cursor in [start, 0] {
-        let found = keyspace.listing(KeyListing { cursor, enough: 1, ..whole(keyspace.db) })?;
+        let found =
+            keyspace.listing(KeyListing { cursor, enough: RANDOM_AMONG, ..whole(keyspace.db) })?;
         if let Some(key) = keyspace.random.choice(found.keys) {
             return Ok(key.into());
         }

@@ -2,7 +2,7 @@
 
 use super::Args;
 use super::args::SYNTAX;
-use crate::data::{CommandResult, KeyType, Keyspace};
+use crate::data::{CommandResult, Keyspace};
 use crate::limits::MAX_LCS_CELLS;
 use crate::protocol::Reply;
 
@@ -42,12 +42,11 @@ fn common(keyspace: &mut Keyspace, one: &[u8], other: &[u8]) -> CommandResult<Ve
 
 pub(super) fn lcs(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let mut string = || {
-        let text = keyspace.get(args.word()?)?.map(|object| object.contents(KeyType::String));
-        CommandResult::Ok(
-            text.transpose()
-                .map_err(|_| "The specified keys must contain string values")?
-                .unwrap_or_default(),
-        )
+        let key = args.word()?;
+        if keyspace.get(key)?.is_some_and(|object| !object.kind().is_string()) {
+            return Err("The specified keys must contain string values".into());
+        }
+        CommandResult::Ok(keyspace.string(key)?.0.unwrap_or_default())
     };
     let one = string()?;
     let other = string()?;

@@ -27,7 +27,7 @@ pub(super) enum ScanSubject {
 /// The arguments of a scan after its key.
 pub(super) struct ScanOptions {
     pub(super) cursor: u64,
-    count: u64,
+    pub(super) count: u64,
     pub(super) pattern: Option<Bytes>,
     pub(super) kind: Option<Bytes>,
 }

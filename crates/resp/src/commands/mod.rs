@@ -4,9 +4,12 @@
 //! 1. A command's row in the table says all that the command does. No code decides by its name.
 
 mod args;
+mod bitfields;
+mod bitmaps;
 mod combining;
 mod expiry;
 mod hashes;
+mod hyperloglog;
 mod keys;
 mod lcs;
 mod lists;

@@ -7,7 +7,7 @@ use super::expiry::TimeUnit;
 use super::keys::FlushScope;
 use super::name::CommandName;
 use super::strings::Sign;
-use crate::data::{CommandResult, Keyspace};
+use crate::data::{CommandResult, KeyLookups, Keyspace, each};
 use crate::limits::MOVE_SLACK;
 use crate::protocol::numbers::integer;
 
@@ -40,6 +40,8 @@ pub enum Keys {
     Counted(u8),
     /// After the script and their number.
     OfScript,
+    /// All arguments but the first.
+    AfterFirst,
 }
 
 /// Who runs a command.
@@ -85,11 +87,11 @@ pub enum SessionCommand {
     Quit,
     /// Gives the connection the state of a new one.
     Reset,
-    /// Names or describes the connection.
+    /// Names, describes or closes connections.
     Client,
     /// Describes the rows of the table.
     Commands,
-    /// Shows the settings that clients expect of Redis.
+    /// Shows or changes the settings that clients expect of Redis.
     Config,
     /// Describes the front.
     Info,
@@ -117,18 +119,20 @@ impl SessionCommand {
         )
     }
 
-    /// Whether it may take long, because it hashes a password or compiles a script.
+    /// Whether it may take long, because it hashes a password, compiles a script or asks the cluster.
     #[must_use]
     pub fn is_costly(self) -> bool {
-        matches!(self, Self::Auth | Self::Hello | Self::Scripts)
+        matches!(self, Self::Auth | Self::Hello | Self::Scripts | Self::Info | Self::Config)
     }
 }
 
-/// The single operation of the cluster that can run a command without a transaction.
+/// The operations of the cluster that can run a command without a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NativeForm {
     /// A read of a string.
     Read,
+    /// Reads of several strings at one instant.
+    ReadMany,
     /// A write. The request has a value and then [options](super::SetOptions).
     Write,
     /// A write. The request has a time in this unit and then a value.
@@ -191,6 +195,7 @@ impl Command {
             Keys::Until(_, step) => (None, &request[1..], step),
             Keys::Counted(at) => ((at == 2).then_some(&request[1]), counted(at.into()), 1),
             Keys::OfScript => (None, counted(2), 1),
+            Keys::AfterFirst => (None, &request[2..], 1),
         };
         target.into_iter().chain(keys.iter().step_by(step.into()))
     }
@@ -211,10 +216,15 @@ impl Command {
         keyspace.atomically(slack, |keyspace| {
             let bytes = request.iter().map(|word| word.len() + SCRATCH_PER_WORD);
             keyspace.meter.take(1, bytes.sum())?;
+            let mut lookups = KeyLookups::default();
             if self.effect != KeyEffect::Replaces {
-                keyspace.get_all(self.keys_of(request))?;
+                let found = each(self.keys_of(request), |key| Ok(keyspace.get(key)?.is_some()))?;
+                lookups =
+                    KeyLookups::of(found.into_iter().filter(|_| self.effect == KeyEffect::Reads));
             }
-            run(keyspace, Args::new(self.name, request))
+            let reply = run(keyspace, Args::new(self.name, request))?;
+            keyspace.lookups = keyspace.lookups.and(lookups);
+            Ok(reply)
         })
     }
 }

@@ -62,7 +62,7 @@ impl<'r> SortPattern<'r> {
             }
         };
         Ok(match (keyspace.get(&key)?, field) {
-            (Some(object), None) => object.contents(KeyType::String).ok(),
+            (Some(_), None) => keyspace.string_if_any(&key)?,
             (Some(object), Some(field)) if object.kind() == KeyType::Hash => {
                 let taken = keyspace.meter.taken();
                 let stored = Collection::open(keyspace, &key, KeyType::Hash)?.get(keyspace, field);

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::Args;
 use super::args::{NOT_A_FLOAT, NOT_AN_INTEGER, SYNTAX};
 use super::expiry::{TimeUnit, invalid_time};
-use crate::data::{CommandResult, KeyType, Keyspace, StoredValue};
+use crate::data::{CommandResult, Keyspace, StoredValue, each};
 use crate::protocol::Reply;
 use crate::protocol::numbers::{float, float_sum, integer};
 
@@ -136,21 +136,21 @@ pub(super) fn getex(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResul
     let options = SetOptions::read_for(OptionsOf::Getex, args, keyspace.now);
     // Redis looks at the key after the options, and before their time.
     let is_malformed = options.as_ref().is_err_and(|error| *error == SYNTAX.into());
-    if !is_malformed && keyspace.string(key)?.0.is_none() {
+    let text = if is_malformed { None } else { keyspace.string(key)?.0 };
+    if !is_malformed && text.is_none() {
         return Ok(Reply::Null);
     }
     let SetOptions { expires, has_no_time, .. } = options?;
     let old = keyspace.get(key)?.unwrap_or_default();
     let changes = has_no_time || expires.is_some();
     if changes && old.expires != expires {
-        keyspace.set(key, Some(StoredValue { expires, ..old.clone() }))?;
+        keyspace.set(key, Some(StoredValue { expires, ..old }))?;
     }
-    Ok(old.contents(KeyType::String)?.into())
+    Ok(text.into())
 }
 
 pub(super) fn mget(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
-    let all = keyspace.get_all(args.rest)?.into_iter();
-    Ok(Reply::list(all.map(|object| object?.contents(KeyType::String).ok())))
+    Ok(Reply::list(each(args.rest, |key| keyspace.string_if_any(key))?))
 }
 
 pub(super) fn mset(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
@@ -171,28 +171,32 @@ pub(super) fn msetnx(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
 
 pub(super) fn append(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let key = args.word()?;
-    let (old, expires) = keyspace.string(key)?;
-    let new = Bytes::from([&old.unwrap_or_default()[..], args.word()?].concat());
-    keyspace.set_string(key, &new, expires)?;
-    Ok(new.len().into())
+    let len = keyspace.string_len(key)?;
+    let more = args.word()?;
+    if more.is_empty() {
+        let object = keyspace.get(key)?.unwrap_or_default();
+        keyspace.set(key, Some(object))?;
+    } else {
+        keyspace.patch_string(key, len, more)?;
+    }
+    Ok((len + more.len()).into())
 }
 
 pub(super) fn strlen(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
-    Ok(keyspace.string(args.word()?)?.0.unwrap_or_default().len().into())
+    Ok(keyspace.string_len(args.word()?)?.into())
 }
 
 pub(super) fn getrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let key = args.word()?;
     let start = args.integer()?;
     let stop = args.integer()?;
-    let text = keyspace.string(key)?.0.unwrap_or_default();
-    let len = text.len() as i64;
+    let len = keyspace.string_len(key)? as i64;
     let place = |at: i64| if at < 0 { (at + len).max(0) } else { at };
     let first = place(start);
     let last = place(stop).min(len - 1);
     Ok(match first > last || (start < 0 && stop < start) {
         true => "".into(),
-        false => text.slice(first as usize..=last as usize).into(),
+        false => keyspace.substring(key, first as usize..last as usize + 1)?.into(),
     })
 }
 
@@ -201,19 +205,10 @@ pub(super) fn setrange(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandRe
     let offset = args.integer()?;
     let patch = args.word()?;
     let offset = usize::try_from(offset).map_err(|_| "offset is out of range")?;
-    let (old, expires) = keyspace.string(key)?;
-    let old = old.unwrap_or_default();
-    if patch.is_empty() {
-        return Ok(old.len().into());
+    if !patch.is_empty() {
+        keyspace.patch_string(key, offset, patch)?;
     }
-    let end = offset + patch.len();
-    StoredValue::check_length(end)?;
-    let len = old.len().max(end);
-    let mut text = vec![0; len];
-    text[..old.len()].copy_from_slice(&old);
-    text[offset..end].copy_from_slice(patch);
-    keyspace.set_string(key, &text.into(), expires)?;
-    Ok(len.into())
+    Ok(keyspace.string_len(key)?.into())
 }
 
 /// What a command adds to its counter. The amount follows the key, and is 1 if it is left out.

@@ -1,5 +1,6 @@
 //! The table of commands. `docs/redis.md` has one that is made from it.
 
+use super::bitfields::FieldAccess;
 use super::combining::Combination::{Difference, Intersection, Union};
 use super::expiry::TimeUnit::{Millis, Seconds, UnixMillis, UnixSeconds};
 use super::keys::Existing::{Keep, Overwrite};
@@ -8,7 +9,7 @@ use super::lists::ListEnd::{Left, Right};
 use super::lists::PushCondition::{Always, IfExists};
 use super::name::CommandName;
 use super::row::DatabaseUse::{Flushes, Selects, Walks};
-use super::row::NativeForm::{Increment, Read, Remove, Write, WriteExpiring};
+use super::row::NativeForm::{Increment, Read, ReadMany, Remove, Write, WriteExpiring};
 use super::row::{Command, KeyEffect, Keys, Runner, ScriptSource, SessionCommand};
 use super::sort::SortAccess::{MayStore, ReadOnly};
 use super::sorted_sets::Destination::{ToKey, ToReply};
@@ -17,7 +18,10 @@ use super::sorted_sets::ranges::RangeBy::{Name, Rank, Score};
 use super::sorted_sets::ranges::RangeForm::{Fixed, General};
 use super::sorted_sets::{self, algebra, ranges};
 use super::strings::Sign::{Minus, Plus};
-use super::{expiry, hashes, keys, lcs, lists, members, server, sets, sort, strings};
+use super::{
+    bitfields, bitmaps, expiry, hashes, hyperloglog, keys, lcs, lists, members, server, sets, sort,
+    strings,
+};
 use crate::data::KeyType::{Hash, List, Set, SortedSet};
 
 const NONE: Keys = Keys::None;
@@ -28,6 +32,7 @@ const PAIRS: Keys = Keys::Until(-1, 2);
 const COUNTED: Keys = Keys::Counted(1);
 const STORED: Keys = Keys::Counted(2);
 const SCRIPT: Keys = Keys::OfScript;
+const LATER: Keys = Keys::AfterFirst;
 
 /// Makes a [`Runner`]. A function on data gets the keyspace and the request's arguments, and then
 /// the values that its row gives it.
@@ -70,7 +75,7 @@ const STRINGS: &[Command] = commands! {
     getset       3 Writes   ONE   => strings::getset();
     getdel       2 Removes  ONE   => strings::getdel();
     getex       -2 Writes   ONE   => strings::getex();
-    mget        -2 Reads    ALL   => strings::mget();
+    mget        -2 Reads    ALL   => strings::mget(), native: ReadMany;
     mset        -3 Replaces PAIRS => strings::mset();
     msetnx      -3 Writes   PAIRS => strings::msetnx();
     append       3 Writes   ONE   => strings::append();
@@ -86,6 +91,22 @@ const STRINGS: &[Command] = commands! {
     lcs         -3 Reads    TWO   => lcs::lcs();
 };
 
+const BITMAPS: &[Command] = commands! {
+    getbit       3 Reads  ONE   => bitmaps::getbit();
+    setbit       4 Writes ONE   => bitmaps::setbit();
+    bitcount    -2 Reads  ONE   => bitmaps::bitcount();
+    bitpos      -3 Reads  ONE   => bitmaps::bitpos();
+    bitop       -4 Writes LATER => bitmaps::bitop();
+    bitfield    -2 Writes ONE   => bitfields::bitfield(FieldAccess::Any);
+    bitfield_ro -2 Reads  ONE   => bitfields::bitfield(FieldAccess::OnlyGet);
+};
+
+const HYPERLOGLOG: &[Command] = commands! {
+    pfadd   -2 Writes ONE => hyperloglog::pfadd();
+    pfcount -2 Reads  ALL => hyperloglog::pfcount();
+    pfmerge -2 Writes ALL => hyperloglog::pfmerge();
+};
+
 const KEYS: &[Command] = commands! {
     del         -2 Removes ALL  => keys::del(), native: Remove;
     unlink      -2 Removes ALL  => keys::del(), native: Remove;
@@ -97,6 +118,7 @@ const KEYS: &[Command] = commands! {
     copy        -3 Writes  TWO  => keys::copy();
     move         3 Writes  ONE  => keys::move_key();
     object      -2 Reads   NONE => keys::object();
+    memory      -2 Reads   NONE => keys::memory();
     expire      -3 Writes  ONE  => expiry::expire(Seconds);
     pexpire     -3 Writes  ONE  => expiry::expire(Millis);
     expireat    -3 Writes  ONE  => expiry::expire(UnixSeconds);
@@ -250,6 +272,8 @@ pub const GROUPS: &[(&str, &[Command])] = &[
     ("lists", LISTS),
     ("sets", SETS),
     ("sorted sets", SORTED_SETS),
+    ("bitmaps", BITMAPS),
+    ("HyperLogLog", HYPERLOGLOG),
     ("transactions and scripts", TRANSACTIONS),
     ("connection and server", CONNECTION),
 ];
@@ -266,8 +290,6 @@ pub const UNSUPPORTED: &[(&str, &str)] = &[
         "xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread xreadgroup xrevrange \
         xsetid xtrim",
     ),
-    ("bitmaps", "bitcount bitfield bitfield_ro bitop bitpos getbit setbit"),
-    ("HyperLogLog", "pfadd pfcount pfdebug pfmerge pfselftest"),
     (
         "geospatial indexes",
         "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember \
@@ -278,6 +300,7 @@ pub const UNSUPPORTED: &[(&str, &str)] = &[
     (
         "the administration of Redis",
         "acl asking bgrewriteaof bgsave cluster debug failover lastsave latency lolwut \
-        memory module monitor psync replconf replicaof role save shutdown slaveof slowlog swapdb sync waitaof",
+        module monitor pfdebug pfselftest psync replconf replicaof role save shutdown slaveof slowlog \
+        swapdb sync waitaof",
     ),
 ];

@@ -136,8 +136,7 @@ async fn look_at<H: FrontHost>(
     let keys = Vec::from_iter(
         owners.iter().zip(&firsts).map(|(own, first)| own.as_ref().map_or(first, |own| &own.key)),
     );
-    // The reads of a transaction find the gaps between the locks of a hot key sooner.
-    let objects = front.host.transaction().multi_read(&table.handle, &keys).await?;
+    let objects = table.peek(&keys).await?;
     let took = front.host.now().since(began);
     for (((id, key, entry), own), object) in listed.iter().zip(&owners).zip(objects) {
         let has_waited = entry.ttl.is_some_and(|ttl| ttl + GRACE < FOREIGN_LASTS);

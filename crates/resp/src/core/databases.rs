@@ -1,11 +1,12 @@
 //! The tables behind the databases, and the rights on them.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use foldhash::HashMap;
 use ramkeep_client::{Error, TableId};
 use ramkeep_wire::access::{Access, Holder, Permissions, Rights};
+use ramkeep_wire::eviction::EvictionPolicy;
 
 use super::{CommandFault, FrontHost, HostTable};
 use crate::data::REGISTRY;
@@ -21,11 +22,21 @@ pub enum User {
     Client(Rc<str>),
 }
 
+impl User {
+    /// Whether it may change settings, and see the connections of others.
+    #[must_use]
+    pub fn is_operator(&self) -> bool {
+        !matches!(self, Self::Client(_))
+    }
+}
+
 /// The tables that a front has opened, and the rights of its users on them.
 #[derive(Debug)]
 pub struct Databases<H: FrontHost> {
     host: Rc<H>,
     tables: RefCell<[Option<Rc<HostTable<H>>>; REGISTRY as usize + 1]>,
+    /// Is set whenever the tables are forgotten.
+    pub has_forgotten: Cell<bool>,
     access: RefCell<Option<Access>>,
     /// What `access` gives each name that has asked. `None`: it is blocked.
     permissions: RefCell<HashMap<Rc<str>, Option<Permissions>>>,
@@ -45,6 +56,7 @@ impl<H: FrontHost> Databases<H> {
         Self {
             host,
             tables: RefCell::default(),
+            has_forgotten: Cell::default(),
             access: RefCell::default(),
             permissions: RefCell::default(),
         }
@@ -61,12 +73,13 @@ impl<H: FrontHost> Databases<H> {
     }
 
     /// Forgets the tables, because one was dropped.
-    pub(super) fn forget(&self) {
+    pub(crate) fn forget(&self) {
         self.tables.take();
+        self.has_forgotten.set(true);
     }
 
     /// Runs `work`, and once more if it has met a table that was dropped. Another may have its name.
-    pub(super) async fn with_fresh_tables<T, F: Future<Output = Result<T, CommandFault>>>(
+    pub(crate) async fn with_fresh_tables<T, F: Future<Output = Result<T, CommandFault>>>(
         &self,
         work: impl Fn() -> F,
     ) -> Result<T, CommandFault> {
@@ -78,7 +91,7 @@ impl<H: FrontHost> Databases<H> {
     }
 
     /// The table of a database, if this front has used it.
-    pub(super) fn known(&self, db: u8) -> Option<Rc<HostTable<H>>> {
+    pub(crate) fn known(&self, db: u8) -> Option<Rc<HostTable<H>>> {
         self.tables.borrow()[usize::from(db)].clone()
     }
 
@@ -87,7 +100,7 @@ impl<H: FrontHost> Databases<H> {
     }
 
     /// The table of a database, if there is one.
-    pub(super) async fn existing(&self, db: u8) -> Result<Option<Rc<HostTable<H>>>, Error> {
+    pub(crate) async fn existing(&self, db: u8) -> Result<Option<Rc<HostTable<H>>>, Error> {
         if let Some(table) = self.known(db) {
             return Ok(Some(table));
         }
@@ -98,7 +111,7 @@ impl<H: FrontHost> Databases<H> {
     }
 
     /// The table of a database on which `user` has these rights. It is made if there is none.
-    pub(super) async fn open(
+    pub(crate) async fn open(
         &self,
         user: &User,
         db: u8,
@@ -122,6 +135,25 @@ impl<H: FrontHost> Databases<H> {
     pub(super) fn may_write(&self, user: &User, db: u8) -> bool {
         let table = self.known(db).map(|table| table.id);
         self.check(user, db, table, Rights::WRITE).is_ok()
+    }
+
+    /// The same for the right to read it.
+    pub fn may_read(&self, user: &User, db: u8) -> bool {
+        let table = self.known(db).map(|table| table.id);
+        self.check(user, db, table, Rights::READ).is_ok()
+    }
+
+    /// Takes a policy that this front has set, until the coordinators tell of it.
+    pub fn note_eviction(&self, table: TableId, policy: EvictionPolicy) {
+        if let Some(access) = &mut *self.access.borrow_mut() {
+            let _ = access.set_eviction(table, policy);
+        }
+    }
+
+    /// The quota and the eviction policy of a table, as far as this front knows them.
+    pub fn limits_of(&self, table: TableId) -> (Option<u64>, EvictionPolicy) {
+        let access = self.access.borrow();
+        access.as_ref().map(|known| (known.quota(table), known.eviction(table))).unwrap_or_default()
     }
 
     /// Whether the cluster refuses the name of this user.

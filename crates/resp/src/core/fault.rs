@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use ramkeep_client::Error;
-use ramkeep_wire::limits::{MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS};
+use ramkeep_wire::limits::{
+    COMMIT_WINDOW_BYTES, COMMIT_WINDOW_KEYS, MAX_TRANSACTION_BYTES, MAX_TRANSACTION_KEYS,
+};
 
 use crate::data::{Exceeded, Stop};
 use crate::protocol::Reply;
@@ -81,6 +83,13 @@ impl CommandFault {
         match error {
             Error::OutOfMemory | Error::QuotaExceeded => format!("OOM {error}"),
             Error::NotEnoughBackups => format!("NOREPLICAS {error}"),
+            Error::TransactionTooLarge {
+                keys: ..=MAX_TRANSACTION_KEYS,
+                bytes: ..=MAX_TRANSACTION_BYTES,
+            } => format!(
+                "ERR a change of more than {COMMIT_WINDOW_KEYS} keys or {COMMIT_WINDOW_BYTES} bytes needs \
+                 `ramkeep upgrade finish`; nothing was changed"
+            ),
             Error::TransactionTooLarge { .. } => format!(
                 "ERR a command, a MULTI or a script may use {MAX_TRANSACTION_KEYS} keys and parts of collections, and write \
                  {MAX_TRANSACTION_BYTES} bytes; nothing was changed, so do it in smaller steps"
@@ -98,6 +107,12 @@ impl CommandFault {
 }
 
 impl From<CommandFault> for Reply {
+    fn from(fault: CommandFault) -> Self {
+        Self::Error(fault.text())
+    }
+}
+
+impl From<CommandFault> for Stop {
     fn from(fault: CommandFault) -> Self {
         Self::Error(fault.text())
     }

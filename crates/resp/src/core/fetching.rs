@@ -11,13 +11,13 @@ use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 use super::host::wall_micros;
 use super::objects::stored;
 use super::tries::too_much;
-use super::{CommandFault, FrontHost, HostTable, HostTransaction, Try};
-use crate::data::{KeyListing, ListedKeys, Place, has_stamp};
+use super::{CommandFault, FrontHost, HostTransaction, Try};
+use crate::data::{ListedKeys, Place, has_stamp, next_free_list};
 use crate::limits::MAX_READ;
 use crate::mutants;
 
 /// The most objects that are read in one round trip. Their memory is counted after each.
-const READ_AT_ONCE: usize = 256;
+pub(super) const READ_AT_ONCE: usize = 512;
 
 impl<H: FrontHost> Try<'_, H> {
     /// Gives the keyspace what it has missed.
@@ -42,14 +42,18 @@ impl<H: FrontHost> Try<'_, H> {
             return Ok(());
         }
         self.read(needs.keys.into_iter().map(|place| (place, None)).collect(), true).await?;
+        let free_list = parts.iter().find(|(_, stamp)| stamp.is_none()).cloned();
         self.read(parts, false).await?;
+        if let Some((place, _)) = free_list {
+            Box::pin(self.read_free_lists(place)).await?;
+        }
         if let Some(listing) = needs.listing {
             self.check_wanted()?;
             let exists = self.front.databases.existing(listing.db);
             let found = match self.in_time(exists).await? {
                 Some(_) => {
                     let table = self.table(self.user, listing.db, Rights::READ).await?;
-                    self.list(&table, &listing).await?
+                    Box::pin(self.list(&table, &listing)).await?
                 }
                 None => ListedKeys::default(),
             };
@@ -101,28 +105,22 @@ impl<H: FrontHost> Try<'_, H> {
         Ok(())
     }
 
-    async fn list(
-        &mut self,
-        table: &HostTable<H>,
-        listing: &KeyListing,
-    ) -> Result<ListedKeys, CommandFault> {
-        let mut found = ListedKeys { cursor: listing.cursor, ..ListedKeys::default() };
-        loop {
-            let (objects, next) = self.in_time(table.scan_step(found.cursor)).await?;
-            let listed = objects.into_iter().try_for_each(|(key, object)| {
-                let object = stored(object, 0);
-                self.keyspace.list(listing, &key, &object, &mut found)
-            });
-            self.keyspace.meter.check()?;
-            listed?;
-            found.cursor = next.unwrap_or(0);
-            if found.bytes > MAX_READ {
-                return Err(too_much());
-            } else if next.is_none() || found.count >= listing.enough {
-                return Ok(found);
+    /// Reads the free lists after this one, as many as the try has needed so far. Each that a command
+    /// misses makes it run again.
+    async fn read_free_lists(&mut self, mut place: Place) -> Result<(), CommandFault> {
+        for _ in 0..self.free_lists {
+            let list = self.keyspace.fetched(&place);
+            let Some(next) = list.and_then(|list| next_free_list(&place.1, list.value.clone()))
+            else {
+                break;
+            };
+            place.1 = next;
+            if self.keyspace.is_used(&place) {
+                break;
             }
-            self.check_wanted()?;
-            self.check_deadline()?;
+            self.read(vec![(place.clone(), None)], false).await?;
         }
+        self.free_lists = (2 * self.free_lists + 1).min(READ_AT_ONCE);
+        Ok(())
     }
 }

@@ -2,6 +2,7 @@
 
 use ramkeep_wire::access::Rights;
 
+use super::listing::MAX_LISTED;
 use super::{CommandFault, FrontCore, FrontHost, User};
 use crate::data::client_key;
 
@@ -22,7 +23,7 @@ impl<H: FrontHost> FrontCore<H> {
             let mut next = Some(0);
             while let Some(cursor) = next {
                 let objects;
-                (objects, next) = table.scan_step(cursor).await?;
+                (objects, next) = table.list_step(cursor, MAX_LISTED).await?;
                 let keys = Vec::from_iter(
                     objects.iter().map(|(key, _)| key).filter(|key| client_key(key).is_some()),
                 );

@@ -4,15 +4,18 @@
 //! 1. A group is the first command and some that follow it without a gap.
 //! 2. No two operations of a group have the same key, because they take effect in any order.
 
+use std::cell::LazyCell;
 use std::collections::VecDeque;
 use std::iter::once;
 
 use bytes::Bytes;
 use foldhash::{HashSet, HashSetExt};
+use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 
 use super::jobs::{ParsedRequest, Step};
 use super::native::NativeOperation;
-use crate::commands::{KeyEffect, Keys, Runner};
+use crate::commands::{KeyEffect, Keys, NativeForm, Runner};
+use crate::data::{StoredValue, object_key};
 use crate::limits::MAX_GROUP;
 
 /// From so many commands on, a pipeline is faster as one transaction than one command after the other.
@@ -37,6 +40,66 @@ pub(super) enum CommandGroup {
     Operations(Vec<NativeOperation>),
     /// The commands share a transaction.
     Transaction { len: usize },
+}
+
+/// A group whose commands are so alike that they need no keyspace.
+#[derive(Debug)]
+pub(super) enum UniformGroup {
+    /// The keys of several `GET`s.
+    Reads(Vec<Bytes>),
+    /// The keys of one `MGET`.
+    ManyKeys(Vec<Bytes>),
+    /// The keys and objects of a long pipeline of plain `SET`s.
+    Writes(Vec<(Bytes, StoredValue)>),
+}
+
+impl UniformGroup {
+    /// The commands that would share a transaction with `first`, if they are alike.
+    pub(super) fn of(
+        first: &Step,
+        waiting: &VecDeque<ParsedRequest>,
+        rule: BatchRule,
+        now: impl Fn() -> i64,
+    ) -> Option<Self> {
+        let form = first.command.native?;
+        let followers = || waiting.iter().map_while(|parsed| parsed.as_ref().ok());
+        let is_ordered = matches!(rule, BatchRule::Ordered);
+        if form == NativeForm::ReadMany {
+            let keys = first.args().rest;
+            let is_alone =
+                keys.len() <= MAX_TRANSACTION_KEYS && transaction_len(first, followers()) == 1;
+            let keys = keys.iter().map(|key| object_key(key).ok().filter(|_| is_alone));
+            return keys.collect::<Option<_>>().map(Self::ManyKeys);
+        } else if !is_ordered || waiting.is_empty() {
+            return None;
+        }
+        let len = transaction_len(first, followers());
+        let now = LazyCell::new(now);
+        let all =
+            once(first).chain(followers()).take(len).map(|step| NativeOperation::of(step, || *now));
+        match (form, len) {
+            (NativeForm::Read, 2..) => {
+                gather(len, all.map(|one| one?.into_read())).map(Self::Reads)
+            }
+            (_, LONG_PIPELINE..) => gather(len, all.map(|one| one?.into_write())).map(Self::Writes),
+            _ => None,
+        }
+    }
+
+    /// The key by which its commands would choose their queue.
+    pub(super) fn first_key(&self) -> &Bytes {
+        match self {
+            Self::Reads(keys) | Self::ManyKeys(keys) => &keys[0],
+            Self::Writes(writes) => &writes[0].0,
+        }
+    }
+}
+
+/// All of `len` items, unless one is `None`.
+fn gather<T>(len: usize, items: impl Iterator<Item = Option<T>>) -> Option<Vec<T>> {
+    let mut all = Vec::with_capacity(len);
+    all.extend(items.map_while(|item| item));
+    (all.len() == len).then_some(all)
 }
 
 /// A short pipeline that begins with a write, and could be one transaction instead.

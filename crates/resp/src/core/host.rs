@@ -5,11 +5,13 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ramkeep_client::internal::Stamp;
-use ramkeep_client::{Error, NewObject, NewValue, Object, Operation, Outcome};
-use ramkeep_wire::{KeyHasher, Micros, TableId, WallTime};
+use ramkeep_client::internal::{PendingChange, Stamp};
+use ramkeep_client::{AnyOperation, Error, NewObject, Object, Outcome};
+use ramkeep_wire::data::Attributes;
+use ramkeep_wire::transaction::Change;
+use ramkeep_wire::{KeyHasher, Micros, ProtocolVersion, TableId, WallTime};
 
-use super::{CommandFault, Try};
+use super::{CommandFault, Step, Try};
 use crate::commands::Command;
 use crate::data::NODE_BYTES;
 use crate::protocol::Reply;
@@ -55,15 +57,15 @@ pub trait FrontHost: Debug + Sized + 'static {
     fn key_hasher(&self) -> KeyHasher;
 
     /// Runs operations on a table at once. They take effect in any order, and the results are in theirs.
-    async fn run_all<'o>(
+    async fn run_all<'o, O: Into<AnyOperation<'o>>>(
         &self,
         table: &Self::Table,
         count: usize,
-        operation: impl Fn(usize) -> Operation<'o>,
+        operation: impl Fn(usize) -> O,
     ) -> Vec<Result<Outcome, Error>>;
 
-    /// Whether the cluster's version is known to allow transactions.
-    fn has_transactions(&self) -> bool;
+    /// The cluster's version, as far as it is known.
+    fn cluster_version(&self) -> ProtocolVersion;
 
     /// Begins a transaction that only reads, and is never checked.
     fn transaction(&self) -> Self::Transaction;
@@ -88,6 +90,9 @@ pub trait FrontHost: Debug + Sized + 'static {
         command: &Command,
         request: &[Bytes],
     ) -> Result<Reply, CommandFault>;
+
+    /// Compiles the script of a `SCRIPT LOAD` in a `MULTI`, for the commands that follow it.
+    fn load_ahead(&self, _step: &Step) {}
 
     /// A larger node of a collection is split. The simulator takes less, for deep trees of few elements.
     fn node_bytes(&self) -> usize {
@@ -132,7 +137,20 @@ pub trait HostTransaction {
     fn put(&mut self, table: &Self::Table, key: &[u8], object: Option<NewObject<'_>>);
 
     /// Sets a key's value, and keeps its time to live.
-    fn put_keeping_ttl(&mut self, table: &Self::Table, key: &[u8], value: NewValue<'_>);
+    fn put_keeping_ttl(&mut self, table: &Self::Table, key: &[u8], value: &[u8]) {
+        let change = PendingChange {
+            change: Change::WriteKeepingTtl,
+            value: Bytes::copy_from_slice(value),
+            attributes: Attributes::default(),
+        };
+        self.put_shared(table, Bytes::copy_from_slice(key), change);
+    }
+
+    /// Changes a key without copying any bytes.
+    fn put_shared(&mut self, table: &Self::Table, key: Bytes, change: PendingChange);
+
+    /// Says that nothing depends on a key that was read.
+    fn ignore_read(&mut self, table: &Self::Table, key: Bytes);
 
     /// Lets the end check even a single read, because more was read on the strength of it.
     fn check_every_read(&mut self);

@@ -5,6 +5,7 @@
 pub mod collections;
 mod collector;
 mod databases;
+mod eviction;
 mod fault;
 mod fetching;
 mod flush;
@@ -12,17 +13,21 @@ mod grouping;
 mod host;
 mod jobs;
 mod latencies;
+mod listing;
 mod native;
 mod objects;
 mod pacing;
 mod parts;
 mod pipeline;
 mod queues;
+mod settled;
 mod sweeper;
 mod tables;
 mod transaction;
 mod tries;
+mod writing;
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -35,9 +40,10 @@ use self::parts::PartCache;
 pub use self::pipeline::Pipeline;
 use self::queues::Queues;
 pub use self::queues::SubmitResults;
+use self::settled::MasterTimes;
 pub use self::tables::HostTable;
 pub use self::tries::Try;
-use crate::data::WorkMemory;
+use crate::data::{KeyLookups, WorkMemory};
 use crate::limits::DEFAULT_WORK_MEMORY;
 
 /// What a front gives the commands of its clients.
@@ -64,6 +70,9 @@ pub struct FrontCore<H: FrontHost> {
     pub databases: Databases<H>,
     /// The memory for the requests, commands and replies of all its connections.
     pub memory: WorkMemory,
+    /// The keys that its reading commands have found and missed.
+    pub lookups: Cell<KeyLookups>,
+    times: MasterTimes,
     deadline: Duration,
     latencies: WriteLatencies,
     parts: PartCache,
@@ -78,6 +87,8 @@ impl<H: FrontHost> FrontCore<H> {
         Rc::new(Self {
             databases: Databases::new(host.clone()),
             memory: WorkMemory::new(limits.work_memory),
+            lookups: Cell::default(),
+            times: MasterTimes::default(),
             deadline: limits.deadline,
             latencies: WriteLatencies::default(),
             parts: PartCache::default(),
@@ -90,5 +101,10 @@ impl<H: FrontHost> FrontCore<H> {
     pub fn begin_collecting(self: &Rc<Self>) {
         self.host.spawn(collector::run(self.clone()));
         self.host.spawn(sweeper::run(self.clone()));
+        self.host.spawn(eviction::run(self.clone()));
+    }
+
+    fn count_lookups(&self, more: KeyLookups) {
+        self.lookups.update(|sum| sum.and(more));
     }
 }

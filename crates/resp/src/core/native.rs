@@ -7,7 +7,7 @@ use ramkeep_wire::access::Rights;
 use super::objects::{new_object, stored};
 use super::{CommandFault, FrontCore, FrontHost, Step, User};
 use crate::commands::{Args, NativeForm, SetOptions, read_deadline, read_increment};
-use crate::data::{KeyType, StoredValue, object_key};
+use crate::data::{KeyType, NODE_BYTES, StoredValue, object_key};
 use crate::limits::SMALL_CHARGE;
 use crate::protocol::Reply;
 
@@ -40,7 +40,7 @@ impl NativeAction {
             Some(true) => Reject::absent(),
             Some(false) => Reject::exists(),
         };
-        Some(Self::Set(StoredValue::string(value, options.expires).ok()?, reject))
+        Some(Self::Set(StoredValue::string(value, options.expires, NODE_BYTES)?, reject))
     }
 }
 
@@ -54,12 +54,12 @@ impl NativeOperation {
         let action = match form {
             NativeForm::Read => NativeAction::Get,
             NativeForm::Remove if args.rest.is_empty() => NativeAction::Remove,
-            NativeForm::Remove => return None,
+            NativeForm::Remove | NativeForm::ReadMany => return None,
             NativeForm::Increment(sign) => NativeAction::Add(read_increment(args, sign).ok()?),
             NativeForm::Write => NativeAction::of_set(args, now())?,
             NativeForm::WriteExpiring(unit) => {
                 let expires = read_deadline(&mut args, unit, now()).ok()?;
-                let object = StoredValue::string(args.word().ok()?, Some(expires)).ok()?;
+                let object = StoredValue::string(args.word().ok()?, Some(expires), NODE_BYTES)?;
                 NativeAction::Set(object, Reject::never())
             }
         };
@@ -74,6 +74,21 @@ impl NativeOperation {
     /// Whether its reply may be as long as a string.
     pub(super) fn is_read(&self) -> bool {
         matches!(self.action, NativeAction::Get)
+    }
+
+    /// Its key, if it is a read.
+    pub(super) fn into_read(self) -> Option<Bytes> {
+        self.is_read().then_some(self.key)
+    }
+
+    /// Its key and its object, if it is a write without a condition.
+    pub(super) fn into_write(self) -> Option<(Bytes, StoredValue)> {
+        match self.action {
+            NativeAction::Set(object, reject) if reject == Reject::never() => {
+                Some((self.key, object))
+            }
+            _ => None,
+        }
     }
 
     /// The same as its command needs in a transaction.
@@ -98,12 +113,13 @@ impl NativeOperation {
     }
 }
 
-fn reply(result: Result<Outcome, Error>) -> Option<Reply> {
+fn reply<H: FrontHost>(front: &FrontCore<H>, result: Result<Outcome, Error>) -> Option<Reply> {
     Some(match result {
-        Ok(Outcome::Read(None)) | Err(Error::Rejected { .. }) => Reply::Null,
-        Ok(Outcome::Read(Some(object))) => {
-            stored(object, 0).contents(KeyType::String).map_or_else(Reply::from, Reply::from)
+        Err(Error::Rejected { .. }) => Reply::Null,
+        Ok(Outcome::Read(Some(object))) if KeyType::of(&object.value) == KeyType::LongString => {
+            return None;
         }
+        Ok(Outcome::Read(object)) => front.reply_to_get(object.map(|one| stored(one, 0))),
         Ok(Outcome::Incremented { value, .. }) => value.into(),
         Ok(Outcome::Removed(version)) => version.is_some().into(),
         Ok(_) => Reply::OK,
@@ -132,7 +148,7 @@ impl<H: FrontHost> FrontCore<H> {
                     }
                     _ => true,
                 };
-                let replies = results.into_iter().map(|result| reply(result).filter(fits));
+                let replies = results.into_iter().map(|result| reply(self, result).filter(fits));
                 replies.collect()
             }
             Err(fault) if fault.may_be_of_one() && all.len() > 1 => vec![None; all.len()],

@@ -3,10 +3,13 @@
 
 use std::time::Duration;
 
+use ramkeep_client::internal::PendingChange;
 use ramkeep_client::{NewObject, NewValue, Object};
+use ramkeep_wire::data::Attributes;
+use ramkeep_wire::transaction::Change;
 
 use super::host::{FrontHost, wall_micros};
-use crate::data::StoredValue;
+use crate::data::{ObjectChange, StoredValue};
 
 /// An object that was asked for at this time of the wall clock, in microseconds.
 pub(super) fn stored(object: Object, asked: i64) -> StoredValue {
@@ -27,4 +30,15 @@ pub(super) fn new_object<'a>(host: &impl FrontHost, object: &'a StoredValue) -> 
         _ => NewValue::Bytes(&object.value),
     };
     NewObject { value, ttl: object.expires.map(|at| Duration::from_micros(left(at))) }
+}
+
+/// What a commit gets for a change now.
+pub(super) fn pending(host: &impl FrontHost, change: ObjectChange<'_>) -> PendingChange {
+    let (change, object, ttl) = match change {
+        ObjectChange::Remove => (Change::Remove, &StoredValue::default(), None),
+        ObjectChange::Put(object) => (Change::Write, object, new_object(host, object).ttl),
+        ObjectChange::PutKeepingTtl(object) => (Change::WriteKeepingTtl, object, None),
+    };
+    let attributes = Attributes { ttl, counter: object.is_counter };
+    PendingChange { change, value: object.value.clone(), attributes }
 }

@@ -1,20 +1,24 @@
 //! The commands on data that a connection has sent without waiting for their replies.
 //!
 //! # Invariants
-//! 1. A command begins after the one before it has taken effect, or shares a transaction with it. So no
+//! 1. A command begins after the one before it has taken effect, or at the same instant. So no
 //!    client sees the commands of a pipeline out of order, unless the front was told to batch them.
 
 use std::collections::VecDeque;
 use std::iter::once;
 use std::rc::Rc;
 
-use super::grouping::{BatchRule, CommandGroup, ShortPipeline, next_group};
+use bytes::Bytes;
+use ramkeep_wire::ProtocolVersion;
+
+use super::grouping::{BatchRule, CommandGroup, ShortPipeline, UniformGroup, next_group};
 use super::host::wall_micros;
 use super::native::NativeOperation;
+use super::settled::ROUNDS;
 use super::{AtomicJob, Caller, FrontCore, FrontHost, ParsedRequest, Step, User};
 use crate::commands::CommandName;
 use crate::data::ReadWindow;
-use crate::limits::MAX_BATCHED_READS;
+use crate::limits::{MAX_BATCHED_READS, SMALL_CHARGE};
 use crate::mutants;
 use crate::protocol::Reply;
 
@@ -34,14 +38,17 @@ pub struct Pipeline<'a, H: FrontHost, A> {
     pub answer: A,
 }
 
+fn take_step(waiting: &mut VecDeque<ParsedRequest>) -> Step {
+    waiting.pop_front().and_then(Result::ok).expect("a group has only valid requests")
+}
+
 /// Takes the steps of a group of `len` commands, which begins with `first`.
 fn take_group(
     first: Step,
     waiting: &mut VecDeque<ParsedRequest>,
     len: usize,
 ) -> impl Iterator<Item = Step> {
-    let others = waiting.drain(..len - 1);
-    once(first).chain(others.map(|parsed| parsed.expect("a group has only valid requests")))
+    once(first).chain((1..len).map(|_| take_step(waiting)))
 }
 
 impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
@@ -54,6 +61,14 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
             None => BatchRule::Ordered,
         };
         let now = || wall_micros(&*front.host) / 1_000;
+        if let Some(group) = UniformGroup::of(&first, waiting, rule, now)
+            && !front.queues.has(*self.db, group.first_key())
+            && front.host.cluster_version() >= ProtocolVersion::V14
+        {
+            drop(window);
+            waiting.push_front(Ok(first));
+            return Box::pin(self.run_uniform(group, waiting)).await;
+        }
         match next_group(&first, waiting, rule, now, |key| front.queues.has(*self.db, key)) {
             CommandGroup::Operations(operations) => {
                 let window = window.filter(|_| operations.iter().any(NativeOperation::is_read));
@@ -81,6 +96,51 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
         }
     }
 
+    /// Runs the group at the front of `waiting`. What it cannot answer so runs as a transaction.
+    async fn run_uniform(&mut self, group: UniformGroup, waiting: &mut VecDeque<ParsedRequest>) {
+        let (len, reply) = match &group {
+            UniformGroup::Reads(keys) => (self.answer_reads(keys, waiting).await, None),
+            UniformGroup::ManyKeys(keys) => {
+                (1, self.front.read_at_once(self.user, *self.db, keys).await)
+            }
+            UniformGroup::Writes(all) => {
+                (all.len(), self.front.write_at_once(self.user, *self.db, all).await)
+            }
+        };
+        if let Some(reply) = reply {
+            for reply in std::iter::repeat_n(reply, len) {
+                (self.answer)(take_step(waiting).command.name, reply);
+            }
+        } else if len > 0 {
+            Box::pin(self.transact(take_step(waiting), waiting, len)).await;
+        }
+    }
+
+    /// Answers `GET`s of these keys. Returns how many need a transaction.
+    async fn answer_reads(
+        &mut self,
+        mut keys: &[Bytes],
+        waiting: &mut VecDeque<ParsedRequest>,
+    ) -> usize {
+        for _ in 0..ROUNDS {
+            let reads = self.front.read_dated(self.user, *self.db, keys).await;
+            keys = &keys[reads.results.len()..];
+            let mut replied = 0;
+            for result in reads.results {
+                let reply = result.map_or_else(Reply::from, |one| self.front.reply_to_get(one));
+                replied += reply.size();
+                (self.answer)(take_step(waiting).command.name, reply);
+            }
+            // The connection charges and sends large replies before the rest runs.
+            if keys.is_empty() || replied > SMALL_CHARGE {
+                return 0;
+            } else if !reads.ends_unsettled {
+                break;
+            }
+        }
+        keys.len()
+    }
+
     /// The short pipeline that begins with the write `first`, if it should run as one transaction.
     fn faster_together(
         &self,
@@ -92,7 +152,7 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
         let is_faster = short.is_free
             || (!latencies.has_stalled(self.front.host.now())
                 && latencies.choose_transaction(short.len));
-        (is_faster && self.front.host.has_transactions()).then_some(short)
+        (is_faster && self.front.host.cluster_version() >= ProtocolVersion::V13).then_some(short)
     }
 
     /// Runs a short pipeline as one transaction, and notes the time of one that may wait for disks.

@@ -20,6 +20,9 @@ use super::{AtomicJob, Caller, CommandFault, FrontCore, FrontHost, JobOutcome, U
 use crate::data::Place;
 use crate::limits::MAX_GROUP;
 
+/// A command joins the queue of any of its keys if it has at most so many. Workers shuffle theirs.
+const FEW_KEYS: usize = 16;
+
 /// The results of the first jobs, at least one, and the jobs that have not run.
 pub type SubmitResults = (Vec<Result<JobOutcome, CommandFault>>, Vec<AtomicJob>);
 
@@ -35,18 +38,22 @@ struct WaitingJobs {
 #[derive(Debug, Default)]
 pub(super) struct Queues(RefCell<HashMap<Place, VecDeque<WaitingJobs>>>);
 
-fn first_key(jobs: &[AtomicJob]) -> Option<Place> {
-    jobs.iter().find_map(|job| {
-        let key = job.steps_in_db().find_map(|step| step.command.keys_of(&step.request).next())?;
-        (key.len() <= MAX_KEY).then(|| (job.db, Bytes::copy_from_slice(key)))
-    })
-}
-
 fn unsubmitted(jobs: Vec<SubmittedJob>) -> Vec<AtomicJob> {
     jobs.into_iter().map(|one| one.job).collect()
 }
 
 impl Queues {
+    /// The key in whose queue these jobs wait. It belongs to their first command that has keys.
+    fn choose(&self, jobs: &[AtomicJob]) -> Option<Place> {
+        let mut steps = jobs.iter().flat_map(|job| job.steps_in_db().map(|step| (job.db, step)));
+        steps.find_map(|(db, step)| {
+            let keys = || step.command.keys_of(&step.request).filter(|key| key.len() <= MAX_KEY);
+            let has_choice = (2..=FEW_KEYS).contains(&keys().take(FEW_KEYS + 1).count());
+            let taken = has_choice.then(|| keys().find(|key| self.has(db, key))).flatten();
+            Some((db, Bytes::copy_from_slice(taken.or_else(|| keys().next())?)))
+        })
+    }
+
     /// Whether transactions of this front have a key. A plain operation would seldom find it unlocked.
     pub(super) fn has(&self, db: u8, key: &Bytes) -> bool {
         let all = self.0.borrow();
@@ -83,7 +90,7 @@ impl<H: FrontHost> FrontCore<H> {
         caller: &Rc<Caller>,
         jobs: Vec<AtomicJob>,
     ) -> SubmitResults {
-        let place = first_key(&jobs).filter(|(db, _)| self.databases.may_write(user, *db));
+        let place = self.queues.choose(&jobs).filter(|(db, _)| self.databases.may_write(user, *db));
         let began = self.host.now();
         let mut jobs = Vec::from_iter(jobs.into_iter().map(|job| SubmittedJob {
             caller: caller.clone(),

@@ -3,11 +3,12 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ramkeep_client::internal::{ScanStep, scan_step};
-use ramkeep_client::{Error, Object, Operation, Outcome, Reject};
-use ramkeep_wire::TableId;
+use ramkeep_client::internal::{EncodedOperation, ScanStep, UsageOfMasters, scan_step};
+use ramkeep_client::{AnyOperation, Error, Object, Operation, Outcome, Reject};
+use ramkeep_wire::data::EvictionErrand;
+use ramkeep_wire::{ProtocolVersion, TableId, Version};
 
-use super::FrontHost;
+use super::{FrontHost, HostTransaction};
 use crate::data::KeyListing;
 
 /// An open table. The methods and their errors are those of the client's `Table`.
@@ -36,10 +37,10 @@ impl<H: FrontHost> HostTable<H> {
     }
 
     /// Runs operations at once. They take effect in any order, but the results keep their order.
-    pub fn run_all<'o>(
+    pub fn run_all<'o, O: Into<AnyOperation<'o>>>(
         &self,
         count: usize,
-        operation: impl Fn(usize) -> Operation<'o>,
+        operation: impl Fn(usize) -> O,
     ) -> impl Future<Output = Vec<Result<Outcome, Error>>> {
         self.host.run_all(&self.handle, count, operation)
     }
@@ -90,8 +91,40 @@ impl<H: FrontHost> HostTable<H> {
 
     /// A step of a scan. The first cursor is 0.
     pub async fn scan_step(&self, cursor: u64) -> Result<ScanStep, Error> {
+        self.step(cursor, None).await
+    }
+
+    /// The same for about so many keys of each master. It may leave out parts, and all of a value but
+    /// its type.
+    pub async fn list_step(&self, cursor: u64, keys: u32) -> Result<ScanStep, Error> {
+        // The last key of a page is left for the next step.
+        let keys = (self.host.cluster_version() >= ProtocolVersion::V14).then_some(keys + 1);
+        self.step(cursor, keys).await
+    }
+
+    async fn step(&self, cursor: u64, keys: Option<u32>) -> Result<ScanStep, Error> {
         let hasher = || self.host.key_hasher();
         let run = async |operation: Operation<'_>| self.run(operation).await;
-        scan_step(self.id, cursor, KeyListing::CURSOR_BITS, hasher, run).await
+        scan_step(self.id, cursor, KeyListing::CURSOR_BITS, keys, hasher, run).await
+    }
+
+    /// The counts of its masters. `errand` gives that of each, by its place among them.
+    pub async fn usage(
+        &self,
+        errand: impl Fn(usize) -> Option<EvictionErrand>,
+    ) -> Result<UsageOfMasters, Error> {
+        let run = async |one: &EncodedOperation| self.run_all(1, |_| one).await.remove(0);
+        UsageOfMasters::ask(self.id, errand, run).await
+    }
+
+    /// The objects of keys, as a hint for work in the background. Eviction does not count that as a use.
+    pub async fn peek<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Option<Object>>, Error> {
+        if self.host.cluster_version() < ProtocolVersion::V14 {
+            // The reads of a transaction find the gaps between the locks of a hot key sooner.
+            return self.host.transaction().multi_read(&self.handle, keys).await;
+        }
+        let peek = |at: usize| AnyOperation::Peek { table: self.id, key: keys[at].as_ref() };
+        let results = self.run_all(keys.len(), peek).await.into_iter();
+        results.map(|one| Ok(object_of(one)?.filter(|one| one.version != Version(0)))).collect()
     }
 }

@@ -66,7 +66,8 @@ impl<H: FrontHost> FrontCore<H> {
             Err(fault) => fault,
         };
         if let [SubmittedJob { job, .. }] = jobs
-            && let Some(databases) = job.only_flushes().filter(|_| is_too_large(&fault))
+            && let Some(databases) =
+                job.only_flushes().filter(|_| is_too_large(&fault) || is_full(&fault))
         {
             let flushed = self.flush(user, databases).await;
             return vec![flushed.map(|()| Some((vec![Reply::OK], job.db)))];
@@ -114,12 +115,14 @@ impl<H: FrontHost> FrontCore<H> {
         let late = RefCell::new(None);
         let shrinks = Cell::new(false);
         let is_frugal = Cell::new(false);
+        let lookups = Cell::default();
         let body = async |transaction: &mut H::Transaction| {
             meter.take();
             let mut one = Try::new(self, user, transaction, deadline)?;
             one.keyspace.is_frugal = is_frugal.get();
             let done = one.run(jobs).await;
             shrinks.set(one.keyspace.shrinks());
+            lookups.set(one.keyspace.lookups);
             if let Err(fault @ CommandFault::Late(_)) = &done {
                 late.replace(Some(fault.clone()));
             }
@@ -136,6 +139,7 @@ impl<H: FrontHost> FrontCore<H> {
             is_frugal.set(true);
             done = Box::pin(transact()).await;
         }
+        self.count_lookups(lookups.get());
         // The check of a late try's reads is late too, and would hide the cause.
         done.map_err(|fault| late.take().unwrap_or(fault))
     }

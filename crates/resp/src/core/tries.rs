@@ -5,18 +5,18 @@ use std::rc::Rc;
 use bytes::Bytes;
 use ramkeep_client::internal::Stamp;
 use ramkeep_client::{NewObject, NewValue};
-use ramkeep_wire::Micros;
 use ramkeep_wire::access::Rights;
+use ramkeep_wire::{Micros, ProtocolVersion};
 
 use super::host::wall_micros;
 use super::jobs::SubmittedJob;
-use super::objects::new_object;
+use super::objects::pending;
 use super::pacing::{GROUP_TIME, Pace};
 use super::{
     AtomicJob, CommandFault, FrontCore, FrontHost, HostTable, HostTransaction, JobOutcome, Step,
     User, collector,
 };
-use crate::commands::{Command, KeyEffect, Runner};
+use crate::commands::{Command, KeyEffect, Runner, SessionCommand};
 use crate::data::{Keyspace, ObjectChange, Place, REGISTRY, Stop, client_key, object_key};
 use crate::limits::{DATABASES, MAX_READ};
 use crate::mutants;
@@ -24,18 +24,23 @@ use crate::protocol::Reply;
 
 /// A transaction takes no further job once its replies have so many bytes.
 pub(super) const GROUP_REPLIES: usize = 4 << 20;
+/// A try lets other connections run after it has handed so many changes to its commit.
+const CHANGES_PER_TURN: usize = 4_096;
 
 /// One run of some jobs in a transaction. After a conflict they run again, in a new try.
 pub struct Try<'a, H: FrontHost> {
     /// Its front.
     pub front: &'a FrontCore<H>,
-    pub(super) user: &'a User,
+    /// Whose rights it has.
+    pub user: &'a User,
     pub(super) transaction: &'a mut H::Transaction,
     /// What it has read, and will write.
     pub keyspace: Keyspace,
     pub(super) pace: Pace<'a>,
     /// The keys that it has read.
     pub(super) keys: usize,
+    /// The parts with free lists that it has read.
+    pub(super) free_lists: usize,
     /// The bytes of its replies.
     replied: usize,
 }
@@ -60,6 +65,7 @@ impl<'a, H: FrontHost> Try<'a, H> {
         let now = wall_micros(&*front.host) / 1_000;
         let mut keyspace = Keyspace::charged_to(&front.memory, 0, now, seed);
         keyspace.node_bytes = front.host.node_bytes();
+        keyspace.allows_pieces = front.host.cluster_version() >= ProtocolVersion::V14;
         Ok(Self {
             front,
             user,
@@ -72,6 +78,7 @@ impl<'a, H: FrontHost> Try<'a, H> {
                 holds_up_since: None,
             },
             keys: 0,
+            free_lists: 0,
             replied: 0,
         })
     }
@@ -104,8 +111,28 @@ impl<'a, H: FrontHost> Try<'a, H> {
             self.pace.running = Some(submitted);
             all.push(self.job(&submitted.job).await?);
         }
+        self.ignore_unused(&jobs[..all.len()]).await?;
         self.write().await?;
         Ok(all)
+    }
+
+    /// Spares the commit the keys that scripts have declared and not used.
+    async fn ignore_unused(&mut self, jobs: &[SubmittedJob]) -> Result<(), CommandFault> {
+        if jobs.iter().any(|one| !one.job.watched.is_empty()) {
+            return Ok(());
+        }
+        for SubmittedJob { job, .. } in jobs {
+            let scripts =
+                job.steps_in_db().filter(|step| matches!(step.command.runner, Runner::Script(_)));
+            let keys = scripts.flat_map(|step| step.command.keys_of(&step.request));
+            for place in keys.filter_map(|key| Some((job.db, object_key(key).ok()?))) {
+                if !self.keyspace.is_used(&place) {
+                    let table = self.table(self.user, job.db, Rights::READ).await?;
+                    self.transaction.ignore_read(&table.handle, place.1);
+                }
+            }
+        }
+        Ok(())
     }
 
     async fn job(&mut self, job: &AtomicJob) -> Result<JobOutcome, CommandFault> {
@@ -118,7 +145,9 @@ impl<'a, H: FrontHost> Try<'a, H> {
         }
         self.keyspace.db = job.db;
         let mut replies = Vec::with_capacity(job.steps.len());
-        for Step { command, request } in &job.steps {
+        let has_scripts =
+            job.steps.iter().any(|step| matches!(step.command.runner, Runner::Script(_)));
+        for step @ Step { command, request } in &job.steps {
             let reply = match command.runner {
                 Runner::Data(_) => self.command(command, request).await?,
                 Runner::Script(_) => {
@@ -126,6 +155,11 @@ impl<'a, H: FrontHost> Try<'a, H> {
                         self.check_rights().await?;
                     }
                     Box::pin(H::script(self, command, request)).await?
+                }
+                Runner::Session(SessionCommand::Scripts) if has_scripts => {
+                    self.front.host.load_ahead(step);
+                    self.pause().await?;
+                    Reply::Null
                 }
                 // The connection answers these after the commit.
                 Runner::Session(_) => Reply::Null,
@@ -190,28 +224,22 @@ impl<'a, H: FrontHost> Try<'a, H> {
             self.transaction.declare_shrinking();
         }
         let host = &*self.front.host;
-        for (place @ (db, key), change) in self.keyspace.changes() {
+        for (count, (place @ (db, key), change)) in (1..).zip(self.keyspace.changes()) {
+            if count % CHANGES_PER_TURN == 0 {
+                host.pause().await;
+            }
             if let (ObjectChange::Put(part), None) = (change, client_key(key)) {
                 self.front.parts.keep(place, &part.value);
             }
             let user = if *db == REGISTRY { &User::Trusted } else { self.user };
             let table = self.table(user, *db, Rights::WRITE).await?;
-            match change {
-                _ if *db == REGISTRY => {
-                    let listed = self.table(user, key[0], Rights::WRITE).await?;
-                    let mark = collector::mark(host, &listed);
-                    let entry = NewObject { value: NewValue::Bytes(&mark), ttl: None };
-                    self.transaction.put(&table.handle, key, Some(entry));
-                }
-                ObjectChange::Remove => self.transaction.put(&table.handle, key, None),
-                ObjectChange::Put(object) => {
-                    let object = new_object(host, object);
-                    self.transaction.put(&table.handle, key, Some(object));
-                }
-                ObjectChange::PutKeepingTtl(object) => {
-                    let value = new_object(host, object).value;
-                    self.transaction.put_keeping_ttl(&table.handle, key, value);
-                }
+            if *db == REGISTRY {
+                let listed = self.table(user, key[0], Rights::WRITE).await?;
+                let mark = collector::mark(host, &listed);
+                let entry = NewObject { value: NewValue::Bytes(&mark), ttl: None };
+                self.transaction.put(&table.handle, key, Some(entry));
+            } else {
+                self.transaction.put_shared(&table.handle, key.clone(), pending(host, change));
             }
         }
         Ok(())

@@ -14,9 +14,10 @@ use ramkeep_wire::checksum::crc32c;
 use super::format::{read_number, write_number};
 use super::tree::{Tree, damaged};
 use super::{
-    CommandResult, Entry, KeyType, Keyspace, REGISTRY, StoredValue, each, object_key, part_key,
+    CommandResult, Entry, KeyType, Keyspace, OBJECT_HEADER, REGISTRY, StoredValue, each,
+    object_key, part_key,
 };
-use crate::limits::{MAX_ELEMENT, MAX_MEMBER};
+use crate::limits::{MAX_MEMBER, MAX_STRING};
 use crate::mutants;
 
 /// Bytes of the checksum before a member. Its first bit is 0.
@@ -80,13 +81,13 @@ impl Registration {
 pub struct Collection {
     key: Bytes,
     kind: KeyType,
-    expires: Option<i64>,
+    pub(super) expires: Option<i64>,
     /// The fields that a hash has ever got. It remembers their order by that.
     added: u64,
-    tree: Tree,
+    pub(super) tree: Tree,
     /// The id and the bound that its part 0 has for this key.
     registered: (u64, u32),
-    is_changed: bool,
+    pub(super) is_changed: bool,
 }
 
 /// The spot of a member: sets and hashes are sorted by it, and a scan's cursor is one.
@@ -185,7 +186,7 @@ impl Collection {
         let mut copy =
             Self { expires: self.expires, added: self.added, ..Self::new(key, self.kind) };
         keyspace.within(db, |keyspace| {
-            copy.tree.splice(keyspace, 0..0, all)?;
+            copy.tree.splice(keyspace, 0..0, &all)?;
             copy.save(keyspace)
         })
     }
@@ -204,6 +205,26 @@ impl Collection {
     /// Whether all of it is in its own object.
     pub(crate) fn is_packed(&self) -> bool {
         self.tree.id == 0
+    }
+
+    /// About the memory of its parts, judged by the leaves of so many evenly spaced entries.
+    pub(crate) fn memory_of_parts(
+        &mut self,
+        keyspace: &mut Keyspace,
+        samples: u64,
+    ) -> CommandResult<u64> {
+        let of_part = (OBJECT_HEADER + part_key(0, 0).len() + size_of::<u64>()) as u64;
+        let entries = self.tree.len();
+        let samples = samples.min(entries);
+        let per_entry = each(0..samples, |at| {
+            let rank = (2 * at + 1) * entries / (2 * samples);
+            let (number, _) = self.tree.leaves(keyspace, &(rank..rank + 1))?[0];
+            let leaf = self.tree.node(number);
+            let own = number.map_or(0, |_| leaf.body.len() as u64 + of_part);
+            let pieces: u64 = leaf.children().map(|piece| piece.count + of_part).sum();
+            Ok((own + pieces) as f64 / leaf.count as f64)
+        })?;
+        Ok((per_entry.iter().sum::<f64>() * entries as f64 / samples as f64) as u64)
     }
 
     /// The entries with these ranks.
@@ -231,16 +252,21 @@ impl Collection {
         ranks: Range<u64>,
         new: Vec<Entry>,
     ) -> CommandResult<Vec<Entry>> {
-        if new.iter().any(|entry| entry.value.len() > MAX_ELEMENT) {
+        let is_too_long = |value: &Bytes| {
+            value.len() > MAX_STRING
+                && (self.kind != KeyType::Hash
+                    || Self::unnumbered(value.clone()).1.len() > MAX_STRING)
+        };
+        if new.iter().any(|entry| is_too_long(&entry.value)) {
             return Err(
-                format!("an element of a list or a hash has at most {MAX_ELEMENT} bytes").into()
+                format!("an element of a list or a hash has at most {MAX_STRING} bytes").into()
             );
         }
         if ranks.is_empty() && new.is_empty() {
             return Ok(new);
         }
         self.is_changed = true;
-        self.tree.splice(keyspace, ranks, new)
+        self.tree.splice(keyspace, ranks, &new)
     }
 
     /// Sets or removes the entry of a key. Returns its old value.

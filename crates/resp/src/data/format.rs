@@ -6,21 +6,24 @@
 
 use bytes::{Buf, Bytes};
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE};
+use ramkeep_wire::redis_keys::{ESCAPED, MARK, PART};
 
 use super::{CommandResult, Stop};
 
-/// Begins the keys and values that are not a client's own bytes. No UTF-8 text has its first byte.
-const MARK: &[u8] = b"\xffRKRESP1";
-/// After the mark: a client's bytes follow.
-const ESCAPED: u8 = 0;
-/// After the mark of a key: a collection's id and a part's number follow.
-const PART: u8 = 1;
 /// The first byte of a sorted set's entries by score. It is above that of every member.
 pub(crate) const BY_SCORE: u8 = u8::MAX;
 /// Bytes of such an entry before its member.
 pub(crate) const SCORE_END: usize = 9;
 /// A larger node of a collection is split, as far as it has entries for that.
 pub const NODE_BYTES: usize = 2_048;
+/// The longest element that stays in its leaf. Releases without pieces write these too.
+pub(super) const LONGEST_ELEMENT: usize = 900 << 10;
+
+/// A size that holds for [`NODE_BYTES`], for a host with other nodes. It falls with their square, so that
+/// long values fit the simulator's masters.
+pub(super) fn scaled(bytes: usize, node_bytes: usize) -> usize {
+    bytes / NODE_BYTES * node_bytes * node_bytes / NODE_BYTES
+}
 
 /// The type of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +39,8 @@ pub enum KeyType {
     Set = 3,
     /// Members with scores.
     SortedSet = 4,
+    /// A string that no object can hold. It is stored like a list of one element.
+    LongString = 5,
     /// What a later release has written.
     Unknown = u8::MAX,
 }
@@ -44,17 +49,24 @@ impl KeyType {
     /// The type of an object with this value.
     #[must_use]
     pub fn of(value: &[u8]) -> Self {
-        let all = [Self::String, Self::Hash, Self::List, Self::Set, Self::SortedSet];
+        let all =
+            [Self::String, Self::Hash, Self::List, Self::Set, Self::SortedSet, Self::LongString];
         match value.strip_prefix(MARK) {
             Some([code, ..]) => *all.get(usize::from(*code)).unwrap_or(&Self::Unknown),
             _ => Self::String,
         }
     }
 
+    /// Whether clients see a string.
+    #[must_use]
+    pub fn is_string(self) -> bool {
+        matches!(self, Self::String | Self::LongString)
+    }
+
     /// As `TYPE` prints it.
     #[must_use]
     pub fn name(self) -> &'static str {
-        let names = ["string", "hash", "list", "set", "zset"];
+        let names = ["string", "hash", "list", "set", "zset", "string"];
         names.get(self as usize).unwrap_or(&"unknown")
     }
 }
@@ -124,23 +136,14 @@ pub fn has_stamp(part: &[u8], stamp: u64) -> bool {
 }
 
 impl StoredValue {
-    /// A string.
-    ///
-    /// # Errors
-    /// If it is too long.
-    pub fn string(text: &Bytes, expires: Option<i64>) -> CommandResult<Self> {
+    /// A string, unless it needs pieces where nodes have `node_bytes`.
+    #[must_use]
+    pub fn string(text: &Bytes, expires: Option<i64>, node_bytes: usize) -> Option<Self> {
         let value = if text.starts_with(MARK) { escaped(text) } else { text.clone() };
-        Self::check_length(value.len())?;
-        Ok(Self { value, is_counter: false, expires })
-    }
-
-    /// Refuses the length of a string that no object can hold.
-    ///
-    /// # Errors
-    /// The limit.
-    pub fn check_length(len: usize) -> CommandResult<()> {
-        (len <= MAX_VALUE).then_some(()).ok_or_else(|| {
-            format!("string exceeds maximum allowed size ({MAX_VALUE} bytes)").into()
+        (value.len() <= scaled(MAX_VALUE, node_bytes)).then_some(Self {
+            value,
+            is_counter: false,
+            expires,
         })
     }
 
@@ -159,6 +162,17 @@ impl StoredValue {
     #[must_use]
     pub fn kind(&self) -> KeyType {
         KeyType::of(&self.value)
+    }
+
+    /// The bytes of a string in one object.
+    ///
+    /// # Errors
+    /// If the object has another type.
+    pub fn into_string(self) -> CommandResult<Bytes> {
+        match self.is_counter || self.value.starts_with(MARK) {
+            true => self.contents(KeyType::String),
+            false => Ok(self.value),
+        }
     }
 
     /// A string's bytes, or what follows a collection's kind.
@@ -204,9 +218,4 @@ pub(super) fn read_number(input: &mut impl Buf) -> Option<u64> {
 pub(super) fn write_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     write_number(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
-}
-
-pub(super) fn read_bytes(input: &mut Bytes) -> Option<Bytes> {
-    let len = read_number(input).filter(|len| *len <= input.len() as u64)?;
-    Some(input.split_to(len as usize))
 }

@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::tree::{Child, TreeNode, read_free};
-use super::{CollectionContents, CollectionRoot};
+use super::node::{Child, TreeNode};
+use super::tree::read_free;
+use super::{CollectionContents, CollectionRoot, Entry};
 use crate::mutants;
 
 /// The parts of one large collection that were read so far.
@@ -61,15 +62,22 @@ impl GatheredParts {
         TreeNode::of_part(self.latest.get(&number)?.clone())
     }
 
+    /// The entries of a leaf with their whole values. `None` for one that lacks a piece.
+    pub(super) fn elements(&self, leaf: &TreeNode) -> impl Iterator<Item = Option<Entry>> {
+        (0..leaf.len()).map(|at| {
+            let mut entry = leaf.entry(at);
+            if leaf.is_long(at) {
+                let pieces = leaf.children_of(at..at + 1).map(|piece| Some(self.node(piece)?.body));
+                entry.value = pieces.collect::<Option<Vec<Bytes>>>()?.concat().into();
+            }
+            Some(entry)
+        })
+    }
+
     /// The numbers of the children that the part lacks, as it was read last. If it is of a later time
     /// than its root, the next root probably needs them.
     #[must_use]
     pub fn lacking_below(&self, number: u32) -> Vec<u32> {
-        // Most parts are leaves, which have a 0 after their stamps.
-        let is_inner = |value: &Bytes| value.get(size_of::<u64>()) != Some(&0);
-        if !self.latest.get(&number).is_some_and(is_inner) {
-            return Vec::new();
-        }
         let node = self.latest_node(number).unwrap_or_default();
         let lacks = |child: &Child| !self.nodes.contains_key(&(child.number, child.stamp));
         let lacking = node.children().filter(lacks);
@@ -117,9 +125,7 @@ impl GatheredParts {
             if !seen.insert(child.number) {
                 return None;
             }
-            if child.level > 0 {
-                pending.extend(self.node(child)?.children().rev());
-            }
+            pending.extend(self.node(child)?.children().rev());
             all.push(child);
         }
         Some(all)
@@ -138,11 +144,13 @@ impl GatheredParts {
     /// The elements, if the collection is whole.
     pub fn contents(&mut self, root: &CollectionRoot) -> Option<CollectionContents> {
         let mut entries = match root.tree.root.level {
-            0 => root.tree.root.entries.clone(),
+            0 => self.elements(&root.tree.root).collect::<Option<_>>()?,
             _ => Vec::new(),
         };
         for leaf in self.tree(root)?.into_iter().filter(|one| one.level == 0) {
-            entries.extend(self.node(leaf)?.entries);
+            for element in self.elements(&self.node(leaf)?) {
+                entries.push(element?);
+            }
         }
         Some(CollectionContents { kind: root.kind, added: root.added, entries })
     }

@@ -11,11 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use fastrand::Rng;
+use foldhash::HashMap;
 use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 
 use super::{
-    CommandResult, Exceeded, KeyListing, KeyType, ListedKeys, Meter, NODE_BYTES, Stop, StoredValue,
-    WorkMemory, each, object_key,
+    CommandResult, Exceeded, KeyListing, ListedKeys, Meter, NODE_BYTES, Stop, StoredValue,
+    WorkMemory, client_key, each, object_key,
 };
 use crate::limits::{DATABASES, MAX_PENDING_CHANGES, WORD_BYTES};
 
@@ -26,7 +27,7 @@ const COPIES: usize = 2;
 /// Steps of a look into the maps, beside the bytes of the key.
 const LOOKUP_STEPS: usize = 128;
 /// About the bytes that an object takes in its master, beside its key and value.
-const OBJECT_HEADER: usize = 40;
+pub(crate) const OBJECT_HEADER: usize = 40;
 
 /// The table that lists large collections, beside the databases.
 pub const REGISTRY: u8 = DATABASES;
@@ -55,6 +56,37 @@ pub struct Needs {
     pub parts: BTreeMap<Place, Option<u64>>,
     /// A walk, which is no part of the transaction.
     pub listing: Option<KeyListing>,
+}
+
+/// How often reading commands have found their keys.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KeyLookups {
+    /// Keys that were there.
+    pub hits: u64,
+    /// Keys that were not.
+    pub misses: u64,
+}
+
+impl KeyLookups {
+    /// Those of keys that were found or not.
+    pub fn of(found: impl IntoIterator<Item = bool>) -> Self {
+        let one = |is_hit: bool| Self { hits: is_hit.into(), misses: (!is_hit).into() };
+        found.into_iter().map(one).fold(Self::default(), Self::and)
+    }
+
+    /// The sums.
+    #[must_use]
+    pub fn and(self, other: Self) -> Self {
+        Self { hits: self.hits + other.hits, misses: self.misses + other.misses }
+    }
+}
+
+/// What the cluster has for a key or a part.
+#[derive(Debug)]
+struct FetchedObject {
+    object: Option<StoredValue>,
+    /// Whether a command has looked at it.
+    is_used: bool,
 }
 
 /// What a transaction will write.
@@ -101,6 +133,10 @@ pub struct Keyspace {
     pub db: u8,
     /// A larger node of a collection is split.
     pub node_bytes: usize,
+    /// Whether values may be cut into pieces, which only fronts of cluster version 14 read.
+    pub allows_pieces: bool,
+    /// The keys that reading commands have found and missed.
+    pub lookups: KeyLookups,
     /// For ids, and for commands that choose.
     pub random: Rng,
     /// What was missed since this was last taken.
@@ -110,11 +146,13 @@ pub struct Keyspace {
     pub is_frugal: bool,
     /// Counts the memory and the work that the commands spend.
     pub meter: Meter,
-    read: BTreeMap<Place, Option<StoredValue>>,
+    read: HashMap<Place, FetchedObject>,
     read_bytes: usize,
     changes: Changes,
     /// The changes that objects had before the running command changed them.
-    undo: BTreeMap<Place, Option<Option<StoredValue>>>,
+    undo: Vec<(Place, Option<Option<StoredValue>>)>,
+    /// The bytes by which that command grows the databases that it changes.
+    growth: [Option<i64>; DATABASES as usize],
     listed: Vec<(KeyListing, ListedKeys)>,
     /// The memory of the needs and listings of the running command.
     asked_bytes: usize,
@@ -134,14 +172,17 @@ impl Keyspace {
             now,
             db,
             node_bytes: NODE_BYTES,
+            allows_pieces: true,
+            lookups: KeyLookups::default(),
             random: Rng::with_seed(seed),
             needs: Needs::default(),
             is_frugal: false,
             meter: Meter::new(memory),
-            read: BTreeMap::new(),
+            read: HashMap::default(),
             read_bytes: 0,
             changes: Changes::default(),
-            undo: BTreeMap::new(),
+            undo: Vec::new(),
+            growth: Default::default(),
             listed: Vec::new(),
             asked_bytes: 0,
         }
@@ -159,11 +200,12 @@ impl Keyspace {
         let ran = command(self);
         let ran = self.meter.check().map_err(Stop::from).and(ran);
         if ran.is_err() {
-            for (place, before) in std::mem::take(&mut self.undo) {
+            for (place, before) in std::mem::take(&mut self.undo).into_iter().rev() {
                 self.replace(&place, before);
             }
             self.db = db;
             self.random = random;
+            self.growth = Default::default();
         } else if !self.undo.is_empty() {
             self.count_growth(slack);
             self.undo.clear();
@@ -177,18 +219,9 @@ impl Keyspace {
         ran
     }
 
-    /// Adds what the running command has changed. An object that was not read counts as new.
+    /// Adds what the running command has changed.
     fn count_growth(&mut self, slack: Option<usize>) {
-        let mut growth = [None; DATABASES as usize];
-        for (place, before) in &self.undo {
-            let Some(of_db) = growth.get_mut(usize::from(place.0)) else {
-                continue;
-            };
-            let old = before.as_ref().or_else(|| self.read.get(place));
-            let new = self.changes.objects.get(place);
-            let [old, new] = [old, new].map(|one| stored_size(place, one.and_then(Option::as_ref)));
-            *of_db.get_or_insert(0) += new - old;
-        }
+        let growth = std::mem::take(&mut self.growth);
         for (sum, growth) in self.changes.growth.iter_mut().zip(growth) {
             *sum += match growth {
                 Some(bytes @ 0..) if slack.is_some_and(|slack| bytes as usize <= slack) => -1,
@@ -260,7 +293,7 @@ impl Keyspace {
     pub fn supply(&mut self, place: Place, object: Option<StoredValue>) {
         let bytes = size(&place, object.as_ref());
         self.read_bytes += bytes;
-        self.read.insert(place, object);
+        self.read.insert(place, FetchedObject { object, is_used: false });
         let _ = self.meter.hold(bytes);
     }
 
@@ -306,7 +339,7 @@ impl Keyspace {
     /// What the commit must do.
     pub fn changes(&self) -> impl Iterator<Item = (&Place, ObjectChange<'_>)> {
         self.changes.objects.iter().map(|(place, new)| {
-            let had = self.read.get(place).and_then(|old| old.as_ref()?.expires);
+            let had = self.fetched(place).and_then(|old| old.expires);
             let change = match new {
                 Some(new) if had.is_some() && had == new.expires => {
                     ObjectChange::PutKeepingTtl(new)
@@ -318,8 +351,29 @@ impl Keyspace {
         })
     }
 
-    fn known(&self, place: &Place) -> Option<Option<StoredValue>> {
-        self.changes.objects.get(place).or_else(|| self.read.get(place)).cloned()
+    /// The object that was read for a place, if there was one.
+    #[must_use]
+    pub fn fetched(&self, place: &Place) -> Option<&StoredValue> {
+        self.read.get(place)?.object.as_ref()
+    }
+
+    /// Whether a command has looked at an object, or has changed it.
+    #[must_use]
+    pub fn is_used(&self, place: &Place) -> bool {
+        self.is_changed(place) || self.read.get(place).is_some_and(|one| one.is_used)
+    }
+
+    /// The keys of a database that the transaction changes.
+    pub fn changed_keys(&self, db: u8) -> impl Iterator<Item = &Place> {
+        self.changes.objects.keys().filter(move |(of, key)| *of == db && client_key(key).is_some())
+    }
+
+    fn known(&mut self, place: &Place) -> Option<Option<StoredValue>> {
+        self.changes.objects.get(place).cloned().or_else(|| {
+            let fetched = self.read.get_mut(place)?;
+            fetched.is_used = true;
+            Some(fetched.object.clone())
+        })
     }
 
     /// The object of a key in the selected database.
@@ -343,28 +397,11 @@ impl Keyspace {
         each(keys, |key| self.get(key))
     }
 
-    /// A string with its deadline.
-    pub(crate) fn string(&mut self, key: &Bytes) -> CommandResult<(Option<Bytes>, Option<i64>)> {
-        Ok(match self.get(key)? {
-            Some(object) => (Some(object.contents(KeyType::String)?), object.expires),
-            None => (None, None),
-        })
-    }
-
     /// Sets or removes the object of a key. One whose deadline is over is removed.
     pub(crate) fn set(&mut self, key: &Bytes, object: Option<StoredValue>) -> CommandResult<()> {
         let object = object.filter(|one| one.expires.is_none_or(|at| at > self.now));
         self.change((self.db, object_key(key)?), object);
         Ok(self.meter.check()?)
-    }
-
-    pub(crate) fn set_string(
-        &mut self,
-        key: &Bytes,
-        text: &Bytes,
-        expires: Option<i64>,
-    ) -> CommandResult<()> {
-        self.set(key, Some(StoredValue::string(text, expires)?))
     }
 
     pub(super) fn part(
@@ -391,8 +428,17 @@ impl Keyspace {
 
     fn change(&mut self, place: Place, object: Option<StoredValue>) {
         if self.meter.check().is_ok() {
+            let new = stored_size(&place, object.as_ref());
             let before = self.replace(&place, Some(object));
-            self.undo.entry(place).or_insert(before);
+            // An object that was not read counts as new.
+            let old = stored_size(
+                &place,
+                before.as_ref().map_or_else(|| self.fetched(&place), Option::as_ref),
+            );
+            if let Some(of_db) = self.growth.get_mut(usize::from(place.0)) {
+                *of_db.get_or_insert(0) += new - old;
+            }
+            self.undo.push((place, before));
         }
     }
 

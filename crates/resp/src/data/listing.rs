@@ -14,8 +14,10 @@ pub struct KeyListing {
     pub db: u8,
     /// Where it begins; 0 is the front.
     pub cursor: u64,
-    /// It ends soon after it has found so many keys. 0: after one step.
+    /// It ends when it has found so many keys.
     pub enough: u64,
+    /// Whether it may end sooner, because its caller goes on from the cursor.
+    pub is_page: bool,
     /// Whether the keys are only counted.
     pub counts: bool,
     /// The keys that it wants.
@@ -65,7 +67,7 @@ impl KeyListing {
             return Ok(0);
         }
         found.bytes += key.len() + WORD_BYTES;
-        // A copy, so that the page with all its values can go.
+        // A copy, so that the rest of its page can go.
         found.keys.push(Bytes::copy_from_slice(&key));
         Ok(key.len() + 2 * WORD_BYTES)
     }

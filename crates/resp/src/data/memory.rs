@@ -141,6 +141,12 @@ impl WorkMemory {
 }
 
 impl Charge {
+    /// Its size.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Changes its size.
     ///
     /// # Errors

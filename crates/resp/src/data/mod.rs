@@ -8,8 +8,11 @@ mod keyspace;
 mod listing;
 mod memory;
 mod meter;
+mod node;
+mod pieces;
 mod root;
 mod salvage;
+mod strings;
 mod tree;
 
 pub use collection::{Collection, Registration};
@@ -20,13 +23,16 @@ pub use format::{
 };
 pub use gathering::{FreeNumbers, GatheredParts};
 pub use glob::{Pattern, PatternSteps};
-pub use keyspace::{Changes, Keyspace, Needs, ObjectChange, Place, REGISTRY};
+pub(crate) use keyspace::OBJECT_HEADER;
+pub use keyspace::{Changes, KeyLookups, Keyspace, Needs, ObjectChange, Place, REGISTRY};
 pub use listing::{KeyListing, ListedKeys};
 pub use memory::{Charge, Exceeded, ReadWindow, WorkMemory};
 pub use meter::Meter;
+pub use node::Entry;
 pub use root::{BuiltCollection, CollectionContents, CollectionRoot};
 pub use salvage::{CollectionDamage, salvage};
-pub use tree::Entry;
+pub(crate) use strings::check_string_length;
+pub use tree::next_free_list;
 
 use crate::protocol::Reply;
 

@@ -5,7 +5,6 @@
 //!    no key shares them, and no cache has them.
 
 use bytes::Bytes;
-use fastrand::Rng;
 
 use super::collection::bound;
 use super::format::{read_number, write_number};
@@ -51,7 +50,7 @@ impl CollectionRoot {
         let mut rest = value.slice(StoredValue::header(kind).len()..);
         let added = read_number(&mut rest)?;
         let tree = Tree::read(rest)?;
-        let has_children = tree.root.level > 0;
+        let has_children = tree.root.children().next().is_some();
         (has_children == (tree.id != 0)).then_some(Self { kind, added, tree })
     }
 
@@ -127,7 +126,7 @@ impl CollectionContents {
     /// Makes objects of it. Nobody else may draw the same `seed`.
     #[must_use]
     pub fn build(self, node_bytes: usize, seed: u64) -> BuiltCollection {
-        let (tree, parts) = Tree::build(self.entries, node_bytes, &mut Rng::with_seed(seed));
+        let (tree, parts) = Tree::build(&self.entries, node_bytes, seed);
         let keyed = |(number, value): (u32, Vec<u8>)| (part_key(tree.id, number), value.into());
         BuiltCollection {
             parts: (1..).zip(parts).map(keyed).collect(),

@@ -8,6 +8,7 @@
 //! 2. A part of another time adds elements only in a gap. So it cannot bring back what an intact leaf shows
 //!    to be removed.
 //! 3. A member of a sorted set is kept if either of its two entries is.
+//! 4. A long element is kept with all its pieces, or not at all.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +18,7 @@ use bytes::Bytes;
 
 use super::collection::{SPOT_LEN, member_key};
 use super::format::{BY_SCORE, SCORE_END, read_number};
-use super::tree::{Child, TreeNode};
+use super::node::{Child, PIECE, TreeNode};
 use super::{CollectionContents, CollectionRoot, Entry, GatheredParts, KeyType};
 
 /// What a damaged collection has lost.
@@ -73,10 +74,10 @@ pub fn salvage(
     let was_inverted = inverted.tree.root.children().any(is_there);
     let root = if was_inverted { &inverted } else { root };
     let mut walk = TreeWalk { parts, certain: Vec::new(), gaps: Vec::new(), used: BTreeSet::new() };
-    walk.descend(root.tree.root.clone(), &Bytes::new(), None);
+    walk.descend(&root.tree.root, &Bytes::new(), None);
     let mut damage = CollectionDamage { elements: root.elements(), ..CollectionDamage::default() };
     let entries = match root.kind {
-        KeyType::List => walk.list(&mut damage),
+        KeyType::List | KeyType::LongString => walk.list(&mut damage),
         kind => walk.members(kind, &mut damage),
     };
     let fields = entries.iter().filter(|_| root.kind == KeyType::Hash);
@@ -97,15 +98,16 @@ fn as_member(kind: KeyType, entry: Entry) -> Option<(Bytes, Bytes)> {
 }
 
 impl TreeWalk<'_> {
-    fn descend(&mut self, node: TreeNode, from: &Bytes, until: Option<&Bytes>) {
+    fn descend(&mut self, node: &TreeNode, from: &Bytes, until: Option<&Bytes>) {
         if node.level == 0 {
-            return self.certain.extend(node.entries);
+            return self.take_leaf(node);
         }
         for (at, child) in node.children().enumerate() {
-            let from = if at == 0 { from } else { &node.entries[at].key };
-            let until = node.entries.get(at + 1).map(|next| &next.key).or(until);
+            let from = if at == 0 { from } else { &node.entry(at).key };
+            let next = (at + 1 < node.len()).then(|| node.entry(at + 1).key);
+            let until = next.as_ref().or(until);
             match self.parts.node(child) {
-                Some(below) if self.used.insert(child.number) => self.descend(below, from, until),
+                Some(below) if self.used.insert(child.number) => self.descend(&below, from, until),
                 _ => self.gaps.push(Gap {
                     child,
                     after: self.certain.len(),
@@ -113,6 +115,23 @@ impl TreeWalk<'_> {
                     until: until.cloned(),
                 }),
             }
+        }
+    }
+
+    /// An element that lacks a piece leaves a gap that nothing fills.
+    fn take_leaf(&mut self, leaf: &TreeNode) {
+        for (at, element) in self.parts.elements(leaf).enumerate() {
+            if element.is_none() {
+                let child = Child { stamp: 0, number: 0, level: PIECE, count: 1 };
+                let from = leaf.entry(at).key;
+                self.gaps.push(Gap {
+                    child,
+                    after: self.certain.len(),
+                    until: Some(from.clone()),
+                    from,
+                });
+            }
+            self.certain.extend(element);
         }
     }
 
@@ -137,7 +156,8 @@ impl TreeWalk<'_> {
         // The intact entries of a sorted set may have all members between them.
         if certain < damage.elements {
             let leaves = self.unused().filter(|(_, node)| node.level == 0);
-            let entries = leaves.flat_map(|(_, leaf)| leaf.entries);
+            let entries =
+                leaves.flat_map(|(_, leaf)| Vec::from_iter(self.parts.elements(&leaf).flatten()));
             let in_gaps = entries.filter(|entry| self.is_in_gap(&entry.key));
             for (key, value) in in_gaps.filter_map(|one| as_member(kind, one)) {
                 members.entry(key).or_insert(value);
@@ -162,9 +182,11 @@ impl TreeWalk<'_> {
         let mut elements = Vec::new();
         let mut pending = vec![number];
         while let Some(number) = pending.pop() {
-            let is_new = self.used.insert(number);
+            let is_new = number != 0 && self.used.insert(number);
             match is_new.then(|| self.parts.latest_node(number)).flatten() {
-                Some(leaf) if leaf.level == 0 => elements.extend(leaf.entries),
+                Some(leaf) if leaf.level == 0 => {
+                    elements.extend(self.parts.elements(&leaf).flatten());
+                }
                 Some(inner) => pending.extend(inner.children().rev().map(|child| child.number)),
                 None => {}
             }
@@ -184,7 +206,8 @@ impl TreeWalk<'_> {
         let mut taken = 0;
         let mut skipped = 0;
         for (gap, mut filling) in gaps.iter().zip(fillings) {
-            while (filling.len() as u64) < gap.child.count
+            while gap.child.level != PIECE
+                && (filling.len() as u64) < gap.child.count
                 && let Some((_, number)) = unnamed.pop_first()
             {
                 filling.extend(self.follow(number));

@@ -26,13 +26,25 @@ pub fn float_text(number: f64) -> String {
     with_exponent(&format!("{number:e}"))
 }
 
-/// A float with at most so many significant digits, as `%g` prints it in C.
+/// A float with at most so many significant digits, 14 or more, as `%g` prints it in C.
 #[must_use]
 pub fn rounded_text(number: f64, digits: usize) -> String {
-    let rounded = format!("{number:.*e}", digits - 1).parse().unwrap_or(number);
-    match rounded.is_finite() && rounded.abs() >= 10_f64.powi(digits as i32) {
-        true => with_exponent(&format!("{rounded:e}")),
-        false => float_text(rounded),
+    if number.is_nan() && number.is_sign_negative() {
+        return "-nan".to_owned();
+    } else if !number.is_finite() || (number.fract() == 0.0 && number.abs() < 1e14) {
+        return float_text(number);
+    }
+    let trimmed = |text: &str| match text.contains('.') {
+        true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
+        false => text.to_owned(),
+    };
+    let scientific = format!("{number:.*e}", digits - 1);
+    let (mantissa, exponent) = scientific.split_once('e').unwrap_or_default();
+    match exponent.parse::<i32>() {
+        Ok(exponent @ -4..) if exponent < digits as i32 => {
+            trimmed(&format!("{number:.*}", (digits as i32 - 1 - exponent) as usize))
+        }
+        _ => with_exponent(&format!("{}e{exponent}", trimmed(mantissa))),
     }
 }
 

@@ -34,6 +34,10 @@ pub enum Reply {
     Bulk(Bytes),
     /// Text for people.
     Text(String),
+    /// Text from a script, with the name of its format.
+    Verbatim([u8; 3], Bytes),
+    /// The digits of an integer of any size, from a script.
+    BigNumber(String),
     /// A score.
     Double(f64),
     /// An answer of a script.
@@ -139,9 +143,9 @@ impl Reply {
     /// The bytes of its texts, and `each` more for itself and every reply in it.
     fn sum(&self, each: usize) -> usize {
         each + match self {
-            Self::Bulk(bytes) => bytes.len(),
+            Self::Bulk(bytes) | Self::Verbatim(_, bytes) => bytes.len(),
             Self::Status(text) => text.len(),
-            Self::Error(text) | Self::Text(text) => text.len(),
+            Self::Error(text) | Self::Text(text) | Self::BigNumber(text) => text.len(),
             Self::Double(_) => HEAD_BYTES,
             Self::Array(items) | Self::Set(items) => items.iter().map(|one| one.sum(each)).sum(),
             Self::Map(pairs) | Self::Pairs(pairs) => {
@@ -158,9 +162,13 @@ impl Reply {
             Self::Status(text) => simple(b'+', text, out),
             Self::Error(text) => simple(b'-', text, out),
             Self::Integer(number) => head(b':', *number, out),
-            Self::Bulk(bytes) => bulk(b'$', bytes, out),
+            Self::Verbatim(format, text) if is_resp3 => {
+                bulk(b'=', &[&format[..], b":", text].concat(), out);
+            }
+            Self::Bulk(bytes) | Self::Verbatim(_, bytes) => bulk(b'$', bytes, out),
+            Self::BigNumber(digits) if is_resp3 => simple(b'(', digits, out),
             Self::Text(text) if is_resp3 => bulk(b'=', format!("txt:{text}").as_bytes(), out),
-            Self::Text(text) => bulk(b'$', text.as_bytes(), out),
+            Self::Text(text) | Self::BigNumber(text) => bulk(b'$', text.as_bytes(), out),
             Self::Double(number) if is_resp3 => simple(b',', &float_text(*number), out),
             Self::Double(number) => bulk(b'$', float_text(*number).as_bytes(), out),
             Self::Boolean(is_so) if is_resp3 => simple(b'#', if *is_so { "t" } else { "f" }, out),

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. Requests are read while replies wait, because a client may send a whole pipeline before it reads.
-//!    Above [`MAX_UNREAD`] they are not, and neither when the front has no memory for further replies.
+//!    But they do not run while many replies are unread, or the front has no memory for further ones.
 //! 2. Its requests and its replies are charged to the front's memory, each after a read or a command.
 
 use std::cell::Cell;
@@ -16,8 +16,10 @@ use std::time::Duration;
 use bytes::BytesMut;
 use ramkeep_rpc::{clock, polling};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::Front;
 use super::session::RespSession;
 use crate::core::{Caller, ParsedRequest, Step};
 use crate::data::{Charge, WorkMemory};
@@ -59,6 +61,15 @@ impl Drop for BusyGuard<'_> {
     fn drop(&mut self) {
         self.0.update(|count| count - 1);
     }
+}
+
+/// Tells the operator that a client with so many bytes of unread replies is given up.
+fn cut_off(bytes: usize, late: Elapsed) -> io::Error {
+    tracing::warn!(
+        bytes,
+        "a client has read none of its replies for {UNREAD_PATIENCE:?}; closing its connection"
+    );
+    late.into()
 }
 
 /// Reads what has come. Returns false at the end of the stream.
@@ -110,9 +121,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
                 return self.close_with(format!("NOAUTH no login within {LOGIN_PATIENCE:?}")).await;
             }
             if !requests.is_empty() {
-                if !self.answer_all(&mut session, &mut requests, &mut unsent).await? {
+                if !self.answer_all(&mut session, &mut requests, &mut received, &mut unsent).await?
+                {
                     return self.close().await;
                 }
+                unparsed = unparsed.max(self.input.len());
             } else if session.is_closing {
                 return self.close().await;
             } else if let Some(why) = broken {
@@ -123,6 +136,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
                 }
                 let kept = parser.held() + session.rest();
                 received.force(kept + self.input.len());
+                session.record.buffered.set([kept + self.input.len(), self.unread()]);
                 let is_open = match deadline {
                     Some(deadline) => {
                         timeout_at(deadline, self.receive(&mut unsent)).await.unwrap_or(Ok(true))?
@@ -147,16 +161,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
         &mut self,
         session: &mut RespSession<'_>,
         requests: &mut VecDeque<ParsedRequest>,
+        received: &mut Charge,
         unsent: &mut Charge,
     ) -> io::Result<bool> {
         let front = session.front;
         let _busy = BusyGuard::new(&front.busy);
-        let caller = session.caller.clone();
+        let caller = &session.record.caller;
         while !requests.is_empty() {
             if session.is_closing || front.is_stopping.get() {
                 return Ok(false);
             }
-            let waited_since = self.answer(session, requests, &caller).await;
+            let waited_since = self.answer(session, requests, caller).await;
             // Only a reply finds out whether a client has closed both sides.
             let probes = caller.has_left.get()
                 || waited_since.is_some_and(|since| since.elapsed() > PARTING_TIME);
@@ -166,12 +181,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
             }
             let fits = unsent.resize(self.output.len()).is_ok();
             let most = match fits && session.user.is_some() {
-                true => MAX_UNREAD,
+                true => MAX_UNREAD.min(front.core.memory.most_for_one() / 4),
                 false => SEND_BYTES,
             };
             while self.unread() > most {
                 unsent.force(self.output.len());
-                self.send_more().await?;
+                session.record.buffered.set([self.input.len(), self.unread()]);
+                match session.user {
+                    Some(_) => self.send_or_receive(front, received).await?,
+                    None => self.send_more().await?,
+                }
             }
             unsent.force(self.output.len());
             tokio::task::coop::consume_budget().await;
@@ -273,6 +292,32 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
         }
     }
 
+    /// Waits until the client has read something, and takes its requests meanwhile. It may stall only
+    /// while the front has memory to spare.
+    async fn send_or_receive(&mut self, front: &Front, received: &mut Charge) -> io::Result<()> {
+        let before = self.unread();
+        let mut fits = true;
+        let mut is_open = true;
+        let moved = poll_fn(|cx| {
+            if self.poll_send(cx)?.is_ready() || self.unread() < before {
+                return Poll::Ready(Ok(()));
+            }
+            fits = received.resize(received.bytes().max(self.input.len() + READ_BYTES)).is_ok();
+            if fits && is_open {
+                is_open = ready!(poll_receive(&mut self.stream, &mut self.input, cx))?;
+                if is_open {
+                    return Poll::Ready(Ok(()));
+                }
+            }
+            Poll::Pending
+        });
+        match timeout(UNREAD_PATIENCE, moved).await {
+            Ok(moved) => moved,
+            Err(_) if fits && !front.core.memory.is_short() && !front.is_stopping.get() => Ok(()),
+            Err(late) => Err(cut_off(before, late)),
+        }
+    }
+
     /// Waits until the client has read something.
     async fn send_more(&mut self) -> io::Result<()> {
         let before = self.unread();
@@ -280,10 +325,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
             Poll::Pending if self.unread() < before => Poll::Ready(Ok(())),
             polled => polled,
         });
-        timeout(UNREAD_PATIENCE, moved).await.unwrap_or_else(|late| {
-            tracing::warn!(bytes = before, "a client has read none of its replies for {UNREAD_PATIENCE:?}; closing its connection");
-            Err(late.into())
-        })
+        timeout(UNREAD_PATIENCE, moved).await.map_err(|late| cut_off(before, late))?
     }
 
     /// Ends the connection with an error.

@@ -6,26 +6,27 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use ramkeep_client::internal::{
-    Stamp, check_every_read, declare_shrinking, has_transactions, run_all, stamp,
+    PendingChange, Stamp, check_every_read, cluster_version, declare_shrinking, ignore_read,
+    put_shared, run_all, stamp,
 };
-use ramkeep_client::{
-    Client, Error, NewObject, NewValue, Object, Operation, Outcome, Table, Transaction,
-};
+use ramkeep_client::{AnyOperation, Client, Error, NewObject, Object, Outcome, Table, Transaction};
 use ramkeep_monitor::FrontReport;
 use ramkeep_rpc::clock;
-use ramkeep_wire::{KeyHasher, Micros, TableId, WallTime};
+use ramkeep_wire::{KeyHasher, Micros, ProtocolVersion, TableId, WallTime};
 
 use super::FrontSettings;
+use super::info::InfoState;
 use super::scripts::Scripts;
 use crate::commands::Command;
-use crate::core::{CommandFault, FrontHost, HostTransaction, Try};
+use crate::core::{CommandFault, FrontHost, HostTransaction, Step, Try};
 use crate::protocol::Reply;
 
 /// Gives the core a real cluster, a clock and Lua. Its tasks need a `LocalSet`.
 #[derive(Debug)]
 pub struct ClientHost {
     client: Client,
-    report: Arc<Mutex<FrontReport>>,
+    pub(super) info: InfoState,
+    pub(super) report: Arc<Mutex<FrontReport>>,
     pub(super) scripts: Scripts,
     /// The commands that have used up a turn wait for this, so only one goes on between two looks at the
     /// sockets.
@@ -36,6 +37,7 @@ impl ClientHost {
     pub(super) fn new(client: Client, settings: &FrontSettings) -> Self {
         Self {
             client,
+            info: InfoState::new(),
             report: settings.report.clone(),
             scripts: Scripts::new(settings.scripts),
             next_turn: tokio::sync::Mutex::default(),
@@ -84,17 +86,17 @@ impl FrontHost for ClientHost {
         self.client.key_hasher()
     }
 
-    fn run_all<'o>(
+    fn run_all<'o, O: Into<AnyOperation<'o>>>(
         &self,
         table: &Table,
         count: usize,
-        operation: impl Fn(usize) -> Operation<'o>,
+        operation: impl Fn(usize) -> O,
     ) -> impl Future<Output = Vec<Result<Outcome, Error>>> {
         run_all(table, count, operation)
     }
 
-    fn has_transactions(&self) -> bool {
-        has_transactions(&self.client)
+    fn cluster_version(&self) -> ProtocolVersion {
+        cluster_version(&self.client)
     }
 
     fn transaction(&self) -> Transaction {
@@ -116,6 +118,13 @@ impl FrontHost for ClientHost {
         request: &[Bytes],
     ) -> Result<Reply, CommandFault> {
         one.script(command, request).await
+    }
+
+    fn load_ahead(&self, step: &Step) {
+        // The connection runs the command again after the commit, and answers it then.
+        if step.args().takes("load") {
+            let _ = self.scripts.command(step.args());
+        }
     }
 
     fn count_collected(&self) {
@@ -145,8 +154,12 @@ impl HostTransaction for Transaction {
         }
     }
 
-    fn put_keeping_ttl(&mut self, table: &Table, key: &[u8], value: NewValue<'_>) {
-        Self::put_keeping_ttl(self, table, key, value);
+    fn put_shared(&mut self, table: &Table, key: Bytes, change: PendingChange) {
+        put_shared(self, table, key, change);
+    }
+
+    fn ignore_read(&mut self, table: &Table, key: Bytes) {
+        ignore_read(self, table, key);
     }
 
     fn check_every_read(&mut self) {

@@ -1,6 +1,8 @@
 //! Accepts connections, and finds out who is at their other end.
 
 use std::io;
+use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -13,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsAcceptor;
 
 use super::Front;
+use super::clients::ClientRecord;
 use super::connection::RespConnection;
 use super::session::RespSession;
 use crate::core::User;
@@ -25,6 +28,30 @@ const PROBE_AFTER: Duration = Duration::from_secs(60);
 const STRANGER: &str = "DENIED this front admits its own user on its own machine (not with --encrypt). All \
     others need TLS, with a certificate or a password; see docs/redis.md";
 
+/// Lists and counts a connection while it lives.
+struct OpenClient {
+    front: Rc<Front>,
+    record: Rc<ClientRecord>,
+}
+
+impl OpenClient {
+    fn new(front: &Rc<Front>, ends: [SocketAddr; 2], descriptor: i32) -> Self {
+        let mut report = front.settings.report.lock();
+        report.connections_opened += 1;
+        report.connections += 1;
+        let record = Rc::new(ClientRecord::new(report.connections_opened, ends, descriptor));
+        front.clients.borrow_mut().insert(record.id, record.clone());
+        Self { front: front.clone(), record }
+    }
+}
+
+impl Drop for OpenClient {
+    fn drop(&mut self) {
+        self.front.clients.borrow_mut().remove(&self.record.id);
+        self.front.settings.report.lock().connections -= 1;
+    }
+}
+
 pub(super) async fn accept(front: Rc<Front>, listener: TcpListener, identity: Identity) {
     loop {
         let (stream, from) = match listener.accept().await {
@@ -35,24 +62,24 @@ pub(super) async fn accept(front: Rc<Front>, listener: TcpListener, identity: Id
                 continue;
             }
         };
-        let front = front.clone();
+        let Ok(ours) = stream.local_addr() else {
+            continue;
+        };
+        let open = OpenClient::new(&front, [from, ours], stream.as_raw_fd());
+        let record = open.record.clone();
+        let is_surplus = front.clients.borrow().len() > MAX_CONNECTIONS;
         let identity = identity.clone();
-        tokio::task::spawn_local(async move {
-            let (id, open) = {
-                let mut report = front.settings.report.lock();
-                report.connections_opened += 1;
-                report.connections += 1;
-                (report.connections_opened, report.connections)
-            };
-            let visited = match open > MAX_CONNECTIONS as u64 {
-                true => refuse(&front, stream, "ERR max number of clients reached").await,
-                false => visit(&front, stream, &identity, id).await,
+        let task = tokio::task::spawn_local(async move {
+            let OpenClient { front, record } = &open;
+            let visited = match is_surplus {
+                true => refuse(front, stream, "ERR max number of clients reached").await,
+                false => visit(front, stream, &identity, record).await,
             };
             if let Err(error) = visited {
                 tracing::debug!(%from, %error, "a connection has failed");
             }
-            front.settings.report.lock().connections -= 1;
         });
+        record.task.get_or_init(|| task.abort_handle());
     }
 }
 
@@ -65,9 +92,9 @@ async fn visit(
     front: &Rc<Front>,
     stream: TcpStream,
     identity: &Identity,
-    id: u64,
+    record: &ClientRecord,
 ) -> io::Result<()> {
-    let ends = [stream.peer_addr()?, stream.local_addr()?];
+    let ends = record.ends;
     let deadline = Instant::now() + LOGIN_PATIENCE;
     stream.set_nodelay(true)?;
     let probes = TcpKeepalive::new().with_time(PROBE_AFTER).with_interval(PROBE_AFTER / 3);
@@ -82,7 +109,7 @@ async fn visit(
         return match is_trusted {
             true => {
                 RespConnection::new(stream)
-                    .converse(RespSession::new(front, id, ends, Some(User::Trusted)), deadline)
+                    .converse(RespSession::new(front, record, Some(User::Trusted)), deadline)
                     .await
             }
             false => refuse(front, stream, STRANGER).await,
@@ -106,8 +133,6 @@ async fn visit(
         _ => None,
     };
     // TLS makes the future large, and most connections have none.
-    Box::pin(
-        RespConnection::new(stream).converse(RespSession::new(front, id, ends, user), deadline),
-    )
-    .await
+    Box::pin(RespConnection::new(stream).converse(RespSession::new(front, record, user), deadline))
+        .await
 }

@@ -8,7 +8,8 @@ use foldhash::HashSet;
 use ramkeep_rpc::{LogThrottle, clock};
 use tokio::sync::Mutex;
 
-use super::introspection::{REDIS_VERSION, checked_name};
+use super::clients::checked_name;
+use super::introspection::REDIS_VERSION;
 use super::passwords::Passwords;
 use super::session::RespSession;
 use crate::commands::{Args, shown};
@@ -96,7 +97,7 @@ impl RespSession<'_> {
 
     fn wrong_password(&self) -> Stop {
         self.front.settings.report.lock().refused += 1;
-        self.front.logins.warn(self.ends[0], "its name or its password is wrong");
+        self.front.logins.warn(self.record.ends[0], "its name or its password is wrong");
         Stop::Error("WRONGPASS invalid username-password pair or user is disabled.".to_owned())
     }
 
@@ -133,13 +134,13 @@ impl RespSession<'_> {
         }
         self.protocol = protocol;
         if let Some(name) = name {
-            self.names.connection = name;
+            self.record.names.borrow_mut().connection = name;
         }
         Ok(Reply::fields([
             ("server", "redis".into()),
             ("version", REDIS_VERSION.into()),
             ("proto", Reply::Integer(if protocol == Protocol::Resp3 { 3 } else { 2 })),
-            ("id", self.id.into()),
+            ("id", self.record.id.into()),
             ("mode", "standalone".into()),
             ("role", "master".into()),
             ("modules", Reply::Array(Vec::new())),

@@ -1,8 +1,11 @@
 //! The front's sockets, its client of the cluster, and Lua. All of it runs on one thread, in a `LocalSet`.
 
+mod clients;
+mod config;
 mod connection;
 pub mod copy;
 mod host;
+mod info;
 mod introspection;
 mod listener;
 mod logins;
@@ -23,6 +26,7 @@ use ramkeep_monitor::FrontReport;
 use ramkeep_rpc::Identity;
 use ramkeep_wire::access::Access;
 
+use self::clients::ClientRecords;
 pub use self::host::ClientHost;
 use self::logins::Logins;
 use self::passwords::Passwords;
@@ -56,7 +60,7 @@ pub struct Front {
     pub core: Rc<FrontCore<ClientHost>>,
     settings: FrontSettings,
     logins: Logins,
-    started: Instant,
+    clients: ClientRecords,
     /// Connections that have a request to answer.
     busy: Cell<usize>,
     is_stopping: Cell<bool>,
@@ -69,7 +73,7 @@ impl Front {
         Rc::new(Self {
             core: FrontCore::new(ClientHost::new(client, &settings), settings.limits),
             logins: Logins::default(),
-            started: Instant::now(),
+            clients: ClientRecords::default(),
             busy: Cell::new(0),
             is_stopping: Cell::new(false),
             settings,
@@ -86,6 +90,7 @@ impl Front {
         identity: Identity,
     ) -> Pin<Box<dyn Future<Output = ()>>> {
         Box::pin(async move {
+            self.core.host.info.port.set(listener.local_addr().map_or(0, |ours| ours.port()));
             self.core.begin_collecting();
             listener::accept(self, listener, identity).await;
         })

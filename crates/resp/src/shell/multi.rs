@@ -49,6 +49,10 @@ impl QueuedCommands {
         Reply::Status("QUEUED".into())
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.steps.len()
+    }
+
     /// Lets `EXEC` fail.
     pub(super) fn fail(&mut self) {
         self.steps = Vec::new();
@@ -83,7 +87,7 @@ impl RespSession<'_> {
             let Some(command) = step.command.in_session() else {
                 continue;
             };
-            bytes += reply_bound(command, step);
+            bytes += reply_bound(command, step, self.front.clients.borrow().len());
             if bytes > MAX_MADE_REPLY {
                 return Err(format!(
                     "the replies to COMMAND and the other commands of the connection have at most \
@@ -122,9 +126,8 @@ impl RespSession<'_> {
         if self.watched.keys.len() + keys.len() > MAX_WATCHED {
             return Err(format!("a connection watches at most {MAX_WATCHED} keys").into());
         }
-        let user = self.user.as_ref().expect("only logins run without a user");
-        let watched = self.front.core.watch(user, self.db, keys).await;
-        for (place, stamp) in watched.map_err(|fault| Stop::Error(fault.text()))? {
+        let watched = self.front.core.watch(self.user(), self.db, keys).await;
+        for (place, stamp) in watched? {
             if !self.watched.keys.contains_key(&place) {
                 self.watched.bytes += place.1.len() + 2 * size_of::<Watched>() + WORD_BYTES;
                 self.watched.keys.insert(place, stamp);
@@ -150,10 +153,10 @@ impl RespSession<'_> {
             }
         }
         let job = AtomicJob { db: self.db, steps: queued.steps, watched };
-        let user = self.user.as_ref().expect("only logins run without a user");
-        let (mut results, _) = self.front.core.submit(user, &self.caller, vec![job]).await;
+        let (mut results, _) =
+            self.front.core.submit(self.user(), &self.record.caller, vec![job]).await;
         let done = results.remove(0);
-        let Some((mut replies, db)) = done.map_err(|fault| Stop::Error(fault.text()))? else {
+        let Some((mut replies, db)) = done? else {
             return Ok(Reply::NullArray);
         };
         self.db = db;

@@ -1,34 +1,41 @@
 //! The state of a connection, and the commands that change it.
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 use std::rc::Rc;
 use std::slice;
 use std::time::Instant;
 
 use super::Front;
-use super::introspection::{self, ClientNames};
+use super::clients::{ClientActivity, ClientRecord};
+use super::introspection;
 use super::multi::{QueuedCommands, WatchedKeys};
 use crate::commands::{CommandName, SessionCommand};
-use crate::core::{Caller, InvalidRequest, ParsedRequest, Pipeline, Step, User};
+use crate::core::{InvalidRequest, ParsedRequest, Pipeline, Step, User};
 use crate::data::CommandResult;
 use crate::protocol::{Protocol, Reply};
+
+/// What `CLIENT REPLY` has chosen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ReplyMode {
+    On,
+    Off,
+    SkipsNext,
+    /// The running command gets no reply.
+    Skips,
+}
 
 /// What a connection remembers from one request to the next.
 pub(super) struct RespSession<'f> {
     pub(super) front: &'f Rc<Front>,
-    pub(super) id: u64,
-    /// The client's address, and the front's.
-    pub(super) ends: [SocketAddr; 2],
+    pub(super) record: &'f ClientRecord,
     /// `None` until it has logged in.
     pub(super) user: Option<User>,
     /// Who it is without a password.
     pub(super) visitor: Option<User>,
     pub(super) db: u8,
     pub(super) protocol: Protocol,
-    pub(super) names: ClientNames,
+    pub(super) replies: ReplyMode,
     pub(super) is_closing: bool,
-    pub(super) caller: Rc<Caller>,
     pub(super) queued: Option<QueuedCommands>,
     pub(super) watched: WatchedKeys,
 }
@@ -36,24 +43,26 @@ pub(super) struct RespSession<'f> {
 impl<'f> RespSession<'f> {
     pub(super) fn new(
         front: &'f Rc<Front>,
-        id: u64,
-        ends: [SocketAddr; 2],
+        record: &'f ClientRecord,
         visitor: Option<User>,
     ) -> Self {
+        record.activity.borrow_mut().user.clone_from(&visitor);
         Self {
             front,
-            id,
-            ends,
+            record,
             user: visitor.clone(),
             visitor,
             db: 0,
             protocol: Protocol::Resp2,
-            names: ClientNames::default(),
+            replies: ReplyMode::On,
             is_closing: false,
             queued: None,
             watched: WatchedKeys::default(),
-            caller: Rc::default(),
         }
+    }
+
+    pub(super) fn user(&self) -> &User {
+        self.user.as_ref().expect("only logins run without a user")
     }
 
     /// Answers the first request, and perhaps some that follow it.
@@ -65,12 +74,40 @@ impl<'f> RespSession<'f> {
         let Some(parsed) = requests.pop_front() else {
             return;
         };
+        let written = out.len();
+        let mut alone = VecDeque::new();
+        if self.replies == ReplyMode::SkipsNext {
+            self.replies = ReplyMode::Skips;
+        }
+        let waiting = if self.replies == ReplyMode::Skips { &mut alone } else { requests };
+        self.run(parsed, waiting, out).await;
+        if self.replies != ReplyMode::On {
+            out.truncate(written);
+        }
+        if self.replies == ReplyMode::Skips {
+            self.replies = ReplyMode::On;
+        }
+        self.record.activity.replace(ClientActivity {
+            user: self.user.clone(),
+            db: self.db,
+            protocol: self.protocol,
+            queued: self.queued.as_ref().map(QueuedCommands::len),
+        });
+    }
+
+    async fn run(
+        &mut self,
+        parsed: ParsedRequest,
+        requests: &mut VecDeque<ParsedRequest>,
+        out: &mut Vec<u8>,
+    ) {
         let began = Instant::now();
         let step = match parsed {
             Ok(step) => step,
             Err(invalid) => return self.refuse(&invalid, began, out),
         };
         let name = step.command.name;
+        self.record.latest.set(Some((name, began)));
         let own = step.command.in_session();
         let reply = if !own.is_some_and(SessionCommand::is_open_to_all)
             && let Err(refusal) = self.check_user()
@@ -115,7 +152,7 @@ impl<'f> RespSession<'f> {
         let word = request.first_word();
         // A page in a browser can post to this port, as the user who runs the browser.
         if word.eq_ignore_ascii_case(b"post") || word.eq_ignore_ascii_case(b"host:") {
-            self.front.logins.warn(self.ends[0], "it has sent HTTP");
+            self.front.logins.warn(self.record.ends[0], "it has sent HTTP");
             self.is_closing = true;
         }
         if let Some(queued) = &mut self.queued {
@@ -137,7 +174,7 @@ impl<'f> RespSession<'f> {
         let mut pipeline = Pipeline {
             front: &front.core,
             user: self.user.as_ref().expect("only logins run without a user"),
-            caller: &self.caller,
+            caller: &self.record.caller,
             db: &mut self.db,
             is_unordered: front.settings.batches_pipelines,
             answer: |name, reply: Reply| {
@@ -164,8 +201,8 @@ impl<'f> RespSession<'f> {
             SessionCommand::Reset => Ok(self.reset()),
             SessionCommand::Client => self.client(args),
             SessionCommand::Commands => introspection::command(args),
-            SessionCommand::Config => introspection::config(args),
-            SessionCommand::Info => Ok(self.info(args.rest)),
+            SessionCommand::Config => self.config(args).await,
+            SessionCommand::Info => Ok(self.front.core.info(self.user(), self.db, args.rest).await),
             SessionCommand::Wait => self.wait(args),
             SessionCommand::Functions => introspection::function(args),
             SessionCommand::NoOp => Ok(Reply::OK),
@@ -178,8 +215,8 @@ impl<'f> RespSession<'f> {
     }
 
     fn reset(&mut self) -> Reply {
-        let fresh = Self::new(self.front, self.id, self.ends, self.visitor.take());
-        *self = Self { caller: self.caller.clone(), ..fresh };
+        self.record.names.take();
+        *self = Self::new(self.front, self.record, self.visitor.take());
         Reply::Status("RESET".into())
     }
 }

@@ -19,6 +19,8 @@ pub(crate) const SHAPES: &str = "
     incrby|decrby|move|expire|pexpire|expireat|pexpireat K I; incrbyfloat K V; lcs K K idx|len|;
     rename|renamenx|copy K K; object encoding K; keys P; scan 0 match P; randomkey|dbsize|flushdb|flushall|time;
     sort|sort_ro L|E|Z alpha by G {get G}; sort L|E|Z alpha {get G} store K; ping|echo V; select I;
+    getbit K I; setbit K I 1; bitcount K I I; bitpos K 0|1 I; bitop and|xor|not K {K}; bitfield K {incrby i8 I I};
+    bitfield_ro K {get u8 I}; pfadd K {M}; pfcount|pfmerge {K}; memory usage K samples I;
     hset|hmset H {M V}; hsetnx H M V; hget|hstrlen|hexists H M; hmget|hdel H {M}; hgetall|hkeys|hvals|hlen H;
     hincrby|hincrbyfloat H M I; hrandfield H I withvalues|; hscan H 0 count I match P;
     lpush|rpush|lpushx|rpushx L {V}; lpop|rpop|lindex L I; lmpop # {L} left count I; lmove L L left right;

@@ -9,12 +9,15 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ramkeep_client::internal::Stamp;
-use ramkeep_client::{Error, NewObject, NewValue, Object, Operation, Outcome, Page, Reject};
+use ramkeep_client::internal::{PendingChange, Stamp};
+use ramkeep_client::{
+    AnyOperation, Error, NewObject, NewValue, Object, Operation, Outcome, Page, Reject,
+};
 use ramkeep_resp::commands::Command;
 use ramkeep_resp::core::{CommandFault, FrontHost, HostTransaction, Try};
 use ramkeep_resp::protocol::Reply;
-use ramkeep_wire::{HashSeed, KeyHasher, Micros, TableId, Version, WallTime};
+use ramkeep_wire::transaction::Change;
+use ramkeep_wire::{HashSeed, KeyHasher, Micros, ProtocolVersion, TableId, Version, WallTime};
 
 /// After so many conflicts a transaction has its keys reserved, as in a cluster.
 const RESERVE_AFTER: u32 = 2;
@@ -248,18 +251,22 @@ impl FrontHost for MapHost {
         KeyHasher::new(HashSeed([0; 16]))
     }
 
-    async fn run_all<'o>(
+    async fn run_all<'o, O: Into<AnyOperation<'o>>>(
         &self,
         _: &TableId,
         count: usize,
-        operation: impl Fn(usize) -> Operation<'o>,
+        operation: impl Fn(usize) -> O,
     ) -> Vec<Result<Outcome, Error>> {
         round_trip().await;
-        (0..count).map(|at| self.cluster.apply(operation(at))).collect()
+        let apply = |at| match operation(at).into() {
+            AnyOperation::Basic(operation) => self.cluster.apply(operation),
+            other => panic!("{other:?} needs a later version"),
+        };
+        (0..count).map(apply).collect()
     }
 
-    fn has_transactions(&self) -> bool {
-        true
+    fn cluster_version(&self) -> ProtocolVersion {
+        ProtocolVersion::V13
     }
 
     fn transaction(&self) -> MapTransaction {
@@ -360,9 +367,17 @@ impl HostTransaction for MapTransaction {
         self.changes.insert(map_key(*table, key), change);
     }
 
-    fn put_keeping_ttl(&mut self, table: &TableId, key: &[u8], value: NewValue<'_>) {
-        let ttl = self.cluster.get(&map_key(*table, key)).and_then(|old| old.ttl);
-        self.put(table, key, Some(NewObject { value, ttl }));
+    fn put_shared(&mut self, table: &TableId, key: Bytes, change: PendingChange) {
+        let key = map_key(*table, &key);
+        let ttl = match change.change {
+            Change::WriteKeepingTtl => self.cluster.get(&key).and_then(|old| old.ttl),
+            _ => change.attributes.ttl,
+        };
+        self.changes.insert(key, (change.change != Change::Remove).then_some((change.value, ttl)));
+    }
+
+    fn ignore_read(&mut self, table: &TableId, key: Bytes) {
+        self.read.remove(&map_key(*table, &key));
     }
 
     fn check_every_read(&mut self) {

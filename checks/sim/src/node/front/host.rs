@@ -10,13 +10,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use ramkeep_client::internal::Attempt;
 use ramkeep_client::session::{CallId, ClientSession, NotStarted, OpId};
-use ramkeep_client::{AnyOperation, Error, Operation, Outcome};
+use ramkeep_client::{AnyOperation, Error, Outcome};
 use ramkeep_resp::commands::{self, Command};
 use ramkeep_resp::core::{CommandFault, FrontHost, Try};
 use ramkeep_resp::protocol::Reply;
 use ramkeep_rpc::outbound::OutboundId;
 use ramkeep_wire::coordinator::{Answer, Request};
-use ramkeep_wire::{KeyHasher, Micros, TableId, WallTime};
+use ramkeep_wire::{KeyHasher, Micros, ProtocolVersion, TableId, WallTime};
 
 use super::FrontConfig;
 use super::tasks::TaskFuture;
@@ -264,17 +264,17 @@ impl FrontHost for SimHost {
         *self.state().session.key_hasher()
     }
 
-    async fn run_all<'o>(
+    async fn run_all<'o, O: Into<AnyOperation<'o>>>(
         &self,
         _: &TableId,
         count: usize,
-        operation: impl Fn(usize) -> Operation<'o>,
+        operation: impl Fn(usize) -> O,
     ) -> Vec<OpResult> {
         self.run_until(self.deadline(), count, operation).await
     }
 
-    fn has_transactions(&self) -> bool {
-        Attempt::is_allowed(&self.state().session)
+    fn cluster_version(&self) -> ProtocolVersion {
+        Attempt::cluster_version(&self.state().session)
     }
 
     fn transaction(&self) -> SimTransaction {

@@ -1,9 +1,10 @@
 //! The transactions of a simulated front. They drive an [`Attempt`] as the client's `Transaction` does.
 
-use ramkeep_client::internal::{Attempt, EncodedOperation, Ending, Stamp};
-use ramkeep_client::{Error, NewObject, NewValue, Object, Outcome};
+use bytes::Bytes;
+use ramkeep_client::internal::{Attempt, EncodedOperation, Ending, PendingChange, Stamp};
+use ramkeep_client::{Error, NewObject, Object, Outcome};
 use ramkeep_resp::core::{FrontHost, HostTransaction};
-use ramkeep_wire::{Micros, TableId};
+use ramkeep_wire::{Micros, ProtocolVersion, TableId};
 
 use super::SimHost;
 
@@ -72,11 +73,12 @@ impl SimTransaction {
     }
 
     async fn require_transactions(&self) -> Result<(), Error> {
-        if !self.host.has_transactions() {
+        let has_them = || self.host.cluster_version() >= ProtocolVersion::V13;
+        if !has_them() {
             self.host.refresh_map(self.attempt.deadline()).await?;
         }
         let feature = "a transaction";
-        self.host.has_transactions().then_some(()).ok_or(Error::NeedsUpgrade { feature })
+        has_them().then_some(()).ok_or(Error::NeedsUpgrade { feature })
     }
 }
 
@@ -115,8 +117,12 @@ impl HostTransaction for SimTransaction {
         self.attempt.put(*table, key, object);
     }
 
-    fn put_keeping_ttl(&mut self, table: &TableId, key: &[u8], value: NewValue<'_>) {
-        self.attempt.put_keeping_ttl(*table, key, value);
+    fn put_shared(&mut self, table: &TableId, key: Bytes, change: PendingChange) {
+        self.attempt.put_shared(*table, key, change);
+    }
+
+    fn ignore_read(&mut self, table: &TableId, key: Bytes) {
+        self.attempt.ignore_read(*table, key);
     }
 
     fn declare_shrinking(&mut self) {

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use ramkeep_client::{Error, NewValue, Object, Reject};
+use ramkeep_client::{Error, Object, Reject};
 
 use super::TableCollections;
 use super::reading::{CollectionReading, KeyState, Scrutiny};
@@ -186,7 +186,7 @@ impl<H: FrontHost> TableCollections<H> {
                 return Ok(false);
             }
             match new {
-                Some(value) => transaction.put_keeping_ttl(table, key, NewValue::Bytes(value)),
+                Some(value) => transaction.put_keeping_ttl(table, key, value),
                 None => transaction.put(table, key, None),
             }
             Ok(true)
@@ -208,7 +208,7 @@ impl<H: FrontHost> TableCollections<H> {
             let root = root.filter(|root| root.id() == earlier.id());
             let root = root.map(CollectionRoot::inverted);
             if let Some(root) = &root {
-                transaction.put_keeping_ttl(table, key, NewValue::Bytes(&root.value()));
+                transaction.put_keeping_ttl(table, key, &root.value());
             }
             Ok::<_, Error>(root)
         };

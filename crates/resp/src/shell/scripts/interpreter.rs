@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::LazyLock;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use mlua::{
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
 use super::clock::ScriptClock;
-use super::{interrupts, json, message_pack, values};
+use super::{dialect, interrupts, json, json_parser, message_pack, structs, values};
 use crate::data::CommandResult;
 use crate::limits::MAX_LIBRARY_STEPS;
 use crate::protocol::{Protocol, Reply, Request};
@@ -22,6 +23,17 @@ use crate::protocol::{Protocol, Reply, Request};
 const KEPT_BYTES: usize = 4 << 20;
 /// What Luau raises at its limit of memory.
 const NO_MEMORY: &str = "not enough memory";
+
+/// The files that make the globals of scripts. Each gets a table of helpers, and may add to it.
+static LIBRARY: LazyLock<[Vec<u8>; 4]> = LazyLock::new(|| {
+    let texts = [
+        include_str!("strings.lua"),
+        include_str!("tables.lua"),
+        include_str!("numbers.lua"),
+        include_str!("library.lua"),
+    ];
+    texts.map(|text| Compiler::new().compile(text).expect("the library is valid"))
+});
 
 /// Why a script has not returned.
 #[derive(Debug)]
@@ -82,7 +94,9 @@ fn message(error: &mlua::Error) -> String {
 }
 
 pub(super) fn compile(text: &[u8]) -> CommandResult<Vec<u8>> {
-    let compiled = Compiler::new().set_mutable_globals(["KEYS", "ARGV"]).compile(text);
+    let compiler = Compiler::new().set_mutable_globals(["KEYS", "ARGV"]);
+    // The script's own text gives the better error, and needs fewer registers for a long chain of `..`.
+    let compiled = compiler.compile(dialect::rewrite(text)).or_else(|_| compiler.compile(text));
     let bytecode = compiled.map_err(|error| {
         format!("Error compiling script (new function): user_script:{}", message(&error))
     })?;
@@ -105,6 +119,22 @@ fn helper(
             (false, text).into_lua_multi(lua)
         }
     })
+}
+
+fn helpers(lua: &Lua) -> mlua::Result<Table> {
+    let all = lua.create_table_from([
+        ("sha1hex", lua.create_function(|_, text: LuaString| Ok(sha1_hex(&text.as_bytes())))?),
+        ("json_encode", helper(lua, json::encode)?),
+        ("json_decode", helper(lua, json_parser::decode)?),
+        ("message_pack", helper(lua, message_pack::pack)?),
+        ("message_unpack", helper(lua, message_pack::unpack)?),
+        ("struct_pack", helper(lua, structs::pack)?),
+        ("struct_unpack", helper(lua, structs::unpack)?),
+        ("struct_size", helper(lua, structs::size)?),
+    ])?;
+    all.raw_set("null", Value::NULL)?;
+    all.raw_set("most_steps", MAX_LIBRARY_STEPS as f64)?;
+    Ok(all)
 }
 
 pub(super) fn sha1_hex(bytes: &[u8]) -> String {
@@ -133,15 +163,14 @@ impl Interpreter {
             chosen.set(if is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 });
             Ok(())
         };
-        let helpers = (
-            Value::NULL,
-            lua.create_function(choose)?,
-            lua.create_function(|_, text: LuaString| Ok(sha1_hex(&text.as_bytes())))?,
-            [helper(&lua, json::encode)?, helper(&lua, json::decode)?],
-            [helper(&lua, message_pack::pack)?, helper(&lua, message_pack::unpack)?],
-            MAX_LIBRARY_STEPS as f64,
-        );
-        let run = lua.load(include_str!("library.lua")).set_name("=library").call(helpers)?;
+        let shared = helpers(&lua)?;
+        shared.raw_set("choose_resp3", lua.create_function(choose)?)?;
+        let mut returned = Value::Nil;
+        for bytecode in &*LIBRARY {
+            let chunk = lua.load(bytecode).set_name("=library").set_mode(ChunkMode::Binary);
+            returned = chunk.call(&shared)?;
+        }
+        let run = lua.unpack(returned)?;
         let turn_ends = turn.clone();
         let watched = clock.clone();
         lua.set_interrupt(move |_| match (turn_ends.get(), Instant::now()) {

@@ -4,8 +4,7 @@ use mlua::{Error, IntoLuaMulti, Lua, MultiValue, Result, Value};
 use rmp::{decode, encode};
 use rmpv::ValueRef;
 
-use super::json::text_to_decode;
-use super::values::{ValueBudget, as_array, number};
+use super::values::{MAX_RESULTS, ValueBudget, as_array, number, text_to_decode, truncated};
 use crate::limits::MAX_DEPTH;
 
 pub(super) fn pack(lua: &Lua, arguments: MultiValue) -> Result<MultiValue> {
@@ -21,7 +20,7 @@ pub(super) fn pack(lua: &Lua, arguments: MultiValue) -> Result<MultiValue> {
 fn write(value: &Value, out: &mut Vec<u8>, budget: &mut ValueBudget, depth: usize) -> Result<()> {
     budget.spend(value, depth)?;
     match (value, number(value)) {
-        (_, Some(number)) if number as i64 as f64 == number => {
+        (_, Some(number)) if truncated(number) as f64 == number => {
             _ = encode::write_sint(out, number as i64).map_err(Error::runtime)?;
         }
         (_, Some(number)) if f64::from(number as f32) == number => {
@@ -52,8 +51,6 @@ fn write(value: &Value, out: &mut Vec<u8>, budget: &mut ValueBudget, depth: usiz
 }
 
 pub(super) fn unpack(lua: &Lua, arguments: MultiValue) -> Result<MultiValue> {
-    /// Results of one call, as `unpack` of Lua 5.1 allows.
-    const MAX_RESULTS: usize = 8_000;
     let text = text_to_decode(lua, arguments)?;
     let bytes = text.as_bytes();
     let mut all = MultiValue::new();

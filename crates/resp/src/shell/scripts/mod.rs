@@ -8,11 +8,14 @@
 
 mod bytecode;
 mod clock;
+mod dialect;
 mod interpreter;
 mod interrupts;
 mod json;
+mod json_parser;
 mod message_pack;
 mod running;
+mod structs;
 mod values;
 
 use std::cell::{Cell, RefCell};
@@ -39,7 +42,7 @@ pub struct ScriptLimits {
 
 impl Default for ScriptLimits {
     fn default() -> Self {
-        Self { time: Duration::from_secs(1), memory: 64 << 20 }
+        Self { time: Duration::from_secs(5), memory: 256 << 20 }
     }
 }
 

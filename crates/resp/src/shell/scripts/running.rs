@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::ScriptCall;
 use super::interpreter::{Interpreter, ScriptError, ScriptProgress};
-use crate::commands::{self, Command, KeyEffect};
+use crate::commands::{self, Command, KeyEffect, SessionCommand};
 use crate::core::{CommandFault, Try};
 use crate::data::CommandResult;
 use crate::limits::{TURN, WORD_BYTES};
@@ -110,6 +110,13 @@ impl Try<'_, ClientHost> {
             self.keyspace.meter.hold(more)?;
             let named = |request: Request| Ok((called(&request, call.may_write)?, request));
             match request.map(|request| request.and_then(named)) {
+                Some(Ok((command, request)))
+                    if command.in_session() == Some(SessionCommand::Info) =>
+                {
+                    let info = self.front.info(self.user, self.keyspace.db, &request[1..]);
+                    reply = Some(Box::pin(info).await);
+                    self.pause().await?;
+                }
                 Some(Ok((command, request))) => {
                     reply = Some(self.command(command, &request).await?);
                 }

@@ -4,13 +4,20 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use mlua::{IntoLua, Lua, Table, Value};
+use mlua::{IntoLua, Lua, LuaString, MultiValue, Table, Value};
 
 use super::clock::ScriptClock;
 use crate::data::{CommandResult, Stop};
-use crate::limits::{MAX_DEPTH, MAX_MADE_REPLY, WORD_BYTES};
-use crate::protocol::numbers::float_text;
+use crate::limits::{MAX_DEPTH, MAX_MADE_REPLY, MAX_STRING, WORD_BYTES};
+use crate::protocol::numbers::{float_text, rounded_text};
 use crate::protocol::{Protocol, Reply, Request};
+
+/// The digits that Lua 5.1 and cjson give a number.
+pub(super) const DIGITS: usize = 14;
+/// Those that it gets as an argument of a command.
+const ARGUMENT_DIGITS: usize = 17;
+/// Results of one call, as Lua 5.1 allows.
+pub(super) const MAX_RESULTS: usize = 8_000;
 
 /// What a value may still take when it leaves Lua. Tables can hold themselves, or one string many times.
 #[derive(Debug)]
@@ -58,6 +65,28 @@ pub(super) fn number(value: &Value) -> Option<f64> {
     value.as_number().or_else(|| value.as_integer().map(|whole| whole as f64))
 }
 
+/// The whole part of a number. One that does not fit becomes the least integer, as in Redis on x86-64.
+pub(super) fn truncated(number: f64) -> i64 {
+    if number < 2_f64.powi(63) { number as i64 } else { i64::MIN }
+}
+
+/// A string, or the text of a number.
+pub(super) fn as_text(lua: &Lua, value: Value) -> mlua::Result<LuaString> {
+    match number(&value) {
+        Some(number) => lua.create_string(rounded_text(number, DIGITS)),
+        None => lua.unpack(value),
+    }
+}
+
+/// The one argument of a decoder.
+pub(super) fn text_to_decode(lua: &Lua, arguments: MultiValue) -> mlua::Result<LuaString> {
+    let text = as_text(lua, lua.unpack_multi(arguments)?)?;
+    let fits = text.as_bytes().len() <= MAX_STRING;
+    fits.then_some(text).ok_or_else(|| {
+        mlua::Error::runtime(format!("a text to decode has at most {MAX_STRING} bytes"))
+    })
+}
+
 pub(super) fn to_lua(lua: &Lua, reply: Reply, protocol: Protocol) -> mlua::Result<Value> {
     let is_resp3 = protocol == Protocol::Resp3;
     let each = |item| to_lua(lua, item, protocol);
@@ -75,7 +104,15 @@ pub(super) fn to_lua(lua: &Lua, reply: Reply, protocol: Protocol) -> mlua::Resul
         Reply::Error(text) => wrapped("err", text.into_lua(lua)?),
         Reply::Integer(number) => Ok(Value::Number(number as f64)),
         Reply::Bulk(bytes) => lua.create_string(&bytes).map(Value::String),
-        Reply::Text(text) => text.into_lua(lua),
+        Reply::Text(text) => each(Reply::Verbatim(*b"txt", text.into())),
+        Reply::Verbatim(format, text) if is_resp3 => {
+            let fields = [("format", &format[..]), ("string", &text[..])];
+            let table =
+                lua.create_table_from(fields.map(|(name, bytes)| (name, LuaString::wrap(bytes))))?;
+            wrapped("verbatim_string", Value::Table(table))
+        }
+        Reply::Verbatim(_, text) => each(text.into()),
+        Reply::BigNumber(digits) => digits.into_lua(lua),
         Reply::Double(number) if is_resp3 => wrapped("double", Value::Number(number)),
         Reply::Double(number) => float_text(number).into_lua(lua),
         Reply::Boolean(is_so) => Ok(Value::Boolean(is_so)),
@@ -117,7 +154,8 @@ pub(super) fn request(lua: &Lua, words: &Table) -> CommandResult<Request> {
         let value = words.raw_get::<Value>(at).map_err(stop)?;
         budget.spend(&value, 0).map_err(stop)?;
         let text = value.as_string().map(|text| Bytes::copy_from_slice(&text.as_bytes()));
-        let word = text.or_else(|| number(&value).map(|number| float_text(number).into()));
+        let word = text
+            .or_else(|| number(&value).map(|number| rounded_text(number, ARGUMENT_DIGITS).into()));
         Ok(word.ok_or("Lua redis lib command arguments must be strings or integers")?)
     };
     (1..=count).map(word).collect()
@@ -140,9 +178,9 @@ fn reply_below(
         Value::String(text) => return Ok(Bytes::copy_from_slice(&text.as_bytes()).into()),
         Value::Boolean(is_so) if protocol == Protocol::Resp3 => return Ok(Reply::Boolean(*is_so)),
         Value::Boolean(true) => return Ok(Reply::Integer(1)),
-        other => return Ok(number(other).map(|number| number as i64).into()),
+        other => return Ok(number(other).map(truncated).into()),
     };
-    for name in ["err", "ok", "double", "map", "set"] {
+    for name in ["err", "ok", "double", "big_number", "verbatim_string", "map", "set"] {
         let field = table.raw_get::<Value>(name)?;
         if !field.is_nil() {
             budget.spend(&field, depth)?;
@@ -153,6 +191,18 @@ fn reply_below(
                 return Ok(Reply::Status(text.to_string_lossy().into()));
             }
             ("double", _, Some(number)) => return Ok(number.into()),
+            ("big_number", Value::String(digits), _) => {
+                return Ok(Reply::BigNumber(digits.to_string_lossy().replace(['\r', '\n'], " ")));
+            }
+            ("verbatim_string", Value::Table(inner), _) => {
+                if let (Value::String(name), Value::String(text)) =
+                    (inner.raw_get("format")?, inner.raw_get("string")?)
+                {
+                    budget.spend_bytes(text.as_bytes().len(), depth)?;
+                    let format = [0, 1, 2].map(|at| *name.as_bytes().get(at).unwrap_or(&b' '));
+                    return Ok(Reply::Verbatim(format, Bytes::copy_from_slice(&text.as_bytes())));
+                }
+            }
             ("map" | "set", Value::Table(inner), _) => {
                 let mut below = |value| reply_below(&value, protocol, budget, depth + 1);
                 let pairs = inner

@@ -1,0 +1,96 @@
+//! How a try lists or counts the keys of a database.
+
+use std::time::Duration;
+
+use ramkeep_wire::ProtocolVersion;
+
+use super::objects::stored;
+use super::tries::too_much;
+use super::{CommandFault, FrontHost, HostTable, Try};
+use crate::data::{KeyListing, ListedKeys};
+use crate::limits::MAX_READ;
+
+/// The most keys that one master lists at once.
+pub(super) const MAX_LISTED: u32 = 2_048;
+/// A page that finds few keys for its pattern ends when it has looked at so many, or at its count.
+const PAGE_SEARCH: u64 = 1_000;
+/// Each step of a listing asks for so many times as much as the one before it.
+const STEP_GROWTH: u64 = 8;
+/// The pause before a count is repeated that lacks a commit.
+const COUNT_PAUSE: Duration = Duration::from_millis(1);
+
+impl<H: FrontHost> Try<'_, H> {
+    /// The keys that a listing wants, without those that this try changes.
+    pub(super) async fn list(
+        &mut self,
+        table: &HostTable<H>,
+        listing: &KeyListing,
+    ) -> Result<ListedKeys, CommandFault> {
+        let lists_keys = self.front.host.cluster_version() >= ProtocolVersion::V14;
+        if listing.counts
+            && lists_keys
+            && let Some(count) = self.count(table, listing.db).await?
+        {
+            return Ok(ListedKeys { count, ..ListedKeys::default() });
+        }
+        let hasher = self.front.host.key_hasher();
+        let cursor_of = |key: &[u8]| {
+            hasher.hash(table.id, key).spot().0 >> (u64::BITS - KeyListing::CURSOR_BITS)
+        };
+        let searched = listing.enough.max(PAGE_SEARCH);
+        // Masters that send whole pages of objects are not asked again for each few keys.
+        let enough = if lists_keys { listing.enough } else { searched };
+        let mut found = ListedKeys { cursor: listing.cursor, ..ListedKeys::default() };
+        let mut asked = enough;
+        let mut seen = 0;
+        loop {
+            asked = asked.min(MAX_LISTED.into());
+            let (mut objects, mut next) =
+                self.in_time(table.list_step(found.cursor, asked as u32)).await?;
+            seen += objects.len() as u64;
+            let has_searched = listing.is_page && (objects.is_empty() || seen >= searched);
+            objects.sort_by_cached_key(|(key, _)| cursor_of(key));
+            for (key, object) in objects {
+                let cursor = cursor_of(&key);
+                if found.count >= enough && cursor != found.cursor {
+                    next = Some(cursor);
+                    break;
+                }
+                found.cursor = cursor;
+                let listed = self.keyspace.list(listing, &key, &stored(object, 0), &mut found);
+                self.keyspace.meter.check()?;
+                listed?;
+            }
+            found.cursor = next.unwrap_or(0);
+            if found.bytes > MAX_READ {
+                return Err(too_much());
+            } else if next.is_none() || found.count >= enough || has_searched {
+                return Ok(found);
+            }
+            self.check_wanted()?;
+            self.check_deadline()?;
+            asked = (asked * STEP_GROWTH).min(searched);
+        }
+    }
+
+    /// Their number, from the counts of the masters. `None` while a move or a recovery blurs those.
+    async fn count(&mut self, table: &HostTable<H>, db: u8) -> Result<Option<u64>, CommandFault> {
+        let changed = Vec::from_iter(self.keyspace.changed_keys(db).cloned());
+        changed.iter().for_each(|place| self.keyspace.want(place.clone()));
+        Box::pin(self.fetch()).await?;
+        let replaced = changed.iter().filter_map(|place| self.keyspace.fetched(place)).count();
+        let began = self.front.host.now();
+        let first = self.in_time(table.usage(|_| None)).await?;
+        let mut latest = first.clone();
+        while latest.is_exact() && !latest.has_commits_before(&first) {
+            self.check_deadline()?;
+            let waited = self.front.host.now().since(began);
+            if waited > self.front.deadline {
+                return Err(CommandFault::Late(self.front.deadline));
+            }
+            self.front.host.sleep(COUNT_PAUSE.max(waited / 4)).await;
+            latest = self.in_time(table.usage(|_| None)).await?;
+        }
+        Ok(latest.is_exact().then(|| latest.counts().keys.saturating_sub(replaced as u64)))
+    }
+}

@@ -1,0 +1,151 @@
+//! Reads several strings in one round trip, as they were at one instant.
+//!
+//! A read is *settled* if its key has not changed since a time that its master had told this front
+//! before the first read was sent.
+//!
+//! # Invariants
+//! 1. Settled reads show the instant at which the first was sent (SAFETY 104).
+//! 2. In a pipeline, the first read that is not settled counts at its own time. Those after it are
+//!    read again.
+
+use std::cell::{Cell, RefCell};
+
+use bytes::{Buf, Bytes};
+use ramkeep_client::{AnyOperation, Error, Outcome};
+use ramkeep_wire::ServerId;
+use ramkeep_wire::access::Rights;
+use ramkeep_wire::data::ReadDates;
+
+use super::fetching::READ_AT_ONCE;
+use super::{CommandFault, FrontCore, FrontHost, User};
+use crate::data::{KeyLookups, KeyType, StoredValue};
+use crate::limits::MAX_UNREAD;
+use crate::mutants;
+use crate::protocol::Reply;
+
+/// The first round may only bring the times up to date. After the second, a transaction takes over.
+pub(super) const ROUNDS: usize = 2;
+/// The times are forgotten after so many rounds, and with them the masters that are gone.
+const FORGET_EVERY: u32 = 1 << 14;
+
+/// The latest time that each master has told, ordered by the masters.
+#[derive(Debug, Default)]
+pub(super) struct MasterTimes {
+    latest: RefCell<Vec<(ServerId, u64)>>,
+    rounds: Cell<u32>,
+}
+
+fn place_of(times: &[(ServerId, u64)], master: ServerId) -> Result<usize, usize> {
+    times.binary_search_by_key(&master, |(known, _)| *known)
+}
+
+impl MasterTimes {
+    fn begin_round(&self) -> Vec<(ServerId, u64)> {
+        self.rounds.update(|rounds| (rounds + 1) % FORGET_EVERY);
+        if self.rounds.get() == 0 { self.latest.take() } else { self.latest.borrow().clone() }
+    }
+
+    fn note(&self, dates: ReadDates) {
+        let mut latest = self.latest.borrow_mut();
+        match place_of(&latest, dates.master) {
+            Ok(at) => latest[at].1 = dates.now.max(latest[at].1),
+            Err(at) => latest.insert(at, (dates.master, dates.now)),
+        }
+    }
+}
+
+type StringRead = Result<Option<StoredValue>, CommandFault>;
+
+/// The results of the first keys of a round.
+#[derive(Debug, Default)]
+pub(super) struct DatedReads {
+    pub(super) results: Vec<StringRead>,
+    /// Whether the last one is not settled. If results lack for another reason, a transaction must read them.
+    pub(super) ends_unsettled: bool,
+}
+
+fn dated(result: Result<Outcome, Error>) -> Result<(ReadDates, Option<StoredValue>), Error> {
+    if let Outcome::Read(Some(answer)) = result?
+        && let Some(dates) = ReadDates::read(&answer.value)
+    {
+        let mut value = answer.value;
+        value.advance(ReadDates::LEN);
+        return Ok((
+            dates,
+            dates.is_counter.map(|is_counter| StoredValue { value, is_counter, expires: None }),
+        ));
+    }
+    Err(Error::Protocol("a read has no dates".to_owned()))
+}
+
+impl<H: FrontHost> FrontCore<H> {
+    /// Reads the objects with these keys, up to the first that is not settled.
+    pub(super) async fn read_dated(&self, user: &User, db: u8, keys: &[Bytes]) -> DatedReads {
+        let table = match self.databases.open(user, db, Rights::READ).await {
+            Ok(table) => table,
+            Err(fault) => {
+                return DatedReads { results: vec![Err(fault); keys.len()], ends_unsettled: false };
+            }
+        };
+        let mut reads =
+            DatedReads { results: Vec::with_capacity(keys.len()), ends_unsettled: false };
+        let times = self.times.begin_round();
+        let mut charge = self.memory.charge();
+        let mut bytes = 0;
+        let mut is_over = false;
+        while !is_over && let rest @ [_, ..] = &keys[reads.results.len()..] {
+            let window = self.memory.window(rest.len().min(READ_AT_ONCE));
+            let read = |at: usize| AnyOperation::DatedRead { table: table.id, key: &rest[at] };
+            let mut has_failed = false;
+            for result in table.run_all(window.objects(), read).await {
+                match dated(result).inspect(|(dates, _)| self.times.note(*dates)) {
+                    _ if is_over => {}
+                    Ok((_, Some(object))) if object.kind() == KeyType::LongString => is_over = true,
+                    Ok((dates, object)) => {
+                        // The reply is a second copy.
+                        bytes += 2 * object.as_ref().map_or(0, |one| one.value.len());
+                        if bytes > MAX_UNREAD || charge.resize(bytes).is_err() {
+                            return reads;
+                        }
+                        let is_settled = place_of(&times, dates.master)
+                            .is_ok_and(|at| dates.since <= times[at].1);
+                        reads.results.push(Ok(object));
+                        reads.ends_unsettled =
+                            !is_settled && !mutants::EVERY_READ_SETTLED.is_planted();
+                        is_over = reads.ends_unsettled;
+                    }
+                    Err(Error::TableNotFound) => is_over = true,
+                    Err(error) => {
+                        has_failed = true;
+                        reads.results.push(Err(error.into()));
+                    }
+                }
+            }
+            is_over |= has_failed;
+        }
+        reads
+    }
+
+    /// The reply to an `MGET`, unless it needs a transaction.
+    pub(super) async fn read_at_once(&self, user: &User, db: u8, keys: &[Bytes]) -> Option<Reply> {
+        for _ in 0..ROUNDS {
+            let reads = self.read_dated(user, db, keys).await;
+            let objects: Vec<_> = match reads.results.into_iter().collect() {
+                Ok(objects) => objects,
+                Err(fault) => return Some(fault.into()),
+            };
+            if !reads.ends_unsettled || keys.len() == 1 {
+                let objects = (objects.len() == keys.len()).then_some(objects)?;
+                self.count_lookups(KeyLookups::of(objects.iter().map(Option::is_some)));
+                return Some(Reply::list(objects.into_iter().map(|one| one?.into_string().ok())));
+            }
+        }
+        None
+    }
+
+    /// The reply to a `GET` that has found this.
+    pub(super) fn reply_to_get(&self, object: Option<StoredValue>) -> Reply {
+        self.count_lookups(KeyLookups::of([object.is_some()]));
+        object.map(StoredValue::into_string).transpose().map_or_else(Reply::from, Reply::from)
+    }
+}

@@ -1,0 +1,44 @@
+//! Commits a run of plain `SET`s without a keyspace, because they read nothing.
+
+use std::cell::Cell;
+
+use bytes::Bytes;
+use ramkeep_client::Error;
+use ramkeep_wire::access::Rights;
+
+use super::objects::pending;
+use super::{CommandFault, FrontCore, FrontHost, HostTransaction, User};
+use crate::data::{ObjectChange, StoredValue};
+use crate::protocol::Reply;
+
+impl<H: FrontHost> FrontCore<H> {
+    /// Returns the reply to each write. With `None` nothing was changed, and the commands must run as jobs:
+    /// those share a hot key through its queue, and find the one that causes an error.
+    pub(super) async fn write_at_once(
+        &self,
+        user: &User,
+        db: u8,
+        writes: &[(Bytes, StoredValue)],
+    ) -> Option<Reply> {
+        let table = match self.databases.open(user, db, Rights::WRITE).await {
+            Ok(table) => table,
+            Err(fault) => return Some(fault.into()),
+        };
+        let has_run = Cell::new(false);
+        let body = async |transaction: &mut H::Transaction| {
+            if has_run.replace(true) {
+                return Err(CommandFault::Cluster(Error::Conflict));
+            }
+            for (key, object) in writes {
+                let change = pending(&*self.host, ObjectChange::Put(object));
+                transaction.put_shared(&table.handle, key.clone(), change);
+            }
+            Ok(())
+        };
+        match self.host.transact(Some(self.deadline), body).await {
+            Ok(()) => Some(Reply::OK),
+            Err(CommandFault::Cluster(Error::Conflict | Error::TableNotFound)) => None,
+            Err(fault) => (!fault.may_be_of_one()).then(|| fault.into()),
+        }
+    }
+}

@@ -1,0 +1,318 @@
+//! A node of a collection's tree. It stays encoded, so a change copies its bytes and takes no entry apart.
+//!
+//! # Invariants
+//! 1. Each entry of an inner node has one [`Child`] as its value.
+//! 2. The value of a *long* entry of a leaf lists the *pieces* that hold the element.
+
+use std::ops::Range;
+
+use bytes::{Buf, Bytes};
+
+use super::format::{read_number, write_bytes, write_number};
+
+/// The level of a piece. No tree is so high.
+pub(super) const PIECE: u64 = 64;
+/// Added to the length of a long entry's value. Releases without pieces refuse such a node.
+const LONG: u64 = 1 << 32;
+/// Bytes of a [`Child`].
+const CHILD_LEN: usize = 20;
+/// An entry counts so many bytes more, because each command looks for the entries of its nodes.
+const ENTRY_BYTES: usize = 22;
+
+/// An element of a collection.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Entry {
+    /// What it is sorted by. Empty in a list.
+    pub key: Bytes,
+    /// The rest.
+    pub value: Bytes,
+}
+
+/// What a parent says of a child, or a long entry of a piece.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Child {
+    pub(super) stamp: u64,
+    pub(super) number: u32,
+    pub(super) level: u64,
+    /// The elements below it, or the bytes of a piece.
+    pub(super) count: u64,
+}
+
+/// Where an entry lies in its node. It begins where the one before it ends.
+#[derive(Clone, Copy, Debug)]
+struct EntrySpan {
+    key: u32,
+    key_end: u32,
+    value: u32,
+    end: u32,
+    is_long: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct TreeNode {
+    /// 0 for the root.
+    pub(super) stamp: u64,
+    /// 0 for a leaf.
+    pub(super) level: u64,
+    /// Its entries, or the bytes of a piece.
+    pub(super) body: Bytes,
+    spans: Vec<EntrySpan>,
+    /// As in a [`Child`].
+    pub(super) count: u64,
+}
+
+impl Child {
+    fn read(mut bytes: &[u8], level: u64) -> Self {
+        Self { number: bytes.get_u32(), count: bytes.get_u64(), stamp: bytes.get_u64(), level }
+    }
+
+    fn write(self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.number.to_be_bytes());
+        out.extend_from_slice(&self.count.to_be_bytes());
+        out.extend_from_slice(&self.stamp.to_be_bytes());
+    }
+
+    /// Appends its entry for an inner node.
+    pub(super) fn write_entry(self, key: &[u8], out: &mut Vec<u8>) {
+        write_bytes(out, key);
+        out.push(CHILD_LEN as u8);
+        self.write(out);
+    }
+}
+
+/// Appends a long entry.
+pub(super) fn write_long_entry(key: &[u8], pieces: &[Child], out: &mut Vec<u8>) {
+    write_bytes(out, key);
+    write_number(out, LONG + (pieces.len() * CHILD_LEN) as u64);
+    pieces.iter().for_each(|piece| piece.write(out));
+}
+
+impl EntrySpan {
+    /// That of the entry which begins at `start`.
+    #[inline]
+    fn read(body: &[u8], start: usize) -> Option<Self> {
+        let length_at = |at: usize| match body.get(at..)? {
+            [short @ ..0x80, ..] => Some((u64::from(*short), at + 1)),
+            mut rest => Some((read_number(&mut rest)?, body.len() - rest.len())),
+        };
+        let (key_len, key) = length_at(start)?;
+        let key_end = key.checked_add(key_len as usize)?;
+        let (value_len, value) = length_at(key_end)?;
+        let end = value.checked_add((value_len & !LONG) as usize)?;
+        (end <= body.len()).then_some(Self {
+            key: key as u32,
+            key_end: key_end as u32,
+            value: value as u32,
+            end: u32::try_from(end).ok()?,
+            is_long: value_len & LONG != 0,
+        })
+    }
+
+    fn key(self) -> Range<usize> {
+        self.key as usize..self.key_end as usize
+    }
+
+    fn value(self) -> Range<usize> {
+        self.value as usize..self.end as usize
+    }
+
+    /// The same entry, if the byte at `from` moves to `to`.
+    fn moved(self, from: usize, to: usize) -> Self {
+        let [key, key_end, value, end] =
+            [self.key, self.key_end, self.value, self.end].map(|at| at - from as u32 + to as u32);
+        Self { key, key_end, value, end, ..self }
+    }
+}
+
+impl TreeNode {
+    /// The node with these entries, or the piece with these bytes. `None` if they are malformed.
+    fn parse(level: u64, body: Bytes) -> Option<Self> {
+        let mut spans = Vec::with_capacity((body.len() / CHILD_LEN).min(96));
+        let mut start = if level == PIECE { body.len() } else { 0 };
+        while start < body.len() {
+            let span = EntrySpan::read(&body, start)?;
+            let value = &body[span.value()];
+            // Sums of counts must not overflow.
+            let is_child = |bytes: &[u8]| bytes.len() == CHILD_LEN && bytes[4..7] == [0; 3];
+            let is_valid = match span.is_long {
+                true => level == 0 && !value.is_empty() && value.chunks(CHILD_LEN).all(is_child),
+                false => level == 0 || is_child(value),
+            };
+            spans.push(is_valid.then_some(span)?);
+            start = span.end as usize;
+        }
+        Some(Self { stamp: 0, level, body, spans, count: 0 }.counted())
+    }
+
+    fn counted(self) -> Self {
+        let count = match self.level {
+            PIECE => self.body.len() as u64,
+            _ => self.count_of(0..self.len()),
+        };
+        Self { count, ..self }
+    }
+
+    /// The node of entries that were just encoded, or a piece.
+    pub(super) fn new(level: u64, body: impl Into<Bytes>) -> Self {
+        Self::parse(level, body.into()).expect("this module has written the entries")
+    }
+
+    /// Reads a level, and the entries that follow it.
+    pub(super) fn read(mut bytes: Bytes) -> Option<Self> {
+        let level = read_number(&mut bytes)?;
+        (level == 0 || (level <= PIECE && !bytes.is_empty())).then(|| Self::parse(level, bytes))?
+    }
+
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        out.reserve_exact(1 + self.body.len());
+        write_number(out, self.level);
+        out.extend_from_slice(&self.body);
+    }
+
+    /// The node in a part.
+    pub(super) fn of_part(mut part: Bytes) -> Option<Self> {
+        let stamp = part.try_get_u64().ok()?;
+        Some(Self { stamp, ..Self::read(part)? })
+    }
+
+    pub(super) fn to_part(&self) -> Vec<u8> {
+        [&self.stamp.to_be_bytes()[..], &[self.level as u8], &self.body].concat()
+    }
+
+    /// What its parent says of it, if it is the part with this number.
+    pub(super) fn as_child(&self, number: u32) -> Child {
+        Child { stamp: self.stamp, number, level: self.level, count: self.count }
+    }
+
+    /// Whether it is the node that its parent names.
+    pub(super) fn is(&self, child: Child) -> bool {
+        self.as_child(child.number) == child && child.count > 0
+    }
+
+    /// The number of its entries.
+    pub(super) fn len(&self) -> usize {
+        self.spans.len()
+    }
+
+    pub(super) fn key(&self, at: usize) -> &[u8] {
+        &self.body[self.spans[at].key()]
+    }
+
+    /// The number of entries at its front whose keys pass a test.
+    pub(super) fn partition_point(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
+        self.spans.partition_point(|span| is_before(&self.body[span.key()]))
+    }
+
+    /// An entry as it is stored.
+    pub(super) fn entry(&self, at: usize) -> Entry {
+        let span = self.spans[at];
+        Entry { key: self.body.slice(span.key()), value: self.body.slice(span.value()) }
+    }
+
+    pub(super) fn is_long(&self, at: usize) -> bool {
+        self.spans[at].is_long
+    }
+
+    /// The child of an entry of an inner node.
+    pub(super) fn child(&self, at: usize) -> Child {
+        Child::read(&self.body[self.spans[at].value()], self.level - 1)
+    }
+
+    /// The bytes of those of these entries' values that name parts.
+    fn references(&self, entries: Range<usize>) -> impl DoubleEndedIterator<Item = Range<usize>> {
+        let all = self.spans[entries].iter();
+        all.filter(|span| span.is_long || self.level > 0).map(|span| span.value())
+    }
+
+    /// The children or the pieces of these entries.
+    pub(super) fn children_of(
+        &self,
+        entries: Range<usize>,
+    ) -> impl DoubleEndedIterator<Item = Child> {
+        let level = self.level.checked_sub(1).unwrap_or(PIECE);
+        let all = self.references(entries).flat_map(|value| self.body[value].chunks(CHILD_LEN));
+        all.map(move |bytes| Child::read(bytes, level))
+    }
+
+    /// All parts that it names.
+    pub(super) fn children(&self) -> impl DoubleEndedIterator<Item = Child> {
+        self.children_of(0..self.len())
+    }
+
+    /// Flips each bit of the stamps that it names.
+    pub(super) fn invert_stamps(&mut self) {
+        let mut body = self.body.to_vec();
+        for value in self.references(0..self.len()) {
+            for child in body[value].chunks_mut(CHILD_LEN) {
+                child[CHILD_LEN - size_of::<u64>()..].iter_mut().for_each(|byte| *byte = !*byte);
+            }
+        }
+        self.body = body.into();
+    }
+
+    /// Its memory, without the bytes that it shares with an object.
+    pub(super) fn memory(&self) -> usize {
+        2 * size_of::<Self>() + self.spans.capacity() * size_of::<EntrySpan>()
+    }
+
+    /// The elements in and below these entries.
+    pub(super) fn count_of(&self, entries: Range<usize>) -> u64 {
+        match self.level {
+            0 => entries.len() as u64,
+            _ => entries.map(|at| self.child(at).count).sum(),
+        }
+    }
+
+    /// Where an entry begins, or the last one ends.
+    fn start(&self, at: usize) -> usize {
+        at.checked_sub(1).map_or(0, |before| self.spans[before].end as usize)
+    }
+
+    /// What decides whether it is split.
+    pub(super) fn size(&self) -> usize {
+        self.size_of(0..self.len())
+    }
+
+    fn size_of(&self, entries: Range<usize>) -> usize {
+        self.start(entries.end) - self.start(entries.start) + entries.len() * ENTRY_BYTES
+    }
+
+    /// Puts encoded entries in the place of these.
+    pub(super) fn replace(&mut self, entries: Range<usize>, new: &[u8]) {
+        let start = self.start(entries.start);
+        let end = self.start(entries.end);
+        let kept = self.len() - entries.len();
+        self.count -= self.count_of(entries.clone());
+        self.body = [&self.body[..start], new, &self.body[end..]].concat().into();
+        for span in &mut self.spans[entries.end..] {
+            *span = span.moved(end, start + new.len());
+        }
+        let read = |at| EntrySpan::read(&self.body[..start + new.len()], at);
+        let spans = std::iter::successors(read(start), |last| read(last.end as usize));
+        self.spans.splice(entries.clone(), spans);
+        self.count += self.count_of(entries.start..entries.start + self.len() - kept);
+    }
+
+    /// Divides it into nodes of about equal size. An empty one gives none.
+    pub(super) fn split(self, node_bytes: usize) -> Vec<Self> {
+        if (1..=node_bytes).contains(&self.size()) {
+            return vec![self];
+        }
+        let target = self.size().div_ceil(self.size().div_ceil(node_bytes).max(1));
+        let fewest = 1 + usize::from(self.level > 0);
+        let mut nodes = Vec::new();
+        let mut first = 0;
+        for end in 1..=self.len() {
+            let is_full =
+                || self.size_of(first..end) >= target || self.size_of(first..end + 1) > node_bytes;
+            if end == self.len() || (end - first >= fewest && is_full()) {
+                nodes.push(Self::new(
+                    self.level,
+                    self.body.slice(self.start(first)..self.start(end)),
+                ));
+                first = end;
+            }
+        }
+        nodes
+    }
+}

@@ -1,0 +1,117 @@
+//! Elements that are too long for a leaf. Their bytes are in *pieces*, which are parts with stamps like
+//! the nodes. So the neighbours of such an element change without touching it.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::format::{LONGEST_ELEMENT, scaled, write_bytes};
+use super::node::{Child, PIECE, TreeNode, write_long_entry};
+use super::tree::{Tree, damaged};
+use super::{CommandResult, Entry, Keyspace, each};
+
+const PIECE_BYTES: usize = 128 << 10;
+
+/// The bytes of these pieces.
+pub(super) fn length(pieces: &[Child]) -> usize {
+    pieces.iter().map(|piece| piece.count as usize).sum()
+}
+
+/// The pieces that have these bytes, or else the last one.
+pub(super) fn covering(pieces: &[Child], bytes: &Range<usize>) -> Range<usize> {
+    let holder = |byte: usize| {
+        let mut end = 0;
+        let has_it = |piece: &Child| {
+            end += piece.count as usize;
+            byte < end
+        };
+        pieces.iter().position(has_it).unwrap_or(pieces.len() - 1)
+    };
+    holder(bytes.start)..holder(bytes.end - 1) + 1
+}
+
+impl Tree {
+    /// An entry of a loaded leaf, with its whole value.
+    pub(super) fn element(
+        &mut self,
+        keyspace: &mut Keyspace,
+        leaf: Option<u32>,
+        at: usize,
+    ) -> CommandResult<Entry> {
+        let node = self.node(leaf);
+        let mut entry = node.entry(at);
+        if node.is_long(at) {
+            let pieces = Vec::from_iter(node.children_of(at..at + 1));
+            entry.value = self.join(keyspace, &pieces)?;
+        }
+        Ok(entry)
+    }
+
+    /// The bytes of these pieces.
+    pub(super) fn join(
+        &mut self,
+        keyspace: &mut Keyspace,
+        pieces: &[Child],
+    ) -> CommandResult<Bytes> {
+        if self.joined.0 != pieces {
+            each(pieces, |piece| self.load(keyspace, *piece))?;
+            keyspace.meter.take(1, length(pieces))?;
+            keyspace.meter.work(length(pieces))?;
+            let all =
+                Vec::from_iter(pieces.iter().map(|piece| &self.nodes[&piece.number].body[..]));
+            self.joined = (pieces.to_vec(), all.concat().into());
+        }
+        Ok(self.joined.1.clone())
+    }
+
+    /// Encodes entries for a leaf, and makes pieces of the long ones.
+    pub(super) fn encode(
+        &mut self,
+        keyspace: &mut Keyspace,
+        entries: &[Entry],
+    ) -> CommandResult<Vec<u8>> {
+        let mut encoded = Vec::with_capacity(256);
+        for Entry { key, value } in entries {
+            if value.len() > scaled(LONGEST_ELEMENT, keyspace.node_bytes) {
+                write_long_entry(key, &self.cut(keyspace, value)?, &mut encoded);
+            } else {
+                write_bytes(&mut encoded, key);
+                write_bytes(&mut encoded, value);
+            }
+        }
+        Ok(encoded)
+    }
+
+    fn cut(&mut self, keyspace: &mut Keyspace, bytes: &Bytes) -> CommandResult<Vec<Child>> {
+        if !keyspace.allows_pieces {
+            return Err(
+                "a string above 1 MiB or an element above 900 KiB needs `ramkeep upgrade finish`"
+                    .into(),
+            );
+        }
+        let chunks = bytes.chunks(scaled(PIECE_BYTES, keyspace.node_bytes));
+        chunks.map(|one| self.store(keyspace, TreeNode::new(PIECE, bytes.slice_ref(one)))).collect()
+    }
+
+    /// The pieces of a long string. There is at least one.
+    pub(super) fn string_pieces(&self) -> CommandResult<Vec<Child>> {
+        let is_string = self.root.len() == 1 && self.root.is_long(0);
+        is_string.then(|| self.root.children().collect()).ok_or_else(damaged)
+    }
+
+    /// Puts bytes in the place of some pieces of a long string.
+    pub(super) fn replace_pieces(
+        &mut self,
+        keyspace: &mut Keyspace,
+        old: Range<usize>,
+        new: &Bytes,
+    ) -> CommandResult<()> {
+        let mut pieces = Vec::from_iter(self.root.children());
+        pieces[old.clone()].iter().for_each(|piece| self.release(keyspace, piece.number));
+        pieces.splice(old, self.cut(keyspace, new)?);
+        let mut entry = Vec::new();
+        write_long_entry(&[], &pieces, &mut entry);
+        self.root = TreeNode::new(0, entry);
+        Ok(())
+    }
+}

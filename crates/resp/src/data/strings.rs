@@ -1,0 +1,124 @@
+//! Strings of any length. A command reads and writes only those pieces of a long one that it needs.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::pieces::{covering, length};
+use super::{Collection, CommandResult, KeyType, Keyspace, StoredValue};
+use crate::limits::MAX_STRING;
+
+/// Refuses the length of a string above the limit.
+pub(crate) fn check_string_length(len: usize) -> CommandResult<()> {
+    match len <= MAX_STRING {
+        true => Ok(()),
+        false => Err(format!("string exceeds maximum allowed size ({MAX_STRING} bytes)").into()),
+    }
+}
+
+/// `text` with `patch` at `offset`. Zeros fill a gap.
+fn patched(text: &[u8], offset: usize, patch: &[u8]) -> Bytes {
+    let mut new = vec![0; text.len().max(offset + patch.len())];
+    new[..text.len()].copy_from_slice(text);
+    new[offset..][..patch.len()].copy_from_slice(patch);
+    new.into()
+}
+
+impl Keyspace {
+    fn long_string(&mut self, key: &Bytes) -> CommandResult<Option<Collection>> {
+        let is_long = self.get(key)?.is_some_and(|object| object.kind() == KeyType::LongString);
+        is_long.then(|| Collection::open(self, key, KeyType::LongString)).transpose()
+    }
+
+    /// A string with its deadline.
+    pub(crate) fn string(&mut self, key: &Bytes) -> CommandResult<(Option<Bytes>, Option<i64>)> {
+        let Some(object) = self.get(key)? else {
+            return Ok((None, None));
+        };
+        let text = match object.kind() {
+            KeyType::LongString => self.substring(key, 0..usize::MAX)?,
+            _ => object.contents(KeyType::String)?,
+        };
+        Ok((Some(text), object.expires))
+    }
+
+    /// A string, or `None` also for a key of another type.
+    pub(crate) fn string_if_any(&mut self, key: &Bytes) -> CommandResult<Option<Bytes>> {
+        match self.get(key)? {
+            Some(object) if object.kind() == KeyType::LongString => Ok(self.string(key)?.0),
+            object => Ok(object.and_then(|one| one.contents(KeyType::String).ok())),
+        }
+    }
+
+    /// The length of a string; 0 if the key has nothing.
+    pub(crate) fn string_len(&mut self, key: &Bytes) -> CommandResult<usize> {
+        Ok(match self.long_string(key)? {
+            Some(long) => length(&long.tree.string_pieces()?),
+            None => self.string(key)?.0.map_or(0, |text| text.len()),
+        })
+    }
+
+    /// These bytes of a string, as far as it has them. The range is not empty.
+    pub(crate) fn substring(&mut self, key: &Bytes, bytes: Range<usize>) -> CommandResult<Bytes> {
+        let (skipped, text) = match self.long_string(key)? {
+            Some(mut long) => {
+                let pieces = long.tree.string_pieces()?;
+                let wanted = covering(&pieces, &bytes);
+                (length(&pieces[..wanted.start]), long.tree.join(self, &pieces[wanted])?)
+            }
+            None => (0, self.string(key)?.0.unwrap_or_default()),
+        };
+        let place = |at: usize| (at - skipped).min(text.len());
+        Ok(text.slice(place(bytes.start)..place(bytes.end)))
+    }
+
+    /// Sets a string. A long one reads its key, and overwrites the pieces that it finds.
+    pub(crate) fn set_string(
+        &mut self,
+        key: &Bytes,
+        text: &Bytes,
+        expires: Option<i64>,
+    ) -> CommandResult<()> {
+        check_string_length(text.len())?;
+        if expires.is_some_and(|at| at <= self.now) {
+            return self.set(key, None);
+        } else if let Some(short) = StoredValue::string(text, expires, self.node_bytes) {
+            return self.set(key, Some(short));
+        }
+        let mut long =
+            self.long_string(key)?.unwrap_or_else(|| Collection::new(key, KeyType::LongString));
+        let all = 0..long.tree.root.children().count();
+        long.tree.replace_pieces(self, all, text)?;
+        long.expires = expires;
+        long.is_changed = true;
+        long.save(self)
+    }
+
+    /// Overwrites or extends a string with at least one byte, and keeps its deadline.
+    pub(crate) fn patch_string(
+        &mut self,
+        key: &Bytes,
+        offset: usize,
+        patch: &[u8],
+    ) -> CommandResult<()> {
+        let end = offset.saturating_add(patch.len());
+        let grows_by = end.saturating_sub(self.string_len(key)?);
+        check_string_length(end)?;
+        self.meter.take(1, grows_by + patch.len())?;
+        let Some(mut long) = self.long_string(key)? else {
+            let (old, expires) = self.string(key)?;
+            return self.set_string(
+                key,
+                &patched(&old.unwrap_or_default(), offset, patch),
+                expires,
+            );
+        };
+        let pieces = long.tree.string_pieces()?;
+        let changed = covering(&pieces, &(offset..end));
+        let old = long.tree.join(self, &pieces[changed.clone()])?;
+        let new = patched(&old, offset - length(&pieces[..changed.start]), patch);
+        long.tree.replace_pieces(self, changed, &new)?;
+        long.is_changed = true;
+        long.save(self)
+    }
+}

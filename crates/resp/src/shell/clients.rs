@@ -1,0 +1,266 @@
+//! The open connections of a front, and `CLIENT`.
+//!
+//! # Invariants
+//! 1. A client sees and closes only the connections of its own user. An operator may do so with all.
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use tokio::task::AbortHandle;
+
+use super::session::{ReplyMode, RespSession};
+use crate::commands::{Args, CommandName, shown, wrong_subcommand};
+use crate::core::{Caller, User};
+use crate::data::CommandResult;
+use crate::protocol::numbers::integer;
+use crate::protocol::{Protocol, Reply};
+
+/// Bytes of a connection's name.
+pub(super) const MAX_NAME: usize = 1_024;
+
+/// The open connections by their ids.
+pub(super) type ClientRecords = RefCell<BTreeMap<u64, Rc<ClientRecord>>>;
+
+/// What a client has said about itself.
+#[derive(Debug, Default)]
+pub(super) struct ClientNames {
+    pub(super) connection: String,
+    library: String,
+    library_version: String,
+}
+
+/// The state of a connection after its last command.
+#[derive(Debug, Default)]
+pub(super) struct ClientActivity {
+    pub(super) user: Option<User>,
+    pub(super) db: u8,
+    pub(super) protocol: Protocol,
+    /// The commands since `MULTI`.
+    pub(super) queued: Option<usize>,
+}
+
+/// What other connections can learn of a connection.
+#[derive(Debug)]
+pub(super) struct ClientRecord {
+    pub(super) id: u64,
+    /// The client's address, and the front's.
+    pub(super) ends: [SocketAddr; 2],
+    descriptor: i32,
+    opened: Instant,
+    pub(super) task: OnceCell<AbortHandle>,
+    pub(super) caller: Rc<Caller>,
+    pub(super) names: RefCell<ClientNames>,
+    pub(super) activity: RefCell<ClientActivity>,
+    /// Its latest command, and when that began.
+    pub(super) latest: Cell<Option<(CommandName, Instant)>>,
+    /// The bytes of its waiting requests, and those of its unread replies.
+    pub(super) buffered: Cell<[usize; 2]>,
+}
+
+pub(super) fn checked_name(name: &[u8]) -> CommandResult<String> {
+    match name.iter().all(u8::is_ascii_graphic) {
+        _ if name.len() > MAX_NAME => {
+            Err(format!("a client's name has at most {MAX_NAME} bytes").into())
+        }
+        true => Ok(String::from_utf8_lossy(name).into_owned()),
+        false => Err("Client names cannot contain spaces, newlines or special characters.".into()),
+    }
+}
+
+impl ClientActivity {
+    fn user_name(&self) -> &str {
+        match &self.user {
+            Some(User::Client(name) | User::Operator(name)) => name,
+            _ => "default",
+        }
+    }
+}
+
+impl ClientRecord {
+    pub(super) fn new(id: u64, ends: [SocketAddr; 2], descriptor: i32) -> Self {
+        Self {
+            id,
+            ends,
+            descriptor,
+            opened: Instant::now(),
+            task: OnceCell::new(),
+            caller: Rc::default(),
+            names: RefCell::default(),
+            activity: RefCell::default(),
+            latest: Cell::default(),
+            buffered: Cell::default(),
+        }
+    }
+
+    /// Its line in `CLIENT LIST`. Clients expect all these fields, also those of buffers that a front lacks.
+    fn line(&self) -> String {
+        let Self { id, ends: [theirs, ours], descriptor, .. } = self;
+        let ClientNames { connection: name, library, library_version } = &*self.names.borrow();
+        let activity = self.activity.borrow();
+        let age = self.opened.elapsed().as_secs();
+        let idle = self.latest.get().map_or(age, |(_, began)| began.elapsed().as_secs());
+        let command = self.latest.get().map_or("NULL", |(name, _)| name.label());
+        let flags = if activity.queued.is_some() { 'x' } else { 'N' };
+        let queued = activity.queued.map_or(-1, |count| count as i64);
+        let db = activity.db;
+        let user = activity.user_name();
+        let resp = if activity.protocol == Protocol::Resp3 { 3 } else { 2 };
+        let [input, output] = self.buffered.get();
+        let memory = input + output;
+        format!(
+            "id={id} addr={theirs} laddr={ours} fd={descriptor} name={name} age={age} idle={idle} \
+             flags={flags} db={db} sub=0 psub=0 ssub=0 multi={queued} qbuf={input} qbuf-free=0 \
+             argv-mem=0 obl=0 oll=0 omem={output} tot-mem={memory} events=r cmd={command} user={user} \
+             redir=-1 resp={resp} lib-name={library} lib-ver={library_version}\n"
+        )
+    }
+}
+
+/// The conditions of `CLIENT LIST` or `CLIENT KILL`.
+#[derive(Default)]
+struct ClientFilter<'a> {
+    /// Sorted.
+    ids: Option<Vec<u64>>,
+    ends: [Option<&'a Bytes>; 2],
+    user: Option<&'a Bytes>,
+    kind: Option<String>,
+    least_age: u64,
+    spared: Option<u64>,
+}
+
+fn client_type(word: &[u8]) -> CommandResult<String> {
+    let kind = shown(word).to_ascii_lowercase();
+    match kind.as_str() {
+        "normal" | "pubsub" | "master" | "replica" | "slave" => Ok(kind),
+        _ => Err(format!("Unknown client type '{}'", shown(word)).into()),
+    }
+}
+
+fn positive(word: &[u8], error: &str) -> CommandResult<u64> {
+    Ok(integer(word).filter(|number| *number > 0).ok_or(error)? as u64)
+}
+
+impl<'a> ClientFilter<'a> {
+    fn of_list(mut args: Args<'a>) -> CommandResult<Self> {
+        let mut filter = Self::default();
+        match (args.option().as_deref(), args.rest) {
+            (None, _) => {}
+            (Some("type"), [kind]) => filter.kind = Some(client_type(kind)?),
+            (Some("id"), ids @ [_, ..]) => {
+                let ids = ids.iter().map(|id| positive(id, "Invalid client ID"));
+                filter.ids.insert(ids.collect::<Result<_, _>>()?).sort_unstable();
+            }
+            _ => return Err("syntax error".into()),
+        }
+        Ok(filter)
+    }
+
+    fn of_kill(mut args: Args<'a>, own_id: u64) -> CommandResult<Self> {
+        let mut filter = Self { spared: Some(own_id), ..Self::default() };
+        while let Some(option) = args.option() {
+            let word = args.word()?;
+            match option.as_str() {
+                "id" => {
+                    filter.ids = Some(vec![positive(word, "client-id should be greater than 0")?]);
+                }
+                "addr" => filter.ends[0] = Some(word),
+                "laddr" => filter.ends[1] = Some(word),
+                "user" => filter.user = Some(word),
+                "type" => filter.kind = Some(client_type(word)?),
+                "maxage" => filter.least_age = positive(word, "maxage should be greater than 0")?,
+                "skipme" if word.eq_ignore_ascii_case(b"yes") => filter.spared = Some(own_id),
+                "skipme" if word.eq_ignore_ascii_case(b"no") => filter.spared = None,
+                _ => return Err("syntax error".into()),
+            }
+        }
+        Ok(filter)
+    }
+
+    fn matches(&self, record: &ClientRecord) -> bool {
+        let mut ends = self.ends.iter().zip(record.ends);
+        self.ids.as_ref().is_none_or(|ids| ids.binary_search(&record.id).is_ok())
+            && ends.all(|(wanted, end)| wanted.is_none_or(|text| *text == end.to_string()))
+            && self.user.is_none_or(|name| name == record.activity.borrow().user_name())
+            && self.kind.as_ref().is_none_or(|kind| kind == "normal")
+            && record.opened.elapsed().as_secs() >= self.least_age
+            && self.spared != Some(record.id)
+    }
+}
+
+impl RespSession<'_> {
+    pub(super) fn client(&mut self, mut args: Args<'_>) -> CommandResult {
+        let subcommand = args.option().unwrap_or_default();
+        let names = &self.record.names;
+        match (subcommand.as_str(), args.rest) {
+            ("id", []) => return Ok(self.record.id.into()),
+            ("getname", []) => {
+                let name = names.borrow().connection.clone();
+                return Ok(if name.is_empty() { Reply::Null } else { name.into() });
+            }
+            ("getredir", []) => return Ok(Reply::Integer(-1)),
+            ("info", []) => return Ok(Reply::Text(self.record.line())),
+            ("list", _) => {
+                let all = self.matching(&ClientFilter::of_list(args)?);
+                return Ok(Reply::Text(all.iter().map(|one| one.line()).collect()));
+            }
+            ("kill", [address]) => {
+                let filter = ClientFilter { ends: [Some(address), None], ..Default::default() };
+                if self.kill(&filter) == 0 {
+                    return Err("No such client".into());
+                }
+            }
+            ("kill", [_, ..]) => {
+                return Ok(self.kill(&ClientFilter::of_kill(args, self.record.id)?).into());
+            }
+            ("reply", [_]) => match args.option().as_deref() {
+                Some("on") => self.replies = ReplyMode::On,
+                Some("off") => self.replies = ReplyMode::Off,
+                Some("skip") if self.replies == ReplyMode::Off => {}
+                Some("skip") => self.replies = ReplyMode::SkipsNext,
+                _ => return Err("syntax error".into()),
+            },
+            ("setname", [name]) => names.borrow_mut().connection = checked_name(name)?,
+            ("setinfo", [_, value]) => match args.option().as_deref() {
+                Some("lib-name") => names.borrow_mut().library = checked_name(value)?,
+                Some("lib-ver") => names.borrow_mut().library_version = checked_name(value)?,
+                _ => return Err("Unrecognized option".into()),
+            },
+            ("no-evict" | "no-touch", [_]) => {}
+            _ => {
+                return Err(wrong_subcommand(
+                    args.name,
+                    &subcommand,
+                    "GETNAME GETREDIR ID INFO KILL LIST NO-EVICT NO-TOUCH REPLY SETINFO SETNAME",
+                ));
+            }
+        }
+        Ok(Reply::OK)
+    }
+
+    fn matching(&self, filter: &ClientFilter<'_>) -> Vec<Rc<ClientRecord>> {
+        let sees = |one: &ClientRecord| {
+            self.user().is_operator() || one.activity.borrow().user == self.user
+        };
+        let all = self.front.clients.borrow();
+        all.values().filter(|one| sees(one) && filter.matches(one)).cloned().collect()
+    }
+
+    /// Closes connections, and returns their number. Their running commands may still take effect.
+    fn kill(&mut self, filter: &ClientFilter<'_>) -> usize {
+        let all = self.matching(filter);
+        for one in &all {
+            self.front.clients.borrow_mut().remove(&one.id);
+            if one.id == self.record.id {
+                self.is_closing = true;
+            } else if let Some(task) = one.task.get() {
+                one.caller.has_left.set(true);
+                task.abort();
+            }
+        }
+        all.len()
+    }
+}

@@ -1,0 +1,150 @@
+//! `CONFIG`: the settings that clients expect of Redis.
+
+use bytes::Bytes;
+use ramkeep_client::Error;
+use ramkeep_client::internal::set_eviction;
+use ramkeep_wire::ProtocolVersion;
+use ramkeep_wire::access::Rights;
+use ramkeep_wire::eviction::EvictionPolicy;
+
+use super::session::RespSession;
+use crate::commands::{Args, shown, wrong_subcommand};
+use crate::core::{CommandFault, FrontHost, table_name};
+use crate::data::{CommandResult, Pattern, PatternSteps, Stop};
+use crate::limits::{DATABASES, MAX_CONNECTIONS, MAX_REQUEST};
+use crate::protocol::Reply;
+use crate::protocol::numbers::integer;
+
+/// The name of a policy in Redis.
+pub(super) fn policy_name(policy: EvictionPolicy) -> &'static str {
+    match policy {
+        EvictionPolicy::None => "noeviction",
+        EvictionPolicy::All => "allkeys-lru",
+        EvictionPolicy::Expiring => "volatile-lru",
+    }
+}
+
+/// The policy that lets the same keys go as the one with this name in Redis.
+fn policy_of(name: &[u8]) -> CommandResult<EvictionPolicy> {
+    match shown(name).to_ascii_lowercase().as_str() {
+        "noeviction" => Ok(EvictionPolicy::None),
+        "allkeys-lru" | "allkeys-lfu" | "allkeys-random" => Ok(EvictionPolicy::All),
+        "volatile-lru" | "volatile-lfu" | "volatile-random" | "volatile-ttl" => {
+            Ok(EvictionPolicy::Expiring)
+        }
+        other => Err(format!(
+            "CONFIG SET failed: '{other}' is no maxmemory-policy; use noeviction, allkeys-lru or volatile-lru"
+        )
+        .into()),
+    }
+}
+
+/// Whether a setting only tunes how Redis lays a value out, which no reply shows.
+fn is_of_layout(name: &str) -> bool {
+    ["hash-max-", "list-max-", "set-max-", "zset-max-", "list-compress-"]
+        .iter()
+        .any(|front| name.starts_with(front))
+}
+
+impl RespSession<'_> {
+    pub(super) async fn config(&self, mut args: Args<'_>) -> CommandResult {
+        let subcommand = args.option().unwrap_or_default();
+        match (subcommand.as_str(), args.rest) {
+            ("get", patterns @ [_, ..]) => Ok(self.get_settings(patterns).await),
+            ("set", pairs @ [_, _, ..]) if pairs.len() % 2 == 0 => self.set_settings(pairs).await,
+            ("resetstat", []) => {
+                self.front.core.reset_statistics();
+                Ok(Reply::OK)
+            }
+            _ => Err(wrong_subcommand(args.name, &subcommand, "GET RESETSTAT SET")),
+        }
+    }
+
+    async fn settings(&self) -> Vec<(&'static str, String)> {
+        let (quota, policy) = self.front.core.limits_of(self.db).await;
+        vec![
+            ("appendonly", "no".to_owned()),
+            ("databases", DATABASES.to_string()),
+            ("maxclients", MAX_CONNECTIONS.to_string()),
+            ("maxmemory", quota.unwrap_or(0).to_string()),
+            ("maxmemory-policy", policy_name(policy).to_owned()),
+            ("notify-keyspace-events", String::new()),
+            ("proto-max-bulk-len", MAX_REQUEST.to_string()),
+            ("save", String::new()),
+            ("timeout", "0".to_owned()),
+        ]
+    }
+
+    async fn get_settings(&self, patterns: &[Bytes]) -> Reply {
+        let mut unwanted = self.settings().await;
+        let mut wanted = Vec::new();
+        for text in patterns {
+            let pattern = Pattern::new(&text.to_ascii_lowercase());
+            wanted.extend(unwanted.extract_if(.., |(name, _)| {
+                pattern.fits(name.as_bytes(), &mut PatternSteps::default()) == Ok(true)
+            }));
+        }
+        wanted.sort_unstable();
+        Reply::fields(wanted.into_iter().map(|(name, value)| (name, value.into())))
+    }
+
+    async fn set_settings(&self, pairs: &[Bytes]) -> CommandResult {
+        let settings = self.settings().await;
+        let mut policy = None;
+        for [name, value] in pairs.as_chunks().0 {
+            let name = shown(name).to_ascii_lowercase();
+            let holds = settings.iter().any(|(known, present)| *known == name && value == present);
+            let refusal = format!("CONFIG SET failed: Ramkeep cannot change '{name}'");
+            match name.as_str() {
+                "maxmemory-policy" if self.user().is_operator() => policy = Some(policy_of(value)?),
+                _ if holds || is_of_layout(&name) => {}
+                "maxmemory-policy" => {
+                    return Err(Stop::Error(
+                        "NOPERM only operators may change maxmemory-policy; see `ramkeep table evict`"
+                            .to_owned(),
+                    ));
+                }
+                "maxmemory" if value == "0" => {}
+                "maxmemory" => {
+                    let table = table_name(self.db);
+                    return Err(format!("{refusal}; use `ramkeep table quota {table} SIZE`").into());
+                }
+                "proto-max-bulk-len" if is_request_size(value) => {}
+                _ => return Err(refusal.into()),
+            }
+        }
+        if let Some(policy) = policy {
+            let databases = &self.front.core.databases;
+            databases.with_fresh_tables(|| self.set_policy(policy)).await?;
+        }
+        Ok(Reply::OK)
+    }
+
+    /// Gives all databases a policy. Their tables are made for that, because they keep it.
+    async fn set_policy(&self, policy: EvictionPolicy) -> Result<(), CommandFault> {
+        let core = &self.front.core;
+        if core.host.cluster_version() < ProtocolVersion::V14 {
+            let refusal =
+                CommandFault::Refused("ERR eviction needs `ramkeep upgrade finish`".to_owned());
+            return if policy.is_none() { Ok(()) } else { Err(refusal) };
+        }
+        for db in 0..DATABASES {
+            if policy.is_none() && core.databases.existing(db).await?.is_none() {
+                continue;
+            }
+            let table = core.databases.open(self.user(), db, Rights::WRITE).await?;
+            match set_eviction(&table.handle, policy).await {
+                // A front with a client's certificate may confirm what holds already.
+                Err(Error::Denied) if core.databases.limits_of(table.id).1 == policy => {}
+                set => set?,
+            }
+            core.databases.note_eviction(table.id, policy);
+        }
+        Ok(())
+    }
+}
+
+/// Whether requests of this size are accepted.
+fn is_request_size(text: &[u8]) -> bool {
+    integer(text).is_some_and(|bytes| (1..=MAX_REQUEST as i64).contains(&bytes))
+}

@@ -1,0 +1,236 @@
+//! `INFO`. The figures of keys and memory are the cluster's, and the others are this front's.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use ramkeep_client::Error;
+use ramkeep_client::internal::UsageOfMasters;
+use ramkeep_monitor::FrontReport;
+use ramkeep_wire::data::TableCounts;
+use ramkeep_wire::eviction::EvictionPolicy;
+use tokio::time::timeout;
+
+use super::ClientHost;
+use super::config::policy_name;
+use super::introspection::REDIS_VERSION;
+use crate::core::{FrontCore, User};
+use crate::limits::{DATABASES, MAX_CONNECTIONS};
+use crate::protocol::Reply;
+
+/// After this time, `INFO` answers with the last figures that it has. Clients send it when they connect.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// How often the coordinators are asked for the tables of unused databases.
+const SEARCH_EVERY: Duration = Duration::from_secs(1);
+/// The shortest time over which the rate of commands is measured.
+const RATE_WINDOW: Duration = Duration::from_millis(500);
+
+/// What a front keeps from one `INFO` to the next.
+#[derive(Debug)]
+pub(super) struct InfoState {
+    started: Instant,
+    pub(super) port: Cell<u16>,
+    searched: Cell<Option<Instant>>,
+    usage: RefCell<BTreeMap<u8, UsageOfMasters>>,
+    /// The counters at the last `CONFIG RESETSTAT`. The metrics are never reset.
+    at_reset: RefCell<FrontReport>,
+    /// When the rate was last measured, and the commands until then.
+    measured: Cell<(Instant, u64)>,
+    rate: Cell<u64>,
+}
+
+impl InfoState {
+    pub(super) fn new() -> Self {
+        let started = Instant::now();
+        Self {
+            started,
+            port: Cell::default(),
+            searched: Cell::default(),
+            usage: RefCell::default(),
+            at_reset: RefCell::default(),
+            measured: Cell::new((started, 0)),
+            rate: Cell::default(),
+        }
+    }
+
+    /// The commands a second since the last `INFO`.
+    fn rate(&self, commands: u64) -> u64 {
+        let (since, earlier) = self.measured.get();
+        if since.elapsed() >= RATE_WINDOW {
+            self.rate.set(((commands - earlier) as f64 / since.elapsed().as_secs_f64()) as u64);
+            self.measured.set((Instant::now(), commands));
+        }
+        self.rate.get()
+    }
+
+    fn server(&self) -> Vec<String> {
+        let uptime = self.started.elapsed().as_secs();
+        vec![
+            field("redis_version", REDIS_VERSION),
+            field("ramkeep_version", env!("CARGO_PKG_VERSION")),
+            field("redis_mode", "standalone"),
+            field("os", "Linux"),
+            field("arch_bits", usize::BITS),
+            field("process_id", std::process::id()),
+            field("tcp_port", self.port.get()),
+            field("uptime_in_seconds", uptime),
+            field("uptime_in_days", uptime / 86_400),
+        ]
+    }
+}
+
+fn field(name: &str, value: impl std::fmt::Display) -> String {
+    format!("{name}:{value}\r\n")
+}
+
+/// A size in bytes, and again as Redis writes it for people.
+fn size_fields(name: &str, bytes: u64) -> String {
+    let human = match bytes.checked_ilog(1_024).unwrap_or(0) {
+        0 => format!("{bytes}B"),
+        power => {
+            let unit = char::from(b"BKMGTPE"[power as usize]);
+            format!("{:.2}{unit}", bytes as f64 / 1_024_f64.powi(power as i32))
+        }
+    };
+    field(name, bytes) + &field(&format!("{name}_human"), human)
+}
+
+fn total(usage: &BTreeMap<u8, UsageOfMasters>) -> TableCounts {
+    let mut sum = TableCounts::default();
+    usage.values().for_each(|one| sum += one.counts());
+    sum
+}
+
+fn keyspace(usage: &BTreeMap<u8, UsageOfMasters>) -> Vec<String> {
+    let used = usage.iter().map(|(db, one)| (db, one.counts())).filter(|(_, one)| one.keys > 0);
+    used.map(|(db, one)| format!("db{db}:keys={},expires={},avg_ttl=0\r\n", one.keys, one.expiring))
+        .collect()
+}
+
+fn command_statistics(report: &FrontReport) -> Vec<String> {
+    let lines = BTreeMap::from_iter(&report.commands).into_iter().map(|(name, tally)| {
+        let each = tally.micros as f64 / tally.calls as f64;
+        format!(
+            "cmdstat_{name}:calls={},usec={},usec_per_call={each:.2},rejected_calls=0,failed_calls={}\r\n",
+            tally.calls, tally.micros, tally.failed
+        )
+    });
+    lines.collect()
+}
+
+impl FrontCore<ClientHost> {
+    /// Answers `INFO` for a user who has selected `db`.
+    pub(super) async fn info(&self, user: &User, db: u8, wanted: &[Bytes]) -> Reply {
+        let is_named =
+            |name: &str| wanted.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
+        let wants = |section: &str| {
+            let is_usual = section != "Commandstats" && (wanted.is_empty() || is_named("default"));
+            is_usual || [section, "all", "everything"].into_iter().any(is_named)
+        };
+        if ["Memory", "Stats", "Keyspace"].into_iter().any(wants) {
+            self.refresh_usage().await;
+        }
+        let state = &self.host.info;
+        let mut usage = state.usage.borrow().clone();
+        usage.retain(|db, _| self.databases.may_read(user, *db));
+        let report = self.host.report.lock().since(&state.at_reset.borrow());
+        let errors = report.errors.iter();
+        let errors = errors.map(|(code, count)| format!("errorstat_{code}:count={count}\r\n"));
+        let clients = vec![
+            field("connected_clients", report.connections),
+            field("maxclients", MAX_CONNECTIONS),
+            field("blocked_clients", 0),
+        ];
+        let sections = [
+            ("Server", state.server()),
+            ("Clients", clients),
+            ("Memory", self.memory_fields(db, &usage)),
+            ("Persistence", vec![field("loading", 0), field("aof_enabled", 0)]),
+            ("Stats", self.statistics(&report, total(&usage))),
+            ("Replication", vec![field("role", "master"), field("connected_slaves", 0)]),
+            ("Commandstats", command_statistics(&report)),
+            ("Errorstats", errors.collect()),
+            ("Cluster", vec![field("cluster_enabled", 0)]),
+            ("Keyspace", keyspace(&usage)),
+        ];
+        let shown = sections.iter().filter(|(name, _)| wants(name));
+        let texts = shown.map(|(name, fields)| format!("# {name}\r\n{}", fields.concat()));
+        Reply::Text(Vec::from_iter(texts).join("\r\n"))
+    }
+
+    /// Asks the masters of all databases for their counts.
+    async fn refresh_usage(&self) {
+        let state = &self.host.info;
+        let searches = self.databases.has_forgotten.take()
+            || state.searched.get().is_none_or(|at| at.elapsed() >= SEARCH_EVERY);
+        if searches {
+            state.searched.set(Some(Instant::now()));
+        }
+        let refresh = async |db: u8| {
+            let table = match self.databases.known(db) {
+                None if searches => self.databases.existing(db).await?,
+                None => return Ok(()),
+                known => known,
+            };
+            match table {
+                Some(table) => {
+                    let usage = table.usage(|_| None).await?;
+                    state.usage.borrow_mut().insert(db, usage);
+                }
+                None => drop(state.usage.borrow_mut().remove(&db)),
+            }
+            Ok(())
+        };
+        let results = timeout(PATIENCE, join_all((0..DATABASES).map(refresh))).await;
+        if results.is_ok_and(|all| all.contains(&Err(Error::TableNotFound))) {
+            self.databases.forget();
+        }
+    }
+
+    /// The quota and the eviction policy of a database.
+    pub(super) async fn limits_of(&self, db: u8) -> (Option<u64>, EvictionPolicy) {
+        let _ = timeout(PATIENCE, self.databases.existing(db)).await;
+        self.known_limits(db)
+    }
+
+    fn known_limits(&self, db: u8) -> (Option<u64>, EvictionPolicy) {
+        self.databases.known(db).map(|table| self.databases.limits_of(table.id)).unwrap_or_default()
+    }
+
+    fn memory_fields(&self, db: u8, usage: &BTreeMap<u8, UsageOfMasters>) -> Vec<String> {
+        let (quota, policy) = self.known_limits(db);
+        let masters = usage.values().flat_map(|all| &all.0).map(|one| (one.master, one.memory));
+        vec![
+            size_fields("used_memory", total(usage).bytes),
+            size_fields("total_system_memory", BTreeMap::from_iter(masters).values().sum()),
+            size_fields("maxmemory", quota.unwrap_or(0)),
+            field("maxmemory_policy", policy_name(policy)),
+            field("ramkeep_work_memory", self.memory.used()),
+        ]
+    }
+
+    fn statistics(&self, report: &FrontReport, counts: TableCounts) -> Vec<String> {
+        vec![
+            field("total_connections_received", report.connections_opened),
+            field("total_commands_processed", report.calls()),
+            field(
+                "instantaneous_ops_per_sec",
+                self.host.info.rate(self.host.report.lock().calls()),
+            ),
+            field("rejected_connections", report.refused),
+            field("expired_keys", counts.expired),
+            field("evicted_keys", counts.evicted),
+            field("keyspace_hits", self.lookups.get().hits),
+            field("keyspace_misses", self.lookups.get().misses),
+            field("total_error_replies", report.errors.values().sum::<u64>()),
+        ]
+    }
+
+    /// Lets this front's own figures begin at zero.
+    pub(super) fn reset_statistics(&self) {
+        self.host.info.at_reset.replace(self.host.report.lock().clone());
+        self.lookups.take();
+    }
+}
