@@ -16,7 +16,7 @@ use crate::workload::redis::{self, RedisPlan, Squeeze};
 use crate::world::{Death, World};
 
 /// The sizes of nodes that a seed chooses from. With the least, an inner node has two or three children.
-const NODE_BYTES: [usize; 3] = [160, 256, 512];
+const NODE_BYTES: [usize; 3] = [redis::intents::SMALL_NODE, 256, 512];
 /// The deadline of the last front.
 const PATIENT: Duration = Duration::from_secs(20);
 
@@ -84,6 +84,7 @@ impl Run {
         let squeeze = match rng.below(0..100) {
             0..20 => Some(Squeeze::Quotas),
             20..35 if !is_gentle => Some(Squeeze::Ballast),
+            35..55 => Some(Squeeze::Eviction),
             _ => None,
         };
         let plan = RedisPlan {

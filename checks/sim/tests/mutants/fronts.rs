@@ -13,6 +13,7 @@ pub(crate) const OF_FRONTS: &[(Mutant, &str, u64)] = &[
     (resp::LATE_PART_UNCHECKED, "damaged", 0),
     (resp::WATCH_UNCHECKED, "counter", 8),
     (resp::PIPELINES_UNORDERED, "out of order", 2),
+    (resp::EVERY_READ_SETTLED, "out of order", 0),
 ];
 
 #[test]

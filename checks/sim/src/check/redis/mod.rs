@@ -10,6 +10,7 @@ mod queues;
 mod strings;
 #[cfg(test)]
 mod tests;
+mod values;
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -263,6 +264,9 @@ impl RedisHistory {
                 Intent::Pop(..) | Intent::Move => self.check_elements(command, reply).map(drop),
                 Intent::Look(Section::Bank) => self.check_bank(command, reply),
                 Intent::Look(Section::Album(album)) => self.check_album(album, command, reply),
+                Intent::Look(Section::Marks) => values::check_marks(reply),
+                Intent::Look(Section::LongValues) => self.check_long_values(command, reply),
+                Intent::Weigh(key) if !has_lost => self.check_ballast(key, command, reply),
                 Intent::GetSide(1) if !has_lost => self.check_pair(number, reply),
                 _ => self.check_counters(command, reply, has_lost),
             };

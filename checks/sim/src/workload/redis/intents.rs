@@ -1,7 +1,7 @@
 //! What the clients of fronts want, and the Redis commands for it.
 //!
-//! Database 0 has two queues, a bank, counters and pairs of strings. Database 1 has *albums*: collections
-//! that are replaced, shrunk, renamed and removed as a whole. Database 2 has ballast.
+//! Database 0 has two queues, a bank, counters, marks and pairs of strings. Database 1 has long values, and
+//! *albums*: collections that are replaced, shrunk, renamed and removed as a whole. Database 2 has ballast.
 //!
 //! # Invariants
 //! 1. Whatever a command adds to a collection or sets a string to has the command's number. So a checker
@@ -28,6 +28,16 @@ pub const ALBUM_DB: u8 = 1;
 /// Keys of ballast, which together fill a small master.
 pub const BALLAST: u64 = 240;
 const BALLAST_BYTES: usize = 1_000;
+/// The different marks. A HyperLogLog counts so few exactly.
+const MARKS: usize = 50;
+/// The database of the ballast.
+pub const BALLAST_DB: u8 = 2;
+/// With nodes of this size, a long value is cut into pieces that fit any segment.
+pub const SMALL_NODE: usize = 160;
+/// The words of a long value. Each is the number of its command, in eight digits.
+pub const LONG_WORDS: usize = 820;
+/// Those that a patch overwrites. They lie in three pieces.
+pub const PATCHED_WORDS: std::ops::Range<usize> = 90..210;
 
 /// The type of an album.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,13 +71,19 @@ pub enum Section {
     Counters,
     /// One album.
     Album(u64),
+    /// The number of marks, as a set, a bitmap and a HyperLogLog count them.
+    Marks,
+    /// A long string, and a long value of a field.
+    LongValues,
 }
 
 impl Section {
     /// All of them.
     pub fn all() -> impl Iterator<Item = Self> {
         let albums = (0..ALBUMS).map(Self::Album);
-        [Self::Queues, Self::Bank, Self::Counters].into_iter().chain(albums)
+        [Self::Queues, Self::Bank, Self::Counters, Self::Marks, Self::LongValues]
+            .into_iter()
+            .chain(albums)
     }
 }
 
@@ -123,6 +139,16 @@ pub enum Intent {
     Burden(u64),
     /// Removes one.
     Relieve(u64),
+    /// Asks whether one exists.
+    Weigh(u64),
+    /// Adds the command's number to the marks.
+    Mark,
+    /// Replaces the long string.
+    SetLong,
+    /// Overwrites its [`PATCHED_WORDS`].
+    PatchLong,
+    /// Replaces the long field.
+    SetLongField,
     /// Reads a section.
     Look(Section),
 }
@@ -201,6 +227,8 @@ fn look(section: Section) -> Vec<String> {
             format!("MGET {}", joined(0..STRING_COUNTERS, counter_key)),
             format!("HMGET counters {}", joined(STRING_COUNTERS..COUNTERS, plain)),
         ],
+        Section::Marks => ["SCARD marks", "BITCOUNT bits", "PFCOUNT sketch"].map(Into::into).into(),
+        Section::LongValues => vec!["GET long".into(), "HGET fields long".into()],
         Section::Album(album) => vec![match AlbumKind::of(album) {
             AlbumKind::List => format!("LRANGE album{album} 0 -1"),
             AlbumKind::Hash => format!("HVALS album{album}"),
@@ -236,8 +264,11 @@ impl Intent {
             | Self::Rename(_)
             | Self::Copy(_)
             | Self::Flush
-            | Self::Look(Section::Album(_)) => ALBUM_DB,
-            Self::Burden(_) | Self::Relieve(_) => 2,
+            | Self::SetLong
+            | Self::PatchLong
+            | Self::SetLongField
+            | Self::Look(Section::Album(_) | Section::LongValues) => ALBUM_DB,
+            Self::Burden(_) | Self::Relieve(_) | Self::Weigh(_) => BALLAST_DB,
             _ => 0,
         }
     }
@@ -256,6 +287,7 @@ impl Intent {
     #[must_use]
     pub fn requests(self, number: usize) -> Vec<Request> {
         let other = |album: u64| (album + ALBUM_KINDS) % ALBUMS;
+        let words = |count: usize| format!("{number:08}").repeat(count);
         let lines = match self {
             Self::Transfer(transfer) => return transfer.requests(number),
             Self::Look(section) => look(section),
@@ -280,6 +312,22 @@ impl Intent {
             Self::Copy(album) => vec![format!("COPY album{album} album{} REPLACE", other(album))],
             Self::Flush => vec!["FLUSHDB".into()],
             Self::Burden(key) => vec![format!("SET ballast{key} {}", "-".repeat(BALLAST_BYTES))],
+            Self::Weigh(key) => vec![format!("EXISTS ballast{key}")],
+            Self::Mark => {
+                let mark = number % MARKS;
+                vec![
+                    format!("SADD marks {mark}"),
+                    format!("BITFIELD bits SET u1 {mark} 1"),
+                    format!("PFADD sketch {mark}"),
+                ]
+            }
+            Self::SetLong => vec![format!("SET long {}", words(LONG_WORDS))],
+            Self::PatchLong => vec![format!(
+                "SETRANGE long {} {}",
+                8 * PATCHED_WORDS.start,
+                words(PATCHED_WORDS.len())
+            )],
+            Self::SetLongField => vec![format!("HSET fields long {}", words(LONG_WORDS))],
             Self::Relieve(key) => vec![format!("DEL ballast{key}")],
         };
         lines.iter().map(|line| request(line)).collect()

@@ -14,11 +14,15 @@ use std::time::Duration;
 
 use ramkeep_client::Error;
 use ramkeep_resp::core::{FrontCore, FrontHost, table_name};
+use ramkeep_wire::ProtocolVersion;
+use ramkeep_wire::access::Access;
 use ramkeep_wire::coordinator::Request;
+use ramkeep_wire::eviction::EvictionPolicy;
 
 use self::connection::RedisConnection;
 use self::intents::{
-    ACCOUNTS, ALBUMS, BALLAST, BankTransfer, COUNTERS, Intent, MAX_ALBUM, Section,
+    ACCOUNTS, ALBUM_DB, ALBUMS, BALLAST, BALLAST_DB, BankTransfer, COUNTERS, Intent, MAX_ALBUM,
+    SMALL_NODE, Section,
 };
 pub use self::last::audit;
 use self::loading::AlbumLoader;
@@ -28,6 +32,8 @@ use crate::rng::Rng;
 
 /// The time between two beats, in microseconds.
 pub const BEAT: u64 = 40_000;
+/// The keys of ballast in a run with eviction. About a third of them fit.
+const CACHED_KEYS: u64 = 30;
 
 /// How a run takes the memory away from its fronts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +42,8 @@ pub enum Squeeze {
     Quotas,
     /// Ballast fills the masters.
     Ballast,
+    /// Albums and ballast have low quotas, and are evicted.
+    Eviction,
 }
 
 /// What all clients of a run have in common.
@@ -85,7 +93,7 @@ struct RedisClient {
 impl RedisClient {
     /// `choice` says what the job is about, and the client's own stream what it does there.
     async fn job(&mut self, mut choice: Rng, squeeze: Option<Squeeze>) {
-        match (choice.below(0..20), squeeze) {
+        match (choice.below(0..22), squeeze) {
             (0..5, _) => self.use_queues().await,
             (5..8, _) => self.use_bank().await,
             (8..10, _) => {
@@ -95,6 +103,9 @@ impl RedisClient {
             (10..12, _) => self.use_pair().await,
             (12, Some(Squeeze::Quotas)) => self.set_quota().await,
             (12, Some(Squeeze::Ballast)) => self.use_ballast().await,
+            (12 | 13, Some(Squeeze::Eviction)) => self.use_cache().await,
+            (20, _) => self.use_marks().await,
+            (21, _) if squeeze.is_some() || choice.percent(50) => self.use_long_values().await,
             // An export or a load may fail under faults. What it leaves is judged by those who read it.
             (13.., _) if self.rng.percent(4) => drop(self.export_and_load().await),
             _ => self.use_album(choice.below(0..ALBUMS)).await,
@@ -152,7 +163,8 @@ impl RedisClient {
             false => [Intent::GetSide(1), Intent::GetSide(0)],
         };
         for _ in 0..4 {
-            self.connection.pipeline(&intents).await;
+            let repeats = *self.rng.choose(&[1, 1, 2]);
+            self.connection.pipeline(&intents.repeat(repeats)).await;
         }
     }
 
@@ -206,5 +218,47 @@ impl RedisClient {
             let key = self.rng.below(0..BALLAST);
             self.connection.send(intent(key)).await;
         }
+    }
+
+    async fn use_marks(&mut self) {
+        let intent = *self.rng.choose(&[Intent::Mark, Intent::Look(Section::Marks)]);
+        self.connection.send(intent).await;
+    }
+
+    async fn use_long_values(&mut self) {
+        let host = &self.connection.front.host;
+        let has_pieces =
+            host.node_bytes() == SMALL_NODE && host.cluster_version() >= ProtocolVersion::V14;
+        let intent = match has_pieces && self.rng.percent(50) {
+            true => *self.rng.choose(&[Intent::SetLong, Intent::PatchLong, Intent::SetLongField]),
+            false => Intent::Look(Section::LongValues),
+        };
+        self.connection.send(intent).await;
+    }
+
+    async fn use_cache(&mut self) {
+        if self.rng.percent(30) {
+            // No check depends on whether the policy is in force.
+            let _ = self.begin_eviction().await;
+        }
+        for _ in 0..8 {
+            let key = self.rng.below(0..CACHED_KEYS);
+            let intent = if self.rng.percent(30) { Intent::Burden } else { Intent::Weigh };
+            self.connection.send(intent(key)).await;
+        }
+    }
+
+    async fn begin_eviction(&self) -> Result<(), Error> {
+        let front = &self.connection.front;
+        let policy = EvictionPolicy::All;
+        let mut access = Access::default();
+        for (db, bytes) in [(ALBUM_DB, 6_000), (BALLAST_DB, 12_000)] {
+            let (table, _) = front.host.open_table(&table_name(db), true).await?;
+            front.host.ask(Request::SetEviction { table, policy }).await?;
+            front.host.ask(Request::SetQuota { table, bytes: Some(bytes) }).await?;
+            access.set_eviction(table, policy).expect("two policies fit");
+        }
+        front.databases.follow(access);
+        Ok(())
     }
 }
