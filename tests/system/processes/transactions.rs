@@ -73,19 +73,23 @@ async fn an_error_of_the_closure_is_returned_only_for_a_state_that_existed() -> 
 
 #[tokio::test]
 async fn a_transaction_at_its_limits_commits_and_one_beyond_them_changes_nothing() {
-    let (_cluster, client, table) = start().await;
+    let cluster =
+        crate::harness::Cluster::start_with(256 << 20, &["--coordinators", "1", "--servers", "3"]);
+    let client = Client::connect([&cluster.coordinators]).await.unwrap();
+    let client = client.with_deadline(std::time::Duration::from_secs(90));
+    let table = client.create_table("t").await.unwrap();
     let commit = async |keys: usize, bytes: usize| {
         let mut tx = client.transaction();
         (0..keys as u32).for_each(|key| tx.write(&table, key.to_le_bytes(), vec![1; bytes - 4]));
         tx.commit().await
     };
-    for (keys, each) in [(MAX_TRANSACTION_KEYS + 1, 4), (4, MAX_TRANSACTION_BYTES / 4 + 1)] {
+    for (keys, each) in [(MAX_TRANSACTION_KEYS + 1, 4), (64, MAX_TRANSACTION_BYTES / 64 + 1)] {
         let bytes = keys * each;
         assert_eq!(commit(keys, each).await, Err(Error::TransactionTooLarge { keys, bytes }));
     }
     assert_eq!(commit(2, 2 << 20).await, Err(Error::TooLarge));
     assert!(table.scan().next().await.is_none());
-    assert_eq!(commit(4, MAX_TRANSACTION_BYTES / 4).await, Ok(()));
+    assert_eq!(commit(64, MAX_TRANSACTION_BYTES / 64).await, Ok(()));
     let last = (MAX_TRANSACTION_KEYS as u32 - 1).to_le_bytes();
     let all = client.transact(async |tx| {
         (0..MAX_TRANSACTION_KEYS as u32).for_each(|key| tx.write(&table, key.to_le_bytes(), "v"));

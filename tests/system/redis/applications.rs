@@ -2,12 +2,14 @@
 
 use std::process::Command;
 
-use super::support::cluster;
+use super::support::{cluster, front};
 use crate::manual::page;
 
 /// Runs a program against a new front. It gets the port as its last argument, and `REDIS_URL`.
 fn passes(program: &str, arguments: &[&str]) -> String {
-    let (_cluster, address) = cluster();
+    let (cluster, _) = cluster();
+    let patient = front(&cluster, &["--deadline", "60s"]);
+    let address = &patient.member.address;
     let mut command = Command::new(program);
     command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/redis/applications"));
     command.env("REDIS_URL", format!("redis://{address}"));
@@ -29,6 +31,18 @@ fn ioredis_and_node_redis_run() {
 }
 
 #[test]
+#[ignore = "needs Node.js, and `npm ci` in applications/"]
+fn keyv_and_connect_redis_run() {
+    assert_eq!(passes("node", &["stores.js"]), "passed\n");
+}
+
+#[test]
+#[ignore = "needs Ruby with activesupport and redis"]
+fn the_cache_of_rails_runs() {
+    assert_eq!(passes("ruby", &["rails.rb"]), "passed\n");
+}
+
+#[test]
 #[ignore = "needs Python and Node.js, with the packages of applications/"]
 fn the_examples_of_the_manual_run() {
     let manual = page::read("redis");
@@ -40,7 +54,7 @@ fn the_examples_of_the_manual_run() {
 #[test]
 #[ignore = "needs redis-cli"]
 fn redis_cli_runs() {
-    let script = "redis-cli -p $0 rpush list a b && printf 'SET a 1\\r\\n' | redis-cli -p $0 --pipe && redis-cli -3 -p $0 --bigkeys";
+    let script = "redis-cli -p $0 rpush list a b && printf 'SET a 1\\r\\n' | redis-cli -p $0 --pipe && redis-cli -3 -p $0 --bigkeys && redis-cli -p $0 --memkeys";
     let printed = passes("sh", &["-c", script]);
     assert!(
         printed.contains("errors: 0, replies: 1") && printed.contains("has 2 items"),

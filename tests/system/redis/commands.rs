@@ -125,7 +125,7 @@ fn an_unordered_pipeline_keeps_the_order_of_its_replies_and_of_each_key() {
 }
 
 #[test]
-fn a_scan_brings_each_key_once_and_a_flush_removes_more_than_a_transaction_can() {
+fn a_scan_brings_each_key_once_in_pages_of_its_count() {
     let (cluster, address) = cluster();
     let mut redis = connect(&address);
     let value = "v".repeat(300);
@@ -157,7 +157,7 @@ fn a_scan_brings_each_key_once_and_a_flush_removes_more_than_a_transaction_can()
         keys.len()
     };
     assert_eq!([scan(""), scan("MATCH key4?"), scan("TYPE set")], [5_001, 10, 1]);
-    redis.refuses("MULTI; FLUSHDB; SET a 1; EXEC", "may use 4096 keys");
+    assert_eq!(redis.call(&["SCAN", "0", "COUNT", "100"]).2[1].2.len(), 100);
     assert_eq!(redis.ask("DBSIZE; FLUSHALL; DBSIZE; RANDOMKEY"), ":5001; +OK; :0; nil");
     await_that("the parts of the set are gone", || objects(&cluster, "db0") == 0);
 }
@@ -178,8 +178,8 @@ fn a_command_that_cannot_run_fails_alone() {
         "{replies}"
     );
     redis.refuses(
-        &format!("SET large {}", "x".repeat((1 << 20) + 1)),
-        "maximum allowed size (1048576 bytes)",
+        &format!("SET large {}", "x".repeat((16 << 20) + 1)),
+        "maximum allowed size (16777216 bytes)",
     );
     redis.refuses("SUBSCRIBE news", "Ramkeep does not support pub/sub");
     redis.refuses("CONFIG SET requirepass secret", "cannot change 'requirepass'");

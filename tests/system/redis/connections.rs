@@ -34,8 +34,8 @@ fn clients_shake_hands_in_both_protocols_and_inline() {
 fn what_is_too_large_nested_or_foreign_ends_its_connection_with_the_reason() {
     let (_cluster, address) = cluster();
     for (bytes, why) in [
-        (&b"*2\r\n$3\r\nGET\r\n$99999999\r\n"[..], "a request has at most 33554432 bytes"),
-        (b"*99999999\r\n", "a request has at most 1048576 words"),
+        (&b"*2\r\n$3\r\nGET\r\n$99999999\r\n"[..], "a request has at most 67108864 bytes"),
+        (b"*99999999\r\n", "a request has at most 2097152 words"),
         (b"*1\r\n*1\r\n", "expected '$', got '*'"),
         (&[b'x'; 100_000], "too big inline request"),
         (b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nSET posted 1\r\n", "unknown command 'POST'"),
@@ -52,20 +52,24 @@ fn what_is_too_large_nested_or_foreign_ends_its_connection_with_the_reason() {
 }
 
 #[test]
-fn a_client_may_send_a_long_pipeline_before_it_reads_but_not_leave_replies_unread() {
-    let (_cluster, address) = cluster();
-    let mut redis = connect(&address);
+fn a_client_may_send_a_long_pipeline_before_it_reads() {
+    let (cluster, _) = cluster();
+    let small = front(&cluster, &["--work-memory", "64MiB"]);
+    let mut redis = connect(&small.member.address);
     let value = "v".repeat(100_000);
     redis.send(&encode(&["ECHO", &value]).repeat(200));
     assert!((0..200).all(|_| redis.receive().unwrap().1.len() == value.len()));
 
-    redis.call(&["SET", "large", &value.repeat(10)]);
-    let mut deaf = connect(&address);
-    deaf.send(&encode(&["GET", "large"]).repeat(150));
-    let mut are_open =
-        |count| redis.ask("INFO clients").contains(&format!("connected_clients:{count}\\r"));
-    await_that("both are connected", || are_open(2));
-    await_that("the deaf one is cut off", || are_open(1));
+    // The requests alone are more than the sockets hold.
+    let key = "k".repeat(150);
+    redis.call(&["SET", &key, &value[..2_000]]);
+    redis.send(&encode(&["GET", &key]).repeat(100_000));
+    let expected = &encode(&[&value[..2_000]])[4..];
+    let mut reply = expected.to_vec();
+    for _ in 0..100_000 {
+        redis.0.read_exact(&mut reply).unwrap();
+        assert_eq!(reply, expected);
+    }
 }
 
 #[test]

@@ -29,7 +29,7 @@ fn a_redis_is_copied_whole_and_what_cannot_be_is_named() {
                 redis.call('HSET', key .. 'hash', at, at) redis.call('ZADD', key .. 'zset', at / 4, at)
             end
         end
-        redis.call('SET', 'huge', string.rep('x', 2e6)) redis.call('RPUSH', 'hugelist', 'a', string.rep('x', 2e6))",
+        redis.call('SET', 'huge', string.rep('x', 2e7)) redis.call('RPUSH', 'hugelist', 'a', string.rep('x', 2e7))",
     );
     theirs.ask("XADD stream * a b; EXPIRE string1 1000; EXPIRE largeset 1000; SELECT 5; SET other 5; SELECT 0");
     ours.ask("SET string2 mine; SET smalllist mine");

@@ -1,9 +1,17 @@
 //! The front and `redis-server` give the same replies. `REDIS_SEEDS=A..B` chooses the seeds.
 
 use super::generator::{DrawnCommand, Generator};
+use super::script_generator::script;
 use super::support::{Connection, Value, cluster, connect, encode, redis};
 
 const ROUNDS: usize = 150;
+const SCRIPTS_PER_SEED: u64 = 250;
+
+fn seeds() -> std::ops::Range<u64> {
+    let seeds = std::env::var("REDIS_SEEDS").unwrap_or_else(|_| "0..24".to_owned());
+    let (first, end) = seeds.split_once("..").unwrap();
+    first.parse().unwrap()..end.parse().unwrap()
+}
 
 /// Sorts a reply whose order is free.
 fn settled(mut reply: Value, command: &DrawnCommand) -> Value {
@@ -38,10 +46,8 @@ fn replies(of: &mut Connection, all: &[DrawnCommand], is_multi: bool) -> Vec<Val
 fn random_commands_get_the_replies_of_redis() {
     let (_cluster, ours) = cluster();
     let (_redis, theirs) = redis(&[]);
-    let seeds = std::env::var("REDIS_SEEDS").unwrap_or_else(|_| "0..24".to_owned());
-    let (first, end) = seeds.split_once("..").unwrap();
     let mut differences = Vec::new();
-    'seeds: for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
+    'seeds: for seed in seeds() {
         let mut both = [&ours, &theirs].map(|address| connect(address));
         let mut generator = Generator::new(seed);
         both.iter_mut()
@@ -93,6 +99,26 @@ const SCRIPTS: &[&str] = &[
     "return {cmsgpack.unpack(cmsgpack.pack({1, {'\\255'}}, 'more'))}",
     "return {bit.band(255, -2), bit.bor(2 ^ 31, 1), bit.bxor(5, 3, 1), bit.bnot(0), bit.lshift(1, 33), bit.rshift(-1, 28), bit.tohex(255, -4)}",
     "return {string.match('a:12', '(%a):(%d+)'), table.getn({1, 2}), math.pow(2, 5), table.concat({1, 2}, ','), (('x'):rep(2))}",
+    "return 'id=' .. cjson.decode('1234567890123456789')",
+    "return tostring(cjson.null)",
+    "return tostring(0.1 + 0.2)",
+    "return tostring(cjson.decode('947.3216453826163') == tonumber('947.3216453826163'))",
+    "return type(cjson.decode('[NaN, Infinity]')[2])",
+    "local t = {} for i = 1, 9000 do t[i] = 0 end return tostring((pcall(unpack, t)))",
+    "math.randomseed(1798362782123) local a = math.random(1e6) math.randomseed(1798362783100) return tostring(a == math.random(1e6))",
+    "local function f(...) return #arg end return f(1, 2)",
+    "return (string.gsub('a.b', '%.', '%-'))",
+    "return #struct.pack('dLc0', 1, 1, 'x')",
+    "return type(redis.call('INFO', 'server'))",
+    "return bit.tobit(2.7)",
+    "return string.sub('hello', 2, 1e12)",
+    "return {big_number = '123'}",
+    "local n table.foreach({'visited'}, function(_, key) n = redis.call('INCR', key) end) return n",
+    "return {verbatim_string = {format = 'md', string = 'text'}}",
+    "local all = {} for at = 1, 8000 do all[at] = at end return {(pcall(unpack, all, 1, 7997)), (pcall(unpack, all, 1, 7998)), (pcall(unpack, all))}",
+    "local own = setmetatable({}, {__concat = function(a, b) return type(a) .. type(b) end}) return {own .. 1, 1 .. own, 'a' .. own .. own}",
+    "return {0 / 0 .. '', tostring(-1 / 0), 1 / 0, -0 * 1, 2 ^ 63, _VERSION}",
+    "return cjson.decode('[\"\\200\\\\ud83d\\\\ude00\", 0x10, +1, 01, 1., -inf]')",
 ];
 
 #[test]
@@ -116,4 +142,22 @@ fn scripts_get_the_replies_of_redis() {
         );
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn generated_scripts_get_the_replies_of_redis() {
+    let (_cluster, ours) = cluster();
+    let (_redis, theirs) = redis(&[]);
+    let mut both = [&ours, &theirs].map(|address| connect(address));
+    let all = SCRIPTS_PER_SEED * seeds().start..SCRIPTS_PER_SEED * seeds().end;
+    let mut values = 0;
+    let differences = all.clone().map(script).filter_map(|script| {
+        let [ours, theirs] = both.each_mut().map(|one| one.call(&["EVAL", &script, "0", "41"]));
+        values += usize::from(theirs.0 == '*');
+        (ours != theirs).then(|| format!("{script}\n  ours  {ours}\n  Redis {theirs}"))
+    });
+    let differences = Vec::from_iter(differences.take(20));
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
+    assert!(values > all.count() * 3 / 4, "only {values} scripts have run to their end");
 }

@@ -26,6 +26,11 @@ const PATTERNS: &str = "
     zremrangebyscore Z B B; zmpop 2 Z Z min|max count I; zunion 2 Z Z|E withscores|; zinter 2 Z Z|E aggregate min|max|sum withscores;
     zdiff 2 Z Z withscores; zunionstore Z 2 Z Z weights 1|0.5|x 2|1; zinterstore Z 2 Z E; zdiffstore Z 2 Z Z; zintercard 2 Z Z;
     zadd even 0 M 0 M; zrangebylex even X X; zrevrangebylex even X X limit I I; zlexcount even X X; zremrangebylex even X X;
+    setbit S O 0|1|1|2; getbit S O; bitcount S; bitcount S I I bit|byte|; bitcount S I; bitpos S 0|1|2 I|;
+    bitpos S 0|1 I I bit|byte|; bitop and|or|xor|not|bad S S S|; bitfield S get W O set W O N; bitfield_ro S get|set W O;
+    bitfield S overflow wrap|sat|fail|bad incrby|set W O N get W #1|#3; bitfield S;
+    pfadd P M|; pfadd P MANY; pfadd P MANY MANY MANY; pfcount P P; pfcount counted; pfmerge P|counted P P|; get P;
+    pfcount S|L;
     get; nothing S; ping V|; echo V";
 
 /// A random command.
@@ -77,6 +82,9 @@ impl Generator {
             "S" | "H" | "L" | "E" | "Z" => {
                 format!("{}{}", token.to_lowercase(), self.random.u8(1..4))
             }
+            "P" => self.pick("p1|p2|p3"),
+            "O" => self.pick("0|1|7|8|13|64|100|1000|-1|x"),
+            "W" => self.pick("u1|u4|i5|u8|i8|i16|u31|u63|i64|u64|i0|x"),
             "M" => self.member(),
             "V" => self.pick("|0|7|-12|007|1.5|text|other text|9223372036854775807"),
             "N" => self.pick("1|-3|100|1|5|x|9223372036854775807|-9223372036854775808"),

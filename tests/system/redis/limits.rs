@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::net::Shutdown;
 
-use super::support::{Connection, ENDLESS, cluster, connect, encode, front};
+use super::support::{ENDLESS, cluster, connect, encode, front, info};
 use crate::harness::{Apart, Cluster, await_that};
 
 const MIB: usize = 1 << 20;
@@ -14,13 +14,6 @@ fn peak(front: &Apart) -> usize {
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     let kib = line.unwrap().trim().trim_end_matches(" kB");
     kib.parse::<usize>().unwrap() << 10
-}
-
-/// A number of `INFO`.
-fn info(redis: &mut Connection, name: &str) -> usize {
-    let text = redis.ask("INFO");
-    let (_, rest) = text.split_once(&format!("{name}:")).unwrap();
-    rest.split('\\').next().unwrap().parse().unwrap()
 }
 
 #[test]
@@ -102,11 +95,11 @@ fn an_unordered_pipeline_waits_while_its_large_replies_are_unread() {
     let mut deaf = connect(&unordered.member.address);
     let gets = keys.iter().flat_map(|key| encode(&["GET", key]));
     deaf.send(&Vec::from_iter(gets.chain(encode(&["SET", "last", "1"]))));
-    for count in [2, 1] {
-        await_that("the deaf one comes, and is cut off", || {
-            info(&mut redis, "connected_clients") == count
-        });
-    }
+    await_that("its replies pile up", || {
+        let listed = redis.ask("CLIENT LIST");
+        let mut unread = listed.split(' ').filter_map(|field| field.strip_prefix("omem="));
+        unread.any(|bytes| bytes.parse::<usize>().unwrap() > 64 * MIB)
+    });
     assert_eq!(redis.ask("EXISTS last"), ":0");
 }
 

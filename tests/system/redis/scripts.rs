@@ -75,12 +75,19 @@ fn a_script_that_is_too_deep_or_calls_what_it_may_not_gets_an_error() {
             "67108864 bytes",
         ),
         ("local all = {} all.own = all return cmsgpack.pack(all)", "at most 100 levels"),
-        ("return cjson.decode(string.rep('[', 1e5))", "recursion limit"),
+        ("return cjson.decode(string.rep('[', 1e5))", "too many nested"),
         ("return cmsgpack.unpack(string.rep('\\145', 1e5))", "Missing bytes"),
         ("return cmsgpack.unpack('\\221\\255\\255\\255\\255')", "Missing bytes"),
         ("local function deep() return 1 + deep() end return deep()", "stack overflow"),
         ("return string.find(string.rep('a', 1e5), string.rep('a?', 1e5))", "too complex"),
-        ("for at = 1, 1e9 do redis.call('MGET', at, -at) end", "may use 4096 keys"),
+        (
+            "local all = {} for at = 1, 1e9 do all[at % 5000 + 1] = at if at % 5000 == 0 then redis.call('MGET', unpack(all)) end end",
+            "may use 65536 keys",
+        ),
+        (
+            "return setmetatable({}, {__index = function() return redis.call('PING') end}).a",
+            "metamethod",
+        ),
         (&"(".repeat(100_000), "Error compiling script"),
         ("return redis.call('EVAL', 'return 1', 0)", "not allowed from script"),
         ("return redis.call('XADD', 'a', '*', 'b', 'c')", "does not support streams"),
@@ -106,7 +113,7 @@ fn decoders_read_floats_exactly_and_nested_values_whole() {
     let packed = "local all = cmsgpack.unpack(cmsgpack.pack({1, {a = {'x', 2.5}}})) \
         return {all[1], all[2].a[1], tostring(all[2].a[2])}";
     assert_eq!(redis.eval(packed), "[:1 x 2.5]");
-    assert!(redis.eval("cjson.decode('1 2')").contains("trailing"));
+    assert!(redis.eval("cjson.decode('1 2')").contains("Expected the end"));
 }
 
 #[test]
@@ -124,4 +131,13 @@ fn scripts_on_undeclared_keys_are_atomic_across_fronts() {
         }
     });
     assert_eq!(connect(&address).ask("GET count; LLEN log"), "240; :240");
+}
+
+#[test]
+fn a_multi_may_load_the_script_that_it_runs() {
+    let (_cluster, address) = cluster();
+    let mut redis = connect(&address);
+    let sha = redis.eval("return redis.sha1hex('return(7)')");
+    let replies = redis.ask(&format!("MULTI; SCRIPT LOAD return(7); EVALSHA {sha} 0; EXEC"));
+    assert!(replies.ends_with(&format!("[{sha} :7]")), "{replies}");
 }

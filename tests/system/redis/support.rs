@@ -38,3 +38,10 @@ pub(crate) fn redis(flags: &[&str]) -> (Supervised, String) {
     let process = RedisPlan::server(address).arguments(flags).start(Command::new("redis-server"));
     (process.unwrap(), address.to_string())
 }
+
+/// A number of `INFO`.
+pub(crate) fn info(redis: &mut Connection, name: &str) -> usize {
+    let text = redis.ask("INFO");
+    let (_, rest) = text.split_once(&format!("\\n{name}:")).unwrap();
+    rest.split('\\').next().unwrap().parse().unwrap()
+}

@@ -2,6 +2,7 @@
 //! repository's history. Run them with `cargo test --test system upgrade:: -- --ignored`.
 
 mod binaries;
+mod fronts;
 mod moving;
 mod page;
 mod refusals;

@@ -53,8 +53,14 @@ def use_django():
     assert cache.touch("a", None) and cache.has_key("a")
     cache.delete_many(["a", "b"])
     assert cache.get_or_set("a", "new") == "new"
+    many = {f"row{number}": number for number in range(12_000)}
+    assert cache.set_many(many, 1000) == []
+    assert cache.get_many(many) == many
+    cache.set("page", "x" * 1_200_000)
+    assert len(cache.get("page")) == 1_200_000
     assert cache.clear()
     assert cache.get("page") is None
+    assert cache.get_many(many) == {}
 
 
 use_redis_py(2)

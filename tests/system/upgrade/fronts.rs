@@ -1,0 +1,99 @@
+//! Fronts of 0.1.1 and of this release use the same keys at once.
+
+use std::thread;
+
+use ramkeep_cluster::blocking::Supervised;
+use ramkeep_cluster::{Announcement, Binary, Up};
+
+use super::binaries::{json, of_commit, up};
+use crate::harness::{self, await_that};
+use crate::redis::client::{Connection, connect};
+
+const ROUNDS: usize = 300;
+
+/// An old front and a new one.
+fn fronts(cluster: &Up) -> [(Supervised, Connection); 2] {
+    [of_commit("0debb9e4"), harness::binary()].map(|binary: Binary| {
+        let mut command = binary.against(&cluster.coordinators.join(",")).command();
+        command.args(["resp", "--json", "--listen=127.0.0.1:0", "--deadline=25s"]);
+        let process = Supervised::start(&mut command).unwrap();
+        let redis = connect(&Announcement::parse(&process.line().unwrap()).unwrap().address);
+        (process, redis)
+    })
+}
+
+/// Both fronts grow and shrink the same collections, and then read the same from them.
+fn share_collections(old: &mut Connection, new: &mut Connection) {
+    let change = |redis: &mut Connection, name: &str| {
+        for round in 0..ROUNDS {
+            let mut commands = format!("RPUSH l #; HSET h # v; SADD s #; ZADD z {round} #");
+            if round % 3 == 2 {
+                commands += "; LPOP l; HDEL h #; SPOP s; ZPOPMIN z";
+            }
+            let replies = redis.ask(&commands.replace('#', &format!("{name}{round:0200}")));
+            assert!(!replies.contains('-'), "{replies}");
+        }
+    };
+    change(old, "first");
+    thread::scope(|scope| {
+        scope.spawn(|| change(old, "old"));
+        change(new, "new");
+    });
+    // Only a new front leaves a list of this size in its root.
+    new.ask(&format!("RPUSH short{}", format!(" {:01000}", 0).repeat(7)));
+    assert_eq!(old.ask("RPUSH short x"), ":8");
+    assert_eq!(new.ask("LLEN l; HLEN h; SCARD s; ZCARD z; DBSIZE"), ":600; :600; :600; :600; :5");
+    let all = "LRANGE l 0 -1; HGETALL h; SMEMBERS s; ZRANGE z 0 -1 WITHSCORES; LRANGE short 0 -1";
+    assert!(old.ask(all) == new.ask(all));
+}
+
+#[test]
+#[ignore = "builds 0.1.1 from the git history"]
+fn a_new_front_writes_only_the_old_formats_into_an_old_cluster() {
+    let cluster = up(&of_commit("0debb9e4"), &[]);
+    let [(_old, mut old), (_new, mut new)] = fronts(&cluster);
+    share_collections(&mut old, &mut new);
+    new.refuses("SETRANGE long 2000000 x", "upgrade finish");
+    new.refuses("CONFIG SET maxmemory-policy allkeys-lru", "upgrade finish");
+    assert_eq!(new.ask("SET a 1; GET a; GET b; MGET a b"), "+OK; 1; nil; [1 nil]");
+}
+
+#[test]
+#[ignore = "builds 0.1.1 from the git history"]
+fn an_old_front_damages_no_key_that_it_cannot_read() {
+    let cluster = up(&harness::binary(), &[]);
+    let [(_old, mut old), (new_process, mut new)] = fronts(&cluster);
+    share_collections(&mut old, &mut new);
+    let long = "0123456789".repeat(120_000);
+    new.ask(&format!("SET text {long}; RPUSH jobs {long}; HSET page f {long}; LPUSH l {long}"));
+    drop(new_process);
+    for command in [
+        "GET text",
+        "APPEND text x",
+        "INCR text",
+        "RENAME text other",
+        "COPY text other",
+        "MOVE text 1",
+        "LPOP jobs",
+        "RPUSH jobs x",
+        "RENAME jobs other",
+        "HSET page g v",
+        "HDEL page f",
+        "LPOP l",
+        "MOVE l 1",
+    ] {
+        old.refuses(command, "");
+    }
+    assert_eq!(old.ask("EXPIRE text 5000; RPUSH l last; RENAME l list"), ":1; :602; +OK");
+    let listed =
+        || cluster.binary.run(&["scan", "resp-collections", "--json"], b"").unwrap().stdout.len();
+    let before = listed();
+    old.ask("DEL z");
+    await_that("the old collector has made a round", || listed() < before);
+
+    let [_, (_new, mut new)] = fronts(&cluster);
+    assert!(
+        new.ask("GET text; LINDEX jobs 0; HGET page f; LPOP list") == [&long[..]; 4].join("; ")
+    );
+    assert_eq!(json(&cluster, &["resp", "check"])["collections"], 7);
+}
