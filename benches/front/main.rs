@@ -2,7 +2,9 @@
 //! through kills of servers beside Valkey with Sentinel.
 #![forbid(unsafe_code)]
 
+mod eviction;
 mod kills;
+mod large;
 mod light;
 mod ramkeep;
 mod speed;
@@ -23,6 +25,10 @@ enum FrontPart {
     Light(light::LightArgs),
     /// The time to change one element among ten, and among a million
     Sizes,
+    /// The largest commands, and the waits of other keys meanwhile. Needs redis-server on PATH
+    Large,
+    /// The hits of a cache that evicts, beside redis. Needs redis-server on PATH
+    Eviction,
     /// Increments, transfers and a queue through two fronts, while servers are killed
     Kills(kills::KillArgs),
 }
@@ -37,6 +43,8 @@ fn run(part: &FrontPart) -> BenchResult<()> {
         FrontPart::Speed(args) => runtime.block_on(speed::beside_redis(args)),
         FrontPart::Light(args) => light::run(args),
         FrontPart::Sizes => runtime.block_on(speed::of_sizes()),
+        FrontPart::Large => runtime.block_on(large::run()),
+        FrontPart::Eviction => runtime.block_on(eviction::run()),
         FrontPart::Kills(args) => runtime.block_on(kills::run(args)),
     }
 }
