@@ -180,8 +180,9 @@ impl Master {
         let masters = 1 + list.servers.iter().filter(|entry| takes_tablets(entry)).count();
         let backups = list.servers.iter().filter(|entry| is_living_backup(entry)).count();
         let survives_crash = backups > usize::from(self.config.settings.replicas) + 1;
-        self.store.keep_room_for_recovery(if survives_crash { masters } else { 1 });
-        replication.recovering(list.servers.iter().any(waits_for_recovery));
+        let recovers = list.servers.iter().any(waits_for_recovery);
+        self.store.keep_room_for_recovery(if survives_crash || recovers { masters } else { 1 });
+        replication.recovering(recovers);
         self.recoveries().take_list(&self.store, list);
         let backups = list.servers.iter().filter(|entry| is_living_backup(entry));
         let others = backups.map(|entry| entry.server).filter(|id| *id != self.config.me);

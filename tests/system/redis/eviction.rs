@@ -37,6 +37,29 @@ fn a_cache_takes_three_times_the_memory_and_survives_a_crash_when_it_is_full() {
 }
 
 #[test]
+fn long_values_evict_another_database_and_one_beyond_the_quota_evicts_nothing() {
+    let cluster = Cluster::start_with(64 << 20, &["--coordinators", "1", "--poll", "never"]);
+    let patient = front(&cluster, &["--deadline", "25s"]);
+    let mut redis = connect(&patient.member.address);
+    assert_eq!(redis.ask("CONFIG SET maxmemory-policy allkeys-lru"), "+OK");
+    write(&mut redis, &format!("SET # {}", "v".repeat(10_000)), 0..7_000);
+    assert_eq!(redis.ask("SELECT 1"), "+OK");
+    let long = format!("SET # {}", "v".repeat(2 << 20));
+    write(&mut redis, &long, 0..60);
+    cluster.of_role("server")[0].kill();
+    write(&mut redis, &long, 60..64);
+
+    assert_eq!(redis.ask("SELECT 2; SET kept 1"), "+OK; +OK");
+    cluster.json(&["table", "quota", "db2", "8MiB"]);
+    await_that("the front knows the quota", || {
+        redis.ask("CONFIG GET maxmemory").contains("8388608")
+    });
+    redis.refuses(&format!("SET large {}", "v".repeat(9 << 20)), "OOM");
+    redis.refuses("CONFIG SET maxmemory 0", "ramkeep table quota db2");
+    assert_eq!(redis.ask("GET kept"), "1");
+}
+
+#[test]
 fn collections_are_evicted_whole_and_those_in_use_stay() {
     let (cluster, address) = cluster();
     let mut redis = connect(&address);

@@ -72,6 +72,8 @@ pub struct FrontCore<H: FrontHost> {
     pub memory: WorkMemory,
     /// The keys that its reading commands have found and missed.
     pub lookups: Cell<KeyLookups>,
+    /// For each database, whether writes should wait for its eviction.
+    evictions_behind: Cell<[bool; crate::limits::DATABASES as usize]>,
     times: MasterTimes,
     deadline: Duration,
     latencies: WriteLatencies,
@@ -88,6 +90,7 @@ impl<H: FrontHost> FrontCore<H> {
             databases: Databases::new(host.clone()),
             memory: WorkMemory::new(limits.work_memory),
             lookups: Cell::default(),
+            evictions_behind: Cell::default(),
             times: MasterTimes::default(),
             deadline: limits.deadline,
             latencies: WriteLatencies::default(),

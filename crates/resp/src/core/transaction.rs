@@ -114,6 +114,7 @@ impl<H: FrontHost> FrontCore<H> {
         let meter = RefCell::new(None);
         let late = RefCell::new(None);
         let shrinks = Cell::new(false);
+        let growth = Cell::new(0);
         let is_frugal = Cell::new(false);
         let lookups = Cell::default();
         let body = async |transaction: &mut H::Transaction| {
@@ -126,6 +127,7 @@ impl<H: FrontHost> FrontCore<H> {
             if let Err(fault @ CommandFault::Late(_)) = &done {
                 late.replace(Some(fault.clone()));
             }
+            growth.set(self.evicting_growth(&one.keyspace)?);
             meter.replace(Some(one.keyspace.meter));
             done
         };
@@ -138,6 +140,9 @@ impl<H: FrontHost> FrontCore<H> {
         if shrinks.get() && done.as_ref().is_err_and(is_full) {
             is_frugal.set(true);
             done = Box::pin(transact()).await;
+        }
+        if growth.get() > 0 {
+            Box::pin(self.await_eviction()).await;
         }
         self.count_lookups(lookups.get());
         // The check of a late try's reads is late too, and would hide the cause.

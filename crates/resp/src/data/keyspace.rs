@@ -237,6 +237,12 @@ impl Keyspace {
         growth.iter().any(|bytes| *bytes < 0) && growth.iter().all(|bytes| *bytes <= 0)
     }
 
+    /// The databases that the changes grow, with the bytes.
+    pub fn growth(&self) -> impl Iterator<Item = (u8, u64)> {
+        let each = (0..).zip(self.changes.growth);
+        each.filter_map(|(db, bytes)| (bytes > 0).then_some((db, bytes as u64)))
+    }
+
     /// The changes so far, for [`Keyspace::restore`].
     #[must_use]
     pub fn save(&self) -> Changes {

@@ -104,7 +104,6 @@ impl RespSession<'_> {
                             .to_owned(),
                     ));
                 }
-                "maxmemory" if value == "0" => {}
                 "maxmemory" => {
                     let table = table_name(self.db);
                     return Err(format!("{refusal}; use `ramkeep table quota {table} SIZE`").into());

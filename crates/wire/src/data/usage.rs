@@ -78,6 +78,8 @@ pub struct TableUsage {
     pub memory: u64,
     /// The bytes that it wants fronts to free, because most of them are in parts.
     pub excess: Option<(u64, Scarcity)>,
+    /// What it has of all tables with a policy. A lack of memory takes keys from any of them.
+    pub evictable: TableCounts,
     /// The ids of the collections whose keys it has removed or overwritten, in a table with a policy.
     pub orphans: Vec<u64>,
 }

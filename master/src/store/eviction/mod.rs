@@ -195,8 +195,14 @@ impl Writer {
         now: WallTime,
     ) {
         let goal = EvictionGoal { keys, bytes: u64::MAX, spares_collections: false };
+        let scope = EvictionScope::of(scarcity, table);
+        let before = self.account.payload;
         if self.evictor.policies.contains_key(&table) {
-            self.pursue(store, &store.pin(), EvictionScope::of(scarcity, table), goal, now);
+            self.pursue(store, &store.pin(), scope, goal, now);
+        }
+        if self.account.payload < before {
+            // The front makes progress, so writes go on waiting for it.
+            self.evictor.demands.remove(&scope);
         }
     }
 
@@ -218,7 +224,7 @@ impl Writer {
 
     /// Advances the clock of last uses, and gives them cells for the new keys.
     fn follow_growth(&mut self) {
-        let (counts, _) = self.evictable(EvictionScope::Memory);
+        let counts = self.all_evictable();
         let room = self.room_for_replays(0) / 2;
         let evictor = &mut self.evictor;
         let tick = (counts.bytes / TICKS_PER_TURNOVER).max(1);

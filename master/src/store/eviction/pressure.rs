@@ -58,6 +58,11 @@ impl Writer {
         (sum, keys)
     }
 
+    /// The counts of all tables that have a policy.
+    pub(in crate::store) fn all_evictable(&self) -> TableCounts {
+        self.evictable(EvictionScope::Memory).0
+    }
+
     fn quota_share(&self, table: TableId) -> Option<u64> {
         self.quotas.share(table, self.replays.ranges().copied().chain(self.sweep.pending()))
     }
@@ -85,8 +90,10 @@ impl Writer {
         let index = self.index_bytes();
         let whole = self.account.capacity(&self.log, index, 0) + index;
         let mut level = whole - whole / FREE_OF_MEMORY;
-        if self.evictor.masters > 1 {
-            level -= level / self.evictor.masters as u64;
+        if let masters @ 2.. = self.evictor.masters as u64 {
+            // The large objects of a crashed master leave further ends of segments unused.
+            level = level.saturating_sub(self.unused_ends() / (masters - 1));
+            level -= level / masters;
         }
         (self.account.live + self.account.reserved + index).saturating_sub(level)
     }

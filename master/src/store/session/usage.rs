@@ -56,6 +56,7 @@ impl OperationBatch<'_> {
             next_lock: writer.transactions.records.next,
             memory: writer.account.budget(),
             excess: errand.and_then(|_| writer.take_excess(table)),
+            evictable: errand.map(|_| writer.all_evictable()).unwrap_or_default(),
             orphans: errand.map(|_| writer.evictor.take_orphans(table)).unwrap_or_default(),
         };
         let end = writer.log.appended_position();

@@ -237,7 +237,8 @@ impl RedisClient {
     }
 
     async fn use_cache(&mut self) {
-        if self.rng.percent(30) {
+        let has_policies = self.connection.front.host.cluster_version() >= ProtocolVersion::V14;
+        if self.rng.percent(30) && has_policies {
             // No check depends on whether the policy is in force.
             let _ = self.begin_eviction().await;
         }
