@@ -9,7 +9,7 @@ use ramkeep_cli_support::coordinators::refusal;
 use ramkeep_cli_support::{Columns, ConnectArgs, CoordinatorClient, Failure, Printer};
 use ramkeep_client::{Error, Range, Table};
 use ramkeep_wire::coordinator::{Answer, Refused, Request};
-use ramkeep_wire::indexes::{BY_KEY, SortedBy};
+use ramkeep_wire::indexes::{BY_KEY, SortedBy, dotted};
 use serde_json::{Value, json};
 
 use crate::survey::copying_after_takeover;
@@ -189,7 +189,17 @@ impl CreateIndexArgs {
         {
             values.push(serde_json::from_slice(&object.value).unwrap_or(Value::Null));
         }
-        let fields = Vec::from_iter(values.iter().filter_map(|one| one.get(field)));
+        let all = table.indexes().await.ok()?;
+        let is_nested = all.iter().any(|one| one.name == self.index.name && one.is_nested);
+        let inner = |one| field.split('.').try_fold(one, Value::get);
+        if field.contains('.') && !is_nested && values.iter().any(|one| inner(one).is_some()) {
+            let text = format!(
+                "this index was made below cluster version 14, and does not find {field} in nested objects; drop it and create it again at that version"
+            );
+            return Some(("field_missing", text));
+        }
+        let fields =
+            Vec::from_iter(values.iter().filter_map(|one| one.get(field).or_else(|| inner(one))));
         let texts = fields.iter().filter_map(|one| one.as_str());
         let texts = Vec::from_iter(texts.filter(|text| !text.is_empty()));
         let other = texts.iter().find(|text| !is_number(text));
@@ -241,6 +251,7 @@ impl ListIndexesArgs {
                     }
                     SortedBy::Field { name: field, is_numeric } => {
                         let of = &table.name;
+                        let field = dotted(field);
                         indexes.push(json!({ "table": of, "name": name, "field": field, "numeric": is_numeric }));
                         format!("field {field}{}", if *is_numeric { ", numeric" } else { "" })
                     }

@@ -17,8 +17,12 @@ use ramkeep_client::{Error, NewObject, NewValue, Reject, Table, Version};
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE};
 use serde_json::{Map, Value};
 
+use super::lock::LockArgs;
+
 /// Stands for standard input in place of a value.
 const STANDARD_INPUT: &str = "-";
+/// The pause of a watch after a failure.
+const WATCH_PAUSE: Duration = Duration::from_millis(500);
 
 /// The commands, in the order of the help.
 #[derive(Debug, Subcommand)]
@@ -37,6 +41,15 @@ pub(crate) enum ObjectCommand {
     Persist(KeyArgs),
     /// Show the seconds that a key still lives, or `none`
     Ttl(KeyArgs),
+    /// Show the state of a key, and again after each change
+    ///
+    /// A line has the version and the value, or `absent`. Changes in quick succession can merge.
+    Watch(KeyArgs),
+    /// Run a command while holding a lock
+    ///
+    /// Waits for the lock, renews it, and exits with the command's code. The command gets the fencing token
+    /// in RAMKEEP_FENCING_TOKEN. If the lock is lost, the command is stopped, and this exits with 5.
+    Lock(LockArgs),
 }
 
 impl ObjectCommand {
@@ -50,13 +63,15 @@ impl ObjectCommand {
             Self::Expire(args) => expire(args, output).await,
             Self::Persist(args) => persist(args, output).await,
             Self::Ttl(args) => ttl(args, output).await,
+            Self::Watch(args) => watch(args, output).await,
+            Self::Lock(args) => args.run(output).await,
         }
     }
 }
 
 /// Which object.
 #[derive(Clone, Debug, Args)]
-struct ObjectArgs {
+pub(super) struct ObjectArgs {
     /// The table's name
     table: String,
     /// The key
@@ -135,7 +150,7 @@ pub(crate) struct IncrArgs {
     connect: ConnectArgs,
 }
 
-/// Arguments of `persist` and `ttl`.
+/// Arguments of `persist`, `ttl` and `watch`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct KeyArgs {
     #[command(flatten)]
@@ -234,17 +249,41 @@ async fn ttl(args: &KeyArgs, output: Printer) -> Result<(), Failure> {
     Ok(output.line(text, &at.json("ttl_ms", left.into()))?)
 }
 
+/// Prints each state of a key. It outlasts any outage.
+async fn watch(args: &KeyArgs, output: Printer) -> Result<(), Failure> {
+    let at = OpenedKey::open(&args.object, &args.connect).await?;
+    let mut states = at.table.watch(at.key);
+    while let Some(state) = states.next().await {
+        if let Some(error) = state.as_ref().err().filter(|error| error.is_safe_to_repeat()) {
+            output.warn("watch_waits", &format!("{error}; the watch goes on"));
+            tokio::time::sleep(WATCH_PAUSE).await;
+            continue;
+        }
+        match at.explain(state)? {
+            Some(object) => {
+                let text = format!("{}\t{}", object.version, escaped(&value_text(&object)));
+                output.line(text, &object_json(at.key, &object))?;
+            }
+            None => output.line("absent", &at.json("absent", true.into()))?,
+        }
+    }
+    Ok(())
+}
+
 /// A key with its table, and what explains a failure of an operation on it.
-struct OpenedKey<'a> {
-    table: Table,
+pub(super) struct OpenedKey<'a> {
+    pub(super) table: Table,
     table_name: &'a str,
-    key: &'a [u8],
+    pub(super) key: &'a [u8],
     connect: &'a ConnectArgs,
 }
 
 impl<'a> OpenedKey<'a> {
     /// Opens the object's table, unless the key is too long.
-    async fn open(object: &'a ObjectArgs, connect: &'a ConnectArgs) -> Result<Self, Failure> {
+    pub(super) async fn open(
+        object: &'a ObjectArgs,
+        connect: &'a ConnectArgs,
+    ) -> Result<Self, Failure> {
         let bytes = object.key.len();
         if bytes > MAX_KEY {
             return Err(FailureKind::Limit.saying(format_args!(
@@ -264,7 +303,7 @@ impl<'a> OpenedKey<'a> {
     }
 
     /// Also asks the cluster what is full, if that may be the cause.
-    async fn explain_write<T>(&self, result: Result<T, Error>) -> Result<T, Failure> {
+    pub(super) async fn explain_write<T>(&self, result: Result<T, Error>) -> Result<T, Failure> {
         match result {
             Ok(done) => Ok(done),
             Err(error) => Err(write_failed(self.connect, self.table_name, &error).await),

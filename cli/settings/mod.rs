@@ -19,6 +19,7 @@ use ramkeep_cli_support::{Failure, FailureKind, Printer};
 
 use self::choice::{Choice, Choices};
 use self::file::ConfigFile;
+use crate::commands::TOKEN_VARIABLE;
 
 const PREFIX: &str = "RAMKEEP_";
 const CONFIG_FLAG: &str = "--config";
@@ -129,7 +130,7 @@ impl Layers {
     /// Warns of each `RAMKEEP_*` variable that no command reads.
     pub(crate) fn warn_of_unknown_variables(&self, output: Printer) {
         for (name, value) in std::env::vars_os() {
-            let is_known = self.variables.contains(&name);
+            let is_known = self.variables.contains(&name) || name == TOKEN_VARIABLE;
             let name = name.to_string_lossy();
             let value = value.to_string_lossy();
             // Kubernetes sets these for each service whose name begins with `ramkeep`.

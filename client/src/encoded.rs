@@ -1,7 +1,7 @@
 //! The operations that transactions and ranges encode for themselves.
 
 use bytes::Bytes;
-use ramkeep_wire::data::{Attributes, Item, Op, RejectRules};
+use ramkeep_wire::data::{Attributes, Item, KeyWait, Op, RejectRules};
 use ramkeep_wire::{RpcId, TableId};
 
 /// An item that the client has encoded for itself. Its outcome is a read's, with the bytes of the
@@ -15,6 +15,12 @@ pub struct EncodedOperation {
 }
 
 impl EncodedOperation {
+    /// A wait for a change of a key. Its outcome is a read's.
+    #[must_use]
+    pub fn wait(table: TableId, key: Bytes, wait: KeyWait) -> Self {
+        Self { op: Op::Wait, table, key, value: wait.to_bytes() }
+    }
+
     pub(crate) fn item(&self) -> Item<'_> {
         bare_item(self.op, self.table, &self.key, &self.value)
     }

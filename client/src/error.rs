@@ -171,6 +171,12 @@ pub enum Error {
     /// client is unharmed.
     #[error("this client belongs to the parent process; connect again after a fork")]
     Forked,
+    /// A value is no JSON of the wanted type, or cannot be written as JSON; nothing was changed.
+    #[error("the value does not fit its type: {0}")]
+    Json(String),
+    /// A text is no position, or the position is of another range.
+    #[error("this is no position of this range")]
+    InvalidPosition,
 }
 
 fn describe_timeout(maybe_applied: bool) -> &'static str {

@@ -40,6 +40,7 @@
 //!
 //! `Client::transact` reads and changes any keys in one transaction. `Table::range` reads an ordered
 //! table in the order of its keys, and `Table::find` reads by a field of the values.
+//! `Table::watch` follows a key, and `Table::lock` takes a lock. The feature `serde` adds typed values.
 //!
 //! `Client::from_env` connects with the `RAMKEEP_*` variables that the command line reads. Programs
 //! without an async runtime use the module `blocking`. For a program's own tests, the crate
@@ -76,21 +77,25 @@ pub mod session;
 mod transaction;
 mod types;
 mod usage;
+mod waiting;
 
 #[cfg(feature = "shell")]
 mod shell;
 
+pub use bytes::Bytes;
 pub use counters::Counters;
 pub use error::Error;
 pub use operations::{AnyOperation, RestoredObject};
-pub use position::{RangePosition, ScanPosition};
+pub use position::ScanPosition;
 #[cfg(feature = "shell")]
 pub use ramkeep_rpc::{PollMode, Transport};
 pub use ramkeep_wire::access::{AccessChange, Rights, Scope};
 pub use ramkeep_wire::coordinator::{ClusterStatus, MappedTable};
 pub use ramkeep_wire::{TableId, Version};
+pub use range::RangePosition;
 #[cfg(feature = "shell")]
 pub use shell::{
-    Bounds, Builder, Client, IndexInfo, Range, Scan, Table, TableInfo, Transaction, blocking,
+    Bounds, Builder, Client, IndexBounds, IndexInfo, KeyWatch, LockGuard, Range, Scan, Table,
+    TableInfo, Transaction, blocking,
 };
 pub use types::{NewObject, NewValue, Object, Operation, Outcome, Page, Reject};

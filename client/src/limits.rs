@@ -25,6 +25,11 @@ pub(crate) const KEEP_BUFFER: usize = 1 << 10;
 /// This many larger buffers are kept for a while, because new ones cost page faults.
 pub(crate) const KEEP_LARGE_BUFFERS: usize = 16;
 
+/// The shortest time to live of a lock.
+pub const LEAST_LOCK_TTL: Duration = Duration::from_millis(100);
+/// Bytes of a lock's key. The keys of its waiters are longer.
+pub const MAX_LOCK_KEY: usize = MAX_KEY - 15;
+
 /// How long operations may take, unless the caller says otherwise.
 pub const DEFAULT_DEADLINE: Duration = Duration::from_secs(10);
 /// The longest wait between map requests while a tablet is not served. Short, so that the client

@@ -11,4 +11,8 @@ planted::mutants! {
     FORGET_BEFORE_DURABLE = "forget-before-durable",
     /// Client: a forked child uses the client that it has inherited.
     CHILD_USES_CLIENT = "child-uses-client",
+    /// Locks: a holder renews the key although it is another's.
+    RENEW_ANY_VERSION = "renew-any-version",
+    /// Locks: a newcomer takes a free lock although others wait for it.
+    LOCK_SKIPS_QUEUE = "lock-skips-queue",
 }

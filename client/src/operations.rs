@@ -267,6 +267,7 @@ pub(crate) fn feature_of(op: Op) -> &'static str {
         Op::Restore => "a write that keeps its version",
         Op::Watch | Op::Prepare | Op::Decide => "a transaction",
         Op::Range => "a range",
+        Op::Wait => "a watch or a lock",
         Op::Usage => "counting the keys of a table",
         Op::Read | Op::Write | Op::Remove | Op::Scan | Op::Expire => "this operation",
     }
@@ -320,14 +321,14 @@ fn outcome_of(
     let version = some(item.version);
     let longest = MAX_VALUE + usize::from(op == Op::Watch) * ReadDates::LEN;
     Ok(match op {
-        Op::Read | Op::Touch | Op::Watch if item.value.len() > longest => {
+        Op::Read | Op::Touch | Op::Watch | Op::Wait if item.value.len() > longest => {
             return Err("a value over its limit");
         }
-        Op::Read | Op::Touch | Op::Watch if !is_absent => {
+        Op::Read | Op::Touch | Op::Watch | Op::Wait if !is_absent => {
             let value = Bytes::copy_from_slice(item.value);
             Outcome::Read(Some(Object::checked(value, item.version, item.attributes)?))
         }
-        Op::Read | Op::Touch => Outcome::Read(None),
+        Op::Read | Op::Touch | Op::Wait => Outcome::Read(None),
         Op::Watch | Op::Range | Op::Usage => Outcome::Read(Some(Object {
             value: Bytes::copy_from_slice(item.value),
             version: Version(0),

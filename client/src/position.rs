@@ -1,4 +1,4 @@
-//! The positions from which a range and a scan continue, and how a page advances a scan's.
+//! The position from which a scan continues, and how a page advances it.
 //!
 //! # Invariants
 //! 1. Each unfinished hash is in exactly one group, and the scan has returned the group's objects
@@ -13,23 +13,6 @@ use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE, MIN_KEY};
 use ramkeep_wire::{KeyHash, KeyHasher, Spot, TableId};
 
 use crate::types::{Object, Page};
-
-/// The place of an object in a range. Its bytes can be stored, and used by another client.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RangePosition(Vec<u8>);
-
-impl RangePosition {
-    /// The position that had these bytes. In an ordered table they are the key.
-    pub fn from_bytes(bytes: impl Into<Vec<u8>>) -> Self {
-        Self(bytes.into())
-    }
-
-    /// Its bytes.
-    #[must_use]
-    pub fn as_bytes(&self) -> &[u8] {
-        &self.0
-    }
-}
 
 /// The position from which a scan continues. The default is the beginning.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -22,11 +22,11 @@ pub struct Object {
 }
 
 impl Object {
-    /// The number, if the object is a counter.
+    /// The number that an increment would add to: that of a counter, or of decimal text such as `12`.
+    /// [`Object::is_counter`] tells the two apart.
     #[must_use]
     pub fn counter(&self) -> Option<i64> {
-        let bytes = self.value[..].try_into().ok().filter(|_| self.is_counter)?;
-        Some(i64::from_le_bytes(bytes))
+        ramkeep_wire::entry::number(&self.value, self.is_counter)
     }
 
     /// The object that a server has sent, or what is wrong with it.
@@ -67,7 +67,10 @@ pub struct NewObject<'a> {
 impl<'a> From<&'a Object> for NewObject<'a> {
     fn from(object: &'a Object) -> Self {
         let bytes = NewValue::Bytes(&object.value);
-        Self { value: object.counter().map_or(bytes, NewValue::Counter), ttl: object.ttl }
+        Self {
+            value: object.counter().filter(|_| object.is_counter).map_or(bytes, NewValue::Counter),
+            ttl: object.ttl,
+        }
     }
 }
 

@@ -345,6 +345,7 @@ impl Command {
             Self::BootstrapAt { version, .. }
             | Self::EnlistAt { version, .. }
             | Self::RaiseVersion { version, .. } => ProtocolVersion::V13.max(*version),
+            Self::SetIndex { sorted_by: Some(by), .. } if by.is_nested() => ProtocolVersion::V14,
             Self::RenameTables(_)
             | Self::SetDomain { .. }
             | Self::BeginMove { .. }

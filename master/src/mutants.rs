@@ -328,4 +328,8 @@ planted::mutants! {
     DATE_IGNORES_REMOVAL = "date-ignores-removal",
     /// Dated reads: a key counts as unchanged since before its master owned it.
     DATE_IGNORES_TAKEOVER = "date-ignores-takeover",
+    /// Waits: a removal, an expiry or an eviction ends none.
+    WAIT_MISSES_REMOVAL = "wait-misses-removal",
+    /// Waits: one stays parked although its tablet is frozen or gone.
+    WAIT_SURVIVES_TABLET = "wait-survives-tablet",
 }

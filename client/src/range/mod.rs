@@ -2,8 +2,12 @@
 
 #[cfg(feature = "shell")]
 pub(crate) mod lanes;
+mod position;
 mod reader;
 mod scan;
 
 pub use self::reader::{RangeReader, SortedEntry};
 pub use self::scan::{ScanStep, scan_step};
+#[cfg(feature = "shell")]
+pub(crate) use position::RangeOrigin;
+pub use position::RangePosition;

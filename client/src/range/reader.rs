@@ -12,6 +12,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::data::{HashRanges, Op, RangeHeader, RangeRequest, SortedObject};
+use ramkeep_wire::indexes::SORTED_TEXT;
 use ramkeep_wire::limits::MAX_RANGE_PAGE;
 use ramkeep_wire::{KeyHash, TableId, postcards};
 
@@ -46,6 +47,8 @@ pub struct RangeReader {
     pub request: RangeRequest,
     /// How many objects may still be given out.
     pub left: Option<u64>,
+    /// Whether it leaves out the texts of an index, which follow its numbers.
+    pub(crate) wants_only_numbers: bool,
     wanted: u64,
     /// The hashes that this round has no page of. Empty between rounds.
     missing: HashRanges,
@@ -76,6 +79,7 @@ impl RangeReader {
                 hashes: Vec::new(),
             },
             left: None,
+            wants_only_numbers: false,
             wanted: FIRST_WANTED,
             missing: Vec::new(),
             found: Vec::new(),
@@ -92,6 +96,9 @@ impl RangeReader {
 
     /// The operations that come next. Their results go to [`RangeReader::take`].
     pub fn operations<L: Clone>(&mut self, session: &ClientSession<L>) -> Vec<EncodedOperation> {
+        if self.wants_only_numbers && self.request.is_reversed {
+            self.request.after.get_or_insert_with(|| vec![SORTED_TEXT]);
+        }
         if self.missing.is_empty() {
             self.missing.push((KeyHash(0), KeyHash(u64::MAX)));
             self.found.clear();
@@ -198,6 +205,11 @@ impl RangeReader {
                 self.order(sort_key.cmp(until)).is_le()
             };
             found.truncate(found.partition_point(is_covered));
+        }
+        if self.wants_only_numbers {
+            found.retain(|one| one.prefix.first() < Some(&SORTED_TEXT));
+            self.until
+                .take_if(|until| !self.request.is_reversed && until.first() >= Some(&SORTED_TEXT));
         }
         if let Some(left) = &mut self.left {
             found.truncate(usize::try_from(*left).unwrap_or(usize::MAX));

@@ -232,6 +232,7 @@ impl<L: Clone> ClientSession<L> {
                     if let Some(server) = self.servers.get_mut(&id) {
                         server.resting_until = None;
                         server.in_flight = 0;
+                        server.waits = 0;
                     }
                     self.send_again(now, id);
                     self.list(id);

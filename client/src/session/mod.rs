@@ -189,4 +189,10 @@ impl<L: Clone> ClientSession<L> {
     pub(crate) fn count_conflict(&mut self) {
         self.counters.conflicts += 1;
     }
+
+    /// The coordinators that it was given or has learned of.
+    #[cfg(feature = "shell")]
+    pub(crate) fn coordinator_addresses(&self) -> Vec<String> {
+        (0..).map_while(|peer| self.conversation.peers().address(peer).cloned()).collect()
+    }
 }

@@ -96,8 +96,9 @@ impl<L: Clone> ClientSession<L> {
         let Some(op) = self.slots.owed(server, item.id) else {
             return Ok(());
         };
-        if let Some(known) = self.servers.get_mut(&server) {
-            known.in_flight = known.in_flight.saturating_sub(1);
+        if let (Some(known), Some(slot)) = (self.servers.get_mut(&server), self.slots.get(op)) {
+            let owed = known.owed(slot.op);
+            *owed = owed.saturating_sub(1);
         }
         self.slots.clear_owed(op);
         let Some(slot) = self.slots.get_mut(op) else {

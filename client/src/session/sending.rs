@@ -115,6 +115,7 @@ impl<L: Clone> ClientSession<L> {
         };
         let held = self.lease.held();
         let start = data::begin_request(payload, held, self.rpcs.ack());
+        let was_idle = known.in_flight == 0;
         let mut count = 0;
         let mut envelope_lease = None;
         while known.is_ready() && count < MAX_ITEMS && payload.len() - start < MAX_BATCH_BYTES {
@@ -151,14 +152,14 @@ impl<L: Clone> ClientSession<L> {
             slot.phase = OperationPhase::Sent;
             slot.owed_by = Some(server);
             known.queue.pop_front();
-            known.in_flight += 1;
+            *known.owed(slot.op) += 1;
             count += 1;
         }
         if count == 0 {
             payload.truncate(start);
             return false;
         }
-        if known.in_flight == count {
+        if was_idle && (known.in_flight > 0 || known.waits == count) {
             known.heard = now;
         }
         data::set_count(payload, start, count as u32);

@@ -7,7 +7,8 @@
 use std::collections::VecDeque;
 
 use ramkeep_wire::Micros;
-use ramkeep_wire::limits::MAX_IN_FLIGHT_ITEMS;
+use ramkeep_wire::data::Op;
+use ramkeep_wire::limits::{MAX_IN_FLIGHT_ITEMS, WAIT_HEARTBEAT};
 
 use super::OpId;
 use super::connections::ConnectionState;
@@ -23,6 +24,8 @@ pub(super) struct KnownServer<L> {
     /// Operations to be sent; those finished meanwhile are skipped.
     pub(super) queue: VecDeque<OpId>,
     pub(super) in_flight: usize,
+    /// The waits that it has. They are not among those in flight, because no answer is due.
+    pub(super) waits: usize,
     /// Whether it is in the ready list.
     pub(super) listed: bool,
     /// The start of the server's current silence.
@@ -42,6 +45,7 @@ impl<L> KnownServer<L> {
             resting_until: None,
             queue: VecDeque::new(),
             in_flight: 0,
+            waits: 0,
             listed: false,
             heard: Micros(0),
             doubted: Micros(0),
@@ -67,11 +71,18 @@ impl<L> KnownServer<L> {
         is_new
     }
 
+    /// The count that an operation of this kind is in while its answer is owed.
+    #[inline]
+    pub(super) fn owed(&mut self, op: Op) -> &mut usize {
+        if op == Op::Wait { &mut self.waits } else { &mut self.in_flight }
+    }
+
     /// The connection broke or could not be made.
     pub(super) fn break_down(&mut self, now: Micros, reason: &str) {
         self.failures += 1;
         self.resting_until = Some(now + backoff(self.failures));
         self.in_flight = 0;
+        self.waits = 0;
         self.last_error = Some(reason.to_owned());
     }
 
@@ -103,7 +114,7 @@ impl<L> KnownServer<L> {
 
     /// Whether the server owes answers, or a handshake that operations wait for.
     fn is_awaited(&self) -> bool {
-        self.in_flight > 0 || (self.is_connecting() && !self.queue.is_empty())
+        self.in_flight + self.waits > 0 || (self.is_connecting() && !self.queue.is_empty())
     }
 
     /// Whether the server has owed answers for so long that it may have been replaced. True after
@@ -119,6 +130,7 @@ impl<L> KnownServer<L> {
     fn next_doubt(&self) -> Micros {
         match self.doubted > self.heard {
             true => self.doubted + (self.doubted.since(self.heard) / SILENCE_PART).min(SILENCE),
+            false if self.in_flight == 0 && self.waits > 0 => self.heard + WAIT_HEARTBEAT + SILENCE,
             false => self.heard + SILENCE,
         }
     }

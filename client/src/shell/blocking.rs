@@ -17,19 +17,24 @@
 //! A background thread connects, renews the client lease and watches deadlines.
 
 use std::convert::identity;
+use std::future::poll_fn;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ramkeep_rpc::clock;
 use ramkeep_wire::access::{AccessChange, Rights};
 use ramkeep_wire::coordinator::{ClusterStatus, MappedTable};
 use ramkeep_wire::{TableId, Version};
 
 use super::park::block_on;
-use super::{Bounds, Builder, Client, IndexInfo, Range, Scan, Table, TableInfo, Transaction};
+use super::{
+    Bounds, Builder, Client, IndexBounds, IndexInfo, KeyWatch, LockGuard, Range, Scan, Table,
+    TableInfo, Transaction,
+};
 use crate::counters::Counters;
 use crate::error::Error;
 use crate::operations::RestoredObject;
-use crate::position::RangePosition;
+use crate::range::RangePosition;
 use crate::types::{NewObject, NewValue, Object, Reject};
 
 /// Defines methods that wait for the async methods of the same names.
@@ -218,8 +223,92 @@ impl BlockingTable {
     }
 
     /// [`Table::find_range`] as an iterator.
-    pub fn find_range(&self, index: &str, bounds: impl Bounds) -> BlockingRange {
+    pub fn find_range<Kind>(&self, index: &str, bounds: impl IndexBounds<Kind>) -> BlockingRange {
         BlockingRange(self.0.find_range(index, bounds))
+    }
+
+    /// [`Table::watch`] as an iterator.
+    pub fn watch(&self, key: impl AsRef<[u8]>) -> BlockingWatch {
+        BlockingWatch(self.0.watch(key))
+    }
+
+    /// [`Table::watch_leader`] as an iterator.
+    pub fn watch_leader(&self, key: impl AsRef<[u8]>) -> BlockingWatch {
+        BlockingWatch(self.0.watch_leader(key))
+    }
+
+    /// Waits for [`Table::lock`].
+    pub fn lock(&self, key: impl AsRef<[u8]>, ttl: Duration) -> Result<BlockingLockGuard, Error> {
+        block_on(self.0.lock(key, ttl)).map(BlockingLockGuard)
+    }
+
+    /// Waits for [`Table::try_lock`].
+    pub fn try_lock(
+        &self,
+        key: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<Option<BlockingLockGuard>, Error> {
+        Ok(block_on(self.0.try_lock(key, ttl))?.map(BlockingLockGuard))
+    }
+
+    /// Waits for [`Table::campaign`].
+    pub fn campaign(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<BlockingLockGuard, Error> {
+        block_on(self.0.campaign(key, value, ttl)).map(BlockingLockGuard)
+    }
+}
+
+/// A [`KeyWatch`] as an iterator.
+#[derive(Debug)]
+#[must_use = "iterators do nothing unless consumed"]
+pub struct BlockingWatch(KeyWatch);
+
+impl BlockingWatch {
+    /// As `next`, but `None` also if nothing changes within `time`.
+    pub fn next_within(&mut self, time: Duration) -> Option<Result<Option<Object>, Error>> {
+        let until = clock::now() + time;
+        block_on(poll_fn(|cx| self.0.poll_until(until, cx)))
+    }
+}
+
+impl Iterator for BlockingWatch {
+    type Item = Result<Option<Object>, Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        block_on(self.0.next())
+    }
+}
+
+/// A [`LockGuard`] whose calls block.
+#[derive(Debug)]
+#[must_use = "dropping the guard releases the lock"]
+pub struct BlockingLockGuard(LockGuard);
+
+impl BlockingLockGuard {
+    /// As [`LockGuard::token`].
+    #[must_use]
+    pub fn token(&self) -> u64 {
+        self.0.token()
+    }
+
+    /// As [`LockGuard::is_held`].
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.0.is_held()
+    }
+
+    /// Waits for [`LockGuard::lost`].
+    pub fn lost(&self) {
+        block_on(self.0.lost());
+    }
+
+    /// Waits for [`LockGuard::release`].
+    pub fn release(self) -> Result<bool, Error> {
+        block_on(self.0.release())
     }
 }
 
@@ -294,6 +383,8 @@ impl BlockingTransaction {
         block_on fn read(key: impl AsRef<[u8]>) -> Result<Option<Object>, Error>;
         block_on fn multi_read(keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Object>>, Error>;
         block_on fn increment(key: impl AsRef<[u8]>, delta: i64) -> Result<i64, Error>;
+        block_on fn increment_for(key: impl AsRef<[u8]>, delta: i64, ttl: Duration)
+            -> Result<i64, Error>;
         block_on fn expire(key: impl AsRef<[u8]>, ttl: Duration) -> Result<bool, Error>;
         block_on fn persist(key: impl AsRef<[u8]>) -> Result<bool, Error>;
         identity fn write(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>);
@@ -301,6 +392,14 @@ impl BlockingTransaction {
         identity fn put(key: impl AsRef<[u8]>, object: NewObject<'_>);
         identity fn put_keeping_ttl(key: impl AsRef<[u8]>, value: NewValue<'_>);
         identity fn remove(key: impl AsRef<[u8]>);
+    }
+
+    /// As [`Transaction::read_all`].
+    pub fn read_all(
+        &mut self,
+        keys: &[(&BlockingTable, impl AsRef<[u8]>)],
+    ) -> Result<Vec<Option<Object>>, Error> {
+        block_on(self.0.read_all(&Vec::from_iter(keys.iter().map(|(table, key)| (&table.0, key)))))
     }
 
     /// Waits for [`Transaction::commit`].

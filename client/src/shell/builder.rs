@@ -1,19 +1,16 @@
 //! The settings of a client, and connecting with them.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use ramkeep_rpc::{Address, Identity, PollMode, Transport};
 
 use super::call::wait_for_map;
 use super::client::Client;
-use super::shard::Shard;
-use super::shards::Shards;
+use super::shards::{Shards, no_thread};
 use super::watchdog::drive;
 use crate::error::Error;
 use crate::limits::{DEFAULT_DEADLINE, MAX_CONNECTIONS_PER_SERVER, MAX_COORDINATORS};
-use crate::session::ClientSession;
 
 /// How to connect.
 ///
@@ -142,7 +139,6 @@ impl Builder {
     /// # Cancel safety
     /// Cancel safe: dropping the future closes the connections opened so far.
     pub async fn connect(self) -> Result<Client, Error> {
-        let unavailable = |reason: String| Error::Unavailable { reason };
         let listed = self.coordinators.iter().flat_map(|list| addresses_in(list));
         let coordinators: Vec<String> = listed.map(str::to_owned).collect();
         check_coordinators(&coordinators)?;
@@ -157,17 +153,9 @@ impl Builder {
             None => Error::KeyFile(error.to_string()),
         })?
         .with_transport(self.transport);
-        let mut shards = Vec::with_capacity(self.connections);
-        for _ in 0..self.connections {
-            let mut nonce = [0; 16];
-            getrandom::fill(&mut nonce).map_err(|error| unavailable(error.to_string()))?;
-            let session = ClientSession::new(identity.clone(), coordinators.clone(), nonce);
-            let shard = Shard::new(session, identity.clone(), self.poll_mode);
-            shards.push(Arc::new(shard));
-        }
-        let shards = Arc::new(Shards::new(shards));
+        let shards = Shards::new(self.connections, &identity, &coordinators, self.poll_mode)?;
         for shard in &shards.all {
-            drive(shard).map_err(|error| unavailable(format!("cannot start a thread: {error}")))?;
+            drive(shard).map_err(|error| no_thread(&error))?;
         }
         for shard in &shards.all {
             wait_for_map(shard, 1, self.deadline).await?;

@@ -1,9 +1,11 @@
 //! What the front for Redis clients needs beside the public interface. Any release may change it.
 
 use bytes::Bytes;
-use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::eviction::EvictionPolicy;
+use ramkeep_wire::indexes::SortedBy;
+use ramkeep_wire::limits::LONGEST_WAIT;
+use ramkeep_wire::{Micros, ProtocolVersion};
 
 use super::call::{ask, run_batch, run_single};
 use super::{Client, Table, Transaction};
@@ -78,4 +80,30 @@ pub fn check_every_read(transaction: &mut Transaction) {
 /// Says that the transaction frees more than it adds, so masters admit it even with full memory.
 pub fn declare_shrinking(transaction: &mut Transaction) {
     transaction.attempt.declare_shrinking();
+}
+
+/// Lets the rest of the transaction, its commit too, take until this time.
+pub fn extend_deadline(transaction: &mut Transaction, deadline: Micros) {
+    transaction.attempt.extend_deadline(deadline);
+}
+
+/// Runs a [wait](EncodedOperation::wait).
+///
+/// # Errors
+/// Those of a read.
+pub async fn run_wait(of: &Table, wait: &EncodedOperation) -> Result<Outcome, Error> {
+    run_single(
+        &of.shards.for_waits()?.all[0],
+        wait.into(),
+        of.deadline.saturating_add(LONGEST_WAIT),
+    )
+    .await
+}
+
+/// Makes an index with exactly this definition, as a snapshot has it.
+///
+/// # Errors
+/// As [`Table::create_index`].
+pub async fn restore_index(of: &Table, name: &str, by: SortedBy) -> Result<(), Error> {
+    of.set_index(name, Some(by)).await
 }

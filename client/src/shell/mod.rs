@@ -22,6 +22,9 @@ mod client;
 mod driver;
 mod environment;
 pub(crate) mod front;
+#[cfg(feature = "serde")]
+mod json;
+mod keeper;
 mod park;
 mod queue;
 mod restored;
@@ -35,5 +38,5 @@ mod watchdog;
 
 pub use builder::Builder;
 pub use client::{Client, TableInfo};
-pub use table::{Bounds, IndexInfo, Range, Scan, Table};
+pub use table::{Bounds, IndexBounds, IndexInfo, KeyWatch, LockGuard, Range, Scan, Table};
 pub use transaction::Transaction;

@@ -3,9 +3,15 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
+use ramkeep_rpc::{Identity, PollMode};
 use ramkeep_wire::KeyHasher;
 
+use super::keeper::LockKeeper;
 use super::shard::Shard;
+use super::watchdog::drive;
+use crate::error::Error;
+use crate::session::ClientSession;
 
 /// What the clones of a client share.
 pub(super) struct Shards {
@@ -13,10 +19,22 @@ pub(super) struct Shards {
     next: AtomicUsize,
     /// Set when the first map has come.
     hasher: OnceLock<KeyHasher>,
+    /// Runs the waits of watches, so that they take neither room nor polling from other calls.
+    of_waits: Mutex<Option<Arc<Self>>>,
+    /// Takes and renews the locks.
+    pub(super) keeper: Mutex<Option<LockKeeper>>,
+}
+
+pub(super) fn no_thread(error: &std::io::Error) -> Error {
+    Error::Unavailable { reason: format!("cannot start a thread: {error}") }
 }
 
 impl Drop for Shards {
     fn drop(&mut self) {
+        if self.all[0].check_process().is_err() {
+            // Its thread is the parent's.
+            std::mem::forget(self.keeper.get_mut().take());
+        }
         for shard in &self.all {
             match shard.check_process() {
                 Ok(()) => shard.shut(),
@@ -28,8 +46,46 @@ impl Drop for Shards {
 }
 
 impl Shards {
-    pub(super) fn new(all: Vec<Arc<Shard>>) -> Self {
-        Self { all, next: AtomicUsize::new(0), hasher: OnceLock::new() }
+    /// So many shards, whose drivers are still to be started.
+    pub(super) fn new(
+        count: usize,
+        identity: &Identity,
+        coordinators: &[String],
+        mode: PollMode,
+    ) -> Result<Arc<Self>, Error> {
+        let mut all = Vec::with_capacity(count);
+        for _ in 0..count {
+            let mut nonce = [0; 16];
+            getrandom::fill(&mut nonce)
+                .map_err(|error| Error::Unavailable { reason: error.to_string() })?;
+            let session = ClientSession::new(identity.clone(), coordinators.to_vec(), nonce);
+            all.push(Arc::new(Shard::new(session, identity.clone(), mode)));
+        }
+        Ok(Arc::new(Self {
+            all,
+            next: AtomicUsize::new(0),
+            hasher: OnceLock::new(),
+            of_waits: Mutex::default(),
+            keeper: Mutex::default(),
+        }))
+    }
+
+    /// One further shard with the same identity, which never polls. Its driver is still to be started.
+    pub(super) fn sibling(&self) -> Result<Arc<Self>, Error> {
+        let coordinators = self.all[0].lock_own()?.session.coordinator_addresses();
+        Self::new(1, &self.all[0].identity, &coordinators, PollMode::Never)
+    }
+
+    /// The shard for waits. The first call makes it.
+    pub(super) fn for_waits(&self) -> Result<Arc<Self>, Error> {
+        self.all[0].check_process()?;
+        let mut known = self.of_waits.lock();
+        if let Some(shards) = &*known {
+            return Ok(shards.clone());
+        }
+        let shards = self.sibling()?;
+        drive(&shards.all[0]).map_err(|error| no_thread(&error))?;
+        Ok(known.insert(shards).clone())
     }
 
     /// How the cluster hashes keys. Only the first call takes a lock, and connecting makes that call.

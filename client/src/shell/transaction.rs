@@ -154,12 +154,36 @@ impl Transaction {
         keys: &[K],
     ) -> Result<Vec<Option<Object>>, Error> {
         let table = self.id_of(table)?;
+        self.read_each(keys.len(), |at| (table, keys[at].as_ref())).await
+    }
+
+    /// Reads keys of any tables in one round trip. The results are in the order of the keys.
+    ///
+    /// # Errors
+    /// The first error of any read.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the call changes nothing.
+    pub async fn read_all<K: AsRef<[u8]>>(
+        &mut self,
+        keys: &[(&Table, K)],
+    ) -> Result<Vec<Option<Object>>, Error> {
+        let tables =
+            keys.iter().map(|(table, _)| self.id_of(table)).collect::<Result<Vec<_>, _>>()?;
+        self.read_each(keys.len(), |at| (tables[at], keys[at].1.as_ref())).await
+    }
+
+    async fn read_each<'k>(
+        &mut self,
+        count: usize,
+        place: impl Fn(usize) -> (TableId, &'k [u8]),
+    ) -> Result<Vec<Option<Object>>, Error> {
         loop {
             let now = clock::now();
             let mut known = Vec::new();
             let mut fetches = Vec::new();
-            for key in keys {
-                match self.attempt.read(now, table, key.as_ref())? {
+            for (table, key) in (0..count).map(&place) {
+                match self.attempt.read(now, table, key)? {
                     Ok(object) => known.push(object),
                     Err(fetch) => fetches.push(fetch),
                 }
@@ -227,10 +251,31 @@ impl Transaction {
         delta: i64,
     ) -> Result<i64, Error> {
         let old = self.read(table, key.as_ref()).await?;
-        let number = |old: Object| ramkeep_wire::entry::number(&old.value, old.is_counter);
-        let old = old.map_or(Some(0), number).ok_or(Error::NotACounter)?;
+        let old = old.as_ref().map_or(Some(0), Object::counter).ok_or(Error::NotACounter)?;
         let sum = old.checked_add(delta).ok_or(Error::Overflow)?;
         self.put_keeping_ttl(table, key, NewValue::Counter(sum));
+        Ok(sum)
+    }
+
+    /// Like [`Transaction::increment`]. A counter that has no time to live gets `ttl`.
+    ///
+    /// # Errors
+    /// As [`Transaction::increment`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the transaction changes only when the call returns.
+    pub async fn increment_for(
+        &mut self,
+        table: &Table,
+        key: impl AsRef<[u8]>,
+        delta: i64,
+        ttl: Duration,
+    ) -> Result<i64, Error> {
+        let expires = self.read(table, key.as_ref()).await?.is_some_and(|old| old.ttl.is_some());
+        let sum = self.increment(table, key.as_ref(), delta).await?;
+        if !expires {
+            self.put(table, key, NewObject { value: NewValue::Counter(sum), ttl: Some(ttl) });
+        }
         Ok(sum)
     }
 

@@ -188,6 +188,11 @@ impl Attempt {
         Self { deadline, ..self }
     }
 
+    /// Moves its deadline to a later time.
+    pub fn extend_deadline(&mut self, deadline: Micros) {
+        self.deadline = self.deadline.max(deadline);
+    }
+
     /// The deadline of the operations that end a try.
     #[must_use]
     pub fn deadline(&self) -> Micros {

@@ -369,7 +369,8 @@ impl World {
             | Op::Prepare
             | Op::Decide
             | Op::Range
-            | Op::Usage => {
+            | Op::Usage
+            | Op::Wait => {
                 answer(item, Status::Invalid, 0, b"", out);
             }
             Op::Scan => {

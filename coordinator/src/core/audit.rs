@@ -11,7 +11,7 @@ use ramkeep_rpc::Proved;
 use ramkeep_wire::TableId;
 use ramkeep_wire::access::{AccessChange, Scope};
 use ramkeep_wire::coordinator::{Answer, MAX_RENAMED, Refused, Request};
-use ramkeep_wire::indexes::SortedBy;
+use ramkeep_wire::indexes::{SortedBy, dotted};
 
 use crate::state::State;
 
@@ -150,7 +150,9 @@ fn named(id: TableId, state: &State) -> String {
 fn index(name: &str, by: Option<&SortedBy>, table: &str) -> String {
     match by {
         Some(SortedBy::Key) => format!("order {table}"),
-        Some(SortedBy::Field { name: field, .. }) => format!("index {table} by {field} as {name}"),
+        Some(SortedBy::Field { name: field, .. }) => {
+            format!("index {table} by {} as {name}", dotted(field))
+        }
         None => format!("drop index {name} of {table}"),
     }
 }

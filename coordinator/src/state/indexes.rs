@@ -26,7 +26,7 @@ impl State {
             state.tables.by_id(table).ok_or(Refused::NoSuchTable)?;
             let known = state.indexes.get(table, name);
             // As with a table, a program may make sure at each start that its index exists.
-            if known.is_some() && known == sorted_by {
+            if known.is_some() && known.map(SortedBy::flat) == sorted_by.map(SortedBy::flat) {
                 return Ok(Applied::Done);
             }
             state.administers(by, Some(table), "make or drop indexes there")?;

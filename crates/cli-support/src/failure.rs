@@ -101,6 +101,8 @@ pub enum Failure {
     Parser(Box<clap::Error>),
     /// Standard output is closed. Nothing is printed. Exit code 5.
     NoReader,
+    /// A program that the command has run has failed with this exit code. Nothing is printed.
+    OfCommand(u8),
 }
 
 impl Failure {
@@ -140,7 +142,7 @@ impl Failure {
     pub fn report(self, output: Printer) -> ExitCode {
         let code = self.code();
         match self {
-            Self::NoReader => {}
+            Self::NoReader | Self::OfCommand(_) => {}
             Self::Parser(error) if !(output.is_json() && error.use_stderr()) => {
                 // Printing fails only when the output is closed.
                 let _ = error.print();
@@ -156,13 +158,14 @@ impl Failure {
         match self {
             Self::Failed(kind, _) => *kind,
             Self::Usage(_) | Self::Parser(_) => FailureKind::Usage,
-            Self::NoReader => FailureKind::Other,
+            Self::NoReader | Self::OfCommand(_) => FailureKind::Other,
         }
     }
 
     fn code(&self) -> u8 {
         match self {
             Self::Parser(help) if !help.use_stderr() => 0,
+            Self::OfCommand(code) => *code,
             _ => self.kind().code_and_name().0,
         }
     }
@@ -182,6 +185,7 @@ impl Display for Failure {
             Self::Failed(_, message) | Self::Usage(message) => f.write_str(&one_line(message)),
             Self::Parser(error) => Display::fmt(error, f),
             Self::NoReader => f.write_str("standard output is closed"),
+            Self::OfCommand(code) => write!(f, "the command has exited with {code}"),
         }
     }
 }

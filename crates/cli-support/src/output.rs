@@ -201,7 +201,7 @@ pub fn put_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
 pub fn object_json(key: &[u8], found: &Object) -> Value {
     let mut object = Map::new();
     put_bytes(&mut object, "key", key);
-    if let Some(number) = found.counter() {
+    if let Some(number) = found.counter().filter(|_| found.is_counter) {
         object.insert("value".to_owned(), counter_json(number));
         object.insert("counter".to_owned(), true.into());
     } else {

@@ -95,6 +95,7 @@ pub fn operation_name(code: u8) -> &'static str {
         Some(Op::Decide) => "decide",
         Some(Op::Range) => "range",
         Some(Op::Usage) => "usage",
+        Some(Op::Wait) => "wait",
         None => "unknown",
     }
 }

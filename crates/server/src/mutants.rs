@@ -17,4 +17,6 @@ planted::mutants! {
     BELIEVE_EARLY_VOTES = "believe-early-votes",
     /// Server: commits an abandoned transaction whose primary lock is on no disk.
     COMMIT_UNSYNCED_LOCK = "commit-unsynced-lock",
+    /// Waits: a master without its lease says that a key is unchanged.
+    WAIT_WITHOUT_LEASE = "wait-without-lease",
 }

@@ -6,11 +6,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::TableId;
 use crate::limits::{
-    MAX_FIELD_NAME, MAX_INDEX_NAME, MAX_INDEXES, MAX_INDEXES_PER_TABLE, is_table_name,
+    MAX_FIELD_DEPTH, MAX_FIELD_NAME, MAX_INDEX_NAME, MAX_INDEXES, MAX_INDEXES_PER_TABLE,
+    is_table_name,
 };
 
 /// The name of the index that makes a table ordered.
 pub const BY_KEY: &str = "";
+/// The first byte of the sort key of a text. Those of numbers are lower.
+pub const SORTED_TEXT: u8 = 2;
+/// Stands for a dot that leads into an object, in the name of an indexed field. With plain dots, the name
+/// is only that of a top-level field. Released clients must decode every definition, so this is no variant.
+pub const NESTING: &str = "\x1f";
+
+/// The name of an indexed field as people write it.
+#[must_use]
+pub fn dotted(field: &str) -> String {
+    field.replace(NESTING, ".")
+}
 
 /// What an index sorts objects by.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +38,25 @@ pub enum SortedBy {
     },
 }
 
+impl SortedBy {
+    /// Whether it looks into nested objects. That needs version 14.
+    #[must_use]
+    pub fn is_nested(&self) -> bool {
+        matches!(self, Self::Field { name, .. } if name.contains(NESTING))
+    }
+
+    /// The definition that has the same spelling, and looks into no nested object.
+    #[must_use]
+    pub fn flat(&self) -> Self {
+        match self {
+            Self::Key => Self::Key,
+            Self::Field { name, is_numeric } => {
+                Self::Field { name: dotted(name), is_numeric: *is_numeric }
+            }
+        }
+    }
+}
+
 /// Refuses a name or a definition that no index can have.
 ///
 /// # Errors
@@ -38,7 +69,10 @@ pub fn check_index(name: &str, by: Option<&SortedBy>) -> Result<(), String> {
         _ if !fits(name, MAX_INDEX_NAME) => Err(format!(
             "an index's name has 1 to {MAX_INDEX_NAME} bytes, and no control characters"
         )),
-        Some(SortedBy::Field { name, .. }) if !fits(name, MAX_FIELD_NAME) => Err(format!(
+        Some(SortedBy::Field { name, .. }) if name.split(NESTING).count() > MAX_FIELD_DEPTH => {
+            Err(format!("an indexed field has at most {MAX_FIELD_DEPTH} levels"))
+        }
+        Some(SortedBy::Field { name, .. }) if !fits(&dotted(name), MAX_FIELD_NAME) => Err(format!(
             "an indexed field's name has 1 to {MAX_FIELD_NAME} bytes, and no control characters"
         )),
         _ => Ok(()),

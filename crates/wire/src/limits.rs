@@ -40,6 +40,15 @@ pub const LARGE_VALUE: usize = 64 << 10;
 pub const MAX_ITEMS: usize = 1_024;
 /// Data items in flight on one connection; a client that has more waits.
 pub const MAX_IN_FLIGHT_ITEMS: usize = 8_192;
+/// Waits that a master keeps for one connection. They do not count as items in flight.
+pub const MAX_WAITS: usize = 32_768;
+/// Bytes of the waits of all its connections. Each counts with its key and about 200 bytes. Beyond either
+/// limit, clients poll.
+pub const MAX_WAIT_BYTES: usize = 64 << 20;
+/// Within this time, a master answers one wait of each connection, so that its silence means a failure.
+pub const WAIT_HEARTBEAT: Duration = Duration::from_secs(1);
+/// Within this time, it answers every wait.
+pub const LONGEST_WAIT: Duration = Duration::from_secs(10);
 /// How far a client's rpc ids may be above its ack id. Bounds the results that a master keeps for
 /// one client.
 pub const MAX_RPC_WINDOW: u64 = (1 << 16) - 1;
@@ -91,6 +100,8 @@ pub const MAX_INDEXES_PER_TABLE: usize = 8;
 pub const MAX_INDEX_NAME: usize = 64;
 /// Longest name of an indexed field, in bytes.
 pub const MAX_FIELD_NAME: usize = 128;
+/// Levels of a nested field that is indexed. Each level is parsed once more.
+pub const MAX_FIELD_DEPTH: usize = 8;
 /// An index sorts texts by so many bytes. A bound of a range must be shorter.
 pub const MAX_INDEXED_TEXT: usize = 1_024;
 /// Bytes of a segment in one replication message.

@@ -9,6 +9,8 @@ pub const MARK: &[u8] = b"\xffRKRESP1";
 pub const ESCAPED: u8 = 0;
 /// After the mark of a key: a collection's id and a part's number follow.
 pub const PART: u8 = 1;
+/// Follows the type of a stream. It is no valid varint, so fronts without streams refuse to rewrite one.
+pub const STREAM_GUARD: &[u8] = &[0x80; 10];
 /// So many bytes of a value tell its type.
 pub const TYPE_LEN: usize = MARK.len() + 1;
 
@@ -23,6 +25,7 @@ pub fn is_part(key: &[u8]) -> bool {
 #[must_use]
 pub fn id_of_parts(value: &[u8]) -> Option<u64> {
     let (kind, rest) = value.strip_prefix(MARK)?.split_first()?;
+    let rest = rest.strip_prefix(STREAM_GUARD).unwrap_or(rest);
     // The varints of postcard are LEB128.
     let ((_added, id), _) = postcards::decode_front::<(u64, u64)>(rest).ok()?;
     (*kind != ESCAPED && id != 0).then_some(id)

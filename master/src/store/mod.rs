@@ -30,6 +30,7 @@ mod store;
 mod sweep;
 pub mod tablets;
 mod transactions;
+mod waits;
 mod work;
 mod writer;
 

@@ -112,6 +112,7 @@ impl Store {
         let ranges: Vec<TabletGrant> = dropped.iter().map(whole).collect();
         writer.completions.forget_where(&ranges);
         writer.moves.shedding.renew();
+        writer.waits.follow_tablets(&served);
         self.tablets.store(Arc::new(served));
         for range in ranges {
             writer.sweep.add(range);

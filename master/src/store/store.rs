@@ -39,6 +39,7 @@ use super::standby::{Absorber, Adoptions};
 use super::sweep::Sweep;
 use super::tablets::Tablets;
 use super::transactions::{LockFilter, Transactions};
+use super::waits::ParkedWaits;
 use super::writer::Writer;
 use crate::index::Index;
 use crate::locks::lock_soon;
@@ -193,6 +194,7 @@ impl Store {
                 removals: Removals::default(),
                 deadlines: Deadlines::NONE,
                 evictor: Evictor::new(uses),
+                waits: ParkedWaits::default(),
                 charged: 0,
                 replays: Replays::default(),
                 adoptions: Adoptions::default(),
@@ -219,6 +221,7 @@ impl Store {
         let mut writer = self.writer();
         writer.quotas.divide(&self.access(), &self.tablets());
         writer.evictor.set_policies(&self.access());
+        writer.waits.end_all();
     }
 
     /// Verifies the seal of a client lease.

@@ -29,6 +29,7 @@ use super::standby::Adoptions;
 use super::sweep::Sweep;
 use super::tablets::Owned;
 use super::transactions::Transactions;
+use super::waits::ParkedWaits;
 use super::work::CountedHashes;
 use crate::index::{IndexWriter, Reference};
 use crate::mutants;
@@ -45,6 +46,7 @@ pub struct Writer {
     pub(super) removals: Removals,
     pub(super) deadlines: Deadlines,
     pub(super) evictor: Evictor,
+    pub(super) waits: ParkedWaits,
     /// All work so far other than appending to the log.
     pub(super) charged: u64,
     pub(super) replays: Replays,
@@ -193,7 +195,7 @@ impl Writer {
         Ok(appended.end)
     }
 
-    /// Tells the move, the quotas, eviction, the locks and the sorted indexes of a change in the index.
+    /// Tells the move, the quotas, eviction, waits, locks and sorted indexes of a change in the index.
     /// Each caller has one kind of change, so inlining removes the matches.
     #[inline(always)]
     fn announce(&mut self, change: KeyChange<'_>) {
@@ -226,6 +228,12 @@ impl Writer {
         {
             self.evictor.follow(owned, before, after);
             old.iter().for_each(|old| self.note_orphan(table, old.reference, new));
+        }
+        if let KeyChange::Written { owned, .. } | KeyChange::Removed { owned, .. } = change
+            && !self.waits.is_empty()
+            && (new.is_some() || !mutants::WAIT_MISSES_REMOVAL.is_planted())
+        {
+            self.waits.changed(table, owned.hash());
         }
         if table.is_shadow() || self.indexes.covers(table) {
             self.follow_objects(table, old.map(|old| old.reference), new);

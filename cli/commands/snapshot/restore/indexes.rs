@@ -4,6 +4,8 @@
 use super::TargetCluster;
 use super::staging::StagedTable;
 use ramkeep_cli_support::Failure;
+use ramkeep_client::internal::restore_index;
+use ramkeep_wire::indexes::SortedBy;
 
 pub(super) async fn restore(
     target: &TargetCluster<'_>,
@@ -15,10 +17,8 @@ pub(super) async fn restore(
             target.explain(wanted.name, ordered).await?;
         }
         for index in &wanted.saved.indexes {
-            let made = match index.numeric {
-                true => table.create_numeric_index(&index.name, &index.field).await,
-                false => table.create_index(&index.name, &index.field).await,
-            };
+            let by = SortedBy::Field { name: index.field.clone(), is_numeric: index.numeric };
+            let made = restore_index(table, &index.name, by).await;
             target.explain(wanted.name, made).await?;
         }
     }

@@ -1,7 +1,9 @@
 //! Making, listing and dropping the indexes of a table.
 
+use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::coordinator::{Answer, Request};
-use ramkeep_wire::indexes::{BY_KEY, Indexes, SortedBy, check_index};
+use ramkeep_wire::indexes::{BY_KEY, Indexes, NESTING, SortedBy, check_index, dotted};
+use ramkeep_wire::limits::MAX_FIELD_DEPTH;
 
 use super::Table;
 use crate::error::Error;
@@ -21,6 +23,8 @@ pub struct IndexInfo {
     pub field: String,
     /// Whether it was made by [`Table::create_numeric_index`].
     pub is_numeric: bool,
+    /// Whether the dots in `field` lead into nested objects.
+    pub is_nested: bool,
 }
 
 impl Client {
@@ -45,6 +49,9 @@ impl Table {
     /// values are JSON objects by their `field`, and changes together with each object. The masters
     /// build it while they serve, and a `find` waits for that.
     ///
+    /// `b.c` names the field `c` of the object `b`, unless the value has a top-level field `b.c`. An index
+    /// that was made below cluster version 14 has only top-level fields.
+    ///
     /// Numbers come first, by their size. Then come strings, `true` and `false`, by the bytes of their
     /// text. A bound matches numbers if it is the text of a number, and always matches texts. Objects
     /// without such a field are left out.
@@ -56,7 +63,7 @@ impl Table {
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the index may still be made.
     pub async fn create_index(&self, name: &str, field: &str) -> Result<(), Error> {
-        self.set_index(name, by_field(field, false)).await
+        self.index_field(name, field, false).await
     }
 
     /// Like [`Table::create_index`], but a string that holds a number counts as that number, and bounds
@@ -68,7 +75,7 @@ impl Table {
     /// # Cancel safety
     /// Not cancel safe: if the future is dropped, the index may still be made.
     pub async fn create_numeric_index(&self, name: &str, field: &str) -> Result<(), Error> {
-        self.set_index(name, by_field(field, true)).await
+        self.index_field(name, field, true).await
     }
 
     /// Drops an index. The objects stay.
@@ -97,7 +104,8 @@ impl Table {
             SortedBy::Key => None,
             SortedBy::Field { name: field, is_numeric } => Some(IndexInfo {
                 name: name.to_owned(),
-                field: field.clone(),
+                field: dotted(field),
+                is_nested: by.is_nested(),
                 is_numeric: *is_numeric,
             }),
         };
@@ -124,7 +132,28 @@ impl Table {
         }
     }
 
-    async fn set_index(&self, name: &str, by: Option<SortedBy>) -> Result<(), Error> {
+    async fn index_field(&self, name: &str, field: &str, is_numeric: bool) -> Result<(), Error> {
+        let mut by =
+            SortedBy::Field { name: field.replacen('.', NESTING, MAX_FIELD_DEPTH - 1), is_numeric };
+        if by.is_nested() {
+            // The leader tells the cluster's version before it answers.
+            self.all_indexes().await?;
+            if self.shard.lock_own()?.session.cluster_version() < ProtocolVersion::V14 {
+                tracing::warn!(
+                    field,
+                    "nested fields need cluster version 14, so this index has only top-level fields"
+                );
+                by = by.flat();
+            }
+        }
+        self.set_index(name, Some(by)).await
+    }
+
+    pub(in crate::shell) async fn set_index(
+        &self,
+        name: &str,
+        by: Option<SortedBy>,
+    ) -> Result<(), Error> {
         check_index(name, by.as_ref()).map_err(Error::InvalidIndex)?;
         let request = Request::SetIndex { table: self.id, name: name.to_owned(), by, once: None };
         self.ask(request).await.map(drop)
@@ -134,9 +163,4 @@ impl Table {
         require_transactions(&self.shard, FEATURE, self.deadline).await?;
         ask(&self.shard, request, self.deadline).await
     }
-}
-
-fn by_field(field: &str, is_numeric: bool) -> Option<SortedBy> {
-    let name = field.to_owned();
-    Some(SortedBy::Field { name, is_numeric })
 }

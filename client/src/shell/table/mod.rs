@@ -1,19 +1,26 @@
 //! A table, and its operations on one key.
 
 mod batches;
+mod bounds;
 mod indexes;
+mod lock;
 mod range;
 mod scan;
 mod update;
+mod watch;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use ramkeep_wire::{TableId, Version};
 
+pub use self::bounds::{Bounds, IndexBounds};
 pub use self::indexes::IndexInfo;
-pub use self::range::{Bounds, Range};
+pub use self::lock::LockGuard;
+pub use self::range::Range;
 pub use self::scan::Scan;
+pub use self::watch::KeyWatch;
+pub(super) use self::watch::WaitingTable;
 use super::call::{run_single, unexpected};
 use super::shard::Shard;
 use super::shards::Shards;

@@ -1,7 +1,6 @@
 //! Ranges of an ordered table or of an index, as streams.
 
 use std::future::{Future, poll_fn};
-use std::ops::{self, Bound, RangeBounds};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -10,46 +9,13 @@ use futures_core::Stream;
 use ramkeep_wire::indexes::{BY_KEY, prefix_end};
 use ramkeep_wire::limits::MAX_INDEXED_TEXT;
 
-use super::Table;
+use super::{Bounds, IndexBounds, Table};
 use crate::error::Error;
-use crate::position::RangePosition;
-use crate::range::{RangeReader, SortedEntry};
+use crate::range::{RangeOrigin, RangePosition, RangeReader, SortedEntry};
 use crate::shell::call::run_batch;
 use crate::types::{Object, Outcome};
 
 type Pages = Pin<Box<dyn Future<Output = Vec<Result<Outcome, Error>>> + Send>>;
-
-/// The bounds of a range: `"a".."b"`, `"a"..="b"`, `"a"..`, `..` and so on, or a pair of [`Bound`].
-pub trait Bounds {
-    /// The lower bound and the upper one.
-    fn into_pair(self) -> (Bound<Vec<u8>>, Bound<Vec<u8>>);
-}
-
-macro_rules! bounds {
-    ($($range:ty),+) => {$(
-        impl<K: AsRef<[u8]>> Bounds for $range {
-            fn into_pair(self) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
-                let bytes = |bound: Bound<&K>| bound.map(|key| key.as_ref().to_vec());
-                (bytes(self.start_bound()), bytes(self.end_bound()))
-            }
-        }
-    )+};
-}
-
-bounds!(
-    ops::Range<K>,
-    ops::RangeInclusive<K>,
-    ops::RangeFrom<K>,
-    ops::RangeTo<K>,
-    ops::RangeToInclusive<K>,
-    (Bound<K>, Bound<K>)
-);
-
-impl Bounds for ops::RangeFull {
-    fn into_pair(self) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
-        (Bound::Unbounded, Bound::Unbounded)
-    }
-}
 
 /// Objects in order: a [`Stream`] of `Result<(key, Object), Error>`. After an error it goes on where
 /// it failed. The table's deadline applies to each page separately.
@@ -66,7 +32,15 @@ pub struct Range {
     /// The two parts of the last object's position.
     last: Option<(Bytes, Bytes)>,
     has_begun: bool,
+    /// Its only item, if it was set up wrongly.
+    refusal: Option<Error>,
     fetching: Option<Pages>,
+}
+
+fn reader_of<Kind, B: IndexBounds<Kind>>(table: &Table, index: &str, bounds: B) -> RangeReader {
+    let mut reader = RangeReader::new(table.id, index, bounds.into_texts());
+    reader.wants_only_numbers = B::ARE_NUMBERS;
+    reader
 }
 
 impl Table {
@@ -103,10 +77,12 @@ impl Table {
 
     /// The objects whose field in this index is within `bounds`, in the order of that field and then
     /// of their keys. See [`Table::create_index`] for how fields compare.
-    pub fn find_range(&self, index: &str, bounds: impl Bounds) -> Range {
+    /// Bounds that are numbers match only numbers.
+    pub fn find_range<Kind>(&self, index: &str, bounds: impl IndexBounds<Kind>) -> Range {
         Range {
             table: self.clone(),
-            reader: RangeReader::new(self.id, index, bounds.into_pair()),
+            reader: reader_of(self, index, bounds),
+            refusal: None,
             ready: Vec::new().into_iter(),
             last: None,
             has_begun: false,
@@ -134,11 +110,13 @@ impl Range {
         self
     }
 
-    /// Only the objects after this position, in the range's direction.
+    /// Only the objects after this position, in the range's direction. If the position is of
+    /// [another range](RangePosition), the stream gives only [`Error::InvalidPosition`].
     ///
     /// # Panics
     /// If the range was polled.
     pub fn after(mut self, position: &RangePosition) -> Self {
+        self.refusal = (!position.fits(self.origin())).then_some(Error::InvalidPosition);
         self.last = Some((Bytes::new(), Bytes::copy_from_slice(position.as_bytes())));
         self.reader_mut().request.after = Some(position.as_bytes().to_vec());
         self
@@ -148,7 +126,7 @@ impl Range {
     #[must_use]
     pub fn position(&self) -> Option<RangePosition> {
         let (prefix, key) = self.last.as_ref()?;
-        Some(RangePosition::from_bytes([&prefix[..], key].concat()))
+        Some(RangePosition::new([&prefix[..], key].concat(), self.origin()))
     }
 
     /// The next object, `None` after the last. As the stream's `next`, without an extension trait.
@@ -157,6 +135,10 @@ impl Range {
     /// Cancel safe: the range keeps the pending pages, so no object is skipped.
     pub async fn next(&mut self) -> Option<Result<(Bytes, Object), Error>> {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
+    }
+
+    fn origin(&self) -> RangeOrigin {
+        RangeOrigin::new(self.table.name(), &self.reader.request)
     }
 
     fn reader_mut(&mut self) -> &mut RangeReader {
@@ -190,6 +172,10 @@ impl Stream for Range {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.table.shard.check_process()?;
         self.has_begun = true;
+        if let Some(error) = self.refusal.take() {
+            self.reader.left = Some(0);
+            return Poll::Ready(Some(Err(error)));
+        }
         loop {
             if let Some(one) = self.ready.next() {
                 self.last = Some((one.prefix, one.key.clone()));

@@ -25,6 +25,7 @@ use super::clients::TimedBatch;
 use super::links::LinkCarrier;
 use super::plane::DataPlane;
 use super::traffic::BatchTimer;
+use crate::mutants;
 
 /// A client's connection to this server. Its [`DataSession`] runs the operations on the store. The
 /// connection adds what the store does not know: replication, the master lease and wakes.
@@ -72,9 +73,12 @@ impl<C: LinkCarrier> DataConnection<C> {
             },
         };
         let batches = BatchTimer::new(plane.meters.clients.open(name, accepted));
+        let of_waits = wake.clone();
         Self {
             plane,
-            session: DataSession::new(peer.user()).begun_at(accepted),
+            session: DataSession::new(peer.user())
+                .begun_at(accepted)
+                .woken_by(move || of_waits.wake()),
             wake,
             timer,
             registered: None,
@@ -187,6 +191,10 @@ impl<C: LinkCarrier> DataConnection<C> {
         clock: &impl Fn() -> Micros,
         wall: WallClock<'_>,
     ) -> bool {
+        let before = out.len();
+        if self.session.has_ended_waits() {
+            self.answer_waits(out, clock, wall);
+        }
         let held = self.session.held_replies();
         let now = Cell::new(Micros(0));
         let syncing = self.session.syncing_replies();
@@ -204,7 +212,40 @@ impl<C: LinkCarrier> DataConnection<C> {
         if self.session.take_scan_removals() {
             self.plane.pump(clock());
         }
-        released
+        released || out.len() > before
+    }
+
+    /// Answers waits that have ended. Their times are no latencies, so they count as no operations here.
+    #[inline(never)]
+    fn answer_waits(
+        &mut self,
+        out: &mut Vec<u8>,
+        clock: &impl Fn() -> Micros,
+        wall: WallClock<'_>,
+    ) {
+        let master = self.plane.master();
+        let held = self.session.held_replies();
+        let mut operations = self.session.begin(master.store(), wall, out);
+        operations.answer_waits();
+        self.work += operations.work();
+        let (reads, mutations, table) = operations.counts();
+        operations.end(|| match mutants::WAIT_WITHOUT_LEASE.is_planted() {
+            true => MasterLease::Held,
+            false => master.lease(clock()),
+        });
+        let now = clock();
+        if let held @ 1.. = self.session.held_replies() - held {
+            let timed = TimedBatch { arrived: now, ran: now, reads, mutations, table, held };
+            self.batches.add(&self.plane.meters, timed);
+            // A wait may have found its object overdue.
+            self.plane.send_writes(now);
+        }
+        if master.rests() {
+            self.timer.wake();
+        }
+        if self.session.has_ended_waits() {
+            self.wake.wake();
+        }
     }
 
     fn release_ready(

@@ -152,8 +152,10 @@ impl<C: LinkCarrier> DataPlane<C> {
         }
     }
 
-    /// Removes some overdue objects, evicts, and sends the tombstones. Returns when to call again.
+    /// Removes some overdue objects, evicts, sends the tombstones, and ends old waits.
+    /// Returns when to call again.
     pub fn remove_overdue(&self, now: Micros, wall: WallTime) -> Micros {
+        self.master.store().tick_waits(now);
         let step = self.master.store().remove_overdue(wall);
         let evicted = self.master.store().evict(wall);
         if step.removed + evicted.removed > 0 {

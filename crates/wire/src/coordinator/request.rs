@@ -241,6 +241,7 @@ impl Request {
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {
         match self {
+            Self::SetIndex { by: Some(by), .. } if by.is_nested() => ProtocolVersion::V14,
             Self::RaiseVersion(_)
             | Self::HoldCrashes
             | Self::PowerLosses

@@ -10,6 +10,7 @@ mod request;
 mod response;
 mod scan;
 mod usage;
+mod wait;
 
 pub use attributes::Attributes;
 pub use dated::ReadDates;
@@ -22,3 +23,4 @@ pub use request::{
 pub use response::{RESPONSE_ITEM_LEN, ResponseItem, Status};
 pub use scan::{ScanBounds, ScanCursor, ScanObject};
 pub use usage::{EvictionErrand, TableCounts, TableUsage, UsageRequest};
+pub use wait::KeyWait;

@@ -73,6 +73,8 @@ pub enum Op {
     /// What a master has of a table: the value is a [`UsageRequest`](super::UsageRequest), and the key
     /// its first hash.
     Usage = 14,
+    /// A read that is answered when the key has changed: the value is a [`KeyWait`](super::KeyWait).
+    Wait = 15,
 }
 
 impl Op {
@@ -95,6 +97,7 @@ impl Op {
             12 => Some(Self::Decide),
             13 => Some(Self::Range),
             14 => Some(Self::Usage),
+            15 => Some(Self::Wait),
             _ => None,
         }
     }
@@ -103,7 +106,10 @@ impl Op {
     #[must_use]
     #[inline]
     pub fn mutates(self) -> bool {
-        !matches!(self, Self::Read | Self::Scan | Self::Watch | Self::Range | Self::Usage)
+        !matches!(
+            self,
+            Self::Read | Self::Scan | Self::Watch | Self::Range | Self::Usage | Self::Wait
+        )
     }
 
     /// The longest value of its items.
@@ -273,7 +279,7 @@ impl<'a> Item<'a> {
             Op::Scan => ScanBounds::since(self.value),
             Op::WriteKeepingTtl | Op::Touch | Op::Restore => ProtocolVersion::V13,
             Op::Decide | Op::Range => ProtocolVersion::V13,
-            Op::Usage => ProtocolVersion::V14,
+            Op::Usage | Op::Wait => ProtocolVersion::V14,
             Op::Watch => Watch::since(self.value),
             Op::Prepare => Prepare::since(self.value),
         }
@@ -316,7 +322,7 @@ impl<'a> Item<'a> {
         let op = Op::from_code(header[0]).ok_or(DataError::Op(header[0]))?;
         let flags = header[1];
         let known = match op {
-            Op::Read | Op::Scan | Op::Watch | Op::Range | Op::Usage => flags::LOOK,
+            Op::Read | Op::Scan | Op::Watch | Op::Range | Op::Usage | Op::Wait => flags::LOOK,
             Op::Decide => 0,
             Op::Remove => flags::MUTATION,
             Op::Increment | Op::Expire | Op::Touch => flags::MUTATION | flags::TTL,

@@ -12,14 +12,14 @@ use std::fmt;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
 use ramkeep_wire::data::RangeRequest;
-use ramkeep_wire::indexes::{SortedBy, prefix_end};
+use ramkeep_wire::indexes::{NESTING, SORTED_TEXT, SortedBy, prefix_end};
 use ramkeep_wire::limits::{MAX_INDEXED_TEXT, MAX_INDEXES_PER_TABLE};
 use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 const NUMBER: u8 = 1;
-const TEXT: u8 = 2;
+const TEXT: u8 = SORTED_TEXT;
 /// The longest prefix.
 pub(super) const MAX_PREFIX: usize = 3 + 2 * MAX_INDEXED_TEXT;
 
@@ -34,11 +34,25 @@ pub(super) struct Interval {
 #[derive(Deserialize)]
 struct JsonText<'a>(#[serde(borrow)] Cow<'a, str>);
 
-/// Finds the last value of each of these fields in a JSON object.
-struct FieldFinder<'n>(&'n [Option<&'n str>]);
+/// Finds the last value of each of these fields in a JSON object. Of a nested field it finds the outermost
+/// object, with the rest of the name. A top-level field with the whole dotted name goes before that.
+struct FieldFinder<'s, 'n>(&'s [Option<&'n str>]);
 
-impl<'de> Visitor<'de> for FieldFinder<'_> {
-    type Value = [Option<&'de RawValue>; MAX_INDEXES_PER_TABLE];
+type FoundField<'de, 'n> = Option<(&'de RawValue, Option<&'n str>)>;
+
+/// The JSON text of a field that was found. `parsed` grows by the bytes of the objects that lead to it.
+fn descend<'de>(found: FoundField<'de, '_>, parsed: &mut u64) -> Option<&'de str> {
+    let (mut value, mut rest) = found?;
+    while rest.is_some() {
+        *parsed += value.get().len() as u64;
+        let mut json = serde_json::Deserializer::from_str(value.get());
+        (value, rest) = json.deserialize_map(FieldFinder(&[rest])).ok()?[0]?;
+    }
+    Some(value.get())
+}
+
+impl<'de, 'n> Visitor<'de> for FieldFinder<'_, 'n> {
+    type Value = [FoundField<'de, 'n>; MAX_INDEXES_PER_TABLE];
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object")
@@ -48,8 +62,13 @@ impl<'de> Visitor<'de> for FieldFinder<'_> {
         let mut found = Self::Value::default();
         while let Some((JsonText(name), value)) = map.next_entry()? {
             for (wanted, found) in self.0.iter().zip(&mut found) {
-                if *wanted == Some(&*name) {
-                    *found = Some(value);
+                let Some(wanted) = *wanted else { continue };
+                let inner = wanted.strip_prefix(&*name).and_then(|rest| rest.strip_prefix(NESTING));
+                let undo = |byte| if NESTING.as_bytes() == [byte] { b'.' } else { byte };
+                if wanted.len() == name.len() && wanted.bytes().map(undo).eq(name.bytes()) {
+                    *found = Some((value, None));
+                } else if inner.is_some() && !matches!(found, Some((_, None))) {
+                    *found = Some((value, inner));
                 }
             }
         }
@@ -145,7 +164,7 @@ impl<'k> SortKeys<'k> {
             return found;
         };
         for (at, field) in fields.into_iter().enumerate() {
-            let Some(field) = field.map(RawValue::get) else {
+            let Some(field) = descend(field, &mut found.parsed) else {
                 continue;
             };
             let is_twin =
@@ -343,6 +362,19 @@ mod tests {
         assert_eq!(together.keys.iter().flatten().count(), 5);
         assert_eq!(together.parsed as usize, value.len() + r#""9"2.5"9"null"#.len());
         assert_eq!(SortKeys::of([&SortedBy::Key].into_iter(), b"k", value).parsed, 0);
+    }
+
+    #[test]
+    fn only_a_nested_definition_looks_into_objects() {
+        let nested = by_field(&["b", "c"].join(NESTING), false);
+        let key_of = |by: &SortedBy, value: &str| {
+            sort_key(by, b"\0key", value.as_bytes()).map(Cow::into_owned)
+        };
+        for value in [r#"{"b":{"c":4}}"#, r#"{"b.c":4,"b":{"c":5}}"#, r#"{"b":{"c":5},"b.c":4}"#] {
+            assert_eq!(key_of(&nested, value), of("4", false), "{value}");
+        }
+        assert_eq!(key_of(&nested, r#"{"b":[4],"c":4}"#), None);
+        assert_eq!(key_of(&nested.flat(), r#"{"b":{"c":4}}"#), None);
     }
 
     #[test]

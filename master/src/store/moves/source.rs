@@ -101,9 +101,10 @@ impl Store {
 
     /// Stops all operations in the sorted `ranges`.
     pub(crate) fn freeze(&self, ranges: &[TabletGrant]) -> Handover {
-        let writer = self.writer();
+        let mut writer = self.writer();
         if !mutants::MOVE_WITHOUT_FREEZE.is_planted() {
             self.change_tablets(&writer, |tablets| tablets.frozen = ranges.to_vec());
+            writer.waits.follow_tablets(&self.tablets());
         }
         Handover {
             calls: writer.completions.logged_in(ranges),

@@ -86,7 +86,7 @@ impl Writer {
                 let (version, expiry) = item.restored();
                 mutation.restore(content, version, expiry)
             }
-            Op::Read | Op::Scan | Op::Watch | Op::Decide | Op::Range | Op::Usage => {
+            Op::Read | Op::Scan | Op::Watch | Op::Decide | Op::Range | Op::Usage | Op::Wait => {
                 Err(RefusedOp(Status::Invalid))
             }
         }

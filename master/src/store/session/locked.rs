@@ -22,7 +22,7 @@ impl OperationBatch<'_> {
         writer.transactions.holds_up((item.table, hash), ReaderKind::Plain, self.wall)
     }
 
-    /// Runs a watch, a decide, a range or a usage.
+    /// Runs a watch, a decide, a range, a usage or a wait.
     #[inline(never)]
     pub(super) fn run_locked(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) {
         self.lock();
@@ -30,6 +30,7 @@ impl OperationBatch<'_> {
             _ if !self.peer.may(item.op, item.table) => Err(RefusedOp(Status::Denied)),
             Op::Watch => self.watch(reply, item, hash),
             Op::Decide => self.decide(reply, item),
+            Op::Wait => self.wait(reply, item, hash),
             Op::Usage => self.usage(reply, item),
             _ => self.range(reply, item),
         };

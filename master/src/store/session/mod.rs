@@ -23,6 +23,7 @@ mod samples;
 mod scan;
 mod syncing;
 mod usage;
+mod waits;
 
 use std::sync::Arc;
 
@@ -40,6 +41,7 @@ use super::cleaner::MOST_HELP;
 use super::expiry::WallClock;
 use super::ops::rights_of;
 use super::tablets::{Owned, Tablets};
+use super::waits::WaitInbox;
 use super::writer::Writer;
 use crate::lease::MasterLease;
 use crate::mutants;
@@ -76,6 +78,7 @@ pub struct DataSession {
     syncing: HeldReplies,
     decided: DecidedChanges,
     scans: Scans,
+    waits: Arc<WaitInbox>,
     sampler: Sampler,
     /// Operations are refused while the output has more bytes than this.
     room: usize,
@@ -98,6 +101,7 @@ pub struct OperationBatch<'s> {
     /// [`OperationBatch::work_meter`] when the current hold began.
     locked_at: u64,
     scans: &'s mut Scans,
+    waits: &'s Arc<WaitInbox>,
     sampler: &'s mut Sampler,
     tally: Tally,
     lease: &'s mut ClientLease,
@@ -127,6 +131,7 @@ impl DataSession {
             syncing: HeldReplies::for_disks(),
             decided: DecidedChanges::default(),
             scans: Scans::default(),
+            waits: WaitInbox::new(|| {}),
             sampler: Sampler::NEW,
             room: MAX_UNSENT,
             begun: Micros::NEVER,
@@ -172,6 +177,7 @@ impl DataSession {
             work: 0,
             locked_at: 0,
             scans: &mut self.scans,
+            waits: &self.waits,
             sampler: &mut self.sampler,
             tally: Tally::default(),
             lease: &mut self.lease,
@@ -239,7 +245,10 @@ impl DataSession {
     /// Whether replies wait: [`release`](Self::release) is to be called again.
     #[must_use]
     pub fn holds(&self) -> bool {
-        !self.held.is_empty() || !self.syncing.is_empty() || !self.scans.is_empty()
+        !self.held.is_empty()
+            || !self.syncing.is_empty()
+            || !self.scans.is_empty()
+            || self.has_ended_waits()
     }
 
     /// Whether another [`release`](Self::release) would advance a scan, with `unsent` bytes in the
@@ -434,7 +443,9 @@ impl<'s> OperationBatch<'s> {
             Op::Read => self.read(reply, item, hash),
             Op::Touch => self.touch(reply, item, hash),
             Op::Prepare => self.prepare(reply, item, hash),
-            Op::Watch | Op::Decide | Op::Range | Op::Usage => self.run_locked(reply, item, hash),
+            Op::Watch | Op::Decide | Op::Range | Op::Usage | Op::Wait => {
+                self.run_locked(reply, item, hash);
+            }
             Op::Scan => {
                 if let Err(status) = self.scans.add(reply, item) {
                     self.output.refuse(reply, item.id, status);

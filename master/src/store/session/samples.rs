@@ -63,9 +63,9 @@ impl Samples {
         let kept = taken.min(KEPT as u64);
         let mut by_key = BTreeMap::<_, Vec<&Sample>>::new();
         let fresh = (self.taken - kept..self.taken).map(|at| &self.ring[at as usize % KEPT]);
-        for one in
-            fresh.filter(|one| !matches!(one.op, Op::Scan | Op::Decide | Op::Range | Op::Usage))
-        {
+        for one in fresh.filter(|one| {
+            !matches!(one.op, Op::Scan | Op::Decide | Op::Range | Op::Usage | Op::Wait)
+        }) {
             by_key.entry((one.table, one.hash)).or_default().push(one);
         }
         let mut groups = Vec::from_iter(by_key.into_values().filter(|all| all.len() > 1));

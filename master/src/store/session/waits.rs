@@ -1,0 +1,104 @@
+//! Parks waits, and answers those that have ended. An answer needs the lease and the backups, as that of
+//! any read (SAFETY 106).
+
+use ramkeep_wire::data::{Attributes, Item, KeyWait, Op, ResponseItem, Status};
+use ramkeep_wire::envelope::Header;
+use ramkeep_wire::transaction::{Watch, WatchPurpose};
+use ramkeep_wire::{KeyHash, Version};
+
+use super::replies::response;
+use super::{DataSession, OperationBatch, is_too_much};
+use crate::store::answer::RefusedOp;
+use crate::store::transactions::WatchedKey;
+use crate::store::waits::{OpenWait, WaitInbox};
+
+/// The ended waits that one batch answers.
+const AT_ONCE: usize = 512;
+
+impl DataSession {
+    /// The same session. `wake` is called, on any thread, when one of its waits has ended.
+    #[must_use]
+    pub fn woken_by(self, wake: impl Fn() + Send + Sync + 'static) -> Self {
+        Self { waits: WaitInbox::new(wake), ..self }
+    }
+
+    /// Whether [`OperationBatch::answer_waits`] has something to do.
+    #[must_use]
+    #[inline]
+    pub fn has_ended_waits(&self) -> bool {
+        self.waits.has_ended()
+    }
+}
+
+impl OperationBatch<'_> {
+    pub(super) fn wait(
+        &mut self,
+        reply: &Header,
+        item: &Item<'_>,
+        hash: KeyHash,
+    ) -> Result<(), RefusedOp> {
+        let open = OpenWait {
+            reply: *reply,
+            id: item.id,
+            table: item.table,
+            hash,
+            key: item.key.into(),
+            wait: KeyWait::read(item.value).ok_or(RefusedOp(Status::Invalid))?,
+            rivals: Vec::new(),
+        };
+        let is_taken = self.answer_wait(&open, false)
+            || self.writer.as_mut().expect("it is locked").waits.park(open, self.waits);
+        is_taken.then_some(()).ok_or(RefusedOp(Status::RetryLater))
+    }
+
+    /// Answers some of the waits that have ended.
+    pub fn answer_waits(&mut self) {
+        self.lock();
+        let inbox = self.waits;
+        for open in std::iter::from_fn(|| inbox.pop()).take(AT_ONCE) {
+            if self.output.is_over() {
+                self.output.refuse(&open.reply, open.id, Status::RetryLater);
+            } else if self.peer.may(Op::Wait, open.table) {
+                self.answer_wait(&open, true);
+            } else {
+                self.output.refuse(&open.reply, open.id, Status::Denied);
+            }
+            if self.writer.as_ref().is_some_and(|writer| is_too_much(self.work_with_hold(writer))) {
+                break;
+            }
+        }
+        self.unlock();
+    }
+
+    /// Answers a wait if it `has_ended` or its key has changed. Returns whether it did.
+    fn answer_wait(&mut self, open: &OpenWait, has_ended: bool) -> bool {
+        let writer = self.writer.as_mut().expect("it is locked");
+        let peek = Watch { purpose: WatchPurpose::Peek, ..Watch::default() };
+        let watched = match self.tablets.owned_at(open.table, &open.key, open.hash) {
+            Some(owned) => writer.watch(self.store, &self.guard, owned, peek, false, self.wall),
+            None => Err(self.tablets.refusal(open.table, open.hash)),
+        };
+        let (mut item, shown) = match watched {
+            Ok((WatchedKey::Object(found, attributes), shown)) => {
+                let item = response(open.id, Status::Ok, found.object.value);
+                (ResponseItem { version: found.object.version, attributes, ..item }, shown)
+            }
+            Ok((WatchedKey::Absent(_), shown)) => (response(open.id, Status::Absent, &[]), shown),
+            Err(refusal) => {
+                self.answer_mutation(&open.reply, open.id, &refusal);
+                return true;
+            }
+        };
+        let is_unchanged = item.version == open.wait.seen;
+        if is_unchanged && !has_ended {
+            return false;
+        }
+        if is_unchanged || open.wait.queued_since.is_some() {
+            item.value =
+                if is_unchanged || item.version == Version(0) { &[] } else { &open.rivals };
+            item.attributes = Attributes { counter: false, ..item.attributes };
+        }
+        self.output.put(shown, false, &open.reply, &item);
+        true
+    }
+}
