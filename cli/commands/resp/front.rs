@@ -240,7 +240,13 @@ impl FrontArgs {
         tasks.iter().for_each(tokio::task::JoinHandle::abort);
         *lack.lock() = Some("the front stops".to_owned());
         if timeout(connect.deadline, front.drain()).await.is_err() {
-            tracing::warn!("commands have not ended in time; they may still take effect");
+            tracing::warn!(
+                "commands have not ended in time; they may still take effect. The front waits for pops under way"
+            );
+            tokio::select! {
+                () = front.await_pops() => {}
+                () = signals.recv() => {}
+            }
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ pub const MAX_FIRST_REQUEST: usize = 4 << 10;
 pub const WORD_BYTES: usize = 32;
 /// Bytes of an inline command, or of a line with a length.
 pub const MAX_LINE: usize = 64 << 10;
-/// Bytes of a field or a member.
+/// Bytes of a field, a member, or the name of a channel, a group or a consumer.
 pub const MAX_MEMBER: usize = 64 << 10;
 /// Bytes of a string, of a field's value, or of an element of a list.
 pub const MAX_STRING: usize = 16 << 20;
@@ -27,7 +27,7 @@ pub const MAX_UNREAD: usize = 64 << 20;
 /// Such a connection is closed if its client reads nothing for this time while memory is short.
 pub const UNREAD_PATIENCE: Duration = Duration::from_secs(5);
 /// Connections of a front.
-pub const MAX_CONNECTIONS: usize = 10_000;
+pub const MAX_CONNECTIONS: usize = 20_000;
 /// The time in which a client from outside must have logged in.
 pub const LOGIN_PATIENCE: Duration = Duration::from_secs(10);
 /// Keys that a connection watches. They count among the keys of its transaction.
@@ -73,3 +73,17 @@ pub const TURN: Duration = Duration::from_millis(2);
 pub const PARTING_TIME: Duration = Duration::from_millis(500);
 /// Commands of pipelines and of other connections that share one transaction.
 pub const MAX_GROUP: usize = 256;
+/// Different keys for which the clients of a front are blocked.
+pub const MAX_BLOCKED_KEYS: usize = ramkeep_wire::limits::MAX_WAITS - 1;
+/// The commit of a blocking command may take so long, whatever the deadline, because it may have an element.
+pub const POP_PATIENCE: Duration = Duration::from_secs(600);
+/// Channels and patterns of one connection.
+pub const MAX_SUBSCRIPTIONS: usize = 1 << 20;
+/// Bytes of messages that wait for a subscriber. With more, its connection is closed.
+pub const MAX_UNREAD_MESSAGES: usize = 32 << 20;
+/// Bytes of the latest messages that the cluster keeps. A front that is further behind closes its subscribers.
+pub const KEPT_MESSAGE_BYTES: usize = 32 << 20;
+/// The same as a time.
+pub const KEPT_MESSAGE_TIME: Duration = Duration::from_secs(60);
+/// For so long, the subscriptions of a front that was killed still count.
+pub const SUBSCRIPTION_LEASE: Duration = Duration::from_secs(15);

@@ -27,4 +27,14 @@ planted::mutants! {
     PIPELINES_UNORDERED = "pipelines-unordered",
     /// Front: reads count as of one instant although a key has changed meanwhile.
     EVERY_READ_SETTLED = "every-read-settled",
+    /// Pub/sub: a front goes on although messages are missing.
+    GAP_UNNOTICED = "gap-unnoticed",
+    /// Pub/sub: a subscription is confirmed before the front has read the log's end.
+    SUBSCRIBE_WITHOUT_READ = "subscribe-without-read",
+    /// Blocking: an element is dropped if its client has left during the commit.
+    NO_PUT_BACK = "no-put-back",
+    /// Blocking: a client that leaves its line does not call the next.
+    TURN_NOT_PASSED = "turn-not-passed",
+    /// Blocking: the deadline ends a commit that may have an element.
+    POP_ENDS_AT_DEADLINE = "pop-ends-at-deadline",
 }

@@ -159,6 +159,7 @@ pub(super) fn object(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResu
             _ => "raw",
         },
         KeyType::LongString => "raw",
+        KeyType::Stream => "stream",
         _ if Collection::open(keyspace, key, kind)?.is_packed() => "listpack",
         KeyType::List => "quicklist",
         KeyType::SortedSet => "skiplist",

@@ -6,13 +6,14 @@ use bytes::Bytes;
 
 use super::Args;
 use super::args::{MultiPop, SYNTAX, ranks};
+use super::blocking::first_filled;
 use crate::data::{Collection, CommandResult, Entry, KeyType, Keyspace};
 use crate::protocol::Reply;
 
 /// A search looks at so many elements first, and then at four times as many each time.
 const FIRST_SEARCHED: u64 = 256;
 /// The options that name an end.
-const ENDS: &[(&str, ListEnd)] = &[("left", ListEnd::Left), ("right", ListEnd::Right)];
+pub(super) const ENDS: &[(&str, ListEnd)] = &[("left", ListEnd::Left), ("right", ListEnd::Right)];
 
 /// An end of a list. The left one has rank 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +63,7 @@ fn push_to(
 }
 
 /// Takes up to `count` elements from one end, and saves the list.
-fn pop_from(
+pub(super) fn pop_from(
     keyspace: &mut Keyspace,
     mut list: Collection,
     end: ListEnd,
@@ -140,14 +141,10 @@ pub(super) fn pop(keyspace: &mut Keyspace, mut args: Args<'_>, end: ListEnd) -> 
 
 pub(super) fn lmpop(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
     let MultiPop { keys, end, count } = args.multi_pop(ENDS)?;
-    for key in keys {
-        let list = Collection::open(keyspace, key, KeyType::List)?;
-        if list.len() > 0 {
-            let taken = pop_from(keyspace, list, end, count)?;
-            return Ok(Reply::list([key.clone().into(), Reply::list(taken)]));
-        }
-    }
-    Ok(Reply::NullArray)
+    let Some((key, list)) = first_filled(keyspace, keys, KeyType::List)? else {
+        return Ok(Reply::NullArray);
+    };
+    Ok(Reply::list([key.clone().into(), Reply::list(pop_from(keyspace, list, end, count)?)]))
 }
 
 pub(super) fn lmove(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {

@@ -6,6 +6,8 @@
 mod args;
 mod bitfields;
 mod bitmaps;
+mod blocking;
+mod channels;
 mod combining;
 mod expiry;
 mod hashes;
@@ -20,6 +22,7 @@ mod server;
 mod sets;
 mod sort;
 mod sorted_sets;
+mod streams;
 mod strings;
 mod table;
 
@@ -30,6 +33,7 @@ use foldhash::HashMap;
 
 use self::args::SHOWN;
 pub use self::args::{Args, shown, wrong_arity, wrong_subcommand};
+pub use self::blocking::{BlockedFor, BlockingForm, BlockingPlan, PUT_BACK, RESOLVE_IDS};
 pub use self::expiry::TimeUnit;
 pub use self::keys::FlushScope;
 pub use self::name::CommandName;

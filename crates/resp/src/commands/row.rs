@@ -3,11 +3,13 @@
 use bytes::Bytes;
 
 use super::args::Args;
+use super::blocking::BlockingForm;
 use super::expiry::TimeUnit;
 use super::keys::FlushScope;
 use super::name::CommandName;
+use super::streams::reads::StreamRead;
 use super::strings::Sign;
-use crate::data::{CommandResult, KeyLookups, Keyspace, each};
+use crate::data::{CommandResult, KeyLookups, Keyspace, TopicKind, each};
 use crate::limits::MOVE_SLACK;
 use crate::protocol::numbers::integer;
 
@@ -34,14 +36,18 @@ pub enum KeyEffect {
 pub enum Keys {
     /// It has none.
     None,
-    /// From the first argument up to this one, in such steps. -1 is the last.
+    /// From the first argument up to this one, in such steps. -1 is the last, and -2 the one before.
     Until(i8, u8),
     /// The argument at this place is their number, and they follow. With 2, the first is a key too.
     Counted(u8),
-    /// After the script and their number.
+    /// After a script or a timeout, and their number.
     OfScript,
     /// All arguments but the first.
     AfterFirst,
+    /// The argument after the subcommand, if there is one.
+    Second,
+    /// The first half of what follows `STREAMS`.
+    OfStreams,
 }
 
 /// Who runs a command.
@@ -101,6 +107,10 @@ pub enum SessionCommand {
     Functions,
     /// Answers `OK` and does nothing.
     NoOp,
+    /// Begins to get messages.
+    Subscribe(TopicKind),
+    /// Ends that.
+    Unsubscribe(TopicKind),
 }
 
 impl SessionCommand {
@@ -117,6 +127,12 @@ impl SessionCommand {
             self,
             Self::Multi | Self::Exec | Self::Discard | Self::Watch | Self::Quit | Self::Reset
         )
+    }
+
+    /// Whether it subscribes or unsubscribes. It then has a reply for each name.
+    #[must_use]
+    pub fn changes_subscriptions(self) -> bool {
+        matches!(self, Self::Subscribe(_) | Self::Unsubscribe(_))
     }
 
     /// Whether it may take long, because it hashes a password, compiles a script or asks the cluster.
@@ -143,7 +159,7 @@ pub enum NativeForm {
     Remove,
 }
 
-/// What a command does with databases as a whole.
+/// What a command does with databases as a whole, or with the channels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DatabaseUse {
     /// It chooses the database of the commands that follow.
@@ -152,6 +168,10 @@ pub enum DatabaseUse {
     Walks,
     /// It removes all keys.
     Flushes(FlushScope),
+    /// It appends to the log of messages.
+    Publishes,
+    /// It reads who has subscribed.
+    ListsChannels,
 }
 
 /// A row of the table of commands.
@@ -171,6 +191,8 @@ pub struct Command {
     pub native: Option<NativeForm>,
     /// What it does with whole databases, if anything.
     pub database: Option<DatabaseUse>,
+    /// How it waits for what it does not find, if it can.
+    pub blocks: Option<BlockingForm>,
 }
 
 impl Command {
@@ -192,7 +214,15 @@ impl Command {
         let (target, keys, step) = match self.keys {
             Keys::None => (None, &[][..], 1),
             Keys::Until(last @ 0.., step) => (None, &request[1..=last as usize], step),
-            Keys::Until(_, step) => (None, &request[1..], step),
+            Keys::Until(last, step) => {
+                (None, &request[1..=request.len() - usize::from(last.unsigned_abs())], step)
+            }
+            Keys::Second => (request.get(2), &[][..], 1),
+            Keys::OfStreams => (
+                None,
+                StreamRead::of(Args::new(self.name, request)).map_or(&[][..], |read| read.keys),
+                1,
+            ),
             Keys::Counted(at) => ((at == 2).then_some(&request[1]), counted(at.into()), 1),
             Keys::OfScript => (None, counted(2), 1),
             Keys::AfterFirst => (None, &request[2..], 1),

@@ -1,6 +1,7 @@
 //! The table of commands. `docs/redis.md` has one that is made from it.
 
 use super::bitfields::FieldAccess;
+use super::blocking::BlockingForm::{LeftPop, ListMove, ManyPops, RightPop, ScorePop, StreamWait};
 use super::combining::Combination::{Difference, Intersection, Union};
 use super::expiry::TimeUnit::{Millis, Seconds, UnixMillis, UnixSeconds};
 use super::keys::Existing::{Keep, Overwrite};
@@ -8,7 +9,7 @@ use super::keys::FlushScope::{Every, Selected};
 use super::lists::ListEnd::{Left, Right};
 use super::lists::PushCondition::{Always, IfExists};
 use super::name::CommandName;
-use super::row::DatabaseUse::{Flushes, Selects, Walks};
+use super::row::DatabaseUse::{Flushes, ListsChannels, Publishes, Selects, Walks};
 use super::row::NativeForm::{Increment, Read, ReadMany, Remove, Write, WriteExpiring};
 use super::row::{Command, KeyEffect, Keys, Runner, ScriptSource, SessionCommand};
 use super::sort::SortAccess::{MayStore, ReadOnly};
@@ -17,12 +18,14 @@ use super::sorted_sets::ScoreOrder::{HighestFirst, LowestFirst};
 use super::sorted_sets::ranges::RangeBy::{Name, Rank, Score};
 use super::sorted_sets::ranges::RangeForm::{Fixed, General};
 use super::sorted_sets::{self, algebra, ranges};
+use super::streams::{self, claims, groups, inspection, reads};
 use super::strings::Sign::{Minus, Plus};
 use super::{
-    bitfields, bitmaps, expiry, hashes, hyperloglog, keys, lcs, lists, members, server, sets, sort,
-    strings,
+    bitfields, bitmaps, blocking, channels, expiry, hashes, hyperloglog, keys, lcs, lists, members,
+    server, sets, sort, strings,
 };
 use crate::data::KeyType::{Hash, List, Set, SortedSet};
+use crate::data::TopicKind::{Channel, Glob, Shard};
 
 const NONE: Keys = Keys::None;
 const ONE: Keys = Keys::Until(1, 1);
@@ -33,11 +36,14 @@ const COUNTED: Keys = Keys::Counted(1);
 const STORED: Keys = Keys::Counted(2);
 const SCRIPT: Keys = Keys::OfScript;
 const LATER: Keys = Keys::AfterFirst;
+const TIMED: Keys = Keys::Until(-2, 1);
+const SECOND: Keys = Keys::Second;
+const READ: Keys = Keys::OfStreams;
 
 /// Makes a [`Runner`]. A function on data gets the keyspace and the request's arguments, and then
 /// the values that its row gives it.
 macro_rules! runner {
-    (session($command:ident)) => { Runner::Session(SessionCommand::$command) };
+    (session($($command:tt)+)) => { Runner::Session(SessionCommand::$($command)+) };
     (script($source:ident)) => { Runner::Script(ScriptSource::$source) };
     ($module:ident::$function:ident($($value:expr),*)) => {
         Runner::Data(|keyspace, args| $module::$function(keyspace, args, $($value),*))
@@ -45,7 +51,7 @@ macro_rules! runner {
 }
 
 /// Makes a [`Command`] of each row `name arity effect keys => runner;`. One of the optional fields
-/// `native` and `database` may follow the runner.
+/// `native`, `database` and `blocks` may follow the runner.
 macro_rules! commands {
     ($(
         $name:ident $arity:literal $effect:ident $keys:ident
@@ -61,6 +67,7 @@ macro_rules! commands {
                 runner: runner!($($runner)::+ ($($values)*)),
                 native: None,
                 database: None,
+                blocks: None,
             }
         },)+]
     };
@@ -232,6 +239,47 @@ const SORTED_SETS: &[Command] = commands! {
     zintercard       -3 Reads   COUNTED => algebra::zintercard();
 };
 
+const BLOCKING: &[Command] = commands! {
+    blpop      -3 Removes TIMED  => blocking::bpop(Left), blocks: LeftPop;
+    brpop      -3 Removes TIMED  => blocking::bpop(Right), blocks: RightPop;
+    blmove      6 Moves   TWO    => blocking::bmove(lists::lmove), blocks: ListMove;
+    brpoplpush  4 Moves   TWO    => blocking::bmove(lists::rpoplpush), blocks: ListMove;
+    blmpop     -5 Removes SCRIPT => blocking::bmpop(lists::lmpop), blocks: ManyPops(List);
+    bzpopmin   -3 Removes TIMED  => blocking::bzpop(LowestFirst), blocks: ScorePop;
+    bzpopmax   -3 Removes TIMED  => blocking::bzpop(HighestFirst), blocks: ScorePop;
+    bzmpop     -5 Removes SCRIPT => blocking::bmpop(sorted_sets::zmpop), blocks: ManyPops(SortedSet);
+};
+
+const STREAMS: &[Command] = commands! {
+    xadd       -5 Writes  ONE    => streams::xadd();
+    xtrim      -4 Removes ONE    => streams::xtrim();
+    xdel       -3 Removes ONE    => streams::xdel();
+    xlen        2 Reads   ONE    => streams::xlen();
+    xrange     -4 Reads   ONE    => streams::xrange(LowestFirst);
+    xrevrange  -4 Reads   ONE    => streams::xrange(HighestFirst);
+    xsetid     -3 Writes  ONE    => streams::xsetid();
+    xread      -4 Reads   READ   => reads::xread(), blocks: StreamWait;
+    xreadgroup -7 Moves   READ   => reads::xreadgroup(), blocks: StreamWait;
+    xgroup     -2 Writes  SECOND => groups::xgroup();
+    xack       -4 Removes ONE    => groups::xack();
+    xclaim     -6 Moves   ONE    => claims::xclaim();
+    xautoclaim -6 Moves   ONE    => claims::xautoclaim();
+    xpending   -3 Reads   ONE    => inspection::xpending();
+    xinfo      -2 Reads   SECOND => inspection::xinfo();
+};
+
+const PUB_SUB: &[Command] = commands! {
+    publish       3 Writes NONE => channels::publish(Channel), database: Publishes;
+    spublish      3 Writes NONE => channels::publish(Shard), database: Publishes;
+    pubsub       -2 Reads  NONE => channels::pubsub(), database: ListsChannels;
+    subscribe    -2 Reads  NONE => session(Subscribe(Channel));
+    psubscribe   -2 Reads  NONE => session(Subscribe(Glob));
+    ssubscribe   -2 Reads  NONE => session(Subscribe(Shard));
+    unsubscribe  -1 Reads  NONE => session(Unsubscribe(Channel));
+    punsubscribe -1 Reads  NONE => session(Unsubscribe(Glob));
+    sunsubscribe -1 Reads  NONE => session(Unsubscribe(Shard));
+};
+
 const TRANSACTIONS: &[Command] = commands! {
     multi       1 Reads  NONE   => session(Multi);
     exec        1 Reads  NONE   => session(Exec);
@@ -272,6 +320,9 @@ pub const GROUPS: &[(&str, &[Command])] = &[
     ("lists", LISTS),
     ("sets", SETS),
     ("sorted sets", SORTED_SETS),
+    ("blocking commands", BLOCKING),
+    ("streams", STREAMS),
+    ("pub/sub", PUB_SUB),
     ("bitmaps", BITMAPS),
     ("HyperLogLog", HYPERLOGLOG),
     ("transactions and scripts", TRANSACTIONS),
@@ -280,16 +331,6 @@ pub const GROUPS: &[(&str, &[Command])] = &[
 
 /// The other commands of Redis 7, by the names of their groups.
 pub const UNSUPPORTED: &[(&str, &str)] = &[
-    ("blocking commands", "blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin"),
-    (
-        "pub/sub",
-        "psubscribe publish pubsub punsubscribe spublish ssubscribe subscribe sunsubscribe unsubscribe",
-    ),
-    (
-        "streams",
-        "xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread xreadgroup xrevrange \
-        xsetid xtrim",
-    ),
     (
         "geospatial indexes",
         "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember \

@@ -9,7 +9,7 @@ use ramkeep_wire::access::{Access, Holder, Permissions, Rights};
 use ramkeep_wire::eviction::EvictionPolicy;
 
 use super::{CommandFault, FrontHost, HostTable};
-use crate::data::REGISTRY;
+use crate::data::{CHANNELS, REGISTRY};
 
 /// Whose rights a connection has.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl User {
 #[derive(Debug)]
 pub struct Databases<H: FrontHost> {
     host: Rc<H>,
-    tables: RefCell<[Option<Rc<HostTable<H>>>; REGISTRY as usize + 1]>,
+    tables: RefCell<[Option<Rc<HostTable<H>>>; CHANNELS as usize + 1]>,
     /// Is set whenever the tables are forgotten.
     pub has_forgotten: Cell<bool>,
     access: RefCell<Option<Access>>,
@@ -42,11 +42,12 @@ pub struct Databases<H: FrontHost> {
     permissions: RefCell<HashMap<Rc<str>, Option<Permissions>>>,
 }
 
-/// The table of a database, or of the registry.
+/// The table of a database, of the registry, or of the channels.
 #[must_use]
 pub fn table_name(db: u8) -> String {
     match db {
         REGISTRY => "resp-collections".to_owned(),
+        CHANNELS => "resp-channels".to_owned(),
         db => format!("db{db}"),
     }
 }
@@ -167,7 +168,7 @@ impl<H: FrontHost> Databases<H> {
         self.access.borrow().as_ref().is_none_or(|access| access.blocked().contains(&holder))
     }
 
-    fn check(
+    pub(super) fn check(
         &self,
         user: &User,
         db: u8,

@@ -64,6 +64,14 @@ impl CommandFault {
         )
     }
 
+    /// Whether nothing was changed, and the same command may succeed later.
+    pub(super) fn may_pass(&self) -> bool {
+        match self {
+            Self::Cluster(error) => error.is_safe_to_repeat(),
+            other => matches!(other, Self::Late(_) | Self::Exceeded(Exceeded::Front(_))),
+        }
+    }
+
     /// The text of the error reply.
     pub fn text(&self) -> String {
         let error = match self {

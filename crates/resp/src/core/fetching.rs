@@ -11,8 +11,8 @@ use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 use super::host::wall_micros;
 use super::objects::stored;
 use super::tries::too_much;
-use super::{CommandFault, FrontHost, HostTransaction, Try};
-use crate::data::{ListedKeys, Place, has_stamp, next_free_list};
+use super::{CommandFault, FrontHost, HostTransaction, Try, User};
+use crate::data::{CHANNELS, ListedKeys, Place, has_stamp, next_free_list};
 use crate::limits::MAX_READ;
 use crate::mutants;
 
@@ -73,7 +73,9 @@ impl<H: FrontHost> Try<'_, H> {
     ) -> Result<(), CommandFault> {
         let mut rest = &places[..];
         while let Some(((db, _), _)) = rest.first() {
-            let table = self.table(self.user, *db, Rights::READ).await?;
+            // A publisher sees nothing of the log that it reads.
+            let user = if *db == CHANNELS { &User::Trusted } else { self.user };
+            let table = self.table(user, *db, Rights::READ).await?;
             let of_db = rest.partition_point(|((other, _), _)| other == db);
             let window = self.front.memory.window(of_db.min(READ_AT_ONCE));
             let some;

@@ -208,7 +208,9 @@ fn transaction_len<'s>(first: &Step, followers: impl Iterator<Item = &'s Step>) 
 
 /// Whether a command may share a transaction with its neighbours.
 fn may_share(step: &Step) -> bool {
-    step.command.keys != Keys::None && step.command.in_session().is_none()
+    (step.command.keys != Keys::None || step.publishes())
+        && step.command.blocks.is_none()
+        && step.command.in_session().is_none()
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ramkeep_client::internal::{PendingChange, Stamp};
+use ramkeep_client::internal::{EncodedOperation, PendingChange, Stamp};
 use ramkeep_client::{AnyOperation, Error, NewObject, Object, Outcome};
 use ramkeep_wire::data::Attributes;
 use ramkeep_wire::transaction::Change;
@@ -63,6 +63,18 @@ pub trait FrontHost: Debug + Sized + 'static {
         count: usize,
         operation: impl Fn(usize) -> O,
     ) -> Vec<Result<Outcome, Error>>;
+
+    /// Runs a wait, which may take longer than other operations.
+    ///
+    /// # Errors
+    /// Those of a read.
+    async fn run_wait(
+        &self,
+        table: &Self::Table,
+        wait: &EncodedOperation,
+    ) -> Result<Outcome, Error> {
+        self.run_all(table, 1, |_| wait).await.remove(0)
+    }
 
     /// The cluster's version, as far as it is known.
     fn cluster_version(&self) -> ProtocolVersion;
@@ -157,6 +169,9 @@ pub trait HostTransaction {
 
     /// Says that the try frees more than it adds. The client cannot see that, as parts are read beside it.
     fn declare_shrinking(&mut self);
+
+    /// Lets the commit take until this time.
+    fn extend_deadline(&mut self, deadline: Micros);
 }
 
 /// The wall clock, in microseconds since 1970.

@@ -1,6 +1,6 @@
 //! What a connection gives the core to run.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -8,6 +8,7 @@ use bytes::Bytes;
 use ramkeep_client::internal::Stamp;
 use ramkeep_wire::Micros;
 
+use super::TaskSignal;
 use crate::commands::{self, Args, Command, DatabaseUse};
 use crate::data::{Place, Stop};
 use crate::limits::WORD_BYTES;
@@ -50,6 +51,40 @@ pub struct Caller {
     pub is_waiting: Cell<bool>,
     /// Whether its client has closed its side.
     pub has_left: Cell<bool>,
+    /// Whether the connection must close after its running command, which stops blocking.
+    pub must_close: Cell<bool>,
+    /// How far its blocking command is.
+    pub blocking: Cell<BlockingStage>,
+    /// The reply with which `CLIENT UNBLOCK` ends that command.
+    pub unblocked: RefCell<Option<Reply>>,
+    /// Wakes it while it is blocked or subscribed.
+    pub signal: TaskSignal,
+}
+
+/// How far the blocking command of a connection is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum BlockingStage {
+    /// It has none.
+    #[default]
+    None,
+    /// The command has not looked at its keys yet.
+    FirstTry,
+    /// It has found nothing at least once.
+    Blocked,
+}
+
+impl Caller {
+    /// Whether it runs a blocking command.
+    #[must_use]
+    pub fn is_blocking(&self) -> bool {
+        self.blocking.get() != BlockingStage::None
+    }
+
+    /// Lets the connection close as soon as that loses nothing.
+    pub fn dismiss(&self) {
+        self.must_close.set(true);
+        self.signal.raise();
+    }
 }
 
 /// A job that a connection waits for.
@@ -93,6 +128,11 @@ impl Step {
         Args::new(self.command.name, &self.request)
     }
 
+    /// Whether it publishes a message.
+    pub(super) fn publishes(&self) -> bool {
+        self.command.database == Some(DatabaseUse::Publishes)
+    }
+
     /// Its memory.
     pub fn size(&self) -> usize {
         self.request.iter().map(|word| word.len() + WORD_BYTES).sum()
@@ -115,7 +155,7 @@ impl AtomicJob {
     pub(super) fn only_flushes(&self) -> Option<Range<u8>> {
         match self.sole_database_use()? {
             DatabaseUse::Flushes(scope) => Some(scope.databases(self.db)),
-            DatabaseUse::Selects | DatabaseUse::Walks => None,
+            _ => None,
         }
     }
 

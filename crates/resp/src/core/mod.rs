@@ -2,6 +2,7 @@
 //! background. It is async, but has no runtime, clock or entropy of its own: a [`FrontHost`] gives them. So
 //! the simulator runs it as it ships.
 
+mod blocking;
 pub mod collections;
 mod collector;
 mod databases;
@@ -13,18 +14,22 @@ mod grouping;
 mod host;
 mod jobs;
 mod latencies;
+mod lines;
 mod listing;
 mod native;
 mod objects;
 mod pacing;
 mod parts;
 mod pipeline;
+mod pubsub;
 mod queues;
 mod settled;
+mod signal;
 mod sweeper;
 mod tables;
 mod transaction;
 mod tries;
+mod waiting;
 mod writing;
 
 use std::cell::Cell;
@@ -34,13 +39,19 @@ use std::time::Duration;
 pub use self::databases::{Databases, User, table_name};
 pub use self::fault::CommandFault;
 pub use self::host::{FrontHost, HostTransaction};
-pub use self::jobs::{AtomicJob, Caller, InvalidRequest, JobOutcome, ParsedRequest, Step, Watched};
+pub use self::jobs::{
+    AtomicJob, BlockingStage, Caller, InvalidRequest, JobOutcome, ParsedRequest, Step, Watched,
+};
 use self::latencies::WriteLatencies;
+use self::lines::KeyLines;
 use self::parts::PartCache;
 pub use self::pipeline::Pipeline;
+use self::pubsub::FrontChannels;
+pub use self::pubsub::Subscriptions;
 use self::queues::Queues;
 pub use self::queues::SubmitResults;
 use self::settled::MasterTimes;
+pub use self::signal::TaskSignal;
 pub use self::tables::HostTable;
 pub use self::tries::Try;
 use crate::data::{KeyLookups, WorkMemory};
@@ -79,6 +90,8 @@ pub struct FrontCore<H: FrontHost> {
     latencies: WriteLatencies,
     parts: PartCache,
     queues: Queues,
+    lines: KeyLines,
+    channels: FrontChannels,
 }
 
 impl<H: FrontHost> FrontCore<H> {
@@ -96,6 +109,8 @@ impl<H: FrontHost> FrontCore<H> {
             latencies: WriteLatencies::default(),
             parts: PartCache::default(),
             queues: Queues::default(),
+            lines: KeyLines::default(),
+            channels: FrontChannels::default(),
             host,
         })
     }

@@ -11,6 +11,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use ramkeep_wire::ProtocolVersion;
 
+use super::blocking::BlockedClient;
 use super::grouping::{BatchRule, CommandGroup, ShortPipeline, UniformGroup, next_group};
 use super::host::wall_micros;
 use super::native::NativeOperation;
@@ -55,6 +56,16 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
     /// Runs a command on data, with those that wait behind it where that is faster.
     pub async fn run_group(&mut self, first: Step, waiting: &mut VecDeque<ParsedRequest>) {
         let front = self.front;
+        if let Some(form) = first.command.blocks
+            && let Some(plan) = form.plan(first.args())
+        {
+            let client =
+                BlockedClient { front, user: self.user, caller: self.caller, db: *self.db };
+            return match Box::pin(client.run(&first, form, &plan)).await {
+                Some(reply) => (self.answer)(first.command.name, reply),
+                None => self.caller.dismiss(),
+            };
+        }
         let window = self.reserve_reads(waiting.len());
         let rule = match &window {
             Some(window) => BatchRule::Unordered { most_reads: window.objects() },

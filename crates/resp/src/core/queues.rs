@@ -4,6 +4,7 @@
 //! # Invariants
 //! 1. Only those who may write a database wait in its queues, so nobody else can hold a key.
 //! 2. A queue is in the order of its deadlines, and a job ends by its own. So nobody waits beyond theirs.
+//!    Only the commit of a blocking command can take longer.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -16,8 +17,8 @@ use futures_channel::oneshot;
 use ramkeep_wire::limits::MAX_KEY;
 
 use super::jobs::SubmittedJob;
-use super::{AtomicJob, Caller, CommandFault, FrontCore, FrontHost, JobOutcome, User};
-use crate::data::Place;
+use super::{AtomicJob, Caller, CommandFault, FrontCore, FrontHost, JobOutcome, Step, User};
+use crate::data::{CHANNELS, LOG_HEAD, Place};
 use crate::limits::MAX_GROUP;
 
 /// A command joins the queue of any of its keys if it has at most so many. Workers shuffle theirs.
@@ -43,8 +44,12 @@ fn unsubmitted(jobs: Vec<SubmittedJob>) -> Vec<AtomicJob> {
 }
 
 impl Queues {
-    /// The key in whose queue these jobs wait. It belongs to their first command that has keys.
+    /// The key in whose queue these jobs wait. It belongs to their first command that has keys, unless they
+    /// publish: all that do change the head of the log.
     fn choose(&self, jobs: &[AtomicJob]) -> Option<Place> {
+        if jobs.iter().any(|job| job.steps.iter().any(Step::publishes)) {
+            return Some((CHANNELS, LOG_HEAD.into()));
+        }
         let mut steps = jobs.iter().flat_map(|job| job.steps_in_db().map(|step| (job.db, step)));
         steps.find_map(|(db, step)| {
             let keys = || step.command.keys_of(&step.request).filter(|key| key.len() <= MAX_KEY);

@@ -21,7 +21,7 @@ pub struct HostTable<H: FrontHost> {
     pub handle: H::Table,
 }
 
-fn object_of(result: Result<Outcome, Error>) -> Result<Option<Object>, Error> {
+pub(super) fn object_of(result: Result<Outcome, Error>) -> Result<Option<Object>, Error> {
     match result? {
         Outcome::Read(object) => Ok(object),
         other => Err(Error::Protocol(format!("a read got {other:?}"))),

@@ -13,12 +13,14 @@ use super::jobs::SubmittedJob;
 use super::objects::pending;
 use super::pacing::{GROUP_TIME, Pace};
 use super::{
-    AtomicJob, CommandFault, FrontCore, FrontHost, HostTable, HostTransaction, JobOutcome, Step,
-    User, collector,
+    AtomicJob, BlockingStage, CommandFault, FrontCore, FrontHost, HostTable, HostTransaction,
+    JobOutcome, Step, User, collector,
 };
-use crate::commands::{Command, KeyEffect, Runner, SessionCommand};
-use crate::data::{Keyspace, ObjectChange, Place, REGISTRY, Stop, client_key, object_key};
-use crate::limits::{DATABASES, MAX_READ};
+use crate::commands::{Command, DatabaseUse, KeyEffect, Runner, SessionCommand};
+use crate::data::{
+    CHANNELS, Keyspace, ObjectChange, Place, REGISTRY, Stop, client_key, object_key,
+};
+use crate::limits::{DATABASES, MAX_READ, POP_PATIENCE};
 use crate::mutants;
 use crate::protocol::Reply;
 
@@ -95,6 +97,10 @@ impl<'a, H: FrontHost> Try<'a, H> {
             for place in places.chain(job.watched.iter().map(|(place, _)| place.clone())) {
                 self.keyspace.want(place);
             }
+            job.steps
+                .iter()
+                .filter(|step| step.publishes())
+                .for_each(|step| self.keyspace.expect_message(&step.request[1]));
         }
         self.fetch().await?;
         let mut all = Vec::with_capacity(jobs.len());
@@ -109,15 +115,29 @@ impl<'a, H: FrontHost> Try<'a, H> {
                 self.pace.holds_up_since = Some(now);
             }
             self.pace.running = Some(submitted);
-            all.push(self.job(&submitted.job).await?);
+            let SubmittedJob { job, caller, .. } = submitted;
+            self.keyspace.has_blocked = caller.blocking.get() == BlockingStage::Blocked;
+            all.push(match caller.is_blocking() && caller.has_left.get() {
+                true => Some((vec![Reply::NullArray], job.db)),
+                false => self.job(job).await?,
+            });
         }
         self.ignore_unused(&jobs[..all.len()]).await?;
         self.write().await?;
+        let may_have_element = jobs.iter().any(|one| one.caller.is_blocking())
+            && self.keyspace.changes().next().is_some();
+        if may_have_element && !mutants::POP_ENDS_AT_DEADLINE.is_planted() {
+            self.transaction.extend_deadline(self.front.host.now() + POP_PATIENCE);
+        }
         Ok(all)
     }
 
-    /// Spares the commit the keys that scripts have declared and not used.
+    /// Spares the commit the hints, and the keys that scripts have declared and not used.
     async fn ignore_unused(&mut self, jobs: &[SubmittedJob]) -> Result<(), CommandFault> {
+        for (db, key) in std::mem::take(&mut self.keyspace.hints) {
+            let table = self.table(&User::Trusted, db, Rights::READ).await?;
+            self.transaction.ignore_read(&table.handle, key);
+        }
         if jobs.iter().any(|one| !one.job.watched.is_empty()) {
             return Ok(());
         }
@@ -198,6 +218,9 @@ impl<'a, H: FrontHost> Try<'a, H> {
         command: &Command,
         request: &[Bytes],
     ) -> Result<Reply, CommandFault> {
+        if command.database == Some(DatabaseUse::ListsChannels) {
+            Box::pin(self.table(self.user, CHANNELS, Rights::READ)).await?;
+        }
         loop {
             if self.turn_left().is_zero() {
                 self.pause().await?;

@@ -1,4 +1,4 @@
-//! A hash, list, set or sorted set, while a command works on it.
+//! A hash, list, set, sorted set or stream, while a command works on it.
 //!
 //! # Invariants
 //! 1. Every change writes the collection's own object. So a transaction needs to check only that one.
@@ -76,7 +76,7 @@ impl Registration {
     }
 }
 
-/// An open hash, list, set or sorted set. A command that changes it must save it.
+/// An open collection. A command that changes it must save it.
 #[derive(Debug)]
 pub struct Collection {
     key: Bytes,
@@ -254,6 +254,7 @@ impl Collection {
     ) -> CommandResult<Vec<Entry>> {
         let is_too_long = |value: &Bytes| {
             value.len() > MAX_STRING
+                && self.kind != KeyType::Stream
                 && (self.kind != KeyType::Hash
                     || Self::unnumbered(value.clone()).1.len() > MAX_STRING)
         };

@@ -6,7 +6,7 @@
 
 use bytes::{Buf, Bytes};
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE};
-use ramkeep_wire::redis_keys::{ESCAPED, MARK, PART};
+use ramkeep_wire::redis_keys::{ESCAPED, MARK, PART, STREAM_GUARD};
 
 use super::{CommandResult, Stop};
 
@@ -41,6 +41,8 @@ pub enum KeyType {
     SortedSet = 4,
     /// A string that no object can hold. It is stored like a list of one element.
     LongString = 5,
+    /// Entries with rising ids, and their consumer groups.
+    Stream = 6,
     /// What a later release has written.
     Unknown = u8::MAX,
 }
@@ -49,12 +51,29 @@ impl KeyType {
     /// The type of an object with this value.
     #[must_use]
     pub fn of(value: &[u8]) -> Self {
-        let all =
-            [Self::String, Self::Hash, Self::List, Self::Set, Self::SortedSet, Self::LongString];
+        let all = [
+            Self::String,
+            Self::Hash,
+            Self::List,
+            Self::Set,
+            Self::SortedSet,
+            Self::LongString,
+            Self::Stream,
+        ];
         match value.strip_prefix(MARK) {
             Some([code, ..]) => *all.get(usize::from(*code)).unwrap_or(&Self::Unknown),
             _ => Self::String,
         }
+    }
+
+    /// The bytes between its code and its contents.
+    fn guard(self) -> &'static [u8] {
+        if self == Self::Stream { STREAM_GUARD } else { &[] }
+    }
+
+    /// What follows the header in a value of this type.
+    pub(super) fn behind_header(self, value: &Bytes) -> Bytes {
+        value.slice(value.len().min(MARK.len() + 1 + self.guard().len())..)
     }
 
     /// Whether clients see a string.
@@ -66,7 +85,7 @@ impl KeyType {
     /// As `TYPE` prints it.
     #[must_use]
     pub fn name(self) -> &'static str {
-        let names = ["string", "hash", "list", "set", "zset", "string"];
+        let names = ["string", "hash", "list", "set", "zset", "string", "stream"];
         names.get(self as usize).unwrap_or(&"unknown")
     }
 }
@@ -155,7 +174,7 @@ impl StoredValue {
 
     /// The front of a collection's value.
     pub(super) fn header(kind: KeyType) -> Vec<u8> {
-        [MARK, &[kind as u8]].concat()
+        [MARK, &[kind as u8], kind.guard()].concat()
     }
 
     /// Its type.
@@ -187,7 +206,7 @@ impl StoredValue {
         }
         Ok(match (self.value.first_chunk(), self.value.strip_prefix(MARK)) {
             (Some(number), _) if self.is_counter => i64::from_le_bytes(*number).to_string().into(),
-            (_, Some([_, ..])) => self.value.slice(MARK.len() + 1..),
+            (_, Some([_, ..])) => kind.behind_header(&self.value),
             _ => self.value.clone(),
         })
     }
@@ -218,4 +237,10 @@ pub(super) fn read_number(input: &mut impl Buf) -> Option<u64> {
 pub(super) fn write_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     write_number(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
+}
+
+/// Takes bytes that follow their length.
+pub(super) fn read_bytes(input: &mut Bytes) -> Option<Bytes> {
+    let len = read_number(input)? as usize;
+    (len <= input.len()).then(|| input.split_to(len))
 }

@@ -32,7 +32,7 @@ pub(crate) const OBJECT_HEADER: usize = 40;
 /// The table that lists large collections, beside the databases.
 pub const REGISTRY: u8 = DATABASES;
 
-/// A database or [`REGISTRY`], and an object's key.
+/// A database, [`REGISTRY`] or [`CHANNELS`](super::CHANNELS), and an object's key.
 pub type Place = (u8, Bytes);
 
 /// What a commit does to an object.
@@ -133,8 +133,12 @@ pub struct Keyspace {
     pub db: u8,
     /// A larger node of a collection is split.
     pub node_bytes: usize,
-    /// Whether values may be cut into pieces, which only fronts of cluster version 14 read.
+    /// Whether there may be streams and values in pieces, which only fronts of cluster version 14 read.
     pub allows_pieces: bool,
+    /// Whether the running command has blocked before. A key of another type then leaves it waiting.
+    pub has_blocked: bool,
+    /// The keys that were read only as hints, and that the commit need not check.
+    pub hints: BTreeSet<Place>,
     /// The keys that reading commands have found and missed.
     pub lookups: KeyLookups,
     /// For ids, and for commands that choose.
@@ -173,6 +177,8 @@ impl Keyspace {
             db,
             node_bytes: NODE_BYTES,
             allows_pieces: true,
+            has_blocked: false,
+            hints: BTreeSet::new(),
             lookups: KeyLookups::default(),
             random: Rng::with_seed(seed),
             needs: Needs::default(),

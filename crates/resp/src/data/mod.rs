@@ -1,6 +1,8 @@
 //! How Redis keys and values are kept in objects.
 
+mod channel_log;
 mod collection;
+mod directory;
 mod format;
 mod gathering;
 mod glob;
@@ -12,10 +14,14 @@ mod node;
 mod pieces;
 mod root;
 mod salvage;
+mod stream;
+mod stream_groups;
 mod strings;
 mod tree;
 
+pub use channel_log::{CHANNELS, LOG_HEAD, LogEnd, PublishedMessage, TopicKind};
 pub use collection::{Collection, Registration};
+pub use directory::{DirectoryBucket, TopicCount};
 pub(crate) use format::{BY_SCORE, SCORE_END};
 pub use format::{
     KeyType, NODE_BYTES, StoredValue, client_key, has_stamp, object_key, part_key, part_of,
@@ -31,6 +37,8 @@ pub use meter::Meter;
 pub use node::Entry;
 pub use root::{BuiltCollection, CollectionContents, CollectionRoot};
 pub use salvage::{CollectionDamage, salvage};
+pub(crate) use stream::{OpenStream, StreamEntry, StreamId};
+pub(crate) use stream_groups::{ConsumerGroup, PendingEntry};
 pub(crate) use strings::check_string_length;
 pub use tree::next_free_list;
 

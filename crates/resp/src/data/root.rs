@@ -47,7 +47,7 @@ impl CollectionRoot {
         if matches!(kind, KeyType::String | KeyType::Unknown) {
             return None;
         }
-        let mut rest = value.slice(StoredValue::header(kind).len()..);
+        let mut rest = kind.behind_header(value);
         let added = read_number(&mut rest)?;
         let tree = Tree::read(rest)?;
         let has_children = tree.root.children().next().is_some();

@@ -94,7 +94,7 @@ fn as_member(kind: KeyType, entry: Entry) -> Option<(Bytes, Bytes)> {
         let member = member_key(entry.key.get(SCORE_END..)?);
         return Some((member.into(), entry.key.slice(1..SCORE_END)));
     }
-    (entry.key.len() >= SPOT_LEN).then_some((entry.key, entry.value))
+    (kind == KeyType::Stream || entry.key.len() >= SPOT_LEN).then_some((entry.key, entry.value))
 }
 
 impl TreeWalk<'_> {

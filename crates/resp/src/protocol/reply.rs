@@ -54,6 +54,10 @@ pub enum Reply {
     Map(Vec<(Reply, Reply)>),
     /// Flat in RESP2, and an array of arrays in RESP3.
     Pairs(Vec<(Reply, Reply)>),
+    /// An array of arrays in RESP2, and a map in RESP3.
+    Keyed(Vec<(Reply, Reply)>),
+    /// What a subscriber gets. It is an array in RESP2.
+    Push(Vec<Reply>),
 }
 
 macro_rules! from {
@@ -147,8 +151,10 @@ impl Reply {
             Self::Status(text) => text.len(),
             Self::Error(text) | Self::Text(text) | Self::BigNumber(text) => text.len(),
             Self::Double(_) => HEAD_BYTES,
-            Self::Array(items) | Self::Set(items) => items.iter().map(|one| one.sum(each)).sum(),
-            Self::Map(pairs) | Self::Pairs(pairs) => {
+            Self::Array(items) | Self::Set(items) | Self::Push(items) => {
+                items.iter().map(|one| one.sum(each)).sum()
+            }
+            Self::Map(pairs) | Self::Pairs(pairs) | Self::Keyed(pairs) => {
                 pairs.iter().map(|(one, other)| one.sum(each) + other.sum(each)).sum()
             }
             Self::Integer(_) | Self::Boolean(_) | Self::Null | Self::NullArray => 0,
@@ -176,15 +182,20 @@ impl Reply {
             Self::Null | Self::NullArray if is_resp3 => simple(b'_', "", out),
             Self::Null => head(b'$', -1, out),
             Self::NullArray => head(b'*', -1, out),
-            Self::Array(items) | Self::Set(items) => {
-                let is_set = is_resp3 && matches!(self, Self::Set(_));
-                head(if is_set { b'~' } else { b'*' }, items.len() as i64, out);
+            Self::Array(items) | Self::Set(items) | Self::Push(items) => {
+                let kind = match self {
+                    Self::Set(_) if is_resp3 => b'~',
+                    Self::Push(_) if is_resp3 => b'>',
+                    _ => b'*',
+                };
+                head(kind, items.len() as i64, out);
                 items.iter().for_each(|item| item.write(protocol, out));
             }
-            Self::Map(pairs) | Self::Pairs(pairs) => {
-                let is_nested = is_resp3 && matches!(self, Self::Pairs(_));
+            Self::Map(pairs) | Self::Pairs(pairs) | Self::Keyed(pairs) => {
+                let is_nested =
+                    matches!((self, is_resp3), (Self::Pairs(_), true) | (Self::Keyed(_), false));
                 let kind = if is_resp3 && !is_nested { b'%' } else { b'*' };
-                head(kind, pairs.len() as i64 * if is_resp3 { 1 } else { 2 }, out);
+                head(kind, pairs.len() as i64 * if is_resp3 || is_nested { 1 } else { 2 }, out);
                 for (name, value) in pairs {
                     if is_nested {
                         head(b'*', 2, out);

@@ -14,7 +14,7 @@ use tokio::task::AbortHandle;
 
 use super::session::{ReplyMode, RespSession};
 use crate::commands::{Args, CommandName, shown, wrong_subcommand};
-use crate::core::{Caller, User};
+use crate::core::{BlockingStage, Caller, User};
 use crate::data::CommandResult;
 use crate::protocol::numbers::integer;
 use crate::protocol::{Protocol, Reply};
@@ -41,6 +41,8 @@ pub(super) struct ClientActivity {
     pub(super) protocol: Protocol,
     /// The commands since `MULTI`.
     pub(super) queued: Option<usize>,
+    /// Its channels, patterns and sharded channels.
+    pub(super) subscriptions: [usize; 3],
 }
 
 /// What other connections can learn of a connection.
@@ -96,6 +98,20 @@ impl ClientRecord {
         }
     }
 
+    pub(super) fn is_blocked(&self) -> bool {
+        self.caller.blocking.get() == BlockingStage::Blocked
+    }
+
+    pub(super) fn is_subscribed(&self) -> bool {
+        self.activity.borrow().subscriptions != [0; 3]
+    }
+
+    /// The bytes of all that the client has said about itself.
+    pub(super) fn name_bytes(&self) -> usize {
+        let names = self.names.borrow();
+        names.connection.len() + names.library.len() + names.library_version.len()
+    }
+
     /// Its line in `CLIENT LIST`. Clients expect all these fields, also those of buffers that a front lacks.
     fn line(&self) -> String {
         let Self { id, ends: [theirs, ours], descriptor, .. } = self;
@@ -104,7 +120,13 @@ impl ClientRecord {
         let age = self.opened.elapsed().as_secs();
         let idle = self.latest.get().map_or(age, |(_, began)| began.elapsed().as_secs());
         let command = self.latest.get().map_or("NULL", |(name, _)| name.label());
-        let flags = if activity.queued.is_some() { 'x' } else { 'N' };
+        let flags = match activity.queued {
+            Some(_) => 'x',
+            None if self.is_blocked() => 'b',
+            None if self.is_subscribed() => 'P',
+            None => 'N',
+        };
+        let [sub, psub, ssub] = activity.subscriptions;
         let queued = activity.queued.map_or(-1, |count| count as i64);
         let db = activity.db;
         let user = activity.user_name();
@@ -113,7 +135,7 @@ impl ClientRecord {
         let memory = input + output;
         format!(
             "id={id} addr={theirs} laddr={ours} fd={descriptor} name={name} age={age} idle={idle} \
-             flags={flags} db={db} sub=0 psub=0 ssub=0 multi={queued} qbuf={input} qbuf-free=0 \
+             flags={flags} db={db} sub={sub} psub={psub} ssub={ssub} multi={queued} qbuf={input} qbuf-free=0 \
              argv-mem=0 obl=0 oll=0 omem={output} tot-mem={memory} events=r cmd={command} user={user} \
              redir=-1 resp={resp} lib-name={library} lib-ver={library_version}\n"
         )
@@ -185,7 +207,10 @@ impl<'a> ClientFilter<'a> {
         self.ids.as_ref().is_none_or(|ids| ids.binary_search(&record.id).is_ok())
             && ends.all(|(wanted, end)| wanted.is_none_or(|text| *text == end.to_string()))
             && self.user.is_none_or(|name| name == record.activity.borrow().user_name())
-            && self.kind.as_ref().is_none_or(|kind| kind == "normal")
+            && self
+                .kind
+                .as_ref()
+                .is_none_or(|kind| kind == if record.is_subscribed() { "pubsub" } else { "normal" })
             && record.opened.elapsed().as_secs() >= self.least_age
             && self.spared != Some(record.id)
     }
@@ -216,6 +241,7 @@ impl RespSession<'_> {
             ("kill", [_, ..]) => {
                 return Ok(self.kill(&ClientFilter::of_kill(args, self.record.id)?).into());
             }
+            ("unblock", [_] | [_, _]) => return self.unblock(args),
             ("reply", [_]) => match args.option().as_deref() {
                 Some("on") => self.replies = ReplyMode::On,
                 Some("off") => self.replies = ReplyMode::Off,
@@ -234,7 +260,7 @@ impl RespSession<'_> {
                 return Err(wrong_subcommand(
                     args.name,
                     &subcommand,
-                    "GETNAME GETREDIR ID INFO KILL LIST NO-EVICT NO-TOUCH REPLY SETINFO SETNAME",
+                    "GETNAME GETREDIR ID INFO KILL LIST NO-EVICT NO-TOUCH REPLY SETINFO SETNAME UNBLOCK",
                 ));
             }
         }
@@ -246,21 +272,42 @@ impl RespSession<'_> {
             self.user().is_operator() || one.activity.borrow().user == self.user
         };
         let all = self.front.clients.borrow();
-        all.values().filter(|one| sees(one) && filter.matches(one)).cloned().collect()
+        all.values()
+            .filter(|one| sees(one) && !one.caller.must_close.get() && filter.matches(one))
+            .cloned()
+            .collect()
     }
 
     /// Closes connections, and returns their number. Their running commands may still take effect.
-    fn kill(&mut self, filter: &ClientFilter<'_>) -> usize {
+    fn kill(&self, filter: &ClientFilter<'_>) -> usize {
         let all = self.matching(filter);
         for one in &all {
-            self.front.clients.borrow_mut().remove(&one.id);
-            if one.id == self.record.id {
-                self.is_closing = true;
-            } else if let Some(task) = one.task.get() {
+            one.caller.dismiss();
+            // A blocking command ends by itself, after it has put back what it has taken.
+            if let Some(task) = one.task.get().filter(|_| one.id != self.record.id) {
                 one.caller.has_left.set(true);
-                task.abort();
+                if !one.caller.is_blocking() {
+                    task.abort();
+                }
             }
         }
         all.len()
+    }
+
+    fn unblock(&self, mut args: Args<'_>) -> CommandResult {
+        let filter = ClientFilter { ids: Some(vec![args.integer()? as u64]), ..Default::default() };
+        let reply = match args.option().as_deref() {
+            None | Some("timeout") => Reply::NullArray,
+            Some("error") => {
+                Reply::Error("UNBLOCKED client unblocked via CLIENT UNBLOCK".to_owned())
+            }
+            Some(_) => return Err("CLIENT UNBLOCK reason should be TIMEOUT or ERROR".into()),
+        };
+        let blocked = self.matching(&filter).pop().filter(|one| one.caller.is_blocking());
+        if let Some(one) = &blocked {
+            one.caller.unblocked.replace(Some(reply));
+            one.caller.signal.raise();
+        }
+        Ok(blocked.is_some().into())
     }
 }

@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::Front;
 use super::session::RespSession;
 use crate::core::{Caller, ParsedRequest, Step};
-use crate::data::{Charge, WorkMemory};
+use crate::data::Charge;
 use crate::limits::{
     LOGIN_PATIENCE, MAX_FIRST_REQUEST, MAX_GROUP, MAX_REQUEST, MAX_UNREAD, PARTING_TIME,
     SMALL_CHARGE, UNREAD_PATIENCE,
@@ -123,10 +123,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
             if !requests.is_empty() {
                 if !self.answer_all(&mut session, &mut requests, &mut received, &mut unsent).await?
                 {
+                    drop(session);
                     return self.close().await;
                 }
                 unparsed = unparsed.max(self.input.len());
-            } else if session.is_closing {
+            } else if session.record.caller.must_close.get() {
+                drop(session);
                 return self.close().await;
             } else if let Some(why) = broken {
                 return self.close_with(format!("ERR Protocol error: {why}")).await;
@@ -138,12 +140,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
                 received.force(kept + self.input.len());
                 session.record.buffered.set([kept + self.input.len(), self.unread()]);
                 let is_open = match deadline {
-                    Some(deadline) => {
-                        timeout_at(deadline, self.receive(&mut unsent)).await.unwrap_or(Ok(true))?
-                    }
-                    None => self.receive_or_evict(memory, kept, &mut unsent).await?,
+                    Some(deadline) => timeout_at(deadline, self.receive(&session, &mut unsent))
+                        .await
+                        .unwrap_or(Ok(true))?,
+                    None => self.receive_or_evict(&session, kept, &mut unsent).await?,
                 };
                 if !is_open {
+                    drop(session);
                     return self.close().await;
                 }
                 unparsed = parser.held() + self.input.len();
@@ -168,19 +171,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
         let _busy = BusyGuard::new(&front.busy);
         let caller = &session.record.caller;
         while !requests.is_empty() {
-            if session.is_closing || front.is_stopping.get() {
+            let may_block = session.user.is_some()
+                && session.queued.is_none()
+                && matches!(requests.front(), Some(Ok(step)) if step.command.blocks.is_some());
+            session.write_messages(&mut self.output, self.sent + SEND_BYTES);
+            // The client may wait for the earlier replies.
+            while may_block && !self.send_at_once().await? {
+                self.send_or_receive(front, received).await?;
+            }
+            if caller.must_close.get() || front.is_stopping.get() {
                 return Ok(false);
             }
-            let waited_since = self.answer(session, requests, caller).await;
+            let waited_since = self.answer(session, requests, caller, may_block).await;
             // Only a reply finds out whether a client has closed both sides.
             let probes = caller.has_left.get()
                 || waited_since.is_some_and(|since| since.elapsed() > PARTING_TIME);
-            if probes || self.unread() >= SEND_BYTES {
-                poll_fn(|cx| Poll::Ready(self.poll_send(cx)?.is_ready()).map(io::Result::Ok))
-                    .await?;
+            if probes || may_block || self.unread() >= SEND_BYTES {
+                self.send_at_once().await?;
             }
             let fits = unsent.resize(self.output.len()).is_ok();
             let most = match fits && session.user.is_some() {
+                // A front that stops must not keep an element that it has popped.
+                _ if may_block => 0,
                 true => MAX_UNREAD.min(front.core.memory.most_for_one() / 4),
                 false => SEND_BYTES,
             };
@@ -205,19 +217,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
         session: &mut RespSession<'_>,
         requests: &mut VecDeque<ParsedRequest>,
         caller: &Caller,
+        may_block: bool,
     ) -> Option<Instant> {
         let mut answering = pin!(session.answer(requests, &mut self.output));
         let mut waited_since = None;
+        let mut look_for_end = |cx: &mut Context<'_>| {
+            while !caller.has_left.get()
+                && self.input.len() < READ_AHEAD
+                && let Poll::Ready(is_open) = poll_receive(&mut self.stream, &mut self.input, cx)
+            {
+                caller.has_left.set(!is_open.unwrap_or(false));
+            }
+        };
         poll_fn(|cx| {
+            if may_block {
+                look_for_end(cx);
+            }
             if answering.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(waited_since);
             }
             if caller.is_waiting.get() {
                 waited_since.get_or_insert_with(Instant::now);
-                while !caller.has_left.get() && self.input.len() < READ_AHEAD {
-                    let is_open = ready!(poll_receive(&mut self.stream, &mut self.input, cx));
-                    caller.has_left.set(!is_open.unwrap_or(false));
-                }
+                look_for_end(cx);
             }
             Poll::Pending
         })
@@ -242,19 +263,36 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
+    /// Sends what the stream takes without a wait. Returns whether that was all.
+    async fn send_at_once(&mut self) -> io::Result<bool> {
+        poll_fn(|cx| Poll::Ready(Ok(self.poll_send(cx)?.is_ready()))).await
+    }
+
     fn unread(&self) -> usize {
         self.output.len() - self.sent
     }
 
-    /// Sends replies until further bytes come. Returns false at the end of the stream.
-    async fn receive(&mut self, unsent: &mut Charge) -> io::Result<bool> {
+    /// Sends replies and messages until further bytes come. Returns false if the connection is over.
+    async fn receive(
+        &mut self,
+        session: &RespSession<'_>,
+        unsent: &mut Charge,
+    ) -> io::Result<bool> {
         // An empty buffer may be the rest of a large request's.
         if self.input.is_empty() && self.input.try_reclaim(2 * SEND_BYTES) {
             self.input = BytesMut::new();
         }
         let mut waits_since = None;
         poll_fn(|cx| {
-            let _ = self.poll_send(cx)?;
+            while self.poll_send(cx)?.is_ready()
+                && session.write_messages(&mut self.output, SEND_BYTES)
+            {}
+            if session.subscriptions.is_some() {
+                session.record.caller.signal.listen(cx);
+                if session.record.caller.must_close.get() {
+                    return Poll::Ready(Ok(false));
+                }
+            }
             unsent.force(self.output.len());
             let since = *waits_since.get_or_insert_with(clock::now);
             let received = ready!(poll_receive(&mut self.stream, &mut self.input, cx));
@@ -268,7 +306,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
     /// keep `kept` bytes beside the buffer.
     async fn receive_or_evict(
         &mut self,
-        memory: &WorkMemory,
+        session: &RespSession<'_>,
         kept: usize,
         unsent: &mut Charge,
     ) -> io::Result<bool> {
@@ -276,11 +314,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
             let unread = self.unread();
             let bytes = kept + self.input.len() + unread;
             if bytes <= SMALL_CHARGE {
-                return self.receive(unsent).await;
+                return self.receive(session, unsent).await;
             }
-            match timeout(UNREAD_PATIENCE, self.receive(unsent)).await {
+            match timeout(UNREAD_PATIENCE, self.receive(session, unsent)).await {
                 Ok(received) => return received,
-                Err(late) if memory.is_short() && self.unread() == unread => {
+                Err(late) if session.front.core.memory.is_short() && self.unread() == unread => {
                     tracing::warn!(
                         bytes,
                         "--work-memory is short, and a client that holds some has neither sent nor read for {UNREAD_PATIENCE:?}; closing its connection"

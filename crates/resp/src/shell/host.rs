@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use ramkeep_client::internal::{
-    PendingChange, Stamp, check_every_read, cluster_version, declare_shrinking, ignore_read,
-    put_shared, run_all, stamp,
+    EncodedOperation, PendingChange, Stamp, check_every_read, cluster_version, declare_shrinking,
+    extend_deadline, ignore_read, put_shared, run_all, run_wait, stamp,
 };
 use ramkeep_client::{AnyOperation, Client, Error, NewObject, Object, Outcome, Table, Transaction};
 use ramkeep_monitor::FrontReport;
@@ -95,6 +95,10 @@ impl FrontHost for ClientHost {
         run_all(table, count, operation)
     }
 
+    async fn run_wait(&self, table: &Table, wait: &EncodedOperation) -> Result<Outcome, Error> {
+        run_wait(table, wait).await
+    }
+
     fn cluster_version(&self) -> ProtocolVersion {
         cluster_version(&self.client)
     }
@@ -164,6 +168,10 @@ impl HostTransaction for Transaction {
 
     fn check_every_read(&mut self) {
         check_every_read(self);
+    }
+
+    fn extend_deadline(&mut self, deadline: Micros) {
+        extend_deadline(self, deadline);
     }
 
     fn declare_shrinking(&mut self) {

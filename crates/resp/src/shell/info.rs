@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use ramkeep_wire::eviction::EvictionPolicy;
 use tokio::time::timeout;
 
 use super::ClientHost;
+use super::clients::{ClientRecord, ClientRecords};
 use super::config::policy_name;
 use super::introspection::REDIS_VERSION;
 use crate::core::{FrontCore, User};
@@ -32,6 +34,7 @@ const RATE_WINDOW: Duration = Duration::from_millis(500);
 pub(super) struct InfoState {
     started: Instant,
     pub(super) port: Cell<u16>,
+    pub(super) clients: Rc<ClientRecords>,
     searched: Cell<Option<Instant>>,
     usage: RefCell<BTreeMap<u8, UsageOfMasters>>,
     /// The counters at the last `CONFIG RESETSTAT`. The metrics are never reset.
@@ -47,6 +50,7 @@ impl InfoState {
         Self {
             started,
             port: Cell::default(),
+            clients: Rc::default(),
             searched: Cell::default(),
             usage: RefCell::default(),
             at_reset: RefCell::default(),
@@ -138,10 +142,14 @@ impl FrontCore<ClientHost> {
         let report = self.host.report.lock().since(&state.at_reset.borrow());
         let errors = report.errors.iter();
         let errors = errors.map(|(code, count)| format!("errorstat_{code}:count={count}\r\n"));
+        let count = |is_so: fn(&ClientRecord) -> bool| {
+            state.clients.borrow().values().filter(|one| is_so(one)).count()
+        };
         let clients = vec![
             field("connected_clients", report.connections),
             field("maxclients", MAX_CONNECTIONS),
-            field("blocked_clients", 0),
+            field("blocked_clients", count(ClientRecord::is_blocked)),
+            field("pubsub_clients", count(ClientRecord::is_subscribed)),
         ];
         let sections = [
             ("Server", state.server()),

@@ -1,6 +1,6 @@
 //! What clients ask about the server: `COMMAND`, `FUNCTION` and `WAIT`.
 
-use super::clients::MAX_NAME;
+use super::clients::{ClientRecords, MAX_NAME};
 use super::session::RespSession;
 use crate::commands::{self, Args, Command, KeyEffect, Keys, SessionCommand, wrong_subcommand};
 use crate::core::Step;
@@ -13,8 +13,8 @@ pub(super) const REDIS_VERSION: &str = "7.0.0";
 /// No description of a command takes more memory, and no reply of a command that only changes the connection.
 const SHORT_REPLY: usize = 768;
 
-/// A bound of the memory of the reply to a command of the connection, in a front with so many clients.
-pub(super) fn reply_bound(command: SessionCommand, step: &Step, clients: usize) -> usize {
+/// A bound of the memory of the reply to a command of the connection, in a front with these clients.
+pub(super) fn reply_bound(command: SessionCommand, step: &Step, clients: &ClientRecords) -> usize {
     let mut args = step.args();
     let short_replies = match command {
         SessionCommand::Commands => match (args.option().as_deref(), args.rest.len()) {
@@ -22,7 +22,9 @@ pub(super) fn reply_bound(command: SessionCommand, step: &Step, clients: usize) 
             (Some("info"), names) => names,
             _ => 0,
         },
-        SessionCommand::Client if args.takes("list") => clients * (1 + 3 * MAX_NAME / SHORT_REPLY),
+        SessionCommand::Client if args.takes("list") => {
+            clients.borrow().values().map(|one| 1 + one.name_bytes().div_ceil(SHORT_REPLY)).sum()
+        }
         SessionCommand::Info if !args.rest.is_empty() => commands::all().count() / 4,
         SessionCommand::Client
         | SessionCommand::Config
@@ -39,12 +41,15 @@ fn describe(command: &Command) -> Reply {
         Keys::Until(last, step) => (1, last.into(), step.into()),
         Keys::Counted(2) => (1, 1, 1),
         Keys::AfterFirst => (2, -1, 1),
+        Keys::Second => (2, 2, 1),
         _ => (0, 0, 0),
     };
     let flags = [
         (command.effect != KeyEffect::Reads).then_some("write"),
         (command.effect == KeyEffect::Reads && command.keys != Keys::None).then_some("readonly"),
-        matches!(command.keys, Keys::Counted(_) | Keys::OfScript).then_some("movablekeys"),
+        command.blocks.map(|_| "blocking"),
+        matches!(command.keys, Keys::Counted(_) | Keys::OfScript | Keys::OfStreams)
+            .then_some("movablekeys"),
     ];
     let flags =
         Reply::Set(flags.into_iter().flatten().map(|flag| Reply::Status(flag.into())).collect());

@@ -13,12 +13,13 @@ mod multi;
 pub mod passwords;
 mod scripts;
 mod session;
+mod subscribing;
 
 use std::cell::Cell;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use ramkeep_client::Client;
@@ -60,7 +61,7 @@ pub struct Front {
     pub core: Rc<FrontCore<ClientHost>>,
     settings: FrontSettings,
     logins: Logins,
-    clients: ClientRecords,
+    clients: Rc<ClientRecords>,
     /// Connections that have a request to answer.
     busy: Cell<usize>,
     is_stopping: Cell<bool>,
@@ -70,10 +71,12 @@ impl Front {
     /// One that gives no client a right until [`Front::follow_rights`] is called.
     #[must_use]
     pub fn new(client: Client, settings: FrontSettings) -> Rc<Self> {
+        let host = ClientHost::new(client, &settings);
         Rc::new(Self {
-            core: FrontCore::new(ClientHost::new(client, &settings), settings.limits),
+            clients: host.info.clients.clone(),
+            core: FrontCore::new(host, settings.limits),
             logins: Logins::default(),
-            clients: ClientRecords::default(),
+
             busy: Cell::new(0),
             is_stopping: Cell::new(false),
             settings,
@@ -109,17 +112,25 @@ impl Front {
     /// Begins no further command, and waits until those that run are answered.
     pub async fn drain(&self) {
         self.is_stopping.set(true);
-        while self.busy.get() > 0 {
+        self.clients.borrow().values().for_each(|client| client.caller.dismiss());
+        while self.busy.get() > 0 || self.core.has_subscribers() {
+            tokio::time::sleep(DRAIN_STEP).await;
+        }
+    }
+
+    /// After a drain that was cut short, waits for the blocking commands, which may have an element.
+    pub async fn await_pops(&self) {
+        while self.clients.borrow().values().any(|client| client.caller.is_blocking()) {
             tokio::time::sleep(DRAIN_STEP).await;
         }
     }
 
     /// Counts a reply in the metrics.
-    fn count(&self, name: CommandName, reply: &Reply, began: Instant) {
+    fn count(&self, name: CommandName, reply: &Reply, took: Duration) {
         let error = match reply {
             Reply::Error(text) => Some(&text[..]),
             _ => None,
         };
-        self.settings.report.lock().count(name.label(), error, began.elapsed());
+        self.settings.report.lock().count(name.label(), error, took);
     }
 }

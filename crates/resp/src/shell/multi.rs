@@ -87,7 +87,7 @@ impl RespSession<'_> {
             let Some(command) = step.command.in_session() else {
                 continue;
             };
-            bytes += reply_bound(command, step, self.front.clients.borrow().len());
+            bytes += reply_bound(command, step, &self.front.clients);
             if bytes > MAX_MADE_REPLY {
                 return Err(format!(
                     "the replies to COMMAND and the other commands of the connection have at most \

@@ -3,14 +3,14 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::slice;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use super::Front;
 use super::clients::{ClientActivity, ClientRecord};
 use super::introspection;
 use super::multi::{QueuedCommands, WatchedKeys};
+use super::{ClientHost, Front};
 use crate::commands::{CommandName, SessionCommand};
-use crate::core::{InvalidRequest, ParsedRequest, Pipeline, Step, User};
+use crate::core::{InvalidRequest, ParsedRequest, Pipeline, Step, Subscriptions, User};
 use crate::data::CommandResult;
 use crate::protocol::{Protocol, Reply};
 
@@ -35,7 +35,8 @@ pub(super) struct RespSession<'f> {
     pub(super) db: u8,
     pub(super) protocol: Protocol,
     pub(super) replies: ReplyMode,
-    pub(super) is_closing: bool,
+    /// `None` while it has none.
+    pub(super) subscriptions: Option<Subscriptions<ClientHost>>,
     pub(super) queued: Option<QueuedCommands>,
     pub(super) watched: WatchedKeys,
 }
@@ -55,7 +56,7 @@ impl<'f> RespSession<'f> {
             db: 0,
             protocol: Protocol::Resp2,
             replies: ReplyMode::On,
-            is_closing: false,
+            subscriptions: None,
             queued: None,
             watched: WatchedKeys::default(),
         }
@@ -74,6 +75,7 @@ impl<'f> RespSession<'f> {
         let Some(parsed) = requests.pop_front() else {
             return;
         };
+        let own = parsed.as_ref().ok().and_then(|step| step.command.in_session());
         let written = out.len();
         let mut alone = VecDeque::new();
         if self.replies == ReplyMode::SkipsNext {
@@ -81,7 +83,8 @@ impl<'f> RespSession<'f> {
         }
         let waiting = if self.replies == ReplyMode::Skips { &mut alone } else { requests };
         self.run(parsed, waiting, out).await;
-        if self.replies != ReplyMode::On {
+        if self.replies != ReplyMode::On && !own.is_some_and(SessionCommand::changes_subscriptions)
+        {
             out.truncate(written);
         }
         if self.replies == ReplyMode::Skips {
@@ -92,6 +95,7 @@ impl<'f> RespSession<'f> {
             db: self.db,
             protocol: self.protocol,
             queued: self.queued.as_ref().map(QueuedCommands::len),
+            subscriptions: self.subscriptions.as_ref().map_or([0; 3], Subscriptions::counts),
         });
     }
 
@@ -113,10 +117,17 @@ impl<'f> RespSession<'f> {
             && let Err(refusal) = self.check_user()
         {
             refusal
+        } else if let Some(reply) = self.reply_to_subscriber(&step) {
+            reply
         } else if !own.is_some_and(SessionCommand::skips_queue)
             && let Some(queued) = &mut self.queued
         {
             queued.push(step)
+        } else if let Some(command) = own.filter(|own| own.changes_subscriptions()) {
+            match Box::pin(self.change_subscriptions(command, step.args().rest, out)).await {
+                Ok(()) => return self.front.count(name, &Reply::OK, began.elapsed()),
+                Err(fault) => fault.into(),
+            }
         } else if let Some(command) = own {
             match self.charge_replies(slice::from_ref(&step)) {
                 Ok(_charge) => {
@@ -136,14 +147,14 @@ impl<'f> RespSession<'f> {
             return Err(Reply::Error("NOAUTH Authentication required.".to_owned()));
         };
         if self.front.core.databases.blocks(user) {
-            self.is_closing = true;
+            self.record.caller.dismiss();
             return Err(Reply::Error("NOPERM this user is blocked".to_owned()));
         }
         Ok(())
     }
 
     fn reply(&self, name: CommandName, reply: &Reply, began: Instant, out: &mut Vec<u8>) {
-        self.front.count(name, reply, began);
+        self.front.count(name, reply, began.elapsed());
         reply.write(self.protocol, out);
     }
 
@@ -153,7 +164,7 @@ impl<'f> RespSession<'f> {
         // A page in a browser can post to this port, as the user who runs the browser.
         if word.eq_ignore_ascii_case(b"post") || word.eq_ignore_ascii_case(b"host:") {
             self.front.logins.warn(self.record.ends[0], "it has sent HTTP");
-            self.is_closing = true;
+            self.record.caller.dismiss();
         }
         if let Some(queued) = &mut self.queued {
             queued.fail();
@@ -171,6 +182,8 @@ impl<'f> RespSession<'f> {
     ) {
         let front = self.front;
         let protocol = self.protocol;
+        // The commands of a group end together, and blocking is no latency.
+        let mut took = first.command.blocks.map(|_| Duration::ZERO);
         let mut pipeline = Pipeline {
             front: &front.core,
             user: self.user.as_ref().expect("only logins run without a user"),
@@ -178,7 +191,7 @@ impl<'f> RespSession<'f> {
             db: &mut self.db,
             is_unordered: front.settings.batches_pipelines,
             answer: |name, reply: Reply| {
-                front.count(name, &reply, began);
+                front.count(name, &reply, *took.get_or_insert_with(|| began.elapsed()));
                 reply.write(protocol, out);
             },
         };
@@ -206,11 +219,14 @@ impl<'f> RespSession<'f> {
             SessionCommand::Wait => self.wait(args),
             SessionCommand::Functions => introspection::function(args),
             SessionCommand::NoOp => Ok(Reply::OK),
+            SessionCommand::Subscribe(_) | SessionCommand::Unsubscribe(_) => {
+                Err("Ramkeep does not change subscriptions inside MULTI".into())
+            }
         }
     }
 
     fn quit(&mut self) -> Reply {
-        self.is_closing = true;
+        self.record.caller.dismiss();
         Reply::OK
     }
 

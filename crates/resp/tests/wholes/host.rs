@@ -384,5 +384,7 @@ impl HostTransaction for MapTransaction {
         self.checks_every_read = true;
     }
 
+    fn extend_deadline(&mut self, _: Micros) {}
+
     fn declare_shrinking(&mut self) {}
 }

@@ -8,7 +8,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ramkeep_client::internal::Attempt;
+use ramkeep_client::internal::{Attempt, EncodedOperation};
 use ramkeep_client::session::{CallId, ClientSession, NotStarted, OpId};
 use ramkeep_client::{AnyOperation, Error, Outcome};
 use ramkeep_resp::commands::{self, Command};
@@ -16,6 +16,7 @@ use ramkeep_resp::core::{CommandFault, FrontHost, Try};
 use ramkeep_resp::protocol::Reply;
 use ramkeep_rpc::outbound::OutboundId;
 use ramkeep_wire::coordinator::{Answer, Request};
+use ramkeep_wire::limits::LONGEST_WAIT;
 use ramkeep_wire::{KeyHasher, Micros, ProtocolVersion, TableId, WallTime};
 
 use super::FrontConfig;
@@ -271,6 +272,10 @@ impl FrontHost for SimHost {
         operation: impl Fn(usize) -> O,
     ) -> Vec<OpResult> {
         self.run_until(self.deadline(), count, operation).await
+    }
+
+    async fn run_wait(&self, _: &TableId, wait: &EncodedOperation) -> OpResult {
+        self.run_until(self.deadline() + LONGEST_WAIT, 1, |_| wait).await.remove(0)
     }
 
     fn cluster_version(&self) -> ProtocolVersion {

@@ -125,6 +125,10 @@ impl HostTransaction for SimTransaction {
         self.attempt.ignore_read(*table, key);
     }
 
+    fn extend_deadline(&mut self, deadline: Micros) {
+        self.attempt.extend_deadline(deadline);
+    }
+
     fn declare_shrinking(&mut self) {
         self.attempt.declare_shrinking();
     }

@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 use super::Args;
 use super::args::{MultiPop, SYNTAX};
+use super::blocking::first_filled;
 use crate::data::{BY_SCORE, Collection, CommandResult, Entry, KeyType, Keyspace, SCORE_END, each};
 use crate::protocol::Reply;
 
@@ -300,7 +301,7 @@ pub(super) fn zrank(
 }
 
 /// Takes up to `count` members from one end, and saves the set.
-fn pop_from(
+pub(super) fn pop_from(
     keyspace: &mut Keyspace,
     mut set: Collection,
     order: ScoreOrder,
@@ -341,14 +342,10 @@ pub(super) fn zpop(
 pub(super) fn zmpop(keyspace: &mut Keyspace, args: Args<'_>) -> CommandResult {
     let ends = [("min", ScoreOrder::LowestFirst), ("max", ScoreOrder::HighestFirst)];
     let MultiPop { keys, end, count } = args.multi_pop(&ends)?;
-    for key in keys {
-        let set = Collection::open(keyspace, key, KeyType::SortedSet)?;
-        if set.len() > 0 {
-            let taken = pop_from(keyspace, set, end, count)?.into_iter();
-            let pairs =
-                taken.map(|(member, score)| Reply::Array(vec![member.into(), score.into()]));
-            return Ok(Reply::list([key.clone().into(), Reply::list(pairs)]));
-        }
-    }
-    Ok(Reply::NullArray)
+    let Some((key, set)) = first_filled(keyspace, keys, KeyType::SortedSet)? else {
+        return Ok(Reply::NullArray);
+    };
+    let taken = pop_from(keyspace, set, end, count)?.into_iter();
+    let pairs = taken.map(|(member, score)| Reply::Array(vec![member.into(), score.into()]));
+    Ok(Reply::list([key.clone().into(), Reply::list(pairs)]))
 }

@@ -7,6 +7,7 @@
 
 mod reading;
 mod source;
+mod streams;
 mod survey;
 mod tls;
 
@@ -205,7 +206,10 @@ impl Copier<'_> {
             match (one.kind, &one.whole) {
                 (Some(kind), Some(whole)) => jobs.extend(filling(kind, scratch, whole.clone())),
                 (Some(kind), None) => {
-                    let failure = self.fill_in_pieces(one, kind, scratch).await?;
+                    let failure = match one.is_stream() {
+                        true => self.fill_stream(&one.key, scratch).await?,
+                        false => self.fill_in_pieces(one, kind, scratch).await?,
+                    };
                     self.finish(&[(one, scratch, failure)]).await?;
                 }
                 (None, _) => {}

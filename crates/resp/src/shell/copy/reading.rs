@@ -27,7 +27,8 @@ pub(super) struct CopyCommands {
 }
 
 #[rustfmt::skip]
-const TYPES: [CopyCommands; 4] = [
+const TYPES: [CopyCommands; 5] = [
+    CopyCommands { name: "stream", count: "XLEN", whole: ("XRANGE", &["-", "+"]), scan: None, add: "XADD", width: 1 },
     CopyCommands { name: "list", count: "LLEN", whole: ("LRANGE", &["0", "-1"]), scan: None, add: "RPUSH", width: 1 },
     CopyCommands { name: "set", count: "SCARD", whole: ("SMEMBERS", &[]), scan: Some("SSCAN"), add: "SADD", width: 1 },
     CopyCommands { name: "hash", count: "HLEN", whole: ("HGETALL", &[]), scan: Some("HSCAN"), add: "HSET", width: 2 },
@@ -53,6 +54,7 @@ fn now_ms() -> i64 {
 pub(super) fn words(reply: Reply) -> Result<Vec<Bytes>, String> {
     match reply {
         Reply::Bulk(word) => Ok(vec![word]),
+        Reply::Integer(number) => Ok(vec![number.to_string().into()]),
         Reply::Null => Ok(Vec::new()),
         Reply::Array(items) => {
             Ok(items.into_iter().map(words).collect::<Result<Vec<_>, _>>()?.concat())
@@ -99,6 +101,11 @@ pub(super) fn keep_lasting_fields(pairs: &mut Vec<Bytes>, ttls: Reply) -> Result
 impl SourceKey {
     pub(super) fn is_hash(&self) -> bool {
         self.kind.is_some_and(|kind| kind.name == "hash")
+    }
+
+    /// A stream has more than its entries, so it is never read whole.
+    pub(super) fn is_stream(&self) -> bool {
+        self.kind.is_some_and(|kind| kind.name == "stream")
     }
 
     pub(super) fn has_expired(&self) -> bool {
@@ -208,7 +215,9 @@ impl RedisLink {
         let mut are_large = counts
             .iter()
             .map(|count| matches!(count, Reply::Integer(count) if *count > AT_ONCE as i64));
-        let mut all = Vec::from_iter(found.extract_if(.., |_| are_large.next() == Some(true)));
+        let mut all = Vec::from_iter(
+            found.extract_if(.., |one| are_large.next() == Some(true) || one.is_stream()),
+        );
         let replies =
             self.pipeline(&Vec::from_iter(found.iter().map(SourceKey::read_whole))).await?;
         for (one, reply) in found.into_iter().zip(replies) {

@@ -87,6 +87,10 @@ pub(super) fn text_to_decode(lua: &Lua, arguments: MultiValue) -> mlua::Result<L
     })
 }
 
+fn nested(pairs: Vec<(Reply, Reply)>) -> Reply {
+    Reply::list(pairs.into_iter().map(|pair| Reply::list(<[_; 2]>::from(pair))))
+}
+
 pub(super) fn to_lua(lua: &Lua, reply: Reply, protocol: Protocol) -> mlua::Result<Value> {
     let is_resp3 = protocol == Protocol::Resp3;
     let each = |item| to_lua(lua, item, protocol);
@@ -119,17 +123,17 @@ pub(super) fn to_lua(lua: &Lua, reply: Reply, protocol: Protocol) -> mlua::Resul
         Reply::Null | Reply::NullArray => {
             Ok(if is_resp3 { Value::Nil } else { Value::Boolean(false) })
         }
+        Reply::Keyed(pairs) if is_resp3 => each(Reply::Map(pairs)),
         Reply::Map(pairs) if is_resp3 => wrapped("map", filled(&mut pairs.into_iter())?),
         Reply::Set(items) if is_resp3 => {
             wrapped("set", filled(&mut items.into_iter().map(|item| (item, Reply::Boolean(true))))?)
         }
-        Reply::Pairs(pairs) if is_resp3 => {
-            each(Reply::list(pairs.into_iter().map(|pair| Reply::list(<[_; 2]>::from(pair)))))
-        }
+        Reply::Pairs(pairs) if is_resp3 => each(nested(pairs)),
+        Reply::Keyed(pairs) => each(nested(pairs)),
         Reply::Map(pairs) | Reply::Pairs(pairs) => {
             each(Reply::list(pairs.into_iter().flat_map(<[_; 2]>::from)))
         }
-        Reply::Array(items) | Reply::Set(items) => {
+        Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
             let table = lua.create_table_with_capacity(items.len(), 0)?;
             for (at, item) in (1_usize..).zip(items) {
                 table.raw_set(at, each(item)?)?;

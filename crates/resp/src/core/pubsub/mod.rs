@@ -1,0 +1,195 @@
+//! Subscribers, and the messages that wait for them (`docs/design/waiting.md`).
+//!
+//! # Invariants
+//! 1. A subscriber gets the messages of the log in their order, from its confirmation on. It never skips
+//!    one: it is closed instead (SAFETY 109).
+
+mod following;
+mod topics;
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeSet, VecDeque};
+use std::rc::Rc;
+
+use bytes::Bytes;
+use futures_channel::oneshot;
+use ramkeep_wire::access::Rights;
+
+use self::topics::SubscribedTopics;
+use super::{Caller, CommandFault, FrontCore, FrontHost, TaskSignal, User};
+use crate::data::{CHANNELS, Charge, TopicKind};
+use crate::limits::{MAX_MEMBER, MAX_SUBSCRIPTIONS, MAX_UNREAD_MESSAGES};
+use crate::protocol::Reply;
+
+/// The memory of a subscription, beside its name.
+const SUBSCRIPTION_BYTES: usize = 512;
+
+/// The subscribers of a front, and what they want of the task that follows the log.
+#[derive(Debug, Default)]
+pub(super) struct FrontChannels {
+    topics: RefCell<SubscribedTopics>,
+    changes: RefCell<Vec<SubscriptionChange>>,
+    numbers: Cell<u64>,
+    is_followed: Cell<bool>,
+    signal: TaskSignal,
+}
+
+#[derive(Debug)]
+struct SubscriptionChange {
+    subscriber: Rc<Subscriber>,
+    adds: bool,
+    kind: TopicKind,
+    names: Vec<Bytes>,
+    done: oneshot::Sender<Result<(), CommandFault>>,
+}
+
+#[derive(Debug)]
+struct Subscriber {
+    number: u64,
+    user: User,
+    caller: Rc<Caller>,
+    /// By the code of their kind.
+    names: RefCell<[BTreeSet<Bytes>; 3]>,
+    of_names: RefCell<Charge>,
+    unread: RefCell<VecDeque<Reply>>,
+    of_unread: RefCell<Charge>,
+    is_closed: Cell<bool>,
+}
+
+/// The subscriptions of one connection. They end when this is dropped.
+#[derive(Debug)]
+pub struct Subscriptions<H: FrontHost> {
+    front: Rc<FrontCore<H>>,
+    subscriber: Rc<Subscriber>,
+}
+
+fn memory_of(name: &Bytes) -> usize {
+    name.len() + SUBSCRIPTION_BYTES
+}
+
+impl Subscriber {
+    fn push(&self, reply: Reply) {
+        if self.is_closed.get() {
+            return;
+        }
+        let mut charge = self.of_unread.borrow_mut();
+        let bytes = charge.bytes() + reply.memory();
+        if bytes > MAX_UNREAD_MESSAGES || charge.resize(bytes).is_err() {
+            self.unread.take();
+            charge.force(0);
+            self.close("it has too many unread messages");
+        } else {
+            self.unread.borrow_mut().push_back(reply);
+            self.caller.signal.raise();
+        }
+    }
+
+    fn close(&self, why: &str) {
+        if !self.is_closed.replace(true) {
+            tracing::warn!(why, "a subscriber's connection is closed");
+            self.caller.dismiss();
+        }
+    }
+}
+
+impl<H: FrontHost> Subscriptions<H> {
+    /// None so far. The caller's signal is raised for each message.
+    #[must_use]
+    pub fn new(front: &Rc<FrontCore<H>>, user: &User, caller: &Rc<Caller>) -> Self {
+        front.channels.numbers.update(|number| number + 1);
+        let subscriber = Rc::new(Subscriber {
+            number: front.channels.numbers.get(),
+            user: user.clone(),
+            caller: caller.clone(),
+            names: RefCell::default(),
+            of_names: front.memory.charge().into(),
+            unread: RefCell::default(),
+            of_unread: front.memory.charge().into(),
+            is_closed: Cell::new(false),
+        });
+        Self { front: front.clone(), subscriber }
+    }
+
+    /// The numbers of its channels, patterns and sharded channels.
+    #[must_use]
+    pub fn counts(&self) -> [usize; 3] {
+        self.subscriber.names.borrow().each_ref().map(BTreeSet::len)
+    }
+
+    /// The next message or confirmation.
+    #[must_use]
+    pub fn next_unread(&self) -> Option<Reply> {
+        let reply = self.subscriber.unread.borrow_mut().pop_front()?;
+        let mut charge = self.subscriber.of_unread.borrow_mut();
+        let left = charge.bytes() - reply.memory();
+        charge.force(left);
+        Some(reply)
+    }
+
+    /// Subscribes. The confirmations come among the unread messages.
+    ///
+    /// # Errors
+    /// If a right is missing, a limit is met, or the log cannot be read. Nothing has changed then.
+    pub async fn add(&self, kind: TopicKind, names: &[Bytes]) -> Result<(), CommandFault> {
+        let count = self.counts().iter().sum::<usize>() + names.len();
+        if count > MAX_SUBSCRIPTIONS || names.iter().any(|name| name.len() > MAX_MEMBER) {
+            return Err(CommandFault::Refused(format!(
+                "ERR a connection has at most {MAX_SUBSCRIPTIONS} subscriptions, of {MAX_MEMBER} bytes each"
+            )));
+        }
+        let held = self.subscriber.of_names.borrow().bytes();
+        self.front.memory.charge().resize(held + names.iter().map(memory_of).sum::<usize>())?;
+        self.front.databases.open(&self.subscriber.user, CHANNELS, Rights::READ).await?;
+        self.change(true, kind, names).await
+    }
+
+    /// Unsubscribes from these names, or from all of this kind if none is given.
+    pub async fn remove(&self, kind: TopicKind, names: &[Bytes]) {
+        match self.counts()[kind as usize] {
+            0 => self.front.channels.topics.borrow_mut().unsubscribe(&self.subscriber, kind, names),
+            _ => drop(self.change(false, kind, names).await),
+        }
+    }
+
+    async fn change(
+        &self,
+        adds: bool,
+        kind: TopicKind,
+        names: &[Bytes],
+    ) -> Result<(), CommandFault> {
+        let channels = &self.front.channels;
+        let (done, result) = oneshot::channel();
+        let subscriber = self.subscriber.clone();
+        channels.changes.borrow_mut().push(SubscriptionChange {
+            subscriber,
+            adds,
+            kind,
+            names: names.to_vec(),
+            done,
+        });
+        channels.signal.raise();
+        if !channels.is_followed.replace(true) {
+            self.front.host.spawn(following::run(self.front.clone()));
+        }
+        result.await.expect("the follower answers every change")
+    }
+}
+
+impl<H: FrontHost> Drop for Subscriptions<H> {
+    fn drop(&mut self) {
+        self.subscriber.is_closed.set(true);
+        let mut topics = self.front.channels.topics.borrow_mut();
+        for kind in [TopicKind::Channel, TopicKind::Glob, TopicKind::Shard] {
+            topics.unsubscribe(&self.subscriber, kind, &[]);
+        }
+        self.front.channels.signal.raise();
+    }
+}
+
+impl<H: FrontHost> FrontCore<H> {
+    /// Whether it has subscribers, or the directory still says so.
+    #[must_use]
+    pub fn has_subscribers(&self) -> bool {
+        self.channels.is_followed.get()
+    }
+}
