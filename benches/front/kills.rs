@@ -28,6 +28,9 @@ pub(crate) struct KillArgs {
     /// Increments that are answered, at least
     #[arg(long, default_value_t = 1_000_000)]
     increments: u64,
+    /// Jobs that are pushed, at least. Blocked clients take them
+    #[arg(long, default_value_t = 100_000)]
+    jobs: u64,
     /// Servers to kill, one after the other
     #[arg(long, default_value_t = 20)]
     kills: u64,
@@ -91,7 +94,7 @@ async fn step(
             number(&connection.ask(&format!("RPUSH queue {round}")).await?)?;
             answers.borrow_mut().elements.entry(round).or_default()[0] += 1;
         }
-        9..12 => _ = pop(connection, answers).await?,
+        9..17 => _ = pop(connection, answers).await?,
         _ => {
             number(&connection.ask(&format!("INCR counter{}", round % COUNTERS)).await?)?;
             answers.borrow_mut().increments += 1;
@@ -102,7 +105,10 @@ async fn step(
 
 /// Returns whether there was an element.
 async fn pop(connection: &Connection, answers: &RefCell<Answers>) -> BenchResult<bool> {
-    let element = number(&connection.ask("LPOP queue").await?)?;
+    let element = match connection.ask("BLPOP queue 1").await? {
+        Reply::Absent => None,
+        reply => number(reply.items()?.last().ok_or("an empty reply")?)?,
+    };
     if let Some(element) = element {
         answers.borrow_mut().elements.entry(element as u64).or_default()[1] += 1;
     }
@@ -147,7 +153,9 @@ async fn drill(name: &str, store: &impl KilledStore, args: &KillArgs) -> BenchRe
     let killing = async {
         for done in 0..=args.kills {
             let goal = answers.borrow().increments + args.increments.div_ceil(args.kills + 1);
-            while answers.borrow().increments < goal {
+            let jobs = || answers.borrow().elements.len() as u64;
+            let job_goal = jobs() + args.jobs.div_ceil(args.kills + 1);
+            while answers.borrow().increments < goal || jobs() < job_goal {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
             if done < args.kills {

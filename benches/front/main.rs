@@ -6,10 +6,12 @@ mod eviction;
 mod kills;
 mod large;
 mod light;
+mod locks;
 mod ramkeep;
 mod speed;
 mod store;
 mod valkey;
+mod waits;
 
 use std::process::ExitCode;
 
@@ -31,6 +33,15 @@ enum FrontPart {
     Eviction,
     /// Increments, transfers and a queue through two fronts, while servers are killed
     Kills(kills::KillArgs),
+    /// The time from a change to those who wait for it, and the CPU time of idle waiters
+    Waits,
+    /// Jobs a second of BullMQ, beside redis. Needs what `.ci/run redis` installs
+    Bullmq,
+    /// Processes contend for a lock, while they and the servers are killed and paused
+    Locks,
+    /// One of those processes
+    #[command(hide = true)]
+    Contender { coordinators: Vec<String> },
 }
 
 fn main() -> ExitCode {
@@ -46,5 +57,9 @@ fn run(part: &FrontPart) -> BenchResult<()> {
         FrontPart::Large => runtime.block_on(large::run()),
         FrontPart::Eviction => runtime.block_on(eviction::run()),
         FrontPart::Kills(args) => runtime.block_on(kills::run(args)),
+        FrontPart::Waits => runtime.block_on(waits::run()),
+        FrontPart::Bullmq => runtime.block_on(waits::bullmq()),
+        FrontPart::Locks => runtime.block_on(locks::run()),
+        FrontPart::Contender { coordinators } => runtime.block_on(locks::contend(coordinators)),
     }
 }

@@ -25,7 +25,7 @@ pub(crate) struct FrontedCluster {
     processes: RefCell<Vec<Supervised>>,
     /// The living servers, the oldest first. A replacement comes with the directory of its frames.
     servers: RefCell<VecDeque<(Announcement, Option<TempDir>)>>,
-    cluster: BenchCluster,
+    pub(crate) cluster: BenchCluster,
 }
 
 impl FrontedCluster {
@@ -41,6 +41,11 @@ impl FrontedCluster {
         let servers = cluster.up.of_role(ProcessRole::Server).map(|one| (one.clone(), None));
         let servers = RefCell::new(servers.collect());
         Ok(Self { cores, fronts, processes: RefCell::new(processes), servers, cluster })
+    }
+
+    /// The servers, coordinators and fronts.
+    pub(crate) fn all_pids(&self) -> Vec<u32> {
+        self.processes.borrow().iter().map(Supervised::pid).chain(self.cluster.all_pids()).collect()
     }
 }
 

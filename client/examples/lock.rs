@@ -1,4 +1,4 @@
-//! A lock that expires, whose version is its fencing token.
+//! A lock, and a resource that checks its fencing token.
 //!
 //! A holder may stall until its lock has expired, and then go on as if it still held it. No lock can
 //! prevent that. So the guarded resource remembers the highest token that it has seen, and refuses
@@ -10,67 +10,18 @@
 
 use std::time::Duration;
 
-use ramkeep_client::{Client, Error, NewObject, NewValue, Reject, Table, Version};
+use ramkeep_client::{Client, Error};
 
 const MINUTE: Duration = Duration::from_secs(60);
-const RETRY: Duration = Duration::from_millis(10);
-
-struct Lock<'a> {
-    locks: &'a Table,
-    name: &'a str,
-    /// The version that acquiring made. It stays the same while the lock is held.
-    token: Version,
-    /// The latest version. Each renewal makes a new one, and the next condition must name that.
-    version: Version,
-}
-
-impl<'a> Lock<'a> {
-    /// Waits until the lock is free, and takes it for `ttl`. After an error the lock may be taken
-    /// without a holder; it then expires.
-    async fn acquire(locks: &'a Table, name: &'a str, ttl: Duration) -> Result<Self, Error> {
-        let value = NewValue::Bytes(b"");
-        let ttl = Some(ttl);
-        let lock = NewObject { value, ttl };
-        loop {
-            if let Some(token) = unless_rejected(locks.put(name, lock, Reject::exists()).await)? {
-                return Ok(Self { locks, name, token, version: token });
-            }
-            tokio::time::sleep(RETRY).await;
-        }
-    }
-
-    /// Keeps the lock for `ttl` from now. Returns false if it is lost. After an error, treat it as
-    /// lost too: the renewal may have made a version that this holder does not know.
-    async fn renew(&mut self, ttl: Duration) -> Result<bool, Error> {
-        let is_mine = Reject::unless_version(self.version);
-        let renewed = self.locks.expire_with(self.name, ttl, is_mine).await;
-        let renewed = unless_rejected(renewed)?.flatten();
-        self.version = renewed.unwrap_or(self.version);
-        Ok(renewed.is_some())
-    }
-
-    /// Frees the lock. Returns false if it was lost, and then leaves the next holder alone.
-    async fn release(self) -> Result<bool, Error> {
-        let is_mine = Reject::unless_version(self.version);
-        Ok(unless_rejected(self.locks.remove_with(self.name, is_mine).await)?.is_some())
-    }
-}
-
-fn unless_rejected<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
-    match result {
-        Err(Error::Rejected { .. }) => Ok(None),
-        other => other.map(Some),
-    }
-}
 
 /// What the lock guards. It stands for a file server or a database that checks tokens.
 #[derive(Default)]
 struct Resource {
-    highest: Version,
+    highest: u64,
 }
 
 impl Resource {
-    fn accepts(&mut self, token: Version) -> bool {
+    fn accepts(&mut self, token: u64) -> bool {
         self.highest = self.highest.max(token);
         token == self.highest
     }
@@ -79,21 +30,20 @@ impl Resource {
 async fn show(client: Client) -> Result<(), Error> {
     let locks = client.create_table("locks").await?;
     let mut gate = Resource::default();
-    let mut ann = Lock::acquire(&locks, "gate", MINUTE).await?;
-    assert!(gate.accepts(ann.token));
-    assert!(ann.renew(Duration::from_millis(100)).await?);
-    println!("Ann has token {}, and renewed to version {}", ann.token, ann.version);
+    let ann = locks.lock("gate", MINUTE).await?;
+    assert!(gate.accepts(ann.token()));
+    println!("Ann has token {}", ann.token());
 
-    // Ann stalls, and her lock expires.
-    let bob = Lock::acquire(&locks, "gate", MINUTE).await?;
-    assert!(gate.accepts(bob.token));
-    println!("Bob has token {}", bob.token);
+    // The key goes, as it would if Ann's process stalled for a minute.
+    locks.remove("gate").await?;
+    let bob = locks.lock("gate", MINUTE).await?;
+    assert!(gate.accepts(bob.token()));
+    println!("Bob has token {}", bob.token());
 
-    // Ann wakes up.
-    assert!(!gate.accepts(ann.token));
-    assert!(!ann.renew(MINUTE).await?);
+    assert!(!gate.accepts(ann.token()));
+    ann.lost().await;
     assert!(!ann.release().await?);
-    println!("Ann can no longer use the gate, renew the lock or release it");
+    println!("Ann can no longer use the gate or release the lock");
     assert!(bob.release().await?);
     Ok(())
 }
@@ -126,14 +76,14 @@ mod tests {
         let tokens = RefCell::new(Vec::new());
         let contend = async || {
             for turn in 0..5 {
-                let mut lock = Lock::acquire(&locks, "gate", 10 * MINUTE).await?;
+                let lock = locks.lock("gate", 10 * MINUTE).await?;
                 assert!(!is_held.replace(true));
-                tokens.borrow_mut().push(lock.token);
+                tokens.borrow_mut().push(lock.token());
                 // Three crashes replace every server, so one of them hits the lock's.
                 if turn == 2 {
                     cluster.crash_server().await?;
                 }
-                assert!(lock.renew(10 * MINUTE).await? && lock.version > lock.token);
+                assert!(locks.read("gate").await?.is_some() && lock.is_held());
                 is_held.set(false);
                 assert!(lock.release().await?);
             }

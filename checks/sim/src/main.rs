@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use planted::Mutant;
 use sim::check::redis::RedisCounts;
+use sim::check::waits::WaitCounts;
 use sim::crash_points::CrashPoint;
 use sim::faults::{CutKind, Fault, VictimRole};
 use sim::run::{Options, PowerCounts, RunReport, StandbyCounts, run};
@@ -57,6 +58,9 @@ struct Arguments {
     /// In each seed several fronts run the commands of Redis clients, and are killed.
     #[arg(long)]
     fronts: bool,
+    /// As --fronts, and the clients also watch, lock, block and subscribe.
+    #[arg(long)]
+    waits: bool,
     /// In each seed frames are on disks, and the power fails.
     #[arg(long, conflicts_with_all = ["crash_at", "liar", "mixed"])]
     power: bool,
@@ -207,6 +211,7 @@ fn options(arguments: &Arguments, seed: u64) -> Options {
         transactions: arguments.transactions,
         moves: arguments.moves,
         fronts: arguments.fronts,
+        waits: arguments.waits,
         power: arguments.power,
         network: arguments.network,
         standbys: arguments.standbys,
@@ -370,6 +375,9 @@ impl Totals {
         println!("transactions: {committed} committed, {aborted} aborted, {unknown} left in doubt");
         if self.redis.sent > 0 {
             println!("fronts: {}", self.redis);
+        }
+        if self.redis.waits != WaitCounts::default() {
+            println!("waits: {}", self.redis.waits);
         }
         if self.standbys != StandbyCounts::default() {
             println!("standbys: {}", self.standbys);

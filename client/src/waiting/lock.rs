@@ -244,3 +244,65 @@ impl Contender {
         Ok(version_of(run(host, removal).await)?.is_some())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+    use std::pin::pin;
+    use std::task::{Context, Poll, Waker};
+
+    use ramkeep_wire::TableId;
+
+    use super::*;
+    use crate::Object;
+
+    /// A queue in which only the waiter with the id 2 lives.
+    struct QueuedWaiters(RefCell<Vec<u8>>);
+
+    impl WaitingHost for QueuedWaiters {
+        fn table(&self) -> TableId {
+            TableId(1)
+        }
+
+        fn now(&self) -> Micros {
+            Micros(0)
+        }
+
+        fn patience(&self) -> Duration {
+            Duration::ZERO
+        }
+
+        async fn run(&self, operation: AnyOperation<'_>, _: Micros) -> Result<Outcome, Error> {
+            let AnyOperation::Basic(Operation::Read { key, .. }) = operation else {
+                unreachable!()
+            };
+            let object = Object {
+                value: self.0.borrow().clone().into(),
+                version: Version(1),
+                is_counter: false,
+                ttl: None,
+            };
+            Ok(Outcome::Read((key.ends_with(b"queue") || key.ends_with(&[2])).then_some(object)))
+        }
+
+        async fn edit(&self, _: &[u8], change: impl Fn(&[u8]) -> Vec<u8>) -> Result<(), Error> {
+            self.0.replace_with(|old| change(old));
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn a_newcomer_passes_dead_waiters_and_no_living_one() {
+        for (queued, is_first, left) in [([1, 3], true, 0), ([1, 2], false, 8)] {
+            let host = QueuedWaiters(queued.map(u64::to_be_bytes).concat().into());
+            let newcomer = Contender::new("lock".into(), Bytes::new(), LEAST_PRESENCE, 9);
+            let answer =
+                pin!(newcomer.is_first(&host)).poll(&mut Context::from_waker(Waker::noop()));
+            assert_eq!((answer, host.0.borrow().len()), (Poll::Ready(Ok(is_first)), left));
+        }
+    }
+
+    planted::caught! {
+        mutants::LOCK_SKIPS_QUEUE => a_newcomer_passes_dead_waiters_and_no_living_one,
+    }
+}

@@ -37,7 +37,13 @@ async fn server(mode: PollMode) -> Running {
     running
 }
 
-fn item<'a>(op: Op, id: u32, table: TableId, key: &'a [u8], value: &'a [u8]) -> Item<'a> {
+pub(crate) fn item<'a>(
+    op: Op,
+    id: u32,
+    table: TableId,
+    key: &'a [u8],
+    value: &'a [u8],
+) -> Item<'a> {
     Item {
         op,
         id,

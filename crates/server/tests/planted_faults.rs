@@ -3,18 +3,25 @@
 use std::time::Duration;
 
 use planted::Mutant;
+use ramkeep_master::store::WallClock;
 use ramkeep_rpc::outbound::OutboundEnd;
+use ramkeep_rpc::{Batch, Proved, Wake};
 use ramkeep_server::core::OutboundPurpose;
 use ramkeep_server::mutants;
+use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::certificate::{Certificate, CertificateKey};
 use ramkeep_wire::coordinator::ServerState;
+use ramkeep_wire::data::{self, KeyWait, Op, ResponseItem, Status};
+use ramkeep_wire::envelope::{self, Header, Kind};
 use ramkeep_wire::order::{
     LogEnd, LostTablet, OrderCommand, OrderReply, RecoveryOrder, TabletGrant,
 };
 use ramkeep_wire::{
-    EndedClients, KeyHash, LogPosition, Party, ReplicationEpoch, SegmentId, ServerId, TableId,
+    ClientLease, EndedClients, KeyHash, LogPosition, Party, ReplicationEpoch, RpcId, SegmentId,
+    ServerId, TableId, Version,
 };
 
+use crate::data::item;
 use crate::stage::{BOTH, ME, ONLY_BACKUP, Stage, list};
 
 use ServerState::{Crashed, Up};
@@ -143,4 +150,47 @@ fn a_broken_connection_to_a_backup_is_kept() {
     }
     let found = with_and_without(ramkeep_rpc::mutants::KEEP_BROKEN_CONNECTION, is_kept);
     assert_eq!(found, (true, false));
+}
+
+#[test]
+fn a_master_without_its_lease_says_that_a_key_is_unchanged() {
+    fn says_so() -> bool {
+        let mut stage = Stage::enlisted(BOTH, 0, list(1, &[]));
+        let table = TableId(1);
+        stage.order(
+            6,
+            OrderCommand::TakeTablets(vec![TabletGrant {
+                table,
+                first: KeyHash(0),
+                last: KeyHash(u64::MAX),
+            }]),
+        );
+        let value = &KeyWait { seen: Version(0), queued_since: None }.to_bytes();
+        let mut payload = Vec::new();
+        let start = data::begin_request(&mut payload, ClientLease::NONE, RpcId(0));
+        item(Op::Wait, 0, table, b"k", value).write(&mut payload);
+        data::set_count(&mut payload, start, 1);
+        let mut request = Vec::new();
+        envelope::append(
+            &mut request,
+            Header::new(Kind::DataRequest, 1, Party::NONE, Party::NONE),
+            &payload,
+        );
+
+        let now = stage.now;
+        let mut out = Vec::new();
+        let mut connection =
+            stage.core.open_data(&Proved::Trusted, "", now, Wake::new(), Wake::new()).unwrap();
+        connection
+            .handle(now, &mut Batch::new(&request), &mut out, &|| now, WallClock::STOPPED)
+            .unwrap();
+        assert!(out.is_empty());
+        let master = stage.core.master().unwrap();
+        master.fence();
+        (1..=2).for_each(|seconds| master.store().tick_waits(now + Duration::from_secs(seconds)));
+        connection.release(&mut out, &|| now, WallClock::STOPPED);
+        let (answer, _) = envelope::parse(&out).unwrap().unwrap();
+        ResponseItem::read(&mut Reader(answer.payload)).unwrap().unwrap().status == Status::Absent
+    }
+    assert_eq!(with_and_without(mutants::WAIT_WITHOUT_LEASE, says_so), (true, false));
 }

@@ -33,4 +33,5 @@ mod support;
 mod syncing;
 mod tablets;
 mod transactions;
+mod waits;
 mod work;

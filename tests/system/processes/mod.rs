@@ -37,6 +37,8 @@ mod surroundings;
 mod tables;
 mod tools;
 mod transactions;
+mod typed;
 mod versions;
+mod waiting;
 mod watching;
 mod whole;

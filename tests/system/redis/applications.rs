@@ -2,7 +2,10 @@
 
 use std::process::Command;
 
+use ramkeep_cluster::blocking::is_gone;
+
 use super::support::{cluster, front};
+use crate::harness::Cluster;
 use crate::manual::page;
 
 /// Runs a program against a new front. It gets the port as its last argument, and `REDIS_URL`.
@@ -10,12 +13,51 @@ fn passes(program: &str, arguments: &[&str]) -> String {
     let (cluster, _) = cluster();
     let patient = front(&cluster, &["--deadline", "60s"]);
     let address = &patient.member.address;
+    let port = address.split_once(':').unwrap().1;
+    printed(Command::new(program).args(arguments).arg(port), address)
+}
+
+/// Runs a program that also uses a second front at `OTHER_URL`, and kills the server `VICTIM`.
+fn survives(program: &str, arguments: &[&str]) {
+    let cluster = Cluster::start(&["--coordinators", "1", "--poll", "never"]);
+    let [near, far] = [(); 2].map(|()| front(&cluster, &["--deadline", "60s"]));
+    let victim = cluster.of_role("server")[0].pid;
     let mut command = Command::new(program);
+    command.args(arguments).env("VICTIM", victim.to_string()).env("PYTHONDONTWRITEBYTECODE", "1");
+    command.env("OTHER_URL", format!("redis://{}", far.member.address));
+    assert_eq!(printed(&mut command, &near.member.address), "passed\n");
+    assert!(is_gone(victim));
+}
+
+fn printed(command: &mut Command, address: &str) -> String {
     command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/redis/applications"));
-    command.env("REDIS_URL", format!("redis://{address}"));
-    let done = command.args(arguments).arg(address.split_once(':').unwrap().1).output().unwrap();
+    let done = command.env("REDIS_URL", format!("redis://{address}")).output().unwrap();
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
     String::from_utf8(done.stdout).unwrap()
+}
+
+#[test]
+#[ignore = "needs Python with the packages of applications/requirements.txt"]
+fn celery_runs_each_job_once_through_two_fronts_and_a_kill() {
+    survives("python3", &["queues.py", "celery"]);
+}
+
+#[test]
+#[ignore = "needs Python with the packages of applications/requirements.txt"]
+fn rq_runs_each_job_once_through_two_fronts_and_a_kill() {
+    survives("python3", &["queues.py", "rq"]);
+}
+
+#[test]
+#[ignore = "needs Node.js, and `npm ci` in applications/"]
+fn bullmq_runs_each_job_once_through_two_fronts_and_a_kill() {
+    survives("node", &["bull.js"]);
+}
+
+#[test]
+#[ignore = "needs Node.js, and `npm ci` in applications/"]
+fn socket_io_misses_no_message_through_two_fronts_and_a_kill() {
+    survives("node", &["sockets.js"]);
 }
 
 #[test]

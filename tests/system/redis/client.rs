@@ -14,7 +14,7 @@ impl std::fmt::Display for Value {
         match self {
             Self('$' | '*', text, _) if text == "\0" => write!(f, "nil"),
             Self('$', text, _) => write!(f, "{text}"),
-            Self('*' | '%' | '~', _, items) => {
+            Self('*' | '%' | '~' | '>', _, items) => {
                 write!(f, "[{}]", Vec::from_iter(items.iter().map(Self::to_string)).join(" "))
             }
             Self(kind, text, _) => write!(f, "{kind}{text}"),
@@ -61,7 +61,7 @@ impl<S: Read + Write> Connection<S> {
                 self.0.read_exact(&mut bytes).ok()?;
                 Value(kind, bytes[..len].escape_ascii().to_string(), Vec::new())
             }
-            ('*' | '%' | '~', Ok(len)) => {
+            ('*' | '%' | '~' | '>', Ok(len)) => {
                 let items = (0..len * (1 + usize::from(kind == '%'))).map(|_| self.receive());
                 Value(kind, String::new(), items.collect::<Option<_>>()?)
             }
@@ -80,6 +80,15 @@ impl<S: Read + Write> Connection<S> {
             Vec::from_iter(commands.split("; ").map(|one| encode(&Vec::from_iter(one.split(' ')))));
         self.send(&all.concat());
         Vec::from_iter(all.iter().map(|_| self.receive().expect(commands).to_string())).join("; ")
+    }
+
+    /// Sends a command, and leaves its reply for [`Connection::reply`].
+    pub(crate) fn begin(&mut self, command: &str) {
+        self.send(&encode(&Vec::from_iter(command.split(' '))));
+    }
+
+    pub(crate) fn reply(&mut self) -> String {
+        self.receive().map_or("closed".to_owned(), |reply| reply.to_string())
     }
 
     pub(crate) fn eval(&mut self, script: &str) -> String {

@@ -68,7 +68,7 @@ fn watch_notices_every_change_through_another_front() {
     assert_eq!(one.ask("WATCH k; GET k; UNWATCH; WATCH k"), "+OK; nil; +OK; +OK");
     two.ask("GET k; DEL k");
     assert_eq!(one.ask(exec), "+OK; +QUEUED; [:1]");
-    one.refuses("MULTI; INCR done; BLPOP k 0; EXEC", "EXECABORT");
+    one.refuses("MULTI; INCR done; GEOPOS k a; EXEC", "EXECABORT");
     let replies = one.ask(
         "MULTI; INCR done; LPUSH done x; SELECT 1; SET done 9; CLIENT SETNAME me; EXEC; GET done",
     );
@@ -181,7 +181,7 @@ fn a_command_that_cannot_run_fails_alone() {
         &format!("SET large {}", "x".repeat((16 << 20) + 1)),
         "maximum allowed size (16777216 bytes)",
     );
-    redis.refuses("SUBSCRIBE news", "Ramkeep does not support pub/sub");
+    redis.refuses("GEOPOS places a", "Ramkeep does not support geospatial");
     redis.refuses("CONFIG SET requirepass secret", "cannot change 'requirepass'");
     assert_eq!(redis.ask("WAIT 5 0"), ":2");
 }

@@ -31,17 +31,15 @@ fn a_redis_is_copied_whole_and_what_cannot_be_is_named() {
         end
         redis.call('SET', 'huge', string.rep('x', 2e7)) redis.call('RPUSH', 'hugelist', 'a', string.rep('x', 2e7))",
     );
-    theirs.ask("XADD stream * a b; EXPIRE string1 1000; EXPIRE largeset 1000; SELECT 5; SET other 5; SELECT 0");
+    theirs.ask("EXPIRE string1 1000; EXPIRE largeset 1000; SELECT 5; SET other 5; SELECT 0");
     ours.ask("SET string2 mine; SET smalllist mine");
     let url = format!("redis://:p%40ss%20word@{source}");
     let done = cluster.run(&["resp", "copy", &url, "--json"]);
     let report: Value = serde_json::from_str(&done.stdout()).unwrap();
-    assert_eq!([&report["copied"], &report["kept"], &report["failed"]], [1_007, 2, 3], "{done:?}");
+    assert_eq!([&report["copied"], &report["kept"], &report["failed"]], [1_007, 2, 2], "{done:?}");
     assert!(
         done.code() == 5
-            && ["key huge ", "key hugelist ", "no type stream"]
-                .iter()
-                .all(|words| done.stderr().contains(words)),
+            && ["key huge ", "key hugelist "].iter().all(|words| done.stderr().contains(words)),
         "{done:?}"
     );
     assert_eq!(
@@ -49,7 +47,7 @@ fn a_redis_is_copied_whole_and_what_cannot_be_is_named() {
         "[mine mine]; []; :0"
     );
 
-    theirs.ask("DEL huge hugelist stream; RPOP largelist");
+    theirs.ask("DEL huge hugelist; RPOP largelist");
     assert_eq!(cluster.json(&["resp", "copy", &format!("{url}/0"), "--replace"])["copied"], 1_008);
     for size in ["small", "large"] {
         let all = format!(

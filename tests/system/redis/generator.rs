@@ -31,6 +31,14 @@ const PATTERNS: &str = "
     bitfield S overflow wrap|sat|fail|bad incrby|set W O N get W #1|#3; bitfield S;
     pfadd P M|; pfadd P MANY; pfadd P MANY MANY MANY; pfcount P P; pfcount counted; pfmerge P|counted P P|; get P;
     pfcount S|L;
+    blpop|brpop L L 0.002|-1|x; blmove L L left|right left 0.002; brpoplpush L L 0.002; blmpop 0.002 2 L L left count I;
+    bzpopmin|bzpopmax Z Z 0.002; bzmpop 0.002 1 Z min|max; publish|spublish S V;
+    xadd Y NEXT M V; xadd Y NEXT M V M V; xadd Y NEXT M M; xadd Y NEXT PAIRS; xadd Y nomkstream| D|NEXT M V|;
+    xadd Y maxlen 40|I NEXT M V; xtrim Y minid D; xdel Y D D; xlen Y; xrange Y -|D|(3 +|D count I; xrevrange Y +|D -|D;
+    xsetid Y NEXT; xread count I streams Y Y D $|D; xgroup create Y G 0|$|D mkstream|; xgroup setid Y G D|$;
+    xgroup destroy Y g2; xgroup delconsumer Y G C; xreadgroup group G C count I noack|| streams Y >;
+    xreadgroup group G C streams Y >|D; xack Y G D D; xpending Y G; xclaim Y G C 0 D D force|justid|;
+    xautoclaim Y G C 0 D count I justid|;
     get; nothing S; ping V|; echo V";
 
 /// A random command.
@@ -45,12 +53,14 @@ pub(crate) struct Generator {
     /// Members are drawn among so many, and some have so many bytes more. Both make collections deep.
     members: usize,
     padding: usize,
+    /// The highest id that a stream was given.
+    last_id: u32,
 }
 
 impl Generator {
     pub(crate) fn new(seed: u64) -> Self {
         let (members, padding) = [(8, 0), (300, 0), (300, 400), (2_000, 60)][seed as usize % 4];
-        Self { random: Rng::with_seed(seed), members, padding }
+        Self { random: Rng::with_seed(seed), members, padding, last_id: 0 }
     }
 
     fn pick(&mut self, choices: &str) -> String {
@@ -82,6 +92,14 @@ impl Generator {
             "S" | "H" | "L" | "E" | "Z" => {
                 format!("{}{}", token.to_lowercase(), self.random.u8(1..4))
             }
+            "Y" => self.pick("y1|y1|y1|y1|y1|y2|y2|counted"),
+            "G" => self.pick("g1|g1|g2"),
+            "C" => self.pick("ada|bob"),
+            "NEXT" => {
+                self.last_id += 1;
+                self.last_id.to_string() + &self.pick("||-*")
+            }
+            "D" => self.random.u32(..=self.last_id).to_string() + &self.pick("|||||||-0|-1|x"),
             "P" => self.pick("p1|p2|p3"),
             "O" => self.pick("0|1|7|8|13|64|100|1000|-1|x"),
             "W" => self.pick("u1|u4|i5|u8|i8|i16|u31|u63|i64|u64|i0|x"),

@@ -310,3 +310,34 @@ fn a_front_with_an_ed25519_key_is_renewed_with_a_warning_and_serves() {
     let shown = &ada.0.get_ref().conn.peer_certificates().unwrap()[0];
     assert!(shown.windows(5).any(|one| one == ED25519));
 }
+
+#[test]
+fn channels_have_the_rights_of_their_table_and_a_revocation_reaches_those_who_wait() {
+    let guarded = Guarded::start();
+    let cluster = &guarded.cluster;
+    let mut ada = guarded.connect(Some(Path::new("ada")));
+    let [mut listener, mut worker, mut bob] = [(); 3].map(|()| {
+        let mut bob = guarded.connect(None);
+        bob.call(&["AUTH", "bob", "open sesame"]);
+        bob
+    });
+    assert_eq!(listener.ask("SET a 1; SUBSCRIBE news"), "+OK; [subscribe news :1]");
+    worker.begin("BLPOP jobs 0");
+    cluster.json(&["grant", "read,write", "--user", "ada", "--table", "db0"]);
+    cluster.json(&["grant", "write", "--user", "ada", "--table", "resp-channels"]);
+    cluster.json(&["revoke", "all", "--everyone", "--all-tables"]);
+    await_that("the right has ended", || bob.ask("GET a").starts_with("-NOPERM"));
+    for command in [
+        "SUBSCRIBE news",
+        "PUBLISH news x",
+        "PUBSUB CHANNELS",
+        "EVAL redis.call('PUBLISH','a','b') 0",
+    ] {
+        bob.refuses(command, "NOPERM");
+    }
+    ada.refuses("PSUBSCRIBE *", "NOPERM");
+    assert_eq!(ada.ask("PUBLISH news secret; RPUSH jobs secret"), ":1; :1");
+    assert_eq!(listener.reply(), "closed");
+    assert!(worker.reply().starts_with("-NOPERM"));
+    assert_eq!(ada.ask("LLEN jobs"), ":1");
+}

@@ -2,6 +2,8 @@
 //! `.ci/run redis` installs them, and runs these tests.
 
 mod applications;
+mod blocking;
+mod channels;
 pub(crate) mod client;
 mod collections;
 mod commands;
@@ -20,4 +22,5 @@ mod page;
 mod script_generator;
 mod scripts;
 mod sizes;
+mod streams;
 mod support;

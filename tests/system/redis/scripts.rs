@@ -90,7 +90,7 @@ fn a_script_that_is_too_deep_or_calls_what_it_may_not_gets_an_error() {
         ),
         (&"(".repeat(100_000), "Error compiling script"),
         ("return redis.call('EVAL', 'return 1', 0)", "not allowed from script"),
-        ("return redis.call('XADD', 'a', '*', 'b', 'c')", "does not support streams"),
+        ("return redis.call('GEOPOS', 'a', 'b')", "does not support geospatial"),
         ("#!lua flags=no-writes\nreturn redis.call('SET', 'a', 1)", "read-only scripts"),
     ] {
         let reply = redis.eval(script);

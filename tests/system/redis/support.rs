@@ -6,7 +6,7 @@ use ramkeep_cluster::RedisPlan;
 use ramkeep_cluster::blocking::{Supervised, free_address};
 
 pub(crate) use super::client::{Connection, Value, connect, dial, encode};
-use crate::harness::{Apart, Cluster};
+use crate::harness::{Apart, Cluster, await_that};
 
 /// A script that never ends, for `Connection::ask`.
 pub(crate) const ENDLESS: &str = "EVAL while(true)do\tend 0; ";
@@ -44,4 +44,13 @@ pub(crate) fn info(redis: &mut Connection, name: &str) -> usize {
     let text = redis.ask("INFO");
     let (_, rest) = text.split_once(&format!("\\n{name}:")).unwrap();
     rest.split('\\').next().unwrap().parse().unwrap()
+}
+
+/// A connection whose command has blocked.
+pub(crate) fn blocked(address: &str, command: &str) -> Connection {
+    let mut redis = connect(address);
+    let look = format!("CLIENT LIST ID {}", &redis.ask("CLIENT ID")[1..]);
+    redis.begin(command);
+    await_that("the command blocks", || connect(address).ask(&look).contains("flags=b"));
+    redis
 }

@@ -55,6 +55,10 @@ fn a_new_front_writes_only_the_old_formats_into_an_old_cluster() {
     share_collections(&mut old, &mut new);
     new.refuses("SETRANGE long 2000000 x", "upgrade finish");
     new.refuses("CONFIG SET maxmemory-policy allkeys-lru", "upgrade finish");
+    new.refuses("XADD stream * a b", "upgrade finish");
+    new.begin("BLPOP jobs 0");
+    old.ask("RPUSH jobs a");
+    assert_eq!(new.reply(), "[jobs a]");
     assert_eq!(new.ask("SET a 1; GET a; GET b; MGET a b"), "+OK; 1; nil; [1 nil]");
 }
 
@@ -66,6 +70,7 @@ fn an_old_front_damages_no_key_that_it_cannot_read() {
     share_collections(&mut old, &mut new);
     let long = "0123456789".repeat(120_000);
     new.ask(&format!("SET text {long}; RPUSH jobs {long}; HSET page f {long}; LPUSH l {long}"));
+    new.ask(&format!("XADD events 1 f {}; XADD few 1 a b", &long[..20_000]));
     drop(new_process);
     for command in [
         "GET text",
@@ -81,6 +86,10 @@ fn an_old_front_damages_no_key_that_it_cannot_read() {
         "HDEL page f",
         "LPOP l",
         "MOVE l 1",
+        "APPEND few x",
+        "RPUSH few x",
+        "RENAME events other",
+        "MOVE events 1",
     ] {
         old.refuses(command, "");
     }
@@ -95,5 +104,6 @@ fn an_old_front_damages_no_key_that_it_cannot_read() {
     assert!(
         new.ask("GET text; LINDEX jobs 0; HGET page f; LPOP list") == [&long[..]; 4].join("; ")
     );
-    assert_eq!(json(&cluster, &["resp", "check"])["collections"], 7);
+    assert_eq!(new.ask("XLEN events; XLEN few"), ":1; :1");
+    assert_eq!(json(&cluster, &["resp", "check"])["collections"], 8);
 }

@@ -13,6 +13,7 @@ pub mod redis;
 pub mod serial;
 mod sums;
 pub mod tails;
+pub mod waits;
 pub mod wgl;
 pub mod zones;
 

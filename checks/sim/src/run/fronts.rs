@@ -13,10 +13,13 @@ use crate::node::{FrontConfig, FrontNode};
 use crate::rng::Rng;
 use crate::schedule::DriverStep;
 use crate::workload::redis::{self, RedisPlan, Squeeze};
+use crate::workload::waits;
 use crate::world::{Death, World};
 
 /// The sizes of nodes that a seed chooses from. With the least, an inner node has two or three children.
 const NODE_BYTES: [usize; 3] = [redis::intents::SMALL_NODE, 256, 512];
+/// The clients of each front that wait for changes, in a run that has such.
+const WAITING_CLIENTS: usize = 3;
 /// The deadline of the last front.
 const PATIENT: Duration = Duration::from_secs(20);
 
@@ -48,6 +51,12 @@ impl RunFronts {
             let rng = Rng::new(self.rng.bits());
             world.add_redis_client(machine, |front| redis::work(front, history, plan, rng));
         }
+        for _ in 0..if self.plan.has_waits { WAITING_CLIENTS } else { 0 } {
+            let history = world.history.redis.clone();
+            let plan = self.plan.clone();
+            let rng = Rng::new(self.rng.bits());
+            world.add_redis_client(machine, |front| waits::work(front, history, plan, rng));
+        }
     }
 
     /// Pauses a front, or replaces it.
@@ -77,7 +86,7 @@ impl RunFronts {
 impl Run {
     /// Starts the fronts, if the run has any. In a gentle run, memory does not run out.
     pub(super) fn plan_fronts(&mut self, options: Options, is_gentle: bool) {
-        if !options.fronts {
+        if !options.fronts && !options.waits {
             return;
         }
         let mut rng = Rng::new(options.seed).fork(96);
@@ -91,6 +100,7 @@ impl Run {
             beats: rng.fork(1),
             rests: *rng.choose(&[2, 4, 8]),
             squeeze,
+            has_waits: options.waits,
             is_over: Cell::new(false),
         };
         let mut fronts = RunFronts {
@@ -139,6 +149,9 @@ impl Run {
             let machine = fronts.start(&mut self.world, PATIENT);
             let history = self.world.history.redis.clone();
             history.borrow_mut().counts.audits += 1;
+            if fronts.plan.has_waits {
+                self.world.add_redis_client(machine, |front| waits::audit(front, history.clone()));
+            }
             self.world.add_redis_client(machine, |front| redis::audit(front, history));
         }
     }
@@ -157,7 +170,7 @@ impl Run {
         let history = history.borrow();
         let state = inspect::recorded(&self.world);
         let has_losses = state.is_some_and(|state| state.losses().iter().next().is_some());
-        if let Err(why) = history.check(has_losses) {
+        if let Err(why) = history.check(has_losses).and_then(|()| history.waits.check(has_losses)) {
             self.find(&format!("fronts: {why}"));
         }
         // Masters of older releases do not know what a transaction frees.

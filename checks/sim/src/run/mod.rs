@@ -70,6 +70,8 @@ pub struct Options {
     pub transactions: bool,
     /// Fronts run the commands of Redis clients.
     pub fronts: bool,
+    /// There are fronts, whose clients also watch, lock, block and subscribe.
+    pub waits: bool,
     /// Frames are on disks and the power fails, instead of the seed's other faults.
     pub power: bool,
     /// Links have bandwidth and delay, and a partial cut holds, instead of any other fault.
@@ -94,6 +96,7 @@ impl Options {
             moves: false,
             transactions: false,
             fronts: false,
+            waits: false,
             power: false,
             network: false,
             standbys: false,

@@ -9,6 +9,7 @@ pub mod redis;
 mod scan;
 pub mod tables;
 pub mod teller;
+pub mod waits;
 
 use std::time::Duration;
 

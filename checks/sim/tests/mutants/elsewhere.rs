@@ -343,4 +343,20 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     (master::SCAN_SKIPS_ADOPTED, "master/tests/store/standby/mod.rs"),
     (master::RANGE_SKIPS_ADOPTED, "master/tests/store/standby/sorted.rs"),
     (master::RANGE_OF_UNSORTED_ADOPTED, "master/tests/store/standby/sorted.rs"),
+    (
+        master::WAIT_SURVIVES_TABLET,
+        "master/tests/store/waits.rs: in a seed, the heartbeat ends the wait",
+    ),
+    (
+        server::WAIT_WITHOUT_LEASE,
+        "crates/server/tests/planted_faults.rs: in a seed, the client soon has a new map",
+    ),
+    (
+        ramkeep_client::mutants::LOCK_SKIPS_QUEUE,
+        "client/src/waiting/lock.rs: faults may take a waiter's place away",
+    ),
+    (
+        ramkeep_resp::mutants::GAP_UNNOTICED,
+        "crates/resp/src/data/channel_log.rs: seeds publish too little",
+    ),
 ];

@@ -16,11 +16,30 @@ pub(crate) const OF_FRONTS: &[(Mutant, &str, u64)] = &[
     (resp::EVERY_READ_SETTLED, "out of order", 0),
 ];
 
+/// The same for those that need clients that wait.
+pub(crate) const OF_WAITS: &[(Mutant, &str, u64)] = &[
+    (ramkeep_master::mutants::WAIT_MISSES_REMOVAL, "missed its wake-up", 0),
+    (ramkeep_client::mutants::RENEW_ANY_VERSION, "two holders", 0),
+    (resp::SUBSCRIBE_WITHOUT_READ, "is missing", 0),
+    (resp::NO_PUT_BACK, "are lost", 0),
+    (resp::TURN_NOT_PASSED, "missed its wake-up", 0),
+    (resp::POP_ENDS_AT_DEADLINE, "open outcome", 0),
+];
+
 #[test]
 fn seeds_catch_the_faults_of_fronts() {
-    for &(mutant, words, first) in OF_FRONTS {
+    catch_all(OF_FRONTS, false);
+}
+
+#[test]
+fn seeds_catch_the_faults_of_waits() {
+    catch_all(OF_WAITS, true);
+}
+
+fn catch_all(faults: &[(Mutant, &str, u64)], waits: bool) {
+    for &(mutant, words, first) in faults {
         let findings = |seed, mutant| {
-            let options = Options { fronts: true, ..options(seed, mutant) };
+            let options = Options { fronts: true, waits, ..options(seed, mutant) };
             run(options).findings.concat()
         };
         let mut seeds = first..first + SEEDS;

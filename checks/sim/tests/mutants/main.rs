@@ -21,7 +21,7 @@ use sim::scenarios::{ALL, Scenario};
 use sim::trace::Lines;
 
 use crate::elsewhere::ELSEWHERE;
-use crate::fronts::OF_FRONTS;
+use crate::fronts::{OF_FRONTS, OF_WAITS};
 
 /// Seeds that a fault may take to be found.
 const SEEDS: u64 = 300;
@@ -79,7 +79,8 @@ fn every_planted_fault_is_caught() {
     .concat();
     let has_own = |mutant: &&Mutant| own.iter().any(|(one, _)| one == *mutant);
     let needs_tellers = |mutant: &&Mutant| OF_TRANSACTIONS.iter().any(|(one, _)| one == *mutant);
-    let needs_fronts = |mutant: &&Mutant| OF_FRONTS.iter().any(|(one, ..)| one == *mutant);
+    let needs_fronts =
+        |mutant: &&Mutant| OF_FRONTS.iter().chain(OF_WAITS).any(|(one, ..)| one == *mutant);
     let here = all.iter().filter(|one| {
         !is_elsewhere(one) && !has_own(one) && !needs_tellers(one) && !needs_fronts(one)
     });

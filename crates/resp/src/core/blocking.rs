@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::future::select;
 use ramkeep_wire::Micros;
 
-use super::lines::LineTicket;
+use super::lines::{HEAD_START, LineTicket};
 use super::{AtomicJob, BlockingStage, Caller, CommandFault, FrontCore, FrontHost, Step, User};
 use crate::commands::{BlockingForm, BlockingPlan, PUT_BACK, RESOLVE_IDS};
 use crate::data::object_key;
@@ -71,6 +71,10 @@ impl<H: FrontHost> BlockedClient<'_, H> {
         let keys = plan.keys.iter().filter_map(|key| object_key(key).ok());
         let names = keys.map(|key| ((self.db, Bytes::copy_from_slice(&key)), plan.wants.clone()));
         let mut ticket = LineTicket::join(front, caller, names);
+        if ticket.is_behind_others() {
+            select(caller.signal.until(|| ticket.is_called()), pin!(front.host.sleep(HEAD_START)))
+                .await;
+        }
         let is_dismissed = || caller.has_left.get() || caller.must_close.get();
         while !is_dismissed() {
             ticket.begin_try();

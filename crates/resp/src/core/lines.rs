@@ -13,14 +13,15 @@ use std::time::Duration;
 use ramkeep_wire::data::KeyWait;
 use ramkeep_wire::{Version, WallTime};
 
-use super::{Caller, FrontCore, FrontHost, TaskSignal};
+use super::{BlockingStage, Caller, FrontCore, FrontHost, TaskSignal};
 use crate::commands::BlockedFor;
 use crate::data::Place;
 use crate::limits::MAX_BLOCKED_KEYS;
 use crate::mutants;
 
-/// A front lets so much time pass for each other front whose first client has waited longer.
-const HEAD_START: Duration = Duration::from_millis(2);
+/// A front lets so much time pass for each other front whose first client has waited longer. A
+/// newcomer does the same for the clients that are blocked already.
+pub(super) const HEAD_START: Duration = Duration::from_millis(2);
 /// One that leaves calls so many, so that a long line is served in few transactions.
 const SUCCESSORS: usize = 2;
 
@@ -97,6 +98,20 @@ impl<'f, H: FrontHost> LineTicket<'f, H> {
             (line, false)
         };
         Self { front, number, lines: names.map(join).collect() }
+    }
+
+    /// Whether each of its lines has a blocked client who should get the next element first.
+    pub(super) fn is_behind_others(&self) -> bool {
+        let has_blocked = |clients: &LineClients| {
+            clients
+                .borrow()
+                .values()
+                .next()
+                .is_some_and(|(caller, _)| caller.blocking.get() == BlockingStage::Blocked)
+        };
+        self.lines.iter().all(|(line, _)| {
+            line.takes_turns() && (has_blocked(&line.resting) || has_blocked(&line.called))
+        })
     }
 
     pub(super) fn is_called(&self) -> bool {

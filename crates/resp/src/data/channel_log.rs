@@ -140,3 +140,24 @@ impl Keyspace {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_or_replaced_message_is_noticed() {
+        let [first, second, other] = [1, 2, 3].map(|payload| [0, 1, b'c', 1, payload]);
+        let start = LogEnd::default();
+        let end = start.behind(&first).behind(&second);
+        let read = |records: &[[u8; 5]]| {
+            start.messages_until(end, &records.concat().into(), 100).map(Iterator::count)
+        };
+        assert_eq!(read(&[first, second]), Some(2));
+        assert_eq!([read(&[second]), read(&[other, second]), read(&[second, first])], [None; 3]);
+    }
+
+    planted::caught! {
+        mutants::GAP_UNNOTICED => a_missing_or_replaced_message_is_noticed,
+    }
+}

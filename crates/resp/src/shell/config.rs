@@ -41,7 +41,7 @@ fn policy_of(name: &[u8]) -> CommandResult<EvictionPolicy> {
 
 /// Whether a setting only tunes how Redis lays a value out, which no reply shows.
 fn is_of_layout(name: &str) -> bool {
-    ["hash-max-", "list-max-", "set-max-", "zset-max-", "list-compress-"]
+    ["hash-max-", "list-max-", "set-max-", "zset-max-", "list-compress-", "stream-node-max-"]
         .iter()
         .any(|front| name.starts_with(front))
 }

@@ -31,7 +31,12 @@ pub(crate) const SHAPES: &str = "
     zmpop # {Z} min count I; zrandmember Z I withscores|; zscan Z 0 count I match P; zrangestore K Z I I;
     zcount|zrange|zrevrange|zrangebyscore|zrevrangebyscore|zremrangebyrank|zremrangebyscore Z I I;
     zlexcount|zrangebylex|zrevrangebylex|zremrangebylex Z -|+ -|+; zunion|zinter|zdiff|zintercard # {Z|E};
-    zunionstore|zinterstore|zdiffstore K # {Z|E}";
+    zunionstore|zinterstore|zdiffstore K # {Z|E};
+    blpop|brpop {L} 0; blmove L L left right 0; brpoplpush L L 0; blmpop 0 # {L} left count I;
+    bzpopmin|bzpopmax {Z} 0; bzmpop 0 # {Z} min count I; publish|spublish M V; pubsub numsub {M};
+    xadd X maxlen I * {M V}; xtrim X maxlen|minid I; xdel X {I}; xlen X; xrange|xrevrange X -|+ -|+; xsetid X I;
+    xread streams {X} 0; xreadgroup group g M streams X 0|>; xgroup delconsumer|createconsumer X g 7|M; xack X g {I};
+    xclaim X g M 0 {I}; xautoclaim X g M 0 0 count I; xpending X g - + I; xinfo stream X full count I";
 
 /// The front's memory. A transaction may take half.
 pub(crate) const WORK_MEMORY: usize = LEAST_WORK_MEMORY;
@@ -68,11 +73,15 @@ impl Objects {
             let many = (0..MEMBERS).map(|at| element.replace('#', &at.to_string()));
             objects.commit(&request(&format!("{add}{}", String::from_iter(many))));
         }
+        (1..=200).for_each(|id| objects.commit(&request(&format!("xadd x {id} f v"))));
+        objects.commit(&request("xgroup create x g 0"));
+        objects.commit(&request("xreadgroup group g 7 count 100 streams x >"));
         for (add, len) in [
             ("hset long-h f", 900_000),
             ("rpush long-l", 900_000),
             ("sadd long-e", 60_000),
             ("zadd long-z 1", 60_000),
+            ("xadd long-x 1 f", 900_000),
             ("set long-s", 900_000),
             ("set s", 1_000),
         ] {
@@ -166,7 +175,7 @@ impl<'b> Greedy<'b> {
         Some(match choice {
             "" => return None,
             "K" => return self.word("NEW|NEW|s|long-s|long-s|h|l|e|z"),
-            "H" | "L" | "E" | "Z" => {
+            "H" | "L" | "E" | "Z" | "X" => {
                 return self.word(&"#|#|long-#|NEW".replace('#', &choice.to_lowercase()));
             }
             "M" if self.pick(&[true, true, false]) => return self.word("7|NEW"),

@@ -18,6 +18,7 @@ use std::rc::Rc;
 use ramkeep_resp::protocol::Reply;
 
 pub use self::objects::RedisObjects;
+use super::waits::{WaitCounts, WaitHistory};
 use crate::workload::redis::intents::{Intent, Section};
 
 /// The history, as the tasks of all fronts share it.
@@ -75,6 +76,8 @@ pub struct RedisHistory {
     pub begun_loads: usize,
     /// How much the fronts have done.
     pub counts: RedisCounts,
+    /// What the clients that wait for changes have seen.
+    pub waits: WaitHistory,
 }
 
 /// How much the fronts of a run have done.
@@ -94,6 +97,8 @@ pub struct RedisCounts {
     pub kills: u64,
     /// Runs at whose end everything was read.
     pub audits: u64,
+    /// How much the clients that wait have done.
+    pub waits: WaitCounts,
 }
 
 impl RedisCounts {
@@ -106,6 +111,7 @@ impl RedisCounts {
         self.loads += other.loads;
         self.kills += other.kills;
         self.audits += other.audits;
+        self.waits.add(other.waits);
     }
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ramkeep_client::internal::{Attempt, EncodedOperation};
 use ramkeep_client::session::{CallId, ClientSession, NotStarted, OpId};
-use ramkeep_client::{AnyOperation, Error, Outcome};
+use ramkeep_client::{AnyOperation, Counters, Error, Outcome};
 use ramkeep_resp::commands::{self, Command};
 use ramkeep_resp::core::{CommandFault, FrontHost, Try};
 use ramkeep_resp::protocol::Reply;
@@ -125,6 +125,12 @@ impl SimHost {
         self.state().true_time
     }
 
+    /// How often its operations were tried again.
+    #[must_use]
+    pub fn counters(&self) -> Counters {
+        self.state().session.counters()
+    }
+
     /// Adds a line to the trace.
     pub fn say(&self, text: std::fmt::Arguments<'_>) {
         let mut state = self.state();
@@ -163,7 +169,7 @@ impl SimHost {
         .await
     }
 
-    pub(super) async fn run_until<'o, O: Into<AnyOperation<'o>>>(
+    pub(crate) async fn run_until<'o, O: Into<AnyOperation<'o>>>(
         &self,
         deadline: Micros,
         count: usize,

@@ -55,6 +55,8 @@ pub struct RedisPlan {
     pub rests: u64,
     /// How the run takes memory away from its fronts, if it does.
     pub squeeze: Option<Squeeze>,
+    /// Whether further clients wait for changes.
+    pub has_waits: bool,
     /// No further job begins.
     pub is_over: Cell<bool>,
 }

@@ -1,0 +1,148 @@
+//! Clients that wait for changes. They run in the processes of fronts, and die with them. For some time all
+//! of them do the same kind of work, so that they meet.
+
+mod channel;
+mod keys;
+mod queues;
+
+use std::cell::{RefCell, RefMut};
+use std::collections::VecDeque;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::{Either, select};
+use ramkeep_resp::core::{Caller, FrontCore, FrontHost, Pipeline, Step, User};
+use ramkeep_resp::protocol::{Reply, Request};
+use ramkeep_wire::ProtocolVersion;
+
+pub use self::queues::audit;
+use super::redis::RedisPlan;
+use super::redis::intents::request;
+use crate::check::redis::{RedisHistory, SharedRedisHistory};
+use crate::check::waits::SendingFate;
+use crate::node::SimHost;
+use crate::rng::Rng;
+
+/// The database of their keys.
+const WAITS_DB: u8 = 3;
+/// The microseconds for which they stay with one kind of work.
+const PHASE: u64 = 500_000;
+/// A wake-up is missed if so many probes in a row show a change, with this pause and without any retry.
+const PROBES: u32 = 12;
+const PROBE_PAUSE: Duration = Duration::from_millis(20);
+
+struct WaitingClient {
+    front: Rc<FrontCore<SimHost>>,
+    history: SharedRedisHistory,
+    rng: RefCell<Rng>,
+}
+
+/// A client that works until its plan is over.
+pub async fn work(
+    front: Rc<FrontCore<SimHost>>,
+    history: SharedRedisHistory,
+    plan: Rc<RedisPlan>,
+    rng: Rng,
+) {
+    let client = WaitingClient { front, history, rng: rng.into() };
+    let host = &client.front.host;
+    while !plan.is_over.get() {
+        client.dawdle(30_000 * plan.rests).await;
+        let mut choice = plan.beats.fork(u64::MAX - host.true_time().0 / PHASE);
+        // Faults make operations fail. What they leave is judged by those who go on.
+        match (choice.below(0..5), host.cluster_version()) {
+            (0, version) if version >= ProtocolVersion::V14 => drop(client.use_watch().await),
+            (1, version) if version >= ProtocolVersion::V14 => drop(client.use_lock().await),
+            (2, _) => client.use_channel().await,
+            _ => client.use_queue(choice.choose(&queues::QUEUES)).await,
+        }
+    }
+}
+
+impl WaitingClient {
+    fn history(&self) -> RefMut<'_, RedisHistory> {
+        self.history.borrow_mut()
+    }
+
+    fn tick(&self) -> u64 {
+        self.history().tick()
+    }
+
+    fn below(&self, end: u64) -> u64 {
+        self.rng.borrow_mut().below(0..end)
+    }
+
+    /// Sleeps for up to so many microseconds.
+    async fn dawdle(&self, most: u64) {
+        self.front.host.sleep(Duration::from_micros(self.below(most))).await;
+    }
+
+    /// Runs a command. `None` if its connection is closed without a reply.
+    async fn command(&self, caller: &Rc<Caller>, request: Request) -> Option<Reply> {
+        let number = self.tick();
+        self.front.host.say(format_args!("waiting client's command {number}: {request:?}"));
+        let mut reply = None;
+        let mut db = WAITS_DB;
+        let answer = |_, one| reply = Some(one);
+        let mut pipeline = Pipeline {
+            front: &self.front,
+            user: &User::Trusted,
+            caller,
+            db: &mut db,
+            is_unordered: false,
+            answer,
+        };
+        let step = Step::of(request).expect("the workload has only valid commands");
+        pipeline.run_group(step, &mut VecDeque::new()).await;
+        self.front.host.say(format_args!("waiting client's reply {number}: {reply:?}"));
+        if let Some(Reply::Error(text)) = &reply
+            && text.contains("damaged")
+        {
+            self.history().wrongs.push(text.clone());
+        }
+        reply
+    }
+
+    async fn ask(&self, line: &str) -> Reply {
+        self.command(&Rc::default(), request(line)).await.into()
+    }
+
+    fn fate(&self, reply: &Reply) -> SendingFate {
+        match reply {
+            Reply::Error(text) if text.contains("may or may not have been applied") => {
+                SendingFate::Open
+            }
+            Reply::Error(_) => SendingFate::Refused,
+            _ => SendingFate::Done(self.tick()),
+        }
+    }
+
+    /// Awaits `wait`. Meanwhile `probe` looks for something that should have ended it.
+    async fn woken<T>(
+        &self,
+        what: &str,
+        wait: impl Future<Output = T>,
+        probe: impl AsyncFn() -> Option<u64>,
+    ) -> T {
+        let host = &self.front.host;
+        let counters = host.counters();
+        let probing = async {
+            let mut last = None;
+            let mut repeats = 0;
+            while repeats < PROBES && host.counters() == counters {
+                host.sleep(PROBE_PAUSE).await;
+                let found = probe().await;
+                repeats = if found.is_some() && found == last { repeats + 1 } else { 0 };
+                last = found;
+            }
+            if host.counters() == counters {
+                self.history().wrongs.push(format!("{what} has missed its wake-up"));
+            }
+        };
+        match select(pin!(wait), pin!(probing)).await {
+            Either::Left((result, _)) => result,
+            Either::Right(((), wait)) => wait.await,
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Watches, locks and elections, in the library and on the command line.
+
+use std::thread;
+use std::time::Duration;
+
+use ramkeep_client::Error;
+use ramkeep_client::blocking::{BlockingClient, BlockingTable, BlockingWatch};
+use ramkeep_cluster::blocking::{PATIENCE, Supervised, is_gone};
+use rustix::process::Signal;
+
+use crate::harness::{Cluster, await_that, binary, put_to_sleep, send};
+
+const LONG: Duration = Duration::from_secs(600);
+
+fn with_table(servers: &str) -> (Cluster, BlockingTable) {
+    let cluster = Cluster::start(&["--coordinators", "1", "--servers", servers, "--poll", "never"]);
+    let client = BlockingClient::connect(cluster.coordinators.split(',')).unwrap();
+    let table = client.with_deadline(PATIENCE).create_table("t").unwrap();
+    (cluster, table)
+}
+
+fn next(watch: &mut BlockingWatch) -> String {
+    let state = watch.next_within(PATIENCE).unwrap().unwrap();
+    state.map_or("absent".to_owned(), |object| object.value.escape_ascii().to_string())
+}
+
+fn start(cluster: &Cluster, arguments: &[&str]) -> Supervised {
+    Supervised::start(binary().against(&cluster.coordinators).command().args(arguments)).unwrap()
+}
+
+fn await_waiters(table: &BlockingTable, count: usize) {
+    let queued = || table.read("k\0queue").unwrap().map_or(0, |queue| queue.value.len() / 8);
+    await_that("the waiters are queued", || queued() == count);
+}
+
+#[test]
+fn a_watch_sees_writes_removal_expiry_eviction_and_the_end_of_its_table() {
+    let (cluster, table) = with_table("3");
+    let printing = start(&cluster, &["watch", "t", "k"]);
+    let mut watch = table.watch("k");
+    assert_eq!([next(&mut watch), printing.line().unwrap()], ["absent"; 2]);
+    assert_eq!(watch.next_within(Duration::from_millis(1_500)), None);
+    let evict = || {
+        cluster.json(&["table", "evict", "t", "all"]);
+        cluster.json(&["table", "quota", "t", "1"]);
+    };
+    let ends: [&dyn Fn(); 3] = [
+        &|| drop(cluster.json(&["del", "t", "k"])),
+        &|| drop(cluster.json(&["expire", "t", "k", "200ms"])),
+        &evict,
+    ];
+    for end in ends {
+        let version = table.write("k", "a\nb").unwrap();
+        assert_eq!(next(&mut watch), "a\\nb");
+        assert_eq!(printing.line().unwrap(), format!("{version}\ta\\nb"));
+        end();
+        await_that("the command sees the end", || printing.line().unwrap() == "absent");
+        assert_eq!(next(&mut watch), "absent");
+    }
+    cluster.json(&["table", "drop", "t"]);
+    assert_eq!(Vec::from_iter(watch), [Err(Error::TableNotFound)]);
+}
+
+#[test]
+fn watches_go_on_through_a_kill_a_hang_and_a_drain() {
+    let (cluster, table) = with_table("6");
+    let servers = cluster.of_role("server");
+    let faults: [&dyn Fn(); 3] = [
+        &|| drop(cluster.json(&["drain", &servers[0].id.to_string()])),
+        &|| servers[1].kill(),
+        &|| put_to_sleep(servers[2].pid),
+    ];
+    let mut watches = Vec::from_iter((0..40).map(|key| table.watch([key])));
+    watches.iter_mut().for_each(|watch| assert_eq!(next(watch), "absent"));
+    for (fault, value) in faults.into_iter().zip(["moved", "killed", "hung"]) {
+        thread::scope(|scope| {
+            for watch in &mut watches {
+                scope.spawn(move || assert_eq!(next(watch), value));
+            }
+            cluster.json(&["status"]);
+            fault();
+            assert!((0..40).all(|key| table.write([key], value).is_ok()));
+        });
+    }
+    servers[2].kill();
+}
+
+#[test]
+fn leaders_follow_each_other_in_the_order_in_which_they_came_and_leave_nothing() {
+    let (cluster, table) = with_table("3");
+    let first = table.campaign("k", "first", LONG).unwrap();
+    assert!(table.try_lock("k", LONG).unwrap().is_none());
+    assert_eq!(next(&mut table.watch_leader("k")), "first");
+    let lead = || {
+        let guard = table.campaign("k", "next", LONG).unwrap();
+        let token = guard.token();
+        assert!(guard.release().unwrap());
+        token
+    };
+    let tokens = thread::scope(|scope| {
+        let all = [1, 2, 3, 4, 5].map(|count| {
+            let waiter = scope.spawn(lead);
+            await_waiters(&table, count);
+            waiter
+        });
+        drop(first);
+        all.map(|waiter| waiter.join().unwrap())
+    });
+    assert!(tokens.is_sorted_by(|one, next| one < next), "{tokens:?}");
+    assert_eq!(cluster.run(&["scan", "t"]).stdout(), "");
+    assert!(matches!(table.lock("k", Duration::ZERO), Err(Error::Config(_))));
+}
+
+#[test]
+fn a_command_keeps_its_lock_while_it_runs_and_is_stopped_when_that_is_lost() {
+    let (cluster, table) = with_table("3");
+    let script = "echo $RAMKEEP_FENCING_TOKEN; echo $$; exec sleep 100";
+    let arguments = ["lock", "t", "k", "--ttl", "4s", "--", "sh", "-c", script];
+    let holder = start(&cluster, &arguments);
+    let [token, command] = [(); 2].map(|()| holder.line().unwrap().parse::<u64>().unwrap());
+    await_that("the lock is renewed", || table.read("k").unwrap().unwrap().version.0 > token);
+    let mut dying = start(&cluster, &arguments);
+    await_waiters(&table, 1);
+    dying.end(Signal::KILL).unwrap();
+    put_to_sleep(holder.pid() as i32);
+
+    let done =
+        cluster.run(&["lock", "t", "k", "--", "sh", "-c", "echo $RAMKEEP_FENCING_TOKEN; exit 42"]);
+    assert!(done.code() == 42 && done.stdout().trim().parse::<u64>().unwrap() > token, "{done:?}");
+    send(holder.pid() as i32, Signal::CONT);
+    await_that("the stale holder stops its command", || is_gone(command as i32));
+    cluster.run(&["lock", "t", "k", "--", "/no/such/program"]).assert_failed(5, "cannot run");
+    assert_eq!(cluster.run(&["scan", "t"]).stdout(), "");
+}

@@ -1,0 +1,102 @@
+//! Commands that wait for an element.
+
+use std::thread;
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use super::support::{blocked, cluster, connect, front, info};
+use crate::harness::{Cluster, await_that, put_to_sleep, send};
+
+#[test]
+fn each_blocking_command_is_woken_from_another_front() {
+    let (cluster, address) = cluster();
+    let other = front(&cluster, &[]);
+    let mut redis = connect(&other.member.address);
+    for (command, change, reply) in [
+        ("BLPOP none k 0", "RPUSH k a b", "[k a]"),
+        ("BRPOP k k 0", "SET k text; RPUSH l a b; RENAME l k", "[k b]"),
+        ("BLMOVE k l LEFT RIGHT 0", "MULTI; RPUSH k a; DEL k; EXEC; RPUSH k b", "b"),
+        ("BRPOPLPUSH k l 0", "FLUSHALL; EVAL redis.call('RPUSH','k','a') 0", "a"),
+        ("BLMPOP 0 1 k RIGHT COUNT 2", "RPUSH k a b c", "[k [c b]]"),
+        ("BZPOPMIN k 0", "ZADD k 1 a 2 b", "[k a 1]"),
+        ("BZPOPMAX k 0", "ZADD k 1 a 2 b", "[k b 2]"),
+        ("BZMPOP 0 2 none k MIN", "ZADD k 1 a", "[k [[a 1]]]"),
+        ("XREAD BLOCK 0 STREAMS k $", "XADD k 1 a b", "[[k [[1-0 [a b]]]]]"),
+    ] {
+        let mut waiter = blocked(&address, command);
+        redis.ask(change);
+        assert_eq!(waiter.reply(), reply, "{command}");
+        redis.ask("DEL k l");
+    }
+    assert_eq!(redis.ask("BLPOP k 0.05; MULTI; BLPOP k 0; EXEC"), "nil; +OK; +QUEUED; [nil]");
+    redis.refuses("BLPOP k -1", "timeout is negative");
+}
+
+#[test]
+fn clients_are_served_in_order_and_those_that_have_left_get_nothing() {
+    let (_cluster, address) = cluster();
+    let mut redis = connect(&address);
+    let [gone, mut first, mut second, mut third] = [(); 4].map(|()| blocked(&address, "BLPOP k 0"));
+    drop(gone);
+    await_that("the front notices", || info(&mut redis, "blocked_clients") == 3);
+    redis.ask("RPUSH k a b");
+    assert_eq!([first.reply(), second.reply()], ["[k a]", "[k b]"]);
+    assert_eq!(redis.ask("CLIENT KILL TYPE normal; RPUSH k c").split("; ").last(), Some(":1"));
+    assert_eq!(third.reply(), "closed");
+    assert_eq!(redis.ask("BLPOP k 0"), "[k c]");
+}
+
+#[test]
+fn an_element_goes_back_if_its_client_leaves_during_the_commit() {
+    let flags = [
+        "--resp",
+        "--coordinators",
+        "1",
+        "--servers",
+        "3",
+        "--poll",
+        "never",
+        "--suspect-after",
+        "30s",
+    ];
+    let cluster = Cluster::start(&flags);
+    let address = &cluster.of_role("resp")[0].address;
+    let mut redis = connect(address);
+    redis.ask("RPUSH k a b c");
+    // Two of the three are backups of the key, so the read succeeds and the commit waits.
+    for server in cluster.of_role("server") {
+        put_to_sleep(server.pid);
+        let mut leaving = connect(address);
+        leaving.begin("BLMPOP 0 1 k LEFT COUNT 2");
+        await_that("the pop has begun", || redis.ask("CLIENT LIST").contains("cmd=blmpop"));
+        thread::sleep(Duration::from_millis(100));
+        drop(leaving);
+        redis.ask("CLIENT ID");
+        send(server.pid, Signal::CONT);
+        await_that("the pop has ended", || !redis.ask("CLIENT LIST").contains("cmd=blmpop"));
+        assert_eq!(redis.ask("LRANGE k 0 -1"), "[a b c]");
+    }
+}
+
+#[test]
+fn a_front_that_stops_loses_no_element() {
+    let (cluster, address) = cluster();
+    let stopping = front(&cluster, &[]);
+    let mut redis = connect(&address);
+    let workers = [(); 8].map(|()| {
+        let mut worker = blocked(&stopping.member.address, "BLPOP k 0");
+        worker.send("BLPOP k 0\r\n".repeat(600).as_bytes());
+        thread::spawn(move || Vec::from_iter(std::iter::from_fn(|| worker.receive()?.2.pop())))
+    });
+    for job in 0..600 {
+        redis.ask(&format!("RPUSH k {job:03}"));
+        if job == 300 {
+            send(stopping.member.pid, Signal::TERM);
+        }
+    }
+    let mut all = workers.map(|worker| worker.join().unwrap()).concat();
+    all.extend(redis.call(&["LRANGE", "k", "0", "-1"]).2);
+    all.sort_unstable();
+    assert!(all.iter().map(|job| job.1.parse::<u32>().unwrap()).eq(0..600), "{}", all.len());
+}

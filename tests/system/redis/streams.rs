@@ -1,0 +1,78 @@
+//! Streams where they meet other features. `differential.rs` has their commands.
+
+use super::support::{Connection, blocked, cluster, connect, objects, redis};
+use crate::harness::await_that;
+
+/// A long stream with a hole and a group, a short one, and one without entries.
+fn fill(redis: &mut Connection) {
+    redis
+        .eval("for id = 1, 1200 do redis.call('XADD', 'long', id, 'field', ('\\255'):rep(50)) end");
+    redis.ask("XGROUP CREATE long g 0; XREADGROUP GROUP g ada COUNT 700 STREAMS long >; XCLAIM long g bob 0 5; \
+         XACK long g 6; XDEL long 6 1200; EXPIRE long 5000; XADD short 7 a b; XADD empty MAXLEN 0 9 a b");
+}
+
+fn contents(redis: &mut Connection) -> String {
+    redis.ask("XRANGE long - +; XPENDING long g; XINFO GROUPS long; XADD long 1200 a b; XRANGE short - +; \
+         TYPE empty; XADD empty 9 a b; EXPIRE long 5000 XX; DBSIZE")
+}
+
+#[test]
+fn streams_come_back_from_an_export_and_a_snapshot_and_wake_their_readers() {
+    let (cluster, address) = cluster();
+    let mut redis = connect(&address);
+    fill(&mut redis);
+    redis.ask("PUBLISH news old");
+    let before = contents(&mut redis);
+    let directory = tempfile::tempdir().unwrap();
+    let place = directory.path().to_str().unwrap();
+    cluster.json(&["snapshot", "create", place]);
+    let exported = cluster.run(&["export", "db0"]).stdout();
+    redis.ask("FLUSHALL");
+    await_that("the parts are gone", || objects(&cluster, "db0") == 0);
+
+    let mut reader = blocked(&address, "XREAD BLOCK 0 STREAMS short 0");
+    cluster.run_with(&["load", "-", "--json", "--table", "db0"], exported.as_bytes()).json();
+    assert_eq!(reader.reply(), "[[short [[7-0 [a b]]]]]");
+    assert!(contents(&mut redis) == before);
+
+    redis.ask("XTRIM long MAXLEN 3; DEL short");
+    let mut reader = blocked(&address, "XREAD BLOCK 0 STREAMS short 0");
+    let mut subscriber = connect(&address);
+    subscriber.ask("PUBLISH news new; SUBSCRIBE news");
+    cluster.json(&["snapshot", "restore", place, "--replace"]);
+    assert_eq!([reader.reply(), subscriber.reply()], ["[[short [[7-0 [a b]]]]]", "closed"]);
+    assert!(contents(&mut redis) == before);
+    cluster.json(&["resp", "check"]);
+}
+
+#[test]
+fn a_group_shares_new_entries_and_is_worked_off_in_a_full_database() {
+    let (cluster, address) = cluster();
+    let mut redis = connect(&address);
+    redis.ask("XGROUP CREATE s g $ MKSTREAM");
+    let [mut ada, mut bob] = ["ada", "bob"]
+        .map(|name| blocked(&address, &format!("XREADGROUP GROUP g {name} BLOCK 0 STREAMS s >")));
+    redis.ask("XADD s 1 a b");
+    assert_eq!(ada.reply(), "[[s [[1-0 [a b]]]]]");
+    redis.ask("DEL s");
+    assert!(bob.reply().starts_with("-NOGROUP"));
+
+    fill(&mut redis);
+    cluster.json(&["table", "quota", "db0", "1KiB"]);
+    await_that("the database is full", || redis.ask("XADD long * a b").starts_with("-OOM"));
+    let replies = redis.ask(
+        "XREADGROUP GROUP g ada COUNT 1 STREAMS long >; XACK long g 701; XTRIM long MINID 702",
+    );
+    assert!(replies.ends_with("]; :1; :700"), "{replies}");
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn streams_are_copied_with_their_groups_and_pending_entries() {
+    let (cluster, address) = cluster();
+    let (_redis, source) = redis(&[]);
+    let [mut ours, mut theirs] = [&address, &source].map(|address| connect(address));
+    fill(&mut theirs);
+    assert_eq!(cluster.json(&["resp", "copy", &format!("redis://{source}")])["copied"], 3);
+    assert!(contents(&mut ours) == contents(&mut theirs));
+}
