@@ -30,6 +30,11 @@ impl<H: FrontHost> Try<'_, H> {
             let bytes = self.keyspace.bytes().1;
             return Err(Error::TransactionTooLarge { keys, bytes }.into());
         }
+        if !needs.keys.is_empty()
+            && let Some(script) = self.pace.running.and_then(|running| running.job.script())
+        {
+            self.front.foresight.missed(script, needs.keys.iter().map(|(_, key)| key));
+        }
         let mut parts = Vec::new();
         for (place, stamp) in needs.parts {
             match stamp.and_then(|stamp| self.front.parts.get(&place, stamp)) {

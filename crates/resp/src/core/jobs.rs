@@ -9,7 +9,7 @@ use ramkeep_client::internal::Stamp;
 use ramkeep_wire::Micros;
 
 use super::TaskSignal;
-use crate::commands::{self, Args, Command, DatabaseUse};
+use crate::commands::{self, Args, Command, DatabaseUse, Runner};
 use crate::data::{Place, Stop};
 use crate::limits::WORD_BYTES;
 use crate::protocol::{Reply, Request};
@@ -140,6 +140,13 @@ impl Step {
 }
 
 impl AtomicJob {
+    /// Its command, if that is a single script.
+    pub(super) fn script(&self) -> Option<&Step> {
+        self.steps.first().filter(|step| {
+            self.steps.len() == 1 && matches!(step.command.runner, Runner::Script(_))
+        })
+    }
+
     /// A single command.
     pub fn of(db: u8, step: Step) -> Self {
         Self { db, steps: vec![step], watched: Vec::new() }

@@ -10,6 +10,7 @@ mod eviction;
 mod fault;
 mod fetching;
 mod flush;
+mod foresight;
 mod grouping;
 mod host;
 mod jobs;
@@ -38,6 +39,7 @@ use std::time::Duration;
 
 pub use self::databases::{Databases, User, table_name};
 pub use self::fault::CommandFault;
+use self::foresight::KeyForesight;
 pub use self::host::{FrontHost, HostTransaction};
 pub use self::jobs::{
     AtomicJob, BlockingStage, Caller, InvalidRequest, JobOutcome, ParsedRequest, Step, Watched,
@@ -89,6 +91,7 @@ pub struct FrontCore<H: FrontHost> {
     deadline: Duration,
     latencies: WriteLatencies,
     parts: PartCache,
+    foresight: KeyForesight,
     queues: Queues,
     lines: KeyLines,
     channels: FrontChannels,
@@ -108,6 +111,7 @@ impl<H: FrontHost> FrontCore<H> {
             deadline: limits.deadline,
             latencies: WriteLatencies::default(),
             parts: PartCache::default(),
+            foresight: KeyForesight::default(),
             queues: Queues::default(),
             lines: KeyLines::default(),
             channels: FrontChannels::default(),

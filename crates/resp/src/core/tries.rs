@@ -6,6 +6,7 @@ use bytes::Bytes;
 use ramkeep_client::internal::Stamp;
 use ramkeep_client::{NewObject, NewValue};
 use ramkeep_wire::access::Rights;
+use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 use ramkeep_wire::{Micros, ProtocolVersion};
 
 use super::host::wall_micros;
@@ -89,7 +90,11 @@ impl<'a, H: FrontHost> Try<'a, H> {
         &mut self,
         jobs: &'a [SubmittedJob],
     ) -> Result<Vec<JobOutcome>, CommandFault> {
+        let mut guessed = Vec::new();
         for SubmittedJob { job, .. } in jobs {
+            let guesses =
+                job.script().into_iter().flat_map(|script| self.front.foresight.guesses(script));
+            guessed.extend(guesses.filter_map(|key| Some((job.db, object_key(&key).ok()?))));
             let reading =
                 job.steps_in_db().filter(|step| step.command.effect != KeyEffect::Replaces);
             let keys = reading.flat_map(|step| step.command.keys_of(&step.request));
@@ -101,6 +106,9 @@ impl<'a, H: FrontHost> Try<'a, H> {
                 .iter()
                 .filter(|step| step.publishes())
                 .for_each(|step| self.keyspace.expect_message(&step.request[1]));
+        }
+        if self.keyspace.needs.keys.len() < MAX_TRANSACTION_KEYS / 2 {
+            guessed.iter().for_each(|place| self.keyspace.want(place.clone()));
         }
         self.fetch().await?;
         let mut all = Vec::with_capacity(jobs.len());
@@ -122,7 +130,7 @@ impl<'a, H: FrontHost> Try<'a, H> {
                 false => self.job(job).await?,
             });
         }
-        self.ignore_unused(&jobs[..all.len()]).await?;
+        self.ignore_unused(jobs, guessed).await?;
         self.write().await?;
         let may_have_element = jobs.iter().any(|one| one.caller.is_blocking())
             && self.keyspace.changes().next().is_some();
@@ -132,8 +140,12 @@ impl<'a, H: FrontHost> Try<'a, H> {
         Ok(all)
     }
 
-    /// Spares the commit the hints, and the keys that scripts have declared and not used.
-    async fn ignore_unused(&mut self, jobs: &[SubmittedJob]) -> Result<(), CommandFault> {
+    /// Spares the commit the hints, and the keys that were foreseen for scripts and not used.
+    async fn ignore_unused(
+        &mut self,
+        jobs: &[SubmittedJob],
+        mut foreseen: Vec<Place>,
+    ) -> Result<(), CommandFault> {
         for (db, key) in std::mem::take(&mut self.keyspace.hints) {
             let table = self.table(&User::Trusted, db, Rights::READ).await?;
             self.transaction.ignore_read(&table.handle, key);
@@ -145,12 +157,11 @@ impl<'a, H: FrontHost> Try<'a, H> {
             let scripts =
                 job.steps_in_db().filter(|step| matches!(step.command.runner, Runner::Script(_)));
             let keys = scripts.flat_map(|step| step.command.keys_of(&step.request));
-            for place in keys.filter_map(|key| Some((job.db, object_key(key).ok()?))) {
-                if !self.keyspace.is_used(&place) {
-                    let table = self.table(self.user, job.db, Rights::READ).await?;
-                    self.transaction.ignore_read(&table.handle, place.1);
-                }
-            }
+            foreseen.extend(keys.filter_map(|key| Some((job.db, object_key(key).ok()?))));
+        }
+        for (db, key) in foreseen.into_iter().filter(|place| !self.keyspace.is_used(place)) {
+            let table = self.table(self.user, db, Rights::READ).await?;
+            self.transaction.ignore_read(&table.handle, key);
         }
         Ok(())
     }

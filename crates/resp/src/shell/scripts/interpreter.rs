@@ -1,11 +1,12 @@
 //! A sandboxed interpreter: Luau, which is Lua 5.1 that can be interrupted anywhere, also in a pattern.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::LazyLock;
 use std::time::Instant;
 
 use bytes::Bytes;
+use foldhash::HashMap;
 use mlua::chunk::{ChunkMode, Compiler};
 use mlua::{
     Function, IntoLuaMulti, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Thread, Value,
@@ -14,13 +15,15 @@ use mlua::{
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
 use super::clock::ScriptClock;
-use super::{dialect, interrupts, json, json_parser, message_pack, structs, values};
+use super::{Script, dialect, interrupts, json, json_parser, message_pack, structs, values};
 use crate::data::CommandResult;
 use crate::limits::MAX_LIBRARY_STEPS;
 use crate::protocol::{Protocol, Reply, Request};
 
 /// An interpreter that has more garbage than this after a script is not used again.
 const KEPT_BYTES: usize = 4 << 20;
+/// An interpreter keeps scripts loaded while their bytecode has at most so many bytes.
+const LOADED_BYTES: usize = 128 << 10;
 /// What Luau raises at its limit of memory.
 const NO_MEMORY: &str = "not enough memory";
 
@@ -59,6 +62,9 @@ pub(super) struct Interpreter {
     lua: Lua,
     /// Of `library.lua`.
     run: Function,
+    /// By their digests. To load a long script takes longer than to run it.
+    loaded: RefCell<HashMap<String, Function>>,
+    loaded_bytes: Cell<usize>,
     /// When the running script must pause.
     turn: Rc<Cell<Option<Instant>>>,
     pub(super) clock: Rc<ScriptClock>,
@@ -179,7 +185,15 @@ impl Interpreter {
             _ => Ok(VmState::Continue),
         });
         lua.set_memory_limit(lua.used_memory() + memory)?;
-        Ok(Self { lua, run, turn, clock, protocol })
+        Ok(Self {
+            lua,
+            run,
+            loaded: RefCell::default(),
+            loaded_bytes: Cell::new(0),
+            turn,
+            clock,
+            protocol,
+        })
     }
 
     /// Its memory.
@@ -198,9 +212,25 @@ impl Interpreter {
         set
     }
 
+    fn function_of(&self, script: &Script) -> mlua::Result<Function> {
+        let mut loaded = self.loaded.borrow_mut();
+        if let Some(function) = loaded.get(&script.sha) {
+            return Ok(function.clone());
+        }
+        let chunk = self.lua.load(&script.bytecode).set_name("=user_script");
+        let function = chunk.set_mode(ChunkMode::Binary).into_function()?;
+        loaded.insert(script.sha.clone(), function.clone());
+        self.loaded_bytes.update(|bytes| bytes + script.bytecode.len());
+        if self.loaded_bytes.get() > LOADED_BYTES {
+            loaded.clear();
+            self.loaded_bytes.set(0);
+        }
+        Ok(function)
+    }
+
     pub(super) fn begin(
         &self,
-        bytecode: &[u8],
+        script: &Script,
         keys: &[Bytes],
         arguments: &[Bytes],
     ) -> Result<ScriptRun<'_>, ScriptError> {
@@ -209,12 +239,7 @@ impl Interpreter {
         };
         self.set_arguments([table(keys)?, table(arguments)?])?;
         self.protocol.set(Protocol::Resp2);
-        let script = self
-            .lua
-            .load(bytecode)
-            .set_name("=user_script")
-            .set_mode(ChunkMode::Binary)
-            .into_function()?;
+        let script = self.function_of(script)?;
         Ok(ScriptRun {
             interpreter: self,
             thread: self.lua.create_thread(self.run.clone())?,

@@ -89,7 +89,7 @@ impl Try<'_, ClientHost> {
         charged: &mut usize,
     ) -> Result<Result<Reply, ScriptError>, CommandFault> {
         let most_changed = self.keyspace.bytes().1 + self.front.host.scripts.limits.memory;
-        let mut run = match interpreter.begin(&call.script.bytecode, call.keys, call.arguments) {
+        let mut run = match interpreter.begin(&call.script, call.keys, call.arguments) {
             Ok(run) => run,
             Err(error) => return Ok(Err(error)),
         };

@@ -1,0 +1,85 @@
+//! Learns which keys a script derives from those that it declares, such as `job:7:lock` from `job:7`. A try
+//! reads them with the declared keys, and saves a round trip for each.
+//!
+//! # Invariants
+//! 1. A wrong guess costs one read. No result depends on it.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use ramkeep_wire::checksum::crc32c;
+
+use super::Step;
+
+/// With more scripts, all are learned anew.
+const MAX_SCRIPTS: usize = 1_024;
+/// The derived keys that are kept for one script, and the declared keys that they may come from.
+const MAX_KEYS: usize = 16;
+const MAX_SUFFIX: usize = 64;
+
+#[derive(Debug)]
+struct DerivedKey {
+    /// The place of its declared key.
+    from: usize,
+    suffix: Box<[u8]>,
+    /// Whether it was missed twice. A suffix with an id in it seldom is.
+    is_usual: bool,
+}
+
+/// The derived keys of scripts, by a checksum of the script's text or digest.
+#[derive(Debug, Default)]
+pub(super) struct KeyForesight(RefCell<BTreeMap<u32, Vec<DerivedKey>>>);
+
+impl DerivedKey {
+    fn of(&self, script: &Step) -> Option<Bytes> {
+        let declared = script.command.keys_of(&script.request).nth(self.from)?;
+        Some([declared, &*self.suffix].concat().into())
+    }
+}
+
+impl KeyForesight {
+    /// The keys that a script will probably use without declaring them.
+    pub(super) fn guesses(&self, script: &Step) -> Vec<Bytes> {
+        let all = self.0.borrow();
+        let known = all.get(&crc32c(&script.request[1])).into_iter().flatten();
+        known.filter(|one| one.is_usual).filter_map(|one| one.of(script)).collect()
+    }
+
+    /// A script had to wait for these keys.
+    pub(super) fn missed<'k>(&self, script: &Step, keys: impl Iterator<Item = &'k Bytes>) {
+        let mut all = self.0.borrow_mut();
+        if all.len() > MAX_SCRIPTS {
+            all.clear();
+        }
+        let known = all.entry(crc32c(&script.request[1])).or_default();
+        for key in keys.take(MAX_KEYS) {
+            let declared = script.command.keys_of(&script.request).take(MAX_KEYS).enumerate();
+            let suffixes =
+                declared.filter_map(|(from, front)| Some((from, key.strip_prefix(&front[..])?)));
+            let shortest = suffixes.min_by_key(|(_, suffix)| suffix.len());
+            let Some((from, suffix)) = shortest.filter(|(_, suffix)| suffix.len() <= MAX_SUFFIX)
+            else {
+                continue;
+            };
+            match known.iter_mut().find(|one| one.from == from && *one.suffix == *suffix) {
+                Some(one) => one.is_usual = true,
+                None => known.push(DerivedKey { from, suffix: suffix.into(), is_usual: false }),
+            }
+            if known.len() > MAX_KEYS {
+                known.remove(0);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+#[test]
+fn a_suffix_that_returns_is_guessed_and_one_that_varies_is_not() {
+    let foresight = KeyForesight::default();
+    let call =
+        |job: &'static str| Step::of(["EVAL", "", "2", "q:", job].map(Bytes::from).into()).unwrap();
+    foresight.missed(&call("q:1"), ["q:1:lock", "q:8", "other"].map(Bytes::from).iter());
+    foresight.missed(&call("q:2"), ["q:2:lock", "q:9", "other"].map(Bytes::from).iter());
+    assert_eq!(foresight.guesses(&call("q:3")), ["q:3:lock"]);
+}
