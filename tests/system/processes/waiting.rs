@@ -45,7 +45,7 @@ fn a_watch_sees_writes_removal_expiry_eviction_and_the_end_of_its_table() {
         cluster.json(&["table", "quota", "t", "1"]);
     };
     let ends: [&dyn Fn(); 3] = [
-        &|| drop(cluster.json(&["del", "t", "k"])),
+        &|| drop(cluster.json(&["rm", "t", "k"])),
         &|| drop(cluster.json(&["expire", "t", "k", "200ms"])),
         &evict,
     ];

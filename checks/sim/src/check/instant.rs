@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use ramkeep_client::Object;
 use ramkeep_resp::core::table_name;
-use ramkeep_resp::data::REGISTRY;
+use ramkeep_resp::data::CHANNELS;
 use ramkeep_snapshot::take::{Cut, ReadError, SegmentName, Survey, settle};
 use ramkeep_wire::{Micros, TableId, WallTime};
 
@@ -110,7 +110,7 @@ impl CutInstant {
     ) {
         let mut databases = RedisObjects::default();
         let mut has_any = false;
-        for db in 0..=REGISTRY {
+        for db in 0..=CHANNELS {
             let Some(table) = cut.tables.iter().find(|one| one.name == table_name(db)) else {
                 continue;
             };

@@ -31,7 +31,11 @@ pub(super) fn object_of(result: Result<Outcome, Error>) -> Result<Option<Object>
 impl<H: FrontHost> HostTable<H> {
     /// Opens a table. If it `creates`, it makes one that is missing.
     pub async fn open(host: &Rc<H>, name: &str, creates: bool) -> Result<Self, Error> {
-        let (id, handle) = host.open_table(name, creates).await?;
+        let (id, handle) = host.open_table(name, creates).await.map_err(|error| match error {
+            // Whether or not the table was made, the command that needs it has not run.
+            Error::Timeout { .. } => Error::Timeout { maybe_applied: false },
+            other => other,
+        })?;
         let host = host.clone();
         Ok(Self { host, id, handle })
     }

@@ -15,8 +15,9 @@ async function serve(url) {
   const http = createServer().listen(0, "127.0.0.1");
   await once(http, "listening");
   const server = new Server(http, { adapter: createAdapter(publisher, subscriber, { requestsTimeout: 30_000 }) });
+  server.on("connection", (socket) => socket.join("room"));
   await subscriber.ping();
-  return server.on("connection", (socket) => socket.join("room"));
+  return server;
 }
 
 setTimeout(100_000).then(() => assert.fail("a message is missing"));

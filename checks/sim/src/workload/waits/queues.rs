@@ -2,9 +2,10 @@
 
 use std::cell::RefMut;
 use std::rc::Rc;
+use std::time::Duration;
 
-use futures_util::future::join;
-use ramkeep_resp::core::{Caller, FrontCore};
+use futures_util::future::{join, join3};
+use ramkeep_resp::core::{Caller, FrontCore, FrontHost};
 use ramkeep_resp::protocol::Reply;
 
 use super::WaitingClient;
@@ -23,15 +24,13 @@ pub(super) struct JobQueue {
     look: Option<&'static str>,
 }
 
-/// Its destination has the wrong type, so it is woken and takes nothing.
-const FAILING_MOVE: &str = "BLMOVE list text LEFT LEFT 0.6";
 const CREATE_GROUP: &str = "XGROUP CREATE stream workers 0 MKSTREAM";
 
 pub(super) static QUEUES: [JobQueue; 3] = [
     JobQueue {
         key: "list",
         add: "RPUSH list job#",
-        takes: &["BLPOP none list 0.6", "BRPOP list 0.01", "BLMPOP 0.6 1 list LEFT", FAILING_MOVE],
+        takes: &["BLPOP none list 0.6", "BRPOP list 0.01", "BLMPOP 0.6 1 list LEFT"],
         look: Some("LRANGE list 0 -1"),
     },
     JobQueue {
@@ -80,7 +79,22 @@ impl WaitingClient {
         match self.below(10) {
             0..3 => self.add_job(queue).await,
             3..5 => drop(join(self.take_job(queue, &caller), leave).await),
+            5 if self.below(3) == 0 => self.pass_turn().await,
             _ => self.take_job(queue, &caller).await,
+        }
+    }
+
+    /// The first in a line is woken and takes nothing, because its destination has the wrong type.
+    async fn pass_turn(&self) {
+        let key = format!("turn{}", self.tick());
+        let later = async |millis, line: &str| {
+            self.front.host.sleep(Duration::from_millis(millis)).await;
+            self.ask(&line.replace('#', &key)).await
+        };
+        if self.ask("SET text x").await == Reply::OK {
+            let probe = async || named("job", &later(0, "LINDEX # 0").await).pop();
+            let second = self.woken("the second in a line", later(5, "BLPOP # 0.6"), probe);
+            join3(later(0, "BLMOVE # text LEFT LEFT 0.6"), second, later(20, "RPUSH # job1")).await;
         }
     }
 
@@ -93,9 +107,6 @@ impl WaitingClient {
 
     async fn take_job(&self, queue: &JobQueue, caller: &Rc<Caller>) {
         let take = queue.takes[self.below(queue.takes.len() as u64) as usize];
-        if take == FAILING_MOVE && self.ask("SET text x").await != Reply::OK {
-            return;
-        }
         // A stream keeps a job until it is acknowledged, so the death of a front excuses nothing.
         let at_risk = usize::from(queue.look.is_some());
         let probe = async || {
