@@ -28,6 +28,8 @@ async fn with_a_runtime() -> Result<(), Error> {
     batches(&client.create_table("batches").await?).await?;
     transactions(&client).await?;
     ranges(&client).await?;
+    typed_values(&flights).await?;
+    waiting(&flights).await?;
     deadlines(&flights).await
 }
 
@@ -91,6 +93,7 @@ async fn transactions(client: &Client) -> Result<(), Error> {
         }
         tx.increment(&accounts, "ada", -30).await?;
         tx.increment(&accounts, "bob", 30).await?;
+        tx.write(&accounts, "last transfer", "30 from Ada to Bob");
         Ok::<_, Error>(true)
     });
     let is_paid = transfer.await?;
@@ -116,6 +119,35 @@ async fn ranges(client: &Client) -> Result<(), Error> {
     let in_the_hall = events.find_range("by_gate", "A".."B").next().await;
 
     assert_eq!(at_the_gate.unwrap()?.0, in_the_hall.unwrap()?.0);
+    Ok(())
+}
+
+async fn typed_values(flights: &Table) -> Result<(), Error> {
+    flights.write_json("crew", &["Ada", "Bob"]).await?;
+    let crew: Option<Vec<String>> = flights.read_json("crew").await?;
+
+    assert_eq!(crew.unwrap(), ["Ada", "Bob"]);
+    Ok(())
+}
+
+async fn waiting(flights: &Table) -> Result<(), Error> {
+    let mut states = flights.watch("gate");
+    while let Some(state) = states.next().await {
+        if let Some(gate) = state? {
+            println!("go to {:?}", gate.value);
+            break;
+        }
+    }
+
+    let board = async |token: u64| flights.write_json("boarded", &token).await.map(drop);
+    let guard = flights.lock("boarding", Duration::from_secs(10)).await?;
+    tokio::select! {
+        done = board(guard.token()) => done?,
+        () = guard.lost() => println!("another holder may be boarding"),
+    }
+    guard.release().await?;
+
+    assert!(matches!(flights.multi_read(&["boarded", "boarding"]).await?[..], [Some(_), None]));
     Ok(())
 }
 
