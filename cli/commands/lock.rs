@@ -1,12 +1,10 @@
 //! `ramkeep lock`: runs a command while it holds a lock.
 //!
 //! # Invariants
-//! 1. The lock is released only after the command has ended.
+//! 1. The lock is released only after the command has ended. After a signal, its descendants must have too.
 
 use std::ffi::OsString;
-use std::io::IsTerminal;
-use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::{Child, Command, ExitStatus};
+use std::process::Command;
 use std::time::Duration;
 
 use clap::Args;
@@ -16,17 +14,20 @@ use ramkeep_cli_support::units::time_to_live;
 use ramkeep_cli_support::{ConnectArgs, Failure, Printer};
 use ramkeep_cli_support::{StopSignal, StopSignals};
 use ramkeep_client::LockGuard;
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
-use tokio::signal::unix::{SignalKind, signal};
+use ramkeep_client::internal::finish_locks;
+use rustix::process::Signal;
 use tokio::time::timeout;
 
 use super::objects::{ObjectArgs, OpenedKey};
+use super::process_tree::ProcessTree;
 
 /// The variable in which the command gets its token.
 pub(crate) const TOKEN_VARIABLE: &str = "RAMKEEP_FENCING_TOKEN";
 /// After the loss of the lock, the command has this part of the time to live to end by itself. The
 /// guard gives up a tenth early, so the command is gone before the lock expires.
 const GRACE_PART: u32 = 20;
+/// How long a waiter that is told to stop tries to leave the queue.
+const LEAVING_TIME: Duration = Duration::from_secs(2);
 const SPINNER_STEP: Duration = Duration::from_millis(200);
 
 /// Arguments of `lock`.
@@ -44,42 +45,11 @@ pub(crate) struct LockArgs {
     connect: ConnectArgs,
 }
 
-/// The running command.
-struct LockedCommand {
-    child: Child,
-    /// Whether it leads a process group, so that signals reach its children too. On a terminal it must
-    /// stay in the foreground group.
-    has_group: bool,
-    ends: tokio::signal::unix::Signal,
-}
-
-impl LockedCommand {
-    fn start(words: &[OsString], token: u64) -> Result<Self, Failure> {
-        let ends = signal(SignalKind::child())?;
-        let has_group = !std::io::stdin().is_terminal();
-        let mut command = Command::new(&words[0]);
-        command.args(&words[1..]).env(TOKEN_VARIABLE, token.to_string());
-        if has_group {
-            command.process_group(0);
-        }
-        let failed =
-            |error| Failure::new(format_args!("cannot run {}: {error}", words[0].display()));
-        Ok(Self { child: command.spawn().map_err(failed)?, has_group, ends })
-    }
-
-    fn send(&self, signal: Signal) {
-        let send = if self.has_group { kill_process_group } else { kill_process };
-        // It may have ended just now.
-        let _ = send(Pid::from_child(&self.child), signal);
-    }
-
-    async fn wait(&mut self) -> Result<ExitStatus, Failure> {
-        loop {
-            if let Some(status) = self.child.try_wait()? {
-                return Ok(status);
-            }
-            self.ends.recv().await;
-        }
+fn passed_on(signal: StopSignal) -> Signal {
+    match signal {
+        StopSignal::Interrupt => Signal::INT,
+        StopSignal::Hangup => Signal::HUP,
+        StopSignal::Terminate | StopSignal::Power => Signal::TERM,
     }
 }
 
@@ -97,45 +67,53 @@ impl LockArgs {
         let spinner = spinner.with_finish(ProgressFinish::AndClear);
         spinner.set_message(format!("waiting for the lock {}", escaped(at.key)));
         spinner.enable_steady_tick(SPINNER_STEP);
-        let taken = at.table.lock(at.key, self.ttl).await;
+        let mut signals = StopSignals::listen()?;
+        let taken = tokio::select! {
+            taken = at.table.lock(at.key, self.ttl) => taken,
+            signal = signals.next() => {
+                let _ = timeout(LEAVING_TIME, finish_locks(&at.table)).await;
+                return Err(Failure::OfCommand(128 + passed_on(signal).as_raw() as u8));
+            }
+        };
         spinner.finish_and_clear();
         let guard = at.explain_write(taken).await?;
-        let ended = self.supervise(&guard).await;
+        let ended = self.supervise(&guard, signals).await;
         let was_held = guard.is_held();
         let released = guard.release().await;
-        let status = ended?;
+        let code = ended?;
         match released {
             Ok(true) => {}
             Err(error) if was_held => output
                 .warn("lock_not_released", &format!("the lock stays until it expires: {error}")),
             _ => return Err(lost()),
         }
-        match status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0)) {
+        match code {
             0 => Ok(()),
-            code => Err(Failure::OfCommand(code as u8)),
+            code => Err(Failure::OfCommand(code)),
         }
     }
 
     /// Runs the command to its end, and passes signals on to it.
-    async fn supervise(&self, guard: &LockGuard) -> Result<ExitStatus, Failure> {
-        let mut signals = StopSignals::listen()?;
-        let mut command = LockedCommand::start(&self.command, guard.token())?;
+    async fn supervise(&self, guard: &LockGuard, mut signals: StopSignals) -> Result<u8, Failure> {
+        let mut command = Command::new(&self.command[0]);
+        command.args(&self.command[1..]).env(TOKEN_VARIABLE, guard.token().to_string());
+        let mut tree = ProcessTree::start(&mut command)?;
+        let mut is_stopping = false;
         loop {
             tokio::select! {
-                status = command.wait() => return status,
+                biased;
                 () = guard.lost() => break,
-                signal = signals.next() => command.send(match signal {
-                    StopSignal::Interrupt => Signal::INT,
-                    StopSignal::Hangup => Signal::HUP,
-                    StopSignal::Terminate | StopSignal::Power => Signal::TERM,
-                }),
+                signal = signals.next() => {
+                    is_stopping = true;
+                    tree.send(passed_on(signal));
+                }
+                code = tree.wait(is_stopping) => return Ok(code),
             }
         }
-        command.send(Signal::TERM);
-        if timeout(self.ttl / GRACE_PART, command.wait()).await.is_err() || command.has_group {
-            command.send(Signal::KILL);
+        tree.send(Signal::TERM);
+        while timeout(self.ttl / GRACE_PART, tree.wait(true)).await.is_err() {
+            tree.send(Signal::KILL);
         }
-        command.wait().await?;
         Err(lost())
     }
 }

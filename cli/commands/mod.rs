@@ -14,6 +14,7 @@ mod lock;
 mod manual;
 mod moves;
 mod objects;
+mod process_tree;
 mod quota;
 mod recovery;
 mod replace;

@@ -4,8 +4,8 @@ pub use crate::encoded::EncodedOperation;
 pub use crate::range::{RangeReader, ScanStep, SortedEntry, scan_step};
 #[cfg(feature = "shell")]
 pub use crate::shell::front::{
-    check_every_read, cluster_version, declare_shrinking, extend_deadline, ignore_read, put_shared,
-    restore_index, run_all, run_wait, set_eviction, stamp, table_usage,
+    check_every_read, cluster_version, declare_shrinking, extend_deadline, finish_locks,
+    ignore_read, put_shared, restore_index, run_all, run_wait, set_eviction, stamp, table_usage,
 };
 pub use crate::transaction::{Attempt, Ending, PendingChange, Prepares, Stamp};
 pub use crate::usage::UsageOfMasters;

@@ -107,3 +107,11 @@ pub async fn run_wait(of: &Table, wait: &EncodedOperation) -> Result<Outcome, Er
 pub async fn restore_index(of: &Table, name: &str, by: SortedBy) -> Result<(), Error> {
     of.set_index(name, Some(by)).await
 }
+
+/// Waits until all locks of a table's client are released, and its waiters have left their queues.
+pub async fn finish_locks(of: &Table) {
+    let running = of.shards.keeper.lock().take().map(|keeper| keeper.running);
+    if let Some(running) = running {
+        running.closed().await;
+    }
+}

@@ -7,6 +7,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::{Either, join, select};
 use ramkeep_rpc::clock;
@@ -21,6 +22,9 @@ use super::shards::{Shards, no_thread};
 use super::table::WaitingTable;
 use crate::error::Error;
 use crate::waiting::{Contender, Tenure};
+
+/// The pause of a waiter after an operation has failed in an outage.
+const OUTAGE_PAUSE: Duration = Duration::from_millis(200);
 
 /// How far a lock is. Its channel closes when the keeper has cleaned up.
 #[derive(Clone, Debug)]
@@ -55,6 +59,8 @@ struct LockOrder {
 pub(super) struct LockKeeper {
     shards: Arc<Shards>,
     orders: mpsc::UnboundedSender<LockOrder>,
+    /// Closes when the thread ends.
+    pub(super) running: watch::Sender<()>,
 }
 
 impl LockKeeper {
@@ -62,6 +68,7 @@ impl LockKeeper {
         let shards = of.sibling()?;
         let shard = shards.all[0].clone();
         let (orders, mut received) = mpsc::unbounded_channel::<LockOrder>();
+        let (running, alive) = watch::channel(());
         // If the runtime cannot be made, the orders are dropped, and their callers get an error.
         let work = move || {
             let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -73,11 +80,12 @@ impl LockKeeper {
                 }
             });
             runtime.block_on(tasks);
+            drop(alive);
             std::io::Result::Ok(())
         };
         let thread = std::thread::Builder::new().name("ramkeep-locks".to_owned());
         thread.spawn(work).map_err(|error| no_thread(&error))?;
-        Ok(Self { shards, orders })
+        Ok(Self { shards, orders, running })
     }
 
     /// Lets the keeper of a table's client take a lock. Unless it `waits`, it tries only once.
@@ -123,17 +131,30 @@ impl LockOrder {
 
     async fn acquire(&mut self) -> Result<Option<Tenure>, Error> {
         let Self { host, contender, waits, wish, .. } = self;
-        let mut has_turn = contender.is_first(host).await?;
-        loop {
-            let taken = if has_turn { contender.take(host).await? } else { None };
-            if taken.is_some() || !*waits {
-                return Ok(taken);
-            }
-            let Some(waited) = while_wanted(wish, contender.wait_for_turn(host)).await else {
-                return Ok(None);
-            };
-            has_turn = waited.map(|()| true)?;
+        let taken =
+            if contender.is_first(host).await? { contender.take(host).await? } else { None };
+        if taken.is_some() || !*waits {
+            return Ok(taken);
         }
+        while let Some(waited) = while_wanted(wish, contender.wait_for_turn(host)).await {
+            let taken = match waited {
+                Ok(()) => contender.take(host).await,
+                Err(error) => Err(error),
+            };
+            match taken {
+                Ok(None) => {}
+                Err(
+                    error @ (Error::Timeout { .. }
+                    | Error::Unavailable { .. }
+                    | Error::NotEnoughBackups { .. }),
+                ) => {
+                    tracing::warn!(%error, "the wait for a lock goes on");
+                    tokio::time::sleep(OUTAGE_PAUSE).await;
+                }
+                taken => return taken,
+            }
+        }
+        Ok(None)
     }
 
     async fn hold(&self, mut tenure: Tenure) -> Result<bool, Error> {

@@ -114,7 +114,7 @@ fn leaders_follow_each_other_in_the_order_in_which_they_came_and_leave_nothing()
 #[test]
 fn a_command_keeps_its_lock_while_it_runs_and_is_stopped_when_that_is_lost() {
     let (cluster, table) = with_table("3");
-    let script = "echo $RAMKEEP_FENCING_TOKEN; echo $$; exec sleep 100";
+    let script = "echo $RAMKEEP_FENCING_TOKEN; sleep 100 & echo $!; wait";
     let arguments = ["lock", "t", "k", "--ttl", "4s", "--", "sh", "-c", script];
     let holder = start(&cluster, &arguments);
     let [token, command] = [(); 2].map(|()| holder.line().unwrap().parse::<u64>().unwrap());
@@ -131,4 +131,33 @@ fn a_command_keeps_its_lock_while_it_runs_and_is_stopped_when_that_is_lost() {
     await_that("the stale holder stops its command", || is_gone(command as i32));
     cluster.run(&["lock", "t", "k", "--", "/no/such/program"]).assert_failed(5, "cannot run");
     assert_eq!(cluster.run(&["scan", "t"]).stdout(), "");
+}
+
+#[test]
+fn a_waiter_outlasts_an_outage_and_a_stopped_holder_waits_for_its_children() {
+    let (cluster, table) = with_table("3");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("cleaned").display().to_string();
+    let lock = |flags: &str, script: &str| {
+        let words = format!("lock t k {flags} -- sh -c");
+        start(&cluster, &Vec::from_iter(words.split(' ').chain([script, &file])))
+    };
+    let holder = lock(
+        "--ttl 10m",
+        "(trap 'sleep 1; echo yes >$0; exit' TERM; echo holds; while :; do sleep 1; done); true",
+    );
+    assert_eq!(holder.line().unwrap(), "holds");
+    let mut leaving = lock("--ttl 10m", "true");
+    await_waiters(&table, 1);
+    leaving.end(Signal::TERM).unwrap();
+    await_waiters(&table, 0);
+
+    let waiter = lock("--ttl 3s --deadline 2s", "cat $0");
+    await_waiters(&table, 1);
+    let all = [cluster.of_role("coordinator"), cluster.of_role("server")].concat();
+    all.iter().for_each(|one| put_to_sleep(one.pid));
+    assert!(table.with_deadline(Duration::from_secs(4)).read("k").is_err());
+    all.iter().rev().for_each(|one| send(one.pid, Signal::CONT));
+    send(holder.pid() as i32, Signal::TERM);
+    assert_eq!(waiter.line().unwrap(), "yes");
 }

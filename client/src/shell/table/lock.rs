@@ -46,7 +46,8 @@ impl Table {
     ///
     /// # Errors
     /// As [`Table::write`], and [`Error::NeedsUpgrade`]. [`Error::Config`] if `ttl` is below
-    /// [`LEAST_LOCK_TTL`], or the key is longer than [`MAX_LOCK_KEY`].
+    /// [`LEAST_LOCK_TTL`], or the key is longer than [`MAX_LOCK_KEY`]. A caller that has found the lock taken
+    /// outlasts any outage.
     ///
     /// # Cancel safety
     /// Cancel safe: the caller loses its place in the queue, and a lock that was just taken is released.
