@@ -146,7 +146,7 @@ impl LockOrder {
                 Err(
                     error @ (Error::Timeout { .. }
                     | Error::Unavailable { .. }
-                    | Error::NotEnoughBackups { .. }),
+                    | Error::NotEnoughBackups),
                 ) => {
                     tracing::warn!(%error, "the wait for a lock goes on");
                     tokio::time::sleep(OUTAGE_PAUSE).await;

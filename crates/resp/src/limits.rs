@@ -87,3 +87,5 @@ pub const KEPT_MESSAGE_BYTES: usize = 32 << 20;
 pub const KEPT_MESSAGE_TIME: Duration = Duration::from_secs(60);
 /// For so long, the subscriptions of a front that was killed still count.
 pub const SUBSCRIPTION_LEASE: Duration = Duration::from_secs(15);
+/// New entries that one `XREADGROUP` takes from a stream, whatever its `COUNT`.
+pub const MAX_DELIVERED: u64 = 10_000;

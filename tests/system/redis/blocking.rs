@@ -37,7 +37,9 @@ fn each_blocking_command_is_woken_from_another_front() {
 fn clients_are_served_in_order_and_those_that_have_left_get_nothing() {
     let (_cluster, address) = cluster();
     let mut redis = connect(&address);
-    let [gone, mut first, mut second, mut third] = [(); 4].map(|()| blocked(&address, "BLPOP k 0"));
+    let [mut gone, mut first, mut second, mut third] =
+        [(); 4].map(|()| blocked(&address, "BLPOP k 0"));
+    gone.begin(&format!("SET behind {}", "x".repeat(300_000)));
     drop(gone);
     await_that("the front notices", || info(&mut redis, "blocked_clients") == 3);
     redis.ask("RPUSH k a b");

@@ -109,3 +109,21 @@ fn a_subscriber_or_a_front_that_falls_behind_is_closed_and_skips_nothing() {
     }
     await_that("both are gone", || redis.ask("PUBSUB NUMSUB news") == "[news :0]");
 }
+
+#[test]
+fn a_broadcast_is_in_memory_once_and_reaches_a_subscriber_that_is_blocked() {
+    let (cluster, address) = cluster();
+    let small = front(&cluster, &["--work-memory", "64MiB"]);
+    let mut all = Vec::from_iter((0..40).map(|_| subscribed(&small.member.address)));
+    all[0].ask("RESET; HELLO 3; SUBSCRIBE news");
+    all[0].begin("BLPOP jobs 0");
+    let mut redis = connect(&address);
+    let long = "0123456789".repeat(200_000);
+    assert_eq!(redis.ask(&format!("PUBLISH news {long}; PUBLISH news short")), ":40; :40");
+    for subscriber in &mut all {
+        assert!(subscriber.receive().unwrap().2[2].1 == long);
+        assert_eq!(subscriber.reply(), "[message news short]");
+    }
+    redis.ask("RPUSH jobs a");
+    assert_eq!(all[0].reply(), "[jobs a]");
+}

@@ -35,7 +35,10 @@ fn streams_come_back_from_an_export_and_a_snapshot_and_wake_their_readers() {
     assert_eq!(reader.reply(), "[[short [[7-0 [a b]]]]]");
     assert!(contents(&mut redis) == before);
 
-    redis.ask("XTRIM long MAXLEN 3; DEL short");
+    let trimmed = redis.ask(
+        "XGROUP DELCONSUMER long g ada; XTRIM long MAXLEN 3; XLEN long; XPENDING long g; DEL short",
+    );
+    assert_eq!(trimmed, ":698; :1195; :3; [:1 5-0 5-0 [[bob 1]]]; :1");
     let mut reader = blocked(&address, "XREAD BLOCK 0 STREAMS short 0");
     let mut subscriber = connect(&address);
     subscriber.ask("PUBLISH news new; SUBSCRIBE news");

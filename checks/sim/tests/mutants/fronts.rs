@@ -18,12 +18,12 @@ pub(crate) const OF_FRONTS: &[(Mutant, &str, u64)] = &[
 
 /// The same for those that need clients that wait.
 pub(crate) const OF_WAITS: &[(Mutant, &str, u64)] = &[
-    (ramkeep_master::mutants::WAIT_MISSES_REMOVAL, "missed its wake-up", 0),
+    (ramkeep_master::mutants::WAIT_MISSES_REMOVAL, "missed its wake-up", 17),
     (ramkeep_client::mutants::RENEW_ANY_VERSION, "two holders", 0),
-    (resp::SUBSCRIBE_WITHOUT_READ, "is missing", 0),
-    (resp::NO_PUT_BACK, "are lost", 0),
-    (resp::TURN_NOT_PASSED, "missed its wake-up", 0),
-    (resp::POP_ENDS_AT_DEADLINE, "open outcome", 0),
+    (resp::SUBSCRIBE_WITHOUT_READ, "is missing", 1),
+    (resp::NO_PUT_BACK, "are lost", 3),
+    (resp::TURN_NOT_PASSED, "missed its wake-up", 8),
+    (resp::POP_ENDS_AT_DEADLINE, "open outcome", 3),
 ];
 
 #[test]

@@ -19,6 +19,8 @@ use crate::protocol::Reply;
 /// The first bytes of the tree's keys. Those of consumer groups are higher.
 const ENTRY: &[u8] = &[0];
 const STATE: &[u8] = &[1];
+/// From so many entries on, a trim may build a new tree.
+const LONG_TRIM: u64 = 500;
 
 /// The id of an entry: milliseconds, and a sequence number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -197,6 +199,19 @@ impl OpenStream {
         let removed = self.tree.splice(keyspace, ranks, Vec::new())?.len() as u64;
         self.len -= removed;
         Ok(removed)
+    }
+
+    /// Removes the oldest entries. If far less stays, it builds a new tree, and leaves the old to the collector.
+    pub(crate) fn trim(&mut self, keyspace: &mut Keyspace, count: u64) -> CommandResult<u64> {
+        let rest = count..self.tree.len();
+        if count < LONG_TRIM.max(2 * (rest.end - rest.start)) || keyspace.is_frugal {
+            return self.remove(keyspace, 0..count);
+        }
+        let kept = self.tree.range(keyspace, rest)?;
+        self.tree.clear();
+        self.tree.splice(keyspace, 0..0, kept)?;
+        self.len -= count;
+        Ok(count)
     }
 
     /// The id of the entry with this rank. Its fields are not read.

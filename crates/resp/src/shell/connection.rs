@@ -131,6 +131,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
                 drop(session);
                 return self.close().await;
             } else if let Some(why) = broken {
+                session.finish_message(&mut self.output);
                 return self.close_with(format!("ERR Protocol error: {why}")).await;
             } else {
                 if unparsed > parser.held() + self.input.len() + 2 * SEND_BYTES {
@@ -151,6 +152,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
                 }
                 unparsed = parser.held() + self.input.len();
                 if let Err(limit) = received.resize(kept + self.input.len()) {
+                    session.finish_message(&mut self.output);
                     drop((session, parser, received));
                     self.input = BytesMut::new();
                     return self.close_with(limit.to_string()).await;
@@ -175,6 +177,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
                 && session.queued.is_none()
                 && matches!(requests.front(), Some(Ok(step)) if step.command.blocks.is_some());
             session.write_messages(&mut self.output, self.sent + SEND_BYTES);
+            session.finish_message(&mut self.output);
             // The client may wait for the earlier replies.
             while may_block && !self.send_at_once().await? {
                 self.send_or_receive(front, received).await?;
@@ -182,7 +185,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
             if caller.must_close.get() || front.is_stopping.get() {
                 return Ok(false);
             }
-            let waited_since = self.answer(session, requests, caller, may_block).await;
+            let waited_since = if may_block {
+                Box::pin(self.answer_blocking(session, requests)).await;
+                None
+            } else {
+                self.answer(session, requests, caller).await
+            };
             // Only a reply finds out whether a client has closed both sides.
             let probes = caller.has_left.get()
                 || waited_since.is_some_and(|since| since.elapsed() > PARTING_TIME);
@@ -217,32 +225,62 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
         session: &mut RespSession<'_>,
         requests: &mut VecDeque<ParsedRequest>,
         caller: &Caller,
-        may_block: bool,
     ) -> Option<Instant> {
         let mut answering = pin!(session.answer(requests, &mut self.output));
         let mut waited_since = None;
-        let mut look_for_end = |cx: &mut Context<'_>| {
-            while !caller.has_left.get()
-                && self.input.len() < READ_AHEAD
-                && let Poll::Ready(is_open) = poll_receive(&mut self.stream, &mut self.input, cx)
-            {
-                caller.has_left.set(!is_open.unwrap_or(false));
-            }
-        };
         poll_fn(|cx| {
-            if may_block {
-                look_for_end(cx);
-            }
             if answering.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(waited_since);
             }
             if caller.is_waiting.get() {
                 waited_since.get_or_insert_with(Instant::now);
-                look_for_end(cx);
+                while !caller.has_left.get()
+                    && self.input.len() < READ_AHEAD
+                    && let Poll::Ready(is_open) =
+                        poll_receive(&mut self.stream, &mut self.input, cx)
+                {
+                    caller.has_left.set(!is_open.unwrap_or(false));
+                }
             }
             Poll::Pending
         })
         .await
+    }
+
+    /// Answers a command that may block. Meanwhile it sends messages, and reads all that comes, because the
+    /// end of the stream lies behind that.
+    async fn answer_blocking(
+        &mut self,
+        session: &mut RespSession<'_>,
+        requests: &mut VecDeque<ParsedRequest>,
+    ) {
+        let caller = &session.record.caller;
+        let protocol = session.protocol;
+        let subscriptions = session.subscriptions.clone();
+        let mut read_ahead = session.front.core.memory.charge();
+        let mut reply = Vec::new();
+        let mut answering = Box::pin(session.answer(requests, &mut reply));
+        poll_fn(|cx| {
+            while !caller.has_left.get()
+                && let Poll::Ready(is_open) = poll_receive(&mut self.stream, &mut self.input, cx)
+            {
+                let fits = read_ahead.resize(self.input.len()).inspect_err(|limit| {
+tracing::warn!(%limit, "a blocked client has sent too much; closing its connection");
+});
+                caller.has_left.set(!is_open.unwrap_or(false) || fits.is_err());
+            }
+            if let Some(all) = &subscriptions {
+                caller.signal.listen(cx);
+                while matches!(self.poll_send(cx), Poll::Ready(Ok(())))
+                    && all.write_unread(protocol, &mut self.output, SEND_BYTES)
+                {}
+            }
+            answering.as_mut().poll(cx)
+        })
+        .await;
+        drop(answering);
+        session.finish_message(&mut self.output);
+        self.output.append(&mut reply);
     }
 
     /// Ready when the stream has taken all replies.

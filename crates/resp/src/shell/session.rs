@@ -36,7 +36,7 @@ pub(super) struct RespSession<'f> {
     pub(super) protocol: Protocol,
     pub(super) replies: ReplyMode,
     /// `None` while it has none.
-    pub(super) subscriptions: Option<Subscriptions<ClientHost>>,
+    pub(super) subscriptions: Option<Rc<Subscriptions<ClientHost>>>,
     pub(super) queued: Option<QueuedCommands>,
     pub(super) watched: WatchedKeys,
 }
@@ -95,7 +95,7 @@ impl<'f> RespSession<'f> {
             db: self.db,
             protocol: self.protocol,
             queued: self.queued.as_ref().map(QueuedCommands::len),
-            subscriptions: self.subscriptions.as_ref().map_or([0; 3], Subscriptions::counts),
+            subscriptions: self.subscriptions.as_deref().map_or([0; 3], Subscriptions::counts),
         });
     }
 

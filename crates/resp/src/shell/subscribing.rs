@@ -17,7 +17,7 @@ impl RespSession<'_> {
     ) -> Result<(), CommandFault> {
         let known = self.subscriptions.take();
         let all = known.unwrap_or_else(|| {
-            Subscriptions::new(&self.front.core, self.user(), &self.record.caller)
+            Subscriptions::new(&self.front.core, self.user(), &self.record.caller).into()
         });
         let changed = match command {
             SessionCommand::Subscribe(kind) => all.add(kind, names).await,
@@ -35,13 +35,14 @@ impl RespSession<'_> {
 
     /// Appends unread messages until `out` has so many bytes. Returns whether there were any.
     pub(super) fn write_messages(&self, out: &mut Vec<u8>, most: usize) -> bool {
-        let before = out.len();
-        while out.len() < most
-            && let Some(message) = self.subscriptions.as_ref().and_then(Subscriptions::next_unread)
-        {
-            message.write(self.protocol, out);
+        self.subscriptions.as_ref().is_some_and(|all| all.write_unread(self.protocol, out, most))
+    }
+
+    /// Ends a message that was written in part, so that a reply may follow.
+    pub(super) fn finish_message(&self, out: &mut Vec<u8>) {
+        if let Some(all) = &self.subscriptions {
+            all.finish_message(out);
         }
-        out.len() > before
     }
 
     /// In RESP2, a subscriber could not tell a reply from a message. So it gets this instead of most replies.

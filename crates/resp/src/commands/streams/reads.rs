@@ -13,6 +13,7 @@ use crate::commands::blocking::is_awaited_in_vain;
 use crate::data::{
     CommandResult, ConsumerGroup, KeyType, Keyspace, OpenStream, PendingEntry, Stop, StreamId, each,
 };
+use crate::limits::MAX_DELIVERED;
 use crate::protocol::Reply;
 
 /// The arguments of either command.
@@ -159,7 +160,7 @@ fn deliver(
     read: &StreamRead<'_>,
 ) -> CommandResult<Option<Reply>> {
     let ranks = stream.ranks(keyspace, &ids_after(group.delivered))?;
-    let entries = stream.entries(keyspace, first_ranks(ranks, read.count))?;
+    let entries = stream.entries(keyspace, first_ranks(ranks, read.count.min(MAX_DELIVERED)))?;
     if entries.is_empty() {
         return Ok(None);
     }

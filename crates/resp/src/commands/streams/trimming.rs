@@ -87,6 +87,6 @@ impl TrimOptions {
                 excess -= excess % batch;
             }
         }
-        stream.remove(keyspace, 0..excess)
+        stream.trim(keyspace, excess)
     }
 }

@@ -167,7 +167,7 @@ impl<H: FrontHost> LogFollower<'_, H> {
             |user: &User| databases.check(user, CHANNELS, Some(table.id), Rights::READ).is_ok();
         let mut began = host.now();
         for message in messages {
-            channels.topics.borrow().deliver(&message, may_read);
+            channels.topics.borrow().deliver(&message, memory, may_read);
             if host.now().since(began) > TURN {
                 host.pause().await;
                 began = host.now();

@@ -6,9 +6,10 @@
 
 mod following;
 mod topics;
+mod unread;
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -16,10 +17,11 @@ use futures_channel::oneshot;
 use ramkeep_wire::access::Rights;
 
 use self::topics::SubscribedTopics;
+use self::unread::{SharedPush, UnreadPushes};
 use super::{Caller, CommandFault, FrontCore, FrontHost, TaskSignal, User};
-use crate::data::{CHANNELS, Charge, TopicKind};
-use crate::limits::{MAX_MEMBER, MAX_SUBSCRIPTIONS, MAX_UNREAD_MESSAGES};
-use crate::protocol::Reply;
+use crate::data::{CHANNELS, Charge, TopicKind, WorkMemory};
+use crate::limits::{MAX_MEMBER, MAX_SUBSCRIPTIONS};
+use crate::protocol::{Protocol, Reply};
 
 /// The memory of a subscription, beside its name.
 const SUBSCRIPTION_BYTES: usize = 512;
@@ -51,8 +53,8 @@ struct Subscriber {
     /// By the code of their kind.
     names: RefCell<[BTreeSet<Bytes>; 3]>,
     of_names: RefCell<Charge>,
-    unread: RefCell<VecDeque<Reply>>,
-    of_unread: RefCell<Charge>,
+    unread: RefCell<UnreadPushes>,
+    memory: WorkMemory,
     is_closed: Cell<bool>,
 }
 
@@ -68,19 +70,13 @@ fn memory_of(name: &Bytes) -> usize {
 }
 
 impl Subscriber {
-    fn push(&self, reply: Reply) {
-        if self.is_closed.get() {
-            return;
-        }
-        let mut charge = self.of_unread.borrow_mut();
-        let bytes = charge.bytes() + reply.memory();
-        if bytes > MAX_UNREAD_MESSAGES || charge.resize(bytes).is_err() {
-            self.unread.take();
-            charge.force(0);
-            self.close("it has too many unread messages");
-        } else {
-            self.unread.borrow_mut().push_back(reply);
-            self.caller.signal.raise();
+    /// `None` stands for a push that has found no memory.
+    fn push(&self, push: Option<&Rc<SharedPush>>) {
+        if !self.is_closed.get() {
+            match self.unread.borrow_mut().add(&self.memory, push) {
+                Ok(()) => self.caller.signal.raise(),
+                Err(why) => self.close(why),
+            }
         }
     }
 
@@ -103,8 +99,8 @@ impl<H: FrontHost> Subscriptions<H> {
             caller: caller.clone(),
             names: RefCell::default(),
             of_names: front.memory.charge().into(),
-            unread: RefCell::default(),
-            of_unread: front.memory.charge().into(),
+            unread: UnreadPushes::new(&front.memory).into(),
+            memory: front.memory.clone(),
             is_closed: Cell::new(false),
         });
         Self { front: front.clone(), subscriber }
@@ -119,11 +115,18 @@ impl<H: FrontHost> Subscriptions<H> {
     /// The next message or confirmation.
     #[must_use]
     pub fn next_unread(&self) -> Option<Reply> {
-        let reply = self.subscriber.unread.borrow_mut().pop_front()?;
-        let mut charge = self.subscriber.of_unread.borrow_mut();
-        let left = charge.bytes() - reply.memory();
-        charge.force(left);
-        Some(reply)
+        self.subscriber.unread.borrow_mut().pop().map(|push| push.reply.clone())
+    }
+
+    /// Appends what is unread until `out` has about so many bytes. Returns whether there was any. It can stop
+    /// within a message, so no reply may follow before [`Subscriptions::finish_message`].
+    pub fn write_unread(&self, protocol: Protocol, out: &mut Vec<u8>, most: usize) -> bool {
+        self.subscriber.unread.borrow_mut().write(protocol, out, most)
+    }
+
+    /// Appends the rest of a message that was written in part.
+    pub fn finish_message(&self, out: &mut Vec<u8>) {
+        self.subscriber.unread.borrow_mut().write_rest(out, usize::MAX);
     }
 
     /// Subscribes. The confirmations come among the unread messages.

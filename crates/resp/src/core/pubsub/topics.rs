@@ -8,12 +8,11 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use super::{Subscriber, memory_of};
+use super::{SharedPush, Subscriber, memory_of};
 use crate::core::User;
 use crate::data::{
-    DirectoryBucket, Pattern, PatternSteps, PublishedMessage, TopicCount, TopicKind,
+    DirectoryBucket, Pattern, PatternSteps, PublishedMessage, TopicCount, TopicKind, WorkMemory,
 };
-use crate::protocol::Reply;
 
 /// The first words of what subscribers get, by the code of the topic's kind.
 const SUBSCRIBED: [&str; 3] = ["subscribe", "psubscribe", "ssubscribe"];
@@ -38,7 +37,8 @@ impl Subscriber {
     fn confirm(&self, words: [&'static str; 3], kind: TopicKind, name: Option<Bytes>) {
         let [channels, patterns, shards] = self.names.borrow().each_ref().map(BTreeSet::len);
         let count = if kind == TopicKind::Shard { shards } else { channels + patterns };
-        self.push(Reply::Push(vec![words[kind as usize].into(), name.into(), count.into()]));
+        let words = vec![words[kind as usize].into(), name.into(), count.into()];
+        self.push(SharedPush::new(&self.memory, words).as_ref());
     }
 
     fn charge_names(&self, change: impl FnOnce(usize) -> usize) {
@@ -120,7 +120,12 @@ impl SubscribedTopics {
     }
 
     /// Gives a message to its subscribers, and closes those that have lost the right to it.
-    pub(super) fn deliver(&self, message: &PublishedMessage, may_read: impl Fn(&User) -> bool) {
+    pub(super) fn deliver(
+        &self,
+        message: &PublishedMessage,
+        memory: &WorkMemory,
+        may_read: impl Fn(&User) -> bool,
+    ) {
         let PublishedMessage { kind, channel, payload } = message;
         let bucket = self.buckets.get(&DirectoryBucket::of(*kind, channel));
         let direct = bucket.and_then(|topics| topics.get_key_value(&(*kind, channel.clone())));
@@ -134,19 +139,20 @@ impl SubscribedTopics {
                 .pattern
                 .as_ref()
                 .map_or(Ok(true), |pattern| pattern.fits(channel, &mut PatternSteps::default()));
+            let push = LazyCell::new(|| {
+                let words = topic
+                    .pattern
+                    .iter()
+                    .map(|_| name)
+                    .chain(&*copies)
+                    .map(|word| word.clone().into());
+                SharedPush::new(memory, once(MESSAGE[*kind as usize].into()).chain(words).collect())
+            });
             for subscriber in topic.subscribers.values().take_while(|_| fits != Ok(false)) {
                 if fits.is_err() {
                     subscriber.close("its pattern takes too many steps");
                 } else if may_read(&subscriber.user) {
-                    let words = topic
-                        .pattern
-                        .iter()
-                        .map(|_| name)
-                        .chain(&*copies)
-                        .map(|word| word.clone().into());
-                    subscriber.push(Reply::Push(
-                        once(MESSAGE[*kind as usize].into()).chain(words).collect(),
-                    ));
+                    subscriber.push(push.as_ref());
                 } else {
                     subscriber.close("it has lost the right to read the channels");
                 }

@@ -274,8 +274,10 @@ impl ScriptRun<'_> {
             return Err(ScriptError::Time);
         }
         if self.thread.is_resumable() {
-            return Ok(match stopped?.front() {
-                Some(Value::Table(words)) => ScriptProgress::Calls(values::request(lua, words)),
+            return Ok(match lua.unpack_multi::<(Option<Table>, Option<usize>)>(stopped?)? {
+                (Some(words), Some(count)) => {
+                    ScriptProgress::Calls(values::request(lua, &words, count))
+                }
                 _ => ScriptProgress::Pauses,
             });
         }

@@ -26,11 +26,11 @@ redis = {
 }
 
 function redis.pcall(...)
-    return yield(table.pack(...))
+    return yield({ ... }, select("#", ...))
 end
 
 function redis.call(...)
-    local reply = yield(table.pack(...))
+    local reply = yield({ ... }, select("#", ...))
     if type(reply) == "table" and reply.err then
         error(reply)
     end

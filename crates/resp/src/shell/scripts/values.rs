@@ -150,9 +150,8 @@ fn stop(error: mlua::Error) -> Stop {
     }
 }
 
-/// The arguments of `redis.call`, from `table.pack`.
-pub(super) fn request(lua: &Lua, words: &Table) -> CommandResult<Request> {
-    let count = words.raw_get::<usize>("n").map_err(stop)?;
+/// The arguments of `redis.call`.
+pub(super) fn request(lua: &Lua, words: &Table, count: usize) -> CommandResult<Request> {
     let mut budget = ValueBudget::new(lua);
     let word = |at: usize| {
         let value = words.raw_get::<Value>(at).map_err(stop)?;
