@@ -11,13 +11,19 @@ const PROGRAMS: [&str; 3] =
     [include_str!("frozen.rs"), include_str!("frozen_0_1_1.rs"), include_str!("added.rs")];
 
 /// Only the client's hidden module `internal` exports the items of these, and it promises nothing.
-const HIDDEN: [&str; 5] = [
+const HIDDEN: [&str; 7] = [
     "client/src/encoded.rs",
     "client/src/internal.rs",
     "client/src/range",
     "client/src/shell/front.rs",
     "client/src/transaction",
+    "client/src/usage.rs",
+    "client/src/waiting",
 ];
+
+/// Variants that the reference hides, and a trait that no program can name.
+const HIDDEN_ITEMS: [&str; 4] =
+    ["AnyOperation::Internal", "AnyOperation::DatedRead", "AnyOperation::Peek", "BoundNumber"];
 
 fn is_in_word(one: char) -> bool {
     one.is_alphanumeric() || one == '_'
@@ -120,7 +126,7 @@ fn every_public_item_is_in_a_program() {
     ] {
         assert!(items.contains(one_of_each_kind), "{items:?}");
     }
-    items.retain(|item| !is_named(item) && item != "AnyOperation::Internal");
+    items.retain(|item| !is_named(item) && !HIDDEN_ITEMS.contains(&item.as_str()));
     assert!(
         items.is_empty(),
         "use these in tests/interface/added.rs, written like this: {items:?}"

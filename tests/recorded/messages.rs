@@ -46,6 +46,7 @@ fn samples() -> Samples {
     all.add::<coordinator::Symptom>("Symptom");
     all.add::<coordinator::ShortageKind>("ShortageKind");
     all.add::<access::Holder>("Holder");
+    all.add::<ramkeep_wire::eviction::EvictionPolicy>("EvictionPolicy");
     all.add::<order::Order>("Order");
     all.add::<order::OrderCommand>("OrderCommand");
     all.add::<order::OrderReply>("OrderReply");

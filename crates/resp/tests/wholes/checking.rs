@@ -126,8 +126,7 @@ fn a_root_of_an_earlier_time_finds_the_elements_that_splits_have_moved() {
 #[test]
 fn a_key_without_a_readable_element_is_removed() {
     let stage = Stage::with("SADD #", 18);
-    lose(&stage, 1);
-    lose(&stage, 2);
+    (1..=3).for_each(|leaf| lose(&stage, leaf));
     assert_eq!(repair(&stage).lost(), 18);
     assert_eq!(stage.objects(), []);
 }

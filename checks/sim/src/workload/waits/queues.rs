@@ -110,6 +110,8 @@ impl WaitingClient {
         // A stream keeps a job until it is acknowledged, so the death of a front excuses nothing.
         let at_risk = usize::from(queue.look.is_some());
         let probe = async || {
+            // A pop also waits while the tablet of its other key is down.
+            self.jobs_in("LLEN none").await?;
             let waiting = named("job", &self.ask(queue.look?).await);
             (!waiting.is_empty()).then(|| waiting.iter().sum())
         };
