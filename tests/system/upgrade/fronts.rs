@@ -105,5 +105,5 @@ fn an_old_front_damages_no_key_that_it_cannot_read() {
         new.ask("GET text; LINDEX jobs 0; HGET page f; LPOP list") == [&long[..]; 4].join("; ")
     );
     assert_eq!(new.ask("XLEN events; XLEN few"), ":1; :1");
-    assert_eq!(json(&cluster, &["resp", "check"])["collections"], 8);
+    assert_eq!(json(&cluster, &["resp", "check"])["collections"], 9);
 }
