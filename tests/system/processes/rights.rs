@@ -4,7 +4,7 @@ use std::fs::File;
 use std::path::Path;
 use std::process::Stdio;
 
-use ramkeep_cluster::blocking::PATIENCE;
+use ramkeep_cluster::blocking::{PATIENCE, Supervised, is_gone};
 use ramkeep_rpc::{CallError, Caller, Closed, Identity};
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::envelope::Kind;
@@ -15,7 +15,7 @@ use ramkeep_wire::{
 };
 use rustix::process::Signal;
 
-use crate::harness::{Cluster, CommandOutput, Member, run};
+use crate::harness::{Cluster, CommandOutput, Member, await_that, binary, run};
 
 /// An authority, and a certificate for each of these.
 fn certify(directory: &Path, who: &[(&str, &str)]) {
@@ -317,4 +317,21 @@ fn only_an_operator_stops_a_cluster() {
     let log = std::fs::read_to_string(log).unwrap();
     let stops = log.matches(r#"who="operator olga" what="stop""#);
     assert_eq!(stops.count(), 3, "{log}");
+}
+
+#[test]
+fn a_watch_needs_the_right_to_read_and_ends_when_that_is_revoked() {
+    let directory = tempfile::tempdir().unwrap();
+    let guarded = Guarded::start(directory.path());
+    guarded.may("olga", "table create t");
+    guarded.may("olga", "grant write --user alice --table t");
+    let mut command = binary().against(&guarded.cluster.coordinators).command();
+    command
+        .args(["watch", "t", "k", "--encrypt", "--certificate"])
+        .arg(directory.path().join("alice"));
+    let watch = Supervised::start(&mut command).unwrap();
+    assert_eq!(watch.line().unwrap(), "absent");
+    guarded.may("olga", "revoke all --everyone --all-tables");
+    await_that("the watch ends", || is_gone(watch.pid() as i32));
+    guarded.may_not("alice", "watch t k");
 }
