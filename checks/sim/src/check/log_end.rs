@@ -122,6 +122,17 @@ pub fn log_end<'a>(
         .or_else(|| heads.iter().next())
         .map(|(id, _)| *id)
         .ok_or(Unrecoverable::NoHead)?;
+    // A head that was closed shows that all open replicas before it are stale.
+    let closed = found.iter().filter(|f| {
+        f.info.segment > end
+            && is_closed(record, f, f.info.segment)
+            && verified(record, f).is_some()
+    });
+    let end = closed
+        .filter_map(|f| heads.range(f.info.segment..).next())
+        .map(|(id, _)| *id)
+        .max()
+        .unwrap_or(end);
     if choice == EndChoice::Longest {
         for replica in found.iter().filter(|f| is_closed(record, f, end)) {
             match verified(record, replica) {

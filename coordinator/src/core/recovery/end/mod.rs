@@ -275,6 +275,19 @@ impl Finder {
                 Some(_) => {}
             }
         }
+        // A third head never opens. So an open replica is stale if a later head was closed.
+        let overtaking = shown.iter().filter_map(|held| {
+            let replica = &held.replica;
+            let is_later = replica.segment > last && replica.closed && is_certified_head(replica);
+            let (next, _) = heads.range(replica.segment..).next()?;
+            (is_later && self.may_be_proved(held)).then_some((*next, held))
+        });
+        if let Some((next, closed)) = overtaking.max_by_key(|(next, _)| *next) {
+            if self.facts_of(closed).is_none() {
+                return FinderStep::Read(*closed);
+            }
+            last = next;
+        }
         let open = heads.remove(&last).into_iter().flatten();
         let closed = shown.iter().filter(|held| {
             let replica = &held.replica;

@@ -250,6 +250,15 @@ fn an_active_head_beats_every_older_open_one() {
 }
 
 #[test]
+fn an_open_head_before_a_closed_one_is_stale_also_during_a_roll_over() {
+    // A has acknowledged the close of S0 without storing it, and S2 has no active mark yet.
+    let (s0, s1, s2) = log();
+    let open = open_at(&s2, C, 1, 0);
+    let stored = [open_at(&s0, A, 1, 1), closed_at(&s0, B), closed_at(&s1, B), open.clone()];
+    assert_eq!(end(&dead(), &stored), is(&open));
+}
+
+#[test]
 fn one_replica_with_the_active_mark_is_enough() {
     let (s0, s1, s2) = log();
     let s2 = s2.and(&active(S1));
