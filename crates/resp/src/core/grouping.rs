@@ -60,6 +60,7 @@ impl UniformGroup {
         waiting: &VecDeque<ParsedRequest>,
         rule: BatchRule,
         now: impl Fn() -> i64,
+        node_bytes: usize,
     ) -> Option<Self> {
         let form = first.command.native?;
         let followers = || waiting.iter().map_while(|parsed| parsed.as_ref().ok());
@@ -75,8 +76,10 @@ impl UniformGroup {
         }
         let len = transaction_len(first, followers());
         let now = LazyCell::new(now);
-        let all =
-            once(first).chain(followers()).take(len).map(|step| NativeOperation::of(step, || *now));
+        let all = once(first)
+            .chain(followers())
+            .take(len)
+            .map(|step| NativeOperation::of(step, || *now, node_bytes));
         match (form, len) {
             (NativeForm::Read, 2..) => {
                 gather(len, all.map(|one| one?.into_read())).map(Self::Reads)
@@ -148,16 +151,18 @@ pub(super) fn next_group(
     waiting: &VecDeque<ParsedRequest>,
     rule: BatchRule,
     now: impl Fn() -> i64,
+    node_bytes: usize,
     is_contended: impl Fn(&Bytes) -> bool,
 ) -> CommandGroup {
     let followers = || waiting.iter().map_while(|parsed| parsed.as_ref().ok());
-    if let Some(operation) = NativeOperation::of(first, &now)
+    if let Some(operation) = NativeOperation::of(first, &now, node_bytes)
         && !is_contended(operation.key())
     {
         let operations = match rule {
             BatchRule::Ordered => vec![operation],
             BatchRule::Unordered { most_reads } => {
-                let others = followers().map_while(|step| NativeOperation::of(step, &now));
+                let others =
+                    followers().map_while(|step| NativeOperation::of(step, &now, node_bytes));
                 batch(operation, others, most_reads)
             }
         };
@@ -218,6 +223,7 @@ mod tests {
     use self::Chosen::{Operations, Transaction};
     use super::BatchRule::Ordered;
     use super::*;
+    use crate::data::NODE_BYTES;
 
     const NOW: i64 = 5_000;
     const UNORDERED: BatchRule = BatchRule::Unordered { most_reads: 2 };
@@ -237,10 +243,17 @@ mod tests {
     fn choose(rule: BatchRule, pipeline: &str) -> Chosen {
         let mut waiting = VecDeque::from_iter(pipeline.split_terminator("; ").map(parse));
         let first = waiting.pop_front().unwrap().unwrap();
-        match next_group(&first, &waiting, rule, || NOW, |key| key == "hot") {
+        match next_group(&first, &waiting, rule, || NOW, NODE_BYTES, |key| key == "hot") {
             CommandGroup::Operations(operations) => Operations(operations.len()),
             CommandGroup::Transaction { len } => Transaction(len),
         }
+    }
+
+    #[test]
+    fn a_string_that_needs_pieces_on_its_host_is_no_operation() {
+        let set = parse(&format!("SET key {}", "v".repeat(7_000))).unwrap();
+        assert!(NativeOperation::of(&set, || NOW, NODE_BYTES).is_some());
+        assert!(NativeOperation::of(&set, || NOW, 160).is_none());
     }
 
     #[test]

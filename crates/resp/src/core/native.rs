@@ -7,7 +7,7 @@ use ramkeep_wire::access::Rights;
 use super::objects::{new_object, stored};
 use super::{CommandFault, FrontCore, FrontHost, Step, User};
 use crate::commands::{Args, NativeForm, SetOptions, read_deadline, read_increment};
-use crate::data::{KeyType, NODE_BYTES, StoredValue, object_key};
+use crate::data::{KeyType, StoredValue, object_key};
 use crate::limits::SMALL_CHARGE;
 use crate::protocol::Reply;
 
@@ -29,7 +29,7 @@ pub(super) struct NativeOperation {
 
 impl NativeAction {
     /// The write of a `SET`, unless it needs the old value or the old deadline, or expires at once.
-    fn of_set(mut args: Args<'_>, now: i64) -> Option<Self> {
+    fn of_set(mut args: Args<'_>, now: i64, node_bytes: usize) -> Option<Self> {
         let value = args.word().ok()?;
         let options = SetOptions::read(args, now).ok()?;
         if options.gets || options.has_no_time || options.expires.is_some_and(|at| at <= now) {
@@ -40,14 +40,14 @@ impl NativeAction {
             Some(true) => Reject::absent(),
             Some(false) => Reject::exists(),
         };
-        Some(Self::Set(StoredValue::string(value, options.expires, NODE_BYTES)?, reject))
+        Some(Self::Set(StoredValue::string(value, options.expires, node_bytes)?, reject))
     }
 }
 
 impl NativeOperation {
     /// The operation of a step. `None` if the step needs a transaction, or has wrong arguments.
     /// `now` gives the milliseconds since 1970, and only writes call it.
-    pub(super) fn of(step: &Step, now: impl Fn() -> i64) -> Option<Self> {
+    pub(super) fn of(step: &Step, now: impl Fn() -> i64, node_bytes: usize) -> Option<Self> {
         let form = step.command.native?;
         let mut args = step.args();
         let key = object_key(args.word().ok()?).ok()?;
@@ -56,10 +56,10 @@ impl NativeOperation {
             NativeForm::Remove if args.rest.is_empty() => NativeAction::Remove,
             NativeForm::Remove | NativeForm::ReadMany => return None,
             NativeForm::Increment(sign) => NativeAction::Add(read_increment(args, sign).ok()?),
-            NativeForm::Write => NativeAction::of_set(args, now())?,
+            NativeForm::Write => NativeAction::of_set(args, now(), node_bytes)?,
             NativeForm::WriteExpiring(unit) => {
                 let expires = read_deadline(&mut args, unit, now()).ok()?;
-                let object = StoredValue::string(args.word().ok()?, Some(expires), NODE_BYTES)?;
+                let object = StoredValue::string(args.word().ok()?, Some(expires), node_bytes)?;
                 NativeAction::Set(object, Reject::never())
             }
         };

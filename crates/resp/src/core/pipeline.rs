@@ -72,7 +72,8 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
             None => BatchRule::Ordered,
         };
         let now = || wall_micros(&*front.host) / 1_000;
-        if let Some(group) = UniformGroup::of(&first, waiting, rule, now)
+        let node_bytes = front.host.node_bytes();
+        if let Some(group) = UniformGroup::of(&first, waiting, rule, now, node_bytes)
             && !front.queues.has(*self.db, group.first_key())
             && front.host.cluster_version() >= ProtocolVersion::V14
         {
@@ -80,7 +81,8 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
             waiting.push_front(Ok(first));
             return Box::pin(self.run_uniform(group, waiting)).await;
         }
-        match next_group(&first, waiting, rule, now, |key| front.queues.has(*self.db, key)) {
+        let is_contended = |key: &_| front.queues.has(*self.db, key);
+        match next_group(&first, waiting, rule, now, node_bytes, is_contended) {
             CommandGroup::Operations(operations) => {
                 let window = window.filter(|_| operations.iter().any(NativeOperation::is_read));
                 let is_one_write = matches!(&operations[..], [only] if !only.is_read());
