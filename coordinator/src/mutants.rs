@@ -55,6 +55,8 @@ planted::mutants! {
     END_IGNORES_FLOOR = "end-ignores-floor",
     /// Coordinator: an open head from before a restart of its machine counts.
     END_IGNORES_REBOOT = "end-ignores-reboot",
+    /// Coordinator: an open head counts although a later head was closed.
+    END_AT_OVERTAKEN_HEAD = "end-at-overtaken-head",
     /// Coordinator: a log ends with the shortest replica of its last head.
     SHORTEST_END = "shortest-end",
     /// Coordinator and recovery master: a segment that nobody has is left out.

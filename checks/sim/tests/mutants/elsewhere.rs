@@ -212,6 +212,10 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (coordinator::END_IGNORES_FLOOR, "coordinator/src/core/recovery/end/tests: as above"),
     (
+        coordinator::END_AT_OVERTAKEN_HEAD,
+        "coordinator/src/core/recovery/end/tests: a liar seldom meets a crash during a roll over",
+    ),
+    (
         coordinator::TAKE_LATE_RECOVERED,
         "coordinator/tests/apply: a server that is given up seldom answers once more",
     ),

@@ -282,7 +282,9 @@ impl Finder {
             let (next, _) = heads.range(replica.segment..).next()?;
             (is_later && self.may_be_proved(held)).then_some((*next, held))
         });
-        if let Some((next, closed)) = overtaking.max_by_key(|(next, _)| *next) {
+        if let Some((next, closed)) = overtaking.max_by_key(|(next, _)| *next)
+            && !mutants::END_AT_OVERTAKEN_HEAD.is_planted()
+        {
             if self.facts_of(closed).is_none() {
                 return FinderStep::Read(*closed);
             }

@@ -433,6 +433,7 @@ planted::caught! {
     crate::mutants::END_IGNORES_EPOCH => a_replica_of_an_epoch_below_the_recorded_one_does_not_count,
     crate::mutants::END_IGNORES_FLOOR => an_open_replica_below_the_floor_does_not_count,
     crate::mutants::END_IGNORES_REBOOT => what_was_written_before_a_reboot_is_no_evidence_for_the_end,
+    crate::mutants::END_AT_OVERTAKEN_HEAD => an_open_head_before_a_closed_one_is_stale_also_during_a_roll_over,
     crate::mutants::SHORTEST_END => an_old_shorter_valid_copy_takes_nothing_away,
     crate::mutants::MISSING_SEGMENT_IGNORED => a_segment_of_the_digest_must_be_there_closed_as_named,
 }
