@@ -128,6 +128,11 @@ impl Step {
         Args::new(self.command.name, &self.request)
     }
 
+    /// Whether it runs a script.
+    pub(super) fn is_script(&self) -> bool {
+        matches!(self.command.runner, Runner::Script(_))
+    }
+
     /// Whether it publishes a message.
     pub(super) fn publishes(&self) -> bool {
         self.command.database == Some(DatabaseUse::Publishes)
@@ -142,9 +147,7 @@ impl Step {
 impl AtomicJob {
     /// Its command, if that is a single script.
     pub(super) fn script(&self) -> Option<&Step> {
-        self.steps.first().filter(|step| {
-            self.steps.len() == 1 && matches!(step.command.runner, Runner::Script(_))
-        })
+        self.steps.first().filter(|step| self.steps.len() == 1 && step.is_script())
     }
 
     /// A single command.

@@ -154,8 +154,7 @@ impl<'a, H: FrontHost> Try<'a, H> {
             return Ok(());
         }
         for SubmittedJob { job, .. } in jobs {
-            let scripts =
-                job.steps_in_db().filter(|step| matches!(step.command.runner, Runner::Script(_)));
+            let scripts = job.steps_in_db().filter(|step| step.is_script());
             let keys = scripts.flat_map(|step| step.command.keys_of(&step.request));
             foreseen.extend(keys.filter_map(|key| Some((job.db, object_key(key).ok()?))));
         }
@@ -176,8 +175,7 @@ impl<'a, H: FrontHost> Try<'a, H> {
         }
         self.keyspace.db = job.db;
         let mut replies = Vec::with_capacity(job.steps.len());
-        let has_scripts =
-            job.steps.iter().any(|step| matches!(step.command.runner, Runner::Script(_)));
+        let has_scripts = job.steps.iter().any(Step::is_script);
         for step @ Step { command, request } in &job.steps {
             let reply = match command.runner {
                 Runner::Data(_) => self.command(command, request).await?,
