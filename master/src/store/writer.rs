@@ -468,5 +468,6 @@ fn refusal(error: AppendError) -> RefusedOp {
         // The account has accepted the group, so the cleaner or the backups will make room.
         AppendError::Full | AppendError::Rolling => Status::RetryLater,
         AppendError::TooLarge => Status::TooLarge,
+        AppendError::DigestTooLong => Status::OutOfMemory,
     })
 }

@@ -177,6 +177,16 @@ fn a_log_without_a_key_hashes_nothing_and_goes_on_at_once() {
 }
 
 #[test]
+fn a_group_that_only_a_long_digest_keeps_out_is_not_too_large() {
+    let mut log = log(false, 40);
+    let large = vec![1; SIZE as usize * 3 / 4];
+    let refused = (0..40).find_map(|_| log.append(&[object(&large)], usize::MAX).err());
+    assert_eq!(refused, Some(AppendError::DigestTooLong));
+    assert!(log.segment_count() > 10);
+    log.append(&[object(&[1; 1_500])], usize::MAX).unwrap();
+}
+
+#[test]
 fn a_full_log_and_a_group_over_a_segment_are_refused() {
     let mut log = log(false, 2);
     let huge = vec![1; SIZE as usize];

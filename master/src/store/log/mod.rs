@@ -78,6 +78,9 @@ pub enum AppendError {
     /// No segment can hold the group.
     #[error("the entry group is larger than a segment can hold")]
     TooLarge,
+    /// The group fits a head only while the log has fewer segments.
+    #[error("the digest leaves no room for the entry group")]
+    DigestTooLong,
 }
 
 /// The log can't be made.
@@ -446,8 +449,11 @@ impl Log {
     #[cold]
     pub(super) fn roll(&mut self, len: usize, budget: usize) -> Result<(), AppendError> {
         let segments = self.segment_count() + 1;
-        if len > self.fresh_room(segments) {
+        if len + fixed_len(SEGMENTS_OF_A_ROLL) > self.segment_size() {
             return Err(AppendError::TooLarge);
+        }
+        if len > self.fresh_room(segments) {
+            return Err(AppendError::DigestTooLong);
         }
         if self.previous.is_some() {
             return Err(AppendError::Rolling);
@@ -532,6 +538,9 @@ impl Log {
 }
 
 const ACTIVE_LEN: usize = ramkeep_wire::entry::HEADER_LEN + 8;
+
+/// The digest of a new head names at least that head and the one before it.
+const SEGMENTS_OF_A_ROLL: usize = 2;
 
 /// Bytes of a segment in a digest.
 const DIGEST_ITEM_LEN: usize = 8 + 4 + Certificate::LEN;
