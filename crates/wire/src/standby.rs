@@ -27,6 +27,14 @@ pub fn moves_can_spread(takes: u64, masters: impl Iterator<Item = (u64, u64)>) -
     free.fold(0, u64::saturating_add) >= takes.saturating_add(takes / UNEVEN_PART)
 }
 
+/// The most that the data of each of so many equal `masters` may take, if [moves are to spread](moves_can_spread)
+/// that of one. Each has this `memory`, and this `capacity` for data.
+#[must_use]
+pub fn most_that_spreads(capacity: u64, memory: u64, masters: u64) -> u64 {
+    let others = masters.saturating_sub(1) * UNEVEN_PART;
+    capacity.saturating_sub(memory / FREE_FOR_MOVES) / (others + UNEVEN_PART + 1) * others
+}
+
 /// What a master tells its standby (`Kind::Follow`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listing {

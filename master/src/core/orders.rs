@@ -181,7 +181,12 @@ impl Master {
         let backups = list.servers.iter().filter(|entry| is_living_backup(entry)).count();
         let survives_crash = backups > usize::from(self.config.settings.replicas) + 1;
         let recovers = list.servers.iter().any(waits_for_recovery);
-        self.store.keep_room_for_recovery(if survives_crash || recovers { masters } else { 1 });
+        self.store.keep_room_for_recovery(match (recovers, survives_crash) {
+            // The room that was kept for the crashed master is all that its data needs.
+            (true, _) => masters + 1,
+            (false, true) => masters,
+            (false, false) => 1,
+        });
         replication.recovering(recovers);
         self.recoveries().take_list(&self.store, list);
         let backups = list.servers.iter().filter(|entry| is_living_backup(entry));

@@ -8,6 +8,7 @@ use ramkeep_wire::access::Access;
 use ramkeep_wire::data::{Op, Status};
 use ramkeep_wire::eviction::EvictionPolicy;
 use ramkeep_wire::redis_keys::{MARK, PART};
+use ramkeep_wire::standby::moves_can_spread;
 use ramkeep_wire::transaction::Change;
 
 use super::calls::recovered;
@@ -70,6 +71,21 @@ fn a_table_without_a_quota_takes_many_times_the_memory() {
     let capacity = (0..6_000).take_while(|key| write(&strict, *key, None) == Status::Ok).count();
     let kept = present(&store, 0..6_000).len();
     assert!((capacity * 2 / 3..capacity).contains(&kept), "{kept} of {capacity}");
+}
+
+#[test]
+fn a_full_cache_keeps_the_room_for_a_takeover_and_little_more() {
+    for masters in [2, 4, 10] {
+        let store = cache(EvictionPolicy::All, None, 40);
+        store.keep_room_for_recovery(masters);
+        fill(&store, 0..3_000, None);
+        let stats = store.stats();
+        let spreads = |more| {
+            let others = (1..masters).map(|_| (stats.room - more, stats.memory));
+            moves_can_spread(stats.takes() + more, others)
+        };
+        assert!(spreads(0) && !spreads(stats.memory / 8), "{masters}: {stats:?}");
+    }
 }
 
 #[test]

@@ -37,6 +37,28 @@ fn a_cache_takes_three_times_the_memory_and_survives_a_crash_when_it_is_full() {
 }
 
 #[test]
+fn a_full_cache_has_ready_standbys_and_is_whole_again_after_a_takeover() {
+    let flags = ["--coordinators", "1", "--standby-from", "0", "--poll", "never"];
+    let cluster = Cluster::start_with(48 << 20, &flags);
+    let patient = front(&cluster, &["--deadline", "25s"]);
+    let mut redis = connect(&patient.member.address);
+    assert_eq!(redis.ask("CONFIG SET maxmemory-policy allkeys-lru"), "+OK");
+    let set = format!("SET # {}", "v".repeat(20_000));
+    write(&mut redis, &set, 0..6_000);
+    assert!(info(&mut redis, "evicted_keys") > 1_000);
+    await_that("all standbys are ready", || {
+        let status = cluster.json(&["status"]);
+        status["standbys"].as_array().unwrap().iter().all(|one| one["state"] == "ready")
+    });
+    let before = keys(&mut redis).len();
+    cluster.of_role("server")[0].kill();
+    write(&mut redis, &set, 6_000..6_300);
+    cluster.up.until_whole(3).unwrap();
+    let after = keys(&mut redis).len();
+    assert!(after > before * 7 / 10, "{after} of {before}");
+}
+
+#[test]
 fn long_values_evict_another_database_and_one_beyond_the_quota_evicts_nothing() {
     let cluster = Cluster::start_with(64 << 20, &["--coordinators", "1", "--poll", "never"]);
     let patient = front(&cluster, &["--deadline", "25s"]);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ramkeep_wire::data::{Item, Status, TableCounts};
 use ramkeep_wire::eviction::Scarcity;
+use ramkeep_wire::standby::most_that_spreads;
 use ramkeep_wire::{TableId, WallTime};
 
 use super::EvictionScope;
@@ -18,6 +19,8 @@ const FREE_OF_QUOTA: u64 = 32;
 const FREE_OF_QUOTA_WITH_PARTS: u64 = 8;
 /// The same for the memory. A fuller log costs too much cleaning.
 const FREE_OF_MEMORY: u64 = 10;
+/// Eviction lags behind writes. So it keeps one in so many bytes free beyond what a takeover needs.
+const MARGIN_FOR_TAKEOVER: u64 = 32;
 /// Until the memory is really full, tables with a policy keep one in so many bytes of all data.
 const KEPT_OF_DATA: u64 = 16;
 /// How long writes wait for fronts that remove no part.
@@ -89,12 +92,14 @@ impl Writer {
     fn excess_of_memory(&self) -> u64 {
         let index = self.index_bytes();
         let whole = self.account.capacity(&self.log, index, 0) + index;
-        let mut level = whole - whole / FREE_OF_MEMORY;
-        if let masters @ 2.. = self.evictor.masters as u64 {
-            // The large objects of a crashed master leave further ends of segments unused.
-            level = level.saturating_sub(self.unused_ends() / (masters - 1));
-            level -= level / masters;
-        }
+        let level = match self.evictor.masters as u64 {
+            masters @ 2.. => {
+                // The large objects of a crashed master leave further ends of segments unused.
+                let kept = whole / MARGIN_FOR_TAKEOVER + self.unused_ends() / (masters - 1);
+                most_that_spreads(whole.saturating_sub(kept), self.account.budget(), masters)
+            }
+            _ => whole - whole / FREE_OF_MEMORY,
+        };
         (self.account.live + self.account.reserved + index).saturating_sub(level)
     }
 
