@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::bytes::Reader;
 use crate::certificate::{Certificate, CertificateKey};
+use crate::data::TableCounts;
 use crate::entry::DigestItem;
 use crate::ids::{LogPosition, SegmentId, ServerId, TableId};
 use crate::order::{LastReport, LostTablet};
@@ -64,8 +65,8 @@ pub struct DataSize {
     pub live: u64,
     /// The number of objects, and what they need beside their entries.
     pub objects: LastReport,
-    /// The bytes of keys and values in each table.
-    pub tables: Vec<(TableId, u64)>,
+    /// The objects of each table.
+    pub tables: Vec<(TableId, TableCounts)>,
     /// Bytes of its sorted indexes.
     pub sorted: u64,
 }

@@ -280,7 +280,8 @@ impl Store {
     /// The `most` largest tables, with their bytes as in [`Store::table_bytes`].
     #[must_use]
     pub fn largest_tables(&self, most: usize) -> Vec<(TableId, u64)> {
-        let mut all = Vec::from_iter(self.writer().quotas.all_used());
+        let mut all =
+            Vec::from_iter(self.writer().quotas.all_used().map(|(table, one)| (table, one.bytes)));
         all.sort_unstable_by_key(|(table, bytes)| (std::cmp::Reverse(*bytes), *table));
         all.truncate(most);
         all

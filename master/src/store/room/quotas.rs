@@ -125,9 +125,9 @@ impl Quotas {
         self.counts.get(&table).map_or(0, |counts| counts.bytes)
     }
 
-    pub(in crate::store) fn all_used(&self) -> impl Iterator<Item = (TableId, u64)> {
-        let all = self.counts.iter().map(|(table, counts)| (*table, counts.bytes));
-        all.filter(|(_, bytes)| *bytes > 0)
+    pub(in crate::store) fn all_used(&self) -> impl Iterator<Item = (TableId, TableCounts)> {
+        let all = self.counts.iter().map(|(table, counts)| (*table, *counts));
+        all.filter(|(_, counts)| counts.bytes > 0)
     }
 
     pub(in crate::store) fn counts(&self, table: TableId) -> TableCounts {

@@ -47,10 +47,15 @@ impl OperationBatch<'_> {
             && !writer.sweep.is_pending(&all)
             && !writer.has_adopted(table)
             && writer.replays.ranges().all(|range| range.table != table);
+        let mut counts = writer.quotas.counts(table);
+        // Eviction cannot take a key that is not copied.
+        if errand.is_none() {
+            counts += writer.adopted_keys(table);
+        }
         let usage = TableUsage {
             master: writer.log.config().master,
             others,
-            counts: writer.quotas.counts(table),
+            counts,
             is_exact,
             oldest_lock: writer.transactions.records.oldest_changing_lock(table),
             next_lock: writer.transactions.records.next,

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use ramkeep_wire::certificate::Claim;
 use ramkeep_wire::coordinator::MasterStats;
+use ramkeep_wire::data::TableCounts;
 use ramkeep_wire::entry::DigestItem;
 use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::segment::UnverifiedSegment;
@@ -236,6 +237,11 @@ impl Writer {
         if let Some(adoption) = self.served_adoption() {
             adoption.remainder.add_to(stats);
         }
+    }
+
+    /// Estimates the keys of a table that are served and not copied. Its quota counts their bytes.
+    pub(in crate::store) fn adopted_keys(&self, table: TableId) -> TableCounts {
+        self.served_adoption().map(|one| one.remainder.keys_of(table)).unwrap_or_default()
     }
 
     /// These ranges have moved away, were dropped, or will not be served.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use ramkeep_wire::TableId;
 use ramkeep_wire::coordinator::MasterStats;
+use ramkeep_wire::data::TableCounts;
 use ramkeep_wire::order::{LostTablet, TabletGrant};
 use ramkeep_wire::standby::DataSize;
 
@@ -15,6 +16,8 @@ use crate::store::room::{Need, width};
 /// The data that is left to copy.
 #[derive(Clone, Debug, Default)]
 pub(in crate::store) struct Remainder {
+    /// What the crashed master had of each table.
+    reported: BTreeMap<TableId, TableCounts>,
     /// Bytes of keys and values, by table.
     tables: BTreeMap<TableId, u64>,
     /// Bytes of entries.
@@ -31,7 +34,8 @@ impl Remainder {
     /// All of a master's data.
     pub(in crate::store) fn whole(size: &DataSize) -> Self {
         Self {
-            tables: size.tables.iter().copied().collect(),
+            reported: size.tables.iter().copied().collect(),
+            tables: size.tables.iter().map(|(table, counts)| (*table, counts.bytes)).collect(),
             live: size.live,
             objects: size.objects.objects,
             reserved: size.objects.reserved,
@@ -85,6 +89,14 @@ impl Remainder {
     /// The bytes of keys and values, by table.
     pub(super) fn tables(&self) -> impl Iterator<Item = (TableId, u64)> {
         self.tables.iter().map(|(table, bytes)| (*table, *bytes))
+    }
+
+    /// Estimates the keys of a table from its bytes. The other counts are zero.
+    pub(super) fn keys_of(&self, table: TableId) -> TableCounts {
+        let all = self.reported.get(&table).copied().unwrap_or_default();
+        let left = u128::from(self.tables.get(&table).copied().unwrap_or(0));
+        let part = |count: u64| (u128::from(count) * left / u128::from(all.bytes.max(1))) as u64;
+        TableCounts { keys: part(all.keys), expiring: part(all.expiring), ..TableCounts::default() }
     }
 
     pub(super) fn live(&self) -> u64 {

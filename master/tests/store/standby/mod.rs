@@ -9,10 +9,12 @@ use std::time::Duration;
 
 use ramkeep_master::mutants;
 use ramkeep_master::store::{DamagedLoan, Follower, ReplayError, Store};
-use ramkeep_wire::data::{Op, Status};
+use ramkeep_wire::data::{Op, Status, TableUsage, UsageRequest};
 use ramkeep_wire::entry::Entry;
 use ramkeep_wire::transaction::{Change, Decision};
-use ramkeep_wire::{ClientId, LogPosition, SegmentId, SegmentKind, Spot, WallTime};
+use ramkeep_wire::{
+    ClientId, KeyHash, LogPosition, SegmentId, SegmentKind, Spot, WallTime, postcards,
+};
 
 use self::rig::{CrashedLog, absorb_all, listing};
 use super::calls::{ONE, call_of};
@@ -137,6 +139,24 @@ fn a_quota_counts_adopted_objects_once() {
     assert_eq!(plain(&standby, Op::Write, b"l", &[0; 399]).status, Status::Ok);
     assert!(absorb_all(&standby));
     assert_eq!(standby.table_bytes(TABLE), 1_000);
+}
+
+#[test]
+fn the_usage_of_a_table_counts_adopted_keys_once() {
+    let keys = |store: &Store| {
+        let request = UsageRequest { hashes: vec![(KeyHash(0), KeyHash(u64::MAX))], errand: None };
+        let answer = plain(store, Op::Usage, &[0; 8], &postcards::encode(&request));
+        let usage: TableUsage = postcards::decode(&answer.value).unwrap();
+        (usage.counts.keys, usage.is_exact)
+    };
+    let master = master();
+    (0..20).for_each(|key| drop(plain(&master, Op::Write, &[key], b"old")));
+    let standby = take_over(&master, empty(45)).standby;
+    assert_eq!(keys(&standby), (20, false));
+    (15..25).for_each(|key| drop(plain(&standby, Op::Write, &[key], b"newer")));
+    assert_eq!(keys(&standby), (25, false));
+    assert!(absorb_all(&standby));
+    assert_eq!(keys(&standby), (25, true));
 }
 
 #[test]
