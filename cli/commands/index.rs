@@ -86,11 +86,22 @@ pub(super) fn is_number(text: &str) -> bool {
 }
 
 /// Waits until all masters have built an index. `probe` gives a range of it.
-async fn until_built(probe: impl Fn() -> Range) -> Result<(), Error> {
+async fn until_built(
+    connect: &ConnectArgs,
+    probe: impl Fn() -> Range,
+    output: Printer,
+) -> Result<(), Error> {
     let bar = ProgressBar::new_spinner().with_message("the masters sort their objects");
     let bar = bar.with_finish(ProgressFinish::AndClear);
     bar.enable_steady_tick(Duration::from_millis(200));
+    let mut has_told = false;
     loop {
+        if !has_told && let Some(copying) = copying_after_takeover(connect).await {
+            let text =
+                format!("{copying}, and the sorting may wait for that; see `ramkeep status`");
+            bar.suspend(|| output.progress("takeover", &text));
+            has_told = true;
+        }
         match probe().limit(1).next().await {
             Some(Err(Error::Timeout { .. })) => {}
             Some(Err(error)) => return Err(error),
@@ -112,13 +123,7 @@ pub(super) async fn build_or_take_back(
         BY_KEY => table.range(..),
         name => table.find_range(name, ..),
     };
-    if let Some(copying) = copying_after_takeover(connect).await {
-        output.progress(
-            "takeover",
-            &format!("{copying}, and the sorting may wait for that; see `ramkeep status`"),
-        );
-    }
-    let Err(error) = until_built(probe).await else {
+    let Err(error) = until_built(connect, probe, output).await else {
         return Ok(());
     };
     let failure = operation_failed(table.name(), &error);

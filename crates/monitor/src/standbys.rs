@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{ClusterStatus, MasterStats, ServerReport};
 use ramkeep_wire::standby::{
     FailoverReport, FollowProgress, Readiness, StandbyState, moves_can_spread,
 };
+use ramkeep_wire::{ProtocolVersion, ServerId};
 use serde_json::{Value, json};
 
 use crate::domains::Domains;
@@ -30,8 +30,10 @@ pub enum StandbyStatus {
     Missing(String),
     /// The master has less data than `--standby-from`.
     NotNeeded,
-    /// The master has `--standby-from never` or no backups, or the cluster's version is too old.
+    /// The master has `--standby-from never` or no backups.
     Off,
+    /// The cluster's version is too old for standbys.
+    NeedsUpgrade,
     /// The master has not answered.
     Unknown,
 }
@@ -44,7 +46,7 @@ impl StandbyStatus {
             Self::NotReady(..) => "not_ready",
             Self::Missing(_) => "missing",
             Self::NotNeeded => "not_needed",
-            Self::Off => "off",
+            Self::Off | Self::NeedsUpgrade => "off",
             Self::Unknown => "unknown",
         }
     }
@@ -66,6 +68,7 @@ impl StandbyStatus {
             Self::NotReady(_, _, why) | Self::Missing(why) => Some(why),
             Self::NotNeeded => Some("it has less data than --standby-from"),
             Self::Off => Some("standbys are off"),
+            Self::NeedsUpgrade => Some("standbys need `ramkeep upgrade finish`"),
             Self::Unknown => Some("it has not answered"),
         }
     }
@@ -102,11 +105,12 @@ pub struct Failover {
 impl Failover {
     /// That of each master that is up, by id.
     pub fn of_view(view: &ClusterView, processes: &[Process]) -> Vec<Self> {
-        Self::all(&view.status, view.domains.as_ref(), processes)
+        Self::all(&view.status, Some(view.version), view.domains.as_ref(), processes)
     }
 
     pub(crate) fn all(
         status: &ClusterStatus,
+        version: Option<ProtocolVersion>,
         domains: Option<&Domains>,
         processes: &[Process],
     ) -> Vec<Self> {
@@ -115,8 +119,12 @@ impl Failover {
         // Nothing tells the machines apart, but by default each is a failure domain.
         let groups = domains.iter().flat_map(|all| all.servers.values());
         let machines = groups.filter(|group| group.iter().any(|id| ids.contains(id))).count();
+        let needs_upgrade = version.is_some_and(|version| version < ProtocolVersion::V14);
         let of = |master: &ServerReport| {
-            let standby = standby_of(master, status, processes);
+            let standby = match standby_of(master, status, processes) {
+                StandbyStatus::Off if needs_upgrade => StandbyStatus::NeedsUpgrade,
+                standby => standby,
+            };
             let behind = match standby {
                 StandbyStatus::Ready(_, progress) => Some(progress.behind),
                 _ => None,
@@ -179,6 +187,7 @@ fn standby_of(
     };
     let theirs = report_of(standby, processes);
     let was_asked = processes.iter().any(|one| one.role == "server" && one.id == standby.0);
+    let is_small = stats(master).is_none_or(|own| own.live < status.settings.segment_size.into());
     let why = match progress.readiness {
         _ if up_servers(status).all(|one| one.entry.server != standby) => "it has crashed",
         _ if was_asked && theirs.is_none() => "it does not answer",
@@ -187,7 +196,8 @@ fn standby_of(
             "it is copying the data of a crashed master"
         }
         None if progress.behind > 0 => "it has indexed too few of the segments",
-        None => "the log has no closed segment yet, or too many for the standby's digest",
+        None if is_small => "the log has no closed segment yet",
+        None => "it is ending a takeover, or both logs together have too many segments",
         Some(Readiness::NeedsMoves) if !can_move(status) => {
             "it lacks memory, and data cannot move while a coordinator is missing"
         }

@@ -19,7 +19,8 @@ pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut
         let finding = Finding::new(Concern::Adoption, Warning, adoption.text());
         found.push(finding.remedy("wait for it before you stop another server").risk(risk));
     }
-    let large = Failover::all(status, evidence.domains, evidence.processes).into_iter();
+    let large =
+        Failover::all(status, evidence.version, evidence.domains, evidence.processes).into_iter();
     found.extend(large.filter(|one| one.live >= LARGE_MASTER).filter_map(|one| unprepared(&one)));
 }
 

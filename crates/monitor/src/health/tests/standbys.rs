@@ -79,6 +79,18 @@ fn a_standby_that_the_leader_would_pass_over_is_not_ready() {
 }
 
 #[test]
+fn standbys_that_wait_for_an_upgrade_say_so() {
+    let (mut view, processes) = appointed(None);
+    for (version, words) in
+        [(ProtocolVersion::V13, "upgrade finish"), (ProtocolVersion::V14, "are off")]
+    {
+        view.version = version;
+        let standby = Failover::of_view(&view, &processes).remove(1).standby;
+        assert!(standby.name() == "off" && standby.text().contains(words), "{standby:?}");
+    }
+}
+
+#[test]
 fn the_leaders_status_alone_shows_that_an_adoption_lacks_a_copy() {
     let mut status = whole();
     crash(&mut status, 4, false);
