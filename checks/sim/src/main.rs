@@ -98,6 +98,10 @@ fn parse_mutant(name: &str) -> Result<Mutant, String> {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if arguments.trace {
+        // What the processes log appears between the events.
+        tracing_subscriber::fmt().without_time().with_ansi(false).init();
+    }
     if arguments.list {
         for scenario in scenarios::ALL {
             println!("scenario {}", scenario.name);
