@@ -332,4 +332,6 @@ planted::mutants! {
     WAIT_MISSES_REMOVAL = "wait-misses-removal",
     /// Waits: one stays parked although its tablet is frozen or gone.
     WAIT_SURVIVES_TABLET = "wait-survives-tablet",
+    /// A head that has lost a backup counts as synced by the disks of the others.
+    SYNCED_WITHOUT_REPLACEMENT = "synced-without-replacement",
 }

@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //! 1. Segments that lack a replica take turns. Two kinds are urgent and not paced: segments without
-//!    any closed replica, and new survivors, for which the cleaner waits.
+//!    any closed replica, and those that were never synced, for which commits or the cleaner wait.
 //! 2. Paced copies have at most one message in flight. After its answer they pause `REST` times
 //!    as long as the answer took, so healing slows down on a loaded machine. Copies to a
 //!    distant backup follow a window instead (`paths.rs`), because their time is not work.
@@ -35,7 +35,7 @@ const MAX_REST: Duration = Duration::from_millis(50);
 /// Closed segments that have lost a replica and wait for their turn to be copied.
 #[derive(Debug, Default)]
 pub(super) struct LackingSegments {
-    /// Without any closed replica, or survivors that the cleaner waits for.
+    /// Without any closed replica, or never synced.
     bare: HealingQueue,
     others: HealingQueue,
 }
@@ -103,9 +103,9 @@ impl HealingPace {
 }
 
 impl Replicated {
-    /// Whether copying is urgent: no backup holds the segment closed, or the cleaner waits for it.
+    /// Whether copying is urgent: no backup holds the segment closed, or it was never synced.
     pub(super) fn is_bare(&self) -> bool {
-        self.young || !self.replicas.iter().any(|one| one.acked.closed)
+        !self.was_synced || !self.replicas.iter().any(|one| one.acked.closed)
     }
 
     /// Whether the segment is copied slowly, in favour of clients.

@@ -4,7 +4,8 @@
 //! 1. The log is *synced* up to a position when all heads before it are closed on disks, and its
 //!    own head is on disks that far. A power failure leaves the log complete up to there.
 //! 2. A segment is on disks when each of its backups has synced it. A backup whose disk is slow or
-//!    has failed is not waited for, unless no other backup has synced the segment.
+//!    has failed is not waited for, unless no other backup has synced the segment. A head that has
+//!    lost a backup waits for the replacement, as long as a write would (SAFETY 48).
 //! 3. Nothing that is on a disk is given up for what is not (SAFETY 46). A digest names a survivor
 //!    only when it is on disks. Replicas of a cleaned segment are freed when the digest without it
 //!    is synced, and abandoned replicas when their replacements are. A head leaves the log only
@@ -52,6 +53,10 @@ pub(super) struct Syncing {
     pub(super) has_disks: bool,
     /// Whether heads are held back (invariant 4).
     pub(super) is_late: bool,
+    /// Since when the oldest unsynced head has fewer than k replicas.
+    short_since: Option<Micros>,
+    /// Whether that has lasted so long that the remaining replicas must do.
+    does_with_fewer: bool,
     /// Whether the last look found something to wait for.
     waits: bool,
     next_look: Micros,
@@ -87,6 +92,16 @@ impl Syncing {
 }
 
 impl Replicated {
+    /// The replicas without the copies that still heal a closed segment.
+    fn held(&self) -> impl Iterator<Item = &Replica> {
+        self.replicas.iter().filter(|one| !self.closed_everywhere || one.acked.closed)
+    }
+
+    /// Whether this is an unsynced head that fewer than `k` backups have.
+    fn is_short_of_disks(&self, k: usize) -> bool {
+        !self.young && !self.was_synced && self.held().filter(|one| one.acked.opened).count() < k
+    }
+
     /// The least `progress` among the replicas that are waited for (invariant 2). `None` if no
     /// backup has the segment.
     fn on_disks<T: Ord>(
@@ -94,15 +109,12 @@ impl Replicated {
         backups: &Backups,
         progress: impl Fn(&Replica, bool) -> T,
     ) -> Option<T> {
-        // A copy that heals a closed segment is not waited for either.
-        let held = |one: &&Replica| !self.closed_everywhere || one.acked.closed;
-        let replicas = || self.replicas.iter().filter(held);
-        let below = |state| replicas().filter(move |one| backups.disk(one.backup) < state);
+        let below = |state| self.held().filter(move |one| backups.disk(one.backup) < state);
         let synced = |one| progress(one, true);
         let sound = below(DiskState::Slow).map(synced).min();
         let slow = || below(DiskState::Failed).map(synced).max();
         // Where all disks have failed, waiting would only stop the master.
-        let failed = || replicas().map(|one| progress(one, false)).min();
+        let failed = || self.held().map(|one| progress(one, false)).min();
         sound.or_else(slow).or_else(failed)
     }
 
@@ -151,10 +163,30 @@ impl Replication {
         closed.filter(|(_, segment)| !segment.young && !segment.was_synced)
     }
 
+    /// Whether a head is not on disks because it waits for another backup (invariant 2).
+    fn awaits_replacement(&self, head: &Replicated) -> bool {
+        self.syncing.has_disks
+            && !self.syncing.does_with_fewer
+            && head.is_short_of_disks(self.config.replicas)
+            && !mutants::SYNCED_WITHOUT_REPLACEMENT.is_planted()
+    }
+
+    /// Ends that wait after a time. Otherwise, backups without frames would never get any back.
+    fn limit_wait_for_replacement(&mut self, now: Micros) {
+        let oldest = self.first_unsynced();
+        let is_short = oldest.is_some_and(|(_, head)| head.is_short_of_disks(self.config.replicas));
+        let limit = Duration::from_micros(self.config.backup_wait_us);
+        let syncing = &mut self.syncing;
+        syncing.short_since = is_short.then(|| syncing.short_since.unwrap_or(now));
+        syncing.does_with_fewer =
+            syncing.short_since.is_some_and(|since| now.since(since) >= limit);
+    }
+
     /// The log is synced up to here (invariant 1).
     #[must_use]
     pub fn synced_position(&self) -> LogPosition {
-        let Some((id, head)) = self.first_unsynced() else {
+        let oldest = self.first_unsynced();
+        let Some((id, head)) = oldest.filter(|(_, head)| !self.awaits_replacement(head)) else {
             return self.syncing.position;
         };
         // Until a head has its digest on disks, the log would end with the one before it.
@@ -216,11 +248,12 @@ impl Replication {
     fn settle(&mut self, id: SegmentId, log: &mut impl ReplicatedLog) {
         // Heads are synced in order, so that the position never skips one.
         let is_next = self.unsynced_heads().next().is_none_or(|head| head.0 >= id);
+        let waits = self.segments.get(&id).is_some_and(|one| self.awaits_replacement(one));
         let Some(segment) = self.segments.get_mut(&id) else {
             self.syncing.closed.remove(&id);
             return;
         };
-        let is_synced = segment.is_closed_on_disks(&self.backups);
+        let is_synced = !waits && segment.is_closed_on_disks(&self.backups);
         if segment.young && (is_synced || mutants::SURVIVOR_UNSYNCED.is_planted()) {
             segment.young = false;
             segment.was_synced = true;
@@ -253,6 +286,7 @@ impl Replication {
 
     /// Acts on what the backups have synced, and on the states of their disks.
     pub(super) fn follow_disks(&mut self, now: Micros, log: &mut impl ReplicatedLog) {
+        self.limit_wait_for_replacement(now);
         if !self.syncing.waits {
             return;
         }

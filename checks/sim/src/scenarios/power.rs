@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ramkeep_coordinator::state::State;
-use ramkeep_wire::SegmentId;
 use ramkeep_wire::coordinator::{Enlist, Request, Roles};
+use ramkeep_wire::{LogPosition, SegmentId};
 
 use super::stage::{disk, ensure};
 use super::{Played, ScenarioStage};
@@ -81,6 +81,34 @@ impl ScenarioStage {
         self.blackout(ALL);
         self.comes_back()?;
         self.reads("k0", &"x".repeat(800))?;
+        self.close()
+    }
+
+    /// Something waits for the disks, and only one backup of the head syncs. Returns the other backup,
+    /// and the awaited position.
+    fn sync_on_one_disk(&mut self) -> Result<(usize, LogPosition), String> {
+        let holders = self.backups_of(self.head());
+        let mut stalled = self.backups.clone();
+        stalled.retain(|backup| *backup != holders[0]);
+        self.stall_only(&stalled);
+        self.write("new", "on one disk")?;
+        let end = self.world.master(self.master).ok_or("the master runs")?.store().await_sync();
+        self.pass(100);
+        Ok((holders[1], end))
+    }
+
+    fn is_synced_to(&self, end: LogPosition) -> bool {
+        let master = self.world.master(self.master);
+        master.is_some_and(|one| one.store().durability().synced_position() >= end)
+    }
+
+    /// Kills a backup. The log is synced up to `end` only when the replacement's disk works.
+    fn waits_for_replacement(mut self, backup: usize, end: LogPosition) -> Played {
+        self.kill(backup);
+        self.pass(2_000);
+        ensure(!self.is_synced_to(end), "one disk is not enough")?;
+        self.stall_only(&[]);
+        self.until("two disks have the head", |stage| stage.is_synced_to(end))?;
         self.close()
     }
 
@@ -384,6 +412,31 @@ pub(super) fn safety_48_no_prefix_while_all_backups_of_a_head_may_be_away(lines:
     ensure(stage.power_losses().is_empty(), "the leader waits")?;
     stage.comes_back()?;
     stage.reads("old", "synced")?;
+    stage.close()
+}
+
+pub(super) fn safety_48_an_open_head_is_not_synced_by_losing_a_backup(lines: Lines) -> Played {
+    let mut stage = ScenarioStage::with_old_key(2, 3, lines)?;
+    let (backup, end) = stage.sync_on_one_disk()?;
+    stage.waits_for_replacement(backup, end)
+}
+
+pub(super) fn safety_48_a_closed_head_is_not_synced_by_losing_a_backup(lines: Lines) -> Played {
+    let mut stage = ScenarioStage::with_old_key(2, 3, lines)?;
+    let (backup, end) = stage.sync_on_one_disk()?;
+    stage.roll()?;
+    stage.pass(100);
+    stage.waits_for_replacement(backup, end)
+}
+
+pub(super) fn safety_48_a_head_without_a_spare_is_synced_after_a_while(lines: Lines) -> Played {
+    let mut stage = ScenarioStage::with_old_key(2, 2, lines)?;
+    let (backup, end) = stage.sync_on_one_disk()?;
+    stage.kill(backup);
+    stage.until("the remaining disk is enough", |stage| stage.is_synced_to(end))?;
+    stage.stall_only(&[]);
+    stage.world.start(backup);
+    stage.pass(1_000);
     stage.close()
 }
 

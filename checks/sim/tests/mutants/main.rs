@@ -192,6 +192,11 @@ const OF_POWER: &[(Mutant, &str)] = &[
     (master::IGNORE_LATE_DISKS, "safety_47_writes_wait_while_all_disks_are_late"),
     (master::NEW_BACKUP_IS_IN_TIME, "safety_47_a_new_backup_does_not_make_old_writes_young"),
     (backup::IGNORE_BATTERY, "safety_47_a_slow_disk_seals_within_its_battery"),
+    (master::SYNCED_WITHOUT_REPLACEMENT, "safety_48_an_open_head_is_not_synced_by_losing_a_backup"),
+    (
+        master::SYNCED_WITHOUT_REPLACEMENT,
+        "safety_48_a_closed_head_is_not_synced_by_losing_a_backup",
+    ),
     (master::FLOOR_ABOVE_SYNCED, "safety_48_the_floor_stays_with_the_synced_head"),
     (coordinator::PREFIX_BELOW_FLOOR, "safety_48_an_older_loss_is_no_power_loss"),
     (
