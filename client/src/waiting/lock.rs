@@ -11,6 +11,8 @@
 //!    only the version that it has made (SAFETY 107).
 //! 2. A holder counts its time from before it sent its last renewal (SAFETY 107).
 //! 3. The queue only decides who tries next. Exclusion does not depend on it.
+//! 4. A waiter reads the queue again every few seconds. One that was taken for dead joins
+//!    at the end, so waiters that went by their old places could wait for each other forever.
 
 use std::time::Duration;
 
@@ -154,11 +156,16 @@ impl Contender {
                     let join = |queue: &[u8]| [&without(queue, self.id)[..], &self.id].concat();
                     host.edit(&self.queue_key(), join).await?;
                 }
-                Some(0) => return self.until_absent(host, self.key.clone()).await,
+                Some(0) => {
+                    if self.vanishes(host, self.key.clone()).await? {
+                        return Ok(());
+                    }
+                }
                 Some(place) => {
                     let ahead = queue[place - 1];
-                    self.until_absent(host, self.presence_key(ahead)).await?;
-                    host.edit(&self.queue_key(), |queue| without(queue, ahead)).await?;
+                    if self.vanishes(host, self.presence_key(ahead)).await? {
+                        host.edit(&self.queue_key(), |queue| without(queue, ahead)).await?;
+                    }
                 }
             }
         }
@@ -178,10 +185,18 @@ impl Contender {
         Ok(*self.due.insert(host.now() + ttl / RENEWALS))
     }
 
-    async fn until_absent(&mut self, host: &impl WaitingHost, key: Bytes) -> Result<(), Error> {
+    /// Waits until a key is absent. Returns false if it is time to read the queue again (invariant 4).
+    async fn vanishes(&mut self, host: &impl WaitingHost, key: Bytes) -> Result<bool, Error> {
         let mut follower = KeyFollower::new(key);
-        while follower.next(host, self.stay_present(host).await?).await? != Some(None) {}
-        Ok(())
+        for _ in 0..RENEWALS {
+            let due = self.stay_present(host).await?;
+            while let Some(state) = follower.next(host, due).await? {
+                if state.is_none() {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 
     /// Leaves the queue, if it has joined. What a failure leaves behind expires, or the next waiter removes it.
@@ -247,7 +262,7 @@ impl Contender {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::RefCell;
+    use std::cell::{Cell, RefCell};
     use std::pin::pin;
     use std::task::{Context, Poll, Waker};
 
@@ -255,6 +270,10 @@ mod tests {
 
     use super::*;
     use crate::Object;
+
+    fn object(value: Vec<u8>) -> Object {
+        Object { value: value.into(), version: Version(1), is_counter: false, ttl: None }
+    }
 
     /// A queue in which only the waiter with the id 2 lives.
     struct QueuedWaiters(RefCell<Vec<u8>>);
@@ -276,12 +295,7 @@ mod tests {
             let AnyOperation::Basic(Operation::Read { key, .. }) = operation else {
                 unreachable!()
             };
-            let object = Object {
-                value: self.0.borrow().clone().into(),
-                version: Version(1),
-                is_counter: false,
-                ttl: None,
-            };
+            let object = object(self.0.borrow().clone());
             Ok(Outcome::Read((key.ends_with(b"queue") || key.ends_with(&[2])).then_some(object)))
         }
 
@@ -300,6 +314,52 @@ mod tests {
                 pin!(newcomer.is_first(&host)).poll(&mut Context::from_waker(Waker::noop()));
             assert_eq!((answer, host.0.borrow().len()), (Poll::Ready(Ok(is_first)), left));
         }
+    }
+
+    /// Waiter 2 lives and is ahead of waiter 9, until it joins again at the end. The lock is free.
+    struct Rejoining(Cell<Micros>);
+
+    impl WaitingHost for Rejoining {
+        fn table(&self) -> TableId {
+            TableId(1)
+        }
+
+        fn now(&self) -> Micros {
+            self.0.get()
+        }
+
+        fn patience(&self) -> Duration {
+            MOST_PRESENCE
+        }
+
+        async fn run(&self, operation: AnyOperation<'_>, until: Micros) -> Result<Outcome, Error> {
+            assert!(self.now() <= Micros(0) + LEAST_PRESENCE, "it waits for one behind it");
+            let queue: [u64; 2] = if self.now() == Micros(0) { [2, 9] } else { [9, 2] };
+            match operation {
+                AnyOperation::Basic(Operation::Read { key, .. }) => {
+                    let object = object(queue.map(u64::to_be_bytes).concat());
+                    Ok(Outcome::Read((key != b"lock").then_some(object)))
+                }
+                AnyOperation::Basic(_) => Ok(Outcome::Written(Version(1))),
+                _ => {
+                    self.0.set(until);
+                    Err(Error::Timeout { maybe_applied: false })
+                }
+            }
+        }
+
+        async fn edit(&self, _: &[u8], _: impl Fn(&[u8]) -> Vec<u8>) -> Result<(), Error> {
+            unreachable!("both waiters live")
+        }
+    }
+
+    #[test]
+    fn a_waiter_notices_that_the_one_ahead_has_joined_again_behind_it() {
+        let host = Rejoining(Micros(0).into());
+        let mut waiter = Contender::new("lock".into(), Bytes::new(), LEAST_PRESENCE, 9);
+        let turn = pin!(waiter.wait_for_turn(&host)).poll(&mut Context::from_waker(Waker::noop()));
+        assert_eq!(turn, Poll::Ready(Ok(())));
+        assert!(host.now() > Micros(0));
     }
 
     planted::caught! {
