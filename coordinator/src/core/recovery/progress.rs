@@ -247,7 +247,7 @@ impl RecoveryProgress {
         match &self.phase {
             SearchPhase::Idle => Some(self.again),
             SearchPhase::Fencing => None,
-            SearchPhase::Searching(search) => search.due(),
+            SearchPhase::Searching(search) => search.due().map(|due| due.max(self.again)),
         }
     }
 

@@ -4,6 +4,7 @@ use ramkeep_wire::certificate::{Certificate, CertificateKey, SegmentKind};
 use ramkeep_wire::{ClusterId, ReplicationEpoch};
 
 use super::*;
+use crate::core::recovery::progress::{RecoveryProgress, SearchPhase};
 
 const M: ServerId = ServerId(1);
 const B: ServerId = ServerId(2);
@@ -290,4 +291,15 @@ fn what_a_backup_showed_is_remembered_when_it_is_gone() {
     bench.backups.clear();
     bench.look();
     assert_eq!(bench.gone.held.get(&SegmentId(3)), Some(&B));
+}
+
+#[test]
+fn a_search_is_not_due_while_its_recovery_pauses() {
+    let mut bench = Bench::new();
+    bench.look();
+    let mut progress = RecoveryProgress::new(NOW);
+    progress.count(1, 0);
+    progress.again = bench.search.due().unwrap() + LEASE;
+    progress.phase = SearchPhase::Searching(Box::new(bench.search));
+    assert_eq!(progress.due(), Some(progress.again));
 }
