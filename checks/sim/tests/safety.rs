@@ -171,6 +171,7 @@ scenarios! {
     safety_76_drawn_clusters_survive_the_promised_losses,
     safety_76_drawn_clusters_recover_in_the_promised_room,
     drain_says_that_it_lacks_backups,
+    drain_to_a_stalled_disk_refuses_no_write,
     drained_backup_stands_in_for_one_whose_disk_fails,
     drain_says_that_it_lacks_frames,
     cut_a_server_behind_a_firewall_is_taken_out,

@@ -273,7 +273,7 @@ impl Replication {
         })
     }
 
-    pub(super) fn back_off(&mut self, now: Micros) {
+    fn back_off(&mut self, now: Micros) {
         self.change_back_off_us =
             (self.change_back_off_us * 2).clamp(2 * self.config.retry_us, MAX_BACK_OFF_US);
         self.next_change_not_before = now + Duration::from_micros(self.change_back_off_us);

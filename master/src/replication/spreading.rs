@@ -39,6 +39,9 @@ pub(super) struct Spreading {
     unexamined: BTreeSet<SegmentId>,
     misplaced: BTreeMap<SegmentId, Misplaced>,
     next_look: Micros,
+    /// No head is relocated until then. This is apart from the back-off for slow backups, because the
+    /// new backup may be one.
+    heads_rest_until: Micros,
 }
 
 impl Spreading {
@@ -114,7 +117,8 @@ impl Replication {
                 if self.active.contains(&id) {
                     let reason = "it drains, or shares a failure domain with a copy";
                     tracing::info!(backup = %from, reason, "a backup is replaced");
-                    self.back_off(now);
+                    let rest = Duration::from_micros(2 * self.config.retry_us);
+                    self.spreading.heads_rest_until = now + rest;
                 }
                 self.relocate(id, from);
             }
@@ -137,7 +141,11 @@ impl Replication {
         let segment = self.segments.get(&id)?;
         let may_move = match segment.closed_everywhere {
             true => !is_busy && !self.syncing.closed.contains(&id),
-            false => segment.open_on_all(self.config.replicas) && self.may_change_backups(now),
+            false => {
+                now >= self.spreading.heads_rest_until
+                    && segment.open_on_all(self.config.replicas)
+                    && self.may_change_backups(now)
+            }
         };
         let is_ready = |to| self.backups.is_well(now, to) && !owes_answers(&self.late_acks, to);
         let moves = may_move.then(|| self.moves_of(segment))?.into_iter();

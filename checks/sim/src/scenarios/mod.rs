@@ -200,6 +200,7 @@ pub const ALL: &[Scenario] = scenarios![
     promises::safety_76_drawn_clusters_survive_the_promised_losses,
     promises::safety_76_drawn_clusters_recover_in_the_promised_room,
     promises::drain_says_that_it_lacks_backups,
+    promises::drain_to_a_stalled_disk_refuses_no_write,
     promises::drained_backup_stands_in_for_one_whose_disk_fails,
     promises::drain_says_that_it_lacks_frames,
     cuts::cut_a_server_behind_a_firewall_is_taken_out,

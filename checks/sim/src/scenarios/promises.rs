@@ -289,6 +289,23 @@ pub(super) fn safety_76_drawn_clusters_recover_in_the_promised_room(lines: Lines
     SEEDS.into_iter().try_for_each(|seed| play(seed).map_err(|why| format!("seed {seed}: {why}")))
 }
 
+pub(super) fn drain_to_a_stalled_disk_refuses_no_write(lines: Lines) -> Played {
+    let mut stage = ScenarioStage::on_disks(disk(0), 2, 3, lines)?;
+    stage.write("x", "old")?;
+    let holders = stage.backups_of(stage.head());
+    let spare = *stage.backups.iter().find(|one| !holders.contains(one)).ok_or("one is spare")?;
+    stage.stall_only(&[spare]);
+    stage.set_draining(holders[0], true)?;
+    let is_on_spare = |stage: &ScenarioStage| stage.backups_of(stage.head()).contains(&spare);
+    stage.until("the head moves", is_on_spare)?;
+    stage.set_draining(holders[0], false)?;
+    stage.pass(800);
+    ensure(!is_on_spare(&stage), "the stalled backup is replaced without a back-off")?;
+    stage.write("x", "new")?;
+    stage.stall_only(&[]);
+    stage.close()
+}
+
 pub(super) fn drain_says_that_it_lacks_backups(lines: Lines) -> Played {
     let objects = Objects { count: 40, bytes: 800 };
     let mut stage = ScenarioStage::with_objects(&servers_in("abcd"), objects, lines)?;
