@@ -6,7 +6,7 @@ use ramkeep_wire::data::{RejectRules, Status};
 
 use super::cleaning::{Random, change};
 use super::durable::all_is_durable;
-use super::shrinking::{recovered_keys, segments, shrink};
+use super::shrinking::{recovered_keys, rest, segments, shrink};
 use super::support::{TABLE, owned, store};
 
 /// Large beside a digest.
@@ -124,6 +124,17 @@ fn when_writes_pause_the_log_is_packed_at_the_callers_pace_and_the_cleaner_rests
     assert!(segments(&store) <= live_segments(&store) * 9 / 8 + 2, "{:?}", store.stats());
     assert_eq!(store.clean_and_shrink(), Cleaned::Rests);
     assert_eq!(recovered_keys(&store), Vec::from_iter(0..KEYS));
+}
+
+#[test]
+fn sparse_segments_within_the_limit_are_merged_and_not_copied_forever() {
+    let store = filled(true);
+    let (removed, kept): (Vec<u32>, _) = (0..KEYS).partition(|key| *key < 250 && key % 5 > 0);
+    removed.iter().for_each(|key| change(&store, TABLE, *key, None));
+    let length = segments(&store);
+    rest(&store);
+    assert!(segments(&store) <= length - 2, "{:?}", store.stats());
+    assert_eq!(recovered_keys(&store), kept);
 }
 
 #[test]

@@ -25,7 +25,7 @@ pub(crate) fn shrink(store: &Store) {
 }
 
 /// Lets the master find that it is quiet, and the cleaner come to rest.
-fn rest(store: &Store) {
+pub(crate) fn rest(store: &Store) {
     for seconds in [0, 100, 200] {
         store.writer().watch_writes(Micros(seconds * 1_000_000));
     }

@@ -105,6 +105,8 @@ pub(super) struct Cleaner {
     searched: Option<LogOutline>,
     /// Whether one more segment may be packed.
     may_pack: bool,
+    /// Whether a sparse segment was chosen that gains nothing without a second one.
+    wants_partner: bool,
 }
 
 impl Store {
@@ -258,7 +260,8 @@ impl Cleaner {
         let choice = match is_needed {
             true => self.choose(&mut writer, most),
             false => self
-                .choose_to_follow(&writer, most)
+                .choose_partner(&writer)
+                .or_else(|| self.choose_to_follow(&writer, most))
                 .unwrap_or_else(|| self.choose_to_shrink(&writer, most)),
         };
         match choice {

@@ -24,7 +24,21 @@ pub(super) struct LogOutline {
     quiet: Option<Micros>,
 }
 
+fn sparse_bytes(writer: &Writer) -> u64 {
+    writer.log.segment_size() as u64 * SPARSE_SIXTEENTHS / 16
+}
+
 impl Cleaner {
+    /// The second of two sparse segments, if the first was chosen last (invariant 2).
+    pub(super) fn choose_partner(&mut self, writer: &Writer) -> Option<CleanerChoice> {
+        if !std::mem::take(&mut self.wants_partner) {
+            return None;
+        }
+        let sparse = sparse_bytes(writer);
+        let mut found = writer.log.sources_with_at_most(sparse, |slot| writer.live_bytes(slot));
+        found.next().map(CleanerChoice::Clean)
+    }
+
     /// What to do while enough segments are free. At `most` so many sources wait for a survivor.
     pub(super) fn choose_to_shrink(&mut self, writer: &Writer, most: usize) -> CleanerChoice {
         let log = &writer.log;
@@ -43,13 +57,14 @@ impl Cleaner {
         if self.searched == Some(outline) {
             return CleanerChoice::Idle(Cleaned::Rests);
         }
-        let sparse = u64::from(quiet.is_some()) * size * SPARSE_SIXTEENTHS / 16;
+        let sparse = u64::from(quiet.is_some()) * sparse_bytes(writer);
         let held = log.held_sources();
         let mut found = log.sources_with_at_most(sparse, |slot| writer.live_bytes(slot));
         let first = found.next();
         let gains = |source: &_| held > 0 || writer.is_dead(source) || found.next().is_some();
         match first.filter(gains) {
             Some(source) if held < MOST_WAITING || writer.is_dead(&source) => {
+                self.wants_partner = held == 0 && !writer.is_dead(&source);
                 CleanerChoice::Clean(source)
             }
             _ if held > 0 && quiet.is_some() => CleanerChoice::Seal,
