@@ -312,12 +312,12 @@ impl Run {
         };
         let hasher = inspect::hasher(&coordinator);
         let is_served = |place: &TableKey| inspect::tablet_of(&hasher, &dead, place).is_none();
-        let reads = self
-            .world
-            .history
-            .keys()
-            .filter(|(place, _)| client.tables().contains(&place.0) && is_served(place))
-            .map(|(place, _)| ClientStep::Key(place.1.clone(), Invocation::Read));
+        let places = self.world.history.keys().map(|(place, _)| place);
+        let places = places.filter(|place| client.tables().contains(&place.0) && is_served(place));
+        // The client of the cold objects has its own rule for the table of a key.
+        let (own, cold): (Vec<_>, Vec<_>) =
+            places.cloned().partition(|place| client.place(&place.1).as_ref() == Some(place));
+        let read = |(_, key): TableKey| ClientStep::Key(key, Invocation::Read);
         // Enough overwrites that every head rolls over and something can be cleaned, then a look at
         // everything.
         let segment = self.world.config.settings.segment_size as usize;
@@ -336,11 +336,14 @@ impl Run {
         if self.unserved(&coordinator).is_empty() {
             steps.push(ClientStep::Scan);
         }
-        steps.extend(reads);
+        steps.extend(own.into_iter().map(read));
         // From now on the cleaners free all dead entries.
         for machine in self.world.server_machines().collect::<Vec<_>>() {
             self.world.with_server(machine, |node, context| node.clean_all(context.now));
         }
         self.world.instruct_client(first, steps);
+        if let Some(machine) = self.cold_client() {
+            self.world.instruct_client(machine, cold.into_iter().map(read).collect());
+        }
     }
 }

@@ -327,9 +327,14 @@ impl Run {
         }
     }
 
+    /// The machine of the client of the cold objects.
+    pub(super) fn cold_client(&self) -> Option<usize> {
+        self.standbys.as_ref()?.cold.map(|(machine, _)| machine)
+    }
+
     /// The last calls are judged only when the client of the cold objects has all its answers too.
     pub(super) fn cold_calls_lack(&self) -> Option<String> {
-        let (machine, _) = self.standbys.as_ref()?.cold.filter(|_| self.read_since.is_some())?;
+        let machine = self.cold_client().filter(|_| self.read_since.is_some())?;
         let client = self.world.client(machine).filter(|client| !client.is_idle())?;
         Some(format!("the client of the cold objects has {} calls under way", client.under_way()))
     }
