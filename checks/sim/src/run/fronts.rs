@@ -174,7 +174,8 @@ impl Run {
             self.find(&format!("fronts: {why}"));
         }
         // Masters of older releases do not know what a transaction frees.
-        if let Some(stuck) = history.first_stuck().filter(|_| self.upgrade.is_none()) {
+        let fronts = self.fronts.as_ref().filter(|_| self.upgrade.is_none());
+        if let Some(stuck) = fronts.and_then(|fronts| history.first_stuck(fronts.node_bytes)) {
             self.find(&format!("fronts: {stuck}"));
         }
     }

@@ -19,7 +19,7 @@ use ramkeep_resp::protocol::Reply;
 
 pub use self::objects::RedisObjects;
 use super::waits::{WaitCounts, WaitHistory};
-use crate::workload::redis::intents::{Intent, Section};
+use crate::workload::redis::intents::{AlbumKind, Intent, SMALL_NODE, Section};
 
 /// The history, as the tasks of all fronts share it.
 pub type SharedRedisHistory = Rc<RefCell<RedisHistory>>;
@@ -71,7 +71,7 @@ pub struct RedisHistory {
     /// Violations that need no further check.
     pub wrongs: Vec<String>,
     /// The refusals for memory of commands that need none.
-    stuck: Vec<String>,
+    stuck: Vec<(Intent, String)>,
     /// The loads of large collections that have begun.
     pub begun_loads: usize,
     /// How much the fronts have done.
@@ -203,7 +203,7 @@ impl RedisHistory {
             (Some("ERR no such key"), Intent::Rename(_)) => CommandFate::Refused,
             (Some(text), _) if text.starts_with("OOM") => {
                 self.counts.full += 1;
-                self.stuck.extend(intent.needs_no_memory().then(|| told(text)));
+                self.stuck.extend(intent.needs_no_memory().then(|| (intent, told(text))));
                 CommandFate::Refused
             }
             (Some(text), _) if text.contains("may or may not have been applied") => return,
@@ -254,9 +254,16 @@ impl RedisHistory {
     }
 
     /// The first command that needs no memory, and was refused for memory.
+    ///
+    /// In the smallest nodes a sorted set has dozens of parts. Their locks can exceed the margin of a full
+    /// master, which is a quarter of a small segment here.
     #[must_use]
-    pub fn first_stuck(&self) -> Option<&String> {
-        self.stuck.first()
+    pub fn first_stuck(&self, node_bytes: usize) -> Option<&String> {
+        let has_many_locks = |intent: Intent| {
+            node_bytes == SMALL_NODE
+                && matches!(intent, Intent::Shrink(album, _) if AlbumKind::of(album) == AlbumKind::SortedSet)
+        };
+        self.stuck.iter().find(|(intent, _)| !has_many_locks(*intent)).map(|(_, told)| told)
     }
 
     /// Judges all replies. With `has_lost`, a power failure has cut logs short.
