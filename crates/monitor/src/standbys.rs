@@ -119,12 +119,8 @@ impl Failover {
         // Nothing tells the machines apart, but by default each is a failure domain.
         let groups = domains.iter().flat_map(|all| all.servers.values());
         let machines = groups.filter(|group| group.iter().any(|id| ids.contains(id))).count();
-        let needs_upgrade = version.is_some_and(|version| version < ProtocolVersion::V14);
         let of = |master: &ServerReport| {
-            let standby = match standby_of(master, status, processes) {
-                StandbyStatus::Off if needs_upgrade => StandbyStatus::NeedsUpgrade,
-                standby => standby,
-            };
+            let standby = standby_of(master, status, version, processes);
             let behind = match standby {
                 StandbyStatus::Ready(_, progress) => Some(progress.behind),
                 _ => None,
@@ -174,12 +170,16 @@ fn report_of(server: ServerId, processes: &[Process]) -> Option<&FailoverReport>
 fn standby_of(
     master: &ServerReport,
     status: &ClusterStatus,
+    version: Option<ProtocolVersion>,
     processes: &[Process],
 ) -> StandbyStatus {
     let Some(report) = report_of(master.entry.server, processes) else {
         return StandbyStatus::Unknown;
     };
     let (standby, progress) = match &report.standby {
+        StandbyState::Off if version.is_some_and(|version| version < ProtocolVersion::V14) => {
+            return StandbyStatus::NeedsUpgrade;
+        }
         StandbyState::Off => return StandbyStatus::Off,
         StandbyState::NotNeeded => return StandbyStatus::NotNeeded,
         StandbyState::Missing(why) => return StandbyStatus::Missing(why.clone()),
