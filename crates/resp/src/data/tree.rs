@@ -13,7 +13,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::format::{NODE_BYTES, read_number, write_number};
+use super::format::{read_number, write_number};
 use super::node::{Child, PIECE, TreeNode};
 use super::{CommandResult, Entry, Exceeded, Keyspace, Stop, each, part_key, part_of};
 use crate::limits::MAX_PENDING_CHANGES;
@@ -291,7 +291,7 @@ impl Tree {
         }
         let child = root.child(0);
         self.load(keyspace, child)?;
-        Ok(self.nodes[&child.number].size() > NODE_BYTES)
+        Ok(self.nodes[&child.number].size() > keyspace.node_bytes)
     }
 
     fn splice_below(
