@@ -1,5 +1,5 @@
 //! Ends the transactions that their clients have left. It asks the peers of each old lock or commit
-//! record for their votes, and decides for that record alone (`docs/design/transactions.md`).
+//! record for their votes, and decides for its own records alone (`docs/design/transactions.md`).
 //!
 //! # Invariants
 //! 1. A vote counts only once a later answer of its master says that it is durable. The master
@@ -8,8 +8,10 @@
 //! 3. A tablet that is being dropped has no records once its master has let it go, or is dead. The
 //!    drop waits for this master, so this master cannot wait for the drop (SAFETY 71).
 //! 4. A lock's own yes counts like those of its peers, so only when it is synced (SAFETY 75).
+//! 5. Records that wait for the same primary ask once. So the work of a tick does not grow with the keys
+//!    of a transaction.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ramkeep_master::core::Master;
@@ -31,6 +33,8 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(1);
 const TELL_AFTER: Duration = Duration::from_secs(5);
 /// The least time between two requests for the map.
 const MAP_PAUSE: Duration = Duration::from_millis(20);
+/// The most peers of one record that are asked at a time.
+const ASKED_AT_ONCE: usize = 2 * MAX_ITEMS;
 
 const OUTBOUND: OutboundRules = OutboundRules { rest: Duration::from_millis(20), max_waiting: 1 };
 const CALLS: CallRules = CallRules { patience: Duration::from_millis(250), max_in_flight: 1 };
@@ -43,8 +47,6 @@ pub(super) struct Question {
     record: RecordId,
     /// The peer's place.
     at: usize,
-    /// The place of its vote in the answer. The locks of one transaction share the primary's vote.
-    in_answer: usize,
     /// Whether the peer's tablet was being dropped when it was asked.
     is_dropping: bool,
 }
@@ -53,6 +55,8 @@ pub(super) struct Question {
 #[derive(Debug)]
 struct OldRecord {
     peers: Vec<(Participant, Option<Vote>)>,
+    /// The other records that get its decision (invariant 5).
+    alike: Vec<Participant>,
     found: Micros,
     /// The log had the record when it ended here.
     within: LogPosition,
@@ -100,6 +104,18 @@ pub(super) fn votes_of(master: &Master, now: Micros, of: &[Participant]) -> Vote
         votes.durable = LogPosition::ZERO;
     }
     votes
+}
+
+/// Groups the records that wait for the same primary. The first of a group stands for the others.
+fn grouped(records: Vec<RecordId>) -> BTreeMap<RecordId, Vec<Participant>> {
+    let mut groups = BTreeMap::<_, (RecordId, Vec<Participant>)>::new();
+    for (one, kind) in records {
+        groups
+            .entry((one.transaction, kind, one.index == 0))
+            .and_modify(|(_, others)| others.push(one))
+            .or_insert(((one, kind), Vec::new()));
+    }
+    groups.into_values().collect()
 }
 
 impl OldRecord {
@@ -196,6 +212,17 @@ impl Resolver {
             let Some(decision) = record.decision(*id, synced).filter(|_| !is_spent) else {
                 return true;
             };
+            // One that cannot be decided at the moment is found again.
+            while let Some(other) = record.alike.pop() {
+                let peers = record.peers.iter().map(|(peer, _)| peer);
+                if store.peers_of(other, id.1).is_some_and(|theirs| theirs.iter().eq(peers)) {
+                    store.decide(&other, decision);
+                }
+                is_spent = store.writer().has_spent(budget);
+                if is_spent {
+                    return true;
+                }
+            }
             let is_decided = store.decide(&id.0, decision);
             is_spent = is_decided && store.writer().has_spent(budget);
             !is_decided
@@ -217,15 +244,15 @@ impl Resolver {
             return;
         }
         self.noted = Some((now, next));
-        let old = BTreeSet::from_iter(store.records_before(number));
-        self.records.retain(|id, _| old.contains(id));
+        let old = grouped(store.records_before(number));
+        self.records.retain(|id, _| old.contains_key(id));
         let budget = store.writer().budget();
-        for id in old {
+        for (id, alike) in old {
             if !self.records.contains_key(&id)
                 && let Some(peers) = store.peers_of(id.0, id.1)
             {
                 let peers = peers.into_iter().map(|one| (one, None)).collect();
-                let record = OldRecord { peers, found: now, within: store.await_sync() };
+                let record = OldRecord { peers, alike, found: now, within: store.await_sync() };
                 self.records.insert(id, record);
                 if store.writer().has_spent(budget) {
                     // The next tick goes on.
@@ -241,11 +268,13 @@ impl Resolver {
         let mut all = BTreeMap::<_, Vec<_>>::new();
         for (id, record) in &mut self.records {
             let peers = record.peers.iter_mut().enumerate();
-            for (at, (peer, vote)) in peers.filter(|(_, (_, vote))| vote.is_none()) {
+            for (at, (peer, vote)) in
+                peers.filter(|(_, (_, vote))| vote.is_none()).take(ASKED_AT_ONCE)
+            {
                 let tablet = self.map.tablet(peer);
                 let is_dropping =
                     tablet.flatten().is_some_and(|one| one.state == TabletState::Dropping);
-                let question = Question { record: *id, at, in_answer: 0, is_dropping };
+                let question = Question { record: *id, at, is_dropping };
                 match tablet {
                     Some(Some(one)) if is_dropping && master.addresses_of(one.owner).is_empty() => {
                         *vote = Some(Vote::Gone);
@@ -265,20 +294,8 @@ impl Resolver {
     /// that wait for others ask again and again, so those others go first.
     fn choose(&self, questions: &mut Vec<Question>) -> Vec<Participant> {
         questions.sort_by_key(|one| (one.record.1, one.record.0.index != 0));
-        let mut peers = Vec::new();
-        let mut places = BTreeMap::new();
-        questions.retain_mut(|one| {
-            if peers.len() == MAX_ITEMS {
-                return false;
-            }
-            let peer = self.records[&one.record].peers[one.at].0;
-            one.in_answer = *places.entry(peer).or_insert_with(|| {
-                peers.push(peer);
-                peers.len() - 1
-            });
-            true
-        });
-        peers
+        questions.truncate(MAX_ITEMS);
+        questions.iter().map(|one| self.records[&one.record].peers[one.at].0).collect()
     }
 
     fn ask(&mut self, now: Micros, master: &Master, server: ServerId, mut all: Vec<Question>) {
@@ -302,8 +319,8 @@ impl Resolver {
     fn take_votes(&mut self, server: ServerId, questions: Vec<Question>, answer: &Votes) {
         self.map.is_wanted |=
             answer.votes.iter().any(|vote| matches!(vote, None | Some(Vote::Elsewhere)));
-        let vote_for = |question: Question| *answer.votes.get(question.in_answer)?;
-        let votes = questions.into_iter().filter_map(|question| match vote_for(question)? {
+        let votes = questions.into_iter().zip(&answer.votes);
+        let votes = votes.filter_map(|(question, vote)| match (*vote)? {
             Vote::Elsewhere => question.is_dropping.then_some((question, Vote::Gone)),
             vote => Some((question, vote)),
         });
@@ -428,6 +445,7 @@ mod tests {
         let record = (participant(1), RecordKind::Lock);
         let old = OldRecord {
             peers: vec![(participant(0), None)],
+            alike: Vec::new(),
             found: Micros(0),
             within: LogPosition::ZERO,
         };
@@ -436,7 +454,7 @@ mod tests {
             let votes = vec![Some(vote)];
             let at = LogPosition(9);
             let durable = LogPosition(durable);
-            let question = Question { record, at: 0, in_answer: 0, is_dropping };
+            let question = Question { record, at: 0, is_dropping };
             resolver.take_votes(ServerId(1), vec![question], &Votes { votes, at, durable });
         }
         resolver.records.get_mut(&record)?.decision(record, LogPosition::ZERO)
@@ -447,6 +465,7 @@ mod tests {
         let primary = (participant(0), RecordKind::Lock);
         let mut record = OldRecord {
             peers: vec![(participant(1), Some(Vote::Locked))],
+            alike: Vec::new(),
             found: Micros(0),
             within: LogPosition(9),
         };
@@ -468,6 +487,14 @@ mod tests {
     fn a_key_that_its_master_does_not_serve_is_gone_only_if_it_is_being_dropped() {
         assert_eq!(decision(&[(Vote::Elsewhere, false, 9); 2]), None);
         assert_eq!(decision(&[(Vote::Elsewhere, true, 9); 2]), Some(Decision::Abort));
+    }
+
+    #[test]
+    fn the_records_of_a_large_transaction_ask_once_for_each_kind() {
+        let kind = |index| if index < 1_000 { RecordKind::Lock } else { RecordKind::Commit };
+        let groups = grouped((0..1_500).map(|index| (participant(index), kind(index))).collect());
+        let sizes = groups.iter().map(|((first, _), others)| (first.index, others.len()));
+        assert_eq!(Vec::from_iter(sizes), [(0, 0), (1, 998), (1_000, 499)]);
     }
 
     planted::caught! {
