@@ -246,3 +246,20 @@ fn a_snapshot_may_see_a_removal_that_is_lost_later() {
     let report = run(Options { standbys: true, ..Options::of(3814) }.with_drawn_switches());
     assert_eq!(report.findings, Vec::<String>::new());
 }
+
+/// A paused backup is replaced, and then receives and syncs old bytes. Its clock must not date the loss.
+#[test]
+fn a_replaced_backup_does_not_tell_until_when_writes_are_kept() {
+    let report = run(Options {
+        waits: true,
+        standbys: true,
+        snapshots: true,
+        moves: true,
+        transactions: true,
+        fronts: true,
+        power: true,
+        ..Options::of(1895)
+    });
+    assert_eq!(report.findings, Vec::<String>::new());
+    assert!(report.power.tails > 0);
+}

@@ -181,14 +181,19 @@ impl CrashedLog {
 
     fn counts(&self, held: &HeldReplica) -> bool {
         let replica = &held.replica;
-        let recorded = self.epochs.get(&replica.segment);
         is_certified_head(replica)
             && !replica.closed
-            && (recorded.is_none_or(|epoch| replica.epoch >= *epoch)
-                || mutants::END_IGNORES_EPOCH.is_planted())
+            && self.has_current_epoch(replica)
+            && !held.is_from_before_boot()
+    }
+
+    /// Whether no later set of backups is recorded for a replica's segment.
+    fn has_current_epoch(&self, replica: &ReplicaInfo) -> bool {
+        let recorded = self.epochs.get(&replica.segment);
+        (recorded.is_none_or(|epoch| replica.epoch >= *epoch)
+            || mutants::END_IGNORES_EPOCH.is_planted())
             && (self.floor.is_none_or(|floor| (replica.segment, replica.epoch) >= floor)
                 || mutants::END_IGNORES_FLOOR.is_planted())
-            && !held.is_from_before_boot()
     }
 
     fn claim(&self, replica: &ReplicaInfo) -> Claim {

@@ -79,8 +79,10 @@ impl Finder {
                     0 => CUT_SHORT.to_owned(),
                     _ => format!("{CUT_SHORT}; {}", maybe_with(gone)),
                 };
-                let power_cut =
-                    Some(PowerCut { kept_until: kept_until(&replicas), awaits_backups: away > 0 });
+                let power_cut = Some(PowerCut {
+                    kept_until: kept_until(dead, &replicas),
+                    awaits_backups: away > 0,
+                });
                 return Some(FinderStep::Stuck(UnprovedEnd { why, missing: loss, power_cut }));
             }
         }
@@ -89,9 +91,10 @@ impl Finder {
 }
 
 /// The earliest time of the longest replicas that have one. A copy that healed a closed head has
-/// none, because later heads were written before it.
-fn kept_until(replicas: &[&HeldReplica]) -> Option<WallTime> {
-    let marks = replicas.iter();
+/// none, because later heads were written before it. Nor has a replica of an outdated epoch: the master
+/// may have gone on without its backup before that received the bytes.
+fn kept_until(dead: &CrashedLog, replicas: &[&HeldReplica]) -> Option<WallTime> {
+    let marks = replicas.iter().filter(|one| dead.has_current_epoch(&one.replica));
     let times = marks.filter_map(|one| Some((Reverse(one.replica.length), mark_of(one)?.received)));
     let known = times.filter(|(_, time)| *time > WallTime(0));
     known.min().map(|(_, time)| time)
