@@ -247,10 +247,8 @@ fn a_snapshot_may_see_a_removal_that_is_lost_later() {
     assert_eq!(report.findings, Vec::<String>::new());
 }
 
-/// A paused backup is replaced, and then receives and syncs old bytes. Its clock must not date the loss.
-#[test]
-fn a_replaced_backup_does_not_tell_until_when_writes_are_kept() {
-    let report = run(Options {
+fn with_all_switches(seed: u64) -> Options {
+    Options {
         waits: true,
         standbys: true,
         snapshots: true,
@@ -258,8 +256,20 @@ fn a_replaced_backup_does_not_tell_until_when_writes_are_kept() {
         transactions: true,
         fronts: true,
         power: true,
-        ..Options::of(1895)
-    });
+        ..Options::of(seed)
+    }
+}
+
+/// A paused backup is replaced, and then receives and syncs old bytes. Its clock must not date the loss.
+#[test]
+fn a_replaced_backup_does_not_tell_until_when_writes_are_kept() {
+    let report = run(with_all_switches(1895));
     assert_eq!(report.findings, Vec::<String>::new());
     assert!(report.power.tails > 0);
+}
+
+/// Two increments reach no backup of the source. The target gets the second state, and answers both.
+#[test]
+fn a_version_that_only_a_moved_result_has_is_no_finding() {
+    assert_eq!(run(with_all_switches(3124)).findings, Vec::<String>::new());
 }

@@ -70,6 +70,9 @@ struct KeyPath<'a> {
     /// The states that were not lost, with their values.
     kept: BTreeMap<KeyState, &'a [u8]>,
     lost: BTreeSet<KeyState>,
+    /// Between such two states, the source of a move may have had others that reached no backup. The target
+    /// gets only the last one, but it has the results of all.
+    gaps: Vec<(Option<KeyState>, KeyState)>,
     /// The stamps between which clients may have seen a lost state.
     doubtful: Vec<(u64, u64)>,
     /// Whether the present owner has adopted the key.
@@ -104,6 +107,7 @@ impl<'a> KeyPath<'a> {
             // A source also sends changes that never reach its backups.
             let has_all = !handover.is_move || ledger.has_all(handover.from, handover.end);
             if let Some(newer) = replayed.filter(|_| !has_all) {
+                self.gaps.push((self.kept.keys().next_back().copied(), newer.state));
                 self.keep(newer)?;
             }
             let replayed = replayed.map(|one| (one.state, one.value));
@@ -202,14 +206,20 @@ impl<'a> KeyPath<'a> {
 
     /// Invariant 4.
     fn check(&self, operations: &[RecordedOp]) -> Result<(), String> {
-        let versions: Vec<Version> = self.kept.keys().filter_map(|one| one.version()).collect();
+        let mut versions: BTreeSet<Version> =
+            self.kept.keys().filter_map(|one| one.version()).collect();
         if self.lost.is_empty() && versions.last().is_none_or(|last| *last < JUMPED) {
             return check_key(operations).map_err(|why| why.to_string());
         }
-        let mut left = Vec::new();
-        for mut operation in operations.iter().filter_map(|one| self.without_loss(one)) {
-            renumber(&mut operation, &versions)?;
-            left.push(operation);
+        let mut left = Vec::from_iter(operations.iter().filter_map(|one| self.without_loss(one)));
+        let is_in_gap = |state: &KeyState| {
+            self.gaps.iter().any(|(last, next)| *last < Some(*state) && state < next)
+        };
+        let unlogged = left.iter().filter_map(named_state).filter(is_in_gap);
+        versions.extend(unlogged.filter_map(KeyState::version));
+        let versions = Vec::from_iter(versions);
+        for operation in &mut left {
+            renumber(operation, &versions)?;
         }
         check_key(&left).map_err(|why| format!("without its lost changes, {why}"))
     }
