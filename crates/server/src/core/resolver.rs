@@ -8,8 +8,8 @@
 //! 3. A tablet that is being dropped has no records once its master has let it go, or is dead. The
 //!    drop waits for this master, so this master cannot wait for the drop (SAFETY 71).
 //! 4. A lock's own yes counts like those of its peers, so only when it is synced (SAFETY 75).
-//! 5. Records that wait for the same primary ask once. So the work of a tick does not grow with the keys
-//!    of a transaction.
+//! 5. Records that wait for the same primary ask once. So the questions of a tick do not grow with the
+//!    keys of a transaction.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
