@@ -48,6 +48,15 @@ fn power_note(cut: &[PowerLoss]) -> Option<String> {
     })
 }
 
+/// What it risks to accept a power loss while backups are away.
+fn tearing_note(cut: &[PowerLoss]) -> Option<String> {
+    cut.iter().any(|one| !one.accept.loss.dead.is_empty()).then(|| {
+        "If a disk was slow, failed or missing when the power failed, an absent server may have the \
+         only copy of a part of a transaction.\n"
+            .to_owned()
+    })
+}
+
 /// Where the backups ran that may have what is missing.
 fn absent_note(status: &ClusterStatus) -> Option<String> {
     let losses = status.recoveries.iter().filter_map(|one| one.missing.as_ref());
@@ -99,6 +108,7 @@ pub(crate) fn notes(status: &ClusterStatus, cut: &[PowerLoss], all: bool) -> Str
     power_note(cut)
         .into_iter()
         .chain(absent_note(status))
+        .chain(tearing_note(cut))
         .chain(missing)
         .chain([accepted_note(&status.losses, &status.recoveries, all)])
         .collect()
@@ -110,6 +120,17 @@ mod tests {
     use ramkeep_wire::coordinator::RecoveryMoments;
 
     use super::*;
+
+    #[test]
+    fn a_power_loss_warns_of_torn_transactions_only_while_a_backup_is_away() {
+        let cut = |dead| PowerLoss {
+            accept: AcceptedLoss { master: ServerId(1), loss: Loss { dead, ..Loss::default() } },
+            kept_until_us: None,
+        };
+        assert_eq!(tearing_note(&[cut(vec![])]), None);
+        let note = tearing_note(&[cut(vec![]), cut(vec![ServerId(2)])]);
+        assert!(note.unwrap().contains("a part of a transaction"));
+    }
 
     #[test]
     fn losses_of_recovered_masters_share_one_line() {
