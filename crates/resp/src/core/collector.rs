@@ -80,8 +80,10 @@ async fn pass<H: FrontHost>(front: &FrontCore<H>) -> Result<(), Error> {
     };
     let mut next = Some(0);
     while let Some(cursor) = next {
+        let began = front.host.now();
         let entries;
         (entries, next) = registry.scan_step(cursor).await?;
+        let took = front.host.now().since(began);
         let entries = entries.into_iter().filter_map(|(key, entry)| {
             let (db, id) = Registration::listed_as(&key)?;
             Some((db, (id, key, entry)))
@@ -100,6 +102,10 @@ async fn pass<H: FrontHost>(front: &FrontCore<H>) -> Result<(), Error> {
                     }
                 }
             }
+        }
+        // All tables of a master share its index, so an empty page costs as much as a full one.
+        if next.is_some() {
+            front.host.sleep(rest_after(took)).await;
         }
     }
     Ok(())

@@ -12,15 +12,19 @@ use bytes::Bytes;
 use ramkeep_client::internal::{PendingChange, Stamp};
 use ramkeep_client::{
     AnyOperation, Error, NewObject, NewValue, Object, Operation, Outcome, Page, Reject,
+    ScanPosition,
 };
 use ramkeep_resp::commands::Command;
 use ramkeep_resp::core::{CommandFault, FrontHost, HostTransaction, Try};
 use ramkeep_resp::protocol::Reply;
 use ramkeep_wire::transaction::Change;
-use ramkeep_wire::{HashSeed, KeyHasher, Micros, ProtocolVersion, TableId, Version, WallTime};
+use ramkeep_wire::{
+    HashSeed, KeyHash, KeyHasher, Micros, ProtocolVersion, Spot, TableId, Version, WallTime,
+};
 
 /// After so many conflicts a transaction has its keys reserved, as in a cluster.
 const RESERVE_AFTER: u32 = 2;
+pub(crate) const PAGE_TAKES: Duration = Duration::from_millis(3);
 
 pub(crate) type MapKey = (TableId, Bytes);
 
@@ -42,6 +46,10 @@ pub(crate) struct MapCluster {
     pub(crate) is_reserved: Cell<bool>,
     /// Commits fail that would make more objects than this.
     pub(crate) room: Cell<Option<usize>>,
+    /// Scans begin with so many pages that hold only objects of other tables. Each takes [`PAGE_TAKES`].
+    pub(crate) empty_pages: Cell<u8>,
+    /// Every sleep that a front has begun.
+    pub(crate) sleeps: RefCell<Vec<Duration>>,
     tables: RefCell<Vec<String>>,
     drawn: Cell<u64>,
 }
@@ -183,6 +191,13 @@ impl MapCluster {
                 self.set(key.clone(), self.get(&key).map(|old| (old.value, ttl)));
                 Ok(Outcome::TtlSet(None))
             }
+            Operation::Scan { .. } if self.empty_pages.get() > 0 => {
+                self.empty_pages.update(|left| left - 1);
+                self.now.update(|now| now + PAGE_TAKES);
+                let at = Spot(u64::from(u8::MAX - self.empty_pages.get()) << 56);
+                let next = Some(ScanPosition::sample(KeyHash(0), at));
+                Ok(Outcome::Page(Box::new(Page { objects: Vec::new(), next })))
+            }
             Operation::Scan { table, .. } => {
                 Ok(Outcome::Page(Box::new(Page { objects: self.scan(table), next: None })))
             }
@@ -231,7 +246,8 @@ impl FrontHost for MapHost {
         Ok(fastrand::Rng::with_seed(self.cluster.draw()).u64(..))
     }
 
-    async fn sleep(&self, _: Duration) {
+    async fn sleep(&self, time: Duration) {
+        self.cluster.sleeps.borrow_mut().push(time);
         round_trip().await;
     }
 

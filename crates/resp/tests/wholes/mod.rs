@@ -2,6 +2,7 @@
 //! their round trips. The same cluster shows how short pipelines run.
 
 mod checking;
+mod collecting;
 mod host;
 mod loading;
 mod pipelines;
