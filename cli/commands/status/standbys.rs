@@ -30,9 +30,10 @@ fn table(failovers: &[Failover]) -> Columns<4> {
     let mut columns = Columns::new([">master", ">outage after a kill", ">behind", "standby"]);
     for one in failovers {
         let behind = one.standby.appointed().map(|(_, progress)| progress.behind.to_string());
+        let without_time = if one.needs_server { "until a server starts" } else { "?" };
         columns.row([
             one.master.to_string(),
-            one.outage.map_or_else(|| "?".to_owned(), outage_text),
+            one.outage.map_or_else(|| without_time.to_owned(), outage_text),
             behind.unwrap_or_else(|| "-".to_owned()),
             printable(&one.standby.text()).to_string(),
         ]);

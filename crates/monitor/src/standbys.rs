@@ -98,8 +98,11 @@ pub struct Failover {
     pub live: u64,
     /// Its standby.
     pub standby: StandbyStatus,
-    /// The outage after a kill. `None` without a report, or if there are no replicas to recover from.
+    /// The outage after a kill. `None` without a report, without replicas to recover from, or if it
+    /// needs a server.
     pub outage: Option<Duration>,
+    /// Whether too few servers would remain, so that the outage lasts until another starts.
+    pub needs_server: bool,
 }
 
 impl Failover {
@@ -127,12 +130,13 @@ impl Failover {
             };
             let is_known = standby != StandbyStatus::Unknown && status.settings.replicas > 0;
             let machines = machines.min(ids.len() - 1) as u64;
-            let outage = stats(master).filter(|_| is_known).map(|stats| {
+            let needs_server = status.settings.replicas > 0 && !has_successor(master, status);
+            let outage = stats(master).filter(|_| is_known && !needs_server).map(|stats| {
                 let factors = OutageFactors::of(&stats, &status.settings);
                 expected_outage(OutageFactors { machines, behind, ..factors })
             });
             let live = stats(master).map_or(0, |stats| stats.live);
-            Self { master: master.entry.server, live, standby, outage }
+            Self { master: master.entry.server, live, standby, outage, needs_server }
         };
         masters().map(of).collect()
     }
@@ -153,6 +157,7 @@ impl Failover {
             "behind": progress.map(|one| one.behind),
             "needs_moves": progress.is_some_and(|one| one.readiness == Some(Readiness::NeedsMoves)),
             "reason": self.standby.obstacle(),
+            "needs_server": self.needs_server,
             "expected_outage_ms": self.outage.map(|outage| outage.as_millis() as u64),
         })
     }
@@ -160,6 +165,15 @@ impl Failover {
 
 fn stats(server: &ServerReport) -> Option<MasterStats> {
     server.heartbeat.as_ref()?.master
+}
+
+/// Whether another master would still have enough backups after the crash of this one.
+fn has_successor(master: &ServerReport, status: &ClusterStatus) -> bool {
+    let others = || up_servers(status).filter(|one| one.entry.server != master.entry.server);
+    let backups = others().filter(|one| one.entry.roles.backup).count();
+    others().map(|one| one.entry.roles).any(|roles| {
+        roles.master && backups - usize::from(roles.backup) >= status.settings.replicas.into()
+    })
 }
 
 fn report_of(server: ServerId, processes: &[Process]) -> Option<&FailoverReport> {

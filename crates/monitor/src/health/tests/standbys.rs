@@ -22,6 +22,7 @@ fn reporting(id: u64, failover: FailoverReport) -> Process {
 /// Server 1 is large, and has appointed server 2.
 fn appointed(readiness: Option<Readiness>) -> (ClusterView, Vec<Process>) {
     let mut status = whole();
+    status.settings.replicas = 1;
     for at in 0..3 {
         let live = if at == 0 { GIB } else { 0 };
         let stats = MasterStats { live, used: live, room: 2 * GIB, ..MasterStats::default() };
@@ -57,6 +58,22 @@ fn a_large_master_without_a_ready_standby_is_only_a_note() {
     assert_eq!(health.missing(), None);
     assert_eq!(verdict(&view, &processes).level, Level::Good);
     assert!(Failover::of_view(&view, &processes)[0].outage.unwrap() > 4 * takeover);
+}
+
+#[test]
+fn no_time_is_promised_if_too_few_servers_would_remain() {
+    let needs_server = |change: fn(&mut ClusterStatus)| {
+        let (mut view, processes) = appointed(Some(Readiness::HasRoom));
+        change(&mut view.status);
+        let failover = Failover::of_view(&view, &processes).remove(0);
+        assert_eq!(failover.outage.is_none(), failover.needs_server);
+        failover.needs_server
+    };
+    assert!(!needs_server(|_| {}));
+    assert!(!needs_server(|it| it.servers[1].entry.roles.backup = false));
+    assert!(needs_server(|it| it.settings.replicas = 2));
+    assert!(needs_server(|it| it.servers[2].entry.state = ServerState::Crashed));
+    assert!(needs_server(|it| (1..3).for_each(|at| it.servers[at].entry.roles.master = false)));
 }
 
 #[test]
