@@ -54,6 +54,35 @@ tests_as_root() {
     cargo test --locked -q --config "$runner" "$@"
 }
 
+# The simulators are built without the shells, so this also shows that the cores need none.
+step_simulators() {
+    simulator_tests --no-fail-fast
+    target/simulators/paxos-fuzz --seeds 0..2000 --jobs "$(nproc)"
+    target/simulators/sim --seeds 1..37 --jobs "$(nproc)"
+    target/simulators/sim --transactions --seeds 111..121 --jobs "$(nproc)"
+    target/simulators/sim --snapshots --transactions --seeds 141..147 --jobs "$(nproc)"
+    target/simulators/sim --moves --seeds 161..174 --jobs "$(nproc)"
+    target/simulators/sim --mixed --transactions --seeds 1001..1005 --jobs "$(nproc)"
+    target/simulators/sim --power --seeds 0..20 --jobs "$(nproc)"
+    target/simulators/sim --power --snapshots --moves --seeds 60..66 --jobs "$(nproc)"
+    target/simulators/sim --fronts --transactions --moves --snapshots --power --seeds 0..4 --jobs "$(nproc)"
+    target/simulators/sim --fronts --drawn --seeds 10..16 --jobs "$(nproc)"
+    target/simulators/sim --waits --standbys --drawn --seeds 0..4 --jobs "$(nproc)"
+    target/simulators/sim --network --seeds 7..21 --jobs "$(nproc)"
+    target/simulators/sim --network --drawn --seeds 49..53 --jobs "$(nproc)"
+    target/simulators/sim --standbys --drawn --seeds 10..14 --jobs "$(nproc)"
+}
+
+step_loom() {
+    RUSTFLAGS="--cfg loom" cargo test -q -p ramkeep-master -p ramkeep-memory --no-default-features \
+        --profile simulators --lib --target-dir target/loom --locked loom
+}
+
+# The fuzz targets compile. Nothing is linked, so libFuzzer and its C++ compiler are not needed.
+step_fuzz() {
+    CUSTOM_LIBFUZZER_PATH=$PWD/target/libnone.a cargo check -q --locked --manifest-path checks/fuzz/Cargo.toml --target-dir target
+}
+
 # Runs the steps with these names, and prints how long each took.
 run_steps() {
     local name began times=""

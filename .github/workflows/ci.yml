@@ -18,8 +18,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # A change gets a quick verdict and a full one. The soak runs weekly, and on request.
-        script: ${{ fromJSON(contains(fromJSON('["push", "pull_request"]'), github.event_name) && '["run quick", "run"]' || '["soak"]') }}
+        # A change gets a quick verdict, a full one and the short steps of the soak. The whole soak runs weekly, and on request.
+        script: ${{ fromJSON(contains(fromJSON('["push", "pull_request"]'), github.event_name) && '["run quick", "run", "soak simulators loom fuzz"]' || '["soak"]') }}
     steps:
       - uses: actions/checkout@v4
         with:

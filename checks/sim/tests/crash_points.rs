@@ -11,10 +11,7 @@ fn play(seed: u64, point: CrashPoint) -> RunReport {
 }
 
 #[test]
-#[cfg_attr(
-    debug_assertions,
-    ignore = "minutes without optimisation: the change pipeline runs it with"
-)]
+#[cfg_attr(debug_assertions, ignore = "needs optimisation: `.ci/soak simulators` runs it")]
 fn each_named_moment_is_hit_by_a_death() {
     for point in CrashPoint::ALL {
         let hit = (0..SEEDS).find(|seed| {

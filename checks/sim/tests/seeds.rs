@@ -6,7 +6,7 @@ use sim::faults::CutKind;
 use sim::run::{Options, RunReport, StandbyCounts, run};
 use sim::trace::Lines;
 
-/// Few, for builds without optimisation; `.ci/run` and `.ci/soak` run more.
+/// Few, for builds without optimisation; `.ci/soak` runs more.
 const SEEDS: u64 = 4;
 
 fn play(seed: u64, lines: Lines) -> RunReport {
