@@ -26,6 +26,7 @@ pub mod servers;
 pub mod shortages;
 mod signals;
 pub mod spool;
+pub mod svg;
 pub mod units;
 mod witness;
 

@@ -15,8 +15,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ramkeep_command_runtime::Failure;
+use ramkeep_command_runtime::svg::{self, LEFT, RIGHT, Scale, WIDTH, escaped, head, ticks};
 
-use axes::{LEFT, LOWER, LOWEST, RIGHT, Scale, TimeAxis, UPPER, ticks};
+use axes::{LOWER, LOWEST, TimeAxis, UPPER};
 pub(crate) use scene::{LiveBytes, Mark, Part, Scene};
 use windows::windows;
 
@@ -25,8 +26,6 @@ pub(crate) const BEFORE: Duration = Duration::from_secs(1);
 /// Time shown after the last mark.
 pub(crate) const AFTER: Duration = Duration::from_secs(2);
 
-/// Width of the picture, in pixels.
-const WIDTH: f64 = 900.0;
 /// Minimum distance between two labels.
 const LABEL_SPACING: f64 = 15.0;
 /// How far a slanted label reaches to the right for each of its characters.
@@ -42,8 +41,7 @@ pub(crate) fn span(marks: &[Mark]) -> Option<(Instant, Instant)> {
 /// Writes the picture.
 pub(crate) fn save(scene: &Scene<'_>, path: &Path) -> Result<(), Failure> {
     let svg = draw(scene).ok_or_else(|| Failure::new("nothing was marked to be drawn"))?;
-    ramkeep_command_runtime::save::write_atomically(path, svg.as_bytes())
-        .map_err(|error| Failure::new(format_args!("--svg {}: {error}", path.display())))
+    svg::save(&svg, path)
 }
 
 fn draw(scene: &Scene<'_>) -> Option<String> {
@@ -81,34 +79,6 @@ const FIRST_NEUTRAL_COLOUR: usize = 4;
 fn part_colour(scene: &Scene<'_>, at: usize) -> usize {
     let has_killed = scene.affected.contains(&true);
     (at + if has_killed { 0 } else { FIRST_NEUTRAL_COLOUR }) % PART_COLOURS
-}
-
-// No CSS variables: not every program that draws SVG knows them.
-const STYLE: &str = "
-  svg { font: 12px system-ui, 'DejaVu Sans', sans-serif }
-  .page { fill: #ffffff } text { fill: #1b1f24 } .soft { fill: #59636e }
-  .title { font-size: 15px; font-weight: 600 } .grid { stroke: #d9dee3; stroke-width: 1 }
-  .axis { stroke: #59636e; stroke-width: 1 } .mark { stroke: #1b1f24; stroke-width: 1; opacity: .65; fill: none }
-  .line { fill: none; stroke-width: 1.6; stroke-linejoin: round } .a { stroke: #0b62c4 } .b { stroke: #c4420b }
-  .c { stroke: #6e40aa; stroke-dasharray: 4 3 } .end { text-anchor: end } .middle { text-anchor: middle }
-  .part { opacity: .22 } .p0 { fill: #d1242f } .p1 { fill: #e0883c } .p2 { fill: #c9a800 } .p3 { fill: #3fa845 }
-  .p4 { fill: #1f9e9e } .p5 { fill: #3d6fe0 } .p6 { fill: #9a55d4 } .p7 { fill: #8c98a5 }
-  .s0 { fill: #4e8fd6 } .s1 { fill: #f0a04b } .s2 { fill: #5cb270 } .s3 { fill: #e06c75 } .s4 { fill: #a483d6 }
-  .s5 { fill: #4dbdbd } .s6 { fill: #d6c14a } .s7 { fill: #d98cc0 } .on-band { fill: #1b1f24; font-size: 11px }
-  @media (prefers-color-scheme: dark) {
-    .page { fill: #0f1318 } text { fill: #e6e9ed } .soft { fill: #a2abb5 } .grid { stroke: #313944 }
-    .axis { stroke: #a2abb5 } .mark { stroke: #e6e9ed } .a { stroke: #6cb2ff } .b { stroke: #ff9a62 }
-    .c { stroke: #c7a6ff } }
-";
-
-fn head(title: &str, height: f64) -> String {
-    let title = escaped(title);
-    format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" \
-         width=\"{WIDTH}\" height=\"{height}\" role=\"img\" aria-label=\"{title}\">\n\
-         <style>{STYLE}</style>\n<rect class=\"page\" width=\"{WIDTH}\" height=\"{height}\"/>\n\
-         <text class=\"title\" x=\"{LEFT}\" y=\"26\">{title}</text>\n"
-    )
 }
 
 // Writing to a string cannot fail, here and below.
@@ -203,10 +173,6 @@ fn legend(svg: &mut String, scene: &Scene<'_>, top: f64) {
              height=\"12\"/><text x=\"{text:.1}\" y=\"{base}\">{name}: {ms:.1} ms</text>"
         );
     }
-}
-
-fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('"', "&quot;")
 }
 
 #[cfg(test)]

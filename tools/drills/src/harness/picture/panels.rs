@@ -5,7 +5,9 @@ use std::fmt::Write;
 use std::ops::RangeInclusive;
 use std::time::Instant;
 
-use super::axes::{LEFT, LOWER, LOWEST, RIGHT, Scale, TimeAxis, UPPER, decades, ticks};
+use ramkeep_command_runtime::svg::{LEFT, RIGHT, Scale, decades, ticks};
+
+use super::axes::{LOWER, LOWEST, TimeAxis, UPPER};
 use super::scene::LiveBytes;
 use super::windows::{Window, Windows};
 
