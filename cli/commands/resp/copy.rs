@@ -5,21 +5,11 @@ use std::time::Instant;
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressFinish};
-use percent_encoding::percent_decode_str;
 use ramkeep_command_runtime::output::escaped;
 use ramkeep_command_runtime::{ConnectArgs, Failure, Printer};
-use ramkeep_resp::limits::DATABASES;
 use ramkeep_resp::shell::copy::{Copied, CopyOptions, RedisSource, SourceTls};
 use ramkeep_resp::shell::{Front, FrontSettings};
 use serde_json::json;
-use url::Url;
-
-use super::REDIS_PORT;
-
-/// The variable in which redis-cli looks for a password too.
-const PASSWORD_VARIABLE: &str = "REDISCLI_AUTH";
-/// The supported query parameters of a URL.
-const PARAMETERS: [&str; 3] = ["db", "username", "password"];
 
 /// Arguments of `resp copy`.
 #[derive(Clone, Debug, Args)]
@@ -49,80 +39,21 @@ pub(super) struct CopyArgs {
     connect: ConnectArgs,
 }
 
-/// The value of a parameter in the query of a URL.
-fn parameter(url: &Url, name: &str) -> Option<String> {
-    let pair = url.query_pairs().find(|pair| pair.0 == name);
-    pair.map(|pair| pair.1.into_owned())
-}
-
-/// The database that the path or the query names.
-fn database(url: &Url) -> Result<Option<u8>, Failure> {
-    let path = url.path().trim_matches('/');
-    let in_query = url.query_pairs().filter(|pair| pair.0 == "db");
-    let named = (!path.is_empty()).then(|| path.into());
-    let mut only = None;
-    for text in named.into_iter().chain(in_query.map(|pair| pair.1)) {
-        let Some(db) = text.parse().ok().filter(|db| *db < DATABASES) else {
-            let last = DATABASES - 1;
-            return Err(Failure::usage(format_args!("the URL's database must be 0 to {last}")));
-        };
-        if only.replace(db).is_some_and(|other| other != db) {
-            return Err(Failure::usage("the URL names two databases"));
-        }
-    }
-    Ok(only)
-}
-
-/// The arguments of `AUTH`.
-fn login(url: &Url) -> Vec<Vec<u8>> {
-    let decoded = |text| Vec::from_iter(percent_decode_str(text));
-    let user = Some(decoded(url.username())).filter(|user| !user.is_empty());
-    let user = user.or_else(|| Some(parameter(url, "username")?.into_bytes()));
-    let password = url
-        .password()
-        .map(decoded)
-        .or_else(|| Some(parameter(url, "password")?.into_bytes()))
-        .or_else(|| Some(std::env::var_os(PASSWORD_VARIABLE)?.into_encoded_bytes()));
-    user.into_iter().chain(password).collect()
-}
-
 impl CopyArgs {
-    /// Parses the source. Messages never include the URL, which may contain a password.
     fn source(&self, output: Printer) -> Result<RedisSource, Failure> {
-        let wrong = || {
-            Failure::usage(
-                "expected the source as redis://[USER[:PASSWORD]@]HOST[:PORT][/DB], or rediss://...",
-            )
+        let tls = SourceTls {
+            authorities: self.source_authority.clone(),
+            certificate: self.source_certificate.clone(),
+            key: self.source_key.clone(),
         };
-        let url = Url::parse(&self.url).map_err(|_| wrong())?;
-        let tls = match url.scheme() {
-            "redis" if self.source_certificate.is_some() => {
-                return Err(Failure::usage(
-                    "--source-certificate needs TLS: begin the URL with rediss://",
-                ));
-            }
-            "redis" => None,
-            "rediss" => Some(SourceTls {
-                authorities: self.source_authority.clone(),
-                certificate: self.source_certificate.clone(),
-                key: self.source_key.clone(),
-            }),
-            _ => return Err(wrong()),
-        };
-        if url.query_pairs().any(|pair| !PARAMETERS.contains(&&*pair.0)) {
-            let known = PARAMETERS.join(", ");
-            let why = format!("the URL's parameters are ignored, except for {known}");
-            output.warn("ignored", &why);
+        let source = RedisSource::from_url(&self.url, tls, |why| output.warn("ignored", why));
+        let source = source.map_err(Failure::usage)?;
+        if source.tls.is_none() && self.source_certificate.is_some() {
+            return Err(Failure::usage(
+                "--source-certificate needs TLS: begin the URL with rediss://",
+            ));
         }
-        let host = url.host_str().ok_or_else(wrong)?;
-        Ok(RedisSource {
-            host: host.trim_matches(['[', ']']).to_owned(),
-            port: url.port().unwrap_or(REDIS_PORT),
-            tls,
-            login: login(&url).into_iter().map(Into::into).collect(),
-            db: database(&url)?,
-            is_only_node: self.only_this_node,
-        })
+        Ok(RedisSource { is_only_node: self.only_this_node, ..source })
     }
 
     pub(super) async fn run(&self, output: Printer) -> Result<(), Failure> {

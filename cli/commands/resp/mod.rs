@@ -17,8 +17,7 @@ use self::copy::CopyArgs;
 use self::front::FrontArgs;
 use self::password::PasswordArgs;
 
-/// The default port of Redis clients.
-pub(super) const REDIS_PORT: u16 = 6379;
+pub(super) use ramkeep_resp::protocol::REDIS_PORT;
 
 /// `resp`: run a front, or prepare for one.
 #[derive(Clone, Debug, Args)]

@@ -66,7 +66,7 @@ fn a_redis_is_copied_whole_and_what_cannot_be_is_named() {
     cluster
         .run(&["resp", "copy", &format!("redis://{address}")])
         .assert_failed(5, "a front of Ramkeep");
-    run(&["resp", "copy", &source]).assert_failed(2, "expected the source as redis://");
+    run(&["resp", "copy", &source]).assert_failed(2, "expected the URL as redis://");
 }
 
 /// The keys that were copied, kept and not copied.

@@ -8,3 +8,6 @@ mod token;
 pub use reply::{Protocol, Reply, write_bulk, write_header};
 pub use request::{Request, RequestParser, write_request};
 pub use token::ReplyToken;
+
+/// The default port of Redis clients.
+pub const REDIS_PORT: u16 = 6379;

@@ -7,6 +7,7 @@
 
 mod reading;
 mod source;
+mod source_url;
 mod streams;
 mod survey;
 mod tls;
@@ -16,7 +17,7 @@ use bytes::Bytes;
 use self::reading::{
     BATCH_SIZE, CopyCommands, SourceKey, field_ttl_request, retain_persistent_fields,
 };
-pub use self::source::RedisSource;
+pub use self::source::{ByteStream, RedisSource};
 use self::source::{RedisLink, request};
 use self::survey::{has_expiring_fields, survey};
 pub use self::tls::SourceTls;

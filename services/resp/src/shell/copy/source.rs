@@ -1,5 +1,6 @@
 //! A connection to the Redis that is copied.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,9 +35,10 @@ pub struct RedisSource {
     pub is_only_node: bool,
 }
 
-trait ByteStream: AsyncRead + AsyncWrite + Unpin {}
+/// A connection, with or without TLS.
+pub trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}
 
-impl<S: AsyncRead + AsyncWrite + Unpin> ByteStream for S {}
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> ByteStream for S {}
 
 pub(super) struct RedisLink(RedisClient<Box<dyn ByteStream>>);
 
@@ -47,24 +49,23 @@ pub(super) fn request<'w>(known: &str, others: impl IntoIterator<Item = &'w Byte
 }
 
 impl RedisSource {
-    async fn dial(&self) -> Result<Box<dyn ByteStream>, Box<dyn std::error::Error>> {
+    /// Opens a connection, without a timeout and without logging in.
+    pub async fn dial(&self) -> io::Result<Box<dyn ByteStream>> {
         let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
         stream.set_nodelay(true)?;
         let Some(tls) = &self.tls else {
             return Ok(Box::new(stream));
         };
-        let connector = TlsConnector::from(Arc::new(tls.config()?));
-        let name = ServerName::try_from(self.host.clone())?;
-        match connector.connect(name, stream).await {
-            Ok(stream) => Ok(Box::new(stream)),
-            Err(error) => Err(format!("{error}{}", advice(&error)).into()),
-        }
+        let config = tls.config().map_err(|error| io::Error::other(error.to_string()))?;
+        let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;
+        Ok(Box::new(TlsConnector::from(Arc::new(config)).connect(name, stream).await?))
     }
 
     pub(super) async fn connect(&self) -> Result<RedisLink, String> {
         let dialed = timeout(IO_TIMEOUT, self.dial()).await.unwrap_or_else(|late| Err(late.into()));
-        let stream = dialed
-            .map_err(|error| format!("cannot connect to {}:{}: {error}", self.host, self.port))?;
+        let stream = dialed.map_err(|error| {
+            format!("cannot connect to {}:{}: {error}{}", self.host, self.port, advice(&error))
+        })?;
         let mut link = RedisLink(RedisClient::new(stream));
         if !self.login.is_empty() {
             link.call(request("AUTH", &self.login)).await?;
