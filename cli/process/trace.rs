@@ -100,7 +100,7 @@ mod tests {
             (QUIET, "audit", Level::INFO),
             ("info,ramkeep_master=debug", MASTER, Level::DEBUG),
             ("info,ramkeep_master=debug", "ramkeep_drills", Level::INFO),
-            ("ramkeep=info", "ramkeep_loadgen::driver", Level::INFO),
+            ("ramkeep=info", "ramkeep_loadgen::run", Level::INFO),
             ("ramkeep_control=debug", "ramkeep_coordinator_client::client", Level::DEBUG),
             ("ramkeep_master", MASTER, Level::TRACE),
             ("warn,ramkeep_master=", MASTER, Level::TRACE),

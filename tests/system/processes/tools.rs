@@ -1,17 +1,29 @@
 //! `bench` against real processes.
 
+use std::time::Duration;
+
+use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::{Cluster, run};
+use crate::harness::{Cluster, CommandOutput, await_that, run, send, suspend};
+use crate::redis::support::{cluster_without_failover, objects};
+
+fn bench(cluster: &Cluster, flags: &str) -> CommandOutput {
+    let line = format!("bench --json --keys 200 --warm-up 0s {flags}");
+    cluster.run(&Vec::from_iter(line.split_whitespace()))
+}
 
 #[test]
 fn a_benchmark_starts_its_own_cluster_and_reports_percentiles() {
     let flags = ["--workload", "a", "--keys", "500", "--seconds", "1", "--memory", "64MiB"];
-    let done = run(&[&["bench", "--json"][..], &flags].concat());
+    let done = run(&[&["bench", "--json", "--insecure"][..], &flags].concat());
     let warnings = done.stderr().matches("`cargo run --release -- bench`").count();
     assert_eq!(warnings, usize::from(cfg!(debug_assertions)), "{done:?}");
     let report = done.json();
     assert_eq!(report["workload"], "a");
+    assert_eq!(report["settings"]["keys"], 500);
+    assert_eq!(report["store"]["replicas"], 2);
+    assert_eq!(report["build"]["version"], env!("CARGO_PKG_VERSION"));
     for who in ["bench", "servers"] {
         assert!(report["cpu"][who]["us_per_operation"].as_f64().unwrap() > 0.0);
     }
@@ -29,10 +41,7 @@ fn a_benchmark_starts_its_own_cluster_and_reports_percentiles() {
 #[test]
 fn a_benchmark_runs_operations_of_several_requests_and_fails_below_its_rate() {
     let cluster = Cluster::start(&[]);
-    let bench = |flags: &str| {
-        let line = format!("bench --json --keys 200 --seconds 1 --warm-up 0s --depth 2 {flags}");
-        cluster.run(&line.split(' ').collect::<Vec<_>>())
-    };
+    let bench = |flags: &str| bench(&cluster, &format!("--seconds 1 --depth 2 {flags}"));
     let scans = bench("--workload e --clients 3 --threads 2").json();
     assert!(scans["latency_us"]["scan"].is_object(), "{scans}");
 
@@ -43,4 +52,69 @@ fn a_benchmark_runs_operations_of_several_requests_and_fails_below_its_rate() {
     assert!(report["latency_us"]["read_modify_write"].is_object());
     let counts = ["done", "started", "intended"].map(|name| report["open_loop"][name].as_u64());
     assert!(counts[0] > Some(0) && counts.is_sorted(), "{report}");
+}
+
+#[test]
+fn a_stall_at_the_end_of_a_run_is_in_its_percentiles() {
+    let (cluster, _) = cluster_without_failover();
+    cluster.json(&["table", "create", "bench"]);
+    let flags = "--workload d --write-share 1 --rate 200 --depth 1 --seconds 5 --deadline 60s";
+    let done = std::thread::scope(|scope| {
+        let binary = &cluster.up.binary;
+        let line = format!("bench --json --no-fill --warm-up 0s {flags}");
+        let run = scope.spawn(move || binary.run(&Vec::from_iter(line.split(' ')), b"").unwrap());
+        await_that("the run inserts", || objects(&cluster, "bench") > 50);
+        let server = cluster.of_role("server")[0].pid;
+        suspend(server);
+        std::thread::sleep(Duration::from_secs(6));
+        send(server, Signal::CONT);
+        CommandOutput(run.join().unwrap())
+    });
+    assert_eq!(done.code(), 1, "{done:?}");
+    let report: Value = done.stdout().parse().unwrap();
+    let [started, unsent] = ["started", "unsent"].map(|name| &report["open_loop"][name]);
+    assert_eq!(started.as_u64().unwrap() + unsent.as_u64().unwrap(), 1_000);
+    assert!(report["latency_us"]["write"]["p90"].as_f64().unwrap() > 1e6, "{report}");
+}
+
+#[test]
+fn one_load_runs_on_a_cluster_and_on_its_front_and_the_runs_are_compared() {
+    let (cluster, front) = cluster_without_failover();
+    let directory = tempfile::tempdir().unwrap();
+    let [native, redis, svg] = ["native.json", "front.json", "both.svg"]
+        .map(|name| directory.path().join(name).to_str().unwrap().to_owned());
+    let load = "--seconds 1 --depth 2 --write-share 100% --transaction-keys 2 --ttl 1h \
+                --value-size 10..2KiB --replicas 1";
+    let through_front = format!("--redis redis://{front}/3 --wait 2");
+    for (file, store) in [(&native, ""), (&redis, &through_front)] {
+        let done = bench(&cluster, &format!("{load} {store}"));
+        assert!(done.stderr().contains("--replicas has no effect"), "{done:?}");
+        assert!(done.json()["latency_us"]["transaction"].is_object());
+        std::fs::write(file, done.stdout()).unwrap();
+    }
+    assert_eq!([objects(&cluster, "bench"), objects(&cluster, "db3")], [200, 200]);
+
+    let compared = cluster.json(&["bench", "report", &native, &redis, "--svg", &svg]);
+    let picture = std::fs::read_to_string(&svg).unwrap();
+    assert!(picture.contains(">native<") && picture.contains(">front<"), "{picture}");
+    let each = [0, 1].map(|run| compared["runs"][run]["operations"].as_u64().unwrap());
+    let merged = cluster.json(&["bench", "report", "--merge", &native, &redis]);
+    assert_eq!(merged["operations"], each[0] + each[1]);
+
+    bench(&cluster, &format!("--redis redis://{front} --wait 3"))
+        .assert_failed(5, "only 2 replicas confirmed");
+    bench(&cluster, &format!("--svg {svg}/below.svg")).assert_failed(2, "--svg");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_sweep_ends_at_the_first_rate_that_is_not_kept() {
+    let (cluster, _) = cluster_without_failover();
+    let svg = tempfile::NamedTempFile::new().unwrap();
+    let flags = format!("--sweep --rate 100 --depth 1 --seconds 1 --svg {}", svg.path().display());
+    let report = bench(&cluster, &flags).json();
+    let (last, kept) = report["sweep"].as_array().unwrap().split_last().unwrap();
+    assert!(last["overloaded"] == true && kept.iter().all(|step| step["overloaded"] == false));
+    assert_eq!(report["highest_rate"], kept[kept.len() - 1]["open_loop"]["rate"]);
+    assert!(std::fs::read_to_string(svg.path()).unwrap().contains(">ramkeep p99<"));
 }

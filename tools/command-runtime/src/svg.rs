@@ -1,9 +1,12 @@
 //! The parts that the pictures of drills and benchmarks share: the page, scales and ticks.
 
+use std::io::ErrorKind;
 use std::path::Path;
 
+use rustix::fs::{Access, access};
+
 use crate::failure::Failure;
-use crate::save::write_atomically;
+use crate::save::{PartialFile, write_atomically};
 
 /// Width of the picture, in pixels.
 pub const WIDTH: f64 = 900.0;
@@ -43,7 +46,24 @@ pub fn head(title: &str, height: f64) -> String {
 
 /// Escapes text for an element or an attribute.
 pub fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('"', "&quot;")
+    // XML has no way to write most control characters.
+    let text = text.replace(char::is_control, " ").replace('&', "&amp;");
+    text.replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+}
+
+/// Refuses an `--svg` that cannot be written, so that no run is wasted. It changes no file.
+pub fn check_path(path: Option<&Path>) -> Result<(), Failure> {
+    let Some(path) = path else {
+        return Ok(());
+    };
+    let writable = if path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/") {
+        Err(ErrorKind::IsADirectory.into())
+    } else if access(path, Access::WRITE_OK).is_ok() {
+        Ok(())
+    } else {
+        PartialFile::create(path, 0o600).map(drop)
+    };
+    writable.map_err(|error| Failure::usage(format_args!("--svg {}: {error}", path.display())))
 }
 
 /// Writes the file that `--svg` names.

@@ -2,10 +2,14 @@
 //! SoCC'10; the zipfian generator is Gray et al.'s, SIGMOD'94).
 
 use fastrand::Rng;
-use ramkeep_wire::{KeyHasher, TableId};
 
 /// YCSB's zipfian constant.
 const THETA: f64 = 0.99;
+/// The ranks that a scrambled zipfian draws from, as in YCSB. They far outnumber the keys, so their
+/// hashes reach every key.
+const SCRAMBLED_RANKS: u64 = 10_000_000_000;
+/// The terms of the zeta function that are summed. An integral approximates the rest.
+const EXACT_ZETA_TERMS: u64 = 10_000;
 /// Bytes of a key: `user` and 16 decimal digits.
 pub(crate) const KEY_LEN: usize = 20;
 
@@ -25,6 +29,7 @@ pub(crate) enum Distribution {
 pub(crate) struct KeyChooser {
     distribution: Distribution,
     items: u64,
+    ranks: u64,
     zeta: f64,
     eta: f64,
     alpha: f64,
@@ -32,18 +37,16 @@ pub(crate) struct KeyChooser {
 }
 
 impl KeyChooser {
-    /// Over `items` keys. Takes time in proportion to `items` for all but uniform.
+    /// A chooser over `items` keys.
     pub(crate) fn new(distribution: Distribution, items: u64) -> Self {
         let items = items.max(1);
         let zeta_of_two = zeta(2);
-        let zeta = match distribution {
-            Distribution::Uniform => 1.0,
-            Distribution::Zipfian | Distribution::Latest => zeta(items),
-        };
-        let eta = (1.0 - (2.0 / items as f64).powf(1.0 - THETA)) / (1.0 - zeta_of_two / zeta);
+        let ranks = if distribution == Distribution::Zipfian { SCRAMBLED_RANKS } else { items };
+        let zeta = zeta(ranks);
+        let eta = (1.0 - (2.0 / ranks as f64).powf(1.0 - THETA)) / (1.0 - zeta_of_two / zeta);
         let alpha = 1.0 / (1.0 - THETA);
         let half_power = 1.0 + 0.5f64.powf(THETA);
-        Self { distribution, items, zeta, eta, alpha, half_power }
+        Self { distribution, items, ranks, zeta, eta, alpha, half_power }
     }
 
     /// Chooses an existing key. `newest` is the number of the last key.
@@ -65,18 +68,24 @@ impl KeyChooser {
         if uz < self.half_power {
             return 1;
         }
-        let rank = self.items as f64 * (self.eta * u - self.eta + 1.0).powf(self.alpha);
-        (rank as u64).min(self.items - 1)
+        let rank = self.ranks as f64 * (self.eta * u - self.eta + 1.0).powf(self.alpha);
+        (rank as u64).min(self.ranks - 1)
     }
 }
 
-fn zeta(items: u64) -> f64 {
-    (1..=items).map(|i| (i as f64).powf(-THETA)).sum()
+fn zeta(ranks: u64) -> f64 {
+    let exact = ranks.min(EXACT_ZETA_TERMS);
+    let sum: f64 = (1..=exact).map(|rank| (rank as f64).powf(-THETA)).sum();
+    let integral = |rank: u64| (rank as f64 + 0.5).powf(1.0 - THETA) / (1.0 - THETA);
+    sum + integral(ranks) - integral(exact)
 }
 
-/// Spreads hot keys over the key space.
+/// Spreads hot keys over the key space. This is YCSB's hash: the magnitude of FNV-1a.
 fn scramble(rank: u64) -> u64 {
-    KeyHasher::default().hash(TableId(0), &rank.to_le_bytes()).0
+    const OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+    const PRIME: u64 = 0x0100_0000_01b3;
+    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(PRIME);
+    rank.to_le_bytes().into_iter().fold(OFFSET_BASIS, step).cast_signed().unsigned_abs()
 }
 
 /// The text of a key.
@@ -108,13 +117,18 @@ mod tests {
     }
 
     #[test]
-    fn uniform_keys_are_even_and_zipfian_ones_are_not() {
-        let uniform = counts(Distribution::Uniform);
-        assert!(uniform.iter().all(|count| (40..200).contains(count)));
-        let mut zipfian = counts(Distribution::Zipfian);
-        zipfian.sort_unstable();
-        let hot: u32 = zipfian.iter().rev().take(10).sum();
-        assert!((30_000..60_000).contains(&hot), "the ten hottest got {hot} of 100,000");
+    fn uniform_keys_are_even() {
+        assert!(counts(Distribution::Uniform).iter().all(|count| (40..200).contains(count)));
+    }
+
+    #[test]
+    fn the_zipfian_reaches_every_key_and_gives_the_hottest_four_percent() {
+        let mut counts = counts(Distribution::Zipfian);
+        counts.sort_unstable();
+        assert!(counts[0] > 0);
+        assert!((3_500..4_300).contains(&counts[999]), "{}", counts[999]);
+        // YCSB has this sum as a constant.
+        assert!((zeta(SCRAMBLED_RANKS) - 26.469_028).abs() < 1e-5);
     }
 
     #[test]

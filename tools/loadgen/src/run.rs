@@ -1,65 +1,47 @@
-//! Runs a workload: threads with their clients, and one set of histograms a thread.
+//! Runs a workload. Each thread has its clients, and `depth` tasks for each of them.
 //!
-//! Closed loop: a client starts an operation whenever it has fewer than `depth` under way. Open
-//! loop: it also waits for the operation's intended time.
+//! In a closed loop, a task starts an operation as soon as its last one has ended. In an open loop,
+//! the idle tasks of a thread take turns at its pacer.
 
+use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use fastrand::Rng;
+use futures_util::future::join_all;
 use parking_lot::Mutex;
-use ramkeep_client::{Error, PollMode, Table};
 use ramkeep_command_runtime::{Failure, runtime};
 use ramkeep_wire::limits::HANDSHAKE_CONNECTIONS;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
-use crate::clients::{BenchClient, work};
-use crate::driver::{SessionDriver, now};
-use crate::keys::key_text;
-use crate::operations::{BenchState, ClientOperations};
+use crate::clock::{PreciseTimer, now};
+use crate::measured::{LatencyRecorder, Measured};
 use crate::pacing::{RateShare, StartSchedule};
 use crate::plan::BenchPlan;
-use crate::report::Measured;
+use crate::targets::BenchClient;
 
-/// Keys in one batch while the table is filled.
-const FILL_BATCH: u64 = 500;
-/// Operations by which a client gets its map, its lease and its connections before a run.
-const FIRST_OPERATIONS: u64 = 32;
+/// Operations by which a client gets its lease and its connections before a run.
+const FIRST_OPERATIONS: u16 = 32;
 
 /// Clients that connect at once: far fewer than the handshakes that a listener allows.
 static CONNECTING: Semaphore = Semaphore::const_new(HANDSHAKE_CONNECTIONS / 4);
 
-/// When the warm-up begins, and the measured time after it.
-type RunTimes = (Duration, Range<Duration>);
-
-/// Puts every key into the table.
-pub async fn fill(
-    table: &Table,
-    plan: &BenchPlan,
-    mut progress: impl FnMut(u64),
-) -> Result<(), Error> {
-    let value = vec![b'v'; plan.value_size];
-    let mut first = 0;
-    while first < plan.keys {
-        let last = (first + FILL_BATCH).min(plan.keys);
-        let items: Vec<_> = (first..last).map(|key| (key_text(key), &value)).collect();
-        for result in table.multi_write(&items).await {
-            result?;
-        }
-        first = last;
-        progress(first);
-    }
-    Ok(())
+/// The phases of a run.
+#[derive(Clone, Default)]
+struct RunTimes {
+    warm_up_start: Duration,
+    measured: Range<Duration>,
 }
 
 /// The threads of a run. Dropping this stops them.
 pub struct BenchRun {
-    shared: Arc<BenchState>,
+    stop: Arc<AtomicBool>,
     threads: Vec<oneshot::Receiver<Result<Measured, Failure>>>,
-    /// The time that is measured.
-    pub(crate) measured: Range<Duration>,
+    /// Never sends again. Threads keep their connections until it is dropped.
+    times: watch::Sender<RunTimes>,
 }
 
 impl BenchRun {
@@ -69,35 +51,41 @@ impl BenchRun {
         warm_up: Duration,
         duration: Duration,
     ) -> Result<Self, Failure> {
-        let shared = Arc::new(BenchState::new(plan));
-        let (announce, times) = watch::channel(RunTimes::default());
-        let (connecting, mut connected) = mpsc::channel(1);
-        let mut threads = Vec::new();
-        for number in 0..shared.plan.threads {
-            let (sender, end) = oneshot::channel();
-            let thread = BenchThread {
-                shared: shared.clone(),
-                measured: Arc::default(),
-                times: times.clone(),
-            };
-            let work = thread.run(number, connecting.clone());
-            let work = move || runtime::current_thread()?.block_on(work);
-            let builder = std::thread::Builder::new().name(format!("bench-{number}"));
-            builder.spawn(move || drop(sender.send(work())))?;
-            threads.push(end);
+        let mut run = Self { stop: Arc::default(), threads: Vec::new(), times: Default::default() };
+        let (connecting, mut connect_failures) = mpsc::unbounded_channel();
+        for index in 0..plan.threads {
+            let (result, end) = oneshot::channel();
+            let thread = BenchThread { plan: plan.clone(), index, stop: run.stop.clone() };
+            let work = thread.run(connecting.clone(), run.times.subscribe(), result);
+            let runtime = runtime::current_thread()?;
+            let builder = std::thread::Builder::new().name(format!("bench-{index}"));
+            builder.spawn(move || runtime.block_on(work))?;
+            run.threads.push(end);
         }
         drop(connecting);
-        connected.recv().await;
-        let since = now();
-        let from = since.saturating_add(warm_up);
+        if let Some(failure) = connect_failures.recv().await {
+            return Err(failure);
+        }
+        let warm_up_start = now();
+        let from = warm_up_start.saturating_add(warm_up);
         let measured = from..from.saturating_add(duration);
-        announce.send_replace((since, measured.clone()));
-        Ok(Self { shared, threads, measured })
+        run.times.send_replace(RunTimes { warm_up_start, measured });
+        Ok(run)
+    }
+
+    /// The time that is measured.
+    pub(crate) fn measured(&self) -> Range<Duration> {
+        self.times.borrow().measured.clone()
     }
 
     /// Starts no more operations, and waits for those in flight.
-    pub async fn finish(mut self) -> Result<Measured, Failure> {
-        self.shared.stop.store(true, Relaxed);
+    pub async fn stop(self) -> Result<Measured, Failure> {
+        self.stop.store(true, Relaxed);
+        self.join().await
+    }
+
+    /// Waits until the last operation has ended.
+    pub(crate) async fn join(mut self) -> Result<Measured, Failure> {
         let mut all = Measured::default();
         for end in self.threads.drain(..) {
             let panicked = |_| Failure::new("a thread of the benchmark ended by a panic");
@@ -109,65 +97,132 @@ impl BenchRun {
 
 impl Drop for BenchRun {
     fn drop(&mut self) {
-        self.shared.stop.store(true, Relaxed);
+        self.stop.store(true, Relaxed);
     }
 }
 
-/// The state that the clients of one thread share.
-#[derive(Clone)]
 struct BenchThread {
-    shared: Arc<BenchState>,
-    measured: Arc<Mutex<Measured>>,
-    times: watch::Receiver<RunTimes>,
+    plan: BenchPlan,
+    index: u16,
+    stop: Arc<AtomicBool>,
 }
 
 impl BenchThread {
     /// Runs this thread's clients. Drops `connecting` when they are ready.
-    async fn run(mut self, thread: u16, connecting: mpsc::Sender<()>) -> Result<Measured, Failure> {
-        let BenchPlan { clients, threads, rate, poll, .. } = self.shared.plan;
-        let indexes = (thread..clients).step_by(threads.into());
-        let connects: JoinSet<_> =
-            indexes.clone().map(|index| self.clone().connect(index)).collect();
-        let mut all: Vec<_> = connects.join_all().await.into_iter().collect::<Result<_, _>>()?;
+    async fn run(
+        self,
+        connecting: mpsc::UnboundedSender<Failure>,
+        mut times: watch::Receiver<RunTimes>,
+        result: oneshot::Sender<Result<Measured, Failure>>,
+    ) {
+        let own = (self.index..self.plan.clients).step_by(self.plan.threads.into());
+        let connects: JoinSet<_> = own.map(|index| connect(self.plan.clone(), index)).collect();
+        let clients: Vec<_> = match connects.join_all().await.into_iter().collect() {
+            Ok(clients) => clients,
+            Err(failure) => return drop(connecting.send(failure)),
+        };
         drop(connecting);
-        self.times.changed().await.map_err(Failure::new)?;
-        let (since, measured) = self.times.borrow().clone();
-        for (client, index) in all.iter_mut().zip(indexes) {
-            let share = rate.map(|rate| RateShare { rate, index, clients });
-            client.schedule = StartSchedule::new(since, measured.clone(), share);
-            client.due = Duration::ZERO;
+        if times.changed().await.is_ok() {
+            let announced = times.borrow().clone();
+            drop(result.send(self.measure(&clients, announced).await));
+            // No connection closes while another thread still measures.
+            let _ = times.changed().await;
         }
-        let are_dense =
-            rate.is_none() && all.iter().all(|client| client.driver.uses_only_shared_memory());
-        if all.len() == 1 || poll == PollMode::Always || (poll == PollMode::Adaptive && are_dense) {
-            work(&mut all, &self.measured, poll).await?;
-        } else {
-            // The runtime polls the connections of all these tasks together.
-            let tasks: JoinSet<_> =
-                all.into_iter().map(|client| self.clone().run_single(client)).collect();
-            // No connection closes while another client of this thread still measures.
-            for ended in tasks.join_all().await {
-                ended?;
+    }
+
+    async fn measure(
+        self,
+        clients: &[Arc<BenchClient>],
+        times: RunTimes,
+    ) -> Result<Measured, Failure> {
+        let Self { plan, index, stop } = self;
+        let timer = PreciseTimer::new()?;
+        let pacer = plan.rate.map(|rate| {
+            let share = RateShare { rate, index, threads: plan.threads };
+            let schedule = StartSchedule::new(times.warm_up_start, times.measured.clone(), share);
+            tokio::sync::Mutex::new(OpenLoopPacer { schedule, timer })
+        });
+        let mut random = Rng::with_seed(plan.seed.rotate_left(16) ^ u64::from(index));
+        let recorder = Mutex::new(LatencyRecorder::new(times.measured.clone(), plan.has_timeline));
+        let load = Arc::new(ThreadLoad { plan, stop, times, pacer, recorder });
+        let tasks = (0..load.plan.depth).flat_map(|_| clients);
+        let tasks: JoinSet<_> =
+            tasks.map(|client| load.clone().work(client.clone(), random.fork())).collect();
+        tasks.join_all().await.into_iter().collect::<io::Result<()>>()?;
+        if let Some(pacer) = &load.pacer {
+            for (wait, count) in pacer.lock().await.schedule.unsent() {
+                load.recorder.lock().unsent(load.plan.workload.mix.next(&mut random), &wait, count);
             }
         }
-        Ok(std::mem::take(&mut *self.measured.lock()))
+        Ok(std::mem::take(&mut load.recorder.lock().measured))
+    }
+}
+
+async fn connect(plan: BenchPlan, index: u16) -> Result<Arc<BenchClient>, Failure> {
+    let _permit = CONNECTING.acquire().await;
+    let client = plan.target.connect().await?;
+    let workload = &plan.workload;
+    let mut random = Rng::with_seed(index.into());
+    let at_once = plan.depth.min(FIRST_OPERATIONS);
+    for _ in 0..FIRST_OPERATIONS / at_once {
+        let operations = (0..at_once).map(|_| {
+            let kind = workload.mix.next(&mut random);
+            client.execute(workload.request(kind, &mut random), workload)
+        });
+        // The run itself reports the errors that last.
+        if join_all(operations).await.iter().any(Result::is_err) {
+            break;
+        }
+    }
+    Ok(Arc::new(client))
+}
+
+struct OpenLoopPacer {
+    schedule: StartSchedule,
+    timer: PreciseTimer,
+}
+
+/// The state that the tasks of one thread share.
+struct ThreadLoad {
+    plan: BenchPlan,
+    stop: Arc<AtomicBool>,
+    times: RunTimes,
+    /// `None` in a closed loop. The lock is fair, so the clients take turns.
+    pacer: Option<tokio::sync::Mutex<OpenLoopPacer>>,
+    recorder: Mutex<LatencyRecorder>,
+}
+
+impl ThreadLoad {
+    /// Runs one operation after another.
+    async fn work(self: Arc<Self>, client: Arc<BenchClient>, mut random: Rng) -> io::Result<()> {
+        let workload = &self.plan.workload;
+        let mut idle_since = self.times.warm_up_start;
+        while let Some(due) = self.await_due(idle_since).await? {
+            let kind = workload.mix.next(&mut random);
+            let error = client.execute(workload.request(kind, &mut random), workload).await.err();
+            idle_since = now();
+            let has_failed = error.is_some();
+            self.recorder.lock().ended(kind, &(due..idle_since), error);
+            if has_failed {
+                // An operation that fails at once would never let other tasks run.
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
     }
 
-    async fn connect(self, index: u16) -> Result<BenchClient, Failure> {
-        let connected_by = now().saturating_add(self.shared.plan.deadline);
-        let _permit = CONNECTING.acquire().await;
-        let client = BenchClient {
-            driver: SessionDriver::new(&self.shared.plan)?,
-            operations: ClientOperations::new(self.shared.clone(), index),
-            schedule: StartSchedule::unmeasured(FIRST_OPERATIONS, connected_by),
-            due: Duration::ZERO,
+    /// Waits for the next operation, and returns the time from which its latency counts.
+    async fn await_due(&self, idle_since: Duration) -> io::Result<Option<Duration>> {
+        let Some(pacer) = &self.pacer else {
+            let is_over = idle_since >= self.times.measured.end || self.stop.load(Relaxed);
+            return Ok((!is_over).then_some(idle_since));
         };
-        self.run_single(client).await
-    }
-
-    /// Runs one client that sleeps whenever it waits.
-    async fn run_single(self, mut client: BenchClient) -> Result<BenchClient, Failure> {
-        work(std::slice::from_mut(&mut client), &self.measured, PollMode::Never).await?;
-        Ok(client)
+        let mut pacer = pacer.lock().await;
+        let Some(due) = pacer.schedule.claim(now()).filter(|_| !self.stop.load(Relaxed)) else {
+            return Ok(None);
+        };
+        let started = pacer.timer.sleep_until(due).await?;
+        self.recorder.lock().paced(due, idle_since, started);
+        Ok(Some(due))
     }
 }

@@ -1,119 +1,95 @@
-//! The workloads: their operation mixes and key distributions.
+//! Chooses the keys and values of operations, and verifies what reads return.
 
-use std::str::FromStr;
+use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use fastrand::Rng;
 
-use crate::keys::Distribution;
+use crate::keys::KeyChooser;
+use crate::mix::{BenchOp, OperationMix};
 
-/// The kind of an operation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum BenchOp {
-    /// Read a key.
-    Read,
-    /// Write a key that exists.
-    Update,
-    /// Write a new key.
-    Insert,
-    /// Some objects from a key on, in order.
-    Range,
-    /// Some objects from a key's hash on. It stands in for a range if the table cannot be ordered.
-    Scan,
-    /// Read a key, then write it.
-    ReadModifyWrite,
+/// Maximum length of a scan in workload e, as in YCSB.
+const MAX_SCAN: u64 = 100;
+
+/// The load that all clients of a benchmark share.
+pub struct Workload {
+    pub(crate) mix: OperationMix,
+    /// The number of keys that are written before the run.
+    pub(crate) keys: u64,
+    /// The sizes of values in bytes. Each is equally likely.
+    pub(crate) sizes: RangeInclusive<usize>,
+    /// The time to live of every value that is written.
+    pub(crate) ttl: Option<Duration>,
+    /// The keys that one transaction reads and writes.
+    pub(crate) transaction_keys: u16,
+    chooser: KeyChooser,
+    /// The number of the last key. Each insert raises it.
+    newest: AtomicU64,
+    longest_value: Vec<u8>,
 }
 
-impl BenchOp {
-    /// The names under which latencies are reported.
-    pub(crate) const LABELS: [&str; 4] = ["read", "write", "scan", "read_modify_write"];
+/// One operation. Keys are given by their numbers.
+pub(crate) enum BenchRequest<'a> {
+    Read { key: u64 },
+    Write { key: u64, value: &'a [u8] },
+    ReadModifyWrite { key: u64, value: &'a [u8] },
+    Transaction { keys: Vec<u64>, value: &'a [u8] },
+    Range { key: u64, objects: u64 },
+    Scan { key: u64, objects: u64 },
+}
 
-    /// The index of this operation's name in `LABELS`.
-    pub(crate) fn label(self) -> usize {
-        match self {
-            Self::Read => 0,
-            Self::Update | Self::Insert => 1,
-            Self::Range | Self::Scan => 2,
-            Self::ReadModifyWrite => 3,
+impl Workload {
+    /// A load whose values do not expire.
+    pub fn new(mix: OperationMix, keys: u64, sizes: RangeInclusive<usize>) -> Self {
+        Self {
+            mix,
+            keys,
+            ttl: None,
+            transaction_keys: 1,
+            chooser: KeyChooser::new(mix.distribution, keys),
+            newest: AtomicU64::new(keys.saturating_sub(1)),
+            longest_value: vec![b'v'; *sizes.end()],
+            sizes,
         }
     }
-}
 
-/// A named mix of operations.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct OperationMix {
-    /// Its name on the command line.
-    pub(crate) name: &'static str,
-    pub(crate) distribution: Distribution,
-    /// The percentage of each kind of operation.
-    shares: [(BenchOp, u8); 2],
-}
-
-const fn mix(
-    name: &'static str,
-    distribution: Distribution,
-    shares: [(BenchOp, u8); 2],
-) -> OperationMix {
-    OperationMix { name, distribution, shares }
-}
-
-const WORKLOADS: [OperationMix; 10] = {
-    use BenchOp::{Insert, Range, Read, ReadModifyWrite, Update};
-    use Distribution::{Latest, Uniform, Zipfian};
-    [
-        mix("a", Zipfian, [(Read, 50), (Update, 50)]),
-        mix("b", Zipfian, [(Read, 95), (Update, 5)]),
-        mix("c", Zipfian, [(Read, 100), (Update, 0)]),
-        mix("d", Latest, [(Read, 95), (Insert, 5)]),
-        mix("e", Zipfian, [(Range, 95), (Insert, 5)]),
-        mix("f", Zipfian, [(Read, 50), (ReadModifyWrite, 50)]),
-        mix("read", Uniform, [(Read, 100), (Update, 0)]),
-        mix("write", Uniform, [(Read, 0), (Update, 100)]),
-        mix("write-hot", Zipfian, [(Read, 0), (Update, 100)]),
-        mix("mixed", Uniform, [(Read, 50), (Update, 50)]),
-    ]
-};
-
-impl OperationMix {
-    pub(crate) fn has_ranges(&self) -> bool {
-        self.shares[0].0 == BenchOp::Range
-    }
-
-    /// The same mix for a table that is not ordered.
-    pub(crate) fn without_ranges(mut self) -> Self {
-        self.shares[0].0 = BenchOp::Scan;
-        self
-    }
-
-    /// The next operation's kind.
-    pub(crate) fn next(&self, random: &mut Rng) -> BenchOp {
-        let [(first, share), (second, _)] = self.shares;
-        if random.u64(..100) < u64::from(share) { first } else { second }
-    }
-}
-
-impl FromStr for OperationMix {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        WORKLOADS.into_iter().find(|workload| workload.name == text).ok_or_else(|| {
-            "workloads are a, b, c, d, e, f, read, write, write-hot and mixed".to_owned()
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn shares_add_up_and_are_kept() {
-        for workload in WORKLOADS {
-            assert_eq!(workload.shares.iter().map(|(_, share)| share).sum::<u8>(), 100);
+    /// Draws the keys and the value of an operation.
+    pub(crate) fn request(&self, kind: BenchOp, random: &mut Rng) -> BenchRequest<'_> {
+        let value = self.value(random);
+        let mut key = || self.chooser.choose(random, self.newest.load(Relaxed));
+        match kind {
+            BenchOp::Read => BenchRequest::Read { key: key() },
+            BenchOp::Update => BenchRequest::Write { key: key(), value },
+            BenchOp::Insert => {
+                BenchRequest::Write { key: self.newest.fetch_add(1, Relaxed) + 1, value }
+            }
+            BenchOp::ReadModifyWrite => BenchRequest::ReadModifyWrite { key: key(), value },
+            BenchOp::Transaction => {
+                let keys = (0..self.transaction_keys).map(|_| key()).collect();
+                BenchRequest::Transaction { keys, value }
+            }
+            BenchOp::Range => BenchRequest::Range { key: key(), objects: random.u64(1..=MAX_SCAN) },
+            BenchOp::Scan => BenchRequest::Scan { key: key(), objects: random.u64(1..=MAX_SCAN) },
         }
-        let workload: OperationMix = "b".parse().expect("a workload of that name");
-        let mut random = Rng::with_seed(3);
-        let reads = (0..10_000).filter(|_| workload.next(&mut random) == BenchOp::Read).count();
-        assert!((9_300..9_700).contains(&reads));
-        assert!("g".parse::<OperationMix>().is_err());
+    }
+
+    /// Draws a value.
+    pub(crate) fn value(&self, random: &mut Rng) -> &[u8] {
+        &self.longest_value[..random.usize(self.sizes.clone())]
+    }
+
+    /// Verifies the size of the value that a read has returned.
+    pub(crate) fn verify(&self, key: u64, size: Option<usize>) -> Result<(), &'static str> {
+        match size {
+            // Only the initial keys must exist: another client may still be inserting a newer key.
+            None if key < self.keys && self.ttl.is_none() => {
+                Err("a key is missing: was the table filled with as many --keys?")
+            }
+            Some(size) if !self.sizes.contains(&size) => {
+                Err("a value has another size: was the table filled with this --value-size?")
+            }
+            _ => Ok(()),
+        }
     }
 }

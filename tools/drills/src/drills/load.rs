@@ -1,11 +1,12 @@
 //! `drill load`: keeps every core busy for a long time. No server may be declared crashed, and the
 //! leader must not change. With `--kill` a real crash must still be detected under that load.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use ramkeep_command_runtime::{Failure, units};
-use ramkeep_loadgen::{BenchPlan, BenchRun, Measured, OperationMix, fill};
+use ramkeep_loadgen::{BenchPlan, BenchRun, BenchTarget, Measured, Workload};
 use ramkeep_rpc::PollMode;
 use ramkeep_wire::Ballot;
 use ramkeep_wire::coordinator::{ClusterStatus, ServerState, SuspicionCounts};
@@ -80,7 +81,7 @@ impl LoadDrillArgs {
         }
         let mut load = Measured::default();
         for client in clients {
-            load.merge(client.finish().await?);
+            load.merge(client.stop().await?);
         }
         let per_second = load.operations as f64 / began.elapsed().as_secs_f64();
         testbed.report.add(facts! {
@@ -97,32 +98,32 @@ impl LoadDrillArgs {
 
     /// Clients that read as fast as they can, and write a little.
     async fn start_clients(&self, access: &ClusterAccess) -> Result<[BenchRun; 2], Failure> {
-        let [read, write] = ["read", "write"].map(str::parse::<OperationMix>);
-        let read = read.map_err(Failure::new)?;
-        let write = write.map_err(Failure::new)?;
-        let table = access.connect().await?.create_table(TABLE).await?;
+        let workload = |name: &str| {
+            let mix = name.parse().map_err(Failure::new)?;
+            Ok::<_, Failure>(Arc::new(Workload::new(mix, KEYS, VALUE..=VALUE)))
+        };
+        let target = |poll| BenchTarget::Native {
+            builder: access.builder().deadline(RECOVERY_DEADLINE).poll_mode(poll),
+            table: TABLE.to_owned(),
+        };
+        access.connect().await?.create_table(TABLE).await?;
         let reads = BenchPlan {
-            coordinators: access.addresses.clone(),
-            identity: access.credentials.identity()?,
-            table: table.id(),
-            deadline: RECOVERY_DEADLINE,
-            workload: read,
-            keys: KEYS,
-            value_size: VALUE,
+            target: target(PollMode::Always),
+            workload: workload("read")?,
             clients: self.clients,
             threads: self.clients,
-            depth: usize::from(self.depth),
+            depth: self.depth,
             rate: None,
-            poll: PollMode::Always,
             seed: 0,
+            has_timeline: false,
         };
-        fill(&table, &reads, |_| {}).await?;
+        reads.target.fill(&reads.workload, |_| {}).await?;
         let writes = BenchPlan {
-            workload: write,
+            target: target(PollMode::Never),
+            workload: workload("write")?,
             threads: 1,
             depth: 1,
             rate: Some(WRITES_PER_SECOND as f64),
-            poll: PollMode::Never,
             ..reads.clone()
         };
         let start = |plan| BenchRun::start(plan, Duration::ZERO, Duration::MAX);

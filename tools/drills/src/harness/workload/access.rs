@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ramkeep_client::Client;
+use ramkeep_client::{Builder, Client};
 use ramkeep_cluster::Namespace;
 use ramkeep_cluster::watch::WAIT_TIMEOUT;
 use ramkeep_command_runtime::{CredentialArgs, Failure};
@@ -36,11 +36,15 @@ impl ClusterAccess {
         self.connect().await
     }
 
+    /// The addresses and credentials, as the settings of a client.
+    pub(crate) fn builder(&self) -> Builder {
+        self.credentials.apply_to(Client::builder().coordinators(self.addresses.clone()))
+    }
+
     /// A client of the cluster.
     pub(crate) async fn connect(&self) -> Result<Client, Failure> {
-        let builder = Client::builder().coordinators(self.addresses.clone());
         // There may be no leader for a while.
-        let builder = self.credentials.apply_to(builder).deadline(WAIT_TIMEOUT);
+        let builder = self.builder().deadline(WAIT_TIMEOUT);
         Ok(builder.connect().await?.with_deadline(DEFAULT_DEADLINE))
     }
 }

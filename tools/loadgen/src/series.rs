@@ -1,0 +1,138 @@
+//! The result of one `ramkeep bench`: a single run, or the steps of a sweep.
+
+use ramkeep_command_runtime::Columns;
+use serde_json::{Map, Value, json};
+
+use crate::report::BenchReport;
+
+/// The rates of a sweep within one power of ten.
+const RATE_FACTORS: [f64; 5] = [1.0, 1.6, 2.5, 4.0, 6.3];
+/// The bound on the 99th percentile for `highest_rate_p99_under_1ms`, in microseconds.
+const LOW_LATENCY_US: f64 = 1_000.0;
+
+/// The rising rates of a sweep.
+pub(crate) fn sweep_rates(first: f64) -> impl Iterator<Item = f64> {
+    let decades = std::iter::successors(Some(first), |rate| Some(rate * 10.0));
+    decades.flat_map(|rate| RATE_FACTORS.map(|factor| (rate * factor).round()))
+}
+
+/// Runs of one load on one store.
+#[derive(Debug)]
+pub(crate) struct RunSeries {
+    /// The name in tables and pictures.
+    pub(crate) name: String,
+    /// The settings, the store, the build and the machine.
+    pub(crate) context: Map<String, Value>,
+    pub(crate) is_sweep: bool,
+    /// At least one run.
+    pub(crate) steps: Vec<BenchReport>,
+}
+
+impl RunSeries {
+    /// The result for `--json`.
+    pub(crate) fn json(&self) -> Value {
+        let mut json = match self.is_sweep {
+            false => self.steps[0].json(),
+            true => json!({
+                "workload": self.steps[0].workload,
+                "sweep": Value::from_iter(self.steps.iter().map(BenchReport::json)),
+                "highest_rate": self.highest_rate(f64::INFINITY),
+                "highest_rate_p99_under_1ms": self.highest_rate(LOW_LATENCY_US),
+            }),
+        };
+        json["name"] = self.name.as_str().into();
+        for (name, value) in &self.context {
+            json[name] = value.clone();
+        }
+        json
+    }
+
+    /// The result for people.
+    pub(crate) fn text(&self) -> String {
+        match self.is_sweep {
+            false => self.steps[0].text(),
+            true => comparison(std::slice::from_ref(self)),
+        }
+    }
+
+    /// Why the series did not pass. A sweep is meant to end in an overload, but not to begin in one.
+    pub(crate) fn failure(&self) -> Option<String> {
+        let last = self.steps.last()?;
+        last.failure().filter(|_| self.steps.len() == 1 || last.measured.error_count() > 0)
+    }
+
+    /// The highest rate that was kept, with the 99th percentile of every kind below `bound_us`.
+    fn highest_rate(&self, bound_us: f64) -> Option<f64> {
+        let is_fast = |step: &&BenchReport| {
+            step.measured.latencies().all(|(_, latencies)| latencies.micros_at(0.99) < bound_us)
+        };
+        self.steps.iter().filter(|step| step.failure().is_none()).rfind(is_fast)?.rate
+    }
+}
+
+/// One table of all runs, with a row for each kind of operation.
+pub(crate) fn comparison(all: &[RunSeries]) -> String {
+    let mut table = Columns::new([
+        "run",
+        "workload",
+        ">asked/s",
+        ">done/s",
+        "operation",
+        ">p50 us",
+        ">p99 us",
+        ">p99.9 us",
+        ">max us",
+        "",
+    ]);
+    let mut notes = String::new();
+    for series in all {
+        let name = &series.name;
+        for step in &series.steps {
+            for (kind, latencies) in step.measured.latencies() {
+                let at = |quantile| format!("{:.1}", latencies.micros_at(quantile));
+                table.row([
+                    name.clone(),
+                    step.workload.clone(),
+                    step.rate.map_or("-".to_owned(), |rate| rate.to_string()),
+                    format!("{:.0}", step.throughput()),
+                    kind.to_owned(),
+                    at(0.5),
+                    at(0.99),
+                    at(0.999),
+                    at(1.0),
+                    if step.is_overloaded() { "overloaded" } else { "" }.to_owned(),
+                ]);
+            }
+            for (error, count) in &step.measured.errors {
+                notes += &format!("{name}: {count} times: {error}\n");
+            }
+        }
+        if series.is_sweep {
+            let [kept, fast] = [f64::INFINITY, LOW_LATENCY_US].map(|bound| {
+                series.highest_rate(bound).map_or("no rate".to_owned(), |rate| format!("{rate}/s"))
+            });
+            notes += &format!("{name} kept {kept}, and {fast} with a p99 under 1 ms\n");
+        }
+    }
+    format!("{table}{notes}").trim_end().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::tests::reads;
+
+    #[test]
+    fn a_sweep_names_the_highest_rates_that_were_kept() {
+        let rates: Vec<f64> = sweep_rates(10.0).take(6).collect();
+        assert_eq!(rates, [10.0, 16.0, 25.0, 40.0, 63.0, 100.0]);
+        let steps = vec![
+            reads(Some(10.0), &[900; 10]),
+            reads(Some(16.0), &[1_100; 16]),
+            reads(Some(25.0), &[900; 20]),
+        ];
+        let sweep = RunSeries { name: "x".to_owned(), context: Map::new(), is_sweep: true, steps };
+        assert!(sweep.text().ends_with("x kept 16/s, and 10/s with a p99 under 1 ms"));
+        assert_eq!(sweep.failure(), None);
+    }
+}
