@@ -236,3 +236,23 @@ fn transfers_keep_their_total_through_kills_of_servers_and_clients_and_through_m
     assert_none(&report, &["wrong_totals", "lost_transfers", "miscounted_transfers"]);
     assert_some(&report, &["transfers", "audits", "conflicts"]);
 }
+
+#[test]
+fn a_drill_that_cannot_succeed_is_refused_before_it_starts() {
+    for (flags, cause) in [
+        ("--svg /nonexistent/crash.svg", "--svg /nonexistent/crash.svg: No such file"),
+        ("--svg /tmp", "is a directory"),
+        ("--size 1GiB --memory 64MiB", "raise --memory"),
+        ("--size 64TiB", "are available"),
+    ] {
+        let done = run(&Vec::from_iter(["drill", "crash"].into_iter().chain(flags.split(' '))));
+        assert!(done.code() == 2 && done.stderr().contains(cause), "{done:?}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_crash_drill_fails_if_its_outage_exceeds_the_limit() {
+    let done = run(&["drill", "crash", "--size", "2MiB", "--steady", "0s", "--within", "1ms"]);
+    assert!(done.code() == 1 && done.stderr().contains("checks: outage_too_long 1"), "{done:?}");
+}

@@ -24,6 +24,7 @@ mod locks;
 mod memory;
 mod moves;
 mod namespaces;
+mod observing;
 mod once;
 mod pages;
 mod ranges;

@@ -127,9 +127,20 @@ pub fn frames_in_memory(frames: Size, replica_memory: Option<Size>, directory: &
 
 /// The memory of the machine.
 pub fn installed() -> Option<Size> {
+    meminfo("MemTotal:")
+}
+
+/// The most memory that new processes can get, including swap.
+pub fn available_memory() -> Option<Size> {
+    let limits = cgroup_limits().into_iter().map(|(_, limit)| limit);
+    let memory = limits.chain(meminfo("MemAvailable:")).min()?;
+    Some(Size(memory.0.saturating_add(meminfo("SwapFree:").map_or(0, |swap| swap.0))))
+}
+
+fn meminfo(field: &str) -> Option<Size> {
     let text = read_to_string("/proc/meminfo").ok()?;
-    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    total.replace("kB", "KiB").parse().ok()
+    let size = text.lines().find_map(|line| line.strip_prefix(field))?;
+    size.replace("kB", "KiB").parse().ok()
 }
 
 /// The memory limits of this process's cgroup and of those above it, in version 2 or 1. Each comes

@@ -24,7 +24,7 @@ use ramkeep_command_runtime::{Failure, FailureKind, Global, Printer, runtime};
 
 use crate::drills::{
     all, bank, churn, clients, cold, coordinator, corrupt, crash, cut, disk, expiry, load, network,
-    outage, pause, power, rejoin, rolling, scale, upgrade,
+    observe, outage, pause, power, rejoin, rolling, scale, upgrade,
 };
 use crate::harness::report::Report;
 use crate::harness::testbed::Round;
@@ -71,6 +71,8 @@ pub enum DrillArgs {
     Scale(scale::ScaleArgs),
     /// Transfer amounts by transactions while servers and clients are killed and tablets move
     Bank(bank::BankArgs),
+    /// Run the checked load on an existing cluster while you cause a fault, and report outages and losses
+    Observe(observe::ObserveArgs),
     /// A client process of `drill bank`
     #[command(hide = true)]
     Teller(bank::teller::TellerArgs),
@@ -80,6 +82,10 @@ pub enum DrillArgs {
 
 /// Runs a drill to its end, or until a signal.
 pub fn run(args: &DrillArgs, global: &Global) -> Result<(), Failure> {
+    if let DrillArgs::Observe(args) = args {
+        // It handles signals itself, because it must remove its table.
+        return runtime::block_on(args.run(Printer::new(global.json))).map_err(not_passed);
+    }
     let drill = async { args.run(global).await.map_err(not_passed) };
     runtime::block_on_until_stopped("the drill", drill)
 }
@@ -145,6 +151,7 @@ impl DrillArgs {
             Self::Scale(args) => args.run(round).await,
             Self::Bank(args) => args.run(round).await,
             Self::Teller(args) => args.run().await.map(|()| Report::new("teller")),
+            Self::Observe(_) => unreachable!("it has no rounds, and `run` has handled it"),
             Self::All(args) => args.run(round).await,
         }
     }

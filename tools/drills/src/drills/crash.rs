@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use ramkeep_client::{Client, PollMode};
-use ramkeep_command_runtime::{Failure, Size, StandbyFrom};
+use ramkeep_command_runtime::{Failure, Size, StandbyFrom, units};
 use ramkeep_wire::limits::MAX_TABLES;
 
 use crate::harness::background::{Background, RepeatCounts, repeat};
@@ -117,7 +117,7 @@ pub struct CrashArgs {
     #[command(flatten)]
     pub(crate) rounds: Rounds,
     /// How long the workload runs before the first kill
-    #[arg(long, default_value = "2s", value_parser = ramkeep_command_runtime::units::duration)]
+    #[arg(long, default_value = "2s", value_parser = units::duration)]
     steady: Duration,
     /// Bytes of a loaded value: N or MIN..MAX
     #[arg(long, default_value = "1000", value_name = "MIN..MAX", value_parser = sizes)]
@@ -146,6 +146,9 @@ pub struct CrashArgs {
     /// with the normal latency. Always on with --role backup
     #[arg(long)]
     heal: bool,
+    /// Fail if keys are unavailable for longer than this
+    #[arg(long, value_name = "TIME", env = "RAMKEEP_CRASH_WITHIN", value_parser = units::duration)]
+    within: Option<Duration>,
     #[command(flatten)]
     common: CommonFlags,
 }
@@ -196,7 +199,13 @@ impl CrashArgs {
             !fits && !testbed.down.is_empty() && testbed.cluster.gone.contains(&group.owner.0)
         };
         let excused = testbed.workload.shared.tally(is_excused);
-        testbed.end(tally.excuse(excused.failed, excused.uncertain))
+        let stays_down = !testbed.down.is_empty();
+        let mut report = testbed.end(tally.excuse(excused.failed, excused.uncertain))?;
+        report.limit_outage(self.within);
+        if self.within.is_some() {
+            report.check(facts! { outage_unended: u8::from(stays_down) });
+        }
+        Ok(report)
     }
 
     fn setup(&self) -> Result<DrillSetup, Failure> {

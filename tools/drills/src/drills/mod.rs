@@ -13,6 +13,7 @@ pub(crate) mod disk;
 pub(crate) mod expiry;
 pub(crate) mod load;
 pub(crate) mod network;
+pub(crate) mod observe;
 pub(crate) mod outage;
 pub(crate) mod pause;
 pub(crate) mod power;

@@ -12,6 +12,7 @@ pub(crate) mod front;
 pub(crate) mod healing;
 pub(crate) mod ledger;
 pub(crate) mod metadata;
+pub(crate) mod outages;
 pub(crate) mod picture;
 pub(crate) mod ports;
 pub(crate) mod puts;

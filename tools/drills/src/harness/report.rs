@@ -1,9 +1,12 @@
 //! The findings of a drill as named values. Text and JSON output show the same values.
 
 use std::borrow::Borrow;
+use std::time::Duration;
 
 use ramkeep_command_runtime::{Columns, Failure, Printer, Size};
 use serde_json::{Map, Value, json};
+
+use super::counts::ms;
 
 /// Facts that a table shows of each round.
 const ROUND_COLUMNS: [&str; 11] = [
@@ -63,6 +66,14 @@ impl Report {
     pub(crate) fn check(&mut self, counts: Facts) {
         self.checks.extend(counts.iter().map(|(name, _)| *name));
         self.add(counts);
+    }
+
+    /// Fails the drill if its `unavailable_ms` exceeds the limit of `--within`.
+    pub(crate) fn limit_outage(&mut self, within: Option<Duration>) {
+        if let Some(limit) = within.map(ms) {
+            self.add(facts! { within_ms: limit });
+            self.check(facts! { outage_too_long: u8::from(self.ms("unavailable_ms") > limit) });
+        }
     }
 
     /// A fact, if it is known.

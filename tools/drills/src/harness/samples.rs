@@ -35,6 +35,11 @@ impl Samples {
         }
     }
 
+    /// The time of the last sample, if no more fit.
+    pub(crate) fn full_at(&self) -> Option<Instant> {
+        self.0.lock().get(MAX_SAMPLES - 1).map(|sample| sample.at)
+    }
+
     /// The samples that ended in this interval.
     pub(crate) fn between(&self, from: Instant, to: Instant) -> Vec<LatencySample> {
         let all = self.0.lock();

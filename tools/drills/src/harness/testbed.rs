@@ -1,12 +1,12 @@
 //! The common parts of all drills: a cluster, a verified workload and a report.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use paxos::rng::SplitMix;
 use ramkeep_cluster::{Cluster, ClusterDirectory, Planned};
 use ramkeep_command_runtime::cluster::plan::{Host, plan_cluster};
-use ramkeep_command_runtime::{Failure, Global, Printer, Size, UpArgs, authority};
+use ramkeep_command_runtime::{Failure, Global, Printer, Size, UpArgs, authority, machine, svg};
 use ramkeep_wire::Role;
 
 use super::counts::{Tally, ms};
@@ -17,13 +17,16 @@ use super::ports::free_ports;
 use super::report::{Report, facts};
 use super::timeline::Timeline;
 use super::workload::{
-    ClusterAccess, DEFAULT_DEADLINE, DataSet, RECOVERY_DEADLINE, VerifiedWorkload, read_back,
+    Amount, ClusterAccess, DEFAULT_DEADLINE, DataSet, RECOVERY_DEADLINE, VerifiedWorkload,
+    read_back,
 };
 
 /// Maximum bytes of log per byte of loaded data, including keys and headers.
 const LOAD_AMPLIFICATION: u64 = 2;
 /// Bytes of log that the workload writes to one master in a second, at most.
 const WRITES_PER_SECOND: u64 = 256 << 10;
+/// The room for objects is at least this share of a master's memory.
+const MIN_ROOM_SHARE: f64 = 0.5;
 /// Minimum memory of a master.
 pub(crate) const MIN_MEMORY: u64 = 128 << 20;
 
@@ -60,6 +63,31 @@ pub(crate) struct DrillSetup {
 }
 
 impl DrillSetup {
+    /// Refuses data that cannot fit. It counts only values, so a drill that could pass is never refused.
+    fn check_memory(&self, frames: &Path) -> Result<(), Failure> {
+        let UpArgs { servers, resources, settings, .. } = &self.cluster;
+        let masters = Size(resources.memory.0.saturating_mul((*servers).into()));
+        let data = Size(match self.data.amount {
+            Amount::Bytes(bytes) => bytes,
+            Amount::Fill(share) => (masters.0 as f64 * share) as u64,
+            Amount::Room(share) => (masters.0 as f64 * share * MIN_ROOM_SHARE) as u64,
+        });
+        if data > masters {
+            return Err(Failure::usage(format_args!(
+                "the drill loads {data}, but its masters have {masters}: lower --size, or raise --memory"
+            )));
+        }
+        let copies = if machine::is_in_memory(frames) { settings.replicas.into() } else { 0 };
+        let needed = Size(data.0.saturating_mul(1 + copies));
+        match machine::available_memory() {
+            Some(available) if needed > available => Err(Failure::usage(format_args!(
+                "the drill needs more than {needed} of memory, but {available} are available: \
+                 lower --size, --memory or --servers"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// Gives certificates to the processes, and one with this role to the clients, so that they can
     /// run on separate hosts. `root` keeps the files.
     pub(crate) fn certify(&mut self, root: &ClusterDirectory, role: Role) -> Result<(), Failure> {
@@ -136,9 +164,11 @@ impl Testbed {
         mut setup: DrillSetup,
     ) -> Result<Self, Failure> {
         let timeline = round.timeline;
+        svg::check_path(setup.svg.as_deref())?;
         setup.cluster.port = free_ports()?;
         setup.cluster.servers += setup.spares;
         let mut plan = plan_cluster(&setup.cluster, round.global, &setup.hosts)?;
+        setup.check_memory(&plan.servers[0].directory)?;
         Printer::new(round.global.json).warn_if_unoptimised("drill");
         for planned in plan.coordinators.iter_mut().chain(&mut plan.servers) {
             planned.program.clone_from(&setup.program);

@@ -11,6 +11,7 @@ mod scene;
 mod windows;
 
 use std::fmt::Write;
+use std::ops::Range;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -38,15 +39,25 @@ pub(crate) fn span(marks: &[Mark]) -> Option<(Instant, Instant)> {
     Some((first.checked_sub(BEFORE).unwrap_or(first), last + AFTER))
 }
 
-/// Writes the picture.
+/// Writes the picture of the time around the marks.
 pub(crate) fn save(scene: &Scene<'_>, path: &Path) -> Result<(), Failure> {
-    let svg = draw(scene).ok_or_else(|| Failure::new("nothing was marked to be drawn"))?;
-    svg::save(&svg, path)
+    let (from, to) =
+        span(scene.marks).ok_or_else(|| Failure::new("nothing was marked to be drawn"))?;
+    save_interval(scene, from..to, path)
 }
 
-fn draw(scene: &Scene<'_>) -> Option<String> {
-    let (from, to) = span(scene.marks)?;
-    let zero = scene.marks.iter().map(|mark| mark.at).min()?;
+/// Writes the picture of a given interval.
+pub(crate) fn save_interval(
+    scene: &Scene<'_>,
+    time: Range<Instant>,
+    path: &Path,
+) -> Result<(), Failure> {
+    svg::save(&draw(scene, time), path)
+}
+
+fn draw(scene: &Scene<'_>, time: Range<Instant>) -> String {
+    let Range { start: from, end: to } = time;
+    let zero = scene.marks.iter().map(|mark| mark.at).min().unwrap_or(from);
     let mut frame = TimeAxis { time: Scale::linear(0.0, 1.0, LEFT, RIGHT), zero };
     let first = frame.seconds(from);
     let last = frame.seconds(to);
@@ -67,7 +78,7 @@ fn draw(scene: &Scene<'_>) -> Option<String> {
     time_axis(&mut svg, &frame, first, last, bottom);
     legend(&mut svg, scene, bottom + 52.0);
     svg.push_str("</svg>\n");
-    Some(svg)
+    svg
 }
 
 /// Colours of parts, in order, by class.
@@ -203,15 +214,16 @@ mod tests {
         let parts = [Part { name: "detect", from: at(0), to: at(200) }];
         let bytes = [(0, 7), (400, 7), (500, 9), (900, 9)]
             .map(|(ms, id)| LiveBytes { at: at(ms), masters: vec![(1, 5 << 20), (id, 3 << 20)] });
-        let svg = draw(&Scene {
+        let scene = Scene {
             title: "a drill",
             marks: &marks,
             parts: &parts,
             samples: &samples,
             affected: &[true, false],
             bytes: &bytes,
-        });
-        let svg = svg.unwrap();
+        };
+        let (from, to) = span(&marks).unwrap();
+        let svg = draw(&scene, from..to);
         for wanted in [
             "server 1 killed",
             "a &lt; b &amp; &quot;c&quot;",
@@ -223,16 +235,6 @@ mod tests {
         }
         assert_eq!(svg.matches("<text").count(), svg.matches("</text>").count());
         assert!(!svg.contains("NaN") && !svg.contains("inf"), "{svg}");
-        assert!(
-            draw(&Scene {
-                title: "",
-                marks: &[],
-                parts: &[],
-                samples: &[],
-                affected: &[],
-                bytes: &[],
-            })
-            .is_none()
-        );
+        assert!(span(&[]).is_none());
     }
 }

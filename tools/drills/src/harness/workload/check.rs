@@ -57,7 +57,7 @@ pub(crate) async fn read_back(
 ) -> Result<usize, Failure> {
     let client = access.connect().await?;
     let hasher = client.key_hasher();
-    let tables = shared.spread.open(&client).await?;
+    let tables = shared.spread.open(&client, &shared.data).await?;
     let mut read = 0;
     for group in &shared.groups {
         let mut numbers = group.keys.clone();

@@ -20,6 +20,7 @@ use std::time::Duration;
 use ramkeep_command_runtime::Failure;
 
 use super::background::{Background, until};
+use super::outages::OutageLog;
 use super::samples::Samples;
 use super::values::mean;
 use access::LOAD_DEADLINE;
@@ -49,7 +50,7 @@ impl VerifiedWorkload {
         deadline: Duration,
     ) -> Result<Self, Failure> {
         let client = access.connect().await?.with_deadline(LOAD_DEADLINE);
-        let (spread, tables) = Spread::make(access, &client, data.tables).await?;
+        let (spread, tables) = Spread::make(access, &client, data).await?;
         let loader =
             Loader { client: client.clone(), spread: spread.clone(), tables, data: data.clone() };
         let records = loader.load().await?;
@@ -66,6 +67,7 @@ impl VerifiedWorkload {
             records,
             groups,
             samples: Samples::default(),
+            outages: OutageLog::default(),
         });
         let access = access.clone();
         let running = shared.clone();

@@ -6,7 +6,8 @@ use ramkeep_coordinator_client::limits::MAX_MUTATIONS_SENT;
 use ramkeep_wire::limits::MAX_TABLE_NAME;
 use tokio::task::JoinSet;
 
-use super::access::{ClusterAccess, LOAD_DEADLINE, TABLE};
+use super::access::{ClusterAccess, LOAD_DEADLINE};
+use super::state::DataSet;
 
 /// After the first table, one table in this many gets objects.
 const FILLED_TABLE_STRIDE: u32 = 10;
@@ -24,9 +25,9 @@ impl Spread {
     pub(super) async fn make(
         access: &ClusterAccess,
         client: &Client,
-        tables: u32,
+        data: &DataSet,
     ) -> Result<(Self, Vec<Table>), Failure> {
-        let tables = tables.max(1);
+        let tables = data.tables.max(1);
         let mut makers = JoinSet::new();
         let mut maker = client.clone();
         for first in 0..CREATE_TASKS.min(tables) {
@@ -34,9 +35,10 @@ impl Spread {
                 maker = access.connect().await?.with_deadline(LOAD_DEADLINE);
             }
             let maker = maker.clone();
+            let first_table = data.first_table.clone();
             makers.spawn(async move {
                 for number in (first..tables).step_by(CREATE_TASKS as usize) {
-                    maker.create_table(&name(number)).await?;
+                    maker.create_table(&name(&first_table, number)).await?;
                 }
                 Ok::<_, ramkeep_client::Error>(())
             });
@@ -45,14 +47,18 @@ impl Spread {
             made??;
         }
         let filled = (0..tables).filter(|number| is_filled(*number));
-        let tables = open(client, filled).await?;
+        let tables = open(client, data, filled).await?;
         Ok((Self(tables.iter().map(Table::id).collect()), tables))
     }
 
     /// Opens those tables that have objects, as another client.
-    pub(super) async fn open(&self, client: &Client) -> Result<Vec<Table>, Failure> {
+    pub(super) async fn open(
+        &self,
+        client: &Client,
+        data: &DataSet,
+    ) -> Result<Vec<Table>, Failure> {
         let filled = (0..).filter(|number| is_filled(*number));
-        open(client, filled.take(self.0.len())).await
+        open(client, data, filled.take(self.0.len())).await
     }
 
     /// The ids of the tables that have objects.
@@ -89,10 +95,14 @@ impl Spread {
     }
 }
 
-async fn open(client: &Client, numbers: impl Iterator<Item = u32>) -> Result<Vec<Table>, Failure> {
+async fn open(
+    client: &Client,
+    data: &DataSet,
+    numbers: impl Iterator<Item = u32>,
+) -> Result<Vec<Table>, Failure> {
     let mut tables = Vec::new();
     for number in numbers {
-        tables.push(client.table(&name(number)).await?);
+        tables.push(client.table(&name(&data.first_table, number)).await?);
     }
     Ok(tables)
 }
@@ -102,9 +112,9 @@ fn is_filled(number: u32) -> bool {
 }
 
 /// All tables but the first have names of the greatest length.
-fn name(number: u32) -> String {
+fn name(first_table: &str, number: u32) -> String {
     match number {
-        0 => TABLE.to_owned(),
+        0 => first_table.to_owned(),
         number => format!("{number:0>MAX_TABLE_NAME$}"),
     }
 }

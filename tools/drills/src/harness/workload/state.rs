@@ -7,8 +7,10 @@ use std::time::Duration;
 use ramkeep_client::{TableId, Version};
 use ramkeep_wire::ServerId;
 
+use super::access::TABLE;
 use super::spread::Spread;
 use crate::harness::counts::{Counts, Tally};
+use crate::harness::outages::OutageLog;
 use crate::harness::record::TrackedObject;
 use crate::harness::samples::Samples;
 use crate::harness::values::mean;
@@ -35,6 +37,8 @@ pub(crate) struct DataSet {
     pub(crate) written: usize,
     /// The number of tables. Half of the data is in the first, half in every tenth of the others.
     pub(crate) tables: u32,
+    /// The name of the first table.
+    pub(crate) first_table: String,
     /// Whether writers overwrite batches of objects as fast as they can.
     pub(crate) churns: bool,
 }
@@ -58,6 +62,7 @@ impl DataSet {
             sizes: LOADED_VALUE..=LOADED_VALUE,
             written: WRITTEN_VALUE,
             tables: 1,
+            first_table: TABLE.to_owned(),
             churns: false,
         }
     }
@@ -104,6 +109,8 @@ pub(crate) struct WorkloadState {
     pub(crate) groups: Vec<KeyGroup>,
     /// How long operations took, for the picture.
     pub(crate) samples: Samples,
+    /// When operations failed or took long.
+    pub(crate) outages: OutageLog,
 }
 
 impl WorkloadState {

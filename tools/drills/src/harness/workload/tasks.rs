@@ -15,6 +15,7 @@ use super::check;
 use super::state::{BATCH, KeyGroup, LOOP_INTERVAL, TASKS_PER_SERVER, WorkloadState};
 use crate::harness::background::Stop;
 use crate::harness::counts::Finding;
+use crate::harness::outages::MIN_OUTAGE;
 use crate::harness::record::{ReadValue, TrackedObject, removes};
 use crate::harness::values::{key, length, pick, value};
 
@@ -33,7 +34,7 @@ pub(super) async fn run(
     let mut tables = Vec::new();
     for _ in 0..CLIENTS {
         let client = access.enter_and_connect().await?.with_deadline(deadline);
-        tables.push(Arc::from(shared.spread.open(&client).await?));
+        tables.push(Arc::from(shared.spread.open(&client, &shared.data).await?));
     }
     let mut tasks = JoinSet::new();
     for group in 0..shared.groups.len() {
@@ -99,6 +100,7 @@ impl WorkloadTask {
 
     fn failed(&self, what: &str, began: Instant, error: &Error) {
         let took = began.elapsed();
+        self.shared.outages.record(self.group().owner, began, began + took);
         let what = format_args!("{what} after {took:.1?}: {error}");
         self.group().counts.find(Finding::Failed, what);
         if let Error::Timeout { maybe_applied: true } = error {
@@ -109,6 +111,9 @@ impl WorkloadTask {
     fn took(&self, began: Instant) -> Duration {
         let took = began.elapsed();
         self.shared.samples.record(self.group, took);
+        if took >= MIN_OUTAGE {
+            self.shared.outages.record(self.group().owner, began, began + took);
+        }
         self.group().done[self.number as usize].fetch_add(1, Relaxed);
         took
     }
