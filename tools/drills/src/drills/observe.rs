@@ -195,7 +195,8 @@ fn draw(
         output.warn("picture_cut", &format!("the picture shows only the first {seconds} s"));
     }
     let mut outages = shared.outages.all();
-    outages.retain(|outage| time.contains(&outage.from));
+    outages.retain(|outage| outage.from < time.end && outage.to > time.start);
+    outages.iter_mut().for_each(|outage| outage.from = outage.from.max(time.start));
     outages.sort_by_key(|outage| Reverse(outage.length()));
     outages.truncate(MAX_DRAWN_OUTAGES);
     outages.sort_by_key(|outage| outage.from);
