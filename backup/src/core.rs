@@ -59,6 +59,8 @@ pub struct Backup<S> {
     former: ServerId,
     /// Frames found torn or damaged when the store was opened.
     damaged: u32,
+    /// The bytes that were appended to replicas of heads.
+    pub(crate) appended: u64,
     /// When the file system is next checked for space.
     next_space_check: Micros,
     /// `None` if the frames are in tmpfs.
@@ -84,6 +86,7 @@ impl<S: FrameStore> Backup<S> {
             server: None,
             former: found.superblock.server,
             damaged: found.damaged,
+            appended: 0,
             next_space_check: now,
             is_sealing: false,
         };
@@ -488,6 +491,7 @@ impl<S: FrameStore> Backup<S> {
             WriteVerdict::Apply { certify } => {
                 let bytes = u64::from(message.length.saturating_sub(replica.held));
                 apply(&mut self.frames, replica, message, certify);
+                self.appended += bytes * u64::from(message.has(flags::LEASE));
                 if let Some(disk) = self.disk.as_mut().filter(|_| bytes > 0 || certify.is_some()) {
                     let is_awaited = message.has(flags::LEASE);
                     disk.record_write(now, frame, replica.identity, bytes, certify, is_awaited);

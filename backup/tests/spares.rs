@@ -97,6 +97,25 @@ fn spares_follow_the_rate_and_the_frames_in_use_and_freed_frames_leave_after_a_m
 }
 
 #[test]
+fn freed_frames_stay_resident_within_a_bound_until_the_writes_pause() {
+    let mut sparing = SparingBackup::new();
+    sparing.fill(32);
+    sparing.review(0);
+    sparing.backup.free_master(MASTER);
+    let mut head = Segment::new(MASTER, 33);
+    let append = |second| {
+        let offset = head.bytes.len() as u32;
+        let message = head.grow(FRAME / 32).message(offset, OPEN | replicate::flags::LEASE);
+        let ack = sparing.backup.handle_replicate(NOW, MASTER, &message);
+        assert_eq!(ack.status, ReplicateStatus::Done);
+        sparing.review(second)
+    };
+    let resident = Vec::from_iter((1..10).map(append));
+    assert_eq!(resident[3..], [1 + 12; 6]);
+    assert_eq!(sparing.review(12), 1);
+}
+
+#[test]
 fn a_lent_frame_keeps_its_memory_until_the_loan_ends() {
     let mut sparing = SparingBackup::new();
     let mut segment = Segment::new(MASTER, 1);

@@ -41,7 +41,7 @@ pub use fork::run_forked;
 pub use guard::Guard;
 pub use heap::{release_large_buffers_on_free, reserve_huge};
 pub use mapping::prefetch_start;
-pub use peak::RecentPeak;
+pub use peak::{RecentPeak, slack_under_writes};
 pub use rings::{Awaited, BrokenRing, NARROW_BYTES, RING_BYTES, Rings};
 pub use segment::{Appender, ClosedSlot, Full, SegmentMemory, Slot};
 pub use shared::{Loan, Region, RegionTaken, SharedFile, SharedFileError};

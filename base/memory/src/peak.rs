@@ -6,6 +6,18 @@ use std::time::Duration;
 /// The minimum time for which a peak is remembered.
 const PEAK_PERIOD: Duration = Duration::from_secs(1);
 
+/// Under writes, `1 / SLACK_DIVISOR` more segments than are needed stay resident, within these bounds.
+const SLACK_DIVISOR: usize = 8;
+const MIN_SLACK: usize = 12;
+const MAX_SLACK: usize = 48;
+
+/// How many segments or frames may stay resident beyond the `needed` ones while clients write. A log
+/// grows and shrinks by about that much in each cycle of its cleaner, however slow the writes are.
+#[must_use]
+pub fn slack_under_writes(needed: usize) -> usize {
+    (needed / SLACK_DIVISOR).clamp(MIN_SLACK, MAX_SLACK)
+}
+
 /// The maximum of the amounts recorded in this period and in the previous one.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RecentPeak {
