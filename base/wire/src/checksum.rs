@@ -59,6 +59,12 @@ impl TailSum {
     }
 }
 
+/// Adds the checksum `front` of earlier bytes to the checksum `sum` of the `len` bytes that follow.
+/// If `sum` already covers both parts, this removes the front instead.
+pub(crate) fn toggle_front(front: u32, sum: u32, len: usize) -> u32 {
+    followed_by(front, len) ^ sum
+}
+
 /// The remainder after `bytes` zero bytes are appended.
 fn followed_by(mut remainder: u32, mut bytes: usize) -> u32 {
     while bytes > 0 {

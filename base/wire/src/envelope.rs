@@ -9,7 +9,7 @@
 //! [`Party`]s: a server refuses what is meant for another ServerId (SAFETY 6).
 
 use crate::bytes::{FieldWriter, Reader};
-use crate::checksum::{TailSum, crc32c_of};
+use crate::checksum::{TailSum, crc32c_of, toggle_front};
 use crate::ids::{Party, Role};
 use crate::limits::MAX_PAYLOAD;
 use crate::version::ProtocolVersion;
@@ -261,6 +261,18 @@ pub fn verify(header: Header, bytes: &[u8]) -> Result<Envelope<'_>, EnvelopeErro
     }
 }
 
+/// Derives the checksum of `tail` from that of a verified `envelope`, and reads only the bytes in
+/// front of the tail. `None` unless `tail` is a slice of the payload that reaches its end.
+#[must_use]
+pub fn checksum_of_tail(envelope: &[u8], tail: &[u8]) -> Option<u32> {
+    let (front, end) = envelope.split_at(envelope.len().checked_sub(tail.len())?);
+    if front.len() < HEADER_LEN || !std::ptr::eq(end, tail) {
+        return None;
+    }
+    let whole = Reader(&front[12..]).u32().ok()?;
+    Some(toggle_front(checksum(front), whole, tail.len()))
+}
+
 /// Parses a header alone; `Ok(None)`: more bytes are needed. Refuses what can be refused early.
 #[inline]
 pub fn parse_header(input: &[u8]) -> Result<Option<Header>, EnvelopeError> {
@@ -351,6 +363,20 @@ fn checksum(envelope: &[u8]) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_checksum_of_a_tail_is_derived_only_for_the_end_of_the_payload() {
+        let payload: Vec<u8> = (0..70_000).map(|at| (at % 251) as u8).collect();
+        let mut bytes = Vec::new();
+        append(&mut bytes, Header::new(Kind::DataRequest, 7, Party::NONE, Party::NONE), &payload);
+        for from in [HEADER_LEN, 99, 65_536, bytes.len()] {
+            let tail = &bytes[from..];
+            assert_eq!(checksum_of_tail(&bytes, tail), Some(crc32c_of(&[tail])));
+        }
+        for other in [&payload[..], &bytes[1..], &bytes[99..999]] {
+            assert_eq!(checksum_of_tail(&bytes, other), None);
+        }
+    }
 
     #[test]
     fn the_checksum_is_crc_32c_also_with_a_tail_that_was_summed_before() {

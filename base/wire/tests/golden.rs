@@ -73,6 +73,8 @@ fn entries_keep_their_bytes() {
         DigestItem { segment: SegmentId(2), length: 0, certificate: Certificate::NONE },
     ];
     check("entry_object", &entry(NewEntry::Object(object)));
+    let sum = ramkeep_wire::checksum::crc32c(object.value);
+    check("entry_object", &entry(NewEntry::SummedObject(object, sum)));
     let expiring = Object { expiry: Some(WallTime(1_700_000_000_000_000)), ..object };
     check("entry_object_expiring", &entry(NewEntry::Object(expiring)));
     let replacing = Object { replaces: Some(SegmentId(1)), ..expiring };

@@ -169,6 +169,13 @@ impl<'a> Batch<'a> {
         self.end_turn();
     }
 
+    /// The bytes of the envelope that was yielded last, with its header.
+    #[must_use]
+    #[inline]
+    pub fn bytes_of(&self, envelope: &Envelope<'_>) -> &'a [u8] {
+        &self.bytes[self.at - HEADER_LEN - envelope.payload.len()..self.at]
+    }
+
     /// Whether an envelope was [put back](Self::put_back).
     #[must_use]
     pub fn is_next_begun(&self) -> bool {

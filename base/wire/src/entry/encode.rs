@@ -6,7 +6,7 @@ use super::{
     SEGMENT_HEADER_BODY, SegmentHeader, TOMBSTONE, Tombstone, completion_len, tombstone_len,
 };
 use crate::bytes::FieldWriter;
-use crate::checksum::crc32c;
+use crate::checksum::{crc32c, toggle_front};
 use crate::ids::{SegmentId, Version};
 
 /// An entry to write. It mirrors [`Entry`](super::Entry), with the digest as a list.
@@ -14,6 +14,8 @@ use crate::ids::{SegmentId, Version};
 pub enum NewEntry<'a> {
     /// A key, value and version.
     Object(Object<'a>),
+    /// An object with the checksum of its value, which saves a pass over a large one.
+    SummedObject(Object<'a>, u32),
     /// A removal.
     Tombstone(Tombstone<'a>),
     /// An rpc's result.
@@ -31,12 +33,22 @@ pub enum NewEntry<'a> {
 }
 
 impl NewEntry<'_> {
+    /// The fields of an object that is not encoded yet.
+    #[must_use]
+    #[inline]
+    pub fn object(&self) -> Option<&Object<'_>> {
+        match self {
+            Self::Object(object) | Self::SummedObject(object, _) => Some(object),
+            _ => None,
+        }
+    }
+
     /// Bytes that [`NewEntry::write`] fills.
     #[must_use]
     #[inline]
     pub fn encoded_len(&self) -> usize {
         match self {
-            Self::Object(o) => o.entry_len(),
+            Self::Object(o) | Self::SummedObject(o, _) => o.entry_len(),
             Self::Tombstone(t) => tombstone_len(t.key.len()),
             Self::Completion(c) => completion_len(c.counter.is_some()),
             Self::SafeVersion(_) | Self::Active(_) => HEADER_LEN + 8,
@@ -60,13 +72,18 @@ impl NewEntry<'_> {
         writer.u16(key_len);
         writer.u32(body_len);
         self.write_body(&mut writer);
-        let sum = crc32c(&buffer[4..]);
+        let sum = match self {
+            Self::SummedObject(Object { value, .. }, sum) => {
+                toggle_front(crc32c(&buffer[4..buffer.len() - value.len()]), *sum, value.len())
+            }
+            _ => crc32c(&buffer[4..]),
+        };
         buffer[..4].copy_from_slice(&sum.to_le_bytes());
     }
 
     fn header(&self) -> (u8, u8, u16) {
         match self {
-            Self::Object(o) => {
+            Self::Object(o) | Self::SummedObject(o, _) => {
                 let expiry = if o.expiry.is_some() { FLAG_EXPIRY } else { 0 };
                 let replaces = if o.replaces.is_some() { FLAG_REPLACES } else { 0 };
                 let counter = if o.counter { FLAG_COUNTER } else { 0 };
@@ -86,7 +103,7 @@ impl NewEntry<'_> {
     #[inline]
     fn write_body(&self, writer: &mut FieldWriter<'_>) {
         match self {
-            Self::Object(o) => {
+            Self::Object(o) | Self::SummedObject(o, _) => {
                 writer.u32(o.table.0);
                 writer.u64(o.version.0);
                 if let Some(expiry) = o.expiry {
