@@ -43,6 +43,13 @@ impl Site for ServerSite {
         let tables = process.traffic().into_iter().flat_map(|traffic| &traffic.tables);
         let names = self.leader.names(tables.map(|(table, _)| *table));
         let (names, view) = tokio::join!(names, self.leader.view());
-        Some(metrics_page(scrape::server(&process, status.as_ref(), &names, view.ok().as_deref())))
+        let workers = self.shell.worker_report();
+        Some(metrics_page(scrape::server(
+            &process,
+            status.as_ref(),
+            &workers,
+            &names,
+            view.ok().as_deref(),
+        )))
     }
 }

@@ -132,6 +132,55 @@ impl ProcessReport {
     }
 }
 
+/// The work that has kept a server's worker from other requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StallCause {
+    /// Large or many requests of one client.
+    Requests,
+    /// A request that slept until another thread released a lock.
+    Lock,
+    /// A write that helped the cleaner.
+    Cleaning,
+    /// The pages of scans.
+    Scan,
+    /// The parts of a move, on its source and its target.
+    Move,
+    /// The parts of a snapshot.
+    Snapshot,
+    /// Sending the log to backups.
+    Replication,
+    /// Storing and serving the replicas of other masters.
+    Backup,
+    /// Timers, orders of the leader, and queries of operators.
+    Control,
+}
+
+impl StallCause {
+    /// All causes, with their labels in metrics.
+    pub const ALL: [(Self, &str); 9] = [
+        (Self::Requests, "requests"),
+        (Self::Lock, "lock"),
+        (Self::Cleaning, "cleaning"),
+        (Self::Scan, "scan"),
+        (Self::Move, "move"),
+        (Self::Snapshot, "snapshot"),
+        (Self::Replication, "replication"),
+        (Self::Backup, "backup"),
+        (Self::Control, "control"),
+    ];
+}
+
+/// The delays of all workers of a server since its start. It is never sent to another process.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WorkerReport {
+    /// The time that each [`StallCause`] has taken.
+    pub held_up_us: [u64; StallCause::ALL.len()],
+    /// The time that they were runnable without a core, if the kernel counts it.
+    pub cpu_wait_us: Option<u64>,
+    /// Their page faults, if `/proc` can be read.
+    pub page_faults: Option<u64>,
+}
+
 /// A coordinator's state in its group. It is never sent to another process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupReport {

@@ -14,6 +14,7 @@ mod config;
 mod copies;
 mod moves;
 mod orders;
+mod priority;
 mod pump;
 mod replicated_log;
 mod reports;
@@ -25,6 +26,7 @@ mod standby;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use crossbeam_utils::CachePadded;
 use parking_lot::{Mutex, MutexGuard};
 use ramkeep_memory::Slot;
 use ramkeep_wire::coordinator::{Request, ServerEntry, ServerList, ServerState};
@@ -33,7 +35,9 @@ use ramkeep_wire::{
     Ballot, EndedRound, LogPosition, Micros, ReplicationEpoch, SegmentId, ServerId,
 };
 
+pub use crate::locks::take_has_parked;
 pub use config::MasterConfig;
+pub use priority::ClientPriority;
 pub use scrub::ScrubRequest;
 pub use scrub_pace::CHUNK;
 
@@ -50,8 +54,8 @@ use copies::CopyHashes;
 use scrub::Scrub;
 use snapshot::SnapshotAttempt;
 
-/// Index buckets that one tick sweeps for objects of dropped tables.
-const SWEEP_BUCKETS: usize = 4_096;
+/// Index buckets that one step sweeps for objects of dropped tables.
+const SWEEP_BUCKETS: usize = 64;
 
 /// Timeout for a copy of a closed segment, in lease lengths. Then the backup is replaced.
 const SLOW_COPY_LEASES: u64 = 4;
@@ -93,6 +97,9 @@ pub struct Master {
     /// Changes with [`Master::backups`]. The shell polls it.
     links_version: AtomicU64,
     is_quiescent: AtomicBool,
+    /// Whether the cleaner's thread should continue the sweep. Ticks begin it.
+    sweeps: AtomicBool,
+    priority: CachePadded<ClientPriority>,
 }
 
 #[derive(Debug)]
@@ -197,6 +204,8 @@ impl Master {
             lease: LeaseEnd::default(),
             links_version: AtomicU64::new(0),
             is_quiescent: AtomicBool::new(false),
+            sweeps: AtomicBool::new(false),
+            priority: CachePadded::default(),
         })
     }
 
@@ -210,6 +219,13 @@ impl Master {
     #[must_use]
     pub fn store(&self) -> &Store {
         &self.store
+    }
+
+    /// Says whether bulk work gives way to clients.
+    #[must_use]
+    #[inline]
+    pub fn priority(&self) -> &ClientPriority {
+        &self.priority
     }
 
     /// Whether this master was declared crashed: it serves nothing any more, and its process ends.
@@ -315,15 +331,20 @@ impl Master {
     }
 
     /// As [`Store::clean`], or without a target as [`Store::clean_and_shrink`]. Also builds a little
-    /// of a new index.
+    /// of a new index, and sweeps a little.
     pub fn clean(&self, free: Option<usize>) -> Cleaned {
         let cleaned = match free {
             _ if self.is_fenced() => return Cleaned::Idle,
             Some(_) => self.store.clean(free),
             None => self.store.clean_and_shrink(),
         };
-        match (cleaned, self.store.build_indexes()) {
+        let sweeps = self.sweeps.load(Ordering::Relaxed) && self.store.sweep_slice(SWEEP_BUCKETS);
+        if !sweeps && self.sweeps.load(Ordering::Relaxed) {
+            self.sweeps.store(false, Ordering::Relaxed);
+        }
+        match (cleaned, self.store.build_indexes() || sweeps) {
             (Cleaned::Idle, true) => Cleaned::Worked,
+            (Cleaned::Waits, _) if sweeps => Cleaned::Worked,
             _ => cleaned,
         }
     }
@@ -359,8 +380,12 @@ impl Master {
         control.waited.record(now, writer.waits());
         writer.update_write_rate(now);
         writer.moves_mut().handle_tick(now, heartbeat * SHED_HEARTBEATS);
+        let is_urgent = writer.is_maintenance_urgent() || control.waited.us > waited;
         drop(writer);
+        self.priority.set_maintenance_urgent(is_urgent || control.replication.is_recovering());
+        control.replication.paces_survivors = self.priority.defers_maintenance(now);
         let sweeps = self.store.sweep(SWEEP_BUCKETS);
+        self.sweeps.store(sweeps, Ordering::Relaxed);
         self.watch_move(now);
         self.review_standbys(now, &control.list);
         let has_work = self.store.review_indexes() || self.store.next_record().is_some();

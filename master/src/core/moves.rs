@@ -59,7 +59,8 @@ impl Master {
         let mut mover = self.mover.lock();
         let payload = match &mut mover.current {
             Some((order, Side::Source(source))) if (order.id, order.to) == (pull.id, from) => {
-                source.answer(now, &self.store, &order.ranges, pull)
+                let gives_way = self.priority.defers_maintenance(now);
+                source.answer(now, &self.store, &order.ranges, pull, gives_way)
             }
             _ => None,
         };

@@ -60,18 +60,20 @@ impl Source {
         }
     }
 
-    /// The reply payload for a pull. `None` if the target must retry.
+    /// The reply payload for a pull. `None` if the target must retry. A source that `gives_way` to
+    /// its clients builds smaller parts.
     pub(crate) fn answer(
         &mut self,
         now: Micros,
         store: &Store,
         ranges: &[TabletGrant],
         pull: &Pull,
+        gives_way: bool,
     ) -> Option<&[u8]> {
         self.kept.forget_below(pull.window.map_or(pull.part, |window| window.received));
         if self.kept.takes(pull.part) && self.failure.is_none() {
             let mut entries = Vec::with_capacity(PART_BYTES);
-            let reply = self.next_part(now, store, ranges, pull, &mut entries)?;
+            let reply = self.next_part(now, store, ranges, pull, gives_way, &mut entries)?;
             self.kept.push([postcards::encode(&reply), entries].concat());
         }
         self.kept.payload(pull.part)
@@ -90,6 +92,7 @@ impl Source {
         store: &Store,
         ranges: &[TabletGrant],
         pull: &Pull,
+        gives_way: bool,
         part: &mut Vec<u8>,
     ) -> Option<PullReply> {
         if pull.part == 0 {
@@ -102,7 +105,10 @@ impl Source {
         // Full parts keep the freeze short.
         let window = pull.window.filter(|_| self.frozen.is_none());
         let size = window.map_or(PART_BYTES, |window| PART_BYTES.min(window.bytes as usize));
-        let progress = read_outflow(store, part, size)?;
+        // A distant target has several pulls in flight, and sizes its window by their full length.
+        let is_near =
+            size == PART_BYTES && window.is_some_and(|window| window.received == pull.part);
+        let progress = read_outflow(store, part, size, gives_way && is_near)?;
         if progress.behind > MAX_BACKLOG {
             self.failure = Some("its keys change faster than they can be sent".to_owned());
             return None;

@@ -32,6 +32,10 @@ const COOLDOWN_FACTOR: u32 = 5;
 /// Maximum cooldown, so that one slow reply does not stall healing.
 const MAX_COOLDOWN: Duration = Duration::from_millis(50);
 
+/// The bytes that each backup gets of a paced survivor at a time, and the interval between those.
+pub(super) const SURVIVOR_SLICE: u32 = 32 << 10;
+const SURVIVOR_INTERVAL: Duration = Duration::from_millis(1);
+
 /// Closed segments that have lost a replica and wait for their turn to be copied.
 #[derive(Debug, Default)]
 pub(super) struct UnderReplicated {
@@ -51,6 +55,7 @@ struct HealingQueue {
 #[derive(Debug, Default)]
 pub(super) struct HealingPace {
     cooldown_until: Micros,
+    next_survivor_slice: Micros,
 }
 
 impl UnderReplicated {
@@ -100,6 +105,15 @@ impl HealingQueue {
 }
 
 impl HealingPace {
+    /// Whether a paced survivor may send a slice. If so, the next one must wait.
+    pub(super) fn take_survivor_slice(&mut self, now: Micros) -> bool {
+        let is_due = now >= self.next_survivor_slice;
+        if is_due {
+            self.next_survivor_slice = now + SURVIVOR_INTERVAL;
+        }
+        is_due
+    }
+
     /// Starts the cooldown after the reply to a message sent at `sent`.
     pub(super) fn answered(&mut self, now: Micros, sent: Micros) {
         let cooldown = (now.since(sent) * COOLDOWN_FACTOR).min(MAX_COOLDOWN);

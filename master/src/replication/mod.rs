@@ -195,6 +195,8 @@ pub struct Replication {
     leases: Leases,
     /// Whether the lease is being renewed, rather than suspended.
     pub(crate) renews: bool,
+    /// Whether new survivors go to near backups in slices, in favour of clients.
+    pub(crate) paces_survivors: bool,
     /// When `pump` was called last.
     pumped: Micros,
     /// When the last answered request to the coordinator was sent; `None` if one failed since.
@@ -229,6 +231,7 @@ impl Replication {
             short_since: None,
             leases: Leases::default(),
             renews: true,
+            paces_survivors: false,
             pumped: Micros(0),
             coordinator_contact: Some(Micros(0)),
             next_change_not_before: Micros(0),

@@ -41,6 +41,7 @@ impl Replication {
             info: log.segment(id)?,
             may_close: false,
             may_copy: false,
+            is_slice_due: None,
             renew_us,
             backups: &self.backups,
             paths: &self.paths,

@@ -4,6 +4,7 @@ use ramkeep_wire::disk::DiskState;
 use ramkeep_wire::replicate::{Replicate, flags};
 use ramkeep_wire::{Certificate, Micros, ReplicationEpoch, SegmentId, ServerId};
 
+use super::healing::SURVIVOR_SLICE;
 use super::lease::Leases;
 use super::paths::BackupPaths;
 use super::placement::Backups;
@@ -19,6 +20,8 @@ pub(super) struct StepRules<'a> {
     pub(super) may_close: bool,
     /// Whether a paced copy may send one message to a backup that is not distant.
     pub(super) may_copy: bool,
+    /// For a paced survivor: whether its next slice is due.
+    pub(super) is_slice_due: Option<bool>,
     pub(super) renew_us: u64,
     pub(super) backups: &'a Backups,
     pub(super) paths: &'a BackupPaths,
@@ -35,7 +38,13 @@ impl StepRules<'_> {
         let copies = same.clone().count() as u32 + 1;
         let all = self.paths.copy_limits(to, same.map(|(_, bytes)| bytes).sum());
         let window = all.window.min(all.taken + all.window / copies);
-        SendLimits { window, message: all.message / copies, ..all }
+        let limits = SendLimits { window, message: all.message / copies, ..all };
+        match self.is_slice_due.is_some() && !self.paths.is_distant(to) {
+            true => {
+                SendLimits { message: limits.message.min(2 * SURVIVOR_SLICE), pieces: 1, ..limits }
+            }
+            false => limits,
+        }
     }
 }
 
@@ -66,11 +75,14 @@ impl Replication {
         let Some(segment) = self.segments.get_mut(&id) else {
             return;
         };
+        let is_sliced =
+            self.paces_survivors && segment.is_new_survivor && info.length > SURVIVOR_SLICE;
         let rules = StepRules {
             id,
             info: *info,
             may_close,
             may_copy,
+            is_slice_due: is_sliced.then(|| self.pace.take_survivor_slice(now)),
             renew_us,
             backups: &self.backups,
             paths: &self.paths,
@@ -127,6 +139,9 @@ impl ReplicatedSegment {
                 (is_over_budget || (rules.is_late && wanted.lease)) && self.change.is_none();
             let limits =
                 if wanted.lease { rules.paths.head_limits(to) } else { rules.copy_limits(to) };
+            if rules.is_slice_due == Some(false) && !rules.paths.is_distant(to) {
+                continue;
+            }
             while let Some(step) = replica.next_step(&wanted, &limits) {
                 if is_held && replica.sent.opened {
                     break;

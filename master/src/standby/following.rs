@@ -26,7 +26,7 @@ const LISTINGS_PER_SWEEP: u64 = 16;
 /// Number of listings between renewals of a loan.
 const LISTINGS_PER_LOAN: u64 = 16;
 /// The steps of one follower in a turn.
-const STEPS: usize = 4;
+const STEPS: usize = 2;
 
 /// One followed master.
 #[derive(Debug, Default)]

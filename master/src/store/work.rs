@@ -12,6 +12,8 @@ use ramkeep_wire::KeyHash;
 use super::entries::Entries;
 use crate::index::{EntryHashes, Reference};
 
+/// The work of one step of bulk work: about 50 to 100 small objects.
+pub(super) const SLICE_WORK: u64 = 16 << 10;
 /// The fixed cost of accessing an object: a cache miss.
 const LOOKUP: u64 = 24;
 /// The fixed cost of adding a sort key to an index or removing it.

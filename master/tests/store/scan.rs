@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use ramkeep_master::store::{MAX_SCANS, MasterLease, Store, WallClock};
+use ramkeep_master::store::{MAX_SCANS, MAX_SMALL_TABLE, MasterLease, Store, WallClock};
 use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::data::{Op, ScanBounds, ScanCursor, ScanObject, Status};
 use ramkeep_wire::limits::{MAX_SCAN_PAGE, MAX_VALUE};
@@ -195,9 +195,58 @@ fn with_one_among(others: u32) -> Store {
     store
 }
 
+/// Makes the table large and then small again, so that its scans walk the whole index.
+fn outgrow(store: &Store) {
+    let numbers = (1 << 30)..=(1 << 30) + MAX_SMALL_TABLE as u32;
+    numbers.clone().for_each(|n| write(store, TABLE, n, b""));
+    let mut connection = Connection::default();
+    for n in numbers {
+        let id = connection.send(store, &[ask(Op::Remove, &n.to_le_bytes(), b"")])[0];
+        assert_eq!(connection.replies()[&id].status, Status::Ok);
+    }
+}
+
+#[test]
+fn a_small_table_is_scanned_in_one_step_however_large_the_others_are() {
+    let store = with_one_among(30_000);
+    let mut connection = Connection::default();
+    let id = connection.send(&store, &[ask(Op::Scan, b"", &everything())])[0];
+    let page = read_page(&connection.replies()[&id].value);
+    assert_eq!((page.objects.len(), page.until), (1, Spot(u64::MAX)));
+}
+
+#[test]
+fn a_paused_scan_lets_reads_pass_and_its_short_pages_leave_nothing_out() {
+    let store = store(false, 1 << 20, 6);
+    (0..2_000).for_each(|n| write(&store, TABLE, n, &[7; 100]));
+    let mut connection = Connection::default();
+    let mut objects = Vec::new();
+    let mut next = Some(Spot(0));
+    while let Some(at) = next {
+        let id = connection.send(&store, &[ask(Op::Scan, b"", &cursor(EVERYTHING, at, b""))])[0];
+        let page = loop {
+            if let Some(reply) = connection.replies().remove(&id) {
+                break read_page(&reply.value);
+            }
+            assert!(connection.session.take_has_scanned());
+            connection.session.pause_scans(true);
+            let read = connection.send(&store, &[ask(Op::Read, b"absent", b"")]);
+            assert_eq!(Vec::from_iter(connection.replies().into_keys()), read);
+            assert!(!connection.session.take_has_scanned() && !connection.session.can_scan(0));
+            connection.session.pause_scans(false);
+            connection.release(&store);
+        };
+        assert!(page.len < MAX_SCAN_PAGE / 3, "{}", page.len);
+        next = page.until.next();
+        objects.extend(page.objects);
+    }
+    assert_eq!(keys(&objects).len(), 2_000);
+}
+
 #[test]
 fn a_scan_of_a_sparse_table_gives_way_to_others() {
     let store = with_one_among(30_000);
+    outgrow(&store);
     let mut connection = Connection::default();
     let all = everything();
     let ids = connection.send(&store, &[ask(Op::Scan, b"", &all), ask(Op::Read, b"absent", b"")]);
@@ -211,6 +260,7 @@ fn a_scan_of_a_sparse_table_gives_way_to_others() {
 #[test]
 fn a_page_ends_before_a_long_way_without_objects_does() {
     let store = with_one_among(60_000);
+    outgrow(&store);
     let mut pages = 0;
     let visibility = scan(&store, EVERYTHING, |_, page| pages = page);
     assert_eq!(visibility.len(), 1);

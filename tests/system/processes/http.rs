@@ -125,6 +125,39 @@ async fn operations_are_counted_and_timed_and_each_figure_is_exported_once() {
     assert_names_agree(&text);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn bulk_work_beside_reads_ends_whole_and_is_counted_by_its_cause() {
+    let all = cluster();
+    let client = Client::connect(&[all[0].address.clone()]).await.unwrap();
+    let table = client.create_table("t").await.unwrap();
+    // The checksum of the first is derived from its envelope. Snapshots and moves verify it.
+    for key in 0..400 {
+        let size = if key == 0 { 500_000 } else { 2_000 };
+        table.write(key.to_string(), vec![b'v'; size]).await.unwrap();
+    }
+    let reader = tokio::spawn(async move {
+        for key in (1..400).cycle() {
+            assert!(table.read(key.to_string()).await.unwrap().is_some());
+        }
+    });
+    let done = |line: &str| {
+        let mut command = ramkeep();
+        command.current_dir(&all[0].data).args(line.split(' '));
+        let output = command.args(["--coordinators", &all[0].address]).output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    done("snapshot create saved");
+    done("move t --to 1");
+    assert_eq!(done("scan t").lines().count(), 400);
+    reader.abort();
+    assert!(reader.await.unwrap_err().is_cancelled());
+    let text = all.each_ref().map(Shown::metrics).concat();
+    for cause in ["scan", "move", "snapshot"] {
+        assert!(sum(&text, &["worker_held_up_seconds_total", cause]) > 0.0, "{cause}");
+    }
+}
+
 /// The manual, the alerts and Grafana name what `text` exports.
 fn assert_names_agree(text: &str) {
     let (_, only_here) = MONITORING.split_once("## Only at /metrics\n").unwrap();

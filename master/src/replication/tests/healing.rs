@@ -56,6 +56,36 @@ fn copies_go_one_by_one_and_rest_five_times_as_long_as_each_takes() {
 }
 
 #[test]
+fn a_paced_survivor_goes_in_slices_until_the_cleaner_is_urgent() {
+    let mut world = World::new(2, 2);
+    fill(&mut world, 2);
+    world.settle();
+    let survivor = SegmentId(0);
+    world.log.segments.insert(survivor, (1 << 20, world.log.segments[&SegmentId(1)].1, None, 0));
+    world.log.survivors.push(survivor);
+    let exchange = |world: &mut World| {
+        for backup in [1, 2].map(ServerId).repeat(100) {
+            world.deliver(backup);
+            world.acknowledge(backup);
+            world.pump();
+        }
+    };
+    world.replication.paces_survivors = true;
+    exchange(&mut world);
+    for slices in 1..4 {
+        let replicas = &world.replication.segments[&survivor].replicas;
+        let sent = Vec::from_iter(replicas.iter().map(|replica| replica.sent.length));
+        assert_eq!(sent, [slices * crate::replication::healing::SURVIVOR_SLICE; 2]);
+        assert!(world.replication.is_healing(), "no timer would send the next slice");
+        later(&mut world, 1_000);
+        exchange(&mut world);
+    }
+    world.replication.paces_survivors = false;
+    exchange(&mut world);
+    assert_eq!(world.log.safe, [survivor]);
+}
+
+#[test]
 fn segments_without_any_copy_left_do_not_wait() {
     let mut world = World::new(1, 4);
     fill(&mut world, 3 * MAX_COPIES);

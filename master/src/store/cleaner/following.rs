@@ -5,7 +5,7 @@
 //! 1. The limit only starts cleaning. No write is refused or told to wait because of it.
 //! 2. The limit leaves at least one segment for dead entries, so the cleaning ends.
 
-use ramkeep_memory::RecentPeak;
+use ramkeep_memory::{RecentPeak, slack_under_writes};
 use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::CleaningStats;
 
@@ -46,6 +46,8 @@ pub(in crate::store) struct CleanerPace {
     pub(in crate::store) write_rate: WriteRate,
     /// Bytes that writers clean for each byte that they write, to keep an elastic log short.
     assist_rate: u64,
+    /// The total bytes that the mutations of clients have appended.
+    client_bytes: u64,
     /// The recent peak number of segments needed in RAM.
     resident: RecentPeak,
     /// The cleaner's statistics at the last call of [`Self::take_debt`].
@@ -57,9 +59,17 @@ impl CleanerPace {
         self.is_elastic = true;
     }
 
+    /// Counts bytes that a client's mutation has appended. Expiry and moves append too, but they slow
+    /// down together with the cleaner.
+    #[inline]
+    pub(crate) fn record_mutation(&mut self, bytes: u64) {
+        self.client_bytes += bytes;
+    }
+
     /// Updates the rates from the total bytes `written` to a log that has `live` bytes.
     pub(crate) fn update(&mut self, now: Micros, log: &Log, written: u64, live: u64) {
         self.write_rate.record_written(now, written, log.segment_size() as u64);
+        self.write_rate.record_client_writes(now, self.client_bytes);
         if self.is_elastic {
             self.assist_rate = surplus_segments(log, live, WITHOUT_ASSIST).min(MAX_ASSIST_PER_BYTE);
         }
@@ -81,6 +91,15 @@ impl CleanerPace {
         (written * ASSIST_PER_BYTE * lacking / least as u64).max(for_length).min(MAX_ASSIST_BYTES)
     }
 
+    /// Whether a cleaner that pauses between slices would soon need the help of writers.
+    pub(crate) fn is_urgent(&self, log: &Log, account: &Account, clients: usize) -> bool {
+        let free = clients.saturating_sub(log.client_segment_count());
+        free < free_target(log, account, clients).div_ceil(2)
+            || self.assist_rate > 0
+            || self.write_rate.is_fast()
+            || log.frames.are_scarce()
+    }
+
     /// Whether the memory of the next head should be resident in advance.
     pub(crate) fn needs_next_head(&self) -> bool {
         !self.is_elastic || self.write_rate.is_writing()
@@ -88,8 +107,9 @@ impl CleanerPace {
 
     /// Records that `needed` segments must be resident. Returns how many may stay resident.
     pub(crate) fn resident_limit(&mut self, now: Micros, needed: usize) -> usize {
+        let slack = if self.write_rate.is_writing() { slack_under_writes(needed) } else { 0 };
         match self.is_elastic {
-            true => self.resident.record(now.since(Micros(0)), needed),
+            true => self.resident.record(now.since(Micros(0)), needed).max(needed + slack),
             false => usize::MAX,
         }
     }

@@ -9,6 +9,9 @@ const QUIET_AFTER: Duration = Duration::from_secs(10);
 /// The writes pause once less than `1 / PAUSE_DIVISOR` of a segment was written in this time.
 const PAUSE_AFTER: Duration = Duration::from_secs(1);
 const PAUSE_DIVISOR: u64 = 64;
+/// Writes are *fast* from 10 MiB a second on. Work that pauses between slices keeps up with less.
+const FAST_BYTES: u64 = 1 << 20;
+const FAST_PERIOD: Duration = Duration::from_millis(100);
 
 /// The start of a period over which the growth of a count is measured.
 #[derive(Clone, Copy, Debug, Default)]
@@ -39,6 +42,8 @@ pub(in crate::store) struct WriteRate {
     /// Counts written bytes over a shorter period, to detect pauses.
     middle: PeriodStart,
     is_writing: bool,
+    burst: PeriodStart,
+    is_fast: bool,
     /// Counts filled segments, the cleaner's too.
     short: PeriodStart,
     /// The segments that were filled in the last short period.
@@ -57,6 +62,18 @@ impl WriteRate {
         {
             self.is_writing = is_busy;
         }
+    }
+
+    /// Updates the fast state from the total bytes that clients have `written` until `now`.
+    pub(super) fn record_client_writes(&mut self, now: Micros, written: u64) {
+        let present = PeriodStart { time: now, count: written };
+        if let Some(is_busy) = self.burst.renew(present, FAST_BYTES, FAST_PERIOD) {
+            self.is_fast = is_busy;
+        }
+    }
+
+    pub(super) fn is_fast(&self) -> bool {
+        self.is_fast
     }
 
     /// False while the writes pause, and before they begin.

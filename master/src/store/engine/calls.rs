@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use ramkeep_memory::Guard;
-use ramkeep_wire::data::{EvictionTask, Item, RejectRules, Status};
+use ramkeep_wire::data::{EvictionTask, RejectRules, Status};
 use ramkeep_wire::entry::{Completion, NewEntry};
 use ramkeep_wire::transaction::{Decision, Lock, Participant, RecordKind, Vote, Votes};
 use ramkeep_wire::{LogPosition, TableId, Version, WallTime};
@@ -20,7 +20,7 @@ use crate::mutants;
 use crate::store::answer::{MutationAnswer, RefusedOp};
 use crate::store::calls::{CallAdmission, CallingClient};
 use crate::store::entries::LocatedObject;
-use crate::store::ops::{Mutation, ObjectContent};
+use crate::store::ops::{Mutation, MutationRequest, ObjectContent};
 use crate::store::tablets::Owned;
 use crate::store::{Store, WallClock, Writer, ops, transactions};
 
@@ -33,10 +33,11 @@ impl Writer {
         guard: &Guard,
         owned: Owned<'_>,
         caller: CallingClient,
-        item: &Item<'_>,
+        request: MutationRequest<'_>,
         gate: Option<Status>,
         wall: WallClock<'_>,
     ) -> MutationAnswer {
+        let item = request.item;
         let call = match self.completions.admit(caller.client, caller.ack, item.rpc) {
             CallAdmission::Fresh(call) => Some(call),
             CallAdmission::Untracked => None,
@@ -48,11 +49,13 @@ impl Writer {
             }
             CallAdmission::Refused(status) => return MutationAnswer::refused(status),
         };
+        let written = self.account.cleaning.written;
         let mut answer = match gate {
             Some(status) => MutationAnswer::refused(status),
-            None => ops::mutate(self, call, guard, owned, item, wall)
+            None => ops::mutate(self, call, guard, owned, request, wall)
                 .unwrap_or_else(MutationAnswer::from),
         };
+        self.pace.record_mutation(self.account.cleaning.written - written);
         // Overdue objects will soon free memory. A table over its quota does not wait for that,
         // because they may belong to other tables. Nothing expires while the gate is closed.
         let lacks_room =

@@ -103,6 +103,15 @@ impl Store {
         self.writer().sweep(&guard, buckets)
     }
 
+    /// Like [`Self::sweep`], but returns whether another step would make progress.
+    pub fn sweep_slice(&self, buckets: usize) -> bool {
+        let guard = self.pin();
+        let mut writer = self.writer();
+        let has_more = writer.sweep(&guard, buckets) && writer.sweep.will_free_memory();
+        MutexGuard::unlock_fair(writer);
+        has_more
+    }
+
     /// Whether an object may be overdue.
     #[must_use]
     pub fn has_overdue(&self, now: WallTime) -> bool {
@@ -132,7 +141,8 @@ impl Store {
             return ExpiryStep::default();
         }
         let mut writer = self.writer();
-        let step = eviction::evict(&mut writer, self, &self.pin(), now);
+        let budget = writer.slice_budget();
+        let step = eviction::evict(&mut writer, self, &self.pin(), budget, now);
         MutexGuard::unlock_fair(writer);
         step
     }
@@ -192,6 +202,13 @@ impl Writer {
     /// Samples the write rate, which decides whether the master is quiet. Updates the assist rate.
     pub fn update_write_rate(&mut self, now: Micros) {
         self.pace.update(now, &self.log, self.account.cleaning.written, self.live_log_bytes());
+    }
+
+    /// Whether writers would soon wait if background work paused between its slices.
+    #[must_use]
+    pub fn is_maintenance_urgent(&self) -> bool {
+        self.deadlines.is_urgent
+            || self.pace.is_urgent(&self.log, &self.account, self.client_segment_limit())
     }
 
     /// Bytes that the caller should clean for the writes since the last call. The debt grows from

@@ -49,12 +49,13 @@ use super::removals::Removals;
 use super::replay::Replays;
 use super::room::{Account, MIN_SEGMENTS, Quotas};
 use super::session::{OperationCounts, Samples};
+use super::small_tables::SmallTables;
 use super::standby::{Absorber, Adoptions};
 use super::sweep::Sweep;
 use super::tablets::Tablets;
 use super::transactions::{LockFilter, Transactions};
 use super::waits::ParkedWaits;
-use super::work::WorkBudget;
+use super::work::{SLICE_WORK, WorkBudget};
 use crate::index::{Index, IndexWriter};
 use crate::locks::spin_then_lock;
 use crate::mutants;
@@ -154,6 +155,7 @@ pub struct Writer {
     hasher: KeyHasher,
     account: Account,
     quotas: Quotas,
+    small_tables: SmallTables,
     sweep: Sweep,
     removals: Removals,
     deadlines: Deadlines,
@@ -234,6 +236,7 @@ impl Store {
                 log,
                 index: index_writer,
                 hasher,
+                small_tables: SmallTables::default(),
                 sweep: Sweep::default(),
                 removals: Removals::default(),
                 deadlines: Deadlines::NONE,
@@ -481,6 +484,10 @@ impl Writer {
         &self.quotas
     }
 
+    pub(super) fn small_tables(&self) -> &SmallTables {
+        &self.small_tables
+    }
+
     pub(super) fn completions(&self) -> &Completions {
         &self.completions
     }
@@ -567,6 +574,11 @@ impl Writer {
     #[must_use]
     pub fn budget(&self) -> WorkBudget {
         WorkBudget(self.work() + MAX_WORK)
+    }
+
+    /// The smaller budget of work that no request waits for.
+    pub(super) fn slice_budget(&self) -> WorkBudget {
+        WorkBudget(self.work() + SLICE_WORK)
     }
 
     /// Whether a step must stop.

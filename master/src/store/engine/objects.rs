@@ -94,7 +94,7 @@ enum KeyChange<'a> {
     /// The key's object was removed with a tombstone.
     Removed { owned: Owned<'a>, old: &'a CurrentObject },
     /// The object was dropped without a tombstone. The key is not served, so no move sends it.
-    Discarded { key_len: usize, old: &'a CurrentObject },
+    Discarded { hash: KeyHash, key_len: usize, old: &'a CurrentObject },
 }
 
 impl Writer {
@@ -149,7 +149,7 @@ impl Writer {
         let object = new.entry;
         let key_len = owned.key().len();
         let value_len = new.value_len;
-        let replaces = matches!(object, NewEntry::Object(object) if object.replaces.is_some());
+        let replaces = object.object().is_some_and(|object| object.replaces.is_some());
         let len = object.encoded_len() - usize::from(replaces) * OPTIONAL_LEN;
         let frees = current.map_or(0, |old| room::charged_len(key_len, old.len));
         // The object is last in its group, so the whole group is durable when the object is.
@@ -193,7 +193,7 @@ impl Writer {
             CountedObject { bytes: key_len + value_len, is_part, expires: new.expiry.is_some() };
         self.notify_change(KeyChange::Written { owned, old: current.as_ref(), reference, new });
         if new.expires
-            && let NewEntry::Object(object) = &object
+            && let Some(object) = object.object()
             && let Some(owner) = PartsOwner::of(object)
         {
             self.orphans.expect(object.table, owner);
@@ -201,7 +201,7 @@ impl Writer {
         Ok(appended.end)
     }
 
-    /// Reports a change in the index to the move, quotas, eviction, waits, locks and sorted
+    /// Reports a change in the index to the move, scans, quotas, eviction, waits, locks and sorted
     /// indexes. Each caller has one kind of change, so inlining removes the matches.
     #[inline(always)]
     fn notify_change(&mut self, change: KeyChange<'_>) {
@@ -215,7 +215,7 @@ impl Writer {
         let (table, key_len, old) = match change {
             KeyChange::Written { owned, old, .. } => (owned.table(), owned.key().len(), old),
             KeyChange::Removed { owned, old } => (old.table, owned.key().len(), Some(old)),
-            KeyChange::Discarded { key_len, old } => (old.table, key_len, Some(old)),
+            KeyChange::Discarded { key_len, old, .. } => (old.table, key_len, Some(old)),
         };
         let before = old.map(|old| CountedObject {
             bytes: key_len + old.value_len,
@@ -226,6 +226,15 @@ impl Writer {
             KeyChange::Written { reference, new, .. } => (Some(reference), Some(new)),
             KeyChange::Removed { .. } | KeyChange::Discarded { .. } => (None, None),
         };
+        match change {
+            _ if table.is_shadow() => {}
+            KeyChange::Written { old: Some(_), .. } => {}
+            KeyChange::Written { owned, .. } => self.small_tables.added(table, owned.hash().spot()),
+            KeyChange::Removed { owned, .. } => {
+                self.small_tables.removed(table, owned.hash().spot())
+            }
+            KeyChange::Discarded { hash, .. } => self.small_tables.removed(table, hash.spot()),
+        }
         if before != after {
             self.quotas.replaced(table, before, after);
         }
@@ -437,7 +446,7 @@ impl Writer {
         let usage = self.log.usage_mut();
         usage.remove_object(old.reference.slot(), old.len);
         self.account.removed(key_len, old.value_len, old.len);
-        self.notify_change(KeyChange::Discarded { key_len, old });
+        self.notify_change(KeyChange::Discarded { hash, key_len, old });
     }
 
     fn tombstone<'k>(&self, owned: Owned<'k>, old: &CurrentObject) -> Tombstone<'k> {

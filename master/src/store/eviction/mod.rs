@@ -22,7 +22,7 @@ use ramkeep_wire::{TableId, WallTime};
 use self::pressure::SpaceDemand;
 use self::victims::{EvictionGoal, VictimSearch};
 use super::room::CountedObject;
-use super::{ExpiryStep, Owned, Store, Writer};
+use super::{ExpiryStep, Owned, Store, WorkBudget, Writer};
 use victims::evict_towards;
 
 pub(super) use self::pressure::take_excess;
@@ -163,19 +163,19 @@ pub(super) fn evict(
     writer: &mut Writer,
     store: &Store,
     guard: &Guard,
+    budget: WorkBudget,
     now: WallTime,
 ) -> ExpiryStep {
     let counts = writer.evictor().all_evictable(writer.quotas());
     let room = writer.room_for_replays(0) / 2;
     writer.evictor_mut().update_lru_clock(&counts, room);
     let before = writer.account().objects;
-    let budget = writer.budget();
     let mut is_urgent = false;
     let quotas = writer.evictor().policies.keys().map(|table| EvictionScope::Quota(*table));
     for scope in Vec::from_iter(quotas.chain([EvictionScope::Memory])) {
         if let Some(goal) = writer.evictor().local_goal(writer, scope, now) {
-            is_urgent |=
-                writer.has_spent(budget) || evict_towards(writer, store, guard, scope, goal, now);
+            is_urgent |= writer.has_spent(budget)
+                || evict_towards(writer, store, guard, scope, goal, budget, now);
         }
     }
     ExpiryStep { removed: before - writer.account().objects, is_urgent }
@@ -194,7 +194,8 @@ pub(super) fn evict_for_front(
     let scope = EvictionScope::of(scarcity, table);
     let before = writer.account().payload;
     if writer.evictor().policies.contains_key(&table) {
-        evict_towards(writer, store, &store.pin(), scope, goal, now);
+        let budget = writer.budget();
+        evict_towards(writer, store, &store.pin(), scope, goal, budget, now);
     }
     if writer.account().payload < before {
         // The front makes progress, so writes go on waiting for it.

@@ -74,6 +74,7 @@ pub(super) fn evict_towards(
     guard: &Guard,
     scope: EvictionScope,
     mut goal: EvictionGoal,
+    budget: work::WorkBudget,
     now: WallTime,
 ) -> bool {
     if store.write_refusal().is_some() {
@@ -83,7 +84,6 @@ pub(super) fn evict_towards(
     let skips_collections = goal.skips_collections;
     let step = EvictionStep { store, guard, tablets, scope, skips_collections, now };
     let mut search = writer.evictor_mut().searches.remove(&scope).unwrap_or_default();
-    let budget = writer.budget();
     let wanted = goal.bytes;
     let mut bucket = Vec::new();
     let mut buckets = 0;

@@ -57,7 +57,7 @@ pub(in crate::store) struct Deadlines {
     /// The round's cursor. `None` between rounds.
     at: Option<Spot>,
     /// A writer waits for the memory of overdue objects.
-    pub(super) is_urgent: bool,
+    pub(in crate::store) is_urgent: bool,
     /// Bytes that expired since the urgent round began.
     freed: u64,
     /// No round is urgent before this time.

@@ -44,7 +44,7 @@ pub(super) fn continue_round(writer: &mut Writer, store: &Store, now: WallTime) 
     let before = writer.account().objects;
     let mut bucket = Vec::new();
     let mut is_stuck = false;
-    let budget = writer.budget();
+    let budget = writer.slice_budget();
     'buckets: for _ in 0..EXPIRY_BUCKETS {
         let spots = store.index().bucket_at(writer.deadlines_mut().cursor(), &mut bucket);
         bucket.iter().for_each(|reference| entries.prefetch(*reference));

@@ -116,7 +116,7 @@ pub(in crate::store) fn continue_build(
     if has_room && writer.log().client_segment_count() > writer.client_segment_limit() {
         return Err(RefusedOp(Status::RetryLater));
     }
-    let budget = writer.budget();
+    let budget = writer.slice_budget();
     let mut bucket = Vec::new();
     let mut objects = Vec::new();
     for _ in 0..BUCKETS {

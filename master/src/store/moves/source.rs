@@ -52,11 +52,12 @@ pub(crate) fn put_entry(part: &mut Vec<u8>, entry: &NewEntry<'_>) {
 }
 
 /// Appends the next entries of the outflow to `part`, up to `size` bytes. `None` if there is no
-/// outflow.
+/// outflow. If it `is_sliced`, the walk ends after a slice of work.
 pub(crate) fn read_outflow(
     store: &Store,
     part: &mut Vec<u8>,
     size: usize,
+    is_sliced: bool,
 ) -> Option<OutflowProgress> {
     let guard = store.pin();
     let mut writer = store.writer();
@@ -74,7 +75,7 @@ pub(crate) fn read_outflow(
     };
     // The next part retries an entry that waits for a repair.
     let _ = match walks {
-        true => reading.changes(size / 2).and_then(|()| reading.walk()),
+        true => reading.changes(size / 2).and_then(|()| reading.walk(is_sliced)),
         false => reading.changes(size),
     };
     let is_walked = outflow.cursor.is_none();
@@ -127,9 +128,9 @@ impl PartBuilder<'_> {
     }
 
     /// Walks at least one bucket, so that the walk ends however busy the writers are.
-    fn walk(&mut self) -> Result<(), RefusedOp> {
+    fn walk(&mut self, is_sliced: bool) -> Result<(), RefusedOp> {
         let mut bucket = Vec::new();
-        let budget = self.writer.budget();
+        let budget = if is_sliced { self.writer.slice_budget() } else { self.writer.budget() };
         let is_adopting = self.writer.adoptions().is_active();
         for _ in 0..PART_BUCKETS {
             let Some(at) = self.outflow.cursor else { break };

@@ -19,8 +19,12 @@ impl Mutation<'_> {
         let memory = self.writer.log().memory().clone();
         let object = Entries::new(&hasher, &memory, self.guard).object(old.reference);
         let object = object.expect("it was found under this guard");
-        let content =
-            ObjectContent { value: object.value, counter: object.counter, expiry, version: None };
+        let content = ObjectContent {
+            value: object.value,
+            counter: object.counter,
+            expiry,
+            ..ObjectContent::default()
+        };
         self.write(content)
     }
 }

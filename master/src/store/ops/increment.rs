@@ -38,7 +38,7 @@ impl Mutation<'_> {
             value: &sum.to_le_bytes(),
             counter: true,
             expiry: current.and_then(|old| old.expiry).or(expiry),
-            version: None,
+            ..ObjectContent::default()
         };
         self.put(content, Some(sum))
     }

@@ -40,24 +40,35 @@ pub(super) struct Mutation<'a> {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ObjectContent<'v> {
     pub(super) value: &'v [u8],
+    /// The checksum of `value`, if it is known.
+    pub(super) value_sum: Option<u32>,
     pub(super) counter: bool,
     pub(super) expiry: Option<WallTime>,
     /// `None`: the key's next version.
     pub(super) version: Option<Version>,
 }
 
+/// A mutation as its client has sent it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct MutationRequest<'a> {
+    pub(super) item: &'a Item<'a>,
+    /// The checksum of the item's value, if its envelope has supplied it.
+    pub(super) value_sum: Option<u32>,
+}
+
 type MutationResult = Result<MutationAnswer, RefusedOp>;
 
-/// Runs the mutation in `item`.
+/// Runs the mutation in `request`.
 #[inline]
 pub(super) fn mutate(
     writer: &mut Writer,
     call: Option<Fresh>,
     guard: &Guard,
     owned: Owned<'_>,
-    item: &Item<'_>,
+    request: MutationRequest<'_>,
     wall: WallClock<'_>,
 ) -> MutationResult {
+    let MutationRequest { item, value_sum } = request;
     if !writer.transactions().is_idle() && item.op != Op::Prepare {
         writer.transactions_mut().admit_plain(owned.location(), wall.now())?;
     }
@@ -73,12 +84,12 @@ pub(super) fn mutate(
         value: item.value,
         counter: item.attributes.counter,
         expiry: item.attributes.ttl.map(|ttl| wall.now() + ttl),
-        version: None,
+        ..ObjectContent::default()
     };
     match item.op {
         Op::Prepare => mutation.prepare(item, wall),
         _ if !item.attributes.fit(item.value) => Err(RefusedOp(Status::Invalid)),
-        Op::Write => mutation.write(content),
+        Op::Write => mutation.write(ObjectContent { value_sum, ..content }),
         Op::WriteKeepingTtl => mutation.write_keeping_ttl(content),
         Op::Remove => mutation.remove(),
         Op::Increment => mutation.increment(item.value, content.expiry),

@@ -94,7 +94,8 @@ impl Mutation<'_> {
         }
         let growth = self.admit(intent.value, Shrinks::default())?;
         let expiry = self.deadline(intent.change, given)?;
-        let content = ObjectContent { value: intent.value, counter, expiry, version: None };
+        let content =
+            ObjectContent { value: intent.value, counter, expiry, ..ObjectContent::default() };
         // As with a lock, a full master takes a value that is no longer, even with a new deadline.
         self.append(content, None, growth == 0)
     }

@@ -109,7 +109,7 @@ impl Mutation<'_> {
         if current.is_some_and(|old| old.version == version) {
             return Err(RefusedOp(Status::Overflow));
         }
-        let entry = NewEntry::Object(Object {
+        let object = Object {
             table,
             version,
             expiry: content.expiry,
@@ -117,7 +117,11 @@ impl Mutation<'_> {
             replaces: current.map(|old| writer.log().segment_of(old.reference)),
             key: owned.key(),
             value,
-        });
+        };
+        let entry = match content.value_sum {
+            Some(value_sum) => NewEntry::SummedObject(object, value_sum),
+            None => NewEntry::Object(object),
+        };
         let completion = self.call.map(|call| call.completion(owned, version, sum));
         let new =
             PendingObject { entry, value_len: value.len(), expiry: content.expiry, is_reserved };

@@ -30,7 +30,7 @@ use std::sync::Arc;
 use parking_lot::MutexGuard;
 use ramkeep_memory::Guard;
 use ramkeep_wire::data::{Attributes, DataError, Item, Items, Op, ResponseItem, Status};
-use ramkeep_wire::envelope::{Header, Kind};
+use ramkeep_wire::envelope::{Header, Kind, checksum_of_tail};
 use ramkeep_wire::limits::{LARGE_VALUE, MAX_IN_FLIGHT_ITEMS, MAX_UNSENT, MAX_WORK};
 use ramkeep_wire::{ClientLease, KeyHash, Micros, TableId};
 
@@ -38,7 +38,7 @@ use super::answer::{MutationAnswer, RefusedOp};
 use super::calls::CallingClient;
 use super::cleaner::MAX_ASSIST_BYTES;
 use super::expiry::WallClock;
-use super::ops::rights_of;
+use super::ops::{MutationRequest, rights_of};
 use super::tablets::{Owned, Tablets};
 use super::waits::WaitInbox;
 use super::{Store, Writer, eviction, expiry};
@@ -112,6 +112,8 @@ pub struct OperationBatch<'s> {
     dated: Vec<u8>,
     /// The sender of the current envelope.
     caller: CallingClient,
+    /// The bytes of a verified envelope, from which the checksum of its last value follows.
+    verified: &'s [u8],
     /// Where the answers begin for which the master lease was not checked yet.
     start: usize,
     /// Whether the master lease was checked for the answers.
@@ -186,6 +188,7 @@ impl DataSession {
             direct: None,
             dated: Vec::new(),
             caller: CallingClient::default(),
+            verified: &[],
             output: ReplySink::new(out, &mut self.held, self.room),
             syncing: &mut self.syncing,
             decided: &mut self.decided,
@@ -235,6 +238,18 @@ impl DataSession {
         self.scans.take_removals()
     }
 
+    /// Pauses or resumes the scans. The caller calls [`release`](Self::release) after a pause.
+    #[inline]
+    pub fn pause_scans(&mut self, is_paused: bool) {
+        self.scans.pause(is_paused);
+    }
+
+    /// Whether a scan has taken a step since the last call.
+    #[inline]
+    pub fn take_has_scanned(&mut self) -> bool {
+        std::mem::take(&mut self.scans.has_stepped)
+    }
+
     /// The work that scans have spent on removals since the last call.
     #[inline]
     pub fn take_scan_work(&mut self) -> u64 {
@@ -254,7 +269,7 @@ impl DataSession {
     /// output.
     #[must_use]
     pub fn can_scan(&self, unsent: usize) -> bool {
-        !self.scans.is_empty() && unsent <= self.room && !self.is_full()
+        !self.scans.is_empty() && !self.scans.is_paused() && unsent <= self.room && !self.is_full()
     }
 
     /// How many replies wait for backups or the lease. Some that were held together count as one.
@@ -286,6 +301,12 @@ impl<'s> OperationBatch<'s> {
     /// Allows sending a large value before the batch ends, together with all earlier replies.
     pub fn send_directly(&mut self, direct: DirectReplies<'s>) {
         self.direct = Some(direct);
+    }
+
+    /// Supplies all bytes of the next envelope, whose checksum was verified.
+    #[inline]
+    pub fn set_verified(&mut self, envelope: &'s [u8]) {
+        self.verified = envelope;
     }
 
     /// Runs all items of an envelope, for a caller that has nothing else to do. Each hold of the
@@ -598,7 +619,8 @@ impl<'s> OperationBatch<'s> {
     fn unlock(&mut self) {
         if let Some(mut writer) = self.writer.take() {
             if writer.evictor().is_due() {
-                eviction::evict(&mut writer, self.store, &self.guard, self.wall.now());
+                let budget = writer.budget();
+                eviction::evict(&mut writer, self.store, &self.guard, budget, self.wall.now());
             }
             self.work = self.work_with_hold(&writer);
             self.debt = Some(MAX_ASSIST_BYTES.min(self.debt.unwrap_or(0) + writer.cleaning_debt()));
@@ -622,6 +644,8 @@ impl<'s> OperationBatch<'s> {
 
     #[inline(never)]
     fn mutate(&mut self, item: &Item<'_>, hash: KeyHash) -> MutationAnswer {
+        let is_most = item.value.len() >= LARGE_VALUE.max(self.verified.len() / 2);
+        let value_sum = is_most.then(|| checksum_of_tail(self.verified, item.value)).flatten();
         self.lock();
         let writer = self.writer.as_mut().expect("just locked");
         let Some(owned) = self.tablets.owned_at(item.table, item.key, hash) else {
@@ -635,7 +659,8 @@ impl<'s> OperationBatch<'s> {
             true => self.store.write_refusal(),
             false => Some(Status::Denied),
         };
-        writer.call(&self.guard, owned, self.caller, item, gate, self.wall)
+        let request = MutationRequest { item, value_sum };
+        writer.call(&self.guard, owned, self.caller, request, gate, self.wall)
     }
 
     #[inline]

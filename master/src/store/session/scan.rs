@@ -22,7 +22,7 @@ use ramkeep_wire::data::{
 };
 use ramkeep_wire::entry::Object;
 use ramkeep_wire::envelope::Header;
-use ramkeep_wire::limits::{MAX_KEY, MAX_PAYLOAD, MAX_SCAN_PAGE, MAX_VALUE, MAX_WORK};
+use ramkeep_wire::limits::{MAX_KEY, MAX_PAYLOAD, MAX_SCAN_PAGE, MAX_VALUE};
 use ramkeep_wire::redis_keys::{TYPE_LEN, is_part};
 use ramkeep_wire::{KeyHash, LogPosition, Spot, TableId};
 
@@ -33,14 +33,20 @@ use crate::mutants;
 use crate::store::answer::RefusedOp;
 use crate::store::entries::{Entries, LocatedObject};
 use crate::store::expiry::WallClock;
+use crate::store::small_tables::OccupiedSpots;
+use crate::store::work::SLICE_WORK;
 use crate::store::{Store, expiry, standby};
 
 /// Maximum concurrent scans per connection.
 pub const MAX_SCANS: usize = 16;
 /// Buckets of the index scanned in one step.
-const BUCKETS_PER_STEP: usize = 256;
+const BUCKETS_PER_STEP: usize = 32;
 /// Buckets scanned for one page.
-const BUCKETS_PER_PAGE: usize = 32 * BUCKETS_PER_STEP;
+const BUCKETS_PER_PAGE: usize = 8_192;
+/// A page ends early after this many pauses, so that its client sees progress.
+const MAX_PAUSES: u32 = 16;
+/// A page of this size ends at its next pause, because sending a whole one takes longer than a slice.
+const PAUSED_PAGE_BYTES: usize = 32 << 10;
 
 /// Bytes of a page before its first object.
 const PAGE_HEADER: usize = 8;
@@ -74,6 +80,9 @@ struct OpenPage {
     end: Option<Spot>,
     /// The spot up to which adopted objects were copied into the log for this page.
     claimed: Option<Spot>,
+    pauses: u32,
+    /// The spots that this step must visit. `None` once the table is known to have no list of them.
+    occupied: Option<OccupiedSpots>,
 }
 
 /// The state of a page.
@@ -99,6 +108,8 @@ pub(super) struct Scans {
     has_removed: bool,
     /// The work of these removals.
     pub(super) work: u64,
+    pub(super) has_stepped: bool,
+    is_paused: bool,
 }
 
 /// Buffers that are reused to save allocations.
@@ -111,6 +122,21 @@ struct ScanScratch {
 impl Scans {
     pub(super) fn is_empty(&self) -> bool {
         self.queue.is_empty()
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.is_paused
+    }
+
+    #[inline]
+    pub(super) fn pause(&mut self, is_paused: bool) {
+        let was_paused = std::mem::replace(&mut self.is_paused, is_paused);
+        if let Some(scan) = self.queue.front_mut().filter(|_| is_paused && !was_paused) {
+            scan.pauses += 1;
+            if scan.pauses >= MAX_PAUSES || scan.page.len() >= PAUSED_PAGE_BYTES {
+                scan.buckets = 1;
+            }
+        }
     }
 
     pub(super) fn take_removals(&mut self) -> bool {
@@ -143,6 +169,8 @@ impl Scans {
             last: Spot(0),
             end: None,
             claimed: None,
+            pauses: 0,
+            occupied: Some(OccupiedSpots::default()),
         });
         Ok(())
     }
@@ -163,9 +191,10 @@ impl Scans {
         wall: WallClock<'_>,
         output: &mut ReplySink<'_>,
     ) {
-        let Some(scan) = self.queue.front_mut() else {
+        let Some(scan) = self.queue.front_mut().filter(|_| !self.is_paused) else {
             return;
         };
+        self.has_stepped = true;
         // Check at every step: the table may be dropped, or the right to read it revoked.
         let refusal = if !peer.may(Op::Scan, scan.table) {
             Some(Status::Denied)
@@ -181,11 +210,12 @@ impl Scans {
             self.queue.pop_front();
             return;
         }
+        scan.find_occupied(store);
         // At most one reading of the clock for the whole step.
         let now = LazyCell::new(|| wall.now());
         let wall = WallClock(&|| *now);
         let mut progress = PageProgress::Building;
-        let max_work = self.work + MAX_WORK;
+        let max_work = self.work + SLICE_WORK;
         for _ in 0..BUCKETS_PER_STEP {
             progress = scan.bucket(store, guard, wall, &mut self.scratch);
             match progress {
@@ -238,6 +268,15 @@ impl OpenPage {
             tablets.owns_range(self.table, *range.start(), *range.end())
         };
         self.hashes.iter().all(is_owned)
+    }
+
+    /// Looks up the spots that this step visits, if the table is small. Adopted objects are not listed.
+    fn find_occupied(&mut self, store: &Store) {
+        if self.occupied.is_some() {
+            let writer = store.writer();
+            let spots = writer.small_tables().next_spots(self.table, self.at, BUCKETS_PER_STEP);
+            self.occupied = spots.filter(|_| !writer.adoptions().is_active());
+        }
     }
 
     /// Limits the page by the locks, on the first call. Returns false if its first spot is locked.
@@ -310,12 +349,15 @@ impl OpenPage {
         self.after.clear();
         self.buckets -= 1;
         let end = self.end.unwrap_or(self.bounds.end);
-        match spots.end().next() {
-            Some(next) if self.buckets > 0 && next <= end => {
+        let done = *spots.end();
+        let next = self.occupied.as_ref().map_or(done.next(), |occupied| occupied.after(done));
+        match next.filter(|next| *next <= end) {
+            Some(next) if self.buckets > 0 => {
                 self.at = next;
                 PageProgress::Building
             }
-            _ => PageProgress::Until(end.min(*spots.end())),
+            Some(_) => PageProgress::Until(done),
+            None => PageProgress::Until(end),
         }
     }
 

@@ -121,7 +121,7 @@ fn apply(
                 value: lock.intent.value,
                 counter: lock.counter,
                 expiry: lock.expiry,
-                version: None,
+                ..ObjectContent::default()
             };
             // The prepare has already admitted the value.
             let is_reserved = !mutants::COMMIT_NEEDS_ROOM.is_planted();

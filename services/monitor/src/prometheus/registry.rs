@@ -25,7 +25,7 @@ const DEPRECATED_ALIASES: [(&str, &str); 5] = [
 ];
 
 /// Metrics that only grow within one process, which exports them as counters.
-const CUMULATIVE: [&str; 9] = [
+const CUMULATIVE: [&str; 11] = [
     "cleaner_waited",
     "cleaner_waits",
     "disk_syncs",
@@ -35,6 +35,8 @@ const CUMULATIVE: [&str; 9] = [
     "log_written",
     "process_dropped_audit_lines",
     "process_dropped_lines",
+    "worker_cpu_wait",
+    "worker_held_up",
 ];
 
 pub(super) type Labels = Vec<(&'static str, String)>;

@@ -10,7 +10,7 @@ use std::fmt;
 use ramkeep_wire::coordinator::ClusterStatus;
 use ramkeep_wire::moves::{Balancing, MovesReport};
 use ramkeep_wire::order::ServerStatus;
-use ramkeep_wire::report::{GroupReport, Latencies, TrafficReport};
+use ramkeep_wire::report::{GroupReport, Latencies, StallCause, TrafficReport, WorkerReport};
 use ramkeep_wire::{ServerId, TableId};
 
 use super::registry::{Labels, Metrics, label};
@@ -26,6 +26,7 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 pub fn server(
     process: &Process,
     status: Option<&ServerStatus>,
+    workers: &WorkerReport,
     names: &BTreeMap<TableId, String>,
     cluster: Option<&ClusterView>,
 ) -> Result<String, fmt::Error> {
@@ -36,6 +37,7 @@ pub fn server(
         metrics.masters(status.master.map(|stats| (id, stats)).as_slice());
         metrics.backups(status.backup.map(|stats| (id, stats)).as_slice());
         metrics.disks(std::slice::from_ref(process));
+        metrics.workers(id, workers);
         metrics.adopted(std::slice::from_ref(process));
         if let Some(view) = cluster {
             metrics.failovers(view, std::slice::from_ref(process));
@@ -146,6 +148,19 @@ impl Metrics {
         self.bytes("sorted_index", "Memory of sorted indexes").set(own(indexes.bytes));
         self.count("sorted_indexes_waiting", "Sorted indexes that lack memory")
             .set(own(indexes.waiting.len() as u64));
+    }
+
+    fn workers(&mut self, id: ServerId, workers: &WorkerReport) {
+        let causes = StallCause::ALL.map(|(cause, name)| {
+            let labels = [label("server", &id), label("cause", &name)].concat();
+            (labels, workers.held_up_us[cause as usize])
+        });
+        self.seconds("worker_held_up", "Time of bulk work and of long turns").set(causes);
+        let own = |value| (label("server", &id), value);
+        self.seconds("worker_cpu_wait", "Time that workers waited for a core")
+            .set(workers.cpu_wait_us.map(own));
+        self.counter("worker_page_faults", "Page faults of workers")
+            .set(workers.page_faults.map(own));
     }
 
     fn tables(&mut self, id: ServerId, traffic: &TrafficReport, names: &BTreeMap<TableId, String>) {

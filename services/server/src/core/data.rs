@@ -4,13 +4,15 @@
 //! 1. A batch locks the writer only while it mutates. Its changes are sent to the backups before
 //!    the batch ends, or [`DataPlane::unsent`] is raised.
 //! 2. The lease is checked against a clock that is read after all lookups (SAFETY 1).
-//! 3. A connection that holds replies is registered to be woken, or wakes itself.
+//! 3. A connection that holds replies is registered to be woken, or wakes itself. Whoever pauses its
+//!    scans wakes it afterwards.
 //! 4. A turn ends when its batch has spent its budget of work. An unfinished envelope is offered again,
 //!    and its items that have run are skipped.
 
 use std::cell::Cell;
 use std::sync::Arc;
 
+use ramkeep_master::core::take_has_parked;
 use ramkeep_master::store::{
     Cleaned, DataSession, DirectReplies, MasterLease, OperationBatch, WallClock,
 };
@@ -19,6 +21,7 @@ use ramkeep_wire::data::DataError;
 use ramkeep_wire::envelope::{HEADER_LEN, Kind};
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::inspect::ClientName;
+use ramkeep_wire::report::StallCause;
 use ramkeep_wire::{KeyHash, Micros};
 
 use super::clients::TimedBatch;
@@ -47,6 +50,7 @@ pub struct DataConnection<C> {
     done: usize,
     /// The work of its batches since the last [`DataConnection::take_work`].
     work: u64,
+    has_cleaned: bool,
 }
 
 impl<C> Drop for DataConnection<C> {
@@ -87,6 +91,7 @@ impl<C: LinkCarrier> DataConnection<C> {
             batches,
             done: 0,
             work: 0,
+            has_cleaned: false,
         }
     }
 
@@ -110,6 +115,24 @@ impl<C: LinkCarrier> DataConnection<C> {
     /// The work of batches and scans since the last call, in the unit of `MAX_WORK`.
     pub fn take_work(&mut self) -> u64 {
         std::mem::take(&mut self.work) + self.session.take_scan_work()
+    }
+
+    /// Pauses or resumes the scans. The caller wakes the connection after a pause.
+    #[inline]
+    pub fn pause_scans(&mut self, is_paused: bool) {
+        self.session.pause_scans(is_paused);
+    }
+
+    /// The likely cause, if the work since the last call has taken long.
+    #[inline]
+    pub fn take_stall_cause(&mut self) -> StallCause {
+        let has_cleaned = std::mem::take(&mut self.has_cleaned);
+        match (self.session.take_has_scanned(), take_has_parked(), has_cleaned) {
+            (true, ..) => StallCause::Scan,
+            (_, true, _) => StallCause::Lock,
+            (.., true) => StallCause::Cleaning,
+            _ => StallCause::Requests,
+        }
     }
 
     /// Runs the data requests at the front of a batch while `out` has room and the budget of work
@@ -155,6 +178,9 @@ impl<C: LinkCarrier> DataConnection<C> {
                 master.lease(ended)
             });
             let ran = ended;
+            if reads + mutations > 0 {
+                master.priority().record_request(ran);
+            }
             let held = session.held_replies() - held;
             let mut timed = TimedBatch { arrived, ran, reads, mutations, table, held };
             if let Some(apart) = timed.split_off(session.syncing_replies() - syncing) {
@@ -167,6 +193,7 @@ impl<C: LinkCarrier> DataConnection<C> {
             self.plane.send_writes(ended);
         }
         // Help the cleaner while the backups store the writes.
+        self.has_cleaned |= owes > 0;
         if owes > 0 && master.help(owes) == Cleaned::Sealed {
             self.plane.pump(clock());
         }
@@ -299,14 +326,15 @@ fn is_data(batch: &mut Batch<'_>) -> bool {
 /// Runs envelopes until the output is full or the budget is spent. `done` counts the items of the next
 /// envelope that have run.
 #[inline]
-fn run_envelopes(
-    operations: &mut OperationBatch<'_>,
-    batch: &mut Batch<'_>,
+fn run_envelopes<'s, 'b: 's>(
+    operations: &mut OperationBatch<'s>,
+    batch: &mut Batch<'b>,
     done: &mut usize,
 ) -> Result<(), DataError> {
     while !operations.is_full() && is_data(batch) {
         let Some(envelope) = batch.next() else { break };
         let first = std::mem::take(done);
+        operations.set_verified(batch.bytes_of(&envelope));
         if let Some(next) = operations.run_items(&envelope.header, envelope.payload, first)? {
             *done = next;
             batch.put_back(&envelope);

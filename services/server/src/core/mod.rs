@@ -30,6 +30,7 @@ mod pulls;
 mod resolver;
 mod server;
 mod silence;
+mod slices;
 mod standby;
 mod traffic;
 
@@ -42,3 +43,4 @@ pub use links::{BackupLink, BackupLinks, LinkCarrier, LinkTable};
 pub use plane::DataPlane;
 pub use prober::{ProbeStep, Prober};
 pub use server::ServerCore;
+pub use slices::{SLICE, SlicePace};

@@ -50,7 +50,8 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         }
     }
 
-    fn handle_request(
+    /// Answers one request.
+    pub(crate) fn handle_request(
         &mut self,
         now: Micros,
         envelope: &Envelope<'_>,

@@ -159,7 +159,8 @@ impl<C: LinkCarrier> DataPlane<C> {
         let step = self.master.store().remove_overdue(wall);
         let evicted = self.master.store().evict(wall);
         if step.removed + evicted.removed > 0 {
-            self.pump(now);
+            // A thread that sends can lose its core to a backup, while it holds a worker's lock.
+            self.unsent.wake();
         }
         match step.is_urgent || evicted.is_urgent {
             true => now,

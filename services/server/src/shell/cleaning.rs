@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use ramkeep_master::store::Cleaned;
 use ramkeep_rpc::{Link, clock};
-use ramkeep_wire::Micros;
 
+use super::pauses::ThreadPace;
 use super::threads::{Background, MAX_IDLE_SLEEP, ParkedThreads};
 use crate::core::DataPlane;
 
@@ -16,9 +16,9 @@ use crate::core::DataPlane;
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// The longest sleep while the cleaner waits for backups.
 const DURABLE_WAIT: Duration = Duration::from_millis(2);
-/// The cleaner works at least this long before it yields its core again. With less, switching threads
-/// costs as much as cleaning.
-const MIN_TIME_SLICE: Duration = Duration::from_micros(40);
+/// The cleaner's steps for each step of expiry, while both give way. Freeing an object's memory is more
+/// work than removing it, and a cleaner that falls behind stops giving way.
+const STEPS_PER_EXPIRY: u32 = 6;
 /// The cleaner packs at most one segment in this time, so that reads and the network hardly notice.
 const PACK_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -33,14 +33,15 @@ pub(super) fn clean(
     let weak = Arc::downgrade(plane);
     let work = move |is_stopped: &AtomicBool| {
         let mut expires_at = clock::now();
-        let mut yields_at = clock::now();
+        let mut pace = ThreadPace::default();
         let mut packs_at = clock::now();
         let mut is_packing = false;
+        let mut steps = 0;
         while !is_stopped.load(Ordering::Relaxed)
             && let Some(plane) = weak.upgrade()
         {
             let now = clock::now();
-            if now >= expires_at {
+            if now >= expires_at && steps == 0 {
                 expires_at = plane.remove_overdue(now, clock::wall());
             }
             let master = plane.master();
@@ -48,17 +49,24 @@ pub(super) fn clean(
                 is_packing = master.store().allow_packing();
                 packs_at = now + PACK_INTERVAL;
             }
-            match master.clean(None) {
-                Cleaned::Worked if now < yields_at => {}
-                Cleaned::Worked => yields_at = yield_cpu(),
-                Cleaned::Sealed => drop(plane.pump(clock::now())),
+            let gives_way = master.priority().defers_maintenance(now);
+            let cleaned = master.clean(None);
+            steps = match gives_way && cleaned == Cleaned::Worked {
+                true => (steps + 1) % STEPS_PER_EXPIRY,
+                false => 0,
+            };
+            match cleaned {
+                Cleaned::Worked => pace.end_step(now, gives_way),
+                Cleaned::Sealed => plane.unsent().wake(),
+                Cleaned::Idle | Cleaned::Waits if now >= expires_at => {
+                    pace.end_step(now, gives_way)
+                }
                 Cleaned::Waits => {
                     threads.enter();
-                    plane.pump(clock::now());
+                    plane.unsent().wake();
                     thread::park_timeout(DURABLE_WAIT);
                     threads.leave();
                 }
-                Cleaned::Idle if now >= expires_at => {}
                 Cleaned::Idle
                     if master.is_quiescent() && !master.store().has_overdue(clock::wall()) =>
                 {
@@ -75,13 +83,4 @@ pub(super) fn clean(
     if let Err(error) = background.spawn("clean", work) {
         tracing::error!(%error, "cannot start the cleaner thread: dead entries will fill memory");
     }
-}
-
-/// Yields the core, so that a worker on it does not wait for a time slice of milliseconds. Returns
-/// when to yield again: the cleaner keeps half of a core that others want all the time.
-fn yield_cpu() -> Micros {
-    let before = clock::now();
-    thread::yield_now();
-    let after = clock::now();
-    after + MIN_TIME_SLICE.max(after.since(before))
 }

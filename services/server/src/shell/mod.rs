@@ -7,10 +7,12 @@
 
 mod cleaning;
 mod memory;
+mod pauses;
 mod populating;
 mod ports;
 mod replaying;
 mod server;
+mod stalls;
 mod standing_by;
 mod threads;
 

@@ -1,14 +1,21 @@
-//! The services on a server's port: data requests, and what the core answers.
+//! The services on a server's port: data requests, and what the core answers. Each measures its turns,
+//! and pauses its bulk work.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ramkeep_master::store::WallClock;
-use ramkeep_rpc::{Batch, Link, Peer, PrefetchStep, Router, Session, Wake, clock};
+use ramkeep_rpc::{Batch, Link, Peer, PrefetchStep, Router, Service, Session, Wake, clock};
 use ramkeep_wire::Micros;
+use ramkeep_wire::envelope::Kind;
 use ramkeep_wire::hello::Refusal;
+use ramkeep_wire::report::StallCause;
 
 use super::server::ServerShell;
-use crate::core::{CONTROL_KINDS, DATA_KINDS, DataConnection};
+use crate::core::{CONTROL_KINDS, DATA_KINDS, DataConnection, SlicePace};
+
+/// Bytes of a reply that cost a microsecond to send, which happens after the turn is measured.
+const SENT_PER_MICRO: u64 = 1 << 10;
 
 impl ServerShell {
     /// The services on the server's port. They refuse requests until the server is enlisted.
@@ -16,77 +23,202 @@ impl ServerShell {
     pub fn router(self: &Arc<Self>) -> Router {
         let shell = self.clone();
         let data = move |peer: &Peer, wake: Wake| -> Box<dyn Session> {
-            match shell.open_data(peer, wake) {
-                Ok(connection) => Box::new(connection),
-                Err(refusal) => Box::new(ImmediateSession::Refusing(refusal)),
+            match shell.open_data(peer, wake.clone()) {
+                Ok(connection) => {
+                    Box::new(DataPort { connection, bulk: BulkTurns::new(&shell, wake) })
+                }
+                Err(refusal) => Box::new(RefusingPort(refusal)),
             }
         };
         let shell = self.clone();
-        let control = move |_: &Peer, _: Wake| -> Box<dyn Session> {
-            Box::new(ImmediateSession::Control(shell.clone()))
+        let control = move |_: &Peer, wake: Wake| -> Box<dyn Session> {
+            Box::new(ControlPort { bulk: BulkTurns::new(&shell, wake), is_waiting: false })
         };
         let router = Router::new()
             .reporting(&self.identity)
             .route(DATA_KINDS, Arc::new(data))
             .route(CONTROL_KINDS, Arc::new(control));
-        match &self.backup {
-            Some(backup) => router.route(ramkeep_backup::KINDS, Arc::new(backup.clone())),
-            None => router,
+        let Some(backup) = self.backup.clone() else {
+            return router;
+        };
+        let shell = self.clone();
+        let replicas = move |peer: &Peer, wake: Wake| -> Box<dyn Session> {
+            Box::new(BackupPort { session: backup.open(peer, wake), shell: shell.clone() })
+        };
+        router.route(ramkeep_backup::KINDS, Arc::new(replicas))
+    }
+}
+
+/// The turns that one connection spends on bulk work.
+struct BulkTurns {
+    shell: Arc<ServerShell>,
+    wake: Wake,
+    pace: SlicePace,
+}
+
+impl BulkTurns {
+    fn new(shell: &Arc<ServerShell>, wake: Wake) -> Self {
+        Self { shell: shell.clone(), wake, pace: SlicePace::default() }
+    }
+
+    /// Records a turn that has produced `bytes`. If a pause begins, schedules the wake at its end.
+    fn end_turn(&mut self, cause: StallCause, began: Micros, bytes: usize) {
+        let now = clock::now();
+        self.shell.stalls.record(cause, now.since(began));
+        let gives_way = self.shell.plane().is_some_and(|plane| match cause {
+            StallCause::Scan => plane.master().priority().expects_requests(now),
+            _ => plane.master().priority().defers_maintenance(now),
+        });
+        let spent = now.since(began) + Duration::from_micros(bytes as u64 / SENT_PER_MICRO);
+        if let Some(until) = self.pace.charge(now, spent, gives_way) {
+            self.shell.paused.add(until, &self.wake);
         }
     }
 }
 
-/// Gives the connection the real clocks.
-impl Session for DataConnection<Link> {
+/// A client's connection. While its scans are paused, its other requests still run.
+struct DataPort {
+    connection: DataConnection<Link>,
+    bulk: BulkTurns,
+}
+
+impl DataPort {
+    #[inline]
+    fn measure<R>(
+        &mut self,
+        out: &mut Vec<u8>,
+        act: impl FnOnce(&mut DataConnection<Link>, &mut Vec<u8>) -> R,
+    ) -> R {
+        let began = clock::now();
+        let before = out.len();
+        self.connection.pause_scans(self.bulk.pace.is_paused(began));
+        let result = act(&mut self.connection, out);
+        match self.connection.take_stall_cause() {
+            StallCause::Scan => {
+                self.bulk.end_turn(StallCause::Scan, began, out.len().saturating_sub(before));
+            }
+            cause => self.bulk.shell.stalls.record(cause, clock::now().since(began)),
+        }
+        result
+    }
+}
+
+impl Session for DataPort {
     fn handle_batch(
         &mut self,
         now: Micros,
         batch: &mut Batch<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
-        self.handle(now, batch, out, &clock::now, WallClock(&clock::wall))
+        self.measure(out, |data, out| {
+            data.handle(now, batch, out, &clock::now, WallClock(&clock::wall))
+        })
     }
 
     fn prefetch(&mut self, step: PrefetchStep, received: &[u8]) {
-        self.prefetch_key(step, received);
+        self.connection.prefetch_key(step, received);
     }
 
     fn poll(&mut self, _: Micros, out: &mut Vec<u8>) -> bool {
-        self.release(out, &clock::now, WallClock(&clock::wall))
+        self.measure(out, |data, out| data.release(out, &clock::now, WallClock(&clock::wall)))
     }
 
     fn holds(&self) -> bool {
-        self.session().holds()
+        self.connection.session().holds()
     }
 
     fn held(&self) -> usize {
-        self.session().held()
+        self.connection.session().held()
     }
 
     fn take_work(&mut self) -> u64 {
-        Self::take_work(self)
+        self.connection.take_work()
     }
 }
 
-/// A session that holds no replies.
-enum ImmediateSession {
-    Control(Arc<ServerShell>),
-    /// Refuses the first request, which closes the connection.
-    Refusing(Refusal),
+/// The requests that the core answers. Those of moves and snapshots wait while they are paused.
+struct ControlPort {
+    bulk: BulkTurns,
+    is_waiting: bool,
 }
 
-impl Session for ImmediateSession {
+impl Session for ControlPort {
     fn handle_batch(
         &mut self,
         _: Micros,
         batch: &mut Batch<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
-        match self {
-            Self::Control(shell) => {
-                shell.with_core(|core, now| core.handle_requests(now, batch, out))
+        while out.len() <= batch.room() {
+            let began = clock::now();
+            let bulk = match batch.peek() {
+                Some(Kind::Pull) => Some(StallCause::Move),
+                Some(Kind::SnapshotRequest) => Some(StallCause::Snapshot),
+                _ => None,
+            };
+            self.is_waiting = bulk.is_some() && self.bulk.pace.is_paused(began);
+            if self.is_waiting {
+                break;
             }
-            Self::Refusing(refusal) => Err(refusal.clone()),
+            let Some(request) = batch.next() else { break };
+            let before = out.len();
+            self.bulk.shell.with_core(|core, now| core.handle_request(now, &request, out))?;
+            match bulk {
+                Some(cause) => self.bulk.end_turn(cause, began, out.len() - before),
+                None => {
+                    self.bulk.shell.stalls.record(StallCause::Control, clock::now().since(began))
+                }
+            }
         }
+        Ok(())
+    }
+
+    fn poll(&mut self, _: Micros, _: &mut Vec<u8>) -> bool {
+        // The waiting request is offered again, unless the connection is closing.
+        self.is_waiting = false;
+        false
+    }
+
+    fn holds(&self) -> bool {
+        self.is_waiting
+    }
+}
+
+/// Measures the turns of the backup.
+struct BackupPort {
+    session: Box<dyn Session>,
+    shell: Arc<ServerShell>,
+}
+
+impl Session for BackupPort {
+    fn handle_batch(
+        &mut self,
+        now: Micros,
+        batch: &mut Batch<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Refusal> {
+        self.shell.measure(StallCause::Backup, |_| self.session.handle_batch(now, batch, out))
+    }
+
+    fn poll(&mut self, now: Micros, out: &mut Vec<u8>) -> bool {
+        self.session.poll(now, out)
+    }
+
+    fn holds(&self) -> bool {
+        self.session.holds()
+    }
+}
+
+/// Refuses the first request, which closes the connection.
+struct RefusingPort(Refusal);
+
+impl Session for RefusingPort {
+    fn handle_batch(
+        &mut self,
+        _: Micros,
+        _: &mut Batch<'_>,
+        _: &mut Vec<u8>,
+    ) -> Result<(), Refusal> {
+        Err(self.0.clone())
     }
 }

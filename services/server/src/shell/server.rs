@@ -17,9 +17,12 @@ use ramkeep_wire::coordinator::Roles;
 use ramkeep_wire::envelope::Envelope;
 use ramkeep_wire::hello::Refusal;
 use ramkeep_wire::order::ServerStatus;
+use ramkeep_wire::report::{StallCause, WorkerReport};
 use ramkeep_wire::{ClusterId, Micros, Party, ServerId};
 use tokio::sync::{SetOnce, mpsc};
 
+use super::pauses::PausedConnections;
+use super::stalls::Stalls;
 use super::threads::{Background, ParkedThreads};
 use super::{cleaning, memory, populating, standing_by};
 use crate::core::{
@@ -78,6 +81,8 @@ pub struct ServerShell {
     pub(super) populating: Arc<ParkedThreads>,
     /// The thread of a standby.
     standing_by: Arc<ParkedThreads>,
+    pub(super) paused: Arc<PausedConnections>,
+    pub(super) stalls: Stalls,
     prefault: bool,
     /// Wakes the timer early.
     pub(super) timer: Wake,
@@ -137,6 +142,8 @@ impl ServerShell {
             plane: OnceLock::new(),
             backup,
             driver: OutboundDriver::on_worker(identity.clone(), &worker),
+            paused: PausedConnections::start(&worker),
+            stalls: Stalls::default(),
             worker,
             identity,
             background: Background::default(),
@@ -161,7 +168,7 @@ impl ServerShell {
         let mut next_resident = Micros(0);
         let (ends, mut ended) = mpsc::channel(1);
         self.worker.repeat(self.timer.clone(), move || {
-            let due = shell.tick(&mut next_resident);
+            let due = shell.measure(StallCause::Control, |_| shell.tick(&mut next_resident));
             let Some(end) = shell.ended.lock().take() else {
                 return Some(due);
             };
@@ -231,6 +238,21 @@ impl ServerShell {
     #[must_use]
     pub fn plane(&self) -> Option<&Arc<DataPlane<Link>>> {
         self.plane.get()
+    }
+
+    /// The delays of the workers. Do not call it on a worker, because it reads files.
+    #[must_use]
+    pub fn worker_report(&self) -> WorkerReport {
+        self.stalls.report()
+    }
+
+    /// Calls `act` with the time, and records for how long it has held up its worker.
+    #[inline]
+    pub(super) fn measure<R>(&self, cause: StallCause, act: impl FnOnce(Micros) -> R) -> R {
+        let began = clock::now();
+        let result = act(began);
+        self.stalls.record(cause, clock::now().since(began));
+        result
     }
 
     pub(super) fn open_data(
@@ -307,8 +329,10 @@ impl ServerShell {
         plane.wake_on_durable(Waker::from(self.threads.clone()));
         // Group commit: this runs after the connections that were ready before its wake.
         let weak = Arc::downgrade(plane);
+        let shell = self.me.clone();
         self.worker.repeat(plane.unsent().clone(), move || {
-            weak.upgrade()?.pump(clock::now());
+            let plane = weak.upgrade()?;
+            shell.upgrade()?.measure(StallCause::Replication, |now| plane.pump(now));
             Some(Micros::NEVER)
         });
         populating::populate_ahead(
@@ -334,8 +358,12 @@ impl OutboundHandler for ServerShell {
     }
 
     fn received(&self, connection: OutboundId, envelope: &Envelope<'_>) {
-        if OutboundPurpose::of(connection) != Some(OutboundPurpose::Links) {
-            return self.with_core(|core, now| core.handle_received(now, connection, envelope));
+        let to_core =
+            |_| self.with_core(|core, now| core.handle_received(now, connection, envelope));
+        match OutboundPurpose::of(connection) {
+            Some(OutboundPurpose::Links) => {}
+            Some(OutboundPurpose::Pulls) => return self.measure(StallCause::Move, to_core),
+            _ => return self.measure(StallCause::Control, to_core),
         }
         if let Some(plane) = self.plane.get()
             && plane.handle_received(clock::now(), connection.number, envelope)
@@ -348,7 +376,7 @@ impl OutboundHandler for ServerShell {
         if self.acknowledged.swap(false, Ordering::Relaxed)
             && let Some(plane) = self.plane.get()
         {
-            plane.pump(clock::now());
+            self.measure(StallCause::Replication, |now| plane.pump(now));
         }
     }
 

@@ -8,11 +8,12 @@ use std::time::Duration;
 use ramkeep_master::store::StandbyStep;
 use ramkeep_rpc::{Link, clock};
 
+use super::pauses::ThreadPace;
 use super::threads::{Background, MAX_IDLE_SLEEP, ParkedThreads};
-use crate::core::DataPlane;
+use crate::core::{DataPlane, SLICE};
 
-/// The thread's time slice, which bounds the wait of a worker on the same core.
-const TIME_SLICE: Duration = Duration::from_micros(150);
+/// After this much indexing without a rest, the thread is behind its masters, and stops giving way.
+const MAX_DEFERRAL: Duration = Duration::from_secs(1);
 /// Minimum sleep after a time slice of copying. Each copy is also work for a worker and k backups,
 /// and the keys are served meanwhile.
 const MIN_COPY_DELAY: Duration = Duration::from_micros(300);
@@ -33,14 +34,20 @@ pub(super) fn stand_by(
     let weak = Arc::downgrade(plane);
     let work = move |is_stopped: &AtomicBool| {
         waiters.enter();
+        let mut pace = ThreadPace::default();
+        let mut rested_at = clock::now();
         while !is_stopped.load(Ordering::Relaxed)
             && let Some(plane) = weak.upgrade()
         {
+            let began = clock::now();
+            let gives_way = plane.master().priority().defers_maintenance(began)
+                && began < rested_at + MAX_DEFERRAL;
             let left = left_to_copy(&plane);
             let step = run_time_slice(&plane);
             let copied = left.saturating_sub(left_to_copy(&plane));
             drop(plane);
             match step {
+                StandbyStep::Followed if gives_way => pace.end_step(began, true),
                 StandbyStep::Followed | StandbyStep::Absorbed { is_urgent: true } => {
                     thread::yield_now();
                 }
@@ -49,7 +56,10 @@ pub(super) fn stand_by(
                     thread::sleep(delay.clamp(MIN_COPY_DELAY, MAX_COPY_DELAY));
                 }
                 StandbyStep::Waits => thread::sleep(POLL_INTERVAL),
-                StandbyStep::Idle => thread::park_timeout(MAX_IDLE_SLEEP),
+                StandbyStep::Idle => {
+                    thread::park_timeout(MAX_IDLE_SLEEP);
+                    rested_at = clock::now();
+                }
             }
         }
         waiters.leave();
@@ -75,8 +85,7 @@ fn run_time_slice(plane: &DataPlane<Link>) -> StandbyStep {
         let step = plane.master().stand_by(now);
         has_copied |= matches!(step, StandbyStep::Absorbed { .. });
         now = clock::now();
-        if matches!(step, StandbyStep::Waits | StandbyStep::Idle) || now.since(began) >= TIME_SLICE
-        {
+        if matches!(step, StandbyStep::Waits | StandbyStep::Idle) || now.since(began) >= SLICE {
             if has_copied {
                 plane.unsent().wake();
             }

@@ -1,0 +1,71 @@
+//! Carries out the pauses of bulk work: wakes paused connections, and lets background threads sleep.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use ramkeep_rpc::{Wake, WorkerHandle, clock};
+use ramkeep_wire::Micros;
+
+use crate::core::SlicePace;
+
+/// A thread works at least this long before it yields its core again. With less, switching threads
+/// costs as much as the work.
+const MIN_TIME_SLICE: Duration = Duration::from_micros(40);
+
+/// The connections whose bulk work is paused.
+#[derive(Debug, Default)]
+pub(super) struct PausedConnections {
+    /// All pauses are equally long, so the first ends first.
+    queue: Mutex<VecDeque<(Micros, Wake)>>,
+    timer: Wake,
+}
+
+impl PausedConnections {
+    /// Starts the timer on `worker`.
+    pub(super) fn start(worker: &WorkerHandle) -> Arc<Self> {
+        let paused = Arc::<Self>::default();
+        let weak = Arc::downgrade(&paused);
+        worker.repeat(paused.timer.clone(), move || Some(weak.upgrade()?.resume(clock::now())));
+        paused
+    }
+
+    /// Raises `wake` no earlier than at `until`.
+    pub(super) fn add(&self, until: Micros, wake: &Wake) {
+        self.queue.lock().push_back((until, wake.clone()));
+        self.timer.wake();
+    }
+
+    /// Wakes the connections that are due, and returns when the next one is.
+    fn resume(&self, now: Micros) -> Micros {
+        let mut queue = self.queue.lock();
+        while let Some((_, wake)) = queue.pop_front_if(|(until, _)| *until <= now) {
+            wake.wake();
+        }
+        queue.front().map_or(Micros::NEVER, |(until, _)| *until)
+    }
+}
+
+/// The slices of a background thread.
+#[derive(Debug, Default)]
+pub(super) struct ThreadPace {
+    slices: SlicePace,
+    yields_at: Micros,
+}
+
+impl ThreadPace {
+    /// Call after each step, without any lock. A thread that does not give way only yields, and keeps
+    /// half of a core that others want all the time.
+    pub(super) fn end_step(&mut self, began: Micros, gives_way: bool) {
+        let now = clock::now();
+        if let Some(until) = self.slices.charge(now, now.since(began), gives_way) {
+            thread::sleep(until.since(now));
+        } else if !gives_way && now >= self.yields_at {
+            thread::yield_now();
+            let after = clock::now();
+            self.yields_at = after + MIN_TIME_SLICE.max(after.since(now));
+        }
+    }
+}
