@@ -6,7 +6,6 @@ mod eviction;
 mod garbage;
 mod kills;
 mod large;
-mod light;
 mod locks;
 mod ramkeep;
 mod speed;
@@ -24,8 +23,6 @@ use ramkeep_benches::{BenchResult, end};
 enum FrontPart {
     /// Rates and CPU time beside redis with two replicas. Needs redis-server on PATH
     Speed(speed::SpeedArgs),
-    /// CPU time under a light load, beside the Rust client and redis. Needs redis-server on PATH
-    Light(light::LightArgs),
     /// The time to change one element among ten, and among a million
     Sizes,
     /// The largest commands, and the waits of other keys meanwhile. Needs redis-server on PATH
@@ -55,7 +52,6 @@ fn run(part: &FrontPart) -> BenchResult<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match part {
         FrontPart::Speed(args) => runtime.block_on(speed::beside_redis(args)),
-        FrontPart::Light(args) => light::run(args),
         FrontPart::Sizes => runtime.block_on(speed::of_sizes()),
         FrontPart::Large => runtime.block_on(large::run()),
         FrontPart::Eviction => runtime.block_on(eviction::run()),
