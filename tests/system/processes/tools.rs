@@ -100,6 +100,8 @@ fn one_load_runs_on_a_cluster_and_on_its_front_and_the_runs_are_compared() {
     let each = [0, 1].map(|run| compared["runs"][run]["operations"].as_u64().unwrap());
     let merged = cluster.json(&["bench", "report", "--merge", &native, &redis]);
     assert_eq!(merged["operations"], each[0] + each[1]);
+    cluster.run(&["bench", "report", "--svg", &native, &redis]).assert_failed(2, "a saved run");
+    bench(&cluster, "--ttl 0s").assert_failed(2, "--ttl");
 
     bench(&cluster, &format!("--redis redis://{front} --wait 3"))
         .assert_failed(5, "only 2 replicas confirmed");

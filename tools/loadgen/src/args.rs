@@ -116,6 +116,9 @@ pub(crate) struct BenchStoreArgs {
 impl WorkloadArgs {
     pub(crate) fn workload(&self) -> Result<Workload, Failure> {
         let mut workload = Workload::new(self.workload, self.keys, self.value_size.clone());
+        if self.ttl.is_some_and(|ttl| ttl.is_zero()) {
+            return Err(Failure::usage("--ttl must be above zero, or no key would ever exist"));
+        }
         workload.ttl = self.ttl;
         workload.mix.write_share = self.write_share.unwrap_or(self.workload.write_share);
         if let Some(keys) = self.transaction_keys {

@@ -166,10 +166,14 @@ impl BenchArgs {
         let spinner = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
         spinner.set_message(format!("measuring for {duration:?} at {pace}"));
         spinner.enable_steady_tick(SPINNER_INTERVAL);
+        let load = plan.workload.clone();
         let run = BenchRun::start(plan, self.pace.warm_up, duration).await?;
+        tokio::time::sleep(run.measured().start.saturating_sub(clock::now())).await;
+        load.take_misses();
         let cores = busy_cores(&run.measured(), cluster).await;
         let measured = run.join().await?;
-        Ok(BenchReport { workload, measured, seconds: duration.as_secs_f64(), rate, cores })
+        let seconds = duration.as_secs_f64();
+        Ok(BenchReport { workload, measured, misses: load.take_misses(), seconds, rate, cores })
     }
 }
 

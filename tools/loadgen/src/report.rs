@@ -16,6 +16,8 @@ const OVERLOAD_ONE_IN: u64 = 20;
 pub(crate) struct BenchReport {
     pub(crate) workload: String,
     pub(crate) measured: Measured,
+    /// The reads that found no value, because it had expired or was not inserted yet.
+    pub(crate) misses: u64,
     pub(crate) seconds: f64,
     /// The target rate of an open loop, in operations per second.
     pub(crate) rate: Option<f64>,
@@ -29,7 +31,8 @@ impl BenchReport {
         match self.measured.error_count() {
             0 => self.rates().filter(|_| self.is_overloaded()).map(|rates| {
                 format!(
-                    "overloaded: {rates}; lower --rate, or raise --clients, --depth or --threads"
+                    "overloaded: {rates}; unless the store has stalled, lower --rate, or \
+                     raise --clients, --depth or --threads"
                 )
             }),
             failed => Some(format!(
@@ -61,6 +64,7 @@ impl BenchReport {
             "workload": self.workload,
             "operations": measured.operations,
             "errors": measured.error_count(),
+            "misses": self.misses,
             "throughput_per_s": (self.throughput() * 10.0).round() / 10.0,
             "latency_us": latencies.collect::<Value>(),
             "seconds": self.seconds,
@@ -124,9 +128,12 @@ impl BenchReport {
         if *queued > 0 || *unsent > 0 {
             let _ = writeln!(
                 text,
-                "{queued} operations were delayed by --depth, and {unsent} were never sent; \
+                "{queued} operations were sent late because of --depth, and {unsent} were never sent; \
                  the latencies include their waits"
             );
+        }
+        if self.misses > 0 {
+            let _ = writeln!(text, "{} reads found no value", self.misses);
         }
         for (error, count) in &self.measured.errors {
             let _ = writeln!(text, "{count} times: {error}");

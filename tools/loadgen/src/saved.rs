@@ -35,6 +35,13 @@ pub(crate) struct BenchReportArgs {
 impl BenchReportArgs {
     pub(crate) fn run(&self, output: Printer) -> Result<(), Failure> {
         svg::check_path(self.svg.as_deref())?;
+        // `--svg *.json` takes the first run as its value.
+        if let Some(path) = self.svg.as_ref().filter(|path| is_saved_run(path)) {
+            return Err(Failure::usage(format_args!(
+                "--svg {}: the picture would replace a saved run; name another file",
+                path.display()
+            )));
+        }
         let mut all = Vec::new();
         for file in &self.files {
             let read = || parse(&text::decode(&std::fs::read(file)?), &self.name_of(file));
@@ -42,6 +49,9 @@ impl BenchReportArgs {
         }
         warn_of_different_loads(&all, output);
         if self.merge {
+            if let Some(doubt) = doubt_of_merge(&all) {
+                output.warn("not_simultaneous", &format!("the sum may be too high: {doubt}"));
+            }
             all = vec![merge(all)?];
             output.line(all[0].text(), &all[0].json())?;
         } else {
@@ -96,6 +106,26 @@ fn warn_of_different_loads(all: &[RunSeries], output: Printer) {
     }
 }
 
+fn is_saved_run(path: &Path) -> bool {
+    path.is_file()
+        && std::fs::read(path).is_ok_and(|bytes| parse(&text::decode(&bytes), "").is_ok())
+}
+
+/// Why the runs do not look like separate loads at the same time, if they do not.
+fn doubt_of_merge(all: &[RunSeries]) -> Option<String> {
+    let start = |run: &RunSeries| {
+        humantime::parse_rfc3339(run.context.get("settings")?["started_at"].as_str()?).ok()
+    };
+    let starts = all.iter().filter_map(start);
+    let apart = starts.clone().max()?.duration_since(starts.min()?).ok()?.as_secs_f64();
+    // The times are rounded to seconds.
+    if apart > (all[0].steps[0].seconds / 10.0).max(1.0) {
+        return Some(format!("the runs began {apart} s apart"));
+    }
+    let is_repeated = |at: &usize| all[..*at].iter().any(|run| run.context == all[*at].context);
+    (1..all.len()).find(is_repeated).map(|at| format!("{} is given twice", all[at].name))
+}
+
 /// Adds up rates, counts and histograms. `all` is not empty.
 fn merge(all: Vec<RunSeries>) -> Result<RunSeries, Failure> {
     let first_name = all[0].name.clone();
@@ -123,6 +153,7 @@ fn merge(all: Vec<RunSeries>) -> Result<RunSeries, Failure> {
             sum.workload = "several".to_owned();
         }
         sum.rate = sum.rate.zip(run.rate).map(|(sum, rate)| sum + rate);
+        sum.misses += run.misses;
         sum.measured.merge(run.measured);
         context.insert("name".to_owned(), name.into());
         parts.push(context);
@@ -144,6 +175,20 @@ mod tests {
         assert_eq!(saved[1].name, "a 2");
         let together = reads(Some(100.0), &[&[70; 95][..], &[9_000; 5]].concat());
         assert_eq!(merge(saved).unwrap().steps[0].json(), together.json());
+    }
+
+    #[test]
+    fn a_merge_of_one_run_twice_or_of_runs_at_different_times_is_doubted() {
+        let run = |seed: u32, second: u32| {
+            let mut json = reads(None, &[1]).json();
+            json["settings"] =
+                json!({ "seed": seed, "started_at": format!("2020-01-01T00:00:0{second}Z") });
+            json.to_string()
+        };
+        let doubt = |other: String| doubt_of_merge(&parse(&(run(1, 0) + &other), "a").unwrap());
+        assert_eq!(doubt(run(2, 1)), None);
+        assert_eq!(doubt(run(2, 9)).unwrap(), "the runs began 9 s apart");
+        assert_eq!(doubt(run(1, 0)).unwrap(), "a 2 is given twice");
     }
 
     #[test]

@@ -7,6 +7,7 @@ use ramkeep_command_runtime::{
     DEFAULT_REPLICAS, Failure, FailureKind, Global, Printer, Size, UpArgs, spool,
 };
 use ramkeep_resp::shell::copy::{RedisSource, SourceTls};
+use ramkeep_wire::coordinator::ServerState;
 use serde_json::{Value, json};
 
 use crate::args::BenchStoreArgs;
@@ -59,7 +60,7 @@ impl PreparedStore {
             "protocol": "native",
             "temporary": cluster.is_some(),
             "memory": cluster.is_some().then(|| args.memory.unwrap_or(DEFAULT_MEMORY).0),
-            "servers": status.as_ref().map(|status| status.servers.len()),
+            "servers": status.as_ref().map(|status| status.servers.iter().filter(|server| server.entry.state != ServerState::Crashed).count()),
             "replicas": status.as_ref().map(|status| status.settings.replicas),
             "table": table,
             "transport": connect.credentials.transport.to_string(),

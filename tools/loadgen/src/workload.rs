@@ -27,6 +27,8 @@ pub struct Workload {
     /// The number of the last key. Each insert raises it.
     newest: AtomicU64,
     longest_value: Vec<u8>,
+    /// The reads that found no value, where that is no error.
+    misses: AtomicU64,
 }
 
 /// One operation. Keys are given by their numbers.
@@ -51,6 +53,7 @@ impl Workload {
             newest: AtomicU64::new(keys.saturating_sub(1)),
             longest_value: vec![b'v'; *sizes.end()],
             sizes,
+            misses: AtomicU64::new(0),
         }
     }
 
@@ -89,7 +92,16 @@ impl Workload {
             Some(size) if !self.sizes.contains(&size) => {
                 Err("a value has another size: was the table filled with this --value-size?")
             }
-            _ => Ok(()),
+            None => {
+                self.misses.fetch_add(1, Relaxed);
+                Ok(())
+            }
+            Some(_) => Ok(()),
         }
+    }
+
+    /// The reads that found no value since the last call.
+    pub(crate) fn take_misses(&self) -> u64 {
+        self.misses.swap(0, Relaxed)
     }
 }
