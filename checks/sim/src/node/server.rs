@@ -42,6 +42,8 @@ const STEP_DELAYS: [u64; 5] = [30, 300, 300, 2_000, 8_000];
 const EXPIRY_LAG: u32 = 100;
 /// How long writes wait for others to join them, as during a busy round of a worker.
 const GROUP_COMMIT: Duration = Duration::from_micros(200);
+/// The maximum slices of a scan between two events.
+const MAX_SCAN_SLICES: u64 = 16;
 /// Scrubbing interval, in milliseconds.
 const SCRUBS: [u64; 4] = [200, 1_000, 4_000, 10_000];
 /// The steps and the pause of [`ServerPaces::Steady`].
@@ -647,7 +649,15 @@ impl ServerNode {
                 continue;
             }
             let mut out = Vec::new();
-            client.release(&mut out, &|| now, WallClock(&|| context.wall()));
+            // A scan takes a few slices, and its pauses may end its page early.
+            for _ in 0..=now.0 % MAX_SCAN_SLICES {
+                client.pause_scans(true);
+                client.pause_scans(false);
+                client.release(&mut out, &|| now, WallClock(&|| context.wall()));
+                if !client.session().can_scan(out.len()) {
+                    break;
+                }
+            }
             self.watch.replied(*inbound, &out);
             self.connections.send_inbound(context, *inbound, &out);
         }

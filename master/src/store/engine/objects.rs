@@ -231,7 +231,7 @@ impl Writer {
             KeyChange::Written { old: Some(_), .. } => {}
             KeyChange::Written { owned, .. } => self.small_tables.added(table, owned.hash().spot()),
             KeyChange::Removed { owned, .. } => {
-                self.small_tables.removed(table, owned.hash().spot())
+                self.small_tables.removed(table, owned.hash().spot());
             }
             KeyChange::Discarded { hash, .. } => self.small_tables.removed(table, hash.spot()),
         }

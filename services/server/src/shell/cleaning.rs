@@ -59,7 +59,7 @@ pub(super) fn clean(
                 Cleaned::Worked => pace.end_step(now, gives_way),
                 Cleaned::Sealed => plane.unsent().wake(),
                 Cleaned::Idle | Cleaned::Waits if now >= expires_at => {
-                    pace.end_step(now, gives_way)
+                    pace.end_step(now, gives_way);
                 }
                 Cleaned::Waits => {
                     threads.enter();

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ramkeep_master::core::take_has_parked;
 use ramkeep_master::store::WallClock;
 use ramkeep_rpc::{Batch, Link, Peer, PrefetchStep, Router, Service, Session, Wake, clock};
 use ramkeep_wire::Micros;
@@ -91,6 +92,8 @@ impl DataPort {
     ) -> R {
         let began = clock::now();
         let before = out.len();
+        // A wait for a lock in an earlier turn, such as a timer's, is not this one's cause.
+        let _ = take_has_parked();
         self.connection.pause_scans(self.bulk.pace.is_paused(began));
         let result = act(&mut self.connection, out);
         match self.connection.take_stall_cause() {
@@ -166,7 +169,7 @@ impl Session for ControlPort {
             match bulk {
                 Some(cause) => self.bulk.end_turn(cause, began, out.len() - before),
                 None => {
-                    self.bulk.shell.stalls.record(StallCause::Control, clock::now().since(began))
+                    self.bulk.shell.stalls.record(StallCause::Control, clock::now().since(began));
                 }
             }
         }
