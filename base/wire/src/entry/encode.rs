@@ -39,7 +39,13 @@ impl NewEntry<'_> {
     pub fn object(&self) -> Option<&Object<'_>> {
         match self {
             Self::Object(object) | Self::SummedObject(object, _) => Some(object),
-            _ => None,
+            Self::Tombstone(_)
+            | Self::Completion(_)
+            | Self::SafeVersion(_)
+            | Self::SegmentHeader(_)
+            | Self::Digest(_)
+            | Self::Active(_)
+            | Self::Verbatim(_) => None,
         }
     }
 
