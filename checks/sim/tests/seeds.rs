@@ -114,11 +114,12 @@ fn power_failures_cost_only_the_tails_of_logs() {
 
 #[test]
 fn fronts_run_with_all_other_switches_and_give_the_same_bytes_twice() {
-    let options = with_drawable_switches(1);
-    let report = run_clean(options);
-    let counts = report.redis;
-    assert!(counts.done > 100 && counts.kills > 0, "{counts}");
-    assert!(counts.snapshots > 0 && counts.audits == 1, "{counts}");
+    let mut runs = (1..20).map(with_drawable_switches).map(|options| (options, run_clean(options)));
+    let eventful = runs.find(|(_, report)| {
+        let counts = report.redis;
+        counts.done > 100 && counts.kills > 0 && counts.snapshots > 0 && counts.audits == 1
+    });
+    let (options, report) = eventful.expect("no seed has a kill, a snapshot and an audit");
     assert_eq!(report.trace, run_clean(options).trace);
 }
 
@@ -169,9 +170,12 @@ fn seeds_with_standbys_reach_second_crashes_reliefs_and_repairs() {
 
 #[test]
 fn standbys_run_with_the_other_switches_and_give_the_same_bytes_twice() {
-    let options = Options { standbys: true, ..Options::of(5) }.with_drawn_switches();
-    let report = run_clean(options);
-    assert!(options.power && report.standbys.second_crashes > 0, "{}", report.standbys);
+    let drawn =
+        (5..40).map(|seed| Options { standbys: true, ..Options::of(seed) }.with_drawn_switches());
+    let mut runs =
+        drawn.filter(|options| options.power).map(|options| (options, run_clean(options)));
+    let eventful = runs.find(|(_, report)| report.standbys.second_crashes > 0);
+    let (options, report) = eventful.expect("no seed has a second crash during an adoption");
     assert_eq!(report.trace, run_clean(options).trace);
 }
 
