@@ -248,3 +248,9 @@ fn a_version_that_only_a_moved_result_has_is_no_finding() {
 fn a_relief_that_does_not_fit_is_retried_with_less() {
     run_clean(Options { waits: true, standbys: true, ..Options::of(101) }.with_drawn_switches());
 }
+
+/// Clients queue for a lock whose master then dies, and fits on no other.
+#[test]
+fn a_lock_whose_tablet_stays_down_is_no_finding() {
+    run_clean(Options { waits: true, standbys: true, ..Options::of(1163) }.with_drawn_switches());
+}

@@ -1,8 +1,10 @@
 //! The client's watch and its lock.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::select;
 use ramkeep_client::internal::{Contender, KeyFollower, LockHost, LockQueue, Tenure, WaitingHost};
 use ramkeep_client::{
     AnyOperation, Error, NewObject, NewValue, Object, Operation, Outcome, Reject,
@@ -17,6 +19,8 @@ use crate::node::SimHost;
 const WATCHED: &[u8] = b"watched";
 const LOCK: &[u8] = b"lock";
 const LOCK_TTL: Duration = Duration::from_millis(150);
+/// After this time, a waiter checks whether the lock's key is served at all.
+const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a client watches.
 const WATCH_TIME: Duration = Duration::from_millis(700);
 
@@ -74,6 +78,20 @@ fn version_of(object: Option<Object>) -> u64 {
 impl SimWaitingTable<'_> {
     async fn plain(&self, operation: Operation<'_>) -> Option<Outcome> {
         self.run(operation.into(), self.now() + self.operation_timeout()).await.ok()
+    }
+
+    /// Fails once the lock's key is unavailable. A waiter outlasts any outage, but a tablet that fits on
+    /// no master stays down until the run ends. A waiter for a key that is served must still get it.
+    async fn until_lock_is_down(&self) -> Result<Tenure, Error> {
+        loop {
+            self.host.sleep(OUTAGE_CHECK_INTERVAL).await;
+            let read = Operation::Read { table: self.id, key: LOCK };
+            let result = self.run(read.into(), self.now() + self.operation_timeout()).await;
+            if let Err(error @ Error::Unavailable { .. }) = result {
+                self.host.log(format_args!("stops waiting for the lock: {error}"));
+                return Err(error);
+            }
+        }
     }
 
     async fn remove(&self, key: &[u8]) {
@@ -137,7 +155,10 @@ impl WaitingClient {
         let table = self.table().await?;
         let contender = Contender::new(LOCK.into(), Bytes::new(), LOCK_TTL);
         let mut queue = LockQueue::new(LOCK.into(), LOCK_TTL, self.tick() << 32);
-        let taken = self.acquire(&table, &contender, &mut queue).await;
+        let taken = {
+            let acquired = pin!(self.acquire(&table, &contender, &mut queue));
+            select(acquired, pin!(table.until_lock_is_down())).await.factor_first().0
+        };
         queue.leave(&table).await;
         let mut tenure = taken.ok()?;
         self.history().counts.waits.tenures += 1;
