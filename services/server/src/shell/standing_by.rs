@@ -16,7 +16,7 @@ use crate::core::{DataPlane, SLICE};
 const MAX_DEFERRAL: Duration = Duration::from_secs(1);
 /// Minimum sleep after a time slice of copying. Each copy is also work for a worker and k backups,
 /// and the keys are served meanwhile.
-const MIN_COPY_DELAY: Duration = Duration::from_micros(300);
+const MIN_COPY_DELAY: Duration = SLICE.saturating_mul(2);
 /// Maximum bytes copied per second. They need fresh pages on k + 1 servers, and in a virtual
 /// machine a fresh huge page can stop its core for milliseconds.
 const COPYING_RATE: f64 = (128 << 20) as f64;
