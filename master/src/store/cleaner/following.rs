@@ -84,7 +84,7 @@ impl CleanerPace {
             return MAX_ASSIST_BYTES;
         }
         let free = clients.saturating_sub(log.client_segment_count());
-        let least = free_target(log, account, clients).div_ceil(2);
+        let least = assist_threshold(log, account, clients);
         let lacking = least.saturating_sub(free) as u64;
         let written = work.written - before.written;
         let for_length = written * self.assist_rate;
@@ -94,7 +94,7 @@ impl CleanerPace {
     /// Whether a cleaner that pauses between slices would soon need the help of writers.
     pub(crate) fn is_urgent(&self, log: &Log, account: &Account, clients: usize) -> bool {
         let free = clients.saturating_sub(log.client_segment_count());
-        free < free_target(log, account, clients).div_ceil(2)
+        free < assist_threshold(log, account, clients)
             || self.assist_rate > 0
             || self.write_rate.is_fast()
             || log.frames.are_scarce()
@@ -113,6 +113,11 @@ impl CleanerPace {
             false => usize::MAX,
         }
     }
+}
+
+/// The number of free segments below which writers help the cleaner.
+fn assist_threshold(log: &Log, account: &Account, clients: usize) -> usize {
+    free_target(log, account, clients).div_ceil(2)
 }
 
 impl Cleaner {
