@@ -205,6 +205,13 @@ impl Reader {
         }
     }
 
+    fn read_bench_report(&mut self) {
+        let run = self.run("bench --json --keys 10 --warm-up 0s --seconds 1 --rate 0");
+        fs::write(self.directory.path().join("run.json"), run.stdout).unwrap();
+        self.read("bench report", "run.json");
+        self.run("table drop bench");
+    }
+
     fn read_password(&mut self) {
         let secret = self.directory.path().join("secret");
         fs::write(&secret, "open sesame").unwrap();
@@ -249,6 +256,7 @@ fn json_fields_and_metrics_are_as_listed() {
         reader.read(command.trim(), arguments);
     }
     reader.read_failures();
+    reader.read_bench_report();
     reader.read("status", "--certificate operator");
     reader.read_metrics("--certificate operator");
     reader.read("status --server", servers[0]["address"].as_str().unwrap());
@@ -287,12 +295,18 @@ fn json_fields_and_metrics_are_as_listed() {
     names::check(&reader.names, |line| is_meant(line) && !line.starts_with("json drill "));
 }
 
-/// The other drills share most fields with these two. `tests/system/processes/drills.rs` reads their own.
+/// The other drills share most fields with these. `tests/system/processes/drills.rs` reads their own.
 #[test]
 fn the_reports_of_drills_are_as_listed() {
     let mut reader = Reader::new();
     reader.read("drill crash", "--size 1MiB --steady 100ms --seed 1 --poll never");
     reader.read("drill cold", "--size 1MiB");
+    let flags = "--port 0 --coordinators 1 --servers 1 --replicas 0 --memory 32MiB";
+    let up = Supervised::start(&mut reader.command(&format!("up --json {flags}"))).unwrap();
+    reader.coordinators = up.until_ready().unwrap().1.join(",");
+    reader.read("drill observe", "--size 1MiB --seconds 1");
+    // Only a busy machine causes outages here. `tests/system/processes/observing.rs` reads their fields.
+    reader.names.retain(|line| !line.contains(" .outages[]"));
     // A drill has no figure for a step that it missed on a busy machine.
     let missed = reader.names.iter().filter_map(|line| line.strip_suffix(" null"));
     let missed: Vec<String> = missed.map(str::to_owned).collect();
