@@ -211,6 +211,7 @@ impl RunArgs {
             peer: PeerId(self.id),
             partition_bytes: self.cluster.partition_size.map(|size| size.0),
             accepts_power_losses: self.cluster.accept_power_loss,
+            min_replicas: None,
             peers: self.group()?,
             timing: self.timing()?,
             identity,

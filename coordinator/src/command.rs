@@ -335,6 +335,21 @@ pub enum Command {
         /// Its policy.
         policy: EvictionPolicy,
     },
+    /// [`Command::BootstrapAt`] and [`Command::SetMinReplicas`] in one step.
+    BootstrapWithMinimum {
+        /// The cluster version.
+        version: ProtocolVersion,
+        /// The cluster's random id.
+        cluster: ClusterId,
+        /// The cluster's random secrets.
+        secrets: Secrets,
+        /// The cluster's fixed settings.
+        settings: Settings,
+        /// The fewest backups with which a write is acknowledged.
+        min_replicas: u8,
+    },
+    /// Sets the fewest backups with which a write is acknowledged.
+    SetMinReplicas(u8),
 }
 
 impl Command {
@@ -362,6 +377,8 @@ impl Command {
             | Self::AdoptionEnded { .. }
             | Self::SetEviction { .. }
             | Self::AdoptionFound { .. } => ProtocolVersion::V14,
+            Self::BootstrapWithMinimum { version, .. } => ProtocolVersion::V15.max(*version),
+            Self::SetMinReplicas(_) => ProtocolVersion::V15,
             _ => ProtocolVersion::V12,
         }
     }

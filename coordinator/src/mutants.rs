@@ -150,4 +150,6 @@ planted::mutants! {
     DRAINING_IS_ROOM = "draining-is-room",
     /// Leader: keeps the slack of balancing as it is, however moves go to and fro.
     SLACK_NEVER_WIDENS = "slack-never-widens",
+    /// Leader: offers a power loss while the only backup of degraded writes is away.
+    PREFIX_IGNORES_SHORT_HEADS = "prefix-ignores-short-heads",
 }

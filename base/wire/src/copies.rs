@@ -1,5 +1,7 @@
 //! The replica counts of a master's log.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{ListVersion, ServerId};
@@ -28,4 +30,38 @@ pub enum DrainObstacle {
     Disk(ServerId),
     /// No backup can take a replica. This one does not answer the master.
     Silent(ServerId),
+}
+
+/// A master waits this long between learning of a crash and writing with fewer backups. So a
+/// [`Redundancy`] stays true for [`REDUNDANCY_LEASE`] after it was requested (SAFETY 114).
+pub const DEGRADE_DELAY: Duration = Duration::from_millis(50);
+/// See [`DEGRADE_DELAY`].
+pub const REDUNDANCY_LEASE: Duration = Duration::from_millis(45);
+/// While no master is up, a new one waits this long for late servers before it uses fewer backups.
+pub const COLD_START_WAIT: Duration = Duration::from_secs(30);
+
+/// How many backups the writes of a cluster reach.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Redundancy {
+    /// The fewest backups with which a write is acknowledged.
+    pub min_replicas: u8,
+    /// The backups that a new write reaches. It is below k while the cluster is *degraded*.
+    pub of_new_writes: u8,
+    /// The fewest backups that a recent write may have reached.
+    pub of_recent_writes: u8,
+    /// Whether all data has k backups.
+    pub is_healed: bool,
+}
+
+impl Redundancy {
+    /// The redundancy of a cluster below version 15, whose writes always reach all their backups.
+    #[must_use]
+    pub fn strict(replicas: u8) -> Self {
+        Self {
+            min_replicas: replicas,
+            of_new_writes: replicas,
+            of_recent_writes: replicas,
+            is_healed: true,
+        }
+    }
 }

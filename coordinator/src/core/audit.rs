@@ -102,6 +102,7 @@ fn describe(request: &Request, state: &State) -> Option<String> {
         Request::SetDraining { server, drains: true } => format!("drain server {server}"),
         Request::SetDraining { server, .. } => format!("undrain server {server}"),
         Request::SetBalancing(true) => "turn balancing on".to_owned(),
+        Request::SetMinReplicas(backups) => format!("set the minimum of replicas to {backups}"),
         Request::BalanceOnce => "balance once".to_owned(),
         Request::SetBalancing(false) => "turn balancing off".to_owned(),
         Request::Enlist(_)
@@ -120,6 +121,7 @@ fn describe(request: &Request, state: &State) -> Option<String> {
         | Request::PowerLosses
         | Request::Domains
         | Request::Copies
+        | Request::Redundancy
         | Request::SilentPeers { .. }
         | Request::Standbys { .. }
         | Request::Leaving { .. }

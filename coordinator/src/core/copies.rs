@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use ramkeep_wire::coordinator::Heartbeat;
-use ramkeep_wire::copies::{CopyCount, DrainObstacle};
+use ramkeep_wire::copies::{CopyCount, DrainObstacle, Redundancy};
 use ramkeep_wire::{ListVersion, Micros, ProtocolVersion, ServerId};
 
 use crate::limits::COPIES_HEARTBEATS;
@@ -76,6 +76,25 @@ impl CopyCounts {
             (server, left)
         };
         self.counts(state).map(without_crashed).collect()
+    }
+
+    /// How many backups writes reach.
+    pub(super) fn redundancy(&self, state: &State) -> Redundancy {
+        let counts = BTreeMap::from_iter(self.report(state));
+        let is_healed = state.servers().iter().all(|(id, server)| match server.is_ready_master() {
+            true => counts.get(&id).is_some_and(|count| count.backups >= state.replicas()),
+            false => !server.is_crashed() || server.recovered,
+        });
+        let of_new_writes = state.required_backups(|_| true);
+        let short = state.servers().iter().flat_map(|(id, _)| state.short_heads(id));
+        let short = short.filter(|_| !is_healed).map(|head| head.backups as u8);
+        let of_recent_writes = short.fold(of_new_writes, u8::min);
+        Redundancy {
+            min_replicas: state.min_replicas(),
+            of_new_writes,
+            of_recent_writes,
+            is_healed,
+        }
     }
 
     fn counts(&self, state: &State) -> impl Iterator<Item = (ServerId, CopyCount)> {

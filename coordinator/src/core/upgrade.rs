@@ -56,7 +56,12 @@ impl PeerVersions {
     }
 
     /// The command that makes a cluster, at the newest version that no founder is known to lack.
-    pub(super) fn bootstrap(&self, config: &Config, entropy: &mut Entropy) -> Command {
+    pub(super) fn bootstrap(
+        &self,
+        config: &Config,
+        min_replicas: u8,
+        entropy: &mut Entropy,
+    ) -> Command {
         let cluster = ClusterId(entropy.draw());
         let secrets =
             Secrets { hash_seed: HashSeed(entropy.draw()), leases: LeaseSecret(entropy.draw()) };
@@ -64,6 +69,9 @@ impl PeerVersions {
         let reported = self.0.values().map(|reported| reported.version);
         match reported.fold(config.newest, ProtocolVersion::min) {
             ProtocolVersion::V12 => Command::Bootstrap { cluster, secrets, settings },
+            version if version >= ProtocolVersion::V15 && min_replicas < settings.replicas => {
+                Command::BootstrapWithMinimum { version, cluster, secrets, settings, min_replicas }
+            }
             version => Command::BootstrapAt { version, cluster, secrets, settings },
         }
     }

@@ -24,6 +24,8 @@ pub(super) struct LeaderPolicy {
     pub(super) accepts_power_losses: bool,
     /// Whether to turn balancing on if it was never set.
     pub(super) balances_by_default: bool,
+    /// The minimum of backups, if this coordinator creates the cluster.
+    pub(super) min_replicas: u8,
 }
 
 /// The replicated state, and the leader's observations of the other processes.

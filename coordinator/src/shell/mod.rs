@@ -68,6 +68,8 @@ pub struct ShellConfig {
     pub partition_bytes: Option<u64>,
     /// Accept what a power failure cut off, without an operator.
     pub accepts_power_losses: bool,
+    /// The fewest backups of a write, if this start creates the cluster. `None` means all k.
+    pub min_replicas: Option<u8>,
 }
 
 /// A coordinator that is running.
@@ -197,6 +199,7 @@ fn recover(config: &ShellConfig) -> Result<(Coordinator, Files), ShellError> {
         .map_err(|error| ShellError::Recover { directory: config.directory.clone(), error })?;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let core = core.partitioning_by(config.partition_bytes, cores);
+    let core = core.with_min_replicas(config.min_replicas.unwrap_or(config.settings.replicas));
     Ok((core.accepting_power_losses(config.accepts_power_losses).balancing_by_default(true), files))
 }
 

@@ -11,6 +11,7 @@
 
 mod adoptions;
 mod clients;
+mod degraded;
 mod domains;
 mod indexes;
 mod invariants;
@@ -43,6 +44,9 @@ use crate::mutants;
 
 pub use adoptions::Adoption;
 pub use clients::ClientLeases;
+use degraded::DegradedWrites;
+pub(crate) use degraded::ShortHead;
+pub use degraded::check_min_replicas;
 pub use losses::Losses;
 pub(crate) use losses::check_loss;
 pub use moves::Moves;
@@ -95,6 +99,8 @@ pub struct State {
     /// The adoptions, by the master whose log needs the segments.
     #[serde(skip)]
     adoptions: BTreeMap<ServerId, Adoption>,
+    #[serde(skip)]
+    degraded: DegradedWrites,
 }
 
 impl State {
@@ -107,6 +113,11 @@ impl State {
             Command::BootstrapAt { version, cluster, secrets, settings } => {
                 self.bootstrap(*version, *cluster, *secrets, settings)
             }
+            Command::BootstrapWithMinimum { version, cluster, secrets, settings, min_replicas } => {
+                check_min_replicas(*min_replicas, settings.replicas).map_err(invalid)?;
+                self.bootstrap(*version, *cluster, *secrets, settings)?;
+                self.set_min_replicas(*min_replicas)
+            }
             Command::Lead { ballot } => self.lead(*ballot),
             _ if self.constants.is_none() => {
                 Err(Refused::Invalid("there is no cluster yet".into()))
@@ -117,9 +128,10 @@ impl State {
 
     fn apply_in_cluster(&mut self, command: &Command) -> CommandOutcome {
         match command {
-            Command::Bootstrap { .. } | Command::BootstrapAt { .. } | Command::Lead { .. } => {
-                unreachable!("these need no cluster")
-            }
+            Command::Bootstrap { .. }
+            | Command::BootstrapAt { .. }
+            | Command::BootstrapWithMinimum { .. }
+            | Command::Lead { .. } => unreachable!("these need no cluster"),
             Command::Enlist { request, key } => self.enlist(ProtocolVersion::V12, request, *key),
             Command::EnlistAt { version, request, key } => self.enlist(*version, request, *key),
             Command::RaiseVersion { version, list } => self.raise_version(*version, *list),
@@ -169,6 +181,7 @@ impl State {
             Command::SetDraining { server, drains } => self.set_draining(*server, *drains),
             Command::SetBalancing(wanted) => Ok(self.set_balancing(*wanted)),
             Command::BalanceByDefault => Ok(self.balance_by_default()),
+            Command::SetMinReplicas(backups) => self.set_min_replicas(*backups),
             Command::Balanced => Ok(self.balanced()),
             Command::MergeTablets { owner, tablets, at } => self.merge(*owner, tablets, *at),
             Command::SetIndex { table, name, sorted_by, by } => {

@@ -18,7 +18,7 @@ use ramkeep_wire::limits::{MAX_ADDRESS, MAX_EPOCH, MAX_REPLICAS, MAX_SERVERS, is
 use ramkeep_wire::{BootId, ListVersion, ProtocolVersion, ReplicationEpoch, SegmentId, ServerId};
 use serde::{Deserialize, Serialize};
 
-use super::{SKIPPED_IDS, State};
+use super::{SKIPPED_IDS, ShortHead, State};
 use crate::command::{Applied, CommandOutcome};
 use crate::limits::{
     CRASHED_KEPT, MAX_ADDRESSES, MAX_EPOCHS_PER_MASTER, MAX_LIST_BYTES, SERVER_BYTES,
@@ -347,6 +347,7 @@ impl State {
             && !dead.recovered
         {
             dead.recovered = true;
+            self.degraded.forget(server);
             self.list_changed();
         }
     }
@@ -390,6 +391,8 @@ impl State {
         self.check_backups(master, backups)?;
         let recorded = RecordedEpoch { epoch, backups: backups.to_vec() };
         self.servers.live_server_mut(master)?.epochs.insert(segment, recorded);
+        let head = ShortHead { backups: backups.len(), since: self.list_version };
+        self.degraded.record(master, segment, head, self.replicas());
         Ok(Applied::Done)
     }
 
@@ -424,6 +427,7 @@ impl State {
         if found.floor.is_none_or(|floor| floor < (segment, epoch)) {
             found.floor = Some((segment, epoch));
             found.epochs = found.epochs.split_off(&segment);
+            self.degraded.raise_floor(master, segment);
         }
         Ok(Applied::Done)
     }

@@ -6,7 +6,8 @@
 //! 3. A snapshot at version 12 is the state in postcard, which begins with 0 or 1. Later ones begin
 //!    with their version, so a build can tell that it is too old before it reads on. The named
 //!    domains, the moves and the indexes follow the state, if there are any. The tables that wait
-//!    to replace others come next, and the adoptions last, if there are any.
+//!    to replace others come next, then the adoptions, and then the state of version 15, each only if
+//!    it or a later part has contents.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +15,7 @@ use ramkeep_wire::coordinator::Refused;
 use ramkeep_wire::indexes::Indexes;
 use ramkeep_wire::postcards::{self, Malformed};
 use ramkeep_wire::{ListVersion, ProtocolVersion};
+use serde::de::DeserializeOwned;
 
 use super::{Moves, State};
 use crate::command::{Applied, CommandOutcome};
@@ -33,6 +35,10 @@ impl State {
             return postcards::encode(self);
         }
         let later = (&self.domains, &self.moves, &self.indexes);
+        if self.degraded != Default::default() {
+            let of_14 = (&self.tables.successors, &self.adoptions);
+            return postcards::encode(&(self.version, self, later, of_14, &self.degraded));
+        }
         if !self.adoptions.is_empty() {
             let successors = &self.tables.successors;
             return postcards::encode(&(self.version, self, later, successors, &self.adoptions));
@@ -59,18 +65,13 @@ impl State {
             return Err(Malformed(format!("it is of cluster version {version}")));
         }
         let (mut state, rest) = postcards::decode_front::<Self>(rest)?;
-        let ((domains, moves, indexes), rest) = match rest {
-            [] => (Default::default(), rest),
-            _ => postcards::decode_front(rest)?,
-        };
-        if !rest.is_empty() {
-            let (successors, rest) = postcards::decode_front(rest)?;
-            state.tables.successors = successors;
-            if !rest.is_empty() {
-                state.adoptions = postcards::decode(rest)?;
-            }
-        }
-        Ok(Self { version, domains, moves, indexes, ..state })
+        let ((domains, moves, indexes), rest) = decode_part(rest)?;
+        let (successors, rest) = decode_part(rest)?;
+        let (adoptions, rest) = decode_part(rest)?;
+        let (degraded, rest) = decode_part(rest)?;
+        postcards::decode::<()>(rest)?;
+        state.tables.successors = successors;
+        Ok(Self { version, domains, moves, indexes, adoptions, degraded, ..state })
     }
 
     pub(super) fn raise_version(
@@ -96,5 +97,13 @@ impl State {
             return Err(Refused::NotUpgraded("the cluster version has risen".into()));
         }
         Ok(())
+    }
+}
+
+/// Decodes a part that is left out if it and all later parts are empty.
+fn decode_part<T: Default + DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), Malformed> {
+    match bytes {
+        [] => Ok((T::default(), bytes)),
+        _ => postcards::decode_front(bytes),
     }
 }

@@ -68,6 +68,7 @@ impl Group {
         let config = ShellConfig {
             partition_bytes: None,
             accepts_power_losses: false,
+            min_replicas: None,
             listen: self.address(peer).clone(),
             advertise: self.address(peer).clone(),
             directory: self.directory(peer),

@@ -167,6 +167,7 @@ fn is_read_only(request: &Request) -> bool {
             | Request::PowerLosses
             | Request::Domains
             | Request::Copies
+            | Request::Redundancy
             | Request::Failures
             | Request::Moves
             | Request::Indexes

@@ -10,7 +10,7 @@ use crate::access::Rights;
 use crate::attempts::HeldAttempt;
 use crate::certificate::CertificateKey;
 use crate::clients::EndedClients;
-use crate::copies::CopyCount;
+use crate::copies::{CopyCount, Redundancy};
 use crate::ids::MoveId;
 use crate::ids::{Ballot, ClusterId, ServerId};
 use crate::indexes::Indexes;
@@ -123,6 +123,8 @@ pub enum Answer {
     Copies(Vec<(ServerId, CopyCount)>),
     /// To `Failures`.
     Failures(FailureReport),
+    /// To `Redundancy`.
+    Redundancy(Redundancy),
 }
 
 impl Answer {
@@ -142,6 +144,7 @@ impl Answer {
                 ProtocolVersion::V13
             }
             Self::Copies(_) | Self::Failures(_) => ProtocolVersion::V14,
+            Self::Redundancy(_) => ProtocolVersion::V15,
             _ => ProtocolVersion::V12,
         }
     }

@@ -233,6 +233,10 @@ pub enum Request {
         /// Its policy.
         policy: EvictionPolicy,
     },
+    /// How many backups writes reach.
+    Redundancy,
+    /// Set the fewest backups with which a write is acknowledged.
+    SetMinReplicas(u8),
 }
 
 impl Request {
@@ -261,6 +265,7 @@ impl Request {
             | Self::Standbys { .. }
             | Self::SetEviction { .. }
             | Self::Leaving { .. } => ProtocolVersion::V14,
+            Self::Redundancy | Self::SetMinReplicas(_) => ProtocolVersion::V15,
             _ => ProtocolVersion::V12,
         }
     }
@@ -297,6 +302,7 @@ impl Request {
             | Self::SetDraining { .. }
             | Self::SetBalancing(_)
             | Self::BalanceOnce
+            | Self::SetMinReplicas(_)
             | Self::RaiseVersion(_) => &[Unknown, Operator],
             Self::HoldCrashes => &[Unknown, Server, Operator],
             Self::Map { .. }
@@ -308,6 +314,7 @@ impl Request {
             | Self::Indexes
             | Self::Copies
             | Self::Failures
+            | Self::Redundancy
             | Self::Counters => return true,
         };
         senders.contains(&role)

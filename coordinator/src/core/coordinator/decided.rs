@@ -118,7 +118,9 @@ impl Coordinator {
         let ballot = self.state.ballot();
         let begins = match command {
             Command::Lead { ballot: led } => *led == ballot,
-            Command::Bootstrap { .. } | Command::BootstrapAt { .. } => {
+            Command::Bootstrap { .. }
+            | Command::BootstrapAt { .. }
+            | Command::BootstrapWithMinimum { .. } => {
                 self.leader.ballot.is_none() && self.state.constants().is_some()
             }
             _ => false,
@@ -127,7 +129,11 @@ impl Coordinator {
             return;
         }
         if self.state.constants().is_none() {
-            let bootstrap = self.peer_versions.bootstrap(&self.config, &mut self.entropy);
+            let bootstrap = self.peer_versions.bootstrap(
+                &self.config,
+                self.policy.min_replicas,
+                &mut self.entropy,
+            );
             return self.propose(&bootstrap, Origin::Own);
         }
         self.reset_leader_state();

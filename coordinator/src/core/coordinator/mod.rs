@@ -124,6 +124,7 @@ impl Coordinator {
                 partitioning: Partitioning { bytes: None, cores: 1 },
                 accepts_power_losses: false,
                 balances_by_default: false,
+                min_replicas: config.settings.replicas,
             },
             config,
             state: State::default(),
@@ -184,6 +185,13 @@ impl Coordinator {
     #[must_use]
     pub fn balancing_by_default(mut self, balances: bool) -> Self {
         self.policy.balances_by_default = balances;
+        self
+    }
+
+    /// Sets the fewest backups of a write, if this coordinator creates the cluster. Otherwise it is k.
+    #[must_use]
+    pub fn with_min_replicas(mut self, min_replicas: u8) -> Self {
+        self.policy.min_replicas = min_replicas;
         self
     }
 

@@ -83,6 +83,7 @@ impl Coordinator {
             Request::Copies => {
                 self.reply(token, Answer::Copies(self.leader.copies.report(&self.state)));
             }
+            Request::Redundancy => self.redundancy(token),
             Request::Failures => self.reply(token, Answer::Failures(self.failures())),
             Request::Moves => self.reply(token, Answer::Moves(self.moves_report())),
             Request::Indexes => self.reply(token, Answer::Indexes(self.state.indexes().clone())),
@@ -104,6 +105,7 @@ impl Coordinator {
             | Request::BeginMove { .. }
             | Request::SetDraining { .. }
             | Request::SetBalancing(_)
+            | Request::SetMinReplicas(_)
             | Request::BalanceOnce
             | Request::CloseClientLease { .. }
             | Request::DropTable { .. }
@@ -157,6 +159,7 @@ impl Coordinator {
             Request::SetDomain { server, name } => Command::SetDomain { server, name },
             Request::BeginMove { ranges, from, to } => Command::BeginMove { ranges, from, to },
             Request::SetDraining { server, drains } => Command::SetDraining { server, drains },
+            Request::SetMinReplicas(backups) => Command::SetMinReplicas(backups),
             Request::SetBalancing(true) => Command::SetBalancing(Balancing::On),
             Request::SetBalancing(false) => Command::SetBalancing(Balancing::Off),
             Request::BalanceOnce if self.view().needs_default_balancing() => {
@@ -313,6 +316,10 @@ impl Coordinator {
             list.access = list.access.of(&user);
         }
         self.reply(token, Answer::Servers(list));
+    }
+
+    fn redundancy(&mut self, token: u64) {
+        self.reply(token, Answer::Redundancy(self.leader.copies.redundancy(&self.state)));
     }
 
     fn hold_crashes(&mut self, token: u64) {

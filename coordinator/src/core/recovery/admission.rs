@@ -11,6 +11,7 @@
 //!    larger margin each time (SAFETY 26).
 
 use ramkeep_wire::coordinator::{Heartbeat, Tablet, TabletState};
+use ramkeep_wire::copies::COLD_START_WAIT;
 use ramkeep_wire::order::Estimate;
 use ramkeep_wire::{ProtocolVersion, ServerId, TableId};
 
@@ -135,7 +136,7 @@ impl RecoveryProgress {
             return self.wait(view, "waiting for servers that are joining".into());
         }
         if candidates.is_empty() {
-            return self.mark_stuck(view.now, master, "no master is ready to replay".into());
+            return self.mark_stuck(view.now, master, no_master(view));
         }
         let scatter = || partitions::choose(&candidates, bytes, objects, view.partitioning.bytes);
         let masters = standby.map_or_else(scatter, |by| vec![Share { by, weight: 1 }]);
@@ -228,4 +229,16 @@ fn awaits_frames(
              this recovery needs {frames}"
         )
     })
+}
+
+/// Why nothing is replayed while no master is ready.
+fn no_master(view: &RecoveryView<'_>) -> String {
+    let degrades = view.state.min_replicas().into()..view.state.replicas().into();
+    let mut why = "no master is ready to replay".to_owned();
+    if degrades.contains(&view.backups.len().saturating_sub(1)) {
+        why += &format!(
+            "; they wait {COLD_START_WAIT:?} for late servers, and then keep fewer copies"
+        );
+    }
+    why
 }

@@ -32,7 +32,7 @@ impl RecoveryProgress {
     /// Whether the last digest of the log is known, although other segments may be missing. A log that
     /// the lost coordinators have freed counts too: too few backups are away to have all its copies.
     fn is_examined(&self, state: &State) -> bool {
-        let replicas = state.settings().map_or(0, |settings| usize::from(settings.replicas));
+        let replicas = usize::from(state.min_replicas());
         let is_freed =
             |loss: &Loss| loss.tail == Some(LogPosition::ZERO) && loss.dead.len() < replicas;
         self.found.is_some()

@@ -141,7 +141,7 @@ impl<'v> RecoveryView<'v> {
     /// The segment size in bytes, and the number of copies of each segment.
     fn segment_layout(&self) -> (u64, u64) {
         self.state.settings().map_or((1, 0), |settings| {
-            (u64::from(settings.segment_size).max(1), u64::from(settings.replicas))
+            (u64::from(settings.segment_size).max(1), u64::from(self.copies))
         })
     }
 

@@ -14,6 +14,7 @@ use crate::core::view::LeaderView;
 use crate::state::State;
 
 /// The cluster as recoveries see it.
+#[derive(Clone)]
 pub(super) struct RecoveryView<'a> {
     pub(super) state: &'a State,
     pub(super) detector: &'a FailureDetector,
@@ -22,6 +23,8 @@ pub(super) struct RecoveryView<'a> {
     /// The newest list that all live backups are known to have.
     pub(super) known: Option<ListVersion>,
     pub(super) backups: BTreeMap<ServerId, BootId>,
+    /// The backups that a write needs among these.
+    pub(super) copies: u8,
     pub(super) partitioning: Partitioning,
     pub(super) accepts_power_losses: bool,
     pub(super) standbys: &'a Standbys,
@@ -40,6 +43,7 @@ impl<'a> RecoveryView<'a> {
             now: view.now,
             known: view.detector.known_to_backups(view.state),
             backups: backups.map(|(id, server)| (id, server.boot)).collect(),
+            copies: view.state.required_backups(|_| true),
             partitioning: view.policy.partitioning,
             accepts_power_losses: view.policy.accepts_power_losses,
             standbys: view.standbys,
@@ -94,6 +98,9 @@ impl<'a> RecoveryView<'a> {
             server.crashed_in.filter(|_| server.replaces.is_none_or(is_last))
         };
         gone.crashed_in = gone.backups.iter().filter_map(crashed_in).collect();
+        gone.may_hold_short_head = self.state.short_heads(master).any(|head| {
+            gone.crashed_in.iter().filter(|crashed| **crashed > head.since).count() >= head.backups
+        });
         gone.has_rebooted = servers.iter().any(|(_, server)| {
             let former = server.replaces.and_then(|former| servers.by_id(former));
             former.is_some_and(|former| former.boot != server.boot && former.crashed_in > joined)

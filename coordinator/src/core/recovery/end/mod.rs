@@ -156,6 +156,8 @@ pub(super) struct CrashedBackups {
     pub(super) crashed_in: Vec<ListVersion>,
     /// A backup that may hold the log has come back with its frames after a reboot.
     pub(super) has_rebooted: bool,
+    /// All backups of a head that had fewer than k may be among the absent ones.
+    pub(super) may_hold_short_head: bool,
 }
 
 impl CrashedLog {

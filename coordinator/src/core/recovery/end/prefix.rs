@@ -9,7 +9,8 @@
 //! 2. The floor is never above the synced position. A prefix that ends below the floor lacks more
 //!    than a power failure explains, and is not offered.
 //! 3. Fewer than k of the backups that may hold the log are away. So a copy of all that was synced
-//!    is here, and a backup of each head has fenced the master.
+//!    is here, and a backup of each head has fenced the master. For a head with a short set of
+//!    backups, the size of that set counts instead of k (SAFETY 113).
 //! 4. Adopted segments were synced, and have other backups. So no power failure explains that one is
 //!    missing, and an earlier head would lack the adopted tablets altogether (SAFETY 98).
 
@@ -46,6 +47,9 @@ impl EndFinder {
         let away = gone.crashed_in.iter().filter(|crashed| **crashed > list);
         let away = away.count();
         if away >= usize::from(dead.replicas) && !mutants::PREFIX_WITHOUT_BACKUPS.is_planted() {
+            return None;
+        }
+        if gone.may_hold_short_head && !mutants::PREFIX_IGNORES_SHORT_HEADS.is_planted() {
             return None;
         }
         let floor = dead.floor.filter(|_| !mutants::PREFIX_BELOW_FLOOR.is_planted());

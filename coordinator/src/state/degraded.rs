@@ -1,0 +1,119 @@
+//! Degraded writes: their minimum of backups, and the heads that had fewer than k.
+//!
+//! # Invariants
+//! 1. Once a minimum is set, each short head is remembered until its master's floor has passed it,
+//!    also if it has k backups again. Their disks may still lack its writes (SAFETY 113).
+
+use std::collections::BTreeMap;
+
+use ramkeep_wire::{ListVersion, SegmentId, ServerId};
+use serde::{Deserialize, Serialize};
+
+use super::{State, invalid};
+use crate::command::{Applied, CommandOutcome};
+
+/// A head that was recorded with fewer than k backups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ShortHead {
+    /// The size of its smallest set of backups.
+    pub(crate) backups: usize,
+    /// No backup of its short sets has crashed in this server list, or earlier.
+    pub(crate) since: ListVersion,
+}
+
+/// The replicated state of degraded writes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct DegradedWrites {
+    /// `None` if it was never set, so that every write has had k backups.
+    min_replicas: Option<u8>,
+    short_heads: BTreeMap<ServerId, BTreeMap<SegmentId, ShortHead>>,
+}
+
+impl DegradedWrites {
+    /// Notes a head's new set of backups, in a cluster that wants `replicas`.
+    pub(super) fn record(
+        &mut self,
+        master: ServerId,
+        segment: SegmentId,
+        head: ShortHead,
+        replicas: u8,
+    ) {
+        if self.min_replicas.is_some() && head.backups < replicas.into() {
+            let known = self.short_heads.entry(master).or_default().entry(segment).or_insert(head);
+            known.backups = known.backups.min(head.backups);
+        }
+    }
+
+    pub(super) fn raise_floor(&mut self, master: ServerId, floor: SegmentId) {
+        if let Some(heads) = self.short_heads.get_mut(&master) {
+            heads.retain(|segment, _| *segment >= floor);
+        }
+    }
+
+    pub(super) fn forget(&mut self, master: ServerId) {
+        self.short_heads.remove(&master);
+    }
+}
+
+/// Refuses a minimum that does not fit `replicas`. Without a backup, nothing could fence a master.
+pub fn check_min_replicas(min_replicas: u8, replicas: u8) -> Result<(), String> {
+    let least = replicas.min(1);
+    match (least..=replicas).contains(&min_replicas) {
+        true => Ok(()),
+        false => Err(format!(
+            "with --replicas {replicas}, the minimum must be from {least} to {replicas}, not {min_replicas}"
+        )),
+    }
+}
+
+impl State {
+    /// The backups that each segment should have: k.
+    pub(crate) fn replicas(&self) -> u8 {
+        self.settings().map_or(0, |settings| settings.replicas)
+    }
+
+    /// The fewest backups with which a write is acknowledged.
+    #[must_use]
+    pub fn min_replicas(&self) -> u8 {
+        self.degraded.min_replicas.unwrap_or(self.replicas())
+    }
+
+    /// The backups that a write needs, if only the live servers that `counts` selects are there. While
+    /// no master is up, masters wait for k.
+    pub(crate) fn required_backups(&self, counts: impl Fn(ServerId) -> bool) -> u8 {
+        if !self.servers.iter().any(|(_, server)| server.is_ready_master()) {
+            return self.replicas();
+        }
+        let backups = || {
+            let all = self.servers.iter();
+            all.filter(|(id, server)| server.roles.backup && !server.is_crashed() && counts(*id))
+        };
+        let own = usize::from(backups().any(|(_, server)| server.roles.master));
+        let others = backups().skip(own).take(self.replicas().into()).count();
+        self.min_replicas().max(others as u8)
+    }
+
+    /// The heads from a master's floor on that had fewer than k backups.
+    pub(crate) fn short_heads(&self, master: ServerId) -> impl Iterator<Item = ShortHead> {
+        self.degraded.short_heads.get(&master).into_iter().flat_map(|heads| heads.values().copied())
+    }
+
+    pub(super) fn set_min_replicas(&mut self, min_replicas: u8) -> CommandOutcome {
+        let replicas = self.replicas();
+        check_min_replicas(min_replicas, replicas).map_err(invalid)?;
+        if min_replicas == self.min_replicas() {
+            return Ok(Applied::Done);
+        }
+        self.degraded.min_replicas = Some(min_replicas);
+        // A head that has shrunk for reads may take writes from here on.
+        for (master, server) in self.servers.iter().filter(|(_, server)| !server.is_crashed()) {
+            for (segment, recorded) in &server.epochs {
+                let head = ShortHead { backups: recorded.backups.len(), since: server.enlisted_in };
+                self.degraded.record(master, *segment, head, replicas);
+            }
+        }
+        // Masters ask for the minimum when their list changes.
+        self.list_changed();
+        Ok(Applied::Done)
+    }
+}
