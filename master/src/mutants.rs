@@ -334,4 +334,12 @@ planted::mutants! {
     WAIT_SURVIVES_TABLET = "wait-survives-tablet",
     /// A head that has lost a backup counts as synced by the disks of the others.
     SYNCED_WITHOUT_REPLACEMENT = "synced-without-replacement",
+    /// Master: writes to a head with fewer than k backups, which the coordinators have not recorded.
+    SHORT_HEAD_UNRECORDED = "short-head-unrecorded",
+    /// Master: writes with fewer backups although no server was declared crashed.
+    DEGRADE_WITHOUT_CRASH = "degrade-without-crash",
+    /// Master: writes with fewer backups as soon as it learns of a crash.
+    DEGRADE_AT_ONCE = "degrade-at-once",
+    /// Master: never heals a segment that was closed on fewer than k backups.
+    SHORT_SEGMENT_IS_WHOLE = "short-segment-is-whole",
 }

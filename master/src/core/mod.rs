@@ -112,6 +112,7 @@ struct ControlPlane {
     granted: Micros,
     outputs: Vec<(ReplicationOutput, Slot)>,
     requests: Vec<Request>,
+    minimum: reports::MinimumQuery,
     /// Failed epoch records, each with its retry time.
     failed_records: Vec<(Micros, SegmentId, ReplicationEpoch, bool)>,
     scrub: Scrub,
@@ -183,6 +184,7 @@ impl Master {
             granted: Micros(0),
             outputs: Vec::new(),
             requests: Vec::new(),
+            minimum: reports::MinimumQuery::default(),
             failed_records: Vec::new(),
             scrub: Scrub::default(),
             appointer: Appointer::default(),

@@ -1,8 +1,10 @@
 //! Handles the coordinator's orders and server lists.
 
-use ramkeep_wire::LogPosition;
+use std::collections::BTreeMap;
+
 use ramkeep_wire::coordinator::{ServerEntry, ServerList, ServerState};
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply, RecoveryOrder};
+use ramkeep_wire::{LogPosition, ServerId};
 
 use super::{ControlPlane, Master, is_live_backup, listed};
 use crate::mutants;
@@ -171,29 +173,45 @@ impl Master {
                 replication.crashed(entry.server);
             }
         }
-        let takes_tablets = |entry: &ServerEntry| {
-            (entry.roles.master && entry.state == ServerState::Up)
-                && entry.server != self.config.me
-                && !list.draining.contains(&entry.server)
-        };
-        let can_shed = list.is_balancing && list.servers.iter().any(takes_tablets);
+        let can_shed = list.is_balancing && self.other_masters(list).next().is_some();
         self.store.writer().moves_mut().set_can_shed(can_shed);
-        let masters = 1 + list.servers.iter().filter(|entry| takes_tablets(entry)).count();
-        let backups = list.servers.iter().filter(|entry| is_live_backup(entry)).count();
-        let survives_crash = backups > usize::from(self.config.settings.replicas) + 1;
-        let recovers = list.servers.iter().any(waits_for_recovery);
-        self.store.keep_room_for_recovery(match (recovers, survives_crash) {
-            // The room that was kept for the crashed master is all that its data needs.
-            (true, _) => masters + 1,
-            (false, true) => masters,
-            (false, false) => 1,
-        });
-        replication.recovering(recovers);
+        self.keep_room_for_recovery(list, replication.min_replicas());
+        replication.recovering(list.servers.iter().any(waits_for_recovery));
         self.recoveries().take_list(&self.store, list);
         let backups = list.servers.iter().filter(|entry| is_live_backup(entry));
         let others = backups.map(|entry| entry.server).filter(|id| *id != self.config.me);
         replication.follow_backups(others, list);
         self.publish_links(control);
+    }
+
+    /// The other masters that may get tablets.
+    fn other_masters(&self, list: &ServerList) -> impl Iterator<Item = ServerId> {
+        let up = list
+            .servers
+            .iter()
+            .filter(|entry| entry.roles.master && entry.state == ServerState::Up);
+        up.map(|entry| entry.server)
+            .filter(|id| *id != self.config.me && !list.draining.contains(id))
+    }
+
+    /// Makes eviction keep room for the data of the largest failure domain, or else of one master.
+    pub(super) fn keep_room_for_recovery(&self, list: &ServerList, min_replicas: usize) {
+        let mut domains = BTreeMap::<_, usize>::new();
+        for master in self.other_masters(list).chain([self.config.me]) {
+            *domains.entry(list.domains.get(&master)).or_default() += 1;
+        }
+        let masters: usize = domains.values().sum();
+        let largest = domains.into_values().max().unwrap_or(1);
+        let units = if 2 * largest <= masters { masters / largest } else { masters };
+        let backups = list.servers.iter().filter(|entry| is_live_backup(entry)).count();
+        let survives_crash = backups > min_replicas + 1;
+        let recovers = list.servers.iter().any(waits_for_recovery);
+        self.store.keep_room_for_recovery(match (recovers, survives_crash) {
+            // The room that was kept for the crashed masters is all that their data needs.
+            (true, _) => units + 1,
+            (false, true) => units,
+            (false, false) => 1,
+        });
     }
 
     /// Fences this master after it was declared crashed: it stops granting, writing and recording.

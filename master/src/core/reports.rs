@@ -2,16 +2,45 @@
 
 use std::time::Duration;
 
-use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::{Answer, Heartbeat, MasterStats, Refused, Request, Response};
 use ramkeep_wire::limits::MAX_DAMAGED_REPORTED;
+use ramkeep_wire::{ListVersion, Micros};
 
-use super::{ControlPlane, Master};
+use super::{ControlPlane, Master, is_live_backup};
 
 /// Delay before a failed request to the coordinator is retried.
 const REQUEST_RETRY_DELAY: Duration = Duration::from_millis(20);
 
+/// The progress of learning the cluster's minimum of backups.
+#[derive(Debug, Default)]
+pub(super) struct MinimumQuery {
+    /// The last server list that was considered. A new minimum comes with a new list.
+    list: ListVersion,
+    is_in_flight: bool,
+}
+
 impl Master {
+    /// Queues a request for the minimum of backups, if one crash could leave fewer than k. Call it on
+    /// each tick, from cluster version 15 on.
+    pub fn request_min_replicas(&self) {
+        let ControlPlane { minimum, list, requests, replication, .. } = &mut *self.control.lock();
+        if minimum.is_in_flight
+            || std::mem::replace(&mut minimum.list, list.version) == list.version
+        {
+            return;
+        }
+        let replicas = usize::from(self.config.settings.replicas);
+        let others = list
+            .servers
+            .iter()
+            .filter(|entry| is_live_backup(entry) && entry.server != self.config.me);
+        // A master that knows a lower minimum must notice when that is raised.
+        if replicas > 1 && (others.count() <= replicas || replication.min_replicas() < replicas) {
+            minimum.is_in_flight = true;
+            requests.push(Request::Redundancy);
+        }
+    }
+
     /// Requests to the coordinator that are due. Each is answered by
     /// [`Master::handle_answer`], also when the coordinator could not be reached.
     pub fn poll_request(&self) -> Option<Request> {
@@ -45,6 +74,12 @@ impl Master {
                 let too_low = refused == Some(&Answer::Refused(Refused::Epoch));
                 control.failed_records.push((now + REQUEST_RETRY_DELAY, *segment, *epoch, too_low));
             }
+            (Request::Redundancy, Some(Answer::Redundancy(redundancy))) => {
+                control.minimum.is_in_flight = false;
+                control.replication.set_min_replicas(redundancy.min_replicas.into());
+                self.keep_room_for_recovery(&control.list, redundancy.min_replicas.into());
+            }
+            (Request::Redundancy, _) => control.minimum = MinimumQuery::default(),
             (_, Some(Answer::Heard { list, lease_us, ended, over })) => {
                 self.store.clients_ended(ended);
                 control.clients.took(ended);

@@ -42,6 +42,8 @@ pub(super) struct UnderReplicated {
     /// Segments that have no closed replica, or were never synced.
     urgent: HealingQueue,
     others: HealingQueue,
+    /// Segments that every live backup has. They wait for another server.
+    parked: BTreeSet<SegmentId>,
 }
 
 #[derive(Debug, Default)]
@@ -65,21 +67,37 @@ impl UnderReplicated {
         self.queue(urgent).waiting.insert(id);
     }
 
+    /// Sets a segment aside until [`Self::resume`].
+    pub(super) fn park(&mut self, id: SegmentId) {
+        self.parked.insert(id);
+    }
+
+    /// Queues the parked segments.
+    pub(super) fn resume(&mut self, is_urgent: impl Fn(SegmentId) -> bool) {
+        for id in std::mem::take(&mut self.parked) {
+            self.put(id, is_urgent(id));
+        }
+    }
+
     pub(super) fn remove(&mut self, id: SegmentId) {
         self.urgent.waiting.remove(&id);
         self.others.waiting.remove(&id);
+        self.parked.remove(&id);
     }
 
     pub(super) fn contains(&self, id: SegmentId) -> bool {
-        self.urgent.waiting.contains(&id) || self.others.waiting.contains(&id)
+        self.urgent.waiting.contains(&id)
+            || self.others.waiting.contains(&id)
+            || self.parked.contains(&id)
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    /// Whether no segment waits for its turn. Parked ones do not.
+    pub(super) fn is_idle(&self) -> bool {
         self.urgent.waiting.is_empty() && self.others.waiting.is_empty()
     }
 
     pub(super) fn len(&self) -> usize {
-        self.urgent.waiting.len() + self.others.waiting.len()
+        self.urgent.waiting.len() + self.others.waiting.len() + self.parked.len()
     }
 
     /// The urgent segments. They include all new survivors, because those were never synced.
@@ -145,7 +163,7 @@ impl ReplicatedSegment {
 impl Replication {
     /// Starts to copy a few of the closed segments that lack a replica, round robin.
     pub(super) fn begin_copies(&mut self, now: Micros) {
-        if self.lacking.is_empty() {
+        if self.lacking.is_idle() {
             return;
         }
         let is_progressing = |segment: &&ReplicatedSegment| {
@@ -170,7 +188,9 @@ impl Replication {
             let Some(id) = next else { return };
             self.place(now, id);
             let segment = self.segments.get(&id);
-            if segment.is_none_or(ReplicatedSegment::copying) {
+            if segment.is_none_or(|segment| {
+                segment.copying() || segment.closed_on_all(self.target.required())
+            }) {
                 self.lacking.remove(id);
                 self.active.insert(id);
                 room -= 1;
@@ -183,7 +203,7 @@ impl Replication {
         let is_open = |id: &SegmentId| {
             let segment = self.segments.get(id);
             segment.is_some_and(|segment| {
-                segment.is_new_survivor && !segment.closed_on_all(self.config.replicas)
+                segment.is_new_survivor && !segment.closed_on_all(self.target.required())
             })
         };
         let unfinished = self.active.iter().chain(self.lacking.urgent());

@@ -30,6 +30,7 @@ pub(super) struct Links {
 impl Replication {
     /// Applies the live backups and failure domains of a new server list.
     pub fn follow_backups(&mut self, backups: impl Iterator<Item = ServerId>, list: &ServerList) {
+        self.target.follow(self.config.me, list);
         self.links.version += 1;
         if self.backups.copyset.follow(backups, &list.domains, &list.draining) {
             self.examine_all();

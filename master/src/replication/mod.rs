@@ -17,6 +17,7 @@
 //!    all other replicas of this log, so a lost message leaks no frames.
 //! 10. Nothing that a power failure would need is freed: `syncing.rs`.
 //! 11. Copies go to different failure domains where they can: `copyset.rs`, `spreading.rs`.
+//! 12. While servers are missing, a smaller number may stand for k in 1 and 3: `degraded.rs`.
 //!
 //! Driven by progress: [`Replication::pump`] derives the next messages from the difference between
 //! the log and what the backups acknowledged. A pure state machine; the shell sends what comes out.
@@ -25,6 +26,7 @@ mod acks;
 mod copyset;
 mod counting;
 mod damaged;
+mod degraded;
 mod healing;
 pub mod lease;
 mod links;
@@ -56,6 +58,7 @@ use crate::mutants;
 
 pub use copyset::COPYSET_SIZE;
 use damaged::DamagedReplicas;
+use degraded::BackupTarget;
 use healing::{HealingPace, UnderReplicated};
 use lease::Leases;
 use links::Links;
@@ -157,6 +160,7 @@ pub struct ReplicationConfig {
 #[derive(Debug)]
 pub struct Replication {
     config: ReplicationConfig,
+    target: BackupTarget,
     backups: Backups,
     paths: BackupPaths,
     segments: BTreeMap<SegmentId, ReplicatedSegment>,
@@ -212,6 +216,7 @@ impl Replication {
         Self {
             backups: Backups::new(config.me, config.replicas, config.seed),
             paths: BackupPaths::new(&config),
+            target: BackupTarget::new(config.replicas),
             config,
             segments: BTreeMap::new(),
             active: BTreeSet::new(),
@@ -250,6 +255,10 @@ impl Replication {
             return self.pump_without_backups(log);
         }
         self.take_cleaner_changes(log);
+        if self.target.update(now) {
+            self.lacking
+                .resume(|id| self.segments.get(&id).is_some_and(ReplicatedSegment::is_urgent));
+        }
         if let Some(moved) = self.pump_steady(now, log, send) {
             return moved;
         }
@@ -268,6 +277,7 @@ impl Replication {
         self.serve_newcomers(now);
         self.begin_copies(now);
         self.follow_disks(now, log);
+        self.require_records_of_short_heads();
         let mut moved = false;
         let mut cursor = None;
         while let Some(id) = self.next_active(cursor) {
@@ -281,6 +291,18 @@ impl Replication {
         };
         self.orphans.free(now, &self.segments, &self.backups, whole, send);
         moved
+    }
+
+    /// A head's first set of backups needs no record, unless it is short (SAFETY 113).
+    fn require_records_of_short_heads(&mut self) {
+        if self.target.of_heads() == self.config.replicas
+            || mutants::SHORT_HEAD_UNRECORDED.is_planted()
+        {
+            return;
+        }
+        for id in Vec::from_iter(self.heads().map(|(id, _)| id)) {
+            self.segments.entry(id).and_modify(ReplicatedSegment::require_record);
+        }
     }
 
     fn next_active(&self, after: Option<SegmentId>) -> Option<SegmentId> {
@@ -387,26 +409,12 @@ impl Replication {
         log: &mut impl ReplicatedLog,
         send: &mut impl FnMut(ReplicationOutput),
     ) -> bool {
-        let replicas = self.config.replicas;
-        let Some(segment) = self.segments.get(&id) else {
+        self.record_backups(now, id, send);
+        let replicas = self.target.required();
+        let Some(segment) = self.segments.get_mut(&id) else {
             return false;
         };
-        let shrinks = segment.change.is_some()
-            && segment.replicas.len() < replicas
-            && self.must_shrink(now, segment);
-        // Reads continue under a lease from the remaining backups. Durability needs k again.
-        let min = if shrinks { 1 } else { replicas };
-        let segment = self.segments.get_mut(&id).expect("looked up above");
-        if let Some(record) = segment.due_record(min) {
-            if mutants::SKIP_EPOCH_RECORD.is_planted() {
-                segment.recorded(record);
-            } else {
-                let backups = segment.backups();
-                send(ReplicationOutput::RecordEpoch { segment: id, epoch: record, backups });
-            }
-        }
         let mut moved = false;
-        let segment = self.segments.get_mut(&id).expect("looked up above");
         let is_held = self.syncing.is_late && !segment.closed_on_all(replicas);
         if !segment.closed_everywhere && !is_held {
             moved = segment.advance(replicas, log.active_end(id), |length| {
@@ -421,6 +429,11 @@ impl Replication {
             segment.closed_everywhere = true;
             segment.witnesses = Vec::new();
             self.active.remove(&id);
+            if segment.replicas.len() < self.config.replicas
+                && !mutants::SHORT_SEGMENT_IS_WHOLE.is_planted()
+            {
+                self.lacking.park(id);
+            }
             self.orphans.due = true;
             if first_time {
                 log.predecessor_closed(id);
@@ -436,6 +449,47 @@ impl Replication {
         moved
     }
 
+    /// Asks the coordinators to record a head's new set of backups, once all of them hold it.
+    fn record_backups(
+        &mut self,
+        now: Micros,
+        id: SegmentId,
+        send: &mut impl FnMut(ReplicationOutput),
+    ) {
+        let Some(segment) = self.segments.get(&id) else {
+            return;
+        };
+        let wanted = self.target.of_heads();
+        let shrinks = segment.change.is_some()
+            && segment.replicas.len() < wanted
+            && self.must_shrink(now, segment);
+        // Reads continue under a lease from the remaining backups. Writes wait.
+        let min = if shrinks { 1 } else { wanted };
+        let segment = self.segments.get_mut(&id).expect("looked up above");
+        if let Some(epoch) = segment.due_record(min) {
+            if mutants::SKIP_EPOCH_RECORD.is_planted() {
+                segment.recorded(epoch);
+            } else {
+                send(ReplicationOutput::RecordEpoch {
+                    segment: id,
+                    epoch,
+                    backups: segment.backups(),
+                });
+            }
+        }
+    }
+
+    /// The fewest backups with which this master acknowledges a write, as far as it knows.
+    #[must_use]
+    pub fn min_replicas(&self) -> usize {
+        self.target.minimum()
+    }
+
+    /// Takes the cluster's minimum of backups.
+    pub fn set_min_replicas(&mut self, minimum: usize) {
+        self.target.set_minimum(minimum);
+    }
+
     /// The segments that may be the log's end: open, or not yet closed on k backups.
     fn heads(&self) -> impl Iterator<Item = (SegmentId, &ReplicatedSegment)> + '_ {
         let active = self.active.iter();
@@ -444,10 +498,10 @@ impl Replication {
             .filter(|(_, segment)| !segment.closed_everywhere)
     }
 
-    /// Records since when a head has fewer than k open replicas. A backup that keeps refusing for
+    /// Records since when a head has too few open replicas. A backup that keeps refusing for
     /// lack of frames does not count.
     fn record_shortage(&mut self, now: Micros) {
-        let replicas = self.config.replicas;
+        let replicas = self.target.of_heads();
         if !self.heads().any(|(_, head)| head.is_short(replicas)) {
             self.short_since = None;
         } else if self.short_since.is_none() {
@@ -462,8 +516,10 @@ impl Replication {
 
     /// The coordinator recorded `epoch` for `segment`.
     pub fn epoch_recorded(&mut self, segment: SegmentId, epoch: ReplicationEpoch) {
-        if let Some(known) = self.segments.get_mut(&segment) {
-            known.recorded(epoch);
+        if let Some(known) = self.segments.get_mut(&segment)
+            && known.recorded(epoch)
+        {
+            self.target.set_recorded(known.replicas.len());
         }
     }
 
@@ -501,12 +557,12 @@ impl Replication {
     pub fn is_quiescent(&self) -> bool {
         let is_settled = |segment: &ReplicatedSegment| {
             segment.change.is_none()
-                && !segment.is_short(self.config.replicas)
+                && !segment.is_short(self.target.required())
                 && segment.replicas.iter().all(|replica| replica.in_flight.is_empty())
         };
         let mut heads = self.heads().map(|(_, head)| head);
         !self.syncing.waits()
-            && self.lacking.is_empty()
+            && self.lacking.is_idle()
             && self.active.len() <= 1
             && heads.all(is_settled)
     }
@@ -521,7 +577,7 @@ impl Replication {
     /// Whether backups are short of frames, so that the log should be cleaned instead of growing.
     #[must_use]
     pub fn runs_short_of_frames(&self) -> bool {
-        self.backups.run_short_of_frames(self.config.replicas)
+        self.backups.run_short_of_frames(self.target.of_heads())
     }
 
     /// Whether the first head is open on all its backups, and synced: tablets may be taken (SAFETY
@@ -529,7 +585,7 @@ impl Replication {
     #[must_use]
     pub fn ready(&self) -> bool {
         let is_open =
-            |s: &ReplicatedSegment| s.closed_everywhere || s.open_on_all(self.config.replicas);
+            |s: &ReplicatedSegment| s.closed_everywhere || s.open_on_all(self.target.required());
         self.config.replicas == 0
             || mutants::READY_WITHOUT_HEAD.is_planted()
             || (self.segments.values().any(is_open) && self.synced_position() > LogPosition::ZERO)

@@ -49,7 +49,7 @@ impl Replication {
         if !self.newcomers.is_due(now) || self.is_healing() {
             return;
         }
-        let is_busy = !self.lacking.is_empty() || self.is_recovering();
+        let is_busy = !self.lacking.is_idle() || self.is_recovering();
         match (!is_busy).then(|| self.next_for_a_newcomer(now)).flatten() {
             Some((id, from, to)) => {
                 self.relocate(id, from);

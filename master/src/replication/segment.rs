@@ -123,6 +123,13 @@ impl ReplicatedSegment {
         Some(lost)
     }
 
+    /// Leaves the first epoch, so that the head's backups are recorded.
+    pub(super) fn require_record(&mut self) {
+        if self.max_epoch == FIRST_EPOCH {
+            self.new_attempt();
+        }
+    }
+
     fn new_attempt(&mut self) {
         if !(mutants::REUSE_EPOCH.is_planted() && self.max_epoch > FIRST_EPOCH) {
             self.max_epoch = ReplicationEpoch(self.max_epoch.0 + 1);
@@ -162,9 +169,11 @@ impl ReplicatedSegment {
         Some(change.epoch)
     }
 
-    /// The coordinator recorded `epoch`.
-    pub(super) fn recorded(&mut self, epoch: ReplicationEpoch) {
-        if self.change.is_some_and(|change| change.epoch == epoch && change.recording) {
+    /// The coordinator recorded `epoch`. Returns whether that completes the current change.
+    pub(super) fn recorded(&mut self, epoch: ReplicationEpoch) -> bool {
+        let is_current =
+            self.change.is_some_and(|change| change.epoch == epoch && change.recording);
+        if is_current {
             self.epoch = epoch;
             self.change = None;
             // Replicas outside the new set are outdated from now on.
@@ -172,6 +181,7 @@ impl ReplicatedSegment {
             let set = self.replicas.iter().map(|replica| replica.backup);
             self.witnesses.extend(set);
         }
+        is_current
     }
 
     /// Prepares a retry after `epoch` was not recorded, with a fresh epoch if it was too low.

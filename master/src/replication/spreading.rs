@@ -109,7 +109,7 @@ impl Replication {
         if now < self.spreading.next_check || mutants::NEVER_SPREAD.is_planted() {
             return;
         }
-        let is_busy = !self.lacking.is_empty() || self.is_healing() || self.is_recovering();
+        let is_busy = !self.lacking.is_idle() || self.is_healing() || self.is_recovering();
         // Heads are the newest, and need not wait for the others.
         let newest = self.spreading.misplaced.keys().rev().take(MAX_COPY_CANDIDATES);
         let mut ready = newest.filter_map(|id| Some((*id, self.next_move(now, *id, is_busy)?)));

@@ -65,7 +65,7 @@ impl Replication {
         if self.active.iter().any(is_paced) {
             return;
         }
-        let is_ready = self.lacking.is_empty()
+        let is_ready = self.lacking.is_idle()
             && !self.is_recovering()
             && self.backups.is_healthy(now, standby)
             && !has_pending_acks(&self.late_acks, standby)

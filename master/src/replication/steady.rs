@@ -29,11 +29,9 @@ impl Replication {
         let newest = self.segments.last_entry();
         let head = newest.filter(|newest| *newest.key() == id)?.into_mut();
         let config = &self.config;
+        let required = self.target.required();
         let is_slow = |replica: &Replica| replica.has_waited(now, config.slow_backup_us);
-        if head.change.is_some()
-            || head.is_short(config.replicas)
-            || head.replicas.iter().any(is_slow)
-        {
+        if head.change.is_some() || head.is_short(required) || head.replicas.iter().any(is_slow) {
             return None;
         }
         let rules = StepRules {
@@ -50,7 +48,7 @@ impl Replication {
         };
         self.pumped = now;
         head.send_steps(now, &rules, &mut self.leases, log, send);
-        Some(head.advance(config.replicas, log.active_end(id), |length| {
+        Some(head.advance(required, log.active_end(id), |length| {
             log.set_durable(id, length);
         }))
     }
@@ -58,7 +56,7 @@ impl Replication {
     #[inline]
     fn has_background_tasks(&self, now: Micros) -> bool {
         !self.needs_segment_list.is_empty()
-            || !self.lacking.is_empty()
+            || !self.lacking.is_idle()
             || self.damaged.is_due()
             || self.orphans.is_due(now)
             || self.syncing.is_due(now)

@@ -103,7 +103,7 @@ impl Replication {
         let next = self.heads().find(|(head, _)| *head > id);
         segment.change.is_none()
             && next.is_some_and(|(_, next)| {
-                next.open_on_all(self.config.replicas) || mutants::CLOSE_BEFORE_OPEN.is_planted()
+                next.open_on_all(self.target.required()) || mutants::CLOSE_BEFORE_OPEN.is_planted()
             })
     }
 }

@@ -170,14 +170,15 @@ impl Replication {
     fn awaits_replacement(&self, head: &ReplicatedSegment) -> bool {
         self.syncing.has_disks
             && !self.syncing.is_degraded
-            && head.is_short_of_disks(self.config.replicas)
+            && head.is_short_of_disks(self.target.required())
             && !mutants::SYNCED_WITHOUT_REPLACEMENT.is_planted()
     }
 
     /// Times out the wait for a replacement. Otherwise, full backups would never get frames back.
     fn limit_wait_for_replacement(&mut self, now: Micros) {
         let oldest = self.first_unsynced();
-        let is_short = oldest.is_some_and(|(_, head)| head.is_short_of_disks(self.config.replicas));
+        let is_short =
+            oldest.is_some_and(|(_, head)| head.is_short_of_disks(self.target.required()));
         let limit = Duration::from_micros(self.config.backup_wait_us);
         let syncing = &mut self.syncing;
         syncing.short_since = is_short.then(|| syncing.short_since.unwrap_or(now));

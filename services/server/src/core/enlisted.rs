@@ -178,6 +178,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             }
             if let Some(plane) = self.plane.clone() {
                 plane.master().handle_tick(now);
+                if outbox.has_version(ProtocolVersion::V15) {
+                    plane.master().request_min_replicas();
+                }
                 self.connect_backups(now, &plane);
                 self.resolve(now, plane.master(), outbox);
                 let from = self.standby_from.filter(|_| outbox.has_version(ProtocolVersion::V14));

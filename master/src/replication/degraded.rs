@@ -1,0 +1,110 @@
+//! Decides how many backups a segment needs while servers are missing (`docs/design/machines.md`).
+//!
+//! # Invariants
+//! 1. Only declared crashes lower the number, and never below the cluster's minimum. A slow, full or
+//!    unreachable backup does not (SAFETY 112).
+//! 2. Nothing counts as durable, closed or synced on fewer than k backups until the coordinators have
+//!    recorded a head with so few (SAFETY 113).
+
+use std::time::Duration;
+
+use ramkeep_wire::coordinator::{ServerList, ServerState};
+use ramkeep_wire::copies::{COLD_START_WAIT, DEGRADE_DELAY};
+use ramkeep_wire::{Micros, ServerId};
+
+use crate::mutants;
+
+/// The number of backups that a log needs.
+#[derive(Debug)]
+pub(super) struct BackupTarget {
+    replicas: usize,
+    minimum: usize,
+    /// The other backups that are not declared crashed.
+    live: usize,
+    /// The wait before the target falls. `None` in a cluster that may never have had enough servers.
+    delay: Option<Duration>,
+    /// Since when the target is to fall.
+    short_since: Option<Micros>,
+    target: usize,
+    /// The size of the last recorded set of a head's backups.
+    recorded: usize,
+}
+
+impl BackupTarget {
+    pub(super) fn new(replicas: usize) -> Self {
+        Self {
+            replicas,
+            minimum: replicas,
+            live: 0,
+            delay: None,
+            short_since: None,
+            target: replicas,
+            recorded: replicas,
+        }
+    }
+
+    /// The size that a head's set of backups may be recorded with, for writes.
+    #[inline]
+    pub(super) fn of_heads(&self) -> usize {
+        self.target
+    }
+
+    /// The backups that must have a segment before anything depends on it.
+    #[inline]
+    pub(super) fn required(&self) -> usize {
+        match mutants::SHORT_HEAD_UNRECORDED.is_planted() {
+            true => self.target,
+            false => self.target.max(self.recorded),
+        }
+    }
+
+    pub(super) fn minimum(&self) -> usize {
+        self.minimum
+    }
+
+    pub(super) fn set_minimum(&mut self, minimum: usize) {
+        self.minimum = minimum.max(1).min(self.replicas);
+    }
+
+    pub(super) fn set_recorded(&mut self, backups: usize) {
+        self.recorded = backups;
+    }
+
+    pub(super) fn follow(&mut self, me: ServerId, list: &ServerList) {
+        let live = list.servers.iter().filter(|entry| entry.state != ServerState::Crashed);
+        let live = live.filter(|entry| entry.roles.backup && entry.server != me).count();
+        if std::mem::replace(&mut self.live, live) != live {
+            self.short_since = None;
+        }
+        let masters = || list.servers.iter().filter(|entry| entry.roles.master);
+        self.delay = if masters().any(|entry| entry.state == ServerState::Up) {
+            Some(DEGRADE_DELAY)
+        } else {
+            let has_data =
+                masters().any(|entry| entry.state == ServerState::Crashed && !entry.recovered);
+            has_data.then_some(COLD_START_WAIT)
+        };
+    }
+
+    /// Raises the target at once, or lowers it after the delay. Returns whether it has risen.
+    #[inline]
+    pub(super) fn update(&mut self, now: Micros) -> bool {
+        let wanted = match mutants::DEGRADE_WITHOUT_CRASH.is_planted() {
+            true => self.minimum,
+            false => self.live.clamp(self.minimum, self.replicas),
+        };
+        let Some(delay) = self.delay.filter(|_| wanted < self.target) else {
+            self.short_since = None;
+            let has_risen = wanted > self.target;
+            self.target = self.target.max(wanted);
+            return has_risen;
+        };
+        if now >= *self.short_since.get_or_insert(now) + delay
+            || mutants::DEGRADE_AT_ONCE.is_planted()
+        {
+            tracing::warn!(backups = wanted, "servers are missing: writes get fewer copies");
+            self.target = wanted;
+        }
+        false
+    }
+}
