@@ -144,6 +144,14 @@ fn text(prepared: &Prepared, done: bool) -> String {
             doubted.id, doubted.from, doubted.to
         ));
     }
+    if state.as_ref().is_ok_and(|state| state.moves().searches_after().is_some()) {
+        lines.push(
+            "keep the servers running: the new group asks them for the moves that this coordinator has missed. If \
+             both servers of such a move have stopped, or its target started after this coordinator last followed \
+             the leader, objects of its tablets may be old or lost"
+                .to_owned(),
+        );
+    }
     let version = state.map(|state| state.cluster_version());
     if let Some(version) = version.ok().filter(|version| *version < ProtocolVersion::NEWEST) {
         lines.push(format!(

@@ -16,7 +16,7 @@ use ramkeep_wire::certificate::CertificateKey;
 use ramkeep_wire::coordinator::{AcceptedLoss, Enlist, Once, Refused, Settings};
 use ramkeep_wire::eviction::EvictionPolicy;
 use ramkeep_wire::indexes::SortedBy;
-use ramkeep_wire::moves::Balancing;
+use ramkeep_wire::moves::{Balancing, Move};
 use ramkeep_wire::order::{LogEnd, RecoveredTablet, TabletGrant};
 use ramkeep_wire::{
     Ballot, ClientId, ClusterId, ListVersion, LogPosition, MoveId, ProtocolVersion,
@@ -350,6 +350,13 @@ pub enum Command {
     },
     /// Sets the fewest backups with which a write is acknowledged.
     SetMinReplicas(u8),
+    /// Continues the search for moves that a rescue has lost.
+    MoveFound {
+        /// The last move that was known.
+        after: MoveId,
+        /// The next one that a master knows. It is in doubt. `None` ends the search.
+        found: Option<Move>,
+    },
 }
 
 impl Command {
@@ -378,7 +385,7 @@ impl Command {
             | Self::SetEviction { .. }
             | Self::AdoptionFound { .. } => ProtocolVersion::V14,
             Self::BootstrapWithMinimum { version, .. } => ProtocolVersion::V15.max(*version),
-            Self::SetMinReplicas(_) => ProtocolVersion::V15,
+            Self::SetMinReplicas(_) | Self::MoveFound { .. } => ProtocolVersion::V15,
             _ => ProtocolVersion::V12,
         }
     }

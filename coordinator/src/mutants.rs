@@ -152,4 +152,6 @@ planted::mutants! {
     SLACK_NEVER_WIDENS = "slack-never-widens",
     /// Leader: offers a power loss while the only backup of degraded writes is away.
     PREFIX_IGNORES_SHORT_HEADS = "prefix-ignores-short-heads",
+    /// Rescue: does not ask the masters for moves that the survivor has missed.
+    RESCUE_SEARCHES_NO_MOVE = "rescue-searches-no-move",
 }

@@ -192,6 +192,9 @@ pub enum OrderCommand {
     /// [`OrderCommand::Recover`] of all tablets, at the first attempt. Only then may a standby
     /// adopt segments. Needs cluster version 14.
     TakeOver(RecoveryOrder, Option<Estimate>),
+    /// Report the first move after this one that was committed here, or is open. Nothing changes. Needs
+    /// cluster version 15.
+    NextMove(MoveId),
 }
 
 /// An order.
@@ -278,6 +281,8 @@ pub enum OrderReply {
     Adopted(Vec<LogPosition>),
     /// To `Absorb`: the log still needs them. Otherwise the answer is `Done`.
     Absorbing(Absorbing),
+    /// To `NextMove`.
+    NextMove(Option<Move>),
 }
 
 /// The last statistics of a crashed master's log, from at most a few hundred milliseconds before

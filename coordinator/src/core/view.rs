@@ -41,14 +41,23 @@ pub(super) struct LeaderView<'a> {
 }
 
 impl LeaderView<'_> {
-    /// Whether no coordinator seems to be lost. Moves need all of them.
-    pub(super) fn reaches_all_coordinators(&self) -> bool {
-        let mut members = self.node.members().into_iter();
-        members.all(|member| member.silent.is_some_and(|silent| silent < COORDINATOR_TIMEOUT))
+    fn moves_need_all_coordinators(&self) -> bool {
+        self.state.cluster_version() < ProtocolVersion::V15
     }
 
-    /// Describes a coordinator that is not known to have `slot`, if there is one.
+    /// Whether the coordinators that a move needs seem to run.
+    pub(super) fn can_move(&self) -> bool {
+        let mut members = self.node.members().into_iter();
+        !self.moves_need_all_coordinators()
+            || members
+                .all(|member| member.silent.is_some_and(|silent| silent < COORDINATOR_TIMEOUT))
+    }
+
+    /// Describes a coordinator that a move needs, and that is not known to have `slot`.
     pub(super) fn coordinator_without(&self, slot: Slot) -> Option<String> {
+        if !self.moves_need_all_coordinators() {
+            return None;
+        }
         let mut members = self.node.members().into_iter();
         let peer = members.find(|status| status.decided < Some(slot))?.member.id.0;
         Some(format!("coordinator {peer} does not follow: start or replace it, or repair its link"))

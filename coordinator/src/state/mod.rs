@@ -182,6 +182,7 @@ impl State {
             Command::SetBalancing(wanted) => Ok(self.set_balancing(*wanted)),
             Command::BalanceByDefault => Ok(self.balance_by_default()),
             Command::SetMinReplicas(backups) => self.set_min_replicas(*backups),
+            Command::MoveFound { after, found } => self.move_found(*after, found.as_ref()),
             Command::Balanced => Ok(self.balanced()),
             Command::MergeTablets { owner, tablets, at } => self.merge(*owner, tablets, *at),
             Command::SetIndex { table, name, sorted_by, by } => {
@@ -268,7 +269,7 @@ impl State {
         self.tables.skip_versions(skipped);
         self.clients.skip_ids(skipped);
         if self.version >= ProtocolVersion::V13 {
-            self.moves.rescued();
+            self.moves.rescued(self.version);
         }
         if !mutants::RESCUE_REUSES_SERVER_IDS.is_planted() {
             self.servers.skip_ids();

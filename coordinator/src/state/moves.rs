@@ -7,6 +7,8 @@
 //!    its tables, aborts it.
 //! 4. After a rescue such a move is *in doubt*: its end may be lost. Only `EndMove` ends it then, and
 //!    until it does, the logs of its masters are neither recovered nor freed (SAFETY 63).
+//! 5. From version 15 on, a rescue may lose whole moves. The *search* puts each that a master knows in
+//!    doubt, in their order. Until it ends, no log is recovered or freed, and no other move begins.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -14,7 +16,7 @@ use ramkeep_wire::coordinator::{Refused, Tablet, TabletState};
 use ramkeep_wire::limits::MAX_TABLETS_PER_TABLE;
 use ramkeep_wire::moves::{Balancing, MAX_MOVED_RANGES, Move, MoveReport, MoveStage};
 use ramkeep_wire::order::TabletGrant;
-use ramkeep_wire::{LogPosition, MoveId, ServerId, TableId};
+use ramkeep_wire::{LogPosition, MoveId, ProtocolVersion, ServerId, TableId};
 use serde::{Deserialize, Serialize};
 
 use super::{SKIPPED_IDS, State, grant, invalid};
@@ -36,6 +38,9 @@ pub struct Moves {
     /// `None` until an operator or the leader has set it.
     balancing: Option<Balancing>,
     doubted: BTreeSet<MoveId>,
+    /// During the search, the last move that is known. It is stored apart, with version 15.
+    #[serde(skip)]
+    pub(super) search: Option<MoveId>,
 }
 
 impl Moves {
@@ -76,7 +81,13 @@ impl Moves {
     #[must_use]
     pub fn doubts(&self, master: ServerId) -> bool {
         let mut doubted = self.doubted();
-        doubted.any(|open| open.from == master || open.to == master)
+        self.search.is_some() || doubted.any(|open| open.from == master || open.to == master)
+    }
+
+    /// The move after which a rescue may have lost others, until all are found.
+    #[must_use]
+    pub fn searches_after(&self) -> Option<MoveId> {
+        self.search
     }
 
     /// Aborts the moves that are copying, not in doubt, and that `these` selects.
@@ -103,7 +114,7 @@ impl Moves {
     /// Aborts the moves of a table that is to be dropped. Refuses while one is in doubt.
     pub(super) fn drop_table(&mut self, table: TableId) -> Result<(), Refused> {
         let has_it = |open: &Move| open.ranges.iter().any(|range| range.table == table);
-        if self.doubted().any(has_it) {
+        if self.search.is_some() || self.doubted().any(has_it) {
             let why = "a move of this table is being settled after a rescue; try again";
             return Err(Refused::Limit(why.into()));
         }
@@ -112,7 +123,10 @@ impl Moves {
     }
 
     /// Skips the ids that lost coordinators may have issued, and puts copying moves in doubt.
-    pub(super) fn rescued(&mut self) {
+    pub(super) fn rescued(&mut self, version: ProtocolVersion) {
+        if version >= ProtocolVersion::V15 && !mutants::RESCUE_SEARCHES_NO_MOVE.is_planted() {
+            self.search.get_or_insert(self.last);
+        }
         self.last.0 += u64::from(SKIPPED_IDS);
         let copying = self.open().filter(|open| open.stage == MoveStage::Copying);
         if !mutants::RESCUE_DOUBTS_NO_MOVE.is_planted() {
@@ -198,7 +212,7 @@ impl State {
             Err(invalid(format!("server {to} has these ranges already")))
         } else if self.moves.draining.contains(&to) {
             Err(invalid(format!("server {to} is being drained")))
-        } else if self.tables.lost().next().is_some() {
+        } else if self.moves.search.is_some() || self.tables.lost().next().is_some() {
             Err(Refused::Limit("nothing moves while a recovery is under way".into()))
         } else if self.moves.open.len() >= MAX_OPEN_MOVES {
             Err(Refused::Limit(format!("{MAX_OPEN_MOVES} moves at a time")))
@@ -217,12 +231,18 @@ impl State {
         let mut room = self.tables.room().saturating_sub(RESERVED_TABLETS);
         // A commit that was lost has happened, whatever has become of the masters and the limits.
         let may_refuse = !self.moves.doubted.contains(&what.id);
+        // The rescue may also have lost a table, or the recovery that gave the ranges to the source.
+        let is_found = self.moves.search.is_some();
         let state = match self.live_server(what.to) {
             Err(_) if !may_refuse => TabletState::Down,
             _ => TabletState::Normal,
         };
         for ranges in what.ranges.chunk_by(|range, other| range.table == other.table) {
-            let record = self.table(ranges[0].table).ok_or(Refused::NoSuchTable)?;
+            let record = self.table(ranges[0].table);
+            if is_found && record.is_none_or(|record| record.dropping.is_some()) {
+                continue;
+            }
+            let record = record.ok_or(Refused::NoSuchTable)?;
             let name = &record.table.name;
             let before = &record.table.tablets;
             if may_refuse && !record.is_normal() {
@@ -233,7 +253,7 @@ impl State {
                 let start = tablets.partition_point(|tablet| tablet.last < range.first);
                 let end = tablets.partition_point(|tablet| tablet.first <= range.last);
                 let old = tablets[start..end].to_vec();
-                if old.iter().any(|tablet| tablet.owner != what.from) {
+                if !is_found && old.iter().any(|tablet| tablet.owner != what.from) {
                     return Err(invalid(format!(
                         "server {} lacks a range of table {name}",
                         what.from
@@ -295,6 +315,56 @@ impl State {
             masters.into_iter().for_each(|master| self.settle_recovery(master));
         }
         Ok(Applied::Done)
+    }
+
+    /// Puts a move that the rescue has lost in doubt, or ends the search.
+    pub(super) fn move_found(&mut self, after: MoveId, found: Option<&Move>) -> CommandOutcome {
+        if self.moves.search != Some(after) || !self.moves.open.is_empty() {
+            return Err(Refused::Unknown);
+        }
+        let Some(found) = found else {
+            self.moves.search = None;
+            // The log of a server that is not fenced yet may still hide a takeover (SAFETY 99).
+            let fenced = self.servers.iter().filter(|(_, server)| server.fenced);
+            for server in Vec::from_iter(fenced.map(|(id, _)| id)) {
+                self.settle_recovery(server);
+            }
+            return Ok(Applied::Done);
+        };
+        self.check_found_move(after, found)?;
+        // A plan names tablets that the move may cut.
+        let is_moved = |lost: &&Tablet| {
+            let mut ranges = found.ranges.iter().filter(|range| range.table == lost.table);
+            ranges.any(|range| range.first <= lost.last && lost.first <= range.last)
+        };
+        for master in
+            BTreeSet::from_iter(self.tables.lost().filter(is_moved).map(|lost| lost.owner))
+        {
+            self.give_up_plan(master);
+        }
+        self.list_move_target(found.to);
+        let what = Move { stage: MoveStage::Copying, ranges: merged(&found.ranges), ..*found };
+        self.moves
+            .open
+            .insert(found.id, MoveReport { what, is_closed: false, bytes: 0, why: None });
+        self.moves.doubted.insert(found.id);
+        self.moves.search = Some(found.id);
+        Ok(Applied::Done)
+    }
+
+    /// Checks that lost coordinators can have begun the move that a master reports.
+    pub(crate) fn check_found_move(&self, after: MoveId, found: &Move) -> Result<(), Refused> {
+        check_ranges(&found.ranges)?;
+        let target = self.servers.by_id(found.to);
+        let is_possible = after < found.id
+            && found.from != found.to
+            && self.servers.was_issued(found.to)
+            && target.is_none_or(|target| target.roles.master && !target.recovered);
+        if is_possible {
+            Ok(())
+        } else {
+            Err(invalid(format!("move {} cannot have happened", found.id)))
+        }
     }
 
     pub(super) fn close_move(&mut self, id: MoveId) -> Applied {

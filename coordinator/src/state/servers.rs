@@ -352,6 +352,20 @@ impl State {
         }
     }
 
+    /// Lets the target of a move that a rescue has lost own tablets. If its enlistment is lost too, it is
+    /// listed as crashed and without its key. So its recovery names the loss to the operator.
+    pub(super) fn list_move_target(&mut self, target: ServerId) {
+        if self.servers.by_id(target).is_some() {
+            // A crashed target stays as it is.
+            let _ = self.server_ready(target);
+            return;
+        }
+        let request = Enlist::server([0; 16], "unknown:0");
+        let server = Server::new(&request, CertificateKey([0; 32]), self.list_version);
+        self.servers.by_id.insert(target, server);
+        self.crash(target);
+    }
+
     pub(super) fn server_ready(&mut self, server: ServerId) -> CommandOutcome {
         let found = self.servers.live_server_mut(server)?;
         if found.state == ServerState::Joining {

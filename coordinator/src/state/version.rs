@@ -35,9 +35,10 @@ impl State {
             return postcards::encode(self);
         }
         let later = (&self.domains, &self.moves, &self.indexes);
-        if self.degraded != Default::default() {
+        let of_15 = (&self.degraded, self.moves.search);
+        if of_15 != (&Default::default(), None) {
             let of_14 = (&self.tables.successors, &self.adoptions);
-            return postcards::encode(&(self.version, self, later, of_14, &self.degraded));
+            return postcards::encode(&(self.version, self, later, of_14, of_15));
         }
         if !self.adoptions.is_empty() {
             let successors = &self.tables.successors;
@@ -68,10 +69,12 @@ impl State {
         let ((domains, moves, indexes), rest) = decode_part(rest)?;
         let (successors, rest) = decode_part(rest)?;
         let (adoptions, rest) = decode_part(rest)?;
-        let (degraded, rest) = decode_part(rest)?;
+        let ((degraded, search), rest) = decode_part(rest)?;
         postcards::decode::<()>(rest)?;
         state.tables.successors = successors;
-        Ok(Self { version, domains, moves, indexes, adoptions, degraded, ..state })
+        state.moves = moves;
+        state.moves.search = search;
+        Ok(Self { version, domains, indexes, adoptions, degraded, ..state })
     }
 
     pub(super) fn raise_version(

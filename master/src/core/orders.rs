@@ -69,6 +69,9 @@ impl Master {
                 let (tablets, at) = self.store.merge(&spans, control.replication.oldest_leaving());
                 OrderReply::Merged { tablets, at }
             }
+            OrderCommand::NextMove(after) => {
+                OrderReply::NextMove(self.mover.lock().next_after(after))
+            }
             OrderCommand::Recall(id) => self.recall_move(&mut control, id),
             OrderCommand::DropTables(tables) if !self.store.close_tables(&tables) => {
                 OrderReply::NotReady

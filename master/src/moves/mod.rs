@@ -10,6 +10,8 @@ mod pulling;
 mod source;
 mod target;
 
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
 use ramkeep_wire::moves::{Move, MoveStage, Recalled};
@@ -26,6 +28,8 @@ pub(crate) use target::Target;
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Maximum bytes that a target requests at a time.
 const MAX_PULLED: usize = 8 << 20;
+/// Maximum number of committed moves that a master remembers.
+const MAX_REMEMBERED_MOVES: usize = 16_384;
 
 /// A master's side of a move.
 #[derive(Debug)]
@@ -39,8 +43,8 @@ pub(crate) enum Side {
 pub(crate) struct Mover {
     pub(crate) current: Option<(Move, Side)>,
     last: Option<MoveId>,
-    /// The last move that was committed, with its takeover. A rescue may ask for it (SAFETY 63).
-    committed: Option<(MoveId, LogPosition)>,
+    /// The moves that were committed. A rescue may ask for them (SAFETY 63).
+    committed: BTreeMap<MoveId, Move>,
 }
 
 impl Mover {
@@ -83,8 +87,8 @@ impl Mover {
         id: MoveId,
         is_synced: impl FnOnce(LogPosition) -> bool,
     ) -> Recalled {
-        match (self.committed, &self.current) {
-            (Some((last, takeover)), _) if last == id => Recalled::Committed(takeover),
+        match (self.committed.get(&id).map(|ended| ended.stage), &self.current) {
+            (Some(MoveStage::Committed(takeover)), _) => Recalled::Committed(takeover),
             (_, Some((current, Side::Target(target)))) if current.id == id => {
                 match target.report(is_synced) {
                     OrderReply::Moved { takeover, .. } => Recalled::Copied(takeover),
@@ -95,10 +99,20 @@ impl Mover {
         }
     }
 
+    /// The first move after `id` that was committed, or is open.
+    pub(crate) fn next_after(&self, id: MoveId) -> Option<Move> {
+        let committed = self.committed.range((Excluded(id), Unbounded)).map(|(_, ended)| ended);
+        let open = self.current.iter().map(|(open, _)| open).filter(|open| open.id > id);
+        committed.chain(open).next().cloned()
+    }
+
     fn end(&mut self, store: &Store, me: ServerId, order: &Move) -> OrderReply {
         self.last = self.last.max(Some(order.id));
-        if let MoveStage::Committed(takeover) = order.stage {
-            self.committed = self.committed.max(Some((order.id, takeover)));
+        if let MoveStage::Committed(_) = order.stage {
+            self.committed.insert(order.id, order.clone());
+            if self.committed.len() > MAX_REMEMBERED_MOVES {
+                self.committed.pop_first();
+            }
         }
         let ended = self.current.take_if(|(current, _)| current.id == order.id);
         match (ended, order.stage) {

@@ -213,7 +213,9 @@ fn standby_of(
         None if progress.behind > 0 => "it has indexed too few of the segments",
         None if is_small => "the log has no closed segment yet",
         None => "it is ending a takeover, or both logs together have too many segments",
-        Some(Readiness::NeedsMoves) if !can_move(status) => {
+        Some(Readiness::NeedsMoves)
+            if version < Some(ProtocolVersion::V15) && !all_follow(status) =>
+        {
             "it lacks memory, and data cannot move while a coordinator is missing"
         }
         Some(Readiness::NeedsMoves) if !fits_elsewhere(master, status) => {
@@ -224,7 +226,7 @@ fn standby_of(
     StandbyStatus::NotReady(standby, progress, why.to_owned())
 }
 
-fn can_move(status: &ClusterStatus) -> bool {
+fn all_follow(status: &ClusterStatus) -> bool {
     status.coordinators.iter().all(|report| !report.member || follows(status, report))
 }
 

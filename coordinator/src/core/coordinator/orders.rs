@@ -126,8 +126,6 @@ impl Coordinator {
     }
 
     fn order_answered(&mut self, server: ServerId, command: &OrderCommand, reply: OrderReply) {
-        let now = self.now;
-        let mut effects = Vec::new();
         match (command, reply) {
             (_, OrderReply::StaleBallot(seen)) if seen > self.ballot() => {
                 self.handle_higher_ballot(server, seen);
@@ -162,6 +160,18 @@ impl Coordinator {
                 reply,
             ) => self.recover_answered(server, recovery, reply),
             (OrderCommand::Absorb(master), reply) => self.absorb_answered(server, *master, &reply),
+            (OrderCommand::CountCopies, OrderReply::Copies(count)) => {
+                self.leader.copies.counted(server, count);
+            }
+            (command, reply) => self.move_order_answered(server, command, reply),
+        }
+    }
+
+    /// Handles the reply to an order that plans, runs or finds a move.
+    fn move_order_answered(&mut self, server: ServerId, command: &OrderCommand, reply: OrderReply) {
+        let now = self.now;
+        let mut effects = Vec::new();
+        match (command, reply) {
             (OrderCommand::Move(order), reply) => {
                 self.dirty |= self.leader.moves.answered(now, server, order, reply, &mut effects);
             }
@@ -175,11 +185,11 @@ impl Coordinator {
             (OrderCommand::Count, OrderReply::Counted(served)) => {
                 self.leader.planner.counted(now, server, served);
             }
-            (OrderCommand::CountCopies, OrderReply::Copies(count)) => {
-                self.leader.copies.counted(server, count);
-            }
             (OrderCommand::Merge(_), OrderReply::Merged { tablets, at }) => {
                 merged(&self.state, server, tablets, at, &mut effects);
+            }
+            (OrderCommand::NextMove(after), OrderReply::NextMove(found)) => {
+                self.dirty |= self.leader.move_search.answered(&self.state, server, *after, found);
             }
             (_, OrderReply::NotReady) => {}
             (command, reply) => {

@@ -76,9 +76,10 @@ impl Coordinator {
             self.leader.tasks.due(),
             self.leader.cuts.due(),
             self.leader.moves.due(),
+            self.leader.move_search.due(),
             self.leader.planner.due(&self.view()),
             self.leader.leases.due(),
-            self.recoveries.due(),
+            self.recoveries.due(&self.state),
             self.waiting.due(),
             self.claims.due(),
         ];
@@ -156,12 +157,15 @@ impl Coordinator {
     fn advance_moves(&mut self) {
         let mut moves = std::mem::take(&mut self.leader.moves);
         let mut planner = std::mem::take(&mut self.leader.planner);
+        let mut search = std::mem::take(&mut self.leader.move_search);
         let view = self.view();
         let mut effects = Vec::new();
         for closed in moves.advance(&view, &mut effects) {
             planner.move_closed(&view, closed);
         }
         planner.plan(&view, &mut effects);
+        search.advance(&view, &mut effects);
+        self.leader.move_search = search;
         self.leader.moves = moves;
         self.leader.planner = planner;
         self.execute(effects);

@@ -2,8 +2,8 @@
 //! (`docs/design/moves.md`). `planner.rs` begins those that drain and balance.
 //!
 //! # Invariants
-//! 1. A move's masters learn of it only after every coordinator has. So a rescue from any
-//!    coordinator knows the move.
+//! 1. A rescue finds every move of a live master. From cluster version 15 on, it asks them
+//!    (`search.rs`). Below that, masters learn of a move only after every coordinator has.
 //! 2. The master that loses the ranges is notified of the end first. So either master alone can
 //!    tell a rescue which end is safe (SAFETY 63).
 
@@ -12,6 +12,7 @@ mod by_load;
 mod merging;
 mod planner;
 mod relief;
+mod search;
 mod settling;
 
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ use ramkeep_wire::{Micros, MoveId, ServerId};
 
 pub(super) use self::merging::merged;
 pub(super) use self::planner::Planner;
+pub(super) use self::search::MoveSearch;
 use super::effects::{LeaderEffect, Origin};
 use super::view::LeaderView;
 use crate::command::Command;

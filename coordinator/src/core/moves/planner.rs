@@ -262,6 +262,8 @@ impl Planner {
             && view.standbys.overfull().is_none()
         {
             return Err(format!("server {by} is copying the data of a crashed master"));
+        } else if view.state.moves().searches_after().is_some() {
+            return Err("the leader asks for the moves that a rescue has lost".to_owned());
         } else if view.detector.holds_crashes(view.now) {
             return Err("the cluster is stopping".to_owned());
         }

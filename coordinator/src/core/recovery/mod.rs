@@ -113,8 +113,9 @@ impl Recoveries {
     }
 
     /// When the next timed work is due.
-    pub(super) fn due(&self) -> Option<Micros> {
-        self.active.values().filter_map(RecoveryProgress::due).min()
+    pub(super) fn due(&self, state: &State) -> Option<Micros> {
+        let free = self.active.iter().filter(|(master, _)| !state.moves().doubts(**master));
+        free.filter_map(|(_, progress)| progress.due()).min()
     }
 
     fn last_report(&self, master: ServerId) -> Option<LastReport> {

@@ -141,6 +141,12 @@ pub(in crate::core) fn shortage_without(
 }
 
 fn phase(view: &LeaderView<'_>, master: ServerId, progress: &RecoveryProgress) -> (String, bool) {
+    if view.state.moves().doubts(master) {
+        return (
+            "after a rescue, the leader asks the masters which tablets have moved".into(),
+            false,
+        );
+    }
     if let Some(Obstacle::Stuck(why)) = &progress.obstacle {
         return (why.clone() + &describe_damage(progress), true);
     }

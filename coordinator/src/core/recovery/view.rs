@@ -28,7 +28,7 @@ pub(super) struct RecoveryView<'a> {
     pub(super) partitioning: Partitioning,
     pub(super) accepts_power_losses: bool,
     pub(super) standbys: &'a Standbys,
-    /// Whether all coordinators follow the leader, so that moves may begin.
+    /// Whether enough coordinators follow the leader, so that moves may begin.
     pub(super) can_move: bool,
 }
 
@@ -47,7 +47,7 @@ impl<'a> RecoveryView<'a> {
             partitioning: view.policy.partitioning,
             accepts_power_losses: view.policy.accepts_power_losses,
             standbys: view.standbys,
-            can_move: view.reaches_all_coordinators(),
+            can_move: view.can_move(),
         }
     }
 

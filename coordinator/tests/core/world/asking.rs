@@ -161,6 +161,7 @@ pub fn done(command: &OrderCommand) -> OrderReply {
         OrderCommand::TakeRecovered(recovered) => {
             OrderReply::Taken(recovered.iter().map(|tablet| Some(tablet.takeover)).collect())
         }
+        OrderCommand::NextMove(_) => OrderReply::NextMove(None),
         _ => OrderReply::Done,
     }
 }

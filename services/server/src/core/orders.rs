@@ -264,6 +264,7 @@ fn without_a_master(command: &OrderCommand) -> OrderReply {
         | OrderCommand::Absorb(_)
         | OrderCommand::Merge(_)
         | OrderCommand::Recall(_)
+        | OrderCommand::NextMove(_)
         | OrderCommand::ChangeServers(_) => OrderReply::NotReady,
         OrderCommand::Recover(_)
         | OrderCommand::RecoverEstimated(..)

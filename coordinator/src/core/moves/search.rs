@@ -1,0 +1,84 @@
+//! Asks the masters for the moves that a rescue has lost (SAFETY 63).
+//!
+//! # Invariants
+//! 1. The next move is proposed only when every live master has answered, so none is skipped.
+
+use std::collections::BTreeMap;
+
+use ramkeep_wire::moves::Move;
+use ramkeep_wire::order::OrderCommand;
+use ramkeep_wire::{Micros, MoveId, ServerId};
+
+use crate::command::Command;
+use crate::core::effects::{LeaderEffect, Origin};
+use crate::core::view::LeaderView;
+use crate::limits::ORDER_BACKOFF;
+use crate::state::State;
+
+/// The leader's current round of the search.
+#[derive(Debug, Default)]
+pub(in crate::core) struct MoveSearch {
+    /// The move whose successor is wanted. `None` while there is no round.
+    after: Option<MoveId>,
+    answers: BTreeMap<ServerId, Option<Move>>,
+    /// When the orders, or the proposal, are repeated.
+    retry_at: Micros,
+}
+
+impl MoveSearch {
+    pub(in crate::core) fn due(&self) -> Option<Micros> {
+        self.after.map(|_| self.retry_at)
+    }
+
+    pub(in crate::core) fn advance(
+        &mut self,
+        view: &LeaderView<'_>,
+        effects: &mut Vec<LeaderEffect>,
+    ) {
+        let moves = view.state.moves();
+        let after = moves.searches_after().filter(|_| moves.open().next().is_none());
+        if after != self.after {
+            *self = Self { after, ..Self::default() };
+        }
+        let Some(after) = after.filter(|_| self.retry_at <= view.now) else { return };
+        self.retry_at = view.now + ORDER_BACKOFF.min;
+        let silent = Vec::from_iter(self.silent(view.state));
+        if silent.is_empty() {
+            let found = self.answers.values().flatten().min_by_key(|found| found.id).cloned();
+            effects.push(LeaderEffect::Propose(Command::MoveFound { after, found }, Origin::Own));
+        }
+        effects.extend(
+            silent
+                .into_iter()
+                .map(|master| LeaderEffect::Order(master, OrderCommand::NextMove(after))),
+        );
+    }
+
+    /// Records a master's answer. Returns whether it completes the round.
+    pub(in crate::core) fn answered(
+        &mut self,
+        state: &State,
+        master: ServerId,
+        after: MoveId,
+        found: Option<Move>,
+    ) -> bool {
+        let found = found.filter(|found| {
+            [found.from, found.to].contains(&master) && state.check_found_move(after, found).is_ok()
+        });
+        let is_complete = self.after == Some(after)
+            && self.answers.insert(master, found).is_none()
+            && self.silent(state).next().is_none();
+        if is_complete {
+            self.retry_at = Micros(0);
+        }
+        is_complete
+    }
+
+    fn silent(&self, state: &State) -> impl Iterator<Item = ServerId> {
+        let live = state
+            .servers()
+            .iter()
+            .filter(|(_, server)| server.roles.master && !server.is_crashed());
+        live.map(|(id, _)| id).filter(|id| !self.answers.contains_key(id))
+    }
+}
