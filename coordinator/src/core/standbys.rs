@@ -68,8 +68,8 @@ impl Standbys {
     }
 
     /// A standby that cannot copy what it has adopted before some of that moves away.
-    pub(super) fn overfull(&self) -> Option<(ServerId, Absorbing)> {
+    pub(super) fn overfull(&self) -> Option<ServerId> {
         let mut all = self.absorbing();
-        all.find(|(_, progress)| progress.excess > 0).map(|(by, progress)| (by, *progress))
+        all.find(|(_, progress)| progress.excess > 0).map(|(by, _)| by)
     }
 }

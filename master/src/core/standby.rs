@@ -98,7 +98,9 @@ impl Master {
         if listed(&control.list, master).is_none_or(|entry| entry.state == ServerState::Crashed) {
             return Err("it does not know the master as living".to_owned());
         }
+        let neighbours = exclusive_neighbours(&control.list, master);
         drop(control);
+        self.following.check_neighbours(master, &neighbours)?;
         if listing.tablets.len() > MAX_TABLETS_WITH_STANDBY {
             return Err(format!("the master has more than {MAX_TABLETS_WITH_STANDBY} tablets"));
         }
@@ -249,4 +251,19 @@ impl Master {
 
 fn awaits_recovery(list: &ServerList, master: ServerId) -> bool {
     listed(list, master).is_some_and(super::orders::waits_for_recovery)
+}
+
+/// The masters that may fail together with `master`, and so need other standbys. There are none if the
+/// other failure domains have too few servers for that.
+fn exclusive_neighbours(list: &ServerList, master: ServerId) -> Vec<ServerId> {
+    let up =
+        list.servers.iter().filter(|entry| entry.roles.master && entry.state == ServerState::Up);
+    let (near, far): (Vec<_>, Vec<_>) =
+        up.partition(|entry| list.domains.get(&entry.server) == list.domains.get(&master));
+    let standbys =
+        far.iter().filter(|entry| entry.roles.backup && !list.draining.contains(&entry.server));
+    if standbys.count() < near.len() {
+        return Vec::new();
+    }
+    near.iter().map(|entry| entry.server).filter(|id| *id != master).collect()
 }

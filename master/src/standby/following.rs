@@ -72,6 +72,26 @@ pub(crate) struct Following {
 }
 
 impl Following {
+    /// Refuses `master` if this server follows one of its `neighbours`, because it could take over from
+    /// only one of them. If it follows both, it keeps the older one.
+    pub(crate) fn check_neighbours(
+        &self,
+        master: ServerId,
+        neighbours: &[ServerId],
+    ) -> Result<(), String> {
+        let masters = self.masters.lock();
+        let is_new = !masters.contains_key(&master);
+        match neighbours
+            .iter()
+            .find(|other| masters.contains_key(other) && (is_new || **other < master))
+        {
+            Some(other) => {
+                Err(format!("it stands by for server {other} of the same failure domain"))
+            }
+            None => Ok(()),
+        }
+    }
+
     /// The segments of a listing whose replicas the backup should lend.
     ///
     /// # Errors

@@ -12,7 +12,6 @@ use paxos::Slot;
 use ramkeep_wire::coordinator::Refused;
 use ramkeep_wire::moves::{Balancing, MoveReport, MovesReport};
 use ramkeep_wire::order::{OrderCommand, TabletGrant};
-use ramkeep_wire::standby::Absorbing;
 use ramkeep_wire::{ListVersion, Micros, MoveId, ServerId};
 
 use super::by_bytes::{MasterFill, Shares, WantedMove, without_failing};
@@ -83,11 +82,10 @@ impl Planner {
         &mut self,
         view: &LeaderView<'_>,
         from: ServerId,
-        progress: &Absorbing,
         fills: &[MasterFill],
         effects: &mut Vec<LeaderEffect>,
     ) {
-        if let Ok(mut wanted) = relief::next_move(from, progress, fills)
+        if let Ok(mut wanted) = relief::next_move(from, fills, view.standbys)
             && self.may_begin(view)
         {
             // An offer is an estimate, and may not have fitted the target. The same request would fail for good.
@@ -165,8 +163,8 @@ impl Planner {
         if self.awaits_any(&fills) {
             return;
         }
-        if let Some((from, progress)) = view.standbys.overfull() {
-            return self.relieve(view, from, &progress, &fills, effects);
+        if let Some(from) = view.standbys.overfull() {
+            return self.relieve(view, from, &fills, effects);
         }
         self.live = fills.iter().map(|fill| (fill.server, fill.stats.live)).collect();
         let shares = self.settling.observe(&fills, segment_size(view.state));
@@ -359,7 +357,7 @@ impl Planner {
         let next = |balances| {
             let fills = fills.as_ref().map_err(Clone::clone)?;
             match view.standbys.overfull() {
-                Some((from, progress)) => relief::next_move(from, &progress, fills).map(Some),
+                Some(from) => relief::next_move(from, fills, view.standbys).map(Some),
                 None => shares(fills).next_move(balances),
             }
         };

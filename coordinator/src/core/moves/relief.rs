@@ -2,9 +2,9 @@
 //! before all others, and also run while balancing is off.
 
 use ramkeep_wire::ServerId;
-use ramkeep_wire::standby::Absorbing;
 
 use super::by_bytes::{MasterFill, WantedMove};
+use crate::core::standbys::Standbys;
 
 /// No move gives a master less than `1 / MIN_MOVE_DIVISOR` of its memory.
 const MIN_MOVE_DIVISOR: u64 = 64;
@@ -16,15 +16,19 @@ const MIN_MOVE_DIVISOR: u64 = 64;
 /// Why no master can take anything.
 pub(super) fn next_move(
     from: ServerId,
-    progress: &Absorbing,
     fills: &[MasterFill],
+    standbys: &Standbys,
 ) -> Result<WantedMove, String> {
     let staying = || fills.iter().filter(|fill| !fill.drains);
     let room = staying().fold(0, |sum: u64, fill| sum.saturating_add(fill.stats.room));
-    let mean = room.saturating_sub(progress.left) / staying().count().max(1) as u64;
+    // These standbys have reserved nothing yet, so their room is not free.
+    let overfull = || standbys.absorbing().filter(|(_, progress)| progress.excess > 0);
+    let mean = overfull().fold(room, |room, (_, progress)| room.saturating_sub(progress.left))
+        / staying().count().max(1) as u64;
     let min_bytes = |fill: &MasterFill| fill.stats.memory / MIN_MOVE_DIVISOR;
-    let targets =
-        staying().filter(|fill| fill.server != from && fill.stats.room > 4 * min_bytes(fill));
+    let targets = staying().filter(|fill| {
+        overfull().all(|(by, _)| by != fill.server) && fill.stats.room > 4 * min_bytes(fill)
+    });
     let Some(target) = targets.max_by_key(|fill| (!fill.has_failed, fill.stats.room)) else {
         return Err(format!(
             "server {from} serves more data of a crashed master than fits in its memory, and no \

@@ -131,7 +131,7 @@ impl RecoveryProgress {
         let bytes = takes + (takes >> (SLACK - self.refusals.min(MAX_REFUSALS)));
         let objects = stats.map_or(0, |stats| stats.objects);
         let candidates = view.candidates(budget, &self.overstated);
-        let standby = self.standby(master, takes, &candidates, view);
+        let standby = self.standby(master, known, &candidates, view);
         if standby.is_none() && !view.is_joined() && view.now < self.since + JOIN_TIMEOUT {
             return self.wait(view, "waiting for servers that are joining".into());
         }

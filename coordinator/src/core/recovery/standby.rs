@@ -68,11 +68,12 @@ impl RecoveryProgress {
         Some(format!("waiting to hear whether {unreported:?} is its standby"))
     }
 
-    /// The standby that should take over all tablets, whose data takes `bytes` of memory.
+    /// The standby that should take over all tablets, whose data takes `bytes` of memory. A leader that was
+    /// elected after the crash knows only the size of the log, which may be far larger.
     pub(super) fn standby(
         &self,
         master: ServerId,
-        bytes: u64,
+        bytes: Option<u64>,
         candidates: &[Candidate],
         view: &RecoveryView<'_>,
     ) -> Option<ServerId> {
@@ -90,7 +91,7 @@ impl RecoveryProgress {
             Readiness::NeedsMoves => {
                 let memory = |server| state.live_server(server).map_or(0, |server| server.memory);
                 let masters = candidates.iter().map(|master| (master.free, memory(master.server)));
-                view.can_move && moves_can_spread(bytes, masters)
+                view.can_move && bytes.is_none_or(|bytes| moves_can_spread(bytes, masters))
             }
             Readiness::Serves => false,
         };

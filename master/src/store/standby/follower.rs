@@ -6,8 +6,8 @@
 //!    late, with objects that have since died. So no segment is dropped while there is a gap below
 //!    an indexed segment: it may hold the only evidence of those deaths (SAFETY 91).
 //! 2. Only entries of the master's tablets apply, from their takeovers on. For a new tablet, the
-//!    segments since its takeover are reindexed. A range that returns, or whose takeover changes,
-//!    invalidates the follower (SAFETY 94).
+//!    segments since its takeover are reindexed. A range that returns invalidates the
+//!    follower (SAFETY 94).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -203,11 +203,12 @@ impl Follower {
         self.is_invalidated |= self.tablets.iter().count() > MAX_TABLETS;
     }
 
-    /// Whether all of a tablet is known, with this takeover.
+    /// Whether all of a tablet is known. A merge lowers a takeover without making more entries count,
+    /// whereas a range that returns has a higher one.
     fn knows(&self, lost: &LostTablet) -> bool {
         let TabletGrant { table, mut first, last } = lost.range;
         while let Some(known) = self.tablets.tablet_of(table, first)
-            && known.takeover == lost.takeover
+            && known.takeover >= lost.takeover
         {
             if last <= known.range.last {
                 return true;
