@@ -84,6 +84,9 @@ pub const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 pub const MIN_PROBES: u32 = 3;
 /// Minimum grace: the silence beyond `Settings::suspect_us` before a server is declared crashed.
 pub const MIN_GRACE: Duration = Duration::from_millis(300);
+/// The least grace of a server that has not reported to this leader, although most others have, while a
+/// coordinator is missing too. A new leader knows of no stalls, so it is more patient.
+pub const GRACE_AFTER_ELECTION: Duration = Duration::from_millis(600);
 /// Maximum grace. It applies after long stalls of live processes, or if most servers are suspected.
 pub const MAX_GRACE: Duration = Duration::from_secs(2);
 /// The ratio of the grace to the length of a live process's stall.

@@ -12,12 +12,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ramkeep_wire::coordinator::{CRASH_HOLD, Heartbeat, SuspicionCounts};
+use ramkeep_wire::coordinator::{CRASH_HOLD, Heartbeat, ServerState, SuspicionCounts};
 use ramkeep_wire::{ListVersion, Micros, ProtocolVersion, ServerId};
 
 use crate::limits::{
-    CLOSED_PORT_TIMEOUT, CLOSED_PROBE_INTERVAL, GRACE_DECAY, GRACE_PER_STALL, MAX_GRACE, MIN_GRACE,
-    MIN_PROBES, MIN_REPORT_INTERVAL, PAUSE_THRESHOLD, PROBE_INTERVAL, STARVATION_THRESHOLD,
+    CLOSED_PORT_TIMEOUT, CLOSED_PROBE_INTERVAL, GRACE_AFTER_ELECTION, GRACE_DECAY, GRACE_PER_STALL,
+    MAX_GRACE, MIN_GRACE, MIN_PROBES, MIN_REPORT_INTERVAL, PAUSE_THRESHOLD, PROBE_INTERVAL,
+    STARVATION_THRESHOLD,
 };
 use crate::mutants;
 use crate::state::State;
@@ -100,13 +101,28 @@ impl FailureDetector {
     }
 
     /// Checks all servers. Returns those to probe, and those to declare crashed.
-    pub(super) fn check(&mut self, now: Micros, state: &State) -> (Vec<ServerId>, Vec<ServerId>) {
+    pub(super) fn check(
+        &mut self,
+        now: Micros,
+        state: &State,
+        lacks_coordinator: bool,
+    ) -> (Vec<ServerId>, Vec<ServerId>) {
         let suspected = self.watches.values().filter(|watch| watch.is_suspected()).count();
         let grace = self.grace.at(now, suspected, self.watches.len());
+        let reported = self.watches.values().filter(|watch| watch.heartbeat.is_some()).count();
+        let have_most_reported = 2 * reported > self.watches.len();
         let mut probed = Vec::new();
         let mut dead = Vec::new();
         for (server, watch) in self.watches.iter_mut().filter(|(_, watch)| !watch.declaring) {
-            match watch.check_liveness(now, state.suspect_after(), grace) {
+            let is_up =
+                || state.live_server(*server).is_ok_and(|found| found.state == ServerState::Up);
+            let first_grace = match lacks_coordinator && have_most_reported && is_up() {
+                // It may have failed with the last leader's machine.
+                true => grace.max(GRACE_AFTER_ELECTION),
+                // It may still be starting, or looking for this leader.
+                false => MAX_GRACE,
+            };
+            match watch.check_liveness(now, state.suspect_after(), grace, first_grace) {
                 DetectorVerdict::Healthy | DetectorVerdict::Wait => {}
                 DetectorVerdict::Dead if now >= self.holds_crashes_until => {
                     watch.declaring = true;
@@ -343,11 +359,13 @@ impl Liveness {
     }
 
     /// Checks the server. Silence makes it suspected after `suspect_after`, and dead `grace` later.
+    /// Until its first report, `first_grace` applies instead.
     fn check_liveness(
         &mut self,
         now: Micros,
         suspect_after: Duration,
         grace: Duration,
+        first_grace: Duration,
     ) -> DetectorVerdict {
         if self.suspicion.is_none() && now.since(self.last_seen) >= suspect_after {
             self.suspect(now);
@@ -358,8 +376,7 @@ impl Liveness {
         let spacing = suspicion.spacing();
         if suspicion.last_probe.is_none_or(|at| now >= at + spacing) {
             // The last probe had its time to be answered.
-            // A server that has not reported yet may still be starting, or looking for this leader.
-            let grace = self.heartbeat.as_ref().map_or(MAX_GRACE, |_| grace);
+            let grace = if self.heartbeat.is_some() { grace } else { first_grace };
             let is_silent = now.since(self.last_seen) >= suspect_after + grace;
             return if suspicion.probes >= MIN_PROBES && (is_silent || suspicion.is_refused(now)) {
                 DetectorVerdict::Dead
@@ -408,7 +425,7 @@ mod tests {
     ) -> Option<u64> {
         for ms in (from..until).step_by(10) {
             let now = Micros(ms * 1_000);
-            match watch.check_liveness(now, SUSPECT, MIN_GRACE) {
+            match watch.check_liveness(now, SUSPECT, MIN_GRACE, MAX_GRACE) {
                 DetectorVerdict::Dead => return Some(ms),
                 DetectorVerdict::Probe => {
                     watch.probed(now);
@@ -521,7 +538,7 @@ mod tests {
         assert_eq!(run(&mut watch, 0, 2_000, |_, _| ()), None, "suspected only");
         watch.mark_alive(Micros(60_000_000));
         assert_eq!(
-            watch.check_liveness(Micros(60_000_000), SUSPECT, MIN_GRACE),
+            watch.check_liveness(Micros(60_000_000), SUSPECT, MIN_GRACE, MAX_GRACE),
             DetectorVerdict::Healthy
         );
     }

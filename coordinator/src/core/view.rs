@@ -47,10 +47,13 @@ impl LeaderView<'_> {
 
     /// Whether the coordinators that a move needs seem to run.
     pub(super) fn can_move(&self) -> bool {
+        !(self.moves_need_all_coordinators() && self.lacks_coordinator())
+    }
+
+    /// Whether a coordinator seems to be lost.
+    pub(super) fn lacks_coordinator(&self) -> bool {
         let mut members = self.node.members().into_iter();
-        !self.moves_need_all_coordinators()
-            || members
-                .all(|member| member.silent.is_some_and(|silent| silent < COORDINATOR_TIMEOUT))
+        members.any(|member| member.silent.is_none_or(|silent| silent >= COORDINATOR_TIMEOUT))
     }
 
     /// Describes a coordinator that a move needs, and that is not known to have `slot`.

@@ -97,7 +97,8 @@ impl Coordinator {
     }
 
     fn check_liveness(&mut self) {
-        let (probed, dead) = self.leader.detector.check(self.now, &self.state);
+        let lacks_coordinator = self.view().lacks_coordinator();
+        let (probed, dead) = self.leader.detector.check(self.now, &self.state, lacks_coordinator);
         for server in probed {
             self.order(server, OrderCommand::Probe);
         }
