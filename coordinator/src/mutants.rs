@@ -154,4 +154,6 @@ planted::mutants! {
     PREFIX_IGNORES_SHORT_HEADS = "prefix-ignores-short-heads",
     /// Rescue: does not ask the masters for moves that the survivor has missed.
     RESCUE_SEARCHES_NO_MOVE = "rescue-searches-no-move",
+    /// Leader: predicts shortages only for the loss of one server.
+    FORECAST_IGNORES_DOMAINS = "forecast-ignores-domains",
 }

@@ -24,8 +24,13 @@ const UNEVEN_PART: u64 = 16;
 /// Whether moves can relieve a standby of `takes` bytes of data. `masters` yields the free space
 /// and the memory of each remaining master.
 pub fn moves_can_spread(takes: u64, masters: impl Iterator<Item = (u64, u64)>) -> bool {
+    lack_for_moves(takes, masters) == 0
+}
+
+/// The free space that `masters` lack until [moves can spread](moves_can_spread) `takes` bytes.
+pub fn lack_for_moves(takes: u64, masters: impl Iterator<Item = (u64, u64)>) -> u64 {
     let free = masters.map(|(room, memory)| room.saturating_sub(memory / FREE_FOR_MOVES));
-    free.fold(0, u64::saturating_add) >= takes.saturating_add(takes / UNEVEN_PART)
+    free.fold(takes.saturating_add(takes / UNEVEN_PART), u64::saturating_sub)
 }
 
 /// The maximum data per master for which [moves can spread](moves_can_spread) one master's data.

@@ -241,7 +241,7 @@ impl Cuts {
         for master in chosen.iter().filter(|id| owners.contains(*id)) {
             if self.backups_lost_by(view.state, *master) + chosen.len() > replicas {
                 return Err(format!("a part of the log of server {master} may have no other copy"));
-            } else if let Some(lack) = shortage_without(view, *master, chosen) {
+            } else if let Some(lack) = shortage_without(view, chosen) {
                 return Err(format!("if server {master} goes, {lack}"));
             }
         }

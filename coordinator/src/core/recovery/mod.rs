@@ -14,6 +14,7 @@
 mod admission;
 mod budget;
 mod end;
+mod forecast;
 mod partitions;
 mod progress;
 mod queries;
@@ -33,8 +34,8 @@ use ramkeep_wire::coordinator::{DamagedReplica, Heartbeat, TabletState};
 use ramkeep_wire::order::{LastReport, OrderCommand, RecoveryOrder, TeamMember};
 use ramkeep_wire::{AttemptId, ClientId, Micros, ProtocolVersion, ServerId};
 
+pub(super) use self::forecast::{shortage_without, shortages};
 pub(super) use self::partitions::Partitioning;
-pub(super) use self::report::{shortage_without, shortages};
 use super::effects::LeaderEffect;
 use super::view::LeaderView;
 use crate::limits::{MAX_PLANNED_TABLETS, MAX_SEARCHES, SHORT_RETRY_DELAY};

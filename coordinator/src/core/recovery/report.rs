@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ramkeep_wire::coordinator::{
-    AcceptedLoss, Loss, PowerLoss, RecoveryMoments, RecoveryReport, Refused, Shortage,
+    AcceptedLoss, Loss, PowerLoss, RecoveryMoments, RecoveryReport, Refused,
 };
 use ramkeep_wire::{Micros, ServerId};
 
@@ -120,24 +120,6 @@ impl Recoveries {
         };
         Err(Refused::Invalid(why))
     }
-}
-
-/// The resources that the cluster lacks now, or would lack if a server died.
-pub(in crate::core) fn shortages(view: &LeaderView<'_>) -> Vec<Shortage> {
-    let mut view = RecoveryView::new(view);
-    view.backups.retain(|server, _| !view.cuts.is_on_probation(*server));
-    view.shortages()
-}
-
-/// The shortage that the recovery of `master` would have if all servers in `gone` crashed.
-pub(in crate::core) fn shortage_without(
-    view: &LeaderView<'_>,
-    master: ServerId,
-    gone: &[ServerId],
-) -> Option<String> {
-    let mut view = RecoveryView::new(view);
-    view.backups.retain(|server, _| !gone.contains(server));
-    view.shortage_of_all(master, gone)
 }
 
 fn phase(view: &LeaderView<'_>, master: ServerId, progress: &RecoveryProgress) -> (String, bool) {

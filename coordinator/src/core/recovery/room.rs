@@ -1,11 +1,8 @@
-//! The free memory and frames of live servers, and the cluster's shortages: now, or if a server
-//! died.
+//! The free memory and frames of live servers, and what a master lacks of them.
 //!
 //! # Invariants
 //! 1. Only room that a recovery would use counts. That of a draining server does not, unless too
 //!    few others are left (SAFETY 76).
-
-use std::cmp::Reverse;
 
 use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{BackupStats, MasterStats, Shortage, ShortageKind};
@@ -14,7 +11,7 @@ use super::view::RecoveryView;
 use crate::mutants;
 
 /// The capacity that is assumed for a server that has not reported.
-const UNKNOWN_CAPACITY: u64 = 1 << 40;
+pub(super) const UNKNOWN_CAPACITY: u64 = 1 << 40;
 
 /// Formats a byte count with a unit.
 pub(super) fn size(bytes: u64) -> String {
@@ -26,7 +23,7 @@ pub(super) fn size(bytes: u64) -> String {
 }
 
 /// How many segments fit the `free` frames, with `copies` copies each on distinct backups.
-fn placeable(free: &[u64], copies: u64) -> u64 {
+pub(super) fn placeable(free: &[u64], copies: u64) -> u64 {
     let fit = |segments: u64| {
         let taken: u64 = free.iter().map(|free| *free.min(&segments)).sum();
         taken >= segments * copies
@@ -44,22 +41,17 @@ fn placeable(free: &[u64], copies: u64) -> u64 {
     fits
 }
 
-/// Computes the size and the description of the shortage that a master's death would cause. The
-/// list has the masters that would recover it.
-type CrashImpact<'v> =
-    fn(&RecoveryView<'v>, ServerId, MasterStats, &[ServerId]) -> Option<(u64, String)>;
-
-impl<'v> RecoveryView<'v> {
+impl RecoveryView<'_> {
     /// A master's free memory, from its last heartbeat.
     pub(super) fn room(&self, server: ServerId) -> Option<u64> {
         Some(self.master_stats(server)?.room)
     }
 
-    fn master_stats(&self, server: ServerId) -> Option<MasterStats> {
+    pub(super) fn master_stats(&self, server: ServerId) -> Option<MasterStats> {
         self.detector.heartbeat(server)?.master
     }
 
-    fn backup_stats(&self, server: ServerId) -> Option<BackupStats> {
+    pub(super) fn backup_stats(&self, server: ServerId) -> Option<BackupStats> {
         self.detector.heartbeat(server)?.backup
     }
 
@@ -68,7 +60,7 @@ impl<'v> RecoveryView<'v> {
     }
 
     /// Those of `servers` that neither drain nor are on probation, if `enough`, or else all.
-    fn staying(&self, mut servers: Vec<ServerId>, enough: u64) -> Vec<ServerId> {
+    pub(super) fn staying(&self, mut servers: Vec<ServerId>, enough: u64) -> Vec<ServerId> {
         let stays =
             |server: &ServerId| !self.drains(*server) && !self.cuts.is_on_probation(*server);
         if servers.iter().copied().filter(stays).count() as u64 >= enough {
@@ -95,9 +87,9 @@ impl<'v> RecoveryView<'v> {
         lost > 0 && (self.backups_except(&[master]).len() as u64) < self.segment_layout().1 + lost
     }
 
-    /// The backups that some master uses, without the `dead`.
-    fn shared_backups(&self, dead: &[ServerId]) -> Vec<ServerId> {
-        self.staying(self.backups_except(dead), self.segment_layout().1 + 1)
+    /// The backups that some master uses.
+    pub(super) fn shared_backups(&self) -> Vec<ServerId> {
+        self.staying(self.backups_except(&[]), self.segment_layout().1 + 1)
     }
 
     /// The frames that `of` counts for each of `backups`.
@@ -107,13 +99,13 @@ impl<'v> RecoveryView<'v> {
         each.collect()
     }
 
-    fn free_frames_of(&self, backups: &[ServerId]) -> Vec<u64> {
+    pub(super) fn free_frames_of(&self, backups: &[ServerId]) -> Vec<u64> {
         self.frames_of(backups, |stats| stats.frames.saturating_sub(stats.used))
     }
 
     /// Frames that are free and usable, as far as is known.
     pub(super) fn free_frames(&self) -> u64 {
-        self.free_frames_of(&self.shared_backups(&[])).iter().sum()
+        self.free_frames_of(&self.shared_backups()).iter().sum()
     }
 
     /// The advice to append to a shortage, if a draining server outside `used` has free capacity.
@@ -133,13 +125,13 @@ impl<'v> RecoveryView<'v> {
     }
 
     /// The advice to undrain a server that has free frames.
-    fn frames_advice(&self, used: &[ServerId]) -> String {
+    pub(super) fn frames_advice(&self, used: &[ServerId]) -> String {
         let has_frames = |id| self.backup_stats(id).is_some_and(|all| all.used < all.frames);
         self.undrain_advice(has_frames, used)
     }
 
     /// The segment size in bytes, and the number of copies of each segment.
-    fn segment_layout(&self) -> (u64, u64) {
+    pub(super) fn segment_layout(&self) -> (u64, u64) {
         self.state.settings().map_or((1, 0), |settings| {
             (u64::from(settings.segment_size).max(1), u64::from(self.copies))
         })
@@ -192,148 +184,6 @@ impl<'v> RecoveryView<'v> {
             return None;
         };
         Some(Shortage { kind, server: by, is_now: true, text })
-    }
-
-    /// The current shortages, and for each kind the worst one that a master's death would cause.
-    pub(super) fn shortages(&self) -> Vec<Shortage> {
-        if self.segment_layout().1 == 0 {
-            return Vec::new();
-        }
-        let servers = self.state.servers().iter();
-        let live = servers.filter(|(_, server)| server.roles.master && !server.is_crashed());
-        let masters =
-            Vec::from_iter(live.map(|(id, _)| id).filter(|id| !self.cuts.is_on_probation(*id)));
-        let mut all: Vec<_> = masters.iter().filter_map(|by| self.lacks_backups(*by)).collect();
-        let known = |id: &ServerId| Some((*id, self.master_stats(*id)?));
-        let deaths: Vec<_> = masters.iter().filter_map(known).collect();
-        let kinds: [(ShortageKind, CrashImpact<'v>); 3] = [
-            (ShortageKind::Memory, Self::memory_shortage_on_crash),
-            (ShortageKind::Backups, Self::backup_shortage_on_crash),
-            (ShortageKind::Frames, Self::frame_shortage_on_crash),
-        ];
-        for (kind, lacks) in kinds {
-            let lacking = deaths.iter().filter_map(|(id, stats)| {
-                let (amount, text) = lacks(self, *id, *stats, &self.recovery_masters(*id))?;
-                Some((amount, *id, text))
-            });
-            let lacking: Vec<_> = lacking.collect();
-            let count = lacking.len();
-            let worst = lacking.into_iter().max_by_key(|(amount, id, _)| (*amount, Reverse(*id)));
-            all.extend(worst.map(|(_, server, text)| {
-                let who = match count {
-                    1 => format!("{server:?}"),
-                    many if many == masters.len() => "any server".into(),
-                    many => format!("{server:?} or one of {} others", many - 1),
-                };
-                let text = format!("if {who} crashes, {text}");
-                let is_now = false;
-                Shortage { kind, server, is_now, text }
-            }));
-        }
-        all
-    }
-
-    /// The memory or frames that the data of all servers in `gone` would lack. `master` is one of them.
-    pub(super) fn shortage_of_all(&self, master: ServerId, gone: &[ServerId]) -> Option<String> {
-        let each = gone.iter().filter_map(|server| self.master_stats(*server));
-        let stats = each.reduce(MasterStats::and)?;
-        let mut others = self.recovery_masters(master);
-        others.retain(|server| !gone.contains(server));
-        let memory = self.memory_shortage_on_crash(master, stats, &others);
-        let (_, text) = memory.or_else(|| self.frame_shortage_on_crash(master, stats, &others))?;
-        Some(text)
-    }
-
-    /// The masters among which the tablets of `dead` would be divided.
-    fn recovery_masters(&self, dead: ServerId) -> Vec<ServerId> {
-        let servers = self.state.servers().iter();
-        let ready = servers.filter(|(id, server)| *id != dead && server.is_ready_master());
-        self.staying(ready.map(|(id, _)| id).collect(), 1)
-    }
-
-    /// The shortage of memory that this master's death would cause.
-    fn memory_shortage_on_crash(
-        &self,
-        master: ServerId,
-        stats: MasterStats,
-        others: &[ServerId],
-    ) -> Option<(u64, String)> {
-        let rooms = others.iter().map(|other| self.room(*other).unwrap_or(UNKNOWN_CAPACITY));
-        let room: u64 = rooms.sum();
-        let takes = stats.takes() + stats.takes() / 16 + stats.unused;
-        let lacking = takes.checked_sub(room).filter(|lacking| *lacking > 0)?;
-        let text = format!(
-            "its data needs {} of memory, but the others have room for {}: start another server{}",
-            size(takes),
-            size(room),
-            self.memory_advice(&[others, &[master]].concat())
-        );
-        Some((lacking, text))
-    }
-
-    /// The most backups that one of the `others` would have after this master's death.
-    fn backups_left(&self, master: ServerId, others: &[ServerId]) -> u64 {
-        let live = self.backups_except(&[master]).len();
-        let left = |other| live - usize::from(self.backups.contains_key(other));
-        others.iter().map(left).max().unwrap_or(0) as u64
-    }
-
-    fn backup_shortage_on_crash(
-        &self,
-        master: ServerId,
-        _: MasterStats,
-        others: &[ServerId],
-    ) -> Option<(u64, String)> {
-        let (_, copies) = self.segment_layout();
-        let left = self.backups_left(master, others);
-        let lacking = copies.checked_sub(left).filter(|lacking| *lacking > 0)?;
-        let text = format!(
-            "the server that recovers its data needs {copies} other servers with backups, but \
-             would have {left}: start {lacking} more"
-        );
-        Some((lacking, text))
-    }
-
-    /// Whether the `others` could replicate `bytes` of a dead master. None is its own backup, and
-    /// none replicates more than its memory holds. A lack of memory is reported separately.
-    fn could_copy(&self, dead: ServerId, bytes: u64, others: &[ServerId]) -> bool {
-        let room = |master: &ServerId| self.room(*master).unwrap_or(UNKNOWN_CAPACITY);
-        let mut left = bytes.min(others.iter().map(room).sum());
-        others.iter().any(|master| {
-            let copied = self.bytes_placeable_on(&self.usable_backups(&[dead, *master]));
-            left = left.saturating_sub(room(master).min(copied));
-            left == 0
-        })
-    }
-
-    fn frame_shortage_on_crash(
-        &self,
-        master: ServerId,
-        stats: MasterStats,
-        others: &[ServerId],
-    ) -> Option<(u64, String)> {
-        let (segment, copies) = self.segment_layout();
-        if self.backups_left(master, others) < copies {
-            return None;
-        }
-        let backups = self.shared_backups(&[master]);
-        let free = self.free_frames_of(&backups);
-        let segments = (stats.live + stats.unused).div_ceil(segment) + 1;
-        let held = self.backup_stats(master).map_or(0, |stats| u64::from(stats.used));
-        let needed = segments * copies + held;
-        let lack = if placeable(&free, copies) < segments || free.iter().sum::<u64>() < needed {
-            format!("the other backups have only {free:?} free")
-        } else if !self.could_copy(master, segments * segment, others) {
-            "the servers with memory for it find too few on their backups".to_owned()
-        } else {
-            return None;
-        };
-        let advice = self.frames_advice(&[&backups[..], &[master]].concat());
-        let text = format!(
-            "its recovery needs {needed} frames, but {lack}: start another server, or restart one \
-             with more --frames{advice}"
-        );
-        Some((needed, text))
     }
 }
 

@@ -1,0 +1,244 @@
+//! Predicts what the cluster would lack after the loss of a server, or of a whole failure domain.
+//!
+//! # Invariants
+//! 1. Nothing of a lost server counts as room (SAFETY 76).
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use ramkeep_wire::ServerId;
+use ramkeep_wire::coordinator::{MasterStats, Shortage, ShortageKind};
+use ramkeep_wire::standby::lack_for_moves;
+
+use super::room::{UNKNOWN_CAPACITY, placeable, size};
+use super::view::RecoveryView;
+use crate::core::view::LeaderView;
+use crate::mutants;
+
+/// Of added `--memory`, about two thirds is room for a takeover.
+const MEMORY_PER_ROOM: (u64, u64) = (3, 2);
+
+/// The size of a shortage, and its description.
+type Lack = Option<(u64, String)>;
+
+/// The resources that the cluster lacks now, and for each kind the worst lack that one loss would cause.
+pub(in crate::core) fn shortages(view: &LeaderView<'_>) -> Vec<Shortage> {
+    let mut view = RecoveryView::new(view);
+    view.backups.retain(|server, _| !view.cuts.is_on_probation(*server));
+    if view.copies == 0 {
+        return Vec::new();
+    }
+    let live = view
+        .state
+        .servers()
+        .iter()
+        .filter(|(_, server)| server.roles.master && !server.is_crashed());
+    let masters =
+        Vec::from_iter(live.map(|(id, _)| id).filter(|id| !view.cuts.is_on_probation(*id)));
+    let mut all = Vec::from_iter(masters.iter().filter_map(|by| view.lacks_backups(*by)));
+    let mut domains = BTreeMap::<String, Vec<ServerId>>::new();
+    for (server, domain) in view.state.domains() {
+        domains.entry(domain.to_string()).or_default().push(server);
+    }
+    // Nothing is left after the loss of the only domain.
+    if domains.len() == 1 || mutants::FORECAST_IGNORES_DOMAINS.is_planted() {
+        domains.clear();
+    }
+    let servers = Vec::from_iter(masters.iter().map(|id| (format!("{id:?}"), vec![*id])));
+    let domains =
+        Vec::from_iter(domains.into_iter().map(|(name, gone)| (format!("domain {name}"), gone)));
+    for kind in [ShortageKind::Memory, ShortageKind::Backups, ShortageKind::Frames] {
+        let of_server = worst(&view, kind, &servers, LossUnit::Server);
+        // The loss of a domain of one server has been told already.
+        let is_told = of_server.is_some() && domains.iter().all(|(_, gone)| gone.len() == 1);
+        all.extend(of_server);
+        all.extend(worst(&view, kind, &domains, LossUnit::Domain).filter(|_| !is_told));
+    }
+    all
+}
+
+/// The memory or frames that the data of the servers in `gone` would lack, if they crashed.
+pub(in crate::core) fn shortage_without(
+    view: &LeaderView<'_>,
+    gone: &[ServerId],
+) -> Option<String> {
+    let after = AfterLoss::of(&RecoveryView::new(view), gone)?;
+    after.memory().or_else(|| after.frames()).map(|(_, text)| text)
+}
+
+/// What is lost at once.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LossUnit {
+    Server,
+    Domain,
+}
+
+/// The worst shortage of one kind among the `losses`, each of which has a name and its servers.
+fn worst(
+    view: &RecoveryView<'_>,
+    kind: ShortageKind,
+    losses: &[(String, Vec<ServerId>)],
+    unit: LossUnit,
+) -> Option<Shortage> {
+    let lacking = Vec::from_iter(losses.iter().filter_map(|(name, gone)| {
+        let after = AfterLoss::of(view, gone)?;
+        let (amount, text) = match kind {
+            ShortageKind::Memory if unit == LossUnit::Domain => {
+                after.memory().or_else(|| after.takeover())
+            }
+            ShortageKind::Memory => after.memory(),
+            ShortageKind::Backups => after.backups(),
+            ShortageKind::Frames => after.frames(),
+        }?;
+        Some((amount, gone[0], name, text))
+    }));
+    let (_, server, name, text) =
+        lacking.iter().max_by_key(|(amount, id, ..)| (*amount, Reverse(*id)))?;
+    let (any, verb) = match unit {
+        LossUnit::Server => ("any server", "crashes"),
+        LossUnit::Domain => ("any domain", "fails"),
+    };
+    let who = match lacking.len() {
+        1 => (*name).clone(),
+        many if many == losses.len() => any.to_owned(),
+        many => format!("{name} or one of {} others", many - 1),
+    };
+    Some(Shortage {
+        kind,
+        server: *server,
+        is_now: false,
+        text: format!("if {who} {verb}, {text}"),
+    })
+}
+
+/// The cluster without some of its servers.
+struct AfterLoss<'a> {
+    view: RecoveryView<'a>,
+    gone: &'a [ServerId],
+    /// The data of the lost masters.
+    data: MasterStats,
+    /// The masters among which it would be divided.
+    masters: Vec<ServerId>,
+    /// The segments that fit if the servers restart at once. `None` unless these need more copies then.
+    fit_at_restart: Option<u64>,
+}
+
+impl<'a> AfterLoss<'a> {
+    /// `None` if no master among them has reported.
+    fn of(view: &RecoveryView<'a>, gone: &'a [ServerId]) -> Option<Self> {
+        let data =
+            gone.iter().filter_map(|server| view.master_stats(*server)).reduce(MasterStats::and)?;
+        let before = view;
+        let mut view = view.clone();
+        view.backups.retain(|server, _| !gone.contains(server));
+        view.copies = view.state.required_backups(|server| view.backups.contains_key(&server));
+        let servers = view.state.servers().iter();
+        let ready = servers.filter(|(id, server)| server.is_ready_master() && !gone.contains(id));
+        let masters = view.staying(ready.map(|(id, _)| id).collect(), 1);
+        let fit_at_restart = (view.copies < before.copies).then(|| {
+            placeable(&before.free_frames_of(&before.shared_backups()), before.copies.into())
+        });
+        Some(Self { view, gone, data, masters, fit_at_restart })
+    }
+
+    fn room(&self, master: ServerId) -> u64 {
+        self.view.room(master).unwrap_or(UNKNOWN_CAPACITY)
+    }
+
+    fn total_room(&self) -> u64 {
+        self.masters.iter().map(|master| self.room(*master)).sum()
+    }
+
+    /// The room that standbys would lack to take over, and to pass the data on.
+    fn lack_for_takeover(&self) -> u64 {
+        let memory = |master| self.view.master_stats(master).map_or(0, |stats| stats.memory);
+        let masters = self.masters.iter().map(|master| (self.room(*master), memory(*master)));
+        lack_for_moves(self.data.takes() + self.data.unused, masters)
+    }
+
+    /// A shortage of memory with this effect, and how to end it.
+    fn lack_of_memory(&self, effect: &str) -> (u64, String) {
+        let lacking = self.lack_for_takeover();
+        let mut text = format!("{effect}: start another server");
+        if let Some(each) =
+            (lacking * MEMORY_PER_ROOM.0 / MEMORY_PER_ROOM.1).checked_div(self.masters.len() as u64)
+        {
+            text += &format!(", or raise --memory by {} MiB on each", each.div_ceil(1 << 20));
+        }
+        (lacking, text + &self.view.memory_advice(&[&self.masters, self.gone].concat()))
+    }
+
+    fn memory(&self) -> Lack {
+        let room = self.total_room();
+        let takes = self.data.takes() + self.data.takes() / 16 + self.data.unused;
+        (takes > room).then(|| {
+            self.lack_of_memory(&format!(
+                "its data needs {} of memory, but the others have room for {}",
+                size(takes),
+                size(room)
+            ))
+        })
+    }
+
+    fn takeover(&self) -> Lack {
+        let effect = "the others are too full for a takeover, so its keys may be down until its logs are replayed";
+        (self.lack_for_takeover() > 0).then(|| self.lack_of_memory(effect))
+    }
+
+    fn backups(&self) -> Lack {
+        let copies = usize::from(self.view.copies);
+        let backups = &self.view.backups;
+        let left = |master| backups.len() - usize::from(backups.contains_key(master));
+        let left = self.masters.iter().map(left).max().unwrap_or(0);
+        let lacking = copies.checked_sub(left).filter(|lacking| *lacking > 0)?;
+        let mut text = format!(
+            "the server that recovers its data needs {copies} other servers with backups, but \
+             would have {left}: start {lacking} more"
+        );
+        if left > 0 {
+            text += &format!(", or allow fewer copies with `ramkeep min-replicas {left}`");
+        }
+        Some((lacking as u64, text))
+    }
+
+    /// Whether the masters could replicate `bytes`. None is its own backup, and none replicates more
+    /// than its memory holds. A lack of memory is reported separately.
+    fn could_copy(&self, bytes: u64) -> bool {
+        let mut left = bytes.min(self.total_room());
+        self.masters.iter().any(|master| {
+            left = left.saturating_sub(self.room(*master).min(self.view.placeable_bytes(*master)));
+            left == 0
+        })
+    }
+
+    fn frames(&self) -> Lack {
+        if self.backups().is_some() {
+            return None;
+        }
+        let view = &self.view;
+        let (segment, copies) = view.segment_layout();
+        let backups = view.shared_backups();
+        let free = view.free_frames_of(&backups);
+        let segments = (self.data.live + self.data.unused).div_ceil(segment) + 1;
+        // A degraded cluster has nowhere to replace the lost replicas.
+        let lost = self.gone.iter().filter(|_| view.copies == view.state.replicas());
+        let held: u64 =
+            lost.filter_map(|server| Some(u64::from(view.backup_stats(*server)?.used))).sum();
+        let needed = segments * copies + held;
+        let lack = if placeable(&free, copies) < segments || free.iter().sum::<u64>() < needed {
+            format!("the other backups have only {free:?} free")
+        } else if !self.could_copy(segments * segment) {
+            "the servers with memory for it find too few on their backups".to_owned()
+        } else if self.fit_at_restart.is_some_and(|fit| fit < segments) {
+            "after its restart the backups have too few for all copies".to_owned()
+        } else {
+            return None;
+        };
+        let advice = view.frames_advice(&[&backups, self.gone].concat());
+        let text = format!(
+            "its recovery needs {needed} frames, but {lack}: start another server, or restart one \
+             with more --frames or more space under --data{advice}"
+        );
+        Some((needed, text))
+    }
+}
