@@ -7,8 +7,8 @@
 //!    3).
 //! 3. A fenced master changes nothing here, and frees nothing (SAFETY 5).
 //! 4. Recovery is answered only once the master can hold no lease granted here (SAFETY 5).
-//! 5. A replica from before a restart stays as it is until its master has completed a new copy here
-//!    or has freed it.
+//! 5. A replica from before a restart stays as it is until its master has completed a new copy here,
+//!    or has freed or reattached it.
 //! 6. A share of the frames is reserved for recovery. These frames are used only while replicas of
 //!    a fenced master are here (SAFETY 24). The cleaner may use half of them, because it frees more
 //!    than it takes.
@@ -454,6 +454,7 @@ impl<S: FrameStore> Backup<S> {
     ) -> ReplicateStatus {
         let kept = match self.replicas.contains_key(&name) {
             true => 0,
+            false if self.reattach(now, name, message) => 0,
             false => self.reserve_for(name, message),
         };
         let replica = match self.replicas.entry(name) {

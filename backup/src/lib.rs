@@ -21,6 +21,7 @@ mod mapped;
 mod masters;
 mod memory_store;
 pub mod mutants;
+mod reattaching;
 mod replica;
 mod requests;
 #[cfg(feature = "shell")]

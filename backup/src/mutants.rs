@@ -38,4 +38,6 @@ planted::mutants! {
     IGNORE_BATTERY = "ignore-battery",
     /// Backup: reuses a freed frame while its contents are still lent.
     REUSE_LENT_FRAME = "reuse-lent-frame",
+    /// Backup: reattaches a replica from before a reboot, although it has no checkpoint.
+    REATTACH_AFTER_REBOOT = "reattach-after-reboot",
 }

@@ -4,7 +4,7 @@ use ramkeep_backup::layout::{
     CERTIFICATE_SLOT, CertificateSlot, FrameHeader, HEADER, LayoutError, SUPERBLOCK_SLOT,
     Superblock,
 };
-use ramkeep_backup::{Area, Backup, FrameStore, FramesError, Geometry, MemoryStore};
+use ramkeep_backup::{Area, Backup, FrameStore, FramesError, Geometry, MemoryStore, mutants};
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::replicate::ReplicateStatus::*;
 use ramkeep_wire::*;
@@ -46,6 +46,30 @@ fn an_inherited_replica_takes_no_bytes_and_yields_to_a_complete_copy() {
     let shown = verified(&mut found, &segment).expect("the new copy is shown");
     assert!(!shown.inherited && shown.length == 400);
     assert_eq!((found.stats().used, found.stats().inherited), (1, 0));
+}
+
+/// Whether a backup takes the offer to reuse a replica that was sent with `flags`, after a restart in `boot`.
+fn reattaches(flags: u8, boot: BootId, change: impl FnOnce(&mut Segment)) -> bool {
+    let (mut running, mut segment) = with_replica(300);
+    send(&mut running, &segment, 300, flags);
+    let mut found = Backup::open(running.into_store(), boot, NOW).unwrap();
+    change(&mut segment);
+    let is_taken = send(&mut found, &segment, segment.bytes.len() as u32, CLOSE).status == Done;
+    assert_eq!((found.stats().used, found.stats().inherited), (1, u32::from(!is_taken)));
+    is_taken && verified(&mut restart(found), &segment).is_some()
+}
+
+#[test]
+fn only_the_same_closed_replica_is_reattached() {
+    assert!(reattaches(CLOSE, BOOT, |_| ()));
+    assert!(!reattaches(MORE, BOOT, |_| ()));
+    assert!(!reattaches(CLOSE, BOOT, |segment| _ = segment.grow(1)));
+    assert!(!reattaches(CLOSE, BOOT, |segment| segment.bytes[0] ^= 1));
+}
+
+#[test]
+fn after_a_reboot_a_replica_without_a_checkpoint_is_not_reattached() {
+    assert!(!reattaches(CLOSE, BootId([8; 16]), |_| ()));
 }
 
 #[test]
@@ -220,5 +244,6 @@ fn an_inventory_comes_in_pages_that_miss_and_repeat_nothing() {
 }
 
 planted::caught! {
+    mutants::REATTACH_AFTER_REBOOT => after_a_reboot_a_replica_without_a_checkpoint_is_not_reattached,
     ramkeep_backup::mutants::ACK_BEFORE_CERTIFICATE => a_restart_keeps_replicas_and_names_the_former_server,
 }

@@ -25,6 +25,8 @@ const _: () = assert!(CHUNK as usize <= MAX_REPLICATE_BYTES);
 
 /// Maximum `NotYet` replies before a replica is skipped.
 const MAX_WAITS: u32 = 32;
+/// The time for each [`CHUNK`] of reattached replicas, which may have been damaged during the restart.
+const REATTACHED_PACE: Duration = Duration::from_millis(100);
 
 /// The progress and findings of scrubbing.
 #[derive(Debug, Default)]
@@ -215,9 +217,11 @@ impl Master {
         if !control.scrub.pace.is_due(now) {
             return None;
         }
+        let replicas = control.replication.closed_replicas() as u32;
+        let fast = REATTACHED_PACE * self.config.settings.segment_size.div_ceil(CHUNK) * replicas;
         let work = ScrubWork {
-            pass,
-            replicas: control.replication.closed_replicas() as u32,
+            pass: if control.replication.has_unverified() { pass.min(fast) } else { pass },
+            replicas,
             segment_size: self.config.settings.segment_size,
             is_reading: control.scrub.reading.is_some(),
             needs_repair: !self.store.writer().log().corrupt().is_empty(),
@@ -274,6 +278,8 @@ impl Master {
         let (from, segment) = if let Some(wanted) = wanted {
             scrub.repair_cursor = wanted;
             wanted
+        } else if let Some(reattached) = replication.take_unverified() {
+            reattached
         } else {
             let next = replication.next_closed(scrub.cursor, |id| id <= scrub.newest);
             scrub.cursor = match next.filter(|next| *next > scrub.cursor) {

@@ -78,6 +78,9 @@ impl Replication {
             }
             return;
         }
+        if replica.is_reattached && ack.status == ReplicateStatus::Unknown {
+            return self.abandon_replica(ack.segment, from);
+        }
         // A full backup refuses to open replicas again and again, and `status` shows that. A fence
         // ends this master.
         if replica.acked.opened && ack.status != ReplicateStatus::Fenced {

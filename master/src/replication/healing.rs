@@ -176,7 +176,7 @@ impl Replication {
         let paced = paced.len();
         let urgent = urgent.len();
         self.begin(now, true, MAX_COPIES.saturating_sub(urgent));
-        if !self.is_recovering() {
+        if !self.is_recovering() && !self.left.is_offering() {
             self.begin(now, false, MAX_PACED.saturating_sub(paced));
         }
     }

@@ -25,6 +25,7 @@ impl Replication {
         self.keep_link(server);
         self.find_orphans(server);
         self.damaged.connected(server);
+        self.offer_left(server);
     }
 
     /// The connection to a backup broke or could not be made: heads replace it at once, and so do
@@ -71,6 +72,7 @@ impl Replication {
         let held = self.segments.iter().filter(|(_, s)| s.is_on(server));
         let held: Vec<SegmentId> = held.map(|(id, _)| *id).collect();
         for id in held {
+            self.remember_left(server, id);
             self.abandon_replica(id, server);
         }
         self.orphans.forget(server);

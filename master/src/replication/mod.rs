@@ -36,6 +36,7 @@ mod orphans;
 mod output;
 mod paths;
 pub mod placement;
+mod reattaching;
 pub mod replica;
 mod segment;
 mod spreading;
@@ -68,6 +69,7 @@ pub use output::ReplicationOutput;
 use paths::BackupPaths;
 pub use paths::MIN_HEAD_WINDOW;
 use placement::Backups;
+use reattaching::LeftReplicas;
 pub use replica::{MAX_COPIES, MAX_PACED};
 use segment::ReplicatedSegment;
 use spreading::Spreading;
@@ -175,6 +177,7 @@ pub struct Replication {
     pace: HealingPace,
     /// Replicas left behind by changes, to be freed once they are not needed.
     orphans: Orphans,
+    left: LeftReplicas,
     /// Tracks the synced position.
     syncing: Syncing,
     /// Segments that should be on other backups.
@@ -224,6 +227,7 @@ impl Replication {
             needs_segment_list: BTreeSet::new(),
             pace: HealingPace::default(),
             orphans: Orphans::default(),
+            left: LeftReplicas::default(),
             syncing: Syncing::default(),
             spreading: Spreading::default(),
             newcomers: Newcomers::default(),
@@ -272,6 +276,7 @@ impl Replication {
         self.detect_local_pause(now);
         self.replace_slow(now);
         self.damaged.free(&self.segments, &self.backups, send);
+        self.reattach();
         self.spread(now);
         self.serve_standby(now);
         self.serve_newcomers(now);
@@ -391,6 +396,7 @@ impl Replication {
         self.lacking.remove(id);
         self.damaged.left_log(id);
         self.spreading.forget(id);
+        self.left.forget(id);
         self.keep_until_synced(id);
         if let Some(segment) = self.segments.remove(&id) {
             for replica in segment.replicas {

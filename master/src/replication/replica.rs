@@ -116,6 +116,8 @@ pub struct NextMessage {
 pub struct Replica {
     /// The backup.
     pub backup: ServerId,
+    /// Whether its bytes were sent to a predecessor of the backup.
+    pub is_reattached: bool,
     /// The state that was sent.
     pub sent: Progress,
     /// The state that was acknowledged.
@@ -144,6 +146,7 @@ impl Replica {
         let none = Progress::default();
         Self {
             backup,
+            is_reattached: false,
             sent: none,
             acked: none,
             synced: SyncedProgress::default(),

@@ -85,6 +85,15 @@ impl ReplicatedSegment {
         }
     }
 
+    /// Adds a backup that should have all bytes of this closed segment already.
+    pub(super) fn reattach(&mut self, backup: ServerId) {
+        let mut replica = Replica::new(backup);
+        replica.is_reattached = true;
+        replica.sent.opened = true;
+        replica.sent.length = self.max_sent;
+        self.replicas.push(replica);
+    }
+
     /// Whether some durable bytes are not known to be on any disk.
     pub(super) fn has_unsynced_writes(&self) -> bool {
         let synced = self.replicas.iter().map(|replica| replica.synced.length);

@@ -58,6 +58,7 @@ impl Replication {
         !self.needs_segment_list.is_empty()
             || !self.lacking.is_idle()
             || self.damaged.is_due()
+            || self.left.is_offering()
             || self.orphans.is_due(now)
             || self.syncing.is_due(now)
             || self.syncing.is_late

@@ -146,7 +146,8 @@ impl ReplicatedSegment {
                 if is_held && replica.sent.opened {
                     break;
                 }
-                if paced && !rules.paths.is_distant(to) && !std::mem::take(&mut may_copy) {
+                let is_paced = paced && !replica.is_reattached && !rules.paths.is_distant(to);
+                if is_paced && !std::mem::take(&mut may_copy) {
                     break;
                 }
                 let certificate = if step.flags & flags::COMPLETE == 0 || info.sealed.is_none() {
