@@ -195,6 +195,8 @@ pub enum OrderCommand {
     /// Report the first move after this one that was committed here, or is open. Nothing changes. Needs
     /// cluster version 15.
     NextMove(MoveId),
+    /// Propose the ranges that are adopted. Nothing changes. Needs cluster version 15.
+    OfferAdopted,
 }
 
 /// An order.
@@ -262,7 +264,7 @@ pub enum OrderReply {
     },
     /// To `Move`: it should be aborted, for this reason.
     CannotMove(String),
-    /// To `Offer` and `OfferHot`.
+    /// To `Offer`, `OfferHot` and `OfferAdopted`.
     Offered(Vec<TabletGrant>),
     /// To `Count`: since the master started.
     Counted(u64),

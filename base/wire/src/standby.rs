@@ -4,6 +4,8 @@
 //! these segments. After the master's crash, the standby *adopts* them: its digest names them, and it
 //! serves their objects while it copies them into its own log.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::bytes::Reader;
@@ -15,6 +17,10 @@ use crate::order::{LastReport, LostTablet};
 
 /// The maximum number of masters that one server is the standby of.
 pub const MAX_FOLLOWED: usize = 2;
+
+/// After a crash, the copying of adopted data and the choice of another standby wait this long for the
+/// server to restart.
+pub const RESTART_GRACE: Duration = Duration::from_secs(6);
 
 /// Moves need `1 / FREE_FOR_MOVES` of each master's memory beside the data.
 const FREE_FOR_MOVES: u64 = 8;

@@ -71,14 +71,9 @@ fn start() -> FuzzedServer {
     let leader = pool.serve(&at_leader, &identity, router).expect("a socket for the leader");
     let geometry = Geometry::new(4, 8 << 20).expect("a possible geometry");
     let frames = directory.path().join("frames");
-    let backup = BackupService::open(
-        &frames,
-        geometry,
-        clock::now(),
-        Stock::ByUse,
-        DiskOptions::default(),
-    )
-    .expect("new frames");
+    let backup =
+        BackupService::open(&frames, geometry, clock::now(), Stock::ByUse, DiskOptions::default())
+            .expect("new frames");
     let options = ServerOptions {
         domain: None,
         roles: Roles { master: true, backup: true },
@@ -87,6 +82,7 @@ fn start() -> FuzzedServer {
         prefault: false,
         scrub_every: SCRUB_INTERVAL,
         standby_from: None,
+        restart_grace: Duration::ZERO,
     };
     let identity = Identity::new(None);
     let worker = pool.first_worker();

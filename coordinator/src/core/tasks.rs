@@ -50,6 +50,8 @@ impl OrderTask {
             | OrderCommand::Count
             | OrderCommand::CountCopies
             | OrderCommand::Merge(_)
+            | OrderCommand::NextMove(_)
+            | OrderCommand::OfferAdopted
             | OrderCommand::Recall(_) => None,
             OrderCommand::TakeTablets(_) => Some(Self::Take),
             OrderCommand::TakeRecovered(_) => Some(Self::TakeRecovered),

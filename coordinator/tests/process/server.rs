@@ -64,7 +64,9 @@ impl Session for Orders {
                 | OrderCommand::RecoverWith(..)
                 | OrderCommand::Absorb(_)
                 | OrderCommand::Merge(_)
-                | OrderCommand::Recall(_) => OrderReply::NotReady,
+                | OrderCommand::Recall(_)
+                | OrderCommand::NextMove(_)
+                | OrderCommand::OfferAdopted => OrderReply::NotReady,
             };
             let header = envelope.header.reply(Kind::OrderReply);
             envelope::append(out, header, &postcards::encode(&reply));

@@ -9,7 +9,7 @@ use ramkeep_wire::{LogPosition, ServerId};
 use super::{ControlPlane, Master, is_live_backup, listed};
 use crate::mutants;
 use crate::recovery::AttemptInputs;
-use crate::store::moves::{offer, offer_hot};
+use crate::store::moves::{offer, offer_adopted, offer_hot};
 use crate::store::{Follower, Gate, NotTaken, take_one_by_one};
 
 impl Master {
@@ -59,6 +59,7 @@ impl Master {
             OrderCommand::OfferHot { per_mille, bytes } => {
                 OrderReply::Offered(Vec::from_iter(offer_hot(&self.store, per_mille, bytes)))
             }
+            OrderCommand::OfferAdopted => OrderReply::Offered(offer_adopted(&self.store)),
             OrderCommand::Count => {
                 OrderReply::Counted(self.store.operations().map(|counted| counted.2).sum())
             }

@@ -141,6 +141,7 @@ impl Master {
             && matches!(request.step, SnapshotStep::Prepare { .. } | SnapshotStep::Pause)
             && !mutants::SNAPSHOT_WHILE_ADOPTED.is_planted();
         if self.is_fenced() || lacks_objects {
+            self.store.hasten_absorbing();
             return Err(SnapshotRefusal::NoMaster);
         }
         if let SnapshotStep::Prepare { write_delay_us } = request.step {

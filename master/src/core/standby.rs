@@ -1,6 +1,7 @@
 //! Connects this master with its own standby, and with the masters that it stands by for.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use ramkeep_wire::backup::{BackupRequest, BackupResponse};
 use ramkeep_wire::coordinator::{ServerEntry, ServerList, ServerState};
@@ -20,6 +21,12 @@ use crate::store::{LentReplica, OwnedTablet, StandbyStep};
 const MAX_TABLETS_WITH_STANDBY: usize = 4 * MAX_TABLETS_PER_TABLE;
 
 impl Master {
+    /// Sets how long work that a restart would save waits after a crash.
+    pub fn set_restart_grace(&self, grace: Duration) {
+        self.store.set_restart_grace(grace);
+        self.control.lock().appointer.restart_grace = grace;
+    }
+
     /// The next listing of the log, and the server that is or may become the standby. The server
     /// always calls [`Master::handle_follow_reply`] afterwards. A master wants a standby once it has
     /// had `from` bytes of live data.
@@ -45,7 +52,7 @@ impl Master {
             cleaned: log.cleaner_steps(),
             tablets: self.store.tablets().iter().count(),
         };
-        let next = control.appointer.poll(now, outline, &candidates);
+        let next = control.appointer.poll(now, outline, &candidates, &control.list);
         control.replication.set_standby(control.appointer.standby());
         let (to, may_share) = next?;
         // Tablets and segments are consistent, because both change under the writer's lock.

@@ -5,10 +5,12 @@
 //!    was lost.
 //! 2. A master keeps its standby as long as it can, because another needs a copy of the whole log.
 //! 3. Servers that stand by for nobody are asked first, so that each holds about as many replicas.
+//! 4. After a crash of the standby, the master waits for its successor, which has all replicas.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ramkeep_wire::coordinator::{ServerList, ServerState};
 use ramkeep_wire::standby::{FollowProgress, FollowReply, StandbyState};
 use ramkeep_wire::{Backoff, Micros, SegmentId, ServerId};
 
@@ -46,6 +48,10 @@ pub(crate) struct Appointer {
     pub(crate) is_wanted: bool,
     standby: Option<(ServerId, FollowProgress)>,
     answered: Micros,
+    /// How long to wait for the successor of a crashed standby.
+    pub(crate) restart_grace: Duration,
+    /// The standby that has crashed, and the end of that wait.
+    crashed: Option<(ServerId, Micros)>,
     is_in_flight: bool,
     /// When the last listing left, and the log at that time.
     sent: (Micros, LogOutline),
@@ -80,17 +86,30 @@ impl Appointer {
         now: Micros,
         log: LogOutline,
         candidates: &[ServerId],
+        list: &ServerList,
     ) -> Option<(ServerId, bool)> {
         if let Some((standby, _)) = self.standby.take_if(|(server, _)| !candidates.contains(server))
         {
             tracing::info!(%standby, "the standby has crashed, drains, or is in a worse domain");
             self.begin_round(false);
+            let has_crashed = list
+                .servers
+                .iter()
+                .any(|entry| entry.server == standby && entry.state == ServerState::Crashed);
+            self.crashed = has_crashed.then_some((standby, now + self.restart_grace));
         }
         let next = match self.standby {
             Some((standby, progress)) => {
                 let has_update = log != self.sent.1 || progress.behind > 0;
                 (has_update || now.since(self.sent.0) >= MAX_LIST_INTERVAL)
                     .then_some((standby, true))
+            }
+            None if let Some((crashed, _)) = self.crashed.filter(|(_, until)| now < *until) => {
+                let mut successors =
+                    list.servers.iter().filter(|entry| entry.replaces == Some(crashed));
+                let successor = successors.find(|entry| candidates.contains(&entry.server))?;
+                self.crashed = None;
+                Some((successor.server, true))
             }
             None => self.next_candidate(now, candidates),
         }?;

@@ -75,6 +75,7 @@ impl World {
             reconnect: self.config.reconnect,
             scrub_every: SCRUB_INTERVAL,
             standby_from: self.standby_from,
+            restart_grace: self.restart_grace,
         };
         self.add(MachineRole::Server(config), address, disk, boot)
     }

@@ -204,6 +204,8 @@ pub struct World {
     pub balances: bool,
     /// From how many live bytes the masters that are added have standbys, if at all.
     pub standby_from: Option<u64>,
+    /// How long standbys and their masters wait for a crashed server to restart.
+    pub restart_grace: Duration,
     /// Kept where power failures may cut logs short.
     pub ledger: Option<Ledger>,
     /// The drivers of clients that have ended.
@@ -247,6 +249,7 @@ impl World {
             accepts_power_losses: false,
             balances: false,
             standby_from: None,
+            restart_grace: Duration::ZERO,
             ledger: None,
             departed: Vec::new(),
             room: None,

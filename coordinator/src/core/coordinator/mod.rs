@@ -25,7 +25,7 @@ use super::fences::Fences;
 use super::heartbeats::PendingReports;
 use super::leases::LeaseTimers;
 use super::list_history::ListHistory;
-use super::moves::{MoveSearch, MoveWork, Planner};
+use super::moves::{Handbacks, MoveSearch, MoveWork, Planner};
 use super::recovery::{Partitioning, Recoveries};
 use super::replacements::Replacements;
 use super::standbys::Standbys;
@@ -59,6 +59,7 @@ struct LeaderState {
     tasks: OrderTasks,
     lists: ListHistory,
     moves: MoveWork,
+    handbacks: Handbacks,
     move_search: MoveSearch,
     planner: Planner,
     standbys: Standbys,

@@ -10,7 +10,7 @@ use super::{Coordinator, LeaderState};
 use crate::command::Command;
 use crate::core::cuts::LinkWatch;
 use crate::core::effects::Origin;
-use crate::core::moves::merged;
+use crate::core::moves::{Handbacks, merged};
 use crate::core::tasks::{self, OrderTask};
 use crate::limits::RECOVERY_BACKOFF;
 use crate::mutants;
@@ -182,6 +182,9 @@ impl Coordinator {
                 OrderCommand::Offer { .. } | OrderCommand::OfferHot { .. },
                 OrderReply::Offered(ranges),
             ) => self.leader.planner.offered(now, &self.state, server, ranges, &mut effects),
+            (OrderCommand::OfferAdopted, OrderReply::Offered(ranges)) => {
+                effects.extend(Handbacks::offered(&self.view(), server, ranges));
+            }
             (OrderCommand::Count, OrderReply::Counted(served)) => {
                 self.leader.planner.counted(now, server, served);
             }

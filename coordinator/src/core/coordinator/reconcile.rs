@@ -76,6 +76,7 @@ impl Coordinator {
             self.leader.tasks.due(),
             self.leader.cuts.due(),
             self.leader.moves.due(),
+            self.leader.handbacks.due(&self.view()),
             self.leader.move_search.due(),
             self.leader.planner.due(&self.view()),
             self.leader.leases.due(),
@@ -158,15 +159,18 @@ impl Coordinator {
     fn advance_moves(&mut self) {
         let mut moves = std::mem::take(&mut self.leader.moves);
         let mut planner = std::mem::take(&mut self.leader.planner);
+        let mut handbacks = std::mem::take(&mut self.leader.handbacks);
         let mut search = std::mem::take(&mut self.leader.move_search);
         let view = self.view();
         let mut effects = Vec::new();
         for closed in moves.advance(&view, &mut effects) {
             planner.move_closed(&view, closed);
         }
+        handbacks.advance(&view, &mut effects);
         planner.plan(&view, &mut effects);
         search.advance(&view, &mut effects);
         self.leader.move_search = search;
+        self.leader.handbacks = handbacks;
         self.leader.moves = moves;
         self.leader.planner = planner;
         self.execute(effects);

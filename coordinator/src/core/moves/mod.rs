@@ -9,6 +9,7 @@
 
 mod by_bytes;
 mod by_load;
+mod handback;
 mod merging;
 mod planner;
 mod relief;
@@ -22,6 +23,7 @@ use ramkeep_wire::moves::{END_UNKNOWN, Move, MoveReport, MoveStage, Recalled};
 use ramkeep_wire::order::{OrderCommand, OrderReply};
 use ramkeep_wire::{Micros, MoveId, ServerId};
 
+pub(super) use self::handback::Handbacks;
 pub(super) use self::merging::merged;
 pub(super) use self::planner::Planner;
 pub(super) use self::search::MoveSearch;

@@ -112,6 +112,16 @@ impl Store {
         self.writer().room_for_replays(0)
     }
 
+    /// Sets how long the copying of adopted objects waits for a restart of their server.
+    pub(crate) fn set_restart_grace(&self, grace: std::time::Duration) {
+        self.writer().adoptions.restart_grace = grace;
+    }
+
+    /// Lets the copying of adopted objects begin at once.
+    pub(crate) fn hasten_absorbing(&self) {
+        self.writer().adoptions.end_grace();
+    }
+
     /// Does one step of copying adopted objects, and ends the adoption after the last.
     pub fn absorb(&self, now: Micros) -> StandbyStep {
         standby::absorb(&mut self.absorber.lock(), self, now)

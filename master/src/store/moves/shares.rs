@@ -62,16 +62,23 @@ fn sized_tablets(store: &Store) -> Vec<SizedTablet> {
 /// Chooses ranges with about `bytes` of entries. Only a request for all includes empty tablets.
 pub(crate) fn offer(store: &Store, bytes: u64, may_split: bool) -> Vec<TabletGrant> {
     let all = sized_tablets(store);
-    let writer = store.writer();
     // Adopted ranges move away first while adopted data does not fit.
+    let offered = choose(&adopted_among(store, &all), bytes, may_split);
+    // The adopted ranges may be empty, while the master's own data leaves no room to end the adoption.
+    if offered.is_empty() { choose(&all, bytes, may_split) } else { offered }
+}
+
+/// As many of the adopted tablets as fit in one move.
+pub(crate) fn offer_adopted(store: &Store) -> Vec<TabletGrant> {
+    choose(&adopted_among(store, &sized_tablets(store)), u64::MAX, false)
+}
+
+fn adopted_among(store: &Store, tablets: &[SizedTablet]) -> Vec<SizedTablet> {
+    let writer = store.writer();
     let adoption = writer.adoptions().served(writer.replays());
     let is_adopted =
         |(_, range): &SizedTablet| adoption.is_some_and(|adoption| adoption.overlaps(range));
-    let first = Vec::from_iter(all.iter().copied().filter(is_adopted));
-    drop(writer);
-    let offered = choose(&first, bytes, may_split);
-    // The adopted ranges may be empty, while the master's own data leaves no room to end the adoption.
-    if offered.is_empty() { choose(&all, bytes, may_split) } else { offered }
+    tablets.iter().copied().filter(is_adopted).collect()
 }
 
 /// Chooses the hottest range that has at most `per_mille` of the recent operations and holds at

@@ -6,6 +6,8 @@
 //!    evicted.
 //! 2. Copying pauses during an outgoing move, because a frozen range must not change (SAFETY 58).
 //! 3. A segment counts as copied only if each of its entries was verified.
+//! 4. At first, copying and relief wait for a restart of the crashed server, unless writes, a snapshot or
+//!    an index need them.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -31,6 +33,8 @@ const BATCH_ENTRIES: usize = 64;
 const BATCH_BYTES: usize = 64 << 10;
 /// Time to wait for a move to free memory before sorted indexes are evicted.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The wait for a restart ends when less than `1 / GRACE_HEADROOM_DIVISOR` of the memory is free.
+const GRACE_HEADROOM_DIVISOR: u64 = 6;
 
 /// The progress of copying adopted segments.
 #[derive(Debug)]
@@ -78,6 +82,12 @@ pub(in crate::store) fn absorb(
         return StandbyStep::Waits;
     }
     let is_urgent = writer.indexes().ranges_await_copies(writer.adoptions());
+    if is_urgent || writer.room(0) < writer.account().budget() / GRACE_HEADROOM_DIVISOR {
+        writer.adoptions_mut().end_grace();
+    }
+    if writer.adoptions_mut().awaits_restart(now) {
+        return StandbyStep::Waits;
+    }
     drop(writer);
     if absorber.is_none() {
         *absorber = Absorber::begin(now, store);

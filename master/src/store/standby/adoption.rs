@@ -10,6 +10,7 @@
 //! 3. A master has one adoption at a time, and no other until the coordinators have ended it.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 use ramkeep_wire::certificate::Claim;
@@ -40,6 +41,8 @@ pub(in crate::store) struct Adoptions {
     pub(super) active: Option<Box<Adoption>>,
     /// The last ended adoption, kept until nothing of its master is needed.
     ended: Option<EndedAdoption>,
+    /// How long the copying waits for a crashed server to restart.
+    pub(crate) restart_grace: Duration,
 }
 
 /// An adoption whose segments the log no longer names.
@@ -83,6 +86,8 @@ pub(in crate::store) struct Adoption {
     pub(super) excess: u64,
     /// When the wait for the next outgoing move began.
     pub(super) awaits_move: Option<Micros>,
+    /// The end of the wait for a restart, once that has begun.
+    grace_until: Option<Micros>,
 }
 
 /// An adopted segment that is to be fetched from another backup.
@@ -118,6 +123,7 @@ impl Adoption {
             reservation: None,
             excess: 0,
             awaits_move: None,
+            grace_until: None,
         }
     }
 
@@ -217,6 +223,21 @@ impl Adoptions {
         self.active.as_ref().is_some_and(|adoption| adoption.overlaps(&whole(&table)))
     }
 
+    /// Whether the crashed server still has time to restart, and to get its tablets back.
+    pub(super) fn awaits_restart(&mut self, now: Micros) -> bool {
+        let until = now + self.restart_grace;
+        self.active
+            .as_mut()
+            .is_some_and(|adoption| now < *adoption.grace_until.get_or_insert(until))
+    }
+
+    /// Ends that wait, because something needs the copies.
+    pub(crate) fn end_grace(&mut self) {
+        if let Some(adoption) = &mut self.active {
+            adoption.grace_until = Some(Micros(0));
+        }
+    }
+
     /// Whether moves must make room before the adopted data can be copied.
     pub(crate) fn has_excess(&self) -> bool {
         self.active.as_ref().is_some_and(|adoption| adoption.excess > 0)
@@ -276,7 +297,7 @@ impl Adoptions {
     }
 
     pub(crate) fn taken_over_from(&self) -> Option<ServerId> {
-        let Adoptions { active, ended } = self;
+        let Adoptions { active, ended, .. } = self;
         let active = active.as_ref().filter(|active| active.was_served).map(|active| active.master);
         active.or(ended.filter(|ended| ended.takeover.is_some()).map(|ended| ended.master))
     }

@@ -94,6 +94,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         let heartbeat = Duration::from_micros(settings.heartbeat_us.into());
         let lease = Duration::from_micros(settings.lease_us.into());
         let renew = plane.as_ref().and_then(|plane| plane.master().renew_interval());
+        if let Some(plane) = &plane {
+            plane.master().set_restart_grace(config.restart_grace);
+        }
         let links = OutboundRules {
             backoff: config.reconnect,
             // Nothing is sent before a connection is there.

@@ -265,6 +265,7 @@ fn without_a_master(command: &OrderCommand) -> OrderReply {
         | OrderCommand::Merge(_)
         | OrderCommand::Recall(_)
         | OrderCommand::NextMove(_)
+        | OrderCommand::OfferAdopted
         | OrderCommand::ChangeServers(_) => OrderReply::NotReady,
         OrderCommand::Recover(_)
         | OrderCommand::RecoverEstimated(..)

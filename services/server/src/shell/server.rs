@@ -133,6 +133,7 @@ impl ServerShell {
             reconnect: RECONNECT_DELAY,
             scrub_every: options.scrub_every,
             standby_from: options.standby_from,
+            restart_grace: ramkeep_wire::standby::RESTART_GRACE,
         };
         let shared = backup.as_ref().map(BackupService::core);
         let core = ServerCore::new(config, identity.clone(), shared);

@@ -145,6 +145,7 @@ impl Stage {
             reconnect: RECONNECT_DELAY,
             scrub_every: SCRUB_INTERVAL,
             standby_from: None,
+            restart_grace: Duration::ZERO,
         };
         let settings = Settings {
             replicas,

@@ -1,0 +1,79 @@
+//! Moves the tablets that a standby has adopted to their server, once that has restarted. They go
+//! straight from the frames, so the data is replicated once. These moves also run while balancing is off.
+
+use ramkeep_wire::moves::MoveStage;
+use ramkeep_wire::order::{OrderCommand, TabletGrant};
+use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
+
+use crate::command::Command;
+use crate::core::effects::{LeaderEffect, Origin};
+use crate::core::view::LeaderView;
+use crate::state::check_ranges;
+
+/// After this many aborted moves to the restarted server, the standby keeps the tablets.
+const MAX_ABORTS: usize = 2;
+
+/// Paces the requests for adopted tablets.
+#[derive(Debug, Default)]
+pub(in crate::core) struct Handbacks {
+    next_check: Micros,
+}
+
+impl Handbacks {
+    pub(in crate::core) fn due(&self, view: &LeaderView<'_>) -> Option<Micros> {
+        ready_standbys(view).next().map(|_| self.next_check)
+    }
+
+    /// Asks each standby whose tablets can go back for them.
+    pub(in crate::core) fn advance(
+        &mut self,
+        view: &LeaderView<'_>,
+        effects: &mut Vec<LeaderEffect>,
+    ) {
+        if self.due(view).is_some_and(|due| due <= view.now) {
+            self.next_check = view.now + view.state.heartbeat_interval();
+            effects.extend(
+                ready_standbys(view).map(|by| LeaderEffect::Order(by, OrderCommand::OfferAdopted)),
+            );
+        }
+    }
+
+    /// The proposal that follows from a standby's answer.
+    pub(in crate::core) fn offered(
+        view: &LeaderView<'_>,
+        from: ServerId,
+        ranges: Vec<TabletGrant>,
+    ) -> Option<LeaderEffect> {
+        check_ranges(&ranges).ok()?;
+        let to = target(view, from)?;
+        Some(LeaderEffect::Propose(Command::BeginMove { ranges, from, to }, Origin::Own))
+    }
+}
+
+fn ready_standbys(view: &LeaderView<'_>) -> impl Iterator<Item = ServerId> {
+    view.state.adoptions().map(|(by, _)| by).filter(|by| target(view, *by).is_some())
+}
+
+/// The restarted server to which a move of the tablets that `standby` has adopted can begin.
+fn target(view: &LeaderView<'_>, standby: ServerId) -> Option<ServerId> {
+    let state = view.state;
+    let moves = state.moves();
+    let crashed = state.adopted_master(standby)?;
+    // Ids ascend, so this follows a server that has restarted several times.
+    let successor = state.servers().iter().fold(crashed, |last, (id, server)| {
+        if [Some(crashed), Some(last)].contains(&server.replaces) { id } else { last }
+    });
+    let aborts = moves
+        .reports()
+        .filter(|report| report.what.to == successor && report.what.stage == MoveStage::Aborted);
+    let is_busy = |server| moves.open().any(|open| open.from == server || open.to == server);
+    let is_possible = state.cluster_version() >= ProtocolVersion::V15
+        && state.live_server(successor).ok()?.is_ready_master()
+        && state.tables().unsettled().next().is_none()
+        && !(is_busy(standby) || is_busy(successor) || moves.doubts(standby));
+    let is_wise = aborts.count() < MAX_ABORTS
+        && !moves.draining().contains(&successor)
+        && !view.detector.holds_crashes(view.now)
+        && view.addresses.backoff_of(view.now, state, successor).is_none();
+    (is_possible && is_wise).then_some(successor)
+}
