@@ -26,6 +26,9 @@ use crate::mutants;
 /// Time without a reply after which a copy stops blocking the others.
 const STALL_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// How long paced copies leave the last frames to a recovery.
+const FRAME_PRIORITY_PERIOD: Duration = Duration::from_secs(30);
+
 /// The cooldown as a multiple of the last round trip: copies use at most a sixth of the time.
 const COOLDOWN_FACTOR: u32 = 5;
 
@@ -176,7 +179,10 @@ impl Replication {
         let paced = paced.len();
         let urgent = urgent.len();
         self.begin(now, true, MAX_COPIES.saturating_sub(urgent));
-        if !self.is_recovering() && !self.left.is_offering() {
+        // The backups open their reserve during a recovery, which needs it more.
+        let leaves_frames =
+            self.runs_short_of_frames() && self.recovers_for_less_than(FRAME_PRIORITY_PERIOD);
+        if !self.is_recovering() && !leaves_frames && !self.left.is_offering() {
             self.begin(now, false, MAX_PACED.saturating_sub(paced));
         }
     }

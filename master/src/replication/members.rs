@@ -150,7 +150,7 @@ impl Replication {
         self.recovers_for_less_than(FRAME_RETURN_TIMEOUT)
     }
 
-    fn recovers_for_less_than(&self, limit: Duration) -> bool {
+    pub(super) fn recovers_for_less_than(&self, limit: Duration) -> bool {
         let is_recent = |since| self.pumped.since(since) < limit;
         self.recovering_since.is_some_and(is_recent)
     }

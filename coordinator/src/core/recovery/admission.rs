@@ -15,7 +15,7 @@ use ramkeep_wire::copies::COLD_START_WAIT;
 use ramkeep_wire::order::Estimate;
 use ramkeep_wire::{ProtocolVersion, ServerId, TableId};
 
-use super::budget::{Allotment, Budget, PlanNeeds, PlanResources};
+use super::budget::{Allotment, PlanNeeds, PlanResources};
 use super::partitions::{self, Share};
 use super::progress::{AttemptStatus, Obstacle, RecoveryProgress};
 use super::queries::RecoveryRound;
@@ -35,6 +35,15 @@ impl RecoveryProgress {
     /// The remaining needs of this recovery's plan.
     pub(super) fn takes(&self, master: ServerId, view: &RecoveryView<'_>) -> PlanNeeds {
         let record = view.state.recoveries().by_master(master);
+        let is_orphaned = |part: &Partition| view.state.live_server(part.by).is_err();
+        let is_blocked = self.obstacle.is_some() || self.doubt.is_some() || self.replay_failed();
+        if record.is_some_and(|record| record.partitions.iter().any(is_orphaned))
+            && !is_blocked
+            && view.are_frames_few()
+        {
+            // The next master that is ready gets the partition.
+            return PlanNeeds::Unknown;
+        }
         let Some(record) = record.filter(|_| self.proposed == 0) else {
             // A plan or a reassignment is about to be decided.
             let allotted = self.allotted.clone();
@@ -66,7 +75,7 @@ impl RecoveryProgress {
     /// Whether a partition is being replayed, as far as is known, or about to be.
     fn is_replaying(&self, part: &Partition, view: &RecoveryView<'_>) -> bool {
         let status = self.replays.get(&part.attempt).map(|replay| &replay.status);
-        let asked = view.now < self.since + JOIN_TIMEOUT;
+        let asked = view.now < self.since.max(self.reassigned) + JOIN_TIMEOUT;
         view.state.live_server(part.by).is_ok()
             && match status {
                 Some(AttemptStatus::Replaying { of, .. }) => {
@@ -138,22 +147,18 @@ impl RecoveryProgress {
         if candidates.is_empty() {
             return self.mark_stuck(view.now, master, no_master(view));
         }
-        let scatter = || partitions::choose(&candidates, bytes, objects, view.partitioning.bytes);
+        let scatter = || partitions::choose(&candidates, bytes, objects, view.partition_bytes());
         let masters = standby.map_or_else(scatter, |by| vec![Share { by, weight: 1 }]);
         let free: u64 = candidates.iter().map(|candidate| candidate.free).sum();
         if known.is_some() && is_exact && free < takes {
-            let why = format!(
-                "its tablets take {} of memory, and {} masters have room for {}: \
-                 another server is needed{}",
-                size(takes),
-                candidates.len(),
-                size(free),
-                view.memory_advice(&view.state.eligible_masters())
+            return self.mark_stuck(
+                view.now,
+                master,
+                no_memory(view, takes, candidates.len(), free),
             );
-            return self.mark_stuck(view.now, master, why);
         }
         let frames = view.frames_for(bytes, masters.len());
-        if let Some(why) = awaits_frames(master, frames, budget, view) {
+        if let Some(why) = self.awaits_frames(master, frames, budget, view) {
             return self.wait(view, why);
         }
         let allotted = PlanResources {
@@ -212,23 +217,14 @@ impl RecoveryProgress {
     }
 }
 
-/// Why a recovery that needs `frames` frames must wait for the others, if it must.
-fn awaits_frames(
-    master: ServerId,
-    frames: u64,
-    budget: &Budget,
-    view: &RecoveryView<'_>,
-) -> Option<String> {
-    let begun = view.state.recoveries().by_master(master).is_some();
-    let first = budget.first.filter(|_| !begun)?;
-    let free = view.free_frames();
-    let taken = budget.frames;
-    (budget.unknown || free < taken + frames).then(|| {
-        format!(
-            "waiting for the recovery of {first:?}, which needs {taken} of the {free} free frames; \
-             this recovery needs {frames}"
-        )
-    })
+/// Why a log that `takes` this much memory is not replayed, while the `masters` have so much `free`.
+fn no_memory(view: &RecoveryView<'_>, takes: u64, masters: usize, free: u64) -> String {
+    format!(
+        "its tablets take {} of memory, and {masters} masters have room for {}: another server is needed{}",
+        size(takes),
+        size(free),
+        view.memory_advice(&view.state.eligible_masters())
+    )
 }
 
 /// Why nothing is replayed while no master is ready.

@@ -15,6 +15,7 @@ mod admission;
 mod budget;
 mod end;
 mod forecast;
+mod frames;
 mod partitions;
 mod progress;
 mod queries;

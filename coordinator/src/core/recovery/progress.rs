@@ -125,6 +125,12 @@ pub(super) struct RecoveryProgress {
     pub(super) refused: Micros,
     /// By how many bytes each master's report overstated its room.
     pub(super) overstated: BTreeMap<ServerId, u64>,
+    /// Since when this log lets others go first, because its copy may not fit in the frames.
+    pub(super) yields_since: Option<Micros>,
+    /// When a partition was last given to another master.
+    pub(super) reassigned: Micros,
+    /// The segments that the replays have left, and since when that is so.
+    pub(super) segments_left: (u32, Micros),
     /// The needs of the plan, if this leader made it.
     pub(super) allotted: Option<PlanResources>,
     /// The sizes by which the masters of that plan replay without measuring.

@@ -223,5 +223,8 @@ fn replays(
     if more > 0 {
         texts.push(format!("{more} more"));
     }
-    (texts.join("; "), stuck)
+    match progress.missing_space(view, stuck) {
+        Some(missing) => (format!("{missing}; {}", texts.first().map_or("", String::as_str)), true),
+        None => (texts.join("; "), stuck),
+    }
 }

@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //! 1. A standby gets one attempt. After any failure, and after an accepted loss, the log is scattered.
-//! 2. A standby that lacks memory takes over only if moves can relieve it at once.
+//! 2. A standby that lacks memory takes over only if moves can relieve it at once. Its backups must have
+//!    the frames for a copy of the data.
 //! 3. After a rescue, the leader waits for every master's report before it plans. A standby may
 //!    serve the tablets by a decision that was lost, and only it may get them then (SAFETY 99).
 
@@ -79,13 +80,14 @@ impl RecoveryProgress {
     ) -> Option<ServerId> {
         let state = view.state;
         let (standby, readiness) = view.standbys.of(view.now, master)?;
+        let copied = self.found?.bytes.min(bytes.unwrap_or(u64::MAX));
         let is_plain = !self.has_failed
             && state.recoveries().by_master(master).is_none()
             && state.losses().of(master).is_none()
             && [master, standby].iter().all(|id| state.adopted_master(*id).is_none())
-            && candidates
-                .iter()
-                .any(|candidate| candidate.server == standby && candidate.busy == 0);
+            && candidates.iter().any(|candidate| {
+                candidate.server == standby && candidate.busy == 0 && candidate.copied >= copied
+            });
         let has_room = match readiness {
             Readiness::HasRoom => true,
             Readiness::NeedsMoves => {

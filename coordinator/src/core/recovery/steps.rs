@@ -52,6 +52,7 @@ impl RecoveryProgress {
         let record = view.state.recoveries().by_master(master);
         let replays = record.is_some_and(|record| !record.partitions.is_empty());
         self.next_backup_check = replays.then_some(view.now + BACKUP_CHECK_INTERVAL);
+        self.watch_replays(view.now);
         // After a reboot the end is found before the last backups are back. One of them may have
         // more, if an old copy of a directory stood in for another.
         let newest = view.backups.keys().next_back().copied();
@@ -236,6 +237,7 @@ fn reassign(progress: &mut RecoveryProgress, master: ServerId, round: &mut Recov
         }
         let Some(next) = next else { continue };
         replay.proposed = true;
+        progress.reassigned = view.now;
         progress.proposed += 1;
         let command = Command::AssignRecovery { master, attempt: part.attempt, by: next.server };
         round.propose(master, command);
