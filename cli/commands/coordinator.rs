@@ -163,6 +163,7 @@ impl RunArgs {
     }
 
     fn settings(&self) -> Result<Settings, Failure> {
+        self.cluster.min_replicas()?;
         Ok(Settings {
             replicas: self.cluster.replicas,
             lease_us: micros("lease", self.cluster.lease)?,
@@ -211,7 +212,7 @@ impl RunArgs {
             peer: PeerId(self.id),
             partition_bytes: self.cluster.partition_size.map(|size| size.0),
             accepts_power_losses: self.cluster.accept_power_loss,
-            min_replicas: None,
+            min_replicas: Some(self.cluster.min_replicas()?),
             peers: self.group()?,
             timing: self.timing()?,
             identity,
@@ -241,6 +242,11 @@ impl RunArgs {
         // A parent warns for all its children.
         if self.parent.is_none() {
             machine::warn_if_in_memory(&config.directory);
+        }
+        if let Some(minimum) = self.cluster.min_replicas.filter(|_| !self.new_cluster) {
+            tracing::warn!(
+                "--min-replicas applies only to a new cluster; `ramkeep min-replicas {minimum}` sets it in this one"
+            );
         }
         let requested = config.settings.clone();
         let stored = running.settings();

@@ -12,6 +12,7 @@ mod inspect;
 mod load;
 mod lock;
 mod manual;
+mod min_replicas;
 mod moves;
 mod objects;
 mod process_tree;
@@ -47,6 +48,7 @@ use self::inspect::{HotArgs, InspectArgs};
 use self::load::LoadArgs;
 pub(crate) use self::lock::TOKEN_VARIABLE;
 use self::manual::{CompletionsArgs, ManPagesArgs};
+use self::min_replicas::MinReplicasArgs;
 use self::moves::{BalanceArgs, DrainArgs, MoveArgs, UndrainArgs};
 use self::objects::ObjectCommand;
 use self::recovery::RecoveryArgs;
@@ -128,6 +130,8 @@ pub(crate) enum CliCommand {
     Drain(DrainArgs),
     /// Let a server that drains take tablets and replicas again
     Undrain(UndrainArgs),
+    /// Show or set the fewest copies on backups with which writes go on while servers are down
+    MinReplicas(MinReplicasArgs),
     /// Even out the memory of the masters, or show what moves
     #[command(subcommand)]
     Balance(BalanceArgs),
@@ -202,6 +206,7 @@ impl CliCommand {
             Self::Upgrade(args) => block_on(upgrade::run(&args, output)),
             Self::Drain(args) => block_on(args.run(output)),
             Self::Undrain(args) => block_on(args.run(output)),
+            Self::MinReplicas(args) => block_on(args.run(output)),
             Self::Balance(args) => block_on(args.run(output)),
             Self::Move(args) => block_on(args.run(output)),
             Self::Table(args) => block_on(table::run(&args, output)),

@@ -65,3 +65,14 @@ impl Redundancy {
         }
     }
 }
+
+/// Refuses a minimum that does not fit `replicas`. Without a backup, nothing could fence a master.
+pub fn check_min_replicas(min_replicas: u8, replicas: u8) -> Result<(), String> {
+    let least = replicas.min(1);
+    match (least..=replicas).contains(&min_replicas) {
+        true => Ok(()),
+        false => Err(format!(
+            "with --replicas {replicas}, the minimum must be from {least} to {replicas}, not {min_replicas}"
+        )),
+    }
+}

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use ramkeep_wire::copies::check_min_replicas;
 use ramkeep_wire::{ListVersion, SegmentId, ServerId};
 use serde::{Deserialize, Serialize};
 
@@ -52,17 +53,6 @@ impl DegradedWrites {
 
     pub(super) fn forget(&mut self, master: ServerId) {
         self.short_heads.remove(&master);
-    }
-}
-
-/// Refuses a minimum that does not fit `replicas`. Without a backup, nothing could fence a master.
-pub fn check_min_replicas(min_replicas: u8, replicas: u8) -> Result<(), String> {
-    let least = replicas.min(1);
-    match (least..=replicas).contains(&min_replicas) {
-        true => Ok(()),
-        false => Err(format!(
-            "with --replicas {replicas}, the minimum must be from {least} to {replicas}, not {min_replicas}"
-        )),
     }
 }
 

@@ -7,7 +7,7 @@ use ramkeep_rpc::{Address, Identity};
 use ramkeep_wire::coordinator::{
     Answer, ClusterStatus, Domain, MappedTable, PowerLoss, Refused, Request, Response,
 };
-use ramkeep_wire::copies::CopyCount;
+use ramkeep_wire::copies::{CopyCount, Redundancy};
 use ramkeep_wire::indexes::Indexes;
 use ramkeep_wire::moves::MovesReport;
 use ramkeep_wire::{ListVersion, MapVersion, ProtocolVersion, ServerId};
@@ -113,6 +113,17 @@ impl CoordinatorClient {
         }
         match self.ask(&Request::Copies).await?.answer {
             Answer::Copies(copies) => Ok(copies),
+            other => Err(Failure::unexpected(&other)),
+        }
+    }
+
+    /// How many backups the writes reach, in a cluster that was made with `replicas`.
+    pub async fn redundancy(&self, replicas: u8) -> Result<Redundancy, Failure> {
+        if self.cluster_version() < Request::Redundancy.since() {
+            return Ok(Redundancy::strict(replicas));
+        }
+        match self.ask(&Request::Redundancy).await?.answer {
+            Answer::Redundancy(redundancy) => Ok(redundancy),
             other => Err(Failure::unexpected(&other)),
         }
     }

@@ -260,6 +260,7 @@ pub fn check(args: &UpArgs) -> Result<(), Failure> {
             "a cluster has 1 to {MAX_PROCESSES} servers and at most as many further backups"
         )));
     }
+    args.settings.min_replicas()?;
     if usize::from(args.settings.replicas) > MAX_REPLICAS {
         return Err(Failure::usage(format_args!(
             "--replicas {}: at most {MAX_REPLICAS} copies are kept",

@@ -3,16 +3,21 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use clap::Args;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, Command, FromArgMatches};
 use humantime::format_duration;
 use ramkeep_cluster::Planned;
 use ramkeep_rpc::PollMode;
+use ramkeep_wire::copies::check_min_replicas;
 use ramkeep_wire::limits::MAX_REPLICAS;
 
+use crate::failure::Failure;
 use crate::units::{self, Size};
 
 /// The default of `--replicas` in every command that makes a cluster.
 pub const DEFAULT_REPLICAS: u8 = 2;
+/// The default of `--min-replicas`, unless `--replicas` is given.
+const DEFAULT_MIN_REPLICAS: u8 = 1;
 /// The default of `--scrub-every`.
 const DEFAULT_SCRUB_INTERVAL: &str = "24h";
 /// The default of `--standby-from`.
@@ -39,6 +44,9 @@ impl FromStr for StandbyFrom {
 /// How a cluster replicates and recovers. `coordinator` and `up` share these flags.
 #[derive(Clone, Debug, Args)]
 pub struct ClusterSettingArgs {
+    // It comes first, because clap removes each value that it has read.
+    #[command(flatten)]
+    replicas_source: ReplicasSource,
     /// A crashed master gets one recovery master for each such amount of its data [default: for each
     /// 256MiB or million objects, as far as the machines have cores]
     #[arg(long, value_name = "SIZE")]
@@ -52,6 +60,10 @@ pub struct ClusterSettingArgs {
     #[arg(long, default_value_t = DEFAULT_REPLICAS,
           value_parser = clap::value_parser!(u8).range(0..=MAX_REPLICAS as i64))]
     pub replicas: u8,
+    /// The fewest of those copies with which writes go on while servers are down; `ramkeep min-replicas`
+    /// changes it later [default: 1, or --replicas if that is given]
+    #[arg(long, value_name = "REPLICAS")]
+    pub min_replicas: Option<u8>,
     /// Length of a master's lease from its backups
     #[arg(long, default_value = "200ms", value_parser = units::duration)]
     pub lease: Duration,
@@ -63,13 +75,53 @@ pub struct ClusterSettingArgs {
     pub suspicion: SuspicionArgs,
 }
 
+/// Whether `--replicas` was given. It adds no flag.
+#[derive(Clone, Copy, Debug)]
+struct ReplicasSource {
+    is_given: bool,
+}
+
+impl FromArgMatches for ReplicasSource {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        Ok(Self { is_given: matches.value_source("replicas") != Some(ValueSource::DefaultValue) })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|source| *self = source)
+    }
+}
+
+impl Args for ReplicasSource {
+    fn augment_args(command: Command) -> Command {
+        command
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        command
+    }
+}
+
 impl ClusterSettingArgs {
+    fn given_replicas(&self) -> Option<u8> {
+        (self.replicas_source.is_given || self.replicas != DEFAULT_REPLICAS)
+            .then_some(self.replicas)
+    }
+
+    /// The minimum of replicas for a new cluster.
+    pub fn min_replicas(&self) -> Result<u8, Failure> {
+        let minimum = self.min_replicas.or(self.given_replicas()).unwrap_or(DEFAULT_MIN_REPLICAS);
+        check_min_replicas(minimum, self.replicas)
+            .map_err(|why| Failure::usage(format_args!("--min-replicas: {why}")))?;
+        Ok(minimum)
+    }
+
     /// Gives these flags to a coordinator.
     pub(super) fn pass_to(&self, coordinator: &mut Planned) {
         coordinator
             .switch("--accept-power-loss", self.accept_power_loss)
             .optional("--partition-size", self.partition_size.map(|size| size.0.to_string()))
-            .flag("--replicas", self.replicas.to_string())
+            .optional("--replicas", self.given_replicas().map(|count| count.to_string()))
+            .optional("--min-replicas", self.min_replicas.map(|count| count.to_string()))
             .flag("--lease", format_duration(self.lease).to_string())
             .flag("--suspect-after", format_duration(self.suspicion.suspect_after).to_string())
             .flag("--backup-wait", format_duration(self.backup_wait).to_string());
