@@ -44,6 +44,7 @@ pub(crate) async fn view(coordinators: &CoordinatorClient) -> Result<ClusterView
         None => (None, None),
     };
     Ok(ClusterView {
+        redundancy: coordinators.redundancy(status.settings.replicas).await?,
         power_losses: coordinators.power_losses(&status).await?,
         failures: failures(coordinators).await?,
         ballot: response.ballot,

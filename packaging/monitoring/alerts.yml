@@ -36,6 +36,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Server {{ $labels.server }} lacks {{ $labels.kind }}. `ramkeep status` says what to start."
+      - alert: RamkeepDegraded
+        expr: ramkeep_degraded == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Servers are down, so writes get fewer copies. Bring them back, or add a server."
       - alert: RamkeepCopiesMissing
         expr: ramkeep_segments_under_replicated > 0
         for: 10m
@@ -69,7 +75,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "If server {{ $labels.server }} crashes, the others lack {{ $labels.kind }}. Add a server."
+          summary: "If server {{ $labels.server }} or its domain fails, the others lack {{ $labels.kind }}. Add a server."
       - alert: RamkeepCoordinatorSilent
         expr: ramkeep_coordinator_down == 1
         for: 1m

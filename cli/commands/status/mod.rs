@@ -148,6 +148,8 @@ fn cluster_json(
     let ClusterView { status, domains, moves, .. } = &seen.view;
     let mut json = json::status(status, tables, seen.view.ballot);
     json["whole"] = is_whole.into();
+    json["min_replicas"] = seen.view.redundancy.min_replicas.into();
+    json["degraded"] = seen.view.is_degraded().into();
     json["cluster_version"] = seen.view.version.0.into();
     json["waiting_indexes"] = WaitingIndexes::of(&seen.processes).json(tables);
     json["power_losses"] = power_losses(&seen.view.power_losses);

@@ -34,9 +34,12 @@ pub(super) fn status(
     let _ = writeln!(
         text,
         "cluster {}: {} copies of each write on backups; coordinator {} leads, ballot {ballot}\n",
-        status.cluster, status.settings.replicas, status.leader
+        status.cluster,
+        copies(view),
+        status.leader
     );
-    let _ = writeln!(text, "{}\n", crate::settings::cluster::text(&status.settings));
+    let settings = crate::settings::cluster::text(&status.settings);
+    let _ = writeln!(text, "{settings}\nmin-replicas is {}\n", view.redundancy.min_replicas);
     let _ = writeln!(text, "Coordinators\n{}", coordinators(status));
     let _ = writeln!(text, "Servers\n{}", servers(status, all));
     text += &super::standbys::text(view, processes, health);
@@ -72,6 +75,14 @@ pub(super) fn status(
     }
     let _ = writeln!(text, "{}", summary(status));
     text
+}
+
+/// The number of backups that a write reaches.
+fn copies(view: &ClusterView) -> String {
+    match (view.redundancy.of_new_writes, view.status.settings.replicas) {
+        (backups, replicas) if backups < replicas => format!("only {backups} of {replicas}"),
+        (_, replicas) => replicas.to_string(),
+    }
 }
 
 fn coordinators(status: &ClusterStatus) -> Columns<5> {

@@ -13,9 +13,8 @@ use ramkeep_wire::standby::{
 use ramkeep_wire::{ProtocolVersion, ServerId};
 use serde_json::{Value, json};
 
-use crate::domains::Domains;
 use crate::figures::up_servers;
-use crate::health::follows;
+use crate::health::{Evidence, follows};
 use crate::outage::{OutageFactors, expected_outage};
 use crate::{ClusterView, Process};
 
@@ -108,15 +107,12 @@ pub struct Failover {
 impl Failover {
     /// Predicts the failover of each master that is up, by id.
     pub fn of_view(view: &ClusterView, processes: &[Process]) -> Vec<Self> {
-        Self::all(&view.status, Some(view.version), view.domains.as_ref(), processes)
+        Self::all(&view.status, &Evidence::of_view(view, processes))
     }
 
-    pub(crate) fn all(
-        status: &ClusterStatus,
-        version: Option<ProtocolVersion>,
-        domains: Option<&Domains>,
-        processes: &[Process],
-    ) -> Vec<Self> {
+    pub(crate) fn all(status: &ClusterStatus, evidence: &Evidence<'_>) -> Vec<Self> {
+        let Evidence { version, domains, processes, redundancy, .. } = *evidence;
+        let minimum = redundancy.map_or(status.settings.replicas, |known| known.min_replicas);
         let masters = || up_servers(status).filter(|server| server.entry.roles.master);
         let ids = BTreeSet::from_iter(masters().map(|server| server.entry.server));
         // Machines have no ids here, but by default each is a failure domain.
@@ -130,7 +126,8 @@ impl Failover {
             };
             let is_known = standby != StandbyStatus::Unknown && status.settings.replicas > 0;
             let machines = machines.min(ids.len() - 1) as u64;
-            let needs_server = status.settings.replicas > 0 && !has_successor(master, status);
+            let needs_server =
+                status.settings.replicas > 0 && !has_successor(master, status, minimum);
             let outage = stats(master).filter(|_| is_known && !needs_server).map(|stats| {
                 let factors = OutageFactors::of(&stats, &status.settings);
                 expected_outage(OutageFactors { machines, behind, ..factors })
@@ -168,12 +165,12 @@ fn stats(server: &ServerReport) -> Option<MasterStats> {
 }
 
 /// Whether another master would still have enough backups after the crash of this one.
-fn has_successor(master: &ServerReport, status: &ClusterStatus) -> bool {
+fn has_successor(master: &ServerReport, status: &ClusterStatus, min_replicas: u8) -> bool {
     let others = || up_servers(status).filter(|server| server.entry.server != master.entry.server);
     let backups = others().filter(|server| server.entry.roles.backup).count();
-    others().map(|server| server.entry.roles).any(|roles| {
-        roles.master && backups - usize::from(roles.backup) >= status.settings.replicas.into()
-    })
+    others()
+        .map(|server| server.entry.roles)
+        .any(|roles| roles.master && backups - usize::from(roles.backup) >= min_replicas.into())
 }
 
 fn report_of(server: ServerId, processes: &[Process]) -> Option<&FailoverReport> {

@@ -4,7 +4,7 @@ use ramkeep_wire::coordinator::{ServerReport, ServerState};
 use ramkeep_wire::disk::DiskReport;
 
 use crate::adoptions::may_be_adopted;
-use crate::health::{Concern, Evidence, evaluate};
+use crate::health::{Concern, Evidence, Finding, Severity, evaluate};
 use crate::{ClusterView, Process};
 
 /// The health level of a cluster or a server.
@@ -44,8 +44,7 @@ pub struct Verdict {
 pub fn verdict(view: &ClusterView, processes: &[Process]) -> Verdict {
     let mut health = evaluate(&Evidence::of_view(view, processes));
     health.findings.sort_by_key(|finding| finding.concern);
-    let mut reasons =
-        Vec::from_iter(health.findings.iter().filter_map(|finding| finding.risk.clone()));
+    let mut reasons = Vec::from_iter(health.findings.iter().filter_map(risk));
     reasons.dedup();
     let (level, title) = if health.has(Concern::StuckRecovery) {
         (Level::Down, "No: a recovery needs you".to_owned())
@@ -67,6 +66,12 @@ pub fn verdict(view: &ClusterView, processes: &[Process]) -> Verdict {
         reasons.extend(limits(view, processes));
     }
     Verdict { level, title, reasons }
+}
+
+/// The sentence for a finding that endangers the data. Every problem of `doctor` has one.
+fn risk(finding: &Finding) -> Option<String> {
+    let is_problem = finding.severity == Severity::Problem;
+    finding.risk.clone().or_else(|| is_problem.then(|| format!("Problem: {}.", finding.text)))
 }
 
 /// A server's state in one word. `process` is its own answer.
@@ -91,6 +96,7 @@ pub fn server_state(
             ("silent", Level::Risk)
         }
         ServerState::Up if drains => ("draining", Level::Risk),
+        ServerState::Up if backup.is_some_and(|backup| backup.lacks_room) => ("up", Level::Risk),
         ServerState::Up => ("up", Level::Good),
     }
 }

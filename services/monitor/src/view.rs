@@ -3,6 +3,7 @@
 use ramkeep_wire::coordinator::{
     ClusterStatus, FailureReport, PowerLoss, ServerReport, ServerState,
 };
+use ramkeep_wire::copies::Redundancy;
 use ramkeep_wire::moves::MovesReport;
 use ramkeep_wire::{Ballot, ProtocolVersion};
 
@@ -26,9 +27,16 @@ pub struct ClusterView {
     pub moves: Option<MovesReport>,
     /// The links and servers that fail. Empty in a cluster below version 14.
     pub failures: FailureReport,
+    /// How many backups the writes reach.
+    pub redundancy: Redundancy,
 }
 
 impl ClusterView {
+    /// Whether so few servers run that writes get fewer than k backups.
+    pub fn is_degraded(&self) -> bool {
+        self.redundancy.of_new_writes < self.status.settings.replicas
+    }
+
     /// The live servers, and those whose recovery or adoption is not over.
     pub fn shown_servers(&self) -> impl Iterator<Item = &ServerReport> {
         self.status.servers.iter().filter(|server| {

@@ -35,6 +35,7 @@ pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut
     recoveries(status, found);
     tablets(status, found);
     servers(status, evidence, found);
+    found.extend(degraded(status, evidence));
     segments(status, found);
     if let Some(all) = evidence.domains {
         domains(all, status.settings.replicas.into(), found);
@@ -53,6 +54,16 @@ fn server_count(status: &ClusterStatus, expected: Option<usize>) -> Option<Findi
         _ => return None,
     };
     Some(Finding::new(Concern::ServerCount, Warning, text))
+}
+
+fn degraded(status: &ClusterStatus, evidence: &Evidence<'_>) -> Option<Finding> {
+    let replicas = status.settings.replicas;
+    let backups = Some(evidence.redundancy?.of_new_writes).filter(|backups| *backups < replicas)?;
+    let effect = format!("writes get at most {} copies instead of {}", backups + 1, replicas + 1);
+    let text = format!("the cluster is degraded: servers are down, so {effect}");
+    let finding =
+        Finding::new(Concern::Degraded, Warning, text).remedy("bring them back, or add a server");
+    Some(finding.risk(format!("Servers are down, so {effect}.")))
 }
 
 fn recoveries(status: &ClusterStatus, found: &mut Vec<Finding>) {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use ramkeep_wire::coordinator::{ClusterStatus, FailureReport, MappedTable};
+use ramkeep_wire::copies::Redundancy;
 use ramkeep_wire::moves::MovesReport;
 use ramkeep_wire::order::ServerStatus;
 use ramkeep_wire::{ListVersion, ProtocolVersion, ServerId};
@@ -18,6 +19,8 @@ pub struct Evidence<'a> {
     pub status: Option<&'a ClusterStatus>,
     /// The cluster version.
     pub version: Option<ProtocolVersion>,
+    /// How many backups the writes reach.
+    pub redundancy: Option<Redundancy>,
     /// The failure domains.
     pub domains: Option<&'a Domains>,
     /// The moves and drains.
@@ -48,6 +51,7 @@ impl<'a> Evidence<'a> {
         Self {
             status: Some(&view.status),
             version: Some(view.version),
+            redundancy: Some(view.redundancy),
             domains: view.domains.as_ref(),
             moves: view.moves.as_ref(),
             failures: Some(&view.failures),

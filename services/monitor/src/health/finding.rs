@@ -68,6 +68,8 @@ pub enum Concern {
     StuckAdoption,
     /// A standby has taken over, and is copying the data.
     Adoption,
+    /// So few servers run that writes get fewer copies.
+    Degraded,
     /// Segments lack a copy.
     LackingCopies,
     /// Segments are corrupt in their master's memory.
@@ -170,6 +172,7 @@ impl Concern {
             | Self::StuckAdoption
             | Self::Adoption
             | Self::NoStandby
+            | Self::Degraded
             | Self::LackingCopies
             | Self::CorruptMemory
             | Self::NoServer

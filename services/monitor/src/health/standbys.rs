@@ -19,8 +19,7 @@ pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut
         let finding = Finding::new(Concern::Adoption, Warning, adoption.text());
         found.push(finding.remedy("wait for it before you stop another server").risk(risk));
     }
-    let large =
-        Failover::all(status, evidence.version, evidence.domains, evidence.processes).into_iter();
+    let large = Failover::all(status, evidence).into_iter();
     found.extend(
         large
             .filter(|master| master.live >= LARGE_MASTER)
@@ -35,7 +34,7 @@ fn stuck(adoption: &Adoption) -> Option<Finding> {
             "if that stays, bring back a backup that has one, or restart server {by}, whose \
              recovery then names the loss for `ramkeep recovery accept-loss`"
         ),
-        (None, Some(_)) => "if that stays, start every coordinator, or add a server".to_owned(),
+        (None, Some(_)) => "if that stays, add a server".to_owned(),
         (None, None) => return None,
     };
     let master = adoption.master;

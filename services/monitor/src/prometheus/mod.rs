@@ -134,6 +134,8 @@ impl Metrics {
         self.shortages(status);
         let help = "Frames needed to replicate all memory of all masters";
         self.single("frames_required", help, frames_bound(status));
+        let help = "1 while so few servers run that writes get fewer copies";
+        self.single("degraded", help, view.is_degraded().into());
         let help = "Rises when an upgrade is finished";
         self.single("cluster_version", help, version.0.into());
         let help = format!("Recoveries that wait for `{ACCEPT_POWER_LOSS}`");

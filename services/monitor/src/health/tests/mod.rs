@@ -67,6 +67,7 @@ fn whole() -> ClusterStatus {
 
 fn view_of(status: ClusterStatus) -> ClusterView {
     ClusterView {
+        redundancy: ramkeep_wire::copies::Redundancy::strict(status.settings.replicas),
         status: Box::new(status),
         ballot: Ballot { round: 1, peer: PeerId(1) },
         version: ProtocolVersion::OLDEST,

@@ -66,6 +66,7 @@ fn no_time_is_promised_if_too_few_servers_would_remain() {
     let needs_server = |change: fn(&mut ClusterStatus)| {
         let (mut view, processes) = appointed(Some(Readiness::HasRoom));
         change(&mut view.status);
+        view.redundancy.min_replicas = view.status.settings.replicas;
         let failover = Failover::of_view(&view, &processes).remove(0);
         assert_eq!(failover.outage.is_none(), failover.needs_server);
         failover.needs_server
