@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use parking_lot::Mutex;
@@ -32,6 +32,8 @@ use crate::process::{self, systemd};
 
 /// Interval at which a front fetches the rights and rereads its passwords.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
+/// The longest that `WAIT` waits for the leader. It is long enough for an election.
+const REDUNDANCY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Connections that the kernel holds until the front accepts them.
 const BACKLOG: i32 = 4_096;
 
@@ -74,7 +76,7 @@ fn work_memory(text: &str) -> Result<Size, String> {
 
 /// Keeps a front's rights in sync with the cluster, and reports the front's readiness.
 struct RightsWatcher {
-    coordinators: CoordinatorClient,
+    coordinators: Rc<CoordinatorClient>,
     known: ListVersion,
     unready_reason: Arc<Mutex<Option<String>>>,
 }
@@ -143,6 +145,16 @@ impl RightsWatcher {
             }
             sleep(REFRESH_INTERVAL).await;
         }
+    }
+}
+
+/// Keeps the front informed of the copies that writes have.
+async fn follow_copies(coordinators: Rc<CoordinatorClient>, replicas: u8, front: Rc<Front>) {
+    loop {
+        let asked = Instant::now();
+        let answer = timeout(REDUNDANCY_TIMEOUT, coordinators.redundancy(replicas)).await;
+        front.copies.record(asked, answer.ok().and_then(Result::ok));
+        let _ = timeout(REFRESH_INTERVAL, front.copies.refresh_wanted()).await;
     }
 }
 
@@ -222,7 +234,7 @@ impl FrontArgs {
         let http = port.map(|port| port.serve(|| served)).transpose()?;
         systemd::ready("waiting for the cluster");
         let mut watcher = RightsWatcher {
-            coordinators: CoordinatorClient::of(connect)?,
+            coordinators: Rc::new(CoordinatorClient::of(connect)?),
             known: ListVersion(0),
             unready_reason: unready_reason.clone(),
         };
@@ -241,6 +253,7 @@ impl FrontArgs {
             Announcement { role: ProcessRole::Resp, id: 0, pid: std::process::id(), address, http };
         // The front keeps running when standard output is closed.
         let _ = output.line(announcement.text(), &announcement.json());
+        spawn_local(follow_copies(watcher.coordinators.clone(), replicas, front.clone()));
         let tasks = [
             spawn_local(watcher.follow(front.clone())),
             spawn_local(front.clone().serve(listener, identity)),

@@ -1,7 +1,6 @@
-//! Introspection commands: `COMMAND`, `FUNCTION` and `WAIT`.
+//! Introspection commands: `COMMAND` and `FUNCTION`.
 
 use super::clients::{ClientRecords, MAX_NAME};
-use super::session::RespSession;
 use crate::commands::{self, Args, Command, KeyEffect, Keys, SessionCommand, wrong_subcommand};
 use crate::core::Step;
 use crate::data::CommandResult;
@@ -98,16 +97,4 @@ pub(super) fn function(mut args: Args<'_>) -> CommandResult {
         return Err("Ramkeep does not support functions; use EVAL".into());
     }
     Ok(Reply::OK)
-}
-
-impl RespSession<'_> {
-    /// `WAIT` answers at once, because a write has all its copies before its reply.
-    pub(super) fn wait(&self, mut args: Args<'_>) -> CommandResult {
-        args.integer()?;
-        let timeout = args.integer().map_err(|_| "timeout is not an integer or out of range")?;
-        if timeout < 0 {
-            return Err("timeout is negative".into());
-        }
-        Ok(i64::from(self.front.settings.replicas).into())
-    }
 }

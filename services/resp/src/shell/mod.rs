@@ -3,6 +3,7 @@
 mod clients;
 mod config;
 mod connection;
+mod copies;
 pub mod copy;
 mod host;
 mod info;
@@ -29,6 +30,7 @@ use ramkeep_rpc::Identity;
 use ramkeep_wire::access::Access;
 
 use self::clients::ClientRecords;
+pub use self::copies::WriteCopies;
 pub use self::host::ClientHost;
 use self::logins::Logins;
 use self::passwords::Passwords;
@@ -43,7 +45,7 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The configuration of a front.
 #[derive(Clone, Debug, Default)]
 pub struct FrontSettings {
-    /// The copies that the cluster keeps of each write. `WAIT` answers with them.
+    /// The copies that the cluster keeps of each write.
     pub replicas: u8,
     /// Whether the commands of a pipeline on different strings may take effect in any order.
     pub batches_pipelines: bool,
@@ -60,6 +62,8 @@ pub struct FrontSettings {
 pub struct Front {
     /// Its logic.
     pub core: Rc<FrontCore<ClientHost>>,
+    /// The copies that writes have.
+    pub copies: WriteCopies,
     settings: FrontSettings,
     logins: Logins,
     clients: Rc<ClientRecords>,
@@ -77,7 +81,7 @@ impl Front {
             clients: host.info.clients.clone(),
             core: FrontCore::new(host, settings.limits),
             logins: Logins::default(),
-
+            copies: WriteCopies::new(settings.replicas),
             busy: Cell::new(0),
             is_stopping: Cell::new(false),
             settings,

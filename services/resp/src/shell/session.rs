@@ -128,6 +128,8 @@ impl<'f> RespSession<'f> {
                 Ok(()) => return self.front.count(name, &Reply::OK, began.elapsed()),
                 Err(fault) => fault.into(),
             }
+        } else if matches!(own, Some(SessionCommand::Wait)) {
+            Box::pin(self.wait(step.args(), true)).await.unwrap_or_else(Reply::from)
         } else if let Some(command) = own {
             match self.charge_replies(slice::from_ref(&step)) {
                 Ok(_charge) => {
@@ -220,7 +222,7 @@ impl<'f> RespSession<'f> {
             SessionCommand::Commands => introspection::command(args),
             SessionCommand::Config => self.config(args).await,
             SessionCommand::Info => Ok(self.front.core.info(self.user(), self.db, args.rest).await),
-            SessionCommand::Wait => self.wait(args),
+            SessionCommand::Wait => self.wait(args, false).await,
             SessionCommand::Functions => introspection::function(args),
             SessionCommand::NoOp => Ok(Reply::OK),
             SessionCommand::Subscribe(_) | SessionCommand::Unsubscribe(_) => {
