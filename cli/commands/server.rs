@@ -355,8 +355,12 @@ fn serve_http(
     let identity = identity.clone();
     let coordinators = args.options()?.coordinators;
     let client_identity = args.credentials.identity()?;
-    let site =
-        move || ServerSite { shell, identity, leader: Leader::new(&coordinators, client_identity) };
+    let site = move || ServerSite {
+        started_as: Default::default(),
+        shell,
+        identity,
+        leader: Leader::new(&coordinators, client_identity),
+    };
     port.serve(site).map(Some)
 }
 

@@ -1,5 +1,9 @@
 //! The pages of a coordinator.
 
+use std::cell::Cell;
+use std::rc::Rc;
+
+use ramkeep_monitor::ClusterView;
 use ramkeep_monitor::health::{Evidence, evaluate};
 use ramkeep_monitor::prometheus::scrape;
 use ramkeep_rpc::Identity;
@@ -17,6 +21,8 @@ pub(crate) struct CoordinatorSite<F> {
     identity: Identity,
     leader: Leader,
     dashboard: Dashboard,
+    /// Whether this process has caught up once.
+    has_started: Cell<bool>,
 }
 
 impl<F> CoordinatorSite<F> {
@@ -32,13 +38,13 @@ impl<F> CoordinatorSite<F> {
         // This coordinator redirects requests to the leader.
         let leader = Leader::new(&[address], client_identity.clone());
         let dashboard = Dashboard::new(client_identity);
-        Self { id, group, identity, leader, dashboard }
+        Self { id, group, identity, leader, dashboard, has_started: Cell::new(false) }
     }
 }
 
-impl<F: Fn() -> GroupReport + 'static> Site for CoordinatorSite<F> {
-    async fn readiness(&self) -> Result<(), String> {
-        own_readiness()?;
+impl<F: Fn() -> GroupReport> CoordinatorSite<F> {
+    /// The leader's view, if this coordinator is a member that has caught up with it.
+    async fn caught_up_view(&self) -> Result<Rc<ClusterView>, String> {
         let view = self.leader.view().await?;
         let mut members = view.status.coordinators.iter().filter(|report| report.member);
         if !members.any(|member| member.peer == self.id) {
@@ -46,7 +52,23 @@ impl<F: Fn() -> GroupReport + 'static> Site for CoordinatorSite<F> {
         } else if (self.group)().applied < view.status.decided {
             return Err("this coordinator has not caught up".to_owned());
         }
-        evaluate(&Evidence::of_view(&view, &[])).readiness()
+        Ok(view)
+    }
+}
+
+impl<F: Fn() -> GroupReport + 'static> Site for CoordinatorSite<F> {
+    async fn readiness(&self) -> Result<(), String> {
+        own_readiness()?;
+        evaluate(&Evidence::of_view(&*self.caught_up_view().await?, &[])).readiness()
+    }
+
+    async fn self_readiness(&self) -> Result<(), String> {
+        own_readiness()?;
+        if !self.has_started.get() {
+            self.caught_up_view().await?;
+            self.has_started.set(true);
+        }
+        Ok(())
     }
 
     async fn page(&self, path: &str) -> Option<Page> {

@@ -1,12 +1,14 @@
 //! The pages of a server.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
-use ramkeep_monitor::health::{Evidence, Expectations, evaluate};
+use ramkeep_monitor::health::{Evidence, Expectations, evaluate, has_started};
 use ramkeep_monitor::prometheus::scrape;
 use ramkeep_rpc::Identity;
 use ramkeep_server::shell::ServerShell;
 use ramkeep_web::{Page, Site};
+use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::ServerState;
 
 use super::{Leader, metrics_page, own_process, own_readiness};
@@ -16,6 +18,8 @@ pub(crate) struct ServerSite {
     pub(crate) shell: Arc<ServerShell>,
     pub(crate) identity: Identity,
     pub(crate) leader: Leader,
+    /// The id under which this server has completed its start.
+    pub(crate) started_as: Cell<Option<ServerId>>,
 }
 
 impl Site for ServerSite {
@@ -31,6 +35,16 @@ impl Site for ServerSite {
         let expected = Expectations { list: own.list, ..Expectations::default() };
         let failures = Some(&view.failures);
         evaluate(&Evidence { failures, ..Evidence::of_status(&view.status, expected) }).readiness()
+    }
+
+    async fn self_readiness(&self) -> Result<(), String> {
+        own_readiness()?;
+        let own = self.shell.status().ok_or("this server has not joined its cluster")?;
+        if self.started_as.get() != Some(own.server) {
+            has_started(&*self.leader.view().await?, own.server, own.list)?;
+            self.started_as.set(Some(own.server));
+        }
+        Ok(())
     }
 
     async fn page(&self, path: &str) -> Option<Page> {

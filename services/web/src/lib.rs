@@ -51,6 +51,11 @@ pub trait Site: 'static {
     /// The readiness probe. `Err` says why a rolling restart must not continue yet.
     fn readiness(&self) -> impl Future<Output = Result<(), String>>;
 
+    /// The readiness of this process alone, which no failure of another one takes away.
+    fn self_readiness(&self) -> impl Future<Output = Result<(), String>> {
+        self.readiness()
+    }
+
     /// The page at a path, if there is one.
     fn page(&self, path: &str) -> impl Future<Output = Option<Page>>;
 }
@@ -144,18 +149,26 @@ impl<S: Site> Host<S> {
         }
         match (request.uri().path(), self.admission.check(peer, request.headers())) {
             ("/healthz", _) => Page::text("ok\n"),
-            ("/readyz", admitted) => match self.site.readiness().await {
-                Ok(()) => Page::text("ready\n"),
-                Err(why) if admitted.is_ok() => Page::unavailable(&format!("not ready: {why}")),
-                Err(_) => Page::unavailable("not ready"),
-            },
+            ("/readyz", admitted) => readiness_page(self.site.readiness().await, admitted.is_ok()),
+            ("/readyz/self", admitted) => {
+                readiness_page(self.site.self_readiness().await, admitted.is_ok())
+            }
             (_, Err(why)) => Page::error(StatusCode::FORBIDDEN, why),
             (path, Ok(())) => self.site.page(path).await.unwrap_or_else(|| {
                 Page::error(
                     StatusCode::NOT_FOUND,
-                    "no such page; try /metrics, /healthz or /readyz",
+                    "no such page; try /metrics, /healthz, /readyz or /readyz/self",
                 )
             }),
         }
+    }
+}
+
+/// The answer to a readiness probe. Only an admitted peer learns the reason.
+fn readiness_page(readiness: Result<(), String>, is_admitted: bool) -> Page {
+    match readiness {
+        Ok(()) => Page::text("ready\n"),
+        Err(why) if is_admitted => Page::unavailable(&format!("not ready: {why}")),
+        Err(_) => Page::unavailable("not ready"),
     }
 }

@@ -125,6 +125,18 @@ async fn operations_are_counted_and_timed_and_each_figure_is_exported_once() {
     assert_names_agree(&text);
 }
 
+#[test]
+fn a_process_stays_ready_by_itself_when_another_fails() {
+    let all = cluster();
+    await_that("all have started", || all.iter().all(|shown| shown.get("/readyz/self").0 == 200));
+    let [coordinator, one, two] = all;
+    drop(two);
+    await_that("the cluster is not ready", || one.get("/readyz").0 == 503);
+    assert_eq!([&coordinator, &one].map(|shown| shown.get("/readyz/self").0), [200; 2]);
+    drop(coordinator);
+    assert_eq!(one.get("/readyz/self").0, 200);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn bulk_work_beside_reads_ends_whole_and_is_counted_by_its_cause() {
     let all = cluster();

@@ -17,6 +17,7 @@ mod machines;
 mod network;
 mod processes;
 mod standbys;
+mod starting;
 #[cfg(test)]
 mod tests;
 mod thresholds;
@@ -27,6 +28,7 @@ pub use self::copies::{lacking_segments, newest_list};
 pub use self::evidence::{Evidence, Expectations, RestoreLeftover};
 pub use self::finding::{Concern, Finding, HealthCheck, Severity};
 pub use self::machines::Machine;
+pub use self::starting::has_started;
 
 /// Runs all health checks. A check whose evidence is missing finds nothing.
 pub fn evaluate(evidence: &Evidence<'_>) -> Health {
