@@ -376,7 +376,7 @@ impl Master {
         let waited = control.waited.us;
         let heartbeat = Duration::from_micros(self.config.settings.heartbeat_us.into());
         let mut writer = self.store.writer();
-        if control.replication.head_blocks_drain(writer.log().head()) {
+        if control.replication.wants_new_head(writer.log().head()) {
             writer.close_head();
         }
         control.waited.record(now, writer.waits());

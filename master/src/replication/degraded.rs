@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ramkeep_wire::coordinator::{ServerList, ServerState};
 use ramkeep_wire::copies::{COLD_START_WAIT, DEGRADE_DELAY};
-use ramkeep_wire::{Micros, ServerId};
+use ramkeep_wire::{Micros, SegmentId, ServerId};
 
 use crate::mutants;
 
@@ -28,6 +28,8 @@ pub(super) struct BackupTarget {
     target: usize,
     /// The size of the last recorded set of a head's backups.
     recorded: usize,
+    /// The newest head that may have taken writes with fewer than k backups.
+    short_head: Option<SegmentId>,
 }
 
 impl BackupTarget {
@@ -40,6 +42,7 @@ impl BackupTarget {
             short_since: None,
             target: replicas,
             recorded: replicas,
+            short_head: None,
         }
     }
 
@@ -66,8 +69,16 @@ impl BackupTarget {
         self.minimum = minimum.max(1).min(self.replicas);
     }
 
-    pub(super) fn set_recorded(&mut self, backups: usize) {
+    pub(super) fn set_recorded(&mut self, head: SegmentId, backups: usize) {
         self.recorded = backups;
+        if (self.minimum..self.replicas).contains(&backups) {
+            self.short_head = self.short_head.max(Some(head));
+        }
+    }
+
+    /// Whether a head was short, and has k backups again.
+    pub(super) fn has_regained_backups(&self, head: SegmentId) -> bool {
+        self.short_head == Some(head) && self.recorded >= self.replicas
     }
 
     pub(super) fn follow(&mut self, me: ServerId, list: &ServerList) {

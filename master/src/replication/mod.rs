@@ -485,6 +485,13 @@ impl Replication {
         }
     }
 
+    /// Whether the newest head should close before it is full. The coordinators treat one that was short as
+    /// short until then.
+    #[must_use]
+    pub fn wants_new_head(&self, head: SegmentId) -> bool {
+        self.target.has_regained_backups(head) || self.head_blocks_drain(head)
+    }
+
     /// The fewest backups with which this master acknowledges a write, as far as it knows.
     #[must_use]
     pub fn min_replicas(&self) -> usize {
@@ -525,7 +532,7 @@ impl Replication {
         if let Some(known) = self.segments.get_mut(&segment)
             && known.recorded(epoch)
         {
-            self.target.set_recorded(known.replicas.len());
+            self.target.set_recorded(segment, known.replicas.len());
         }
     }
 

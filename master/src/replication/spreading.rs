@@ -80,8 +80,7 @@ impl Replication {
     }
 
     /// Whether a draining backup keeps a replica that is freed only when the newest head has closed.
-    #[must_use]
-    pub fn head_blocks_drain(&self, head: SegmentId) -> bool {
+    pub(super) fn head_blocks_drain(&self, head: SegmentId) -> bool {
         if !self.backups.copyset.placement_matters() {
             return false;
         }
