@@ -25,7 +25,8 @@ pub(super) async fn until_synced(target: &TargetCluster<'_>) -> Result<(), Failu
         let status = target.coordinators.status().await?;
         let age = began.elapsed();
         let processes = survey(&status, &identity, SURVEY_TIMEOUT).await;
-        if are_synced(&processes, age, status.settings.replicas.into()) {
+        let redundancy = target.coordinators.redundancy(status.settings.replicas).await?;
+        if are_synced(&processes, age, redundancy.of_recent_writes.into()) {
             return Ok(());
         }
         tokio::time::sleep(POLL_INTERVAL).await;
