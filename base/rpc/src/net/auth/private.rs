@@ -14,17 +14,37 @@ const GROUP_AND_OTHERS: u32 = 0o077;
 const STICKY: u32 = 0o1000;
 
 /// Creates a directory and its parents with mode 0700. An existing directory must belong to this
-/// user or root and must not be world-writable. If it is this user's, its mode becomes 0700.
+/// user or root. If it is this user's, its mode becomes 0700.
+///
+/// Kubernetes mounts volumes with mode 0777. Such a directory is accepted unless another user has put
+/// something into it. A sticky one, such as `/tmp`, is meant to be shared, and is refused.
 ///
 /// # Errors
 /// When a system call fails, or the owner or the permissions are wrong.
 pub fn take_directory(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)?;
     let found = fs::metadata(path)?;
-    check_writers(&found, ALL_WRITE)?;
+    check_writers(&found, if found.mode() & STICKY == 0 { 0 } else { ALL_WRITE })?;
+    if found.mode() & ALL_WRITE != 0 {
+        check_entries(path)?;
+    }
     if found.mode() & GROUP_AND_OTHERS != 0 && is_mine(&found) {
         let private = found.mode() & !GROUP_AND_OTHERS;
         fs::set_permissions(path, Permissions::from_mode(private))?;
+    }
+    Ok(())
+}
+
+/// Checks that everything in a directory belongs to this user or root.
+fn check_entries(directory: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if let Err(error) = check_owner(&entry.metadata()?) {
+            return refuse(&format!(
+                "others may write to it, and it holds {:?}: {error}",
+                entry.file_name()
+            ));
+        }
     }
     Ok(())
 }
@@ -104,22 +124,22 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_is_taken_only_if_nobody_else_can_have_put_anything_into_it() {
+    fn a_directory_becomes_private_unless_it_is_meant_to_be_shared() {
         let parent = tempfile::tempdir().unwrap();
         let path = parent.path().join("new").join("data");
         take_directory(&path).unwrap();
         assert_eq!((mode(&path), mode(path.parent().unwrap())), (0o700, 0o700));
-        for found in [0o755, 0o775, 0o710] {
+        for found in [0o755, 0o775, 0o710, 0o777, 0o2777] {
             give(&path, found);
             take_directory(&path).unwrap();
             assert_eq!(mode(&path), 0o700);
         }
-        for open in [0o777, 0o1777] {
-            give(&path, open);
-            let refused = take_directory(&path).unwrap_err().to_string();
-            assert!(refused.contains("`chmod go-w` it"), "{refused}");
-            assert_eq!(check(&path).is_ok(), open == 0o1777);
-        }
+        give(&path, 0o777);
+        assert!(check(&path).is_err());
+        give(&path, 0o1777);
+        assert!(check(&path).is_ok());
+        let refused = take_directory(&path).unwrap_err().to_string();
+        assert!(refused.contains("`chmod go-w` it"), "{refused}");
     }
 
     /// A key file and a link to it.
@@ -148,6 +168,10 @@ mod tests {
         let give_away = |path| lchown(path, Some(12_345), None).expect("only root can do that");
         give_away(link.as_path());
         assert!(check(&link).is_err());
+        give(parent.path(), 0o777);
+        let refused = take_directory(parent.path()).unwrap_err().to_string();
+        assert!(refused.contains(r#"it holds "link""#), "{refused}");
+        assert_eq!(mode(parent.path()), 0o777);
         give_away(key.as_path());
         give_away(parent.path());
         for refused in [read_key(&key).map(drop), take_directory(parent.path())] {
