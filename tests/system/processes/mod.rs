@@ -21,6 +21,7 @@ mod leases;
 mod loading;
 mod lock_command;
 mod locks;
+mod machines;
 mod memory;
 mod moves;
 mod namespaces;

@@ -23,8 +23,8 @@ use clap::Subcommand;
 use ramkeep_command_runtime::{Failure, FailureKind, Global, Printer, runtime};
 
 use crate::drills::{
-    all, bank, churn, clients, cold, coordinator, corrupt, crash, cut, disk, expiry, load, network,
-    observe, outage, pause, power, rejoin, rolling, scale, upgrade,
+    all, bank, churn, clients, cold, coordinator, corrupt, crash, cut, disk, expiry, load, machine,
+    network, observe, outage, pause, power, rejoin, rolling, scale, upgrade,
 };
 use crate::harness::report::Report;
 use crate::harness::testbed::Round;
@@ -35,6 +35,8 @@ use crate::harness::timeline::Timeline;
 pub enum DrillArgs {
     /// Kill servers, and check that standbys or other masters take over without loss
     Crash(crash::CrashArgs),
+    /// Kill, hang, switch off and restart whole machines of a well-filled cluster, each in turn
+    Machine(machine::MachineArgs),
     /// Damage a server's replicas, kill it, and check that recovery uses only intact ones
     Corrupt(corrupt::CorruptArgs),
     /// Kill all processes at once, and check the restart from frames and journals
@@ -132,6 +134,7 @@ impl DrillArgs {
     async fn round(&self, round: Round<'_>) -> Result<Report, Failure> {
         match self {
             Self::Crash(args) => args.run(round).await,
+            Self::Machine(args) => args.run(round).await,
             Self::Corrupt(args) => args.run(round).await,
             Self::Cold(args) => args.run(round).await,
             Self::Power(args) => args.run(round).await,

@@ -38,8 +38,8 @@ const CHURN_INTERVAL: Duration = Duration::from_millis(20);
 /// The end of the `--help` text.
 const AFTER_HELP: &str = "\
 The drill waits until a victim's standby is ready, if the victim has enough data for one. JSON: takeovers and \
-scattered (crashes that went each way), copy_ms (from the end of the outage until the standby has copied the data), \
-standbys_killed_copying.
+scattered (crashes that went each way), copy_ms (from the end of the outage until the standby has copied the data, \
+including its wait for a restart), standbys_killed_copying.
 
 When all is recovered, some values are written to each tablet that is served. JSON: puts, puts_failed, \
 tablets_unserved. Tablets may stay down if the live data of the killed servers does not fit into the memory \

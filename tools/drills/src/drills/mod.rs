@@ -12,6 +12,7 @@ pub(crate) mod cut;
 pub(crate) mod disk;
 pub(crate) mod expiry;
 pub(crate) mod load;
+pub(crate) mod machine;
 pub(crate) mod network;
 pub(crate) mod observe;
 pub(crate) mod outage;

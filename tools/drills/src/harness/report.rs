@@ -228,7 +228,8 @@ impl Series {
     }
 }
 
-fn named(facts: Facts) -> impl Iterator<Item = (String, Value)> {
+/// Facts as the fields of a JSON object.
+pub(crate) fn named(facts: Facts) -> impl Iterator<Item = (String, Value)> {
     let facts = facts.into_iter();
     facts.map(|(name, value)| (name.to_owned(), value))
 }

@@ -57,6 +57,8 @@ pub(crate) struct DrillSetup {
     pub(crate) program: Option<PathBuf>,
     /// Where the processes run; without any, on loopback.
     pub(crate) hosts: Vec<Host>,
+    /// The failure domains, to which the servers are dealt in turn. Without any, all are in one.
+    pub(crate) domains: Vec<String>,
     /// The namespace and the credentials of the clients.
     pub(crate) clients: ClusterAccess,
     svg: Option<PathBuf>,
@@ -134,6 +136,7 @@ impl CommonFlags {
             keeps_balancing: false,
             program: None,
             hosts: Vec::new(),
+            domains: Vec::new(),
             clients: ClusterAccess::default(),
             svg: self.svg.clone(),
         })
@@ -172,6 +175,9 @@ impl Testbed {
         Printer::new(round.global.json).warn_if_unoptimised("drill");
         for planned in plan.coordinators.iter_mut().chain(&mut plan.servers) {
             planned.program.clone_from(&setup.program);
+        }
+        for (server, domain) in plan.servers.iter_mut().zip(setup.domains.iter().cycle()) {
+            server.flag("--domain", domain);
         }
         let starting = plan.servers.len() - setup.spares as usize;
         let spares = plan.servers.split_off(starting);
