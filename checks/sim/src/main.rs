@@ -70,6 +70,9 @@ struct Arguments {
     /// In each seed masters have standbys, servers also leave, and faults are aimed at takeovers.
     #[arg(long)]
     standbys: bool,
+    /// Three or four hosts have one or two servers each, writes may be degraded, and whole hosts fail.
+    #[arg(long, conflicts_with_all = ["liar", "network"])]
+    machines: bool,
     /// Each seed chooses which of --snapshots, --moves, --transactions, --fronts and --power it has too.
     #[arg(long, conflicts_with_all = ["crash_at", "liar", "mixed"])]
     drawn: bool,
@@ -225,6 +228,7 @@ fn options(arguments: &Arguments, seed: u64) -> Options {
         power: arguments.power,
         network: arguments.network,
         standbys: arguments.standbys,
+        machines: arguments.machines,
         lines: lines(arguments),
     };
     match arguments.drawn {
@@ -264,6 +268,7 @@ struct Totals {
     redis: RedisCounts,
     power: PowerCounts,
     standbys: StandbyCounts,
+    degraded: usize,
     cuts: BTreeMap<CutKind, CutTotals>,
     faults: BTreeMap<Fault, u32>,
     virtual_seconds: f64,
@@ -296,6 +301,7 @@ impl Totals {
         self.redis.add(&report.redis);
         self.power.add(&report.power);
         self.standbys.add(&report.standbys);
+        self.degraded += usize::from(report.was_degraded);
         if let Some(cut) = report.cut {
             let totals = self.cuts.entry(cut.kind).or_default();
             totals.seeds += 1;
@@ -388,6 +394,9 @@ impl Totals {
         if self.standbys != StandbyCounts::default() {
             println!("standbys: {}", self.standbys);
         }
+        if self.degraded > 0 {
+            println!("degraded: {} seeds", self.degraded);
+        }
         println!("faults: {:?}", self.faults);
         self.print_cuts();
         let power = &self.power;
@@ -398,6 +407,14 @@ impl Totals {
                 power.stops, power.aimed, power.scrapped, power.tails
             );
         }
+        self.print_crash_points();
+        println!(
+            "{seconds:.1} s with {jobs} jobs: {rate:.2} seeds/s per core, {:.0} per core-hour",
+            rate * 3600.0
+        );
+    }
+
+    fn print_crash_points(&self) {
         for point in CrashPoint::ALL {
             let struck = VictimRole::ALL.map(|role| self.struck.get(&(*point, role)).unwrap_or(&0));
             let [leader, master, backup] = struck;
@@ -408,9 +425,5 @@ impl Totals {
                 self.reached.get(point).unwrap_or(&0),
             );
         }
-        println!(
-            "{seconds:.1} s with {jobs} jobs: {rate:.2} seeds/s per core, {:.0} per core-hour",
-            rate * 3600.0
-        );
     }
 }

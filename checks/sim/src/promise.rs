@@ -75,17 +75,32 @@ pub fn lost(
         world.damaged.contains(machine) || last.is_some_and(|number| losses.contains(&number))
     };
     let down = inspect::down(world).into_iter();
+    let gone = gone.filter(elsewhere).count();
     LostCopies {
         down: down
             .filter(|machine| world.has_frames(*machine))
             .filter(|machine| elsewhere(machine) && !is_counted(machine))
             .collect(),
-        gone: gone.filter(elsewhere).count(),
+        gone,
         shortfall: match world.spoiled.contains(&master) {
             true => replicas(state).saturating_sub(1),
+            // The copy that degraded writes lack is that of the lost frames, if there are any.
+            false if world.may_degrade => {
+                usize::from(gone == 0 && may_be_degraded(world, state, master))
+            }
             false => inspect::shortfall(state, master),
         },
     }
+}
+
+/// Whether a log may hold writes that have reached a single backup. Only its master can deny that.
+fn may_be_degraded(world: &World, state: &State, master: ServerId) -> bool {
+    let running = world
+        .server_machines()
+        .filter_map(|machine| world.master(machine))
+        .find(|running| running.me() == master);
+    inspect::shortfall(state, master) > 0
+        || running.is_none_or(|running| running.stats().under_replicated > 0)
 }
 
 /// Whether the promise holds if the machines in `dying` die and those in `damaged` are damaged. A

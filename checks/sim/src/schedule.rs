@@ -77,6 +77,8 @@ pub enum DriverStep {
     Cut,
     /// Ends a master, so that its standby takes over.
     FailOver,
+    /// Makes a whole host fail.
+    LoseHost,
     /// Disturbs the takeover or the adoption on this machine.
     Adoption(usize),
 }

@@ -98,6 +98,14 @@ fn assert_upgrades_from(version: u16, seeds: &[u64]) {
 }
 
 #[test]
+fn whole_machines_fail_while_writes_are_degraded() {
+    for power in [false, true] {
+        let options = |seed| Options { machines: true, standbys: true, power, ..Options::of(seed) };
+        assert!((0..4 * SEEDS).any(|seed| run_clean(options(seed)).was_degraded));
+    }
+}
+
+#[test]
 fn snapshots_under_faults_show_one_instant() {
     let reports = (0..SEEDS / 2)
         .map(|seed| run_clean(Options { snapshots: true, ..Options::of(seed) }).snapshots.0);

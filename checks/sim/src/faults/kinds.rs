@@ -72,6 +72,10 @@ pub enum Fault {
     Upgrade,
     /// A process is replaced by one of the oldest release.
     GoBack,
+    /// All processes of a host are killed, hang or lose power, mostly for seconds.
+    LoseHost,
+    /// An operator sets the minimum of replicas.
+    SetMinimum,
 }
 
 /// The faults that a seed may enable. The order decides the random draws.

@@ -13,6 +13,7 @@ mod cuts;
 mod directories;
 mod frames;
 mod group;
+mod hosts;
 mod kinds;
 mod liar;
 mod links;
@@ -171,7 +172,8 @@ impl Faults {
 
     /// Injects `fault`, if it is allowed now. Returns whether it happened.
     pub fn inject(&mut self, world: &mut World, fault: Fault) -> bool {
-        let happened = self.apply_fault(world, fault).is_some();
+        let is_tolerated = !(world.may_degrade && hosts::BAD_BACKUP_FAULTS.contains(&fault));
+        let happened = is_tolerated && self.apply_fault(world, fault).is_some();
         if happened {
             *self.done.entry(fault).or_default() += 1;
         }
@@ -232,6 +234,8 @@ impl Faults {
             Fault::MovedDirectory => self.moved_directory(world),
             Fault::RolledBack => self.rolled_back(world),
             Fault::Lies => self.one_lies(world),
+            Fault::LoseHost => self.lose_host(world),
+            Fault::SetMinimum => self.set_minimum(world),
             Fault::Upgrade | Fault::GoBack => unreachable!("only an operator replaces a binary"),
         }
     }
@@ -295,6 +299,9 @@ impl Faults {
     }
 
     fn may_damage(&self, world: &World, machine: usize) -> bool {
+        if world.may_degrade {
+            return false;
+        }
         let damaged = BTreeSet::from([machine]);
         self.beyond
             || world.damaged.contains(&machine)

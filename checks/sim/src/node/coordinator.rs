@@ -32,6 +32,8 @@ pub struct CoordinatorConfig {
     pub accepts_power_losses: bool,
     /// Whether balancing is on unless an operator says otherwise.
     pub balances: bool,
+    /// The fewest backups of a write, in a cluster that this coordinator creates.
+    pub min_replicas: u8,
 }
 
 /// A coordinator process.
@@ -64,6 +66,7 @@ impl CoordinatorNode {
             .partitioning_by(Some(config.partition_bytes), 1)
             .with_snapshots_after(config.snapshot_after)
             .accepting_power_losses(config.accepts_power_losses)
+            .with_min_replicas(config.min_replicas)
             .balancing_by_default(config.balances);
         Self {
             frontend: Frontend::new(core),

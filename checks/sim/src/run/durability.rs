@@ -23,6 +23,7 @@ impl Run {
             && let Some(state) = inspect::recorded(&self.world)
         {
             self.slot = slot;
+            self.report.was_degraded |= super::hosts::is_degraded(&state);
             for (point, server) in self.decisions.new_points(&state) {
                 let owner = (point == CrashPoint::Committed).then_some(server);
                 let machine =

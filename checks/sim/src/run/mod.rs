@@ -4,6 +4,7 @@ mod clients;
 mod durability;
 mod fronts;
 mod group;
+mod hosts;
 mod moves;
 mod network;
 mod operator;
@@ -78,6 +79,8 @@ pub struct Options {
     pub network: bool,
     /// Masters have standbys, servers also leave, and faults are aimed at takeovers.
     pub standbys: bool,
+    /// Three or four hosts have one or two servers each, writes may be degraded, and whole hosts fail.
+    pub machines: bool,
     /// How much of the trace is kept as text.
     pub lines: Lines,
 }
@@ -100,6 +103,7 @@ impl Options {
             power: false,
             network: false,
             standbys: false,
+            machines: false,
             lines: Lines::No,
         }
     }
@@ -175,6 +179,8 @@ pub struct RunReport {
     pub is_filled: bool,
     /// What standbys did.
     pub standbys: StandbyCounts,
+    /// Whether a head with a single backup was recorded, while that sufficed for writes.
+    pub was_degraded: bool,
     /// The last lines of the trace, if kept.
     pub lines: Vec<String>,
 }
@@ -321,6 +327,7 @@ impl Run {
             DriverStep::Fronts if !self.quiet => self.strike_front(),
             DriverStep::FailOver if !self.quiet => self.fail_over(),
             DriverStep::Adoption(machine) if !self.quiet => self.disturb_adoption(machine),
+            DriverStep::LoseHost if !self.quiet => self.lose_host(),
             DriverStep::Move => self.step_moves(),
             DriverStep::Cut => self.step_cut(),
             DriverStep::Power => self.step_power(),

@@ -67,10 +67,11 @@ const TAKEOVER_DURATION: Duration = Duration::from_secs(3);
 /// The share of those seeds in which masters differ in memory, so that some standbys need relief.
 const UNEVEN_PERCENT: u64 = 40;
 
-fn draw_replicas(rng: &mut Rng, seed: u64) -> u8 {
+fn draw_replicas(rng: &mut Rng, options: Options) -> u8 {
     let replicas = *rng.choose(&[1, 2, 2, 2, 3]);
     // Draws from a fork do not shift the seed's other draws.
-    match Rng::new(seed).fork(80).percent(4) {
+    match Rng::new(options.seed).fork(80).percent(4) {
+        _ if options.machines => 2,
         true => 0,
         false => replicas,
     }
@@ -81,10 +82,11 @@ impl Run {
         options.mixed |= Rng::new(options.seed).fork(85).percent(MIXED_PERCENT);
         options.mixed &= !options.power;
         let mut rng = Rng::new(options.seed).fork(77);
-        let replicas = draw_replicas(&mut rng, options.seed);
-        let group_only = rng.percent(10) && !options.power;
+        let replicas = draw_replicas(&mut rng, options);
+        let is_general = !options.power && !options.machines;
+        let group_only = rng.percent(10) && is_general;
         let mut settings = settings(&mut rng, replicas);
-        let mut power = options.power.then(|| PowerPlan::draw(options.seed, &mut settings));
+        let mut power = options.power.then(|| PowerPlan::draw(options, &mut settings));
         let replicas = usize::from(settings.replicas);
         let kind = power.as_ref().map(|plan| plan.kind);
         let is_gentle = group_only || kind == Some(PowerKind::BadDisk);
@@ -94,9 +96,13 @@ impl Run {
         let moves = RunMoves::draw(options, &mut world);
         let mut standbys = RunStandbys::draw(options, &mut world);
         power.iter_mut().for_each(|plan| plan.equip(&mut world, moves.is_some()));
-        add_coordinators(&mut rng, &mut world, options.mixed);
-        // Where only coordinators may be harmed, no server is replaced.
-        let frames = add_servers(&mut rng, &mut world, crowded, options.mixed && !group_only);
+        let frames = if options.machines {
+            super::hosts::add_hosts(&mut rng, &mut world, options.mixed)
+        } else {
+            add_coordinators(&mut rng, &mut world, options.mixed);
+            // Where only coordinators may be harmed, no server is replaced.
+            add_servers(&mut rng, &mut world, crowded, options.mixed && !group_only)
+        };
         let mut client_pool = RunClients::new(rng.fork(7), is_gentle, options.mixed);
         if kind == Some(PowerKind::Sudden) {
             client_pool.expect_losses();
@@ -108,11 +114,11 @@ impl Run {
             standbys.add_cold_objects(&mut world);
         }
         let deep = rng.percent(25);
-        let beyond = !group_only && (rng.percent(10) || replicas == 0) && !options.power;
+        let beyond = !group_only && (rng.percent(10) || replicas == 0) && is_general;
         let mut faults = new_faults(&rng, replicas, group_only, crowded);
         if beyond {
             faults.go_beyond();
-        } else if deep || faults.kills_masters() {
+        } else if (deep || faults.kills_masters()) && !options.machines {
             faults.may_lack(replicas);
         }
         faults.rare = RareFaults::new(rng.fork(8), group_only, beyond);
@@ -208,6 +214,9 @@ impl Run {
             }
             false => active,
         };
+        if options.machines {
+            self.world.schedule(start + calm + chance.micros(0..1_000_000), DriverStep::LoseHost);
+        }
         self.world.schedule(start + calm, DriverStep::Upgrade);
         self.world.schedule(start + calm, DriverStep::Fault);
         self.world.schedule(start + calm, DriverStep::Check);

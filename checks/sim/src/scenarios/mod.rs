@@ -13,6 +13,7 @@ mod identities;
 mod leases;
 mod lies;
 mod links;
+mod machines;
 mod moves;
 mod power;
 mod promises;
@@ -189,7 +190,8 @@ macro_rules! with_scenarios {
         moves::move_names_the_new_owner_to_a_client_without_a_map,
         moves::move_divides_the_quota,
         moves::move_without_room_is_refused_and_leaves_nothing,
-        moves::move_waits_for_every_coordinator,
+        moves::move_waits_for_every_coordinator_below_version_15,
+        moves::safety_63_a_rescue_finds_the_moves_that_its_coordinator_has_missed,
         moves::drain_empties_a_master_and_a_backup_with_k_copies_throughout,
         moves::move_ends_at_once_under_a_new_leader,
         balance::balance_follows_joins_and_drains_and_keeps_the_map_small,
@@ -229,6 +231,17 @@ macro_rules! with_scenarios {
         standbys::safety_102_nobody_waits_for_a_lease_that_was_returned,
         standbys::standby_that_lacks_memory_serves_at_once_and_is_relieved,
         standbys::standby_that_copies_is_shown_by_a_new_leader,
+        machines::machine_two_of_three_write_and_return_to_three_copies,
+        machines::safety_76_a_degraded_cluster_survives_the_one_loss_that_it_promises,
+        machines::safety_112_an_unreachable_backup_degrades_no_write,
+        machines::safety_112_the_minimum_holds_when_it_changes,
+        machines::safety_113_a_short_head_takes_no_write_before_it_is_recorded,
+        machines::safety_113_a_stale_replica_makes_no_power_loss,
+        machines::safety_114_no_write_is_degraded_within_the_lease_of_an_answer,
+        machines::machine_a_cold_start_waits_for_the_third_and_then_goes_on,
+        machines::machine_a_restarted_server_gets_its_tablets_and_keeps_its_replicas,
+        machines::machine_a_standby_takes_over_right_after_a_merge,
+        machines::safety_76_standbys_take_over_a_machine_unless_status_has_warned,
     } };
 }
 

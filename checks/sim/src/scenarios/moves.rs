@@ -5,7 +5,7 @@ use std::time::Duration;
 use ramkeep_wire::coordinator::{Answer, Request};
 use ramkeep_wire::moves::{Move, MoveStage};
 use ramkeep_wire::order::{LogEnd, LostTablet, OrderCommand, OrderReply, RecoveryOrder};
-use ramkeep_wire::{CertificateKey, EndedClients, KeyHash, LogPosition, MoveId};
+use ramkeep_wire::{CertificateKey, EndedClients, KeyHash, LogPosition, MoveId, ProtocolVersion};
 
 use super::power::LONG_SYNC_INTERVAL;
 use super::stage::{disk, ensure};
@@ -330,8 +330,45 @@ pub(super) fn move_without_room_is_refused_and_leaves_nothing(lines: Lines) -> P
     stage.close()
 }
 
-pub(super) fn move_waits_for_every_coordinator(lines: Lines) -> Played {
-    let (mut stage, target) = ScenarioStage::with_group(3, 3, lines)?.with_target()?;
+pub(super) fn safety_63_a_rescue_finds_the_moves_that_its_coordinator_has_missed(
+    lines: Lines,
+) -> Played {
+    for victim in 0..4 {
+        rescue_after_missed_moves(victim, lines)
+            .map_err(|why| format!("victim {victim}: {why}"))?;
+    }
+    Ok(())
+}
+
+/// The table moves on twice while a coordinator is down. Then the others are lost, with the master at the
+/// index `victim`, if there is one.
+fn rescue_after_missed_moves(victim: usize, lines: Lines) -> Played {
+    let (mut stage, second) = ScenarioStage::with_group(3, 3, lines)?.with_target()?;
+    let third = stage.add_master()?;
+    stage.pass(300);
+    let mut others = stage.coordinators.clone();
+    let survivor = others.remove(usize::from(others[0] == stage.leader()?));
+    stage.kill(survivor);
+    stage.move_table(stage.master, second)?;
+    stage.overwrite(KEYS, KEYS)?;
+    let id = stage.begin_move(stage.quarters(1, 2), second, third)?;
+    stage.until_moved(id)?;
+    stage.overwrite(KEYS, KEYS)?;
+    stage.write("x", "new")?;
+    for machine in others.iter().chain([stage.master, second, third].get(victim)) {
+        stage.kill(*machine);
+    }
+    stage.world.rescue(survivor)?;
+    stage.until_closed(id)?;
+    stage.until("all is served", ScenarioStage::is_served_by_live_masters)?;
+    stage.reads("x", "new")?;
+    stage.has_all_keys()?;
+    stage.close()
+}
+
+pub(super) fn move_waits_for_every_coordinator_below_version_15(lines: Lines) -> Played {
+    let (mut stage, target) =
+        ScenarioStage::of_release(ProtocolVersion::V14, 3, lines)?.with_target()?;
     let leader = stage.leader()?;
     let follower = stage.coordinators.iter().find(|machine| **machine != leader);
     stage.kill(*follower.ok_or("there are three")?);

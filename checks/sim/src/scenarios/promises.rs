@@ -2,7 +2,7 @@
 
 use ramkeep_monitor::domains::Domains;
 use ramkeep_monitor::promise::{Losses, Shortfall};
-use ramkeep_wire::coordinator::{Answer, Request, ShortageKind};
+use ramkeep_wire::coordinator::{Answer, Request, Shortage, ShortageKind};
 
 use super::stage::{ServerPlan, disk, ensure};
 use super::{Played, ScenarioStage};
@@ -19,18 +19,18 @@ const BATCH: usize = 4;
 
 /// The objects of a scenario.
 #[derive(Clone, Copy, Debug)]
-struct Objects {
-    count: usize,
-    bytes: usize,
+pub(super) struct Objects {
+    pub(super) count: usize,
+    pub(super) bytes: usize,
 }
 
-fn servers_in(domains: &str) -> Vec<ServerPlan> {
+pub(super) fn servers_in(domains: &str) -> Vec<ServerPlan> {
     domains.chars().map(ServerPlan::in_domain).collect()
 }
 
 impl ScenarioStage {
     /// What `status`, `doctor`, the dashboard and the metrics show.
-    fn shown_domains(&mut self) -> Result<Domains, String> {
+    pub(super) fn shown_domains(&mut self) -> Result<Domains, String> {
         let status = self.status()?;
         let draining = self.moves()?.draining;
         match (self.ask(Request::Domains)?, self.ask(Request::Copies)?) {
@@ -42,7 +42,7 @@ impl ScenarioStage {
     }
 
     /// Writes the objects with these numbers. Returns whether all were taken.
-    fn write_objects(
+    pub(super) fn write_objects(
         &mut self,
         numbers: std::ops::Range<usize>,
         bytes: usize,
@@ -84,14 +84,14 @@ impl ScenarioStage {
     }
 
     /// The machines are gone with their frames.
-    fn destroy(&mut self, machines: &[usize]) {
+    pub(super) fn destroy(&mut self, machines: &[usize]) {
         for machine in machines {
             self.world.kill(self.process(*machine), Death::PowerLoss);
         }
     }
 
     /// All objects return, and no loss is accepted.
-    fn serves_again(&mut self, objects: Objects) -> Played {
+    pub(super) fn serves_again(&mut self, objects: Objects) -> Played {
         let served = self.until("all is served", Self::is_served_by_live_masters);
         if let Err(why) = served {
             return Err(format!("{why}: {:?}", self.status()?.recoveries));
@@ -102,7 +102,7 @@ impl ScenarioStage {
     }
 
     /// New and empty servers replace the machines, and all objects return.
-    fn outlives(&mut self, machines: &[usize], objects: Objects) -> Played {
+    pub(super) fn outlives(&mut self, machines: &[usize], objects: Objects) -> Played {
         self.destroy(machines);
         self.add_servers(&servers_in("xyz"))?;
         self.serves_again(objects)
@@ -117,10 +117,10 @@ impl ScenarioStage {
         domains.servers.values().map(machines_of).collect()
     }
 
-    /// Whether `status` shows a shortage.
-    fn has_shortage(&self) -> Result<bool, String> {
+    /// The shortages that `status` shows.
+    pub(super) fn shortages(&self) -> Result<Vec<Shortage>, String> {
         let leader = self.world.coordinator(self.leader()?);
-        Ok(!leader.ok_or("it runs")?.core().shortages().is_empty())
+        Ok(leader.ok_or("it runs")?.core().shortages())
     }
 
     /// Fails unless the reason for which moves wait has this part.
@@ -245,8 +245,8 @@ pub(super) fn safety_76_drawn_clusters_survive_the_promised_losses(lines: Lines)
     SEEDS.into_iter().try_for_each(|seed| play(seed).map_err(|why| format!("seed {seed}: {why}")))
 }
 
-/// Writes batches until there are `most` objects, or `status` shows a shortage. Returns the stage,
-/// and the most objects that were there without one.
+/// Writes batches until there are `most` objects, or `status` shows a shortage for the loss of one
+/// server. Returns the stage, and the most objects that were there without one.
 fn fill_while_promised(
     seed: u64,
     most: usize,
@@ -269,7 +269,8 @@ fn fill_while_promised(
     while objects.count < most {
         let are_taken = stage.write_objects(objects.count..objects.count + BATCH, objects.bytes)?;
         stage.pass(60);
-        if !are_taken || stage.has_shortage()? {
+        if !are_taken || stage.shortages()?.iter().any(|shortage| !shortage.text.contains("domain"))
+        {
             break;
         }
         objects.count += BATCH;

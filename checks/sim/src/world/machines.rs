@@ -44,6 +44,7 @@ impl World {
                 snapshot_after: self.config.snapshot_after,
                 accepts_power_losses: self.accepts_power_losses,
                 balances: self.balances,
+                min_replicas: if self.may_degrade { 1 } else { self.config.settings.replicas },
             };
             let takes = self.config.sync[place % self.config.sync.len()];
             let disk = Disk::Journal(CoordinatorDisk::new(self.rng.bytes(), takes));
@@ -87,6 +88,16 @@ impl World {
             return None;
         };
         Some(self.add_server(config.roles, frames, config.memory))
+    }
+
+    /// The running coordinators and servers of a *host*: the machines that are dealt to one failure domain.
+    #[must_use]
+    pub fn running_on_host(&self, host: usize) -> Vec<usize> {
+        let all = self.coordinator_machines().chain(self.server_machines());
+        let running = all.filter(|machine| {
+            self.machines[*machine].process.is_some() && !self.is_stranger(*machine)
+        });
+        running.filter(|machine| machine % self.domains.len() == host).collect()
     }
 
     /// Adds a machine of the newest release, whatever the usual one is.

@@ -202,6 +202,8 @@ pub struct World {
     pub accepts_power_losses: bool,
     /// Whether coordinators that are added balance without being asked.
     pub balances: bool,
+    /// Whether a new cluster writes with a single backup while servers are missing.
+    pub may_degrade: bool,
     /// From how many live bytes the masters that are added have standbys, if at all.
     pub standby_from: Option<u64>,
     /// How long standbys and their masters wait for a crashed server to restart.
@@ -248,6 +250,7 @@ impl World {
             domains: Vec::new(),
             accepts_power_losses: false,
             balances: false,
+            may_degrade: false,
             standby_from: None,
             restart_grace: Duration::ZERO,
             ledger: None,

@@ -5,6 +5,10 @@ use super::{Mutant, backup, control, coordinator, master, rpc, server, snapshot}
 /// Faults that whole runs don't show, with where they are caught instead.
 pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     (
+        backup::REATTACH_AFTER_REBOOT,
+        "backup/tests/restart.rs: scrubbing soon replaces a damaged replica",
+    ),
+    (
         coordinator::ONE_WITNESS_IS_ENOUGH,
         "coordinator/src/core/cuts/fitness.rs: the cuts of most seeds are too short",
     ),

@@ -124,6 +124,7 @@ const OWN_SCENARIOS: &[&[(Mutant, &str)]] = &[
     DOMAIN_FAULTS,
     MOVE_FAULTS,
     STANDBY_FAULTS,
+    MACHINE_FAULTS,
 ];
 
 /// Faults of the coordinators, each with the scenario that is about it.
@@ -291,4 +292,21 @@ const STANDBY_FAULTS: &[(Mutant, &str)] = &[
     ),
     (master::ADOPTED_UNVERIFIED, "safety_101_a_damaged_adopted_replica_is_fetched_again"),
     (server::LEAVE_WITHOUT_FENCE, "safety_102_a_master_that_leaves_answers_nothing"),
+];
+
+/// Faults that show when a whole machine is lost, each with its scenario.
+const MACHINE_FAULTS: &[(Mutant, &str)] = &[
+    (master::SHORT_SEGMENT_IS_WHOLE, "machine_two_of_three_write_and_return_to_three_copies"),
+    (master::DEGRADE_WITHOUT_CRASH, "safety_112_an_unreachable_backup_degrades_no_write"),
+    (master::SHORT_HEAD_UNRECORDED, "safety_113_a_short_head_takes_no_write_before_it_is_recorded"),
+    (coordinator::PREFIX_IGNORES_SHORT_HEADS, "safety_113_a_stale_replica_makes_no_power_loss"),
+    (master::DEGRADE_AT_ONCE, "safety_114_no_write_is_degraded_within_the_lease_of_an_answer"),
+    (
+        coordinator::FORECAST_IGNORES_DOMAINS,
+        "safety_76_standbys_take_over_a_machine_unless_status_has_warned",
+    ),
+    (
+        coordinator::RESCUE_SEARCHES_NO_MOVE,
+        "safety_63_a_rescue_finds_the_moves_that_its_coordinator_has_missed",
+    ),
 ];

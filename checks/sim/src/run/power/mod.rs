@@ -15,7 +15,7 @@ use ramkeep_wire::{Micros, ServerId};
 
 use self::strikes::{Aim, PowerStep, Stop};
 pub use self::verdict::PowerCounts;
-use super::Run;
+use super::{Options, Run};
 use crate::check::ledger::Ledger;
 use crate::node::FrameDisk;
 use crate::rng::Rng;
@@ -69,8 +69,8 @@ pub(super) struct PowerPlan {
 }
 
 impl PowerPlan {
-    pub(super) fn draw(seed: u64, settings: &mut Settings) -> Self {
-        let mut rng = Rng::new(seed).fork(89);
+    pub(super) fn draw(run: Options, settings: &mut Settings) -> Self {
+        let mut rng = Rng::new(run.seed).fork(89);
         let segment = u64::from(settings.segment_size);
         let options = DiskOptions {
             sync_every: Duration::from_millis(*rng.choose(&[0, 40, 40, 200, 1_000, 1_000])),
@@ -78,8 +78,9 @@ impl PowerPlan {
             replica_memory: *rng.choose(&[None, Some(2 * segment), Some(8 * segment)]),
         };
         let kind = match rng.below(0..100) {
-            0..8 => PowerKind::BadDisk,
-            8..30 => PowerKind::Lossless,
+            // Three servers have no spare for a bad disk.
+            0..8 if !run.machines => PowerKind::BadDisk,
+            0..30 => PowerKind::Lossless,
             _ if options.sync_every.is_zero() => PowerKind::Lossless,
             _ => PowerKind::Sudden,
         };
@@ -88,7 +89,7 @@ impl PowerPlan {
         if kind == PowerKind::BadDisk || options.sync_every.is_zero() {
             settings.lease_us = 200_000;
         }
-        let scrapped = match rng.percent(15) && kind != PowerKind::BadDisk {
+        let scrapped = match rng.percent(15) && kind != PowerKind::BadDisk && !run.machines {
             true => rng.below(0..settings.replicas.into()) as usize,
             false => 0,
         };
@@ -137,7 +138,8 @@ impl PowerPlan {
         self.operator = world.add_admin(AdminConfig { number: u32::MAX, ..AdminConfig::default() });
         let backups: Vec<usize> =
             world.server_machines().filter(|machine| world.has_frames(*machine)).collect();
-        let has_others = world.config.settings.replicas > 1 && self.scrapped == 0;
+        let has_others =
+            world.config.settings.replicas > 1 && self.scrapped == 0 && !world.may_degrade;
         if self.kind == PowerKind::BadDisk || (has_others && self.rng.percent(30)) {
             self.bad = self.rng.pick(&backups);
         }

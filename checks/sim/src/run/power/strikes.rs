@@ -20,6 +20,8 @@ const TRIGGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long it waits for a stage of a takeover, and how often it looks for a ready standby first.
 const TAKEOVER_TRIGGER_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_STANDBY_POLLS: u32 = 20;
+/// A killed host is mostly declared crashed within this time.
+const DETECTION_TIME: Duration = Duration::from_millis(800);
 
 /// How a machine stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -174,7 +176,12 @@ impl PowerPlan {
         }
         self.episodes -= 1;
         let most = *self.rng.choose(&[30_000, 300_000, 1_200_000]);
-        let lasts = self.rng.micros(1_000..most);
+        let mut lasts = self.rng.micros(1_000..most);
+        let loses_host = world.may_degrade && self.rng.percent(60);
+        if loses_host {
+            lasts += DETECTION_TIME;
+            self.kill_host(world, lasts);
+        }
         self.plan(world, Duration::ZERO, PowerStep::Load);
         // Writes are under way when the power fails.
         let ahead = self.rng.micros(0..40_000);
@@ -190,6 +197,9 @@ impl PowerPlan {
         for _ in 0..*self.rng.choose(&[0, 0, 1, 2, 5]) {
             let after = self.rng.micros(0..lasts.as_micros() as u64);
             self.plan(world, after, PowerStep::PlainFault);
+        }
+        if loses_host {
+            return self.plan(world, lasts, PowerStep::Strike);
         }
         if world.standby_from.is_some() && self.rng.percent(70) {
             return self.plan(world, lasts, PowerStep::FailOver(MAX_STANDBY_POLLS));
@@ -263,6 +273,18 @@ impl PowerPlan {
             world.kill(process, Death::Kill);
             let after = self.rng.micros(1_000..700_000);
             self.plan(world, after, PowerStep::Return(machine));
+        }
+    }
+
+    /// Kills the processes of a host. They return shortly before or after `about` has passed.
+    fn kill_host(&mut self, world: &mut World, about: Duration) {
+        let away = about.mul_f64(0.8) + self.rng.micros(0..1_000_000);
+        for machine in world.running_on_host(self.rng.index(world.domains.len())) {
+            let may_die = !is_new(world, machine) && !world.is_sealing(machine);
+            if let Some(process) = world.machines[machine].process.filter(|_| may_die) {
+                world.kill(process, Death::Kill);
+                self.plan(world, away, PowerStep::Return(machine));
+            }
         }
     }
 

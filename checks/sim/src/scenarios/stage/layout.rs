@@ -1,9 +1,13 @@
 //! A stage whose servers are both master and backup, each of its own size and in a named domain.
 
 use ramkeep_wire::coordinator::Roles;
+use ramkeep_wire::standby::RESTART_GRACE;
 
 use super::{FRAMES, PARTITION, Played, REPLICAS, SEGMENT, ScenarioStage, add_scripted_client};
+use crate::check::ledger::Ledger;
+use crate::node::FrameDisk;
 use crate::trace::Lines;
+use crate::world::World;
 
 /// One server of such a stage.
 #[derive(Clone, Copy, Debug)]
@@ -27,8 +31,26 @@ impl ScenarioStage {
         plans: &[ServerPlan],
         lines: Lines,
     ) -> Result<Self, String> {
+        Self::laid_out(Self::world(REPLICAS, PARTITION, lines), 1, plans)
+    }
+
+    /// The same with three coordinators, and with degraded writes and standbys as they are by default.
+    pub(in crate::scenarios) fn of_machines(
+        plans: &[ServerPlan],
+        disk: Option<FrameDisk>,
+        lines: Lines,
+    ) -> Result<Self, String> {
         let mut world = Self::world(REPLICAS, PARTITION, lines);
-        let coordinators = world.add_coordinators(1);
+        world.may_degrade = true;
+        world.standby_from = Some(0);
+        world.restart_grace = RESTART_GRACE;
+        world.frame_disks.extend(disk);
+        world.ledger = disk.map(|_| Ledger::default());
+        Self::laid_out(world, 3, plans)
+    }
+
+    fn laid_out(mut world: World, group: u32, plans: &[ServerPlan]) -> Result<Self, String> {
+        let coordinators = world.add_coordinators(group);
         let mut stage = Self {
             master: world.machines.len(),
             world,
