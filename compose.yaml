@@ -1,4 +1,4 @@
-# Three coordinators and four servers on one machine. See docs/installing.md.
+# Three coordinators, four servers and a front on one machine. See docs/installing.md.
 x-process: &process
   image: ramkeep
   pull_policy: never
@@ -27,6 +27,8 @@ services:
         for name in c1 c2 c3; do [ -d $$name ] || ramkeep cert coordinator $$name; done
         for name in s1 s2 s3 s4; do [ -d $$name ] || ramkeep cert server $$name; done
         [ -d operator ] || ramkeep cert operator operator
+        [ -d front ] || ramkeep cert resp front --hosts front,localhost,127.0.0.1
+        [ -d app ] || ramkeep cert client app
     volumes: [certificates:/etc/ramkeep]
   c1:
     <<: *process
@@ -59,6 +61,11 @@ services:
     <<: *process
     command: server --listen 0.0.0.0:7110 --advertise s4:7110 --certificate /etc/ramkeep/s4 --data frames
     volumes: [certificates:/etc/ramkeep:ro, s4:/var/lib/ramkeep]
+  front:
+    <<: *process
+    command: resp --listen 0.0.0.0:6379 --certificate /etc/ramkeep/front
+    volumes: [certificates:/etc/ramkeep:ro]
+    ports: ["127.0.0.1:6379:6379"]
   cli:
     image: ramkeep
     pull_policy: never
