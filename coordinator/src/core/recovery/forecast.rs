@@ -17,6 +17,8 @@ use crate::mutants;
 
 /// Of added `--memory`, about two thirds is room for a takeover.
 const MEMORY_PER_ROOM: (u64, u64) = (3, 2);
+/// A restart needs `1 / RESTART_MARGIN_DIVISOR` more frames than its copy, because backups keep some for heads.
+const RESTART_MARGIN_DIVISOR: u64 = 4;
 
 /// The size of a shortage, and its description.
 type Lack = Option<(u64, String)>;
@@ -119,8 +121,8 @@ struct AfterLoss<'a> {
     data: MasterStats,
     /// The masters among which it would be divided.
     masters: Vec<ServerId>,
-    /// The segments that fit if the servers restart at once. `None` unless these need more copies then.
-    fit_at_restart: Option<u64>,
+    /// The backups that a write needs once the servers have restarted.
+    copies_at_restart: u8,
 }
 
 impl<'a> AfterLoss<'a> {
@@ -128,17 +130,14 @@ impl<'a> AfterLoss<'a> {
     fn of(view: &RecoveryView<'a>, gone: &'a [ServerId]) -> Option<Self> {
         let data =
             gone.iter().filter_map(|server| view.master_stats(*server)).reduce(MasterStats::and)?;
-        let before = view;
+        let copies_at_restart = view.copies;
         let mut view = view.clone();
         view.backups.retain(|server, _| !gone.contains(server));
         view.copies = view.state.required_backups(|server| view.backups.contains_key(&server));
         let servers = view.state.servers().iter();
         let ready = servers.filter(|(id, server)| server.is_ready_master() && !gone.contains(id));
         let masters = view.staying(ready.map(|(id, _)| id).collect(), 1);
-        let fit_at_restart = (view.copies < before.copies).then(|| {
-            placeable(&before.free_frames_of(&before.shared_backups()), before.copies.into())
-        });
-        Some(Self { view, gone, data, masters, fit_at_restart })
+        Some(Self { view, gone, data, masters, copies_at_restart })
     }
 
     fn room(&self, master: ServerId) -> u64 {
@@ -229,8 +228,13 @@ impl<'a> AfterLoss<'a> {
             format!("the other backups have only {free:?} free")
         } else if !self.could_copy(segments * segment) {
             "the servers with memory for it find too few on their backups".to_owned()
-        } else if self.fit_at_restart.is_some_and(|fit| fit < segments) {
-            "after its restart the backups have too few for all copies".to_owned()
+        } else if self.copies_at_restart > view.copies
+            && placeable(&free, self.copies_at_restart.into())
+                < segments + segments / RESTART_MARGIN_DIVISOR
+        {
+            format!(
+                "a restart needs about {segments} on each other backup, and these have {free:?} free"
+            )
         } else {
             return None;
         };
