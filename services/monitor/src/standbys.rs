@@ -126,8 +126,8 @@ impl Failover {
             };
             let is_known = standby != StandbyStatus::Unknown && status.settings.replicas > 0;
             let machines = machines.min(ids.len() - 1) as u64;
-            let needs_server =
-                status.settings.replicas > 0 && !has_successor(master, status, minimum);
+            let needs_server = status.settings.replicas > 0
+                && !(has_successor(master, status, minimum) && could_be_replayed(master, status));
             let outage = stats(master).filter(|_| is_known && !needs_server).map(|stats| {
                 let factors = OutageFactors::of(&stats, &status.settings);
                 expected_outage(OutageFactors { machines, behind, ..factors })
@@ -162,6 +162,16 @@ impl Failover {
 
 fn stats(server: &ServerReport) -> Option<MasterStats> {
     server.heartbeat.as_ref()?.master
+}
+
+/// Whether the other masters have memory for this one's data. One that has not reported may have.
+fn could_be_replayed(master: &ServerReport, status: &ClusterStatus) -> bool {
+    let others = up_servers(status)
+        .filter(|server| server.entry.roles.master && server.entry.server != master.entry.server);
+    let room = others
+        .map(|server| stats(server).map_or(u64::MAX, |stats| stats.room))
+        .fold(0, u64::saturating_add);
+    stats(master).is_none_or(|stats| stats.takes() <= room)
 }
 
 /// Whether another master would still have enough backups after the crash of this one.

@@ -38,7 +38,9 @@ pub(super) fn check(status: &ClusterStatus, evidence: &Evidence<'_>, found: &mut
     found.extend(degraded(status, evidence));
     segments(status, found);
     if let Some(all) = evidence.domains {
-        domains(all, status.settings.replicas.into(), found);
+        let backups =
+            evidence.redundancy.map_or(status.settings.replicas, |known| known.of_new_writes);
+        domains(all, backups.into(), found);
     }
 }
 

@@ -74,6 +74,7 @@ fn no_time_is_promised_if_too_few_servers_would_remain() {
     assert!(!needs_server(|_| {}));
     assert!(!needs_server(|it| it.servers[1].entry.roles.backup = false));
     assert!(needs_server(|it| it.settings.replicas = 2));
+    assert!(needs_server(|it| heartbeat(it, 0).master.as_mut().unwrap().live = 5 * GIB));
     assert!(needs_server(|it| it.servers[2].entry.state = ServerState::Crashed));
     assert!(needs_server(|it| (1..3).for_each(|at| it.servers[at].entry.roles.master = false)));
 }
