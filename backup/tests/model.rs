@@ -64,7 +64,7 @@ struct Shown {
 #[derive(Default)]
 struct Model {
     new: BTreeMap<SegmentId, Held>,
-    old: BTreeMap<SegmentId, Shown>,
+    old: BTreeMap<SegmentId, (Shown, Vec<u8>)>,
 }
 
 impl Model {
@@ -74,7 +74,7 @@ impl Model {
         if message.has(flags::CLOSED) && !complete {
             return Refused;
         }
-        if !self.new.contains_key(&message.segment) {
+        if !self.new.contains_key(&message.segment) && !self.reattach(message) {
             if !message.has(flags::OPEN) {
                 return Unknown;
             }
@@ -90,16 +90,30 @@ impl Model {
         status
     }
 
+    /// A closed replica counts again after a restart, if a message without bytes closes it in the same way.
+    fn reattach(&mut self, message: &Replicate<'_>) -> bool {
+        let Some((shown, bytes)) = self.old.get(&message.segment).cloned() else { return false };
+        let matches = message.bytes.is_empty()
+            && message.flags & (flags::OPEN | flags::CLOSED) == flags::CLOSED
+            && shown.closed
+            && (shown.length, shown.certificate) == (message.length, message.certificate);
+        if matches {
+            let current = Some(Shown { inherited: false, ..shown });
+            self.new.insert(message.segment, Held { epoch: shown.epoch, bytes, shown: current });
+        }
+        matches
+    }
+
     fn restart(&mut self) {
         for (segment, held) in std::mem::take(&mut self.new) {
             if let Some(shown) = held.shown {
-                self.old.insert(segment, Shown { inherited: true, ..shown });
+                self.old.insert(segment, (Shown { inherited: true, ..shown }, held.bytes));
             }
         }
     }
 
     fn shown(&self) -> Vec<(SegmentId, Shown)> {
-        let mut all: BTreeMap<_, _> = self.old.clone();
+        let mut all = BTreeMap::from_iter(self.old.iter().map(|(id, (shown, _))| (*id, *shown)));
         all.extend(self.new.iter().filter_map(|(id, held)| Some((*id, held.shown?))));
         all.into_iter().collect()
     }
@@ -256,6 +270,25 @@ impl Run {
         }
         Ok(())
     }
+}
+
+/// Random messages rarely close one replica on both sides of a restart, so this tries each such message.
+#[test]
+fn messages_to_an_inherited_replica_make_what_the_model_makes() -> Result<(), TestCaseError> {
+    let send =
+        |epoch, from, to, flags| Act::Send { segment: 0, epoch, from, to, flags, wrong: None };
+    for flags in 0..16 {
+        for epoch in 1..4 {
+            for (from, to) in [(0, 200), (100, 100), (100, 200), (200, 200), (200, LENGTH)] {
+                let message = send(epoch, from, to, flags);
+                let closed = [send(2, 0, 0, OPEN), send(2, 0, 200, CLOSE)];
+                let restarted = [Act::Restart, message.clone(), Act::Restart, message];
+                let mut run = Run::new();
+                closed.iter().chain(&restarted).try_for_each(|act| run.step(act))?;
+            }
+        }
+    }
+    Ok(())
 }
 
 proptest! {
