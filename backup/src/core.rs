@@ -407,7 +407,7 @@ impl<S: FrameStore> Backup<S> {
     }
 
     /// Whether a message is valid, regardless of the replica's state.
-    fn well_formed(&self, master: ServerId, message: &Replicate<'_>) -> bool {
+    pub(crate) fn well_formed(&self, master: ServerId, message: &Replicate<'_>) -> bool {
         let end = (message.offset as usize).checked_add(message.bytes.len());
         let complete = message.has(flags::COMPLETE);
         master != ServerId(0)
@@ -445,7 +445,7 @@ impl<S: FrameStore> Backup<S> {
     }
 
     /// Applies a well-formed message, and writes the replica's new state into `ack`.
-    fn replicate(
+    pub(crate) fn replicate(
         &mut self,
         now: Micros,
         name: ReplicaName,
@@ -516,7 +516,7 @@ impl<S: FrameStore> Backup<S> {
 
 /// An acknowledgement that describes no replica.
 #[inline]
-fn empty_ack(segment: SegmentId, status: ReplicateStatus) -> ReplicateAck {
+pub(crate) fn empty_ack(segment: SegmentId, status: ReplicateStatus) -> ReplicateAck {
     ReplicateAck { segment, epoch: ReplicationEpoch(0), length: 0, status, flags: 0, lease_us: 0 }
 }
 

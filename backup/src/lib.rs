@@ -24,6 +24,7 @@ pub mod mutants;
 mod reattaching;
 mod replica;
 mod requests;
+mod securing;
 #[cfg(feature = "shell")]
 pub mod shell;
 mod simulated_disk;

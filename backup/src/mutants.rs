@@ -40,4 +40,6 @@ planted::mutants! {
     REUSE_LENT_FRAME = "reuse-lent-frame",
     /// Backup: reattaches a replica from before a reboot, although it has no checkpoint.
     REATTACH_AFTER_REBOOT = "reattach-after-reboot",
+    /// Backup: reports the end of a log as secured before it is synced.
+    SECURED_UNSYNCED = "secured-unsynced",
 }

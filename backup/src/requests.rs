@@ -90,6 +90,9 @@ impl<S: FrameStore> Backup<S> {
                 }
                 answer
             }
+            BackupRequest::SecureEnd { master, end, part } => {
+                self.secure_end(now, from, master, &end, part).into()
+            }
             BackupRequest::ReturnLease { master } if from.as_server() == Some(master) => {
                 self.masters.release_lease(master);
                 BackupResponse::Done.into()
@@ -119,7 +122,7 @@ impl<S: FrameStore> Backup<S> {
 
     /// A master sees its own replicas. Anyone else sees them for recovery: the master is fenced
     /// here first, and the last lease granted to it has run out (SAFETY 5).
-    fn check_access(
+    pub(crate) fn check_access(
         &self,
         now: Micros,
         from: Party,

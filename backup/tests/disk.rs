@@ -9,6 +9,7 @@ use ramkeep_backup::{
 use ramkeep_wire::backup::{BackupRequest, BackupResponse, ReplicaInfo};
 use ramkeep_wire::disk::{DiskLimit, DiskState, SyncMark};
 use ramkeep_wire::envelope::{self, Header, Kind};
+use ramkeep_wire::order::LogEnd;
 use ramkeep_wire::replicate::{ReplicateAck, ReplicateStatus, flags};
 use ramkeep_wire::*;
 
@@ -172,6 +173,40 @@ fn a_replica_that_cannot_change_proves_its_end_after_a_reboot() {
         let replica = machine.replica(&segment).unwrap();
         assert!(replica.length == 700 && machine.proves_end(&replica));
     }
+}
+
+#[test]
+fn a_secured_end_survives_a_power_failure_on_a_backup_that_lacked_it() {
+    for restarts in [false, true] {
+        let mut machine = Machine::new(every(SECOND));
+        let mut segment = Segment::new(MASTER, 1);
+        machine.send(segment.grow(700), 0, OPEN);
+        let mut machine = if restarts { machine.restart() } else { machine };
+        machine.backup.fence(MASTER);
+        machine.now = NOW + 10 * SECOND;
+        machine.sync();
+        let certificate = segment.grow(200).certificate(900, false);
+        let end = LogEnd { segment: segment.id, length: 900, epoch: segment.epoch, certificate };
+        let mut part = None;
+        loop {
+            let request = BackupRequest::SecureEnd { master: MASTER, end, part: part.take() };
+            let leader = Party::coordinator(PeerId(1));
+            match machine.backup.handle_request(machine.now, leader, request).response {
+                BackupResponse::Lacks(at) => {
+                    part = Some((at, segment.bytes[at as usize..].to_vec()));
+                }
+                BackupResponse::NotYet { .. } => assert!(machine.sync() > 0),
+                BackupResponse::Done => break,
+                other => panic!("{other:?}"),
+            }
+        }
+        assert_eq!(machine.reboot(|| false).replica(&segment).unwrap().length, 900);
+    }
+}
+
+planted::caught! {
+    ramkeep_backup::mutants::SECURED_UNSYNCED =>
+        a_secured_end_survives_a_power_failure_on_a_backup_that_lacked_it,
 }
 
 /// Sends a message over a connection, and returns the acknowledgements that leave at once.

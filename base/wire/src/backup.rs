@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::certificate::{Certificate, SegmentKind};
 use crate::ids::{BootId, ReplicationEpoch, SegmentId, ServerId};
+use crate::order::LogEnd;
 use crate::postcards::{Malformed, decode_front};
 
 /// A request to a backup.
@@ -75,6 +76,16 @@ pub enum BackupRequest {
     ReturnLease {
         /// The master, which must be the sender.
         master: ServerId,
+    },
+    /// Extends a crashed master's last head to the decided end, if a shorter replica is here, and syncs
+    /// all its replicas. The answer is `Done`, `NotYet` or `Lacks`. Needs cluster version 15.
+    SecureEnd {
+        /// The crashed master.
+        master: ServerId,
+        /// The decided end of its log.
+        end: LogEnd,
+        /// The offset that `Lacks` has named, and the head's bytes from there.
+        part: Option<(u32, Vec<u8>)>,
     },
 }
 
@@ -149,6 +160,8 @@ pub enum BackupResponse {
     },
     /// The request is invalid, or the sender may not make it.
     Refused(String),
+    /// To `SecureEnd`: the replica lacks the bytes from this offset on.
+    Lacks(u32),
 }
 
 impl BackupResponse {

@@ -237,6 +237,9 @@ impl World {
             return None;
         }
         let fake = self.servers.get(&server).filter(|fake| !fake.is_deaf)?;
+        if let BackupRequest::SecureEnd { .. } = request {
+            return Some((BackupResponse::Done, Vec::new()));
+        }
         let (BackupRequest::Inventory { master, .. } | BackupRequest::Fetch { master, .. }) =
             request
         else {
