@@ -156,4 +156,8 @@ planted::mutants! {
     RESCUE_SEARCHES_NO_MOVE = "rescue-searches-no-move",
     /// Leader: predicts shortages only for the loss of one server.
     FORECAST_IGNORES_DOMAINS = "forecast-ignores-domains",
+    /// Recovery: later partitions take another end than the ones that are served.
+    TWO_ENDS_OF_A_LOG = "two-ends-of-a-log",
+    /// Recovery: the first of several partitions is served before all backups have the end.
+    END_UNSECURED = "end-unsecured",
 }

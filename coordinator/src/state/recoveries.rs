@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ramkeep_wire::coordinator::{Refused, Tablet, TabletState};
 use ramkeep_wire::limits::{MAX_TABLETS, MAX_TABLETS_PER_TABLE};
 use ramkeep_wire::order::{LogEnd, LostTablet, TabletGrant};
-use ramkeep_wire::{AttemptId, HeldAttempt, LogPosition, ServerId, TableId};
+use ramkeep_wire::{AttemptId, HeldAttempt, LogPosition, ProtocolVersion, ServerId, TableId};
 use serde::{Deserialize, Serialize};
 
 use super::tables::{Tables, grant, takeover_of};
@@ -68,6 +68,9 @@ pub struct PlannedRecoveries {
     by_master: BTreeMap<ServerId, RecoveryRecord>,
     /// The attempt counts of plans that were abandoned or lost in a rescue, so no number is reused.
     tried: BTreeMap<ServerId, u32>,
+    /// The plans of which a partition is recovered. They are stored apart, with version 15.
+    #[serde(skip)]
+    pub(super) partly_recovered: BTreeSet<ServerId>,
 }
 
 impl PlannedRecoveries {
@@ -85,6 +88,11 @@ impl PlannedRecoveries {
     pub(crate) fn may_be_forgotten(&self, master: ServerId) -> bool {
         let planned = self.by_master(master).map(|record| &record.attempts);
         planned.or(self.tried.get(&master)).is_some_and(|tried| *tried >= SKIPPED_IDS)
+    }
+
+    /// Whether some tablets of this master were recovered with the decided end, and others wait.
+    pub(crate) fn is_partly_recovered(&self, master: ServerId) -> bool {
+        self.partly_recovered.contains(&master)
     }
 
     /// The recovery of this master, once it is planned.
@@ -296,6 +304,9 @@ impl State {
     ) {
         let taken: BTreeMap<_, _> = taken.iter().copied().collect();
         self.tables.replayed(master, by, &taken);
+        if self.version >= ProtocolVersion::V15 {
+            self.recoveries.partly_recovered.insert(master);
+        }
         self.settle_recovery(master);
         self.map_changed();
     }
@@ -347,6 +358,7 @@ impl State {
     /// Abandons a plan: its unreplayed tablets are down again. This counts as a change even without
     /// a plan, so that the leader searches again.
     pub(super) fn give_up_plan(&mut self, master: ServerId) {
+        self.recoveries.partly_recovered.remove(&master);
         self.recoveries.changes += 1;
         if let Some(record) = self.recoveries.by_master.remove(&master) {
             self.recoveries.tried.insert(master, record.attempts);
@@ -380,6 +392,7 @@ impl State {
         }
         if !waits {
             self.recoveries.tried.remove(&master);
+            self.recoveries.partly_recovered.remove(&master);
             if self.recoveries.by_master.remove(&master).is_some() {
                 self.recoveries.changes += 1;
             }

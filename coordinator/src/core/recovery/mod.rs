@@ -24,6 +24,7 @@ mod report;
 mod rescued;
 mod room;
 mod search;
+mod securing;
 mod standby;
 mod steps;
 mod view;
@@ -194,9 +195,25 @@ impl Recoveries {
     ) -> Option<Vec<DamagedReplica>> {
         let master = self.queries.answered(token)?;
         let progress = self.active.get_mut(&master)?;
+        let response = answer.as_ref().map(|(response, _)| response);
+        if progress
+            .securing
+            .as_mut()
+            .is_some_and(|securing| securing.answered(now, server, token, response))
+        {
+            return Some(Vec::new());
+        }
         let dead = steps::crashed_log(state, master)?;
         let SearchPhase::Searching(search) = &mut progress.phase else { return None };
         search.answered(now, &dead, &mut progress.finder, server, token, answer);
+        if let Some(head) = progress.finder.decided_head.take()
+            && let Some(securing) = &mut progress.securing
+        {
+            securing.offer_head(now, head);
+            if !progress.searches_again() {
+                progress.end_search();
+            }
+        }
         let damaged = progress.finder.quarantined();
         Some(damaged.map(|(backup, segment)| DamagedReplica { backup, master, segment }).collect())
     }

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ramkeep_wire::coordinator::Loss;
-use ramkeep_wire::order::{Estimate, TabletGrant};
-use ramkeep_wire::{EndedRound, ListVersion, Micros, ServerId};
+use ramkeep_wire::order::{Estimate, LogEnd, TabletGrant};
+use ramkeep_wire::{EndedRound, ListVersion, Micros, ProtocolVersion, ServerId};
 
 use super::budget::PlanResources;
 use super::end::{CrashedBackups, EndFinder, FoundEnd, PowerCut};
 use super::rescued::RescueDoubt;
 use super::search::EndSearch;
+use super::securing::EndSecuring;
 use crate::limits::RECOVERY_BACKOFF;
 use crate::mutants;
 use crate::state::State;
@@ -102,6 +103,8 @@ pub(super) struct RecoveryProgress {
     pub(super) gone: CrashedBackups,
     pub(super) phase: SearchPhase,
     pub(super) found: Option<FoundEnd>,
+    /// Set while the log has several partitions, of which none is served.
+    pub(super) securing: Option<EndSecuring>,
     /// The newest backup that took part in finding it.
     pub(super) newest_searched: Option<ServerId>,
     /// Commands proposed and not decided.
@@ -191,13 +194,23 @@ impl RecoveryProgress {
             let replay = old.remove(&part.attempt);
             self.replays.insert(part.attempt, replay.unwrap_or_default());
         }
+        let is_divided = parts.len() > 1 || self.down > 0;
+        let needs_securing = is_divided
+            && state.cluster_version() >= ProtocolVersion::V15
+            && !state.recoveries().is_partly_recovered(master)
+            && !mutants::END_UNSECURED.is_planted();
+        let end =
+            record.map(|record| record.end).filter(|end| needs_securing && *end != LogEnd::NOTHING);
+        if end != self.securing.as_ref().map(|securing| securing.end) {
+            self.securing = end.map(EndSecuring::new);
+        }
         match record {
             Some(_) if self.moments.planned.is_none() => {
                 self.moments.planned = Some(now);
                 self.missing = None;
             }
             // The search after a failed replay continues.
-            Some(_) if self.replay_failed() => return,
+            Some(_) if self.replay_failed() || self.searches_again() => return,
             Some(_) => {}
             // The plan was abandoned.
             None if self.moments.planned.take().is_some() => {
@@ -235,15 +248,21 @@ impl RecoveryProgress {
         self.replays.values().any(AttemptProgress::replay_failed)
     }
 
+    /// Whether a planned recovery needs a search: a replay has failed, or a backup lacks the end.
+    pub(super) fn searches_again(&self) -> bool {
+        (self.replay_failed() && !self.checked)
+            || self.securing.as_ref().is_some_and(EndSecuring::wants_head)
+    }
+
     pub(super) fn due(&self) -> Option<Micros> {
         let poll = self.next_backup_check.filter(|_| self.proposed == 0);
-        self.step_due().into_iter().chain(poll).min()
+        let securing = self.securing.as_ref().and_then(EndSecuring::due);
+        self.step_due().into_iter().chain(poll).chain(securing).min()
     }
 
     fn step_due(&self) -> Option<Micros> {
         // If a replay failed although the log is complete, no further search is due.
-        let searches =
-            (self.replay_failed() && !self.checked) || (self.lost == 0 && self.found.is_none());
+        let searches = self.searches_again() || (self.lost == 0 && self.found.is_none());
         let idle = self.down == 0 && !searches;
         if idle || self.proposed > 0 {
             return None;

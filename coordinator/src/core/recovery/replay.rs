@@ -39,7 +39,9 @@ impl Recoveries {
             OrderReply::Recovered(at) | OrderReply::Adopted(at)
                 if at.len() == recovery.tablets.len() =>
             {
-                if replay.proposed {
+                if replay.proposed
+                    || progress.securing.as_ref().is_some_and(|securing| !securing.is_done())
+                {
                     return false;
                 }
                 replay.proposed = true;

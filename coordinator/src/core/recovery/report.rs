@@ -11,6 +11,7 @@ use super::budget::Budget;
 use super::end::and_more;
 use super::progress::{AttemptStatus, Moments, Obstacle, RecoveryProgress, SearchPhase};
 use super::room::size;
+use super::securing::EndSecuring;
 use super::view::RecoveryView;
 use super::{EndedRecovery, Recoveries};
 use crate::core::view::LeaderView;
@@ -182,6 +183,9 @@ fn replays(
 ) -> (String, bool) {
     let mut stuck = false;
     let mut texts = Vec::new();
+    if let Some(backup) = progress.securing.as_ref().and_then(EndSecuring::awaited) {
+        texts.push(format!("{backup:?} copies and syncs the end of the log"));
+    }
     for part in &record.partitions {
         let by = part.by;
         let replay = progress.replays.get(&part.attempt);

@@ -45,6 +45,11 @@ impl RecoveryProgress {
     ) {
         let view = round.view;
         self.restore_takeover(master, round);
+        if let Some(securing) = &mut self.securing {
+            securing.poll(view.now, master, &view.live_backups(master), &mut |server, request| {
+                round.ask(master, server, request)
+            });
+        }
         if self.proposed > 0 || view.state.moves().doubts(master) {
             return;
         }
@@ -60,8 +65,7 @@ impl RecoveryProgress {
             self.found = None;
         }
         // After a failed replay, search again: a replica may have been lost since.
-        let searches =
-            record.map_or(self.found.is_none(), |_| self.replay_failed() && !self.checked);
+        let searches = record.map_or(self.found.is_none(), |_| self.searches_again());
         if (self.down == 0 && !searches) || self.next_step > view.now || self.proposed > 0 {
             return;
         }
@@ -259,5 +263,6 @@ pub(super) fn crashed_log(state: &State, master: ServerId) -> Option<CrashedLog>
         epochs: epochs.map(|(id, recorded)| (*id, recorded.epoch)).collect(),
         accepted: state.losses().of(master).cloned(),
         decided: state.recoveries().by_master(master).map(|record| record.end),
+        is_partly_recovered: state.recoveries().is_partly_recovered(master),
     })
 }

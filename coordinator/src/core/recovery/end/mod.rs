@@ -10,7 +10,7 @@
 //!    27).
 //! 4. The end is the longest replica of the last head, open or closed. So an outdated replica loses
 //!    no data while an honest one exists. Every honest replica has all acknowledged writes, so
-//!    another may become the end while the longest is absent.
+//!    another may become the end while the longest is absent, until a partition is recovered.
 //! 5. The only exception is a loss that an operator accepted. It must cover all that is missing. If
 //!    no head counts, it must also assert that every backup that may have one is dead (SAFETY 19).
 //! 6. A replica that a newer version wrote is neither damaged nor missing. If the search must read
@@ -57,6 +57,8 @@ pub(super) struct CrashedLog {
     pub(super) accepted: Option<Loss>,
     /// The decided end, if any. It stays valid while a backup holds it.
     pub(super) decided: Option<LogEnd>,
+    /// Whether tablets were recovered with the decided end. Any other end is then a loss.
+    pub(super) is_partly_recovered: bool,
 }
 
 /// A replica and the live backup that holds it.
@@ -135,6 +137,8 @@ pub(super) struct EndFinder {
     pub(super) suspects: Suspects,
     /// The latest takeover of which a verified head has the mark.
     pub(super) mark: Option<TakeoverMark>,
+    /// The bytes of the decided end's head, if it was just verified.
+    pub(super) decided_head: Option<Vec<u8>>,
 }
 
 /// The fields of a claim that differ within one log, and the certificate's hash.
@@ -174,6 +178,33 @@ impl CrashedLog {
         };
         loss.tail.is_none_or(covers_tail)
             && loss.segments.iter().all(|segment| accepted.segments.contains(segment))
+    }
+
+    /// Turns any other end than the decided one into a loss that an operator must name (SAFETY 118).
+    fn keep_decided_end(&self, step: FinderStep, gone: &CrashedBackups) -> FinderStep {
+        const WHY: &str = "some tablets were recovered with writes that no live backup has \
+                           any more, so a transaction may be torn";
+        match step {
+            FinderStep::Found(FoundEnd { end, .. }) if Some(end) != self.decided => {
+                let loss = Loss {
+                    dead: gone.backups.clone(),
+                    segments: self
+                        .accepted
+                        .as_ref()
+                        .map(|loss| loss.segments.clone())
+                        .unwrap_or_default(),
+                    tail: Some(LogPosition::new(end.segment, end.length)),
+                };
+                match self.has_given_up(&loss) {
+                    true => step,
+                    false => FinderStep::Stuck(UnknownEnd { missing: Some(loss), ..WHY.into() }),
+                }
+            }
+            FinderStep::Stuck(UnknownEnd { missing, power_cut: Some(_), .. }) => {
+                FinderStep::Stuck(UnknownEnd { missing, ..WHY.into() })
+            }
+            step => step,
+        }
     }
 
     fn gave_up(&self, segment: SegmentId) -> bool {
@@ -246,6 +277,9 @@ impl EndFinder {
                 if let Some(why) = self.too_new.get(&head_claim(&held.replica)) =>
             {
                 FinderStep::Stuck(format!("{why}: upgrade this coordinator").as_str().into())
+            }
+            step if dead.is_partly_recovered && !mutants::TWO_ENDS_OF_A_LOG.is_planted() => {
+                dead.keep_decided_end(step, gone)
             }
             step => step,
         }
@@ -338,6 +372,9 @@ impl EndFinder {
                 let mark = facts.digest.as_deref().and_then(TakeoverMark::of);
                 self.mark = self.mark.into_iter().chain(mark).max_by_key(|mark| mark.takeover);
                 self.facts.insert(head_claim(replica), facts);
+                if dead.decided.is_some_and(|end| end.segment == replica.segment) {
+                    self.decided_head = Some(contents.to_vec());
+                }
                 true
             }
             Err(SegmentError::TooNew(why)) => {

@@ -62,25 +62,25 @@ struct Listing {
 
 /// A query that is in flight or scheduled.
 #[derive(Clone, Copy, Debug)]
-struct Query {
-    asked: Option<u64>,
-    due: Micros,
+pub(super) struct Query {
+    pub(super) asked: Option<u64>,
+    pub(super) due: Micros,
 }
 
 impl Query {
-    fn due(at: Micros) -> Self {
+    pub(super) fn due(at: Micros) -> Self {
         Self { asked: None, due: at }
     }
 
     /// Sends the query if it is due.
-    fn ask(&mut self, now: Micros, ask: impl FnOnce() -> Option<u64>) {
+    pub(super) fn ask(&mut self, now: Micros, ask: impl FnOnce() -> Option<u64>) {
         if self.asked.is_none() && self.due <= now {
             self.asked = ask();
             self.due = now + SHORT_RETRY_DELAY;
         }
     }
 
-    fn retry_after(&mut self, now: Micros, wait: Duration) {
+    pub(super) fn retry_after(&mut self, now: Micros, wait: Duration) {
         *self = Self::due(now + wait);
     }
 }
@@ -397,7 +397,7 @@ impl Listing {
 const MIN_WAIT: Duration = Duration::from_millis(1);
 
 /// How long to wait for a backup that is not ready.
-fn retry_delay(asked_micros: u64) -> Duration {
+pub(super) fn retry_delay(asked_micros: u64) -> Duration {
     Duration::from_micros(asked_micros).clamp(MIN_WAIT, RECOVERY_BACKOFF.min)
 }
 

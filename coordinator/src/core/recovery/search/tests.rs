@@ -21,6 +21,7 @@ fn dead() -> CrashedLog {
         epochs: BTreeMap::new(),
         accepted: None,
         decided: None,
+        is_partly_recovered: false,
     }
 }
 

@@ -91,6 +91,7 @@ fn dead() -> CrashedLog {
         epochs: BTreeMap::new(),
         accepted: None,
         decided: None,
+        is_partly_recovered: false,
     }
 }
 
