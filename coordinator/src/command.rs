@@ -357,6 +357,15 @@ pub enum Command {
         /// The next one that a master knows. It is in doubt. `None` ends the search.
         found: Option<Move>,
     },
+    /// Keeps the table of this name on one master with the other such tables, or lets it spread.
+    SetTogether {
+        /// The table's name. The table need not exist yet.
+        name: String,
+        /// Whether it lies together with the others.
+        is_together: bool,
+        /// Who asks.
+        by: Principal,
+    },
 }
 
 impl Command {
@@ -385,7 +394,9 @@ impl Command {
             | Self::SetEviction { .. }
             | Self::AdoptionFound { .. } => ProtocolVersion::V14,
             Self::BootstrapWithMinimum { version, .. } => ProtocolVersion::V15.max(*version),
-            Self::SetMinReplicas(_) | Self::MoveFound { .. } => ProtocolVersion::V15,
+            Self::SetMinReplicas(_) | Self::MoveFound { .. } | Self::SetTogether { .. } => {
+                ProtocolVersion::V15
+            }
             _ => ProtocolVersion::V12,
         }
     }

@@ -83,6 +83,10 @@ pub const MAX_RANGE_PAGE: usize = 256;
 pub const MAX_TRANSACTION_KEYS: usize = 65_536;
 /// Bytes of those keys and of the values that it writes.
 pub const MAX_TRANSACTION_BYTES: usize = 40 << 20;
+/// Keys of a commit in one phase. A larger commit takes two phases.
+pub const MAX_ONE_PHASE_KEYS: usize = 1_024;
+/// The bytes of keys and values in such a commit.
+pub const MAX_ONE_PHASE_BYTES: usize = 512 << 10;
 /// Keys of one commit whose prepares or decisions are under way at once. A transaction with more
 /// needs cluster version 14.
 pub const COMMIT_WINDOW_KEYS: usize = 4_096;
@@ -149,6 +153,8 @@ pub fn is_table_name(name: &str) -> bool {
 
 /// Tables in a cluster.
 pub const MAX_TABLES: usize = 16_384;
+/// Tables that lie together on one master.
+pub const MAX_TABLES_TOGETHER: usize = 256;
 /// Tablets in a cluster. One is reserved for each table that may still be created.
 pub const MAX_TABLETS: usize = 3 * MAX_TABLES;
 /// Tablets one table may be cut into.

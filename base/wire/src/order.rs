@@ -197,6 +197,17 @@ pub enum OrderCommand {
     NextMove(MoveId),
     /// Propose the ranges that are adopted. Nothing changes. Needs cluster version 15.
     OfferAdopted,
+    /// Estimate the live bytes of these tables. Nothing changes. Needs cluster version 15.
+    Weigh(Vec<TableId>),
+    /// [`OrderCommand::Offer`] without the ranges of some tables. Needs cluster version 15.
+    OfferExcept {
+        /// The bytes of the ranges.
+        bytes: u64,
+        /// Whether the ranges may be parts of tablets.
+        may_split: bool,
+        /// The tables that stay.
+        kept: Vec<TableId>,
+    },
 }
 
 /// An order.
@@ -285,6 +296,13 @@ pub enum OrderReply {
     Absorbing(Absorbing),
     /// To `NextMove`.
     NextMove(Option<Move>),
+    /// To `Weigh`.
+    Weighed {
+        /// The live bytes of each table.
+        tables: Vec<u64>,
+        /// The live bytes of all other tables.
+        rest: u64,
+    },
 }
 
 /// The last statistics of a crashed master's log, from at most a few hundred milliseconds before

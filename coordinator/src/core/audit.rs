@@ -103,6 +103,8 @@ fn describe(request: &Request, state: &State) -> Option<String> {
         Request::SetDraining { server, .. } => format!("undrain server {server}"),
         Request::SetBalancing(true) => "turn balancing on".to_owned(),
         Request::SetMinReplicas(backups) => format!("set the minimum of replicas to {backups}"),
+        Request::SetTogether { name, is_together: true } => format!("keep table {name:?} together"),
+        Request::SetTogether { name, .. } => format!("spread table {name:?}"),
         Request::BalanceOnce => "balance once".to_owned(),
         Request::SetBalancing(false) => "turn balancing off".to_owned(),
         Request::Enlist(_)
@@ -122,6 +124,7 @@ fn describe(request: &Request, state: &State) -> Option<String> {
         | Request::Domains
         | Request::Copies
         | Request::Redundancy
+        | Request::Together
         | Request::SilentPeers { .. }
         | Request::Standbys { .. }
         | Request::Leaving { .. }

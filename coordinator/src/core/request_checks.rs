@@ -14,7 +14,9 @@ use crate::state::{
 pub(super) fn check_request(request: &Request) -> Result<(), Refused> {
     match request {
         Request::Enlist(enlist) => check_enlist(enlist),
-        Request::CreateTable { name, .. } | Request::DropTable { name, .. }
+        Request::CreateTable { name, .. }
+        | Request::DropTable { name, .. }
+        | Request::SetTogether { name, .. }
             if !is_table_name(name) =>
         {
             Err(Refused::TableName)

@@ -51,6 +51,8 @@ impl OrderTask {
             | OrderCommand::CountCopies
             | OrderCommand::Merge(_)
             | OrderCommand::NextMove(_)
+            | OrderCommand::Weigh(_)
+            | OrderCommand::OfferExcept { .. }
             | OrderCommand::OfferAdopted
             | OrderCommand::Recall(_) => None,
             OrderCommand::TakeTablets(_) => Some(Self::Take),

@@ -22,9 +22,10 @@ mod recoveries;
 mod replacing;
 mod servers;
 mod tables;
+mod together;
 mod version;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use paxos::sessions::{Admission, Sessions};
@@ -101,6 +102,9 @@ pub struct State {
     adoptions: BTreeMap<ServerId, Adoption>,
     #[serde(skip)]
     degraded: DegradedWrites,
+    /// The names of the tables that lie together on one master.
+    #[serde(skip)]
+    together: BTreeSet<String>,
 }
 
 impl State {
@@ -183,6 +187,9 @@ impl State {
             Command::BalanceByDefault => Ok(self.balance_by_default()),
             Command::SetMinReplicas(backups) => self.set_min_replicas(*backups),
             Command::MoveFound { after, found } => self.move_found(*after, found.as_ref()),
+            Command::SetTogether { name, is_together, by } => {
+                self.set_together(name, *is_together, by)
+            }
             Command::Balanced => Ok(self.balanced()),
             Command::MergeTablets { owner, tablets, at } => self.merge(*owner, tablets, *at),
             Command::SetIndex { table, name, sorted_by, by } => {

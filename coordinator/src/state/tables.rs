@@ -422,7 +422,8 @@ impl State {
         }
         self.tables.check_not_promised(name)?;
         self.check_admin(by, None, "make tables")?;
-        let owners = self.least_loaded_masters();
+        let mut owners = self.least_loaded_masters();
+        self.place_together(name, &mut owners);
         if owners.is_empty() {
             return Err(Refused::NoMaster);
         }
@@ -497,6 +498,7 @@ impl State {
         if !self.tables.is_dropping(name) {
             self.tables.check_not_successor(table)?;
             self.moves.drop_table(table)?;
+            self.together.remove(name);
             self.begin_drop(table);
             self.map_changed();
         }

@@ -36,8 +36,12 @@ impl State {
         }
         let later = (&self.domains, &self.moves, &self.indexes);
         let of_15 = (&self.degraded, self.moves.search);
+        let of_14 = (&self.tables.successors, &self.adoptions);
+        if !self.together.is_empty() || !self.recoveries.partly_recovered.is_empty() {
+            let of_commits = (&self.together, &self.recoveries.partly_recovered);
+            return postcards::encode(&(self.version, self, later, of_14, of_15, of_commits));
+        }
         if of_15 != (&Default::default(), None) {
-            let of_14 = (&self.tables.successors, &self.adoptions);
             return postcards::encode(&(self.version, self, later, of_14, of_15));
         }
         if !self.adoptions.is_empty() {
@@ -70,11 +74,13 @@ impl State {
         let (successors, rest) = decode_part(rest)?;
         let (adoptions, rest) = decode_part(rest)?;
         let ((degraded, search), rest) = decode_part(rest)?;
+        let ((together, partly_recovered), rest) = decode_part(rest)?;
         postcards::decode::<()>(rest)?;
         state.tables.successors = successors;
         state.moves = moves;
         state.moves.search = search;
-        Ok(Self { version, domains, indexes, adoptions, degraded, ..state })
+        state.recoveries.partly_recovered = partly_recovered;
+        Ok(Self { version, domains, indexes, adoptions, degraded, together, ..state })
     }
 
     pub(super) fn raise_version(

@@ -66,6 +66,8 @@ impl Session for Orders {
                 | OrderCommand::Merge(_)
                 | OrderCommand::Recall(_)
                 | OrderCommand::NextMove(_)
+                | OrderCommand::Weigh(_)
+                | OrderCommand::OfferExcept { .. }
                 | OrderCommand::OfferAdopted => OrderReply::NotReady,
             };
             let header = envelope.header.reply(Kind::OrderReply);

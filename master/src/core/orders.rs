@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use ramkeep_wire::coordinator::{ServerEntry, ServerList, ServerState};
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply, RecoveryOrder};
-use ramkeep_wire::{LogPosition, ServerId};
+use ramkeep_wire::{LogPosition, ServerId, TableId};
 
 use super::{ControlPlane, Master, is_live_backup, listed};
 use crate::mutants;
 use crate::recovery::AttemptInputs;
-use crate::store::moves::{offer, offer_adopted, offer_hot};
+use crate::store::moves::{offer, offer_adopted, offer_hot, weigh};
 use crate::store::{Follower, Gate, NotTaken, take_one_by_one};
 
 impl Master {
@@ -54,8 +54,12 @@ impl Master {
             OrderCommand::Absorb(master) => self.absorption(&mut control, master),
             OrderCommand::Move(order) => self.handle_move(&mut control, &order),
             OrderCommand::Offer { bytes, may_split } => {
-                OrderReply::Offered(offer(&self.store, bytes, may_split))
+                OrderReply::Offered(offer(&self.store, bytes, may_split, &[]))
             }
+            OrderCommand::OfferExcept { bytes, may_split, kept } => {
+                OrderReply::Offered(offer(&self.store, bytes, may_split, &kept))
+            }
+            OrderCommand::Weigh(tables) => weigh(&self.store, &tables),
             OrderCommand::OfferHot { per_mille, bytes } => {
                 OrderReply::Offered(Vec::from_iter(offer_hot(&self.store, per_mille, bytes)))
             }
@@ -74,15 +78,17 @@ impl Master {
                 OrderReply::NextMove(self.mover.lock().next_after(after))
             }
             OrderCommand::Recall(id) => self.recall_move(&mut control, id),
-            OrderCommand::DropTables(tables) if !self.store.close_tables(&tables) => {
-                OrderReply::NotReady
-            }
-            OrderCommand::DropTables(tables) => {
-                // A repeated order finds nothing to drop.
-                let _ = self.store.drop_tables(&tables);
-                OrderReply::Done
-            }
+            OrderCommand::DropTables(tables) => self.drop_when_closed(&tables),
         }
+    }
+
+    fn drop_when_closed(&self, tables: &[TableId]) -> OrderReply {
+        if !self.store.close_tables(tables) {
+            return OrderReply::NotReady;
+        }
+        // A repeated order finds nothing to drop.
+        let _ = self.store.drop_tables(tables);
+        OrderReply::Done
     }
 
     /// Handles a recovery order. If the attempt starts, `inputs` gets this server's follower of the

@@ -128,6 +128,17 @@ impl CoordinatorClient {
         }
     }
 
+    /// The names of the tables that lie together on one master.
+    pub async fn tables_together(&self) -> Result<Vec<String>, Failure> {
+        if self.cluster_version() < Request::Together.since() {
+            return Ok(Vec::new());
+        }
+        match self.ask(&Request::Together).await?.answer {
+            Answer::Together(names) => Ok(names),
+            other => Err(Failure::unexpected(&other)),
+        }
+    }
+
     /// All indexes. A cluster of version 12 has none.
     pub async fn indexes(&self) -> Result<Indexes, Failure> {
         if self.cluster_version() < Request::Indexes.since() {

@@ -168,6 +168,7 @@ fn is_read_only(request: &Request) -> bool {
             | Request::Domains
             | Request::Copies
             | Request::Redundancy
+            | Request::Together
             | Request::Failures
             | Request::Moves
             | Request::Indexes

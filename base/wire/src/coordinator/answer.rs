@@ -125,6 +125,8 @@ pub enum Answer {
     Failures(FailureReport),
     /// To `Redundancy`.
     Redundancy(Redundancy),
+    /// To `Together`: their names.
+    Together(Vec<String>),
 }
 
 impl Answer {
@@ -144,7 +146,7 @@ impl Answer {
                 ProtocolVersion::V13
             }
             Self::Copies(_) | Self::Failures(_) => ProtocolVersion::V14,
-            Self::Redundancy(_) => ProtocolVersion::V15,
+            Self::Redundancy(_) | Self::Together(_) => ProtocolVersion::V15,
             _ => ProtocolVersion::V12,
         }
     }

@@ -237,6 +237,15 @@ pub enum Request {
     Redundancy,
     /// Set the fewest backups with which a write is acknowledged.
     SetMinReplicas(u8),
+    /// Keep the table of this name on one master with the other such tables, or let it spread.
+    SetTogether {
+        /// The table's name. The table need not exist yet.
+        name: String,
+        /// Whether it lies together with the others.
+        is_together: bool,
+    },
+    /// The tables that lie together.
+    Together,
 }
 
 impl Request {
@@ -265,7 +274,10 @@ impl Request {
             | Self::Standbys { .. }
             | Self::SetEviction { .. }
             | Self::Leaving { .. } => ProtocolVersion::V14,
-            Self::Redundancy | Self::SetMinReplicas(_) => ProtocolVersion::V15,
+            Self::Redundancy
+            | Self::SetMinReplicas(_)
+            | Self::SetTogether { .. }
+            | Self::Together => ProtocolVersion::V15,
             _ => ProtocolVersion::V12,
         }
     }
@@ -290,6 +302,7 @@ impl Request {
             | Self::CreateTable { .. }
             | Self::DropTable { .. }
             | Self::SetIndex { .. }
+            | Self::SetTogether { .. }
             | Self::ChangeAccess { .. } => &[Unknown, Client, Operator],
             Self::ReplaceCoordinator { .. } => &[Unknown, Coordinator, Operator],
             Self::AcceptLoss(_)
@@ -315,6 +328,7 @@ impl Request {
             | Self::Copies
             | Self::Failures
             | Self::Redundancy
+            | Self::Together
             | Self::Counters => return true,
         };
         senders.contains(&role)

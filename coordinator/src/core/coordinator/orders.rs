@@ -179,11 +179,16 @@ impl Coordinator {
                 self.dirty |= self.leader.moves.recalled(server, *id, recalled);
             }
             (
-                OrderCommand::Offer { .. } | OrderCommand::OfferHot { .. },
+                OrderCommand::Offer { .. }
+                | OrderCommand::OfferHot { .. }
+                | OrderCommand::OfferExcept { .. },
                 OrderReply::Offered(ranges),
             ) => self.leader.planner.offered(now, &self.state, server, ranges, &mut effects),
             (OrderCommand::OfferAdopted, OrderReply::Offered(ranges)) => {
                 effects.extend(Handbacks::offered(&self.view(), server, ranges));
+            }
+            (OrderCommand::Weigh(asked), OrderReply::Weighed { tables, rest }) => {
+                self.leader.planner.gathering.weighed(server, asked, tables, rest);
             }
             (OrderCommand::Count, OrderReply::Counted(served)) => {
                 self.leader.planner.counted(now, server, served);

@@ -84,6 +84,7 @@ impl Coordinator {
                 self.reply(token, Answer::Copies(self.leader.copies.report(&self.state)));
             }
             Request::Redundancy => self.redundancy(token),
+            Request::Together => self.tables_together(token),
             Request::Failures => self.reply(token, Answer::Failures(self.failures())),
             Request::Moves => self.reply(token, Answer::Moves(self.moves_report())),
             Request::Indexes => self.reply(token, Answer::Indexes(self.state.indexes().clone())),
@@ -106,6 +107,7 @@ impl Coordinator {
             | Request::SetDraining { .. }
             | Request::SetBalancing(_)
             | Request::SetMinReplicas(_)
+            | Request::SetTogether { .. }
             | Request::BalanceOnce
             | Request::CloseClientLease { .. }
             | Request::DropTable { .. }
@@ -160,6 +162,9 @@ impl Coordinator {
             Request::BeginMove { ranges, from, to } => Command::BeginMove { ranges, from, to },
             Request::SetDraining { server, drains } => Command::SetDraining { server, drains },
             Request::SetMinReplicas(backups) => Command::SetMinReplicas(backups),
+            Request::SetTogether { name, is_together } => {
+                Command::SetTogether { name, is_together, by: Principal { user, once: None } }
+            }
             Request::SetBalancing(true) => Command::SetBalancing(Balancing::On),
             Request::SetBalancing(false) => Command::SetBalancing(Balancing::Off),
             Request::BalanceOnce if self.view().needs_default_balancing() => {
@@ -320,6 +325,11 @@ impl Coordinator {
 
     fn redundancy(&mut self, token: u64) {
         self.reply(token, Answer::Redundancy(self.leader.copies.redundancy(&self.state)));
+    }
+
+    fn tables_together(&mut self, token: u64) {
+        let names = self.state.tables_together().map(|table| table.name.clone()).collect();
+        self.reply(token, Answer::Together(names));
     }
 
     fn hold_crashes(&mut self, token: u64) {

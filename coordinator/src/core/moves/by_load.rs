@@ -68,6 +68,10 @@ impl Traffic {
         fresh.filter_map(|(server, count)| Some((*server, count.rate?))).collect()
     }
 
+    pub(super) fn rate_of(&self, server: ServerId) -> Option<u64> {
+        self.counts.get(&server)?.rate
+    }
+
     pub(super) fn has_hot_master(&self) -> bool {
         self.hottest.is_some_and(|(_, counts)| counts >= HOT_COUNTS)
     }
@@ -76,7 +80,7 @@ impl Traffic {
     /// for each count.
     pub(super) fn next_move(&mut self, shares: &Shares<'_>) -> Option<(WantedMove, u16)> {
         let last = self.hottest.take();
-        let rate = |master: &MasterFill| self.counts.get(&master.server)?.rate;
+        let rate = |master: &MasterFill| self.rate_of(master.server);
         let rated: Option<Vec<_>> =
             shares.staying().map(|master| Some((rate(master)?, master))).collect();
         let rated = rated?;

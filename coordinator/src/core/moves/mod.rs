@@ -9,6 +9,7 @@
 
 mod by_bytes;
 mod by_load;
+mod gathering;
 mod handback;
 mod merging;
 mod planner;

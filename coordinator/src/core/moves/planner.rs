@@ -16,6 +16,7 @@ use ramkeep_wire::{ListVersion, Micros, MoveId, ServerId};
 
 use super::by_bytes::{MasterFill, Shares, WantedMove, without_failing};
 use super::by_load::Traffic;
+use super::gathering::{self, Gathering, SATURATED_RATE};
 use super::merging::MergeRound;
 use super::relief;
 use super::settling::Settling;
@@ -49,6 +50,7 @@ pub(in crate::core) struct Planner {
     traffic: Traffic,
     settling: Settling,
     merging: MergeRound,
+    pub(in crate::core) gathering: Gathering,
 }
 
 /// Where the next offer by bytes may split a master's data.
@@ -118,6 +120,7 @@ impl Planner {
         self.next_check = view.now + view.state.heartbeat_interval() * PLAN_HEARTBEATS;
         self.traffic = Traffic::default();
         self.live.clear();
+        self.gathering.forget_weights();
     }
 
     /// Records that a server has sent a heartbeat since its last move.
@@ -155,6 +158,8 @@ impl Planner {
         if view.needs_default_balancing() {
             return effects.push(LeaderEffect::Propose(Command::BalanceByDefault, Origin::Own));
         }
+        let is_settled = view.state.tables().unsettled().next().is_none();
+        let has_weights = is_settled && self.gathering.refresh(view.state, effects);
         let fills = self.fills(view);
         self.lagging = view.coordinator_without(self.slot);
         self.slot = view.node.decided();
@@ -165,6 +170,12 @@ impl Planner {
         }
         if let Some(from) = view.standbys.overfull() {
             return self.relieve(view, from, &fills, effects);
+        }
+        if !has_weights {
+            return;
+        }
+        if let Some(command) = self.gathering.next_command(view.now, view.state, &fills) {
+            return effects.push(LeaderEffect::Propose(command, Origin::Own));
         }
         self.live = fills.iter().map(|fill| (fill.server, fill.stats.live)).collect();
         let shares = self.settling.observe(&fills, segment_size(view.state));
@@ -211,7 +222,11 @@ impl Planner {
             let drains = view.state.moves().draining().contains(&wanted.from);
             let bytes =
                 if split == SplitPolicy::Nowhere && drains { u64::MAX } else { wanted.bytes };
-            let offer = OrderCommand::Offer { bytes, may_split };
+            let kept = gathering::table_ids(view.state);
+            let offer = match drains || kept.is_empty() {
+                true => OrderCommand::Offer { bytes, may_split },
+                false => OrderCommand::OfferExcept { bytes, may_split, kept },
+            };
             effects.push(LeaderEffect::Order(wanted.from, offer));
         }
     }
@@ -271,7 +286,12 @@ impl Planner {
         let last = view.state.moves().reports().last();
         let fill = |(server, _)| {
             let stats = view.detector.heartbeat(server).and_then(|report| report.master);
-            let stats = stats.ok_or_else(|| format!("server {server} has not reported yet"))?;
+            let mut stats = stats.ok_or_else(|| format!("server {server} has not reported yet"))?;
+            let keeps_them = view.state.tables_together().next().is_some()
+                && !draining.contains(&server)
+                && view.standbys.overfull().is_none();
+            stats.live =
+                self.gathering.rest_of(server).filter(|_| keeps_them).unwrap_or(stats.live);
             let before = self.live.get(&server);
             Ok(MasterFill {
                 server,
@@ -313,6 +333,18 @@ impl Planner {
                 false => "has no tablet of a fitting size",
             };
             return self.plan_failed(now, from, format!("server {from} {lack}"));
+        }
+        if self.is_for_load
+            && let Some(table) =
+                state.tables_together().find(|table| table.table == ranges[0].table)
+        {
+            if self.traffic.rate_of(from) >= Some(SATURATED_RATE) {
+                effects.push(LeaderEffect::Propose(
+                    gathering::spread(table, "it saturates its master"),
+                    Origin::Own,
+                ));
+            }
+            return;
         }
         // The balance is evaluated from scratch after a takeover.
         if state.adopted_master(from).is_none() {

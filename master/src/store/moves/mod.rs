@@ -18,7 +18,7 @@ use outflow::Outflow;
 use shedding::Shedding;
 
 pub(crate) use outflow::MAX_BACKLOG;
-pub(crate) use shares::{estimate, offer, offer_adopted, offer_hot};
+pub(crate) use shares::{estimate, offer, offer_adopted, offer_hot, weigh};
 pub(crate) use source::{Handover, PART_BYTES, put_entry, read_outflow};
 
 /// The state of the ranges that are moving or have moved away from this master.

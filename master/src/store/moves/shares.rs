@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ramkeep_wire::moves::MAX_MOVED_RANGES;
-use ramkeep_wire::order::{LastReport, TabletGrant};
+use ramkeep_wire::order::{LastReport, OrderReply, TabletGrant};
 use ramkeep_wire::{KeyHash, TableId};
 
 use crate::store::Store;
@@ -49,6 +49,18 @@ pub(crate) fn estimate(store: &Store, ranges: &[TabletGrant]) -> (u64, LastRepor
     (part(stats.live), objects)
 }
 
+/// Estimates the live bytes of these tables, and of all others together.
+pub(crate) fn weigh(store: &Store, tables: &[TableId]) -> OrderReply {
+    let writer = store.writer();
+    let stats = writer.stats();
+    let live_bytes = |table: &TableId| {
+        (u128::from(writer.quotas().used(*table)) * u128::from(stats.live)
+            / u128::from(stats.payload.max(1))) as u64
+    };
+    let tables = Vec::from_iter(tables.iter().map(live_bytes));
+    OrderReply::Weighed { rest: stats.live.saturating_sub(tables.iter().sum()), tables }
+}
+
 fn sized_tablets(store: &Store) -> Vec<SizedTablet> {
     let densities = densities(store);
     let live = store.stats().live as f64;
@@ -60,8 +72,14 @@ fn sized_tablets(store: &Store) -> Vec<SizedTablet> {
 }
 
 /// Chooses ranges with about `bytes` of entries. Only a request for all includes empty tablets.
-pub(crate) fn offer(store: &Store, bytes: u64, may_split: bool) -> Vec<TabletGrant> {
-    let all = sized_tablets(store);
+pub(crate) fn offer(
+    store: &Store,
+    bytes: u64,
+    may_split: bool,
+    kept: &[TableId],
+) -> Vec<TabletGrant> {
+    let mut all = sized_tablets(store);
+    all.retain(|(_, range)| !kept.contains(&range.table));
     // Adopted ranges move away first while adopted data does not fit.
     let offered = choose(&adopted_among(store, &all), bytes, may_split);
     // The adopted ranges may be empty, while the master's own data leaves no room to end the adoption.

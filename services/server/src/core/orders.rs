@@ -98,7 +98,11 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
                 let reply = postcards::encode(&enlisted.handle_extract(envelope)?);
                 envelope::append(out, header.reply(Kind::ExtractReply), &reply);
             }
-            Kind::Pull => enlisted.handle_pull(now, envelope, out)?,
+            Kind::Pull => {
+                enlisted.handle_pull(now, envelope, out)?;
+                // A freeze asks for a sync.
+                self.outbox.pump();
+            }
             Kind::VoteRequest => {
                 enlisted.handle_vote_request(now, envelope, out)?;
                 self.outbox.pump();
@@ -265,6 +269,8 @@ fn without_a_master(command: &OrderCommand) -> OrderReply {
         | OrderCommand::Merge(_)
         | OrderCommand::Recall(_)
         | OrderCommand::NextMove(_)
+        | OrderCommand::Weigh(_)
+        | OrderCommand::OfferExcept { .. }
         | OrderCommand::OfferAdopted
         | OrderCommand::ChangeServers(_) => OrderReply::NotReady,
         OrderCommand::Recover(_)
