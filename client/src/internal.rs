@@ -4,9 +4,12 @@ pub use crate::encoded::EncodedOperation;
 pub use crate::range::{RangeReader, ScanStep, SortedEntry, scan_step};
 #[cfg(feature = "shell")]
 pub use crate::shell::front::{
-    check_every_read, cluster_version, declare_shrinking, extend_deadline, finish_locks,
-    ignore_read, put_shared, restore_index, run_all, run_wait, set_eviction, stamp, table_usage,
+    attempt_of, check_every_read, cluster_version, declare_shrinking, extend_deadline,
+    finish_locks, ignore_read, is_on_one_master, master_of, put_shared, restore_index, run_all,
+    run_wait, set_eviction, stamp, table_usage,
 };
-pub use crate::transaction::{Attempt, Ending, PendingChange, Prepares, Stamp};
+pub use crate::transaction::{
+    Attempt, CommitKind, Ending, PendingChange, Prepares, Stamp, WrittenVersions,
+};
 pub use crate::usage::UsageOfMasters;
 pub use crate::waiting::{Contender, KeyFollower, LockHost, LockQueue, Tenure, WaitingHost};

@@ -17,4 +17,8 @@ planted::mutants! {
     LOCK_SKIPS_QUEUE = "lock-skips-queue",
     /// Locks: a commit trusts the guard of a lock that it requires, and does not check the key.
     COMMIT_TRUSTS_GUARD = "commit-trusts-guard",
+    /// Client: decides a fast commit before its votes are synced.
+    DECIDE_UNCONFIRMED = "decide-unconfirmed",
+    /// Client: an attempt without changes does not validate an object that it has only assumed.
+    ASSUMPTION_UNCHECKED = "assumption-unchecked",
 }

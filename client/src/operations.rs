@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ramkeep_wire::data::{Attributes, Item, Op, ReadDates, ResponseItem, Status};
 use ramkeep_wire::limits::{MAX_KEY, MAX_RESTORED_VERSION, MAX_VALUE, MIN_KEY};
-use ramkeep_wire::transaction::{Watch, WatchPurpose};
+use ramkeep_wire::transaction::{UNSYNCED_VOTE, Watch, WatchPurpose};
 use ramkeep_wire::{RpcId, TableId, Version};
 
 use crate::encoded::{EncodedOperation, bare_item};
@@ -265,7 +265,7 @@ pub(crate) fn feature_of(op: Op) -> &'static str {
         Op::WriteKeepingTtl => "a write that keeps the time to live",
         Op::Touch => "a read that renews the time to live",
         Op::Restore => "a write that keeps its version",
-        Op::Watch | Op::Prepare | Op::Decide => "a transaction",
+        Op::Watch | Op::Prepare | Op::Commit | Op::Decide => "a transaction",
         Op::Range => "a range",
         Op::Wait => "a watch or a lock",
         Op::Usage => "counting the keys of a table",
@@ -283,9 +283,13 @@ pub(crate) fn result_of(
 ) -> Result<Result<Outcome, Error>, &'static str> {
     match item.status {
         // The veto of the last of 65,536 keys ends the first prepare too, which is outside its window.
-        Status::Stale if op == Op::Prepare => Ok(Err(Error::Timeout { maybe_applied: true })),
+        Status::Stale if matches!(op, Op::Prepare | Op::Commit) => {
+            Ok(Err(Error::Timeout { maybe_applied: true }))
+        }
         Status::Stale => Err("the server reports an unfinished mutation as finished"),
-        Status::Ok | Status::Rejected if op == Op::Prepare && item.version == Version(0) => {
+        Status::Ok | Status::Rejected
+            if matches!(op, Op::Prepare | Op::Commit) && item.version == Version(0) =>
+        {
             Ok(Err(Error::Conflict))
         }
         Status::Ok | Status::Absent => outcome_of(op, item, read_page).map(Ok),
@@ -301,6 +305,8 @@ pub(crate) fn result_of(
         Status::BelowRemoval => Ok(Err(Error::BelowRemoval { removed: item.version })),
         Status::NoIndex => Ok(Err(Error::IndexNotFound)),
         Status::NoRoomForIndex => Ok(Err(Error::NoRoomForIndex)),
+        Status::NeedsTwoPhases if op == Op::Commit => Ok(Ok(Outcome::Read(None))),
+        Status::NeedsTwoPhases => Err("only a commit can need two phases"),
         Status::Invalid => {
             Ok(Err(Error::Protocol("the server rejects the operation as invalid".to_owned())))
         }
@@ -329,7 +335,8 @@ fn outcome_of(
             Outcome::Read(Some(Object::checked(value, item.version, item.attributes)?))
         }
         Op::Read | Op::Touch | Op::Wait => Outcome::Read(None),
-        Op::Watch | Op::Range | Op::Usage => Outcome::Read(Some(Object {
+        Op::Prepare if item.value == UNSYNCED_VOTE => Outcome::Read(None),
+        Op::Watch | Op::Range | Op::Usage | Op::Commit => Outcome::Read(Some(Object {
             value: Bytes::copy_from_slice(item.value),
             version: Version(0),
             ttl: None,

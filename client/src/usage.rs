@@ -1,16 +1,21 @@
 //! Asks each master of a table for its counts.
 
 use bytes::Bytes;
-use ramkeep_wire::data::{EvictionTask, Op, TableCounts, TableUsage, UsageRequest};
+use ramkeep_wire::data::{Departure, EvictionTask, Op, TableCounts, TableUsage, UsageRequest};
 use ramkeep_wire::{KeyHash, TableId, postcards};
 
 use crate::encoded::EncodedOperation;
 use crate::error::Error;
 use crate::types::Outcome;
 
-/// The answers of all masters of a table, in the order of their first tablets.
+/// The answers of all masters of a table.
 #[derive(Clone, Debug, Default)]
-pub struct UsageOfMasters(pub Vec<TableUsage>);
+pub struct UsageOfMasters {
+    /// The usage of each master, in the order of their first tablets.
+    pub masters: Vec<TableUsage>,
+    /// The expired and evicted keys that they have handed out.
+    pub departures: Vec<Departure>,
+}
 
 impl UsageOfMasters {
     /// Queries the masters in sequence. The second argument gives each master's eviction task, by
@@ -24,12 +29,20 @@ impl UsageOfMasters {
         run: impl AsyncFn(&EncodedOperation) -> Result<Outcome, Error>,
     ) -> Result<Self, Error> {
         let mut all = Vec::<TableUsage>::new();
+        let mut departures = Vec::new();
         let mut hashes = vec![(KeyHash(0), KeyHash(u64::MAX))];
         while let Some(&(first, _)) = hashes.first() {
             let key = Bytes::copy_from_slice(&first.0.to_le_bytes());
             let value = postcards::encode(&UsageRequest { hashes, errand: errand(all.len()) });
             let answer = match run(&EncodedOperation { op: Op::Usage, table, key, value }).await? {
-                Outcome::Read(Some(answer)) => postcards::decode::<TableUsage>(&answer.value).ok(),
+                Outcome::Read(Some(answer)) => {
+                    postcards::decode_front(&answer.value).ok().and_then(|(usage, rest)| {
+                        if !rest.is_empty() {
+                            departures.extend(postcards::decode::<Vec<Departure>>(rest).ok()?);
+                        }
+                        Some(usage)
+                    })
+                }
                 _ => None,
             };
             let advances =
@@ -45,28 +58,28 @@ impl UsageOfMasters {
             }
             all.push(usage);
         }
-        Ok(Self(all))
+        Ok(Self { masters: all, departures })
     }
 
     /// The sums of their counts.
     #[must_use]
     pub fn counts(&self) -> TableCounts {
         let mut sum = TableCounts::default();
-        self.0.iter().for_each(|usage| sum += usage.counts);
+        self.masters.iter().for_each(|usage| sum += usage.counts);
         sum
     }
 
     /// Whether each object is counted once.
     #[must_use]
     pub fn is_exact(&self) -> bool {
-        self.0.iter().all(|usage| usage.is_exact)
+        self.masters.iter().all(|usage| usage.is_exact)
     }
 
     /// Whether the counts have all transactions that had committed before the `earlier` answers.
     #[must_use]
     pub fn has_commits_before(&self, earlier: &Self) -> bool {
-        self.0.iter().all(|usage| {
-            let before = earlier.0.iter().find(|known| known.master == usage.master);
+        self.masters.iter().all(|usage| {
+            let before = earlier.masters.iter().find(|known| known.master == usage.master);
             usage
                 .oldest_lock
                 .is_none_or(|lock| before.is_some_and(|before| lock >= before.next_lock))

@@ -342,4 +342,18 @@ planted::mutants! {
     DEGRADE_AT_ONCE = "degrade-at-once",
     /// Master: never heals a segment that was closed on fewer than k backups.
     SHORT_SEGMENT_IS_WHOLE = "short-segment-is-whole",
+    /// Commits: the entries of a commit in one phase may lie in two heads.
+    COMMIT_SPANS_HEADS = "commit-spans-heads",
+    /// Commits: one phase ignores the locks of other transactions.
+    COMMIT_IGNORES_LOCKS = "commit-ignores-locks",
+    /// Commits: a commit that is not fast is answered before it is synced.
+    COMMIT_BEFORE_SYNC = "commit-before-sync",
+    /// Commits: a resent commit whose keys have parted is declined, although it has run.
+    DECLINE_BEFORE_SAVED_RESULT = "decline-before-saved-result",
+    /// Commits: an unsynced vote is confirmed although its lock is gone.
+    CONFIRM_LOST_LOCK = "confirm-lost-lock",
+    /// Commits: without backups, readers see the keys of a commit change one by one.
+    COMMIT_SHOWS_PART = "commit-shows-part",
+    /// Moves: the source sends its last part before its own log is synced up to the freeze.
+    MOVE_FROM_UNSYNCED_SOURCE = "move-from-unsynced-source",
 }

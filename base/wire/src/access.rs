@@ -36,14 +36,14 @@ impl Rights {
         [(Self::READ, "read"), (Self::WRITE, "write"), (Self::ADMIN, "admin")];
 
     /// The rights that an operation needs. An increment returns the counter, so it needs `READ`.
-    /// A restore also needs an operator. A prepare needs the rights of its change, and a decide the
-    /// lease of its prepare.
+    /// A restore also needs an operator. A prepare or a commit needs the rights of its changes, and a
+    /// decide the lease of its prepare.
     #[must_use]
     #[inline]
     pub fn of(op: Op) -> Self {
         match op {
             Op::Read | Op::Scan | Op::Watch | Op::Range | Op::Usage | Op::Wait => Self::READ,
-            Op::Prepare | Op::Decide => Self::NONE,
+            Op::Prepare | Op::Commit | Op::Decide => Self::NONE,
             Op::Write | Op::Remove | Op::Expire | Op::WriteKeepingTtl => Self::WRITE,
             Op::Increment | Op::Touch => Self::READ.with(Self::WRITE),
             Op::Restore => Self::ALL,

@@ -15,6 +15,7 @@ pub mod bytes;
 pub mod certificate;
 pub mod checksum;
 pub mod clients;
+pub mod commit;
 pub mod coordinator;
 pub mod copies;
 pub mod data;

@@ -11,7 +11,10 @@ pub const MARK: &[u8] = b"\xffRKRESP1";
 pub const ESCAPED: u8 = 0;
 /// After the mark of a key: a collection's id and a part's number follow.
 pub const PART: u8 = 1;
-/// Follows the type of a stream. It is no valid varint, so fronts without streams refuse to rewrite one.
+/// After the mark of a value: a hash with expiring fields.
+pub const EXPIRING_HASH: u8 = 7;
+/// Follows the type of a stream or of such a hash. It is no valid varint, so fronts that do not know
+/// the type refuse to rewrite the value.
 pub const STREAM_GUARD: &[u8] = &[0x80; 10];
 /// The length of the prefix that gives a value's type.
 pub const TYPE_LEN: usize = MARK.len() + 1;
@@ -35,4 +38,12 @@ pub fn id_of_parts(value: &[u8]) -> Option<u64> {
     // The varints of postcard are LEB128.
     let ((_added, id), _) = postcards::decode_front::<(u64, u64)>(rest).ok()?;
     (*kind != ESCAPED && id != 0).then_some(id)
+}
+
+/// Whether this is a hash that expires with its last field. Its value then ends with that deadline.
+#[must_use]
+pub fn expires_with_fields(value: &[u8]) -> bool {
+    value
+        .strip_prefix(MARK)
+        .is_some_and(|rest| rest.first() == Some(&EXPIRING_HASH) && !rest.ends_with(&[0; 8]))
 }

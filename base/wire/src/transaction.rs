@@ -146,6 +146,22 @@ pub enum Change {
     Remove = 3,
 }
 
+impl Change {
+    /// The change with this code.
+    #[must_use]
+    pub fn from_code(code: u8) -> Option<Self> {
+        [Self::Read, Self::Write, Self::WriteKeepingTtl, Self::Remove]
+            .get(usize::from(code))
+            .copied()
+    }
+
+    /// Whether it gives the key a new object.
+    #[must_use]
+    pub fn writes(self) -> bool {
+        matches!(self, Self::Write | Self::WriteKeepingTtl)
+    }
+}
+
 /// The change that a prepare requests, with its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Intent<'a> {
@@ -172,14 +188,13 @@ impl<'a> Intent<'a> {
     /// Reads an intent that fills all of `reader`.
     #[must_use]
     pub fn read(mut reader: Reader<'a>) -> Option<Self> {
-        use Change::{Read, Remove, Write, WriteKeepingTtl};
-        let change = *[Read, Write, WriteKeepingTtl, Remove].get(usize::from(reader.u8().ok()?))?;
+        let change = Change::from_code(reader.u8().ok()?)?;
         let index = reader.u16().ok()?;
         let count = usize::from(reader.u16().ok()?);
         let peers = reader.take(count * PARTICIPANT_LEN).ok()?;
         let fits = peers.len() + reader.0.len() <= PEERS_BESIDE_VALUE + MAX_VALUE
             && (index == 0 || count == 1)
-            && reader.0.len() <= MAX_VALUE * usize::from(matches!(change, Write | WriteKeepingTtl));
+            && reader.0.len() <= MAX_VALUE * usize::from(change.writes());
         fits.then_some(Self { change, index, peers, value: reader.0 })
     }
 }
@@ -306,6 +321,10 @@ const SHRINKS_MEMORY: u8 = 1;
 const SHRINKS_TABLE: u8 = 2;
 const COMMITS: u8 = 4;
 const HAS_GRACE_PERIOD: u8 = 8;
+const FAST: u8 = 16;
+
+/// The value of a yes whose lock is not synced yet. A [`Decision::Confirm`] must follow.
+pub const UNSYNCED_VOTE: &[u8] = &[1];
 
 /// The value of a prepare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -317,6 +336,8 @@ pub struct Prepare<'a> {
     /// Whether the master applies the change at once, without a lock or a decision. Only a change
     /// without peers may ask for that, and `shrinks` does not count for it. Needs version 14.
     pub commits: bool,
+    /// Whether the master may answer with an [`UNSYNCED_VOTE`]. Needs version 15.
+    pub is_fast: bool,
     /// How much longer than usual the master waits before it ends the transaction by itself. Anything
     /// but zero needs version 14.
     pub grace_period: Duration,
@@ -343,7 +364,7 @@ impl<'a> Prepare<'a> {
         let mut reader = Reader(value);
         let priority = Priority::read(&mut reader)?;
         let bits = match reader.0.first()?
-            & !(SHRINKS_MEMORY | SHRINKS_TABLE | COMMITS | HAS_GRACE_PERIOD)
+            & !(SHRINKS_MEMORY | SHRINKS_TABLE | COMMITS | HAS_GRACE_PERIOD | FAST)
         {
             HAS_FLAGS => reader.u8().ok()?,
             _ => 0,
@@ -359,6 +380,7 @@ impl<'a> Prepare<'a> {
             priority,
             shrinks,
             commits,
+            is_fast: bits & FAST != 0,
             grace_period,
             intent,
         })
@@ -367,9 +389,10 @@ impl<'a> Prepare<'a> {
     /// The first version whose masters understand this value of a prepare.
     #[must_use]
     pub fn since(value: &[u8]) -> ProtocolVersion {
-        match Prepare::read(value).is_some_and(|prepare| prepare.flags() != 0) {
-            true => ProtocolVersion::V14,
-            false => ProtocolVersion::V13,
+        match Prepare::read(value) {
+            Some(prepare) if prepare.is_fast => ProtocolVersion::V15,
+            Some(prepare) if prepare.flags() != 0 => ProtocolVersion::V14,
+            _ => ProtocolVersion::V13,
         }
     }
 
@@ -378,7 +401,8 @@ impl<'a> Prepare<'a> {
         let table = u8::from(self.shrinks.table) * SHRINKS_TABLE;
         let commits = u8::from(self.commits) * COMMITS;
         let grace_period = u8::from(!self.grace_period.is_zero()) * HAS_GRACE_PERIOD;
-        memory | table | commits | grace_period
+        let fast = u8::from(self.is_fast) * FAST;
+        memory | table | commits | grace_period | fast
     }
 }
 
@@ -467,13 +491,15 @@ pub enum Decision {
     Abort = 2,
     /// No peer is locked: drop the commit record.
     Forget = 3,
+    /// All have voted yes: answer when the lock is synced, and reject if it is gone. Needs version 15.
+    Confirm = 4,
 }
 
 impl Decision {
     /// Decodes a decision.
     #[must_use]
     pub fn read(value: &[u8]) -> Option<Self> {
-        let all = [Self::Commit, Self::Abort, Self::Forget];
+        let all = [Self::Commit, Self::Abort, Self::Forget, Self::Confirm];
         all.into_iter().find(|decision| value == [*decision as u8])
     }
 }

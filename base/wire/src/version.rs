@@ -18,8 +18,9 @@ impl ProtocolVersion {
     /// full memory, and the reports of failing links.
     /// A transaction of one key can commit without a lock, and masters have standbys.
     pub const V14: Self = Self(14);
-    /// Adds the claims by which fronts share the removal of unused collections, degraded writes, and
-    /// moves that need only a majority of coordinators.
+    /// Adds the claims by which fronts share the removal of unused collections, degraded writes,
+    /// moves that need only a majority of coordinators, commits in one phase, fast commits, tables that
+    /// lie together, expiring hash fields and keyspace notifications.
     pub const V15: Self = Self(15);
 
     /// The oldest version that this build speaks.

@@ -383,7 +383,12 @@ fn matches_request(request: &Request, answer: Answer) -> Result<Outcome, Error> 
             | (Request::DropTable { .. }, Answer::Dropped)
             | (Request::ChangeAccess { .. }, Answer::Rights(_))
             | (Request::Servers { .. }, Answer::Servers(_))
-            | (Request::SetIndex { .. } | Request::SetEviction { .. }, Answer::Noted)
+            | (
+                Request::SetIndex { .. }
+                    | Request::SetEviction { .. }
+                    | Request::SetTogether { .. },
+                Answer::Noted
+            )
             | (Request::Indexes, Answer::Indexes(_))
             | (Request::Status, Answer::Status(_))
             | (Request::ReplaceCoordinator { .. }, Answer::Noted)

@@ -18,7 +18,7 @@ use super::{Capacity, DEADLINE_EXCEEDED, MAYBE_APPLIED, NotStarted, OpId};
 use crate::encoded::bare_item;
 use crate::error::Error;
 use crate::mutants;
-use crate::transaction::{PlannedKey, Prepares};
+use crate::transaction::{CommitKind, PlannedKey, Prepares};
 use crate::types::Outcome;
 
 /// Timeout for delivering a decision. The masters take over far sooner.
@@ -33,6 +33,8 @@ struct CommitKey {
     /// The key's prepare, while it is in flight.
     prepare: Option<OpId>,
     may_be_locked: bool,
+    /// Whether its vote was sent before its lock was synced.
+    is_unsynced: bool,
 }
 
 /// A commit under way.
@@ -52,6 +54,8 @@ pub(super) struct OpenCommit {
     extra_timeout: Duration,
     /// False if its only prepare applies the change, so that no decision follows.
     takes_locks: bool,
+    /// Whether its masters may vote before their disks have the locks.
+    is_fast: bool,
     /// Whether the caller also waits for the decisions. A large commit's decisions are slow, so the
     /// next attempt would overtake them, or the program would end first.
     reports_last: bool,
@@ -130,6 +134,9 @@ impl OpenCommit {
             deadline,
             extra_timeout: if has_flags { prepares.extra_timeout() } else { Duration::ZERO },
             takes_locks: !(has_flags && prepares.needs_no_lock()),
+            is_fast: prepares.kind == CommitKind::Fast
+                && !prepares.is_large()
+                && cluster.version() >= ProtocolVersion::V15,
             reports_last: prepares.is_large(),
             result: None,
             may_retry: has_flags && id == request && prepares.gains_by_measuring(),
@@ -263,8 +270,10 @@ impl OpenCommit {
         cluster: &mut KnownCluster,
     ) {
         let index = owner.index;
-        let CommitKey { table, hash, may_be_locked, .. } = self.keys[usize::from(index)];
-        if !may_be_locked || !self.lease.is_some() {
+        let CommitKey { table, hash, may_be_locked, is_unsynced, .. } =
+            self.keys[usize::from(index)];
+        let needs_it = if decision == Decision::Confirm { is_unsynced } else { may_be_locked };
+        if !needs_it || !self.lease.is_some() {
             return;
         }
         let transaction = TransactionId { client: self.lease.client, first: self.first };
@@ -303,6 +312,7 @@ impl OpenCommit {
             priority: self.prepares.priority,
             shrinks: self.keys[index].shrinks,
             commits: !self.takes_locks,
+            is_fast: self.is_fast,
             grace_period: self.extra_timeout,
             intent: Intent {
                 change: planned.change,
@@ -325,6 +335,10 @@ impl OpenCommit {
     fn handle_step(&mut self, step: EndedStep) -> Option<Decision> {
         if self.round.decision.is_some() {
             let forgets = self.round.handle_decision_ack(step.result.is_ok());
+            if self.round.decision == Some(Decision::Confirm) {
+                return (self.round.is_over() && !self.round.is_in_doubt)
+                    .then_some(Decision::Commit);
+            }
             return (forgets && self.keys.len() > 1).then_some(Decision::Forget);
         }
         let index = usize::from(step.of.index);
@@ -334,7 +348,11 @@ impl OpenCommit {
         key.prepare = None;
         key.may_be_locked = step.result.is_ok();
         match step.result {
-            Ok(_) => {}
+            Ok(Outcome::Written(version)) if !self.takes_locks => {
+                self.prepares.report_versions([version].into_iter());
+            }
+            Ok(Outcome::Written(_)) => {}
+            Ok(_) => key.is_unsynced = !mutants::DECIDE_UNCONFIRMED.is_planted(),
             Err(Error::Timeout { maybe_applied: true } | Error::Protocol(_)) => {
                 self.round.is_in_doubt = true;
                 key.may_be_locked = true;
@@ -350,13 +368,18 @@ impl OpenCommit {
             (true, true) => Some(Err(MAYBE_APPLIED)),
             (false, _) => return None,
         };
-        (!self.round.is_in_doubt).then_some(Decision::Commit)
+        let is_unsynced = self.keys.iter().any(|key| key.is_unsynced);
+        (!self.round.is_in_doubt).then_some(if is_unsynced {
+            Decision::Confirm
+        } else {
+            Decision::Commit
+        })
     }
 
     /// Whether the commit still needs the results of its operations in flight.
     pub(super) fn awaits_answers(&self) -> bool {
         let has_next_round =
-            self.round.decision.is_none_or(|decision| decision == Decision::Commit);
+            matches!(self.round.decision, None | Some(Decision::Confirm | Decision::Commit));
         self.round.in_flight > 0 && (has_next_round || self.reports_last || self.round.unsent > 0)
     }
 }
@@ -375,6 +398,7 @@ fn check_commit(
         shrinks: Shrinks::default(),
         prepare: None,
         may_be_locked: false,
+        is_unsynced: false,
     }));
     let mut hashes = Vec::from_iter(keys.iter().map(|key| (key.table, key.hash)));
     hashes.sort_unstable();

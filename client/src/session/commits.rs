@@ -8,6 +8,8 @@
 //! 3. Commit records are dropped only after every commit is durable (SAFETY 68).
 //! 4. A commit goes on without its caller, so a dropped future leaves no lock behind.
 //! 5. A commit has at most one window under way, so other operations pass between its steps.
+//! 6. A fast commit reports success after unsynced votes, but decides only when they are confirmed. It
+//!    never aborts after that report (SAFETY 119).
 
 use std::collections::BTreeMap;
 
@@ -22,7 +24,7 @@ use super::commit_state::OpenCommit;
 use super::dispatcher::Dispatcher;
 use super::measuring::{Measuring, RetryableCommit};
 use super::slots::EndedStep;
-use super::{NotStarted, OpId};
+use super::{NotStarted, OpId, one_phase};
 use crate::error::Error;
 use crate::limits::MAX_PENDING;
 use crate::transaction::Prepares;
@@ -56,11 +58,28 @@ impl Prepares {
 pub(super) struct OpenCommits {
     commits: BTreeMap<OpId, Box<OpenCommit>>,
     measurings: BTreeMap<OpId, Measuring>,
+    in_one_phase: BTreeMap<OpId, RetryableCommit>,
 }
 
 impl OpenCommits {
-    /// Begins a commit, as [`OpenCommit::begin`] describes.
+    /// Begins a commit, in one phase if that is possible.
     pub(super) fn begin(
+        &mut self,
+        now: Micros,
+        commit: RetryableCommit,
+        dispatcher: &mut Dispatcher,
+        cluster: &mut KnownCluster,
+    ) -> Result<(), NotStarted> {
+        if !one_phase::is_possible(&commit.prepares, cluster) {
+            return self.begin_prepares(now, commit.request, commit, dispatcher, cluster);
+        }
+        one_phase::begin(now, &commit, dispatcher, cluster)?;
+        self.in_one_phase.insert(commit.request, commit);
+        Ok(())
+    }
+
+    /// Begins a commit, as [`OpenCommit::begin`] describes.
+    fn begin_prepares(
         &mut self,
         now: Micros,
         id: OpId,
@@ -88,7 +107,15 @@ impl OpenCommits {
         calls: &mut OpenCalls,
     ) {
         let id = step.of.id;
-        if let Some(mut commit) = self.commits.remove(&id) {
+        if let Some(commit) = self.in_one_phase.remove(&id) {
+            if let Some(result) = one_phase::result_of(&commit.prepares, step) {
+                calls.finish_request(id, cluster.explain(result));
+            } else if calls.awaits(id)
+                && let Err(error) = self.retry(now, id, commit, dispatcher, cluster)
+            {
+                calls.finish_request(id, cluster.explain(Err(error)));
+            }
+        } else if let Some(mut commit) = self.commits.remove(&id) {
             commit.advance(now, step, dispatcher, cluster, calls);
             if let Some(measuring) = commit.report(now, cluster, calls) {
                 let id = calls.next_request();
@@ -106,8 +133,9 @@ impl OpenCommits {
             if measuring.record(step) {
                 self.measurings.insert(id, measuring);
             } else if calls.awaits(request)
-                && let Err(error) =
-                    self.retry(now, calls.next_request(), measuring, dispatcher, cluster)
+                && let Err(error) = measuring.finish().and_then(|commit| {
+                    self.retry(now, calls.next_request(), commit, dispatcher, cluster)
+                })
             {
                 calls.finish_request(request, cluster.explain(Err(error)));
             }
@@ -118,11 +146,11 @@ impl OpenCommits {
         &mut self,
         now: Micros,
         id: OpId,
-        measured: Measuring,
+        commit: RetryableCommit,
         dispatcher: &mut Dispatcher,
         cluster: &mut KnownCluster,
     ) -> Result<(), Error> {
-        self.begin(now, id, measured.finish()?, dispatcher, cluster).map_err(|error| match error {
+        self.begin_prepares(now, id, commit, dispatcher, cluster).map_err(|error| match error {
             NotStarted::Refused(error) => error,
             NotStarted::Full => Error::Conflict,
         })

@@ -91,6 +91,21 @@ impl Routes {
         }
     }
 
+    /// The owner of a key's tablet, in whatever state that is.
+    pub(super) fn owner_of(&self, table: TableId, key: &[u8]) -> Option<ServerId> {
+        let mapped = self.table(table)?;
+        match &mapped.tablets[..] {
+            [only] => Some(only.owner),
+            _ => Some(tablet(mapped, self.hasher.hash(table, key))?.owner),
+        }
+    }
+
+    /// Whether one master has all tablets of a table.
+    pub(super) fn is_on_one_master(&self, table: TableId) -> bool {
+        self.table(table)
+            .is_some_and(|mapped| mapped.tablets.windows(2).all(|two| two[0].owner == two[1].owner))
+    }
+
     /// Divides hashes into those that the owner of `near` has and the rest.
     pub(super) fn divide(
         &self,

@@ -39,6 +39,7 @@ mod dispatcher;
 mod lease;
 mod map;
 mod measuring;
+mod one_phase;
 mod servers;
 mod slots;
 #[cfg(test)]

@@ -73,6 +73,12 @@ impl BlockingClient {
         Self(self.0.with_deadline(deadline))
     }
 
+    /// As [`Client::with_fast_commits`].
+    #[must_use]
+    pub fn with_fast_commits(&self, are_fast: bool) -> Self {
+        Self(self.0.with_fast_commits(are_fast))
+    }
+
     /// As [`Client::counters`].
     #[must_use]
     pub fn counters(&self) -> Counters {
@@ -114,6 +120,7 @@ impl BlockingClient {
     }
 
     blocking! { Client:
+        fn keep_together(name: &str, is_together: bool) -> Result<(), Error>;
         fn drop_table(name: &str) -> Result<(), Error>;
         fn tables() -> Result<Vec<TableInfo>, Error>;
         fn tablet_map() -> Result<Vec<MappedTable>, Error>;

@@ -11,6 +11,7 @@ use super::shards::{Shards, no_thread};
 use super::watchdog::drive;
 use crate::error::Error;
 use crate::limits::{DEFAULT_DEADLINE, MAX_CONNECTIONS_PER_SERVER, MAX_COORDINATORS};
+use crate::transaction::CommitKind;
 
 /// Configures and connects a [`Client`].
 ///
@@ -162,7 +163,7 @@ impl Builder {
         }
         shards.hasher();
         let deadline = self.deadline;
-        Ok(Client { shards, deadline })
+        Ok(Client { shards, deadline, commits: CommitKind::Synced })
     }
 }
 

@@ -7,7 +7,7 @@ use ramkeep_rpc::Link;
 use ramkeep_wire::access::{AccessChange, Rights};
 use ramkeep_wire::coordinator::{Answer, ClusterStatus, MappedTable, Request};
 use ramkeep_wire::limits::is_table_name;
-use ramkeep_wire::{KeyHasher, TableId};
+use ramkeep_wire::{KeyHasher, ProtocolVersion, TableId};
 
 use super::builder::Builder;
 use super::call::{ask, wait_for_map};
@@ -17,6 +17,7 @@ use super::table::Table;
 use crate::counters::Counters;
 use crate::error::Error;
 use crate::session::ClientSession;
+use crate::transaction::CommitKind;
 
 /// A connection to a cluster. Cheap to clone, and usable from any task, thread and executor.
 ///
@@ -31,6 +32,7 @@ use crate::session::ClientSession;
 pub struct Client {
     pub(super) shards: Arc<Shards>,
     pub(super) deadline: Duration,
+    pub(super) commits: CommitKind,
 }
 
 impl std::fmt::Debug for Client {
@@ -90,7 +92,40 @@ impl Client {
     /// A clone of this client whose operations have another deadline.
     #[must_use]
     pub fn with_deadline(&self, deadline: Duration) -> Self {
-        Self { shards: self.shards.clone(), deadline }
+        Self { deadline, ..self.clone() }
+    }
+
+    /// A clone of this client whose transactions wait for no disk, or again do.
+    ///
+    /// A fast commit is as durable as a plain write. After a power failure of the whole cluster it is whole
+    /// or absent, and only those of the last `--sync-every` can be absent. Below cluster version 15, and
+    /// above 4,096 keys or 4 MiB, a commit waits for the disks anyway.
+    #[must_use]
+    pub fn with_fast_commits(&self, are_fast: bool) -> Self {
+        Self {
+            commits: if are_fast { CommitKind::Fast } else { CommitKind::Synced },
+            ..self.clone()
+        }
+    }
+
+    /// Keeps the table of this name on one master with all other such tables, or lets it spread again.
+    /// Transactions within these tables commit in one phase. Call it before [`Client::create_table`], or
+    /// else the table is gathered by moves.
+    ///
+    /// This is a hint, on which no result depends. It needs balancing, and the cluster spreads a table for
+    /// good when it outgrows its master.
+    ///
+    /// # Errors
+    /// [`Error::Denied`], [`Error::LimitReached`], [`Error::NeedsUpgrade`], and those of any request.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: if the future is dropped, the change may still be applied.
+    pub async fn keep_together(&self, name: &str, is_together: bool) -> Result<(), Error> {
+        check_name(name)?;
+        if self.with_fresh_map(ClientSession::cluster_version).await? < ProtocolVersion::V15 {
+            return Err(Error::NeedsUpgrade { feature: "keeping a table together" });
+        }
+        self.ask(Request::SetTogether { name: name.to_owned(), is_together }).await.map(drop)
     }
 
     /// Makes a table, or finds the one of that name.

@@ -5,14 +5,14 @@ use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::eviction::EvictionPolicy;
 use ramkeep_wire::indexes::SortedBy;
 use ramkeep_wire::limits::MAX_WAIT_TIME;
-use ramkeep_wire::{Micros, ProtocolVersion};
+use ramkeep_wire::{Micros, ProtocolVersion, ServerId};
 
 use super::call::{ask, run_batch, run_single};
 use super::{Client, Table, Transaction};
 use crate::encoded::EncodedOperation;
 use crate::error::Error;
 use crate::operations::AnyOperation;
-use crate::transaction::{PendingChange, Stamp};
+use crate::transaction::{Attempt, PendingChange, Stamp};
 use crate::types::Outcome;
 use crate::usage::UsageOfMasters;
 
@@ -118,4 +118,21 @@ pub async fn finish_locks(table: &Table) {
     if let Some(running) = running {
         running.closed().await;
     }
+}
+
+/// The current attempt of a transaction.
+pub fn attempt_of(transaction: &mut Transaction) -> &mut Attempt {
+    &mut transaction.attempt
+}
+
+/// The master that the client's map names for a key.
+#[must_use]
+pub fn master_of(table: &Table, key: &[u8]) -> Option<ServerId> {
+    table.shard.lock_own().ok()?.session.master_of(table.id(), key)
+}
+
+/// Whether the client's map has the whole table on one master.
+#[must_use]
+pub fn is_on_one_master(table: &Table) -> bool {
+    table.shard.lock_own().is_ok_and(|state| state.session.is_on_one_master(table.id()))
 }

@@ -105,7 +105,10 @@ impl Client {
     /// Begins a transaction that the caller commits, and repeats if it wants. Dropping it changes
     /// nothing. The client's deadline counts from now. [`Client::transact`] suits most programs better.
     pub fn transaction(&self) -> Transaction {
-        Transaction::new(self.shards.clone(), self.shards.next(), self.deadline)
+        let mut transaction =
+            Transaction::new(self.shards.clone(), self.shards.next(), self.deadline);
+        transaction.attempt.set_kind(self.commits);
+        transaction
     }
 }
 

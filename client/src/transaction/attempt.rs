@@ -18,7 +18,7 @@ use ramkeep_wire::limits::{
 use ramkeep_wire::transaction::{Change, Priority, Watch, WatchPurpose};
 use ramkeep_wire::{Micros, ProtocolVersion, TableId, Version, WallTime};
 
-use super::plan::{PlannedKey, Prepares, StoredSize};
+use super::plan::{CommitKind, PlannedKey, Prepares, StoredSize, WrittenVersions};
 use crate::encoded::EncodedOperation;
 use crate::error::Error;
 use crate::mutants;
@@ -102,12 +102,29 @@ pub struct Attempt {
     failed: Option<Error>,
     checks_every_read: bool,
     is_declared_shrinking: bool,
+    kind: CommitKind,
+    written: Option<WrittenVersions>,
 }
 
 /// Identifies the state of a key. A later stamp is equal only if the key has not changed, and was
 /// not created and removed in between.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stamp(TableId, Version, Vec<u8>);
+
+impl Stamp {
+    /// The stamp of an object that was written. With the version 0 the key was removed; a commit can
+    /// verify that, but a validation cannot.
+    #[must_use]
+    pub fn of_change(table: TableId, version: Version) -> Self {
+        Self(table, version, Vec::new())
+    }
+
+    /// The object's version, or 0 if the key is absent.
+    #[must_use]
+    pub fn version(&self) -> Version {
+        self.1
+    }
+}
 
 fn checked(table: TableId, key: &[u8]) -> Result<TableKey, Error> {
     match key.len() {
@@ -184,6 +201,8 @@ impl Attempt {
             failed: None,
             checks_every_read: false,
             is_declared_shrinking: false,
+            kind: CommitKind::Synced,
+            written: None,
         }
     }
 
@@ -274,6 +293,34 @@ impl Attempt {
         let seen = self.keys.get(&checked(table, key).ok()?)?.read()?;
         let token = (seen.version == Version(0)).then(|| seen.value.to_vec());
         Some(Stamp(table, seen.version, token.unwrap_or_default()))
+    }
+
+    /// Takes an earlier state of a key for its read, with the `value` that it had. The end of the attempt
+    /// verifies that state (SAFETY 120).
+    pub fn assume(&mut self, key: Bytes, stamp: &Stamp, value: Bytes) {
+        let Stamp(table, version, ref token) = *stamp;
+        let value = if version == Version(0) { Bytes::copy_from_slice(token) } else { value };
+        let usage = self.keys.entry((table, key)).or_default();
+        assert!(usage.seen.is_none(), "an attempt has one state of each key");
+        usage.seen = Some(Object { value, version, ttl: None, is_counter: false });
+        usage.is_read = true;
+        self.checks_every_read |= !mutants::ASSUMPTION_UNCHECKED.is_planted();
+    }
+
+    /// Whether no attempt has had a conflict yet.
+    #[must_use]
+    pub fn is_first(&self) -> bool {
+        self.conflicts == 0
+    }
+
+    /// Chooses what the commit waits for.
+    pub fn set_kind(&mut self, kind: CommitKind) {
+        self.kind = kind;
+    }
+
+    /// Asks for the versions that the commit writes.
+    pub fn written_versions(&mut self) -> WrittenVersions {
+        self.written.get_or_insert_default().clone()
     }
 
     /// Lets the attempt succeed only if a key has this version. No read may follow.
@@ -393,6 +440,8 @@ impl Attempt {
                 priority: self.priority(now),
                 keys: used.map(|((table, key), usage)| planned(*table, key, usage)).collect(),
                 is_declared_shrinking: self.is_declared_shrinking,
+                kind: self.kind,
+                written: self.written.clone(),
             }));
         }
         // One read is consistent by itself. A validation also ends a reservation.
@@ -414,8 +463,11 @@ impl Attempt {
             other => other?,
         };
         let seen = self.keys.get(&(operation.table, operation.key.clone()));
+        // The validation of a lone miss is a read by itself, whatever has happened in between.
+        let is_alone = self.keys.len() == 1;
         let is_same = seen.and_then(KeyUse::read).is_some_and(|seen| {
-            seen.version == now.version && (seen.version != Version(0) || seen.value == now.value)
+            seen.version == now.version
+                && (seen.version != Version(0) || seen.value == now.value || is_alone)
         });
         is_same.then_some(()).ok_or(Error::Conflict)
     }

@@ -5,5 +5,5 @@ mod attempt;
 mod plan;
 
 pub use self::attempt::{Attempt, Ending, PendingChange, Stamp};
-pub use self::plan::Prepares;
+pub use self::plan::{CommitKind, Prepares, WrittenVersions};
 pub(crate) use self::plan::{PlannedKey, StoredSize};

@@ -4,14 +4,14 @@
 //! 1. A key whose object is not known counts as absent. So a commit that is said to shrink does,
 //!    unless its caller has declared it, or others change a key that it has not read.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use ramkeep_wire::data::{Attributes, RejectRules};
 use ramkeep_wire::limits::{COMMIT_WINDOW_BYTES, COMMIT_WINDOW_KEYS, MAX_COMMIT_GRACE_PERIOD};
 use ramkeep_wire::transaction::{Change, Priority, Shrinks, weight};
-use ramkeep_wire::{Micros, TableId};
+use ramkeep_wire::{Micros, TableId, Version};
 
 use crate::session::{CallId, ClientSession, NotStarted, OpId};
 
@@ -42,6 +42,21 @@ pub(crate) struct PlannedKey {
     pub(crate) before: StoredSize,
 }
 
+/// What a commit of several keys waits for, if backups have disks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum CommitKind {
+    /// It is acknowledged when it is synced.
+    #[default]
+    Synced,
+    /// It is acknowledged when it is durable, like a plain write.
+    Fast,
+    /// It always takes two phases, so no other client sees it before it is synced.
+    Locking,
+}
+
+/// Receives the versions of the objects that a commit has written, if its master has named them.
+pub type WrittenVersions = Arc<OnceLock<Vec<(TableId, Bytes, Version)>>>;
+
 /// The plan of a commit: one prepare for each key.
 #[derive(Clone, Debug)]
 pub struct Prepares {
@@ -50,6 +65,8 @@ pub struct Prepares {
     pub(crate) keys: Arc<[PlannedKey]>,
     /// Whether the caller has said that the commit frees more than it adds.
     pub(crate) is_declared_shrinking: bool,
+    pub(crate) kind: CommitKind,
+    pub(crate) written: Option<WrittenVersions>,
 }
 
 impl PlannedKey {
@@ -94,6 +111,19 @@ impl Prepares {
         deadline: Micros,
     ) -> Result<OpId, NotStarted> {
         session.commit(now, call, self, deadline)
+    }
+
+    /// Passes on the versions of its keys after the commit, if the caller has asked for them.
+    pub(crate) fn report_versions(&self, versions: impl Iterator<Item = Version>) {
+        if let Some(written) = &self.written {
+            let writes =
+                self.keys.iter().zip(versions).filter(|(planned, _)| planned.change.writes());
+            written.get_or_init(|| {
+                writes
+                    .map(|(planned, version)| (planned.table, planned.key.clone(), version))
+                    .collect()
+            });
+        }
     }
 
     /// The bytes of its keys and values.
@@ -166,6 +196,8 @@ mod tests {
     /// Whether memory and table shrink, for each key.
     fn verdicts(keys: [PlannedKey; 2]) -> Vec<(bool, bool)> {
         let prepares = Prepares {
+            kind: CommitKind::Synced,
+            written: None,
             priority: Priority::default(),
             keys: keys.into(),
             is_declared_shrinking: false,
@@ -177,7 +209,14 @@ mod tests {
     fn a_single_change_needs_no_lock_unless_it_grows_on_its_callers_word() {
         let needs_no_lock = |keys: Vec<PlannedKey>, is_declared_shrinking| {
             let priority = Priority::default();
-            Prepares { priority, keys: keys.into(), is_declared_shrinking }.needs_no_lock()
+            Prepares {
+                priority,
+                keys: keys.into(),
+                is_declared_shrinking,
+                kind: CommitKind::Synced,
+                written: None,
+            }
+            .needs_no_lock()
         };
         let write = |len| key(1, StoredSize::Value(100), Some(len));
         let read = || PlannedKey { change: Change::Read, ..write(0) };

@@ -378,6 +378,7 @@ impl World {
             | Op::Restore
             | Op::Watch
             | Op::Prepare
+            | Op::Commit
             | Op::Decide
             | Op::Range
             | Op::Usage

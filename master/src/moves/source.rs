@@ -4,6 +4,8 @@
 //! 1. The last part is made after the freeze, and after all keys that had changed by then.
 //! 2. A part is kept until the target has confirmed it, so a lost reply loses nothing.
 //! 3. Only a decided abort thaws the ranges (SAFETY 58).
+//! 4. The last part is made only when this log is synced up to the freeze. A commit may have changed
+//!    a key that leaves together with one that stays (SAFETY 57).
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,7 +13,7 @@ use std::time::Duration;
 use ramkeep_wire::entry::NewEntry;
 use ramkeep_wire::moves::{MAX_PULLS, Move, Pull, PullReply};
 use ramkeep_wire::order::{OrderReply, TabletGrant};
-use ramkeep_wire::{Micros, postcards};
+use ramkeep_wire::{LogPosition, Micros, postcards};
 
 use super::MAX_PULLED;
 use crate::mutants;
@@ -33,6 +35,8 @@ pub(crate) struct Source {
     min_backlog: Option<(usize, u32)>,
     /// The time of the freeze, and the state that remains to be sent.
     frozen: Option<(Micros, Handover)>,
+    /// The end of the log at the freeze.
+    frozen_at: LogPosition,
     failure: Option<String>,
 }
 
@@ -41,7 +45,13 @@ impl Source {
         if !store.begin_outflow(&order.ranges) {
             return Err(OrderReply::CannotMove("it does not serve the ranges".to_owned()));
         }
-        Ok(Self { kept: UnackedParts::default(), min_backlog: None, frozen: None, failure: None })
+        Ok(Self {
+            kept: UnackedParts::default(),
+            min_backlog: None,
+            frozen: None,
+            frozen_at: LogPosition::ZERO,
+            failure: None,
+        })
     }
 
     pub(super) fn report(&self) -> OrderReply {
@@ -101,6 +111,7 @@ impl Source {
         }
         if pull.is_ready && self.frozen.is_none() && self.is_caught_up() {
             self.frozen = Some((now, store.freeze(ranges)));
+            self.frozen_at = store.await_sync();
         }
         // Full parts keep the freeze short.
         let window = pull.window.filter(|_| self.frozen.is_none());
@@ -128,10 +139,15 @@ impl Source {
                 false => PullReply::Walking,
             });
         };
-        Some(match progress.behind > 0 || part.len() >= PART_BYTES {
-            true => PullReply::Following,
-            false => hand_over(handover, part),
-        })
+        if progress.behind > 0 || part.len() >= PART_BYTES {
+            return Some(PullReply::Following);
+        }
+        if store.durability().synced_position() < self.frozen_at
+            && !mutants::MOVE_FROM_UNSYNCED_SOURCE.is_planted()
+        {
+            return (!part.is_empty()).then_some(PullReply::Following);
+        }
+        Some(hand_over(handover, part))
     }
 }
 

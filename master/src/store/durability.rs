@@ -125,6 +125,11 @@ impl Durability {
         (awaited.0 > self.on_disks.load(Ordering::Relaxed)).then_some(awaited)
     }
 
+    /// Whether a backup is known to have a disk.
+    pub(super) fn has_disks(&self) -> bool {
+        self.on_disks.load(Ordering::Relaxed) != NO_DISKS
+    }
+
     /// Records that a backup has a disk. The log counts as synced up to the durable position,
     /// because that part was on no disk or is synced already.
     pub fn enable_disk_sync(&self) {

@@ -10,6 +10,7 @@
 mod answer;
 mod calls;
 mod cleaner;
+mod departures;
 pub mod durability;
 mod engine;
 mod entries;

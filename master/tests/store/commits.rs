@@ -27,6 +27,7 @@ fn at_once(change: Change, value: &[u8]) -> Prepare<'_> {
         priority: Priority::default(),
         shrinks: Shrinks { memory: true, table: true },
         commits: true,
+        is_fast: false,
         grace_period: Duration::ZERO,
         intent: Intent { change, index: 0, peers: &[], value },
     }

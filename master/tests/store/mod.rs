@@ -18,6 +18,7 @@ mod following;
 mod log;
 mod memory;
 mod model;
+mod one_phase;
 mod overdraft;
 mod parking;
 mod quotas;

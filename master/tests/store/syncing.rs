@@ -101,7 +101,24 @@ fn a_vote_is_confirmed_only_when_it_is_synced() {
     assert_eq!(master.store.votes(&asked).durable, veto);
 }
 
+#[test]
+fn a_fast_commit_is_confirmed_only_if_its_lock_is_there_and_synced() {
+    let record = participant(CLIENT, b"k").key(RecordKind::Lock);
+    let confirm = || ask(Op::Decide, &record, &[Decision::Confirm as u8]);
+    let mut master = OnDisks::new();
+    master.prepare(1);
+    master.client.rpc = RpcId(0);
+    assert!(!master.is_answered_unsynced(confirm()));
+    assert_eq!(master.sync(), [Status::Ok; 2]);
+
+    let OnDisks { store: without_lock, mut client } = OnDisks::new();
+    client.rpc = RpcId(0);
+    assert_eq!(client.call_durably(&without_lock, confirm()).status, Status::Rejected);
+}
+
 planted::caught! {
+    ramkeep_master::mutants::CONFIRM_LOST_LOCK =>
+        a_fast_commit_is_confirmed_only_if_its_lock_is_there_and_synced,
     ramkeep_master::mutants::VOTE_BEFORE_SYNC => the_yes_of_a_key_with_peers_waits_for_the_disks_and_holds_up_no_write,
     ramkeep_master::mutants::RECEIPT_BEFORE_SYNC => the_receipt_of_a_commit_waits_for_the_disks_also_after_its_lock_has_ended,
     ramkeep_master::mutants::CONFIRM_BEFORE_SYNC => a_vote_is_confirmed_only_when_it_is_synced,

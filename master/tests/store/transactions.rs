@@ -37,6 +37,7 @@ pub(crate) fn prepare_item(change: Change, value: &[u8], shrinks: Shrinks) -> Ve
         priority: Priority::default(),
         shrinks,
         commits: false,
+        is_fast: false,
         grace_period: Duration::ZERO,
         intent: Intent { change, index: 0, peers: &peers, value },
     };

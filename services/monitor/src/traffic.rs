@@ -95,6 +95,7 @@ pub fn operation_name(code: u8) -> &'static str {
         Some(Op::Range) => "range",
         Some(Op::Usage) => "usage",
         Some(Op::Wait) => "wait",
+        Some(Op::Commit) => "commit",
         None => "unknown",
     }
 }
@@ -121,6 +122,7 @@ pub fn status_name(code: u8) -> &'static str {
         Some(Status::BelowRemoval) => "below_removal",
         Some(Status::NoIndex) => "no_index",
         Some(Status::NoRoomForIndex) => "no_room_for_index",
+        Some(Status::NeedsTwoPhases) => "needs_two_phases",
         None => "unknown",
     }
 }

@@ -22,5 +22,5 @@ pub use request::{
 };
 pub use response::{RESPONSE_ITEM_LEN, ResponseItem, Status};
 pub use scan::{ScanBounds, ScanCursor, ScanObject};
-pub use usage::{EvictionTask, TableCounts, TableUsage, UsageRequest};
+pub use usage::{Departure, DepartureCause, EvictionTask, TableCounts, TableUsage, UsageRequest};
 pub use wait::KeyWait;

@@ -24,7 +24,7 @@ use crate::bytes::{FieldWriter, Reader};
 use crate::ids::{ClientId, RpcId, TableId, Version};
 use crate::lease::{ClientLease, LeaseSeal};
 use crate::limits::{MAX_ITEMS, MAX_KEY, MAX_VALUE, MIN_KEY};
-use crate::transaction::{MAX_INTENT_HEADER, Prepare, Watch};
+use crate::transaction::{Decision, MAX_INTENT_HEADER, Prepare, Watch};
 use crate::{KeyHash, KeyHasher, ProtocolVersion, WallTime};
 
 /// Bytes before a request's items.
@@ -75,6 +75,8 @@ pub enum Op {
     Usage = 14,
     /// A read that is answered when the key has changed: the value is a [`KeyWait`](super::KeyWait).
     Wait = 15,
+    /// Check and change several keys at once: the value is a [`Commit`](crate::commit::Commit).
+    Commit = 16,
 }
 
 impl Op {
@@ -98,6 +100,7 @@ impl Op {
             13 => Some(Self::Range),
             14 => Some(Self::Usage),
             15 => Some(Self::Wait),
+            16 => Some(Self::Commit),
             _ => None,
         }
     }
@@ -279,6 +282,8 @@ impl<'a> Item<'a> {
             Op::Read | Op::Write | Op::Remove | Op::Increment | Op::Expire => ProtocolVersion::V12,
             Op::Scan => ScanBounds::since(self.value),
             Op::WriteKeepingTtl | Op::Touch | Op::Restore => ProtocolVersion::V13,
+            Op::Commit => ProtocolVersion::V15,
+            Op::Decide if self.value == [Decision::Confirm as u8] => ProtocolVersion::V15,
             Op::Decide | Op::Range => ProtocolVersion::V13,
             Op::Usage | Op::Wait => ProtocolVersion::V14,
             Op::Watch => Watch::since(self.value),
@@ -325,6 +330,7 @@ impl<'a> Item<'a> {
         let known = match op {
             Op::Read | Op::Scan | Op::Watch | Op::Range | Op::Usage | Op::Wait => flags::READ_ONLY,
             Op::Decide => 0,
+            Op::Commit => flags::RPC,
             Op::Remove => flags::MUTATION,
             Op::Increment | Op::Expire | Op::Touch => flags::MUTATION | flags::TTL,
             Op::WriteKeepingTtl => flags::MUTATION | flags::COUNTER,

@@ -68,6 +68,8 @@ pub enum Status {
     NoIndex = 17,
     /// The master has no memory for the index of a range.
     NoRoomForIndex = 18,
+    /// A commit has changed nothing and never will, because it needs two phases.
+    NeedsTwoPhases = 19,
 }
 
 impl Status {
@@ -95,6 +97,7 @@ impl Status {
             16 => Self::BelowRemoval,
             17 => Self::NoIndex,
             18 => Self::NoRoomForIndex,
+            19 => Self::NeedsTwoPhases,
             _ => return None,
         })
     }

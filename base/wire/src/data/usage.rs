@@ -17,7 +17,7 @@ pub struct UsageRequest {
     pub errand: Option<EvictionTask>,
 }
 
-/// An eviction task that a front requests. With each but the last, the front takes the
+/// An eviction task that a front requests. With each of the first three, the front takes the
 /// [orphans](TableUsage::orphans).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EvictionTask {
@@ -31,6 +31,27 @@ pub enum EvictionTask {
     /// That front has removed the parts of the orphans that it has claimed. It takes none. Instead, the
     /// answer names one orphan of each claim that another front is working on. It needs cluster version 15.
     ReleaseOrphans(u64),
+    /// The front takes a list of [`Departure`]s, which follows the usage in the answer. It needs cluster
+    /// version 15.
+    TakeDepartures,
+}
+
+/// Why a master has removed a key by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DepartureCause {
+    /// Its time to live has ended.
+    Expired,
+    /// Its memory was needed.
+    Evicted,
+}
+
+/// A key that a master has removed by itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Departure {
+    /// Why it was removed.
+    pub cause: DepartureCause,
+    /// The key.
+    pub key: Vec<u8>,
 }
 
 /// The objects of a table, on one master or on all.

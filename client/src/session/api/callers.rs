@@ -2,9 +2,9 @@
 
 use std::task::Waker;
 
-use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::data::Item;
+use ramkeep_wire::{Micros, ServerId, TableId};
 
 use super::ClientSession;
 use crate::error::Error;
@@ -123,6 +123,20 @@ impl<L: Clone> ClientSession<L> {
         Ok(op)
     }
 
+    /// The master that the cached map names for a key.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn master_of(&self, table: TableId, key: &[u8]) -> Option<ServerId> {
+        self.cluster.routes().owner_of(table, key)
+    }
+
+    /// Whether the cached map has a whole table on one master.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_on_one_master(&self, table: TableId) -> bool {
+        self.cluster.routes().is_on_one_master(table)
+    }
+
     /// Begins a commit of at least one key.
     pub(crate) fn commit(
         &mut self,
@@ -133,7 +147,7 @@ impl<L: Clone> ClientSession<L> {
     ) -> Result<OpId, NotStarted> {
         let request = self.calls.next_request();
         let commit = RetryableCommit { request, prepares: prepares.clone(), deadline };
-        self.commits.begin(now, request, commit, &mut self.dispatcher, &mut self.cluster)?;
+        self.commits.begin(now, commit, &mut self.dispatcher, &mut self.cluster)?;
         self.calls.add_request(request, call);
         Ok(request)
     }

@@ -11,18 +11,18 @@
 use std::time::Duration;
 
 use ramkeep_memory::Guard;
-use ramkeep_wire::data::{EvictionTask, RejectRules, Status};
+use ramkeep_wire::data::{EvictionTask, Item, RejectRules, Status};
 use ramkeep_wire::entry::{Completion, NewEntry};
 use ramkeep_wire::transaction::{Decision, Lock, Participant, RecordKind, Vote, Votes};
 use ramkeep_wire::{LogPosition, TableId, Version, WallTime};
 
 use crate::mutants;
 use crate::store::answer::{MutationAnswer, RefusedOp};
-use crate::store::calls::{CallAdmission, CallingClient};
+use crate::store::calls::{CallAdmission, CallingClient, Fresh};
 use crate::store::entries::LocatedObject;
-use crate::store::ops::{Mutation, MutationRequest, ObjectContent};
+use crate::store::ops::{Mutation, ObjectContent};
 use crate::store::tablets::Owned;
-use crate::store::{Store, WallClock, Writer, ops, transactions};
+use crate::store::{Store, WallClock, Writer, transactions};
 
 impl Writer {
     /// Runs a mutation. A repeated call gets its saved result instead, which counts as a read
@@ -30,14 +30,13 @@ impl Writer {
     #[inline]
     pub(in crate::store) fn call(
         &mut self,
-        guard: &Guard,
         owned: Owned<'_>,
         caller: CallingClient,
-        request: MutationRequest<'_>,
+        item: &Item<'_>,
         gate: Option<Status>,
         wall: WallClock<'_>,
+        run: impl FnOnce(&mut Self, Option<Fresh>) -> Result<MutationAnswer, RefusedOp>,
     ) -> MutationAnswer {
-        let item = request.item;
         let call = match self.completions.admit(caller.client, caller.ack, item.rpc) {
             CallAdmission::Fresh(call) => Some(call),
             CallAdmission::Untracked => None,
@@ -52,8 +51,7 @@ impl Writer {
         let written = self.account.cleaning.written;
         let mut answer = match gate {
             Some(status) => MutationAnswer::refused(status),
-            None => ops::mutate(self, call, guard, owned, request, wall)
-                .unwrap_or_else(MutationAnswer::from),
+            None => run(self, call).unwrap_or_else(MutationAnswer::from),
         };
         self.pace.record_mutation(self.account.cleaning.written - written);
         // Overdue objects will soon free memory. A table over its quota does not wait for that,

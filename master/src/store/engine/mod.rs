@@ -37,6 +37,7 @@ use ramkeep_wire::{
 
 use super::calls::Completions;
 use super::cleaner::{Cleaner, CleanerPace};
+use super::departures::Departures;
 use super::durability::Durability;
 use super::entries::Entries;
 use super::eviction::{AccessTimes, Evictor};
@@ -161,9 +162,12 @@ pub struct Writer {
     deadlines: Deadlines,
     evictor: Evictor,
     orphans: Orphans,
+    departures: Departures,
     waits: ParkedWaits,
     /// All work so far other than appending to the log.
     charged: u64,
+    /// Whether a commit is appending entries whose room in the head is reserved.
+    is_head_reserved: bool,
     replays: Replays,
     adoptions: Adoptions,
     completions: Completions,
@@ -242,8 +246,10 @@ impl Store {
                 deadlines: Deadlines::NONE,
                 evictor: Evictor::new(uses),
                 orphans: Orphans::default(),
+                departures: Departures::default(),
                 waits: ParkedWaits::default(),
                 charged: 0,
+                is_head_reserved: false,
                 replays: Replays::default(),
                 adoptions: Adoptions::default(),
                 quotas: Quotas::default(),
@@ -538,6 +544,10 @@ impl Writer {
 
     pub(super) fn deadlines_mut(&mut self) -> &mut Deadlines {
         &mut self.deadlines
+    }
+
+    pub(super) fn departures_mut(&mut self) -> &mut Departures {
+        &mut self.departures
     }
 
     pub(super) fn waits_mut(&mut self) -> &mut ParkedWaits {

@@ -7,10 +7,10 @@
 //! 4. Every object that enters or leaves the index passes through [`Writer::notify_change`].
 
 use ramkeep_memory::Guard;
-use ramkeep_wire::data::Status;
+use ramkeep_wire::data::{DepartureCause, Status};
 use ramkeep_wire::entry::{self, NewEntry, OPTIONAL_LEN, Object, Tombstone, tombstone_len};
 use ramkeep_wire::limits::MAX_WORK;
-use ramkeep_wire::redis_keys::{MARK, is_part};
+use ramkeep_wire::redis_keys::{MARK, expires_with_fields, is_part};
 use ramkeep_wire::{KeyHash, LogPosition, SegmentId, TableId, Version, WallTime};
 
 use crate::index::{IndexWriter, Reference};
@@ -25,6 +25,9 @@ use crate::store::room::{self, CountedObject};
 use crate::store::tablets::Owned;
 use crate::store::work::CountedHashes;
 use crate::store::{WallClock, Writer, standby};
+
+/// A commit in one phase takes at most `1 / COMMIT_DIVISOR` of a segment, and leaves no more unused.
+const COMMIT_DIVISOR: usize = 4;
 
 /// An object that is about to be appended.
 #[derive(Clone, Copy, Debug)]
@@ -128,6 +131,15 @@ impl Writer {
                 self.verify(guard, old.reference)?;
                 let _ = self.remove_object(None, owned, &old)?;
                 self.deadlines.count_expired(old.len);
+                if self.departures.is_followed(owned.table())
+                    && self
+                        .entries(guard)
+                        .object(old.reference)
+                        .is_some_and(|object| !expires_with_fields(object.value))
+                {
+                    self.departures.forget_unfollowed(wall.now());
+                    self.departures.record(owned, DepartureCause::Expired);
+                }
                 self.quotas.update(owned.table(), |counts| counts.expired += 1);
                 Ok(None)
             }
@@ -356,6 +368,7 @@ impl Writer {
             false => _ = self.remove_object(None, owned, old)?,
         }
         self.quotas.update(owned.table(), |counts| counts.evicted += 1);
+        self.departures.record(owned, DepartureCause::Evicted);
         Ok(())
     }
 
@@ -472,7 +485,7 @@ impl Writer {
         let segments = self.client_segment_limit();
         let clients = self.log.client_segment_count();
         let filling = self.log.segment_count() - clients;
-        let appended = match clients > segments {
+        let appended = match clients > segments && !self.is_head_reserved {
             true => Err(AppendError::Full),
             false => self.log.append(group, segments + filling),
         };
@@ -483,6 +496,37 @@ impl Writer {
             Err(_) => {}
         }
         appended.map_err(refusal)
+    }
+
+    /// Makes sure that `len` bytes of a commit fit the head. Only a roll over is worth waiting for: with
+    /// two phases, a commit also fits a log that has no further segment.
+    pub(in crate::store) fn make_room_in_head(&mut self, len: usize) -> Result<(), RefusedOp> {
+        let segments = self.client_segment_limit();
+        let clients = self.log.client_segment_count();
+        let filling = self.log.segment_count() - clients;
+        let made = if clients > segments || len > self.log.segment_size() / COMMIT_DIVISOR {
+            Err(AppendError::Full)
+        } else if len > self.log.room() {
+            self.log.roll(len, segments + filling)
+        } else {
+            Ok(())
+        };
+        made.map_err(|error| match error {
+            AppendError::Rolling => RefusedOp(Status::RetryLater),
+            _ => RefusedOp(Status::NeedsTwoPhases),
+        })
+    }
+
+    /// Runs the appends for which [`Self::make_room_in_head`] has made room. They succeed even if the
+    /// growing index lowers the limit on segments.
+    pub(in crate::store) fn with_reserved_head<T>(
+        &mut self,
+        append: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        self.is_head_reserved = true;
+        let result = append(self);
+        self.is_head_reserved = false;
+        result
     }
 
     /// Opens a new head early, unless the log is rolling over or lacks a segment for clients.

@@ -4,6 +4,7 @@
 //! 1. A mutation that is refused has changed nothing, but it may have removed an overdue object.
 //! 2. An answer for which nothing was appended is a read (SAFETY 1).
 
+mod commit;
 mod expire;
 mod increment;
 mod prepare;
@@ -22,6 +23,7 @@ use super::engine::CurrentObject;
 use super::expiry::WallClock;
 use super::tablets::Owned;
 
+pub(super) use self::commit::OnePhase;
 pub(super) use self::prepare::rights_of;
 
 /// One mutation of one key, under the writer's lock.
@@ -98,9 +100,14 @@ pub(super) fn mutate(
             let (version, expiry) = item.restored();
             mutation.restore(content, version, expiry)
         }
-        Op::Read | Op::Scan | Op::Watch | Op::Decide | Op::Range | Op::Usage | Op::Wait => {
-            Err(RefusedOp(Status::Invalid))
-        }
+        Op::Read
+        | Op::Scan
+        | Op::Watch
+        | Op::Decide
+        | Op::Range
+        | Op::Usage
+        | Op::Wait
+        | Op::Commit => Err(RefusedOp(Status::Invalid)),
     }
 }
 

@@ -37,8 +37,12 @@ impl Mutation<'_> {
         let call = call.ok_or(INVALID)?;
         let participant = call.participant(self.owned, intent.index).ok_or(INVALID)?;
         let location = self.owned.location();
-        if !self.writer.transactions_mut().takes_turn(location, &prepare, wall)
-            || self.is_rejected()
+        if !self.writer.transactions_mut().takes_turn(
+            location,
+            intent.change,
+            prepare.priority,
+            wall,
+        ) || self.is_rejected()
         {
             return Err(RefusedOp(Status::Rejected));
         }
@@ -46,8 +50,7 @@ impl Mutation<'_> {
         if prepare.commits {
             return self.commit_at_once(&intent, item.attributes.counter, given);
         }
-        let writes = matches!(intent.change, Change::Write | Change::WriteKeepingTtl);
-        let growth = match writes {
+        let growth = match intent.change.writes() {
             true => self.admit(intent.value, prepare.shrinks)?,
             false => 0,
         };

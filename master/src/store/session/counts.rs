@@ -6,7 +6,7 @@ use ramkeep_wire::TableId;
 use ramkeep_wire::data::{Op, Status};
 
 /// Exclusive upper bounds of the operation and status codes.
-const OPS: usize = 16;
+const OPS: usize = 32;
 const STATUSES: usize = 32;
 
 /// The operation counters of all connections.

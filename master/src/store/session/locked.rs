@@ -114,6 +114,9 @@ impl OperationBatch<'_> {
         if participant.transaction.client != self.caller.client {
             return Err(RefusedOp(Status::Denied));
         }
+        if decision == Decision::Confirm {
+            return self.confirm(reply, item.id, &participant);
+        }
         let needs_sync = decision == Decision::Commit && self.commit_needs_sync(&participant);
         let writer = self.writer.as_mut().expect("it is locked");
         if let Some(change) =
@@ -128,7 +131,7 @@ impl OperationBatch<'_> {
         let visibility = match decision {
             Decision::Commit => writer.appended(writer.log().appended_position()),
             // Nothing depends on these replies, so they need not delay later ones.
-            Decision::Abort | Decision::Forget => Ok(Durable::for_refusal()),
+            _ => Ok(Durable::for_refusal()),
         };
         self.output.put(visibility, false, reply, &response(item.id, Status::Ok, &[]));
         Ok(())

@@ -14,6 +14,7 @@
 //!    goes on from there in a later batch, so the items keep their order.
 
 mod adopted;
+mod commit;
 mod counts;
 mod decided;
 mod locked;
@@ -38,7 +39,7 @@ use super::answer::{MutationAnswer, RefusedOp};
 use super::calls::CallingClient;
 use super::cleaner::MAX_ASSIST_BYTES;
 use super::expiry::WallClock;
-use super::ops::{MutationRequest, rights_of};
+use super::ops::{self, MutationRequest, rights_of};
 use super::tablets::{Owned, Tablets};
 use super::waits::WaitInbox;
 use super::{Store, Writer, eviction, expiry};
@@ -463,6 +464,7 @@ impl<'s> OperationBatch<'s> {
             Op::Read => self.read(reply, item, hash),
             Op::Touch => self.touch(reply, item, hash),
             Op::Prepare => self.prepare(reply, item, hash),
+            Op::Commit => self.commit(reply, item, hash),
             Op::Watch | Op::Decide | Op::Range | Op::Usage | Op::Wait => {
                 self.run_locked(reply, item, hash);
             }
@@ -660,7 +662,9 @@ impl<'s> OperationBatch<'s> {
             false => Some(Status::Denied),
         };
         let request = MutationRequest { item, value_sum };
-        writer.call(&self.guard, owned, self.caller, request, gate, self.wall)
+        writer.call(owned, self.caller, item, gate, self.wall, |writer, call| {
+            ops::mutate(writer, call, &self.guard, owned, request, self.wall)
+        })
     }
 
     #[inline]

@@ -4,18 +4,22 @@
 //! because no process acts on a step that a power failure can undo (SAFETY 75).
 //!
 //! # Invariants
-//! 1. A participant with peers sends its yes vote only when its lock is synced.
+//! 1. A participant with peers sends its yes vote only when its lock is synced. In a fast commit it
+//!    sends an unsynced vote, which counts only when it is confirmed (SAFETY 119).
 //! 2. It acknowledges its commit only when that is synced, because the peers then drop their commit
 //!    records.
 
 use ramkeep_wire::data::{Item, Op, ResponseItem, Status};
 use ramkeep_wire::envelope::Header;
-use ramkeep_wire::transaction::{Lock, Participant, Prepare, RecordKind, TransactionId};
+use ramkeep_wire::transaction::{
+    Lock, Participant, Prepare, RecordKind, TransactionId, UNSYNCED_VOTE,
+};
 use ramkeep_wire::{KeyHash, RpcId, Version};
 
 use super::OperationBatch;
 use super::replies::response;
 use crate::mutants;
+use crate::store::answer::RefusedOp;
 
 impl OperationBatch<'_> {
     /// Runs a prepare, and answers with its vote.
@@ -33,7 +37,30 @@ impl OperationBatch<'_> {
             return self.answer_mutation(reply, item.id, &answer);
         }
         let yes = ResponseItem { version: answer.version, ..response(item.id, Status::Ok, &[]) };
+        if locked.is_some_and(|prepare| prepare.is_fast) && self.store.durability().has_disks() {
+            let unsynced = ResponseItem { value: UNSYNCED_VOTE, ..yes };
+            return self.output.put(answer.visibility, answer.appended, reply, &unsynced);
+        }
         self.answer_when_synced(reply, &yes, answer.appended);
+    }
+
+    /// Confirms an unsynced vote once it is synced. A power failure may have taken its lock away.
+    pub(super) fn confirm(
+        &mut self,
+        reply: &Header,
+        id: u32,
+        participant: &Participant,
+    ) -> Result<(), RefusedOp> {
+        let Participant { table, hash, .. } = *participant;
+        if self.tablets.owned_at(table, &[], hash).is_none() {
+            return Err(RefusedOp(self.tablets.refusal(table, hash).status));
+        }
+        let records = &self.writer.as_ref().expect("it is locked").transactions().records;
+        if !records.has(participant, RecordKind::Lock) && !mutants::CONFIRM_LOST_LOCK.is_planted() {
+            return Err(RefusedOp(Status::Rejected));
+        }
+        self.answer_when_synced(reply, &response(id, Status::Ok, &[]), false);
+        Ok(())
     }
 
     /// Grants the requested grace period. Read-only clients get none, as it blocks writers.
@@ -73,7 +100,7 @@ impl OperationBatch<'_> {
         self.syncing.push(position, appended, reply, item);
     }
 
-    fn has_backups(&self) -> bool {
+    pub(super) fn has_backups(&self) -> bool {
         let writer = self.writer.as_ref().expect("it is locked");
         writer.log().is_replicated()
     }

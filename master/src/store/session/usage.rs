@@ -24,7 +24,7 @@ fn read_request(item: &Item<'_>) -> Option<UsageRequest> {
 impl OperationBatch<'_> {
     /// Handles a usage request. The reply waits until everything that it counts is durable.
     pub(super) fn usage(&mut self, reply: &Header, item: &Item<'_>) -> Result<(), RefusedOp> {
-        let UsageRequest { hashes, errand } =
+        let UsageRequest { hashes, mut errand } =
             read_request(item).ok_or(RefusedOp(Status::Invalid))?;
         let table = item.table;
         if errand.is_some() && !self.peer.may(Op::Restore, table) {
@@ -38,6 +38,9 @@ impl OperationBatch<'_> {
         if let Some(EvictionTask::Evict(keys, scarcity)) = errand {
             eviction::evict_for_front(writer, self.store, table, keys, scarcity, self.wall.now());
         }
+        let departures = errand
+            .take_if(|errand| *errand == EvictionTask::TakeDepartures)
+            .map(|_| writer.departures_mut().take(table, self.wall.now()));
         let all = whole(&table);
         let (own, others) = self.tablets.divide(table, &hashes);
         let is_exact = own == self.tablets.divide(table, &vec![(all.first, all.last)]).0
@@ -67,14 +70,11 @@ impl OperationBatch<'_> {
                 .map(|errand| writer.orphans_for(table, errand, self.wall.now()))
                 .unwrap_or_default(),
         };
+        let mut answer = postcards::encode(&usage);
+        answer.extend(departures.iter().flat_map(postcards::encode));
         let end = writer.log().appended_position();
         let visibility = self.store.durability().reached(end).ok_or(end);
-        self.output.put(
-            visibility,
-            false,
-            reply,
-            &response(item.id, Status::Ok, &postcards::encode(&usage)),
-        );
+        self.output.put(visibility, false, reply, &response(item.id, Status::Ok, &answer));
         Ok(())
     }
 }

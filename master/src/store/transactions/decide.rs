@@ -53,7 +53,7 @@ pub(in crate::store) fn decide(
         let found = found.ok_or(RefusedOp(Status::RetryLater))?;
         writer.verify(guard, found.reference)?;
         match (decision, is_recorded) {
-            (Decision::Forget, false) => return Ok(None),
+            (Decision::Forget, false) | (Decision::Confirm, _) => return Ok(None),
             (Decision::Abort, false) => {}
             _ => {
                 let lock = Lock::read(found.object.value).ok_or(RefusedOp(Status::Invalid))?;

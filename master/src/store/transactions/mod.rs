@@ -16,7 +16,7 @@ mod watch;
 
 use std::sync::Arc;
 
-use ramkeep_wire::transaction::{Change, Prepare};
+use ramkeep_wire::transaction::{Change, Priority};
 use ramkeep_wire::{KeyHash, TableId};
 
 use super::WallClock;
@@ -62,18 +62,18 @@ impl Transactions {
         self.records.is_empty() && self.reservations.is_empty()
     }
 
-    /// Whether no lock, reader or reservation has priority. If so, ends the prepare's reservation.
+    /// Whether no lock, reader or reservation has priority. If so, ends the caller's reservation.
     pub(super) fn takes_turn(
         &mut self,
         location: KeyLocation,
-        prepare: &Prepare<'_>,
+        change: Change,
+        priority: Priority,
         wall: WallClock<'_>,
     ) -> bool {
-        let change = prepare.intent.change;
         self.records.admits(location, change)
             && (change == Change::Read || !self.readers.pause(location, wall))
             && (self.reservations.is_empty()
-                || self.reservations.take_turn(location, prepare.priority, change, wall.now()))
+                || self.reservations.take_turn(location, priority, change, wall.now()))
     }
 
     pub(super) fn check_invariants(&self) {

@@ -52,7 +52,7 @@ impl LockFilter {
     }
 
     /// Adjusts the count of a hash. Only the writer calls it, so a load and a store suffice.
-    pub(super) fn add(&self, hash: KeyHash, more: i32) {
+    pub(crate) fn add(&self, hash: KeyHash, more: i32) {
         for count in [&self.stripes[hash.0 as usize % STRIPES], &self.all] {
             let sum = count.load(Ordering::Relaxed).wrapping_add_signed(more);
             count.store(sum, Ordering::Release);

@@ -1,0 +1,229 @@
+//! The commit in one phase: checks and changes all keys of a transaction under one hold of the writer's
+//! lock.
+//!
+//! # Invariants
+//! 1. Everything that can refuse a change is checked before the first entry is appended. The entries
+//!    go to one head, and no certificate ends among them (SAFETY 116).
+//! 2. A commit that comes near any limit is declined. So two phases alone decide about full memory,
+//!    quotas and eviction.
+
+use ramkeep_memory::Guard;
+use ramkeep_wire::commit::{Commit, CommitPart};
+use ramkeep_wire::data::{RejectRules, Status};
+use ramkeep_wire::entry::{OPTIONAL_LEN, completion_len, object_len, tombstone_len};
+use ramkeep_wire::limits::MAX_WORK;
+use ramkeep_wire::transaction::Change;
+use ramkeep_wire::{TableId, Version};
+
+use super::{Mutation, MutationResult, ObjectContent};
+use crate::mutants;
+use crate::store::answer::{MutationAnswer, RefusedOp};
+use crate::store::calls::Fresh;
+use crate::store::engine::CurrentObject;
+use crate::store::indexes::SortedIndexes;
+use crate::store::log::FrameBudget;
+use crate::store::tablets::Tablets;
+use crate::store::{Owned, Store, WallClock, Writer, room, work};
+
+const DECLINED: RefusedOp = RefusedOp(Status::NeedsTwoPhases);
+const CONFLICT: RefusedOp = RefusedOp(Status::Rejected);
+/// The version in the result of a commit. The version 0 would be a conflict.
+const COMMITTED: Version = Version(1);
+
+/// A commit, with what it needs of the store.
+pub(in crate::store) struct OnePhase<'a> {
+    pub(in crate::store) commit: &'a Commit<'a>,
+    pub(in crate::store) store: &'a Store,
+    pub(in crate::store) tablets: &'a Tablets,
+    pub(in crate::store) guard: &'a Guard,
+    /// A clock that stands still, so that no key expires between its check and its change.
+    pub(in crate::store) wall: WallClock<'a>,
+}
+
+/// A key of the commit, with its object.
+struct FoundKey<'a> {
+    part: &'a CommitPart<'a>,
+    owned: Owned<'a>,
+    current: Option<CurrentObject>,
+}
+
+/// Upper bounds on what the changes of a commit take.
+#[derive(Default)]
+struct CommitNeeds {
+    log_bytes: usize,
+    /// The memory that the objects gain. What other objects lose is not subtracted.
+    memory: u64,
+    /// The bytes that sorted indexes parse.
+    parsed: u64,
+    /// The bytes that each table gains.
+    growth: Vec<(TableId, i64)>,
+}
+
+impl<'a> OnePhase<'a> {
+    /// Runs the commit. On success, appends the version of each key to `versions`.
+    pub(in crate::store) fn run(
+        &self,
+        writer: &mut Writer,
+        call: Fresh,
+        versions: &mut Vec<u8>,
+    ) -> MutationResult {
+        let keys = self.find_keys(writer)?;
+        let log_bytes = admit(writer, &keys)?;
+        if !mutants::COMMIT_SPANS_HEADS.is_planted() {
+            writer.make_room_in_head(log_bytes)?;
+        }
+        self.check_conflicts(writer, &keys)?;
+
+        // Without backups each entry is visible at once. The filter sends readers to the writer's lock.
+        let hidden = if writer.log().is_replicated() || mutants::COMMIT_SHOWS_PART.is_planted() {
+            &[][..]
+        } else {
+            &keys[..]
+        };
+        hidden.iter().for_each(|key| self.store.locks().add(key.owned.hash(), 1));
+        let applied = writer.with_reserved_head(|writer| {
+            writer.append(&[call.completion(keys[0].owned, COMMITTED, None)], 0, 0)?;
+            for key in &keys {
+                versions.extend_from_slice(&self.apply(writer, key)?.0.to_le_bytes());
+            }
+            Ok::<(), RefusedOp>(())
+        });
+        applied.expect("a commit that has passed its checks is applied whole");
+        hidden.iter().for_each(|key| self.store.locks().add(key.owned.hash(), -1));
+        Ok(MutationAnswer::appended(COMMITTED, writer.appended(writer.log().appended_position())))
+    }
+
+    /// Looks up all keys. That copies adopted objects, and removes overdue ones.
+    fn find_keys(&self, writer: &mut Writer) -> Result<Vec<FoundKey<'a>>, RefusedOp> {
+        let mut all = Vec::with_capacity(self.commit.parts.len());
+        for CommitPart { item, .. } in &self.commit.parts {
+            all.push(self.tablets.owned(item.table, item.key).ok_or(DECLINED)?);
+        }
+        self.store.prefetch(self.guard, &all);
+        let mut locations = Vec::from_iter(all.iter().map(|owned| owned.location()));
+        locations.sort_unstable();
+        if locations.windows(2).any(|two| two[0] == two[1]) {
+            return Err(DECLINED);
+        }
+        let budget = writer.budget();
+        let mut keys = Vec::with_capacity(all.len());
+        for (part, owned) in self.commit.parts.iter().zip(all) {
+            let current = writer.live_object(self.guard, owned, self.wall)?;
+            if let Some(old) =
+                current.filter(|old| old.expiry.is_some() && part.change == Change::WriteKeepingTtl)
+            {
+                writer.verify(self.guard, old.reference)?;
+            }
+            writer.charge(work::of_lookup(owned.key()));
+            if writer.has_spent(budget) {
+                return Err(DECLINED);
+            }
+            keys.push(FoundKey { part, owned, current });
+        }
+        Ok(keys)
+    }
+
+    /// Checks the locks, reservations and conditions of all keys, and ends the commit's own reservations.
+    fn check_conflicts(&self, writer: &mut Writer, keys: &[FoundKey<'_>]) -> Result<(), RefusedOp> {
+        let mut passes = true;
+        for FoundKey { part, owned, current } in keys {
+            let transactions = writer.transactions_mut();
+            passes &= transactions.takes_turn(
+                owned.location(),
+                part.change,
+                self.commit.priority,
+                self.wall,
+            ) || mutants::COMMIT_IGNORES_LOCKS.is_planted();
+            passes &= !part.item.rules.reject(current.map(|old| old.version));
+        }
+        if passes { Ok(()) } else { Err(CONFLICT) }
+    }
+
+    /// Applies the change of one key. Returns its version, or 0 if it is absent.
+    fn apply(&self, writer: &mut Writer, key: &FoundKey<'_>) -> Result<Version, RefusedOp> {
+        let FoundKey { part: CommitPart { change, item }, owned, current } = *key;
+        let mut mutation = Mutation {
+            writer,
+            call: None,
+            guard: self.guard,
+            owned,
+            current,
+            rules: RejectRules::default(),
+        };
+        match change {
+            Change::Read => {
+                self.store.uses().record(owned.table(), owned.hash());
+                Ok(current.map_or(Version(0), |old| old.version))
+            }
+            Change::Remove => mutation.remove().map(|_| Version(0)),
+            Change::Write | Change::WriteKeepingTtl => {
+                let kept = current
+                    .filter(|_| *change == Change::WriteKeepingTtl)
+                    .and_then(|old| old.expiry);
+                let content = ObjectContent {
+                    value: item.value,
+                    counter: item.attributes.counter,
+                    expiry: kept.or(item.attributes.ttl.map(|ttl| self.wall.now() + ttl)),
+                    ..ObjectContent::default()
+                };
+                Ok(mutation.append(content, None, true)?.version)
+            }
+        }
+    }
+}
+
+/// Declines a commit that comes near a limit. Returns an upper bound on the bytes of its entries.
+fn admit(writer: &mut Writer, keys: &[FoundKey<'_>]) -> Result<usize, RefusedOp> {
+    let mut needs = CommitNeeds { log_bytes: completion_len(false), ..CommitNeeds::default() };
+    for key in keys.iter().filter(|key| key.part.change != Change::Read) {
+        let may_fail = match key.current {
+            None => writer.index().is_crowded(key.owned.hash()),
+            // The tombstone of an adopted object can wait for a repair.
+            Some(_) if key.part.change == Change::Remove => writer.adoptions().is_active(),
+            Some(old) => old.version.next() == old.version,
+        };
+        if may_fail {
+            return Err(DECLINED);
+        }
+        needs.add(writer, key);
+    }
+    let has_frames = !matches!(writer.log().frames, FrameBudget::Full { .. });
+    let has_memory =
+        needs.memory == 0 || (has_frames && needs.memory <= writer.room(needs.log_bytes as u64));
+    if !has_memory || needs.parsed > MAX_WORK {
+        return Err(DECLINED);
+    }
+    for (table, bytes) in needs.growth.into_iter().filter(|(_, bytes)| *bytes > 0) {
+        writer.admit_to_quota(table, bytes as usize, false).map_err(|_| DECLINED)?;
+    }
+    Ok(needs.log_bytes)
+}
+
+impl CommitNeeds {
+    fn add(&mut self, writer: &Writer, key: &FoundKey<'_>) {
+        let CommitPart { change, item } = key.part;
+        let key_len = item.key.len();
+        let had = key.current.map_or(0, |old| key_len + old.value_len);
+        let has = if change.writes() { key_len + item.value.len() } else { 0 };
+        let indexes = writer.indexes().of(item.table).len() as u64;
+        self.parsed += indexes * (had + has) as u64;
+        match self.growth.iter_mut().find(|(table, _)| *table == item.table) {
+            Some((_, bytes)) => *bytes += has as i64 - had as i64,
+            None => self.growth.push((item.table, has as i64 - had as i64)),
+        }
+        if !change.writes() {
+            self.log_bytes += tombstone_len(key_len);
+            return;
+        }
+        // The optional fields are the deadline and the segment of the replaced object.
+        let len = object_len(key_len, item.value.len()) + 2 * OPTIONAL_LEN;
+        self.log_bytes += len;
+        if has > had {
+            let frees = key.current.map_or(0, |old| room::charged_len(key_len, old.len));
+            self.memory += room::charged_len(key_len, len).saturating_sub(frees);
+        }
+        if indexes > 0 {
+            self.memory += SortedIndexes::max_cost(item.key);
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Runs commits in one phase, and answers them.
+//!
+//! # Invariants
+//! 1. A resent commit gets its saved result before its other keys are looked at, because they may have
+//!    moved since. A decline is saved too, so no late duplicate runs beside the two phases (SAFETY 117).
+
+use ramkeep_wire::KeyHash;
+use ramkeep_wire::commit::{Commit, CommitPart};
+use ramkeep_wire::data::{Item, Op, ResponseItem, Status};
+use ramkeep_wire::envelope::Header;
+use ramkeep_wire::transaction::Change;
+
+use super::OperationBatch;
+use super::replies::response;
+use crate::mutants;
+use crate::store::WallClock;
+use crate::store::answer::{MutationAnswer, RefusedOp};
+use crate::store::ops::OnePhase;
+
+impl OperationBatch<'_> {
+    #[inline(never)]
+    pub(super) fn commit(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) {
+        let begins_with_key = |commit: &Commit<'_>| {
+            let first = &commit.parts[0].item;
+            (first.table, first.key) == (item.table, item.key)
+        };
+        let Some(commit) = Commit::read(item.value).filter(begins_with_key) else {
+            return self.output.refuse(reply, item.id, Status::Invalid);
+        };
+        let mut versions = Vec::with_capacity(commit.parts.len() * size_of::<u64>());
+        let answer = self.call_commit(item, hash, &commit, &mut versions);
+        let result =
+            ResponseItem { version: answer.version, ..response(item.id, answer.status, &versions) };
+        let is_fast = commit.is_fast || mutants::COMMIT_BEFORE_SYNC.is_planted();
+        if answer.status == Status::Ok && !is_fast && self.has_backups() {
+            self.answer_when_synced(reply, &result, answer.appended);
+        } else {
+            self.output.put(answer.visibility, answer.appended, reply, &result);
+        }
+    }
+
+    fn call_commit(
+        &mut self,
+        item: &Item<'_>,
+        hash: KeyHash,
+        commit: &Commit<'_>,
+        versions: &mut Vec<u8>,
+    ) -> MutationAnswer {
+        self.lock();
+        let writer = self.writer.as_mut().expect("just locked");
+        let Some(owned) = self.tablets.owned_at(item.table, item.key, hash) else {
+            return self.tablets.refusal(item.table, hash);
+        };
+        if self.store.is_outdated(self.begun) {
+            return MutationAnswer::refused(Status::RetryLater);
+        }
+        let is_elsewhere =
+            |part: &CommitPart<'_>| self.tablets.owned(part.item.table, part.item.key).is_none();
+        if mutants::DECLINE_BEFORE_SAVED_RESULT.is_planted()
+            && commit.parts.iter().any(is_elsewhere)
+        {
+            return MutationAnswer::refused(Status::NeedsTwoPhases);
+        }
+        let is_allowed = commit.parts.iter().all(|CommitPart { change, item }| {
+            self.peer.may(if *change == Change::Read { Op::Read } else { Op::Write }, item.table)
+        });
+        let gate = if is_allowed { self.store.write_refusal() } else { Some(Status::Denied) };
+        let now = self.wall.now();
+        let wall = WallClock(&|| now);
+        let one_phase = OnePhase {
+            commit,
+            store: self.store,
+            tablets: &self.tablets,
+            guard: &self.guard,
+            wall,
+        };
+        writer.call(owned, self.caller, item, gate, wall, |writer, call| {
+            one_phase.run(writer, call.ok_or(RefusedOp(Status::Invalid))?, versions)
+        })
+    }
+}
