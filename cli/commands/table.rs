@@ -38,6 +38,12 @@ pub(crate) enum TableArgs {
     ///
     /// The keys that were not used for the longest time go first. With `none`, writes fail instead.
     Evict(EvictArgs),
+    /// Keep a table on one master with the other such tables, where transactions are faster
+    ///
+    /// This needs balancing. The cluster spreads a table again when it outgrows that master.
+    Together(TableNameArgs),
+    /// Let balancing spread a table that was kept together
+    Spread(TableNameArgs),
 }
 
 /// Arguments that name a table.
@@ -67,6 +73,8 @@ pub(crate) async fn run(args: &TableArgs, output: Printer) -> Result<(), Failure
         TableArgs::List(connect) => show(connect, output).await,
         TableArgs::Quota(quota) => quota.run(output).await,
         TableArgs::Evict(evict) => evict.run(output).await,
+        TableArgs::Together(named) => place(named, true, output).await,
+        TableArgs::Spread(named) => place(named, false, output).await,
     }
 }
 
@@ -149,15 +157,44 @@ async fn drop_table(named: &TableNameArgs, output: Printer) -> Result<(), Failur
     Ok(output.line(text, &json!({ "name": name, "dropped": true }))?)
 }
 
+async fn tables_together(connect: &ConnectArgs) -> Result<Vec<String>, Failure> {
+    let coordinators = CoordinatorClient::of(connect)?;
+    // This response tells the cluster version.
+    coordinators.status().await?;
+    coordinators.tables_together().await
+}
+
+async fn place(named: &TableNameArgs, is_together: bool, output: Printer) -> Result<(), Failure> {
+    let TableNameArgs { name, connect } = named;
+    let client = connect.client().await?;
+    explained(connect, name, client.table(name).await).await?;
+    explained(connect, name, client.keep_together(name, is_together).await).await?;
+    let text = match is_together {
+        false => format!("table {name} may spread over all masters"),
+        true if tables_together(connect).await?.contains(name) => {
+            format!("table {name} is kept together while it fits; `ramkeep table list` shows that")
+        }
+        true => format!("table {name} is kept together once balancing is on"),
+    };
+    Ok(output.line(text, &json!({ "name": name, "together": is_together }))?)
+}
+
 async fn show(connect: &ConnectArgs, output: Printer) -> Result<(), Failure> {
     let tables = connect.client().await?.tables().await;
     let tables = connect.explain("", tables).await?;
+    let together = tables_together(connect).await?;
     let mut columns = Columns::new([">id", ">tablets", "name"]);
     for TableInfo { id, name, tablets } in &tables {
         columns.row([id.to_string(), tablets.to_string(), name.clone()]);
     }
-    let json = |table: &TableInfo| json!({ "id": table.id.0, "name": table.name, "tablets": table.tablets });
+    let json = |TableInfo { id, name, tablets }: &TableInfo| {
+        let is_together = together.contains(name);
+        json!({ "id": id.0, "name": name, "tablets": tablets, "together": is_together })
+    };
     let json: Vec<Value> = tables.iter().map(json).collect();
-    let text = if tables.is_empty() { "no tables".to_owned() } else { columns.to_string() };
+    let mut text = if tables.is_empty() { "no tables".to_owned() } else { columns.to_string() };
+    if !together.is_empty() {
+        text += &format!("together on one master: {}", together.join(", "));
+    }
     Ok(output.line(text.trim_end(), &json!({ "tables": json }))?)
 }
