@@ -20,7 +20,6 @@ mod listing;
 mod native;
 mod objects;
 mod pacing;
-mod parts;
 mod pipeline;
 mod predictor;
 mod pubsub;
@@ -50,7 +49,6 @@ pub use self::jobs::{
     Watched,
 };
 use self::latencies::WriteLatencies;
-use self::parts::PartCache;
 pub use self::pipeline::Pipeline;
 use self::predictor::KeyPredictor;
 use self::pubsub::FrontChannels;
@@ -63,7 +61,7 @@ pub use self::signal::TaskSignal;
 pub use self::tables::HostTable;
 use self::throttle::WriteThrottle;
 use self::wait_lists::WaitLists;
-use crate::data::{KeyLookups, WorkMemory};
+use crate::data::{KeyLookups, PartCache, WorkMemory};
 use crate::limits::DEFAULT_WORK_MEMORY;
 
 /// The time and memory limits for the commands of a front.

@@ -9,7 +9,7 @@ use std::cell::{Cell, RefCell};
 use bytes::Bytes;
 use foldhash::HashMap;
 
-use crate::data::{DbKey, StoredValue, has_stamp};
+use super::{DbKey, StoredValue, has_stamp};
 use crate::limits::MAX_CACHED_PARTS;
 use crate::mutants;
 
@@ -18,7 +18,7 @@ const MAX_PART_BYTES: usize = 16 << 10;
 
 /// A bounded cache of the nodes of large collections.
 #[derive(Debug, Default)]
-pub(super) struct PartCache {
+pub(crate) struct PartCache {
     parts: RefCell<HashMap<DbKey, Bytes>>,
     bytes: Cell<usize>,
 }
@@ -28,7 +28,7 @@ fn size(value: &Bytes) -> usize {
 }
 
 impl PartCache {
-    pub(super) fn get(&self, db_key: &DbKey, stamp: u64) -> Option<StoredValue> {
+    pub(crate) fn get(&self, db_key: &DbKey, stamp: u64) -> Option<StoredValue> {
         let value = self
             .parts
             .borrow()
@@ -38,7 +38,7 @@ impl PartCache {
         Some(StoredValue { value, ..StoredValue::default() })
     }
 
-    pub(super) fn keep(&self, db_key: &DbKey, value: &Bytes) {
+    pub(crate) fn keep(&self, db_key: &DbKey, value: &Bytes) {
         if value.len() > MAX_PART_BYTES {
             return;
         }
