@@ -20,7 +20,7 @@ pub(super) struct CopyArgs {
     /// Replace the keys that the cluster has already, instead of keeping them
     #[arg(long)]
     replace: bool,
-    /// Copy the fields of hashes that expire as permanent ones, instead of failing their keys
+    /// Copy the fields of hashes that expire as permanent ones
     #[arg(long)]
     persist_fields: bool,
     /// Of a Redis Cluster, copy only the node in the URL instead of all masters

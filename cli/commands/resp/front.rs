@@ -16,7 +16,7 @@ use ramkeep_command_runtime::{
 };
 use ramkeep_resp::core::FrontLimits;
 use ramkeep_resp::limits::MIN_WORK_MEMORY;
-use ramkeep_resp::shell::{Front, FrontSettings, ScriptLimits};
+use ramkeep_resp::shell::{Front, FrontSettings, ScriptLimits, StorageOptions};
 use ramkeep_rpc::Identity;
 use ramkeep_wire::access::Access;
 use ramkeep_wire::coordinator::{Answer, Request};
@@ -40,12 +40,25 @@ const BACKLOG: i32 = 4_096;
 /// Flags of `resp`.
 #[derive(Clone, Debug, Args)]
 pub(super) struct FrontArgs {
-    /// Where Redis clients connect. Other users and machines need TLS, and the front a --certificate
+    /// Where Redis clients connect. Other users and machines need TLS, and the front a --certificate, or
+    /// else --allow-plaintext
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6379", value_parser = tcp, env = "RAMKEEP_RESP_LISTEN")]
     listen: (String, u16),
     /// File of `ramkeep resp password`, for clients that log in with AUTH. A change needs no restart
     #[arg(long, value_name = "FILE")]
     passwords: Option<PathBuf>,
+    /// Let clients log in with a password without TLS. Whoever can read the network sees their passwords and
+    /// data. Needs --passwords
+    #[arg(long)]
+    allow_plaintext: bool,
+    /// Let no command wait for a disk. A power failure of the whole cluster can then undo the transactions of
+    /// the last --sync-every, each as a whole. That suits caches and queues
+    #[arg(long)]
+    fast_commits: bool,
+    /// Keep each string of up to 1 MiB in one object, which native clients can read, even if APPEND, SETBIT,
+    /// SETRANGE or BITFIELD changes it. Such changes are slower then
+    #[arg(long)]
+    whole_strings: bool,
     /// Let a pipeline's GET, SET, INCR and DEL of different keys take effect in any order, as in Redis
     /// Cluster. That is faster, and suits a cache
     #[arg(long)]
@@ -187,6 +200,10 @@ impl FrontArgs {
         listener.set_nonblocking(true).map_err(failed)?;
         if identity.is_insecure() {
             tracing::warn!("--insecure: everybody who reaches the front may do everything");
+        } else if self.allow_plaintext {
+            tracing::warn!(
+                "--allow-plaintext: passwords and data of clients without TLS are not encrypted"
+            );
         } else if !identity.is_operator()
             && !listener.local_addr().map_err(failed)?.ip().is_loopback()
         {
@@ -197,12 +214,36 @@ impl FrontArgs {
         tokio::net::TcpListener::from_std(listener).map_err(failed)
     }
 
+    fn check_logins(&self, identity: &Identity) -> Result<(), Failure> {
+        match (self.passwords.is_some(), self.allow_plaintext) {
+            (false, true) => Err(Failure::usage(
+                "--allow-plaintext needs --passwords; see `ramkeep resp password`",
+            )),
+            (true, false) if !identity.is_operator() => Err(Failure::usage(
+                "--passwords needs TLS: give the front a --certificate from `ramkeep cert resp`, or \
+                 --allow-plaintext",
+            )),
+            (true, true) if identity.is_client() => Err(Failure::usage(
+                "--passwords needs the --certificate of `ramkeep cert resp`, and not a client's",
+            )),
+            (true, true) if identity.is_insecure() => Err(Failure::usage(
+                "--insecure admits every client without a password; leave it out",
+            )),
+            _ => Ok(()),
+        }
+    }
+
     fn settings(&self, replicas: u8, deadline: Duration, site: &FrontSite) -> FrontSettings {
         let scripts =
             ScriptLimits { time: self.script_time, memory: self.script_memory.0 as usize };
         FrontSettings {
             replicas,
             batches_pipelines: self.unordered_pipelines,
+            allows_plaintext: self.allow_plaintext,
+            storage: StorageOptions {
+                fast_commits: self.fast_commits,
+                whole_strings: self.whole_strings,
+            },
             scripts,
             limits: FrontLimits { deadline, work_memory: self.work_memory.0 as usize },
             report: site.report.clone(),
@@ -215,11 +256,7 @@ impl FrontArgs {
         }
         let identity = connect.credentials.watched_identity()?;
         let mut signals = StopSignals::listen()?;
-        if self.passwords.is_some() && !identity.is_operator() {
-            return Err(Failure::usage(
-                "--passwords needs TLS: give the front a --certificate from `ramkeep cert resp`",
-            ));
-        }
+        self.check_logins(&identity)?;
         let passwords = self.passwords.as_deref().map(password::read).transpose()?;
         process::reserve_files_for_listeners(3);
         let unready_reason = Arc::new(Mutex::new(Some("the front starts".to_owned())));

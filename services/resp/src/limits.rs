@@ -64,6 +64,12 @@ pub const MAX_IDLE_INTERPRETERS: usize = 64 << 20;
 pub const MAX_CACHED_SCRIPTS: usize = 32 << 20;
 /// Bytes of cached nodes of large collections. Above this size, the cache is cleared.
 pub const MAX_CACHED_PARTS: usize = 64 << 20;
+/// Bytes of cached keys with their objects. Above this size, the cache is cleared.
+pub const MAX_CACHED_KEYS: usize = 8 << 20;
+/// Bytes of keyspace notifications that wait to be published. Further ones are lost.
+pub const MAX_UNPUBLISHED_EVENTS: usize = 16 << 20;
+/// The latest deadline of a hash field, in milliseconds since 1970. It is that of Redis.
+pub const MAX_FIELD_DEADLINE: i64 = (1 << 46) - 1;
 /// `GET`s in one batch of an unordered pipeline. Their replies stay below [`MAX_UNREAD`].
 pub const MAX_BATCHED_READS: usize = 32;
 const _: () = assert!(MAX_BATCHED_READS * ramkeep_wire::limits::MAX_VALUE < MAX_UNREAD);

@@ -168,7 +168,7 @@ fn a_command_that_cannot_run_fails_alone() {
     let (cluster, address) = cluster();
     let mut redis = connect(&address);
     redis.ask("SET small 1");
-    cluster.json(&["table", "quota", "db0", "300KiB"]);
+    cluster.json(&["table", "quota", "db0", "100KiB"]);
     let replies = redis.ask(&format!(
         "INCR small; RPUSH list a; SET large {}; INCR small; LLEN list",
         "x".repeat(200_000)

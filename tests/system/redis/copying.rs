@@ -119,9 +119,9 @@ fn redis_7_4(request: &[&str]) -> Vec<u8> {
             IS_REMOVED.store(true, Ordering::Relaxed);
             page("0", &[])
         }
-        ["HTTL", _, "FIELDS", count, fields @ ..] => {
+        ["HTTL" | "HPTTL", _, "FIELDS", count, fields @ ..] => {
             let ttls = fields.iter().map(|field| match *field {
-                "brief" => ":60\r\n",
+                "brief" => ":60000\r\n",
                 "late" => ":-2\r\n",
                 _ => ":-1\r\n",
             });
@@ -134,19 +134,17 @@ fn redis_7_4(request: &[&str]) -> Vec<u8> {
 }
 
 #[test]
-fn fields_that_expire_are_named_and_keys_that_end_meanwhile_are_no_failures() {
+fn fields_that_expire_keep_their_times_and_keys_that_end_meanwhile_are_no_failures() {
     let (cluster, address) = cluster();
     let mut ours = connect(&address);
     let url = mock(redis_7_4);
     let (found, warnings) = counts(&cluster, &[&url]);
-    assert_eq!(found, [1, 0, 2], "{warnings}");
-    for key in ["small", "large"] {
-        let words = format!("key {key} of database 0 is not copied: its field brief expires");
-        assert!(warnings.contains(&words), "{warnings}");
-    }
-    assert_eq!(ours.ask("KEYS *; HGETALL lasting"), "[lasting]; [a 1]");
-
-    assert_eq!(counts(&cluster, &[&url, "--persist-fields"]).0, [3, 1, 0]);
+    assert_eq!(found, [3, 0, 0], "{warnings}");
+    assert_eq!(ours.ask("DBSIZE; HGETALL lasting; HLEN large"), ":3; [a 1]; :2");
+    let persist = "HPERSIST small FIELDS 2 a brief; HPERSIST large FIELDS 2 a brief";
+    assert_eq!(ours.ask(persist), "[:-1 :1]; [:-1 :1]");
+    assert_eq!(counts(&cluster, &[&url, "--persist-fields", "--replace"]).0, [4, 0, 0]);
+    assert_eq!(ours.ask(persist), "[:-1 :-1]; [:-1 :-1]");
     let replies = ours.ask("HGET small brief; HGET large brief; EXISTS ending removed");
     assert_eq!(replies, "2; 2; :0");
 }

@@ -376,3 +376,19 @@ fn commands_over_tls_run_although_their_client_closes_at_once() {
     await_that("the connections have ended", || ada.ask("INFO").contains("connected_clients:1\\r"));
     assert_eq!(ada.ask("GET n"), "60");
 }
+
+#[test]
+fn with_plaintext_allowed_a_password_is_still_needed() {
+    let guarded = Guarded::start();
+    let [own, passwords] = ["front", "passwords"].map(|name| at(guarded.directory.path(), name));
+    guarded.cluster.run(&["resp", "--allow-plaintext"]).assert_failed(2, "needs --passwords");
+    let flags =
+        ["--certificate", &own, "--encrypt", "--passwords", &passwords, "--allow-plaintext"];
+    let open = front(&guarded.cluster, &flags);
+    let mut redis = connect(&open.member.address);
+    redis.refuses("GET a", "NOAUTH");
+    redis.refuses("AUTH bob wrong", "WRONGPASS");
+    assert_eq!(redis.call(&["AUTH", "bob", "open sesame"]).to_string(), "+OK");
+    assert_eq!(redis.ask("SET a 1"), "+OK");
+    redis.refuses("RESET; GET a", "NOAUTH");
+}

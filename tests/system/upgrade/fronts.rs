@@ -63,6 +63,7 @@ fn a_front_of_0_1_2_shares_all_types_with_a_new_one_in_an_old_cluster() {
     }
     let reads = format!("ZRANGE wide 0 -1 WITHSCORES; ZRANK wide {:x<1100}", 7);
     assert!(old.ask(&reads) == new.ask(&reads));
+    new.refuses("HSETEX h EX 100 FIELDS 1 f v", "upgrade finish");
     assert_eq!(json(&cluster, &["resp", "check"])["damaged"], 0);
 }
 
@@ -128,4 +129,26 @@ fn an_old_front_damages_no_key_that_it_cannot_read() {
     );
     assert_eq!(new.ask("XLEN events; XLEN few"), ":1; :1");
     assert_eq!(json(&cluster, &["resp", "check"])["collections"], 9);
+}
+
+#[test]
+#[ignore = "builds 0.1.2 from the git history"]
+fn a_front_of_0_1_2_works_beside_commits_in_one_phase_and_leaves_expiring_fields_alone() {
+    for placement in ["together", "spread"] {
+        let cluster = up(&harness::binary(), &[]);
+        json(&cluster, &["table", "create", "db0"]);
+        json(&cluster, &["table", placement, "db0"]);
+        let [(_old, mut old), (_new, mut new)] = fronts(&cluster, "e4e134cc");
+        share_collections(&mut old, &mut new);
+        assert_eq!(new.ask("SETRANGE text 100000 a; APPEND text b"), ":100001; :100002");
+        assert_eq!(old.ask("APPEND text c; GETRANGE text -3 -1"), ":100003; abc");
+        assert_eq!(old.ask("COPY text copy"), ":1");
+        assert_eq!(new.ask("APPEND copy d; GETRANGE copy -4 -1"), ":100004; abcd");
+        for key in ["h", "small"] {
+            assert_eq!(new.ask(&format!("HSETEX {key} EXAT 4000000000 FIELDS 1 f v")), ":1");
+            old.refuses(&format!("HSET {key} f other"), "");
+            assert_eq!(new.ask(&format!("HEXPIRETIME {key} FIELDS 1 f")), "[:4000000000]");
+        }
+        assert_eq!(json(&cluster, &["resp", "check"])["damaged"], 0);
+    }
 }

@@ -29,7 +29,7 @@ impl TimeUnit {
     }
 
     /// The milliseconds of one unit.
-    fn millis(self) -> i64 {
+    pub(super) fn millis(self) -> i64 {
         match self {
             Self::Seconds | Self::UnixSeconds => 1_000,
             Self::Millis | Self::UnixMillis => 1,
@@ -37,7 +37,7 @@ impl TimeUnit {
     }
 
     /// The origin of this unit, in milliseconds since 1970.
-    fn origin(self, now: i64) -> i64 {
+    pub(super) fn origin(self, now: i64) -> i64 {
         match self {
             Self::Seconds | Self::Millis => now,
             Self::UnixSeconds | Self::UnixMillis => 0,

@@ -11,12 +11,12 @@ use crate::data::{Collection, CommandResult, Entry, KeyType, Keyspace};
 use crate::protocol::Reply;
 use crate::protocol::numbers::{float, integer};
 
-fn value(stored: Bytes) -> Bytes {
+pub(super) fn value(stored: Bytes) -> Bytes {
     Collection::unnumbered(stored).1
 }
 
 /// Sets a field to the result of `change` on its old value, unless that result is `None`.
-fn update(
+pub(super) fn update(
     keyspace: &mut Keyspace,
     hash: &mut Collection,
     field: &[u8],
@@ -28,6 +28,18 @@ fn update(
         hash.set(keyspace, field, Some(stored))?;
     }
     Ok(())
+}
+
+/// Like [`update`], but a field that exists keeps its time to live.
+pub(super) fn update_keeping_ttl(
+    keyspace: &mut Keyspace,
+    hash: &mut Collection,
+    field: &[u8],
+    change: impl FnOnce(Option<Bytes>) -> CommandResult<Option<Bytes>>,
+) -> CommandResult<()> {
+    let deadline = hash.deadline(keyspace, field)?.filter(|at| *at > keyspace.now);
+    update(keyspace, hash, field, change)?;
+    hash.set_deadline(keyspace, field, deadline)
 }
 
 /// Sets fields. The reply is the number of new ones.
@@ -107,7 +119,7 @@ pub(super) fn hincrby(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandRes
     let field = args.word()?;
     let mut total = args.integer()?;
     let mut hash = Collection::open(keyspace, key, KeyType::Hash)?;
-    update(keyspace, &mut hash, field, |old| {
+    update_keeping_ttl(keyspace, &mut hash, field, |old| {
         let old = old.map_or(Some(0), |old| integer(&old));
         total = sum(old.ok_or("hash value is not an integer")?, total)?;
         Ok(Some(total.to_string().into()))
@@ -125,7 +137,7 @@ pub(super) fn hincrbyfloat(keyspace: &mut Keyspace, mut args: Args<'_>) -> Comma
         return Err("value is NaN or Infinity".into());
     }
     let mut hash = Collection::open(keyspace, key, KeyType::Hash)?;
-    update(keyspace, &mut hash, field, |old| {
+    update_keeping_ttl(keyspace, &mut hash, field, |old| {
         let old = old.unwrap_or_else(|| "0".into());
         float(&old).ok_or("hash value is not a float")?;
         total = Some(finite_sum(&old, amount)?);

@@ -90,7 +90,7 @@ pub(super) fn rename(
                 collection.save(keyspace)?;
             }
         }
-        keyspace.set(from, None)?;
+        keyspace.remove_silently(from)?;
     }
     Ok(if overwrites { Reply::OK } else { is_done.into() })
 }
@@ -113,6 +113,10 @@ fn copy_to(
     };
     match object.kind() {
         KeyType::String => keyspace.within(db, |keyspace| keyspace.set(to, Some(object)))?,
+        KeyType::LongString => {
+            let text = keyspace.string(from)?.0.unwrap_or_default();
+            keyspace.within(db, |keyspace| keyspace.set_string(to, &text, object.expires))?;
+        }
         kind => Collection::open(keyspace, from, kind)?.copy_to(keyspace, db, to)?,
     }
     Ok(true)
@@ -138,7 +142,7 @@ pub(super) fn move_key(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandRe
     let db = args.db()?;
     let is_moved = copy_to(keyspace, key, db, key, Existing::Keep)?;
     if is_moved {
-        keyspace.set(key, None)?;
+        keyspace.remove_silently(key)?;
     }
     Ok(is_moved.into())
 }
@@ -251,7 +255,8 @@ pub(super) fn flush(
         Ok((db, listed.keys))
     })?;
     for (db, keys) in found {
-        keyspace.within(db, |keyspace| keys.iter().try_for_each(|key| keyspace.set(key, None)))?;
+        keyspace
+            .within(db, |keyspace| keys.iter().try_for_each(|key| keyspace.remove_silently(key)))?;
     }
     Ok(Reply::OK)
 }

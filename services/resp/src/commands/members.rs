@@ -177,8 +177,15 @@ pub(super) fn sample(
         random.shuffle(&mut ranks);
         ranks
     };
+    let all = collection
+        .has_overdue_fields()
+        .then(|| collection.members(keyspace, 0..len))
+        .transpose()?;
     let found = each(ranks, |rank| {
-        let member = collection.members(keyspace, rank..rank + 1)?.pop();
+        let member = match &all {
+            Some(all) => all.get(rank as usize).cloned(),
+            None => collection.members(keyspace, rank..rank + 1)?.pop(),
+        };
         Ok(member.unwrap_or_default())
     })?;
     let bytes = found.iter().map(|member| member.key.len() + member.value.len()).sum::<usize>();

@@ -10,6 +10,7 @@ mod blocking;
 mod channels;
 mod combining;
 mod expiry;
+mod field_expiry;
 mod hashes;
 mod hyperloglog;
 mod keys;

@@ -172,6 +172,8 @@ pub enum DatabaseUse {
     Publishes,
     /// Reads the subscription directory.
     ListsChannels,
+    /// May use keys that it does not name, or keys of another database.
+    ReachesFurther,
 }
 
 /// A row of the table of commands.

@@ -63,7 +63,7 @@ impl<'r> SortPattern<'r> {
         };
         Ok(match (keyspace.get(&key)?, field) {
             (Some(_), None) => keyspace.string_if_any(&key)?,
-            (Some(object), Some(field)) if object.kind() == KeyType::Hash => {
+            (Some(object), Some(field)) if object.kind().is_hash() => {
                 let taken = keyspace.meter.taken();
                 let stored = Collection::open(keyspace, &key, KeyType::Hash)?.get(keyspace, field);
                 keyspace.meter.free_since(taken);

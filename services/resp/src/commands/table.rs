@@ -9,7 +9,7 @@ use super::keys::FlushScope::{Every, Selected};
 use super::lists::ListEnd::{Left, Right};
 use super::lists::PushCondition::{Always, IfExists};
 use super::name::CommandName;
-use super::row::DatabaseUse::{Flushes, ListsChannels, Publishes, Selects, Walks};
+use super::row::DatabaseUse::{Flushes, ListsChannels, Publishes, ReachesFurther, Selects, Walks};
 use super::row::NativeForm::{Increment, Read, ReadMany, Remove, Write, WriteExpiring};
 use super::row::{Command, KeyEffect, Keys, Runner, ScriptSource, SessionCommand};
 use super::sort::SortAccess::{MayStore, ReadOnly};
@@ -21,8 +21,8 @@ use super::sorted_sets::{self, algebra, ranges};
 use super::streams::{self, claims, groups, inspection, reads};
 use super::strings::Sign::{Minus, Plus};
 use super::{
-    bitfields, bitmaps, blocking, channels, expiry, hashes, hyperloglog, keys, lcs, lists, members,
-    server, sets, sort, strings,
+    bitfields, bitmaps, blocking, channels, expiry, field_expiry, hashes, hyperloglog, keys, lcs,
+    lists, members, server, sets, sort, strings,
 };
 use crate::data::KeyType::{Hash, List, Set, SortedSet};
 use crate::data::TopicKind::{Channel, Glob, Shard};
@@ -123,7 +123,7 @@ const KEYS: &[Command] = commands! {
     rename       3 Writes  TWO  => keys::rename(Overwrite);
     renamenx     3 Writes  TWO  => keys::rename(Keep);
     copy        -3 Writes  TWO  => keys::copy();
-    move         3 Writes  ONE  => keys::move_key();
+    move         3 Writes  ONE  => keys::move_key(), database: ReachesFurther;
     object      -2 Reads   NONE => keys::object();
     memory      -2 Reads   NONE => keys::memory();
     expire      -3 Writes  ONE  => expiry::expire(Seconds);
@@ -135,7 +135,7 @@ const KEYS: &[Command] = commands! {
     expiretime   2 Reads   ONE  => expiry::ttl(UnixSeconds);
     pexpiretime  2 Reads   ONE  => expiry::ttl(UnixMillis);
     persist      2 Writes  ONE  => expiry::persist();
-    sort        -2 Writes  ONE  => sort::sort(MayStore);
+    sort        -2 Writes  ONE  => sort::sort(MayStore), database: ReachesFurther;
     sort_ro     -2 Reads   ONE  => sort::sort(ReadOnly);
     keys         2 Reads   NONE => keys::keys(), database: Walks;
     scan        -2 Reads   NONE => keys::scan();
@@ -162,6 +162,21 @@ const HASHES: &[Command] = commands! {
     hlen          2 Reads   ONE => members::len(Hash);
     hrandfield   -2 Reads   ONE => members::random(Hash);
     hscan        -3 Reads   ONE => members::scan(Hash);
+};
+
+const FIELD_EXPIRY: &[Command] = commands! {
+    hexpire      -6 Writes  ONE => field_expiry::hexpire(Seconds);
+    hpexpire     -6 Writes  ONE => field_expiry::hexpire(Millis);
+    hexpireat    -6 Writes  ONE => field_expiry::hexpire(UnixSeconds);
+    hpexpireat   -6 Writes  ONE => field_expiry::hexpire(UnixMillis);
+    httl         -5 Reads   ONE => field_expiry::httl(Seconds);
+    hpttl        -5 Reads   ONE => field_expiry::httl(Millis);
+    hexpiretime  -5 Reads   ONE => field_expiry::httl(UnixSeconds);
+    hpexpiretime -5 Reads   ONE => field_expiry::httl(UnixMillis);
+    hpersist     -5 Removes ONE => field_expiry::hpersist();
+    hgetex       -5 Writes  ONE => field_expiry::hgetex();
+    hsetex       -6 Writes  ONE => field_expiry::hsetex();
+    hgetdel      -5 Removes ONE => field_expiry::hgetdel();
 };
 
 const LISTS: &[Command] = commands! {
@@ -317,6 +332,7 @@ pub const GROUPS: &[(&str, &[Command])] = &[
     ("strings", STRINGS),
     ("keys", KEYS),
     ("hashes", HASHES),
+    ("times to live of hash fields", FIELD_EXPIRY),
     ("lists", LISTS),
     ("sets", SETS),
     ("sorted sets", SORTED_SETS),

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use ramkeep_client::internal::Stamp;
+use ramkeep_client::internal::{Attempt, CommitKind, Stamp};
 use ramkeep_client::{NewObject, NewValue};
 use ramkeep_wire::access::Rights;
 use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
@@ -11,6 +11,7 @@ use ramkeep_wire::{Micros, ProtocolVersion};
 
 use super::host::wall_micros;
 use super::jobs::SubmittedJob;
+use super::key_cache::CacheUpdates;
 use super::objects::pending;
 use super::pacing::{AttemptTiming, GROUP_TIME};
 use super::{
@@ -46,6 +47,9 @@ pub struct JobAttempt<'a, H: FrontHost> {
     pub(super) free_lists: usize,
     /// The bytes of its replies.
     replied: usize,
+    /// Whether it may run on cached keys, and keeps those that it reads.
+    pub(super) uses_cache: bool,
+    pub(super) cache_updates: CacheUpdates,
 }
 
 pub(super) fn read_limit_error() -> CommandFault {
@@ -67,8 +71,13 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
             .map_err(|error| CommandFault::Refused(format!("ERR no random numbers: {error}")))?;
         let now = wall_micros(&*front.host) / 1_000;
         let mut keyspace = Keyspace::charged_to(&front.memory, 0, now, seed);
+        keyspace.part_cache = Some(front.parts.clone());
         keyspace.node_bytes = front.host.node_bytes();
-        keyspace.allows_pieces = front.host.cluster_version() >= ProtocolVersion::V14;
+        keyspace.version = front.host.cluster_version();
+        keyspace.keeps_strings_whole = front.host.keeps_strings_whole();
+        if keyspace.version >= ProtocolVersion::V15 {
+            keyspace.placement = Some(front.databases.clone());
+        }
         Ok(Self {
             front,
             user,
@@ -84,6 +93,8 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
             keys: 0,
             free_lists: 0,
             replied: 0,
+            uses_cache: false,
+            cache_updates: CacheUpdates::default(),
         })
     }
 
@@ -91,6 +102,9 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
         &mut self,
         jobs: &'a [SubmittedJob],
     ) -> Result<Vec<JobOutcome>, CommandFault> {
+        // Without a change, verifying a cached key costs as much as reading it.
+        self.uses_cache = jobs.iter().any(|submitted| submitted.job.may_write())
+            && jobs.iter().all(|submitted| submitted.job.watched.is_empty());
         let mut predicted = Vec::new();
         for SubmittedJob { job, .. } in jobs {
             let predictions =
@@ -134,6 +148,10 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
         }
         self.ignore_unused(jobs, predicted).await?;
         self.write().await?;
+        let is_like_plain_writes = !self.keyspace.changes_large_collection
+            && jobs.iter().all(|submitted| submitted.job.has_one_key());
+        let is_fast = is_like_plain_writes || self.front.host.has_fast_commits();
+        self.transaction.set_kind(if is_fast { CommitKind::Fast } else { CommitKind::Synced });
         let may_have_element = jobs.iter().any(|job| job.caller.is_blocking())
             && self.keyspace.changes().next().is_some();
         if may_have_element && !mutants::POP_ENDS_AT_DEADLINE.is_planted() {
@@ -279,6 +297,18 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
             } else {
                 self.transaction.put_shared(&table.handle, key.clone(), pending(host, change));
             }
+            if self.front.keys.outdate(table.id, key) {
+                let object = match change {
+                    ObjectChange::Remove => None,
+                    ObjectChange::Put(object) | ObjectChange::PutKeepingTtl(object) => {
+                        Some(object.clone())
+                    }
+                };
+                self.cache_updates.changes.push(((table.id, key.clone()), object));
+            }
+        }
+        if !self.cache_updates.changes.is_empty() {
+            self.cache_updates.versions = self.transaction.attempt().map(Attempt::written_versions);
         }
         Ok(())
     }

@@ -5,11 +5,12 @@ use std::rc::Rc;
 
 use foldhash::HashMap;
 use ramkeep_client::{Error, TableId};
+use ramkeep_wire::ServerId;
 use ramkeep_wire::access::{Access, Holder, Permissions, Rights};
 use ramkeep_wire::eviction::EvictionPolicy;
 
 use super::{CommandFault, FrontHost, HostTable};
-use crate::data::{CHANNELS, REGISTRY};
+use crate::data::{CHANNELS, PartPlacement, REGISTRY};
 
 /// The identity whose rights a connection has.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -201,5 +202,19 @@ impl<H: FrontHost> Databases<H> {
             ))),
             None => Err(CommandFault::Refused(format!("NOPERM User {name} is blocked"))),
         }
+    }
+}
+
+impl<H: FrontHost> PartPlacement for Databases<H> {
+    fn home_of(&self, db: u8, key: &[u8]) -> Option<ServerId> {
+        // A master's share of a quota may be smaller than one collection.
+        let table = self
+            .known(db)
+            .filter(|table| !table.is_on_one_master() && self.limits_of(table.id).0.is_none())?;
+        self.host.master_of(&table.handle, key)
+    }
+
+    fn master_of(&self, db: u8, key: &[u8]) -> Option<ServerId> {
+        self.host.master_of(&self.known(db)?.handle, key)
     }
 }

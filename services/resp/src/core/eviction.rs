@@ -77,7 +77,7 @@ pub(super) async fn evict<H: FrontHost>(
     let after = table.usage(|at| eviction_tasks.get(at).copied()).await?;
     free_collections(front, db, table, &orphans_of(&after)).await?;
     let evicted = |usage: &UsageOfMasters| -> u64 {
-        usage.0.iter().map(|master| candidates(master, scarcity).evicted).sum()
+        usage.masters.iter().map(|master| candidates(master, scarcity).evicted).sum()
     };
     Ok(evicted(&after) != evicted(before))
 }
@@ -92,7 +92,7 @@ fn candidates(usage: &TableUsage, scarcity: Scarcity) -> TableCounts {
 
 /// The largest excess of any master, as a fraction of its eviction candidates.
 pub(super) fn max_excess(usage: &UsageOfMasters) -> Option<(f64, Scarcity)> {
-    let excesses = usage.0.iter().filter_map(|master| {
+    let excesses = usage.masters.iter().filter_map(|master| {
         let (bytes, scarcity) = master.excess?;
         Some((bytes as f64 / candidates(master, scarcity).bytes.max(bytes) as f64, scarcity))
     });
@@ -106,7 +106,7 @@ fn eviction_tasks(
     scarcity: Scarcity,
     seed: u64,
 ) -> Vec<EvictionTask> {
-    let keys = usage.0.iter().map(|master| candidates(master, scarcity).keys);
+    let keys = usage.masters.iter().map(|master| candidates(master, scarcity).keys);
     let share = share.max(1.0 / keys.clone().sum::<u64>().max(1) as f64);
     // The fractions are carried from master to master, so the sum is right even for a single key.
     let mut carried = Rng::with_seed(seed).f64();

@@ -13,7 +13,7 @@ use super::host::wall_micros;
 use super::objects::stored;
 use super::{CommandFault, FrontHost, HostTransaction, JobAttempt, User};
 use crate::data::{CHANNELS, DbKey, ListedKeys, has_stamp, next_free_list};
-use crate::limits::MAX_READ;
+use crate::limits::{DATABASES, MAX_READ};
 use crate::mutants;
 
 /// Maximum number of objects read in one round trip. Their memory is charged after each.
@@ -35,18 +35,19 @@ impl<H: FrontHost> JobAttempt<'_, H> {
         {
             self.front.predictor.record_misses(script, needs.keys.iter().map(|(_, key)| key));
         }
-        let mut parts = Vec::new();
-        for (db_key, stamp) in needs.parts {
-            match stamp.and_then(|stamp| self.front.parts.get(&db_key, stamp)) {
-                Some(part) => self.keyspace.supply(db_key, Some(part)),
-                None => parts.push((db_key, stamp)),
-            }
-        }
+        let keys = Vec::from_iter(
+            needs
+                .keys
+                .into_iter()
+                .filter(|db_key| self.assume_cached(db_key).is_none())
+                .map(|db_key| (db_key, None)),
+        );
+        let parts = Vec::from_iter(needs.parts);
         self.keyspace.meter.check()?;
-        if needs.keys.is_empty() && parts.is_empty() && needs.listing.is_none() {
+        if keys.is_empty() && parts.is_empty() && needs.listing.is_none() {
             return Ok(());
         }
-        self.read(needs.keys.into_iter().map(|db_key| (db_key, None)).collect(), true).await?;
+        self.read(keys, true).await?;
         let free_list = parts.iter().find(|(_, stamp)| stamp.is_none()).cloned();
         self.read(parts, false).await?;
         if let Some((db_key, _)) = free_list {
@@ -69,6 +70,23 @@ impl<H: FrontHost> JobAttempt<'_, H> {
         }
         self.timing.slice_began = self.front.host.now();
         Ok(())
+    }
+
+    /// Takes a key from the cache, if this is the first attempt. Returns `None` if it must be read.
+    fn assume_cached(&mut self, db_key: &DbKey) -> Option<()> {
+        let (db, key) = db_key;
+        let databases = &self.front.databases;
+        let attempt =
+            self.transaction.attempt().filter(|attempt| self.uses_cache && attempt.is_first())?;
+        let table = databases.known(*db).filter(|_| databases.may_read(self.user, *db))?;
+        let (stamp, object) = self.front.keys.guess(&(table.id, key.clone()), self.keyspace.now)?;
+        attempt.assume(
+            key.clone(),
+            &stamp,
+            object.as_ref().map(|object| object.value.clone()).unwrap_or_default(),
+        );
+        self.keyspace.supply(db_key.clone(), object);
+        Some(())
     }
 
     /// Reads keys in the transaction, or parts outside it.
@@ -103,8 +121,21 @@ impl<H: FrontHost> JobAttempt<'_, H> {
                     }
                     _ => {}
                 }
-                self.keyspace
-                    .supply(db_key.clone(), object.map(|object| stored(object, requested)));
+                let object = object.map(|object| stored(object, requested));
+                if are_keys
+                    && self.uses_cache
+                    && *db < DATABASES
+                    && let Some(attempt) = self.transaction.attempt()
+                    && let Some(stamp) = attempt.stamp(table.id, &db_key.1)
+                {
+                    self.front.keys.record_read(
+                        &(table.id, db_key.1.clone()),
+                        stamp,
+                        object.as_ref(),
+                        !attempt.is_first(),
+                    );
+                }
+                self.keyspace.supply(db_key.clone(), object);
             }
             self.keyspace.meter.check()?;
             if self.keyspace.bytes().0 > MAX_READ {

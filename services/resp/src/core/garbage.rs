@@ -4,7 +4,7 @@
 //! # Invariants
 //! 1. Parts go only when a transaction has found that their key does not use them. No key uses them
 //!    again, because each collection that is made, loaded or repaired draws a new id.
-//! 2. That transaction commits with a lock on the key. So no power failure takes back the change that has
+//! 2. That transaction waits for the disks. So no power failure takes back the change that has
 //!    made the parts useless (SAFETY 81).
 //! 3. Part 0 and the entry in the registry go last, so any front can go on after a crash.
 
@@ -12,6 +12,7 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use ramkeep_client::internal::CommitKind;
 use ramkeep_client::{Error, Object, Operation, Reject};
 
 use super::objects::stored;
@@ -102,6 +103,13 @@ impl<H: FrontHost> PartRemoval<'_, H> {
         failure.map_or(Ok(CollectedIds { gone, removed: unused.len() }), Err)
     }
 
+    /// Lets no other front see a removal before it is synced, unless one log keeps the order of all.
+    fn keep_order(&self, transaction: &mut H::Transaction) {
+        if !self.table.is_on_one_master() {
+            transaction.set_kind(CommitKind::Locking);
+        }
+    }
+
     async fn classify(&self, id: u64) -> Result<PartUsage, Error> {
         let table = &self.table.handle;
         let classify = async |transaction: &mut H::Transaction| {
@@ -113,7 +121,8 @@ impl<H: FrontHost> PartRemoval<'_, H> {
             if is_in_use(Some(&own), object) {
                 return Ok(PartUsage::InUse);
             }
-            // With a change the commit locks the key, and waits until the disks of its master have the lock.
+            // With a change, the commit waits until the disks of the key's master have its state.
+            self.keep_order(transaction);
             if !mutants::COLLECT_UNSYNCED.is_planted() {
                 transaction.put(table, &part_key(id, 1), None);
             }
@@ -167,6 +176,7 @@ impl<H: FrontHost> PartRemoval<'_, H> {
             if may_halve && attempts.get() > MAX_ATTEMPTS {
                 return Err(Error::Conflict);
             }
+            self.keep_order(transaction);
             for key in keys {
                 transaction.put(&self.table.handle, key, None);
             }

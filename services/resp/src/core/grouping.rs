@@ -111,7 +111,8 @@ fn gather<T>(len: usize, items: impl Iterator<Item = Option<T>>) -> Option<Vec<T
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ShortPipeline {
     pub(super) len: usize,
-    /// Whether it has one key, which a transaction changes anyway. The write joins that at no cost.
+    /// Whether its transaction takes no lock: it has one key, which a transaction changes anyway, or one
+    /// master has all keys.
     pub(super) is_free: bool,
 }
 

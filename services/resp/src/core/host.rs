@@ -5,11 +5,11 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ramkeep_client::internal::{EncodedOperation, PendingChange, Stamp};
+use ramkeep_client::internal::{Attempt, CommitKind, EncodedOperation, PendingChange, Stamp};
 use ramkeep_client::{AnyOperation, Error, NewObject, Object, Outcome};
 use ramkeep_wire::data::Attributes;
 use ramkeep_wire::transaction::Change;
-use ramkeep_wire::{KeyHasher, Micros, ProtocolVersion, TableId, WallTime};
+use ramkeep_wire::{KeyHasher, Micros, ProtocolVersion, ServerId, TableId, WallTime};
 
 use super::{CommandFault, JobAttempt, Step};
 use crate::commands::Command;
@@ -52,6 +52,34 @@ pub trait FrontHost: Debug + Sized + 'static {
     /// # Errors
     /// If the client cannot open or create the table.
     async fn open_table(&self, name: &str, creates: bool) -> Result<(TableId, Self::Table), Error>;
+
+    /// Asks the cluster to keep the table of this name on one master with the other such tables.
+    ///
+    /// # Errors
+    /// If the coordinators refuse or do not answer.
+    async fn keep_together(&self, _name: &str) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// The master that the host's map names for a key. No result depends on it.
+    fn master_of(&self, _table: &Self::Table, _key: &[u8]) -> Option<ServerId> {
+        None
+    }
+
+    /// Whether the host's map has the whole table on one master.
+    fn is_on_one_master(&self, _table: &Self::Table) -> bool {
+        false
+    }
+
+    /// Whether the commits of all commands are fast, and so wait for no disk.
+    fn has_fast_commits(&self) -> bool {
+        false
+    }
+
+    /// Whether a string that fits one object stays one, even if it is changed in part.
+    fn keeps_strings_whole(&self) -> bool {
+        false
+    }
 
     /// The cluster's key hasher.
     fn key_hasher(&self) -> KeyHasher;
@@ -120,6 +148,18 @@ pub trait FrontHost: Debug + Sized + 'static {
 pub trait HostTransaction {
     /// The handle of an open table.
     type Table;
+
+    /// The client's attempt. A host without one reads every key, and has one kind of commit.
+    fn attempt(&mut self) -> Option<&mut Attempt> {
+        None
+    }
+
+    /// Chooses what the commit waits for.
+    fn set_kind(&mut self, kind: CommitKind) {
+        if let Some(attempt) = self.attempt() {
+            attempt.set_kind(kind);
+        }
+    }
 
     /// Reads keys in one round trip.
     ///

@@ -9,7 +9,7 @@ use ramkeep_client::internal::Stamp;
 use ramkeep_wire::Micros;
 
 use super::TaskSignal;
-use crate::commands::{self, Args, Command, DatabaseUse, Runner};
+use crate::commands::{self, Args, Command, DatabaseUse, KeyEffect, Runner};
 use crate::data::{DbKey, Stop};
 use crate::limits::WORD_BYTES;
 use crate::protocol::{Reply, Request};
@@ -182,6 +182,20 @@ impl AtomicJob {
     /// Its command, if that is a single script.
     pub(super) fn script(&self) -> Option<&Step> {
         self.steps.first().filter(|step| self.steps.len() == 1 && step.is_script())
+    }
+
+    /// Whether one of its commands may change a key.
+    pub(super) fn may_write(&self) -> bool {
+        self.steps.iter().any(|step| step.command.effect != KeyEffect::Reads)
+    }
+
+    /// Whether it is a single command on one key, and so no transaction in the eyes of its client.
+    pub(super) fn has_one_key(&self) -> bool {
+        let [step] = &self.steps[..] else { return false };
+        self.watched.is_empty()
+            && !step.is_script()
+            && step.command.database.is_none()
+            && step.command.keys_of(&step.request).take(2).count() == 1
     }
 
     /// Creates a job of a single command.

@@ -15,9 +15,11 @@ mod garbage;
 mod grouping;
 mod host;
 mod jobs;
+mod key_cache;
 mod latencies;
 mod listing;
 mod native;
+mod notifications;
 mod objects;
 mod pacing;
 mod pipeline;
@@ -48,7 +50,10 @@ pub use self::jobs::{
     AtomicJob, BlockingStage, Caller, ClientInput, InvalidRequest, JobOutcome, ParsedRequest, Step,
     Watched,
 };
+use self::key_cache::KeyCache;
 use self::latencies::WriteLatencies;
+pub use self::notifications::EventClasses;
+use self::notifications::Notifications;
 pub use self::pipeline::Pipeline;
 use self::predictor::KeyPredictor;
 use self::pubsub::FrontChannels;
@@ -85,7 +90,7 @@ pub struct FrontCore<H: FrontHost> {
     /// The source of time, entropy, tasks and cluster access.
     pub host: Rc<H>,
     /// The tables of its databases, and the rights on them.
-    pub databases: Databases<H>,
+    pub databases: Rc<Databases<H>>,
     /// The memory for the requests, commands and replies of all its connections.
     pub memory: WorkMemory,
     /// The keyspace hits and misses of reading commands.
@@ -97,7 +102,9 @@ pub struct FrontCore<H: FrontHost> {
     clock: RisingClock,
     deadline: Duration,
     latencies: WriteLatencies,
-    parts: PartCache,
+    parts: Rc<PartCache>,
+    keys: KeyCache,
+    notifications: Notifications,
     predictor: KeyPredictor,
     queues: Queues,
     wait_lists: WaitLists,
@@ -110,7 +117,7 @@ impl<H: FrontHost> FrontCore<H> {
     pub fn new(host: H, limits: FrontLimits) -> Rc<Self> {
         let host = Rc::new(host);
         Rc::new(Self {
-            databases: Databases::new(host.clone()),
+            databases: Rc::new(Databases::new(host.clone())),
             memory: WorkMemory::new(limits.work_memory),
             lookups: Cell::default(),
             evictions_behind: Cell::default(),
@@ -119,7 +126,9 @@ impl<H: FrontHost> FrontCore<H> {
             clock: RisingClock::default(),
             deadline: limits.deadline,
             latencies: WriteLatencies::default(),
-            parts: PartCache::default(),
+            parts: Rc::default(),
+            keys: KeyCache::default(),
+            notifications: Notifications::default(),
             predictor: KeyPredictor::default(),
             queues: Queues::default(),
             wait_lists: WaitLists::default(),

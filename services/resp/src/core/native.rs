@@ -4,6 +4,7 @@ use bytes::Bytes;
 use ramkeep_client::{Error, Operation, Outcome, Reject, TableId};
 use ramkeep_wire::access::Rights;
 
+use super::notifications::KeyEvent;
 use super::objects::{new_object, stored};
 use super::{CommandFault, FrontCore, FrontHost, Step, User};
 use crate::commands::{Args, NativeForm, SetOptions, read_deadline, read_increment};
@@ -154,8 +155,16 @@ impl<H: FrontHost> FrontCore<H> {
                     let growth = all.iter().map(NativeOperation::max_growth).sum();
                     Box::pin(self.throttle.admit(&*self.host, db, growth)).await;
                 }
+                for write in all.iter().filter(|operation| !operation.is_read()) {
+                    self.keys.outdate(table.id, &write.key);
+                }
                 let operation = |at: usize| all[at].operation(&*self.host, table.id);
                 let results = table.run_all(all.len(), operation).await;
+                for (operation, result) in all.iter().zip(&results) {
+                    if let Ok(Outcome::Removed(Some(_))) = result {
+                        self.notifications.record(KeyEvent::Del, db, &operation.key);
+                    }
+                }
                 let fits = |reply: &Reply| match reply {
                     Reply::Bulk(text) if text.len() > SMALL_CHARGE => {
                         self.memory.charge().resize(text.len()).is_ok()

@@ -161,7 +161,9 @@ impl<H: FrontHost, A: FnMut(CommandName, Reply)> Pipeline<'_, H, A> {
         first: &Step,
         waiting: &VecDeque<ParsedRequest>,
     ) -> Option<ShortPipeline> {
-        let short = ShortPipeline::of(first, waiting)?;
+        let mut short = ShortPipeline::of(first, waiting)?;
+        short.is_free |=
+            self.front.databases.known(*self.db).is_some_and(|table| table.is_on_one_master());
         let latencies = &self.front.latencies;
         let is_faster = short.is_free
             || (!latencies.has_stalled(self.front.host.now())

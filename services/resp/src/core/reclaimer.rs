@@ -47,7 +47,7 @@ struct DatabaseReclaimer<'a, H: FrontHost> {
 
 /// The distinct orphans that the masters have reported.
 pub(super) fn orphans_of(usage: &UsageOfMasters) -> Vec<u64> {
-    let ids = usage.0.iter().flat_map(|master| &master.orphans).copied();
+    let ids = usage.masters.iter().flat_map(|master| &master.orphans).copied();
     Vec::from_iter(BTreeSet::from_iter(ids))
 }
 
@@ -109,7 +109,8 @@ impl<H: FrontHost> DatabaseReclaimer<'_, H> {
         let written = front.throttle.written(self.db);
         let usage = table.usage(|_| Some(task)).await?;
         let counts = usage.counts();
-        let has_backlog = usage.0.iter().any(|master| master.orphans.len() >= MAX_CLAIMED_ORPHANS);
+        let has_backlog =
+            usage.masters.iter().any(|master| master.orphans.len() >= MAX_CLAIMED_ORPHANS);
         // Parts come and go, so a cache that has had some stays paced.
         let expects_parts = counts.parts > 0 || front.throttle.is_paced(self.db);
         let is_paced = has_backlog || (expects_parts && front.databases.evicts(self.db));

@@ -31,6 +31,13 @@ pub(super) fn object_of(result: Result<Outcome, Error>) -> Result<Option<Object>
 impl<H: FrontHost> HostTable<H> {
     /// Opens a table. With `creates`, a missing table is created.
     pub async fn open(host: &Rc<H>, name: &str, creates: bool) -> Result<Self, Error> {
+        if creates
+            && host.cluster_version() >= ProtocolVersion::V15
+            && matches!(host.open_table(name, false).await, Err(Error::TableNotFound))
+            && let Err(error) = host.keep_together(name).await
+        {
+            tracing::warn!(name, %error, "a new table is spread over all masters; see `ramkeep table together`");
+        }
         let (id, handle) = host.open_table(name, creates).await.map_err(|error| match error {
             // Whether or not the table was made, the command that needs it has not run.
             Error::Timeout { .. } => Error::Timeout { maybe_applied: false },
@@ -47,6 +54,12 @@ impl<H: FrontHost> HostTable<H> {
         operation: impl Fn(usize) -> O,
     ) -> impl Future<Output = Vec<Result<Outcome, Error>>> {
         self.host.run_all(&self.handle, count, operation)
+    }
+
+    /// Whether its transactions can take one phase, because one master has all of it.
+    pub fn is_on_one_master(&self) -> bool {
+        self.host.cluster_version() >= ProtocolVersion::V15
+            && self.host.is_on_one_master(&self.handle)
     }
 
     /// Runs one operation.

@@ -9,12 +9,16 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use ramkeep_client::Error;
+use ramkeep_wire::Micros;
 
 use super::attempt::GROUP_REPLIES;
 use super::jobs::SubmittedJob;
+use super::key_cache::CacheUpdates;
+use super::notifications::KeyEvent;
 use super::throttle::RefusedWrite;
 use super::{AtomicJob, CommandFault, FrontCore, FrontHost, JobAttempt, JobOutcome, User, Watched};
 use crate::data::{DbKey, Exceeded, Keyspace, REGISTRY, Stop, object_key};
@@ -135,13 +139,19 @@ impl<H: FrontHost> FrontCore<H> {
         let is_admitted = Cell::new(false);
         let is_cluster_full = Cell::new(false);
         let lookups = Cell::default();
+        let places_parts = Cell::new(true);
+        let has_placed_parts = Cell::new(false);
+        let effects = Cell::default();
         let body = async |transaction: &mut H::Transaction| {
             meter.take();
             let mut attempt = JobAttempt::new(self, user, transaction, deadline)?;
             attempt.keyspace.is_cluster_full = is_cluster_full.get();
+            attempt.keyspace.placement.take_if(|_| !places_parts.get());
             let done = attempt.run(jobs).await;
             shrinks.set(attempt.keyspace.shrinks());
             lookups.set(attempt.keyspace.lookups);
+            has_placed_parts.set(attempt.keyspace.has_placed_parts);
+            effects.set((attempt.cache_updates, attempt.keyspace.take_deleted()));
             if let Err(fault @ CommandFault::Late(_)) = &done {
                 late.replace(Some(fault.clone()));
             }
@@ -153,14 +163,12 @@ impl<H: FrontHost> FrontCore<H> {
             meter.replace(Some(attempt.keyspace.meter));
             done
         };
-        let time = || {
-            let left = deadline?.since(self.host.now());
-            Some(left.max(self.deadline / MIN_TIME_DIVISOR))
-        };
+        let time = || deadline.map(|deadline| self.time_for_attempt(deadline));
         let transact = || self.host.transact(time(), body);
         let mut done = self.databases.with_fresh_tables(transact).await;
-        if shrinks.get() && done.as_ref().is_err_and(is_full) {
-            is_cluster_full.set(true);
+        if (shrinks.get() || has_placed_parts.get()) && done.as_ref().is_err_and(is_full) {
+            is_cluster_full.set(shrinks.get());
+            places_parts.set(false);
             done = Box::pin(transact()).await;
         }
         let mut refused = None;
@@ -173,12 +181,26 @@ impl<H: FrontHost> FrontCore<H> {
             }
             done = Box::pin(transact()).await;
         }
+        if done.is_ok() {
+            let (updates, deleted) = effects.take();
+            self.record_commit(updates, &deleted);
+        }
         if growth.get() > 0 {
             Box::pin(self.await_eviction()).await;
         }
         self.count_lookups(lookups.get());
         // Validating a late attempt's reads times out too, and that error would hide the cause.
         done.map_err(|fault| late.take().unwrap_or(fault))
+    }
+
+    fn time_for_attempt(&self, deadline: Micros) -> Duration {
+        deadline.since(self.host.now()).max(self.deadline / MIN_TIME_DIVISOR)
+    }
+
+    /// Passes the changes of a commit to the cache, and its deleted keys to the notifications.
+    fn record_commit(&self, updates: CacheUpdates, deleted: &[DbKey]) {
+        self.keys.record_commit(updates);
+        deleted.iter().for_each(|(db, key)| self.notifications.record(KeyEvent::Del, *db, key));
     }
 
     /// Waits until the databases may grow by the changes of an attempt.

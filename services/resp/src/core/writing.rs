@@ -4,6 +4,7 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use ramkeep_client::Error;
+use ramkeep_client::internal::CommitKind;
 use ramkeep_wire::access::Rights;
 
 use super::objects::pending;
@@ -33,7 +34,10 @@ impl<H: FrontHost> FrontCore<H> {
             if has_run.replace(true) {
                 return Err(CommandFault::Cluster(Error::Conflict));
             }
+            // To its client, each command is a plain write.
+            transaction.set_kind(CommitKind::Fast);
             for (key, object) in writes {
+                self.keys.outdate(table.id, key);
                 let change = pending(&*self.host, ObjectChange::Put(object));
                 transaction.put_shared(&table.handle, key.clone(), change);
             }

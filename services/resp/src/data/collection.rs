@@ -9,9 +9,11 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::checksum::crc32c;
 use ramkeep_wire::{KeyHasher, TableId};
 
+use super::field_deadlines::FieldDeadlines;
 use super::format::{read_number, write_number};
 use super::tree::{Tree, damaged};
 use super::{
@@ -25,6 +27,8 @@ use crate::mutants;
 pub(super) const SPOT_LEN: usize = 4;
 /// The minimum registered bound on part numbers.
 const FIRST_BOUND: u32 = 16;
+/// Overdue fields that each change of a hash removes, beyond one for each deadline that it sets.
+const PURGED_FIELDS: u64 = 32;
 
 /// Part 0 of a large collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,7 +80,7 @@ impl Registration {
         match object.kind() {
             KeyType::String => false,
             KeyType::Unknown => true,
-            kind => Collection::of(&self.key, kind, Some(object))
+            kind => Collection::of(&self.key, kind, object, None)
                 .ok()
                 .is_none_or(|collection| collection.tree.id == self.id),
         }
@@ -95,6 +99,11 @@ pub struct Collection {
     /// The id and the bound that its part 0 has for this key.
     registered: (u64, u32),
     pub(super) is_changed: bool,
+    deadlines: FieldDeadlines,
+    /// The fields of a hash that are stored, although their deadlines have passed.
+    overdue: u64,
+    /// How many of them the save removes at most.
+    purge_limit: u64,
 }
 
 /// The spot of a member: sets and hashes are sorted by it, and a scan's cursor is one.
@@ -116,10 +125,13 @@ impl Collection {
     pub(crate) fn new(key: &Bytes, kind: KeyType) -> Self {
         Self {
             key: key.clone(),
-            kind,
+            kind: if kind.is_hash() { KeyType::Hash } else { kind },
             expires: None,
             added: 0,
             tree: Tree::default(),
+            deadlines: FieldDeadlines::default(),
+            overdue: 0,
+            purge_limit: PURGED_FIELDS,
             registered: (0, 0),
             is_changed: true,
         }
@@ -127,24 +139,39 @@ impl Collection {
 
     /// Opens the collection of a key, or an empty one if the key is absent.
     pub(crate) fn open(keyspace: &mut Keyspace, key: &Bytes, kind: KeyType) -> CommandResult<Self> {
-        let opened = Self::of(key, kind, keyspace.get(key)?.as_ref())?;
+        let mut opened = match keyspace.get(key)? {
+            Some(object) => {
+                let saved = keyspace.last_saved.take_if(|(value, _)| *value == object.value);
+                Self::of(key, kind, &object, saved.map(|(_, root)| root))?
+            }
+            None => Self { is_changed: false, ..Self::new(key, kind) },
+        };
+        opened.tree.beside = Some(key.clone());
+        opened.overdue = opened.deadlines.count_overdue(&mut opened.tree, keyspace)?;
         let bytes = size_of::<Self>() + opened.tree.root_memory();
         keyspace.meter.take(1, bytes)?;
         keyspace.meter.work(bytes / 2)?;
         Ok(opened)
     }
 
-    fn of(key: &Bytes, kind: KeyType, object: Option<&StoredValue>) -> CommandResult<Self> {
-        let mut opened = Self { is_changed: false, ..Self::new(key, kind) };
-        if let Some(object) = object {
-            object.contents(kind)?;
-            let root = CollectionRoot::read(&object.value).ok_or_else(damaged)?;
-            opened.expires = object.expires;
-            opened.added = root.added;
-            opened.tree = root.tree;
-            opened.registered = (opened.tree.id, bound(&opened.tree));
-        }
-        Ok(opened)
+    /// The collection in an object, whose root may be `decoded` already.
+    fn of(
+        key: &Bytes,
+        kind: KeyType,
+        object: &StoredValue,
+        decoded: Option<CollectionRoot>,
+    ) -> CommandResult<Self> {
+        object.contents(kind)?;
+        let root = decoded.or_else(|| CollectionRoot::read(&object.value)).ok_or_else(damaged)?;
+        Ok(Self {
+            expires: object.expires,
+            added: root.added,
+            deadlines: root.deadlines,
+            registered: (root.tree.id, bound(&root.tree)),
+            tree: root.tree,
+            is_changed: false,
+            ..Self::new(key, kind)
+        })
     }
 
     /// Writes the collection if it has changed. An empty one is removed.
@@ -152,9 +179,27 @@ impl Collection {
         if !self.is_changed {
             return Ok(());
         }
-        let mut value = StoredValue::header(self.kind);
+        if self.overdue > 0 {
+            let overdue = self.deadlines.earliest(
+                &mut self.tree,
+                keyspace,
+                self.overdue.min(self.purge_limit),
+            )?;
+            self.remove_all(keyspace, &overdue)?;
+        }
+        let has_deadlines = self.deadlines.count > 0;
+        if has_deadlines {
+            self.deadlines.summarize(&mut self.tree, keyspace)?;
+        }
+        let mut value =
+            StoredValue::header(if has_deadlines { KeyType::ExpiringHash } else { self.kind });
         write_number(&mut value, self.added);
         self.tree.write(keyspace, &mut value)?;
+        if has_deadlines {
+            self.deadlines.write(&mut value);
+        }
+        keyspace.changes_large_collection |=
+            self.kind != KeyType::LongString && (self.tree.id != 0 || self.registered.0 != 0);
         let is_registered = match mutants::BOUND_UNREGISTERED.is_planted() {
             true => self.registered.0 == self.tree.id,
             false => self.registered == (self.tree.id, bound(&self.tree)),
@@ -171,7 +216,17 @@ impl Collection {
             keyspace.set_part((REGISTRY, key), Some(Vec::new()));
         }
         let object = StoredValue { value: value.into(), is_counter: false, expires: self.expires };
-        keyspace.set(&self.key, (self.len() > 0).then_some(object))
+        let exists = self.len() > 0;
+        if self.tree.id != 0 && !has_deadlines {
+            let root = CollectionRoot {
+                kind: self.kind,
+                added: self.added,
+                deadlines: FieldDeadlines::default(),
+                tree: self.tree.into_saved(),
+            };
+            keyspace.last_saved = Some((object.value.clone(), root));
+        }
+        keyspace.set(&self.key, exists.then_some(object))
     }
 
     /// Moves the collection to another key in its database.
@@ -191,8 +246,13 @@ impl Collection {
         key: &Bytes,
     ) -> CommandResult<()> {
         let all = self.range(keyspace, 0..u64::MAX)?;
-        let mut copy =
-            Self { expires: self.expires, added: self.added, ..Self::new(key, self.kind) };
+        let mut copy = Self {
+            expires: self.expires,
+            added: self.added,
+            deadlines: self.deadlines,
+            overdue: self.overdue,
+            ..Self::new(key, self.kind)
+        };
         keyspace.within(db, |keyspace| {
             copy.tree.splice(keyspace, 0..0, &all)?;
             copy.save(keyspace)
@@ -205,9 +265,19 @@ impl Collection {
         self.tree = Tree::default();
     }
 
-    /// The number of elements. A sorted set has two entries for each.
+    /// The number of elements.
     pub(crate) fn len(&self) -> u64 {
-        self.tree.len() >> u8::from(self.kind == KeyType::SortedSet)
+        self.stored_len().saturating_sub(self.overdue)
+    }
+
+    /// Whether it is a hash that stores overdue fields. [`Self::members`] then reads all fields.
+    pub(crate) fn has_overdue_fields(&self) -> bool {
+        self.overdue > 0
+    }
+
+    /// The number of elements, with the overdue ones. A sorted set has two entries for each.
+    fn stored_len(&self) -> u64 {
+        self.deadlines.fields(&self.tree) >> u8::from(self.kind == KeyType::SortedSet)
     }
 
     /// Whether the collection fits in its root object, without parts.
@@ -297,7 +367,39 @@ impl Collection {
         keyspace: &mut Keyspace,
         member: &[u8],
     ) -> CommandResult<Option<Bytes>> {
-        Ok(self.rank(keyspace, &member_key(member))?.1)
+        let is_overdue = self.is_overdue(keyspace, member);
+        let (_, value) = self.rank(keyspace, &member_key(member))?;
+        Ok(if is_overdue? { None } else { value })
+    }
+
+    fn is_overdue(&mut self, keyspace: &mut Keyspace, field: &[u8]) -> CommandResult<bool> {
+        Ok(self.overdue > 0 && self.deadline(keyspace, field)?.is_some_and(|at| at <= keyspace.now))
+    }
+
+    /// The deadline of a field of a hash.
+    pub(crate) fn deadline(
+        &mut self,
+        keyspace: &mut Keyspace,
+        field: &[u8],
+    ) -> CommandResult<Option<i64>> {
+        self.deadlines.of_field(&mut self.tree, keyspace, field)
+    }
+
+    /// Sets or removes the deadline of a field that exists. One that has passed removes the field.
+    pub(crate) fn set_deadline(
+        &mut self,
+        keyspace: &mut Keyspace,
+        field: &[u8],
+        new: Option<i64>,
+    ) -> CommandResult<()> {
+        if new.is_some_and(|at| at <= keyspace.now) {
+            return self.set(keyspace, field, None).map(drop);
+        } else if new.is_some() && keyspace.version < ProtocolVersion::V15 {
+            return Err("a time to live of a field needs `ramkeep upgrade finish`".into());
+        }
+        self.purge_limit += 1;
+        self.is_changed |= self.deadlines.replace(&mut self.tree, keyspace, field, new)? != new;
+        Ok(())
     }
 
     /// The values of members. A command fetches them all before it changes the first.
@@ -306,10 +408,13 @@ impl Collection {
         keyspace: &mut Keyspace,
         members: impl IntoIterator<Item = &'m Bytes>,
     ) -> CommandResult<Vec<Option<Bytes>>> {
-        each(members, |member| self.get(keyspace, member))
+        each(members, |member| {
+            let deadline = self.deadlines.prefetch(&mut self.tree, keyspace, member);
+            deadline.and(self.get(keyspace, member))
+        })
     }
 
-    /// Sets or removes a member. Returns its old value.
+    /// Sets or removes a member, and removes its deadline. Returns its old value.
     pub(crate) fn set(
         &mut self,
         keyspace: &mut Keyspace,
@@ -319,7 +424,10 @@ impl Collection {
         if member.len() > MAX_MEMBER && value.is_some() {
             return Err(format!("a field or a member has at most {MAX_MEMBER} bytes").into());
         }
-        self.set_entry(keyspace, member_key(member), value)
+        let deadline = self.deadlines.replace(&mut self.tree, keyspace, member, None)?;
+        let was_overdue = deadline.is_some_and(|at| at <= keyspace.now);
+        self.overdue = self.overdue.saturating_sub(was_overdue.into());
+        Ok(self.set_entry(keyspace, member_key(member), value)?.filter(|_| !was_overdue))
     }
 
     /// The entry of a member.
@@ -362,7 +470,32 @@ impl Collection {
         keyspace: &mut Keyspace,
         ranks: Range<u64>,
     ) -> CommandResult<Vec<Entry>> {
-        let mut found = self.range(keyspace, ranks.start..ranks.end.min(self.len()))?;
+        if self.overdue == 0 {
+            return self.stored_members(keyspace, ranks);
+        }
+        let all = self.live_members(keyspace, 0..u64::MAX)?;
+        Ok(all.into_iter().take(ranks.end as usize).skip(ranks.start as usize).collect())
+    }
+
+    /// The stored members with these ranks, except the overdue ones.
+    fn live_members(
+        &mut self,
+        keyspace: &mut Keyspace,
+        ranks: Range<u64>,
+    ) -> CommandResult<Vec<Entry>> {
+        let mut found = self.stored_members(keyspace, ranks)?;
+        let mut overdue =
+            each(&found, |member| self.is_overdue(keyspace, &member.key))?.into_iter();
+        found.retain(|_| overdue.next() == Some(false));
+        Ok(found)
+    }
+
+    fn stored_members(
+        &mut self,
+        keyspace: &mut Keyspace,
+        ranks: Range<u64>,
+    ) -> CommandResult<Vec<Entry>> {
+        let mut found = self.range(keyspace, ranks.start..ranks.end.min(self.stored_len()))?;
         for entry in &mut found {
             entry.key = entry.key.slice(SPOT_LEN.min(entry.key.len())..);
         }
@@ -383,10 +516,13 @@ impl Collection {
         };
         let first = rank_of(self, keyspace, cursor)?;
         let count = if self.is_packed() { u64::MAX } else { count };
-        let last = self.members(keyspace, first..first.saturating_add(count))?.pop();
+        let last = self.stored_members(keyspace, first..first.saturating_add(count))?.pop();
         let next = last.map_or(u64::MAX, |last| u64::from(spot(&last.key)) + 1);
         let end = rank_of(self, keyspace, next)?;
-        Ok((self.members(keyspace, first..end)?, if end < self.len() { next } else { 0 }))
+        Ok((
+            self.live_members(keyspace, first..end)?,
+            if end < self.stored_len() { next } else { 0 },
+        ))
     }
 
     /// Prefixes a hash field's value with its insertion number. `old` is its stored value, if any.

@@ -48,7 +48,11 @@ pub(super) fn is_overfull(node: &TreeNode, node_bytes: usize) -> bool {
 
 /// Whether a node is at most three eighths full, and should be merged with a sibling.
 pub(super) fn is_sparse(node: &TreeNode, node_bytes: usize) -> bool {
-    weight(node, 0..node.len(), node_bytes) <= node_bytes * 3 / 8
+    let mut filled = 0;
+    (0..node.len()).all(|at| {
+        filled += entry_weight(node, at, node_bytes);
+        filled <= node_bytes * 3 / 8
+    })
 }
 
 /// Divides a node into full nodes, of which the last two share their entries evenly. An empty node gives none.

@@ -6,7 +6,7 @@
 
 use bytes::{Buf, Bytes};
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE};
-use ramkeep_wire::redis_keys::{ESCAPED, MARK, PART, STREAM_GUARD};
+use ramkeep_wire::redis_keys::{ESCAPED, EXPIRING_HASH, MARK, PART, STREAM_GUARD};
 
 use super::{CommandResult, Stop};
 
@@ -39,10 +39,12 @@ pub enum KeyType {
     Set = 3,
     /// Members with scores.
     SortedSet = 4,
-    /// A string that no object can hold. It is stored like a list of one element.
+    /// A string in pieces. It is stored like a list of one element.
     LongString = 5,
     /// Entries with rising ids, and their consumer groups.
     Stream = 6,
+    /// A hash of which some fields have times to live.
+    ExpiringHash = EXPIRING_HASH,
     /// A type that a later release has written.
     Unknown = u8::MAX,
 }
@@ -59,6 +61,7 @@ impl KeyType {
             Self::SortedSet,
             Self::LongString,
             Self::Stream,
+            Self::ExpiringHash,
         ];
         match value.strip_prefix(MARK) {
             Some([code, ..]) => *all.get(usize::from(*code)).unwrap_or(&Self::Unknown),
@@ -68,7 +71,7 @@ impl KeyType {
 
     /// The bytes between its code and its contents.
     fn guard(self) -> &'static [u8] {
-        if self == Self::Stream { STREAM_GUARD } else { &[] }
+        if matches!(self, Self::Stream | Self::ExpiringHash) { STREAM_GUARD } else { &[] }
     }
 
     /// The bytes after the header in a value of this type.
@@ -82,10 +85,16 @@ impl KeyType {
         matches!(self, Self::String | Self::LongString)
     }
 
+    /// Whether clients see a hash.
+    #[must_use]
+    pub fn is_hash(self) -> bool {
+        matches!(self, Self::Hash | Self::ExpiringHash)
+    }
+
     /// The name that `TYPE` returns.
     #[must_use]
     pub fn name(self) -> &'static str {
-        let names = ["string", "hash", "list", "set", "zset", "string", "stream"];
+        let names = ["string", "hash", "list", "set", "zset", "string", "stream", "hash"];
         names.get(self as usize).unwrap_or(&"unknown")
     }
 }
@@ -199,7 +208,7 @@ impl StoredValue {
     /// # Errors
     /// If the object has another type.
     pub fn contents(&self, kind: KeyType) -> CommandResult<Bytes> {
-        if self.kind() != kind {
+        if self.kind() != kind && !(kind.is_hash() && self.kind().is_hash()) {
             return Err(Stop::Error(
                 "WRONGTYPE Operation against a key holding the wrong kind of value".to_owned(),
             ));

@@ -152,7 +152,12 @@ impl GatheredParts {
                 entries.push(element?);
             }
         }
-        Some(CollectionContents { kind: root.kind, added: root.added, entries })
+        Some(CollectionContents {
+            kind: root.kind,
+            added: root.added,
+            entries,
+            deadlines: root.deadlines,
+        })
     }
 
     /// Begins to follow the free lists. `None` if the collection is not whole, or the root's own list is

@@ -8,12 +8,18 @@
 //! 2. The [`Meter`] counts all that is here, and what a command makes, before it is made.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use bytes::Bytes;
 use fastrand::Rng;
 use foldhash::HashMap;
+use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 
+use super::field_deadlines;
+use super::part_cache::PartCache;
+use super::placement::PartPlacement;
+use super::root::CollectionRoot;
 use super::{
     CommandResult, Exceeded, KeyListing, ListedKeys, Meter, NODE_BYTES, Stop, StoredValue,
     WorkMemory, client_key, each, object_key,
@@ -96,6 +102,8 @@ pub struct Changes {
     bytes: usize,
     /// The bytes by which each database grows.
     growth: [i64; DATABASES as usize],
+    /// The keys that commands have deleted, for keyspace notifications.
+    deleted: Vec<DbKey>,
 }
 
 /// The bytes of an object in its master.
@@ -135,8 +143,16 @@ pub struct Keyspace {
     pub db: u8,
     /// The size above which a node of a collection is split.
     pub node_bytes: usize,
-    /// Whether there may be streams and values in pieces, which only fronts of cluster version 14 read.
-    pub allows_pieces: bool,
+    /// The cluster's version, which decides the formats that may be written.
+    pub version: ProtocolVersion,
+    /// Whether a string that fits one object stays one, even if it is changed in part.
+    pub keeps_strings_whole: bool,
+    /// Puts changed parts beside their roots.
+    pub placement: Option<Rc<dyn PartPlacement>>,
+    /// Whether that has given a part another number.
+    pub has_placed_parts: bool,
+    /// Whether a collection with parts is changed. By default, such a change survives a power failure.
+    pub changes_large_collection: bool,
     /// Whether the running command has blocked before. A key of another type then leaves it waiting.
     pub has_blocked: bool,
     /// The keys that were read only as hints, and that the commit need not check.
@@ -152,6 +168,10 @@ pub struct Keyspace {
     pub is_cluster_full: bool,
     /// Counts the memory and the work that the commands spend.
     pub meter: Meter,
+    /// The parts that need no fetch.
+    pub(crate) part_cache: Option<Rc<PartCache>>,
+    /// The last root with parts that was saved, and its decoded nodes. The next command often needs them.
+    pub(super) last_saved: Option<(Bytes, CollectionRoot)>,
     read: HashMap<DbKey, FetchedObject>,
     read_bytes: usize,
     changes: Changes,
@@ -179,7 +199,11 @@ impl Keyspace {
             clock_micros: now.saturating_mul(1_000),
             db,
             node_bytes: NODE_BYTES,
-            allows_pieces: true,
+            version: ProtocolVersion::NEWEST,
+            keeps_strings_whole: false,
+            placement: None,
+            has_placed_parts: false,
+            changes_large_collection: false,
             has_blocked: false,
             hints: BTreeSet::new(),
             lookups: KeyLookups::default(),
@@ -187,6 +211,8 @@ impl Keyspace {
             needs: Needs::default(),
             is_cluster_full: false,
             meter: Meter::new(memory),
+            part_cache: None,
+            last_saved: None,
             read: HashMap::default(),
             read_bytes: 0,
             changes: Changes::default(),
@@ -195,6 +221,11 @@ impl Keyspace {
             listed: Vec::new(),
             requested_bytes: 0,
         }
+    }
+
+    /// Whether there may be streams and values in pieces, which only fronts of cluster version 14 read.
+    pub(crate) fn allows_pieces(&self) -> bool {
+        self.version >= ProtocolVersion::V14
     }
 
     /// Runs a command wholly or not at all. With a `slack`, it counts as shrinking a database that it
@@ -206,6 +237,7 @@ impl Keyspace {
     ) -> CommandResult<T> {
         let db = self.db;
         let random = self.random.clone();
+        let deleted = self.changes.deleted.len();
         let ran = command(self);
         let ran = self.meter.check().map_err(Stop::from).and(ran);
         if ran.is_err() {
@@ -214,10 +246,14 @@ impl Keyspace {
             }
             self.db = db;
             self.random = random;
+            self.changes.deleted.truncate(deleted);
             self.growth = Default::default();
         } else if !self.undo.is_empty() {
             self.count_growth(slack);
             self.undo.clear();
+            // A command that empties a key and fills it again has not deleted it.
+            let Changes { objects, deleted: keys, .. } = &mut self.changes;
+            keys.extract_if(deleted.., |db_key| objects[db_key].is_some()).for_each(drop);
         }
         if !matches!(ran, Err(Stop::Missing)) {
             self.needs = Needs::default();
@@ -395,10 +431,11 @@ impl Keyspace {
     pub(crate) fn get(&mut self, key: &Bytes) -> CommandResult<Option<StoredValue>> {
         let db_key = (self.db, object_key(key)?);
         self.meter.work(LOOKUP_STEPS + key.len())?;
-        self.known(&db_key).ok_or_else(|| {
+        let known = self.known(&db_key).ok_or_else(|| {
             self.need_key(db_key);
             Stop::Missing
-        })
+        })?;
+        Ok(known.and_then(|object| field_deadlines::as_seen(object, self.now)))
     }
 
     /// The objects of these keys.
@@ -415,8 +452,23 @@ impl Keyspace {
     /// Sets or removes the object of a key. One whose deadline is over is removed.
     pub(crate) fn set(&mut self, key: &Bytes, object: Option<StoredValue>) -> CommandResult<()> {
         let object = object.filter(|object| object.expires.is_none_or(|at| at > self.now));
-        self.change((self.db, object_key(key)?), object);
+        let db_key = (self.db, object_key(key)?);
+        if object.is_none() && self.known(&db_key).flatten().is_some() {
+            self.changes.deleted.push(db_key.clone());
+        }
+        self.change(db_key, object.map(field_deadlines::as_stored));
         Ok(self.meter.check()?)
+    }
+
+    /// Removes a key that is renamed, moved or flushed. Redis reports none of these as a deletion.
+    pub(crate) fn remove_silently(&mut self, key: &Bytes) -> CommandResult<()> {
+        self.change((self.db, object_key(key)?), None);
+        Ok(self.meter.check()?)
+    }
+
+    /// Takes the keys that commands have deleted, in that order.
+    pub fn take_deleted(&mut self) -> Vec<DbKey> {
+        std::mem::take(&mut self.changes.deleted)
     }
 
     pub(super) fn part(
@@ -424,7 +476,12 @@ impl Keyspace {
         db_key: DbKey,
         stamp: Option<u64>,
     ) -> CommandResult<Option<Bytes>> {
-        let known = self.known(&db_key).map(|object| Some(object?.value));
+        let known = self.known(&db_key).or_else(|| {
+            let cached = self.part_cache.as_ref()?.get(&db_key, stamp?)?;
+            self.supply(db_key.clone(), Some(cached));
+            self.known(&db_key)
+        });
+        let known = known.map(|object| Some(object?.value));
         self.meter.work(LOOKUP_STEPS)?;
         known.ok_or_else(|| {
             if self.needs.parts.insert(db_key, stamp).is_none() {

@@ -223,6 +223,13 @@ impl TreeNode {
         Child::read(&self.body[self.spans[at].value()], self.level - 1)
     }
 
+    /// The elements below an entry of an inner node.
+    #[inline]
+    pub(super) fn count_below(&self, at: usize) -> u64 {
+        let count = self.body[self.spans[at].value as usize + size_of::<u32>()..].first_chunk();
+        u64::from_be_bytes(*count.expect("the entry has a child"))
+    }
+
     /// The byte ranges of these entries' references to parts.
     fn references(&self, entries: Range<usize>) -> impl DoubleEndedIterator<Item = Range<usize>> {
         let all = self.spans[entries].iter();
@@ -264,7 +271,7 @@ impl TreeNode {
     pub(super) fn count_of(&self, entries: Range<usize>) -> u64 {
         match self.level {
             0 => entries.len() as u64,
-            _ => entries.map(|at| self.child(at).count).sum(),
+            _ => entries.map(|at| self.count_below(at)).sum(),
         }
     }
 

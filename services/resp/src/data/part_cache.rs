@@ -14,7 +14,7 @@ use crate::limits::MAX_CACHED_PARTS;
 use crate::mutants;
 
 /// Maximum size of a cached part. A larger part holds one long element.
-const MAX_PART_BYTES: usize = 16 << 10;
+const MAX_PART_BYTES: usize = 17 << 10;
 
 /// A bounded cache of the nodes of large collections.
 #[derive(Debug, Default)]

@@ -10,7 +10,11 @@ use super::node::{Child, PIECE, TreeNode, write_long_entry};
 use super::tree::{Tree, damaged};
 use super::{CommandResult, Entry, Keyspace, each};
 
+/// The size of the pieces of an element, which is only replaced whole.
 const PIECE_BYTES: usize = 128 << 10;
+/// The size of the pieces of a string. A change rewrites one piece and the root, which for the longest
+/// string is about as large.
+pub(super) const STRING_PIECE_BYTES: usize = 16 << 10;
 
 /// The total length of these pieces.
 pub(super) fn length(pieces: &[Child]) -> usize {
@@ -73,7 +77,7 @@ impl Tree {
         let mut encoded = Vec::with_capacity(256);
         for Entry { key, value } in entries {
             if value.len() > scaled(MAX_INLINE_ELEMENT, keyspace.node_bytes) {
-                write_long_entry(key, &self.cut(keyspace, value)?, &mut encoded);
+                write_long_entry(key, &self.cut(keyspace, value, PIECE_BYTES)?, &mut encoded);
             } else {
                 write_bytes(&mut encoded, key);
                 write_bytes(&mut encoded, value);
@@ -82,14 +86,19 @@ impl Tree {
         Ok(encoded)
     }
 
-    fn cut(&mut self, keyspace: &mut Keyspace, bytes: &Bytes) -> CommandResult<Vec<Child>> {
-        if !keyspace.allows_pieces {
+    fn cut(
+        &mut self,
+        keyspace: &mut Keyspace,
+        bytes: &Bytes,
+        size: usize,
+    ) -> CommandResult<Vec<Child>> {
+        if !keyspace.allows_pieces() {
             return Err(
                 "a string above 1 MiB or an element above 900 KiB needs `ramkeep upgrade finish`"
                     .into(),
             );
         }
-        let chunks = bytes.chunks(scaled(PIECE_BYTES, keyspace.node_bytes));
+        let chunks = bytes.chunks(scaled(size, keyspace.node_bytes));
         chunks
             .map(|chunk| self.store(keyspace, TreeNode::new(PIECE, bytes.slice_ref(chunk))))
             .collect()
@@ -110,7 +119,7 @@ impl Tree {
     ) -> CommandResult<()> {
         let mut pieces = Vec::from_iter(self.root.children());
         pieces[old.clone()].iter().for_each(|piece| self.release(keyspace, piece.number));
-        pieces.splice(old, self.cut(keyspace, new)?);
+        pieces.splice(old, self.cut(keyspace, new, STRING_PIECE_BYTES)?);
         let mut entry = Vec::new();
         write_long_entry(&[], &pieces, &mut entry);
         self.root = TreeNode::new(0, entry);

@@ -7,6 +7,7 @@
 use bytes::Bytes;
 
 use super::collection::bound;
+use super::field_deadlines::FieldDeadlines;
 use super::format::{read_number, write_number};
 use super::tree::Tree;
 use super::{Entry, KeyType, Registration, StoredValue, part_key};
@@ -18,6 +19,7 @@ pub struct CollectionRoot {
     pub kind: KeyType,
     pub(super) added: u64,
     pub(super) tree: Tree,
+    pub(super) deadlines: FieldDeadlines,
 }
 
 /// All that a client can see of a collection.
@@ -28,6 +30,7 @@ pub struct CollectionContents {
     pub(super) added: u64,
     /// The entries, in tree order.
     pub(super) entries: Vec<Entry>,
+    pub(super) deadlines: FieldDeadlines,
 }
 
 /// The objects of a new collection.
@@ -48,8 +51,13 @@ impl CollectionRoot {
             return None;
         }
         let mut rest = kind.strip_header(value);
+        let deadlines = FieldDeadlines::of_root(value);
+        if kind == KeyType::ExpiringHash {
+            rest.truncate(rest.len().checked_sub(FieldDeadlines::LEN)?);
+        }
         let added = read_number(&mut rest)?;
-        Some(Self { kind, added, tree: Tree::read(rest)? }).filter(|root| root.elements() > 0)
+        Some(Self { kind, added, deadlines, tree: Tree::read(rest)? })
+            .filter(|root| root.elements() > 0)
     }
 
     /// Like [`Self::read`], but also returns `None` for a collection without parts.
@@ -64,6 +72,9 @@ impl CollectionRoot {
         let mut value = StoredValue::header(self.kind);
         write_number(&mut value, self.added);
         self.tree.write_root(&mut value);
+        if self.kind == KeyType::ExpiringHash {
+            self.deadlines.write(&mut value);
+        }
         value.into()
     }
 
@@ -88,7 +99,7 @@ impl CollectionRoot {
     /// The number of its elements.
     #[must_use]
     pub fn elements(&self) -> u64 {
-        self.tree.len() >> u8::from(self.kind == KeyType::SortedSet)
+        self.deadlines.fields(&self.tree) >> u8::from(self.kind == KeyType::SortedSet)
     }
 
     /// The contents of its part 0, if the root is stored under `key`.
@@ -124,11 +135,19 @@ impl CollectionContents {
     /// Builds the objects of the collection. `seed` must be unique.
     #[must_use]
     pub fn build(self, node_bytes: usize, seed: u64) -> BuiltCollection {
-        let (tree, parts) = Tree::build(&self.entries, node_bytes, seed);
+        let (tree, parts) = match (self.kind, &self.entries[..]) {
+            (KeyType::LongString, [only]) => Tree::build_string(&only.value, node_bytes, seed),
+            (_, entries) => Tree::build(entries, node_bytes, seed),
+        };
         let keyed = |(number, value): (u32, Vec<u8>)| (part_key(tree.id, number), value.into());
         BuiltCollection {
             parts: (1..).zip(parts).map(keyed).collect(),
-            root: CollectionRoot { kind: self.kind, added: self.added, tree },
+            root: CollectionRoot {
+                kind: self.kind,
+                added: self.added,
+                tree,
+                deadlines: self.deadlines,
+            },
         }
     }
 }

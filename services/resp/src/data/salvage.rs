@@ -76,16 +76,23 @@ pub fn salvage(
     let mut walk = TreeWalk { parts, certain: Vec::new(), gaps: Vec::new(), used: BTreeSet::new() };
     walk.descend(&root.tree.root, &Bytes::new(), None);
     let mut damage = CollectionDamage { elements: root.elements(), ..CollectionDamage::default() };
-    let entries = match root.kind {
+    let mut entries = match root.kind {
         KeyType::List | KeyType::LongString => walk.list(&mut damage),
         kind => walk.members(kind, &mut damage),
     };
-    let fields = entries.iter().filter(|_| root.kind == KeyType::Hash);
+    let mut deadlines = root.deadlines;
+    if root.kind == KeyType::ExpiringHash {
+        deadlines.repair(&mut entries);
+        damage.kept = entries.len() as u64 - 2 * deadlines.count;
+        damage.uncertain = damage.uncertain.min(damage.kept);
+    }
+    let fields = entries.iter().take(damage.kept as usize).filter(|_| root.kind.is_hash());
     let positions = fields.filter_map(|field| read_number(&mut &field.value[..]));
     let contents = CollectionContents {
         kind: root.kind,
         added: positions.fold(root.added, u64::max),
         entries,
+        deadlines,
     };
     (contents, damage)
 }
@@ -97,7 +104,8 @@ fn as_member(kind: KeyType, entry: Entry) -> Option<(Bytes, Bytes)> {
         let member = member_key(entry.key.get(SCORE_END..)?);
         return Some((member.into(), entry.key.slice(1..SCORE_END)));
     }
-    (kind == KeyType::Stream || entry.key.len() >= SPOT_LEN).then_some((entry.key, entry.value))
+    (matches!(kind, KeyType::Stream | KeyType::ExpiringHash) || entry.key.len() >= SPOT_LEN)
+        .then_some((entry.key, entry.value))
 }
 
 impl TreeWalk<'_> {
@@ -157,7 +165,7 @@ impl TreeWalk<'_> {
         let mut members = BTreeMap::from_iter(certain.filter_map(|entry| as_member(kind, entry)));
         let certain = members.len() as u64;
         // The intact entries of a sorted set may have all members between them.
-        if certain < damage.elements {
+        if certain < damage.elements || kind == KeyType::ExpiringHash {
             let leaves = self.unused().filter(|(_, node)| node.level == 0);
             let entries =
                 leaves.flat_map(|(_, leaf)| Vec::from_iter(self.parts.elements(&leaf).flatten()));

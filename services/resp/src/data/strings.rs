@@ -3,10 +3,15 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use ramkeep_wire::ProtocolVersion;
 
-use super::pieces::{covering, length};
+use super::format::scaled;
+use super::pieces::{STRING_PIECE_BYTES, covering, length};
 use super::{Collection, CommandResult, KeyType, Keyspace, StoredValue};
 use crate::limits::MAX_STRING;
+
+/// A longer string is cut into pieces when it is changed in part, so that further changes are cheap.
+const MAX_PATCHED_WHOLE: usize = 2 * STRING_PIECE_BYTES;
 
 /// Refuses the length of a string above the limit.
 pub(crate) fn check_string_length(len: usize) -> CommandResult<()> {
@@ -25,9 +30,12 @@ fn patched(text: &[u8], offset: usize, patch: &[u8]) -> Bytes {
 }
 
 impl Keyspace {
+    /// Opens a string if it has pieces.
     fn long_string(&mut self, key: &Bytes) -> CommandResult<Option<Collection>> {
         let is_long = self.get(key)?.is_some_and(|object| object.kind() == KeyType::LongString);
-        is_long.then(|| Collection::open(self, key, KeyType::LongString)).transpose()
+        let long = is_long.then(|| Collection::open(self, key, KeyType::LongString)).transpose()?;
+        // Release 0.1.2 copies and loads one of up to 900 KiB into its root.
+        Ok(long.filter(|long| long.tree.id != 0))
     }
 
     /// A string with its deadline.
@@ -36,7 +44,9 @@ impl Keyspace {
             return Ok((None, None));
         };
         let text = match object.kind() {
-            KeyType::LongString => self.substring(key, 0..usize::MAX)?,
+            KeyType::LongString => {
+                Collection::open(self, key, KeyType::LongString)?.tree.element(self, None, 0)?.value
+            }
             _ => object.contents(KeyType::String)?,
         };
         Ok((Some(text), object.expires))
@@ -85,8 +95,19 @@ impl Keyspace {
         } else if let Some(short) = StoredValue::string(text, expires, self.node_bytes) {
             return self.set(key, Some(short));
         }
+        self.set_in_pieces(key, text, expires)
+    }
+
+    fn set_in_pieces(
+        &mut self,
+        key: &Bytes,
+        text: &Bytes,
+        expires: Option<i64>,
+    ) -> CommandResult<()> {
         let mut long =
             self.long_string(key)?.unwrap_or_else(|| Collection::new(key, KeyType::LongString));
+        // A whole string spreads over all masters. Only the pieces that change later move to its root.
+        long.tree.beside = None;
         let all = 0..long.tree.root.children().count();
         long.tree.replace_pieces(self, all, text)?;
         long.expires = expires;
@@ -107,11 +128,15 @@ impl Keyspace {
         self.meter.take(1, grows_by + patch.len())?;
         let Some(mut long) = self.long_string(key)? else {
             let (old, expires) = self.string(key)?;
-            return self.set_string(
-                key,
-                &patched(&old.unwrap_or_default(), offset, patch),
-                expires,
-            );
+            let new = patched(&old.unwrap_or_default(), offset, patch);
+            let stays_whole = self.keeps_strings_whole
+                || self.version < ProtocolVersion::V15
+                || new.len() <= scaled(MAX_PATCHED_WHOLE, self.node_bytes);
+            return if stays_whole {
+                self.set_string(key, &new, expires)
+            } else {
+                self.set_in_pieces(key, &new, expires)
+            };
         };
         let pieces = long.tree.string_pieces()?;
         let changed = covering(&pieces, &(offset..end));

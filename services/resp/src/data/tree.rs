@@ -7,6 +7,7 @@
 //! 2. Each write of a node draws a new stamp. So nodes with the stamps that their parents name are those
 //!    of their root's time. Another stamp is an error and no panic: the transaction then has a conflict.
 //! 3. The numbers of removed parts are used again, so the highest follows the size of the collection.
+//!    Numbers on other masters than the root may be [skipped](super::placement).
 //! 4. Nodes are split and merged by their [fill](super::fill), so the height is logarithmic. A stored tree may
 //!    have any shape up to [`MAX_LEVEL`], and no result depends on its shape (SAFETY 110).
 
@@ -16,9 +17,10 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::fill::{is_sparse, split};
-use super::format::{read_number, write_number};
+use super::format::{object_key, read_number, write_number};
 use super::merging::merge_sparse_nodes;
 use super::node::{Child, PIECE, TreeNode};
+use super::placement::PartHome;
 use super::{CommandResult, Entry, Exceeded, Keyspace, Stop, each, part_key, part_of};
 use crate::limits::MAX_PENDING_CHANGES;
 
@@ -28,8 +30,15 @@ const LIST_ROOT: usize = 4;
 const MAX_LEVEL: u64 = PIECE - 1;
 /// Maximum count of free numbers in the root. More go into a chain of parts.
 const MAX_FREE: usize = 64;
+/// A larger part lies anywhere, so that long values spread over all masters.
+const MAX_PLACED_BYTES: usize = 16 << 10;
+/// A saved tree keeps this many nodes decoded, of at most this size each.
+const MAX_KEPT_NODES: usize = 16;
+const MAX_KEPT_BYTES: usize = 2 * super::NODE_BYTES;
 /// Entries that are encoded at once. Even at their maximum size they fit a node's offsets.
 const BUILD_BATCH: usize = 4_096;
+
+const FRESH: &str = "a new tree reads no part";
 
 /// Cost in steps of a lookup in a node, and of writing one.
 const LOOKUP_STEPS: usize = 128;
@@ -52,6 +61,8 @@ pub(super) struct Tree {
     has_sparse_nodes: bool,
     /// The long element that was read last, with its pieces. A command often asks for one twice.
     pub(super) joined: (Vec<Child>, Bytes),
+    /// The client's key beside which changed parts are put. `None` lets them lie anywhere.
+    pub(super) beside: Option<Bytes>,
 }
 
 pub(super) fn damaged() -> Stop {
@@ -76,7 +87,6 @@ pub fn next_free_list(key: &[u8], mut value: Bytes) -> Option<Bytes> {
 impl Tree {
     /// A tree of these entries with a new id, and the values of its parts from number 1 on.
     pub(super) fn build(entries: &[Entry], node_bytes: usize, seed: u64) -> (Self, Vec<Vec<u8>>) {
-        const FRESH: &str = "a new tree reads no part";
         let mut keyspace = Keyspace::new(0, 0, seed);
         keyspace.node_bytes = node_bytes;
         let mut tree = Self::default();
@@ -93,9 +103,22 @@ impl Tree {
             nodes = split(tree.parent_of(&mut keyspace, nodes).expect(FRESH), node_bytes);
         }
         tree.root = nodes.pop().unwrap_or_default();
-        tree.changed.clear();
-        let parts = std::mem::take(&mut tree.nodes).into_values().map(|node| node.to_part());
-        (tree, parts.collect())
+        tree.into_parts()
+    }
+
+    /// The same for a long string, which has pieces whatever its length.
+    pub(super) fn build_string(text: &Bytes, node_bytes: usize, seed: u64) -> (Self, Vec<Vec<u8>>) {
+        let mut keyspace = Keyspace::new(0, 0, seed);
+        keyspace.node_bytes = node_bytes;
+        let mut tree = Self::default();
+        tree.replace_pieces(&mut keyspace, 0..0, text).expect(FRESH);
+        tree.into_parts()
+    }
+
+    fn into_parts(mut self) -> (Self, Vec<Vec<u8>>) {
+        self.changed.clear();
+        let parts = std::mem::take(&mut self.nodes).into_values().map(|node| node.to_part());
+        (self, parts.collect())
     }
 
     /// Decodes a tree. Returns `None` if it is malformed or empty, as an empty one is never stored.
@@ -137,6 +160,18 @@ impl Tree {
         }
         self.write_root(out);
         Ok(())
+    }
+
+    /// The tree as it would be read after its write, but with a few nodes loaded.
+    pub(super) fn into_saved(mut self) -> Self {
+        self.nodes.retain(|number, node| {
+            node.body.len() <= MAX_KEPT_BYTES && (node.level > 0 || self.changed.contains(number))
+        });
+        if self.nodes.len() > MAX_KEPT_NODES {
+            self.nodes.clear();
+        }
+        self.changed.clear();
+        Self { has_sparse_nodes: false, joined: Default::default(), ..self }
     }
 
     pub(super) fn write_root(&self, out: &mut Vec<u8>) {
@@ -233,10 +268,12 @@ impl Tree {
             let mut children = Vec::new();
             for (number, mut first) in level {
                 let node = self.node(number);
-                for child in (0..node.len()).map(|at| node.child(at)) {
-                    let is_wanted = first.max(ranks.start) < ranks.end.min(first + child.count);
-                    children.extend(is_wanted.then_some((child, first)));
-                    first += child.count;
+                for at in 0..node.len() {
+                    let end = first + node.count_below(at);
+                    if first.max(ranks.start) < ranks.end.min(end) {
+                        children.push((node.child(at), first));
+                    }
+                    first = end;
                 }
             }
             level = each(children, |(child, first)| {
@@ -357,8 +394,8 @@ impl Tree {
         }
         let mut at = 0;
         // An insert between two children goes to the first, which a search for its key has read.
-        while at + 1 < node.len() && node.child(at).count < start + left.min(1) {
-            start -= node.child(at).count;
+        while at + 1 < node.len() && node.count_below(at) < start + left.min(1) {
+            start -= node.count_below(at);
             at += 1;
         }
         let first = at;
@@ -413,7 +450,22 @@ impl Tree {
         keyspace: &mut Keyspace,
         mut node: TreeNode,
     ) -> CommandResult<Child> {
-        let number = self.unused_number(keyspace)?;
+        let highest = self.parts;
+        let mut number = self.unused_number(keyspace)?;
+        if node.body.len() <= MAX_PLACED_BYTES
+            && let Some(better) =
+                self.home(keyspace).and_then(|home| home.better_than(number, self.parts))
+        {
+            // A skipped number is not listed as free, or it would be tried again and again.
+            if number <= highest {
+                self.changed.remove(&number);
+                self.nodes.remove(&number);
+                self.set_part(keyspace, number, None);
+            }
+            keyspace.has_placed_parts = true;
+            self.parts = better;
+            number = better;
+        }
         node.stamp = keyspace.random.u64(..);
         let child = node.as_child(number);
         self.nodes.insert(number, node);
@@ -450,6 +502,12 @@ impl Tree {
         let mut entries = Vec::new();
         self.store_instead(keyspace, &[], nodes, &mut entries)?;
         Ok(TreeNode::new(level, entries))
+    }
+
+    fn home(&self, keyspace: &Keyspace) -> Option<PartHome> {
+        let placement = keyspace.placement.clone()?;
+        let master = placement.home_of(keyspace.db, &object_key(self.beside.as_ref()?).ok()?)?;
+        Some(PartHome { placement, db: keyspace.db, collection: self.id, master })
     }
 
     fn unused_number(&mut self, keyspace: &mut Keyspace) -> CommandResult<u32> {

@@ -19,6 +19,9 @@ use crate::data::CommandResult;
 use crate::protocol::numbers::integer;
 use crate::protocol::{Protocol, Reply};
 
+const NO_TRACKING: &str =
+    "Ramkeep does not support client-side caching; turn it off in your client";
+
 /// Bytes of a connection's name.
 pub(super) const MAX_NAME: usize = 1_024;
 
@@ -256,6 +259,9 @@ impl RespSession<'_> {
                 _ => return Err("Unrecognized option".into()),
             },
             ("no-evict" | "no-touch", [_]) => {}
+            ("tracking" | "caching" | "trackinginfo", _) => {
+                return Err(format!("unknown subcommand '{subcommand}': {NO_TRACKING}").into());
+            }
             _ => {
                 return Err(wrong_subcommand(
                     args.name,

@@ -9,11 +9,14 @@ use ramkeep_wire::eviction::EvictionPolicy;
 
 use super::session::RespSession;
 use crate::commands::{Args, excerpt, wrong_subcommand};
-use crate::core::{CommandFault, FrontHost, table_name};
+use crate::core::{CommandFault, EventClasses, FrontHost, table_name};
 use crate::data::{CommandResult, Pattern, PatternSteps, Stop};
 use crate::limits::{DATABASES, MAX_CONNECTIONS, MAX_REQUEST};
 use crate::protocol::Reply;
 use crate::protocol::numbers::integer;
+
+const INVALID_CLASS: &str = "CONFIG SET failed (possibly related to argument 'notify-keyspace-events') - \
+                             Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
 
 /// The name of a policy in Redis.
 pub(super) fn policy_name(policy: EvictionPolicy) -> &'static str {
@@ -68,7 +71,7 @@ impl RespSession<'_> {
             ("maxclients", MAX_CONNECTIONS.to_string()),
             ("maxmemory", quota.unwrap_or(0).to_string()),
             ("maxmemory-policy", policy_name(policy).to_owned()),
-            ("notify-keyspace-events", String::new()),
+            ("notify-keyspace-events", self.front.core.event_classes().await.to_string()),
             ("proto-max-bulk-len", MAX_REQUEST.to_string()),
             ("save", String::new()),
             ("timeout", "0".to_owned()),
@@ -91,6 +94,7 @@ impl RespSession<'_> {
     async fn set_settings(&self, pairs: &[Bytes]) -> CommandResult {
         let settings = self.settings().await;
         let mut policy = None;
+        let mut events = None;
         for [name, value] in pairs.as_chunks().0 {
             let name = excerpt(name).to_ascii_lowercase();
             let holds = settings.iter().any(|(known, present)| *known == name && value == present);
@@ -104,6 +108,9 @@ impl RespSession<'_> {
                             .to_owned(),
                     ));
                 }
+                "notify-keyspace-events" => {
+                    events = Some(EventClasses::parse(value).ok_or(INVALID_CLASS)?);
+                }
                 "maxmemory" => {
                     let table = table_name(self.db);
                     return Err(format!("{refusal}; use `ramkeep table quota {table} SIZE`").into());
@@ -112,9 +119,16 @@ impl RespSession<'_> {
                 _ => return Err(refusal.into()),
             }
         }
+        let core = &self.front.core;
+        if let Some(classes) = events
+            && classes != core.event_classes().await
+        {
+            core.databases
+                .with_fresh_tables(|| core.set_event_classes(self.user(), classes))
+                .await?;
+        }
         if let Some(policy) = policy {
-            let databases = &self.front.core.databases;
-            databases.with_fresh_tables(|| self.set_policy(policy)).await?;
+            core.databases.with_fresh_tables(|| self.set_policy(policy)).await?;
         }
         Ok(Reply::OK)
     }

@@ -33,6 +33,8 @@ use crate::protocol::{Protocol, Reply, RequestParser};
 
 /// Bytes that are read at once, at least.
 const READ_BYTES: usize = 16 << 10;
+/// Bytes of a long pipeline that are read before it runs, so that many commands share a commit.
+const PIPELINE_BYTES: usize = 256 << 10;
 /// Size at which buffered replies are sent without waiting for the rest of their pipeline.
 const SEND_BYTES: usize = 64 << 10;
 /// Bytes that are read ahead while a command runs, to detect the end of the stream.
@@ -157,6 +159,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
                     drop(session);
                     return self.close().await;
                 }
+                if self.input.len() == self.input.capacity()
+                    && deadline.is_none()
+                    && !memory.is_short()
+                {
+                    self.read_pipeline().await;
+                }
                 unparsed = parser.held() + self.input.len();
                 if let Err(limit) = received.resize(kept + self.input.len()) {
                     session.finish_message(&mut self.output);
@@ -166,6 +174,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
                 }
             }
         }
+    }
+
+    /// Reads more of what has come already. The next read finds an end of the stream again.
+    async fn read_pipeline(&mut self) {
+        poll_fn(|cx| {
+            while self.input.len() < PIPELINE_BYTES
+                && poll_receive(&mut self.stream, &mut self.input, cx) == Poll::Ready(true)
+            {
+            }
+            Poll::Ready(())
+        })
+        .await;
     }
 
     /// Answers these requests. Returns false if the connection must close first.

@@ -6,13 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use ramkeep_client::internal::{
-    EncodedOperation, PendingChange, Stamp, check_every_read, cluster_version, declare_shrinking,
-    extend_deadline, ignore_read, put_shared, run_all, run_wait, stamp,
+    Attempt, EncodedOperation, PendingChange, Stamp, attempt_of, check_every_read, cluster_version,
+    declare_shrinking, extend_deadline, ignore_read, is_on_one_master, master_of, put_shared,
+    run_all, run_wait, stamp,
 };
 use ramkeep_client::{AnyOperation, Client, Error, NewObject, Object, Outcome, Table, Transaction};
 use ramkeep_monitor::FrontReport;
 use ramkeep_rpc::clock;
-use ramkeep_wire::{KeyHasher, Micros, ProtocolVersion, TableId, WallTime};
+use ramkeep_wire::{KeyHasher, Micros, ProtocolVersion, ServerId, TableId, WallTime};
 
 use super::FrontSettings;
 use super::info::InfoState;
@@ -21,10 +22,20 @@ use crate::commands::Command;
 use crate::core::{CommandFault, FrontHost, HostTransaction, JobAttempt, Step};
 use crate::protocol::Reply;
 
+/// How a front stores the changes of its commands.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StorageOptions {
+    /// Whether no command waits for a disk.
+    pub fast_commits: bool,
+    /// Whether a string that fits one object stays one, even if it is changed in part.
+    pub whole_strings: bool,
+}
+
 /// Gives the core a real cluster, a clock and Lua. Its tasks need a `LocalSet`.
 #[derive(Debug)]
 pub struct ClientHost {
     client: Client,
+    storage: StorageOptions,
     pub(super) info: InfoState,
     pub(super) report: Arc<Mutex<FrontReport>>,
     pub(super) scripts: Scripts,
@@ -37,6 +48,7 @@ impl ClientHost {
     pub(super) fn new(client: Client, settings: &FrontSettings) -> Self {
         Self {
             client,
+            storage: settings.storage,
             info: InfoState::new(),
             report: settings.report.clone(),
             scripts: Scripts::new(settings.scripts),
@@ -80,6 +92,26 @@ impl FrontHost for ClientHost {
             false => self.client.table(name).await?,
         };
         Ok((table.id(), table))
+    }
+
+    async fn keep_together(&self, name: &str) -> Result<(), Error> {
+        self.client.keep_together(name, true).await
+    }
+
+    fn master_of(&self, table: &Table, key: &[u8]) -> Option<ServerId> {
+        master_of(table, key)
+    }
+
+    fn is_on_one_master(&self, table: &Table) -> bool {
+        is_on_one_master(table)
+    }
+
+    fn has_fast_commits(&self) -> bool {
+        self.storage.fast_commits
+    }
+
+    fn keeps_strings_whole(&self) -> bool {
+        self.storage.whole_strings
     }
 
     fn key_hasher(&self) -> KeyHasher {
@@ -138,6 +170,10 @@ impl FrontHost for ClientHost {
 
 impl HostTransaction for Transaction {
     type Table = Table;
+
+    fn attempt(&mut self) -> Option<&mut Attempt> {
+        Some(attempt_of(self))
+    }
 
     fn multi_read<K: AsRef<[u8]>>(
         &mut self,

@@ -216,7 +216,7 @@ impl FrontCore<ClientHost> {
     fn memory_fields(&self, db: u8, usage: &BTreeMap<u8, UsageOfMasters>) -> Vec<String> {
         let (quota, policy) = self.known_limits(db);
         let masters =
-            usage.values().flat_map(|all| &all.0).map(|usage| (usage.master, usage.memory));
+            usage.values().flat_map(|all| &all.masters).map(|usage| (usage.master, usage.memory));
         vec![
             size_fields("used_memory", total(usage).bytes),
             size_fields("total_system_memory", BTreeMap::from_iter(masters).values().sum()),

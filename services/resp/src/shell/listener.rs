@@ -27,7 +27,8 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Idle time before the first TCP keepalive probe.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const ACCESS_DENIED: &str = "DENIED this front admits its own user on its own machine (not with --encrypt). All \
-    others need TLS, with a certificate or a password; see docs/redis.md";
+    others need TLS, with a certificate or a password, or a front with --allow-plaintext; \
+    see docs/redis.md";
 const UNIDENTIFIED: &str = "it needs TLS, or has closed before the front could identify its user; its \
     commands do not run";
 
@@ -111,10 +112,11 @@ async fn handle_connection(
         false => timeout_at(deadline, stream.peek(&mut first)).await??,
     };
     if first != [FIRST_BYTE] {
-        return match is_trusted {
+        let user = is_trusted.then_some(User::Trusted);
+        return match is_trusted || front.settings.allows_plaintext {
             true => {
                 RespConnection::new(RespSocket::new(stream, &record.caller))
-                    .serve(RespSession::new(front, record, Some(User::Trusted)), deadline)
+                    .serve(RespSession::new(front, record, user), deadline)
                     .await
             }
             false => {

@@ -31,7 +31,7 @@ use ramkeep_wire::access::Access;
 
 use self::clients::ClientRecords;
 pub use self::copies::WriteCopies;
-pub use self::host::ClientHost;
+pub use self::host::{ClientHost, StorageOptions};
 use self::logins::Logins;
 use self::passwords::Passwords;
 pub use self::scripts::ScriptLimits;
@@ -49,6 +49,10 @@ pub struct FrontSettings {
     pub replicas: u8,
     /// Whether the commands of a pipeline on different strings may take effect in any order.
     pub batches_pipelines: bool,
+    /// Whether clients may log in with a password without TLS.
+    pub allows_plaintext: bool,
+    /// How changes are stored.
+    pub storage: StorageOptions,
     /// The time and the memory for one run of a script.
     pub scripts: ScriptLimits,
     /// The time and the memory for commands.
@@ -100,6 +104,7 @@ impl Front {
         Box::pin(async move {
             self.core.host.info.port.set(listener.local_addr().map_or(0, |ours| ours.port()));
             self.core.begin_collecting();
+            self.core.begin_notifying();
             listener::accept(self, listener, identity).await;
         })
     }

@@ -22,6 +22,8 @@ pub(crate) const SHAPES: &str = "
     getbit K I; setbit K I 1; bitcount K I I; bitpos K 0|1 I; bitop and|xor|not K {K}; bitfield K {incrby i8 I I};
     bitfield_ro K {get u8 I}; pfadd K {M}; pfcount|pfmerge {K}; memory usage K samples I;
     hset|hmset H {M V}; hsetnx H M V; hget|hstrlen|hexists H M; hmget|hdel H {M}; hgetall|hkeys|hvals|hlen H;
+    hexpire|hpexpire|hexpireat|hpexpireat H I fields # {M}; hsetex H ex I fields # {M V};
+    httl|hpttl|hexpiretime|hpexpiretime|hpersist|hgetdel H fields # {M}; hgetex H px I fields # {M};
     hincrby|hincrbyfloat H M I; hrandfield H I withvalues|; hscan H 0 count I match P;
     lpush|rpush|lpushx|rpushx L {V}; lpop|rpop|lindex L I; lmpop # {L} left count I; lmove L L left right;
     rpoplpush L L; llen L; lrange|ltrim L I I; lpos L M count 0; lset L I V; linsert L after M V; lrem L I M;

@@ -30,6 +30,13 @@ impl Identity {
         Some(self.credentials()?.accepting().await)
     }
 
+    /// Whether this process has the certificate of a client, and so knows only its own rights.
+    #[must_use]
+    pub fn is_client(&self) -> bool {
+        let principal = self.credentials().and_then(Credentials::principal);
+        matches!(principal, Some(PeerPrincipal::Certified { role: Role::Client, .. }))
+    }
+
     /// Whether this process has the certificate of an operator.
     #[must_use]
     pub fn is_operator(&self) -> bool {

@@ -15,7 +15,7 @@ mod tls;
 use bytes::Bytes;
 
 use self::reading::{
-    BATCH_SIZE, CopyCommands, SourceKey, field_ttl_request, retain_persistent_fields,
+    BATCH_SIZE, CopyCommands, FieldTimes, SourceKey, field_deadlines, field_ttl_request,
 };
 pub use self::source::{ByteStream, RedisSource};
 use self::source::{RedisLink, request};
@@ -36,7 +36,7 @@ const SCRATCH_TTL: &str = "60";
 pub struct CopyOptions {
     /// Whether keys that the cluster has are replaced.
     pub replaces: bool,
-    /// Whether fields that expire are copied without their times to live. Otherwise their keys fail.
+    /// Whether fields that expire are copied without their times to live.
     pub persists_fields: bool,
 }
 
@@ -79,7 +79,12 @@ fn stall_error() -> String {
 }
 
 /// The jobs that add elements to a collection under construction. Each first asks whether it is there.
-fn fill_jobs(kind: &CopyCommands, scratch: &Bytes, mut elements: Vec<Bytes>) -> Vec<Vec<Request>> {
+fn fill_jobs(
+    kind: &CopyCommands,
+    scratch: &Bytes,
+    mut elements: Vec<Bytes>,
+    deadlines: &FieldTimes,
+) -> Vec<Vec<Request>> {
     let mut all = Vec::<Request>::new();
     let mut bytes = PIECE_BYTES;
     for element in elements.chunks_exact_mut(kind.width) {
@@ -94,8 +99,25 @@ fn fill_jobs(kind: &CopyCommands, scratch: &Bytes, mut elements: Vec<Bytes>) -> 
         bytes += element.iter().map(Bytes::len).sum::<usize>().max(PIECE_BYTES / BATCH_SIZE / 2);
         all.last_mut().expect("there is one").extend_from_slice(element);
     }
-    let job = |add| {
-        vec![request("EXISTS", [scratch]), add, request("EXPIRE", [scratch, &SCRATCH_TTL.into()])]
+    let job = |add: Request| {
+        let mut expiries = Vec::from_iter(add[2..].iter().step_by(2).filter_map(|field| {
+            let mut expire = request("HPEXPIREAT", [scratch]);
+            expire.extend(request(&format!("{} FIELDS 1", deadlines.get(field)?), [field]));
+            Some(expire)
+        }));
+        if !expiries.is_empty() {
+            // A field with the key's own random name keeps the hash there while its first fields expire.
+            expiries.insert(0, request("HSET", [scratch, scratch, &Bytes::new()]));
+        }
+        [
+            vec![
+                request("EXISTS", [scratch]),
+                add,
+                request("EXPIRE", [scratch, &SCRATCH_TTL.into()]),
+            ],
+            expiries,
+        ]
+        .concat()
     };
     all.into_iter().map(job).collect()
 }
@@ -169,7 +191,12 @@ impl Copier<'_> {
         let replies = results.into_iter().map(|result| match result {
             Ok(done) => {
                 let (replies, _) = done.unwrap_or_default();
-                Ok(replies.iter().find_map(error).map_or(Ok(replies), Err))
+                // The removal of the pinning field has emptied a hash, because all its fields have expired.
+                let has_expired = matches!(
+                    &replies[..],
+                    [Reply::Integer(1), Reply::Integer(0), Reply::Error(_), Reply::Integer(0)]
+                );
+                Ok(replies.iter().find_map(error).filter(|_| !has_expired).map_or(Ok(replies), Err))
             }
             Err(CommandFault::Cluster(error)) => Err(error.to_string()),
             Err(refused) => Ok(Err(refused.text())),
@@ -203,7 +230,9 @@ impl Copier<'_> {
         // The large ones are first, so the small ones do not expire meanwhile.
         for (at, (source, scratch)) in found.iter().zip(&scratches).enumerate() {
             match (source.kind, &source.whole) {
-                (Some(kind), Some(whole)) => jobs.extend(fill_jobs(kind, scratch, whole.clone())),
+                (Some(kind), Some(whole)) => {
+                    jobs.extend(fill_jobs(kind, scratch, whole.clone(), &source.deadlines));
+                }
                 (Some(kind), None) => {
                     let failure = match source.is_stream() {
                         true => self.fill_stream(&source.key, scratch).await?,
@@ -239,14 +268,16 @@ impl Copier<'_> {
         while let Some(from) = next {
             let mut elements;
             (elements, next) = self.link.piece(&source.key, kind, from).await?;
+            let mut deadlines = FieldTimes::new();
             if self.checks_fields && source.is_hash() && !elements.is_empty() {
                 let query = field_ttl_request(&source.key, &elements);
                 let ttls = self.link.reply_to(query).await?;
-                if let Err(why) = retain_persistent_fields(&mut elements, ttls) {
-                    return failed(why);
+                match field_deadlines(&mut elements, ttls) {
+                    Ok(found) => deadlines = found,
+                    Err(why) => return failed(why),
                 }
             }
-            for replies in self.run(fill_jobs(kind, scratch, elements)).await? {
+            for replies in self.run(fill_jobs(kind, scratch, elements, &deadlines)).await? {
                 match replies {
                     Ok(replies) if replies[0] == has_begun.into() => has_begun = true,
                     Ok(_) => return failed(stall_error()),
@@ -281,20 +312,19 @@ impl Copier<'_> {
                 || request("PERSIST", [*scratch]),
                 |at| request("PEXPIREAT", [*scratch, &at]),
             );
-            vec![
-                timed,
-                request(if self.replaces { "RENAME" } else { "RENAMENX" }, [*scratch, &source.key]),
-                clean,
-            ]
+            let rename =
+                request(if self.replaces { "RENAME" } else { "RENAMENX" }, [*scratch, &source.key]);
+            let unpin = source.is_hash().then(|| request("HDEL", [*scratch, *scratch]));
+            unpin.into_iter().chain([timed, rename, clean]).collect()
         };
         for ((source, _, failure), replies) in
             all.iter().zip(self.run(all.iter().map(job).collect()).await?)
         {
             let copied = match (failure, replies.as_deref()) {
-                (Some(CopySkipReason::Gone), _) => continue,
+                (Some(CopySkipReason::Gone), _) | (None, Ok([.., Reply::Error(_), _])) => continue,
                 _ if source.has_expired() => continue,
                 (Some(CopySkipReason::Failed(why)), _) => Copied::Failed(why.clone()),
-                (None, Ok([Reply::Null] | [_, Reply::Integer(0), _])) => Copied::Kept,
+                (None, Ok([Reply::Null] | [.., Reply::Integer(0), _])) => Copied::Kept,
                 (None, Ok(_)) => Copied::Done,
                 (None, Err(why)) if why == "no such key" => Copied::Failed(stall_error()),
                 (None, Err(why)) => Copied::Failed(why.clone()),

@@ -1,5 +1,7 @@
 //! Reads keys and their values from Redis.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use super::source::{RedisLink, request};
@@ -35,6 +37,9 @@ const TYPES: [CopyCommands; 5] = [
     CopyCommands { name: "zset", count: "ZCARD", whole: ("ZRANGE", &["0", "-1", "WITHSCORES"]), scan: Some("ZSCAN"), add: "ZADD", width: 2 },
 ];
 
+/// The deadlines of expiring fields, in milliseconds since 1970.
+pub(super) type FieldTimes = BTreeMap<Bytes, i64>;
+
 /// A key of the source.
 #[derive(Debug)]
 pub(super) struct SourceKey {
@@ -45,6 +50,8 @@ pub(super) struct SourceKey {
     pub(super) expires: Option<i64>,
     /// Its words, unless it is a large collection.
     pub(super) whole: Option<Vec<Bytes>>,
+    /// The deadlines of the fields in `whole`.
+    pub(super) deadlines: FieldTimes,
 }
 
 fn now_ms() -> i64 {
@@ -64,38 +71,39 @@ pub(super) fn words(reply: Reply) -> Result<Vec<Bytes>, String> {
     }
 }
 
-/// Builds the `HTTL` request for these field-value pairs of a hash.
+/// Builds the `HPTTL` request for these field-value pairs of a hash.
 pub(super) fn field_ttl_request(key: &Bytes, pairs: &[Bytes]) -> Request {
-    let mut query = request("HTTL", [key]);
+    let mut query = request("HPTTL", [key]);
     let fields = pairs.iter().step_by(2);
     query.extend(request(&format!("FIELDS {}", fields.len()), fields));
     query
 }
 
 /// Takes the fields out of `pairs` that have gone since they were read. `ttls` answers
-/// [`field_ttl_request`]. Fails if a field will expire.
-pub(super) fn retain_persistent_fields(pairs: &mut Vec<Bytes>, ttls: Reply) -> Result<(), String> {
+/// [`field_ttl_request`]. Returns the deadlines of the others.
+pub(super) fn field_deadlines(pairs: &mut Vec<Bytes>, ttls: Reply) -> Result<FieldTimes, String> {
     const ADVICE: &str = "--persist-fields copies such fields without their times to live";
     let ttls = match ttls {
         Reply::Array(ttls) if ttls.len() == pairs.len() / 2 => ttls,
         Reply::Error(why) => {
             return Err(format!("Redis refuses to say whether its fields expire: {why}; {ADVICE}"));
         }
-        other => return Err(format!("Redis has answered HTTL with {other:?}")),
+        other => return Err(format!("Redis has answered HPTTL with {other:?}")),
     };
+    let now = now_ms();
+    let mut deadlines = FieldTimes::new();
     for (pair, ttl) in std::mem::take(pairs).chunks_exact(2).zip(ttls) {
         match ttl {
             Reply::Integer(NO_TTL) => pairs.extend_from_slice(pair),
             Reply::Integer(ABSENT) => {}
-            _ => {
-                let field = pair[0].escape_ascii();
-                return Err(format!(
-                    "its field {field} expires, and in Ramkeep only keys do; {ADVICE}"
-                ));
+            Reply::Integer(ttl @ 0..) => {
+                pairs.extend_from_slice(pair);
+                deadlines.insert(pair[0].clone(), now.saturating_add(ttl));
             }
+            other => return Err(format!("Redis has answered HPTTL with {other:?}")),
         }
     }
-    Ok(())
+    Ok(deadlines)
 }
 
 impl SourceKey {
@@ -154,7 +162,7 @@ impl RedisLink {
         Ok((all, next))
     }
 
-    /// Applies [`retain_persistent_fields`] to the small hashes, and leaves out those that it empties.
+    /// Applies [`field_deadlines`] to the small hashes, and leaves out those that it empties.
     /// `fail` gets those that cannot be copied.
     pub(super) async fn check_fields(
         &mut self,
@@ -167,9 +175,9 @@ impl RedisLink {
         let queries = Vec::from_iter(hashes.iter().filter_map(query));
         for (mut hash, ttls) in hashes.into_iter().zip(self.pipeline(&queries).await?) {
             let pairs = hash.whole.get_or_insert_default();
-            match retain_persistent_fields(pairs, ttls) {
-                Ok(()) if pairs.is_empty() => {}
-                Ok(()) => found.push(hash),
+            match field_deadlines(pairs, ttls) {
+                Ok(_) if pairs.is_empty() => {}
+                Ok(deadlines) => found.push(SourceKey { deadlines, ..hash }),
                 Err(why) => fail(&hash.key, why),
             }
         }
@@ -202,6 +210,7 @@ impl RedisLink {
                         kind,
                         expires: (*ttl >= 0).then(|| now.saturating_add(*ttl)),
                         whole: None,
+                        deadlines: FieldTimes::new(),
                     }),
                 },
                 [Reply::Error(why), _] | [_, Reply::Error(why)] => {

@@ -1,0 +1,164 @@
+//! The times to live of hash fields: `HEXPIRE` and its family.
+
+use bytes::Bytes;
+
+use super::args::Args;
+use super::expiry::{TimeUnit, invalid_time};
+use super::hashes::{update, update_keeping_ttl, value};
+use crate::data::{Collection, CommandResult, KeyType, Keyspace, each};
+use crate::limits::MAX_FIELD_DEADLINE;
+use crate::protocol::Reply;
+
+/// The replies for one field.
+const NO_FIELD: i64 = -2;
+const NO_DEADLINE: i64 = -1;
+const NOT_APPLIED: i64 = 0;
+const APPLIED: i64 = 1;
+const DELETED: i64 = 2;
+
+/// Whether a field's deadline, if it has one, may be replaced by a new one.
+type DeadlineCondition = fn(Option<i64>, i64) -> bool;
+
+const CONDITIONS: [(&str, DeadlineCondition); 4] = [
+    ("nx", |old, _| old.is_none()),
+    ("xx", |old, _| old.is_some()),
+    ("gt", |old, new| old.is_some_and(|old| new > old)),
+    ("lt", |old, new| old.is_none_or(|old| new < old)),
+];
+const UNITS: [(&str, TimeUnit); 4] = [
+    ("ex", TimeUnit::Seconds),
+    ("px", TimeUnit::Millis),
+    ("exat", TimeUnit::UnixSeconds),
+    ("pxat", TimeUnit::UnixMillis),
+];
+
+/// The words after `FIELDS count`, of which each field has `width`.
+fn read_fields(mut args: Args<'_>, width: u64) -> CommandResult<&[Bytes]> {
+    if !args.takes("fields") {
+        return Err("Mandatory argument FIELDS is missing or not at the right position".into());
+    }
+    let count = args.at_least(1, "Number of fields must be a positive integer")?;
+    match count.checked_mul(width) == Some(args.rest.len() as u64) {
+        true => Ok(args.rest),
+        false => Err("The `numfields` parameter must match the number of arguments".into()),
+    }
+}
+
+fn read_time(args: &mut Args<'_>, unit: TimeUnit, now: i64) -> CommandResult<i64> {
+    let time = args.integer()?;
+    if time < 0 {
+        return Err("invalid expire time, must be >= 0".into());
+    }
+    unit.deadline(time, now)
+        .filter(|at| *at <= MAX_FIELD_DEADLINE)
+        .ok_or_else(|| invalid_time(args))
+}
+
+/// The deadline of an option such as `EX 10`, if one follows.
+fn read_time_option(args: &mut Args<'_>, now: i64) -> CommandResult<Option<i64>> {
+    args.one_of(&UNITS).ok().map(|unit| read_time(args, unit, now)).transpose()
+}
+
+/// Runs `change` for each field with its value, in order, and saves the hash.
+fn change_each<T: Into<Reply>>(
+    keyspace: &mut Keyspace,
+    mut hash: Collection,
+    fields: &[Bytes],
+    change: impl Fn(&mut Keyspace, &mut Collection, &Bytes, Option<Bytes>) -> CommandResult<T>,
+) -> CommandResult {
+    hash.get_all(keyspace, fields)?;
+    let mut replies = Vec::with_capacity(fields.len());
+    for field in fields {
+        let old = hash.get(keyspace, field)?.map(value);
+        replies.push(change(keyspace, &mut hash, field, old)?.into());
+    }
+    hash.save(keyspace)?;
+    Ok(Reply::Array(replies))
+}
+
+pub(super) fn hexpire(
+    keyspace: &mut Keyspace,
+    mut args: Args<'_>,
+    unit: TimeUnit,
+) -> CommandResult {
+    let hash = Collection::open(keyspace, args.word()?, KeyType::Hash)?;
+    let new = read_time(&mut args, unit, keyspace.now)?;
+    let applies = args.one_of(&CONDITIONS).unwrap_or(|_, _| true);
+    change_each(keyspace, hash, read_fields(args, 1)?, |keyspace, hash, field, old| {
+        if old.is_none() {
+            return Ok(NO_FIELD);
+        } else if !applies(hash.deadline(keyspace, field)?, new) {
+            return Ok(NOT_APPLIED);
+        }
+        hash.set_deadline(keyspace, field, Some(new))?;
+        Ok(if new > keyspace.now { APPLIED } else { DELETED })
+    })
+}
+
+pub(super) fn httl(keyspace: &mut Keyspace, mut args: Args<'_>, unit: TimeUnit) -> CommandResult {
+    let mut hash = Collection::open(keyspace, args.word()?, KeyType::Hash)?;
+    let times = each(read_fields(args, 1)?, |field| {
+        Ok(match (hash.get(keyspace, field)?, hash.deadline(keyspace, field)?) {
+            (None, _) => NO_FIELD,
+            (Some(_), None) => NO_DEADLINE,
+            (Some(_), Some(at)) => {
+                at.saturating_add(unit.millis() - 1 - unit.origin(keyspace.now)) / unit.millis()
+            }
+        })
+    })?;
+    Ok(Reply::list(times))
+}
+
+pub(super) fn hpersist(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
+    let hash = Collection::open(keyspace, args.word()?, KeyType::Hash)?;
+    change_each(keyspace, hash, read_fields(args, 1)?, |keyspace, hash, field, old| {
+        match (old, hash.deadline(keyspace, field)?) {
+            (None, _) => Ok(NO_FIELD),
+            (Some(_), None) => Ok(NO_DEADLINE),
+            (Some(_), Some(_)) => hash.set_deadline(keyspace, field, None).map(|()| APPLIED),
+        }
+    })
+}
+
+pub(super) fn hgetex(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
+    let hash = Collection::open(keyspace, args.word()?, KeyType::Hash)?;
+    let new = read_time_option(&mut args, keyspace.now)?;
+    let changes = new.is_some() || args.takes("persist");
+    change_each(keyspace, hash, read_fields(args, 1)?, |keyspace, hash, field, old| {
+        if changes && old.is_some() {
+            hash.set_deadline(keyspace, field, new)?;
+        }
+        Ok(old)
+    })
+}
+
+pub(super) fn hgetdel(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
+    let hash = Collection::open(keyspace, args.word()?, KeyType::Hash)?;
+    change_each(keyspace, hash, read_fields(args, 1)?, |keyspace, hash, field, old| {
+        hash.set(keyspace, field, None).map(|_| old)
+    })
+}
+
+pub(super) fn hsetex(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
+    const EXISTENCE: [(&str, bool); 2] = [("fnx", false), ("fxx", true)];
+    let mut hash = Collection::open(keyspace, args.word()?, KeyType::Hash)?;
+    let must_exist = args.one_of(&EXISTENCE).ok();
+    let deadline = read_time_option(&mut args, keyspace.now)?;
+    let keeps_ttl = deadline.is_none() && args.takes("keepttl");
+    let must_exist = must_exist.or_else(|| args.one_of(&EXISTENCE).ok());
+    let (pairs, _) = read_fields(args, 2)?.as_chunks();
+    let old = hash.get_all(keyspace, pairs.iter().map(|[field, _]| field))?;
+    if old.iter().any(|old| must_exist == Some(old.is_none())) {
+        return Ok(false.into());
+    }
+    for [field, new] in pairs {
+        if keeps_ttl {
+            update_keeping_ttl(keyspace, &mut hash, field, |_| Ok(Some(new.clone())))?;
+        } else {
+            update(keyspace, &mut hash, field, |_| Ok(Some(new.clone())))?;
+            hash.set_deadline(keyspace, field, deadline)?;
+        }
+    }
+    hash.save(keyspace)?;
+    Ok(true.into())
+}

@@ -1,0 +1,127 @@
+//! The keys that a front's transactions have used lately. A change runs on them without reading them first.
+//!
+//! # Invariants
+//! 1. A cached key is a guess. The end of each attempt verifies it, so a wrong one costs only a retry
+//!    (SAFETY 120).
+
+use std::cell::{Cell, RefCell};
+
+use bytes::Bytes;
+use foldhash::HashMap;
+use ramkeep_client::internal::{Stamp, WrittenVersions};
+use ramkeep_wire::{TableId, Version};
+
+use crate::data::StoredValue;
+use crate::limits::MAX_CACHED_KEYS;
+
+/// Maximum size of a cached value. The root of the longest string fits.
+const MAX_VALUE_BYTES: usize = 32 << 10;
+/// After another writer has changed a key, this many reads must agree with the cache before it is used.
+const READS_TO_TRUST: u8 = 8;
+
+type TableKey = (TableId, Bytes);
+
+#[derive(Debug)]
+struct CachedKey {
+    stamp: Stamp,
+    object: Option<StoredValue>,
+    /// Whether this front has sent a change of the key since.
+    is_outdated: bool,
+    reads_to_trust: u8,
+}
+
+/// A bounded cache of roots, small strings and absences.
+#[derive(Debug, Default)]
+pub(super) struct KeyCache {
+    keys: RefCell<HashMap<TableKey, CachedKey>>,
+    bytes: Cell<usize>,
+}
+
+/// The changes of an attempt that the cache takes if it commits.
+#[derive(Debug, Default)]
+pub(super) struct CacheUpdates {
+    pub(super) changes: Vec<(TableKey, Option<StoredValue>)>,
+    pub(super) versions: Option<WrittenVersions>,
+}
+
+fn value_len(object: Option<&StoredValue>) -> usize {
+    object.map_or(0, |object| object.value.len())
+}
+
+impl KeyCache {
+    /// The probable state of a key. `now` is in milliseconds since 1970.
+    pub(super) fn guess(&self, key: &TableKey, now: i64) -> Option<(Stamp, Option<StoredValue>)> {
+        let keys = self.keys.borrow();
+        let cached =
+            keys.get(key).filter(|cached| !cached.is_outdated && cached.reads_to_trust == 0)?;
+        let expires = cached.object.as_ref().and_then(|object| object.expires);
+        expires.is_none_or(|at| now < at).then(|| (cached.stamp.clone(), cached.object.clone()))
+    }
+
+    /// Takes what was read from a master. After a conflict, this front's own change has not run.
+    pub(super) fn record_read(
+        &self,
+        key: &TableKey,
+        stamp: Stamp,
+        object: Option<&StoredValue>,
+        follows_conflict: bool,
+    ) {
+        if let Some(cached) = self.keys.borrow_mut().get_mut(key) {
+            if cached.stamp.version() == stamp.version() {
+                cached.reads_to_trust = cached.reads_to_trust.saturating_sub(1);
+            } else if follows_conflict || !cached.is_outdated {
+                cached.reads_to_trust = READS_TO_TRUST;
+            }
+        }
+        self.keep(key, stamp, object);
+    }
+
+    /// Notes that this front is about to change a key. Returns whether the key is cached.
+    pub(super) fn outdate(&self, table: TableId, key: &Bytes) -> bool {
+        let mut keys = self.keys.borrow_mut();
+        !keys.is_empty()
+            && keys.get_mut(&(table, key.clone())).map(|cached| cached.is_outdated = true).is_some()
+    }
+
+    /// Takes the changes of a commit, unless it took two phases or was resent. Those name no versions.
+    pub(super) fn record_commit(&self, updates: CacheUpdates) {
+        let Some(written) = updates.versions.as_ref().and_then(|versions| versions.get()) else {
+            return;
+        };
+        for (key, object) in updates.changes {
+            let version = match written
+                .binary_search_by(|(table, other, _)| (table, other).cmp(&(&key.0, &key.1)))
+            {
+                Ok(at) => written[at].2,
+                Err(_) if object.is_none() => Version(0),
+                Err(_) => continue,
+            };
+            self.keep(&key, Stamp::of_change(key.0, version), object.as_ref());
+        }
+    }
+
+    fn keep(&self, key: &TableKey, stamp: Stamp, object: Option<&StoredValue>) {
+        let len = value_len(object);
+        if len > MAX_VALUE_BYTES {
+            self.outdate(key.0, &key.1);
+            return;
+        }
+        let mut keys = self.keys.borrow_mut();
+        if self.bytes.get() > MAX_CACHED_KEYS {
+            keys.clear();
+            self.bytes.set(0);
+        }
+        // Keys and values are copied, so that they do not pin larger buffers.
+        let object = object
+            .map(|object| StoredValue { value: Bytes::copy_from_slice(&object.value), ..*object });
+        let new = CachedKey { stamp, object, is_outdated: false, reads_to_trust: 0 };
+        if let Some(cached) = keys.get_mut(key) {
+            self.bytes.update(|bytes| bytes + len - value_len(cached.object.as_ref()));
+            *cached = CachedKey { reads_to_trust: cached.reads_to_trust, ..new };
+        } else {
+            self.bytes
+                .update(|bytes| bytes + len + key.1.len() + 2 * size_of::<(TableKey, CachedKey)>());
+            keys.insert((key.0, Bytes::copy_from_slice(&key.1)), new);
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! Keyspace notifications for keys that are deleted, expire or are evicted.
+//!
+//! # Invariants
+//! 1. An event is queued only after its removal is acknowledged, and is published at most once. So it may be
+//!    lost, but is never invented.
+//! 2. The cluster stores the setting, so it holds for all fronts.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::fmt;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::select;
+use ramkeep_client::{Error, Reject};
+use ramkeep_wire::ProtocolVersion;
+use ramkeep_wire::access::Rights;
+use ramkeep_wire::data::{Departure, DepartureCause, EvictionTask};
+
+use super::{AtomicJob, CommandFault, FrontCore, FrontHost, Step, TaskSignal, User};
+use crate::data::{CHANNELS, client_key};
+use crate::limits::{DATABASES, MAX_GROUP, MAX_UNPUBLISHED_EVENTS};
+
+/// The key of the setting in the table of the channels.
+const SETTING: &[u8] = b"notify-keyspace-events";
+/// How often a front reads the setting.
+const SETTING_INTERVAL: Duration = Duration::from_secs(1);
+/// How often it asks the masters for expired and evicted keys.
+const DEPARTURE_INTERVAL: Duration = Duration::from_millis(50);
+/// The letters of the setting, in the order in which Redis prints them. `A` stands for the first ten.
+const LETTERS: &[u8] = b"g$lshzxetdnKEm";
+const ALL_TYPES: u16 = (1 << 10) - 1;
+
+/// The value of `notify-keyspace-events`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EventClasses(u16);
+
+impl EventClasses {
+    /// Parses the letters of Redis.
+    #[must_use]
+    pub fn parse(text: &[u8]) -> Option<Self> {
+        text.iter().try_fold(Self(0), |sum, letter| match letter {
+            b'A' => Some(Self(sum.0 | ALL_TYPES)),
+            _ => Some(Self(sum.0 | 1 << LETTERS.iter().position(|known| known == letter)?)),
+        })
+    }
+
+    fn has(self, letter: u8) -> bool {
+        self.0 != 0 && Self::parse(&[letter]).is_some_and(|class| self.0 & class.0 == class.0)
+    }
+
+    fn wants_departures(self) -> bool {
+        (self.has(b'K') || self.has(b'E')) && (self.has(b'x') || self.has(b'e'))
+    }
+}
+
+impl fmt::Display for EventClasses {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let letters = if self.has(b'A') { b"AnKEm" } else { LETTERS };
+        letters
+            .iter()
+            .filter(|letter| self.has(**letter))
+            .try_for_each(|letter| write!(formatter, "{}", char::from(*letter)))
+    }
+}
+
+/// What has happened to a key.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum KeyEvent {
+    Del,
+    Departed(DepartureCause),
+}
+
+/// The setting, and the messages that wait to be published.
+#[derive(Debug, Default)]
+pub(super) struct Notifications {
+    classes: Cell<EventClasses>,
+    queue: RefCell<VecDeque<Step>>,
+    bytes: Cell<usize>,
+    queued: TaskSignal,
+    enabled: TaskSignal,
+}
+
+impl Notifications {
+    /// Queues the messages for an event of the object with this key, if the setting asks for them.
+    pub(super) fn record(&self, event: KeyEvent, db: u8, key: &Bytes) {
+        let (class, name) = match event {
+            KeyEvent::Del => (b'g', "del"),
+            KeyEvent::Departed(DepartureCause::Expired) => (b'x', "expired"),
+            KeyEvent::Departed(DepartureCause::Evicted) => (b'e', "evicted"),
+        };
+        let classes = self.classes.get();
+        if db < DATABASES
+            && classes.has(class)
+            && let Some(key) = client_key(key)
+        {
+            if classes.has(b'K') {
+                self.push(
+                    [format!("__keyspace@{db}__:").as_bytes(), &key].concat().into(),
+                    name.into(),
+                );
+            }
+            if classes.has(b'E') {
+                self.push(format!("__keyevent@{db}__:{name}").into(), Bytes::copy_from_slice(&key));
+            }
+        }
+    }
+
+    fn push(&self, channel: Bytes, message: Bytes) {
+        if self.bytes.get() < MAX_UNPUBLISHED_EVENTS {
+            let step = Step::of(vec!["publish".into(), channel, message])
+                .expect("it has the arguments of its command");
+            self.bytes.update(|bytes| bytes + step.size());
+            self.queue.borrow_mut().push_back(step);
+            self.queued.raise();
+        }
+    }
+
+    fn set_classes(&self, classes: EventClasses) {
+        self.classes.set(classes);
+        self.enabled.raise();
+    }
+}
+
+impl<H: FrontHost> FrontCore<H> {
+    /// Starts the background tasks of the keyspace notifications.
+    pub fn begin_notifying(self: &Rc<Self>) {
+        self.host.spawn(follow_setting(self.clone()));
+        self.host.spawn(publish(self.clone()));
+        self.host.spawn(follow_departures(self.clone()));
+    }
+
+    /// Reads the setting. If the cluster does not answer soon, returns the last one.
+    pub async fn event_classes(&self) -> EventClasses {
+        let known = self.notifications.classes.get();
+        let read = async || {
+            let stored = match self.databases.existing(CHANNELS).await? {
+                Some(table) => table.read(SETTING).await?,
+                None => None,
+            };
+            // A `CONFIG SET` may have overtaken the read.
+            if self.notifications.classes.get() == known {
+                self.notifications.set_classes(
+                    stored
+                        .and_then(|object| EventClasses::parse(&object.value))
+                        .unwrap_or_default(),
+                );
+            }
+            Ok(())
+        };
+        select(
+            pin!(self.databases.with_fresh_tables(read)),
+            pin!(self.host.sleep(SETTING_INTERVAL)),
+        )
+        .await;
+        self.notifications.classes.get()
+    }
+
+    /// Stores the setting. Notifications name the keys of all databases, so the user must be able to read all.
+    pub async fn set_event_classes(
+        &self,
+        user: &User,
+        classes: EventClasses,
+    ) -> Result<(), CommandFault> {
+        if self.host.cluster_version() < ProtocolVersion::V15 {
+            return Err(CommandFault::Refused(
+                "ERR keyspace notifications need `ramkeep upgrade finish`".to_owned(),
+            ));
+        }
+        if self.databases.check(user, 0, None, Rights::READ).is_err() {
+            let why =
+                "NOPERM only a user who may read all tables may change notify-keyspace-events";
+            return Err(CommandFault::Refused(why.to_owned()));
+        }
+        let table = self.databases.open(user, CHANNELS, Rights::WRITE).await?;
+        table.write(SETTING, classes.to_string().as_bytes(), Reject::never()).await?;
+        tracing::info!(%classes, "keyspace notifications are set; only del, expired and evicted are sent");
+        self.notifications.set_classes(classes);
+        Ok(())
+    }
+}
+
+async fn follow_setting<H: FrontHost>(front: Rc<FrontCore<H>>) {
+    loop {
+        if front.event_classes().await.wants_departures() {
+            // A database that only other fronts have used is opened here. The next round retries.
+            for db in 0..DATABASES {
+                let _ = front.databases.existing(db).await;
+            }
+        }
+        front.host.sleep(SETTING_INTERVAL).await;
+    }
+}
+
+async fn publish<H: FrontHost>(front: Rc<FrontCore<H>>) {
+    let Notifications { queue, bytes, queued, .. } = &front.notifications;
+    let caller = Rc::default();
+    let mut has_failed = false;
+    loop {
+        queued.until(|| !queue.borrow().is_empty()).await;
+        let count = queue.borrow().len().min(MAX_GROUP);
+        let mut jobs =
+            Vec::from_iter(queue.borrow_mut().drain(..count).map(|step| AtomicJob::of(0, step)));
+        let size: usize = jobs.iter().map(|job| job.steps[0].size()).sum();
+        while !jobs.is_empty() {
+            let results;
+            (results, jobs) = front.submit(&User::Trusted, &caller, jobs).await;
+            let fault = results.into_iter().find_map(Result::err);
+            if !std::mem::replace(&mut has_failed, fault.is_some())
+                && let Some(fault) = fault
+            {
+                tracing::warn!(why = fault.text(), "keyspace notifications are lost");
+            }
+        }
+        bytes.update(|bytes| bytes - size);
+    }
+}
+
+async fn follow_departures<H: FrontHost>(front: Rc<FrontCore<H>>) {
+    let notifications = &front.notifications;
+    let mut last_errors = [const { None }; DATABASES as usize];
+    loop {
+        notifications.enabled.until(|| notifications.classes.get().wants_departures()).await;
+        let mut may_have_more = false;
+        for (db, last_error) in (0..).zip(&mut last_errors) {
+            let has_room = notifications.bytes.get() < MAX_UNPUBLISHED_EVENTS / 2;
+            let Some(table) = front.databases.known(db).filter(|_| has_room) else { continue };
+            match table.usage(|_| Some(EvictionTask::TakeDepartures)).await {
+                Ok(usage) => {
+                    may_have_more |= usage.departures.len() >= MAX_GROUP;
+                    for Departure { cause, key } in usage.departures {
+                        notifications.record(KeyEvent::Departed(cause), db, &key.into());
+                    }
+                }
+                Err(Error::TableNotFound) => front.databases.invalidate(),
+                Err(error) if last_error.as_ref() == Some(&error) => {}
+                Err(error) => {
+                    tracing::warn!(db, %error, "cannot learn of expired and evicted keys");
+                    *last_error = Some(error);
+                }
+            }
+        }
+        if !may_have_more {
+            front.host.sleep(DEPARTURE_INTERVAL).await;
+        }
+    }
+}

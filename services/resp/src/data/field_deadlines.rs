@@ -1,0 +1,230 @@
+//! The times to live of a hash's fields (`docs/format.md`).
+//!
+//! # Invariants
+//! 1. A field with a deadline has two further entries behind all fields: one by its name, and one by its time.
+//! 2. Reads skip overdue fields, and change nothing. Each write removes some.
+//! 3. If all fields have deadlines, the object expires with the last. The key's own deadline is then in the
+//!    summary.
+
+use std::collections::BTreeMap;
+
+use bytes::{Buf, Bytes};
+
+use super::collection::{SPOT_LEN, member_key};
+use super::format::{KeyType, StoredValue};
+use super::keyspace::Keyspace;
+use super::node::Entry;
+use super::tree::{Tree, damaged};
+use super::{CommandResult, each};
+
+/// The first bytes of the two entries. They are above that of every field.
+const BY_NAME: u8 = 0xfe;
+const BY_TIME: u8 = 0xff;
+/// Bytes of an entry by time before its field.
+const TIME_END: usize = 9;
+
+/// The summary at the end of the root. All times are in milliseconds since 1970.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct FieldDeadlines {
+    /// The fields that have a deadline.
+    pub(super) count: u64,
+    /// The earliest of them.
+    first: i64,
+    /// The key's own deadline, or 0. It counts only with `last`.
+    of_key: i64,
+    /// The latest deadline if all fields have one, and else 0.
+    last: i64,
+}
+
+fn by_name(field: &[u8]) -> Vec<u8> {
+    [&[BY_NAME], field].concat()
+}
+
+fn by_time(deadline: i64, field: &[u8]) -> Vec<u8> {
+    [&[BY_TIME], &deadline.to_be_bytes()[..], field].concat()
+}
+
+/// The field and the deadline in either of the two entries.
+fn parse(entry: &Entry) -> Option<(Bytes, i64)> {
+    match entry.key.split_first()? {
+        (&BY_NAME, _) => {
+            Some((entry.key.slice(1..), i64::from_be_bytes(*entry.value.first_chunk()?)))
+        }
+        (&BY_TIME, rest) => {
+            rest.first_chunk().map(|time| (entry.key.slice(TIME_END..), i64::from_be_bytes(*time)))
+        }
+        _ => None,
+    }
+}
+
+/// An object with the deadline of its key. `None` for a hash whose last field is overdue.
+pub(super) fn as_seen(object: StoredValue, now: i64) -> Option<StoredValue> {
+    match FieldDeadlines::of_root(&object.value) {
+        FieldDeadlines { last: 0, .. } => Some(object),
+        FieldDeadlines { last, of_key, .. } => {
+            (now < last).then(|| StoredValue { expires: (of_key != 0).then_some(of_key), ..object })
+        }
+    }
+}
+
+/// The inverse of [`as_seen`].
+pub(super) fn as_stored(object: StoredValue) -> StoredValue {
+    let summary = FieldDeadlines::of_root(&object.value);
+    if summary.last == 0 {
+        return object;
+    }
+    let mut value = object.value[..object.value.len() - FieldDeadlines::LEN].to_vec();
+    FieldDeadlines { of_key: object.expires.unwrap_or(0), ..summary }.write(&mut value);
+    let expires = Some(object.expires.map_or(summary.last, |at| at.min(summary.last)));
+    StoredValue { value: value.into(), is_counter: false, expires }
+}
+
+impl FieldDeadlines {
+    pub(super) const LEN: usize = 32;
+
+    /// The summary in a key's value. It is empty unless that is a hash with expiring fields.
+    pub(super) fn of_root(value: &[u8]) -> Self {
+        let end = value
+            .last_chunk::<{ Self::LEN }>()
+            .filter(|_| KeyType::of(value) == KeyType::ExpiringHash);
+        end.map_or_else(Self::default, |end| {
+            let mut rest = &end[..];
+            Self {
+                count: rest.get_u64(),
+                first: rest.get_i64(),
+                of_key: rest.get_i64(),
+                last: rest.get_i64(),
+            }
+        })
+    }
+
+    pub(super) fn write(self, out: &mut Vec<u8>) {
+        for number in [self.count as i64, self.first, self.of_key, self.last] {
+            out.extend_from_slice(&number.to_be_bytes());
+        }
+    }
+
+    /// The entries of a tree that are fields, overdue or not.
+    pub(super) fn fields(self, tree: &Tree) -> u64 {
+        tree.len().saturating_sub(self.count.saturating_mul(2))
+    }
+
+    /// The deadline of a field.
+    pub(super) fn of_field(
+        self,
+        tree: &mut Tree,
+        keyspace: &mut Keyspace,
+        field: &[u8],
+    ) -> CommandResult<Option<i64>> {
+        if self.count == 0 {
+            return Ok(None);
+        }
+        let (_, value) = tree.rank(keyspace, &by_name(field))?;
+        value.map(|mut value| value.try_get_i64().map_err(|_| damaged())).transpose()
+    }
+
+    /// Loads the leaves that a change of this field's deadline needs.
+    pub(super) fn prefetch(
+        self,
+        tree: &mut Tree,
+        keyspace: &mut Keyspace,
+        field: &[u8],
+    ) -> CommandResult<()> {
+        if let Some(deadline) = self.of_field(tree, keyspace, field)? {
+            tree.rank(keyspace, &by_time(deadline, field))?;
+        }
+        Ok(())
+    }
+
+    /// Sets or removes the deadline of a field. Returns the one that it had.
+    pub(super) fn replace(
+        &mut self,
+        tree: &mut Tree,
+        keyspace: &mut Keyspace,
+        field: &[u8],
+        new: Option<i64>,
+    ) -> CommandResult<Option<i64>> {
+        let old = self.of_field(tree, keyspace, field)?;
+        if old == new {
+            return Ok(old);
+        }
+        let entries = [
+            Some((by_name(field), new.map(|at| Bytes::copy_from_slice(&at.to_be_bytes())))),
+            old.map(|at| (by_time(at, field), None)),
+            new.map(|at| (by_time(at, field), Some(Bytes::new()))),
+        ];
+        for (key, value) in entries.into_iter().flatten() {
+            let (at, had) = tree.rank(keyspace, &key)?;
+            let entry = value.map(|value| Entry { key: key.into(), value });
+            tree.splice(keyspace, at..at + u64::from(had.is_some()), entry.as_slice())?;
+        }
+        self.count = self.count + u64::from(new.is_some()) - u64::from(old.is_some());
+        Ok(old)
+    }
+
+    /// The rank of the first entry by time.
+    fn first_rank(self, tree: &Tree) -> u64 {
+        tree.len().saturating_sub(self.count)
+    }
+
+    /// The number of overdue fields.
+    pub(super) fn count_overdue(
+        self,
+        tree: &mut Tree,
+        keyspace: &mut Keyspace,
+    ) -> CommandResult<u64> {
+        if self.count == 0 || keyspace.now < self.first {
+            return Ok(0);
+        }
+        let (rank, _) = tree.rank(keyspace, &by_time(keyspace.now + 1, &[]))?;
+        Ok(rank.saturating_sub(self.first_rank(tree)))
+    }
+
+    /// The `count` fields with the earliest deadlines.
+    pub(super) fn earliest(
+        self,
+        tree: &mut Tree,
+        keyspace: &mut Keyspace,
+        count: u64,
+    ) -> CommandResult<Vec<Bytes>> {
+        let first = self.first_rank(tree);
+        each(tree.range(keyspace, first..first + count)?, |entry| {
+            Ok(parse(&entry).ok_or_else(damaged)?.0)
+        })
+    }
+
+    /// Updates the times in the summary, before the root is written.
+    pub(super) fn summarize(
+        &mut self,
+        tree: &mut Tree,
+        keyspace: &mut Keyspace,
+    ) -> CommandResult<()> {
+        let times = each([self.first_rank(tree), tree.len().saturating_sub(1)], |rank| {
+            Ok(tree.range(keyspace, rank..rank + 1)?.first().and_then(parse).ok_or_else(damaged)?.1)
+        })?;
+        self.first = times[0];
+        self.last = if self.fields(tree) == self.count { times[1] } else { 0 };
+        Ok(())
+    }
+
+    /// Makes the salvaged entries of a hash consistent. A field keeps its deadline if either entry is there.
+    pub(super) fn repair(&mut self, entries: &mut Vec<Entry>) {
+        let others =
+            entries.split_off(entries.partition_point(|entry| entry.key.first() < Some(&BY_NAME)));
+        entries.retain(|entry| entry.key.len() >= SPOT_LEN);
+        let has_field = |(field, _): &(Bytes, i64)| {
+            entries.binary_search_by_key(&&member_key(field)[..], |entry| &entry.key[..]).is_ok()
+        };
+        let deadlines = BTreeMap::from_iter(others.iter().filter_map(parse).filter(has_field));
+        self.count = deadlines.len() as u64;
+        self.first = deadlines.values().copied().min().unwrap_or(0);
+        for (field, at) in deadlines {
+            entries.push(Entry {
+                key: by_name(&field).into(),
+                value: Bytes::copy_from_slice(&at.to_be_bytes()),
+            });
+            entries.push(Entry { key: by_time(at, &field).into(), value: Bytes::new() });
+        }
+        entries.sort_unstable_by(|left, right| left.key.cmp(&right.key));
+    }
+}

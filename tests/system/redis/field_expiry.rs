@@ -1,0 +1,59 @@
+//! Times to live of hash fields.
+
+use super::support::{Connection, cluster, connect, objects};
+use crate::harness::await_that;
+
+/// Fills the hash `h`, and returns the arguments that name all its fields.
+fn fill(redis: &mut Connection, count: usize) -> String {
+    let fields = Vec::from_iter((0..count).map(|at| format!("f{at}")));
+    let pairs = String::from_iter(fields.iter().map(|field| format!(" {field} 1")));
+    assert_eq!(redis.ask(&format!("HSET h{pairs}")), format!(":{count}"));
+    format!("FIELDS {count} {}", fields.join(" "))
+}
+
+#[test]
+fn fields_expire_in_small_and_large_hashes_and_the_key_with_the_last() {
+    let (cluster, address) = cluster();
+    let mut redis = connect(&address);
+    for count in [4, 1_000] {
+        let all = fill(&mut redis, count);
+        for (commands, replies) in [
+            ("HEXPIREAT h 4000000000 FIELDS 3 f0 f1 no", "[:1 :1 :-2]"),
+            ("HEXPIRE h 9 GT FIELDS 2 f0 f2; HEXPIRE h 9 NX FIELDS 1 f0", "[:0 :0]; [:0]"),
+            (
+                "HINCRBY h f0 1; HSET h f1 1; HEXPIRETIME h FIELDS 2 f0 f1",
+                ":2; :0; [:4000000000 :-1]",
+            ),
+            ("HGETEX h PERSIST FIELDS 1 f0; HTTL h FIELDS 1 f0", "[2]; [:-1]"),
+            ("HEXPIRE h 0 FIELDS 1 f3; HSETEX h FNX EX 999 FIELDS 1 f3 x", "[:2]; :1"),
+            ("HGETDEL h FIELDS 2 f3 f3; HPEXPIRE h 50 FIELDS 1 f2; TTL h", "[x nil]; [:1]; :-1"),
+        ] {
+            assert_eq!(redis.ask(commands), replies, "{commands}");
+        }
+        redis.refuses("HEXPIRE h 1 FIELDS 2 f0", "numfields");
+        await_that("the field expires", || redis.ask("HEXISTS h f2") == ":0");
+        assert_eq!(redis.ask("HLEN h"), format!(":{}", count - 2));
+        assert_eq!(redis.call(&["HKEYS", "h"]).2.len(), count - 2);
+        redis.ask(&format!("HPEXPIRE h 500 {all}"));
+        await_that("nothing is left of the hash", || objects(&cluster, "db0") == 0);
+    }
+}
+
+#[test]
+fn the_times_survive_a_rename_a_copy_an_export_and_a_check() {
+    let (cluster, address) = cluster();
+    let mut redis = connect(&address);
+    for count in [4, 1_000] {
+        let all = fill(&mut redis, count);
+        redis.ask(&format!("HEXPIREAT h 4000000000 {all}; RENAME h a; COPY a b; EXPIRE b 5000"));
+        let exported = cluster.run(&["export", "db0"]).stdout();
+        redis.ask("FLUSHALL");
+        cluster.run_with(&["load", "-", "--json", "--table", "db0"], exported.as_bytes()).json();
+        assert_eq!(cluster.json(&["resp", "check"])["collections"], 2);
+        for key in ["a", "b"] {
+            let replies = redis.ask(&format!("HLEN {key}; HEXPIRETIME {key} FIELDS 1 f3"));
+            assert_eq!(replies, format!(":{count}; [:4000000000]"));
+        }
+        assert_eq!(redis.ask("TTL a; PERSIST b; TTL b; DEL a b"), ":-1; :1; :-1; :2");
+    }
+}
