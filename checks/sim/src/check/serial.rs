@@ -12,6 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 /// An attempt's index in the history. Index 0 is the empty initial state.
 pub type AttemptNumber = usize;
 
+/// Whether the attempt with this number uses a fast commit.
+#[must_use]
+pub fn is_fast(number: AttemptNumber) -> bool {
+    number % 3 == 2
+}
+
 /// The outcome of an attempt, as reported to its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordedOutcome {
@@ -94,6 +100,40 @@ impl AttemptHistory {
             ..attempt.clone()
         };
         Self { all: self.all.iter().map(reduce).collect(), violations: self.violations.clone() }
+    }
+
+    /// The attempts without the promises that a power failure may break. A fast commit counts only if a lasting
+    /// attempt has read from it. A commit in one phase is visible before it is synced, so a read-only attempt counts
+    /// only if the synced commits that it saw were acknowledged by then, or if it began at `calm_from` or later.
+    #[must_use]
+    pub fn without_unsynced(mut self, calm_from: u64) -> Self {
+        for (number, attempt) in self.all.iter_mut().enumerate() {
+            if is_fast(number)
+                && !attempt.writes.is_empty()
+                && attempt.outcome != RecordedOutcome::Aborted
+            {
+                attempt.outcome = RecordedOutcome::Unknown;
+            }
+        }
+        for number in 1..self.all.len() {
+            let RecordedAttempt {
+                invoked,
+                outcome: RecordedOutcome::Committed(returned),
+                reads,
+                writes,
+            } = &self.all[number]
+            else {
+                continue;
+            };
+            let was_synced = |(_, writer): &(u64, AttemptNumber)| {
+                let outcome = self.all[*writer].outcome;
+                matches!(outcome, RecordedOutcome::Committed(at) if at <= *returned)
+            };
+            if writes.is_empty() && *invoked < calm_from && !reads.iter().all(was_synced) {
+                self.all[number].outcome = RecordedOutcome::Aborted;
+            }
+        }
+        self
     }
 
     /// Adds an attempt that has begun.

@@ -29,6 +29,7 @@ pub(super) struct RunFronts {
     rng: Rng,
     plan: Rc<RedisPlan>,
     node_bytes: usize,
+    has_fast_commits: bool,
     machines: Vec<usize>,
     /// The longest time between two faults of fronts, in microseconds.
     gap: u64,
@@ -36,7 +37,11 @@ pub(super) struct RunFronts {
 
 impl RunFronts {
     fn start(&mut self, world: &mut World, deadline: Duration) -> usize {
-        let config = FrontConfig { deadline, node_bytes: self.node_bytes };
+        let config = FrontConfig {
+            deadline,
+            node_bytes: self.node_bytes,
+            has_fast_commits: self.has_fast_commits,
+        };
         let machine = world.add_front(config, Rng::new(self.rng.bits()));
         self.machines.push(machine);
         machine
@@ -103,7 +108,10 @@ impl Run {
             has_waits: options.waits,
             is_over: Cell::new(false),
         };
+        let has_fast_commits = options.seed % 3 == 1;
+        self.world.history.redis.borrow_mut().has_fast_commits = has_fast_commits;
         let mut fronts = RunFronts {
+            has_fast_commits,
             plan: Rc::new(plan),
             node_bytes: *rng.choose(&NODE_BYTES),
             machines: Vec::new(),

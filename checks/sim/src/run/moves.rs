@@ -14,6 +14,7 @@ use super::{Options, Run};
 use crate::crash_points::{CrashPoint, Reached};
 use crate::rng::Rng;
 use crate::schedule::DriverStep;
+use crate::workload::bank::TABLES;
 use crate::workload::tables::{AdminConfig, AdminDriver};
 use crate::world::World;
 use crate::{inspect, promise};
@@ -165,6 +166,10 @@ fn draw(rng: &mut Rng, state: &State) -> Option<Request> {
             return Some(rng.choose(&[Request::SetBalancing(true), Request::BalanceOnce]).clone());
         }
         2 | 3 => return undo(state),
+        4 | 5 if state.cluster_version() >= ProtocolVersion::V15 => {
+            let name = (*rng.choose(&[TABLES[0], TABLES[1], "db0"])).to_owned();
+            return Some(Request::SetTogether { name, is_together: rng.percent(80) });
+        }
         _ => {}
     }
     let tablets =

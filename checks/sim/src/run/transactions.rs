@@ -70,8 +70,12 @@ impl Run {
         if self.report.gave_up || (has_losses && self.power.is_none()) {
             return;
         }
+        let last_audit = attempts.all.last().filter(|_| self.may_audit());
         let verdict = match has_losses {
-            true => attempts.without_single_changes().check(),
+            true => attempts
+                .without_single_changes()
+                .without_unsynced(last_audit.map_or(u64::MAX, |audit| audit.invoked))
+                .check(),
             false => attempts.check(),
         };
         let failure = self.world.teller(self.clients[0]).and_then(|teller| teller.failure.clone());

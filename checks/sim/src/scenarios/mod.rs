@@ -2,6 +2,7 @@
 
 mod attempts;
 mod balance;
+mod commits;
 mod cuts;
 mod detection;
 mod domains;
@@ -238,6 +239,10 @@ macro_rules! with_scenarios {
         machines::safety_113_a_short_head_takes_no_write_before_it_is_recorded,
         machines::safety_113_a_stale_replica_makes_no_power_loss,
         machines::safety_114_no_write_is_degraded_within_the_lease_of_an_answer,
+        commits::safety_118_all_backups_get_the_end_before_a_partition_is_served,
+        commits::safety_118_a_second_end_is_a_loss_to_accept,
+        commits::safety_57_a_move_waits_for_the_disks_of_its_source,
+        commits::together_a_table_is_gathered_until_it_outgrows_its_master,
         machines::machine_a_cold_start_waits_for_the_third_and_then_goes_on,
         machines::machine_a_restarted_server_gets_its_tablets_and_keeps_its_replicas,
         machines::machine_a_standby_takes_over_right_after_a_merge,

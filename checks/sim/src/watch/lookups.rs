@@ -41,10 +41,10 @@ impl WatchedRequests {
 fn was_looked_up(op: Op, item: &ResponseItem<'_>) -> bool {
     match item.status {
         // It only says that another has the key, or that the key has changed.
-        Status::Rejected if matches!(op, Op::Prepare | Op::Watch) => false,
+        Status::Rejected if matches!(op, Op::Prepare | Op::Commit | Op::Watch) => false,
         Status::Ok => !op.mutates() || (op == Op::Remove && item.version == Version(0)),
         Status::Absent | Status::Rejected | Status::NotACounter | Status::Overflow => true,
-        Status::BelowRemoval => true,
+        Status::BelowRemoval | Status::NeedsTwoPhases => true,
         _ => false,
     }
 }

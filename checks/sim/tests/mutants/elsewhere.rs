@@ -5,6 +5,26 @@ use super::{Mutant, backup, control, coordinator, master, rpc, server, snapshot}
 /// Faults that whole runs don't show, with where they are caught instead.
 pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     (
+        master::COMMIT_SPANS_HEADS,
+        "master/tests/store/one_phase.rs: few commits meet the end of a head",
+    ),
+    (master::COMMIT_BEFORE_SYNC, "master/tests/store/one_phase.rs: other syncs hide it"),
+    (
+        master::DECLINE_BEFORE_SAVED_RESULT,
+        "master/tests/store/one_phase.rs: a resend seldom meets a move",
+    ),
+    (master::COMMIT_SHOWS_PART, "master/tests/store/one_phase.rs: it needs two threads"),
+    (
+        master::COMMIT_IGNORES_LOCKS,
+        "master/tests/store/one_phase.rs: it needs both kinds on one key",
+    ),
+    (
+        master::CONFIRM_LOST_LOCK,
+        "master/tests/store/syncing.rs: a client gives up before a reboot ends",
+    ),
+    (backup::SECURED_UNSYNCED, "backup/tests/disk.rs: the replay waits for the same disks"),
+    (ramkeep_client::mutants::DECIDE_UNCONFIRMED, "seeds with tellers and power failures"),
+    (
         backup::REATTACH_AFTER_REBOOT,
         "backup/tests/restart.rs: scrubbing soon replaces a damaged replica",
     ),

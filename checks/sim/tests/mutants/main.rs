@@ -125,6 +125,7 @@ const OWN_SCENARIOS: &[&[(Mutant, &str)]] = &[
     MOVE_FAULTS,
     STANDBY_FAULTS,
     MACHINE_FAULTS,
+    COMMIT_FAULTS,
 ];
 
 /// Faults of the coordinators, each with the scenario that is about it.
@@ -309,4 +310,11 @@ const MACHINE_FAULTS: &[(Mutant, &str)] = &[
         coordinator::RESCUE_SEARCHES_NO_MOVE,
         "safety_63_a_rescue_finds_the_moves_that_its_coordinator_has_missed",
     ),
+];
+
+/// Faults that tear a commit in one phase, each with its scenario.
+const COMMIT_FAULTS: &[(Mutant, &str)] = &[
+    (coordinator::END_UNSECURED, "safety_118_all_backups_get_the_end_before_a_partition_is_served"),
+    (coordinator::TWO_ENDS_OF_A_LOG, "safety_118_a_second_end_is_a_loss_to_accept"),
+    (master::MOVE_FROM_UNSYNCED_SOURCE, "safety_57_a_move_waits_for_the_disks_of_its_source"),
 ];

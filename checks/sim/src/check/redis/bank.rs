@@ -3,7 +3,7 @@
 //! # Invariants
 //! 1. The balances are exactly those of the transfers that the bank has noted.
 //! 2. It has noted every transfer that was acknowledged, also after a power failure, and none that was
-//!    refused.
+//!    refused. Only a fast commit may be lost, with the power.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,12 @@ use super::{RedisHistory, SentCommand, numbers};
 use crate::workload::redis::intents::{ACCOUNTS, Intent};
 
 impl RedisHistory {
-    pub(super) fn check_bank(&self, reader: &SentCommand, reply: &Reply) -> Result<(), String> {
+    pub(super) fn check_bank(
+        &self,
+        reader: &SentCommand,
+        reply: &Reply,
+        has_lost: bool,
+    ) -> Result<(), String> {
         let all = numbers(reply);
         let (noted, balances) = all.split_at(all.len() - ACCOUNTS as usize);
         let noted = BTreeSet::from_iter(noted.iter().map(|number| *number as usize));
@@ -27,6 +32,9 @@ impl RedisHistory {
         }
         if balances != expected {
             return Err(format!("the balances are {balances:?} instead of {expected:?}"));
+        }
+        if has_lost && self.has_fast_commits {
+            return Ok(());
         }
         let is_due = |command: &SentCommand| {
             matches!(command.intent, Intent::Transfer(_)) && command.precedes(reader)

@@ -74,6 +74,8 @@ pub struct RedisHistory {
     stuck: Vec<String>,
     /// The loads of large collections that have begun.
     pub begun_loads: usize,
+    /// Whether a power failure may take back acknowledged transfers, each as a whole.
+    pub has_fast_commits: bool,
     /// How much the fronts have done.
     pub counts: RedisCounts,
     /// What the clients that wait for changes have seen.
@@ -268,7 +270,7 @@ impl RedisHistory {
             let checked = match command.intent {
                 Intent::Look(Section::Queues) => self.check_queues(command, reply, has_lost),
                 Intent::Pop(..) | Intent::Move => self.check_elements(command, reply).map(drop),
-                Intent::Look(Section::Bank) => self.check_bank(command, reply),
+                Intent::Look(Section::Bank) => self.check_bank(command, reply, has_lost),
                 Intent::Look(Section::Album(album)) => self.check_album(album, command, reply),
                 Intent::Look(Section::Marks) => values::check_marks(reply),
                 Intent::Look(Section::LongValues) => self.check_long_values(command, reply),

@@ -17,7 +17,7 @@ use ramkeep_resp::protocol::Reply;
 use ramkeep_rpc::outbound::OutboundId;
 use ramkeep_wire::coordinator::{Answer, Request};
 use ramkeep_wire::limits::MAX_WAIT_TIME;
-use ramkeep_wire::{KeyHasher, Micros, ProtocolVersion, TableId, WallTime};
+use ramkeep_wire::{KeyHasher, Micros, ProtocolVersion, ServerId, TableId, WallTime};
 
 use super::FrontConfig;
 use super::tasks::TaskFuture;
@@ -265,6 +265,22 @@ impl FrontHost for SimHost {
             known.ok_or(Error::TableNotFound)?
         };
         Ok((table, table))
+    }
+
+    async fn keep_together(&self, name: &str) -> Result<(), Error> {
+        self.ask(Request::SetTogether { name: name.to_owned(), is_together: true }).await.map(drop)
+    }
+
+    fn master_of(&self, table: &TableId, key: &[u8]) -> Option<ServerId> {
+        self.state().session.master_of(*table, key)
+    }
+
+    fn is_on_one_master(&self, table: &TableId) -> bool {
+        self.state().session.is_on_one_master(*table)
+    }
+
+    fn has_fast_commits(&self) -> bool {
+        self.config.has_fast_commits
     }
 
     fn key_hasher(&self) -> KeyHasher {

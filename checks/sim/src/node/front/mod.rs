@@ -27,6 +27,8 @@ pub struct FrontConfig {
     pub deadline: Duration,
     /// A larger node of a collection is split.
     pub node_bytes: usize,
+    /// Whether its commits wait for no disk.
+    pub has_fast_commits: bool,
 }
 
 /// The process of a simulated front, with its Redis clients.

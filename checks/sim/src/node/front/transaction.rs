@@ -85,6 +85,10 @@ impl SimTransaction {
 impl HostTransaction for SimTransaction {
     type Table = TableId;
 
+    fn attempt(&mut self) -> Option<&mut Attempt> {
+        Some(&mut self.attempt)
+    }
+
     async fn multi_read<K: AsRef<[u8]>>(
         &mut self,
         table: &TableId,

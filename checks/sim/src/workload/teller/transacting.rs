@@ -1,11 +1,11 @@
 //! One transaction of a teller, with its attempts, as `Client::transact` runs it.
 
-use ramkeep_client::internal::{Attempt, EncodedOperation, Ending};
+use ramkeep_client::internal::{Attempt, CommitKind, EncodedOperation, Ending};
 use ramkeep_client::{Error, NewObject, NewValue};
 use ramkeep_wire::Micros;
 
 use super::{Desk, JobStep, OpResult};
-use crate::check::serial::{AttemptNumber, RecordedOutcome};
+use crate::check::serial::{AttemptNumber, RecordedOutcome, is_fast};
 use crate::context::Context;
 use crate::workload::bank::{Account, Business, audit, dependencies, name};
 
@@ -153,6 +153,11 @@ impl Transacting {
             recorded.writes.extend(value.map(|value| (key, value)));
         }
         desk.context.history.attempts.all[self.number].reads = dependencies(&self.read);
+        self.attempt.set_kind(if is_fast(self.number) {
+            CommitKind::Fast
+        } else {
+            CommitKind::Synced
+        });
         Ok(match self.attempt.ending(now)? {
             Ending::Validate(checks) => self.begin(desk, AttemptStage::Validating, checks),
             Ending::Commit(prepares) => {
