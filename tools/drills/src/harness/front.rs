@@ -20,9 +20,13 @@ pub(crate) struct DrillFront {
 
 impl DrillFront {
     /// Starts a front on a free port of loopback, and waits until it listens.
-    pub(crate) async fn start(access: &ClusterAccess) -> Result<Self, Failure> {
+    pub(crate) async fn start(
+        access: &ClusterAccess,
+        has_fast_commits: bool,
+    ) -> Result<Self, Failure> {
         let parent = std::process::id().to_string();
-        let arguments = ["resp", "--listen", "127.0.0.1:0", "--parent", &parent];
+        let mut arguments = vec!["resp", "--listen", "127.0.0.1:0", "--parent", &parent];
+        arguments.extend(has_fast_commits.then_some("--fast-commits"));
         let mut command = DrillBinary::OWN.command(access, &arguments)?;
         let mut process = command.stderr(Stdio::inherit()).spawn()?;
         let mut output = BufReader::new(process.stdout.as_mut().expect("it is piped"));

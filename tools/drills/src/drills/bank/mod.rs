@@ -56,6 +56,9 @@ pub struct BankArgs {
     /// Client processes that transfer
     #[arg(long, default_value_t = 2, value_parser = value_parser!(u64).range(1..=64))]
     tellers: u64,
+    /// Keep the tables on one master between the moves, so that most transfers commit in one phase
+    #[arg(long)]
+    together: bool,
     #[command(flatten)]
     common: CommonFlags,
 }
@@ -197,10 +200,14 @@ async fn keep_auditing(
 impl BankArgs {
     /// Runs the drill.
     pub(crate) async fn run(&self, round: Round<'_>) -> Result<Report, Failure> {
-        let setup = self.common.setup(0, self.common.size.0.max(1))?;
+        let mut setup = self.common.setup(0, self.common.size.0.max(1))?;
+        setup.keeps_balancing = self.together;
         let mut testbed = Testbed::begin("bank", round, setup).await?;
         let access = testbed.access.clone();
         let accounts = self.accounts;
+        if self.together {
+            keep_together(&access).await?;
+        }
         let auditor = Auditor::connect(&access, accounts).await?;
         let counts = auditor.client.create_table(COUNTS).await?;
         auditor.open_accounts().await?;
@@ -251,6 +258,12 @@ impl BankArgs {
         });
         testbed.finish().await
     }
+}
+
+async fn keep_together(access: &ClusterAccess) -> Result<(), Failure> {
+    let client = access.connect().await?;
+    client.keep_together(ACCOUNTS, true).await?;
+    Ok(client.keep_together(COUNTS, true).await?)
 }
 
 /// Moves a quarter of the accounts to the server with this index, as soon as it takes them.

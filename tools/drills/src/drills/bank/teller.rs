@@ -69,7 +69,7 @@ impl TellerArgs {
         let tallies = client.table(COUNTS).await?;
         for task in 0..TASKS {
             let args = self.clone();
-            let client = client.clone();
+            let client = client.with_fast_commits(task % 2 == 1);
             let accounts = accounts.clone();
             let tallies = tallies.clone();
             let counts = counts.clone();

@@ -94,6 +94,9 @@ pub struct PowerArgs {
     /// The processes start at random moments within this time after the reboot; at most 15s
     #[arg(long, default_value = "4s", value_name = "TIME", value_parser = units::duration)]
     stagger: Duration,
+    /// Let the transfers use fast commits, of which a sudden failure may lose the latest
+    #[arg(long)]
+    fast_commits: bool,
     #[command(flatten)]
     rounds: Rounds,
     #[command(flatten)]
@@ -198,7 +201,7 @@ impl PowerArgs {
         let mut random = SplitMix(round.seed);
         let mut report = Report::new("power");
         let mut site = Site::start(&self.site, &story.setup, round.global).await?;
-        let mut accounts = AccountLoad::start(&site.access, round.seed).await?;
+        let mut accounts = AccountLoad::start(&site.access, round.seed, self.fast_commits).await?;
         let synced = tokio::time::Instant::now() + 2 * SYNC_INTERVAL;
         let mut load = LedgerLoad::start(&site.access, self.site.size.0, random.draw()).await?;
         let disks = story.setup.disk_rate.map(|_| watchers::disks(&site.access));
@@ -248,7 +251,7 @@ impl PowerArgs {
         };
         report.add(facts! { machines_rebooted: count, slowest_write_ms: ms(ledger.slowest()) });
         ledger.check(&site.access, &excuse, &mut report).await?;
-        accounts.check(&site.access, &mut report).await?;
+        accounts.check(&site.access, &excuse, &mut report).await?;
         Ok(report)
     }
 }

@@ -5,6 +5,8 @@
 //!    So a tally tells which of its entries the cluster has kept, and those determine every balance.
 //! 2. A task ends with its first entry that is not acknowledged.
 
+use std::time::SystemTime;
+
 use paxos::rng::SplitMix;
 
 /// The initial balance of each account.
@@ -29,7 +31,7 @@ pub(super) struct Transfer {
 pub(super) struct JournalEntry {
     tally: u64,
     transfer: Option<Transfer>,
-    pub(super) is_acknowledged: bool,
+    pub(super) acknowledged: Option<SystemTime>,
 }
 
 impl JournalEntry {
@@ -47,7 +49,7 @@ impl JournalEntry {
             to: account(1 - side),
             amount: 1 + random.below(MAX_AMOUNT) as i64,
         };
-        Self { tally, transfer: transfers.then_some(transfer), is_acknowledged: false }
+        Self { tally, transfer: transfers.then_some(transfer), acknowledged: None }
     }
 
     /// The accounts that this entry changes, each with its delta.
@@ -66,25 +68,34 @@ pub(super) struct Audit {
     pub(super) acknowledged: u64,
     /// Acknowledged entries that the cluster has not kept.
     pub(super) lost: u64,
+    /// Those that it need not keep. They do not count as lost.
+    pub(super) excused: u64,
     /// Accounts that are missing, or differ from the sum of the kept entries.
     pub(super) wrong_balances: u64,
     /// The absolute change in the total of all accounts except the tallies.
     pub(super) total_off_by: u64,
 }
 
-/// Compares the balances with the entries, which are in the order of their tasks.
-pub(super) fn audit(entries: &[JournalEntry], balances: &[Option<i64>]) -> Audit {
+/// Compares the balances with the entries, which are in the order of their tasks. Entries that were
+/// acknowledged from `excused_from` on may be lost.
+pub(super) fn audit(
+    entries: &[JournalEntry],
+    balances: &[Option<i64>],
+    excused_from: Option<SystemTime>,
+) -> Audit {
     let mut audit = Audit::default();
     let mut expected = vec![OPENING_BALANCE; balances.len()];
     for entry in entries {
         let tally = entry.tally as usize;
-        audit.acknowledged += u64::from(entry.is_acknowledged);
+        audit.acknowledged += u64::from(entry.acknowledged.is_some());
         if balances[tally] > Some(expected[tally]) {
             for (account, amount) in entry.changes() {
                 expected[account as usize] += amount;
             }
+        } else if excused_from.is_some() && entry.acknowledged >= excused_from {
+            audit.excused += 1;
         } else {
-            audit.lost += u64::from(entry.is_acknowledged);
+            audit.lost += u64::from(entry.acknowledged.is_some());
         }
     }
     let mut difference = 0;
@@ -104,10 +115,10 @@ mod tests {
 
     /// The findings if only these changes of two transfers are kept. The second is not acknowledged.
     fn findings(kept: &[usize]) -> [u64; 3] {
-        let entry = |amount, is_acknowledged| JournalEntry {
+        let entry = |amount, is_acknowledged: bool| JournalEntry {
             tally: 0,
             transfer: Some(Transfer { from: 1, to: 2, amount }),
-            is_acknowledged,
+            acknowledged: is_acknowledged.then_some(SystemTime::UNIX_EPOCH),
         };
         let entries = [entry(5, true), entry(7, false)];
         let changes = Vec::from_iter(entries.iter().flat_map(JournalEntry::changes));
@@ -115,7 +126,7 @@ mod tests {
         for (account, amount) in kept.iter().map(|at| changes[*at]) {
             balances[account as usize] += amount;
         }
-        let audit = audit(&entries, &balances.map(Some));
+        let audit = audit(&entries, &balances.map(Some), None);
         [audit.lost, audit.wrong_balances, audit.total_off_by]
     }
 
@@ -131,7 +142,7 @@ mod tests {
         assert_eq!(findings(&[0, 1, 2, 4]), [0, 1, 7]);
         assert_eq!(findings(&[0, 1, 2, 3]), [0, 2, 0]);
         assert_eq!(findings(&[0, 1, 2, 3, 4, 5, 3, 4, 5]), [0, 3, 0]);
-        assert_eq!(audit(&[], &[Some(OPENING_BALANCE), None]).wrong_balances, 1);
+        assert_eq!(audit(&[], &[Some(OPENING_BALANCE), None], None).wrong_balances, 1);
     }
 
     #[test]

@@ -1,8 +1,9 @@
-//! A light workload whose changes span masters: transfers between native counters, and increments and
+//! A light workload whose changes span keys: transfers between native counters, and increments and
 //! transfers in large Redis hashes.
 //!
 //! # Invariants
-//! 1. Each change commits several keys, so the cluster may lose none that it has acknowledged.
+//! 1. Each change commits several keys, so the cluster may lose none that it has acknowledged. A fast
+//!    commit may be lost as a plain write may, but only whole.
 //! 2. The client and the front are gone when the workload has finished, so they repeat no change after
 //!    a reboot.
 
@@ -21,6 +22,7 @@ use self::native::NativeAccounts;
 use super::within;
 use crate::harness::background::{Background, Stop};
 use crate::harness::front::DrillFront;
+use crate::harness::ledger::AllowedLoss;
 use crate::harness::report::{Report, facts};
 use crate::harness::workload::ClusterAccess;
 
@@ -70,15 +72,27 @@ impl Tasks {
 /// The workload.
 pub(super) struct AccountLoad {
     front: DrillFront,
+    are_fast: bool,
     native: Tasks,
     hashes: Tasks,
 }
 
 impl AccountLoad {
     /// Starts a front, fills all accounts, and begins to change them.
-    pub(super) async fn start(access: &ClusterAccess, seed: u64) -> Result<Self, Failure> {
+    pub(super) async fn start(
+        access: &ClusterAccess,
+        seed: u64,
+        are_fast: bool,
+    ) -> Result<Self, Failure> {
+        // Commits take one phase in some rounds, and mostly two in the others.
+        let client = access.connect().await?;
+        for table in [native::TABLE, "db0"] {
+            client.keep_together(table, seed % 5 < 3).await?;
+            client.create_table(table).await?;
+        }
         let mut load = Self {
-            front: DrillFront::start(access).await?,
+            are_fast,
+            front: DrillFront::start(access, are_fast).await?,
             native: Tasks::default(),
             hashes: Tasks::default(),
         };
@@ -89,7 +103,7 @@ impl AccountLoad {
             let access = access.clone();
             let random = SplitMix(seeds.draw());
             load.native.running.push(Background::start(move |stop| async move {
-                let writer = NativeAccounts::connect(&access).await?;
+                let writer = NativeAccounts::connect(&access).await?.with_fast_commits(are_fast);
                 Ok(run_task(writer, task, random, &stop).await)
             }));
             let address = load.front.address().to_owned();
@@ -114,16 +128,20 @@ impl AccountLoad {
     pub(super) async fn check(
         &self,
         access: &ClusterAccess,
+        excuse: &AllowedLoss,
         report: &mut Report,
     ) -> Result<(), Failure> {
+        let excused_from =
+            excuse.window.filter(|_| self.are_fast).map(|window| excuse.cut - window);
         let balances = NativeAccounts::connect(access).await?.balances().await?;
-        let native = audit(&self.native.entries, &balances);
-        let contents = HashAccounts::contents(&DrillFront::start(access).await?).await?;
-        let hashes = audit(&self.hashes.entries, &contents.balances);
+        let native = audit(&self.native.entries, &balances, excused_from);
+        let contents = HashAccounts::contents(&DrillFront::start(access, false).await?).await?;
+        let hashes = audit(&self.hashes.entries, &contents.balances, excused_from);
         let damaged = contents.damaged.max(found_by_check(access).await?);
         report.add(facts! {
             acknowledged_transfers: native.acknowledged,
             acknowledged_hash_changes: hashes.acknowledged,
+            fast_commits_lost_in_window: native.excused + hashes.excused,
         });
         report.check(facts! {
             lost_transfers: native.lost,
@@ -157,7 +175,7 @@ async fn run_task<W: AccountWriter>(
         tokio::select! {
             () = stop.wait() => {}
             added = writer.add(&changes) => match added {
-                Ok(()) => entry.is_acknowledged = true,
+                Ok(()) => entry.acknowledged = Some(SystemTime::now()),
                 Err(failure) => journal.failure = Some((SystemTime::now(), failure)),
             },
         }

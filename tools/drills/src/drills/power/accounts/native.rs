@@ -7,7 +7,7 @@ use super::AccountWriter;
 use super::journal::OPENING_BALANCE;
 use crate::harness::workload::{ClusterAccess, RECOVERY_DEADLINE};
 
-const TABLE: &str = "accounts";
+pub(super) const TABLE: &str = "accounts";
 
 /// A client and its table of accounts.
 #[derive(Clone)]
@@ -21,6 +21,10 @@ impl NativeAccounts {
         let client = access.connect().await?.with_deadline(RECOVERY_DEADLINE);
         let table = client.create_table(TABLE).await?;
         Ok(Self { client, table })
+    }
+
+    pub(super) fn with_fast_commits(self, are_fast: bool) -> Self {
+        Self { client: self.client.with_fast_commits(are_fast), ..self }
     }
 
     pub(super) async fn fill(&self) -> Result<(), Error> {
