@@ -1,4 +1,5 @@
-//! A cache that is too small for its keys, beside redis with `allkeys-lru` and room for as many keys.
+//! A cache that is too small for its keys, beside redis with two replicas, `allkeys-lru` and room for as
+//! many keys.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -38,6 +39,7 @@ impl CacheClient {
     async fn fill(&self, count: usize) -> BenchResult<()> {
         for some in Vec::from_iter(KEYS..KEYS + count).chunks(AT_ONCE) {
             try_join_all(some.iter().map(|key| self.set(*key))).await?;
+            self.0.ask("WAIT 2 0").await?.bytes()?;
         }
         Ok(())
     }
@@ -91,13 +93,16 @@ pub(crate) async fn run() -> BenchResult<()> {
     let ours = CacheClient::open(cluster.front()?).await?;
     print_head(&["store", "SETs without an error", "a second", "keys kept", "hits"]);
     ours.measure("Ramkeep", &load).await?;
+    let (_front, unordered) = cluster.start_beside(cores, "resp --unordered-pipelines")?;
+    ours.0.ask("FLUSHDB").await?.bytes()?;
+    CacheClient::open(unordered.address.parse()?).await?.measure("unordered", &load).await?;
 
-    let (address, _process) = redis::start(cores, 0)?;
+    let (address, _process) = redis::start(cores, 2)?;
     let theirs = CacheClient::open(address).await?;
     theirs.fill(ours.keys().await?).await?;
     let info = theirs.0.ask("INFO memory").await?.text()?;
     let used = info.lines().find_map(|line| line.strip_prefix("used_memory:"));
     let limit = format!("CONFIG SET maxmemory {}", used.ok_or("INFO has no used_memory")?);
     theirs.0.ask(&limit).await?.bytes()?;
-    theirs.measure("redis, no replica", &load).await
+    theirs.measure("redis", &load).await
 }

@@ -2,6 +2,7 @@
 //! through kills of servers beside Valkey with Sentinel.
 #![forbid(unsafe_code)]
 
+mod collections;
 mod eviction;
 mod garbage;
 mod kills;
@@ -23,8 +24,10 @@ use ramkeep_benches::{BenchResult, end};
 enum FrontPart {
     /// Rates and CPU time beside redis with two replicas. Needs redis-server on PATH
     Speed(speed::SpeedArgs),
-    /// The time to change one element among ten, and among a million
-    Sizes,
+    /// The time of a small change to each type of value, from 100 bytes to 16 MiB
+    Sizes(collections::DiskArgs),
+    /// Rates on one large hash or sorted set, beside redis. Needs redis-server and redis-benchmark on PATH
+    Collections(collections::DiskArgs),
     /// The largest commands, and the waits of other keys meanwhile. Needs redis-server on PATH
     Large,
     /// The hits of a cache that evicts, beside redis. Needs redis-server on PATH
@@ -52,7 +55,8 @@ fn run(part: &FrontPart) -> BenchResult<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match part {
         FrontPart::Speed(args) => runtime.block_on(speed::beside_redis(args)),
-        FrontPart::Sizes => runtime.block_on(speed::of_sizes()),
+        FrontPart::Sizes(args) => runtime.block_on(collections::of_sizes(args)),
+        FrontPart::Collections(args) => runtime.block_on(collections::beside_redis(args)),
         FrontPart::Large => runtime.block_on(large::run()),
         FrontPart::Eviction => runtime.block_on(eviction::run()),
         FrontPart::Garbage => runtime.block_on(garbage::run()),

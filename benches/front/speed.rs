@@ -6,10 +6,9 @@ use std::time::{Duration, Instant};
 use clap::{Args, value_parser};
 use futures_util::future::try_join_all;
 use ramkeep_benches::cluster::BenchCluster;
-use ramkeep_benches::process::{Cores, connect};
-use ramkeep_benches::resp::{Connection, ReplyExt};
+use ramkeep_benches::process::Cores;
 use ramkeep_benches::rounds::in_turns;
-use ramkeep_benches::{BenchResult, has_words, median, print_head, redis, short};
+use ramkeep_benches::{BenchResult, has_words, print_head, redis, short};
 use ramkeep_cluster::blocking::Supervised;
 use ramkeep_cluster::cpu_time;
 use ramkeep_resp::protocol::write_request;
@@ -181,19 +180,31 @@ async fn fill(address: SocketAddr, command: &str, count: usize) -> BenchResult<(
 
 pub(crate) async fn beside_redis(args: &SpeedArgs) -> BenchResult<()> {
     let cores = Cores::choose(false)?;
-    let cluster = BenchCluster::start(cores, &format!("--resp --prefault {}", args.up))?;
+    let flags = format!("--resp {}", args.up);
+    let cluster = BenchCluster::start_unchanged(None, cores, &flags)?;
+    // Without balancing, a database is spread from its start, as a large one is.
+    let spread = BenchCluster::start(cores, &flags)?;
     let (primary, processes) = redis::start(cores, 2)?;
-    let (unordered, announced) = cluster.start_beside(cores, "resp --unordered-pipelines")?;
-    let with_servers = |fronts| [cluster.pids("server"), fronts].concat();
+    let (unordered, announced) = spread.start_beside(cores, "resp --unordered-pipelines")?;
+    let with_servers = |cluster: &BenchCluster, fronts| [cluster.pids("server"), fronts].concat();
     let stores = [
-        (cluster.front()?, with_servers(cluster.pids("resp"))),
-        (announced.address.parse()?, with_servers(vec![unordered.pid()])),
+        (cluster.front()?, with_servers(&cluster, cluster.pids("resp"))),
+        (spread.front()?, with_servers(&spread, spread.pids("resp"))),
+        (announced.address.parse()?, with_servers(&spread, vec![unordered.pid()])),
         (primary, processes.iter().map(Supervised::pid).collect()),
     ];
     for (address, _) in &stores {
         fill(*address, "SET KEY VALUE", KEYS).await?;
     }
-    print_head(&["op/s (CPU us)", "Ramkeep", "unordered", "redis", "ratios", "of CPU"]);
+    print_head(&[
+        "op/s (CPU us)",
+        "Ramkeep",
+        "spread",
+        "spread, unordered",
+        "redis",
+        "ratio",
+        "spread",
+    ]);
     let is_chosen = |load: &FrontLoad| {
         args.test.is_empty() || args.test.iter().any(|words| has_words(load.name, words))
     };
@@ -203,50 +214,11 @@ pub(crate) async fn beside_redis(args: &SpeedArgs) -> BenchResult<()> {
             measure(*address, pids, load, time).await
         })
         .await?;
-        let all = [0, 1, 2].map(|store| [0, 1].map(|at| rounds[store].median(|round| round[at])));
+        let all =
+            [0, 1, 2, 3].map(|store| [0, 1].map(|at| rounds[store].median(|round| round[at])));
         let cells = all.map(|[rate, cpu]| format!("{} ({cpu:.2})", short(rate)));
-        let ratios = [0, 1]
-            .map(|at| format!("{:.2}, {:.2}", all[0][at] / all[2][at], all[1][at] / all[2][at]));
+        let ratios = [0, 1].map(|store| format!("{:.2}", all[store][0] / all[3][0]));
         println!("| {} | {} | {} |", load.name, cells.join(" | "), ratios.join(" | "));
-    }
-    Ok(())
-}
-
-pub(crate) async fn of_sizes() -> BenchResult<()> {
-    const SIZES: [usize; 3] = [10, 1_000, 1_000_000];
-    const TIMED: usize = 2_000;
-    let cluster = BenchCluster::start(Cores::choose(false)?, "--resp --prefault")?;
-    let connection = Connection::over(connect(cluster.front()?)?)?;
-    print_head(&["median, us", "10 elements", "1,000", "1,000,000", "ratio"]);
-    for [add, remove] in [
-        ["HSET # KEY 1", "HDEL # KEY"],
-        ["RPUSH # KEY", "LPOP #"],
-        ["SADD # KEY", "SREM # KEY"],
-        ["ZADD # SCORE KEY", "ZREM # KEY"],
-    ] {
-        let name = |size: usize| format!("{}{size}", &add[..4]);
-        for size in SIZES {
-            fill(cluster.front()?, &add.replace('#', &name(size)), size).await?;
-        }
-        let mut times = SIZES.map(|_| Vec::new());
-        for number in 0..TIMED {
-            for (size, times) in SIZES.into_iter().zip(&mut times) {
-                for command in [add, remove] {
-                    let command = command
-                        .replace('#', &name(size))
-                        .replace("SCORE", &(number * 499 % size).to_string());
-                    let began = Instant::now();
-                    connection
-                        .ask(&command.replace("KEY", &format!("user:further{number:08x}")))
-                        .await?
-                        .bytes()?;
-                    times.push(began.elapsed().as_secs_f64() * 1e6);
-                }
-            }
-        }
-        let [few, some, many] = times.map(median);
-        let names = [add, remove].map(|command| command.split(' ').next().unwrap_or(command));
-        println!("| {} | {few:.0} | {some:.0} | {many:.0} | {:.2} |", names.join(", "), many / few);
     }
     Ok(())
 }

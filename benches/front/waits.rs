@@ -115,7 +115,7 @@ pub(crate) async fn run() -> BenchResult<()> {
 
 pub(crate) async fn bullmq() -> BenchResult<()> {
     let cores = Cores::choose(false)?;
-    let cluster = BenchCluster::start(cores, "--resp")?;
+    let cluster = BenchCluster::start_unchanged(None, cores, "--resp")?;
     let (primary, _processes) = redis::start(cores, 2)?;
     print_head(&["concurrency", "Ramkeep, jobs/s", "redis", "ratio"]);
     for concurrency in ["1", "10", "100"] {

@@ -55,8 +55,8 @@ fn main() -> ExitCode {
 async fn run(args: &TransactionArgs) -> BenchResult<()> {
     let cores = Cores::choose(false)?;
     let TransactionArgs { transport, servers, .. } = args;
-    let flags = format!("--replicas 2 --prefault --servers {servers} --transport {transport}");
-    let cluster = BenchCluster::start(cores, &flags)?;
+    let flags = format!("--servers {servers} --transport {transport}");
+    let cluster = BenchCluster::start_unchanged(None, cores, &flags)?;
     let builder = Client::builder().coordinators(&cluster.up.coordinators);
     let builder = builder.transport(transport.parse()?);
     let turn = Duration::from_millis(args.millis);
@@ -71,24 +71,29 @@ async fn run(args: &TransactionArgs) -> BenchResult<()> {
     }
     latencies(&client, &table, args.rounds).await?;
     let (address, _processes) = redis::start(cores, 2)?;
-    let banks = [Bank::Ramkeep(client, table), Bank::Redis(address)];
+    client.keep_together("together", true).await?;
+    let together = Bank::Ramkeep(client.clone(), client.create_table("together").await?);
+    let banks = [together, Bank::Ramkeep(client, table), Bank::Redis(address)];
     print_head(&[
         "transfers a second",
-        "Ramkeep",
+        "one master",
+        "spread",
         "redis",
         "ratio",
+        "spread",
         "fewest of a task over the mean",
     ]);
     for (accounts, tasks) in [(100_000, 1), (100_000, 50), (100_000, 500), (2, 50)] {
         let measure = async |bank: &Bank| bank.measure(accounts, tasks, turn).await;
         let rounds = in_turns(args.rounds, &banks, measure).await?;
-        let [own, other] = [0, 1].map(|bank| rounds[bank].median(|round| round.rate));
-        let [fair, theirs] = [0, 1].map(|bank| rounds[bank].median(|round| round.fairness));
-        let ratio = own / other;
-        let own = short(own);
-        let other = short(other);
+        let rates = [0, 1, 2].map(|bank| rounds[bank].median(|round| round.rate));
+        let ratios = [0, 1].map(|bank| format!("{:.2}", rates[bank] / rates[2])).join(" | ");
+        let fairness = [0, 1, 2]
+            .map(|bank| format!("{:.2}", rounds[bank].median(|round| round.fairness)))
+            .join(", ");
         println!(
-            "| {accounts} accounts, {tasks} tasks | {own} | {other} | {ratio:.2} | {fair:.2}, redis {theirs:.2} |"
+            "| {accounts} accounts, {tasks} tasks | {} | {ratios} | {fairness} |",
+            rates.map(short).join(" | ")
         );
     }
     Ok(())

@@ -1,0 +1,198 @@
+//! The cost of small changes to large values: by their size, and beside redis.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Instant;
+
+use clap::Args;
+use futures_util::future::try_join_all;
+use ramkeep_benches::cluster::BenchCluster;
+use ramkeep_benches::directory::as_word;
+use ramkeep_benches::process::{Cores, connect};
+use ramkeep_benches::resp::{Connection, ReplyExt};
+use ramkeep_benches::rounds::in_turns;
+use ramkeep_benches::{BenchResult, median, print_head, redis, short};
+
+/// The sizes of the values. The largest leaves room for the appends.
+const SIZES: [(&str, usize); 7] = [
+    ("100 B", 100),
+    ("1 KB", 1_000),
+    ("10 KB", 10_000),
+    ("30 KB", 30_000),
+    ("900 KB", 900_000),
+    ("9 MB", 9_000_000),
+    ("16 MiB", (16 << 20) - 4_096),
+];
+const ELEMENT_BYTES: usize = 100;
+/// Changes of each value that are timed.
+const TIMED: usize = 100;
+/// For each type, the commands that are timed in turn. The first also fills a collection. `#` is the key, `@` an
+/// element and `%` a position.
+const CHANGES: [&[&str]; 7] = [
+    &["SETBIT # % 1"],
+    &["APPEND # x"],
+    &["HSET # % @"],
+    &["RPUSH # @", "LPOP #"],
+    &["SADD # @", "SREM # @"],
+    &["ZADD # % @", "ZREM # @"],
+    &["XADD # * f @"],
+];
+
+/// Flags of the parts that use a disk.
+#[derive(Debug, Args)]
+pub(crate) struct DiskArgs {
+    /// A folder on a disk, in which a temporary one is made
+    #[arg(long, default_value = "target")]
+    data: PathBuf,
+}
+
+/// Runs `measure` on the fronts of a cluster in tmpfs, and of one on the disk with and without fast commits.
+async fn with_fronts(
+    args: &DiskArgs,
+    measure: impl AsyncFnOnce([SocketAddr; 3]) -> BenchResult<()>,
+) -> BenchResult<()> {
+    let cores = Cores::choose(false)?;
+    let folder = tempfile::tempdir_in(&args.data)?;
+    let in_tmpfs = BenchCluster::start_unchanged(None, cores, "--resp")?;
+    let on_disk = BenchCluster::start_unchanged(
+        None,
+        cores,
+        &format!("--resp --data {}/data", as_word(folder.path())?),
+    )?;
+    let (_process, fast) = on_disk.start_beside(cores, "resp --fast-commits")?;
+    measure([in_tmpfs.front()?, fast.address.parse()?, on_disk.front()?]).await
+}
+
+async fn change(
+    front: &Connection,
+    command: &str,
+    size: usize,
+    element: usize,
+    position: usize,
+) -> BenchResult<()> {
+    let command = command
+        .replace('#', &format!("value{size}"))
+        .replace('@', &format!("{element:0ELEMENT_BYTES$}"));
+    front.ask(&command.replace('%', &position.to_string())).await?.bytes().map(drop)
+}
+
+/// The median microseconds of the commands on a value of this size.
+async fn time_changes(front: &Connection, commands: &[&str], size: usize) -> BenchResult<f64> {
+    let key = format!("value{size}");
+    let is_string = !commands[0].contains('@');
+    let positions = if is_string { 8 * size } else { size / ELEMENT_BYTES };
+    if is_string {
+        front.call(&[b"SET", key.as_bytes(), &vec![0; size]]).await?.bytes()?;
+    } else {
+        for some in Vec::from_iter(0..positions).chunks(1_024) {
+            try_join_all(some.iter().map(|at| change(front, commands[0], size, *at, *at))).await?;
+        }
+    }
+    let mut times = Vec::new();
+    for number in 0..TIMED {
+        for command in commands {
+            let began = Instant::now();
+            change(front, command, size, positions + number, number * 15_485_863 % positions)
+                .await?;
+            times.push(began.elapsed().as_secs_f64() * 1e6);
+        }
+    }
+    Ok(median(times))
+}
+
+pub(crate) async fn of_sizes(args: &DiskArgs) -> BenchResult<()> {
+    print_head(
+        &[&["median, us", "frames"][..], &SIZES.map(|(name, _)| name), &["worst ratio"]].concat(),
+    );
+    for commands in CHANGES {
+        let names = Vec::from_iter(commands.iter().filter_map(|command| command.split(' ').next()))
+            .join(", ");
+        with_fronts(args, async |fronts| {
+            for (address, setup) in fronts.into_iter().zip(["tmpfs", "disk, fast commits", "disk"])
+            {
+                let front = Connection::over(connect(address)?)?;
+                let mut times = Vec::new();
+                for (_, size) in SIZES {
+                    times.push(time_changes(&front, commands, size).await?);
+                    front.ask("FLUSHDB").await?.bytes()?;
+                    await_empty(&front).await?;
+                }
+                let worst = times.iter().copied().fold(0.0, f64::max) / times[0];
+                let cells = Vec::from_iter(times.iter().map(|time| format!("{time:.0}")));
+                println!("| {names} | {setup} | {} | {worst:.1} |", cells.join(" | "));
+            }
+            Ok(())
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+/// Waits until the parts of the last value are removed, so that this work disturbs no measurement.
+async fn await_empty(front: &Connection) -> BenchResult<()> {
+    for _ in 0..600 {
+        if front.ask("INFO memory").await?.text()?.lines().any(|line| line == "used_memory:0") {
+            return Ok(());
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    }
+    Err("the parts of a removed value stay".into())
+}
+
+/// The rate that `redis-benchmark` reports with these arguments.
+fn benchmark(address: SocketAddr, arguments: &str) -> BenchResult<f64> {
+    let mut command = Command::new("redis-benchmark");
+    let done = command
+        .args(["--csv", "-p", &address.port().to_string()])
+        .args(arguments.split(' '))
+        .output()?;
+    let text = String::from_utf8(done.stdout)?;
+    let rate =
+        text.lines().nth(1).and_then(|row| row.split(',').nth(1)?.trim_matches('"').parse().ok());
+    Ok(rate.ok_or_else(|| {
+        format!("redis-benchmark has failed: {}", String::from_utf8_lossy(&done.stderr))
+    })?)
+}
+
+pub(crate) async fn beside_redis(args: &DiskArgs) -> BenchResult<()> {
+    let (primary, _processes) = redis::start(Cores::choose(false)?, 2)?;
+    print_head(&[
+        "op/s",
+        "tmpfs",
+        "disk, fast commits",
+        "disk",
+        "redis",
+        "tmpfs over redis",
+        "fast commits over tmpfs",
+    ]);
+    with_fronts(args, async |[in_tmpfs, fast, on_disk]| {
+        let stores = [in_tmpfs, fast, on_disk, primary];
+        for (name, load, command) in [
+            (
+                "HINCRBY, 3,000 fields, 1 client",
+                "-c 1 -n 1500",
+                "-r 3000 hincrby big f__rand_int__ 1",
+            ),
+            ("HSET, 20,000 fields, 50 clients", "-c 50 -n 15000", "-r 20000 -t hset"),
+            ("ZADD, 20,000 members, 50 clients", "-c 50 -n 15000", "-r 20000 -t zadd"),
+        ] {
+            for address in [in_tmpfs, fast, primary] {
+                benchmark(address, &format!("-P 16 -n 60000 {command}"))?;
+            }
+            let rounds = in_turns(5, &stores, async |address| {
+                benchmark(*address, &format!("{load} {command}"))
+            })
+            .await?;
+            let rates = [0, 1, 2, 3].map(|store| rounds[store].median(|rate| *rate));
+            println!(
+                "| {name} | {} | {:.2} | {:.2} |",
+                rates.map(short).join(" | "),
+                rates[0] / rates[3],
+                rates[1] / rates[0]
+            );
+        }
+        Ok(())
+    })
+    .await
+}
