@@ -35,6 +35,8 @@ pub(crate) struct Source {
     min_backlog: Option<(usize, u32)>,
     /// The time of the freeze, and the state that remains to be sent.
     frozen: Option<(Micros, Handover)>,
+    /// The end of the log when the target first caught up. The freeze begins when that is synced.
+    caught_up_at: Option<LogPosition>,
     /// The end of the log at the freeze.
     frozen_at: LogPosition,
     failure: Option<String>,
@@ -49,6 +51,7 @@ impl Source {
             kept: UnackedParts::default(),
             min_backlog: None,
             frozen: None,
+            caught_up_at: None,
             frozen_at: LogPosition::ZERO,
             failure: None,
         })
@@ -63,7 +66,11 @@ impl Source {
     pub(crate) fn watch(&mut self, now: Micros, store: &Store) {
         let is_overdue = |(since, _): &(Micros, _)| now.since(*since) >= FREEZE_TIMEOUT;
         if self.frozen.as_ref().is_some_and(is_overdue) && self.failure.is_none() {
-            self.failure = Some(format!("the hand-over took more than {FREEZE_TIMEOUT:?}"));
+            let cause = match store.durability().synced_position() < self.frozen_at {
+                true => ", because the backups of the source have not synced its log",
+                false => "",
+            };
+            self.failure = Some(format!("the hand-over took more than {FREEZE_TIMEOUT:?}{cause}"));
             if mutants::THAW_UNDECIDED.is_planted() {
                 store.thaw();
             }
@@ -96,6 +103,16 @@ impl Source {
         self.min_backlog.is_some_and(is_caught_up)
     }
 
+    /// Lets the disks write their backlog while the ranges are still served, so that the sync within the
+    /// freeze is short. Returns whether they have.
+    fn sync_backlog(&mut self, store: &Store) -> bool {
+        let end = *self.caught_up_at.get_or_insert_with(|| store.await_sync());
+        let durability = store.durability();
+        durability.awaited_sync().is_none()
+            || durability.synced_position() >= end
+            || mutants::MOVE_FROM_UNSYNCED_SOURCE.is_planted()
+    }
+
     fn next_part(
         &mut self,
         now: Micros,
@@ -109,7 +126,8 @@ impl Source {
             let (bytes, objects) = estimate(store, ranges);
             return Some(PullReply::Size { bytes, objects });
         }
-        if pull.is_ready && self.frozen.is_none() && self.is_caught_up() {
+        if pull.is_ready && self.frozen.is_none() && self.is_caught_up() && self.sync_backlog(store)
+        {
             self.frozen = Some((now, store.freeze(ranges)));
             self.frozen_at = store.await_sync();
         }

@@ -100,7 +100,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
             }
             Kind::Pull => {
                 enlisted.handle_pull(now, envelope, out)?;
-                // A freeze asks for a sync.
+                // A pull may have asked for a sync.
                 self.outbox.pump();
             }
             Kind::VoteRequest => {
