@@ -1,8 +1,12 @@
 //! What of a transaction waits for the backups' disks.
 
+use std::time::Duration;
+
 use ramkeep_master::store::Store;
 use ramkeep_wire::data::{Op, Status};
-use ramkeep_wire::transaction::{Change, Decision, Intent, Priority, RecordKind, write_peer};
+use ramkeep_wire::transaction::{
+    Change, Decision, Intent, Prepare, Priority, RecordKind, Shrinks, write_peer,
+};
 use ramkeep_wire::{ClientId, KeyHash, RpcId, TableId};
 
 use super::durable::make_durable;
@@ -114,6 +118,28 @@ fn a_fast_commit_is_confirmed_only_if_its_lock_is_there_and_synced() {
     let OnDisks { store: without_lock, mut client } = OnDisks::new();
     client.rpc = RpcId(0);
     assert_eq!(client.call_durably(&without_lock, confirm()).status, Status::Rejected);
+}
+
+#[test]
+fn the_lock_of_a_fast_commit_is_answered_at_once_and_its_sync_is_requested() {
+    let mut peers = Vec::new();
+    write_peer(&mut peers, TableId(2), KeyHash(0));
+    let prepare = Prepare {
+        priority: Priority::default(),
+        shrinks: Shrinks::default(),
+        commits: false,
+        is_fast: true,
+        grace_period: Duration::ZERO,
+        intent: Intent { change: Change::Write, index: 0, peers: &peers, value: b"new" },
+    };
+    let mut item = Vec::new();
+    prepare.write(&mut item);
+    let mut master = OnDisks::new();
+    assert!(master.is_answered_unsynced(ask(Op::Prepare, b"k", &item)));
+    assert_eq!(
+        master.store.durability().awaited_sync(),
+        Some(master.store.durability().position())
+    );
 }
 
 planted::caught! {

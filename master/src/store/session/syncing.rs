@@ -38,6 +38,9 @@ impl OperationBatch<'_> {
         }
         let yes = ResponseItem { version: answer.version, ..response(item.id, Status::Ok, &[]) };
         if locked.is_some_and(|prepare| prepare.is_fast) && self.store.durability().has_disks() {
+            // A snapshot waits for the locks whose sync is requested.
+            let end = self.writer.as_ref().expect("it is locked").log().appended_position();
+            self.store.durability().await_sync(end);
             let unsynced = ResponseItem { value: UNSYNCED_VOTE, ..yes };
             return self.output.put(answer.visibility, answer.appended, reply, &unsynced);
         }
