@@ -1,5 +1,7 @@
 //! `ramkeep table`: make, drop and list tables.
 
+use std::collections::BTreeSet;
+
 use clap::{Args, Subcommand};
 use ramkeep_client::{Client, Error, Table, TableInfo};
 use ramkeep_command_runtime::connect::operation_failed;
@@ -180,8 +182,8 @@ async fn place(named: &TableNameArgs, is_together: bool, output: Printer) -> Res
 }
 
 async fn show(connect: &ConnectArgs, output: Printer) -> Result<(), Failure> {
-    let tables = connect.client().await?.tables().await;
-    let tables = connect.explain("", tables).await?;
+    let client = connect.client().await?;
+    let tables = connect.explain("", client.tables().await).await?;
     let together = tables_together(connect).await?;
     let mut columns = Columns::new([">id", ">tablets", "name"]);
     for TableInfo { id, name, tablets } in &tables {
@@ -194,7 +196,16 @@ async fn show(connect: &ConnectArgs, output: Printer) -> Result<(), Failure> {
     let json: Vec<Value> = tables.iter().map(json).collect();
     let mut text = if tables.is_empty() { "no tables".to_owned() } else { columns.to_string() };
     if !together.is_empty() {
-        text += &format!("together on one master: {}", together.join(", "));
+        let map = connect.explain("", client.tablet_map().await).await?;
+        let tablets = map
+            .iter()
+            .filter(|table| together.contains(&table.name))
+            .flat_map(|table| &table.tablets);
+        let place = match BTreeSet::from_iter(tablets.map(|tablet| tablet.owner)).len() {
+            ..=1 => "together on one master".to_owned(),
+            masters => format!("to be gathered from {masters} masters, when one has room"),
+        };
+        text += &format!("{place}: {}", together.join(", "));
     }
     Ok(output.line(text.trim_end(), &json!({ "tables": json }))?)
 }

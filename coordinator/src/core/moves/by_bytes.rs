@@ -44,7 +44,7 @@ impl MasterFill {
     }
 
     /// The live bytes that balancing may add. Their index and tombstones may take as much again.
-    fn headroom(&self) -> u64 {
+    pub(super) fn headroom(&self) -> u64 {
         self.stats.room.saturating_sub(self.capacity() / HEADROOM_DIVISOR) / 2
     }
 }

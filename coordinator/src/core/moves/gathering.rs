@@ -2,18 +2,20 @@
 //!
 //! # Invariants
 //! 1. Balancing by bytes neither counts nor moves these tables, so it ends, and undoes no gathering.
+//! 2. A gathering move that fails has a backoff of its own, during which other moves run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ramkeep_wire::coordinator::{MappedTable, Tablet};
-use ramkeep_wire::moves::MAX_MOVED_RANGES;
+use ramkeep_wire::moves::{MAX_MOVED_RANGES, MoveReport};
 use ramkeep_wire::order::OrderCommand;
 use ramkeep_wire::{Micros, ServerId, TableId};
 
 use super::by_bytes::MasterFill;
 use crate::command::{Command, Principal};
 use crate::core::effects::LeaderEffect;
+use crate::limits::MOVE_BACKOFF;
 use crate::state::{State, grant};
 
 /// The tables may take `1 / FREE_DIVISOR` of what the other tables leave free of their home.
@@ -22,8 +24,6 @@ const FREE_DIVISOR: u64 = 4;
 const CAPACITY_DIVISOR: u64 = 64;
 /// Operations per second from which a hot master counts as saturated.
 pub(super) const SATURATED_RATE: u64 = 1_000_000;
-/// The time between two moves from one source. A move that keeps failing blocks no other for long.
-const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A master's answer to `Weigh`.
 #[derive(Debug)]
@@ -36,8 +36,11 @@ struct Weights {
 #[derive(Debug, Default)]
 pub(in crate::core) struct Gathering {
     weights: BTreeMap<ServerId, Weights>,
-    /// When each recent source may be tried again.
-    retry_at: BTreeMap<ServerId, Micros>,
+    /// The source and the target of the move that was proposed last.
+    proposed: Option<(ServerId, ServerId)>,
+    /// No move is proposed before this time.
+    retry_at: Micros,
+    backoff: Duration,
 }
 
 pub(super) fn table_ids(state: &State) -> Vec<TableId> {
@@ -59,8 +62,9 @@ pub(super) fn spread(table: &MappedTable, why: &str) -> Command {
 }
 
 impl Gathering {
-    /// Asks the owners for the sizes of the tables. Returns whether all have answered an earlier request.
-    pub(super) fn refresh(&mut self, state: &State, effects: &mut Vec<LeaderEffect>) -> bool {
+    /// Asks the owners for the sizes of the tables.
+    pub(super) fn refresh(&mut self, state: &State, effects: &mut Vec<LeaderEffect>) {
+        self.proposed = None;
         let ids = table_ids(state);
         let owners = BTreeSet::from_iter(tablets(state).map(|tablet| tablet.owner));
         self.weights.retain(|server, Weights { tables, .. }| {
@@ -73,7 +77,6 @@ impl Gathering {
                 .iter()
                 .map(|owner| LeaderEffect::Order(*owner, OrderCommand::Weigh(ids.clone()))),
         );
-        self.weights.len() == owners.len()
     }
 
     pub(in crate::core) fn weighed(
@@ -87,9 +90,26 @@ impl Gathering {
             .insert(server, Weights { tables: asked.iter().copied().zip(bytes).collect(), rest });
     }
 
-    /// Forgets the sizes, because a move has changed them.
-    pub(super) fn forget_weights(&mut self) {
+    /// An owner of these tables whose sizes are unknown.
+    pub(super) fn unweighed(&self, state: &State) -> Option<ServerId> {
+        tablets(state).map(|tablet| tablet.owner).find(|owner| !self.weights.contains_key(owner))
+    }
+
+    /// Forgets the sizes, which a move has changed. Returns whether that move was for gathering.
+    pub(super) fn move_closed(&mut self, now: Micros, report: Option<&MoveReport>) -> bool {
         self.weights.clear();
+        let proposed = self.proposed.take();
+        let Some(report) =
+            report.filter(|report| proposed == Some((report.what.from, report.what.to)))
+        else {
+            return false;
+        };
+        self.backoff = match report.why {
+            Some(_) => MOVE_BACKOFF.after(self.backoff),
+            None => Duration::ZERO,
+        };
+        self.retry_at = now + self.backoff;
+        true
     }
 
     /// The live bytes of a master's other tables, if it has tables that lie together.
@@ -125,11 +145,14 @@ impl Gathering {
                 .max_by_key(|mapped| self.bytes(|_, table| table == mapped.table))?;
             return Some(spread(largest, "it has outgrown its master"));
         }
-        self.retry_at.retain(|_, at| now < *at);
+        let fits = |owner: &ServerId| self.bytes(|server, _| server == *owner) < home.headroom();
         let mut owners = tablets(state).map(|tablet| tablet.owner);
-        let from =
-            owners.find(|owner| *owner != home.server && !self.retry_at.contains_key(owner))?;
-        self.retry_at.insert(from, now + RETRY_INTERVAL);
+        let from = owners
+            .find(|owner| *owner != home.server && fits(owner))
+            .filter(|_| self.retry_at <= now)?;
+        // The proposal may be refused.
+        self.retry_at = now + MOVE_BACKOFF.min;
+        self.proposed = Some((from, home.server));
         let ranges = tablets(state)
             .filter(|tablet| tablet.owner == from)
             .map(grant)

@@ -111,7 +111,9 @@ impl Planner {
         let masters = report.iter().flat_map(|report| [report.what.from, report.what.to]);
         self.awaited.extend(masters);
         self.awaited.retain(|master| view.state.live_server(*master).is_ok());
+        let was_gathering = self.gathering.move_closed(view.now, report);
         match report.and_then(|report| Some((report.what.from, report.why.clone()?))) {
+            Some(_) if was_gathering => {}
             Some((from, why)) => {
                 self.plan_failed(view.now, from, format!("move {id} was aborted: {why}"));
             }
@@ -120,7 +122,6 @@ impl Planner {
         self.next_check = view.now + view.state.heartbeat_interval() * PLAN_HEARTBEATS;
         self.traffic = Traffic::default();
         self.live.clear();
-        self.gathering.forget_weights();
     }
 
     /// Records that a server has sent a heartbeat since its last move.
@@ -158,8 +159,9 @@ impl Planner {
         if view.needs_default_balancing() {
             return effects.push(LeaderEffect::Propose(Command::BalanceByDefault, Origin::Own));
         }
-        let is_settled = view.state.tables().unsettled().next().is_none();
-        let has_weights = is_settled && self.gathering.refresh(view.state, effects);
+        if view.state.tables().unsettled().next().is_none() {
+            self.gathering.refresh(view.state, effects);
+        }
         let fills = self.fills(view);
         self.lagging = view.coordinator_without(self.slot);
         self.slot = view.node.decided();
@@ -171,11 +173,14 @@ impl Planner {
         if let Some(from) = view.standbys.overfull() {
             return self.relieve(view, from, &fills, effects);
         }
-        if !has_weights {
-            return;
-        }
-        if let Some(command) = self.gathering.next_command(view.now, view.state, &fills) {
-            return effects.push(LeaderEffect::Propose(command, Origin::Own));
+        // A drain comes first, and needs no sizes of tables.
+        if !fills.iter().any(|master| master.drains && master.has_tablets) {
+            if self.gathering.unweighed(view.state).is_some() {
+                return;
+            }
+            if let Some(command) = self.gathering.next_command(view.now, view.state, &fills) {
+                return effects.push(LeaderEffect::Propose(command, Origin::Own));
+            }
         }
         self.live = fills.iter().map(|fill| (fill.server, fill.stats.live)).collect();
         let shares = self.settling.observe(&fills, segment_size(view.state));
@@ -394,13 +399,18 @@ impl Planner {
             }
         };
         let failure = || self.failure.as_ref().map(|failure| failure.why.clone());
+        let unweighed = || {
+            let server =
+                self.gathering.unweighed(view.state).filter(|_| decided.draining().is_empty())?;
+            Some(format!("server {server} has not reported the sizes of its tables yet"))
+        };
         let is_free = decided.open().next().is_none();
         let are_near =
             fills.as_ref().is_ok_and(|all| !self.awaits_any(all) && shares(all).are_near());
         let obstacle = match next(decided.is_balancing()) {
             _ if !wants_moves(view) || !is_free => None,
             Err(why) => Some(why),
-            Ok(Some(_)) => self.lagging.clone().or_else(failure),
+            Ok(Some(_)) => self.lagging.clone().or_else(failure).or_else(unweighed),
             Ok(None) => failure().filter(|_| self.traffic.has_hot_master()),
         };
         let obstacles = Vec::from_iter(obstacle.into_iter().chain(drain_obstacle));
