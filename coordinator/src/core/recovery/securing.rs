@@ -130,7 +130,11 @@ impl EndSecuring {
             Some(BackupResponse::Refused(_)) if backup.lacks.is_none() => {
                 backup.query.retry_after(now, SHORT_RETRY_DELAY);
             }
-            Some(_) => backup.is_done = true,
+            Some(BackupResponse::Done) => backup.is_done = true,
+            Some(answer) => {
+                tracing::warn!(%server, ?answer, "skipped a backup that cannot take the end of a log");
+                backup.is_done = true;
+            }
         }
         true
     }

@@ -197,11 +197,18 @@ impl CrashedLog {
                 };
                 match self.has_given_up(&loss) {
                     true => step,
-                    false => FinderStep::Stuck(UnknownEnd { missing: Some(loss), ..WHY.into() }),
+                    false => {
+                        let why = format!("{WHY}; {}", describe_holders(gone));
+                        FinderStep::Stuck(UnknownEnd { why, missing: Some(loss), power_cut: None })
+                    }
                 }
             }
-            FinderStep::Stuck(UnknownEnd { missing, power_cut: Some(_), .. }) => {
-                FinderStep::Stuck(UnknownEnd { missing, ..WHY.into() })
+            FinderStep::Stuck(UnknownEnd { why, missing, power_cut: Some(_) }) => {
+                FinderStep::Stuck(UnknownEnd {
+                    why: format!("{WHY}; {why}"),
+                    missing,
+                    power_cut: None,
+                })
             }
             step => step,
         }
