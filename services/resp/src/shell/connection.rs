@@ -149,21 +149,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
                 let kept = parser.held() + session.compact();
                 received.force(kept + self.input.len());
                 session.record.buffered.set([kept + self.input.len(), self.unread()]);
-                let is_open = match deadline {
-                    Some(deadline) => timeout_at(deadline, self.receive(&session, &mut unsent))
-                        .await
-                        .unwrap_or(Ok(true))?,
-                    None => self.receive_or_evict(&session, kept, &mut unsent).await?,
-                };
-                if !is_open {
+                if !self.receive_requests(&session, deadline, kept, &mut unsent).await? {
                     drop(session);
                     return self.close().await;
-                }
-                if self.input.len() == self.input.capacity()
-                    && deadline.is_none()
-                    && !memory.is_short()
-                {
-                    self.read_pipeline().await;
                 }
                 unparsed = parser.held() + self.input.len();
                 if let Err(limit) = received.resize(kept + self.input.len()) {
@@ -174,6 +162,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
                 }
             }
         }
+    }
+
+    /// Waits for input, but not beyond the deadline of a login. Returns false if the connection must close.
+    async fn receive_requests(
+        &mut self,
+        session: &RespSession<'_>,
+        login_deadline: Option<Instant>,
+        kept: usize,
+        unsent: &mut Charge,
+    ) -> io::Result<bool> {
+        if let Some(deadline) = login_deadline {
+            return timeout_at(deadline, self.receive(session, unsent)).await.unwrap_or(Ok(true));
+        }
+        let is_open = self.receive_or_evict(session, kept, unsent).await?;
+        let may_have_more = is_open && self.input.len() == self.input.capacity();
+        if may_have_more && !session.front.core.memory.is_short() {
+            self.read_pipeline().await;
+        }
+        Ok(is_open)
     }
 
     /// Reads more of what has come already. The next read finds an end of the stream again.
