@@ -81,9 +81,18 @@ fn samples() -> Samples {
     all.add::<ramkeep_wire::transaction::Participant>("Participant");
     all.add::<ramkeep_wire::transaction::Vote>("Vote");
     all.add::<ramkeep_wire::transaction::Votes>("Votes");
+    all.add::<ramkeep_wire::data::Departure>("Departure");
+    all.add::<ramkeep_wire::data::DepartureCause>("DepartureCause");
     all.add::<ramkeep_wire::data::RangeRequest>("RangeRequest");
     all.add::<ramkeep_wire::data::RangeHeader>("RangeHeader");
     all.add::<std::ops::Bound<Vec<u8>>>("Bound");
+    add_journal(&mut all);
+    add_codes(&mut all);
+    all
+}
+
+/// What the coordinators exchange and store.
+fn add_journal(all: &mut Samples) {
     all.add::<paxos::Envelope>("paxos::Envelope");
     all.add::<paxos::Body>("paxos::Body");
     all.add::<paxos::Entry>("paxos::Entry");
@@ -93,8 +102,6 @@ fn samples() -> Samples {
     all.add::<Applied>("Applied");
     all.add::<CommandOutcome>("CommandOutcome");
     all.add::<State>("State");
-    add_codes(&mut all);
-    all
 }
 
 /// The numbers that stand for kinds, statuses, operations and flags.

@@ -40,10 +40,29 @@ pub fn id_of_parts(value: &[u8]) -> Option<u64> {
     (*kind != ESCAPED && id != 0).then_some(id)
 }
 
-/// Whether this is a hash that expires with its last field. Its value then ends with that deadline.
-#[must_use]
-pub fn expires_with_fields(value: &[u8]) -> bool {
-    value
-        .strip_prefix(MARK)
-        .is_some_and(|rest| rest.first() == Some(&EXPIRING_HASH) && !rest.ends_with(&[0; 8]))
+/// The deadlines of a hash whose fields all expire, in milliseconds since 1970. Its object expires with
+/// the earlier one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HashDeadlines {
+    /// The deadline of its key.
+    pub of_key: Option<i64>,
+    /// The deadline of its last field.
+    pub of_fields: i64,
+}
+
+impl HashDeadlines {
+    /// The deadlines at the end of a value. `None` unless it is such a hash.
+    #[must_use]
+    pub fn of(value: &[u8]) -> Option<Self> {
+        let rest = value.strip_prefix(MARK)?.strip_prefix(&[EXPIRING_HASH])?;
+        let (rest, of_fields) = rest.split_last_chunk()?;
+        let time = |bytes: &[u8; 8]| Some(i64::from_be_bytes(*bytes)).filter(|at| *at != 0);
+        Some(Self { of_key: time(rest.last_chunk()?), of_fields: time(of_fields)? })
+    }
+
+    /// When the hash ends.
+    #[must_use]
+    pub fn end(self) -> i64 {
+        self.of_key.map_or(self.of_fields, |at| at.min(self.of_fields))
+    }
 }

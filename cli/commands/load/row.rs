@@ -1,6 +1,6 @@
 //! One row of a file, as the object that it becomes.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -8,6 +8,7 @@ use bytes::Bytes;
 use ramkeep_client::{NewObject, NewValue, Version};
 use ramkeep_resp::data::{CollectionRoot, KeyType};
 use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE};
+use ramkeep_wire::redis_keys::HashDeadlines;
 use serde_json::Value;
 
 /// The fields that `export` and `scan --json` write.
@@ -80,7 +81,8 @@ impl Row {
     /// The object to write under the key.
     pub(super) fn object(&self) -> NewObject<'_> {
         let bytes = NewValue::Bytes(&self.value);
-        NewObject { value: self.counter.map_or(bytes, NewValue::Counter), ttl: self.ttl }
+        let ttl = HashDeadlines::of(&self.value).map(time_left).or(self.ttl);
+        NewObject { value: self.counter.map_or(bytes, NewValue::Counter), ttl }
     }
 
     /// Parses the value as the root of a collection with parts.
@@ -94,6 +96,12 @@ impl Row {
     pub(super) fn size(&self) -> usize {
         self.key.len() + self.value.len()
     }
+}
+
+/// The time to live of a hash that stores its own deadlines. If they have passed, it expires at once.
+fn time_left(hash: HashDeadlines) -> Duration {
+    let end = Duration::from_millis(hash.end().max(0) as u64);
+    end.saturating_sub(UNIX_EPOCH.elapsed().unwrap_or_default()).max(Duration::from_millis(1))
 }
 
 impl AsRef<Self> for Row {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use ramkeep_wire::data::{Departure, DepartureCause};
+use ramkeep_wire::redis_keys::HashDeadlines;
 use ramkeep_wire::{TableId, WallTime};
 
 use super::Owned;
@@ -28,6 +29,14 @@ pub(super) struct Departures {
 
 fn size(departure: &Departure) -> usize {
     2 * size_of::<Departure>() + departure.key.len()
+}
+
+/// Why the object with this value has reached its deadline.
+pub(super) fn cause_of_expiry(value: &[u8]) -> DepartureCause {
+    match HashDeadlines::of(value) {
+        Some(hash) if hash.of_key != Some(hash.end()) => DepartureCause::FieldsExpired,
+        _ => DepartureCause::Expired,
+    }
 }
 
 impl Departures {

@@ -51,6 +51,27 @@ impl Objects {
     }
 }
 
+#[test]
+fn a_hash_whose_fields_expire_has_the_bytes_of_the_format() {
+    let mut objects = Objects::default();
+    objects.run("HSETEX h PXAT 512 FIELDS 1 f v");
+    objects.run("PEXPIREAT h 256");
+    let object = &objects.all[&(0, "h".into())];
+    let spot = ramkeep_wire::checksum::crc32c(b"f") >> 1;
+    let parts: [&[u8]; 9] = [
+        b"\xffRKRESP1\x07",
+        &[0x80; 10],
+        b"\x01\0\0\x05",
+        &spot.to_be_bytes(),
+        b"f\x02\x01v",
+        b"\x02\xfef\x08\0\0\0\0\0\0\x02\0",
+        b"\x0a\xff\0\0\0\0\0\0\x02\0f\0",
+        &[1_i64, 512].map(i64::to_be_bytes).concat(),
+        &[256_i64, 512].map(i64::to_be_bytes).concat(),
+    ];
+    assert_eq!((&object.value[..], object.expires), (&parts.concat()[..], Some(256)));
+}
+
 /// Objects of a release must be read by every later one, so these bytes never change.
 #[test]
 fn objects_have_the_bytes_of_the_format() {

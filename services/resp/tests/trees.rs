@@ -186,3 +186,29 @@ fn the_check_finds_a_wrong_order_a_lone_entry_and_a_lost_part() {
     objects.all.remove(&(0, part_key(root.id(), 1)));
     assert_eq!(check(&objects, "l"), Err(TreeFault::Counts));
 }
+
+#[test]
+fn a_repair_takes_no_deadline_from_a_stale_leaf_against_an_intact_one() {
+    const DEADLINE: i64 = 4_000_000_000_000;
+    let mut objects = Objects::default();
+    for field in 0..500 {
+        objects.run(&format!("HSETEX h PXAT {DEADLINE} FIELDS 1 f{field:03} v"));
+    }
+    objects.run("HSET h lasting v");
+    let by_time = [&[0xff][..], &DEADLINE.to_be_bytes(), b"f250"].concat();
+    let is_its_leaf = |value: &[u8]| {
+        value.windows(by_time.len() + 1).any(|bytes| bytes == [&by_time[..], &[0]].concat())
+    };
+    let stale = objects.all.iter().find(|(_, part)| is_its_leaf(&part.value)).unwrap();
+    let stale = (stale.0.clone(), stale.1.clone());
+    objects.run("HPERSIST h FIELDS 1 f250");
+    objects.all.extend([stale]);
+
+    let (root, parts) = gather(&objects, "h").unwrap();
+    assert!(check(&objects, "h").is_err());
+    let built = salvage(&root, &parts).0.build(NODE_BYTES, 7);
+    put(&mut objects, "h", built.root.value().to_vec());
+    built.parts.into_iter().for_each(|(key, part)| put(&mut objects, key, part.to_vec()));
+    let times = objects.run("HPEXPIRETIME h FIELDS 3 f249 f250 f251");
+    assert_eq!(times, Reply::list([DEADLINE, -1, DEADLINE]));
+}

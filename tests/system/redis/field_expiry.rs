@@ -1,6 +1,6 @@
 //! Times to live of hash fields.
 
-use super::support::{Connection, cluster, connect, objects};
+use super::support::{Connection, cluster, connect, front, objects};
 use crate::harness::await_that;
 
 /// Fills the hash `h`, and returns the arguments that name all its fields.
@@ -56,4 +56,50 @@ fn the_times_survive_a_rename_a_copy_an_export_and_a_check() {
         }
         assert_eq!(redis.ask("TTL a; PERSIST b; TTL b; DEL a b"), ":-1; :1; :-1; :2");
     }
+}
+
+#[test]
+fn a_hash_whose_deadline_passes_between_export_and_load_is_gone() {
+    let (cluster, address) = cluster();
+    let mut redis = connect(&address);
+    redis.ask("HSETEX a EX 9000 FIELDS 1 f 1; PEXPIRE a 4000; HSETEX b PX 4000 FIELDS 1 f 1");
+    let exported = cluster.run(&["export", "db0"]).stdout();
+    assert_eq!(exported.lines().count(), 2);
+    await_that("both expire", || objects(&cluster, "db0") == 0);
+    cluster.run_with(&["load", "-", "--json", "--table", "db0"], exported.as_bytes()).json();
+    assert_eq!(redis.ask("HSET a g 2; HGETALL a; TTL a"), ":1; [g 2]; :-1");
+    assert_eq!(redis.ask("SET b 1 NX"), "+OK");
+}
+
+#[test]
+fn a_volatile_policy_spares_a_hash_of_which_only_the_fields_expire() {
+    let (cluster, address) = cluster();
+    let mut redis = connect(&address);
+    redis
+        .ask("HSETEX kept EX 9000 FIELDS 1 f 1; HSETEX goes EX 9000 FIELDS 1 f 1; EXPIRE goes 999");
+    redis.ask("CONFIG SET maxmemory-policy volatile-lru");
+    cluster.json(&["table", "quota", "db0", "100KiB"]);
+    for key in 0..1_000 {
+        assert_eq!(redis.ask(&format!("SET k{key} {key:01000} EX 9000")), "+OK");
+    }
+    assert_eq!(redis.ask("EXISTS kept; EXISTS goes"), ":1; :0");
+}
+
+#[test]
+fn long_overdue_values_leave_a_hash_writable_in_little_work_memory() {
+    let (cluster, _) = cluster();
+    let small = front(&cluster, &["--work-memory", "128MiB"]);
+    let mut redis = connect(&small.member.address);
+    let value = "x".repeat(1_500_000);
+    let fields = Vec::from_iter((0..24).map(|at| format!("f{at}")));
+    for field in &fields {
+        assert_eq!(redis.ask(&format!("HSET h {field} {value}")), ":1");
+    }
+    redis.ask(&format!("HSET h kept 1; HPEXPIRE h 2000 FIELDS 24 {}", fields.join(" ")));
+    await_that("the fields expire", || redis.ask("HLEN h") == ":1");
+    for _ in &fields {
+        assert!(redis.ask("HINCRBY h kept 1").starts_with(':'));
+    }
+    assert_eq!(redis.ask("HGETALL h"), "[kept 25]");
+    await_that("their pieces are gone", || objects(&cluster, "db0") == 1);
 }

@@ -23,6 +23,10 @@ fn each_removal_and_expiry_is_announced_once_and_nothing_else() {
     hears("__keyevent@0__:del", "list");
     redis.ask("SET kept 1 PX 2000; PERSIST kept; SET brief 1 PX 2000");
     hears("__keyevent@0__:expired", "brief");
+    redis.ask("HSETEX fields PX 100 FIELDS 1 f 1");
+    hears("__keyevent@0__:del", "fields");
+    redis.ask("HSETEX key EX 1000 FIELDS 1 f 1; PEXPIRE key 100");
+    hears("__keyevent@0__:expired", "key");
     redis.ask("CONFIG SET notify-keyspace-events Kg; DEL b");
     hears("__keyspace@0__:b", "del");
 }

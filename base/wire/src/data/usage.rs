@@ -43,6 +43,8 @@ pub enum DepartureCause {
     Expired,
     /// Its memory was needed.
     Evicted,
+    /// It was a hash, and its last field has expired.
+    FieldsExpired,
 }
 
 /// A key that a master has removed by itself.

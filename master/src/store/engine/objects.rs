@@ -10,13 +10,14 @@ use ramkeep_memory::Guard;
 use ramkeep_wire::data::{DepartureCause, Status};
 use ramkeep_wire::entry::{self, NewEntry, OPTIONAL_LEN, Object, Tombstone, tombstone_len};
 use ramkeep_wire::limits::MAX_WORK;
-use ramkeep_wire::redis_keys::{MARK, expires_with_fields, is_part};
+use ramkeep_wire::redis_keys::{MARK, is_part};
 use ramkeep_wire::{KeyHash, LogPosition, SegmentId, TableId, Version, WallTime};
 
 use crate::index::{IndexWriter, Reference};
 use crate::mutants;
 use crate::store::answer::{RefusedOp, Visibility};
 use crate::store::calls::Fresh;
+use crate::store::departures::cause_of_expiry;
 use crate::store::durability::Durable;
 use crate::store::entries::{Entries, LocatedObject};
 use crate::store::log::{AppendError, Appended, MAX_GROUP_ENTRIES};
@@ -131,14 +132,11 @@ impl Writer {
                 self.verify(guard, old.reference)?;
                 let _ = self.remove_object(None, owned, &old)?;
                 self.deadlines.count_expired(old.len);
-                if self.departures.is_followed(owned.table())
-                    && self
-                        .entries(guard)
-                        .object(old.reference)
-                        .is_some_and(|object| !expires_with_fields(object.value))
-                {
+                if self.departures.is_followed(owned.table()) {
+                    let object = self.entries(guard).object(old.reference);
+                    let cause = cause_of_expiry(object.map_or(&[], |object| object.value));
                     self.departures.forget_unfollowed(wall.now());
-                    self.departures.record(owned, DepartureCause::Expired);
+                    self.departures.record(owned, cause);
                 }
                 self.quotas.update(owned.table(), |counts| counts.expired += 1);
                 Ok(None)

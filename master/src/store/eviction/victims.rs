@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ramkeep_memory::Guard;
 use ramkeep_wire::entry::Object;
-use ramkeep_wire::redis_keys::{id_of_parts, is_part};
+use ramkeep_wire::redis_keys::{HashDeadlines, id_of_parts, is_part};
 use ramkeep_wire::{KeyHash, Spot, WallTime};
 
 use super::EvictionScope;
@@ -153,8 +153,11 @@ impl EvictionStep<'_> {
     /// The key of an object, if the object is evictable.
     fn may_evict<'k>(&self, writer: &Writer, object: &Object<'k>) -> Option<Owned<'k>> {
         let policy = writer.evictor().policies.get(&object.table)?;
+        // The deadlines of a hash's fields do not make its key one that expires.
+        let expires = object.expiry.is_some()
+            && HashDeadlines::of(object.value).is_none_or(|hash| hash.of_key.is_some());
         let stays = !self.scope.has(object.table)
-            || !policy.covers(object.expiry.is_some())
+            || !policy.covers(expires)
             || (is_part(object.key) && !mutants::EVICT_PARTS.is_planted())
             || (self.skips_collections && id_of_parts(object.value).is_some());
         if stays {

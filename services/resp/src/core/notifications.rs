@@ -52,7 +52,7 @@ impl EventClasses {
     }
 
     fn wants_departures(self) -> bool {
-        (self.has(b'K') || self.has(b'E')) && (self.has(b'x') || self.has(b'e'))
+        (self.has(b'K') || self.has(b'E')) && b"gxe".iter().any(|class| self.has(*class))
     }
 }
 
@@ -87,7 +87,7 @@ impl Notifications {
     /// Queues the messages for an event of the object with this key, if the setting asks for them.
     pub(super) fn record(&self, event: KeyEvent, db: u8, key: &Bytes) {
         let (class, name) = match event {
-            KeyEvent::Del => (b'g', "del"),
+            KeyEvent::Del | KeyEvent::Departed(DepartureCause::FieldsExpired) => (b'g', "del"),
             KeyEvent::Departed(DepartureCause::Expired) => (b'x', "expired"),
             KeyEvent::Departed(DepartureCause::Evicted) => (b'e', "evicted"),
         };

@@ -29,6 +29,8 @@ pub(super) const SPOT_LEN: usize = 4;
 const FIRST_BOUND: u32 = 16;
 /// Overdue fields that each change of a hash removes, beyond one for each deadline that it sets.
 const PURGED_FIELDS: u64 = 32;
+/// It removes no further one when that has taken this much memory, because long values are read for it.
+const PURGE_MEMORY: usize = 4 << 20;
 
 /// Part 0 of a large collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -180,12 +182,7 @@ impl Collection {
             return Ok(());
         }
         if self.overdue > 0 {
-            let overdue = self.deadlines.earliest(
-                &mut self.tree,
-                keyspace,
-                self.overdue.min(self.purge_limit),
-            )?;
-            self.remove_all(keyspace, &overdue)?;
+            self.purge(keyspace)?;
         }
         let has_deadlines = self.deadlines.count > 0;
         if has_deadlines {
@@ -227,6 +224,25 @@ impl Collection {
             keyspace.last_saved = Some((object.value.clone(), root));
         }
         keyspace.set(&self.key, exists.then_some(object))
+    }
+
+    /// Removes some overdue fields of a hash.
+    fn purge(&mut self, keyspace: &mut Keyspace) -> CommandResult<()> {
+        let count = self.overdue.min(self.purge_limit);
+        let overdue = self.deadlines.earliest(&mut self.tree, keyspace, count)?;
+        // Their leaves are fetched together, but not the pieces of long values.
+        each(&overdue, |field| {
+            let deadline = self.deadlines.prefetch(&mut self.tree, keyspace, field);
+            deadline.and(self.tree.leaf_of(keyspace, &member_key(field)))
+        })?;
+        let limit = keyspace.meter.taken() + PURGE_MEMORY;
+        for field in &overdue {
+            self.set(keyspace, field, None)?;
+            if keyspace.meter.taken() > limit {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Moves the collection to another key in its database.

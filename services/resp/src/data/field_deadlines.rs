@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf, Bytes};
+use ramkeep_wire::redis_keys::HashDeadlines;
 
 use super::collection::{SPOT_LEN, member_key};
 use super::format::{KeyType, StoredValue};
@@ -57,13 +58,11 @@ fn parse(entry: &Entry) -> Option<(Bytes, i64)> {
     }
 }
 
-/// An object with the deadline of its key. `None` for a hash whose last field is overdue.
+/// An object with the deadline of its key. `None` for a hash that has ended.
 pub(super) fn as_seen(object: StoredValue, now: i64) -> Option<StoredValue> {
-    match FieldDeadlines::of_root(&object.value) {
-        FieldDeadlines { last: 0, .. } => Some(object),
-        FieldDeadlines { last, of_key, .. } => {
-            (now < last).then(|| StoredValue { expires: (of_key != 0).then_some(of_key), ..object })
-        }
+    match HashDeadlines::of(&object.value) {
+        None => Some(object),
+        Some(hash) => (now < hash.end()).then_some(StoredValue { expires: hash.of_key, ..object }),
     }
 }
 
@@ -75,7 +74,7 @@ pub(super) fn as_stored(object: StoredValue) -> StoredValue {
     }
     let mut value = object.value[..object.value.len() - FieldDeadlines::LEN].to_vec();
     FieldDeadlines { of_key: object.expires.unwrap_or(0), ..summary }.write(&mut value);
-    let expires = Some(object.expires.map_or(summary.last, |at| at.min(summary.last)));
+    let expires = HashDeadlines::of(&value).map(HashDeadlines::end);
     StoredValue { value: value.into(), is_counter: false, expires }
 }
 
@@ -207,15 +206,25 @@ impl FieldDeadlines {
         Ok(())
     }
 
-    /// Makes the salvaged entries of a hash consistent. A field keeps its deadline if either entry is there.
-    pub(super) fn repair(&mut self, entries: &mut Vec<Entry>) {
+    /// Makes the salvaged entries of a hash consistent. The entry by name decides about a field's deadline,
+    /// and so does its absence. The entry by time counts only if the first one `may_be_lost`.
+    pub(super) fn repair(
+        &mut self,
+        entries: &mut Vec<Entry>,
+        may_be_lost: impl Fn(&Bytes) -> bool,
+    ) {
         let others =
             entries.split_off(entries.partition_point(|entry| entry.key.first() < Some(&BY_NAME)));
         entries.retain(|entry| entry.key.len() >= SPOT_LEN);
         let has_field = |(field, _): &(Bytes, i64)| {
             entries.binary_search_by_key(&&member_key(field)[..], |entry| &entry.key[..]).is_ok()
         };
-        let deadlines = BTreeMap::from_iter(others.iter().filter_map(parse).filter(has_field));
+        let (named, timed) =
+            others.split_at(others.partition_point(|entry| entry.key[0] == BY_NAME));
+        let timed =
+            timed.iter().filter_map(parse).filter(|(field, _)| may_be_lost(&by_name(field).into()));
+        let mut deadlines = BTreeMap::new();
+        deadlines.extend(timed.chain(named.iter().filter_map(parse)).filter(has_field));
         self.count = deadlines.len() as u64;
         self.first = deadlines.values().copied().min().unwrap_or(0);
         for (field, at) in deadlines {

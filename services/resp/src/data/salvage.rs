@@ -82,7 +82,7 @@ pub fn salvage(
     };
     let mut deadlines = root.deadlines;
     if root.kind == KeyType::ExpiringHash {
-        deadlines.repair(&mut entries);
+        deadlines.repair(&mut entries, |key| walk.is_in_gap(key));
         damage.kept = entries.len() as u64 - 2 * deadlines.count;
         damage.uncertain = damage.uncertain.min(damage.kept);
     }
@@ -160,7 +160,7 @@ impl TreeWalk<'_> {
     }
 
     /// The entries of a hash, a set or a sorted set.
-    fn members(mut self, kind: KeyType, damage: &mut CollectionDamage) -> Vec<Entry> {
+    fn members(&mut self, kind: KeyType, damage: &mut CollectionDamage) -> Vec<Entry> {
         let certain = std::mem::take(&mut self.certain).into_iter();
         let mut members = BTreeMap::from_iter(certain.filter_map(|entry| as_member(kind, entry)));
         let certain = members.len() as u64;
@@ -207,7 +207,7 @@ impl TreeWalk<'_> {
 
     /// The elements of a list. They have no keys, so a gap first takes the part with its number. The gaps
     /// that are still too short then take the parts that nothing names.
-    fn list(mut self, damage: &mut CollectionDamage) -> Vec<Entry> {
+    fn list(&mut self, damage: &mut CollectionDamage) -> Vec<Entry> {
         let gaps = std::mem::take(&mut self.gaps);
         let fillings = Vec::from_iter(gaps.iter().map(|gap| self.follow(gap.child.number)));
         let order = |(number, node): (u32, TreeNode)| (Reverse(node.level), number);

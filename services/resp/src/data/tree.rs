@@ -237,16 +237,27 @@ impl Tree {
         keyspace: &mut Keyspace,
         key: &[u8],
     ) -> CommandResult<(u64, Option<Bytes>)> {
+        let (leaf, before) = self.leaf_of(keyspace, key)?;
+        let node = self.node(leaf);
+        let at = node.partition_point(|other| other < key);
+        let is_there = at < node.len() && node.key(at) == key;
+        let found = is_there.then(|| self.element(keyspace, leaf, at)).transpose()?;
+        Ok((before + at as u64, found.map(|entry| entry.value)))
+    }
+
+    /// Loads the leaf to which `key` belongs. Returns it with its first rank.
+    pub(super) fn leaf_of(
+        &mut self,
+        keyspace: &mut Keyspace,
+        key: &[u8],
+    ) -> CommandResult<(Option<u32>, u64)> {
         self.work(keyspace, LOOKUP_STEPS + key.len())?;
         let mut number = None;
         let mut before = 0;
         loop {
             let node = self.node(number);
             if node.level == 0 {
-                let at = node.partition_point(|other| other < key);
-                let is_there = at < node.len() && node.key(at) == key;
-                let found = is_there.then(|| self.element(keyspace, number, at)).transpose()?;
-                return Ok((before + at as u64, found.map(|entry| entry.value)));
+                return Ok((number, before));
             }
             let at = node.partition_point(|other| other <= key).saturating_sub(1);
             let child = node.child(at);
