@@ -339,6 +339,7 @@ impl State {
         self.tables.by_id(table).ok_or(Refused::NoSuchTable)?;
         if self.access.eviction(table) != policy {
             self.access.set_eviction(table, policy).map_err(Refused::Limit)?;
+            self.spread_cache(table);
             self.list_changed();
         }
         Ok(Applied::Done)

@@ -4,10 +4,10 @@
 //! 1. The property belongs to a name. So it can precede its table, and passes to a table that replaces it.
 //! 2. It counts only while balancing is on, because nothing else spreads a table that grows.
 
-use ramkeep_wire::ServerId;
 use ramkeep_wire::coordinator::{MappedTable, Refused};
 use ramkeep_wire::limits::MAX_TABLES_TOGETHER;
 use ramkeep_wire::moves::Balancing;
+use ramkeep_wire::{ServerId, TableId};
 
 use super::State;
 use crate::command::{Applied, CommandOutcome, Principal};
@@ -31,6 +31,16 @@ impl State {
                 owners[0] = home;
             }
             owners.truncate(1);
+        }
+    }
+
+    /// Lets a table spread if it evicts and has no quota. A full master evicts without waiting for a move,
+    /// so such a table must not begin to spread only when it is large.
+    pub(super) fn spread_cache(&mut self, table: TableId) {
+        if !self.access.eviction(table).is_none() && self.access.quota(table).is_none() {
+            self.together.retain(|name| {
+                self.tables.by_name(name).is_none_or(|record| record.table.table != table)
+            });
         }
     }
 

@@ -29,6 +29,22 @@ fn new_databases_share_a_master_and_an_operator_gathers_an_old_one() {
 }
 
 #[test]
+fn a_cache_without_a_quota_is_not_kept_together() {
+    let (cluster, address) = cluster();
+    let mut redis = connect(&address);
+    redis.ask("SET a 1; SELECT 1; SET a 1");
+    cluster.json(&["table", "quota", "db1", "1MiB"]);
+    assert_eq!(redis.ask("CONFIG SET maxmemory-policy allkeys-lru"), "+OK");
+    let listed = cluster.json(&["table", "list"]);
+    let placement = |name: &str| {
+        let mut tables = listed["tables"].as_array().unwrap().iter();
+        let table = tables.find(|table| table["name"] == name).unwrap();
+        (table["together"].as_bool().unwrap(), table["tablets"].as_u64().unwrap())
+    };
+    assert_eq!(["db0", "db1", "db2"].map(placement), [(false, 1), (true, 1), (false, 3)]);
+}
+
+#[test]
 fn no_reply_comes_from_a_key_that_another_front_has_changed() {
     let (cluster, address) = cluster();
     let fast = front(&cluster, &["--fast-commits"]);

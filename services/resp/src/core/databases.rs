@@ -133,6 +133,21 @@ impl<H: FrontHost> Databases<H> {
         }
     }
 
+    /// Opens a database that is about to get an eviction policy. A new one is spread from its start, because
+    /// one master would evict while the others are still empty.
+    #[cfg(feature = "shell")]
+    pub(crate) async fn open_cache(
+        &self,
+        user: &User,
+        db: u8,
+    ) -> Result<Rc<HostTable<H>>, CommandFault> {
+        if self.existing(db).await?.is_none() {
+            self.check(user, db, None, Rights::WRITE)?;
+            self.keep(db, HostTable::open_unplaced(&self.host, &table_name(db), true).await?);
+        }
+        self.open(user, db, Rights::WRITE).await
+    }
+
     /// Whether a user has the right to write a database, as far as this front knows its table.
     pub(super) fn may_write(&self, user: &User, db: u8) -> bool {
         let table = self.known(db).map(|table| table.id);

@@ -29,7 +29,7 @@ pub(super) fn object_of(result: Result<Outcome, Error>) -> Result<Option<Object>
 }
 
 impl<H: FrontHost> HostTable<H> {
-    /// Opens a table. With `creates`, a missing table is created.
+    /// Opens a table. With `creates`, a missing table is created, and kept together with the others.
     pub async fn open(host: &Rc<H>, name: &str, creates: bool) -> Result<Self, Error> {
         if creates
             && host.cluster_version() >= ProtocolVersion::V15
@@ -38,6 +38,15 @@ impl<H: FrontHost> HostTable<H> {
         {
             tracing::warn!(name, %error, "a new table is spread over all masters; see `ramkeep table together`");
         }
+        Self::open_unplaced(host, name, creates).await
+    }
+
+    /// Like [`Self::open`], but does not ask to keep a new table together.
+    pub(super) async fn open_unplaced(
+        host: &Rc<H>,
+        name: &str,
+        creates: bool,
+    ) -> Result<Self, Error> {
         let (id, handle) = host.open_table(name, creates).await.map_err(|error| match error {
             // Whether or not the table was made, the command that needs it has not run.
             Error::Timeout { .. } => Error::Timeout { maybe_applied: false },

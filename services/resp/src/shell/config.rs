@@ -4,7 +4,6 @@ use bytes::Bytes;
 use ramkeep_client::Error;
 use ramkeep_client::internal::set_eviction;
 use ramkeep_wire::ProtocolVersion;
-use ramkeep_wire::access::Rights;
 use ramkeep_wire::eviction::EvictionPolicy;
 
 use super::session::RespSession;
@@ -145,7 +144,7 @@ impl RespSession<'_> {
             if policy.is_none() && core.databases.existing(db).await?.is_none() {
                 continue;
             }
-            let table = core.databases.open(self.user(), db, Rights::WRITE).await?;
+            let table = core.databases.open_cache(self.user(), db).await?;
             match set_eviction(&table.handle, policy).await {
                 // A front with a client certificate may set the policy that already applies.
                 Err(Error::Denied) if core.databases.limits_of(table.id).1 == policy => {}
