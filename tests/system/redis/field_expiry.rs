@@ -24,6 +24,7 @@ fn fields_expire_in_small_and_large_hashes_and_the_key_with_the_last() {
                 "HINCRBY h f0 1; HSET h f1 1; HEXPIRETIME h FIELDS 2 f0 f1",
                 ":2; :0; [:4000000000 :-1]",
             ),
+            ("HEXPIRE h 9 FIELDS 1 f0 NX; HSETEX h FIELDS 1 f0 9 FNX EX 9", "[:0]; :0"),
             ("HGETEX h PERSIST FIELDS 1 f0; HTTL h FIELDS 1 f0", "[2]; [:-1]"),
             ("HEXPIRE h 0 FIELDS 1 f3; HSETEX h FNX EX 999 FIELDS 1 f3 x", "[:2]; :1"),
             ("HGETDEL h FIELDS 2 f3 f3; HPEXPIRE h 50 FIELDS 1 f2; TTL h", "[x nil]; [:1]; :-1"),
@@ -31,6 +32,7 @@ fn fields_expire_in_small_and_large_hashes_and_the_key_with_the_last() {
             assert_eq!(redis.ask(commands), replies, "{commands}");
         }
         redis.refuses("HEXPIRE h 1 FIELDS 2 f0", "numfields");
+        redis.refuses("HEXPIRE h 1 NX XX FIELDS 1 f0", "'XX'");
         await_that("the field expires", || redis.ask("HEXISTS h f2") == ":0");
         assert_eq!(redis.ask("HLEN h"), format!(":{}", count - 2));
         assert_eq!(redis.call(&["HKEYS", "h"]).2.len(), count - 2);
@@ -95,7 +97,10 @@ fn long_overdue_values_leave_a_hash_writable_in_little_work_memory() {
     for field in &fields {
         assert_eq!(redis.ask(&format!("HSET h {field} {value}")), ":1");
     }
-    redis.ask(&format!("HSET h kept 1; HPEXPIRE h 2000 FIELDS 24 {}", fields.join(" ")));
+    redis.ask("HSET h kept 1");
+    for field in &fields {
+        assert_eq!(redis.ask(&format!("HPEXPIRE h 3000 FIELDS 1 {field}")), "[:1]");
+    }
     await_that("the fields expire", || redis.ask("HLEN h") == ":1");
     for _ in &fields {
         assert!(redis.ask("HINCRBY h kept 1").starts_with(':'));

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::args::Args;
+use super::args::{Args, excerpt};
 use super::expiry::{TimeUnit, invalid_time};
 use super::hashes::{update, update_keeping_ttl, value};
 use crate::data::{Collection, CommandResult, KeyType, Keyspace, each};
@@ -32,16 +32,30 @@ const UNITS: [(&str, TimeUnit); 4] = [
     ("pxat", TimeUnit::UnixMillis),
 ];
 
-/// The words after `FIELDS count`, of which each field has `width`.
-fn read_fields(mut args: Args<'_>, width: u64) -> CommandResult<&[Bytes]> {
-    if !args.takes("fields") {
-        return Err("Mandatory argument FIELDS is missing or not at the right position".into());
-    }
-    let count = args.at_least(1, "Number of fields must be a positive integer")?;
-    match count.checked_mul(width) == Some(args.rest.len() as u64) {
-        true => Ok(args.rest),
-        false => Err("The `numfields` parameter must match the number of arguments".into()),
-    }
+const NO_FIELDS: &str = "Mandatory argument FIELDS is missing or not at the right position";
+const WRONG_COUNT: &str = "The `numfields` parameter must match the number of arguments";
+
+/// The words after `FIELDS count`, of which each field has `width`, and the options on both sides of them.
+fn read_fields_and_options(args: Args<'_>, width: u64) -> CommandResult<(&[Bytes], Vec<Bytes>)> {
+    let at =
+        args.rest.iter().position(|word| word.eq_ignore_ascii_case(b"fields")).ok_or(NO_FIELDS)?;
+    let mut behind = Args { rest: &args.rest[at + 1..], ..args };
+    let count = behind.at_least(1, "Number of fields must be a positive integer")?;
+    let (fields, after) =
+        behind.rest.split_at_checked(count.saturating_mul(width) as usize).ok_or(WRONG_COUNT)?;
+    Ok((fields, [&args.rest[..at], after].concat()))
+}
+
+/// The fields of a command without options.
+fn read_fields(args: Args<'_>) -> CommandResult<&[Bytes]> {
+    let (fields, options) = read_fields_and_options(args, 1)?;
+    refuse_rest(Args { rest: &options, ..args }).map(|()| fields)
+}
+
+/// Refuses a word that is neither a counted field nor a valid option.
+fn refuse_rest(options: Args<'_>) -> CommandResult<()> {
+    let Some(word) = options.rest.first() else { return Ok(()) };
+    Err(format!("unexpected argument '{}': it is unknown, conflicts with another option, or is not counted by `numfields`", excerpt(word)).into())
 }
 
 fn read_time(args: &mut Args<'_>, unit: TimeUnit, now: i64) -> CommandResult<i64> {
@@ -83,8 +97,11 @@ pub(super) fn hexpire(
 ) -> CommandResult {
     let hash = Collection::open(keyspace, args.word()?, KeyType::Hash)?;
     let new = read_time(&mut args, unit, keyspace.now)?;
-    let applies = args.one_of(&CONDITIONS).unwrap_or(|_, _| true);
-    change_each(keyspace, hash, read_fields(args, 1)?, |keyspace, hash, field, old| {
+    let (fields, options) = read_fields_and_options(args, 1)?;
+    let mut options = Args { rest: &options, ..args };
+    let applies = options.one_of(&CONDITIONS).unwrap_or(|_, _| true);
+    refuse_rest(options)?;
+    change_each(keyspace, hash, fields, |keyspace, hash, field, old| {
         if old.is_none() {
             return Ok(NO_FIELD);
         } else if !applies(hash.deadline(keyspace, field)?, new) {
@@ -97,7 +114,7 @@ pub(super) fn hexpire(
 
 pub(super) fn httl(keyspace: &mut Keyspace, mut args: Args<'_>, unit: TimeUnit) -> CommandResult {
     let mut hash = Collection::open(keyspace, args.word()?, KeyType::Hash)?;
-    let times = each(read_fields(args, 1)?, |field| {
+    let times = each(read_fields(args)?, |field| {
         Ok(match (hash.get(keyspace, field)?, hash.deadline(keyspace, field)?) {
             (None, _) => NO_FIELD,
             (Some(_), None) => NO_DEADLINE,
@@ -111,7 +128,7 @@ pub(super) fn httl(keyspace: &mut Keyspace, mut args: Args<'_>, unit: TimeUnit) 
 
 pub(super) fn hpersist(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let hash = Collection::open(keyspace, args.word()?, KeyType::Hash)?;
-    change_each(keyspace, hash, read_fields(args, 1)?, |keyspace, hash, field, old| {
+    change_each(keyspace, hash, read_fields(args)?, |keyspace, hash, field, old| {
         match (old, hash.deadline(keyspace, field)?) {
             (None, _) => Ok(NO_FIELD),
             (Some(_), None) => Ok(NO_DEADLINE),
@@ -122,9 +139,12 @@ pub(super) fn hpersist(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandRe
 
 pub(super) fn hgetex(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let hash = Collection::open(keyspace, args.word()?, KeyType::Hash)?;
-    let new = read_time_option(&mut args, keyspace.now)?;
-    let changes = new.is_some() || args.takes("persist");
-    change_each(keyspace, hash, read_fields(args, 1)?, |keyspace, hash, field, old| {
+    let (fields, options) = read_fields_and_options(args, 1)?;
+    let mut options = Args { rest: &options, ..args };
+    let new = read_time_option(&mut options, keyspace.now)?;
+    let changes = new.is_some() || options.takes("persist");
+    refuse_rest(options)?;
+    change_each(keyspace, hash, fields, |keyspace, hash, field, old| {
         if changes && old.is_some() {
             hash.set_deadline(keyspace, field, new)?;
         }
@@ -134,7 +154,7 @@ pub(super) fn hgetex(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResu
 
 pub(super) fn hgetdel(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let hash = Collection::open(keyspace, args.word()?, KeyType::Hash)?;
-    change_each(keyspace, hash, read_fields(args, 1)?, |keyspace, hash, field, old| {
+    change_each(keyspace, hash, read_fields(args)?, |keyspace, hash, field, old| {
         hash.set(keyspace, field, None).map(|_| old)
     })
 }
@@ -142,11 +162,14 @@ pub(super) fn hgetdel(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandRes
 pub(super) fn hsetex(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     const EXISTENCE: [(&str, bool); 2] = [("fnx", false), ("fxx", true)];
     let mut hash = Collection::open(keyspace, args.word()?, KeyType::Hash)?;
-    let must_exist = args.one_of(&EXISTENCE).ok();
-    let deadline = read_time_option(&mut args, keyspace.now)?;
-    let keeps_ttl = deadline.is_none() && args.takes("keepttl");
-    let must_exist = must_exist.or_else(|| args.one_of(&EXISTENCE).ok());
-    let (pairs, _) = read_fields(args, 2)?.as_chunks();
+    let (pairs, options) = read_fields_and_options(args, 2)?;
+    let mut options = Args { rest: &options, ..args };
+    let must_exist = options.one_of(&EXISTENCE).ok();
+    let deadline = read_time_option(&mut options, keyspace.now)?;
+    let keeps_ttl = deadline.is_none() && options.takes("keepttl");
+    let must_exist = must_exist.or_else(|| options.one_of(&EXISTENCE).ok());
+    refuse_rest(options)?;
+    let (pairs, _) = pairs.as_chunks();
     let old = hash.get_all(keyspace, pairs.iter().map(|[field, _]| field))?;
     if old.iter().any(|old| must_exist == Some(old.is_none())) {
         return Ok(false.into());
