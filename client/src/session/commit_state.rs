@@ -422,7 +422,10 @@ fn check_commit(
 
 #[cfg(test)]
 mod tests {
+    use ramkeep_wire::Version;
+
     use super::*;
+    use crate::transaction::{Attempt, Ending};
 
     #[test]
     fn commit_records_are_dropped_only_when_every_key_has_the_decision_durably() {
@@ -436,7 +439,67 @@ mod tests {
         assert_eq!(forgets(1, [true, true]), [false, false]);
     }
 
+    /// A fast commit of two keys whose prepares are under way.
+    fn preparing() -> OpenCommit {
+        let mut attempt = Attempt::new(Micros(0));
+        attempt.set_kind(CommitKind::Fast);
+        attempt.put(TableId(1), b"x", None);
+        attempt.put(TableId(1), b"y", None);
+        let Ok(Ending::Commit(prepares)) = attempt.ending(Micros(0)) else {
+            panic!("it has changes")
+        };
+        let key = CommitKey {
+            table: TableId(1),
+            hash: KeyHash(0),
+            shrinks: Shrinks::default(),
+            prepare: None,
+            may_be_locked: false,
+            is_unsynced: false,
+        };
+        OpenCommit {
+            id: OpId::control(1),
+            request: OpId::control(1),
+            primary: 0,
+            keys: vec![key; 2],
+            first: RpcId(1),
+            lease: ClientLease::NONE,
+            deadline: Micros::NEVER,
+            extra_timeout: Duration::ZERO,
+            takes_locks: true,
+            is_fast: true,
+            reports_last: false,
+            result: None,
+            round: CommitRound { in_flight: 2, bytes: prepares.size(), ..CommitRound::default() },
+            may_retry: false,
+            prepares,
+        }
+    }
+
+    #[test]
+    fn a_fast_commit_is_reported_after_unsynced_votes_and_decided_after_their_confirmation() {
+        let step = |index, result| EndedStep {
+            of: StepOwner { id: OpId::control(1), index },
+            is_uncertain: false,
+            result,
+        };
+        for (confirmation, decision) in
+            [(Ok(Outcome::Removed(None)), Some(Decision::Commit)), (Err(Error::Conflict), None)]
+        {
+            let mut commit = preparing();
+            assert_eq!(commit.handle_step(step(0, Ok(Outcome::Written(Version(1))))), None);
+            assert_eq!(
+                commit.handle_step(step(1, Ok(Outcome::Read(None)))),
+                Some(Decision::Confirm)
+            );
+            assert!(matches!(commit.result, Some(Ok(_))));
+            commit.round =
+                CommitRound { in_flight: 1, ..CommitRound::new(Some(Decision::Confirm), 0) };
+            assert_eq!(commit.handle_step(step(1, confirmation)), decision);
+        }
+    }
+
     planted::caught! {
+        mutants::DECIDE_UNCONFIRMED => a_fast_commit_is_reported_after_unsynced_votes_and_decided_after_their_confirmation,
         mutants::FORGET_BEFORE_DURABLE => commit_records_are_dropped_only_when_every_key_has_the_decision_durably,
     }
 }

@@ -584,3 +584,27 @@ fn planned(table: TableId, key: &Bytes, usage: &KeyUse) -> PlannedKey {
         },
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_attempt_without_changes_validates_the_one_key_that_it_has_assumed() {
+        let mut attempt = Attempt::new(Micros(0));
+        attempt.assume("list".into(), &Stamp::of_change(TableId(1), Version(4)), "old".into());
+        let Ok(Ending::Validate(checks)) = attempt.ending(Micros(0)) else {
+            panic!("it has no change")
+        };
+        assert_eq!(checks.len(), 1);
+        let validate = |version| {
+            let found = Object { value: Bytes::new(), version, ttl: None, is_counter: false };
+            attempt.validate(&checks[0], Ok(Outcome::Read(Some(found))))
+        };
+        assert_eq!([Version(4), Version(5)].map(validate), [Ok(()), Err(Error::Conflict)]);
+    }
+
+    planted::caught! {
+        mutants::ASSUMPTION_UNCHECKED => an_attempt_without_changes_validates_the_one_key_that_it_has_assumed,
+    }
+}

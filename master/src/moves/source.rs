@@ -42,6 +42,14 @@ pub(crate) struct Source {
     failure: Option<String>,
 }
 
+/// Asks the backups to sync the log up to its end, and returns that position.
+fn request_sync(store: &Store) -> LogPosition {
+    match mutants::MOVE_FROM_UNSYNCED_SOURCE.is_planted() {
+        true => LogPosition::ZERO,
+        false => store.await_sync(),
+    }
+}
+
 impl Source {
     pub(super) fn begin(store: &Store, order: &Move) -> Result<Self, OrderReply> {
         if !store.begin_outflow(&order.ranges) {
@@ -106,11 +114,9 @@ impl Source {
     /// Lets the disks write their backlog while the ranges are still served, so that the sync within the
     /// freeze is short. Returns whether they have.
     fn sync_backlog(&mut self, store: &Store) -> bool {
-        let end = *self.caught_up_at.get_or_insert_with(|| store.await_sync());
+        let end = *self.caught_up_at.get_or_insert_with(|| request_sync(store));
         let durability = store.durability();
-        durability.awaited_sync().is_none()
-            || durability.synced_position() >= end
-            || mutants::MOVE_FROM_UNSYNCED_SOURCE.is_planted()
+        durability.awaited_sync().is_none() || durability.synced_position() >= end
     }
 
     fn next_part(
@@ -129,7 +135,7 @@ impl Source {
         if pull.is_ready && self.frozen.is_none() && self.is_caught_up() && self.sync_backlog(store)
         {
             self.frozen = Some((now, store.freeze(ranges)));
-            self.frozen_at = store.await_sync();
+            self.frozen_at = request_sync(store);
         }
         // Full parts keep the freeze short.
         let window = pull.window.filter(|_| self.frozen.is_none());
@@ -160,9 +166,7 @@ impl Source {
         if progress.behind > 0 || part.len() >= PART_BYTES {
             return Some(PullReply::Following);
         }
-        if store.durability().synced_position() < self.frozen_at
-            && !mutants::MOVE_FROM_UNSYNCED_SOURCE.is_planted()
-        {
+        if store.durability().synced_position() < self.frozen_at {
             return (!part.is_empty()).then_some(PullReply::Following);
         }
         Some(hand_over(handover, part))

@@ -23,7 +23,14 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         "master/tests/store/syncing.rs: a client gives up before a reboot ends",
     ),
     (backup::SECURED_UNSYNCED, "backup/tests/disk.rs: the replay waits for the same disks"),
-    (ramkeep_client::mutants::DECIDE_UNCONFIRMED, "seeds with tellers and power failures"),
+    (
+        ramkeep_client::mutants::DECIDE_UNCONFIRMED,
+        "client/src/session/commit_state.rs: the power must fail between two syncs",
+    ),
+    (
+        ramkeep_client::mutants::ASSUMPTION_UNCHECKED,
+        "client/src/transaction/attempt.rs: a front seldom trusts a key that others change",
+    ),
     (
         backup::REATTACH_AFTER_REBOOT,
         "backup/tests/restart.rs: scrubbing soon replaces a damaged replica",

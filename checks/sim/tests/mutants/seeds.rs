@@ -57,7 +57,6 @@ const FRONT_FAULTS: &[SeedFault] = &[
     (resp::LATE_PART_UNCHECKED, "damaged", 0),
     (resp::WATCH_UNCHECKED, "counter", 8),
     (resp::PIPELINES_UNORDERED, "out of order", 2),
-    (ramkeep_client::mutants::ASSUMPTION_UNCHECKED, "fronts: ", 0),
     (resp::EVERY_READ_SETTLED, "out of order", 0),
 ];
 
@@ -117,7 +116,6 @@ fn seeds_catch_the_faults_of_expiry() {
 fn seeds_catch_a_transaction_that_the_power_tears() {
     let first = Options { transactions: true, power: true, ..Options::of(0) };
     search(master::VOTE_BEFORE_SYNC, "transactions: ", first);
-    search(ramkeep_client::mutants::DECIDE_UNCONFIRMED, "transactions: ", first);
 }
 
 #[test]
