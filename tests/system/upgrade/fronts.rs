@@ -5,7 +5,7 @@ use std::thread;
 use ramkeep_cluster::blocking::Supervised;
 use ramkeep_cluster::{Announcement, Binary, Up};
 
-use super::binaries::{json, of_commit, up};
+use super::binaries::{json, of_commit, succeeded, up};
 use crate::harness::{self, await_that};
 use crate::redis::client::{Connection, connect};
 
@@ -149,6 +149,9 @@ fn a_front_of_0_1_2_works_beside_commits_in_one_phase_and_leaves_expiring_fields
             old.refuses(&format!("HSET {key} f other"), "");
             assert_eq!(new.ask(&format!("HEXPIRETIME {key} FIELDS 1 f")), "[:4000000000]");
         }
-        assert_eq!(json(&cluster, &["resp", "check"])["damaged"], 0);
+        // The old front leaves sparse nodes, which the check lists before its summary.
+        let checked = succeeded(cluster.binary.run(&["resp", "check", "--json"], b"").unwrap());
+        let summary: serde_json::Value = checked.lines().last().unwrap().parse().unwrap();
+        assert_eq!(summary["damaged"], 0, "{checked}");
     }
 }
