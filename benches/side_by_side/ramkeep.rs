@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use ramkeep_benches::BenchResult;
 use ramkeep_benches::cluster::BenchCluster;
-use ramkeep_benches::process::{connect, resident};
-use ramkeep_cluster::blocking::eventually;
+use ramkeep_benches::process::connect;
 use ramkeep_rpc::{Handshake, Identity, Opened, PeerPrincipal};
 use ramkeep_wire::bytes::Reader;
 use ramkeep_wire::data::{self, Attributes, Item, RejectRules, ResponseItem, Status};
@@ -30,9 +29,6 @@ use crate::workload::{KEY_BYTES, KeysInFlight, key};
 /// Starts one server with a table and, as backups, as many further processes as there are replicas.
 ///
 /// Each of `more_flags` for `up` follows a space.
-///
-/// All of the server's memory is made resident first, as the others' memory is by their first
-/// writes: Ramkeep's log moves on to fresh memory with every write.
 pub(crate) fn start(
     name: &'static str,
     command: Option<&str>,
@@ -43,13 +39,9 @@ pub(crate) fn start(
     let memory = setting.memory;
     let flags = format!(
         "--coordinators 1 --servers 1 --backups {replicas} --replicas {replicas} \
-         --memory {memory} --prefault{more_flags}"
+         --memory {memory}{more_flags}"
     );
     let cluster = BenchCluster::start_from(command, setting.cores, &flags)?;
-    let server = cluster.pids("server")[0];
-    eventually("the server's memory to be resident", || {
-        resident(server).ok().filter(|bytes| *bytes >= memory)
-    })?;
     let table = cluster.run("table create side_by_side")?;
     let status = cluster.run("status")?;
     let mut servers = status["servers"].as_array().into_iter().flatten();
