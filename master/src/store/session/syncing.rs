@@ -12,7 +12,7 @@
 use ramkeep_wire::data::{Item, Op, ResponseItem, Status};
 use ramkeep_wire::envelope::Header;
 use ramkeep_wire::transaction::{
-    Lock, Participant, Prepare, RecordKind, TransactionId, UNSYNCED_VOTE,
+    Change, Lock, Participant, Prepare, RecordKind, TransactionId, UNSYNCED_VOTE,
 };
 use ramkeep_wire::{KeyHash, RpcId, Version};
 
@@ -29,6 +29,10 @@ impl OperationBatch<'_> {
         let is_yes = answer.status == Status::Ok && answer.version > Version(0);
         let locked =
             Prepare::read(item.value).filter(|prepare| is_yes && !prepare.intent.peers.is_empty());
+        if locked.is_some_and(|prepare| prepare.intent.change == Change::Read) {
+            // A front that has the key in its cache sends no read, from which eviction would learn of the use.
+            self.store.uses().record(item.table, hash);
+        }
         if let Some(prepare) = locked.filter(|prepare| !prepare.grace_period.is_zero()) {
             self.grant_grace_period(item, &prepare);
         }
