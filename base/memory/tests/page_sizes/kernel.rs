@@ -29,7 +29,7 @@ pub(crate) fn with_each_page_size(test: impl FnOnce(usize)) {
             .status();
         assert!(compiled.unwrap().success());
         let done = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", name])
+            .args(["--include-ignored", "--exact", name])
             .env("LD_PRELOAD", library)
             .env(EMULATED, page.to_string())
             .output()
