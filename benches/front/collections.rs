@@ -25,10 +25,11 @@ const SIZES: [(&str, usize); 7] = [
     ("16 MiB", (16 << 20) - 4_096),
 ];
 const ELEMENT_BYTES: usize = 100;
-/// Changes of each value that are timed.
-const TIMED: usize = 100;
-/// For each type, the commands that are timed in turn. The first also fills a collection. `#` is the key, `@` an
-/// element and `%` a position.
+/// The rounds in which the sizes take turns, and the changes that are timed in each turn.
+const ROUNDS: u32 = 15;
+const CHANGES_PER_TURN: usize = 15;
+/// For each type, the commands that are timed in turn. They keep a collection at its size, and the first also
+/// fills it. `#` is the key, `@` an element, `&` that element's number and `%` a position.
 const CHANGES: [&[&str]; 7] = [
     &["SETBIT # % 1"],
     &["APPEND # x"],
@@ -36,7 +37,7 @@ const CHANGES: [&[&str]; 7] = [
     &["RPUSH # @", "LPOP #"],
     &["SADD # @", "SREM # @"],
     &["ZADD # % @", "ZREM # @"],
-    &["XADD # * f @"],
+    &["XADD # &-1 f @", "XDEL # &-1"],
 ];
 
 /// Flags of the parts that use a disk.
@@ -73,32 +74,46 @@ async fn change(
 ) -> BenchResult<()> {
     let command = command
         .replace('#', &format!("value{size}"))
+        .replace('&', &element.to_string())
         .replace('@', &format!("{element:0ELEMENT_BYTES$}"));
     front.ask(&command.replace('%', &position.to_string())).await?.bytes().map(drop)
 }
 
-/// The median microseconds of the commands on a value of this size.
-async fn time_changes(front: &Connection, commands: &[&str], size: usize) -> BenchResult<f64> {
-    let key = format!("value{size}");
-    let is_string = !commands[0].contains('@');
-    let positions = if is_string { 8 * size } else { size / ELEMENT_BYTES };
-    if is_string {
+/// Creates a value of this size, and returns the number of its positions.
+async fn fill(front: &Connection, command: &str, size: usize) -> BenchResult<usize> {
+    if !command.contains('@') {
+        let key = format!("value{size}");
         front.call(&[b"SET", key.as_bytes(), &vec![0; size]]).await?.bytes()?;
-    } else {
-        for some in Vec::from_iter(0..positions).chunks(1_024) {
-            try_join_all(some.iter().map(|at| change(front, commands[0], size, *at, *at))).await?;
-        }
+        return Ok(8 * size);
     }
-    let mut times = Vec::new();
-    for number in 0..TIMED {
-        for command in commands {
-            let began = Instant::now();
-            change(front, command, size, positions + number, number * 15_485_863 % positions)
-                .await?;
-            times.push(began.elapsed().as_secs_f64() * 1e6);
-        }
+    let positions = size / ELEMENT_BYTES;
+    for some in Vec::from_iter(0..positions).chunks(1_024) {
+        try_join_all(some.iter().map(|at| change(front, command, size, *at, *at))).await?;
     }
-    Ok(median(times))
+    Ok(positions)
+}
+
+/// The median microseconds of the commands on a value of each size.
+async fn time_changes(front: &Connection, commands: &[&str]) -> BenchResult<Vec<f64>> {
+    let mut values = Vec::new();
+    for (_, size) in SIZES {
+        values.push((size, fill(front, commands[0], size).await?));
+    }
+    let mut numbers = 0_usize..;
+    let rounds = in_turns(ROUNDS, &values, async |&(size, positions)| {
+        let mut times = Vec::new();
+        for number in numbers.by_ref().take(CHANGES_PER_TURN) {
+            let position = number * 15_485_863 % positions;
+            for command in commands {
+                let began = Instant::now();
+                change(front, command, size, positions + number, position).await?;
+                times.push(began.elapsed().as_secs_f64() * 1e6);
+            }
+        }
+        Ok(median(times))
+    })
+    .await?;
+    Ok(rounds.iter().map(|series| series.median(|time| *time)).collect())
 }
 
 pub(crate) async fn of_sizes(args: &DiskArgs) -> BenchResult<()> {
@@ -112,12 +127,9 @@ pub(crate) async fn of_sizes(args: &DiskArgs) -> BenchResult<()> {
             for (address, setup) in fronts.into_iter().zip(["tmpfs", "disk, fast commits", "disk"])
             {
                 let front = Connection::over(connect(address)?)?;
-                let mut times = Vec::new();
-                for (_, size) in SIZES {
-                    times.push(time_changes(&front, commands, size).await?);
-                    front.ask("FLUSHDB").await?.bytes()?;
-                    await_empty(&front).await?;
-                }
+                let times = time_changes(&front, commands).await?;
+                front.ask("FLUSHDB").await?.bytes()?;
+                await_empty(&front).await?;
                 let worst = times.iter().copied().fold(0.0, f64::max) / times[0];
                 let cells = Vec::from_iter(times.iter().map(|time| format!("{time:.0}")));
                 println!("| {names} | {setup} | {} | {worst:.1} |", cells.join(" | "));
@@ -129,7 +141,7 @@ pub(crate) async fn of_sizes(args: &DiskArgs) -> BenchResult<()> {
     Ok(())
 }
 
-/// Waits until the parts of the last value are removed, so that this work disturbs no measurement.
+/// Waits until the parts of the last values are removed, so that this work disturbs no measurement.
 async fn await_empty(front: &Connection) -> BenchResult<()> {
     for _ in 0..600 {
         if front.ask("INFO memory").await?.text()?.lines().any(|line| line == "used_memory:0") {
