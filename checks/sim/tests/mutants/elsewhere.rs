@@ -32,6 +32,10 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         "client/src/transaction/attempt.rs: a front seldom trusts a key that others change",
     ),
     (
+        ramkeep_resp::mutants::BATCH_DROPS_CHANGES,
+        "services/resp/src/data/batch.rs: no command that succeeds drops its collection",
+    ),
+    (
         backup::REATTACH_AFTER_REBOOT,
         "backup/tests/restart.rs: scrubbing soon replaces a damaged replica",
     ),

@@ -69,6 +69,7 @@ const fn internal(
         native: None,
         database: None,
         blocks: None,
+        adds_to: None,
     }
 }
 

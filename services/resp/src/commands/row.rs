@@ -9,7 +9,7 @@ use super::keys::FlushScope;
 use super::name::CommandName;
 use super::streams::reads::StreamRead;
 use super::strings::Sign;
-use crate::data::{CommandResult, KeyLookups, Keyspace, TopicKind, each};
+use crate::data::{CommandResult, KeyLookups, KeyType, Keyspace, TopicKind, each};
 use crate::limits::MOVE_SLACK;
 use crate::protocol::numbers::integer;
 
@@ -195,6 +195,9 @@ pub struct Command {
     pub database: Option<DatabaseUse>,
     /// How the command blocks, if it can.
     pub blocks: Option<BlockingForm>,
+    /// The type of its key, if it only adds or replaces elements there. Such commands can share an open
+    /// collection, so the handler must open it once, and use no other key.
+    pub adds_to: Option<KeyType>,
 }
 
 impl Command {
@@ -237,26 +240,34 @@ impl Command {
     /// # Errors
     /// If the command fails or needs more objects. It has changed nothing then.
     pub fn run(&self, keyspace: &mut Keyspace, request: &[Bytes]) -> CommandResult {
-        let Runner::Data(run) = self.runner else {
-            return Err("This Redis command is not allowed from script".into());
-        };
         let slack = match self.effect {
             KeyEffect::Removes => Some(usize::MAX),
             KeyEffect::Moves => Some(MOVE_SLACK),
             _ => None,
         };
         keyspace.atomically(slack, |keyspace| {
-            let bytes = request.iter().map(|word| word.len() + SCRATCH_PER_WORD);
-            keyspace.meter.take(1, bytes.sum())?;
             let mut lookups = KeyLookups::default();
-            if self.effect != KeyEffect::Replaces {
-                let found = each(self.keys_of(request), |key| Ok(keyspace.get(key)?.is_some()))?;
-                lookups =
-                    KeyLookups::of(found.into_iter().filter(|_| self.effect == KeyEffect::Reads));
+            if self.effect != KeyEffect::Replaces && matches!(self.runner, Runner::Data(_)) {
+                each(self.keys_of(request), |key| {
+                    lookups = lookups.and(KeyLookups::of([keyspace.get(key)?.is_some()]));
+                    Ok(())
+                })?;
             }
-            let reply = run(keyspace, Args::new(self.name, request))?;
-            keyspace.lookups = keyspace.lookups.and(lookups);
+            let reply = self.call_handler(keyspace, request)?;
+            if self.effect == KeyEffect::Reads {
+                keyspace.lookups = keyspace.lookups.and(lookups);
+            }
             Ok(reply)
         })
+    }
+
+    /// Calls its function on data. After an error the caller must roll back.
+    pub(crate) fn call_handler(&self, keyspace: &mut Keyspace, request: &[Bytes]) -> CommandResult {
+        let Runner::Data(run) = self.runner else {
+            return Err("This Redis command is not allowed from script".into());
+        };
+        let bytes = request.iter().map(|word| word.len() + SCRATCH_PER_WORD);
+        keyspace.meter.take(1, bytes.sum())?;
+        run(keyspace, Args::new(self.name, request))
     }
 }

@@ -24,7 +24,7 @@ use super::{
     bitfields, bitmaps, blocking, channels, expiry, field_expiry, hashes, hyperloglog, keys, lcs,
     lists, members, server, sets, sort, strings,
 };
-use crate::data::KeyType::{Hash, List, Set, SortedSet};
+use crate::data::KeyType::{Hash, List, Set, SortedSet, Stream};
 use crate::data::TopicKind::{Channel, Glob, Shard};
 
 const NONE: Keys = Keys::None;
@@ -51,7 +51,7 @@ macro_rules! runner {
 }
 
 /// Makes a [`Command`] of each row `name arity effect keys => runner;`. One of the optional fields
-/// `native`, `database` and `blocks` may follow the runner.
+/// `native`, `database`, `blocks` and `adds_to` may follow the runner.
 macro_rules! commands {
     ($(
         $name:ident $arity:literal $effect:ident $keys:ident
@@ -68,6 +68,7 @@ macro_rules! commands {
                 native: None,
                 database: None,
                 blocks: None,
+                adds_to: None,
             }
         },)+]
     };
@@ -146,17 +147,17 @@ const KEYS: &[Command] = commands! {
 };
 
 const HASHES: &[Command] = commands! {
-    hset         -4 Writes  ONE => hashes::hset(Overwrite);
-    hmset        -4 Writes  ONE => hashes::hmset();
-    hsetnx        4 Writes  ONE => hashes::hset(Keep);
+    hset         -4 Writes  ONE => hashes::hset(Overwrite), adds_to: Hash;
+    hmset        -4 Writes  ONE => hashes::hmset(), adds_to: Hash;
+    hsetnx        4 Writes  ONE => hashes::hset(Keep), adds_to: Hash;
     hget          3 Reads   ONE => hashes::hget();
     hmget        -3 Reads   ONE => hashes::hmget();
     hstrlen       3 Reads   ONE => hashes::hstrlen();
     hgetall       2 Reads   ONE => hashes::hgetall();
     hkeys         2 Reads   ONE => hashes::hkeys();
     hvals         2 Reads   ONE => hashes::hvals();
-    hincrby       4 Writes  ONE => hashes::hincrby();
-    hincrbyfloat  4 Writes  ONE => hashes::hincrbyfloat();
+    hincrby       4 Writes  ONE => hashes::hincrby(), adds_to: Hash;
+    hincrbyfloat  4 Writes  ONE => hashes::hincrbyfloat(), adds_to: Hash;
     hdel         -3 Removes ONE => members::remove(Hash);
     hexists       3 Reads   ONE => members::has(Hash);
     hlen          2 Reads   ONE => members::len(Hash);
@@ -180,10 +181,10 @@ const FIELD_EXPIRY: &[Command] = commands! {
 };
 
 const LISTS: &[Command] = commands! {
-    lpush     -3 Writes  ONE     => lists::push(Left, Always);
-    rpush     -3 Writes  ONE     => lists::push(Right, Always);
-    lpushx    -3 Writes  ONE     => lists::push(Left, IfExists);
-    rpushx    -3 Writes  ONE     => lists::push(Right, IfExists);
+    lpush     -3 Writes  ONE     => lists::push(Left, Always), adds_to: List;
+    rpush     -3 Writes  ONE     => lists::push(Right, Always), adds_to: List;
+    lpushx    -3 Writes  ONE     => lists::push(Left, IfExists), adds_to: List;
+    rpushx    -3 Writes  ONE     => lists::push(Right, IfExists), adds_to: List;
     lpop      -2 Removes ONE     => lists::pop(Left);
     rpop      -2 Removes ONE     => lists::pop(Right);
     lmpop     -4 Removes COUNTED => lists::lmpop();
@@ -200,7 +201,7 @@ const LISTS: &[Command] = commands! {
 };
 
 const SETS: &[Command] = commands! {
-    sadd        -3 Writes  ONE     => sets::sadd();
+    sadd        -3 Writes  ONE     => sets::sadd(), adds_to: Set;
     srem        -3 Removes ONE     => members::remove(Set);
     spop        -2 Removes ONE     => sets::spop();
     smove        4 Moves   TWO     => sets::smove();
@@ -220,8 +221,8 @@ const SETS: &[Command] = commands! {
 };
 
 const SORTED_SETS: &[Command] = commands! {
-    zadd             -4 Writes  ONE     => sorted_sets::zadd();
-    zincrby           4 Writes  ONE     => sorted_sets::zincrby();
+    zadd             -4 Writes  ONE     => sorted_sets::zadd(), adds_to: SortedSet;
+    zincrby           4 Writes  ONE     => sorted_sets::zincrby(), adds_to: SortedSet;
     zrem             -3 Removes ONE     => sorted_sets::zrem();
     zscore            3 Reads   ONE     => sorted_sets::zscore();
     zmscore          -3 Reads   ONE     => sorted_sets::zmscore();
@@ -266,7 +267,7 @@ const BLOCKING: &[Command] = commands! {
 };
 
 const STREAMS: &[Command] = commands! {
-    xadd       -5 Writes  ONE    => streams::xadd();
+    xadd       -5 Writes  ONE    => streams::xadd(), adds_to: Stream;
     xtrim      -4 Removes ONE    => streams::xtrim();
     xdel       -3 Removes ONE    => streams::xdel();
     xlen        2 Reads   ONE    => streams::xlen();

@@ -9,6 +9,7 @@ use ramkeep_wire::access::Rights;
 use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 use ramkeep_wire::{Micros, ProtocolVersion};
 
+use super::batching::CommandBatch;
 use super::host::wall_micros;
 use super::jobs::SubmittedJob;
 use super::key_cache::CacheUpdates;
@@ -126,26 +127,7 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
             predicted.iter().for_each(|db_key| self.keyspace.want(db_key.clone()));
         }
         self.fetch().await?;
-        let mut all = Vec::with_capacity(jobs.len());
-        let began = self.timing.slice_began;
-        for submitted in jobs {
-            if !all.is_empty() {
-                // This time is at most one slice old, and saves reading the clock.
-                let now = self.timing.slice_began;
-                if self.replied > GROUP_REPLIES || now.since(began) > GROUP_TIME {
-                    break;
-                }
-                self.timing.holds_up_since = Some(now);
-            }
-            self.timing.running = Some(submitted);
-            self.timing.walks = 0;
-            let SubmittedJob { job, caller, .. } = submitted;
-            self.keyspace.has_blocked = caller.blocking.get() == BlockingStage::Blocked;
-            all.push(match caller.has_cancelled_blocking() {
-                true => Some((vec![Reply::NullArray], job.db)),
-                false => self.job(job).await?,
-            });
-        }
+        let all = self.run_jobs(jobs).await?;
         self.ignore_unused(jobs, predicted).await?;
         self.write().await?;
         let is_like_plain_writes = !self.keyspace.changes_large_collection
@@ -158,6 +140,56 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
             self.transaction.extend_deadline(self.front.host.now() + POP_COMMIT_TIMEOUT);
         }
         Ok(all)
+    }
+
+    /// Runs the first jobs, until they have taken long or their replies are large.
+    async fn run_jobs(
+        &mut self,
+        jobs: &'a [SubmittedJob],
+    ) -> Result<Vec<JobOutcome>, CommandFault> {
+        let mut all = Vec::with_capacity(jobs.len());
+        let began = self.timing.slice_began;
+        // The jobs below this index belong to a batch that has failed.
+        let mut unbatched = 0;
+        while let rest @ [submitted, ..] = &jobs[all.len()..] {
+            if !all.is_empty() {
+                // This time is at most one slice old, and saves reading the clock.
+                let now = self.timing.slice_began;
+                if self.replied > GROUP_REPLIES || now.since(began) > GROUP_TIME {
+                    break;
+                }
+                self.timing.holds_up_since = Some(now);
+            }
+            self.timing.running = Some(submitted);
+            self.timing.walks = 0;
+            let SubmittedJob { job, caller, .. } = submitted;
+            self.keyspace.has_blocked = caller.blocking.get() == BlockingStage::Blocked;
+            if caller.has_cancelled_blocking() {
+                all.push(Some((vec![Reply::NullArray], job.db)));
+            } else if all.len() >= unbatched
+                && let Some(batch) = CommandBatch::of(rest)
+            {
+                let Some(replies) = batch.run(self).await? else {
+                    unbatched = all.len() + batch.len();
+                    continue;
+                };
+                for reply in replies {
+                    self.charge_reply(&reply)?;
+                    all.push(Some((vec![reply], job.db)));
+                }
+            } else {
+                all.push(self.job(job).await?);
+            }
+        }
+        Ok(all)
+    }
+
+    fn charge_reply(&mut self, reply: &Reply) -> Result<(), CommandFault> {
+        self.replied += reply.size();
+        if self.replied > MAX_READ {
+            return Err(read_limit_error());
+        }
+        Ok(self.keyspace.meter.hold(reply.memory())?)
     }
 
     /// Removes hints, and unused keys that were prefetched for scripts, from the read set.
@@ -213,11 +245,7 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
                 // The connection answers these after the commit.
                 Runner::Session(_) => Reply::Null,
             };
-            self.replied += reply.size();
-            if self.replied > MAX_READ {
-                return Err(read_limit_error());
-            }
-            self.keyspace.meter.hold(reply.memory())?;
+            self.charge_reply(&reply)?;
             replies.push(reply);
         }
         Ok(Some((replies, self.keyspace.db)))

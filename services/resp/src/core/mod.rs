@@ -3,6 +3,7 @@
 //! the simulator runs it as it ships.
 
 mod attempt;
+mod batching;
 mod blocking;
 pub mod collections;
 mod collector;

@@ -13,6 +13,7 @@ use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::checksum::crc32c;
 use ramkeep_wire::{KeyHasher, TableId};
 
+use super::batch::BatchState;
 use super::field_deadlines::FieldDeadlines;
 use super::format::{read_number, write_number};
 use super::tree::{Tree, damaged};
@@ -141,6 +142,10 @@ impl Collection {
 
     /// Opens the collection of a key, or an empty one if the key is absent.
     pub(crate) fn open(keyspace: &mut Keyspace, key: &Bytes, kind: KeyType) -> CommandResult<Self> {
+        if let Some(held) = keyspace.batch.lend() {
+            assert!(held.key == key && held.kind == kind, "a batch has one collection");
+            return Ok(held);
+        }
         let mut opened = match keyspace.get(key)? {
             Some(object) => {
                 let saved = keyspace.last_saved.take_if(|(value, _)| *value == object.value);
@@ -176,9 +181,12 @@ impl Collection {
         })
     }
 
-    /// Writes the collection if it has changed. An empty one is removed.
+    /// Writes the collection if it has changed. An empty one is removed. A batch writes it at its end.
     pub(crate) fn save(mut self, keyspace: &mut Keyspace) -> CommandResult<()> {
-        if !self.is_changed {
+        if matches!(keyspace.batch, BatchState::Lent) {
+            keyspace.batch = BatchState::Held(self);
+            return Ok(());
+        } else if !self.is_changed {
             return Ok(());
         }
         if self.overdue > 0 {

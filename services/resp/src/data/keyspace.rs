@@ -16,6 +16,7 @@ use foldhash::HashMap;
 use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 
+use super::batch::BatchState;
 use super::field_deadlines;
 use super::part_cache::PartCache;
 use super::placement::PartPlacement;
@@ -172,6 +173,7 @@ pub struct Keyspace {
     pub(crate) part_cache: Option<Rc<PartCache>>,
     /// The last root with parts that was saved, and its decoded nodes. The next command often needs them.
     pub(super) last_saved: Option<(Bytes, CollectionRoot)>,
+    pub(super) batch: BatchState,
     read: HashMap<DbKey, FetchedObject>,
     read_bytes: usize,
     changes: Changes,
@@ -213,6 +215,7 @@ impl Keyspace {
             meter: Meter::new(memory),
             part_cache: None,
             last_saved: None,
+            batch: BatchState::Idle,
             read: HashMap::default(),
             read_bytes: 0,
             changes: Changes::default(),

@@ -1,5 +1,6 @@
 //! How Redis keys and values are kept in objects.
 
+mod batch;
 mod channel_log;
 mod collection;
 mod directory;
@@ -25,6 +26,7 @@ mod stream_groups;
 mod strings;
 mod tree;
 
+pub(crate) use batch::run_on_open_collection;
 pub use channel_log::{CHANNELS, LOG_HEAD, LogEnd, PublishedMessage, TopicKind};
 pub use collection::{Collection, Registration};
 pub use directory::{DirectoryBucket, TopicCount};

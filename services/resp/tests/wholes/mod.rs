@@ -1,6 +1,7 @@
 //! Exports, loads and repairs of large collections, with writers, collectors and deaths between any two of
 //! their round trips. The same cluster shows how short pipelines run.
 
+mod batches;
 mod checking;
 mod collecting;
 mod host;
