@@ -52,7 +52,9 @@ pub(super) fn hset(
     let pairs = args.pairs()?;
     let mut hash = Collection::open(keyspace, key, KeyType::Hash)?;
     let before = hash.len();
-    hash.get_all(keyspace, pairs.iter().map(|[field, _]| field))?;
+    if pairs.len() > 1 && !hash.is_packed() {
+        hash.get_all(keyspace, pairs.iter().map(|[field, _]| field))?;
+    }
     for [field, new] in pairs {
         update(keyspace, &mut hash, field, |old| {
             let is_set = old.is_none() || existing == Existing::Overwrite;

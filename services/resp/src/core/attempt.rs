@@ -20,9 +20,7 @@ use super::{
     JobOutcome, Step, User, collector,
 };
 use crate::commands::{Command, DatabaseUse, KeyEffect, Keys, Runner, SessionCommand};
-use crate::data::{
-    CHANNELS, DbKey, Keyspace, ObjectChange, REGISTRY, Stop, client_key, object_key,
-};
+use crate::data::{CHANNELS, DbKey, Keyspace, ObjectChange, REGISTRY, Stop, object_key, part_of};
 use crate::limits::{DATABASES, MAX_READ, POP_COMMIT_TIMEOUT};
 use crate::mutants;
 use crate::protocol::Reply;
@@ -312,7 +310,8 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
             if count % CHANGES_PER_SLICE == 0 {
                 host.pause().await;
             }
-            if let (ObjectChange::Put(part), None) = (change, client_key(key)) {
+            let is_part = part_of(key).is_some();
+            if is_part && let ObjectChange::Put(part) = change {
                 self.front.parts.keep(db_key, &part.value);
             }
             let user = if *db == REGISTRY { &User::Trusted } else { self.user };
@@ -325,7 +324,7 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
             } else {
                 self.transaction.put_shared(&table.handle, key.clone(), pending(host, change));
             }
-            if self.front.keys.outdate(table.id, key) {
+            if !is_part && self.front.keys.outdate(table.id, key) {
                 let object = match change {
                     ObjectChange::Remove => None,
                     ObjectChange::Put(object) | ObjectChange::PutKeepingTtl(object) => {

@@ -113,7 +113,7 @@ impl<H: FrontHost> JobAttempt<'_, H> {
             for ((db_key, stamp), object) in some.iter().zip(objects) {
                 match (&object, stamp) {
                     (Some(part), Some(stamp)) if has_stamp(&part.value, *stamp) => {
-                        self.front.parts.keep(db_key, &part.value);
+                        self.front.parts.keep_copy(db_key, &part.value);
                     }
                     // The part may be newer than its key.
                     _ if !are_keys && !mutants::LATE_PART_UNCHECKED.is_planted() => {

@@ -354,6 +354,27 @@ impl Collection {
         ranks: Range<u64>,
         new: Vec<Entry>,
     ) -> CommandResult<Vec<Entry>> {
+        self.check_lengths(&new)?;
+        if ranks.is_empty() && new.is_empty() {
+            return Ok(new);
+        }
+        self.is_changed = true;
+        self.tree.splice(keyspace, ranks, &new)
+    }
+
+    /// Replaces entries that the caller has read already.
+    pub(super) fn replace(
+        &mut self,
+        keyspace: &mut Keyspace,
+        ranks: Range<u64>,
+        new: &[Entry],
+    ) -> CommandResult<()> {
+        self.check_lengths(new)?;
+        self.is_changed = true;
+        self.tree.replace(keyspace, ranks, new)
+    }
+
+    fn check_lengths(&self, new: &[Entry]) -> CommandResult<()> {
         let is_too_long = |value: &Bytes| {
             value.len() > MAX_STRING
                 && self.kind != KeyType::Stream
@@ -365,11 +386,7 @@ impl Collection {
                 format!("an element of a list or a hash has at most {MAX_STRING} bytes").into()
             );
         }
-        if ranks.is_empty() && new.is_empty() {
-            return Ok(new);
-        }
-        self.is_changed = true;
-        self.tree.splice(keyspace, ranks, &new)
+        Ok(())
     }
 
     /// Sets or removes the entry of a key. Returns its old value.
@@ -380,8 +397,10 @@ impl Collection {
         value: Option<Bytes>,
     ) -> CommandResult<Option<Bytes>> {
         let (at, old) = self.rank(keyspace, &key)?;
-        let new = Vec::from_iter(value.map(|value| Entry { key: key.into(), value }));
-        self.splice(keyspace, at..at + u64::from(old.is_some()), new)?;
+        let new = value.map(|value| Entry { key: key.into(), value });
+        if old.is_some() || new.is_some() {
+            self.replace(keyspace, at..at + u64::from(old.is_some()), new.as_slice())?;
+        }
         Ok(old)
     }
 

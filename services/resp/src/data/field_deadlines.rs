@@ -155,7 +155,7 @@ impl FieldDeadlines {
         for (key, value) in entries.into_iter().flatten() {
             let (at, had) = tree.rank(keyspace, &key)?;
             let entry = value.map(|value| Entry { key: key.into(), value });
-            tree.splice(keyspace, at..at + u64::from(had.is_some()), entry.as_slice())?;
+            tree.replace(keyspace, at..at + u64::from(had.is_some()), entry.as_slice())?;
         }
         self.count = self.count + u64::from(new.is_some()) - u64::from(old.is_some());
         Ok(old)

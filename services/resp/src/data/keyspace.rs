@@ -345,9 +345,13 @@ impl Keyspace {
 
     /// Stores a fetched object. The meter records whether it fits.
     pub fn supply(&mut self, db_key: DbKey, object: Option<StoredValue>) {
+        self.record_read(db_key, object, false);
+    }
+
+    fn record_read(&mut self, db_key: DbKey, object: Option<StoredValue>, is_used: bool) {
         let bytes = size(&db_key, object.as_ref());
         self.read_bytes += bytes;
-        self.read.insert(db_key, FetchedObject { object, is_used: false });
+        self.read.insert(db_key, FetchedObject { object, is_used });
         let _ = self.meter.hold(bytes);
     }
 
@@ -481,8 +485,8 @@ impl Keyspace {
     ) -> CommandResult<Option<Bytes>> {
         let known = self.known(&db_key).or_else(|| {
             let cached = self.part_cache.as_ref()?.get(&db_key, stamp?)?;
-            self.supply(db_key.clone(), Some(cached));
-            self.known(&db_key)
+            self.record_read(db_key.clone(), Some(cached.clone()), true);
+            Some(Some(cached))
         });
         let known = known.map(|object| Some(object?.value));
         self.meter.work(LOOKUP_STEPS)?;

@@ -71,9 +71,8 @@ impl MergePass<'_> {
             let mut below = self.tree.take(self.keyspace, child)?;
             self.visit(&mut below)?;
             // A merge can put a longer key into the node, which may then need a split.
-            let nodes = split(below, self.keyspace.node_bytes);
             let mut entries = Vec::new();
-            self.tree.store_instead(self.keyspace, &[child], nodes, &mut entries)?;
+            self.tree.store_again(self.keyspace, child, below, &mut entries)?;
             node.replace(at..at + 1, &entries);
         }
         Ok(())

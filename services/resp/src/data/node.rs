@@ -18,6 +18,8 @@ const LONG: u64 = 1 << 32;
 pub(super) const CHILD_LEN: usize = 20;
 /// Size penalty for each entry, because every command parses the entries of its nodes.
 const ENTRY_BYTES: usize = 22;
+/// Most nodes have fewer entries. Their spans stay below 1 KiB, up to which glibc caches allocations.
+const USUAL_ENTRIES: usize = 48;
 
 /// An element of a collection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -62,6 +64,7 @@ pub(super) struct TreeNode {
 }
 
 impl Child {
+    #[inline]
     fn read(mut bytes: &[u8], level: u64) -> Self {
         Self { number: bytes.get_u32(), count: bytes.get_u64(), stamp: bytes.get_u64(), level }
     }
@@ -84,6 +87,7 @@ impl Child {
 pub(super) fn write_long_entry(key: &[u8], pieces: &[Child], out: &mut Vec<u8>) {
     write_bytes(out, key);
     write_number(out, LONG + (pieces.len() * CHILD_LEN) as u64);
+    out.reserve(pieces.len() * CHILD_LEN);
     pieces.iter().for_each(|piece| piece.write(out));
 }
 
@@ -127,7 +131,7 @@ impl EntrySpan {
 impl TreeNode {
     /// The node with these entries, or the piece with these bytes. `None` if they are malformed.
     fn parse(level: u64, body: Bytes) -> Option<Self> {
-        let mut spans = Vec::with_capacity((body.len() / CHILD_LEN).min(96));
+        let mut spans = Vec::with_capacity((body.len() / CHILD_LEN).min(USUAL_ENTRIES));
         let mut start = if level == PIECE { body.len() } else { 0 };
         while start < body.len() {
             let span = EntrySpan::read(&body, start)?;
@@ -230,6 +234,35 @@ impl TreeNode {
         u64::from_be_bytes(*count.expect("the entry has a child"))
     }
 
+    /// The entry of an inner node that has the element of this rank, or else the last entry. Returns it with
+    /// the rank of its first element. The search begins at the nearer end, where lists and streams change.
+    pub(super) fn entry_with(&self, rank: u64) -> (usize, u64) {
+        if rank < self.count / 2 {
+            let mut at = 0;
+            let mut first = 0;
+            while first + self.count_below(at) <= rank {
+                first += self.count_below(at);
+                at += 1;
+            }
+            return (at, first);
+        }
+        let mut at = self.len() - 1;
+        let mut first = self.count - self.count_below(at);
+        while first > rank {
+            at -= 1;
+            first -= self.count_below(at);
+        }
+        (at, first)
+    }
+
+    /// The elements below the entries in front of this one.
+    pub(super) fn count_before(&self, at: usize) -> u64 {
+        match at < self.len() / 2 {
+            true => self.count_of(0..at),
+            false => self.count - self.count_of(at..self.len()),
+        }
+    }
+
     /// The byte ranges of these entries' references to parts.
     fn references(&self, entries: Range<usize>) -> impl DoubleEndedIterator<Item = Range<usize>> {
         let all = self.spans[entries].iter();
@@ -244,6 +277,12 @@ impl TreeNode {
         let level = self.level.checked_sub(1).unwrap_or(PIECE);
         let all = self.references(entries).flat_map(|value| self.body[value].chunks(CHILD_LEN));
         all.map(move |bytes| Child::read(bytes, level))
+    }
+
+    /// The pieces of a long entry.
+    pub(super) fn pieces(&self, at: usize) -> Vec<Child> {
+        let (all, _) = self.body[self.spans[at].value()].as_chunks::<CHILD_LEN>();
+        all.iter().map(|bytes| Child::read(bytes, PIECE)).collect()
     }
 
     /// All parts that it names.
@@ -295,9 +334,16 @@ impl TreeNode {
         let end = self.start(entries.end);
         let kept = self.len() - entries.len();
         self.count -= self.count_of(entries.clone());
-        self.body = [&self.body[..start], new, &self.body[end..]].concat().into();
-        for span in &mut self.spans[entries.end..] {
-            *span = span.moved(end, start + new.len());
+        if new.len() == end - start {
+            // This copies the bytes only if they are shared.
+            let mut body = Vec::from(std::mem::take(&mut self.body));
+            body[start..end].copy_from_slice(new);
+            self.body = body.into();
+        } else {
+            self.body = [&self.body[..start], new, &self.body[end..]].concat().into();
+            for span in &mut self.spans[entries.end..] {
+                *span = span.moved(end, start + new.len());
+            }
         }
         let read = |at| EntrySpan::read(&self.body[..start + new.len()], at);
         let spans = std::iter::successors(read(start), |last| read(last.end as usize));

@@ -38,6 +38,14 @@ impl PartCache {
         Some(StoredValue { value, ..StoredValue::default() })
     }
 
+    /// Keeps a copy of a part that was read, so that it does not pin the buffer of a reply.
+    pub(crate) fn keep_copy(&self, db_key: &DbKey, value: &[u8]) {
+        if value.len() <= MAX_PART_BYTES {
+            self.keep(db_key, &Bytes::copy_from_slice(value));
+        }
+    }
+
+    /// Keeps a part that has a buffer of its own.
     pub(crate) fn keep(&self, db_key: &DbKey, value: &Bytes) {
         if value.len() > MAX_PART_BYTES {
             return;
@@ -46,8 +54,7 @@ impl PartCache {
             self.parts.take();
             self.bytes.set(0);
         }
-        // Copy the value, so that it does not pin a larger buffer.
-        let old = self.parts.borrow_mut().insert(db_key.clone(), Bytes::copy_from_slice(value));
+        let old = self.parts.borrow_mut().insert(db_key.clone(), value.clone());
         self.bytes.update(|bytes| bytes + size(value) - old.as_ref().map_or(0, size));
     }
 }

@@ -45,7 +45,7 @@ impl Tree {
         let node = self.node(leaf);
         let mut entry = node.entry(at);
         if node.is_long(at) {
-            let pieces = Vec::from_iter(node.children_of(at..at + 1));
+            let pieces = node.pieces(at);
             entry.value = self.join(keyspace, &pieces)?;
         }
         Ok(entry)
@@ -61,9 +61,12 @@ impl Tree {
             each(pieces, |piece| self.load(keyspace, *piece))?;
             keyspace.meter.take(1, length(pieces))?;
             keyspace.meter.work(length(pieces))?;
-            let all =
-                Vec::from_iter(pieces.iter().map(|piece| &self.nodes[&piece.number].body[..]));
-            self.joined = (pieces.to_vec(), all.concat().into());
+            let body = |piece: &Child| &self.nodes[&piece.number].body;
+            let joined = match pieces {
+                [only] => body(only).clone(),
+                _ => Vec::from_iter(pieces.iter().map(|piece| &body(piece)[..])).concat().into(),
+            };
+            self.joined = (pieces.to_vec(), joined);
         }
         Ok(self.joined.1.clone())
     }
@@ -107,7 +110,7 @@ impl Tree {
     /// The pieces of a long string. There is at least one.
     pub(super) fn string_pieces(&self) -> CommandResult<Vec<Child>> {
         let is_string = self.root.len() == 1 && self.root.is_long(0);
-        is_string.then(|| self.root.children().collect()).ok_or_else(damaged)
+        is_string.then(|| self.root.pieces(0)).ok_or_else(damaged)
     }
 
     /// Replaces a range of a long string's pieces by new bytes.
@@ -117,7 +120,7 @@ impl Tree {
         old: Range<usize>,
         new: &Bytes,
     ) -> CommandResult<()> {
-        let mut pieces = Vec::from_iter(self.root.children());
+        let mut pieces = self.string_pieces().unwrap_or_else(|_| self.root.children().collect());
         pieces[old.clone()].iter().for_each(|piece| self.release(keyspace, piece.number));
         pieces.splice(old, self.cut(keyspace, new, STRING_PIECE_BYTES)?);
         let mut entry = Vec::new();

@@ -175,7 +175,7 @@ impl OpenStream {
         let old = self.len..self.len + u64::from(self.stored.replace(self.state).is_some());
         self.len += new.len() as u64;
         new.push(Entry { key: STATE.into(), value: self.state.to_bytes() });
-        self.tree.splice(keyspace, old, new).map(drop)
+        self.tree.replace(keyspace, old, &new)
     }
 
     /// Adds an entry whose id is above the last.

@@ -11,12 +11,13 @@
 //! 4. Nodes are split and merged by their [fill](super::fill), so the height is logarithmic. A stored tree may
 //!    have any shape up to [`MAX_LEVEL`], and no result depends on its shape (SAFETY 110).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
+use foldhash::HashMap;
 
-use super::fill::{is_sparse, split};
+use super::fill::{is_overfull, is_sparse, split};
 use super::format::{object_key, read_number, write_number};
 use super::merging::merge_sparse_nodes;
 use super::node::{Child, PIECE, TreeNode};
@@ -55,7 +56,7 @@ pub(super) struct Tree {
     /// The part with more free numbers, or 0.
     pub(super) more_free: u32,
     pub(super) root: TreeNode,
-    pub(super) nodes: BTreeMap<u32, TreeNode>,
+    pub(super) nodes: HashMap<u32, TreeNode>,
     changed: BTreeSet<u32>,
     /// Whether a changed node may need a merge.
     has_sparse_nodes: bool,
@@ -116,8 +117,9 @@ impl Tree {
     }
 
     fn into_parts(mut self) -> (Self, Vec<Vec<u8>>) {
-        self.changed.clear();
-        let parts = std::mem::take(&mut self.nodes).into_values().map(|node| node.to_part());
+        let mut nodes = std::mem::take(&mut self.nodes);
+        let numbers = std::mem::take(&mut self.changed).into_iter();
+        let parts = numbers.map(|number| nodes.remove(&number).expect(FRESH).to_part());
         (self, parts.collect())
     }
 
@@ -170,6 +172,7 @@ impl Tree {
         if self.nodes.len() > MAX_KEPT_NODES {
             self.nodes.clear();
         }
+        self.nodes.shrink_to(MAX_KEPT_NODES);
         self.changed.clear();
         Self { has_sparse_nodes: false, joined: Default::default(), ..self }
     }
@@ -211,13 +214,15 @@ impl Tree {
     }
 
     pub(super) fn load(&mut self, keyspace: &mut Keyspace, child: Child) -> CommandResult<()> {
-        if !self.nodes.contains_key(&child.number) {
-            let part = self.part(keyspace, child.number, Some(child.stamp))?;
-            let node = TreeNode::of_part(part).ok_or_else(damaged)?;
-            keyspace.meter.take(1, node.memory())?;
-            self.nodes.insert(child.number, node);
-        }
-        let node = &self.nodes[&child.number];
+        let node = match self.nodes.get(&child.number) {
+            Some(loaded) => loaded,
+            None => {
+                let part = self.part(keyspace, child.number, Some(child.stamp))?;
+                let node = TreeNode::of_part(part).ok_or_else(damaged)?;
+                keyspace.meter.take(1, node.memory())?;
+                self.nodes.entry(child.number).or_insert(node)
+            }
+        };
         node.is(child).then_some(()).ok_or_else(damaged)
     }
 
@@ -262,7 +267,7 @@ impl Tree {
             let at = node.partition_point(|other| other <= key).saturating_sub(1);
             let child = node.child(at);
             number = Some(child.number);
-            before += node.count_of(0..at);
+            before += node.count_before(at);
             self.load(keyspace, child)?;
         }
     }
@@ -277,14 +282,17 @@ impl Tree {
         let mut level = vec![(None, 0)];
         for _ in 0..self.root.level {
             let mut children = Vec::new();
-            for (number, mut first) in level {
+            for (number, before) in level {
                 let node = self.node(number);
-                for at in 0..node.len() {
+                let (mut at, skipped) = node.entry_with(ranks.start.saturating_sub(before));
+                let mut first = before + skipped;
+                while at < node.len() && first < ranks.end {
                     let end = first + node.count_below(at);
                     if first.max(ranks.start) < ranks.end.min(end) {
                         children.push((node.child(at), first));
                     }
                     first = end;
+                    at += 1;
                 }
             }
             level = each(children, |(child, first)| {
@@ -326,6 +334,18 @@ impl Tree {
         ranks: Range<u64>,
         new: &[Entry],
     ) -> CommandResult<Vec<Entry>> {
+        let old = self.range(keyspace, ranks.clone())?;
+        self.replace(keyspace, ranks.start..ranks.start + old.len() as u64, new)?;
+        Ok(old)
+    }
+
+    /// Like [`Self::splice`], for entries that exist, and that the caller has read already.
+    pub(super) fn replace(
+        &mut self,
+        keyspace: &mut Keyspace,
+        ranks: Range<u64>,
+        new: &[Entry],
+    ) -> CommandResult<()> {
         self.work(keyspace, SPLICE_STEPS)?;
         // The entries are encoded, and then copied into their leaf.
         let bytes =
@@ -335,14 +355,12 @@ impl Tree {
             keyspace.meter.refuse(Exceeded::Changes);
         }
         keyspace.meter.take(2, bytes)?;
-        let old = self.range(keyspace, ranks.clone())?;
-        if ranks.start > self.len() {
+        if ranks.end > self.len() {
             return Err(damaged());
         }
         let mut root = std::mem::take(&mut self.root);
-        self.splice_below(keyspace, &mut root, ranks.start, old.len() as u64, new)?;
-        self.set_root(keyspace, root)?;
-        Ok(old)
+        self.splice_below(keyspace, &mut root, ranks.start, ranks.end - ranks.start, new)?;
+        self.set_root(keyspace, root)
     }
 
     /// Makes this node the root, with more levels if it is overfull, and fewer if it has only one child.
@@ -358,15 +376,12 @@ impl Tree {
                 && root.key(0).is_empty()
                 && root.size() <= LIST_ROOT * keyspace.node_bytes;
             let is_highest = root.level == MAX_LEVEL && root.len() > 0;
-            let mut nodes = match is_short_list || is_highest {
-                true => vec![root],
-                false => split(root, keyspace.node_bytes),
-            };
-            if nodes.len() > 1 {
-                root = self.parent_of(keyspace, nodes)?;
+            if !is_short_list && !is_highest && is_overfull(&root, keyspace.node_bytes) {
+                root = self.parent_of(keyspace, split(root, keyspace.node_bytes))?;
                 continue;
+            } else if root.len() == 0 {
+                root = TreeNode::default();
             }
-            root = nodes.pop().unwrap_or_default();
             if root.level == 0 || root.len() > 1 || self.stays_below(keyspace, &root)? {
                 assert_eq!(root.count, count, "a change of the height keeps all entries");
                 self.root = root;
@@ -403,13 +418,10 @@ impl Tree {
             node.replace(entries, &self.encode(keyspace, new)?);
             return Ok(());
         }
-        let mut at = 0;
         // An insert between two children goes to the first, which a search for its key has read.
-        while at + 1 < node.len() && node.count_below(at) < start + left.min(1) {
-            start -= node.count_below(at);
-            at += 1;
-        }
-        let first = at;
+        let (first, skipped) = node.entry_with(start.saturating_sub(u64::from(left == 0)));
+        start -= skipped;
+        let mut at = first;
         let mut entries = Vec::with_capacity(64);
         while at == first || left > 0 {
             let child = node.child(at);
@@ -420,8 +432,7 @@ impl Tree {
             // A sparse leaf that grows lies beside a large value, so a merge would not help.
             let may_merge = below.len() > 0 && (below.level > 0 || below.size() < size);
             self.has_sparse_nodes |= may_merge && is_sparse(&below, keyspace.node_bytes);
-            let nodes = split(below, keyspace.node_bytes);
-            self.store_instead(keyspace, &[child], nodes, &mut entries)?;
+            self.store_again(keyspace, child, below, &mut entries)?;
             at += 1;
             start = 0;
             left -= here;
@@ -459,10 +470,21 @@ impl Tree {
     pub(super) fn store(
         &mut self,
         keyspace: &mut Keyspace,
-        mut node: TreeNode,
+        node: TreeNode,
     ) -> CommandResult<Child> {
         let highest = self.parts;
-        let mut number = self.unused_number(keyspace)?;
+        let number = self.unused_number(keyspace)?;
+        Ok(self.store_as(keyspace, node, number, highest))
+    }
+
+    /// Stores a node under this number, or under one beside the root. No part above `highest` exists yet.
+    fn store_as(
+        &mut self,
+        keyspace: &mut Keyspace,
+        mut node: TreeNode,
+        mut number: u32,
+        highest: u32,
+    ) -> Child {
         if node.body.len() <= MAX_PLACED_BYTES
             && let Some(better) =
                 self.home(keyspace).and_then(|home| home.better_than(number, self.parts))
@@ -481,7 +503,24 @@ impl Tree {
         let child = node.as_child(number);
         self.nodes.insert(number, node);
         self.changed.insert(number);
-        Ok(child)
+        child
+    }
+
+    /// Stores a node that was taken out and changed, and appends its entries for the parent. It has none if it
+    /// is empty, and several if it must be split.
+    pub(super) fn store_again(
+        &mut self,
+        keyspace: &mut Keyspace,
+        old: Child,
+        node: TreeNode,
+        entries: &mut Vec<u8>,
+    ) -> CommandResult<()> {
+        if node.len() == 0 || is_overfull(&node, keyspace.node_bytes) {
+            return self.store_instead(keyspace, &[old], split(node, keyspace.node_bytes), entries);
+        }
+        let child = self.store_as(keyspace, node, old.number, self.parts);
+        child.write_entry(self.nodes[&child.number].key(0), entries);
+        Ok(())
     }
 
     /// Stores nodes as parts that replace the `old` ones, and appends their entries for the parent.
@@ -515,9 +554,12 @@ impl Tree {
         Ok(TreeNode::new(level, entries))
     }
 
-    fn home(&self, keyspace: &Keyspace) -> Option<PartHome> {
+    /// Where changed parts should lie. If they may lie anywhere, the tree does not ask again.
+    fn home(&mut self, keyspace: &Keyspace) -> Option<PartHome> {
+        let key = self.beside.take()?;
         let placement = keyspace.placement.clone()?;
-        let master = placement.home_of(keyspace.db, &object_key(self.beside.as_ref()?).ok()?)?;
+        let master = placement.home_of(keyspace.db, &object_key(&key).ok()?)?;
+        self.beside = Some(key);
         Some(PartHome { placement, db: keyspace.db, collection: self.id, master })
     }
 

@@ -95,12 +95,16 @@ fn prepare<'m>(
     set: &mut Collection,
     members: impl Iterator<Item = (&'m Bytes, Option<f64>)>,
 ) -> CommandResult<()> {
+    if set.is_packed() {
+        return Ok(());
+    }
     let fetched = each(members, |(member, new)| {
         let old = set.get(keyspace, member).map(|old| old.map(|old| score_of(&old)));
         let rank = |score: CommandResult<Option<f64>>| {
-            score?.map(|score| rank_of(keyspace, set, sortable(score), member)).transpose()
+            let Some(score) = score? else { return Ok(()) };
+            rank_of(keyspace, set, sortable(score), member).map(drop)
         };
-        each([old, Ok(new)], rank)
+        each([old, Ok(new)], rank).map(drop)
     });
     fetched.map(drop)
 }
