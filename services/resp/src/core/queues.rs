@@ -127,7 +127,8 @@ impl<H: FrontHost> FrontCore<H> {
         let results = match db_key {
             Some(db_key) => self.enqueue(db_key, user, jobs).await,
             None => {
-                let results = self.run_first(user, &jobs).await;
+                // Without the box, each job in a queue would carry this large future too.
+                let results = Box::pin(self.run_first(user, &jobs)).await;
                 let rest = jobs.split_off(results.len());
                 (results, unsubmitted(rest))
             }
@@ -209,7 +210,7 @@ impl<H: FrontHost> FrontCore<H> {
             let mut jobs =
                 Vec::from_iter(group.iter_mut().flat_map(|waiter| waiter.jobs.drain(..)));
             let mut results = {
-                let running = pin!(self.run_first(&user, &jobs));
+                let running = Box::pin(self.run_first(&user, &jobs));
                 if jobs.iter().any(|job| job.caller.is_blocking()) {
                     let timeouts =
                         pin!(self.enforce_deadlines(&db_key, &mut group, &counts, &jobs));
