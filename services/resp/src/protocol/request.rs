@@ -11,6 +11,8 @@ use crate::limits::{MAX_LINE, WORD_BYTES};
 
 /// Bytes that are reserved in advance for an incomplete word. Any single object's value fits.
 const RESERVE_BYTES: usize = 2 * ramkeep_wire::limits::MAX_VALUE;
+/// Words of a request that is parsed in one pass.
+const MAX_SHORT_WORDS: usize = 8;
 
 /// A command's name and its arguments. It is never empty.
 pub type Request = Vec<Bytes>;
@@ -45,6 +47,45 @@ fn line(input: &[u8]) -> Result<Option<(&[u8], usize)>, String> {
     }
 }
 
+/// Parses a line with this type byte and a short canonical length. Returns the length, and the bytes that
+/// follow the line.
+#[inline]
+fn short_length(kind: u8, input: &[u8]) -> Option<(usize, &[u8])> {
+    let mut rest = input.strip_prefix(&[kind])?;
+    let mut length = 0;
+    while let [digit @ b'0'..=b'9', after @ ..] = rest {
+        length = 10 * length + usize::from(digit - b'0');
+        rest = after;
+        if length == 0 || length > MAX_LINE {
+            break;
+        }
+    }
+    let has_digits = rest.len() + 1 < input.len();
+    Some((length, rest.strip_prefix(b"\r\n").filter(|_| has_digits)?))
+}
+
+/// Takes a short request that has arrived whole, in one pass. Any other input stays as it is.
+fn take_short_request(input: &mut BytesMut, max_bytes: usize) -> Option<Request> {
+    let (count, mut rest) = short_length(b'*', input)?;
+    let mut spans = [(0, 0); MAX_SHORT_WORDS];
+    let spans = spans.get_mut(..count)?;
+    for span in &mut *spans {
+        let (size, word) = short_length(b'$', rest)?;
+        let start = input.len() - word.len();
+        *span = (start, start + size);
+        rest = word.get(size + 2..)?;
+    }
+    let len = input.len() - rest.len();
+    let (last, others) = spans.split_last().filter(|_| len + count * WORD_BYTES <= max_bytes)?;
+    let mut whole = input.split_to(len).freeze();
+    let mut words = Vec::with_capacity(count);
+    words.extend(others.iter().map(|(start, end)| whole.slice(start..end)));
+    whole.truncate(last.1);
+    whole.advance(last.0);
+    words.push(whole);
+    Some(words)
+}
+
 impl RequestParser {
     /// Takes the next request from `input`, if it is complete. It may take `max_bytes` bytes.
     ///
@@ -55,6 +96,11 @@ impl RequestParser {
         input: &mut BytesMut,
         max_bytes: usize,
     ) -> Result<Option<Request>, String> {
+        if self.missing == 0
+            && let Some(request) = take_short_request(input, max_bytes)
+        {
+            return Ok(Some(request));
+        }
         while let Some((text, len)) = line(input)? {
             if self.missing == 0 {
                 match text.strip_prefix(b"*") {
@@ -199,6 +245,17 @@ mod tests {
                     ["set", "A\n", "it's", ""].map(Bytes::from).to_vec()
                 ])
             );
+        }
+    }
+
+    #[test]
+    fn a_request_with_any_wrong_byte_is_read_alike_whole_and_in_pieces() {
+        let valid = b"*3\r\n$3\r\nSET\r\n$0\r\n\r\n$10\r\n0123456789\r\n";
+        for at in 0..valid.len() {
+            for wrong in ["", "0", "03", "9", "-", "$", "*", "\r", "\n", "99999999999999999999"] {
+                let input = [&valid[..at], wrong.as_bytes(), &valid[at + 1..], valid].concat();
+                assert_eq!(parse(&input, input.len()), parse(&input, 1), "{wrong:?} at {at}");
+            }
         }
     }
 
