@@ -97,14 +97,23 @@ struct FetchedObject {
 }
 
 /// The pending writes of a transaction.
-#[derive(Clone, Debug, Default)]
-pub struct Changes {
+#[derive(Debug, Default)]
+struct Changes {
     objects: BTreeMap<DbKey, Option<StoredValue>>,
     bytes: usize,
     /// The bytes by which each database grows.
     growth: [i64; DATABASES as usize],
     /// The keys that commands have deleted, for keyspace notifications.
     deleted: Vec<DbKey>,
+}
+
+/// What a rollback of several commands restores.
+#[derive(Debug)]
+struct Savepoint {
+    /// The changes that objects had at that point, for those that were changed since.
+    objects: HashMap<DbKey, Option<Option<StoredValue>>>,
+    growth: [i64; DATABASES as usize],
+    deleted: usize,
 }
 
 /// The bytes of an object in its master.
@@ -177,6 +186,7 @@ pub struct Keyspace {
     read: HashMap<DbKey, FetchedObject>,
     read_bytes: usize,
     changes: Changes,
+    savepoint: Option<Savepoint>,
     /// The changes that objects had before the running command changed them.
     undo: Vec<(DbKey, Option<Option<StoredValue>>)>,
     /// The bytes by which that command grows the databases that it changes.
@@ -219,6 +229,7 @@ impl Keyspace {
             read: HashMap::default(),
             read_bytes: 0,
             changes: Changes::default(),
+            savepoint: None,
             undo: Vec::new(),
             growth: Default::default(),
             listed: Vec::new(),
@@ -253,7 +264,11 @@ impl Keyspace {
             self.growth = Default::default();
         } else if !self.undo.is_empty() {
             self.count_growth(slack);
-            self.undo.clear();
+            for (db_key, before) in self.undo.drain(..) {
+                if let Some(savepoint) = &mut self.savepoint {
+                    savepoint.objects.entry(db_key).or_insert(before);
+                }
+            }
             // A command that empties a key and fills it again has not deleted it.
             let Changes { objects, deleted: keys, .. } = &mut self.changes;
             keys.extract_if(deleted.., |db_key| objects[db_key].is_some()).for_each(drop);
@@ -291,17 +306,24 @@ impl Keyspace {
         each.filter_map(|(db, bytes)| (bytes > 0).then_some((db, bytes as u64)))
     }
 
-    /// The changes so far, for [`Keyspace::restore`].
-    #[must_use]
-    pub fn save(&self) -> Changes {
-        self.changes.clone()
+    /// Marks the point to which [`Keyspace::roll_back`] returns. It replaces an earlier mark.
+    pub fn set_savepoint(&mut self) {
+        let mut objects = self.savepoint.take().map(|old| old.objects).unwrap_or_default();
+        objects.clear();
+        let Changes { growth, ref deleted, .. } = self.changes;
+        self.savepoint = Some(Savepoint { objects, growth, deleted: deleted.len() });
     }
 
-    /// Rolls back to the saved changes.
-    pub fn restore(&mut self, saved: Changes) {
+    /// Undoes the commands since the savepoint.
+    pub fn roll_back(&mut self) {
+        let savepoint = self.savepoint.take().expect("a rollback follows a savepoint");
         self.meter.release(COPIES * self.changes.bytes);
-        let _ = self.meter.hold(COPIES * saved.bytes);
-        self.changes = saved;
+        for (db_key, before) in savepoint.objects {
+            self.changes.replace(&db_key, before);
+        }
+        let _ = self.meter.hold(COPIES * self.changes.bytes);
+        self.changes.growth = savepoint.growth;
+        self.changes.deleted.truncate(savepoint.deleted);
     }
 
     /// The memory of what was read, and of the changes.

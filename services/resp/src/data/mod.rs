@@ -39,7 +39,7 @@ pub use gathering::{FreeNumbers, GatheredParts};
 pub use glob::{Pattern, PatternSteps};
 pub use invariants::{TreeFault, check_invariants};
 pub(crate) use keyspace::OBJECT_HEADER;
-pub use keyspace::{Changes, DbKey, KeyLookups, Keyspace, Needs, ObjectChange, REGISTRY};
+pub use keyspace::{DbKey, KeyLookups, Keyspace, Needs, ObjectChange, REGISTRY};
 pub use listing::{KeyListing, ListedKeys};
 pub use memory::{Charge, Exceeded, ReadWindow, WorkMemory};
 pub use meter::Meter;

@@ -312,31 +312,29 @@ impl ScriptRun<'_> {
         turn: Instant,
     ) -> Result<ScriptProgress, ScriptError> {
         let Interpreter { lua, clock, protocol, .. } = self.interpreter;
-        let argument = match (self.script.take(), reply) {
-            (Some(script), _) => (script, fastrand::i32(..)).into_lua_multi(lua)?,
-            (_, Some(reply)) => values::to_lua(lua, reply, protocol.get())?.into_lua_multi(lua)?,
-            (None, None) => MultiValue::new(),
-        };
+        let reply = reply.map(|reply| values::to_lua(lua, reply, protocol.get())).transpose()?;
         self.interpreter.turn.set(Some(turn));
-        let stopped = self.thread.resume::<MultiValue>(argument);
+        let stopped: mlua::Result<(Value, Value, Value)> = match (self.script.take(), reply) {
+            (Some(script), _) => self.thread.resume((script, fastrand::i32(..))),
+            (_, Some(reply)) => self.thread.resume(reply),
+            (None, None) => self.thread.resume(()),
+        };
         self.interpreter.turn.set(None);
         if clock.is_over(Instant::now()) {
             return Err(ScriptError::Time);
         }
         if self.thread.is_resumable() {
-            return Ok(
-                match lua.unpack_multi::<(Option<Table>, Option<usize>, bool)>(stopped?)? {
-                    (Some(words), Some(count), true) => {
-                        ScriptProgress::ChecksRights(values::request(lua, &words, count))
-                    }
-                    (Some(words), Some(count), false) => {
-                        ScriptProgress::Calls(values::request(lua, &words, count))
-                    }
-                    _ => ScriptProgress::Pauses,
-                },
-            );
+            let (Value::Table(words), count, checks_rights) = stopped? else {
+                return Ok(ScriptProgress::Pauses);
+            };
+            let request = values::request(lua, &words, lua.unpack(count)?);
+            return Ok(match checks_rights {
+                Value::Boolean(true) => ScriptProgress::ChecksRights(request),
+                _ => ScriptProgress::Calls(request),
+            });
         }
-        match lua.unpack_multi::<(bool, Value, Option<i64>)>(stopped?)? {
+        let (has_returned, result, line) = stopped?;
+        match (lua.unpack(has_returned)?, result, lua.unpack::<Option<i64>>(line)?) {
             (true, value, _) => match values::reply(lua, &value, protocol.get()) {
                 Err(_) if clock.is_over(Instant::now()) => Err(ScriptError::Time),
                 reply => Ok(ScriptProgress::Returns(reply.unwrap_or_else(Reply::from))),

@@ -59,7 +59,7 @@ impl JobAttempt<'_, ClientHost> {
         let interpreter = scripts
             .take_interpreter()
             .map_err(|error| CommandFault::Refused(format!("ERR cannot start Lua: {error}")))?;
-        let saved = self.keyspace.save();
+        self.keyspace.set_savepoint();
         let db = self.keyspace.db;
         let limits = scripts.limits;
         let time_left = self.time_left().map(|left| left + ROUNDING);
@@ -85,7 +85,7 @@ impl JobAttempt<'_, ClientHost> {
             Err(ScriptError::Time) => format!("{:?}; see --script-time", limits.time),
             Err(ScriptError::Memory) => format!("{} bytes; see --script-memory", limits.memory),
         };
-        self.keyspace.restore(saved);
+        self.keyspace.roll_back();
         Ok(Reply::Error(format!(
             "ERR script {sha} has changed nothing, because it takes more than {overrun}"
         )))

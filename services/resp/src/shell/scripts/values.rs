@@ -153,15 +153,23 @@ fn stop(error: mlua::Error) -> Stop {
 /// The arguments of `redis.call`.
 pub(super) fn request(lua: &Lua, words: &Table, count: usize) -> CommandResult<Request> {
     let mut budget = ValueBudget::new(lua);
-    let word = |at: usize| {
-        let value = words.raw_get::<Value>(at).map_err(stop)?;
-        budget.spend(&value, 0).map_err(stop)?;
-        let text = value.as_string().map(|text| Bytes::copy_from_slice(&text.as_bytes()));
-        let word = text
-            .or_else(|| number(&value).map(|number| rounded_text(number, ARGUMENT_DIGITS).into()));
-        Ok(word.ok_or("Lua redis lib command arguments must be strings or integers")?)
-    };
-    (1..=count).map(word).collect()
+    let mut request = Vec::with_capacity(count);
+    for at in 1..=count {
+        request.push(match words.raw_get::<Value>(at).map_err(stop)? {
+            Value::String(text) => {
+                let text = text.as_bytes();
+                budget.spend_bytes(WORD_BYTES + text.len(), 0).map_err(stop)?;
+                Bytes::copy_from_slice(&text)
+            }
+            other => {
+                budget.spend(&other, 0).map_err(stop)?;
+                let number = number(&other)
+                    .ok_or("Lua redis lib command arguments must be strings or integers")?;
+                rounded_text(number, ARGUMENT_DIGITS).into()
+            }
+        });
+    }
+    Ok(request)
 }
 
 /// Converts a script's return value to a reply.
