@@ -431,7 +431,10 @@ impl Tree {
             self.splice_below(keyspace, &mut below, start, here, std::mem::take(&mut new))?;
             // A sparse leaf that grows lies beside a large value, so a merge would not help.
             let may_merge = below.len() > 0 && (below.level > 0 || below.size() < size);
-            self.has_sparse_nodes |= may_merge && is_sparse(&below, keyspace.node_bytes);
+            // A node that has kept its size since its last change was checked then.
+            let is_checked = below.size() == size && self.changed.contains(&child.number);
+            self.has_sparse_nodes |=
+                may_merge && !is_checked && is_sparse(&below, keyspace.node_bytes);
             self.store_again(keyspace, child, below, &mut entries)?;
             at += 1;
             start = 0;
