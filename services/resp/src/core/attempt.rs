@@ -15,6 +15,7 @@ use super::jobs::SubmittedJob;
 use super::key_cache::CacheUpdates;
 use super::objects::pending;
 use super::pacing::{AttemptTiming, GROUP_TIME};
+use super::read_ahead::ReadAhead;
 use super::{
     AtomicJob, BlockingStage, CommandFault, FrontCore, FrontHost, HostTable, HostTransaction,
     JobOutcome, Step, User, collector,
@@ -49,6 +50,11 @@ pub struct JobAttempt<'a, H: FrontHost> {
     /// Whether it may run on cached keys, and keeps those that it reads.
     pub(super) uses_cache: bool,
     pub(super) cache_updates: CacheUpdates,
+    /// The jobs behind the running one.
+    pub(super) later_jobs: &'a [SubmittedJob],
+    pub(super) read_ahead: ReadAhead,
+    /// The keys that were read because a script may need them.
+    pub(super) prefetched: Vec<DbKey>,
 }
 
 pub(super) fn read_limit_error() -> CommandFault {
@@ -94,6 +100,9 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
             replied: 0,
             uses_cache: false,
             cache_updates: CacheUpdates::default(),
+            later_jobs: &[],
+            read_ahead: ReadAhead::default(),
+            prefetched: Vec::new(),
         })
     }
 
@@ -123,10 +132,11 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
         }
         if self.keyspace.needs.keys.len() < MAX_TRANSACTION_KEYS / 2 {
             predicted.iter().for_each(|db_key| self.keyspace.want(db_key.clone()));
+            self.prefetched = predicted;
         }
         self.fetch().await?;
         let all = self.run_jobs(jobs).await?;
-        self.ignore_unused(jobs, predicted).await?;
+        self.ignore_unused(jobs).await?;
         self.write().await?;
         let is_like_plain_writes = !self.keyspace.changes_large_collection
             && jobs.iter().all(|submitted| submitted.job.has_one_key());
@@ -160,6 +170,7 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
             }
             self.timing.running = Some(submitted);
             self.timing.walks = 0;
+            self.later_jobs = &rest[1..];
             let SubmittedJob { job, caller, .. } = submitted;
             self.keyspace.has_blocked = caller.blocking.get() == BlockingStage::Blocked;
             if caller.has_cancelled_blocking() {
@@ -191,11 +202,7 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
     }
 
     /// Removes hints, and unused keys that were prefetched for scripts, from the read set.
-    async fn ignore_unused(
-        &mut self,
-        jobs: &[SubmittedJob],
-        mut prefetched: Vec<DbKey>,
-    ) -> Result<(), CommandFault> {
+    async fn ignore_unused(&mut self, jobs: &[SubmittedJob]) -> Result<(), CommandFault> {
         for (db, key) in std::mem::take(&mut self.keyspace.hints) {
             let table = self.table(&User::Trusted, db, Rights::READ).await?;
             self.transaction.ignore_read(&table.handle, key);
@@ -203,6 +210,7 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
         if jobs.iter().any(|submitted| !submitted.job.watched.is_empty()) {
             return Ok(());
         }
+        let mut prefetched = std::mem::take(&mut self.prefetched);
         for SubmittedJob { job, .. } in jobs {
             let scripts = job.steps_in_db().filter(|step| step.is_script());
             let keys = scripts.flat_map(|step| step.command.keys_of(&step.request));

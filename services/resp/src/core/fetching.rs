@@ -35,13 +35,16 @@ impl<H: FrontHost> JobAttempt<'_, H> {
         {
             self.front.predictor.record_misses(script, needs.keys.iter().map(|(_, key)| key));
         }
-        let keys = Vec::from_iter(
+        let mut keys = Vec::from_iter(
             needs
                 .keys
                 .into_iter()
                 .filter(|db_key| self.assume_cached(db_key).is_none())
                 .map(|db_key| (db_key, None)),
         );
+        if let [(only, _)] = &keys[..] {
+            keys.extend(self.keys_after(only).into_iter().map(|db_key| (db_key, None)));
+        }
         let parts = Vec::from_iter(needs.parts);
         self.keyspace.meter.check()?;
         if keys.is_empty() && parts.is_empty() && needs.listing.is_none() {
@@ -70,6 +73,22 @@ impl<H: FrontHost> JobAttempt<'_, H> {
         }
         self.timing.slice_began = self.front.host.now();
         Ok(())
+    }
+
+    /// The keys to read ahead if a script waits for this one.
+    fn keys_after(&mut self, missed: &DbKey) -> Vec<DbKey> {
+        let running = self.timing.running.and_then(|running| running.job.script());
+        let has_room = self.keys < MAX_TRANSACTION_KEYS / 2;
+        let Some(script) = running.filter(|_| has_room && missed.0 < DATABASES) else {
+            return Vec::new();
+        };
+        let later = self.later_jobs.iter().filter_map(|later| later.job.script());
+        let calls = later.filter(|other| other.request[1] == script.request[1]).count();
+        let mut ahead = self.read_ahead.after(missed, calls);
+        ahead.retain(|db_key| !self.keyspace.is_known(db_key));
+        self.keys += ahead.len();
+        self.prefetched.extend_from_slice(&ahead);
+        ahead
     }
 
     /// Takes a key from the cache, if this is the first attempt. Returns `None` if it must be read.

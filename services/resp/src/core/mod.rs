@@ -27,6 +27,7 @@ mod pipeline;
 mod predictor;
 mod pubsub;
 mod queues;
+mod read_ahead;
 mod reclaimer;
 mod rising_clock;
 mod settled;

@@ -443,6 +443,11 @@ impl Keyspace {
         self.is_changed(db_key) || self.read.get(db_key).is_some_and(|fetched| fetched.is_used)
     }
 
+    /// Whether an object was read or changed.
+    pub(crate) fn is_known(&self, db_key: &DbKey) -> bool {
+        self.read.contains_key(db_key) || self.is_changed(db_key)
+    }
+
     /// The keys of a database that the transaction changes.
     pub fn changed_keys(&self, db: u8) -> impl Iterator<Item = &DbKey> {
         self.changes.objects.keys().filter(move |(of, key)| *of == db && client_key(key).is_some())
