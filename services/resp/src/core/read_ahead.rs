@@ -2,7 +2,7 @@
 //! `job:7` and then for `job:8`, its later calls of that script will probably need the following keys.
 //!
 //! # Invariants
-//! 1. A wrong guess costs one read. No result depends on it.
+//! 1. A wrong guess reads up to [`MAX_READ_AHEAD`] unused keys. No result depends on it.
 
 use ramkeep_wire::limits::MAX_KEY;
 

@@ -49,7 +49,12 @@ pub(crate) fn run_on_open_collection<C, T>(
     mut run: impl FnMut(&mut Keyspace, C) -> CommandResult<T>,
 ) -> CommandResult<Vec<T>> {
     keyspace.get(key)?.ok_or("a batch needs an existing key")?;
-    keyspace.batch = BatchState::Held(Collection::open(keyspace, key, kind)?);
+    let collection = Collection::open(keyspace, key, kind)?;
+    // Each save frees some of them, and a batch saves only once.
+    if collection.has_overdue_fields() {
+        return Err("a hash with overdue fields takes no batch".into());
+    }
+    keyspace.batch = BatchState::Held(collection);
     let mut is_full = false;
     let results = each(commands, |command| {
         if is_full {

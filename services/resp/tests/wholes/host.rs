@@ -42,6 +42,8 @@ pub(crate) struct MapCluster {
     /// The on-disk state of the keys whose latest changes are not synced.
     pub(crate) on_disks: RefCell<BTreeMap<MapKey, Option<MapObject>>>,
     pub(crate) now: Cell<Micros>,
+    /// The cluster version, if it is not 13.
+    pub(crate) version: Cell<Option<ProtocolVersion>>,
     /// Whether writers must wait.
     pub(crate) is_reserved: Cell<bool>,
     /// Commits fail that would make more objects than this.
@@ -297,7 +299,7 @@ impl FrontHost for MapHost {
     }
 
     fn cluster_version(&self) -> ProtocolVersion {
-        ProtocolVersion::V13
+        self.cluster.version.get().unwrap_or(ProtocolVersion::V13)
     }
 
     fn transaction(&self) -> MapTransaction {
