@@ -48,6 +48,28 @@ fn a_script_that_overruns_changes_nothing() {
 }
 
 #[test]
+fn a_script_that_overruns_keeps_the_changes_of_its_neighbours() {
+    let (_cluster, address) = cluster();
+    let mut redis = connect(&address);
+    let changes = "redis.call('INCR','n');redis.call('INCR','n');redis.call('LPOP','list')";
+    let overruns = format!("EVAL {changes};redis.call('SET','new',1);string.rep('x',1e9) 0");
+    let replies =
+        redis.ask(&format!("MULTI; RPUSH list a b; EVAL {changes} 0; {overruns}; INCR n; EXEC"));
+    assert!(replies.contains("has changed nothing"), "{replies}");
+    assert_eq!(redis.ask("GET n; LRANGE list 0 -1; EXISTS new"), "3; [b]; :0");
+}
+
+#[test]
+fn scripts_with_numbered_keys_see_what_those_keys_hold() {
+    let (_cluster, address) = cluster();
+    let mut redis = connect(&address);
+    redis.ask("MSET job:4 40 job:7 70");
+    let add = "EVAL return(redis.call('INCR','job:'..redis.call('INCR',KEYS[1]))) 1 id";
+    let pipeline = [add, add, add, add, "SET job:5 50", add, add, add];
+    assert_eq!(redis.ask(&pipeline.join("; ")), ":1; :1; :1; :41; +OK; :51; :1; :71");
+}
+
+#[test]
 fn a_script_reaches_neither_the_system_nor_later_scripts() {
     let (_cluster, address) = cluster();
     let mut redis = connect(&address);
