@@ -46,6 +46,19 @@ pub(crate) struct DiskArgs {
     /// A folder on a disk, in which a temporary one is made
     #[arg(long, default_value = "target")]
     data: PathBuf,
+    /// Further flags of `up`
+    #[arg(long, default_value = "--servers 4", allow_hyphen_values = true)]
+    up: String,
+}
+
+/// Flags of `sizes`.
+#[derive(Debug, Args)]
+pub(crate) struct SizeArgs {
+    #[command(flatten)]
+    disk: DiskArgs,
+    /// Only the rows of this command
+    #[arg(long)]
+    only: Option<String>,
 }
 
 /// Runs `measure` on the fronts of a cluster in tmpfs, and of one on the disk with and without fast commits.
@@ -55,11 +68,12 @@ async fn with_fronts(
 ) -> BenchResult<()> {
     let cores = Cores::choose(false)?;
     let folder = tempfile::tempdir_in(&args.data)?;
-    let in_tmpfs = BenchCluster::start_unchanged(None, cores, "--resp")?;
+    let flags = format!("--resp {}", args.up);
+    let in_tmpfs = BenchCluster::start_unchanged(None, cores, &flags)?;
     let on_disk = BenchCluster::start_unchanged(
         None,
         cores,
-        &format!("--resp --data {}/data", as_word(folder.path())?),
+        &format!("{flags} --data {}/data", as_word(folder.path())?),
     )?;
     let (_process, fast) = on_disk.start_beside(cores, "resp --fast-commits")?;
     measure([in_tmpfs.front()?, fast.address.parse()?, on_disk.front()?]).await
@@ -116,14 +130,19 @@ async fn time_changes(front: &Connection, commands: &[&str]) -> BenchResult<Vec<
     Ok(rounds.iter().map(|series| series.median(|time| *time)).collect())
 }
 
-pub(crate) async fn of_sizes(args: &DiskArgs) -> BenchResult<()> {
+pub(crate) async fn of_sizes(args: &SizeArgs) -> BenchResult<()> {
+    let only = args.only.as_deref().unwrap_or_default().to_uppercase();
+    let is_chosen = |commands: &&[&str]| commands.iter().any(|command| command.starts_with(&only));
+    if !CHANGES.iter().any(is_chosen) {
+        return Err(format!("--only: no row has the command {only}").into());
+    }
     print_head(
         &[&["median, us", "frames"][..], &SIZES.map(|(name, _)| name), &["worst ratio"]].concat(),
     );
-    for commands in CHANGES {
+    for commands in CHANGES.into_iter().filter(is_chosen) {
         let names = Vec::from_iter(commands.iter().filter_map(|command| command.split(' ').next()))
             .join(", ");
-        with_fronts(args, async |fronts| {
+        with_fronts(&args.disk, async |fronts| {
             for (address, setup) in fronts.into_iter().zip(["tmpfs", "disk, fast commits", "disk"])
             {
                 let front = Connection::over(connect(address)?)?;

@@ -25,7 +25,7 @@ enum FrontPart {
     /// Rates and CPU time beside redis with two replicas. Needs redis-server on PATH
     Speed(speed::SpeedArgs),
     /// The time of a small change to each type of value, from 100 bytes to 16 MiB
-    Sizes(collections::DiskArgs),
+    Sizes(collections::SizeArgs),
     /// Rates on one large hash or sorted set, beside redis. Needs redis-server and redis-benchmark on PATH
     Collections(collections::DiskArgs),
     /// The largest commands, and the waits of other keys meanwhile. Needs redis-server on PATH
