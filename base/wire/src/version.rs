@@ -22,11 +22,14 @@ impl ProtocolVersion {
     /// moves that need only a majority of coordinators, commits in one phase, fast commits, tables that
     /// lie together, expiring hash fields and keyspace notifications.
     pub const V15: Self = Self(15);
+    /// Adds what a rescue asks of the servers, field deadlines that follow the servers' clocks, and
+    /// quotas whose shares follow the data.
+    pub const V16: Self = Self(16);
 
     /// The oldest version that this build speaks.
     pub const OLDEST: Self = Self::V12;
     /// The newest version that this build speaks.
-    pub const NEWEST: Self = Self::V15;
+    pub const NEWEST: Self = Self::V16;
 
     /// The version that the header of a hello or welcome names in its correlation.
     #[must_use]
