@@ -2,7 +2,11 @@
 
 use bytes::Bytes;
 use ramkeep_wire::data::{Attributes, Item, KeyWait, Op, RejectRules};
-use ramkeep_wire::{RpcId, TableId};
+use ramkeep_wire::transaction::{Watch, WatchPurpose};
+use ramkeep_wire::{RpcId, TableId, WallTime};
+
+use crate::error::Error;
+use crate::types::Outcome;
 
 /// An operation whose wire item is already encoded. Its outcome is that of a read, with the bytes
 /// of the answer as the value. Version 0 means that there is no object.
@@ -19,6 +23,25 @@ impl EncodedOperation {
     #[must_use]
     pub fn wait(table: TableId, key: Bytes, wait: KeyWait) -> Self {
         Self { op: Op::Wait, table, key, value: wait.to_bytes() }
+    }
+
+    /// Asks the master of a key for its wall clock. [`Self::time_of`] reads the outcome.
+    #[must_use]
+    pub fn clock(table: TableId, key: Bytes) -> Self {
+        Self { op: Op::Watch, table, key, value: Watch::unreserved(WatchPurpose::Clock).to_vec() }
+    }
+
+    /// The time in the outcome of [`Self::clock`].
+    ///
+    /// # Errors
+    /// If the outcome has no time.
+    pub fn time_of(outcome: &Outcome) -> Result<WallTime, Error> {
+        if let Outcome::Read(Some(answer)) = outcome
+            && let Ok(micros) = answer.value[..].try_into()
+        {
+            return Ok(WallTime(u64::from_le_bytes(micros)));
+        }
+        Err(Error::Protocol(format!("a read of a clock got {outcome:?}")))
     }
 
     pub(crate) fn item(&self) -> Item<'_> {

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::postcards;
+use crate::{WallTime, postcards};
 
 /// Begins the keys and values that are not a client's own bytes. No UTF-8 text has its first byte.
 pub const MARK: &[u8] = b"\xffRKRESP1";
@@ -38,6 +38,16 @@ pub fn id_of_parts(value: &[u8]) -> Option<u64> {
     // The varints of postcard are LEB128.
     let ((_added, id), _) = postcards::decode_front::<(u64, u64)>(rest).ok()?;
     (*kind != ESCAPED && id != 0).then_some(id)
+}
+
+/// The time from which this value stores an overdue field. `None` unless it is a hash with expiring fields.
+#[must_use]
+#[inline]
+pub fn first_field_deadline(value: &[u8]) -> Option<WallTime> {
+    let rest = value.strip_prefix(MARK)?.strip_prefix(&[EXPIRING_HASH])?;
+    // It is the third number from the end. It is negative if fields have expired by that time.
+    let first = i64::from_be_bytes(*rest.last_chunk::<24>()?.first_chunk()?);
+    Some(WallTime(first.unsigned_abs().saturating_mul(1_000)))
 }
 
 /// The deadlines of a hash whose fields all expire, in milliseconds since 1970. Its object expires with

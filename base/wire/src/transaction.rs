@@ -422,6 +422,9 @@ pub enum WatchPurpose {
     /// The answer has the object even if it is locked, and eviction does not count that as a use.
     /// Needs version 14.
     Peek = 4,
+    /// The answer is the master's wall clock, as a `u64` of microseconds since 1970. The key only selects
+    /// the master. Needs version 16.
+    Clock = 5,
 }
 
 /// The value of a watch: a read that a transaction can validate.
@@ -463,6 +466,7 @@ impl Watch {
                 2 => WatchPurpose::Measure,
                 3 => WatchPurpose::Date,
                 4 => WatchPurpose::Peek,
+                5 => WatchPurpose::Clock,
                 _ => WatchPurpose::Validate,
             },
         };
@@ -472,11 +476,10 @@ impl Watch {
     /// The first version whose masters understand this value of a watch.
     #[must_use]
     pub fn since(value: &[u8]) -> ProtocolVersion {
-        match Self::read(value)
-            .is_some_and(|watch| watch.purpose as u8 >= WatchPurpose::Measure as u8)
-        {
-            true => ProtocolVersion::V14,
-            false => ProtocolVersion::V13,
+        match Self::read(value).unwrap_or_default().purpose {
+            WatchPurpose::Read | WatchPurpose::Validate => ProtocolVersion::V13,
+            WatchPurpose::Measure | WatchPurpose::Date | WatchPurpose::Peek => ProtocolVersion::V14,
+            WatchPurpose::Clock => ProtocolVersion::V16,
         }
     }
 }

@@ -34,6 +34,9 @@ pub enum EvictionTask {
     /// The front takes a list of [`Departure`]s, which follows the usage in the answer. It needs cluster
     /// version 15.
     TakeDepartures,
+    /// The front takes the keys of hashes that store overdue fields, to remove those. They follow the usage
+    /// in the form of [`Departure`]s. It needs cluster version 16.
+    TakeDueHashes,
 }
 
 /// Why a master has removed a key by itself.

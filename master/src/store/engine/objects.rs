@@ -25,7 +25,7 @@ use crate::store::orphans::PartsOwner;
 use crate::store::room::{self, CountedObject};
 use crate::store::tablets::Owned;
 use crate::store::work::CountedHashes;
-use crate::store::{WallClock, Writer, standby};
+use crate::store::{WallClock, Writer, expiry, standby};
 
 /// A commit in one phase takes at most `1 / COMMIT_DIVISOR` of a segment, and leaves no more unused.
 const COMMIT_DIVISOR: usize = 4;
@@ -199,6 +199,7 @@ impl Writer {
         self.account.added(key_len, value_len, len);
         let is_part = current.map_or_else(|| is_part(owned.key()), |old| old.is_part);
         self.deadlines.record(new.expiry);
+        self.deadlines.record(expiry::due_time_of_entry(&object));
         let new =
             CountedObject { bytes: key_len + value_len, is_part, expires: new.expiry.is_some() };
         self.notify_change(KeyChange::Written { owned, old: current.as_ref(), reference, new });

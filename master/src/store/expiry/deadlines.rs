@@ -6,9 +6,11 @@
 use std::time::Duration;
 
 use planted::Mutant;
-use ramkeep_wire::data::Attributes;
+use ramkeep_wire::data::{Attributes, Departure};
 use ramkeep_wire::entry::{NewEntry, Object, object_in_memory};
-use ramkeep_wire::{Spot, WallTime};
+use ramkeep_wire::{Spot, TableId, WallTime};
+
+use super::due_hashes::DueHashes;
 
 /// Time without urgent rounds after an urgent round has freed almost nothing.
 const URGENCY_COOLDOWN: Duration = Duration::from_secs(1);
@@ -62,6 +64,7 @@ pub(in crate::store) struct Deadlines {
     freed: u64,
     /// No round is urgent before this time.
     cooldown_until: WallTime,
+    due_hashes: DueHashes,
 }
 
 impl Deadlines {
@@ -74,6 +77,7 @@ impl Deadlines {
         is_urgent: false,
         freed: 0,
         cooldown_until: WallTime(0),
+        due_hashes: DueHashes::NONE,
     };
 
     /// Records the deadline of an object in the index.
@@ -88,6 +92,24 @@ impl Deadlines {
     /// Records a deadline that applies only once its tablet is owned.
     pub(super) fn record_unowned(&mut self, deadline: WallTime) {
         self.unowned = self.unowned.min(deadline);
+    }
+
+    /// Lists a hash that stores overdue fields for the fronts.
+    pub(super) fn record_due_hash(&mut self, table: TableId, key: &[u8], now: WallTime) {
+        let next_visit = self.due_hashes.add(table, key, now);
+        self.record(next_visit);
+    }
+
+    /// Hands a front some keys of hashes that store overdue fields.
+    pub(in crate::store) fn take_due_hashes(
+        &mut self,
+        table: TableId,
+        now: WallTime,
+    ) -> Vec<Departure> {
+        if self.due_hashes.follow(table, now) {
+            self.record(Some(now));
+        }
+        self.due_hashes.take(table)
     }
 
     /// Activates the deadlines outside the owned tablets, after the master has taken tablets.

@@ -8,10 +8,12 @@
 //!    locked key waits for its decision.
 
 mod deadlines;
+mod due_hashes;
 
 use ramkeep_memory::Guard;
 use ramkeep_wire::WallTime;
 use ramkeep_wire::data::Status;
+use ramkeep_wire::entry::Object;
 
 use super::answer::RefusedOp;
 use super::entries::Entries;
@@ -21,6 +23,7 @@ use crate::index::Reference;
 
 pub use deadlines::WallClock;
 pub(super) use deadlines::{Deadlines, without_expiry_if};
+pub(super) use due_hashes::due_time_of_entry;
 
 /// Buckets of the index that a round scans under one hold of the writer's lock.
 const EXPIRY_BUCKETS: usize = 64;
@@ -99,8 +102,11 @@ fn visit(
     reference: Reference,
     now: WallTime,
 ) -> Result<(), RefusedOp> {
-    let found = entries.object(reference);
-    let Some((object, deadline)) = found.and_then(|object| Some((object, object.expiry?))) else {
+    let Some(object) = entries.object(reference) else {
+        return Ok(());
+    };
+    visit_fields(writer, tablets, &object, now);
+    let Some(deadline) = object.expiry else {
         return Ok(());
     };
     if deadline > now {
@@ -115,4 +121,17 @@ fn visit(
         writer.deadlines_mut().record_unowned(deadline);
     }
     Ok(())
+}
+
+/// Lists a hash if it stores overdue fields, or records when it will.
+fn visit_fields(writer: &mut Writer, tablets: &Tablets, object: &Object<'_>, now: WallTime) {
+    let Some(due) = due_hashes::due_time(object) else { return };
+    if due > now {
+        return writer.deadlines_mut().record(Some(due));
+    }
+    writer.charge(work::of_lookup(object.key));
+    match tablets.owned(object.table, object.key) {
+        Some(_) => writer.deadlines_mut().record_due_hash(object.table, object.key, now),
+        None => writer.deadlines_mut().record_unowned(due),
+    }
 }

@@ -42,6 +42,10 @@ impl OperationBatch<'_> {
 
     fn watch(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) -> Result<(), RefusedOp> {
         let watch = Watch::read(item.value).ok_or(RefusedOp(Status::Invalid))?;
+        if watch.purpose == WatchPurpose::Clock {
+            self.tell_time(reply, item, hash);
+            return Ok(());
+        }
         let writer = self.writer.as_mut().expect("it is locked");
         let may_write = self.peer.may(Op::Write, item.table);
         let watched = match self.tablets.owned_at(item.table, item.key, hash) {
@@ -77,7 +81,7 @@ impl OperationBatch<'_> {
                     WatchPurpose::Read | WatchPurpose::Date | WatchPurpose::Peek => {
                         (object.value, *attributes)
                     }
-                    WatchPurpose::Validate => (&[][..], Attributes::NONE),
+                    WatchPurpose::Validate | WatchPurpose::Clock => (&[][..], Attributes::NONE),
                     WatchPurpose::Measure => (&len[..], Attributes::NONE),
                 };
                 let found = ResponseItem {
@@ -104,6 +108,16 @@ impl OperationBatch<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Answers with the wall clock. That shows no object, so it waits for no lock and no backup.
+    fn tell_time(&mut self, reply: &Header, item: &Item<'_>, hash: KeyHash) {
+        if self.tablets.owned_at(item.table, item.key, hash).is_none() {
+            return self.redirect(reply, item, hash);
+        }
+        let time = self.wall.now().0.to_le_bytes();
+        let answer = ResponseItem { version: Version(1), ..response(item.id, Status::Ok, &time) };
+        self.output.put(Ok(Durable::for_refusal()), false, reply, &answer);
     }
 
     /// Applies a decision, which only the transaction's client may send. The reply confirms that

@@ -38,9 +38,16 @@ impl OperationBatch<'_> {
         if let Some(EvictionTask::Evict(keys, scarcity)) = errand {
             eviction::evict_for_front(writer, self.store, table, keys, scarcity, self.wall.now());
         }
-        let departures = errand
-            .take_if(|errand| *errand == EvictionTask::TakeDepartures)
-            .map(|_| writer.departures_mut().take(table, self.wall.now()));
+        let departures = match errand {
+            Some(EvictionTask::TakeDepartures) => {
+                Some(writer.departures_mut().take(table, self.wall.now()))
+            }
+            Some(EvictionTask::TakeDueHashes) => {
+                Some(writer.deadlines_mut().take_due_hashes(table, self.wall.now()))
+            }
+            _ => None,
+        };
+        errand.take_if(|_| departures.is_some());
         let all = whole(&table);
         let (own, others) = self.tablets.divide(table, &hashes);
         let is_exact = own == self.tablets.divide(table, &vec![(all.first, all.last)]).0

@@ -134,7 +134,7 @@ impl Transactions {
         let mut ahead = 0;
         let waits = match watch.purpose {
             // No result depends on these.
-            WatchPurpose::Measure | WatchPurpose::Peek => false,
+            WatchPurpose::Measure | WatchPurpose::Peek | WatchPurpose::Clock => false,
             WatchPurpose::Date => self.blocks_read(location, ReaderKind::Watch, wall),
             WatchPurpose::Validate => {
                 if ticket != 0 {
