@@ -27,6 +27,12 @@ planted::mutants! {
     LATE_PART_UNCHECKED = "late-part-unchecked",
     /// Front: `EXEC` does not compare the stamps of watched keys.
     WATCH_UNCHECKED = "watch-unchecked",
+    /// Front: the fields of hashes expire by the front's clock.
+    FIELDS_FOLLOW_FRONT = "fields-follow-front",
+    /// Front: a read that finds a field overdue does not write that into the hash.
+    FIELD_EXPIRY_UNRECORDED = "field-expiry-unrecorded",
+    /// Front: `EXEC` does not look whether a field of a watched hash has expired.
+    WATCH_IGNORES_FIELDS = "watch-ignores-fields",
     /// Front: the commands of a pipeline take effect in any order.
     PIPELINES_UNORDERED = "pipelines-unordered",
     /// Front: reads count as of one instant although a key has changed meanwhile.

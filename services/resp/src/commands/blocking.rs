@@ -55,7 +55,7 @@ pub struct BlockingPlan<'r> {
     pub has_dollar_ids: bool,
 }
 
-const fn internal(
+pub(super) const fn internal(
     effect: KeyEffect,
     keys: Keys,
     run: fn(&mut Keyspace, Args<'_>) -> CommandResult,

@@ -1,5 +1,7 @@
 //! Times to live.
 
+use bytes::Bytes;
+
 use super::{Args, excerpt};
 use crate::data::{CommandResult, Keyspace, Stop, StoredValue};
 use crate::protocol::Reply;
@@ -44,6 +46,15 @@ impl TimeUnit {
         }
     }
 
+    /// The milliseconds by which times in this unit are ahead of the deadlines in the keyspace. An absolute
+    /// time is one on the clock of the key's master, and a deadline one on the front's clock.
+    pub(super) fn ahead(self, keyspace: &mut Keyspace, key: &Bytes) -> CommandResult<i64> {
+        match self {
+            Self::Seconds | Self::Millis => Ok(0),
+            Self::UnixSeconds | Self::UnixMillis => Ok(keyspace.clock_of(key)?.ahead),
+        }
+    }
+
     pub(super) fn deadline(self, time: i64, now: i64) -> Option<i64> {
         time.checked_mul(self.millis())?.checked_add(self.origin(now))
     }
@@ -70,7 +81,7 @@ pub(super) fn expire(keyspace: &mut Keyspace, mut args: Args<'_>, unit: TimeUnit
         return Err("GT and LT options at the same time are not compatible".into());
     }
     let new = unit.deadline(args.integer()?, keyspace.now);
-    let new = new.ok_or_else(|| invalid_time(&args))?;
+    let new = new.ok_or_else(|| invalid_time(&args))?.saturating_sub(unit.ahead(keyspace, key)?);
     let applies = |old: &StoredValue| match old.expires {
         Some(old) => !(nx || (gt && new <= old) || (lt && new >= old)),
         None => !(xx || gt),
@@ -84,12 +95,14 @@ pub(super) fn expire(keyspace: &mut Keyspace, mut args: Args<'_>, unit: TimeUnit
 
 /// Returns when a key expires: -1 if it never does, and -2 if it is absent.
 pub(super) fn ttl(keyspace: &mut Keyspace, mut args: Args<'_>, unit: TimeUnit) -> CommandResult {
-    let Some(object) = keyspace.get(args.word()?)? else {
+    let key = args.word()?;
+    let Some(object) = keyspace.get(key)? else {
         return Ok(Reply::Integer(-2));
     };
     let Some(expires) = object.expires else {
         return Ok(Reply::Integer(-1));
     };
+    let expires = expires.saturating_add(unit.ahead(keyspace, key)?);
     let millis = (expires - unit.origin(keyspace.now)).max(0);
     let rounded = millis.saturating_add(unit.millis() / 2) / unit.millis();
     Ok(rounded.into())

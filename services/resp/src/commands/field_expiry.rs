@@ -3,8 +3,10 @@
 use bytes::Bytes;
 
 use super::args::{Args, excerpt};
+use super::blocking::internal;
 use super::expiry::{TimeUnit, invalid_time};
 use super::hashes::{update, update_keeping_ttl, value};
+use super::{Command, KeyEffect, Keys};
 use crate::data::{Collection, CommandResult, KeyType, Keyspace, each};
 use crate::limits::MAX_FIELD_DEADLINE;
 use crate::protocol::Reply;
@@ -34,6 +36,15 @@ const UNITS: [(&str, TimeUnit); 4] = [
 
 const NO_FIELDS: &str = "Mandatory argument FIELDS is missing or not at the right position";
 const WRONG_COUNT: &str = "The `numfields` parameter must match the number of arguments";
+
+/// An internal command that takes a key and a number, and removes up to so many overdue fields of that hash.
+/// It answers whether more are left.
+pub static PURGE_FIELDS: Command = internal(KeyEffect::Removes, Keys::Until(1, 1), purge);
+
+fn purge(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
+    let hash = Collection::open(keyspace, args.word()?, KeyType::Hash)?;
+    Ok(hash.save_purged(keyspace, args.integer()?.unsigned_abs())?.into())
+}
 
 /// The words after `FIELDS count`, of which each field has `width`, and the options on both sides of them.
 fn read_fields_and_options(args: Args<'_>, width: u64) -> CommandResult<(&[Bytes], Vec<Bytes>)> {
@@ -69,8 +80,12 @@ fn read_time(args: &mut Args<'_>, unit: TimeUnit, now: i64) -> CommandResult<i64
 }
 
 /// The deadline of an option such as `EX 10`, if one follows.
-fn read_time_option(args: &mut Args<'_>, now: i64) -> CommandResult<Option<i64>> {
-    args.one_of(&UNITS).ok().map(|unit| read_time(args, unit, now)).transpose()
+fn read_time_option(
+    keyspace: &mut Keyspace,
+    hash: &mut Collection,
+    args: &mut Args<'_>,
+) -> CommandResult<Option<i64>> {
+    args.one_of(&UNITS).ok().map(|unit| read_time(args, unit, hash.now(keyspace)?)).transpose()
 }
 
 /// Runs `change` for each field with its value, in order, and saves the hash.
@@ -95,8 +110,9 @@ pub(super) fn hexpire(
     mut args: Args<'_>,
     unit: TimeUnit,
 ) -> CommandResult {
-    let hash = Collection::open(keyspace, args.word()?, KeyType::Hash)?;
-    let new = read_time(&mut args, unit, keyspace.now)?;
+    let mut hash = Collection::open(keyspace, args.word()?, KeyType::Hash)?;
+    let now = hash.now(keyspace)?;
+    let new = read_time(&mut args, unit, now)?;
     let (fields, options) = read_fields_and_options(args, 1)?;
     let mut options = Args { rest: &options, ..args };
     let applies = options.one_of(&CONDITIONS).unwrap_or(|_, _| true);
@@ -108,7 +124,7 @@ pub(super) fn hexpire(
             return Ok(NOT_APPLIED);
         }
         hash.set_deadline(keyspace, field, Some(new))?;
-        Ok(if new > keyspace.now { APPLIED } else { DELETED })
+        Ok(if new > now { APPLIED } else { DELETED })
     })
 }
 
@@ -119,7 +135,8 @@ pub(super) fn httl(keyspace: &mut Keyspace, mut args: Args<'_>, unit: TimeUnit) 
             (None, _) => NO_FIELD,
             (Some(_), None) => NO_DEADLINE,
             (Some(_), Some(at)) => {
-                at.saturating_add(unit.millis() - 1 - unit.origin(keyspace.now)) / unit.millis()
+                at.saturating_add(unit.millis() - 1 - unit.origin(hash.now(keyspace)?))
+                    / unit.millis()
             }
         })
     })?;
@@ -138,10 +155,10 @@ pub(super) fn hpersist(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandRe
 }
 
 pub(super) fn hgetex(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
-    let hash = Collection::open(keyspace, args.word()?, KeyType::Hash)?;
+    let mut hash = Collection::open(keyspace, args.word()?, KeyType::Hash)?;
     let (fields, options) = read_fields_and_options(args, 1)?;
     let mut options = Args { rest: &options, ..args };
-    let new = read_time_option(&mut options, keyspace.now)?;
+    let new = read_time_option(keyspace, &mut hash, &mut options)?;
     let changes = new.is_some() || options.takes("persist");
     refuse_rest(options)?;
     change_each(keyspace, hash, fields, |keyspace, hash, field, old| {
@@ -165,7 +182,7 @@ pub(super) fn hsetex(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResu
     let (pairs, options) = read_fields_and_options(args, 2)?;
     let mut options = Args { rest: &options, ..args };
     let must_exist = options.one_of(&EXISTENCE).ok();
-    let deadline = read_time_option(&mut options, keyspace.now)?;
+    let deadline = read_time_option(keyspace, &mut hash, &mut options)?;
     let keeps_ttl = deadline.is_none() && options.takes("keepttl");
     let must_exist = must_exist.or_else(|| options.one_of(&EXISTENCE).ok());
     refuse_rest(options)?;

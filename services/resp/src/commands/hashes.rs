@@ -37,7 +37,7 @@ pub(super) fn update_keeping_ttl(
     field: &[u8],
     change: impl FnOnce(Option<Bytes>) -> CommandResult<Option<Bytes>>,
 ) -> CommandResult<()> {
-    let deadline = hash.deadline(keyspace, field)?.filter(|at| *at > keyspace.now);
+    let deadline = hash.deadline(keyspace, field)?.filter(|at| !hash.has_passed(*at));
     update(keyspace, hash, field, change)?;
     hash.set_deadline(keyspace, field, deadline)
 }

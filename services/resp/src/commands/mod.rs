@@ -36,6 +36,7 @@ use self::args::MAX_EXCERPT;
 pub use self::args::{Args, excerpt, wrong_arity, wrong_subcommand};
 pub use self::blocking::{BlockedFor, BlockingForm, BlockingPlan, PUT_BACK, RESOLVE_IDS};
 pub use self::expiry::TimeUnit;
+pub use self::field_expiry::PURGE_FIELDS;
 pub use self::keys::FlushScope;
 pub use self::name::CommandName;
 pub use self::row::{

@@ -1,5 +1,6 @@
 //! One attempt of a transaction: it runs commands on a keyspace, and passes the changes on.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -10,9 +11,9 @@ use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 use ramkeep_wire::{Micros, ProtocolVersion};
 
 use super::batching::CommandBatch;
-use super::host::wall_micros;
 use super::jobs::SubmittedJob;
 use super::key_cache::CacheUpdates;
+use super::master_clocks::SteadyClock;
 use super::objects::pending;
 use super::pacing::{AttemptTiming, GROUP_TIME};
 use super::read_ahead::ReadAhead;
@@ -40,6 +41,8 @@ pub struct JobAttempt<'a, H: FrontHost> {
     pub(super) transaction: &'a mut H::Transaction,
     /// The read set and the pending writes.
     pub keyspace: Keyspace,
+    /// The clock to which the deadlines in the keyspace refer.
+    pub(super) clock: SteadyClock,
     pub(super) timing: AttemptTiming<'a>,
     /// The number of keys read.
     pub(super) keys: usize,
@@ -74,8 +77,9 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
             .host
             .random()
             .map_err(|error| CommandFault::Refused(format!("ERR no random numbers: {error}")))?;
-        let now = wall_micros(&*front.host) / 1_000;
-        let mut keyspace = Keyspace::charged_to(&front.memory, 0, now, seed);
+        let clock = SteadyClock::new(&*front.host);
+        let mut keyspace = Keyspace::charged_to(&front.memory, 0, clock.start_millis(), seed);
+        keyspace.clocks.are_supplied = true;
         keyspace.part_cache = Some(front.parts.clone());
         keyspace.node_bytes = front.host.node_bytes();
         keyspace.version = front.host.cluster_version();
@@ -88,6 +92,7 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
             user,
             transaction,
             keyspace,
+            clock,
             timing: AttemptTiming {
                 deadline,
                 slice_began: front.host.now(),
@@ -99,7 +104,7 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
             free_lists: 0,
             replied: 0,
             uses_cache: false,
-            cache_updates: CacheUpdates::default(),
+            cache_updates: CacheUpdates { clock, ..CacheUpdates::default() },
             later_jobs: &[],
             read_ahead: ReadAhead::default(),
             prefetched: Vec::new(),
@@ -136,8 +141,10 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
         }
         self.fetch().await?;
         let all = self.run_jobs(jobs).await?;
+        let only_expired = self.keyspace.record_expiries();
+        self.keyspace.meter.check()?;
         self.ignore_unused(jobs).await?;
-        self.write().await?;
+        self.write(&only_expired).await?;
         let is_like_plain_writes = !self.keyspace.changes_large_collection
             && jobs.iter().all(|submitted| submitted.job.has_one_key());
         let is_fast = is_like_plain_writes || self.front.host.has_fast_commits();
@@ -226,7 +233,9 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
     async fn job(&mut self, job: &AtomicJob) -> Result<JobOutcome, CommandFault> {
         for (db_key, stamp) in &job.watched {
             let has_changed = self.keyspace.is_changed(db_key)
-                || (self.stamp(db_key).await? != *stamp && !mutants::WATCH_UNCHECKED.is_planted());
+                || (self.stamp(db_key).await? != *stamp && !mutants::WATCH_UNCHECKED.is_planted())
+                || (!mutants::WATCH_IGNORES_FIELDS.is_planted()
+                    && self.has_new_expiry(db_key).await?);
             if has_changed {
                 return Ok(None);
             }
@@ -255,6 +264,19 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
             replies.push(reply);
         }
         Ok(Some((replies, self.keyspace.db)))
+    }
+
+    /// Whether a key that was fetched is a hash in which a field has expired since its last change.
+    pub(super) async fn has_new_expiry(&mut self, db_key: &DbKey) -> Result<bool, CommandFault> {
+        loop {
+            let found = self.keyspace.atomically(None, |keyspace| keyspace.has_new_expiry(db_key));
+            self.keyspace.meter.check()?;
+            match found {
+                Err(Stop::Missing) => Box::pin(self.fetch()).await?,
+                // The commands that use a damaged hash report that.
+                found => return Ok(found.unwrap_or(false)),
+            }
+        }
     }
 
     /// Checks that the user may make the changes so far, so that no script runs for a commit that must fail.
@@ -286,7 +308,7 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
         }
         // `TIME` has no keys, so commands with keys need not read the clock.
         if command.keys == Keys::None {
-            self.keyspace.clock_micros = self.front.clock.read(wall_micros(&*self.front.host));
+            self.keyspace.clock_micros = self.front.clock.read(self.front.cluster_time());
         }
         loop {
             if self.slice_left().is_zero() {
@@ -308,9 +330,12 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
         Ok(self.transaction.stamp(&table.handle, key).await?)
     }
 
-    /// Gives the changes to the transaction.
-    async fn write(&mut self) -> Result<(), CommandFault> {
-        if self.keyspace.shrinks() {
+    /// Gives the changes to the transaction. The keys that have `only_expired` take no room, and no right
+    /// of the user.
+    async fn write(&mut self, only_expired: &BTreeSet<DbKey>) -> Result<(), CommandFault> {
+        let only_reads =
+            !only_expired.is_empty() && self.keyspace.changes().count() == only_expired.len();
+        if self.keyspace.shrinks() || only_reads {
             self.transaction.declare_shrinking();
         }
         let host = &*self.front.host;
@@ -322,7 +347,8 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
             if is_part && let ObjectChange::Put(part) = change {
                 self.front.parts.keep(db_key, &part.value);
             }
-            let user = if *db == REGISTRY { &User::Trusted } else { self.user };
+            let is_internal = *db == REGISTRY || only_expired.contains(db_key);
+            let user = if is_internal { &User::Trusted } else { self.user };
             let table = self.table(user, *db, Rights::WRITE).await?;
             if *db == REGISTRY {
                 let listed = self.table(user, key[0], Rights::WRITE).await?;
@@ -330,7 +356,8 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
                 let entry = NewObject { value: NewValue::Bytes(&mark), ttl: None };
                 self.transaction.put(&table.handle, key, Some(entry));
             } else {
-                self.transaction.put_shared(&table.handle, key.clone(), pending(host, change));
+                let change = pending(|| self.clock.at(host.now()), change);
+                self.transaction.put_shared(&table.handle, key.clone(), change);
             }
             if !is_part && self.front.keys.outdate(table.id, key) {
                 let object = match change {

@@ -9,7 +9,6 @@ use ramkeep_wire::access::Rights;
 use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 
 use super::attempt::read_limit_error;
-use super::host::wall_micros;
 use super::objects::stored;
 use super::{CommandFault, FrontHost, HostTransaction, JobAttempt, User};
 use crate::data::{CHANNELS, DbKey, ListedKeys, has_stamp, next_free_list};
@@ -20,9 +19,18 @@ use crate::mutants;
 pub(super) const READ_BATCH: usize = 512;
 
 impl<H: FrontHost> JobAttempt<'_, H> {
-    /// Fetches the missing objects into the keyspace.
+    /// Fetches the missing objects and clocks into the keyspace.
     pub(super) async fn fetch(&mut self) -> Result<(), CommandFault> {
+        self.fetch_objects().await?;
+        if !self.keyspace.needs.clocks.is_empty() {
+            Box::pin(self.fetch_clocks()).await?;
+        }
+        Ok(())
+    }
+
+    async fn fetch_objects(&mut self) -> Result<(), CommandFault> {
         let needs = std::mem::take(&mut self.keyspace.needs);
+        self.keyspace.needs.clocks = needs.clocks;
         self.check_deadline()?;
         self.keys += needs.keys.len();
         if self.keys > MAX_TRANSACTION_KEYS {
@@ -98,7 +106,7 @@ impl<H: FrontHost> JobAttempt<'_, H> {
         let attempt =
             self.transaction.attempt().filter(|attempt| self.uses_cache && attempt.is_first())?;
         let table = databases.known(*db).filter(|_| databases.may_read(self.user, *db))?;
-        let (stamp, object) = self.front.keys.guess(&(table.id, key.clone()), self.keyspace.now)?;
+        let (stamp, object) = self.front.keys.guess(&(table.id, key.clone()), self.clock)?;
         attempt.assume(
             key.clone(),
             &stamp,
@@ -124,7 +132,7 @@ impl<H: FrontHost> JobAttempt<'_, H> {
             let some;
             (some, rest) = rest.split_at(window.objects());
             let keys = Vec::from_iter(some.iter().map(|((_, key), _)| key));
-            let requested = wall_micros(&*self.front.host);
+            let requested = self.clock.at(self.front.host.now());
             let objects = match are_keys {
                 true => self.transaction.multi_read(&table.handle, &keys).await?,
                 false => self.with_timeout(table.multi_read(&keys)).await?,
@@ -151,6 +159,7 @@ impl<H: FrontHost> JobAttempt<'_, H> {
                         &(table.id, db_key.1.clone()),
                         stamp,
                         object.as_ref(),
+                        self.clock,
                         !attempt.is_first(),
                     );
                 }

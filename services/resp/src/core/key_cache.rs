@@ -11,6 +11,7 @@ use foldhash::HashMap;
 use ramkeep_client::internal::{Stamp, WrittenVersions};
 use ramkeep_wire::{TableId, Version};
 
+use super::master_clocks::SteadyClock;
 use crate::data::StoredValue;
 use crate::limits::MAX_CACHED_KEYS;
 
@@ -25,6 +26,8 @@ type TableKey = (TableId, Bytes);
 struct CachedKey {
     stamp: Stamp,
     object: Option<StoredValue>,
+    /// The clock to which the object's deadline refers.
+    clock: SteadyClock,
     /// Whether this front has sent a change of the key since.
     is_outdated: bool,
     reads_to_trust: u8,
@@ -42,6 +45,7 @@ pub(super) struct KeyCache {
 pub(super) struct CacheUpdates {
     pub(super) changes: Vec<(TableKey, Option<StoredValue>)>,
     pub(super) versions: Option<WrittenVersions>,
+    pub(super) clock: SteadyClock,
 }
 
 fn value_len(object: Option<&StoredValue>) -> usize {
@@ -49,13 +53,18 @@ fn value_len(object: Option<&StoredValue>) -> usize {
 }
 
 impl KeyCache {
-    /// The probable state of a key. `now` is in milliseconds since 1970.
-    pub(super) fn guess(&self, key: &TableKey, now: i64) -> Option<(Stamp, Option<StoredValue>)> {
+    /// The probable state of a key, for an attempt with this clock.
+    pub(super) fn guess(
+        &self,
+        key: &TableKey,
+        clock: SteadyClock,
+    ) -> Option<(Stamp, Option<StoredValue>)> {
         let keys = self.keys.borrow();
         let cached =
             keys.get(key).filter(|cached| !cached.is_outdated && cached.reads_to_trust == 0)?;
         let expires = cached.object.as_ref().and_then(|object| object.expires);
-        expires.is_none_or(|at| now < at).then(|| (cached.stamp.clone(), cached.object.clone()))
+        let is_valid = |at| clock.agrees_with(cached.clock) && clock.start_millis() < at;
+        expires.is_none_or(is_valid).then(|| (cached.stamp.clone(), cached.object.clone()))
     }
 
     /// Takes what was read from a master. After a conflict, this front's own change has not run.
@@ -64,6 +73,7 @@ impl KeyCache {
         key: &TableKey,
         stamp: Stamp,
         object: Option<&StoredValue>,
+        clock: SteadyClock,
         follows_conflict: bool,
     ) {
         if let Some(cached) = self.keys.borrow_mut().get_mut(key) {
@@ -73,7 +83,7 @@ impl KeyCache {
                 cached.reads_to_trust = READS_TO_TRUST;
             }
         }
-        self.keep(key, stamp, object);
+        self.keep(key, stamp, object, clock);
     }
 
     /// Notes that this front is about to change a key. Returns whether the key is cached.
@@ -96,11 +106,11 @@ impl KeyCache {
                 Err(_) if object.is_none() => Version(0),
                 Err(_) => continue,
             };
-            self.keep(&key, Stamp::of_change(key.0, version), object.as_ref());
+            self.keep(&key, Stamp::of_change(key.0, version), object.as_ref(), updates.clock);
         }
     }
 
-    fn keep(&self, key: &TableKey, stamp: Stamp, object: Option<&StoredValue>) {
+    fn keep(&self, key: &TableKey, stamp: Stamp, object: Option<&StoredValue>, clock: SteadyClock) {
         let len = value_len(object);
         if len > MAX_VALUE_BYTES {
             self.outdate(key.0, &key.1);
@@ -114,7 +124,7 @@ impl KeyCache {
         // Keys and values are copied, so that they do not pin larger buffers.
         let object = object
             .map(|object| StoredValue { value: Bytes::copy_from_slice(&object.value), ..*object });
-        let new = CachedKey { stamp, object, is_outdated: false, reads_to_trust: 0 };
+        let new = CachedKey { stamp, object, clock, is_outdated: false, reads_to_trust: 0 };
         if let Some(cached) = keys.get_mut(key) {
             self.bytes.update(|bytes| bytes + len - value_len(cached.object.as_ref()));
             *cached = CachedKey { reads_to_trust: cached.reads_to_trust, ..new };

@@ -19,6 +19,7 @@ mod jobs;
 mod key_cache;
 mod latencies;
 mod listing;
+mod master_clocks;
 mod native;
 mod notifications;
 mod objects;
@@ -26,6 +27,7 @@ mod pacing;
 mod pipeline;
 mod predictor;
 mod pubsub;
+mod purger;
 mod queues;
 mod read_ahead;
 mod reclaimer;
@@ -54,6 +56,7 @@ pub use self::jobs::{
 };
 use self::key_cache::KeyCache;
 use self::latencies::WriteLatencies;
+use self::master_clocks::MasterClocks;
 pub use self::notifications::EventClasses;
 use self::notifications::Notifications;
 pub use self::pipeline::Pipeline;
@@ -102,6 +105,7 @@ pub struct FrontCore<H: FrontHost> {
     throttle: WriteThrottle,
     times: MasterTimes,
     clock: RisingClock,
+    master_clocks: MasterClocks,
     deadline: Duration,
     latencies: WriteLatencies,
     parts: Rc<PartCache>,
@@ -126,6 +130,7 @@ impl<H: FrontHost> FrontCore<H> {
             throttle: WriteThrottle::new(limits.deadline),
             times: MasterTimes::default(),
             clock: RisingClock::default(),
+            master_clocks: MasterClocks::default(),
             deadline: limits.deadline,
             latencies: WriteLatencies::default(),
             parts: Rc::default(),
@@ -139,11 +144,12 @@ impl<H: FrontHost> FrontCore<H> {
         })
     }
 
-    /// Starts the background tasks that remove the parts of deleted collections.
+    /// Starts the background tasks that remove the parts of deleted collections, and expired fields.
     pub fn begin_collecting(self: &Rc<Self>) {
         self.host.spawn(collector::run(self.clone()));
         self.host.spawn(sweeper::run(self.clone()));
         self.host.spawn(reclaimer::run(self.clone()));
+        self.host.spawn(purger::run(self.clone()));
     }
 
     fn count_lookups(&self, more: KeyLookups) {

@@ -22,21 +22,27 @@ pub(super) fn stored(object: Object, requested: i64) -> StoredValue {
     }
 }
 
+/// The time to live of a value at `now`, which is in microseconds since 1970.
+fn time_left(object: &StoredValue, now: impl FnOnce() -> i64) -> Option<Duration> {
+    let left = object.expires?.saturating_mul(1_000).saturating_sub(now());
+    Some(Duration::from_micros(left.max(1) as u64))
+}
+
 /// Converts a value to the object to write, with its remaining time to live.
 pub(super) fn new_object<'a>(host: &impl FrontHost, object: &'a StoredValue) -> NewObject<'a> {
-    let left = |at: i64| at.saturating_mul(1_000).saturating_sub(wall_micros(host)).max(1) as u64;
     let value = match object.value.first_chunk() {
         Some(number) if object.is_counter => NewValue::Counter(i64::from_le_bytes(*number)),
         _ => NewValue::Bytes(&object.value),
     };
-    NewObject { value, ttl: object.expires.map(|at| Duration::from_micros(left(at))) }
+    NewObject { value, ttl: time_left(object, || wall_micros(host)) }
 }
 
-/// Converts a change to the form that a commit takes, with its remaining time to live.
-pub(super) fn pending(host: &impl FrontHost, change: ObjectChange<'_>) -> PendingChange {
+/// Converts a change to the form that a commit takes, with its remaining time to live. `now` gives the
+/// microseconds since 1970.
+pub(super) fn pending(now: impl FnOnce() -> i64, change: ObjectChange<'_>) -> PendingChange {
     let (change, object, ttl) = match change {
         ObjectChange::Remove => (Change::Remove, &StoredValue::default(), None),
-        ObjectChange::Put(object) => (Change::Write, object, new_object(host, object).ttl),
+        ObjectChange::Put(object) => (Change::Write, object, time_left(object, now)),
         ObjectChange::PutKeepingTtl(object) => (Change::WriteKeepingTtl, object, None),
     };
     let attributes = Attributes { ttl, counter: object.is_counter };

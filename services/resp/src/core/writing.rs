@@ -7,6 +7,7 @@ use ramkeep_client::Error;
 use ramkeep_client::internal::CommitKind;
 use ramkeep_wire::access::Rights;
 
+use super::host::wall_micros;
 use super::objects::pending;
 use super::{CommandFault, FrontCore, FrontHost, HostTransaction, User};
 use crate::data::{ObjectChange, StoredValue};
@@ -38,7 +39,7 @@ impl<H: FrontHost> FrontCore<H> {
             transaction.set_kind(CommitKind::Fast);
             for (key, object) in writes {
                 self.keys.outdate(table.id, key);
-                let change = pending(&*self.host, ObjectChange::Put(object));
+                let change = pending(|| wall_micros(&*self.host), ObjectChange::Put(object));
                 transaction.put_shared(&table.handle, key.clone(), change);
             }
             Ok(())

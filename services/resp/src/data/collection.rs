@@ -103,6 +103,8 @@ pub struct Collection {
     registered: (u64, u32),
     pub(super) is_changed: bool,
     deadlines: FieldDeadlines,
+    /// The time that decides about the fields of a hash. It is 0 until a deadline needs it.
+    now: i64,
     /// The fields of a hash that are stored, although their deadlines have passed.
     overdue: u64,
     /// How many of them the save removes at most.
@@ -133,6 +135,7 @@ impl Collection {
             added: 0,
             tree: Tree::default(),
             deadlines: FieldDeadlines::default(),
+            now: 0,
             overdue: 0,
             purge_limit: PURGED_FIELDS,
             registered: (0, 0),
@@ -154,11 +157,56 @@ impl Collection {
             None => Self { is_changed: false, ..Self::new(key, kind) },
         };
         opened.tree.beside = Some(key.clone());
-        opened.overdue = opened.deadlines.count_overdue(&mut opened.tree, keyspace)?;
+        if opened.deadlines.count > 0 {
+            opened.find_overdue(keyspace)?;
+        }
         let bytes = size_of::<Self>() + opened.tree.root_memory();
         keyspace.meter.take(1, bytes)?;
         keyspace.meter.work(bytes / 2)?;
         Ok(opened)
+    }
+
+    /// Counts the overdue fields of a hash, and notes if its horizon does not cover them all.
+    fn find_overdue(&mut self, keyspace: &mut Keyspace) -> CommandResult<()> {
+        let times = [self.deadlines.horizon(), self.now(keyspace)?];
+        let counts =
+            each(times, |time| self.deadlines.count_overdue(&mut self.tree, keyspace, time))?;
+        self.overdue = counts[1];
+        if self.overdue > counts[0] && keyspace.clock_of(&self.key)?.is_from_master {
+            keyspace.note_expiry(&self.key)?;
+            // A hash that is saved under another key takes the expiry along.
+            self.deadlines.expire_until(self.now);
+        }
+        Ok(())
+    }
+
+    /// The time that decides about the fields of a hash, in milliseconds since 1970. It is the master's,
+    /// unless that has gone back behind the horizon.
+    pub(crate) fn now(&mut self, keyspace: &mut Keyspace) -> CommandResult<i64> {
+        if self.now == 0 {
+            self.now = keyspace.clock_of(&self.key)?.now.max(self.deadlines.horizon());
+        }
+        Ok(self.now)
+    }
+
+    /// Whether a field with this stored deadline is gone.
+    pub(crate) fn has_passed(&self, deadline: i64) -> bool {
+        deadline <= self.now
+    }
+
+    /// Removes up to `limit` overdue fields of a hash, and saves it. Returns whether it had more.
+    pub(crate) fn save_purged(
+        mut self,
+        keyspace: &mut Keyspace,
+        limit: u64,
+    ) -> CommandResult<bool> {
+        let before = self.overdue;
+        self.purge_limit = limit;
+        self.purge(keyspace)?;
+        // In a damaged hash, a removal may find nothing.
+        let has_more = (1..before).contains(&self.overdue);
+        self.purge_limit = 0;
+        self.save(keyspace).map(|()| has_more)
     }
 
     /// The collection in an object, whose root may be `decoded` already.
@@ -189,9 +237,7 @@ impl Collection {
         } else if !self.is_changed {
             return Ok(());
         }
-        if self.overdue > 0 {
-            self.purge(keyspace)?;
-        }
+        self.purge(keyspace)?;
         let has_deadlines = self.deadlines.count > 0;
         if has_deadlines {
             self.deadlines.summarize(&mut self.tree, keyspace)?;
@@ -237,6 +283,9 @@ impl Collection {
     /// Removes some overdue fields of a hash.
     fn purge(&mut self, keyspace: &mut Keyspace) -> CommandResult<()> {
         let count = self.overdue.min(self.purge_limit);
+        if count == 0 {
+            return Ok(());
+        }
         let overdue = self.deadlines.earliest(&mut self.tree, keyspace, count)?;
         // Their leaves are fetched together, but not the pieces of long values.
         each(&overdue, |field| {
@@ -274,6 +323,7 @@ impl Collection {
             expires: self.expires,
             added: self.added,
             deadlines: self.deadlines,
+            now: self.now,
             overdue: self.overdue,
             ..Self::new(key, self.kind)
         };
@@ -416,7 +466,8 @@ impl Collection {
     }
 
     fn is_overdue(&mut self, keyspace: &mut Keyspace, field: &[u8]) -> CommandResult<bool> {
-        Ok(self.overdue > 0 && self.deadline(keyspace, field)?.is_some_and(|at| at <= keyspace.now))
+        Ok(self.overdue > 0
+            && self.deadline(keyspace, field)?.is_some_and(|at| self.has_passed(at)))
     }
 
     /// The deadline of a field of a hash.
@@ -435,7 +486,9 @@ impl Collection {
         field: &[u8],
         new: Option<i64>,
     ) -> CommandResult<()> {
-        if new.is_some_and(|at| at <= keyspace.now) {
+        if let Some(at) = new
+            && at <= self.now(keyspace)?
+        {
             return self.set(keyspace, field, None).map(drop);
         } else if new.is_some() && keyspace.version < ProtocolVersion::V15 {
             return Err("a time to live of a field needs `ramkeep upgrade finish`".into());
@@ -468,7 +521,7 @@ impl Collection {
             return Err(format!("a field or a member has at most {MAX_MEMBER} bytes").into());
         }
         let deadline = self.deadlines.replace(&mut self.tree, keyspace, member, None)?;
-        let was_overdue = deadline.is_some_and(|at| at <= keyspace.now);
+        let was_overdue = deadline.is_some_and(|at| self.has_passed(at));
         self.overdue = self.overdue.saturating_sub(was_overdue.into());
         Ok(self.set_entry(keyspace, member_key(member), value)?.filter(|_| !was_overdue))
     }

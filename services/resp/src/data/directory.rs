@@ -107,16 +107,18 @@ impl Keyspace {
             self.within(CHANNELS, |keyspace| keyspace.get(&db_key.1))?.unwrap_or_default().value;
         self.hints.insert(db_key);
         self.meter.work(value.len())?;
-        Ok(live_sections(value, self.now).flat_map(|FrontSection { mut counts, .. }| {
-            from_fn(move || {
-                let kind = TopicKind::read(&mut counts)?;
-                Some(TopicCount {
-                    kind,
-                    name: read_bytes(&mut counts)?,
-                    subscribers: read_number(&mut counts)?,
+        Ok(live_sections(value, self.clock_micros / 1_000).flat_map(
+            |FrontSection { mut counts, .. }| {
+                from_fn(move || {
+                    let kind = TopicKind::read(&mut counts)?;
+                    Some(TopicCount {
+                        kind,
+                        name: read_bytes(&mut counts)?,
+                        subscribers: read_number(&mut counts)?,
+                    })
                 })
-            })
-        }))
+            },
+        ))
     }
 
     /// Prefetches all objects that a message on this channel needs.

@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //! 1. A field with a deadline has two further entries behind all fields: one by its name, and one by its time.
-//! 2. Reads skip overdue fields, and change nothing. Each write removes some.
+//! 2. Reads skip overdue fields. Each write removes some. While others remain, the root has a *horizon*:
+//!    fields with deadlines up to that time are gone, whatever any clock shows.
 //! 3. If all fields have deadlines, the object expires with the last. The key's own deadline is then in the
 //!    summary.
 
@@ -24,12 +25,13 @@ const BY_TIME: u8 = 0xff;
 /// Bytes of an entry by time before its field.
 const TIME_END: usize = 9;
 
-/// The summary at the end of the root. All times are in milliseconds since 1970.
+/// The summary at the end of the root. All times are in milliseconds since 1970, on the master's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct FieldDeadlines {
     /// The fields that have a deadline.
     pub(super) count: u64,
-    /// The earliest of them.
+    /// The earliest of them, or the negated horizon. Either way no field is overdue before it, which is all
+    /// that fronts below version 16 take from it.
     first: i64,
     /// The key's own deadline, or 0. It counts only with `last`.
     of_key: i64,
@@ -58,24 +60,52 @@ fn parse(entry: &Entry) -> Option<(Bytes, i64)> {
     }
 }
 
-/// An object with the deadline of its key. `None` for a hash that has ended.
-pub(super) fn as_seen(object: StoredValue, now: i64) -> Option<StoredValue> {
-    match HashDeadlines::of(&object.value) {
-        None => Some(object),
-        Some(hash) => (now < hash.end()).then_some(StoredValue { expires: hash.of_key, ..object }),
+/// The object of a key, with the key's own deadline. `None` for a hash that has ended.
+pub(super) fn as_seen(
+    keyspace: &mut Keyspace,
+    key: &Bytes,
+    object: StoredValue,
+) -> CommandResult<Option<StoredValue>> {
+    let Some(hash) = HashDeadlines::of(&object.value) else {
+        return Ok(Some(object));
+    };
+    if has_ended(&object.value) {
+        return Ok(None);
     }
+    let clock = keyspace.clock_of(key)?;
+    if hash.end() <= clock.now {
+        return keyspace.note_expiry(key).map(|()| None);
+    }
+    let expires = hash.of_key.map(|at| at.saturating_sub(clock.ahead));
+    Ok(Some(StoredValue { expires, ..object }))
 }
 
 /// The inverse of [`as_seen`].
-pub(super) fn as_stored(object: StoredValue) -> StoredValue {
+pub(super) fn as_stored(
+    keyspace: &mut Keyspace,
+    key: &Bytes,
+    object: StoredValue,
+) -> CommandResult<StoredValue> {
     let summary = FieldDeadlines::of_root(&object.value);
     if summary.last == 0 {
-        return object;
+        return Ok(object);
     }
-    let mut value = object.value[..object.value.len() - FieldDeadlines::LEN].to_vec();
-    FieldDeadlines { of_key: object.expires.unwrap_or(0), ..summary }.write(&mut value);
-    let expires = HashDeadlines::of(&value).map(HashDeadlines::end);
-    StoredValue { value: value.into(), is_counter: false, expires }
+    let ahead = keyspace.clock_of(key)?.ahead;
+    let of_key = object.expires.map_or(0, |at| at.saturating_add(ahead));
+    let value = FieldDeadlines { of_key, ..summary }.put_into(&object.value);
+    let expires = HashDeadlines::of(&value).map(|hash| hash.end().saturating_sub(ahead));
+    Ok(StoredValue { value, is_counter: false, expires })
+}
+
+/// The root of a hash with expiring fields, with this horizon.
+pub(super) fn expired_until(root: &[u8], horizon: i64) -> Bytes {
+    FieldDeadlines { first: -horizon, ..FieldDeadlines::of_root(root) }.put_into(root)
+}
+
+/// Whether a root records that its whole hash has expired.
+pub(super) fn has_ended(root: &[u8]) -> bool {
+    HashDeadlines::of(root)
+        .is_some_and(|hash| hash.end() <= FieldDeadlines::of_root(root).horizon())
 }
 
 impl FieldDeadlines {
@@ -101,6 +131,24 @@ impl FieldDeadlines {
         for number in [self.count as i64, self.first, self.of_key, self.last] {
             out.extend_from_slice(&number.to_be_bytes());
         }
+    }
+
+    /// A root with this summary in place of its own.
+    fn put_into(self, root: &[u8]) -> Bytes {
+        let mut value = root[..root.len() - Self::LEN].to_vec();
+        self.write(&mut value);
+        value.into()
+    }
+
+    /// The time up to which the root records its fields as expired, or 0.
+    pub(super) fn horizon(self) -> i64 {
+        self.first.saturating_neg().max(0)
+    }
+
+    /// Whether fields or the key may be overdue at `now`, and the horizon does not cover that.
+    pub(super) fn may_have_new_expiry(self, now: i64) -> bool {
+        let is_key_overdue = self.last != 0 && (1..=now).contains(&self.of_key);
+        self.count > 0 && (self.first <= now || is_key_overdue) && self.horizon() < now
     }
 
     /// The entries of a tree that are fields, overdue or not.
@@ -166,16 +214,17 @@ impl FieldDeadlines {
         tree.len().saturating_sub(self.count)
     }
 
-    /// The number of overdue fields.
+    /// The number of fields that are overdue at `now`.
     pub(super) fn count_overdue(
         self,
         tree: &mut Tree,
         keyspace: &mut Keyspace,
+        now: i64,
     ) -> CommandResult<u64> {
-        if self.count == 0 || keyspace.now < self.first {
+        if self.count == 0 || now == 0 || now < self.first {
             return Ok(0);
         }
-        let (rank, _) = tree.rank(keyspace, &by_time(keyspace.now + 1, &[]))?;
+        let (rank, _) = tree.rank(keyspace, &by_time(now.saturating_add(1), &[]))?;
         Ok(rank.saturating_sub(self.first_rank(tree)))
     }
 
@@ -192,7 +241,7 @@ impl FieldDeadlines {
         })
     }
 
-    /// Updates the times in the summary, before the root is written.
+    /// Updates the times in the summary, before the root is written. The horizon stays while it covers a field.
     pub(super) fn summarize(
         &mut self,
         tree: &mut Tree,
@@ -201,9 +250,20 @@ impl FieldDeadlines {
         let times = each([self.first_rank(tree), tree.len().saturating_sub(1)], |rank| {
             Ok(tree.range(keyspace, rank..rank + 1)?.first().and_then(parse).ok_or_else(damaged)?.1)
         })?;
-        self.first = times[0];
+        self.set_first(times[0]);
         self.last = if self.fields(tree) == self.count { times[1] } else { 0 };
         Ok(())
+    }
+
+    fn set_first(&mut self, earliest: i64) {
+        if earliest > self.horizon() {
+            self.first = earliest;
+        }
+    }
+
+    /// Moves the horizon forward to `now`.
+    pub(super) fn expire_until(&mut self, now: i64) {
+        self.first = -now.max(self.horizon());
     }
 
     /// Makes the salvaged entries of a hash consistent. The entry by name decides about a field's deadline,
@@ -226,7 +286,7 @@ impl FieldDeadlines {
         let mut deadlines = BTreeMap::new();
         deadlines.extend(timed.chain(named.iter().filter_map(parse)).filter(has_field));
         self.count = deadlines.len() as u64;
-        self.first = deadlines.values().copied().min().unwrap_or(0);
+        self.set_first(deadlines.values().copied().min().unwrap_or(0));
         for (field, at) in deadlines {
             entries.push(Entry {
                 key: by_name(&field).into(),

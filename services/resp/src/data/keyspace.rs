@@ -18,11 +18,12 @@ use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 
 use super::batch::BatchState;
 use super::field_deadlines;
+use super::key_clocks::KeyClocks;
 use super::part_cache::PartCache;
 use super::placement::PartPlacement;
 use super::root::CollectionRoot;
 use super::{
-    CommandResult, Exceeded, KeyListing, ListedKeys, Meter, NODE_BYTES, Stop, StoredValue,
+    CommandResult, Exceeded, KeyListing, KeyType, ListedKeys, Meter, NODE_BYTES, Stop, StoredValue,
     WorkMemory, client_key, each, object_key,
 };
 use crate::limits::{DATABASES, MAX_PENDING_CHANGES, WORD_BYTES};
@@ -61,6 +62,8 @@ pub struct Needs {
     /// Parts of collections, with their stamps if they are nodes. They change only together with a key that
     /// was read.
     pub parts: BTreeMap<DbKey, Option<u64>>,
+    /// Keys for which a command needs the time on their masters.
+    pub clocks: BTreeSet<DbKey>,
     /// A scan, which runs outside the transaction.
     pub listing: Option<KeyListing>,
 }
@@ -145,7 +148,7 @@ impl Changes {
 /// The objects as the commands of one attempt see them: the reads, overlaid with the changes.
 #[derive(Debug)]
 pub struct Keyspace {
-    /// The time of the transaction, in milliseconds since 1970.
+    /// The time of the transaction on the front's clock, in milliseconds since 1970.
     pub now: i64,
     /// The time that `TIME` answers, in microseconds since 1970.
     pub clock_micros: i64,
@@ -183,6 +186,7 @@ pub struct Keyspace {
     /// The last root with parts that was saved, and its decoded nodes. The next command often needs them.
     pub(super) last_saved: Option<(Bytes, CollectionRoot)>,
     pub(super) batch: BatchState,
+    pub(crate) clocks: KeyClocks,
     read: HashMap<DbKey, FetchedObject>,
     read_bytes: usize,
     changes: Changes,
@@ -226,6 +230,7 @@ impl Keyspace {
             part_cache: None,
             last_saved: None,
             batch: BatchState::Idle,
+            clocks: KeyClocks::default(),
             read: HashMap::default(),
             read_bytes: 0,
             changes: Changes::default(),
@@ -367,6 +372,10 @@ impl Keyspace {
 
     /// Stores a fetched object. The meter records whether it fits.
     pub fn supply(&mut self, db_key: DbKey, object: Option<StoredValue>) {
+        // A command on many such keys would otherwise run again for each.
+        if object.as_ref().is_some_and(|object| object.kind() == KeyType::ExpiringHash) {
+            self.needs.clocks.insert(db_key.clone());
+        }
         self.record_read(db_key, object, false);
     }
 
@@ -453,7 +462,7 @@ impl Keyspace {
         self.changes.objects.keys().filter(move |(of, key)| *of == db && client_key(key).is_some())
     }
 
-    fn known(&mut self, db_key: &DbKey) -> Option<Option<StoredValue>> {
+    pub(super) fn known(&mut self, db_key: &DbKey) -> Option<Option<StoredValue>> {
         self.changes.objects.get(db_key).cloned().or_else(|| {
             let fetched = self.read.get_mut(db_key)?;
             fetched.is_used = true;
@@ -469,7 +478,7 @@ impl Keyspace {
             self.need_key(db_key);
             Stop::Missing
         })?;
-        Ok(known.and_then(|object| field_deadlines::as_seen(object, self.now)))
+        known.map_or(Ok(None), |object| field_deadlines::as_seen(self, key, object))
     }
 
     /// The objects of these keys.
@@ -486,11 +495,13 @@ impl Keyspace {
     /// Sets or removes the object of a key. One whose deadline is over is removed.
     pub(crate) fn set(&mut self, key: &Bytes, object: Option<StoredValue>) -> CommandResult<()> {
         let object = object.filter(|object| object.expires.is_none_or(|at| at > self.now));
+        let object =
+            object.map(|object| field_deadlines::as_stored(self, key, object)).transpose()?;
         let db_key = (self.db, object_key(key)?);
         if object.is_none() && self.known(&db_key).flatten().is_some() {
             self.changes.deleted.push(db_key.clone());
         }
-        self.change(db_key, object.map(field_deadlines::as_stored));
+        self.change(db_key, object);
         Ok(self.meter.check()?)
     }
 
@@ -549,7 +560,7 @@ impl Keyspace {
     }
 
     /// As [`Changes::replace`], and counts the memory.
-    fn replace(
+    pub(super) fn replace(
         &mut self,
         db_key: &DbKey,
         change: Option<Option<StoredValue>>,

@@ -10,6 +10,7 @@ mod format;
 mod gathering;
 mod glob;
 mod invariants;
+mod key_clocks;
 mod keyspace;
 mod listing;
 mod memory;
@@ -38,6 +39,7 @@ pub use format::{
 pub use gathering::{FreeNumbers, GatheredParts};
 pub use glob::{Pattern, PatternSteps};
 pub use invariants::{TreeFault, check_invariants};
+pub(crate) use key_clocks::KeyClock;
 pub(crate) use keyspace::OBJECT_HEADER;
 pub use keyspace::{DbKey, KeyLookups, Keyspace, Needs, ObjectChange, REGISTRY};
 pub use listing::{KeyListing, ListedKeys};

@@ -66,6 +66,8 @@ type Task = Pin<Box<dyn Future<Output = ()>>>;
 pub(crate) struct MapHost {
     cluster: Rc<MapCluster>,
     tasks: RefCell<Vec<Task>>,
+    /// The microseconds by which its wall clock is ahead of the cluster's.
+    pub(crate) clock_error: Cell<i64>,
 }
 
 pub(crate) struct MapTransaction {
@@ -225,7 +227,7 @@ impl MapCluster {
 
 impl MapHost {
     pub(crate) fn new(cluster: &Rc<MapCluster>) -> Self {
-        Self { cluster: cluster.clone(), tasks: RefCell::default() }
+        Self { cluster: cluster.clone(), tasks: RefCell::default(), clock_error: Cell::new(0) }
     }
 
     /// Lets the queues of keys make one round trip each.
@@ -256,7 +258,7 @@ impl FrontHost for MapHost {
     }
 
     fn wall(&self) -> WallTime {
-        WallTime(self.now().0)
+        WallTime(self.now().0.saturating_add_signed(self.clock_error.get()))
     }
 
     fn random(&self) -> Result<u64, String> {
@@ -293,6 +295,16 @@ impl FrontHost for MapHost {
         round_trip().await;
         let apply = |at| match operation(at).into() {
             AnyOperation::Basic(operation) => self.cluster.apply(operation),
+            // The only one that these tests cause is the read of a clock.
+            AnyOperation::Internal(_) => {
+                let value = Bytes::copy_from_slice(&self.cluster.now.get().0.to_le_bytes());
+                Ok(Outcome::Read(Some(Object {
+                    value,
+                    version: Version(1),
+                    ttl: None,
+                    is_counter: false,
+                })))
+            }
             other => panic!("{other:?} needs a later version"),
         };
         (0..count).map(apply).collect()

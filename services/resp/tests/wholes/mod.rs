@@ -3,6 +3,7 @@
 
 mod batches;
 mod checking;
+mod clocks;
 mod collecting;
 mod host;
 mod loading;
@@ -16,5 +17,7 @@ planted::caught! {
     mutants::DAMAGE_UNCHECKED => loading::an_export_beside_steady_writes_has_a_state_that_there_was,
     mutants::STORE_WITHOUT_LEASE => loading::a_load_that_has_stood_still_gives_up,
     mutants::COLLECT_UNSYNCED => loading::no_power_failure_brings_back_a_key_without_its_parts,
+    mutants::FIELDS_FOLLOW_FRONT => clocks::a_front_with_a_wrong_clock_neither_ends_nor_prolongs_a_field,
+    mutants::FIELD_EXPIRY_UNRECORDED => clocks::a_field_that_was_seen_gone_is_not_renewed_by_a_slow_transaction,
     mutants::REPAIR_OVERWRITES => checking::a_repair_beside_writers_keeps_each_answered_write,
 }

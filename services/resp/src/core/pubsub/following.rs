@@ -17,7 +17,6 @@ use ramkeep_wire::access::Rights;
 use ramkeep_wire::data::KeyWait;
 
 use super::SubscriptionChange;
-use crate::core::host::wall_micros;
 use crate::core::{CommandFault, FrontCore, FrontHost, HostTable, HostTransaction, User};
 use crate::data::{CHANNELS, DirectoryBucket, LOG_HEAD, LogEnd};
 use crate::limits::{SUBSCRIPTION_LEASE, TIME_SLICE};
@@ -187,7 +186,7 @@ impl<H: FrontHost> LogFollower<'_, H> {
             let new = DirectoryBucket::with_counts(
                 old.unwrap_or_default(),
                 self.id,
-                wall_micros(host) / 1_000,
+                self.front.cluster_time() / 1_000,
                 &counts,
             );
             let object = NewObject { value: NewValue::Bytes(&new), ttl: Some(SUBSCRIPTION_LEASE) };

@@ -15,7 +15,7 @@ mod tls;
 use bytes::Bytes;
 
 use self::reading::{
-    BATCH_SIZE, CopyCommands, FieldTimes, SourceKey, field_deadlines, field_ttl_request,
+    BATCH_SIZE, CopyCommands, FieldTimes, SourceKey, field_deadlines, field_ttl_request, time_left,
 };
 pub use self::source::{ByteStream, RedisSource};
 use self::source::{RedisLink, request};
@@ -101,8 +101,11 @@ fn fill_jobs(
     }
     let job = |add: Request| {
         let mut expiries = Vec::from_iter(add[2..].iter().step_by(2).filter_map(|field| {
-            let mut expire = request("HPEXPIREAT", [scratch]);
-            expire.extend(request(&format!("{} FIELDS 1", deadlines.get(field)?), [field]));
+            let mut expire = request("HPEXPIRE", [scratch]);
+            expire.extend(request(
+                &format!("{} FIELDS 1", time_left(*deadlines.get(field)?)),
+                [field],
+            ));
             Some(expire)
         }));
         if !expiries.is_empty() {
@@ -297,7 +300,8 @@ impl Copier<'_> {
         all: &[(&SourceKey, &Bytes, Option<CopySkipReason>)],
     ) -> Result<(), String> {
         let job = |(source, scratch, failure): &(&SourceKey, &Bytes, Option<CopySkipReason>)| {
-            let deadline = source.expires.map(|at| Bytes::from(at.to_string()));
+            // `SET` refuses a time of 0.
+            let ttl = source.expires.map(|at| Bytes::from(time_left(at).max(1).to_string()));
             let clean = request("DEL", [*scratch]);
             if failure.is_some() {
                 return vec![clean];
@@ -305,12 +309,12 @@ impl Copier<'_> {
                 let mut set =
                     request("SET", [&source.key].into_iter().chain(source.whole.iter().flatten()));
                 set.extend((!self.replaces).then(|| "NX".into()));
-                set.extend(deadline.into_iter().flat_map(|at| ["PXAT".into(), at]));
+                set.extend(ttl.into_iter().flat_map(|ttl| ["PX".into(), ttl]));
                 return vec![set];
             }
-            let timed = deadline.map_or_else(
+            let timed = ttl.map_or_else(
                 || request("PERSIST", [*scratch]),
-                |at| request("PEXPIREAT", [*scratch, &at]),
+                |ttl| request("PEXPIRE", [*scratch, &ttl]),
             );
             let rename =
                 request(if self.replaces { "RENAME" } else { "RENAMENX" }, [*scratch, &source.key]);

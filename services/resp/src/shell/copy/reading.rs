@@ -37,7 +37,7 @@ const TYPES: [CopyCommands; 5] = [
     CopyCommands { name: "zset", count: "ZCARD", whole: ("ZRANGE", &["0", "-1", "WITHSCORES"]), scan: Some("ZSCAN"), add: "ZADD", width: 2 },
 ];
 
-/// The deadlines of expiring fields, in milliseconds since 1970.
+/// The deadlines of expiring fields, by [`now_ms`].
 pub(super) type FieldTimes = BTreeMap<Bytes, i64>;
 
 /// A key of the source.
@@ -46,7 +46,7 @@ pub(super) struct SourceKey {
     pub(super) key: Bytes,
     /// `None` for a string.
     pub(super) kind: Option<&'static CopyCommands>,
-    /// Its deadline, in milliseconds since 1970.
+    /// Its deadline, by [`now_ms`].
     pub(super) expires: Option<i64>,
     /// Its words, unless it is a large collection.
     pub(super) whole: Option<Vec<Bytes>>,
@@ -54,8 +54,15 @@ pub(super) struct SourceKey {
     pub(super) deadlines: FieldTimes,
 }
 
+/// The clock of a copy's deadlines. It is monotonic, because this machine's time of day may differ from the
+/// source's and from the servers'.
 fn now_ms() -> i64 {
-    ramkeep_rpc::clock::wall().0 as i64 / 1_000
+    ramkeep_rpc::clock::now().0 as i64 / 1_000
+}
+
+/// The milliseconds until a deadline, or 0 if it has passed.
+pub(super) fn time_left(deadline: i64) -> i64 {
+    deadline.saturating_sub(now_ms()).max(0)
 }
 
 pub(super) fn words(reply: Reply) -> Result<Vec<Bytes>, String> {

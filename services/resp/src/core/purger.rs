@@ -1,0 +1,104 @@
+//! Asks the masters for hashes that store overdue fields, and removes those fields. So their memory returns
+//! although no client uses the hash.
+//!
+//! # Invariants
+//! 1. A master only names a hash. The removal is an ordinary transaction, which finds the fields itself.
+//! 2. A removal counts as shrinking, so a full cluster takes it.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use ramkeep_client::Error;
+use ramkeep_wire::data::EvictionTask;
+use ramkeep_wire::{Micros, ProtocolVersion};
+
+use super::{AtomicJob, CommandFault, FrontCore, FrontHost, Step, User};
+use crate::commands::PURGE_FIELDS;
+use crate::data::client_key;
+use crate::limits::DATABASES;
+use crate::protocol::Reply;
+
+/// How often a front asks for hashes, unless it has got many.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How often it looks for databases that only other fronts have used, and reads the reference clock.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum number of hashes that are purged concurrently.
+const MAX_HASHES: usize = 32;
+/// Maximum number of fields that one transaction removes. Commands on the hash run between two of them.
+const MAX_FIELDS: u64 = 256;
+
+/// The job that removes up to `fields` overdue fields of a hash. `key` is that of its object.
+fn purge_job(db: u8, key: &Bytes, fields: u64) -> Option<AtomicJob> {
+    let request = vec![Bytes::new(), client_key(key)?, fields.to_string().into()];
+    Some(AtomicJob::of(db, Step { command: &PURGE_FIELDS, request }))
+}
+
+pub(super) async fn run<H: FrontHost>(front: Rc<FrontCore<H>>) {
+    let mut next_survey = Micros(0);
+    let mut next_reading = Micros(0);
+    loop {
+        let now = front.host.now();
+        let mut has_backlog = false;
+        if front.host.cluster_version() >= ProtocolVersion::V16 {
+            if now >= next_survey {
+                next_survey = now + SURVEY_INTERVAL;
+                for db in 0..DATABASES {
+                    // The next survey retries.
+                    let _ = front.databases.existing(db).await;
+                }
+            }
+            if now >= next_reading && front.read_reference_clock().await != Ok(false) {
+                next_reading = now + SURVEY_INTERVAL;
+            }
+            for db in 0..DATABASES {
+                match purge_database(&front, db).await {
+                    Ok(hashes) => has_backlog |= hashes >= MAX_HASHES,
+                    Err(Error::TableNotFound) => front.databases.invalidate(),
+                    Err(error) => tracing::debug!(db, %error, "cannot learn of expired fields"),
+                }
+            }
+        }
+        if !has_backlog {
+            front.host.sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Purges the hashes that the masters name. Returns their number.
+async fn purge_database<H: FrontHost>(front: &Rc<FrontCore<H>>, db: u8) -> Result<usize, Error> {
+    let Some(table) = front.databases.known(db) else {
+        return Ok(0);
+    };
+    let due = table.usage(|_| Some(EvictionTask::TakeDueHashes)).await?.departures;
+    let keys = Vec::from_iter(due.into_iter().map(|hash| Bytes::from(hash.key)));
+    for some in keys.chunks(MAX_HASHES) {
+        let results = join_all(some.iter().map(|key| purge_hash(front, db, key))).await;
+        // The master names such a hash again.
+        if let Some(fault) = results.into_iter().find_map(Result::err) {
+            tracing::debug!(db, why = fault.text(), "expired fields stay for the moment");
+        }
+    }
+    Ok(keys.len())
+}
+
+async fn purge_hash<H: FrontHost>(
+    front: &Rc<FrontCore<H>>,
+    db: u8,
+    key: &Bytes,
+) -> Result<(), CommandFault> {
+    let caller = Rc::default();
+    let mut fields = MAX_FIELDS;
+    while let Some(job) = purge_job(db, key, fields) {
+        let (mut results, _) = front.submit(&User::Trusted, &caller, vec![job]).await;
+        match results.remove(0) {
+            Ok(Some((replies, _))) if replies == [Reply::from(true)] => {}
+            Ok(_) => break,
+            // A full master may lack the room for the locks of a large removal.
+            Err(fault) if fields > 1 && fault.may_be_job_specific() => fields /= 4,
+            Err(fault) => return Err(fault),
+        }
+    }
+    Ok(())
+}
