@@ -7,12 +7,16 @@
 
 use std::collections::{HashMap, HashSet};
 use std::hash::BuildHasher;
+use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::{LocalBoxFuture, join_all};
 use indicatif::ProgressBar;
+use ramkeep_client::internal::{EncodedOperation, run_all};
 use ramkeep_client::{Error, NewObject, NewValue, Reject, Table};
 use ramkeep_command_runtime::shortages::write_failed;
 use ramkeep_command_runtime::{ConnectArgs, Failure};
+use ramkeep_wire::redis_keys::HashDeadlines;
 
 use super::collections::{CollectionRows, PartRows, ReadyCollection};
 use super::feed::{RowWriter, feed};
@@ -119,7 +123,8 @@ impl<'a> RowWriter<'a> for PlainLoad<'a> {
         let load = async |pending: ReadyCollection| {
             let row = pending.row;
             let publish = async |value: &[u8]| {
-                let object = NewObject { value: NewValue::Bytes(value), ..row.object() };
+                let timed = objects_of(table, std::slice::from_ref(&row)).await[0];
+                let object = NewObject { value: NewValue::Bytes(value), ..timed };
                 table.put(&row.key, object, Reject::never()).await?;
                 Ok(true)
             };
@@ -150,18 +155,40 @@ impl<'a> RowWriter<'a> for PlainLoad<'a> {
     }
 }
 
+/// The objects of rows. A Redis hash that stores its deadlines gets its time to live by the clock of its
+/// master. This machine's clock decides only if the master does not tell its time.
+async fn objects_of<'r>(table: &Table, rows: &'r [Row]) -> Vec<NewObject<'r>> {
+    let mut objects = Vec::from_iter(rows.iter().map(Row::object));
+    let hashes = rows.iter().enumerate().filter_map(|(at, row)| {
+        let end = HashDeadlines::of(&row.value)?.end().max(0) as u64;
+        Some((at, end, EncodedOperation::clock(table.id(), Bytes::copy_from_slice(&row.key))))
+    });
+    let hashes = Vec::from_iter(hashes);
+    if hashes.is_empty() {
+        return objects;
+    }
+    let outcomes = run_all(table, hashes.len(), |at| &hashes[at].2).await;
+    for ((at, end, _), outcome) in hashes.iter().zip(outcomes) {
+        if let Ok(now) = outcome.and_then(|outcome| EncodedOperation::time_of(&outcome)) {
+            objects[*at].ttl =
+                Some(Duration::from_millis(end.saturating_sub(now.0 / 1_000).max(1)));
+        }
+    }
+    objects
+}
+
 /// Returns each row, with its error if it is not stored.
 async fn put_rows(table: &Table, batch: Vec<Row>) -> Vec<(Row, Option<Error>)> {
     // The writes of a batch run in any order, so each key is sent once, with its last value.
     let mut by_key = HashMap::with_capacity(batch.len());
     let mut indexes = Vec::with_capacity(batch.len());
     let mut items = Vec::with_capacity(batch.len());
-    for row in &batch {
+    for (row, object) in batch.iter().zip(objects_of(table, &batch).await) {
         let index = *by_key.entry(&row.key).or_insert(items.len());
         indexes.push(index);
         match items.get_mut(index) {
-            Some((_, object)) => *object = row.object(),
-            None => items.push((&row.key, row.object())),
+            Some((_, earlier)) => *earlier = object,
+            None => items.push((&row.key, object)),
         }
     }
     let results = table.multi_put(&items).await;
