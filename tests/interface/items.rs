@@ -7,10 +7,11 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-const PROGRAMS: [&str; 4] = [
+const PROGRAMS: [&str; 5] = [
     include_str!("frozen.rs"),
     include_str!("frozen_0_1_1.rs"),
     include_str!("frozen_0_1_2.rs"),
+    include_str!("frozen_0_1_3.rs"),
     include_str!("added.rs"),
 ];
 

@@ -16,6 +16,9 @@ mod frozen_0_1_1;
 #[allow(warnings, clippy::all, clippy::pedantic)]
 #[rustfmt::skip]
 mod frozen_0_1_2;
+#[allow(warnings, clippy::all, clippy::pedantic)]
+#[rustfmt::skip]
+mod frozen_0_1_3;
 mod help;
 mod items;
 mod names;

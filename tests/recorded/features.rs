@@ -14,7 +14,7 @@ use crate::client::Connection;
 use crate::directories::{date_to_boot, list, objects, shows};
 use crate::second_history::{COORDINATOR, IN_DOUBT, IN_DOUBT_KEYS, start_cluster};
 use crate::testbed::{SERVERS, TODAY, Testbed};
-use crate::version_14;
+use crate::{version_14, version_15};
 
 /// The directories after `ramkeep shutdown`, with final checkpoints.
 pub(crate) const SEALED: &str = "sealed.gz";
@@ -139,6 +139,9 @@ fn assert_holds_objects(testbed: &Testbed, redis: &mut Connection, expected: &Va
     let tables = observe_tables(testbed);
     assert!(shows(&tables, &expected["tables"]), "{tables:#}");
     assert_eq!(observe_redis(redis), expected["redis"]);
+    if version_15::is_recorded(expected) {
+        version_15::assert_holds_deadlines(redis);
+    }
 }
 
 fn assert_holds(testbed: &Testbed, redis: &mut Connection, expected: &Value) {
@@ -160,6 +163,9 @@ fn assert_collections_change(redis: &mut Connection, expected: &Value) {
     assert_eq!(replies, "[member-999 999.5]; :1; :1");
     if version_14::is_recorded(expected) {
         version_14::assert_data_changes(redis);
+    }
+    if version_15::is_recorded(expected) {
+        version_15::assert_data_changes(redis);
     }
 }
 
@@ -188,6 +194,9 @@ fn a_cluster_that_was_shut_down_opens_whole_after_a_reboot_and_is_upgraded() {
         let redis = &mut testbed.front();
         assert_holds(&testbed, redis, &expected);
         assert_eq!(testbed.json("status")["losses"], json!([]));
+        if version_15::is_recorded(&expected) {
+            version_15::assert_holds_settings(&testbed, redis);
+        }
         testbed.finish_upgrade();
         assert_holds(&testbed, redis, &expected);
         assert_collections_change(redis, &expected);

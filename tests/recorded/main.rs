@@ -13,6 +13,7 @@ mod archive;
 #[path = "../system/redis/client.rs"]
 mod client;
 mod decisions;
+mod degraded;
 mod directories;
 mod features;
 mod history;
@@ -26,12 +27,13 @@ mod second_history;
 mod testbed;
 mod transcripts;
 mod version_14;
+mod version_15;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The commits of 0.1.0, 0.1.1 and 0.1.2, which name their folders.
-const RELEASES: [&str; 3] = ["d219275", "0debb9e4", "e4e134cc"];
+/// The commits of 0.1.0 to 0.1.3, which name their folders.
+const RELEASES: [&str; 4] = ["d219275", "0debb9e4", "e4e134cc", "f5169a81"];
 
 fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/recorded")
@@ -64,7 +66,8 @@ fn record_a_release() {
     messages::record(draft.path());
     decisions::record(&binary, draft.path());
     transcripts::record_client(&binary, draft.path());
-    let further = second_history::record(&binary, draft.path());
+    let mut further = second_history::record(&binary, draft.path());
+    further.extend(degraded::record(&binary, draft.path()));
     history::record(&binary, draft.path(), further);
     fs::create_dir_all(folder().join("releases")).unwrap();
     fs::rename(draft.path(), release).unwrap();

@@ -28,6 +28,7 @@ pub(crate) const SCRIPTS: &[(&str, Writer)] = &[
     ("indexes and names", indexes_and_names),
     ("adoptions", adoptions),
     ("eviction and replaced tables", eviction_and_replaced_tables),
+    ("degraded writes and tables together", degraded_writes_and_tables_together),
 ];
 
 #[derive(Default)]
@@ -377,4 +378,51 @@ fn eviction_and_replaced_tables(script: &mut Script) {
         table: TableId(4 + number),
         policy: [EvictionPolicy::All, EvictionPolicy::Expiring][number as usize % 2],
     });
+}
+
+/// Heads have too few backups, a recovery is half done, and tables lie together up to the limit.
+fn degraded_writes_and_tables_together(script: &mut Script) {
+    (1..=4).for_each(|id| script.server(id));
+    script.raise_to(ProtocolVersion::V15);
+    let [master, a, b, c] = [1, 2, 3, 4].map(ServerId);
+    let head = |master, segment, backups| Command::RecordEpoch {
+        master,
+        segment: SegmentId(segment),
+        epoch: ReplicationEpoch(2),
+        backups,
+    };
+    script.must(head(a, 1, vec![b]));
+    assert!(!script.may(Command::SetMinReplicas(3)));
+    script.must(Command::SetMinReplicas(1));
+    script.must(head(b, 1, vec![c]));
+    script.must(head(b, 2, vec![a, c]));
+    script.must(head(b, 3, vec![a]));
+    let epoch = ReplicationEpoch(2);
+    script.must(Command::RaiseFloor { master: b, segment: SegmentId(2), epoch });
+
+    let place = |number, is_together| Command::SetTogether {
+        name: format!("t{number}"),
+        is_together,
+        by: Principal::default(),
+    };
+    (1..=2).for_each(|number| script.must(create(number)));
+    // The name of a table that was never made gives way when the list is full.
+    script.must(place(999, true));
+    for number in 3..=259 {
+        script.must(place(number, number < 259));
+        script.must(create(number));
+    }
+    assert!(!script.may(place(1, true)));
+    script.must(place(3, false));
+
+    for owner in [master, a, b, c] {
+        script.take_tablets(owner);
+    }
+    script.must(Command::DeclareCrashed { server: master });
+    script.must(Command::Fenced { server: master });
+    let lost = script.tablets_of(master);
+    let parts = vec![(vec![lost[0]], a), (vec![lost[1]], b)];
+    script.must(Command::PlanRecovery { master, end: LogEnd::NOTHING, parts });
+    let taken = taken(&lost[..1]);
+    script.must(Command::PartitionRecovered { master, attempt: 1, by: a, taken });
 }

@@ -15,7 +15,7 @@ use crate::features::{self, DATABASES, EXPECTED, KILLED, SAVED, SEALED, TABLES};
 use crate::history::{LEASE_US, SEGMENT_SIZE};
 use crate::relay::Passed;
 use crate::testbed::{SERVERS, Testbed};
-use crate::version_14;
+use crate::{version_14, version_15};
 
 pub(crate) const COORDINATOR: &str = "unix:coordinator-1.socket";
 /// The database of the undecided transaction, which sets `key-0` and so on to 1.
@@ -23,19 +23,23 @@ pub(crate) const IN_DOUBT: u8 = 5;
 /// Enough to lie on several masters.
 pub(crate) const IN_DOUBT_KEYS: usize = 16;
 /// Several times `--sync-every`.
-const UNTIL_SYNCED: Duration = Duration::from_secs(5);
-const NINETY_YEARS: u64 = 90 * 365 * 24 * 3600;
+pub(crate) const UNTIL_SYNCED: Duration = Duration::from_secs(5);
+pub(crate) const NINETY_YEARS: u64 = 90 * 365 * 24 * 3600;
 
 /// Starts one coordinator and four servers, each in a failure domain of its own.
 pub(crate) fn start_cluster(testbed: &mut Testbed, coordinator_flags: &str) {
+    start_cluster_of(testbed, &SERVERS, coordinator_flags);
+}
+
+pub(crate) fn start_cluster_of(testbed: &mut Testbed, servers: &[&str], coordinator_flags: &str) {
     let settings = format!(
         "--segment-size {SEGMENT_SIZE} --lease {LEASE_US}us --suspect-after 20s --backup-wait 30s"
     );
     testbed.start("coordinator-1", &format!("{settings} {coordinator_flags}"));
-    for name in SERVERS {
+    for name in servers {
         start_server(testbed, name, "");
     }
-    testbed.await_servers(SERVERS.len());
+    testbed.await_servers(servers.len());
 }
 
 fn start_server(testbed: &mut Testbed, name: &str, flags: &str) {
@@ -57,6 +61,7 @@ pub(crate) fn record(binary: &Path, release: &Path) -> Vec<Passed> {
     move_tablets(&testbed);
     cause_takeover(&mut testbed);
     version_14::write(&testbed, redis);
+    version_15::write(&testbed, redis);
     change_all(&testbed, redis);
     let expected = features::observe(&testbed, redis);
     fs::write(release.join(EXPECTED), format!("{expected:#}\n")).unwrap();
@@ -72,6 +77,8 @@ pub(crate) fn record(binary: &Path, release: &Path) -> Vec<Passed> {
 
     start_cluster(&mut testbed, "");
     let redis = &mut testbed.front();
+    // A database that a front creates lies on one master, where a commit has only one phase.
+    testbed.json(&format!("table create db{IN_DOUBT}"));
     let select = format!("SELECT {IN_DOUBT}; SET key-0 0");
     assert_eq!(redis.ask(&select), "+OK; +OK");
     relay.withhold(ends_a_transaction);
@@ -148,7 +155,7 @@ pub(crate) fn send(redis: &mut Connection, commands: &str) {
 }
 
 /// `words` once for each number, which takes the place of `#`.
-fn each(numbers: std::ops::Range<usize>, words: &str) -> String {
+pub(crate) fn each(numbers: std::ops::Range<usize>, words: &str) -> String {
     let all = numbers.map(|number| words.replace('#', &number.to_string()));
     Vec::from_iter(all).join(" ")
 }

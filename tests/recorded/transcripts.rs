@@ -86,6 +86,10 @@ const COMMANDS: &[(&str, bool)] = &[
     ("find o inner", true),
     ("table evict o expiring", true),
     ("lock t report --ttl 1h -- true", true),
+    ("table together o", true),
+    ("table list", true),
+    ("table spread o", true),
+    ("min-replicas", true),
     ("table drop t", true),
     ("table drop t", false),
 ];
