@@ -48,6 +48,28 @@ fn share_collections(old: &mut Connection, new: &mut Connection) {
 }
 
 #[test]
+#[ignore = "builds 0.1.3 from the git history"]
+fn a_front_of_0_1_3_shares_all_types_with_a_new_one_in_an_old_and_in_a_new_cluster() {
+    for binary in [of_commit("f5169a81"), harness::binary()] {
+        let cluster = up(&binary, &[]);
+        let [(_old, mut old), (_new, mut new)] = fronts(&cluster, "f5169a81");
+        share_collections(&mut old, &mut new);
+        assert_eq!(old.ask("SETRANGE text 100000 a; APPEND text b"), ":100001; :100002");
+        assert_eq!(new.ask("APPEND text c; GETRANGE text -3 -1"), ":100003; abc");
+        assert_eq!(old.ask("APPEND text d; GETRANGE text -4 -1"), ":100004; abcd");
+        for key in ["h", "small"] {
+            assert_eq!(old.ask(&format!("HSETEX {key} EXAT 4000000000 FIELDS 1 f v")), ":1");
+            assert_eq!(new.ask(&format!("HSETEX {key} EXAT 4000000001 FIELDS 1 g v")), ":1");
+            for redis in [&mut old, &mut new] {
+                let deadlines = redis.ask(&format!("HEXPIRETIME {key} FIELDS 2 f g"));
+                assert_eq!(deadlines, "[:4000000000 :4000000001]");
+            }
+        }
+        assert_eq!(json(&cluster, &["resp", "check"])["damaged"], 0);
+    }
+}
+
+#[test]
 #[ignore = "builds 0.1.2 from the git history"]
 fn a_front_of_0_1_2_shares_all_types_with_a_new_one_in_an_old_cluster() {
     let cluster = up(&of_commit("e4e134cc"), &[]);

@@ -58,6 +58,16 @@ test "$("$OLD" table evict early --json | jq -r .evict)" = expiring
 test "$("$OLD" lock locks job -- printenv RAMKEEP_FENCING_TOKEN)" -gt "$token"
 "#;
 
+/// The minimum of replicas and a table that is kept together outlive the upgrade.
+const AT_VERSION_15: &str = r#"
+"$OLD" min-replicas 2
+"$OLD" table together t
+"#;
+const FROM_VERSION_15: &str = r#"
+test "$("$OLD" min-replicas --json | jq .min_replicas)" = 2
+test "$("$OLD" table list --json | jq -r '.tables[] | select(.together).name')" = t
+"#;
+
 /// Old and new clients find the same objects and versions. So they do after an old coordinator was
 /// started by mistake.
 const AFTER: &str = r#"
@@ -81,21 +91,29 @@ fn the_pages_commands_upgrade_a_cluster_of_0_1_0() {
 #[test]
 #[ignore = "builds 0.1.1 from the git history, and needs jq"]
 fn the_pages_commands_upgrade_a_cluster_of_0_1_1() {
-    upgrade("0debb9e4", 17_000, AT_VERSION_13, FROM_VERSION_13);
+    upgrade("0debb9e4", 15_000, AT_VERSION_13, FROM_VERSION_13);
 }
 
 #[test]
 #[ignore = "builds 0.1.2 from the git history, and needs jq"]
 fn the_pages_commands_upgrade_a_cluster_of_0_1_2() {
     let before = [AT_VERSION_13, AT_VERSION_14].concat();
-    upgrade("e4e134cc", 24_000, &before, &[FROM_VERSION_13, FROM_VERSION_14].concat());
+    upgrade("e4e134cc", 20_000, &before, &[FROM_VERSION_13, FROM_VERSION_14].concat());
 }
 
-/// Each test takes its ports among the 7,000 from `first_port` on, so they run side by side.
+#[test]
+#[ignore = "builds 0.1.3 from the git history, and needs jq"]
+fn the_pages_commands_upgrade_a_cluster_of_0_1_3() {
+    let before = [AT_VERSION_13, AT_VERSION_14, AT_VERSION_15].concat();
+    let after = [FROM_VERSION_13, FROM_VERSION_14, FROM_VERSION_15].concat();
+    upgrade("f5169a81", 25_000, &before, &after);
+}
+
+/// Each test takes its ports among the 5,000 from `first_port` on, so they run side by side.
 fn upgrade(commit: &str, first_port: u32, before: &str, after: &str) {
     let old = of_commit(commit);
     // Below the ephemeral ports, so that no connection takes the port of a stopped coordinator.
-    let ports = first_port + std::process::id() % 6_000..first_port + 7_000;
+    let ports = first_port + std::process::id() % 4_000..first_port + 5_000;
     let addresses = ports.map(|port| format!("127.0.0.1:{port}"));
     let mut free = addresses.filter(|address| TcpListener::bind(address).is_ok());
     let [a, b, c] = [(); 3].map(|()| free.next().unwrap());

@@ -51,8 +51,9 @@ impl Releases {
         if seed >= FIRST_SEED_OF_LATER_RELEASES {
             self.old = match seed % 4 {
                 0 => ProtocolVersion::V12,
+                1 => ProtocolVersion::V13,
                 2 => ProtocolVersion::V14,
-                _ => ProtocolVersion::V13,
+                _ => ProtocolVersion::V15,
             };
         }
         self.usual = self.old;
