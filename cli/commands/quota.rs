@@ -56,7 +56,7 @@ impl QuotaArgs {
         let used = self.used(&coordinators, table).await;
         let holds = used.map_or("an unknown amount".to_owned(), |used| Size(used).to_string());
         let quota = match bytes.map(Size) {
-            Some(size) => format!("a quota of {size}, split among its servers"),
+            Some(size) => format!("a quota of {size}"),
             None => "no quota".to_owned(),
         };
         let text = format!("table {name} holds {holds} of keys and values, and has {quota}");

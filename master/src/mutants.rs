@@ -248,6 +248,8 @@ planted::mutants! {
     MOVE_FORGETS_SAFE_VERSION = "move-forgets-safe-version",
     /// Source: keeps the share of a quota that belongs to a range that has left.
     RELEASE_KEEPS_QUOTA = "release-keeps-quota",
+    /// Master: answers a quota survey without the claim of its own open survey.
+    HIDE_OPEN_CLAIM = "hide-open-claim",
     /// Target: reports a move that its backups lack.
     MOVED_BEFORE_DURABLE = "moved-before-durable",
     /// Target: reports a move that is not synced.

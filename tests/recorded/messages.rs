@@ -67,6 +67,8 @@ fn samples() -> Samples {
     all.add::<ramkeep_wire::coordinator::Domain>("Domain");
     all.add::<ramkeep_wire::copies::DrainObstacle>("DrainObstacle");
     all.add::<ramkeep_wire::moves::MoveStage>("MoveStage");
+    all.add::<ramkeep_wire::quota::QuotaClaim>("QuotaClaim");
+    all.add::<ramkeep_wire::quota::QuotaHolding>("QuotaHolding");
     all.add::<ramkeep_wire::moves::Pull>("Pull");
     all.add::<ramkeep_wire::moves::PullReply>("PullReply");
     all.add::<ramkeep_wire::moves::PullWindow>("PullWindow");

@@ -13,6 +13,7 @@ use ramkeep_wire::hello::{Hello, Proof, Refusal, Welcome};
 use ramkeep_wire::inspect::{InspectRequest, InspectResponse};
 use ramkeep_wire::moves::{Pull, PullReply};
 use ramkeep_wire::order::{Order, OrderReply, ServerStatus};
+use ramkeep_wire::quota::{QuotaClaim, QuotaHolding};
 use ramkeep_wire::replicate::{Replicate, ReplicateAck};
 use ramkeep_wire::report::ProcessReport;
 use ramkeep_wire::snapshot::{SnapshotRequest, SnapshotResponse};
@@ -93,6 +94,8 @@ fn rewrite_payload(kind: Kind, payload: &[u8]) -> (Vec<u8>, String) {
         Kind::VoteResponse => postcard::<Votes>(payload, first_word),
         Kind::Follow => postcard::<Listing>(payload, first_word),
         Kind::FollowReply => postcard::<FollowReply>(payload, first_word),
+        Kind::QuotaSurvey => postcard::<Vec<QuotaClaim>>(payload, first_word),
+        Kind::QuotaSurveyReply => postcard::<Vec<QuotaHolding>>(payload, first_word),
         // The other kinds have no payload.
         _ => (Vec::new(), String::new()),
     }

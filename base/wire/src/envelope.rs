@@ -131,6 +131,10 @@ kinds! {
     Follow = 56 by SERVERS,
     /// Its answer: [`crate::standby::FollowReply`].
     FollowReply = 57 by SERVERS,
+    /// From a master to the others: a list of [`crate::quota::QuotaClaim`].
+    QuotaSurvey = 58 by SERVERS,
+    /// Its answer: a list of [`crate::quota::QuotaHolding`].
+    QuotaSurveyReply = 59 by SERVERS,
 }
 
 impl Kind {
@@ -151,6 +155,7 @@ impl Kind {
             | Self::StopRequest
             | Self::StopResponse => ProtocolVersion::V13,
             Self::Follow | Self::FollowReply => ProtocolVersion::V14,
+            Self::QuotaSurvey | Self::QuotaSurveyReply => ProtocolVersion::V16,
             _ => ProtocolVersion::V12,
         }
     }
@@ -173,6 +178,7 @@ impl Kind {
             Self::InspectResponse => Some(Self::InspectRequest),
             Self::VoteResponse => Some(Self::VoteRequest),
             Self::FollowReply => Some(Self::Follow),
+            Self::QuotaSurveyReply => Some(Self::QuotaSurvey),
             Self::StopResponse => Some(Self::StopRequest),
             _ => None,
         }

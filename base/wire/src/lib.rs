@@ -38,6 +38,7 @@ mod named;
 pub mod order;
 mod pace;
 pub mod postcards;
+pub mod quota;
 mod random;
 pub mod redis_keys;
 pub mod replicate;

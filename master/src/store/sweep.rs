@@ -185,7 +185,9 @@ impl Sweep {
                     continue;
                 }
                 let found = LocatedObject { object, reference };
-                writer.discard_object(hash, object.key.len(), &CurrentObject::of(&found));
+                writer.change_unserved(object.table, |writer| {
+                    writer.discard_object(hash, object.key.len(), &CurrentObject::of(&found));
+                });
                 any = true;
             }
         }

@@ -32,6 +32,7 @@ mod session;
 mod shrinking;
 mod standby;
 pub(crate) mod support;
+mod surveys;
 mod syncing;
 mod tablets;
 mod transactions;

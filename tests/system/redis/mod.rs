@@ -24,6 +24,7 @@ mod limits;
 mod logins;
 mod notifications;
 mod page;
+mod quotas;
 mod script_generator;
 mod script_library;
 mod scripts;

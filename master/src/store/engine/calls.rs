@@ -21,6 +21,7 @@ use crate::store::answer::{MutationAnswer, RefusedOp};
 use crate::store::calls::{CallAdmission, CallingClient, Fresh};
 use crate::store::entries::LocatedObject;
 use crate::store::ops::{Mutation, ObjectContent};
+use crate::store::room::WriteId;
 use crate::store::tablets::Owned;
 use crate::store::{Store, WallClock, Writer, transactions};
 
@@ -54,22 +55,14 @@ impl Writer {
             None => run(self, call).unwrap_or_else(MutationAnswer::from),
         };
         self.pace.record_mutation(self.account.cleaning.written - written);
-        // Overdue objects will soon free memory. A table over its quota does not wait for that,
-        // because they may belong to other tables. Nothing expires while the gate is closed.
+        // Nothing expires while the gate is closed.
         let lacks_room =
             gate.is_none() && matches!(answer.status, Status::OutOfMemory | Status::QuotaExceeded);
-        if lacks_room {
-            let expires =
-                self.deadlines.expedite(wall.now()) && answer.status == Status::OutOfMemory;
-            let share = match answer.status {
-                Status::QuotaExceeded => self.quota_share(item.table),
-                _ => None,
-            };
-            let Self { evictor, quotas, log, .. } = self;
-            if evictor.demand_space(quotas, log, share, item, answer.status, wall.now()) || expires
-            {
-                answer = MutationAnswer::refused(Status::RetryLater);
-            }
+        let write = (caller.client, item.rpc, owned.hash());
+        if lacks_room && self.awaits_room(write, item, answer.status, wall.now()) {
+            answer = MutationAnswer::refused(Status::RetryLater);
+        } else {
+            self.quotas.end_wait(item.table, write);
         }
         if let Some(call) = call
             && answer.status != Status::RetryLater
@@ -78,6 +71,34 @@ impl Writer {
             self.completions.save(call, owned, &answer, head);
         }
         answer
+    }
+
+    /// Tries to get room for a write that has failed with `refusal`. Returns whether it should retry.
+    #[cold]
+    fn awaits_room(
+        &mut self,
+        write: WriteId,
+        item: &Item<'_>,
+        refusal: Status,
+        now: WallTime,
+    ) -> bool {
+        let table = item.table;
+        let is_quota = refusal == Status::QuotaExceeded;
+        // Overdue objects will soon free memory. A table over its quota does not wait for that,
+        // because they may belong to other tables.
+        let expires = self.deadlines.expedite(now) && !is_quota;
+        if is_quota && self.quotas.awaits_survey(table, write) {
+            return true;
+        }
+        let share = self.quota_share(table).filter(|_| is_quota);
+        let Self { evictor, quotas, log, .. } = self;
+        if evictor.demand_space(quotas, log, share, item, refusal, now) || expires {
+            return true;
+        }
+        // If there are parts here, the fronts have had their time to evict on all masters.
+        share >= Some((item.key.len() + item.value.len()) as u64)
+            && quotas.counts(table).parts == 0
+            && quotas.evict_elsewhere(table, write)
     }
 
     /// Sets a key's value, unless `rules` refuse. Runs without exactly-once tracking or expiry.

@@ -13,6 +13,7 @@ mod objects;
 mod ownership;
 mod replays;
 mod room;
+mod surveys;
 
 use std::io;
 use std::sync::Arc;
@@ -138,6 +139,8 @@ pub struct Store {
     uses: Arc<AccessTimes>,
     /// Whether a sorted index may have to be built or freed.
     builds: AtomicBool,
+    /// Whether a quota may need a survey.
+    is_survey_due: Arc<AtomicBool>,
     counts: CachePadded<OperationCounts>,
     samples: CachePadded<Mutex<Samples>>,
     /// Locked before the writer.
@@ -218,6 +221,7 @@ impl Store {
         let hasher = KeyHasher::new(config.secrets.hash_seed);
         let locks = Arc::<LockFilter>::default();
         let uses = Arc::new(AccessTimes::new(config.memory)?);
+        let is_survey_due = Arc::<AtomicBool>::default();
         Ok(Self {
             memory,
             index,
@@ -232,6 +236,7 @@ impl Store {
             locks: Arc::clone(&locks),
             uses: Arc::clone(&uses),
             builds: AtomicBool::new(false),
+            is_survey_due: Arc::clone(&is_survey_due),
             counts: CachePadded::default(),
             samples: CachePadded::default(),
             cleaner: Mutex::default(),
@@ -252,7 +257,7 @@ impl Store {
                 is_head_reserved: false,
                 replays: Replays::default(),
                 adoptions: Adoptions::default(),
-                quotas: Quotas::default(),
+                quotas: Quotas::new(is_survey_due),
                 completions: Completions::with_limit(account.results()),
                 moves: OutgoingMoves::default(),
                 pace: CleanerPace::default(),

@@ -87,10 +87,16 @@ impl Store {
         {
             return Err(NotTaken::Unmarked);
         }
+        let unserved = |writer: &Writer, table| (table, writer.unserved_hashes(table));
+        let tables = writer.quotas.tables_with_unserved_bytes();
+        let before = Vec::from_iter(tables.into_iter().map(|table| unserved(writer, table)));
         for grant in grants {
             if let Some((id, takeover)) = writer.replays.hand_over(grant, &mut writer.log) {
                 writer.adoptions.record_takeover(id, takeover, true);
             }
+        }
+        for (table, hashes) in before {
+            writer.quotas.keep_unserved(table, writer.unserved_hashes(table), hashes);
         }
         writer.quotas.divide(&self.access(), &tablets);
         writer.deadlines.tablets_taken();
@@ -169,9 +175,10 @@ impl Store {
     pub(crate) fn release(&self, ranges: &[TabletGrant], target: ServerId) {
         let writer = &mut *self.writer();
         writer.moves.commit(ranges);
+        writer.adoptions.disown(&mut writer.quotas, ranges);
+        writer.quotas.release(ranges, &self.tablets());
         self.change_tablets(writer, |tablets| tablets.release(ranges, target));
         writer.completions.forget_ranges(ranges);
-        writer.adoptions.disown(&mut writer.quotas, ranges);
         if !mutants::RELEASE_KEEPS_QUOTA.is_planted() {
             writer.quotas.divide(&self.access(), &self.tablets());
         }

@@ -148,21 +148,25 @@ impl Writer {
         bytes: usize,
         may_overdraw: bool,
     ) -> Result<(), RefusedOp> {
-        let fits = self.quotas.allow(table, bytes, self.unserved_ranges())
+        let unserved = self.replays.ranges().copied().chain(self.sweep.pending());
+        let fits = self.quotas.allow(table, bytes, unserved)
             || (may_overdraw && self.quotas.overdraw(table, bytes));
         if fits { Ok(()) } else { Err(self.over_quota(table)) }
     }
 
     /// The refusal by a quota. It is temporary while objects of an abandoned replay still count.
+    /// With an allowance, [`Writer::call`] finds out whether it is.
     #[cold]
     fn over_quota(&self, table: TableId) -> RefusedOp {
-        RefusedOp(match self.sweep.is_pending(&whole(&table)) {
-            true => Status::RetryLater,
-            false => Status::QuotaExceeded,
-        })
+        RefusedOp(
+            match self.sweep.is_pending(&whole(&table)) && !self.quotas.has_allowance(table) {
+                true => Status::RetryLater,
+                false => Status::QuotaExceeded,
+            },
+        )
     }
 
-    /// The bytes that a table may have here, if it has a quota.
+    /// The most bytes that a table may have here, if it has a quota.
     #[inline(never)]
     pub(in crate::store) fn quota_share(&self, table: TableId) -> Option<u64> {
         self.quotas.share(table, self.unserved_ranges())

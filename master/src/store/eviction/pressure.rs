@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ramkeep_wire::data::{Item, Status, TableCounts};
 use ramkeep_wire::eviction::Scarcity;
+use ramkeep_wire::quota::{QUOTA_HEADROOM, QUOTA_HEADROOM_WITH_PARTS};
 use ramkeep_wire::standby::max_spreadable_bytes;
 use ramkeep_wire::{TableId, WallTime};
 
@@ -14,11 +15,7 @@ use crate::store::log::{FrameBudget, Log};
 use crate::store::room::Quotas;
 use crate::store::transactions::WallTimer;
 
-/// Eviction keeps `1 / QUOTA_HEADROOM` of a quota free, so that writes seldom wait.
-const QUOTA_HEADROOM: u64 = 32;
-/// The divisor for a quota whose space fronts free, which takes longer.
-const QUOTA_HEADROOM_WITH_PARTS: u64 = 8;
-/// The divisor for the memory. A fuller log costs too much cleaning.
+/// Eviction keeps `1 / MEMORY_HEADROOM` of the memory free. A fuller log costs too much cleaning.
 const MEMORY_HEADROOM: u64 = 10;
 /// Eviction lags behind writes, so it frees `1 / MARGIN_FOR_TAKEOVER` beyond a takeover's need.
 const MARGIN_FOR_TAKEOVER: u64 = 32;
@@ -45,7 +42,19 @@ fn is_mostly_parts(counts: &TableCounts) -> bool {
     counts.part_bytes > counts.bytes / 2
 }
 
+/// Eviction keeps one part in this many of a quota free.
+fn headroom(counts: &TableCounts) -> u64 {
+    if is_mostly_parts(counts) { QUOTA_HEADROOM_WITH_PARTS } else { QUOTA_HEADROOM }
+}
+
 impl Evictor {
+    /// The [`headroom`] of a table with these counts, if its policy covers something of it here.
+    pub(crate) fn quota_headroom(&self, table: TableId, counts: &TableCounts) -> Option<u64> {
+        let policy = self.policies.get(&table)?;
+        let keys = if policy.covers(false) { counts.keys } else { counts.expiring };
+        (keys > 0 || is_mostly_parts(counts)).then(|| headroom(counts))
+    }
+
     /// The counts of a scope's tables that have a policy, and the number of their evictable keys.
     fn evictable(&self, quotas: &Quotas, scope: EvictionScope) -> (TableCounts, u64) {
         let tables = match scope {
@@ -70,12 +79,14 @@ impl Evictor {
     /// The bytes by which a scope with these counts is too full.
     fn excess(&self, writer: &Writer, scope: EvictionScope, counts: &TableCounts) -> u64 {
         let demanded = self.demands.get(&scope).map_or(0, |demand| demand.bytes);
-        let free = if is_mostly_parts(counts) { QUOTA_HEADROOM_WITH_PARTS } else { QUOTA_HEADROOM };
+        let free = headroom(counts);
         let above = match scope {
             EvictionScope::Quota(table) => {
-                let level =
-                    writer.quota_share(table).map_or(u64::MAX, |share| share - share / free);
-                counts.bytes.saturating_sub(level)
+                writer.quotas().excess(table, free).unwrap_or_else(|| {
+                    let level =
+                        writer.quota_share(table).map_or(u64::MAX, |share| share - share / free);
+                    counts.bytes.saturating_sub(level)
+                })
             }
             // The objects that wait for the sweep still count as live.
             EvictionScope::Memory if writer.is_sweeping() => 0,
@@ -125,7 +136,7 @@ impl Evictor {
     }
 
     /// Requests space for a write that failed with `refusal`. Returns whether it should retry.
-    /// `share` is this master's share of the table's quota.
+    /// `share` is the most that this master can get of the table's quota.
     #[cold]
     pub(crate) fn demand_space(
         &mut self,

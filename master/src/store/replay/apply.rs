@@ -189,7 +189,9 @@ impl Replay {
                 Some(_) => NewEntry::Object(Object { replaces: None, ..object }),
             };
             writer.spend(self.id, takes, |writer| {
-                replay_object(writer, guard, owned, entry, &object, tombstones)
+                writer.change_unserved(object.table, |writer| {
+                    replay_object(writer, guard, owned, entry, &object, tombstones)
+                })
             })?;
         }
         for wanted in self.batch.iter().filter(|wanted| !wanted.is_object) {
@@ -200,7 +202,8 @@ impl Replay {
                 unreachable!("a batch has only objects and tombstones");
             };
             let owned = owned(dead.table, dead.key, wanted.hash);
-            if replay_tombstone(writer, guard, owned, dead.version)? && !wanted.is_last {
+            let replay = |writer: &mut Writer| replay_tombstone(writer, guard, owned, dead.version);
+            if writer.change_unserved(dead.table, replay)? && !wanted.is_last {
                 tombstones.remember(owned, dead.version);
             }
         }

@@ -222,7 +222,7 @@ impl<H: FrontHost> Databases<H> {
 
 impl<H: FrontHost> PartPlacement for Databases<H> {
     fn home_of(&self, db: u8, key: &[u8]) -> Option<ServerId> {
-        // A master's share of a quota may be smaller than one collection.
+        // Near a quota, each master evicts for its own writes, so the data should lie evenly.
         let table = self
             .known(db)
             .filter(|table| !table.is_on_one_master() && self.limits_of(table.id).0.is_none())?;

@@ -12,6 +12,7 @@ use ramkeep_client::Error;
 use ramkeep_client::internal::UsageOfMasters;
 use ramkeep_wire::data::{EvictionTask, TableCounts, TableUsage};
 use ramkeep_wire::eviction::Scarcity;
+use ramkeep_wire::quota::QUOTA_HEADROOM_WITH_PARTS;
 
 use super::garbage::free_collections;
 use super::reclaimer::orphans_of;
@@ -97,6 +98,18 @@ pub(super) fn max_excess(usage: &UsageOfMasters) -> Option<(f64, Scarcity)> {
         Some((bytes as f64 / candidates(master, scarcity).bytes.max(bytes) as f64, scarcity))
     });
     excesses.max_by(|left, right| left.0.total_cmp(&right.0))
+}
+
+/// Limits a master's `excess`, as a fraction, by the counts of all masters. A master holds any part of
+/// a table with this `quota`, and learns late what was freed on the others.
+pub(super) fn excess_of_table(usage: &UsageOfMasters, excess: f64, quota: u64) -> Option<f64> {
+    let total = usage.counts().bytes;
+    let of_masters = usage.masters.iter().filter_map(|master| Some(master.excess?.0));
+    // The excess of a master can also be a write that waits for room.
+    let waiting = of_masters.filter(|bytes| total.saturating_add(*bytes) > quota).max();
+    let above = total.saturating_sub(quota - quota / QUOTA_HEADROOM_WITH_PARTS);
+    let bytes = above.max(waiting.unwrap_or(0));
+    (bytes > 0).then(|| excess.min(bytes as f64 / total.max(bytes) as f64))
 }
 
 /// The task for each master that evicts this fraction of the bytes, if keys are of average size.

@@ -12,10 +12,11 @@ use std::time::Duration;
 use ramkeep_client::Error;
 use ramkeep_client::internal::UsageOfMasters;
 use ramkeep_wire::data::EvictionTask;
+use ramkeep_wire::eviction::Scarcity;
 use ramkeep_wire::redis_keys::{CLAIM_TIMEOUT, MAX_CLAIMED_ORPHANS};
 use ramkeep_wire::{Micros, ProtocolVersion};
 
-use super::eviction::{evict, max_excess};
+use super::eviction::{evict, excess_of_table, max_excess};
 use super::garbage::free_collections;
 use super::{FrontCore, FrontHost, HostTable};
 use crate::limits::DATABASES;
@@ -117,7 +118,12 @@ impl<H: FrontHost> DatabaseReclaimer<'_, H> {
         front.throttle.pace(self.db, is_paced.then_some(counts.bytes));
 
         let orphans = orphans_of(&usage);
-        let excess = max_excess(&usage);
+        let excess = match (max_excess(&usage), front.databases.limits_of(table.id).0) {
+            (Some((share, Scarcity::Quota)), Some(quota)) if version >= ProtocolVersion::V16 => {
+                excess_of_table(&usage, share, quota).map(|share| (share, Scarcity::Quota))
+            }
+            (excess, _) => excess,
+        };
         let needs_space = counts.parts > 0 && (is_awaited || excess.is_some());
         let mut had_garbage = !orphans.is_empty();
         free_collections(front, self.db, &table, &orphans).await?;

@@ -200,7 +200,7 @@ impl<C: LinkCarrier> DataConnection<C> {
         if self.session.holds() {
             self.release(out, clock, wall);
         }
-        if was_idle {
+        if was_idle || self.plane.master().store().is_quota_survey_due() {
             self.timer.wake();
         }
         match self.session.is_outdated(self.plane.master().store()) {

@@ -27,6 +27,7 @@ use super::probes::Probes;
 use super::pulls::Pulls;
 use super::resolver::Resolver;
 use super::standby::StandbyCalls;
+use super::surveys::QuotaSurveys;
 use crate::mutants;
 
 /// The interval between ticks.
@@ -72,6 +73,7 @@ pub(super) struct Enlisted<S, C> {
     pulls: Pulls,
     resolver: Resolver,
     standby_calls: StandbyCalls,
+    surveys: QuotaSurveys,
     pub(super) standby_from: Option<u64>,
     /// Whether the last report named masters that this server can take over from.
     has_claims: bool,
@@ -125,6 +127,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             pulls: Pulls::new(OutboundPurpose::Pulls as u8),
             resolver: Resolver::new(OutboundPurpose::Votes as u8),
             standby_calls: StandbyCalls::new(OutboundPurpose::Standby as u8),
+            surveys: QuotaSurveys::new(OutboundPurpose::Surveys as u8, me),
             standby_from: config.standby_from,
             has_claims: false,
             is_leaving: false,
@@ -184,6 +187,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                 if outbox.has_version(ProtocolVersion::V15) {
                     plane.master().request_min_replicas();
                 }
+                if outbox.has_version(ProtocolVersion::V16) {
+                    self.surveys.handle_tick(now, plane.master().store(), &self.list);
+                }
                 self.connect_backups(now, &plane);
                 self.resolve(now, plane.master(), outbox);
                 let from = self.standby_from.filter(|_| outbox.has_version(ProtocolVersion::V14));
@@ -212,6 +218,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             return;
         };
         self.forward_requests(now, plane.master(), outbox);
+        self.surveys.begin(now, plane.master().store(), &self.list);
         self.recover(now, plane.master(), outbox);
         if self.pulls.advance(now, plane.master(), outbox) {
             outbox.pump();
@@ -261,7 +268,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         let idle = self.idle_until.unwrap_or_default().min(self.next_report);
         let due = self.next_tick.max(idle);
         let pull = self.master().and_then(|master| master.move_timeout());
-        let sooner = [self.next_healing(), self.fetches.next_timeout(), pull];
+        let is_survey_due = self.master().is_some_and(|master| self.surveys.is_due(master.store()));
+        let survey = is_survey_due.then_some(self.pumped);
+        let sooner = [self.next_healing(), self.fetches.next_timeout(), pull, survey];
         sooner.into_iter().flatten().fold(due, Micros::min)
     }
 
@@ -463,6 +472,9 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             OutboundPurpose::Standby => {
                 self.standby_calls.calls().handle_up(connection, local, peer);
             }
+            OutboundPurpose::Surveys => {
+                self.surveys.calls().handle_up(connection, local, peer);
+            }
             OutboundPurpose::Links => {
                 let up = self.links.handle_up(connection, local, peer);
                 if let (Some(server), Some(plane)) = (up, &self.plane)
@@ -488,6 +500,11 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             OutboundPurpose::Control | OutboundPurpose::Links => {}
             OutboundPurpose::Votes => self.resolver.handle_received(connection, envelope),
             OutboundPurpose::Probes => self.probes.handle_received(connection, envelope),
+            OutboundPurpose::Surveys => {
+                if let Some(plane) = &self.plane {
+                    self.surveys.handle_received(plane.master().store(), connection, envelope);
+                }
+            }
             OutboundPurpose::Standby => {
                 if let Some(plane) = &self.plane {
                     self.standby_calls.handle_received(now, plane.master(), connection, envelope);
@@ -548,6 +565,11 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
                     self.standby_calls.handle_down(now, plane.master(), connection, end);
                 }
             }
+            OutboundPurpose::Surveys => {
+                if let Some(plane) = &self.plane {
+                    self.surveys.handle_down(now, plane.master().store(), connection, end);
+                }
+            }
             OutboundPurpose::Links => self.backup_lost(outbox, now, connection, end),
         }
     }
@@ -581,6 +603,7 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         let fetches = probes.or_else(|| self.fetches.calls().outbound().poll_output());
         let pulls = fetches.or_else(|| self.pulls.calls().outbound().poll_output());
         let votes = pulls.or_else(|| self.resolver.calls().outbound().poll_output());
-        votes.or_else(|| self.standby_calls.calls().outbound().poll_output())
+        let surveys = votes.or_else(|| self.surveys.calls().outbound().poll_output());
+        surveys.or_else(|| self.standby_calls.calls().outbound().poll_output())
     }
 }

@@ -37,6 +37,7 @@ pub const CONTROL_KINDS: &[Kind] = &[
     Kind::InspectRequest,
     Kind::VoteRequest,
     Kind::Follow,
+    Kind::QuotaSurvey,
 ];
 
 /// The purpose of a connection. Its number is the `space` of the connection's id.
@@ -57,10 +58,12 @@ pub enum OutboundPurpose {
     Votes,
     /// Listings for the master's standby, and fetches that repair an adopted segment.
     Standby,
+    /// Quota surveys of other masters.
+    Surveys,
 }
 
 impl OutboundPurpose {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Control,
         Self::Links,
         Self::Probes,
@@ -68,6 +71,7 @@ impl OutboundPurpose {
         Self::Pulls,
         Self::Votes,
         Self::Standby,
+        Self::Surveys,
     ];
 
     /// The purpose of one of this core's connections.

@@ -32,6 +32,7 @@ mod server;
 mod silence;
 mod slices;
 mod standby;
+mod surveys;
 mod traffic;
 
 pub use data::DataConnection;

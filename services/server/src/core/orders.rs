@@ -1,14 +1,15 @@
 //! Answers control requests: orders of the coordinators, status requests, probes, extracts, pulls,
-//! votes, listings and the steps of snapshots.
+//! votes, listings, quota surveys and the steps of snapshots.
 
 use ramkeep_backup::{Backup, FrameStore};
 use ramkeep_rpc::Batch;
 use ramkeep_wire::envelope::{self, Envelope, Kind};
 use ramkeep_wire::extract::{ExtractPart, ExtractReply};
 use ramkeep_wire::hello::Refusal;
-use ramkeep_wire::limits::{MAX_ITEMS, is_within_max_jump};
+use ramkeep_wire::limits::{MAX_ITEMS, MAX_QUOTAS, is_within_max_jump};
 use ramkeep_wire::moves::Pull;
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply, ServerStatus};
+use ramkeep_wire::quota::{QuotaClaim, QuotaHolding};
 use ramkeep_wire::snapshot::{SnapshotRefusal, SnapshotResponse};
 use ramkeep_wire::standby::FollowReply;
 use ramkeep_wire::transaction::Participant;
@@ -111,6 +112,10 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
             Kind::Follow => {
                 let reply = postcards::encode(&enlisted.handle_listing(now, envelope)?);
                 envelope::append(out, header.reply(Kind::FollowReply), &reply);
+            }
+            Kind::QuotaSurvey => {
+                let reply = postcards::encode(&enlisted.handle_quota_survey(envelope)?);
+                envelope::append(out, header.reply(Kind::QuotaSurveyReply), &reply);
             }
             other => {
                 return Err(Refusal::Malformed(format!("{other:?} is not a control request")));
@@ -216,6 +221,17 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
             (_, _, None) => FollowReply::Refused("it has --standby-from never".into()),
             _ => FollowReply::Refused("it lacks a master or a backup".into()),
         })
+    }
+
+    fn handle_quota_survey(&self, envelope: &Envelope<'_>) -> Result<Vec<QuotaHolding>, Refusal> {
+        let claims = postcards::decode::<Vec<QuotaClaim>>(envelope.payload).ok();
+        let claims = claims.filter(|all| all.len() <= MAX_QUOTAS);
+        let from = envelope.header.from.as_server();
+        let (Some(plane), Some(from), Some(claims)) = (&self.plane, from, claims) else {
+            let why = format!("only masters survey quotas, at most {MAX_QUOTAS} at a time");
+            return Err(Refusal::Malformed(why));
+        };
+        Ok(plane.master().store().answer_quota_survey(from, &claims))
     }
 
     fn handle_snapshot(

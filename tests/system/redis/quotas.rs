@@ -1,0 +1,84 @@
+//! A quota holds for a table as a whole, wherever its data lies.
+
+use super::support::{Connection, cluster_with_front, connect, info};
+use crate::harness::{Cluster, await_that};
+
+/// A cluster whose database 0 is spread over its servers.
+fn spread(flags: &str) -> (Cluster, Connection) {
+    let (cluster, address) = cluster_with_front(flags);
+    cluster.json(&["table", "create", "db0"]);
+    (cluster, connect(&address))
+}
+
+fn used(cluster: &Cluster) -> u64 {
+    let mut used = None;
+    await_that("all masters answer", || {
+        used = cluster.json(&["table", "quota", "db0"])["used_bytes"].as_u64();
+        used.is_some()
+    });
+    used.unwrap()
+}
+
+/// Writes values of `len` bytes until one is refused. Returns their number.
+fn fill(redis: &mut Connection, prefix: &str, len: usize) -> usize {
+    let value = "v".repeat(len);
+    let is_refused = |at: &usize| {
+        let reply = redis.ask(&format!("SET {prefix}{at} {value}"));
+        assert!(reply == "+OK" || reply.starts_with("-OOM"), "{reply}");
+        reply != "+OK"
+    };
+    (0..1_000).find(is_refused).expect("the quota refuses nothing")
+}
+
+#[test]
+fn a_list_on_one_master_is_neither_refused_nor_evicted_below_a_later_quota() {
+    for policy in ["none", "all"] {
+        let (cluster, mut redis) = spread("--servers 4");
+        let push = format!("RPUSH list{}", format!(" {}", "x".repeat(1_000)).repeat(100));
+        (0..10).for_each(|_| drop(redis.ask(&push)));
+        cluster.json(&["table", "quota", "db0", "3MiB"]);
+        cluster.json(&["table", "evict", "db0", policy]);
+        for round in 1..=10 {
+            assert_eq!(redis.ask(&push), format!(":{}", 1_000 + 100 * round));
+            (0..4).for_each(|at| assert_eq!(redis.ask(&format!("SET k{round}-{at} v")), "+OK"));
+        }
+        assert_eq!(redis.ask("DBSIZE; LLEN list"), ":41; :2000");
+        assert_eq!(info(&mut redis, "evicted_keys"), 0);
+    }
+}
+
+#[test]
+fn a_few_large_values_fill_a_quota_through_a_move_and_a_takeover() {
+    let (cluster, mut redis) = spread("--servers 4 --standby-from 0");
+    cluster.json(&["table", "quota", "db0", "1MiB"]);
+    assert_eq!(fill(&mut redis, "a", 300_000), 3);
+    cluster.json(&["drain", "1"]);
+    assert_eq!(fill(&mut redis, "b", 100_000), 1);
+    cluster.json(&["undrain", "1"]);
+    cluster.of_role("server")[1].kill();
+    assert_eq!(redis.ask("DEL a0 a1 a2 b0"), ":4");
+    assert_eq!(fill(&mut redis, "c", 500_000), 2);
+    assert!(used(&cluster) <= 1 << 20);
+}
+
+#[test]
+fn masters_divide_a_quota_without_the_coordinators() {
+    let (cluster, mut redis) = spread("--servers 4");
+    cluster.json(&["table", "quota", "db0", "1MiB"]);
+    let keys = String::from_iter((0..40).map(|at| format!("SET k{at} v; ")));
+    assert!(!redis.ask(&format!("{keys}PING")).contains('-'));
+    cluster.of_role("coordinator")[0].kill();
+    assert_eq!(fill(&mut redis, "a", 300_000), 3);
+}
+
+#[test]
+fn a_cache_of_a_few_large_values_takes_every_write() {
+    let (cluster, mut redis) = spread("--servers 4");
+    cluster.json(&["table", "quota", "db0", "1MiB"]);
+    cluster.json(&["table", "evict", "db0", "all"]);
+    let value = "v".repeat(300_000);
+    for at in 0..20 {
+        assert_eq!(redis.ask(&format!("SET k{at} {value}; EXISTS k{at}")), "+OK; :1");
+    }
+    assert_eq!(redis.ask("DBSIZE"), ":3");
+}
