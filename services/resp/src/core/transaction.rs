@@ -4,24 +4,33 @@
 //! 1. A reply is sent only after its transaction has committed, or has validated all its reads.
 //!    That holds for errors too, because inconsistent parts cause some.
 //! 2. One deadline covers all attempts of a job, including those in a shared transaction.
-//! 3. Removals that a full cluster refuses are retried, and then write as little as they can.
-//! 4. Other changes are refused for lack of space only after the garbage is reclaimed.
+//! 3. Changes that a full cluster refuses are retried. They then write as little as they can, and
+//!    get credit for the parts of the values that they replace.
+//! 4. Changes that grow a database are refused for lack of space only after the garbage is reclaimed.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use ramkeep_client::Error;
 use ramkeep_wire::Micros;
+use ramkeep_wire::redis_keys::id_of_parts;
 
 use super::attempt::GROUP_REPLIES;
 use super::jobs::SubmittedJob;
 use super::key_cache::CacheUpdates;
 use super::notifications::KeyEvent;
 use super::throttle::RefusedWrite;
-use super::{AtomicJob, CommandFault, FrontCore, FrontHost, JobAttempt, JobOutcome, User, Watched};
-use crate::data::{DbKey, Exceeded, Keyspace, REGISTRY, Stop, object_key};
+use super::{
+    AtomicJob, CommandFault, FrontCore, FrontHost, HostTransaction, JobAttempt, JobOutcome, User,
+    Watched,
+};
+use crate::commands::KeyEffect;
+use crate::data::{
+    CollectionRoot, DbKey, Exceeded, Keyspace, ObjectChange, REGISTRY, Stop, object_key,
+};
 use crate::protocol::Reply;
 
 /// A transaction that begins in time gets at least the deadline divided by this, so that a job
@@ -33,6 +42,24 @@ pub(super) type JobResults = Vec<Result<JobOutcome, CommandFault>>;
 
 fn is_full(fault: &CommandFault) -> bool {
     matches!(fault, CommandFault::Cluster(Error::OutOfMemory | Error::QuotaExceeded))
+}
+
+/// Whether each database grows by less than the parts of the values that the changes replace. Those
+/// parts are garbage afterwards, so a short `SET` over a long string frees room.
+fn replaces_more_than_it_adds(keyspace: &Keyspace) -> bool {
+    let new_id = |(_, change)| match change {
+        ObjectChange::Put(new) | ObjectChange::PutKeepingTtl(new) => id_of_parts(&new.value),
+        ObjectChange::Remove => None,
+    };
+    // A renamed collection keeps its parts.
+    let kept = BTreeSet::from_iter(keyspace.changes().filter_map(new_id));
+    let freed = |db: u8| -> u64 {
+        let old = keyspace.changed_keys(db).filter_map(|db_key| keyspace.fetched(db_key));
+        let roots = old.filter_map(|old| CollectionRoot::read_large(&old.value));
+        let replaced = roots.filter(|root| !kept.contains(&root.id()));
+        replaced.map(|root| root.min_part_bytes(keyspace.node_bytes)).fold(0, u64::saturating_add)
+    };
+    keyspace.growth().next().is_some() && keyspace.growth().all(|(db, bytes)| bytes <= freed(db))
 }
 
 fn is_too_large(fault: &CommandFault) -> bool {
@@ -139,18 +166,21 @@ impl<H: FrontHost> FrontCore<H> {
         let is_admitted = Cell::new(false);
         let is_cluster_full = Cell::new(false);
         let lookups = Cell::default();
-        let places_parts = Cell::new(true);
-        let has_placed_parts = Cell::new(false);
         let effects = Cell::default();
         let body = async |transaction: &mut H::Transaction| {
             meter.take();
             let mut attempt = JobAttempt::new(self, user, transaction, deadline)?;
             attempt.keyspace.is_cluster_full = is_cluster_full.get();
-            attempt.keyspace.placement.take_if(|_| !places_parts.get());
+            attempt.keyspace.placement.take_if(|_| is_cluster_full.get());
+            if is_cluster_full.get() {
+                self.want_replaced_keys(user, jobs, &mut attempt.keyspace);
+            }
             let done = attempt.run(jobs).await;
+            if is_cluster_full.get() && replaces_more_than_it_adds(&attempt.keyspace) {
+                attempt.transaction.declare_shrinking();
+            }
             shrinks.set(attempt.keyspace.shrinks());
             lookups.set(attempt.keyspace.lookups);
-            has_placed_parts.set(attempt.keyspace.has_placed_parts);
             effects.set((attempt.cache_updates, attempt.keyspace.take_deleted()));
             if let Err(fault @ CommandFault::Late(_)) = &done {
                 late.replace(Some(fault.clone()));
@@ -166,9 +196,8 @@ impl<H: FrontHost> FrontCore<H> {
         let time = || deadline.map(|deadline| self.time_for_attempt(deadline));
         let transact = || self.host.transact(time(), body);
         let mut done = self.databases.with_fresh_tables(transact).await;
-        if (shrinks.get() || has_placed_parts.get()) && done.as_ref().is_err_and(is_full) {
-            is_cluster_full.set(shrinks.get());
-            places_parts.set(false);
+        if done.as_ref().is_err_and(is_full) {
+            is_cluster_full.set(true);
             done = Box::pin(transact()).await;
         }
         let mut refused = None;
@@ -191,6 +220,17 @@ impl<H: FrontHost> FrontCore<H> {
         self.count_lookups(lookups.get());
         // Validating a late attempt's reads times out too, and that error would hide the cause.
         done.map_err(|fault| late.take().unwrap_or(fault))
+    }
+
+    /// Reads the keys that commands such as `SET` replace without a read, if the user may.
+    fn want_replaced_keys(&self, user: &User, jobs: &[SubmittedJob], keyspace: &mut Keyspace) {
+        for SubmittedJob { job, .. } in jobs {
+            let steps = job.steps_in_db().filter(|step| step.command.effect == KeyEffect::Replaces);
+            let keys = steps.flat_map(|step| step.command.keys_of(&step.request));
+            if self.databases.may_read(user, job.db) {
+                keys.flat_map(object_key).for_each(|key| keyspace.want((job.db, key)));
+            }
+        }
     }
 
     fn time_for_attempt(&self, deadline: Micros) -> Duration {

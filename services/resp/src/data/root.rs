@@ -9,8 +9,14 @@ use bytes::Bytes;
 use super::collection::bound;
 use super::field_deadlines::FieldDeadlines;
 use super::format::{read_number, write_number};
+use super::node::{Child, PIECE};
 use super::tree::Tree;
 use super::{Entry, KeyType, Registration, StoredValue, part_key};
+
+/// The children that an inner node has at least, unless its tree is unbalanced.
+const MIN_CHILDREN: u64 = 4;
+/// A leaf of such a tree fills at least `1 / MIN_FILL_DIVISOR` of a node.
+const MIN_FILL_DIVISOR: u64 = 3;
 
 /// The value of a collection's key.
 #[derive(Clone, Debug)]
@@ -102,6 +108,20 @@ impl CollectionRoot {
         self.deadlines.fields(&self.tree) >> u8::from(self.kind == KeyType::SortedSet)
     }
 
+    /// A low estimate of the bytes in its parts, which are not read for it. That of a string is its
+    /// length.
+    #[must_use]
+    pub fn min_part_bytes(&self, node_bytes: usize) -> u64 {
+        let of_child = |child: Child| match child.level {
+            PIECE => child.count,
+            level => {
+                let leaves = MIN_CHILDREN.saturating_pow(level as u32).min(child.count);
+                leaves.saturating_mul(node_bytes as u64 / MIN_FILL_DIVISOR).max(child.count)
+            }
+        };
+        self.tree.root.children().map(of_child).fold(0, u64::saturating_add)
+    }
+
     /// The contents of its part 0, if the root is stored under `key`.
     #[must_use]
     pub fn registration(&self, key: &Bytes) -> Registration {
@@ -130,6 +150,17 @@ impl CollectionContents {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
+    }
+
+    /// The value of an ordinary object with the same contents, if they are a string that fits one.
+    #[must_use]
+    pub fn as_whole_string(&self, node_bytes: usize) -> Option<Bytes> {
+        match (self.kind, &self.entries[..]) {
+            (KeyType::LongString, [only]) => {
+                Some(StoredValue::string(&only.value, None, node_bytes)?.value)
+            }
+            _ => None,
+        }
     }
 
     /// Builds the objects of the collection. `seed` must be unique.
