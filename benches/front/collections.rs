@@ -62,21 +62,24 @@ pub(crate) struct SizeArgs {
 }
 
 /// Runs `measure` on the fronts of a cluster in tmpfs, and of one on the disk with and without fast commits.
+/// They keep changed strings in pieces.
 async fn with_fronts(
     args: &DiskArgs,
     measure: impl AsyncFnOnce([SocketAddr; 3]) -> BenchResult<()>,
 ) -> BenchResult<()> {
     let cores = Cores::choose(false)?;
     let folder = tempfile::tempdir_in(&args.data)?;
-    let flags = format!("--resp {}", args.up);
-    let in_tmpfs = BenchCluster::start_unchanged(None, cores, &flags)?;
+    let flags = &args.up;
+    let in_tmpfs = BenchCluster::start_unchanged(None, cores, flags)?;
     let on_disk = BenchCluster::start_unchanged(
         None,
         cores,
         &format!("{flags} --data {}/data", as_word(folder.path())?),
     )?;
-    let (_process, fast) = on_disk.start_beside(cores, "resp --fast-commits")?;
-    measure([in_tmpfs.front()?, fast.address.parse()?, on_disk.front()?]).await
+    let (_first, tmpfs) = in_tmpfs.start_beside(cores, "resp --string-pieces")?;
+    let (_second, fast) = on_disk.start_beside(cores, "resp --string-pieces --fast-commits")?;
+    let (_third, synced) = on_disk.start_beside(cores, "resp --string-pieces")?;
+    measure([tmpfs.address.parse()?, fast.address.parse()?, synced.address.parse()?]).await
 }
 
 async fn change(

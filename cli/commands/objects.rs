@@ -18,6 +18,7 @@ use ramkeep_wire::limits::{MAX_KEY, MAX_VALUE};
 use serde_json::{Map, Value};
 
 use super::lock::LockArgs;
+use super::resp::warn_of_front_format;
 
 /// Stands for standard input in place of a value.
 const STANDARD_INPUT: &str = "-";
@@ -200,6 +201,7 @@ async fn get(args: &GetArgs, output: Printer) -> Result<(), Failure> {
         None => at.explain(at.table.read(at.key).await)?,
     };
     let object = at.found(found)?;
+    warn_of_front_format(output, at.key, &object);
     Ok(match output.is_json() {
         true => output.line("", &object_json(at.key, &object)),
         false => output.bytes(&value_text(&object)),
@@ -262,6 +264,7 @@ async fn watch(args: &KeyArgs, output: Printer) -> Result<(), Failure> {
         }
         match at.explain(state)? {
             Some(object) => {
+                warn_of_front_format(output, at.key, &object);
                 let text = format!("{}\t{}", object.version, escaped(&value_text(&object)));
                 output.line(text, &object_json(at.key, &object))?;
             }

@@ -13,6 +13,7 @@ use ramkeep_command_runtime::{ConnectArgs, Failure, Printer};
 use ramkeep_wire::indexes::prefix_end;
 
 use super::index::is_number;
+use super::resp::warn_of_front_format;
 
 /// Arguments of `scan`.
 #[derive(Clone, Debug, Args)]
@@ -131,6 +132,7 @@ impl RangeFlags {
 async fn print(table: &Table, objects: Objects, output: Printer) -> Result<(), Failure> {
     let mut out = BufWriter::new(StandardOutput::lock());
     let write = |key: &[u8], object: &Object| {
+        warn_of_front_format(output, key, object);
         if output.is_json() {
             return Ok(write_json(&mut out, key, object)?);
         }

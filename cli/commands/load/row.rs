@@ -85,11 +85,12 @@ impl Row {
         NewObject { value: self.counter.map_or(bytes, NewValue::Counter), ttl }
     }
 
-    /// Parses the value as the root of a collection with parts.
+    /// Parses the value as the root of a collection with parts, or of a string that may need none.
     pub(super) fn large_collection(&self) -> Option<CollectionRoot> {
         let is_collection = KeyType::of(&self.value) != KeyType::String;
         let value = is_collection.then(|| Bytes::copy_from_slice(&self.value))?;
-        CollectionRoot::read_large(&value)
+        CollectionRoot::read(&value)
+            .filter(|root| root.id() != 0 || root.kind == KeyType::LongString)
     }
 
     /// Bytes of key and value.

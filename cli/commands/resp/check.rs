@@ -10,7 +10,7 @@ use ramkeep_command_runtime::{ConnectArgs, Failure, Printer};
 use ramkeep_resp::core::collections::{
     CheckFailure, CollectionFinding, CollectionState, TableCollections, database_tables,
 };
-use ramkeep_resp::data::CollectionDamage;
+use ramkeep_resp::data::{CollectionDamage, KeyType};
 use ramkeep_resp::shell::{ClientHost, Front, FrontSettings};
 use serde_json::{Map, Value, json};
 
@@ -23,7 +23,8 @@ pub(crate) type Collections = TableCollections<ClientHost>;
 /// Arguments of `resp check`.
 #[derive(Clone, Debug, Args)]
 pub(super) struct CheckArgs {
-    /// Replace each damaged collection by what is readable of it, and rebuild unbalanced ones
+    /// Replace each damaged collection by what is readable of it, rebuild unbalanced ones, and join
+    /// the pieces of strings of up to 1 MiB
     #[arg(long)]
     repair: bool,
     /// Check only this table; may be repeated [default: db0 to db15]
@@ -39,6 +40,8 @@ struct CheckTotals {
     damaged: u64,
     repaired: u64,
     unbalanced: u64,
+    in_pieces: u64,
+    joined: u64,
     gone: u64,
     lost: u64,
 }
@@ -128,6 +131,8 @@ impl CheckTotals {
             | CollectionState::Unreadable(_) => self.damaged += 1,
             CollectionState::Unbalanced(_) => self.unbalanced += 1,
             CollectionState::Rebalanced(_) => {}
+            CollectionState::InPieces => self.in_pieces += 1,
+            CollectionState::Joined => self.joined += 1,
             CollectionState::Gone => self.gone += 1,
         }
         self.repaired += u64::from(matches!(state, CollectionState::Repaired(..)));
@@ -144,6 +149,12 @@ impl CheckTotals {
         if self.unbalanced > 0 {
             text += &format!("; whole but unbalanced: {}", self.unbalanced);
         }
+        if self.in_pieces > 0 {
+            text += &format!("; strings of up to 1 MiB in pieces: {}", self.in_pieces);
+        }
+        if self.joined > 0 {
+            text += &format!("; strings that were joined: {}", self.joined);
+        }
         if self.gone > 0 {
             text += &format!("; further collections that were removed or lost: {}", self.gone);
         }
@@ -152,6 +163,8 @@ impl CheckTotals {
             "damaged": self.damaged,
             "repaired": self.repaired,
             "unbalanced": self.unbalanced,
+            "in_pieces": self.in_pieces,
+            "joined": self.joined,
             "lost": self.lost,
         });
         output.line(text, &json)
@@ -165,6 +178,8 @@ fn print(output: Printer, table: &str, finding: &CollectionFinding) -> io::Resul
         CollectionState::Unbalanced(kind) => ("unbalanced", Some(kind), None),
         CollectionState::Rebalanced(kind) => ("rebalanced", Some(kind), None),
         CollectionState::Unreadable(kind) => ("unreadable", Some(kind), None),
+        CollectionState::InPieces => ("in_pieces", Some(&KeyType::String), None),
+        CollectionState::Joined => ("joined", Some(&KeyType::String), None),
         CollectionState::Gone => ("gone", None, None),
     };
     let mut fields = Map::new();
@@ -194,6 +209,12 @@ fn print(output: Printer, table: &str, finding: &CollectionFinding) -> io::Resul
         CollectionState::Rebalanced(kind) => {
             format!("the {} is whole, and has a new tree", kind.name())
         }
+        CollectionState::InPieces => {
+            "the string is in pieces, which native clients cannot read; `--repair` joins them if it has \
+             room and no writer"
+                .to_owned()
+        }
+        CollectionState::Joined => "the string is an ordinary object again".to_owned(),
         CollectionState::Unreadable(_) => {
             "its value is unreadable, or of a later release".to_owned()
         }

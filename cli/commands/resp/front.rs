@@ -55,8 +55,12 @@ pub(super) struct FrontArgs {
     /// the last --sync-every, each as a whole. That suits caches and queues
     #[arg(long)]
     fast_commits: bool,
-    /// Keep each string of up to 1 MiB in one object, which native clients can read, even if APPEND, SETBIT,
-    /// SETRANGE or BITFIELD changes it. Such changes are slower then
+    /// Store a string of over 32 KiB in pieces when APPEND, SETBIT, SETRANGE or BITFIELD changes it. Such
+    /// changes are faster then, but native clients cannot read the string
+    #[arg(long)]
+    string_pieces: bool,
+    /// Keep each string of up to 1 MiB in one object, which native clients can read. This is the default,
+    /// and overrides --string-pieces
     #[arg(long)]
     whole_strings: bool,
     /// Let a pipeline's GET, SET, INCR and DEL of different keys take effect in any order, as in Redis
@@ -242,7 +246,7 @@ impl FrontArgs {
             allows_plaintext: self.allow_plaintext,
             storage: StorageOptions {
                 fast_commits: self.fast_commits,
-                whole_strings: self.whole_strings,
+                string_pieces: self.string_pieces && !self.whole_strings,
             },
             scripts,
             limits: FrontLimits { deadline, work_memory: self.work_memory.0 as usize },

@@ -3,6 +3,7 @@
 
 mod check;
 mod copy;
+mod format;
 mod front;
 mod password;
 
@@ -14,6 +15,7 @@ use tokio::task::LocalSet;
 use self::check::CheckArgs;
 pub(super) use self::check::{Collections, damage_text, open_collections};
 use self::copy::CopyArgs;
+pub(super) use self::format::warn_of_front_format;
 use self::front::FrontArgs;
 use self::password::PasswordArgs;
 

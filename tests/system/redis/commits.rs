@@ -63,11 +63,11 @@ fn no_reply_comes_from_a_key_that_another_front_has_changed() {
 }
 
 #[test]
-fn a_patched_string_gets_pieces_unless_strings_stay_whole() {
+fn a_patched_string_gets_pieces_only_on_request() {
     let (cluster, address) = cluster();
-    let whole = front(&cluster, &["--whole-strings"]);
+    let pieces = front(&cluster, &["--string-pieces"]);
     let text = "x".repeat(100_000);
-    for (address, is_whole) in [(&whole.member.address, true), (&address, false)] {
+    for (address, is_whole) in [(&address, true), (&pieces.member.address, false)] {
         let mut redis = connect(address);
         redis.ask(&format!("SET a {text} EX 1000; APPEND a y; SETRANGE a 0 z"));
         assert_eq!(redis.ask("GET a; PERSIST a"), format!("z{}y; :1", &text[1..]));

@@ -1,15 +1,19 @@
-//! What removes elements works with full memory, and above a quota.
+//! What removes elements, or adds nothing, works with full memory, and above a quota.
 
-use super::support::{Connection, connect};
+use super::support::{Connection, connect, front};
 use crate::harness::{Cluster, await_that};
 
 /// Elements of each collection.
 const COUNT: usize = 600;
 
-fn start() -> (Cluster, Connection) {
+fn small_cluster() -> Cluster {
     let flags =
         ["--resp", "--coordinators", "1", "--servers", "2", "--replicas", "1", "--poll", "never"];
-    let cluster = Cluster::start_with(32 << 20, &flags);
+    Cluster::start_with(32 << 20, &flags)
+}
+
+fn start() -> (Cluster, Connection) {
+    let cluster = small_cluster();
     let mut redis = connect(&cluster.of_role("resp")[0].address);
     // Some members are long, so that a removal may put a longer key into a parent.
     let member = |at: usize| format!("{at}{}", ".".repeat(at % 2 * 300));
@@ -99,4 +103,52 @@ fn removals_work_above_a_quota() {
         refused == sets.len()
     });
     remove(&mut redis, |_| {});
+}
+
+/// Runs changes that add nothing, through a default front and through one with `--string-pieces`.
+fn change_in_place(exhaust: fn(&Cluster, &mut Connection)) {
+    let cluster = small_cluster();
+    cluster.json(&["table", "create", "db0"]);
+    let with_pieces = front(&cluster, &["--string-pieces"]);
+    let addresses = [&cluster.of_role("resp")[0].address, &with_pieces.member.address];
+    let mut fronts = addresses.map(|address| connect(address));
+    let text = "x".repeat(300_000);
+    let short = "s".repeat(5_000);
+    let elements = format!(" {}", &text[..1_000]).repeat(200);
+    for at in 0..2 {
+        fronts[1].ask(&format!("SET whole{at} {text}; SETRANGE long{at} 1500000 x"));
+        fronts[1].ask(&format!("RPUSH list{at}{elements}"));
+        for key in ["cut", "set", "mset", "renamed"] {
+            fronts[1].ask(&format!("SETRANGE {key}{at} 0 {text}"));
+        }
+    }
+    for (at, redis) in fronts.iter_mut().enumerate() {
+        for (commands, replies) in [
+            ("SETBIT whole# 80007 1; GETRANGE whole# 10000 10000", ":0; y"),
+            ("SETRANGE whole# 9 ab; BITFIELD whole# SET u8 0 65", ":300000; [:120]"),
+            ("SETBIT cut# 80007 1; SETRANGE cut# 299999 z; SETBIT long# 9 1", ":0; :300000; :0"),
+            ("SET set# @; STRLEN set#", "+OK; :5000"),
+            ("MSET mset# @ list# @; STRLEN list#", "+OK; :5000"),
+            ("GETSET set# s", &short),
+            ("RENAME renamed# long#; STRLEN long#", "+OK; :300000"),
+            ("SETEX long# 1000 @", "+OK"),
+        ] {
+            exhaust(&cluster, redis);
+            let commands = commands.replace('#', &at.to_string());
+            assert_eq!(redis.ask(&commands.replace('@', &short)), replies, "{commands}");
+        }
+        exhaust(&cluster, redis);
+        redis.refuses(&format!("SET cut{at} {}", text.repeat(3)), "OOM");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn changes_that_add_nothing_work_with_full_memory() {
+    change_in_place(|_, redis| fill(redis));
+}
+
+#[test]
+fn changes_that_add_nothing_work_above_a_quota() {
+    change_in_place(|cluster, _| drop(cluster.json(&["table", "quota", "db0", "30KiB"])));
 }

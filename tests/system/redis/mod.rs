@@ -30,5 +30,6 @@ mod script_library;
 mod scripts;
 mod sizes;
 mod streams;
+mod strings;
 pub(crate) mod support;
 mod thresholds;

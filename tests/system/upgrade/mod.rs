@@ -9,3 +9,4 @@ mod moving;
 mod page;
 mod refusals;
 mod rolling;
+mod strings;

@@ -84,6 +84,12 @@ pub(super) fn rename(
     if is_done {
         match object.kind() {
             KeyType::String => keyspace.set(to, Some(object))?,
+            KeyType::LongString
+                if keyspace.string_len(from).map(|len| keyspace.joins_pieces(len))? =>
+            {
+                let text = keyspace.string(from)?.0.unwrap_or_default();
+                keyspace.set_string(to, &text, object.expires)?;
+            }
             kind => {
                 let mut collection = Collection::open(keyspace, from, kind)?;
                 collection.rename(to);

@@ -4,13 +4,15 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use ramkeep_wire::ProtocolVersion;
+use ramkeep_wire::limits::MAX_VALUE;
 
 use super::format::scaled;
 use super::pieces::{STRING_PIECE_BYTES, covering, length};
 use super::{Collection, CommandResult, KeyType, Keyspace, StoredValue};
 use crate::limits::MAX_STRING;
 
-/// A longer string is cut into pieces when it is changed in part, so that further changes are cheap.
+/// With `--string-pieces`, a longer string is cut into pieces when it is changed in part, so that
+/// further changes are cheap.
 const MAX_PATCHED_WHOLE: usize = 2 * STRING_PIECE_BYTES;
 
 /// Refuses the length of a string above the limit.
@@ -115,6 +117,14 @@ impl Keyspace {
         long.save(self)
     }
 
+    /// Whether a string in pieces becomes one object when a change leaves it `len` bytes long. In a full
+    /// cluster it keeps its pieces, because one master may have no room for all of them.
+    pub(crate) fn joins_pieces(&self, len: usize) -> bool {
+        self.keeps_strings_whole
+            && !self.is_cluster_full
+            && len <= scaled(MAX_VALUE, self.node_bytes)
+    }
+
     /// Overwrites or extends a string with at least one byte, and keeps its deadline.
     pub(crate) fn patch_string(
         &mut self,
@@ -123,13 +133,17 @@ impl Keyspace {
         patch: &[u8],
     ) -> CommandResult<()> {
         let end = offset.saturating_add(patch.len());
-        let grows_by = end.saturating_sub(self.string_len(key)?);
+        let len = self.string_len(key)?;
+        let grows_by = end.saturating_sub(len);
         check_string_length(end)?;
         self.meter.take(1, grows_by + patch.len())?;
-        let Some(mut long) = self.long_string(key)? else {
+        let is_joined = self.joins_pieces(end.max(len));
+        let Some(mut long) = self.long_string(key)?.filter(|_| !is_joined) else {
             let (old, expires) = self.string(key)?;
             let new = patched(&old.unwrap_or_default(), offset, patch);
+            // Pieces take more room than the whole string.
             let stays_whole = self.keeps_strings_whole
+                || self.is_cluster_full
                 || self.version < ProtocolVersion::V15
                 || new.len() <= scaled(MAX_PATCHED_WHOLE, self.node_bytes);
             return if stays_whole {

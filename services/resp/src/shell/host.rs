@@ -27,8 +27,8 @@ use crate::protocol::Reply;
 pub struct StorageOptions {
     /// Whether no command waits for a disk.
     pub fast_commits: bool,
-    /// Whether a string that fits one object stays one, even if it is changed in part.
-    pub whole_strings: bool,
+    /// Whether a string that fits one object is cut into pieces when it is changed in part.
+    pub string_pieces: bool,
 }
 
 /// Gives the core a real cluster, a clock and Lua. Its tasks need a `LocalSet`.
@@ -111,7 +111,7 @@ impl FrontHost for ClientHost {
     }
 
     fn keeps_strings_whole(&self) -> bool {
-        self.storage.whole_strings
+        !self.storage.string_pieces
     }
 
     fn key_hasher(&self) -> KeyHasher {

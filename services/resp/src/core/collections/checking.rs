@@ -40,6 +40,10 @@ pub enum CollectionState {
     Unbalanced(KeyType),
     /// An unbalanced tree was rebuilt.
     Rebalanced(KeyType),
+    /// The string is intact and fits one object, but is in pieces, which native clients cannot read.
+    InPieces,
+    /// Such a string was stored as an ordinary object.
+    Joined,
     /// The root object is malformed, so the elements are unknown.
     Unreadable(KeyType),
     /// The key is absent, but parts name it. It was removed or lost, or is being loaded.
@@ -137,6 +141,9 @@ impl<H: FrontHost> TableCollections<H> {
         if is_whole {
             let checked = check_invariants(&root, &reading.parts.borrow(), self.host.node_bytes());
             match checked {
+                Ok(()) if root.kind == KeyType::LongString => {
+                    return self.check_string(key, &root, &reading, repairs).await;
+                }
                 Ok(()) => return Ok(None),
                 Err(fault) if fault.is_damage() => {}
                 Err(_) if repairs && self.rebalance(key, &root, &reading).await? => {
@@ -156,6 +163,25 @@ impl<H: FrontHost> TableCollections<H> {
         Ok(Some(match repaired {
             Some(damage) => CollectionState::Repaired(root.kind, damage),
             None => CollectionState::Damaged(root.kind, damage),
+        }))
+    }
+
+    /// Checks whether an intact string needs its pieces, and joins them if not and if requested.
+    async fn check_string(
+        &self,
+        key: &Bytes,
+        root: &CollectionRoot,
+        reading: &CollectionReading,
+        repairs: bool,
+    ) -> Result<Option<CollectionState>, Error> {
+        let contents = reading.parts.borrow_mut().contents(root);
+        if contents.and_then(|contents| contents.as_whole_string(self.host.node_bytes())).is_none()
+        {
+            return Ok(None);
+        }
+        Ok(Some(match repairs && self.rebalance(key, root, reading).await? {
+            true => CollectionState::Joined,
+            false => CollectionState::InPieces,
         }))
     }
 
@@ -216,6 +242,8 @@ impl<H: FrontHost> TableCollections<H> {
         new: Option<&[u8]>,
     ) -> Result<bool, Error> {
         let table = &self.table.handle;
+        // The pieces of a joined string are removed next, so it needs no room of its own.
+        let joins = old.id() != 0 && new.is_some_and(|value| KeyType::of(value) == KeyType::String);
         let old = old.value();
         let swap = async |transaction: &mut H::Transaction| {
             let found = transaction.read(table, key).await?;
@@ -223,6 +251,9 @@ impl<H: FrontHost> TableCollections<H> {
             let is_same = root.is_some_and(|root| root.value() == old);
             if !is_same && !mutants::REPAIR_OVERWRITES.is_planted() {
                 return Ok(false);
+            }
+            if joins {
+                transaction.declare_shrinking();
             }
             match new {
                 Some(value) => transaction.put_keeping_ttl(table, key, value),

@@ -88,6 +88,11 @@ impl<H: FrontHost> TableCollections<H> {
         collection: &AssembledCollection,
         found: Object,
     ) -> Result<bool, Error> {
+        if collection.contents.as_whole_string(self.host.node_bytes()).as_ref()
+            == Some(&found.value)
+        {
+            return Ok(true);
+        }
         let reading = CollectionReading::default();
         let state = self.read(&collection.key, found, &reading, CheckScope::Elements);
         let root = match state.await? {

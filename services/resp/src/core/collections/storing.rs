@@ -69,13 +69,16 @@ fn is_refusal(error: &Error) -> bool {
 
 impl<H: FrontHost> TableCollections<H> {
     /// Writes the parts, and calls `publish` with the root value. Both return whether the key was
-    /// written. If it was not, the parts are removed.
+    /// written. If it was not, the parts are removed. A string that fits one object gets no parts.
     pub(super) async fn store(
         &self,
         key: &Bytes,
         contents: CollectionContents,
         publish: impl AsyncFnOnce(&[u8]) -> Result<bool, Error>,
     ) -> Result<bool, Error> {
+        if let Some(whole) = contents.as_whole_string(self.host.node_bytes()) {
+            return publish(&whole).await;
+        }
         let mut built = contents.build(self.host.node_bytes(), self.seed()?);
         if built.parts.is_empty() {
             return publish(&built.root.value()).await;
