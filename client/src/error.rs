@@ -96,11 +96,10 @@ pub enum Error {
     /// An answer broke the protocol. This is a bug, or another program listens at that address.
     #[error("unexpected answer: {0}")]
     Protocol(String),
-    /// The table would exceed its quota; nothing was written. Each master enforces its own share
-    /// of the quota, so keys of other masters may still fit.
+    /// The table would exceed its quota; nothing was written.
     #[error(
-        "the table would exceed its quota, of which each server has a share; remove objects, or \
-         raise the quota with `ramkeep table quota`"
+        "the table would exceed its quota; remove objects, or raise the quota with \
+         `ramkeep table quota`"
     )]
     QuotaExceeded,
     /// The client's settings cannot work; nothing was sent.

@@ -59,7 +59,7 @@ pub enum Status {
     /// Too many objects share the hash of this new key. That only happens to keys that were chosen
     /// for it.
     Crowded = 14,
-    /// The table would exceed this master's share of its quota; nothing was written.
+    /// The table would exceed its quota; nothing was written.
     QuotaExceeded = 15,
     /// A restore is not above all removals in its table, and the master cannot tell whether one of
     /// them was of this key. `version` is the highest removed version. Nothing was written.

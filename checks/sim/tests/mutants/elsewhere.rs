@@ -13,6 +13,7 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         master::DECLINE_BEFORE_SAVED_RESULT,
         "master/tests/store/one_phase.rs: a resend seldom meets a move",
     ),
+    (master::HIDE_OPEN_CLAIM, "master/tests/store/surveys.rs: surveys seldom overlap near a quota"),
     (master::COMMIT_SHOWS_PART, "master/tests/store/one_phase.rs: it needs two threads"),
     (
         master::COMMIT_IGNORES_LOCKS,

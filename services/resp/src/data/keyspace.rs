@@ -162,8 +162,6 @@ pub struct Keyspace {
     pub keeps_strings_whole: bool,
     /// Puts changed parts beside their roots.
     pub placement: Option<Rc<dyn PartPlacement>>,
-    /// Whether that has given a part another number.
-    pub has_placed_parts: bool,
     /// Whether a collection with parts is changed. By default, such a change survives a power failure.
     pub changes_large_collection: bool,
     /// Whether the running command has blocked before. A key of another type then leaves it waiting.
@@ -176,8 +174,8 @@ pub struct Keyspace {
     pub random: Rng,
     /// The objects that were missed since the last fetch.
     pub needs: Needs,
-    /// Whether removals write as little as they can, because the cluster is full. They then change more
-    /// parts, but make no new ones.
+    /// Whether changes write as little as they can, because the cluster is full. Removals then change more
+    /// parts, but make no new ones, and a string keeps its form.
     pub is_cluster_full: bool,
     /// Counts the memory and the work that the commands spend.
     pub meter: Meter,
@@ -218,7 +216,6 @@ impl Keyspace {
             version: ProtocolVersion::NEWEST,
             keeps_strings_whole: false,
             placement: None,
-            has_placed_parts: false,
             changes_large_collection: false,
             has_blocked: false,
             hints: BTreeSet::new(),

@@ -498,7 +498,6 @@ impl Tree {
                 self.nodes.remove(&number);
                 self.set_part(keyspace, number, None);
             }
-            keyspace.has_placed_parts = true;
             self.parts = better;
             number = better;
         }
