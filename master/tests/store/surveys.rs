@@ -151,6 +151,19 @@ fn a_cache_evicts_only_when_the_whole_table_is_full() {
 }
 
 #[test]
+fn a_write_that_is_longer_than_its_victim_is_not_evicted_for_the_rest() {
+    let mut masters = Masters::new();
+    masters.limit(QUOTA, EvictionPolicy::All);
+    for (master, bytes) in [(0, 7_000), (1, 7_000), (2, 7_000), (0, 7_001)] {
+        assert_eq!(masters.write(master, bytes), Status::Ok);
+    }
+    // The search for victims rests for a while after it has found none.
+    let later = WallTime::default() + Duration::from_secs(1);
+    assert_eq!(masters.stores[0].evict(later).removed, 0);
+    assert_eq!(masters.used(), 21_001);
+}
+
+#[test]
 fn a_cache_that_was_full_evicts_nothing_after_another_master_has_emptied() {
     let mut masters = Masters::new();
     masters.limit(QUOTA, EvictionPolicy::All);

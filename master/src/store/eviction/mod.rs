@@ -129,6 +129,12 @@ impl Evictor {
             return;
         }
         self.gained += gain;
+        // The write has found room, so the rest of its demand must not evict its own key.
+        if let Some(demand) = self.demands.get_mut(&EvictionScope::Quota(table))
+            && gain >= demand.bytes
+        {
+            demand.bytes = 0;
+        }
         match (old, new) {
             (_, Some(new)) if !new.is_part => self.uses.record(table, owned.hash()),
             (Some(old), None) if old.is_part => {
