@@ -26,6 +26,9 @@ pub const MAX_LCS_CELLS: usize = 1 << 24;
 pub const MAX_UNREAD: usize = 64 << 20;
 /// Time after which such a connection is closed if its client reads nothing while memory is short.
 pub const UNREAD_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time after which finished replies are sent, although later requests that came with theirs still run.
+/// Without it, each `MULTI` of a deep pipeline would cost a write. Timers round it up to a millisecond.
+pub const MAX_REPLY_DELAY: Duration = Duration::from_micros(100);
 /// Connections of a front.
 pub const MAX_CONNECTIONS: usize = 20_000;
 /// Time within which an untrusted client must authenticate.

@@ -160,3 +160,26 @@ fn a_front_that_cannot_start_says_why() {
         "{done:?}"
     );
 }
+
+#[test]
+fn a_finished_reply_waits_for_no_later_command() {
+    let (cluster, _) = cluster();
+    let front = front(&cluster, &["--script-time", "10m", "--deadline", "10m"]);
+    let endless = encode(&["EVAL", "while true do end", "0"]);
+    let slow = encode(&["EVAL", "for turn = 1, 3e6 do end return 1", "0"]);
+
+    // The commands arrive together.
+    let mut redis = connect(&front.member.address);
+    redis.send(&[encode(&["PING"]), endless.clone()].concat());
+    assert_eq!(redis.reply(), "+PONG");
+    drop(redis);
+
+    // The second arrives while the first runs, as from a client that multiplexes its connection.
+    let mut redis = connect(&front.member.address);
+    let look = format!("CLIENT LIST ID {}", &redis.ask("CLIENT ID")[1..]);
+    redis.send(&slow);
+    let mut other = connect(&front.member.address);
+    await_that("the first has begun", || other.ask(&look).contains("cmd=eval"));
+    redis.send(&endless);
+    assert_eq!(redis.reply(), ":1");
+}

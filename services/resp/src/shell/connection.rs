@@ -6,6 +6,8 @@
 //! 2. Its requests and its replies are charged to the front's memory, each after a read or a command.
 //! 3. A request that has arrived whole runs although its client has closed, unless it follows a blocking
 //!    command that the close has ended.
+//! 4. A finished reply waits only for the requests that were parsed with its own, and for those only
+//!    briefly. A client that never pauses would otherwise hear nothing.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -19,15 +21,15 @@ use bytes::BytesMut;
 use ramkeep_rpc::{clock, polling};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::error::Elapsed;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, Sleep, sleep, timeout, timeout_at};
 
 use super::Front;
 use super::session::{ReplyMode, RespSession};
 use crate::core::{Caller, ClientInput, ParsedRequest, Step};
 use crate::data::Charge;
 use crate::limits::{
-    DISCONNECT_GRACE, LOGIN_TIMEOUT, MAX_GROUP, MAX_PRE_AUTH_REQUEST, MAX_REQUEST, MAX_UNREAD,
-    SMALL_CHARGE, UNREAD_TIMEOUT,
+    DISCONNECT_GRACE, LOGIN_TIMEOUT, MAX_GROUP, MAX_PRE_AUTH_REQUEST, MAX_REPLY_DELAY, MAX_REQUEST,
+    MAX_UNREAD, SMALL_CHARGE, UNREAD_TIMEOUT,
 };
 use crate::protocol::{Protocol, Reply, RequestParser};
 
@@ -51,6 +53,8 @@ pub(super) struct RespConnection<S> {
     output: Vec<u8>,
     /// The bytes of `output` that the stream has taken.
     sent: usize,
+    /// Ends the wait of finished replies for running commands.
+    send_timer: Option<Pin<Box<Sleep>>>,
 }
 
 /// Counts a connection as busy while it lives.
@@ -95,7 +99,7 @@ fn poll_receive(
 
 impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
     pub(super) fn new(stream: S) -> Self {
-        Self { stream, input: BytesMut::new(), output: Vec::new(), sent: 0 }
+        Self { stream, input: BytesMut::new(), output: Vec::new(), sent: 0, send_timer: None }
     }
 
     /// Answers requests until one side ends. A client that has never logged in must do so by `deadline`.
@@ -249,23 +253,43 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
             unsent.force(self.output.len());
             tokio::task::coop::consume_budget().await;
         }
+        self.try_send().await?;
+        unsent.force(self.output.len());
         Ok(true)
     }
 
-    /// Answers the first requests, and notifies their jobs if the client closes meanwhile. Returns
-    /// when it began to wait for jobs.
+    /// Answers the first requests. Meanwhile it sends the earlier replies, and notifies the jobs if the
+    /// client closes. Returns when it began to wait for jobs.
     async fn answer(
         &mut self,
         session: &mut RespSession<'_>,
         requests: &mut VecDeque<ParsedRequest>,
         caller: &Caller,
     ) -> Option<Instant> {
-        let mut answering = pin!(session.answer(requests, &mut self.output));
+        // Earlier replies stay in `output`, from where they can be sent meanwhile.
+        let mut replies =
+            if self.output.is_empty() { std::mem::take(&mut self.output) } else { Vec::new() };
+        let answering = session.answer(requests, &mut replies);
+        let waited_since = self.await_answer(pin!(answering), caller).await;
+        if self.output.is_empty() {
+            self.output = replies;
+        } else {
+            self.output.append(&mut replies);
+        }
+        waited_since
+    }
+
+    async fn await_answer(
+        &mut self,
+        mut answering: Pin<&mut impl Future<Output = ()>>,
+        caller: &Caller,
+    ) -> Option<Instant> {
         let mut waited_since = None;
         poll_fn(|cx| {
             if answering.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(waited_since);
             }
+            self.send_when_due(cx);
             if caller.is_waiting.get() {
                 waited_since.get_or_insert_with(Instant::now);
                 while !caller.has_closed()
@@ -336,6 +360,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
         self.output.extend(reply.strip_prefix(PROBE).filter(|_| has_probed).unwrap_or(&reply));
     }
 
+    /// Sends the finished replies once they have waited for [`MAX_REPLY_DELAY`].
+    fn send_when_due(&mut self, cx: &mut Context<'_>) {
+        if self.unread() > 0 {
+            self.send_timer.get_or_insert_with(|| Box::pin(sleep(MAX_REPLY_DELAY)));
+        }
+        if self.send_timer.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready()) {
+            // An error comes again with the send that follows the running commands.
+            let _ = self.poll_send(cx);
+        }
+    }
+
     /// Ready when the stream has taken all replies.
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.sent > self.output.len() / 2 {
@@ -351,7 +386,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespConnection<S> {
         self.sent = 0;
         self.output.clear();
         self.output.shrink_to(2 * SEND_BYTES);
-        Pin::new(&mut self.stream).poll_flush(cx)
+        ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
+        self.send_timer = None;
+        Poll::Ready(Ok(()))
     }
 
     /// Sends what the stream takes without a wait. Returns whether that was all.
