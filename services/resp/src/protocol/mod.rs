@@ -6,7 +6,7 @@ mod request;
 mod token;
 
 pub use reply::{Protocol, Reply, write_bulk, write_header};
-pub use request::{Request, RequestParser, write_request};
+pub use request::{Request, RequestParser, split_words, write_request};
 pub use token::ReplyToken;
 
 /// The default port of Redis clients.

@@ -105,7 +105,7 @@ impl RequestParser {
             if self.missing == 0 {
                 match text.strip_prefix(b"*") {
                     Some(count) => self.begin(count, max_bytes)?,
-                    None => self.words = inline(text).ok_or("unbalanced quotes in request")?,
+                    None => self.words = split_words(text).ok_or("unbalanced quotes in request")?,
                 }
                 input.advance(len);
             } else {
@@ -178,8 +178,9 @@ impl RequestParser {
     }
 }
 
-/// The words of a line, which may be in quotes.
-fn inline(mut rest: &[u8]) -> Option<Request> {
+/// The words of a line, which may be in quotes. `None` if the quotes are unbalanced.
+#[must_use]
+pub fn split_words(mut rest: &[u8]) -> Option<Request> {
     let mut words = Vec::new();
     while let text @ [_, ..] = rest.trim_ascii_start() {
         let plain = text.iter().take_while(|byte| !b" \t\r\"'".contains(byte)).count();

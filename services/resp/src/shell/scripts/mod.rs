@@ -17,6 +17,7 @@ mod json_settings;
 mod message_pack;
 mod rights;
 mod running;
+mod shebang;
 mod structs;
 mod values;
 
@@ -28,6 +29,7 @@ use bytes::Bytes;
 use foldhash::HashMap;
 
 use self::interpreter::{Interpreter, sha1_hex};
+use self::shebang::DeclaredWrites;
 use crate::commands::{self, Args, Command, KeyEffect, Runner, ScriptSource, wrong_subcommand};
 use crate::data::{CommandResult, Stop};
 use crate::limits::{MAX_CACHED_SCRIPTS, MAX_IDLE_INTERPRETERS, MAX_SCRIPT};
@@ -52,7 +54,7 @@ impl Default for ScriptLimits {
 struct Script {
     sha: String,
     bytecode: Vec<u8>,
-    may_write: bool,
+    writes: DeclaredWrites,
 }
 
 /// A script, as a request names it.
@@ -118,18 +120,8 @@ impl Scripts {
         if let Some(known) = self.find(sha.as_bytes()) {
             return Ok(known);
         }
-        // The first line may have flags, as in `#!lua flags=no-writes`.
-        let flags = text
-            .split(|byte| *byte == b'\n')
-            .next()
-            .filter(|line| line.starts_with(b"#!"))
-            .unwrap_or_default();
-        let may_write = !String::from_utf8_lossy(flags).contains("no-writes");
-        let script = Rc::new(Script {
-            sha,
-            bytecode: interpreter::compile(&text[flags.len()..])?,
-            may_write,
-        });
+        let (writes, body) = shebang::parse(text)?;
+        let script = Rc::new(Script { sha, bytecode: interpreter::compile(body)?, writes });
         let bytes = script.bytecode.len() + 2 * size_of::<Script>();
         if self.known_bytes.get() + bytes > MAX_CACHED_SCRIPTS {
             self.flush();
@@ -180,7 +172,11 @@ impl Scripts {
             })?,
             _ => self.load(text)?,
         };
-        let may_write = script.may_write && command.effect != KeyEffect::Reads;
+        let is_read_only = command.effect == KeyEffect::Reads;
+        if is_read_only && script.writes == DeclaredWrites::Allowed {
+            return Err("Can not execute a script with write flag using *_ro command.".into());
+        }
+        let may_write = !is_read_only && script.writes != DeclaredWrites::Forbidden;
         Ok(ScriptCall { script, keys, arguments, may_write })
     }
 }
