@@ -1,6 +1,7 @@
 //! The front and `redis-server` give the same replies. `REDIS_SEEDS=A..B` chooses the seeds.
 
 use ramkeep_cluster::Up;
+use ramkeep_resp::commands;
 
 use super::generator::{DrawnCommand, Generator};
 use super::script_generator::script;
@@ -175,4 +176,108 @@ fn generated_scripts_get_the_replies_of_redis() {
     let differences = Vec::from_iter(differences.take(20));
     assert!(differences.is_empty(), "{}", differences.join("\n"));
     assert!(values > all.count() * 3 / 4, "only {values} scripts have run to their end");
+}
+
+const FIRST_LINES: &[&str] = &[
+    "#!lua\n",
+    "#!lua\r\n",
+    "#!lua flags=\n",
+    "#!lua flags=no-writes\n",
+    "#!lua  \tflags=no-writes\r\n",
+    "#!lua 'flags=no-writes'\n",
+    "#!lua flags=\"no-writes\"\n",
+    "#!lua flags=no-writes flags=allow-oom\n",
+    "#!lua flags=allow-stale,no-writes\n",
+    "#!lua flags=allow-oom,allow-stale,no-cluster,allow-cross-slot-keys\n",
+    "#!lua flags=nowrites\n",
+    "#!lua flags=NO-WRITES\n",
+    "#!lua flags=no-writes,\n",
+    "#!lua flags=no-writes-at-all\n",
+    "#!lua flags\n",
+    "#!lua no-writes\n",
+    "#!lua FLAGS=no-writes\n",
+    "#!lua name=library\n",
+    "#!lua 'flags\n",
+    "#!lua\0\n",
+    "#!lua ",
+    "#!LUA\n",
+    "#! lua\n",
+    "#!\n",
+    "#!python\n",
+    "-- no-writes\n",
+];
+
+#[test]
+#[ignore = "needs redis-server"]
+fn the_first_line_of_a_script_means_what_it_means_to_redis() {
+    let (_cluster, ours) = cluster();
+    let (_redis, theirs) = redis(&[]);
+    let mut both = [&ours, &theirs].map(|address| connect(address));
+    for line in FIRST_LINES {
+        for body in ["return 1", "return redis.call('INCR', 'a')"] {
+            let script = &*format!("{line}{body}");
+            let [ours, theirs] = both.each_mut().map(|redis| {
+                let loaded = redis.call(&["SCRIPT", "LOAD", script]);
+                let calls = [["EVAL", script], ["EVAL_RO", script]].into_iter();
+                let calls = calls.chain([["EVALSHA", &loaded.1], ["EVALSHA_RO", &loaded.1]]);
+                let calls = calls.take(if loaded.0 == '$' { 4 } else { 2 });
+                let replies =
+                    Vec::from_iter(calls.map(|[name, text]| redis.call(&[name, text, "0"])));
+                (loaded, replies, redis.ask("GET a"))
+            });
+            assert_eq!(ours, theirs, "{script:?}");
+        }
+    }
+}
+
+/// Requests whose keys depend on a subcommand or on options, and two without a command.
+const KEYED_REQUESTS: &str = "sort a store d|sort a STORE d store e|sort a by store store d|\
+    sort a get store d|sort a limit 0 1 alpha desc get # store d|sort a store|sort_ro a store d|\
+    object encoding a|object freq a|object help|memory usage a|memory usage a samples 1|memory stats|\
+    xinfo stream a full|xinfo groups a|xinfo consumers a g|xinfo help|xgroup create a g $ mkstream|\
+    xgroup setid a g 0|xgroup destroy a g|xgroup createconsumer a g c|xgroup delconsumer a g c|\
+    xgroup help|xread streams a 0|xread count 1 block 0 streams a streams 0 0|\
+    xreadgroup group streams c noack streams a b > >|client list|config get a|script load a|\
+    pubsub numsub a|function flush|command count|nothing a|";
+
+#[test]
+#[ignore = "needs redis-server"]
+fn every_command_names_the_keys_that_redis_names() {
+    let (_cluster, ours) = cluster();
+    let (_redis, theirs) = redis(&[]);
+    let mut both = [&ours, &theirs].map(|address| connect(address));
+    let mut ask = |request: &str| both.each_mut().map(|redis| redis.ask(request.trim_end()));
+    let mut requests = Vec::from_iter(KEYED_REQUESTS.split('|').map(str::to_owned));
+    for name in commands::all().map(|command| command.name) {
+        // Redis 7.0 lacks the commands on times to live of fields. Their key comes first.
+        if ask(&format!("COMMAND INFO {name}"))[1] == "[nil]" {
+            assert_eq!(ask(&format!("COMMAND GETKEYS {name} a 9 FIELDS 1 f"))[0], "[a]");
+            continue;
+        }
+        // Each argument is another number, so any of them can count keys.
+        for first in -1..3 {
+            for count in 1..10 {
+                let words =
+                    String::from_iter((first..first + count).map(|word| format!(" {word}")));
+                requests.push(format!("{name}{words}"));
+            }
+        }
+    }
+    let mut named = 0;
+    let mut differences = Vec::new();
+    for request in requests {
+        let [ours, theirs] = ask(&format!("COMMAND GETKEYS {request}"));
+        named += usize::from(theirs.starts_with('['));
+        // A number is no subcommand. Later versions than 7.0 take `PFMERGE` without a source, and
+        // `ZRANK` with an option.
+        let words = Vec::from_iter(request.split(' '));
+        let has_number = request.ends_with(|last: char| last.is_ascii_digit());
+        let is_exempt = (has_number && theirs.contains("Invalid command"))
+            || matches!(words[..], ["pfmerge", _] | ["zrank" | "zrevrank", _, _, _, ..]);
+        if ours != theirs && !is_exempt {
+            differences.push(format!("{request}\n  ours  {ours}\n  Redis {theirs}"));
+        }
+    }
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
+    assert!(named > 2_000, "{named}");
 }

@@ -7,6 +7,7 @@ use super::blocking::BlockingForm;
 use super::expiry::TimeUnit;
 use super::keys::FlushScope;
 use super::name::CommandName;
+use super::sort::store_target;
 use super::streams::reads::StreamRead;
 use super::strings::Sign;
 use crate::data::{CommandResult, KeyLookups, KeyType, Keyspace, TopicKind, each};
@@ -48,6 +49,8 @@ pub enum Keys {
     Second,
     /// The first half of what follows `STREAMS`.
     OfStreams,
+    /// The first argument, and the target of the option `STORE`.
+    OfSort,
 }
 
 /// The handler of a command.
@@ -228,6 +231,7 @@ impl Command {
                 StreamRead::of(Args::new(self.name, request)).map_or(&[][..], |read| read.keys),
                 1,
             ),
+            Keys::OfSort => (Some(&request[1]), store_target(&request[2..]), 1),
             Keys::Counted(at) => ((at == 2).then_some(&request[1]), counted(at.into()), 1),
             Keys::OfScript => (None, counted(2), 1),
             Keys::AfterFirst => (None, &request[2..], 1),

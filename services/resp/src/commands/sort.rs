@@ -115,6 +115,21 @@ fn sorted(
     Ok(all.into_iter().map(|(_, (_, element))| element).collect())
 }
 
+/// The key to which these options store the result, if any. The last `STORE` counts.
+pub(super) fn store_target(mut options: &[Bytes]) -> &[Bytes] {
+    let mut target = &[][..];
+    while let [option, rest @ ..] = options {
+        let is = |name: &str| option.eq_ignore_ascii_case(name.as_bytes());
+        let count = if is("limit") { 2 } else { usize::from(is("by") || is("get") || is("store")) };
+        let Some((values, rest)) = rest.split_at_checked(count) else { break };
+        if is("store") {
+            target = values;
+        }
+        options = rest;
+    }
+    target
+}
+
 pub(super) fn sort(
     keyspace: &mut Keyspace,
     mut args: Args<'_>,

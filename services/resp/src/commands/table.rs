@@ -39,6 +39,7 @@ const LATER: Keys = Keys::AfterFirst;
 const TIMED: Keys = Keys::Until(-2, 1);
 const SECOND: Keys = Keys::Second;
 const READ: Keys = Keys::OfStreams;
+const SORT: Keys = Keys::OfSort;
 
 /// Makes a [`Runner`]. A function on data gets the keyspace and the request's arguments, and then
 /// the values that its row gives it.
@@ -116,34 +117,34 @@ const HYPERLOGLOG: &[Command] = commands! {
 };
 
 const KEYS: &[Command] = commands! {
-    del         -2 Removes ALL  => keys::del(), native: Remove;
-    unlink      -2 Removes ALL  => keys::del(), native: Remove;
-    exists      -2 Reads   ALL  => keys::exists();
-    touch       -2 Reads   ALL  => keys::exists();
-    type         2 Reads   ONE  => keys::kind();
-    rename       3 Writes  TWO  => keys::rename(Overwrite);
-    renamenx     3 Writes  TWO  => keys::rename(Keep);
-    copy        -3 Writes  TWO  => keys::copy();
-    move         3 Writes  ONE  => keys::move_key(), database: ReachesFurther;
-    object      -2 Reads   NONE => keys::object();
-    memory      -2 Reads   NONE => keys::memory();
-    expire      -3 Writes  ONE  => expiry::expire(Seconds);
-    pexpire     -3 Writes  ONE  => expiry::expire(Millis);
-    expireat    -3 Writes  ONE  => expiry::expire(UnixSeconds);
-    pexpireat   -3 Writes  ONE  => expiry::expire(UnixMillis);
-    ttl          2 Reads   ONE  => expiry::ttl(Seconds);
-    pttl         2 Reads   ONE  => expiry::ttl(Millis);
-    expiretime   2 Reads   ONE  => expiry::ttl(UnixSeconds);
-    pexpiretime  2 Reads   ONE  => expiry::ttl(UnixMillis);
-    persist      2 Writes  ONE  => expiry::persist();
-    sort        -2 Writes  ONE  => sort::sort(MayStore), database: ReachesFurther;
-    sort_ro     -2 Reads   ONE  => sort::sort(ReadOnly);
-    keys         2 Reads   NONE => keys::keys(), database: Walks;
-    scan        -2 Reads   NONE => keys::scan();
-    randomkey    1 Reads   NONE => keys::randomkey(), database: Walks;
-    dbsize       1 Reads   NONE => keys::dbsize(), database: Walks;
-    flushdb     -1 Writes  NONE => keys::flush(Selected), database: Flushes(Selected);
-    flushall    -1 Writes  NONE => keys::flush(Every), database: Flushes(Every);
+    del         -2 Removes ALL    => keys::del(), native: Remove;
+    unlink      -2 Removes ALL    => keys::del(), native: Remove;
+    exists      -2 Reads   ALL    => keys::exists();
+    touch       -2 Reads   ALL    => keys::exists();
+    type         2 Reads   ONE    => keys::kind();
+    rename       3 Writes  TWO    => keys::rename(Overwrite);
+    renamenx     3 Writes  TWO    => keys::rename(Keep);
+    copy        -3 Writes  TWO    => keys::copy();
+    move         3 Writes  ONE    => keys::move_key(), database: ReachesFurther;
+    object      -2 Reads   SECOND => keys::object();
+    memory      -2 Reads   SECOND => keys::memory();
+    expire      -3 Writes  ONE    => expiry::expire(Seconds);
+    pexpire     -3 Writes  ONE    => expiry::expire(Millis);
+    expireat    -3 Writes  ONE    => expiry::expire(UnixSeconds);
+    pexpireat   -3 Writes  ONE    => expiry::expire(UnixMillis);
+    ttl          2 Reads   ONE    => expiry::ttl(Seconds);
+    pttl         2 Reads   ONE    => expiry::ttl(Millis);
+    expiretime   2 Reads   ONE    => expiry::ttl(UnixSeconds);
+    pexpiretime  2 Reads   ONE    => expiry::ttl(UnixMillis);
+    persist      2 Writes  ONE    => expiry::persist();
+    sort        -2 Writes  SORT   => sort::sort(MayStore), database: ReachesFurther;
+    sort_ro     -2 Reads   ONE    => sort::sort(ReadOnly);
+    keys         2 Reads   NONE   => keys::keys(), database: Walks;
+    scan        -2 Reads   NONE   => keys::scan();
+    randomkey    1 Reads   NONE   => keys::randomkey(), database: Walks;
+    dbsize       1 Reads   NONE   => keys::dbsize(), database: Walks;
+    flushdb     -1 Writes  NONE   => keys::flush(Selected), database: Flushes(Selected);
+    flushall    -1 Writes  NONE   => keys::flush(Every), database: Flushes(Every);
 };
 
 const HASHES: &[Command] = commands! {

@@ -1,7 +1,11 @@
 //! Introspection commands: `COMMAND` and `FUNCTION`.
 
+use bytes::Bytes;
+
 use super::clients::{ClientRecords, MAX_NAME};
-use crate::commands::{self, Args, Command, KeyEffect, Keys, SessionCommand, wrong_subcommand};
+use crate::commands::{
+    self, Args, Command, KeyEffect, Keys, Runner, SessionCommand, wrong_arity, wrong_subcommand,
+};
 use crate::core::Step;
 use crate::data::CommandResult;
 use crate::limits::WORD_BYTES;
@@ -40,7 +44,7 @@ pub(super) fn reply_bound(command: SessionCommand, step: &Step, clients: &Client
 fn describe(command: &Command) -> Reply {
     let (first, last, step): (i64, i64, i64) = match command.keys {
         Keys::Until(last, step) => (1, last.into(), step.into()),
-        Keys::Counted(2) => (1, 1, 1),
+        Keys::Counted(2) | Keys::OfSort => (1, 1, 1),
         Keys::AfterFirst => (2, -1, 1),
         Keys::Second => (2, 2, 1),
         _ => (0, 0, 0),
@@ -49,7 +53,7 @@ fn describe(command: &Command) -> Reply {
         (command.effect != KeyEffect::Reads).then_some("write"),
         (command.effect == KeyEffect::Reads && command.keys != Keys::None).then_some("readonly"),
         command.blocks.map(|_| "blocking"),
-        matches!(command.keys, Keys::Counted(_) | Keys::OfScript | Keys::OfStreams)
+        matches!(command.keys, Keys::Counted(_) | Keys::OfScript | Keys::OfStreams | Keys::OfSort)
             .then_some("movablekeys"),
     ];
     let flags =
@@ -66,6 +70,26 @@ fn describe(command: &Command) -> Reply {
     Reply::list(known.into_iter().chain(std::iter::repeat_n(Reply::Set(Vec::new()), 4)))
 }
 
+/// `COMMAND GETKEYS`.
+fn keys_of(request: &[Bytes]) -> CommandResult {
+    const NO_KEYS: &str = "The command has no key arguments";
+    if commands::named(&request[0]).ok_or("Invalid command specified")?.keys == Keys::None {
+        return Err(NO_KEYS.into());
+    }
+    let command =
+        commands::find(request).ok_or("Invalid number of arguments specified for command")?;
+    let keys = Vec::from_iter(command.keys_of(request).cloned());
+    // The destination of a command such as `ZUNIONSTORE` is there even if its count is wrong.
+    let is_complete = keys.len() > usize::from(command.keys == Keys::Counted(2));
+    if is_complete || matches!(command.runner, Runner::Script(_)) {
+        Ok(Reply::list(keys))
+    } else if command.keys == Keys::Second {
+        Err(NO_KEYS.into())
+    } else {
+        Err("Invalid arguments specified for command".into())
+    }
+}
+
 pub(super) fn command(mut args: Args<'_>) -> CommandResult {
     let subcommand = args.option().unwrap_or_else(|| "info".to_owned());
     Ok(match (subcommand.as_str(), args.rest) {
@@ -76,15 +100,8 @@ pub(super) fn command(mut args: Args<'_>) -> CommandResult {
         ("count", []) => commands::all().count().into(),
         ("list", []) => Reply::list(commands::all().map(|command| command.name)),
         ("docs", _) => Reply::Map(Vec::new()),
-        ("getkeys", request @ [_, ..]) => {
-            let command =
-                commands::of(request).map_err(|_| "Invalid arguments specified for command")?;
-            let keys = Vec::from_iter(command.keys_of(request).cloned());
-            if keys.is_empty() {
-                return Err("The command has no key arguments".into());
-            }
-            Reply::list(keys)
-        }
+        ("getkeys", []) => return Err(wrong_arity("command|getkeys")),
+        ("getkeys", request) => keys_of(request)?,
         _ => {
             return Err(wrong_subcommand(args.name, &subcommand, "COUNT DOCS GETKEYS INFO LIST"));
         }
