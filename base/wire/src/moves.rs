@@ -6,7 +6,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::clients::EndedClients;
-use crate::ids::{LogPosition, MoveId, ServerId};
+use crate::data::Departure;
+use crate::ids::{LogPosition, MoveId, ServerId, TableId};
 use crate::order::{LastReport, TabletGrant};
 use crate::postcards::{self, Malformed};
 
@@ -79,6 +80,9 @@ pub struct Pull {
     /// Follows the other fields from cluster version 14 on. Without it, one pull is in flight.
     #[serde(skip)]
     pub window: Option<PullWindow>,
+    /// The target reads [`PullReply::Departures`]. It follows the window from cluster version 16 on.
+    #[serde(skip)]
+    pub takes_departures: bool,
 }
 
 impl Pull {
@@ -86,15 +90,22 @@ impl Pull {
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = postcards::encode(self);
-        bytes.extend(self.window.iter().flat_map(postcards::encode));
+        if let Some(window) = &self.window {
+            bytes.extend(postcards::encode(window));
+            bytes.extend(self.takes_departures.then_some(1));
+        }
         bytes
     }
 
     /// Decodes a pull.
     pub fn read(payload: &[u8]) -> Result<Self, Malformed> {
         let (pull, rest) = postcards::decode_front::<Self>(payload)?;
-        let window = if rest.is_empty() { None } else { Some(postcards::decode(rest)?) };
-        Ok(Self { window, ..pull })
+        if rest.is_empty() {
+            return Ok(pull);
+        }
+        let (window, rest) = postcards::decode_front(rest)?;
+        let takes_departures = !rest.is_empty() && postcards::decode(rest)?;
+        Ok(Self { window: Some(window), takes_departures, ..pull })
     }
 }
 
@@ -127,6 +138,18 @@ pub enum PullReply {
     Ended(EndedClients),
     /// The last entries. The source is frozen.
     Last,
+    /// It comes only if the pull asks for it, and after the freeze.
+    Departures(MovedDepartures),
+}
+
+/// Keys of moving ranges that have expired or were evicted, and that no front has taken yet. Even
+/// without keys, it tells the target that fronts follow the table.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MovedDepartures {
+    /// The table.
+    pub table: TableId,
+    /// The keys, oldest first.
+    pub keys: Vec<Departure>,
 }
 
 /// A move, for operators.
@@ -165,11 +188,14 @@ mod tests {
 
     #[test]
     fn a_window_follows_the_bytes_of_version_13() {
-        let plain = Pull { id: MoveId(3), part: 9, is_ready: true, window: None };
+        let plain =
+            Pull { id: MoveId(3), part: 9, is_ready: true, window: None, takes_departures: false };
         let sized = Pull { window: Some(PullWindow { received: 7, bytes: 100 }), ..plain };
         assert_eq!(plain.to_bytes(), [3, 9, 1]);
         assert_eq!(sized.to_bytes(), [3, 9, 1, 7, 100]);
-        for pull in [plain, sized] {
+        let asking = Pull { takes_departures: true, ..sized };
+        assert_eq!(asking.to_bytes(), [3, 9, 1, 7, 100, 1]);
+        for pull in [plain, sized, asking] {
             assert_eq!(Pull::read(&pull.to_bytes()), Ok(pull));
         }
         assert!(Pull::read(&[3, 9, 1, 7]).is_err());

@@ -97,7 +97,8 @@ impl Master {
             target.fail(&self.store, "its backups are short of frames".to_owned());
         }
         let is_synced = |end| replication.reaches_disks(end);
-        Some((order.from, target.poll_pull(now, order.id, has_windows, is_synced)?))
+        let pull = target.poll_pull(now, order.id, has_windows, is_synced)?;
+        Some((order.from, Pull { takes_departures: cluster >= ProtocolVersion::V16, ..pull }))
     }
 
     /// Handles the reply to a pull (`None`: no reply).

@@ -123,7 +123,7 @@ impl Mover {
             (Some((_, Side::Source(_))), MoveStage::Committed(_)) => {
                 store.release(&order.ranges, order.to);
             }
-            (Some((_, Side::Source(_))), _) => store.thaw(),
+            (Some((_, Side::Source(source))), _) => source.abandon(store),
             (None, _) => {}
         }
         // The leader plans the next move by the memory in use, so that must be right again.

@@ -118,7 +118,8 @@ impl Puller {
         self.sent.insert(part, SentPull { at: now, bytes, in_flight: self.in_flight });
         self.has_gap = false;
         let window = PullWindow { received: self.received, bytes: requested as u32 };
-        Pull { id, part, is_ready: false, window: has_windows.then_some(window) }
+        let window = has_windows.then_some(window);
+        Pull { id, part, is_ready: false, window, takes_departures: false }
     }
 
     /// Handles the reply to the pull of part `number` (`None`: it carried no part).

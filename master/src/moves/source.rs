@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use ramkeep_wire::entry::NewEntry;
-use ramkeep_wire::moves::{MAX_PULLS, Move, Pull, PullReply};
+use ramkeep_wire::moves::{MAX_PULLS, Move, MovedDepartures, Pull, PullReply};
 use ramkeep_wire::order::{OrderReply, TabletGrant};
 use ramkeep_wire::{LogPosition, Micros, postcards};
 
@@ -39,6 +39,10 @@ pub(crate) struct Source {
     caught_up_at: Option<LogPosition>,
     /// The end of the log at the freeze.
     frozen_at: LogPosition,
+    /// The departures of the frozen ranges. No front gets them until the move has ended.
+    departures: Vec<MovedDepartures>,
+    /// The number of those pages that are in parts.
+    sent_departures: usize,
     failure: Option<String>,
 }
 
@@ -61,8 +65,16 @@ impl Source {
             frozen: None,
             caught_up_at: None,
             frozen_at: LogPosition::ZERO,
+            departures: Vec::new(),
+            sent_departures: 0,
             failure: None,
         })
+    }
+
+    /// Serves the ranges again, because the move is aborted.
+    pub(super) fn abandon(self, store: &Store) {
+        store.keep_departures(self.departures);
+        store.thaw();
     }
 
     pub(super) fn report(&self) -> OrderReply {
@@ -136,6 +148,9 @@ impl Source {
         {
             self.frozen = Some((now, store.freeze(ranges)));
             self.frozen_at = request_sync(store);
+            if pull.takes_departures {
+                self.departures = store.take_frozen_departures(ranges);
+            }
         }
         // Full parts keep the freeze short.
         let window = pull.window.filter(|_| self.frozen.is_none());
@@ -165,6 +180,10 @@ impl Source {
         };
         if progress.behind > 0 || part.len() >= PART_BYTES {
             return Some(PullReply::Following);
+        }
+        if let Some(page) = self.departures.get(self.sent_departures) {
+            self.sent_departures += 1;
+            return Some(PullReply::Departures(page.clone()));
         }
         if store.durability().synced_position() < self.frozen_at {
             return (!part.is_empty()).then_some(PullReply::Following);

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use ramkeep_wire::certificate::Claim;
-use ramkeep_wire::moves::{Move, Pull, PullReply};
+use ramkeep_wire::moves::{Move, MovedDepartures, Pull, PullReply};
 use ramkeep_wire::order::{LostTablet, OrderReply, RecoveredTablet, TabletGrant};
 use ramkeep_wire::segment::OwnedSegment;
 use ramkeep_wire::{
@@ -59,6 +59,8 @@ pub(crate) struct Target {
     progressed: Option<Micros>,
     resume_at: Micros,
     next_check: Micros,
+    /// The departures of the ranges. They are the source's until the commit.
+    departures: Vec<MovedDepartures>,
     /// Whether the source drains. Only then may sorted indexes give way to the move.
     pub(crate) is_drain: bool,
 }
@@ -97,6 +99,7 @@ impl Target {
             progressed: None,
             resume_at: Micros(0),
             next_check: Micros(0),
+            departures: Vec::new(),
             is_drain: false,
         })
     }
@@ -116,7 +119,8 @@ impl Target {
     }
 
     /// Serves the ranges, except those of tables that were dropped since the commit.
-    pub(super) fn take(self, store: &Store, ranges: &[TabletGrant], takeover: LogPosition) {
+    pub(super) fn take(mut self, store: &Store, ranges: &[TabletGrant], takeover: LogPosition) {
+        store.keep_departures(std::mem::take(&mut self.departures));
         let all = Vec::from_iter(ranges.iter().map(|&range| RecoveredTablet { range, takeover }));
         let take = |some: &[RecoveredTablet]| store.take_recovered(some);
         if take(&all).is_err() {
@@ -129,6 +133,7 @@ impl Target {
 
     /// Ends the replay. Objects that were not taken over are swept.
     pub(super) fn abandon(self, store: &Store) {
+        store.pause_departures(false);
         store.end_replay(self.replay.id());
     }
 
@@ -289,6 +294,8 @@ impl Target {
                 self.walked = Some(store.writer().log().appended_position());
             }
             PullReply::Ended(page) => store.clients_ended(page),
+            PullReply::Departures(page) => self.departures.push(page.clone()),
+            PullReply::Last => store.pause_departures(true),
             _ => {}
         }
         if reply != PullReply::Following {

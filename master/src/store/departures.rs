@@ -2,16 +2,20 @@
 //!
 //! # Invariants
 //! 1. Keys are kept only while a front asks for those of their table, and each is handed out once.
+//! 2. They move with their ranges, because fronts ask only the owners of a table. The target follows the
+//!    table from the commit on, because keys can expire there before a front asks.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use ramkeep_wire::data::{Departure, DepartureCause};
+use ramkeep_wire::moves::MovedDepartures;
+use ramkeep_wire::order::TabletGrant;
 use ramkeep_wire::redis_keys::HashDeadlines;
 use ramkeep_wire::{TableId, WallTime};
 
-use super::Owned;
 use super::transactions::WallTimer;
+use super::{Owned, Store};
 
 /// The keys of a table are forgotten when no front has asked for this long.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,12 +27,33 @@ const PAGE_BYTES: usize = 64 << 10;
 /// The departures of the tables that fronts follow.
 #[derive(Debug, Default)]
 pub(super) struct Departures {
-    tables: BTreeMap<TableId, (WallTimer, VecDeque<Departure>)>,
+    tables: BTreeMap<TableId, FollowedTable>,
     bytes: usize,
+    is_paused: bool,
+}
+
+#[derive(Debug, Default)]
+struct FollowedTable {
+    /// `None` after a move has brought the table, until the clock is read next.
+    timer: Option<WallTimer>,
+    queue: VecDeque<Departure>,
 }
 
 fn size(departure: &Departure) -> usize {
     2 * size_of::<Departure>() + departure.key.len()
+}
+
+/// Takes the oldest keys of a queue.
+fn take_page(queue: &mut VecDeque<Departure>) -> Vec<Departure> {
+    let mut bytes = 0;
+    let mut page = Vec::new();
+    while bytes < PAGE_BYTES
+        && let Some(departure) = queue.pop_front()
+    {
+        bytes += size(&departure);
+        page.push(departure);
+    }
+    page
 }
 
 /// Why the object with this value has reached its deadline.
@@ -45,35 +70,79 @@ impl Departures {
     }
 
     pub(super) fn record(&mut self, owned: Owned<'_>, cause: DepartureCause) {
-        if let Some((_, queue)) = self.tables.get_mut(&owned.table())
-            && self.bytes < MAX_BYTES
-        {
-            let departure = Departure { cause, key: owned.key().to_vec() };
-            self.bytes += size(&departure);
-            queue.push_back(departure);
+        if self.is_followed(owned.table()) {
+            self.keep(owned.table(), [Departure { cause, key: owned.key().to_vec() }]);
+        }
+    }
+
+    /// Follows a table, and keeps those of the keys that fit.
+    fn keep(&mut self, table: TableId, departures: impl IntoIterator<Item = Departure>) {
+        let followed = self.tables.entry(table).or_default();
+        for departure in departures {
+            if self.bytes < MAX_BYTES {
+                self.bytes += size(&departure);
+                followed.queue.push_back(departure);
+            }
         }
     }
 
     /// Forgets the tables that no front follows any more.
     pub(super) fn forget_unfollowed(&mut self, now: WallTime) {
-        for (_, (_, queue)) in self.tables.extract_if(.., |_, (timer, _)| !timer.is_active(now)) {
-            self.bytes -= queue.iter().map(size).sum::<usize>();
+        let is_unfollowed = |_: &TableId, followed: &mut FollowedTable| {
+            !followed.timer.get_or_insert(WallTimer::new(now, FOLLOW_TIMEOUT)).is_active(now)
+        };
+        for (_, followed) in self.tables.extract_if(.., is_unfollowed) {
+            self.bytes -= followed.queue.iter().map(size).sum::<usize>();
         }
     }
 
     /// Takes the oldest keys of a table, and follows it from here on.
     pub(super) fn take(&mut self, table: TableId, now: WallTime) -> Vec<Departure> {
         self.forget_unfollowed(now);
-        let mut queue = self.tables.remove(&table).map(|(_, queue)| queue).unwrap_or_default();
-        let before = self.bytes;
-        let mut page = Vec::new();
-        while before - self.bytes < PAGE_BYTES
-            && let Some(departure) = queue.pop_front()
-        {
-            self.bytes -= size(&departure);
-            page.push(departure);
+        let followed = self.tables.entry(table).or_default();
+        followed.timer = Some(WallTimer::new(now, FOLLOW_TIMEOUT));
+        if self.is_paused {
+            return Vec::new();
         }
-        self.tables.insert(table, (WallTimer::new(now, FOLLOW_TIMEOUT), queue));
+        let page = take_page(&mut followed.queue);
+        self.bytes -= page.iter().map(size).sum::<usize>();
         page
+    }
+}
+
+impl Store {
+    /// Takes the departures of `frozen` ranges. Each followed table gets a page, even an empty one.
+    pub(crate) fn take_frozen_departures(&self, frozen: &[TabletGrant]) -> Vec<MovedDepartures> {
+        let mut writer = self.writer();
+        let departures = writer.departures_mut();
+        let tablets = self.tablets();
+        let mut pages = Vec::new();
+        for table in BTreeSet::from_iter(frozen.iter().map(|range| range.table)) {
+            let Some(followed) = departures.tables.get_mut(&table) else { continue };
+            let stays = |departure: &Departure| tablets.owned(table, &departure.key).is_some();
+            let mut leaving;
+            (followed.queue, leaving) =
+                std::mem::take(&mut followed.queue).into_iter().partition(stays);
+            departures.bytes -= leaving.iter().map(size).sum::<usize>();
+            pages.push(MovedDepartures { table, keys: take_page(&mut leaving) });
+            while !leaving.is_empty() {
+                pages.push(MovedDepartures { table, keys: take_page(&mut leaving) });
+            }
+        }
+        pages
+    }
+
+    /// Keeps the departures of ranges that this master is about to serve, and follows their tables.
+    pub(crate) fn keep_departures(&self, pages: Vec<MovedDepartures>) {
+        let mut writer = self.writer();
+        for MovedDepartures { table, keys } in pages {
+            writer.departures_mut().keep(table, keys);
+        }
+    }
+
+    /// Stops or resumes handing out departures. The commit of a move can close the connections of the
+    /// target's clients (SAFETY 61), and an answer that is lost then would take its keys with it.
+    pub(crate) fn pause_departures(&self, is_paused: bool) {
+        self.writer().departures_mut().is_paused = is_paused;
     }
 }

@@ -1,6 +1,8 @@
 //! Keyspace notifications.
 
-use super::support::{cluster, connect, front};
+use std::collections::BTreeSet;
+
+use super::support::{Connection, cluster, cluster_without_failover, connect, front, redis};
 
 #[test]
 fn each_removal_and_expiry_is_announced_once_and_nothing_else() {
@@ -29,4 +31,120 @@ fn each_removal_and_expiry_is_announced_once_and_nothing_else() {
     hears("__keyevent@0__:expired", "key");
     redis.ask("CONFIG SET notify-keyspace-events Kg; DEL b");
     hears("__keyspace@0__:b", "del");
+}
+
+#[test]
+fn no_expiry_is_lost_or_repeated_while_its_database_moves() {
+    const KEYS: usize = 2_000;
+    let (cluster, address) = cluster_without_failover();
+    let mut redis = connect(&address);
+    let mut listener = connect(&address);
+    redis.ask("CONFIG SET notify-keyspace-events Egx; SET end 1");
+    listener.ask("PSUBSCRIBE __keyevent@0__:*");
+    cluster.json(&["balance", "off"]);
+    let set = |number| format!("SET {number} v PX {}", 500 + 2 * number);
+    redis.ask(&Vec::from_iter((0..KEYS).map(set)).join("; "));
+    // Each master gives all its keys away, and regains them later.
+    for (moves, to) in ["1", "2", "3"].into_iter().cycle().enumerate() {
+        cluster.json(&["move", "db0", "--to", to]);
+        if moves >= 3 && redis.ask("DBSIZE") == ":1" {
+            break;
+        }
+    }
+    let mut expired = BTreeSet::new();
+    while expired.len() < KEYS {
+        let event = listener.receive();
+        let event = event.unwrap_or_else(|| panic!("{} of {KEYS} have come", expired.len()));
+        assert_eq!(event.2[2].1, "__keyevent@0__:expired");
+        assert!(expired.insert(event.2[3].1.clone()), "{event} has come twice");
+    }
+    redis.ask("DEL end");
+    assert_eq!(listener.reply(), "[pmessage __keyevent@0__:* __keyevent@0__:del end]");
+}
+
+/// Commands that remove the key `k`, or that might seem to, by the command that makes it.
+const REMOVALS: &[(&str, &str)] = &[
+    (
+        "SET k v",
+        "DEL k|UNLINK k|DEL none k k|GETDEL k|EXPIRE k 0|PEXPIRE k -1|EXPIREAT k 1|PEXPIREAT k 1|\
+         GETEX k EXAT 1|GETEX k PXAT 1|SORT none STORE k|SORT none BY store LIMIT 0 1 STORE k|\
+         BITOP AND k none|BITOP NOT k none|SUNIONSTORE k none|SINTERSTORE k none|SDIFFSTORE k none|\
+         ZUNIONSTORE k 1 none|ZINTERSTORE k 1 none|ZDIFFSTORE k 1 none|ZRANGESTORE k none 0 -1|\
+         RENAME k other|RENAMENX k other|MOVE k 1|FLUSHDB|FLUSHALL|SET other v; RENAME other k|\
+         SET other v; COPY other k REPLACE|SADD other v; SUNIONSTORE k other|DEL k; SET k w; DEL k|\
+         EVAL redis.call('sort','none','store','k') 0|EVAL redis.call('del','k')error() 0",
+    ),
+    ("SETRANGE k 2000000 v", "DEL k|GETDEL k|EXPIRE k 0|GETEX k EXAT 1|BITOP OR k none|SET k v"),
+    ("HSET k f v", "HDEL k f|HDEL k g|DEL k|EXPIRE k 0"),
+    (
+        "RPUSH k 1",
+        "LPOP k|RPOP k 2|LMPOP 2 none k LEFT|LREM k 0 1|LTRIM k 1 0|LMOVE k other LEFT LEFT|\
+         LMOVE k k LEFT RIGHT|RPOPLPUSH k other|RPOPLPUSH k k|BLPOP k 0|BRPOP none k 0|\
+         BLMOVE k other LEFT LEFT 0|BRPOPLPUSH k other 0|BLMPOP 0 1 k RIGHT|SORT k LIMIT 1 1 STORE k|\
+         SORT k STORE k|SORT k LIMIT 1 1 STORE none",
+    ),
+    ("SADD k m", "SREM k m|SPOP k|SPOP k 5|SMOVE k other m|SMOVE k k m|SDIFFSTORE k k k"),
+    (
+        "ZADD k 0 m",
+        "ZREM k m|ZPOPMIN k|ZPOPMAX k 2|ZMPOP 1 k MIN|BZPOPMIN k 0|BZPOPMAX k 0|BZMPOP 0 1 k MAX|\
+         ZREMRANGEBYRANK k 0 -1|ZREMRANGEBYSCORE k 0 0|ZREMRANGEBYLEX k - +|ZRANGESTORE k k 1 1|\
+         ZADD none XX 0 m",
+    ),
+    ("XADD k 1 f v", "XDEL k 1|XTRIM k MAXLEN 0|DEL k"),
+];
+
+/// The events of some commands, up to a mark that is removed after them.
+fn events(redis: &mut Connection, listener: &mut Connection, commands: &str) -> Vec<String> {
+    redis.ask(commands);
+    redis.ask("SET mark v; DEL mark; FLUSHALL");
+    let mut next = || listener.receive().expect(commands).2;
+    let events = std::iter::repeat_with(&mut next).take_while(|event| event[2].1 != "mark");
+    events.map(|event| event[2].1.clone()).collect()
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn every_command_that_removes_a_key_sends_the_del_of_redis() {
+    let (_cluster, ours) = cluster();
+    let (_redis, theirs) = redis(&[]);
+    let mut both = [&ours, &theirs].map(|address| {
+        let [mut redis, mut listener] = [address; 2].map(|address| connect(address));
+        redis.ask("CONFIG SET notify-keyspace-events Eg");
+        listener.ask("SUBSCRIBE __keyevent@0__:del");
+        (redis, listener)
+    });
+    let mut announced = 0;
+    for (setup, removals) in REMOVALS {
+        for removal in removals.split('|') {
+            for commands in [removal.to_owned(), format!("MULTI; {removal}; EXEC")] {
+                let [ours, theirs] = both.each_mut().map(|(redis, listener)| {
+                    redis.ask(setup);
+                    events(redis, listener, &commands)
+                });
+                assert_eq!(ours, theirs, "{setup}; {commands}");
+                announced += ours.len();
+            }
+        }
+    }
+    assert!(announced > 100, "{announced}");
+}
+
+#[test]
+fn every_command_that_removes_the_last_field_of_a_hash_sends_del() {
+    let (_cluster, address) = cluster();
+    let [mut redis, mut listener] = [&address; 2].map(|address| connect(address));
+    redis.ask("CONFIG SET notify-keyspace-events Eg");
+    listener.ask("SUBSCRIBE __keyevent@0__:del");
+    for removal in [
+        "HGETDEL k FIELDS 1 f",
+        "HEXPIRE k 0 FIELDS 1 f",
+        "HPEXPIRE k 0 FIELDS 1 f",
+        "HEXPIREAT k 1 FIELDS 1 f",
+        "HPEXPIREAT k 1 FIELDS 1 f",
+        "HGETEX k EXAT 1 FIELDS 1 f",
+        "HSETEX k EXAT 1 FIELDS 1 f w",
+    ] {
+        redis.ask("HSET k f v");
+        assert_eq!(events(&mut redis, &mut listener, removal), ["k"], "{removal}");
+    }
 }
