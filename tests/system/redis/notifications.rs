@@ -34,6 +34,19 @@ fn each_removal_and_expiry_is_announced_once_and_nothing_else() {
 }
 
 #[test]
+fn the_first_key_of_a_new_database_is_announced_however_soon_it_expires() {
+    let (_cluster, address) = cluster();
+    let [mut redis, mut listener] = [&address; 2].map(|address| connect(address));
+    redis.ask("CONFIG SET notify-keyspace-events Ex");
+    listener.ask("PSUBSCRIBE *");
+    for db in 0..8 {
+        redis.ask(&format!("SELECT {db}; SET brief v PX 1"));
+        while redis.ask("GET brief") != "nil" {}
+        assert_eq!(listener.reply(), format!("[pmessage * __keyevent@{db}__:expired brief]"));
+    }
+}
+
+#[test]
 fn no_expiry_is_lost_or_repeated_while_its_database_moves() {
     const KEYS: usize = 2_000;
     let (cluster, address) = cluster_without_failover();

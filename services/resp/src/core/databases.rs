@@ -9,6 +9,7 @@ use ramkeep_wire::ServerId;
 use ramkeep_wire::access::{Access, Holder, Permissions, Rights};
 use ramkeep_wire::eviction::EvictionPolicy;
 
+use super::notifications::Notifications;
 use super::{CommandFault, FrontHost, HostTable};
 use crate::data::{CHANNELS, PartPlacement, REGISTRY};
 
@@ -35,6 +36,7 @@ impl User {
 #[derive(Debug)]
 pub struct Databases<H: FrontHost> {
     host: Rc<H>,
+    notifications: Rc<Notifications>,
     tables: RefCell<[Option<Rc<HostTable<H>>>; CHANNELS as usize + 1]>,
     /// Set whenever the cached tables are invalidated.
     pub was_invalidated: Cell<bool>,
@@ -54,9 +56,10 @@ pub fn table_name(db: u8) -> String {
 }
 
 impl<H: FrontHost> Databases<H> {
-    pub(super) fn new(host: Rc<H>) -> Self {
+    pub(super) fn new(host: Rc<H>, notifications: Rc<Notifications>) -> Self {
         Self {
             host,
+            notifications,
             tables: RefCell::default(),
             was_invalidated: Cell::default(),
             access: RefCell::default(),
@@ -101,6 +104,12 @@ impl<H: FrontHost> Databases<H> {
         self.tables.borrow_mut()[usize::from(db)].insert(Rc::new(table)).clone()
     }
 
+    /// Keeps a table that this front has created.
+    async fn keep_new(&self, db: u8, table: HostTable<H>) -> Rc<HostTable<H>> {
+        self.notifications.follow_new_table(db, &table).await;
+        self.keep(db, table)
+    }
+
     /// The table of a database, if there is one.
     pub(crate) async fn existing(&self, db: u8) -> Result<Option<Rc<HostTable<H>>>, Error> {
         if let Some(table) = self.known(db) {
@@ -128,7 +137,7 @@ impl<H: FrontHost> Databases<H> {
             Some(table) => Ok(table),
             None => {
                 let created = Box::pin(HostTable::open(&self.host, &table_name(db), true)).await?;
-                Ok(self.keep(db, created))
+                Ok(Box::pin(self.keep_new(db, created)).await)
             }
         }
     }
@@ -143,7 +152,8 @@ impl<H: FrontHost> Databases<H> {
     ) -> Result<Rc<HostTable<H>>, CommandFault> {
         if self.existing(db).await?.is_none() {
             self.check(user, db, None, Rights::WRITE)?;
-            self.keep(db, HostTable::open_unplaced(&self.host, &table_name(db), true).await?);
+            let created = HostTable::open_unplaced(&self.host, &table_name(db), true).await?;
+            self.keep_new(db, created).await;
         }
         self.open(user, db, Rights::WRITE).await
     }

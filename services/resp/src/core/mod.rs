@@ -110,7 +110,7 @@ pub struct FrontCore<H: FrontHost> {
     latencies: WriteLatencies,
     parts: Rc<PartCache>,
     keys: KeyCache,
-    notifications: Notifications,
+    notifications: Rc<Notifications>,
     predictor: KeyPredictor,
     queues: Queues,
     wait_lists: WaitLists,
@@ -122,8 +122,9 @@ impl<H: FrontHost> FrontCore<H> {
     #[must_use]
     pub fn new(host: H, limits: FrontLimits) -> Rc<Self> {
         let host = Rc::new(host);
+        let notifications = Rc::new(Notifications::default());
         Rc::new(Self {
-            databases: Rc::new(Databases::new(host.clone())),
+            databases: Rc::new(Databases::new(host.clone(), notifications.clone())),
             memory: WorkMemory::new(limits.work_memory),
             lookups: Cell::default(),
             evictions_behind: Cell::default(),
@@ -135,7 +136,7 @@ impl<H: FrontHost> FrontCore<H> {
             latencies: WriteLatencies::default(),
             parts: Rc::default(),
             keys: KeyCache::default(),
-            notifications: Notifications::default(),
+            notifications,
             predictor: KeyPredictor::default(),
             queues: Queues::default(),
             wait_lists: WaitLists::default(),

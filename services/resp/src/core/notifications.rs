@@ -19,7 +19,7 @@ use ramkeep_wire::ProtocolVersion;
 use ramkeep_wire::access::Rights;
 use ramkeep_wire::data::{Departure, DepartureCause, EvictionTask};
 
-use super::{AtomicJob, CommandFault, FrontCore, FrontHost, Step, TaskSignal, User};
+use super::{AtomicJob, CommandFault, FrontCore, FrontHost, HostTable, Step, TaskSignal, User};
 use crate::data::{CHANNELS, client_key};
 use crate::limits::{DATABASES, MAX_GROUP, MAX_UNPUBLISHED_EVENTS};
 
@@ -105,6 +105,24 @@ impl Notifications {
             if classes.has(b'E') {
                 self.push(format!("__keyevent@{db}__:{name}").into(), Bytes::copy_from_slice(&key));
             }
+        }
+    }
+
+    /// Takes the expired and evicted keys from the masters of a database. Returns how many there were.
+    async fn collect<H: FrontHost>(&self, db: u8, table: &HostTable<H>) -> Result<usize, Error> {
+        let departures = table.usage(|_| Some(EvictionTask::TakeDepartures)).await?.departures;
+        let count = departures.len();
+        for Departure { cause, key } in departures {
+            self.record(KeyEvent::Departed(cause), db, &key.into());
+        }
+        Ok(count)
+    }
+
+    /// Masters keep keys only once they were asked for them. So a new database is asked before its first
+    /// write, whose key may expire before the next round. That round reports an error.
+    pub(super) async fn follow_new_table<H: FrontHost>(&self, db: u8, table: &HostTable<H>) {
+        if db < DATABASES && self.classes.get().wants_departures() {
+            let _ = self.collect(db, table).await;
         }
     }
 
@@ -195,7 +213,7 @@ async fn follow_setting<H: FrontHost>(front: Rc<FrontCore<H>>) {
 }
 
 async fn publish<H: FrontHost>(front: Rc<FrontCore<H>>) {
-    let Notifications { queue, bytes, queued, .. } = &front.notifications;
+    let Notifications { queue, bytes, queued, .. } = &*front.notifications;
     let caller = Rc::default();
     let mut has_failed = false;
     loop {
@@ -227,13 +245,8 @@ async fn follow_departures<H: FrontHost>(front: Rc<FrontCore<H>>) {
         for (db, last_error) in (0..).zip(&mut last_errors) {
             let has_room = notifications.bytes.get() < MAX_UNPUBLISHED_EVENTS / 2;
             let Some(table) = front.databases.known(db).filter(|_| has_room) else { continue };
-            match table.usage(|_| Some(EvictionTask::TakeDepartures)).await {
-                Ok(usage) => {
-                    may_have_more |= usage.departures.len() >= MAX_GROUP;
-                    for Departure { cause, key } in usage.departures {
-                        notifications.record(KeyEvent::Departed(cause), db, &key.into());
-                    }
-                }
+            match notifications.collect(db, &table).await {
+                Ok(count) => may_have_more |= count >= MAX_GROUP,
                 Err(Error::TableNotFound) => front.databases.invalidate(),
                 Err(error) if last_error.as_ref() == Some(&error) => {}
                 Err(error) => {
