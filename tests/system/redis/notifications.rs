@@ -160,4 +160,12 @@ fn every_command_that_removes_the_last_field_of_a_hash_sends_del() {
         redis.ask("HSET k f v");
         assert_eq!(events(&mut redis, &mut listener, removal), ["k"], "{removal}");
     }
+    // A write that finds the last field expired makes a new hash.
+    for write in ["HSET k g v", "SET k v", "DEL k", "HDEL k f"] {
+        redis.ask("HSETEX k PX 30 FIELDS 1 f v");
+        while redis.ask("HGET k f") != "nil" {}
+        redis.ask(write);
+        assert_eq!(listener.reply(), "[message __keyevent@0__:del k]", "{write}");
+        assert_eq!(events(&mut redis, &mut listener, "PING"), [""; 0], "{write}");
+    }
 }

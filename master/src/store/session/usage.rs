@@ -34,6 +34,10 @@ impl OperationBatch<'_> {
         if self.tablets.owned_at(table, &[], first).is_none() {
             return Err(RefusedOp(self.tablets.refusal(table, first).status));
         }
+        // The connection is about to close, and what a task hands out would be lost with the answer.
+        if errand.is_some() && self.store.is_outdated(self.begun) {
+            return Err(RefusedOp(Status::RetryLater));
+        }
         let writer = self.writer.as_mut().expect("it is locked");
         if let Some(EvictionTask::Evict(keys, scarcity)) = errand {
             eviction::evict_for_front(writer, self.store, table, keys, scarcity, self.wall.now());
