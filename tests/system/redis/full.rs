@@ -37,16 +37,19 @@ fn start() -> (Cluster, Connection) {
 /// Writes strings until no server takes another.
 fn fill(redis: &mut Connection) {
     let mut written = 0;
-    for len in [200_000, 5_000, 100] {
+    // Garbage can go at any time, and short strings would take minutes to fill its room.
+    let mut fills_soon = |len: usize| {
         let value = "v".repeat(len);
         let mut refused = 0;
-        while refused < 10 {
+        (0..400).any(|_| {
             written += 1;
             let reply = redis.call(&["SET", &format!("filler-{written}"), &value]);
             assert!(reply.1 == "OK" || reply.1.starts_with("OOM"), "{reply}");
             refused = if reply.1 == "OK" { 0 } else { refused + 1 };
-        }
-    }
+            refused == 10
+        })
+    };
+    while ![200_000, 5_000, 100].into_iter().all(&mut fills_soon) {}
 }
 
 /// Runs all that removes. `exhaust` comes first each time, so that none lives on what another has freed.
