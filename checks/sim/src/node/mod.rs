@@ -21,7 +21,7 @@ pub use admin::AdminNode;
 pub use client::ClientNode;
 pub use coordinator::CoordinatorNode;
 pub use frame_disk::{DiskTrouble, FrameDisk};
-pub use front::{FrontConfig, FrontNode, SimHost};
+pub use front::{FrontClockError, FrontConfig, FrontNode, SimHost};
 pub use liar::{Liar, Lie};
 pub use server::{ServerNode, ServerPaces};
 pub use snapshots::{SnapshotNode, SnapshotOrder, SnapshotOutcome};

@@ -9,7 +9,7 @@ use ramkeep_wire::ProtocolVersion;
 
 use super::{Options, Run};
 use crate::inspect;
-use crate::node::{FrontConfig, FrontNode};
+use crate::node::{FrontClockError, FrontConfig, FrontNode};
 use crate::rng::Rng;
 use crate::schedule::DriverStep;
 use crate::workload::redis::{self, RedisPlan, Squeeze};
@@ -20,6 +20,8 @@ use crate::world::{Death, World};
 const NODE_BYTES: [usize; 3] = [redis::intents::SMALL_NODE, 256, 512];
 /// The clients of each front that wait for changes, in a run that has such.
 const WAITING_CLIENTS: usize = 3;
+/// How wrong the wall clock of a front is, in microseconds: by one to ten minutes.
+const CLOCK_ERROR: std::ops::Range<u64> = 60_000_000..600_000_000;
 /// The deadline of the last front.
 const LONG_DEADLINE: Duration = Duration::from_secs(20);
 
@@ -27,6 +29,8 @@ const LONG_DEADLINE: Duration = Duration::from_secs(20);
 #[derive(Debug)]
 pub(super) struct RunFronts {
     rng: Rng,
+    /// The stream for wrong clocks, and for the clients of expiring fields.
+    clock_rng: Rng,
     plan: Rc<RedisPlan>,
     node_bytes: usize,
     has_fast_commits: bool,
@@ -36,11 +40,23 @@ pub(super) struct RunFronts {
 }
 
 impl RunFronts {
+    /// The first front of a run is always wrong, and a quarter of the others are right.
+    fn draw_clock_error(&mut self) -> FrontClockError {
+        let error = self.clock_rng.below(CLOCK_ERROR) as i64;
+        match self.clock_rng.below(u64::from(self.machines.is_empty())..4) {
+            0 => FrontClockError::Constant(0),
+            1 => FrontClockError::Constant(error),
+            2 => FrontClockError::Constant(-error),
+            _ => FrontClockError::Jumping(error),
+        }
+    }
+
     fn start(&mut self, world: &mut World, deadline: Duration) -> usize {
         let config = FrontConfig {
             deadline,
             node_bytes: self.node_bytes,
             has_fast_commits: self.has_fast_commits,
+            clock_error: self.draw_clock_error(),
         };
         let machine = world.add_front(config, Rng::new(self.rng.bits()));
         self.machines.push(machine);
@@ -56,6 +72,10 @@ impl RunFronts {
             let rng = Rng::new(self.rng.bits());
             world.add_redis_client(machine, |front| redis::work(front, history, plan, rng));
         }
+        let history = world.history.redis.clone();
+        let plan = self.plan.clone();
+        let rng = Rng::new(self.clock_rng.bits());
+        world.add_redis_client(machine, |front| redis::fields::work(front, history, plan, rng));
         for _ in 0..if self.plan.has_waits { WAITING_CLIENTS } else { 0 } {
             let history = world.history.redis.clone();
             let plan = self.plan.clone();
@@ -116,6 +136,7 @@ impl Run {
             node_bytes: *rng.choose(&NODE_BYTES),
             machines: Vec::new(),
             gap: *rng.choose(&[600_000, 4_000_000]),
+            clock_rng: rng.fork(2),
             rng,
         };
         for _ in 0..fronts.rng.below(2..4) {

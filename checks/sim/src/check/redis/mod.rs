@@ -5,6 +5,7 @@
 
 mod albums;
 mod bank;
+mod fields;
 mod objects;
 mod queues;
 mod strings;
@@ -16,9 +17,11 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use ramkeep_resp::protocol::Reply;
+use ramkeep_wire::Micros;
 
 pub use self::objects::RedisObjects;
 use super::waits::{WaitCounts, WaitHistory};
+use crate::workload::redis::fields::FieldIntent;
 use crate::workload::redis::intents::{Intent, Section};
 
 /// The history, as the tasks of all fronts share it.
@@ -40,6 +43,9 @@ struct SentCommand {
     intent: Intent,
     began: u64,
     ended: u64,
+    /// The true times of the two stamps.
+    began_at: Micros,
+    ended_at: Micros,
     fate: CommandFate,
 }
 
@@ -67,6 +73,8 @@ impl SentCommand {
 #[derive(Debug, Default)]
 pub struct RedisHistory {
     stamp: u64,
+    /// The true time, which clients set before they record a command or a reply.
+    pub now: Micros,
     commands: Vec<SentCommand>,
     /// Violations that need no further check.
     pub violations: Vec<String>,
@@ -186,6 +194,8 @@ impl RedisHistory {
             intent,
             began,
             ended: u64::MAX,
+            began_at: self.now,
+            ended_at: Micros::NEVER,
             fate: CommandFate::Open,
         });
         self.commands.len() - 1
@@ -200,7 +210,9 @@ impl RedisHistory {
         });
         let describe = |text| format!("command {number}, {intent:?}, was told: {text}");
         let fate = match (error, intent) {
-            (None, Intent::Swap(..)) if reply == Reply::NullArray => CommandFate::Refused,
+            (None, Intent::Swap(..) | Intent::Fields(..)) if reply == Reply::NullArray => {
+                CommandFate::Refused
+            }
             (None, _) => CommandFate::Done(reply),
             (Some("ERR no such key"), Intent::Rename(_)) => CommandFate::Refused,
             (Some(text), _) if text.starts_with("OOM") => {
@@ -219,6 +231,7 @@ impl RedisHistory {
         };
         self.counts.done += u64::from(fate != CommandFate::Refused);
         self.commands[number].ended = self.tick();
+        self.commands[number].ended_at = self.now;
         self.commands[number].fate = fate;
     }
 
@@ -274,6 +287,9 @@ impl RedisHistory {
                 Intent::Look(Section::Album(album)) => self.check_album(album, command, reply),
                 Intent::Look(Section::Marks) => values::check_marks(reply),
                 Intent::Look(Section::LongValues) => self.check_long_values(command, reply),
+                Intent::Fields(hash, FieldIntent::Add(life)) if !has_lost => {
+                    self.check_field(hash, number, life)
+                }
                 Intent::Weigh(key) if !has_lost => self.check_ballast(key, command, reply),
                 Intent::GetSide(1) if !has_lost => self.check_pair(number, reply),
                 _ => self.check_counters(command, reply, has_lost),

@@ -9,7 +9,10 @@ use ramkeep_resp::data::{
     check_invariants, part_key, part_of,
 };
 use ramkeep_resp::protocol::{Reply, Request};
+use ramkeep_wire::Micros;
+use ramkeep_wire::redis_keys::first_field_deadline;
 
+use crate::clock::earliest_at;
 use crate::workload::redis::intents::Intent;
 
 /// The stored objects of the Redis databases, by database and key.
@@ -77,6 +80,18 @@ impl RedisObjects {
             }
         }
         Ok(())
+    }
+
+    /// Looks whether the fronts have removed all fields whose deadlines lie before the true time `until`.
+    ///
+    /// # Errors
+    /// The first hash that stores such a field.
+    pub fn check_purged(&self, until: Micros) -> Result<(), String> {
+        let is_due = |object: &StoredValue| {
+            first_field_deadline(&object.value).is_some_and(|due| earliest_at(due.0) < until)
+        };
+        let due = self.0.iter().find(|(_, object)| is_due(object));
+        due.map_or(Ok(()), |((_, key), _)| Err(format!("{key:?} keeps its expired fields")))
     }
 
     /// Looks whether every part belongs to a collection that exists. Each of the `loads` may have left

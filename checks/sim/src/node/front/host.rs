@@ -19,13 +19,15 @@ use ramkeep_wire::coordinator::{Answer, Request};
 use ramkeep_wire::limits::MAX_WAIT_TIME;
 use ramkeep_wire::{KeyHasher, Micros, ProtocolVersion, ServerId, TableId, WallTime};
 
-use super::FrontConfig;
 use super::tasks::TaskFuture;
 use super::transaction::SimTransaction;
+use super::{FrontClockError, FrontConfig};
 use crate::context::Context;
 use crate::rng::Rng;
 
 const LATE: Error = Error::Timeout { maybe_applied: false };
+/// The time for which a slow script computes.
+const SCRIPT_PAUSE: Duration = Duration::from_millis(70);
 
 type FrontSession = ClientSession<OutboundId>;
 type OpResult = Result<Outcome, Error>;
@@ -47,10 +49,11 @@ pub(super) struct HostState {
 }
 
 impl HostState {
-    pub(super) fn set_clocks(&mut self, context: &Context<'_>) {
+    pub(super) fn set_clocks(&mut self, context: &Context<'_>, error: FrontClockError) {
         self.now = context.now;
-        self.wall = context.wall();
         self.true_time = context.events.now();
+        self.wall =
+            WallTime(context.wall().0.saturating_add_signed(error.micros_at(self.true_time)));
         self.wants_lines = context.trace.wants_lines();
     }
 
@@ -117,6 +120,10 @@ impl SimHost {
 
     pub(super) fn state(&self) -> RefMut<'_, HostState> {
         self.state.borrow_mut()
+    }
+
+    pub(super) fn clock_error(&self) -> FrontClockError {
+        self.config.clock_error
     }
 
     /// The true time, by which the clients of different fronts act together. The core never sees it.
@@ -323,7 +330,8 @@ impl FrontHost for SimHost {
         }
     }
 
-    /// A script is a list of commands, one a line. Its reply is the array of theirs.
+    /// A script is a list of commands, one a line. Its reply is the array of theirs. The line `PAUSE` takes
+    /// [`SCRIPT_PAUSE`], and has no reply.
     async fn script(
         attempt: &mut JobAttempt<'_, Self>,
         _: &Command,
@@ -331,6 +339,10 @@ impl FrontHost for SimHost {
     ) -> Result<Reply, CommandFault> {
         let mut replies = Vec::new();
         for line in request[1].split(|byte| *byte == b'\n') {
+            if line == b"PAUSE" {
+                attempt.front.host.sleep(SCRIPT_PAUSE).await;
+                continue;
+            }
             let words = line.split(|byte| *byte == b' ');
             let call = Vec::from_iter(words.map(Bytes::copy_from_slice));
             replies.push(attempt.command(commands::of(&call)?, &call).await?);

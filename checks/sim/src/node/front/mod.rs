@@ -29,6 +29,29 @@ pub struct FrontConfig {
     pub node_bytes: usize,
     /// Whether its commits wait for no disk.
     pub has_fast_commits: bool,
+    /// How wrong its wall clock is.
+    pub clock_error: FrontClockError,
+}
+
+/// How far the wall clock of a front is from that of its machine.
+#[derive(Clone, Copy, Debug)]
+pub enum FrontClockError {
+    /// It is ahead by this many microseconds, or behind if they are negative.
+    Constant(i64),
+    /// It jumps between being ahead and being behind by this many.
+    Jumping(i64),
+}
+
+impl FrontClockError {
+    /// Microseconds between two jumps. No multiple of it is near a beat, so jumps hit commands at any stage.
+    const JUMP_INTERVAL: u64 = 170_300;
+
+    fn micros_at(self, true_time: Micros) -> i64 {
+        match self {
+            Self::Jumping(error) if (true_time.0 / Self::JUMP_INTERVAL) % 2 == 1 => -error,
+            Self::Jumping(error) | Self::Constant(error) => error,
+        }
+    }
 }
 
 /// The process of a simulated front, with its Redis clients.
@@ -93,7 +116,7 @@ impl FrontNode {
 
     /// Polls the tasks until all of them wait, and sends what they have begun.
     pub(super) fn drive(&mut self, context: &mut Context<'_>) {
-        self.core.host.state().set_clocks(context);
+        self.core.host.state().set_clocks(context, self.core.host.clock_error());
         loop {
             let mut state = self.core.host.state();
             self.links.pump(context, std::slice::from_mut(&mut state.session));

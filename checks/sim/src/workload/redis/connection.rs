@@ -30,14 +30,18 @@ impl RedisConnection {
     }
 
     fn begin(&self, intent: Intent) -> usize {
-        let number = self.history.borrow_mut().begin(self.id, intent);
+        let mut history = self.history.borrow_mut();
+        history.now = self.front.host.true_time();
+        let number = history.begin(self.id, intent);
         self.front.host.log(format_args!("redis command {number}: {intent:?}"));
         number
     }
 
     fn end(&self, number: usize, reply: Reply) {
         self.front.host.log(format_args!("redis reply {number}: {reply:?}"));
-        self.history.borrow_mut().end(number, reply);
+        let mut history = self.history.borrow_mut();
+        history.now = self.front.host.true_time();
+        history.end(number, reply);
     }
 
     /// Sends a command or a `MULTI`. Returns its reply, if it has succeeded.
@@ -73,7 +77,8 @@ impl RedisConnection {
         }
     }
 
-    async fn exec(&self, intent: Intent, watched: Vec<Watched>) {
+    /// Sends a `MULTI`, which runs only if no watched key has changed.
+    pub(super) async fn exec(&self, intent: Intent, watched: Vec<Watched>) {
         let number = self.begin(intent);
         let job = AtomicJob {
             db: intent.db(),

@@ -1,7 +1,8 @@
 //! What the clients of fronts want, and the Redis commands for it.
 //!
-//! Database 0 has two queues, a bank, counters, marks and pairs of strings. Database 1 has long values, and
-//! *albums*: collections that are replaced, shrunk, renamed and removed as a whole. Database 2 has ballast.
+//! Database 0 has two queues, a bank, counters, marks, pairs of strings and expiring fields.
+//! Database 1 has long values, and *albums*: collections that are replaced, shrunk, renamed and removed as a whole.
+//! Database 2 has ballast.
 //!
 //! # Invariants
 //! 1. Whatever a command adds to a collection or sets a string to has the command's number. So a checker
@@ -9,6 +10,8 @@
 
 use bytes::Bytes;
 use ramkeep_resp::protocol::Request;
+
+use super::fields::FieldIntent;
 
 /// The accounts of the bank: first fields of a hash, then scores, then strings.
 pub const ACCOUNTS: u64 = 24;
@@ -151,6 +154,8 @@ pub enum Intent {
     SetLongField,
     /// Reads a section.
     Look(Section),
+    /// Uses a hash with expiring fields.
+    Fields(u64, FieldIntent),
 }
 
 /// The request for a line of words.
@@ -279,7 +284,15 @@ impl Intent {
         use Intent::{Count, Flush, GetSide, Look, Pop, Relieve, Remove, Shrink};
         matches!(
             self,
-            Pop(..) | Shrink(..) | Remove(_) | Flush | Relieve(_) | Count(_) | GetSide(_) | Look(_)
+            Self::Fields(_, FieldIntent::List)
+                | Pop(..)
+                | Shrink(..)
+                | Remove(_)
+                | Flush
+                | Relieve(_)
+                | Count(_)
+                | GetSide(_)
+                | Look(_)
         )
     }
 
@@ -290,6 +303,7 @@ impl Intent {
         let words = |count: usize| format!("{number:08}").repeat(count);
         let lines = match self {
             Self::Transfer(transfer) => return transfer.requests(number),
+            Self::Fields(hash, intent) => return vec![intent.request(hash, number)],
             Self::Look(section) => look(section),
             Self::Fill(album, len) => vec![format!("DEL album{album}"), fill(album, len, number)],
             Self::Push(count) => {

@@ -1,5 +1,5 @@
 //! The last client of a run. Nothing is broken any more, so it can read everything, and the collectors
-//! remove every part that has no owner.
+//! remove every part that has no owner, and the purger every field that has expired.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -8,8 +8,10 @@ use bytes::Bytes;
 use ramkeep_client::{Error, Object};
 use ramkeep_resp::core::{FrontCore, FrontHost, HostTable, table_name};
 use ramkeep_resp::data::REGISTRY;
+use ramkeep_wire::ProtocolVersion;
 
 use super::connection::RedisConnection;
+use super::fields::{FieldIntent, HASHES};
 use super::intents::{ALBUM_DB, Intent, Section};
 use crate::check::redis::{RedisObjects, SharedRedisHistory};
 use crate::node::SimHost;
@@ -21,12 +23,14 @@ const SEARCHES: u32 = 50;
 /// Reads everything through `front` at the end of a run, and records it in `history`.
 pub async fn audit(front: Rc<FrontCore<SimHost>>, history: SharedRedisHistory) {
     let connection = RedisConnection::new(front.clone(), history.clone());
+    let began = front.host.true_time();
     let mut violation = None;
     for _ in 0..SEARCHES {
         violation = match objects(&front).await {
             Ok(objects) => objects
                 .check_owners(history.borrow().begun_loads)
                 .and(objects.check_trees(front.host.node_bytes()))
+                .and(objects.check_purged(began))
                 .err(),
             Err(error) => Some(format!("the last scan failed: {error}")),
         };
@@ -39,6 +43,9 @@ pub async fn audit(front: Rc<FrontCore<SimHost>>, history: SharedRedisHistory) {
         if connection.send(Intent::Look(section)).await.is_none() {
             violation = Some(format!("the last read of {section:?} failed"));
         }
+    }
+    for hash in (0..HASHES).filter(|_| front.host.cluster_version() >= ProtocolVersion::V16) {
+        connection.send(Intent::Fields(hash, FieldIntent::List)).await;
     }
     history.borrow_mut().violations.extend(violation);
 }

@@ -4,6 +4,7 @@
 //! fronts meet on the same keys, although each sends few commands.
 
 mod connection;
+pub mod fields;
 pub mod intents;
 mod last;
 mod loading;

@@ -1,0 +1,139 @@
+//! The clients that use hashes with expiring fields.
+//!
+//! # Invariants
+//! 1. A field is named by the number of the command that has set it. No command removes it, or shortens its
+//!    life. So a field that is gone has expired, and one that is there again has returned.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ramkeep_resp::core::{FrontCore, FrontHost, User};
+use ramkeep_resp::protocol::Request;
+use ramkeep_wire::ProtocolVersion;
+
+use super::RedisPlan;
+use super::connection::RedisConnection;
+use super::intents::{Intent, request};
+use crate::check::redis::{SharedRedisHistory, numbers};
+use crate::node::SimHost;
+use crate::rng::Rng;
+
+/// The hashes. The first has a lasting field, and the second ends with its last field.
+pub const HASHES: u64 = 2;
+/// The lasting field.
+pub const LASTING_FIELD: i64 = -1;
+/// The milliseconds of a short life. Most end while their client looks.
+const SHORT_LIFE: std::ops::Range<u64> = 10..150;
+/// The milliseconds of a life that outlasts many faults, but not the error of a front's clock.
+const LONG_LIFE: std::ops::Range<u64> = 1_000..50_000;
+/// The microseconds between two jobs. All fronts begin them together, so each sees the others' fields end.
+const JOB_INTERVAL: u64 = 650_000;
+/// The pause between two looks of a job, in microseconds.
+const LOOK_PAUSE: std::ops::Range<u64> = 5_000..35_000;
+/// The looks of a job.
+const LOOKS: usize = 7;
+
+/// What a client does with a hash.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FieldIntent {
+    /// Adds a field that lives for this many milliseconds.
+    Add(u64),
+    /// Lets the field of this command live for at least this many milliseconds, if it is still there. It is a
+    /// slow script, so the field may expire while it runs.
+    Renew(usize, u64),
+    /// Sets the lasting field.
+    Pin,
+    /// Reads the names of all fields.
+    List,
+}
+
+/// The key of a hash.
+#[must_use]
+pub fn hash_key(hash: u64) -> String {
+    format!("expiring{hash}")
+}
+
+impl FieldIntent {
+    pub(super) fn request(self, hash: u64, number: usize) -> Request {
+        let key = hash_key(hash);
+        request(&match self {
+            Self::Add(life) => format!("HSETEX {key} PX {life} FIELDS 1 {number} -"),
+            Self::Renew(field, life) => {
+                let script = format!("HPEXPIRE {key} {life} GT FIELDS 1 {field}\nPAUSE");
+                return vec!["EVAL".into(), script.into(), "0".into()];
+            }
+            Self::Pin => format!("HSET {key} {LASTING_FIELD} -"),
+            Self::List => format!("HKEYS {key}"),
+        })
+    }
+}
+
+/// A client that works until its plan is over.
+pub async fn work(
+    front: Rc<FrontCore<SimHost>>,
+    history: SharedRedisHistory,
+    plan: Rc<RedisPlan>,
+    rng: Rng,
+) {
+    let mut client = FieldClient { connection: RedisConnection::new(front.clone(), history), rng };
+    loop {
+        let now = front.host.true_time().0;
+        let round = now / JOB_INTERVAL + 1;
+        front.host.sleep(Duration::from_micros(round * JOB_INTERVAL - now)).await;
+        if plan.is_over.get() {
+            return;
+        }
+        // In an older cluster, fields follow the clock of the front.
+        if front.host.cluster_version() >= ProtocolVersion::V16 {
+            client.job(round % HASHES).await;
+        }
+    }
+}
+
+struct FieldClient {
+    connection: RedisConnection,
+    rng: Rng,
+}
+
+impl FieldClient {
+    async fn job(&mut self, hash: u64) -> Option<()> {
+        if hash == 0 && self.rng.percent(30) {
+            self.connection.send(Intent::Fields(hash, FieldIntent::Pin)).await;
+        }
+        let lives = if self.rng.percent(20) { LONG_LIFE } else { SHORT_LIFE };
+        let life = self.rng.below(lives);
+        let field = self.connection.history.borrow().next_number();
+        self.connection.send(Intent::Fields(hash, FieldIntent::Add(life))).await?;
+        if self.rng.percent(25) {
+            return self.watch(hash).await;
+        }
+        for _ in 0..LOOKS {
+            self.connection.front.host.sleep(self.rng.micros(LOOK_PAUSE)).await;
+            let intent = match self.rng.percent(15) {
+                true => FieldIntent::Renew(field, self.rng.below(SHORT_LIFE)),
+                false => FieldIntent::List,
+            };
+            self.connection.send(Intent::Fields(hash, intent)).await?;
+        }
+        Some(())
+    }
+
+    /// Lists a watched hash twice. If the second list commits, no field has expired in between.
+    async fn watch(&mut self, hash: u64) -> Option<()> {
+        let RedisConnection { front, history, .. } = &self.connection;
+        let list = Intent::Fields(hash, FieldIntent::List);
+        let watched = front.watch(&User::Trusted, 0, &[hash_key(hash).into()]).await.ok()?;
+        let before = numbers(&self.connection.send(list).await?);
+        front.host.sleep(Duration::from_millis(self.rng.below(SHORT_LIFE))).await;
+        let number = history.borrow().next_number();
+        self.connection.exec(list, watched).await;
+        let after = numbers(history.borrow().reply_to(number)?);
+        if after != before {
+            let why = format!(
+                "command {number} ran, although its watched hash went from {before:?} to {after:?}"
+            );
+            history.borrow_mut().violations.push(why);
+        }
+        Some(())
+    }
+}
