@@ -1,5 +1,7 @@
 //! Times to live of hash fields.
 
+use std::time::Duration;
+
 use super::support::{Connection, cluster, connect, front, objects};
 use crate::harness::await_that;
 
@@ -107,4 +109,58 @@ fn long_overdue_values_leave_a_hash_writable_in_little_work_memory() {
     }
     assert_eq!(redis.ask("HGETALL h"), "[kept 25]");
     await_that("their pieces are gone", || objects(&cluster, "db0") == 1);
+}
+
+#[test]
+fn watch_sees_a_field_expire_but_not_one_that_has_expired_before() {
+    let (_cluster, address) = cluster();
+    let mut redis = connect(&address);
+    for count in [4, 1_000] {
+        fill(&mut redis, count);
+        // The shorter pause usually ends before a front has removed the field.
+        for pause in [520, 1_000] {
+            assert_eq!(redis.ask("HSETEX h PX 500 FIELDS 1 a 1; WATCH h"), ":1; +OK");
+            let was_watched = redis.ask("HEXISTS h a") == ":1";
+            std::thread::sleep(Duration::from_millis(pause));
+            let replies = redis.ask("MULTI; SET x 1; EXEC");
+            assert!(!was_watched || replies == "+OK; +QUEUED; nil", "{replies}");
+        }
+        redis.ask("HSETEX h PX 1 FIELDS 1 a 1");
+        std::thread::sleep(Duration::from_millis(5));
+        assert_eq!(redis.ask("WATCH h; HGET h a"), "+OK; nil");
+        assert_eq!(redis.ask("MULTI; DEL h; EXEC"), "+OK; +QUEUED; [:1]");
+    }
+}
+
+#[test]
+fn a_slow_script_does_not_bring_back_a_field_that_another_client_has_missed() {
+    let (cluster, address) = cluster();
+    let other = front(&cluster, &[]);
+    let mut reader = connect(&other.member.address);
+    let mut redis = connect(&address);
+    assert_eq!(reader.ask("HSET h kept 1; HSETEX h PX 300 FIELDS 1 a 1"), ":1; :1");
+    let script = "local function now() local t = redis.call('TIME') return t[1] + t[2] / 1e6 end \
+        local value = redis.call('HGET', 'h', 'a') \
+        local began = now() while value and now() < began + 0.8 do end \
+        return redis.call('HEXPIRE', 'h', 100, 'FIELDS', 1, 'a')";
+    std::thread::scope(|scope| {
+        let renewal = scope.spawn(|| redis.eval(script));
+        await_that("the field expires", || reader.ask("HGET h a") == "nil");
+        assert_eq!(renewal.join().unwrap(), "[:-2]");
+    });
+    assert_eq!(reader.ask("HGETALL h"), "[kept 1]");
+}
+
+#[test]
+fn the_room_of_expired_fields_returns_to_a_full_quota_after_a_crash_too() {
+    let (cluster, address) = cluster();
+    let mut redis = connect(&address);
+    let all = fill(&mut redis, 2_000);
+    redis.ask("HSET h kept 1");
+    redis.ask(&format!("HPEXPIRE h 2000 {all}"));
+    cluster.json(&["table", "quota", "db0", "10KiB"]);
+    cluster.of_role("server")[0].kill();
+    await_that("the parts are gone", || objects(&cluster, "db0") == 1);
+    await_that("there is room", || redis.ask(&format!("SET k {:01000}", 0)) == "+OK");
+    assert_eq!(redis.ask("HGETALL h"), "[kept 1]");
 }

@@ -46,13 +46,15 @@ impl TimeUnit {
         }
     }
 
+    /// Whether it counts from 1970.
+    pub(super) fn is_absolute(self) -> bool {
+        matches!(self, Self::UnixSeconds | Self::UnixMillis)
+    }
+
     /// The milliseconds by which times in this unit are ahead of the deadlines in the keyspace. An absolute
     /// time is one on the clock of the key's master, and a deadline one on the front's clock.
     pub(super) fn ahead(self, keyspace: &mut Keyspace, key: &Bytes) -> CommandResult<i64> {
-        match self {
-            Self::Seconds | Self::Millis => Ok(0),
-            Self::UnixSeconds | Self::UnixMillis => Ok(keyspace.clock_of(key)?.ahead),
-        }
+        Ok(if self.is_absolute() { keyspace.clock_of(key)?.ahead } else { 0 })
     }
 
     pub(super) fn deadline(self, time: i64, now: i64) -> Option<i64> {

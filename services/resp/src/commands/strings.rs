@@ -16,6 +16,8 @@ pub struct SetOptions {
     pub needs_key: Option<bool>,
     /// The new deadline, in milliseconds since 1970.
     pub expires: Option<i64>,
+    /// Whether that is a time on the clock of the key's master, as `EXAT` and `PXAT` give it.
+    pub is_absolute: bool,
     /// Whether the reply is the old value.
     pub gets: bool,
     /// `KEEPTTL`, or `PERSIST` of `GETEX`.
@@ -82,7 +84,15 @@ impl SetOptions {
         }
         options.expires =
             time.map(|(unit, mut args)| read_deadline(&mut args, unit, now)).transpose()?;
+        options.is_absolute = time.is_some_and(|(unit, _)| unit.is_absolute());
         Ok(options)
+    }
+
+    /// The same options, with the deadline on the front's clock.
+    fn for_key(self, keyspace: &mut Keyspace, key: &Bytes) -> CommandResult<Self> {
+        let ahead = if self.is_absolute { keyspace.clock_of(key)?.ahead } else { 0 };
+        let expires = self.expires.map(|at| at.saturating_sub(ahead));
+        Ok(Self { expires, is_absolute: false, ..self })
     }
 }
 
@@ -93,7 +103,7 @@ pub(super) fn get(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult 
 pub(super) fn set(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let key = args.word()?;
     let value = args.word()?;
-    let options = SetOptions::read(args, keyspace.now)?;
+    let options = SetOptions::read(args, keyspace.now)?.for_key(keyspace, key)?;
     let needs_old = options.gets || options.has_no_time || options.needs_key.is_some();
     let old = if needs_old { keyspace.get(key)? } else { None };
     let is_done = options.needs_key.is_none_or(|needs_key| needs_key == old.is_some());
@@ -140,7 +150,7 @@ pub(super) fn getex(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResul
     if !is_malformed && text.is_none() {
         return Ok(Reply::Null);
     }
-    let SetOptions { expires, has_no_time, .. } = options?;
+    let SetOptions { expires, has_no_time, .. } = options?.for_key(keyspace, key)?;
     let old = keyspace.get(key)?.unwrap_or_default();
     let changes = has_no_time || expires.is_some();
     if changes && old.expires != expires {

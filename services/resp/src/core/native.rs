@@ -29,11 +29,11 @@ pub(super) struct NativeOperation {
 }
 
 impl NativeAction {
-    /// The write of a `SET`, unless it needs the old value or the old deadline, or expires at once.
+    /// The write of a `SET`, unless it needs the old value, the old deadline or the master's clock.
     fn of_set(mut args: Args<'_>, now: i64, node_bytes: usize) -> Option<Self> {
         let value = args.word().ok()?;
         let options = SetOptions::read(args, now).ok()?;
-        if options.gets || options.has_no_time || options.expires.is_some_and(|at| at <= now) {
+        if options.gets || options.has_no_time || options.is_absolute {
             return None;
         }
         let reject = match options.needs_key {

@@ -27,10 +27,10 @@ const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of hashes that are purged concurrently.
 const MAX_HASHES: usize = 32;
 /// Maximum number of fields that one transaction removes. Commands on the hash run between two of them.
-const MAX_FIELDS: u64 = 256;
+pub(super) const MAX_PURGED_FIELDS: u64 = 256;
 
 /// The job that removes up to `fields` overdue fields of a hash. `key` is that of its object.
-fn purge_job(db: u8, key: &Bytes, fields: u64) -> Option<AtomicJob> {
+pub(super) fn purge_job(db: u8, key: &Bytes, fields: u64) -> Option<AtomicJob> {
     let request = vec![Bytes::new(), client_key(key)?, fields.to_string().into()];
     Some(AtomicJob::of(db, Step { command: &PURGE_FIELDS, request }))
 }
@@ -89,7 +89,7 @@ async fn purge_hash<H: FrontHost>(
     key: &Bytes,
 ) -> Result<(), CommandFault> {
     let caller = Rc::default();
-    let mut fields = MAX_FIELDS;
+    let mut fields = MAX_PURGED_FIELDS;
     while let Some(job) = purge_job(db, key, fields) {
         let (mut results, _) = front.submit(&User::Trusted, &caller, vec![job]).await;
         match results.remove(0) {

@@ -22,6 +22,7 @@ use super::attempt::GROUP_REPLIES;
 use super::jobs::SubmittedJob;
 use super::key_cache::CacheUpdates;
 use super::notifications::KeyEvent;
+use super::purger::{MAX_PURGED_FIELDS, purge_job};
 use super::throttle::RefusedWrite;
 use super::{
     AtomicJob, CommandFault, FrontCore, FrontHost, HostTransaction, JobAttempt, JobOutcome, User,
@@ -255,7 +256,8 @@ impl<H: FrontHost> FrontCore<H> {
         }
     }
 
-    /// Reads the stamps of keys, for `WATCH`.
+    /// Reads the stamps of keys, for `WATCH`. Fields that are overdue already are removed first, because that
+    /// would later count as a change.
     pub async fn watch(
         &self,
         user: &User,
@@ -271,11 +273,21 @@ impl<H: FrontHost> FrontCore<H> {
             db_keys.iter().for_each(|db_key| attempt.keyspace.want(db_key.clone()));
             attempt.fetch().await?;
             let mut all = Vec::new();
+            let mut purges = Vec::new();
             for db_key in &db_keys {
                 all.push((db_key.clone(), attempt.stamp(db_key).await?));
+                if attempt.has_new_expiry(db_key).await? {
+                    purges.extend(purge_job(db, &db_key.1, MAX_PURGED_FIELDS));
+                }
             }
-            Ok(all)
+            Ok((all, purges))
         };
-        self.databases.with_fresh_tables(read_stamps).await
+        let (all, purges) = self.databases.with_fresh_tables(read_stamps).await?;
+        if purges.is_empty() {
+            return Ok(all);
+        }
+        // If this fails, the `EXEC` only answers that a key has changed.
+        Box::pin(self.run(&User::Trusted, &purges)).await;
+        Ok(self.databases.with_fresh_tables(read_stamps).await?.0)
     }
 }

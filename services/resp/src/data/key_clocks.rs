@@ -4,9 +4,9 @@
 //! is stored, so it is a time on the clock of the key's master.
 //!
 //! # Invariants
-//! 1. No field expires by the front's clock, unless the cluster's version is below 16 (SAFETY 122).
+//! 1. No field expires by the front's clock, unless the cluster's version is below 16 (SAFETY 123).
 //! 2. An attempt that has seen fields expire writes that into the hash, even if its commands only read
-//!    (SAFETY 123).
+//!    (SAFETY 124).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -88,6 +88,11 @@ fn the_times_of_keys_follow_the_masters_too() {
             // From here on, the key's deadline is in the hash.
             ask(&wrong, &format!("HEXPIRE k 500 {}", fields(3)));
         }
+        for (line, seconds) in [("SET k v EXAT", 30), ("GETEX k EXAT", 40)] {
+            let job = job(&format!("{line} {}", START + seconds as i64));
+            run(wrong.run(&User::Trusted, &[job])).remove(0).unwrap();
+            assert_eq!(stage.root().unwrap().ttl, Some(Duration::from_secs(seconds)));
+        }
     }
 }
 
