@@ -171,10 +171,8 @@ impl<H: FrontHost> FrontCore<H> {
         let body = async |transaction: &mut H::Transaction| {
             meter.take();
             let mut attempt = JobAttempt::new(self, user, transaction, deadline)?;
-            attempt.keyspace.is_cluster_full = is_cluster_full.get();
-            attempt.keyspace.placement.take_if(|_| is_cluster_full.get());
             if is_cluster_full.get() {
-                self.want_replaced_keys(user, jobs, &mut attempt.keyspace);
+                self.prepare_for_full_cluster(user, jobs, &mut attempt.keyspace);
             }
             let done = attempt.run(jobs).await;
             if is_cluster_full.get() && replaces_more_than_it_adds(&attempt.keyspace) {
@@ -223,8 +221,16 @@ impl<H: FrontHost> FrontCore<H> {
         done.map_err(|fault| late.take().unwrap_or(fault))
     }
 
-    /// Reads the keys that commands such as `SET` replace without a read, if the user may.
-    fn want_replaced_keys(&self, user: &User, jobs: &[SubmittedJob], keyspace: &mut Keyspace) {
+    /// Makes an attempt write as little as it can. It also reads the keys that commands such as `SET` replace
+    /// without a read, if the user may.
+    fn prepare_for_full_cluster(
+        &self,
+        user: &User,
+        jobs: &[SubmittedJob],
+        keyspace: &mut Keyspace,
+    ) {
+        keyspace.is_cluster_full = true;
+        keyspace.placement = None;
         for SubmittedJob { job, .. } in jobs {
             let steps = job.steps_in_db().filter(|step| step.command.effect == KeyEffect::Replaces);
             let keys = steps.flat_map(|step| step.command.keys_of(&step.request));
