@@ -27,7 +27,7 @@ const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of hashes that are purged concurrently.
 const MAX_HASHES: usize = 32;
 /// Maximum number of fields that one transaction removes. Commands on the hash run between two of them.
-pub(super) const MAX_PURGED_FIELDS: u64 = 256;
+pub(super) const MAX_PURGED_FIELDS: u64 = 64;
 
 /// The job that removes up to `fields` overdue fields of a hash. `key` is that of its object.
 pub(super) fn purge_job(db: u8, key: &Bytes, fields: u64) -> Option<AtomicJob> {

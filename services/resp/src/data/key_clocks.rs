@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use foldhash::HashMap;
+use ramkeep_wire::redis_keys::HashDeadlines;
 
 use super::field_deadlines::{self, FieldDeadlines};
 use super::{
@@ -91,6 +92,11 @@ impl Keyspace {
     pub(crate) fn record_expiries(&mut self) -> BTreeSet<DbKey> {
         let mut only_expired = BTreeSet::new();
         for (db_key, now) in std::mem::take(&mut self.clocks.expiries) {
+            // A command has taken the key of a hash that had ended, so no master will report that end.
+            let ended = self.fetched(&db_key).and_then(|old| HashDeadlines::of(&old.value));
+            if ended.is_some_and(|hash| hash.end() <= now) && self.is_changed(&db_key) {
+                self.note_deleted(db_key.clone());
+            }
             let Some(object) = self.known(&db_key).flatten() else { continue };
             if !FieldDeadlines::of_root(&object.value).may_have_new_expiry(now)
                 || mutants::FIELD_EXPIRY_UNRECORDED.is_planted()

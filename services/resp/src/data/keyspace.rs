@@ -508,6 +508,11 @@ impl Keyspace {
         Ok(self.meter.check()?)
     }
 
+    /// Reports a key as deleted, although the transaction gives it a new object.
+    pub(super) fn note_deleted(&mut self, db_key: DbKey) {
+        self.changes.deleted.push(db_key);
+    }
+
     /// Takes the keys that commands have deleted, in that order.
     pub fn take_deleted(&mut self) -> Vec<DbKey> {
         std::mem::take(&mut self.changes.deleted)
