@@ -29,6 +29,11 @@ fn each_removal_and_expiry_is_announced_once_and_nothing_else() {
     hears("__keyevent@0__:del", "fields");
     redis.ask("HSETEX key EX 1000 FIELDS 1 f 1; PEXPIRE key 100");
     hears("__keyevent@0__:expired", "key");
+    for late in ["SET late 2 EXAT 1", "SET late 2 XX GET PXAT 1"] {
+        redis.ask("SET late 1");
+        redis.ask(late);
+        hears("__keyevent@0__:expired", "late");
+    }
     redis.ask("CONFIG SET notify-keyspace-events Kg; DEL b");
     hears("__keyspace@0__:b", "del");
 }

@@ -4,11 +4,10 @@ use bytes::Bytes;
 use ramkeep_client::{Error, Operation, Outcome, Reject, TableId};
 use ramkeep_wire::access::Rights;
 
-use super::notifications::KeyEvent;
 use super::objects::{new_object, stored};
 use super::{CommandFault, FrontCore, FrontHost, Step, User};
 use crate::commands::{Args, NativeForm, SetOptions, read_deadline, read_increment};
-use crate::data::{KeyType, StoredValue, object_key};
+use crate::data::{KeyEvent, KeyType, StoredValue, object_key};
 use crate::limits::SMALL_CHARGE;
 use crate::protocol::Reply;
 

@@ -20,7 +20,7 @@ use ramkeep_wire::access::Rights;
 use ramkeep_wire::data::{Departure, DepartureCause, EvictionTask};
 
 use super::{AtomicJob, CommandFault, FrontCore, FrontHost, HostTable, Step, TaskSignal, User};
-use crate::data::{CHANNELS, client_key};
+use crate::data::{CHANNELS, KeyEvent, client_key};
 use crate::limits::{DATABASES, MAX_GROUP, MAX_UNPUBLISHED_EVENTS};
 
 /// The key of the setting in the table of the channels.
@@ -64,13 +64,6 @@ impl fmt::Display for EventClasses {
             .filter(|letter| self.has(**letter))
             .try_for_each(|letter| write!(formatter, "{}", char::from(*letter)))
     }
-}
-
-/// What has happened to a key.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum KeyEvent {
-    Del,
-    Departed(DepartureCause),
 }
 
 /// The setting, and the messages that wait to be published.

@@ -21,7 +21,6 @@ use ramkeep_wire::redis_keys::id_of_parts;
 use super::attempt::GROUP_REPLIES;
 use super::jobs::SubmittedJob;
 use super::key_cache::CacheUpdates;
-use super::notifications::KeyEvent;
 use super::purger::{MAX_PURGED_FIELDS, purge_job};
 use super::throttle::RefusedWrite;
 use super::{
@@ -30,7 +29,7 @@ use super::{
 };
 use crate::commands::KeyEffect;
 use crate::data::{
-    CollectionRoot, DbKey, Exceeded, Keyspace, ObjectChange, REGISTRY, Stop, object_key,
+    CollectionRoot, DbKey, Exceeded, KeyEvent, Keyspace, ObjectChange, REGISTRY, Stop, object_key,
 };
 use crate::protocol::Reply;
 
@@ -245,9 +244,9 @@ impl<H: FrontHost> FrontCore<H> {
     }
 
     /// Passes the changes of a commit to the cache, and its deleted keys to the notifications.
-    fn record_commit(&self, updates: CacheUpdates, deleted: &[DbKey]) {
+    fn record_commit(&self, updates: CacheUpdates, deleted: &[(DbKey, KeyEvent)]) {
         self.keys.record_commit(updates);
-        deleted.iter().for_each(|(db, key)| self.notifications.record(KeyEvent::Del, *db, key));
+        deleted.iter().for_each(|((db, key), event)| self.notifications.record(*event, *db, key));
     }
 
     /// Waits until the databases may grow by the changes of an attempt.

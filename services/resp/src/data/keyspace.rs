@@ -14,6 +14,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 use foldhash::HashMap;
 use ramkeep_wire::ProtocolVersion;
+use ramkeep_wire::data::DepartureCause;
 use ramkeep_wire::limits::MAX_TRANSACTION_KEYS;
 
 use super::batch::BatchState;
@@ -52,6 +53,15 @@ pub enum ObjectChange<'a> {
     Put(&'a StoredValue),
     /// Sets the value. The deadline is the one that was read.
     PutKeepingTtl(&'a StoredValue),
+}
+
+/// How a key has gone, for keyspace notifications.
+#[derive(Clone, Copy, Debug)]
+pub enum KeyEvent {
+    /// A command has deleted it.
+    Del,
+    /// It has expired, or was evicted.
+    Departed(DepartureCause),
 }
 
 /// The objects that must be fetched before a command can run.
@@ -107,7 +117,7 @@ struct Changes {
     /// The bytes by which each database grows.
     growth: [i64; DATABASES as usize],
     /// The keys that commands have deleted, for keyspace notifications.
-    deleted: Vec<DbKey>,
+    deleted: Vec<(DbKey, KeyEvent)>,
 }
 
 /// What a rollback of several commands restores.
@@ -273,7 +283,7 @@ impl Keyspace {
             }
             // A command that empties a key and fills it again has not deleted it.
             let Changes { objects, deleted: keys, .. } = &mut self.changes;
-            keys.extract_if(deleted.., |db_key| objects[db_key].is_some()).for_each(drop);
+            keys.extract_if(deleted.., |(db_key, _)| objects[db_key].is_some()).for_each(drop);
         }
         if !matches!(ran, Err(Stop::Missing)) {
             self.needs = Needs::default();
@@ -496,10 +506,18 @@ impl Keyspace {
             object.map(|object| field_deadlines::as_stored(self, key, object)).transpose()?;
         let db_key = (self.db, object_key(key)?);
         if object.is_none() && self.known(&db_key).flatten().is_some() {
-            self.changes.deleted.push(db_key.clone());
+            self.note_deleted(db_key.clone());
         }
         self.change(db_key, object);
         Ok(self.meter.check()?)
+    }
+
+    /// Removes a key that is set with a deadline that has passed. As in Redis 7.0, it counts as set and
+    /// expired, whether or not it has existed. So the key is not read, and its user needs no such right.
+    pub(super) fn expire_at_once(&mut self, key: &Bytes) -> CommandResult<()> {
+        let event = KeyEvent::Departed(DepartureCause::Expired);
+        self.changes.deleted.push(((self.db, object_key(key)?), event));
+        self.remove_silently(key)
     }
 
     /// Removes a key that is renamed, moved or flushed. Redis reports none of these as a deletion.
@@ -510,11 +528,11 @@ impl Keyspace {
 
     /// Reports a key as deleted, although the transaction gives it a new object.
     pub(super) fn note_deleted(&mut self, db_key: DbKey) {
-        self.changes.deleted.push(db_key);
+        self.changes.deleted.push((db_key, KeyEvent::Del));
     }
 
     /// Takes the keys that commands have deleted, in that order.
-    pub fn take_deleted(&mut self) -> Vec<DbKey> {
+    pub fn take_deleted(&mut self) -> Vec<(DbKey, KeyEvent)> {
         std::mem::take(&mut self.changes.deleted)
     }
 

@@ -93,7 +93,7 @@ impl Keyspace {
     ) -> CommandResult<()> {
         check_string_length(text.len())?;
         if expires.is_some_and(|at| at <= self.now) {
-            return self.set(key, None);
+            return self.expire_at_once(key);
         } else if let Some(short) = StoredValue::string(text, expires, self.node_bytes) {
             return self.set(key, Some(short));
         }
