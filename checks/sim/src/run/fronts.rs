@@ -56,6 +56,7 @@ impl RunFronts {
             deadline,
             node_bytes: self.node_bytes,
             has_fast_commits: self.has_fast_commits,
+            keeps_strings_whole: self.machines.len() % 2 == 1,
             clock_error: self.draw_clock_error(),
         };
         let machine = world.add_front(config, Rng::new(self.rng.bits()));

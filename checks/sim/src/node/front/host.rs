@@ -290,6 +290,10 @@ impl FrontHost for SimHost {
         self.config.has_fast_commits
     }
 
+    fn keeps_strings_whole(&self) -> bool {
+        self.config.keeps_strings_whole
+    }
+
     fn key_hasher(&self) -> KeyHasher {
         *self.state().session.key_hasher()
     }

@@ -29,6 +29,8 @@ pub struct FrontConfig {
     pub node_bytes: usize,
     /// Whether its commits wait for no disk.
     pub has_fast_commits: bool,
+    /// Whether it keeps strings whole, and joins the pieces that other fronts have made.
+    pub keeps_strings_whole: bool,
     /// How wrong its wall clock is.
     pub clock_error: FrontClockError,
 }
