@@ -56,7 +56,7 @@ const FRONT_FAULTS: &[SeedFault] = &[
     (resp::CACHE_IGNORES_STAMPS, "damaged", 0),
     (resp::LATE_PART_UNCHECKED, "damaged", 0),
     (resp::WATCH_UNCHECKED, "counter", 8),
-    (resp::WATCH_IGNORES_FIELDS, "watched hash", 1),
+    (resp::WATCH_IGNORES_FIELDS, "watched hash", 2),
     (resp::FIELDS_FOLLOW_FRONT, "expired early", 0),
     (resp::FIELD_EXPIRY_UNRECORDED, "has returned", 0),
     (resp::PIPELINES_UNORDERED, "out of order", 2),

@@ -45,9 +45,6 @@ impl RedisHistory {
         let mut first_miss: Option<(usize, &SentCommand)> = None;
         for (number, command) in later().filter(|(_, command)| added.precedes(command)) {
             match shows(command, hash, field) {
-                Some(false) if command.ended_at + MARGIN < earliest_end => {
-                    return Err(format!("command {number} has found its field expired early"));
-                }
                 Some(false) if first_miss.is_none_or(|(_, miss)| command.ended < miss.ended) => {
                     first_miss = Some((number, command));
                 }
@@ -64,7 +61,10 @@ impl RedisHistory {
                 _ => {}
             }
         }
-        Ok(())
+        match first_miss.filter(|(_, miss)| miss.ended_at + MARGIN < earliest_end) {
+            Some((number, _)) => Err(format!("command {number} has found its field expired early")),
+            None => Ok(()),
+        }
     }
 }
 

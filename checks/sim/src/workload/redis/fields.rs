@@ -18,12 +18,19 @@ use crate::check::redis::{SharedRedisHistory, numbers};
 use crate::node::SimHost;
 use crate::rng::Rng;
 
-/// The hashes. The first has a lasting field, and the second ends with its last field.
-pub const HASHES: u64 = 2;
+/// The hashes. The second ends with its last field, and the others have a lasting field.
+pub const HASHES: u64 = 3;
+/// The hash that is watched. Few clients read it, because each read would record an expiry for the `EXEC`.
+const WATCHED_HASH: u64 = 2;
 /// The lasting field.
 pub const LASTING_FIELD: i64 = -1;
 /// The milliseconds of a short life. Most end while their client looks.
 const SHORT_LIFE: std::ops::Range<u64> = 10..150;
+/// The milliseconds of a life that ends while a slow script renews it, and of the life that it then gets.
+const ENDING_LIFE: std::ops::Range<u64> = 20..50;
+const RENEWED_LIFE: std::ops::Range<u64> = 200..400;
+/// The time after which that script begins. The other fronts have added their fields by then.
+const RENEWAL_DELAY: Duration = Duration::from_millis(12);
 /// The milliseconds of a life that outlasts many faults, but not the error of a front's clock.
 const LONG_LIFE: std::ops::Range<u64> = 1_000..50_000;
 /// The microseconds between two jobs. All fronts begin them together, so each sees the others' fields end.
@@ -85,7 +92,7 @@ pub async fn work(
         }
         // In an older cluster, fields follow the clock of the front.
         if front.host.cluster_version() >= ProtocolVersion::V16 {
-            client.job(round % HASHES).await;
+            client.job(round % WATCHED_HASH).await;
         }
     }
 }
@@ -97,31 +104,40 @@ struct FieldClient {
 
 impl FieldClient {
     async fn job(&mut self, hash: u64) -> Option<()> {
+        if self.rng.percent(25) {
+            return self.watch(WATCHED_HASH).await;
+        }
         if hash == 0 && self.rng.percent(30) {
             self.connection.send(Intent::Fields(hash, FieldIntent::Pin)).await;
         }
-        let lives = if self.rng.percent(20) { LONG_LIFE } else { SHORT_LIFE };
+        let renews = self.rng.percent(35);
+        let lives = match renews {
+            true => ENDING_LIFE,
+            false if self.rng.percent(25) => LONG_LIFE,
+            false => SHORT_LIFE,
+        };
         let life = self.rng.below(lives);
         let field = self.connection.history.borrow().next_number();
         self.connection.send(Intent::Fields(hash, FieldIntent::Add(life))).await?;
-        if self.rng.percent(25) {
-            return self.watch(hash).await;
+        if renews {
+            self.connection.front.host.sleep(RENEWAL_DELAY).await;
+            let renewal = FieldIntent::Renew(field, self.rng.below(RENEWED_LIFE));
+            self.connection.send(Intent::Fields(hash, renewal)).await;
         }
         for _ in 0..LOOKS {
             self.connection.front.host.sleep(self.rng.micros(LOOK_PAUSE)).await;
-            let intent = match self.rng.percent(15) {
-                true => FieldIntent::Renew(field, self.rng.below(SHORT_LIFE)),
-                false => FieldIntent::List,
-            };
-            self.connection.send(Intent::Fields(hash, intent)).await?;
+            self.connection.send(Intent::Fields(hash, FieldIntent::List)).await?;
         }
         Some(())
     }
 
-    /// Lists a watched hash twice. If the second list commits, no field has expired in between.
+    /// Adds a field, and lists its watched hash twice. If the second list commits, nothing has expired in between.
     async fn watch(&mut self, hash: u64) -> Option<()> {
         let RedisConnection { front, history, .. } = &self.connection;
         let list = Intent::Fields(hash, FieldIntent::List);
+        for intent in [FieldIntent::Pin, FieldIntent::Add(self.rng.below(ENDING_LIFE))] {
+            self.connection.send(Intent::Fields(hash, intent)).await?;
+        }
         let watched = front.watch(&User::Trusted, 0, &[hash_key(hash).into()]).await.ok()?;
         let before = numbers(&self.connection.send(list).await?);
         front.host.sleep(Duration::from_millis(self.rng.below(SHORT_LIFE))).await;
