@@ -137,7 +137,8 @@ impl Node {
                 DeferredStep::Send(envelope) => self.actions.push_back(Action::Send(envelope)),
                 DeferredStep::Ballot(ballot) => self.ballot_durable(ballot),
                 DeferredStep::Vote(ballot, slot) => {
-                    self.accepted(self.setup.me, ballot, slot, slot);
+                    // A leader writes its slots in order, behind those that it knew to be decided.
+                    self.accepted(self.setup.me, ballot, slot..=slot, slot);
                 }
                 DeferredStep::Snapshot(snapshot, install) => {
                     self.snapshot_durable(snapshot, install);

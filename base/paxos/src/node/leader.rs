@@ -64,6 +64,8 @@ pub(super) struct Leader {
     /// The pending membership change: the old member and its replacement.
     pub(super) change: Option<(PeerId, Member)>,
     pub(super) progress: BTreeMap<PeerId, MemberProgress>,
+    /// For each member, the slot up to which its disk is known to have every entry.
+    pub(super) stored: BTreeMap<PeerId, Slot>,
     pub(super) heartbeat_due: Time,
     pub(super) retry_due: Time,
 }

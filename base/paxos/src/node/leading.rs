@@ -1,5 +1,7 @@
 //! Leading: proposing, counting votes, deciding, and keeping the lease.
 
+use std::ops::RangeInclusive;
+
 use super::leader::InFlight;
 use super::state::DeferredStep;
 use super::{Action, Node, NodeRole, Token};
@@ -75,18 +77,38 @@ impl Node {
         self.after_disk(DeferredStep::Vote(ballot, slot));
     }
 
-    /// Counts a member's votes for these slots.
-    pub(super) fn accepted(&mut self, from: PeerId, ballot: Ballot, first: Slot, last: Slot) {
+    /// Counts a member's votes for these slots. Its disk has them, and all slots up to `decided`.
+    pub(super) fn accepted(
+        &mut self,
+        from: PeerId,
+        ballot: Ballot,
+        slots: RangeInclusive<Slot>,
+        decided: Slot,
+    ) {
         let NodeRole::Leading(leader) = &mut self.role else {
             return;
         };
-        if leader.ballot != ballot || first > last {
+        if leader.ballot != ballot || slots.is_empty() {
             return;
         }
-        for (_, slot) in leader.in_flight.range_mut(first..=last) {
+        let stored = leader.stored.entry(from).or_default();
+        *stored = decided.max(*stored);
+        if *slots.start() <= stored.next() {
+            *stored = (*stored).max(*slots.end());
+        }
+        for (_, slot) in leader.in_flight.range_mut(slots) {
             slot.votes.insert(from);
         }
         self.decide();
+    }
+
+    /// The slot up to which the disk of every member has every entry, if this peer leads.
+    #[must_use]
+    pub fn stored_by_all(&self) -> Option<Slot> {
+        let (NodeRole::Leading(leader), Some(group)) = (&self.role, &self.group) else {
+            return None;
+        };
+        group.members.iter().map(|member| leader.stored.get(&member.id).copied()).min()?
     }
 
     fn decide(&mut self) {

@@ -375,7 +375,7 @@ impl Node {
             Body::Nack { ballot, promised } => self.handle_nack(ballot, promised),
             Body::Accepted { ballot, first, last, stamp, decided } => {
                 self.granted(from, ballot, stamp, decided);
-                self.accepted(from, ballot, first, last);
+                self.accepted(from, ballot, first..=last, decided);
             }
             Body::HeartbeatAck { ballot, stamp, decided } => {
                 self.granted(from, ballot, stamp, decided);
