@@ -369,6 +369,19 @@ pub enum Command {
 }
 
 impl Command {
+    /// Whether a rescue must not lose this command once servers have heard of the state after it.
+    /// A lost lease counts as ended, and a master reports its floor again.
+    #[must_use]
+    pub fn is_binding(&self) -> bool {
+        !matches!(
+            self,
+            Self::Lead { .. }
+                | Self::OpenClientLease { .. }
+                | Self::ExpireClientLease { .. }
+                | Self::RaiseFloor { .. }
+        )
+    }
+
     /// The version that a coordinator must speak to apply this command.
     #[must_use]
     pub fn since(&self) -> ProtocolVersion {

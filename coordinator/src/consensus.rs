@@ -56,7 +56,11 @@ pub(crate) fn ballot(ballot: paxos::Ballot) -> Ballot {
 }
 
 /// Decodes a command of `slot` as a build that speaks nothing after `newest`.
-fn read(slot: u64, bytes: &[u8], newest: ProtocolVersion) -> Result<Command, Unreadable> {
+pub(crate) fn read(
+    slot: u64,
+    bytes: &[u8],
+    newest: ProtocolVersion,
+) -> Result<Command, Unreadable> {
     let why = match postcards::decode::<Command>(bytes) {
         Ok(command) if command.since() <= newest => return Ok(command),
         Ok(command) => format!("it is of cluster version {}", command.since()),

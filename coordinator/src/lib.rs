@@ -24,6 +24,7 @@ mod entropy;
 pub mod frontend;
 pub mod journal;
 pub mod limits;
+pub mod mirror;
 pub mod mutants;
 pub mod rescue;
 #[cfg(feature = "shell")]

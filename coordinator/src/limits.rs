@@ -73,6 +73,20 @@ pub const MAX_QUERIES: usize = 256;
 /// Maximum number of requests that wait for a coordinator to be replaced.
 pub const MAX_REPLACING: usize = 64;
 
+/// Maximum number of servers that keep a mirror of the journal. Each gets every decision.
+pub const MAX_MIRRORS: usize = 8;
+/// A mirror begins anew when it exceeds twice its snapshot by this many bytes.
+pub const MIRROR_SLACK: usize = 256 << 10;
+/// How long a decision waits for a mirror. A dead server is declared crashed sooner.
+pub const MIRROR_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a mirror is not awaited after it has taken [`MIRROR_TIMEOUT`].
+pub const MIRROR_EXCUSE: Duration = Duration::from_secs(30);
+/// The interval between updates of a mirror for which nothing waits.
+pub const MIRROR_FLUSH_INTERVAL: Duration = Duration::from_millis(500);
+/// The delay between two questions whether a mirror has reached its disk.
+pub const MIRROR_POLL_BACKOFF: Backoff =
+    Backoff { min: Duration::from_micros(500), max: Duration::from_millis(16) };
+
 /// How long a client lease lasts without renewal.
 pub const CLIENT_LEASE: Duration = Duration::from_secs(60);
 /// How often client leases are checked for expiry.

@@ -17,6 +17,14 @@ planted::mutants! {
     START_COPIES = "start-copies",
     /// Coordinator: a rescue omits the survivor's accepted but undecided slots.
     RESCUE_FORGETS = "rescue-forgets",
+    /// Coordinator: servers hear of a decision that a rescue would not find.
+    PUBLISH_UNMIRRORED = "publish-unmirrored",
+    /// Coordinator: a rescue continues the survivor's journal, whatever the servers' mirrors have.
+    RESCUE_IGNORES_MIRRORS = "rescue-ignores-mirrors",
+    /// Coordinator: a rescue goes ahead although a server has acted on a decision that it lacks.
+    RESCUE_OVERRULES_SERVERS = "rescue-overrules-servers",
+    /// Coordinator: enlists a server that has acted on a decision that a rescue has lost.
+    ENLIST_THE_DIVERGED = "enlist-the-diverged",
     /// Coordinator: a rescue makes a group that the lost coordinators can outvote.
     RESCUE_KEEPS_GENERATION = "rescue-keeps-generation",
     /// Coordinator: after a rescue, lists and maps look older than those of the lost coordinators.

@@ -79,6 +79,8 @@ fn samples() -> Samples {
     all.add::<ramkeep_wire::standby::Readiness>("Readiness");
     all.add::<ramkeep_wire::standby::FailoverReport>("FailoverReport");
     all.add::<ramkeep_wire::standby::StandbyState>("StandbyState");
+    all.add::<ramkeep_wire::mirror::MirrorReport>("MirrorReport");
+    all.add::<ramkeep_wire::mirror::Lineage>("Lineage");
     all.add::<ramkeep_wire::indexes::SortedBy>("SortedBy");
     all.add::<ramkeep_wire::transaction::Participant>("Participant");
     all.add::<ramkeep_wire::transaction::Vote>("Vote");
@@ -100,6 +102,7 @@ fn add_journal(all: &mut Samples) {
     all.add::<paxos::Entry>("paxos::Entry");
     all.add::<paxos::Record>("paxos::Record");
     all.add::<paxos::Snapshot>("paxos::Snapshot");
+    all.add::<ramkeep_coordinator::mirror::MirrorRecord>("MirrorRecord");
     all.add::<Command>("Command");
     all.add::<Applied>("Applied");
     all.add::<CommandOutcome>("CommandOutcome");

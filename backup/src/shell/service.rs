@@ -1,7 +1,7 @@
 //! The backup as an RPC service. It takes its lock for each envelope, after the envelope's
 //! checksum is verified.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -54,6 +54,7 @@ struct BackupState {
     prefaulter: Prefaulter,
     disk: Option<DiskThreads>,
     core: Arc<Mutex<Backup<MappedStore>>>,
+    directory: PathBuf,
     _lock: DirectoryLock,
 }
 
@@ -92,6 +93,7 @@ impl BackupService {
                 prefaulter: Prefaulter::start(&core, stock).map_err(OpenError::Threads)?,
                 disk: DiskThreads::start(&core, file, geometry).map_err(OpenError::Threads)?,
                 core,
+                directory: directory.to_owned(),
                 _lock: lock,
             }),
         })
@@ -122,6 +124,12 @@ impl BackupService {
                 None => std::thread::sleep(SEAL_POLL_INTERVAL),
             }
         }
+    }
+
+    /// The directory of the frames, which this process has locked.
+    #[must_use]
+    pub fn directory(&self) -> &Path {
+        &self.shared.directory
     }
 
     /// The disk under the frames, for `status`.

@@ -5,3 +5,5 @@
 pub const JOURNAL: &str = "journal";
 /// In the directory of a server with a backup, from its first start on.
 pub const FRAMES: &str = "frames";
+/// In the directory of a server that has kept a mirror of the journal.
+pub const MIRROR: &str = "mirror";

@@ -27,6 +27,7 @@ const ALL_ROLES: &[Role] =
     &[Role::Unknown, Role::Server, Role::Client, Role::Coordinator, Role::Operator];
 const CLIENTS: &[Role] = &[Role::Unknown, Role::Client, Role::Operator];
 const OPERATORS: &[Role] = &[Role::Unknown, Role::Operator];
+const RESCUERS: &[Role] = &[Role::Unknown, Role::Coordinator, Role::Operator];
 const SERVERS: &[Role] = &[Role::Server];
 const COORDINATORS: &[Role] = &[Role::Coordinator];
 const CLUSTER: &[Role] = &[Role::Server, Role::Coordinator];
@@ -135,6 +136,10 @@ kinds! {
     QuotaSurvey = 58 by SERVERS,
     /// Its answer: a list of [`crate::quota::QuotaHolding`].
     QuotaSurveyReply = 59 by SERVERS,
+    /// From a rescue, also to a server without an id: the offset of a page of its mirror.
+    MirrorRequest = 60 by RESCUERS,
+    /// Its answer: [`crate::mirror::MirrorReport`].
+    MirrorResponse = 61 by SERVERS,
 }
 
 impl Kind {
@@ -155,7 +160,10 @@ impl Kind {
             | Self::StopRequest
             | Self::StopResponse => ProtocolVersion::V13,
             Self::Follow | Self::FollowReply => ProtocolVersion::V14,
-            Self::QuotaSurvey | Self::QuotaSurveyReply => ProtocolVersion::V16,
+            Self::QuotaSurvey
+            | Self::QuotaSurveyReply
+            | Self::MirrorRequest
+            | Self::MirrorResponse => ProtocolVersion::V16,
             _ => ProtocolVersion::V12,
         }
     }
@@ -179,6 +187,7 @@ impl Kind {
             Self::VoteResponse => Some(Self::VoteRequest),
             Self::FollowReply => Some(Self::Follow),
             Self::QuotaSurveyReply => Some(Self::QuotaSurvey),
+            Self::MirrorResponse => Some(Self::MirrorRequest),
             Self::StopResponse => Some(Self::StopRequest),
             _ => None,
         }

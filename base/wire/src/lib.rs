@@ -32,6 +32,7 @@ pub mod indexes;
 pub mod inspect;
 pub mod lease;
 pub mod limits;
+pub mod mirror;
 pub mod moves;
 pub mod mutants;
 mod named;

@@ -13,6 +13,7 @@ use crate::hash::KeyHash;
 use crate::ids::{
     Ballot, ListVersion, LogPosition, MoveId, ReplicationEpoch, SegmentId, ServerId, TableId,
 };
+use crate::mirror::{MirrorPart, MirrorProgress};
 use crate::moves::{Move, Recalled};
 use crate::standby::{Absorbing, AdoptedLog};
 
@@ -208,6 +209,8 @@ pub enum OrderCommand {
         /// The tables that stay.
         kept: Vec<TableId>,
     },
+    /// Keep these bytes of the coordinators' journal. Needs cluster version 16.
+    Mirror(MirrorPart),
 }
 
 /// An order.
@@ -303,6 +306,8 @@ pub enum OrderReply {
         /// The live bytes of all other tables.
         rest: u64,
     },
+    /// To `Mirror`.
+    Mirrored(MirrorProgress),
 }
 
 /// The last statistics of a crashed master's log, from at most a few hundred milliseconds before

@@ -108,6 +108,7 @@ fn describe(request: &Request, state: &State) -> Option<String> {
         Request::BalanceOnce => "balance once".to_owned(),
         Request::SetBalancing(false) => "turn balancing off".to_owned(),
         Request::Enlist(_)
+        | Request::EnlistAfter { .. }
         | Request::Moves
         | Request::Indexes
         | Request::Heartbeat(_)

@@ -12,6 +12,7 @@
 //! 3. Requests get `NotLeader` until this leader's ballot is decided and applied, and after most
 //!    servers report a higher ballot.
 //! 4. A new leader restarts all timers (SAFETY 8).
+//! 5. Servers hear of a decision only when a rescue would find it (SAFETY 125).
 
 mod audit;
 mod backlog;
@@ -29,6 +30,7 @@ mod interface;
 mod leases;
 mod list_history;
 mod moves;
+mod publishing;
 mod recovery;
 mod replacements;
 mod request_checks;

@@ -52,7 +52,9 @@ pub(crate) fn check_sender(
         | Request::SilentPeers { by, .. }
         | Request::Standbys { by, .. } => *by,
         Request::SetDomain { server, .. } | Request::Leaving { server } => *server,
-        Request::Enlist(enlist) => return may_enlist(state, proved, enlist),
+        Request::Enlist(enlist) | Request::EnlistAfter { request: enlist, .. } => {
+            return may_enlist(state, proved, enlist);
+        }
         _ => return Ok(()),
     };
     if from != Party::NONE && from != Party::server(sender) {

@@ -54,6 +54,7 @@ impl OrderTask {
             | OrderCommand::Weigh(_)
             | OrderCommand::OfferExcept { .. }
             | OrderCommand::OfferAdopted
+            | OrderCommand::Mirror(_)
             | OrderCommand::Recall(_) => None,
             OrderCommand::TakeTablets(_) => Some(Self::Take),
             OrderCommand::TakeRecovered(_) => Some(Self::TakeRecovered),

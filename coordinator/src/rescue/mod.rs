@@ -1,23 +1,26 @@
-//! Builds a new group from one surviving directory, when most coordinators are lost for good. This
-//! module is pure; `shell::rescue` handles the files.
+//! Builds a new group from one surviving directory and the servers' mirrors, when most coordinators are
+//! lost for good (`docs/design/rescue.md`). This module is pure; `shell::rescue` handles the files.
 //!
 //! # Invariants
-//! 1. The new state has every decision whose quorum included the survivor: all slots that the
-//!    survivor accepted count as decided. Only decisions made without the survivor are lost.
+//! 1. The new state has every decision on which an answering server has acted, and every one whose
+//!    quorum included the survivor, unless an earlier one is lost.
 //! 2. The new group's generation and ballots are above all that the lost coordinators reached. A
 //!    server that has obeyed the new group refuses the lost coordinators. These stop when they
 //!    learn of the new group.
 //! 3. The cluster stays the same, so servers and clients keep working.
 //! 4. The new group issues no id that the lost coordinators may have issued (SAFETY 38).
 
-use std::collections::BTreeMap;
+mod history;
+mod survey;
 
-use paxos::limits::Timing;
-use paxos::{Ballot, Entry, Group, GroupId, Member, Record, Slot, Snapshot, Stored};
+use paxos::{Ballot, Group, GroupId, Member, Record, Snapshot};
 use ramkeep_wire::coordinator::ServerState;
-use ramkeep_wire::{ClusterId, Micros, PeerId, ProtocolVersion};
+use ramkeep_wire::{ClusterId, PeerId, ServerId};
 
-use crate::core::{Config, Coordinator, RecoverError, default_settings};
+use self::history::Continued;
+use self::survey::Chosen;
+pub use self::survey::Survey;
+use crate::core::RecoverError;
 use crate::journal::JournalOwner;
 use crate::mutants;
 
@@ -56,20 +59,71 @@ pub enum RescueError {
         "a group has 1, 3 or 5 coordinators, each with a number of its own and a short address"
     )]
     Group,
+    /// Servers have acted on decisions that no history has.
+    #[error(
+        "the servers at {} have followed decisions that neither this coordinator nor any server that \
+         answers has kept, so a rescue could lose their data or serve old values. Nothing was changed. \
+         To save the data, leave them running, and {}. To give up those decisions instead, stop these \
+         servers, keep copies of their directories, and run this again",
+        ahead.join(", "),
+        remedy(*has_mirrors)
+    )]
+    Ahead {
+        /// Their addresses.
+        ahead: Vec<String>,
+        /// Whether the cluster version lets servers keep mirrors.
+        has_mirrors: bool,
+    },
+    /// Some servers follow an earlier rescue, and others have what it lost.
+    #[error(
+        "the servers at {} have followed an earlier rescue, which lacked decisions that the servers at \
+         {} have followed. The two cannot be merged. Nothing was changed. To save the data: if the \
+         rescued cluster has taken writes, start its coordinators, save them with `ramkeep snapshot \
+         create`, and stop the coordinators. Then stop the first servers, keep the others running, and \
+         run this again. The first servers can join afterwards with empty directories",
+        rescued.join(", "),
+        ahead.join(", ")
+    )]
+    Forked {
+        /// The addresses of the servers that follow the earlier rescue.
+        rescued: Vec<String>,
+        /// The addresses of the others.
+        ahead: Vec<String>,
+    },
 }
 
-/// A new group, built from one directory.
+fn remedy(has_mirrors: bool) -> &'static str {
+    match has_mirrors {
+        true => {
+            "run this again when the other servers run too, with --ask for those at new addresses"
+        }
+        false => {
+            "rescue from a coordinator that ran later, or from a copy of its directory. Programs that \
+             are still connected can read their data meanwhile. Servers keep the decisions themselves \
+             only from cluster version 16 on"
+        }
+    }
+}
+
+/// A new group, built from one directory and the servers' mirrors.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rescue {
     /// The cluster, which stays the same.
     pub cluster: ClusterId,
     /// The old group.
     pub was: Group,
+    /// The last slot that the survivor knew.
+    pub survivor_slot: u64,
     /// The last slot that is in the state.
     pub slot: u64,
+    /// The address of the server whose mirror was used, if one knew better than the survivor.
+    pub source: Option<String>,
+    /// The servers that were not declared crashed and have not answered, with their addresses. Only
+    /// they can know of later decisions.
+    pub silent: Vec<(ServerId, String)>,
     /// How many of the last slots were accepted, but are not known to be decided.
     pub taken: u64,
-    /// Slots below the last for which the survivor has no entry.
+    /// The slots up to the survivor's last that are left out.
     pub holes: Vec<u64>,
     /// Servers that were not declared crashed.
     pub servers: usize,
@@ -81,106 +135,39 @@ pub struct Rescue {
     pub records: Vec<Record>,
 }
 
-/// The slots accepted since the snapshot, as a normal restart would load them.
-#[derive(Default)]
-struct AcceptedTail {
-    by_slot: BTreeMap<Slot, Ballot>,
-    decided: Slot,
-    /// The highest ballot that was promised, or accepted under.
-    highest: Ballot,
-}
-
-impl AcceptedTail {
-    fn of(stored: &Stored) -> Self {
-        let base = stored.snapshot.as_ref().map_or(Slot(0), |snapshot| snapshot.slot);
-        let mut accepted = Self { decided: base, ..Self::default() };
-        let mut noted = Slot(0);
-        for record in &stored.records {
-            match record {
-                Record::Group(_) => {}
-                Record::Promised(ballot) => accepted.highest = accepted.highest.max(*ballot),
-                Record::Accepted { slot, .. } if *slot <= noted => {}
-                Record::Accepted { slot, ballot, .. } => {
-                    accepted.highest = accepted.highest.max(*ballot);
-                    accepted.by_slot.insert(*slot, *ballot);
-                }
-                Record::Decided(slot) => noted = noted.max(*slot),
-            }
-        }
-        accepted.decided = accepted.decided.max(noted);
-        accepted
-    }
-
-    fn last(&self) -> Slot {
-        let last = self.by_slot.last_key_value().map(|(slot, _)| *slot);
-        last.map_or(self.decided, |last| last.max(self.decided))
-    }
-}
-
-/// Builds a group of `seats`. The first is the survivor, and `stored` is its data.
+/// Builds a group of `seats`, of which the first is the survivor.
 ///
 /// # Errors
-/// When the stored data is unusable, or the group is invalid.
-pub fn rescue(seats: &[RescueMember], mut stored: Stored) -> Result<Rescue, RescueError> {
-    let survivor = seats.first().ok_or(RescueError::Group)?;
-    let accepted = AcceptedTail::of(&stored);
-    let decided = accepted.decided;
-    let mut last = accepted.last();
-    if mutants::RESCUE_FORGETS.is_planted() {
-        last = decided;
-    }
-    let unknown = (decided.0 + 1..last.0).map(Slot);
-    let holes: Vec<Slot> = unknown.filter(|slot| !accepted.by_slot.contains_key(slot)).collect();
-    for slot in &holes {
-        stored.records.push(Record::Accepted {
-            slot: *slot,
-            ballot: accepted.highest,
-            entry: Entry::Noop,
-        });
-    }
-    stored.records.push(Record::Decided(last));
-    let core = load(survivor, stored)?;
-    let node = core.node();
-    let mut state = core.state().clone();
-    let cluster = state.constants().ok_or(RescueError::Nothing)?.cluster;
-    let was = node.group().cloned().ok_or(RescueError::Nothing)?;
-    if !node.is_member() {
-        return Err(RescueError::NoMember);
-    }
-    let group = new_group(seats, was.id, was.generation, accepted.highest)?;
+/// When the servers contradict every history, or the group is invalid.
+pub fn rescue(seats: &[RescueMember], survey: &Survey) -> Result<Rescue, RescueError> {
+    let Chosen { continued: Continued { history, taken, holes }, source } = survey.choose()?;
+    let was = survey.group().clone();
+    let group = new_group(seats, was.id, was.generation, survey.journal.highest)?;
     // Every ballot that the lost coordinators can promise is below this one.
     let first = Ballot { round: u64::from(group.generation) << ROUND_BITS, peer: paxos::PeerId(0) };
+    let silent = survey.silent(&history);
+    let mut state = history.state;
     if !mutants::RESCUE_KEEPS_VERSIONS.is_planted() {
-        state.skip_versions(SKIPPED_VERSIONS);
+        // Each earlier rescue that this one sets aside has issued ids from a range of its own.
+        let rescues = (group.generation - history.group.generation) / SKIPPED_GENERATIONS;
+        (0..rescues.max(1)).for_each(|_| state.skip_versions(SKIPPED_VERSIONS));
     }
+    state.begin_era(history.slot.0, group.generation);
     let live = state.servers().entries();
     Ok(Rescue {
-        cluster,
-        slot: last.0,
-        taken: last.0 - decided.0,
-        holes: holes.iter().map(|slot| slot.0).collect(),
+        cluster: survey.cluster(),
+        survivor_slot: survey.own.slot.0,
+        slot: history.slot.0,
+        source,
+        silent,
+        taken,
+        holes,
         servers: live.filter(|entry| entry.state != ServerState::Crashed).count(),
         tables: state.tables().iter().map(|record| record.table.name.clone()).collect(),
-        snapshot: Snapshot { slot: last, group, state: state.to_bytes().into() },
-        records: vec![Record::Promised(first), Record::Decided(last)],
+        snapshot: Snapshot { slot: history.slot, group, state: state.to_bytes().into() },
+        records: vec![Record::Promised(first), Record::Decided(history.slot)],
         was,
     })
-}
-
-/// Restores the survivor's core. Its outputs are never carried out.
-fn load(survivor: &RescueMember, stored: Stored) -> Result<Coordinator, RecoverError> {
-    let config = Config {
-        peer: survivor.owner.peer,
-        incarnation: survivor.owner.incarnation,
-        address: survivor.address.clone(),
-        peers: Vec::new(),
-        settings: default_settings(),
-        timing: Timing::default(),
-        founds: false,
-        newest: ProtocolVersion::NEWEST,
-        entropy: [0; 32],
-    };
-    Coordinator::new(Micros(1), config, stored)
 }
 
 fn new_group(

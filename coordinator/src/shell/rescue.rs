@@ -13,7 +13,7 @@ use super::files::{self, DirectoryContents, Files, FilesError};
 use super::journal_thread::encode_each;
 use super::{random, stored};
 use crate::journal::JournalOwner;
-use crate::rescue::{Rescue, RescueError, RescueMember, rescue};
+use crate::rescue::{Rescue, RescueError, RescueMember, Survey, rescue};
 
 /// Why a rescue can't be prepared.
 #[derive(Debug, thiserror::Error)]
@@ -59,46 +59,66 @@ pub struct Prepared {
     others: Vec<(JournalOwner, PathBuf)>,
 }
 
-/// Locks and reads a survivor's directory, and computes the rescue.
-///
-/// # Errors
-/// When the directory allows no rescue, or a new member's directory is not empty.
-pub fn prepare(
-    directory: &Path,
-    address: Option<String>,
-    others: &[NewMember],
-) -> Result<Prepared, RescueFailure> {
-    let failed = |error| RescueFailure::Rescue { directory: directory.to_owned(), error };
-    let owner = files::owner(directory)?.ok_or(failed(RescueError::Nothing))?;
-    let (files, recovered) = Files::open(directory, owner.peer, owner.incarnation)?;
-    let stored = stored(&recovered).map_err(|error| failed(error.into()))?;
-    let seat = |owner, address| RescueMember { owner, address };
-    // An empty address is replaced below by the survivor's old address.
-    let survivor = seat(owner, address.unwrap_or_default());
-    let mut seats = vec![survivor];
-    let mut directories = Vec::new();
-    for other in others {
-        if !files::is_blank(&other.directory)? {
-            return Err(RescueFailure::NotEmpty(other.directory.clone()));
-        }
-        // A blank directory may have a journal already, and then keeps its incarnation.
-        let incarnation = match files::owner(&other.directory)? {
-            Some(owner) => owner.incarnation,
-            None => random().map_err(ShellError::from)?,
-        };
-        let owner = JournalOwner { peer: other.peer, incarnation };
-        seats.push(seat(owner, other.address.clone()));
-        directories.push((owner, other.directory.clone()));
+/// The survivor's directory, which is locked, and what is known of its cluster.
+#[derive(Debug)]
+pub struct Survivor {
+    /// Takes the servers' answers.
+    pub survey: Survey,
+    owner: JournalOwner,
+    directory: PathBuf,
+    files: Files,
+}
+
+impl Survivor {
+    /// Locks and reads a survivor's directory.
+    ///
+    /// # Errors
+    /// When the directory allows no rescue.
+    pub fn open(directory: &Path) -> Result<Self, RescueFailure> {
+        let failed = |error| RescueFailure::Rescue { directory: directory.to_owned(), error };
+        let owner = files::owner(directory)?.ok_or(failed(RescueError::Nothing))?;
+        let (files, recovered) = Files::open(directory, owner.peer, owner.incarnation)?;
+        let stored = stored(&recovered).map_err(|error| failed(error.into()))?;
+        let survey = Survey::new(owner, stored).map_err(failed)?;
+        Ok(Self { survey, owner, directory: directory.to_owned(), files })
     }
-    let mut rescued = rescue(&seats, stored).map_err(failed)?;
-    let me = paxos::PeerId(owner.peer.0);
-    let was = rescued.was.member(me).map(|member| member.address.clone());
-    for member in &mut rescued.snapshot.group.members {
-        if member.id == me && member.address.is_empty() {
-            member.address = was.clone().unwrap_or_default();
-        }
+
+    /// The survivor's id.
+    #[must_use]
+    pub fn peer(&self) -> PeerId {
+        self.owner.peer
     }
-    Ok(Prepared { rescue: rescued, survivor: owner.peer, files, others: directories })
+
+    /// Computes the rescue. Without an `address`, the survivor keeps its own.
+    ///
+    /// # Errors
+    /// When the servers' answers allow no rescue, or a new member's directory is not empty.
+    pub fn prepare(
+        self,
+        address: Option<String>,
+        others: &[NewMember],
+    ) -> Result<Prepared, RescueFailure> {
+        let Self { survey, owner, directory, files } = self;
+        let address = address.unwrap_or_else(|| survey.address_of(owner.peer));
+        let mut seats = vec![RescueMember { owner, address }];
+        let mut directories = Vec::new();
+        for other in others {
+            if !files::is_blank(&other.directory)? {
+                return Err(RescueFailure::NotEmpty(other.directory.clone()));
+            }
+            // A blank directory may have a journal already, and then keeps its incarnation.
+            let incarnation = match files::owner(&other.directory)? {
+                Some(owner) => owner.incarnation,
+                None => random().map_err(ShellError::from)?,
+            };
+            let owner = JournalOwner { peer: other.peer, incarnation };
+            seats.push(RescueMember { owner, address: other.address.clone() });
+            directories.push((owner, other.directory.clone()));
+        }
+        let rescue =
+            rescue(&seats, &survey).map_err(|error| RescueFailure::Rescue { directory, error })?;
+        Ok(Prepared { rescue, survivor: owner.peer, files, others: directories })
+    }
 }
 
 impl Prepared {

@@ -46,9 +46,11 @@ impl State {
         self.adoptions.get(&by).map(|adoption| adoption.master)
     }
 
-    /// Whether a master may have had a part in a takeover that a rescue has lost (SAFETY 99).
+    /// Whether a master may have had a part in a takeover that a rescue has lost (SAFETY 99). A rescue
+    /// that had mirrors, and so began an era, loses none.
     pub(crate) fn may_hide_takeover(&self, master: ServerId) -> bool {
         self.recoveries.may_be_forgotten(master)
+            && self.lineage.ended.is_empty()
             && self.cluster_version() >= ProtocolVersion::V14
             && self.settings().is_some_and(|settings| settings.replicas > 0)
     }

@@ -35,6 +35,7 @@ use ramkeep_wire::copies::check_min_replicas;
 use ramkeep_wire::eviction::EvictionPolicy;
 use ramkeep_wire::indexes::Indexes;
 use ramkeep_wire::limits::MAX_NAME;
+use ramkeep_wire::mirror::{DecisionId, Lineage};
 use ramkeep_wire::{
     Ballot, ClientId, ClusterId, HashSeed, ListVersion, MapVersion, ProtocolVersion, Secrets,
     ServerId, TableId,
@@ -105,6 +106,9 @@ pub struct State {
     /// The names of the tables that lie together on one master.
     #[serde(skip)]
     together: BTreeSet<String>,
+    /// The rescues since cluster version 16.
+    #[serde(skip)]
+    lineage: Lineage,
 }
 
 impl State {
@@ -284,6 +288,25 @@ impl State {
         if !mutants::RESCUE_REUSES_TRIES.is_planted() {
             self.skip_attempts();
         }
+    }
+
+    /// Records that a rescue continues this state after `slot`, as the era `next`.
+    pub(crate) fn begin_era(&mut self, slot: u64, next: u32) {
+        if self.version >= ProtocolVersion::V16 {
+            self.lineage.begin_era(slot, next);
+        }
+    }
+
+    /// The decisions from which this state descends.
+    #[must_use]
+    pub fn lineage(&self) -> &Lineage {
+        &self.lineage
+    }
+
+    /// Whether a rescue has lost a decision that a server knows from its mirror. Below version 16
+    /// there are no mirrors, so a rescue has lost even the raise of the version.
+    pub(crate) fn has_lost(&self, decision: DecisionId) -> bool {
+        self.version < ProtocolVersion::V16 || self.lineage.has_lost(decision)
     }
 
     fn list_changed(&mut self) {

@@ -5,9 +5,9 @@
 //! 2. A server is in one open move at most. A move is open until both masters have confirmed its end.
 //! 3. A move that is copying has all its ranges served by its source: any crash, and a drop of one of
 //!    its tables, aborts it.
-//! 4. After a rescue such a move is *in doubt*: its end may be lost. Only `EndMove` ends it then, and
+//! 4. After a rescue below version 16, such a move is *in doubt*: its end may be lost. Only `EndMove` ends it then, and
 //!    until it does, the logs of its masters are neither recovered nor freed (SAFETY 63).
-//! 5. From version 15 on, a rescue may lose whole moves. The *search* puts each that a master knows in
+//! 5. At version 15, a rescue may lose whole moves. The *search* puts each that a master knows in
 //!    doubt, in their order. Until it ends, no log is recovered or freed, and no other move begins.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -122,12 +122,17 @@ impl Moves {
         Ok(())
     }
 
-    /// Skips the ids that lost coordinators may have issued, and puts copying moves in doubt.
+    /// Skips the ids that lost coordinators may have issued. Where there are no mirrors, it also puts
+    /// copying moves in doubt.
     pub(super) fn rescued(&mut self, version: ProtocolVersion) {
-        if version >= ProtocolVersion::V15 && !mutants::RESCUE_SEARCHES_NO_MOVE.is_planted() {
-            self.search.get_or_insert(self.last);
-        }
+        let known = self.last;
         self.last.0 += u64::from(SKIPPED_IDS);
+        if version >= ProtocolVersion::V16 {
+            return;
+        }
+        if version == ProtocolVersion::V15 && !mutants::RESCUE_SEARCHES_NO_MOVE.is_planted() {
+            self.search.get_or_insert(known);
+        }
         let copying = self.open().filter(|open| open.stage == MoveStage::Copying);
         if !mutants::RESCUE_DOUBTS_NO_MOVE.is_planted() {
             self.doubted = copying.map(|open| open.id).collect();

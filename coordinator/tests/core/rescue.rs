@@ -2,9 +2,9 @@
 
 use paxos::{Record, Stored};
 use ramkeep_coordinator::journal::JournalOwner;
-use ramkeep_coordinator::rescue::{Rescue, RescueError, RescueMember, rescue};
+use ramkeep_coordinator::rescue::{self, Rescue, RescueError, RescueMember, Survey};
 use ramkeep_coordinator::shell::files::{self, Files, FilesError};
-use ramkeep_coordinator::shell::rescue::{NewMember, prepare};
+use ramkeep_coordinator::shell::rescue::{NewMember, Survivor};
 use ramkeep_wire::coordinator::{Answer, Enlist, Refused, Request};
 use ramkeep_wire::{Ballot, PeerId, ServerId, postcards};
 
@@ -16,6 +16,11 @@ fn seat(world: &World, peer: u32) -> RescueMember {
         owner: JournalOwner { peer: PeerId(peer), incarnation: world.machines[&peer].incarnation },
         address: address(peer),
     }
+}
+
+/// A rescue that no server answers.
+fn rescue(seats: &[RescueMember], stored: Stored) -> Result<Rescue, RescueError> {
+    rescue::rescue(seats, &Survey::new(seats[0].owner, stored)?)
 }
 
 /// A group that made a table, whose leader and another are lost; the last one, and their last
@@ -72,7 +77,9 @@ fn the_new_group_has_the_incarnation_of_a_blank_directory() {
     open(survivor, machine.incarnation).append(&postcards::encode(&machine.disk.records)).unwrap();
     let member =
         |id| NewMember { peer: PeerId(id), address: address(id), directory: directory(id) };
-    let prepared = || prepare(&directory(survivor), None, &[4, 5].map(member)).unwrap();
+    let prepared = || {
+        Survivor::open(&directory(survivor)).unwrap().prepare(None, &[4, 5].map(member)).unwrap()
+    };
 
     let outdated = prepared();
     drop(open(4, [44; 16]));

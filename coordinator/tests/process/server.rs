@@ -68,6 +68,7 @@ impl Session for Orders {
                 | OrderCommand::NextMove(_)
                 | OrderCommand::Weigh(_)
                 | OrderCommand::OfferExcept { .. }
+                | OrderCommand::Mirror(_)
                 | OrderCommand::OfferAdopted => OrderReply::NotReady,
             };
             let header = envelope.header.reply(Kind::OrderReply);

@@ -29,6 +29,8 @@ impl Master {
             // The server expands these changes into a full list, because its backup needs that
             // first.
             OrderCommand::ChangeServers(_) => OrderReply::NotReady,
+            // The server keeps the mirror.
+            OrderCommand::Mirror(_) => OrderReply::NotReady,
             OrderCommand::TakeTablets(grants) => {
                 self.take_tablets(&control, &grants, |grants| self.store.take_tablets(grants))
             }

@@ -5,6 +5,8 @@ planted::mutants! {
     LEAVE_WITHOUT_FENCE = "leave-without-fence",
     /// Server: an order under an old ballot is carried out.
     OBEY_OLD_BALLOTS = "obey-old-ballots",
+    /// Server: follows a rescued group that has lost a decision on which it has acted.
+    FOLLOW_ANY_LINEAGE = "follow-any-lineage",
     /// Server: a replaced connection to a backup is kept as current.
     KEEP_OLD_LINK = "keep-old-link",
     /// Server: confirms a server list before the backup has fenced its crashed servers.

@@ -25,7 +25,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// The flags that a process was started with, but for those that tie it to its `up`.
-fn flags(pid: i32) -> Vec<String> {
+pub(super) fn flags(pid: i32) -> Vec<String> {
     let mut all = arguments_of(pid).into_iter().skip(1);
     let mut flags = Vec::new();
     while let Some(flag) = all.next() {
@@ -246,7 +246,7 @@ fn a_newcomer_with_much_to_learn_takes_the_place_of_a_lost_coordinator() {
 }
 
 /// The same flags, with these values instead.
-fn with(flags: &[String], values: &[(&str, String)]) -> Vec<String> {
+pub(super) fn with(flags: &[String], values: &[(&str, String)]) -> Vec<String> {
     let mut flags = flags.to_vec();
     for (flag, value) in values {
         let at = flags.iter().position(|argument| argument == flag).unwrap();

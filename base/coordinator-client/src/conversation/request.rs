@@ -151,6 +151,7 @@ pub fn is_slow(request: &Request) -> bool {
                 | Request::Block { .. }
                 | Request::SetQuota { .. } | Request::SetEviction { .. }
                 | Request::ReplaceTables(_)
+                | Request::EnlistAfter { .. }
         )
         // The leader first checks whether the directory's previous server still runs.
         || matches!(request, Request::Enlist(enlist) if enlist.replaces.is_some())

@@ -127,6 +127,8 @@ pub enum Answer {
     Redundancy(Redundancy),
     /// To `Together`: their names.
     Together(Vec<String>),
+    /// To `EnlistAfter`: a rescue has lost that decision, so the server must keep its directory as it is.
+    Diverged,
 }
 
 impl Answer {
@@ -147,6 +149,7 @@ impl Answer {
             }
             Self::Copies(_) | Self::Failures(_) => ProtocolVersion::V14,
             Self::Redundancy(_) | Self::Together(_) => ProtocolVersion::V15,
+            Self::Diverged => ProtocolVersion::V16,
             _ => ProtocolVersion::V12,
         }
     }

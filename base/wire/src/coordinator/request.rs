@@ -10,6 +10,7 @@ use crate::ids::{
 };
 use crate::indexes::SortedBy;
 use crate::lease::ClientLease;
+use crate::mirror::DecisionId;
 use crate::order::TabletGrant;
 use crate::standby::Readiness;
 use crate::version::ProtocolVersion;
@@ -246,6 +247,14 @@ pub enum Request {
     },
     /// The tables that lie together.
     Together,
+    /// `Enlist` of a server whose directory has a mirror. It gets [`Answer::Diverged`](super::Answer)
+    /// if a rescue has lost the decision.
+    EnlistAfter {
+        /// The enlistment.
+        request: Enlist,
+        /// The last decision on which an owner of the directory may have acted.
+        published: DecisionId,
+    },
 }
 
 impl Request {
@@ -278,6 +287,7 @@ impl Request {
             | Self::SetMinReplicas(_)
             | Self::SetTogether { .. }
             | Self::Together => ProtocolVersion::V15,
+            Self::EnlistAfter { .. } => ProtocolVersion::V16,
             _ => ProtocolVersion::V12,
         }
     }
@@ -289,6 +299,7 @@ impl Request {
         use Role::{Client, Coordinator, Operator, Server, Unknown};
         let senders: &[Role] = match self {
             Self::Enlist(_)
+            | Self::EnlistAfter { .. }
             | Self::Heartbeat(_)
             | Self::RecordEpoch { .. }
             | Self::SetDomain { .. }

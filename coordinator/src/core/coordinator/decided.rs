@@ -10,6 +10,7 @@ use crate::command::{Applied, Command, CommandOutcome, Principal};
 use crate::consensus::{self, Unreadable, time};
 use crate::core::effects::Origin;
 use crate::core::leases::LeaseTimers;
+use crate::core::publishing::Publication;
 use crate::core::waiting::WaitCondition;
 use crate::core::{CoreOutput, DiskJob};
 use crate::mutants;
@@ -51,6 +52,8 @@ impl Coordinator {
                 let read = State::from_bytes(&snapshot.state, newest);
                 self.state = read.map_err(|why| Unreadable { slot, why: why.0 })?;
                 self.replacements.reconfigured(snapshot.slot);
+                self.applied = snapshot.slot;
+                self.last_binding = snapshot.slot;
                 self.unsaved = 0;
             }
             Action::Apply { slot, entry, tokens } => self.apply(slot, entry, tokens)?,
@@ -75,6 +78,8 @@ impl Coordinator {
     }
 
     fn apply(&mut self, slot: Slot, entry: Entry, tokens: Vec<u64>) -> Result<(), Unreadable> {
+        self.applied = slot;
+        self.leader.publisher.append(slot, &entry);
         match entry {
             Entry::Noop => {}
             Entry::Reconfigure(_) => self.replacements.reconfigured(slot),
@@ -85,6 +90,10 @@ impl Coordinator {
                         self.state.diverge_placement(&command);
                     }
                     let outcome = self.state.apply(&command);
+                    if command.is_binding() {
+                        self.last_binding = slot;
+                        self.bind();
+                    }
                     self.led(&command);
                     if let Some(origin) = origin {
                         self.decided(&command, origin, outcome);
@@ -139,6 +148,7 @@ impl Coordinator {
         self.reset_leader_state();
         self.leader.ballot = Some(ballot);
         self.leader.leases = LeaseTimers::new(self.now, &self.state);
+        self.bind();
         tracing::info!(%ballot, "leading");
     }
 
@@ -146,14 +156,15 @@ impl Coordinator {
         if let Some(ballot) = self.leader.ballot {
             tracing::info!(%ballot, "stopped leading");
         }
-        self.reset_leader_state();
         self.redirect_all();
+        self.reset_leader_state();
     }
 
     /// Redirects all waiting requests to the leader.
     pub(super) fn redirect_all(&mut self) {
         let mut tokens = self.waiting.give_up();
         tokens.extend(self.replacements.give_up());
+        tokens.extend(self.leader.publisher.give_up());
         tokens.extend(self.claims.take(|_| true).iter().map(|claimant| claimant.token));
         tokens.into_iter().for_each(|token| self.redirect(token));
     }
@@ -238,8 +249,8 @@ impl Coordinator {
             ) => {
                 self.wait(token, WaitCondition::Known(self.state.list_version(), None));
             }
-            (Ok(Applied::Done), Command::RecordEpoch { .. }) => {
-                self.reply_decided(token, Answer::EpochRecorded);
+            (Ok(Applied::Done), Command::RecordEpoch { backups, .. }) => {
+                self.publish(Publication::EpochRecorded { token, backups: backups.clone() });
             }
             (Ok(Applied::Done), _) => self.reply_decided(token, Answer::Noted),
         }

@@ -3,13 +3,14 @@
 
 mod decided;
 mod orders;
+mod publish;
 mod reconcile;
 mod replies;
 mod requests;
 
 use std::collections::{BTreeSet, VecDeque};
 
-use paxos::{Setup, Stored};
+use paxos::{Setup, Slot, Stored};
 use ramkeep_wire::{Ballot, ListVersion, MapVersion, Micros, PeerId, ProtocolVersion, ServerId};
 
 use super::audit::Audit;
@@ -26,6 +27,7 @@ use super::heartbeats::PendingReports;
 use super::leases::LeaseTimers;
 use super::list_history::ListHistory;
 use super::moves::{Handbacks, MoveSearch, MoveWork, Planner};
+use super::publishing::Publisher;
 use super::recovery::{Partitioning, Recoveries};
 use super::replacements::Replacements;
 use super::standbys::Standbys;
@@ -57,6 +59,7 @@ struct LeaderState {
     fences: Fences,
     leases: LeaseTimers,
     tasks: OrderTasks,
+    publisher: Publisher,
     lists: ListHistory,
     moves: MoveWork,
     handbacks: Handbacks,
@@ -83,6 +86,10 @@ pub struct Coordinator {
     now: Micros,
     leader: LeaderState,
     backlog: Backlog,
+    /// The last applied slot.
+    applied: Slot,
+    /// The last applied slot that may have a binding command. A new leader must publish it.
+    last_binding: Slot,
     /// Bytes of commands applied since the last snapshot.
     unsaved: usize,
     /// A snapshot is taken when `unsaved` reaches this.
@@ -134,6 +141,8 @@ impl Coordinator {
             now,
             leader: LeaderState::default(),
             backlog: Backlog::default(),
+            applied: Slot(0),
+            last_binding: Slot(0),
             unsaved: 0,
             snapshot_after: crate::limits::SNAPSHOT_AFTER,
             syncs: 0,

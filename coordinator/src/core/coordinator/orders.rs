@@ -160,6 +160,10 @@ impl Coordinator {
                 reply,
             ) => self.recover_answered(server, recovery, reply),
             (OrderCommand::Absorb(master), reply) => self.absorb_answered(server, *master, &reply),
+            (OrderCommand::Mirror(part), OrderReply::Mirrored(progress)) => {
+                self.leader.publisher.answered(self.now, server, part, progress);
+                self.dirty = true;
+            }
             (OrderCommand::CountCopies, OrderReply::Copies(count)) => {
                 self.leader.copies.counted(server, count);
             }

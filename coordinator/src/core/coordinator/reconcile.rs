@@ -9,6 +9,7 @@ use crate::command::Command;
 use crate::core::CoreOutput;
 use crate::core::backoff::FailureCause;
 use crate::core::effects::{LeaderEffect, Origin};
+use crate::core::publishing::Publication;
 use crate::core::tasks::OrderTask;
 use crate::core::waiting::WaitOutcome;
 
@@ -41,7 +42,8 @@ impl Coordinator {
             self.recoveries.follow(now, state, crashed);
             self.dirty = true;
         }
-        if self.dirty || leader.next_check.is_none_or(|at| at <= now) {
+        self.release_published();
+        if self.dirty || self.leader.next_check.is_none_or(|at| at <= now) {
             self.run_due_work();
         }
     }
@@ -51,6 +53,7 @@ impl Coordinator {
         while std::mem::take(&mut self.dirty) {
             self.answer_waiting();
         }
+        self.excuse_enlisting();
         self.check_liveness();
         self.check_cuts();
         self.check_claims();
@@ -59,6 +62,7 @@ impl Coordinator {
         for client in self.leader.leases.take_due(self.now) {
             self.propose(&Command::ExpireClientLease { client }, Origin::Expire(client));
         }
+        self.feed_mirrors();
         self.send_orders();
         self.advance_moves();
         self.leader.next_check = self.next_check();
@@ -74,6 +78,7 @@ impl Coordinator {
             self.leader.detector.due(self.now, &self.state),
             self.leader.fences.due(),
             self.leader.tasks.due(),
+            self.leader.publisher.due(),
             self.leader.cuts.due(),
             self.leader.moves.due(),
             self.leader.handbacks.due(&self.view()),
@@ -206,7 +211,12 @@ impl Coordinator {
         }
     }
 
+    /// Sends an order, as soon as the decisions that it reveals are published.
     pub(super) fn order(&mut self, server: ServerId, command: OrderCommand) {
+        self.publish(Publication::Order(server, command));
+    }
+
+    pub(super) fn send_order(&mut self, server: ServerId, command: OrderCommand) {
         let Ok(found) = self.state.live_server(server) else {
             return;
         };

@@ -11,6 +11,7 @@ use ramkeep_wire::{Ballot, ClientId, ListVersion, MapVersion, Micros, PeerId, Se
 
 use super::Coordinator;
 use crate::consensus::peer;
+use crate::core::publishing::Publication;
 use crate::core::{CoreOutput, recovery};
 use crate::limits::CLIENT_LEASE;
 use crate::mutants;
@@ -150,7 +151,7 @@ impl Coordinator {
                 list: self.state.server_list(),
             },
         };
-        self.reply_decided(token, answer);
+        self.publish(Publication::Enlisted { token, server, answer: Box::new(answer) });
     }
 
     pub(super) fn answer_lease(&mut self, token: u64, client: ClientId) {

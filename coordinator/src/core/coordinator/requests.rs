@@ -3,6 +3,7 @@
 use ramkeep_rpc::PeerPrincipal;
 use ramkeep_wire::coordinator::{AcceptedLoss, Answer, Heartbeat, Refused, Request, Symptom};
 use ramkeep_wire::limits::MAX_HELD_ATTEMPTS;
+use ramkeep_wire::mirror::DecisionId;
 use ramkeep_wire::moves::Balancing;
 use ramkeep_wire::order::OrderCommand;
 use ramkeep_wire::standby::Readiness;
@@ -93,11 +94,12 @@ impl Coordinator {
             Request::Counters => {}
             Request::ReplaceCoordinator { lost, by } => self.replace(token, lost, by),
             Request::Enlist(request) => self.enlist(Enlisting { token, request, version }),
+            Request::EnlistAfter { request, published } => {
+                self.enlist_after(Enlisting { token, request, version }, published);
+            }
             Request::RaiseVersion(version) => self.raise_version(token, version),
-            // This ensures that an operator is left who can unblock.
             Request::Block { who, blocked: true } if caller.holder().as_ref() == Some(&who) => {
-                let why = "an operator can't block itself: use the certificate of another operator";
-                self.refuse(token, Refused::Invalid(why.into()));
+                self.refuse_own_block(token);
             }
             Request::RecordEpoch { .. }
             | Request::RenameTables(_)
@@ -118,6 +120,12 @@ impl Coordinator {
             | Request::SetIndex { .. }
             | Request::Block { .. } => self.propose_request(token, user, request),
         }
+    }
+
+    /// This ensures that an operator is left who can unblock.
+    fn refuse_own_block(&mut self, token: u64) {
+        let why = "an operator can't block itself: use the certificate of another operator";
+        self.refuse(token, Refused::Invalid(why.into()));
     }
 
     /// Proposes the command for a request. `user` is set if the sender's rights must be checked.
@@ -246,7 +254,8 @@ impl Coordinator {
             self.propose(&command, Origin::Report(server));
         }
         let ended = ended.unwrap_or_default();
-        let is_behind = known < self.state.list_version();
+        // An unpublished list follows with an order.
+        let is_behind = known < self.state.list_version() && self.leader.publisher.is_current();
         let answer = match is_behind.then(|| self.list_changes(known)).flatten() {
             Some(changes) => Answer::HeardWithChanges { changes, lease_us, ended, over },
             None => {
@@ -342,6 +351,18 @@ impl Coordinator {
             true => self.reply(token, Answer::Noted),
             false => self.refuse(token, Refused::Unknown),
         }
+    }
+
+    /// Enlists a server with a mirror, unless it has diverged. Its first server list would make it free
+    /// the replicas of the masters that the rescue has lost (SAFETY 127).
+    fn enlist_after(&mut self, server: Enlisting, published: DecisionId) {
+        if !self.state.has_lost(published) || mutants::ENLIST_THE_DIVERGED.is_planted() {
+            return self.enlist(server);
+        }
+        tracing::error!(addresses = ?server.request.addresses, %published,
+            "a server has followed decisions that the rescue has lost, and is refused. Its data may be \
+             newer than the cluster's: stop the coordinators, start all servers, and rescue again");
+        self.reply(server.token, Answer::Diverged);
     }
 
     /// Enlists a server, once the previous owner of its directory is known to be gone.

@@ -4,6 +4,7 @@ use ramkeep_rpc::PeerPrincipal;
 use ramkeep_wire::coordinator::{
     Answer, ClusterStatus, Enlist, MappedTable, Once, RecoveryReport, Refused, Request, ServerState,
 };
+use ramkeep_wire::mirror::{DecisionId, MirrorProgress};
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply};
 use ramkeep_wire::{ClientLease, LogPosition, Party, ServerId};
 
@@ -162,6 +163,10 @@ pub fn done(command: &OrderCommand) -> OrderReply {
             OrderReply::Taken(recovered.iter().map(|tablet| Some(tablet.takeover)).collect())
         }
         OrderCommand::NextMove(_) => OrderReply::NextMove(None),
+        OrderCommand::Mirror(part) => OrderReply::Mirrored(MirrorProgress {
+            received: part.offset + part.bytes.len() as u64,
+            saved: DecisionId { era: part.lineage.era, slot: part.through.unwrap_or(0) },
+        }),
         _ => OrderReply::Done,
     }
 }

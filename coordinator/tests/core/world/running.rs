@@ -3,6 +3,7 @@
 use ramkeep_coordinator::{Coordinator, CoreOutput, DiskJob};
 use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::Request;
+use ramkeep_wire::order::OrderCommand;
 
 use super::*;
 
@@ -69,6 +70,11 @@ impl World {
                 assert_eq!(order.ballot, core.ballot());
                 match &mut self.mail {
                     Some(mail) => mail.push_back(Mail::Order(server, order)),
+                    // No test answers for a mirror, and decisions would wait for it.
+                    None if matches!(order.command, OrderCommand::Mirror(_)) => {
+                        let core = machine.core.as_mut().expect("it runs");
+                        core.handle_order_reply(now, server, &order.command, done(&order.command));
+                    }
                     None => machine.orders.push((server, order)),
                 }
             }

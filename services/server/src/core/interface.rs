@@ -38,6 +38,7 @@ pub const CONTROL_KINDS: &[Kind] = &[
     Kind::VoteRequest,
     Kind::Follow,
     Kind::QuotaSurvey,
+    Kind::MirrorRequest,
 ];
 
 /// The purpose of a connection. Its number is the `space` of the connection's id.
@@ -131,6 +132,8 @@ pub enum ServerOutput {
     StartReplay(RecoveryId, Box<Replayer>),
     /// Call [`DataPlane::pump`](super::DataPlane::pump).
     Pump,
+    /// Call [`ServerCore::take_mirror_write`](super::ServerCore::take_mirror_write).
+    SaveMirror,
     /// The leader has received the notice that the server leaves, or no coordinator answers.
     Left,
     /// The server has ended. This is the last output.
@@ -146,6 +149,15 @@ pub enum ServerEnd {
     /// The coordinator refused the enlistment.
     #[error("the coordinator refuses this server: {0}")]
     Refused(Refused),
+    /// A rescue has lost a decision on which this server has acted.
+    #[error(
+        "the coordinators were rescued without this server, which has followed decisions that they \
+         lack. It may hold newer data than the cluster, so it stays out, and its directory is unchanged. \
+         To save that data, stop the coordinators, start all servers, and run `ramkeep coordinator \
+         rescue` again, with --ask if their addresses have changed. To give it up, start this server \
+         with an empty directory"
+    )]
+    Diverged,
     /// The coordinator's answer does not match the request.
     #[error("the coordinator neither accepted nor refused the enlistment: check its version")]
     UnexpectedAnswer,

@@ -7,6 +7,7 @@ use ramkeep_backup::{Backup, FrameStore, FramesError};
 use ramkeep_master::core::{Master, MasterConfig};
 use ramkeep_wire::Micros;
 use ramkeep_wire::coordinator::{Answer, Enlist, Refused, Request, Response};
+use ramkeep_wire::mirror::DecisionId;
 
 use super::enlisted::Enlisted;
 use super::interface::{Outbox, RequestPurpose, ServerConfig, ServerEnd, SharedBackup};
@@ -24,7 +25,7 @@ const ELECTION_GRACE: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Joining {
     /// The request; `None` once it is sent.
-    request: Option<Box<Enlist>>,
+    request: Option<Box<Request>>,
     next_check: Micros,
     /// The reasons for waiting that were logged.
     logged: Vec<String>,
@@ -36,6 +37,7 @@ impl Joining {
         backup: Option<&Backup<S>>,
         addresses: Vec<String>,
         name: Option<&str>,
+        published: DecisionId,
     ) -> Self {
         let request = Enlist {
             nonce: config.nonce,
@@ -47,15 +49,19 @@ impl Joining {
             memory: config.memory,
             name: name.map(str::to_owned),
         };
+        // Only a cluster of version 16 gives a server a mirror.
+        let request = match published == DecisionId::default() {
+            true => Request::Enlist(request),
+            false => Request::EnlistAfter { request, published },
+        };
         Self { request: Some(Box::new(request)), next_check: Micros(0), logged: Vec::new() }
     }
 
     /// Sends the request, and logs each reason for waiting once.
     pub(super) fn handle_tick(&mut self, now: Micros, outbox: &mut Outbox) {
         if let Some(request) = self.request.take() {
-            let request = Request::Enlist(*request);
             // Cannot fail: this is the first request in the queue.
-            let _ = outbox.leader.ask(now, RequestPurpose::Enlistment, request, None);
+            let _ = outbox.leader.ask(now, RequestPurpose::Enlistment, *request, None);
             self.next_check = now + ELECTION_GRACE;
         }
         if now < self.next_check {
@@ -93,6 +99,7 @@ pub(super) fn adopt<S: FrameStore, C: LinkCarrier>(
         // The server was enlisted, but was declared crashed before the answer reached it.
         Answer::Refused(Refused::Crashed) => return Err(ServerEnd::Crashed),
         Answer::Refused(refused) => return Err(ServerEnd::Refused(refused.clone())),
+        Answer::Diverged => return Err(ServerEnd::Diverged),
         _ => return Err(ServerEnd::UnexpectedAnswer),
     };
     if let Some(backup) = &backup {

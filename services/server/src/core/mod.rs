@@ -22,6 +22,7 @@ mod fetching;
 mod interface;
 mod joining;
 mod links;
+mod mirror;
 mod orders;
 mod plane;
 mod prober;
@@ -41,6 +42,7 @@ pub use interface::{
     ServerConfig, ServerEnd, ServerOutput,
 };
 pub use links::{BackupLink, BackupLinks, LinkCarrier, LinkTable};
+pub use mirror::MirrorWrite;
 pub use plane::DataPlane;
 pub use prober::{ProbeStep, Prober};
 pub use server::ServerCore;

@@ -58,6 +58,11 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         envelope: &Envelope<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
+        let header = &envelope.header;
+        // After a loss of the coordinators, a server that restarts gets no id until they are rescued.
+        if header.kind == Kind::MirrorRequest {
+            return self.handle_mirror_request(envelope, out);
+        }
         let leader_ballot = self.outbox.leader.conversation().peers().ballot();
         let enlisted = match &mut self.phase {
             // This process has no id yet. The sender will retry.
@@ -67,7 +72,6 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
             ServerPhase::Ended(_) => return Err(Refusal::Stopping),
             ServerPhase::Enlisted(enlisted) => enlisted,
         };
-        let header = &envelope.header;
         match header.kind {
             Kind::Probe => envelope::append(out, header.reply(Kind::ProbeReply), &[]),
             Kind::StatusRequest => {
@@ -83,16 +87,13 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
                 envelope::append(out, header, &postcards::encode(&response));
             }
             Kind::Order => {
-                let order = postcards::decode(envelope.payload);
-                let mut order: Order =
-                    order.map_err(|error| Refusal::Malformed(error.to_string()))?;
-                if let OrderCommand::ChangeServers(changes) = &order.command
-                    && let Some(list) = changes.applied_to(&enlisted.list)
-                {
-                    order.command = OrderCommand::UpdateServers(list);
-                }
-                enlisted.check_order(leader_ballot, &order)?;
-                let reply = postcards::encode(&enlisted.handle_order(now, leader_ballot, order));
+                let order = enlisted.read_order(leader_ballot, envelope)?;
+                let reply = match (enlisted.obey(leader_ballot, order.ballot), &order.command) {
+                    (Err(known), _) => OrderReply::StaleBallot(known),
+                    (Ok(()), OrderCommand::Mirror(part)) => self.handle_mirror_part(part),
+                    (Ok(()), _) => enlisted.handle_order(now, order),
+                };
+                let reply = postcards::encode(&reply);
                 envelope::append(out, header.reply(Kind::OrderReply), &reply);
             }
             Kind::Extract => {
@@ -124,9 +125,34 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
         self.finish_input(now);
         Ok(())
     }
+
+    fn handle_mirror_request(
+        &self,
+        envelope: &Envelope<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Refusal> {
+        let offset = postcards::decode(envelope.payload);
+        let offset = offset.map_err(|error| Refusal::Malformed(error.to_string()))?;
+        let report = postcards::encode(&self.mirror_report(offset));
+        envelope::append(out, envelope.header.reply(Kind::MirrorResponse), &report);
+        Ok(())
+    }
 }
 
 impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
+    /// Decodes and checks an order. Changes of the server list become the whole list.
+    fn read_order(&self, leader_ballot: Ballot, envelope: &Envelope<'_>) -> Result<Order, Refusal> {
+        let order = postcards::decode(envelope.payload);
+        let mut order: Order = order.map_err(|error| Refusal::Malformed(error.to_string()))?;
+        if let OrderCommand::ChangeServers(changes) = &order.command
+            && let Some(list) = changes.applied_to(&self.list)
+        {
+            order.command = OrderCommand::UpdateServers(list);
+        }
+        self.check_order(leader_ballot, &order)?;
+        Ok(order)
+    }
+
     /// Refuses an impossibly high ballot or list version, which would lock out every real leader.
     fn check_order(&self, leader_ballot: Ballot, order: &Order) -> Result<(), Refusal> {
         let known = self.ballot.max(leader_ballot).round;
@@ -143,13 +169,18 @@ impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
         Err(Refusal::Malformed(why.into()))
     }
 
-    /// Carries out an order. `leader_ballot` is the ballot of the leader that answered last.
-    fn handle_order(&mut self, now: Micros, leader_ballot: Ballot, order: Order) -> OrderReply {
+    /// Adopts the ballot of an order, or returns a higher one that is known. `leader_ballot` is the
+    /// ballot of the leader that answered last.
+    fn obey(&mut self, leader_ballot: Ballot, ballot: Ballot) -> Result<(), Ballot> {
         self.ballot = self.ballot.max(leader_ballot);
-        if order.ballot < self.ballot && !mutants::OBEY_OLD_BALLOTS.is_planted() {
-            return OrderReply::StaleBallot(self.ballot);
+        if ballot < self.ballot && !mutants::OBEY_OLD_BALLOTS.is_planted() {
+            return Err(self.ballot);
         }
-        self.ballot = self.ballot.max(order.ballot);
+        self.ballot = self.ballot.max(ballot);
+        Ok(())
+    }
+
+    fn handle_order(&mut self, now: Micros, order: Order) -> OrderReply {
         self.idle_until = None;
         if let OrderCommand::UpdateServers(list) = &order.command {
             self.take_list(list);
@@ -288,6 +319,7 @@ fn without_a_master(command: &OrderCommand) -> OrderReply {
         | OrderCommand::Weigh(_)
         | OrderCommand::OfferExcept { .. }
         | OrderCommand::OfferAdopted
+        | OrderCommand::Mirror(_)
         | OrderCommand::ChangeServers(_) => OrderReply::NotReady,
         OrderCommand::Recover(_)
         | OrderCommand::RecoverEstimated(..)

@@ -11,6 +11,8 @@ use ramkeep_rpc::{Identity, PeerPrincipal, Wake};
 use ramkeep_wire::coordinator::{Answer, ServerEntry, ServerList};
 use ramkeep_wire::envelope::Envelope;
 use ramkeep_wire::hello::Refusal;
+use ramkeep_wire::mirror::{MirrorPart, MirrorReport};
+use ramkeep_wire::order::OrderReply;
 use ramkeep_wire::{ClusterId, ListVersion, Micros, Party, ServerId};
 
 use super::data::DataConnection;
@@ -20,6 +22,7 @@ use super::interface::{
 };
 use super::joining::{self, Joining};
 use super::links::LinkCarrier;
+use super::mirror::{Mirror, MirrorWrite};
 use super::plane::DataPlane;
 
 /// The phases of a server's lifecycle.
@@ -43,6 +46,7 @@ pub struct ServerCore<S, C> {
     backup: Option<SharedBackup<S>>,
     pub(super) phase: ServerPhase<S, C>,
     pub(super) outbox: Outbox,
+    mirror: Mirror,
     /// The resident memory of this process, in bytes.
     resident: u64,
     /// The version of the last server list that was given to `identity`.
@@ -70,18 +74,67 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
             identity,
             backup,
             phase: ServerPhase::NotStarted,
+            mirror: Mirror::default(),
             resident: 0,
             known: ListVersion(0),
             reported_foreign: None,
         }
     }
 
+    /// Gives a new server the contents of its mirror's file. New frames void them, because they may
+    /// join any cluster.
+    #[must_use]
+    pub fn with_mirror(mut self, file: &[u8]) -> Self {
+        if self.backup.as_ref().is_some_and(|backup| backup.lock().cluster().is_some()) {
+            self.mirror = Mirror::from_file(file);
+        }
+        self
+    }
+
+    /// The next change of the mirror's file, after [`ServerOutput::SaveMirror`]. Report its result before
+    /// asking again.
+    pub fn take_mirror_write(&mut self) -> Option<MirrorWrite> {
+        self.mirror.take_write()
+    }
+
+    /// Reports that a change of the mirror's file is synced, or has failed.
+    pub fn handle_mirror_written(&mut self, write: &MirrorWrite, is_ok: bool) {
+        self.mirror.handle_written(write, is_ok);
+    }
+
+    /// What this server tells a rescue, with the page of its mirror at `offset`. It needs no id for that.
+    #[must_use]
+    pub fn mirror_report(&self, offset: u64) -> MirrorReport {
+        MirrorReport {
+            server: self.me().or_else(|| self.backup.as_ref()?.lock().replaces()),
+            list: self.list().map(|list| list.version).unwrap_or_default(),
+            published: self.mirror.published(),
+            bytes: self.mirror.page(offset).to_vec(),
+        }
+    }
+
+    /// Takes a part of the mirror from the current leader. A server that has diverged from it ends.
+    pub(super) fn handle_mirror_part(&mut self, part: &MirrorPart) -> OrderReply {
+        let Ok(progress) = self.mirror.handle_part(part) else {
+            if let Some(master) = self.master() {
+                master.fence();
+            }
+            self.end(ServerEnd::Diverged);
+            return OrderReply::NotReady;
+        };
+        if self.mirror.is_dirty() {
+            self.outbox.outputs.push_back(ServerOutput::SaveMirror);
+        }
+        OrderReply::Mirrored(progress)
+    }
+
     /// Starts to enlist, with the addresses at which this process listens. The first is for
     /// clients.
     pub fn start(&mut self, now: Micros, addresses: Vec<String>) {
         let backup = self.backup.as_ref().map(|backup| backup.lock());
-        let joining =
-            Joining::new(&self.config, backup.as_deref(), addresses, self.identity.name());
+        let name = self.identity.name();
+        let published = self.mirror.published();
+        let joining = Joining::new(&self.config, backup.as_deref(), addresses, name, published);
         drop(backup);
         self.phase = ServerPhase::Joining(joining);
         self.handle_tick(now);

@@ -7,6 +7,7 @@
 
 mod cleaning;
 mod memory;
+mod mirroring;
 mod pauses;
 mod populating;
 mod ports;

@@ -24,7 +24,7 @@ use tokio::sync::{SetOnce, mpsc};
 use super::pauses::PausedConnections;
 use super::stalls::Stalls;
 use super::threads::{Background, ParkedThreads};
-use super::{cleaning, memory, populating, standing_by};
+use super::{cleaning, memory, mirroring, populating, standing_by};
 use crate::core::{
     DataConnection, DataPlane, LinkCarrier, OutboundPurpose, RECONNECT_DELAY, ServerConfig,
     ServerCore, ServerEnd, ServerOutput,
@@ -66,7 +66,7 @@ pub enum StartError {
 /// A server process, shared by its workers, its connections and its timer.
 pub struct ServerShell {
     me: Weak<Self>,
-    core: Mutex<ServerCore<MappedStore, Link>>,
+    pub(super) core: Mutex<ServerCore<MappedStore, Link>>,
     /// Set at enlistment, if the server has a master.
     plane: OnceLock<Arc<DataPlane<Link>>>,
     pub(super) backup: Option<BackupService>,
@@ -81,6 +81,8 @@ pub struct ServerShell {
     pub(super) populating: Arc<ParkedThreads>,
     /// The thread of a standby.
     standing_by: Arc<ParkedThreads>,
+    /// The thread that saves the mirror.
+    pub(super) mirroring: Arc<ParkedThreads>,
     pub(super) paused: Arc<PausedConnections>,
     pub(super) stalls: Stalls,
     prefault: bool,
@@ -136,7 +138,9 @@ impl ServerShell {
             restart_grace: ramkeep_wire::standby::RESTART_GRACE,
         };
         let shared = backup.as_ref().map(BackupService::core);
-        let core = ServerCore::new(config, identity.clone(), shared);
+        let mirror = backup.as_ref().map(|backup| mirroring::read(backup.directory()));
+        let core = ServerCore::new(config, identity.clone(), shared)
+            .with_mirror(&mirror.unwrap_or_default());
         Ok(Arc::new_cyclic(|me| Self {
             me: me.clone(),
             core: Mutex::new(core),
@@ -152,6 +156,7 @@ impl ServerShell {
             idle_threads: Arc::default(),
             populating: Arc::default(),
             standing_by: Arc::default(),
+            mirroring: Arc::default(),
             prefault: options.prefault,
             timer: Wake::new(),
             sleeps_until: AtomicU64::new(0),
@@ -311,11 +316,13 @@ impl ServerShell {
                 if let Some(plane) = core.plane() {
                     self.begin(plane);
                 }
+                me.start_mirroring();
                 // The core emits `Adopt` only once.
                 drop(self.joined.set(server));
             }
             ServerOutput::StartReplay(id, replayer) => me.start_replay(id, *replayer),
             ServerOutput::Pump => return true,
+            ServerOutput::SaveMirror => self.mirroring.unpark(),
             ServerOutput::Left => drop(self.left.set(())),
             ServerOutput::End(end) => {
                 drop(self.left.set(()));

@@ -214,6 +214,7 @@ impl Stage {
                 }
                 ServerOutput::StartReplay(..) | ServerOutput::Left => {}
                 ServerOutput::End(end) => self.ends.push(end),
+                ServerOutput::SaveMirror => panic!("the stage sends no mirror"),
             }
         }
     }

@@ -1,0 +1,128 @@
+//! Describes a rescue and its losses.
+
+use ramkeep_coordinator::rescue::{Rescue, lost};
+use ramkeep_coordinator::shell::rescue::Prepared;
+use ramkeep_coordinator::state::State;
+use ramkeep_wire::ProtocolVersion;
+use serde_json::json;
+
+/// Describes a rescue as text.
+pub(super) fn text(prepared: &Prepared, done: bool) -> String {
+    let rescue = &prepared.rescue;
+    let members = rescue.snapshot.group.members.iter();
+    let members: Vec<_> = members.map(|m| format!("{} at {}", m.id, m.address)).collect();
+    let others = lost(&rescue.was, prepared.survivor);
+    let others: Vec<_> = others.iter().map(|(id, at)| format!("{} at {at}", id.0)).collect();
+    let mut lines = vec![format!(
+        "cluster {}: coordinator {} knows slot {}",
+        rescue.cluster, prepared.survivor.0, rescue.survivor_slot
+    )];
+    if let Some(source) = &rescue.source {
+        lines.push(format!("taken from the server at {source}: the decisions that it has kept"));
+    }
+    lines.push(format!(
+        "the new group begins at slot {}, with {} servers and {} tables",
+        rescue.slot,
+        rescue.servers,
+        rescue.tables.len()
+    ));
+    lines.push(format!("given up for good: coordinators {}", others.join(", ")));
+    if rescue.taken > 0 {
+        lines.push(format!(
+            "treated as decided: the last {} slots, which this coordinator had accepted",
+            rescue.taken
+        ));
+    }
+    if !rescue.holes.is_empty() {
+        let holes: Vec<_> = rescue.holes.iter().map(u64::to_string).collect();
+        lines.push(format!("left out: the commands in slots {}", holes.join(", ")));
+    }
+    match State::from_bytes(&rescue.snapshot.state, ProtocolVersion::NEWEST) {
+        Ok(state) if state.cluster_version() < ProtocolVersion::V16 => {
+            lines.extend(losses_without_mirrors(rescue, &state));
+        }
+        _ => lines.push(losses(rescue)),
+    }
+    lines.push(format!("the group from now on: {}", members.join(", ")));
+    if done {
+        lines.push(
+            "done: start these with their directories, and servers and clients with their addresses; the \
+             directories of the others can no longer be used"
+                .to_owned(),
+        );
+    }
+    lines.join("\n")
+}
+
+/// Only a server that has not answered can know of a later decision.
+fn losses(rescue: &Rescue) -> String {
+    if rescue.silent.is_empty() {
+        return "lost: nothing that the servers have acted on, because all of them have answered"
+            .to_owned();
+    }
+    let silent = rescue.silent.iter().map(|(server, at)| format!("server {server} at {at}"));
+    format!(
+        "no answer from {}. Start what you can before the rescue: a server answers without \
+         coordinators, and --ask names new addresses\n\
+         lost: all that only these servers know of the decisions after slot {}. A server that knows of \
+         any will refuse to join, and keep its directory for another rescue",
+        Vec::from_iter(silent).join(", "),
+        rescue.slot
+    )
+}
+
+/// The losses below cluster version 16, where servers keep no decisions.
+fn losses_without_mirrors(rescue: &Rescue, state: &State) -> Vec<String> {
+    let mut lines = vec![format!(
+        "lost: all that they decided without this coordinator after slot {}: tables made or dropped, servers \
+         that joined or were found dead, changes of backups, recoveries. A server that joined since has \
+         to join again; if a master dies whose backups changed since, its last writes may be lost",
+        rescue.slot
+    )];
+    for doubted in state.moves().doubted() {
+        lines.push(format!(
+            "in doubt: whether move {} gave tablets of server {} to server {}. Keep at least one of the two \
+             running until the new group has asked it; otherwise objects of these tablets may be old or lost",
+            doubted.id, doubted.from, doubted.to
+        ));
+    }
+    if state.moves().searches_after().is_some() {
+        lines.push(
+            "keep the servers running: the new group asks them for the moves that this coordinator has missed. If \
+             both servers of such a move have stopped, or its target started after this coordinator last followed \
+             the leader, objects of its tablets may be old or lost"
+                .to_owned(),
+        );
+    }
+    lines.push(format!(
+        "the cluster is at version {}: if `ramkeep upgrade finish` had run, start the servers and run this \
+         again, because they have kept that decision. Start no older binary",
+        state.cluster_version()
+    ));
+    lines
+}
+
+/// Describes a rescue as JSON.
+pub(super) fn json(prepared: &Prepared, done: bool) -> serde_json::Value {
+    let rescue = &prepared.rescue;
+    let lost = lost(&rescue.was, prepared.survivor);
+    json!({
+        "cluster": rescue.cluster.to_string(),
+        "coordinator": prepared.survivor.0,
+        "slot": rescue.slot,
+        "coordinator_slot": rescue.survivor_slot,
+        "taken_from": rescue.source,
+        "silent_servers": rescue.silent.iter().map(|(id, address)| json!({ "id": id.0, "address": address }))
+            .collect::<Vec<_>>(),
+        "taken_for_decided": rescue.taken,
+        "lost_slots": rescue.holes,
+        "servers": rescue.servers,
+        "tables": rescue.tables,
+        "lost_coordinators": lost.iter().map(|(id, address)| json!({ "id": id.0, "address": address }))
+            .collect::<Vec<_>>(),
+        "group": rescue.snapshot.group.members.iter()
+            .map(|member| json!({ "id": member.id.0, "address": member.address }))
+            .collect::<Vec<_>>(),
+        "done": done,
+    })
+}
