@@ -16,6 +16,7 @@ pub mod faults;
 pub mod history;
 pub mod inspect;
 pub mod lifetimes;
+mod mirror_file;
 pub mod network;
 pub mod node;
 pub mod promise;

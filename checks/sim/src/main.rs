@@ -14,7 +14,7 @@ use sim::check::redis::RedisCounts;
 use sim::check::waits::WaitCounts;
 use sim::crash_points::CrashPoint;
 use sim::faults::{CutKind, Fault, VictimRole};
-use sim::run::{Options, PowerCounts, RunReport, StandbyCounts, run};
+use sim::run::{Options, PowerCounts, RescueCounts, RunReport, StandbyCounts, run};
 use sim::scenarios::{self, Scenario};
 use sim::trace::Lines;
 
@@ -73,6 +73,9 @@ struct Arguments {
     /// Three or four hosts have one or two servers each, writes may be degraded, and whole hosts fail.
     #[arg(long, conflicts_with_all = ["liar", "network"])]
     machines: bool,
+    /// In each seed a coordinator is away, the others are lost, and the cluster is rescued from the first.
+    #[arg(long, conflicts_with_all = ["mixed", "power", "network"])]
+    rescue: bool,
     /// Each seed chooses which of --snapshots, --moves, --transactions, --fronts and --power it has too.
     #[arg(long, conflicts_with_all = ["crash_at", "liar", "mixed"])]
     drawn: bool,
@@ -229,6 +232,7 @@ fn options(arguments: &Arguments, seed: u64) -> Options {
         network: arguments.network,
         standbys: arguments.standbys,
         machines: arguments.machines,
+        rescue: arguments.rescue,
         lines: lines(arguments),
     };
     match arguments.drawn {
@@ -268,6 +272,7 @@ struct Totals {
     redis: RedisCounts,
     power: PowerCounts,
     standbys: StandbyCounts,
+    rescue: RescueCounts,
     degraded: usize,
     cuts: BTreeMap<CutKind, CutTotals>,
     faults: BTreeMap<Fault, u32>,
@@ -301,6 +306,7 @@ impl Totals {
         self.redis.add(&report.redis);
         self.power.add(&report.power);
         self.standbys.add(&report.standbys);
+        self.rescue.add(report.rescue);
         self.degraded += usize::from(report.was_degraded);
         if let Some(cut) = report.cut {
             let totals = self.cuts.entry(cut.kind).or_default();
@@ -393,6 +399,9 @@ impl Totals {
         }
         if self.standbys != StandbyCounts::default() {
             println!("standbys: {}", self.standbys);
+        }
+        if self.rescue.rescues > 0 {
+            println!("rescues: {}", self.rescue);
         }
         if self.degraded > 0 {
             println!("degraded: {} seeds", self.degraded);

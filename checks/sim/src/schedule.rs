@@ -79,6 +79,8 @@ pub enum DriverStep {
     FailOver,
     /// Makes a whole host fail.
     LoseHost,
+    /// Takes a step towards a rescue.
+    Rescue,
     /// Disturbs the takeover or the adoption on this machine.
     Adoption(usize),
 }

@@ -71,12 +71,17 @@ fn a_cluster_is_upgraded_under_faults() {
 
 #[test]
 fn a_cluster_of_version_13_is_upgraded_under_faults_and_transactions() {
-    assert_upgrades_from(13, &[1_001, 1_003, 1_005, 1_009]);
+    assert_upgrades_from(13, &[1_001, 1_005, 1_009, 1_013]);
 }
 
 #[test]
 fn a_cluster_of_version_14_is_upgraded_under_faults_and_transactions() {
     assert_upgrades_from(14, &[1_002, 1_006, 1_010, 1_014]);
+}
+
+#[test]
+fn a_cluster_of_version_15_is_upgraded_under_faults_and_transactions() {
+    assert_upgrades_from(15, &[1_003, 1_007, 1_011, 1_015]);
 }
 
 fn assert_upgrades_from(version: u16, seeds: &[u64]) {
@@ -261,4 +266,13 @@ fn a_relief_that_does_not_fit_is_retried_with_less() {
 #[test]
 fn a_lock_whose_tablet_stays_down_is_no_finding() {
     run_clean(Options { waits: true, standbys: true, ..Options::of(1163) }.with_drawn_switches());
+}
+
+#[test]
+fn seeds_with_a_rescue_take_missed_decisions_from_mirrors_and_give_the_same_bytes_twice() {
+    let options = |seed| Options { rescue: true, moves: true, standbys: true, ..Options::of(seed) };
+    let mut runs = (0..20).map(options).map(|options| (options, run_clean(options)));
+    let eventful = runs.find(|(_, report)| report.rescue.missed > 0);
+    let (options, report) = eventful.expect("no survivor has missed a decision");
+    assert_eq!(report.trace, run_clean(options).trace);
 }

@@ -69,6 +69,12 @@ impl Faults {
         });
     }
 
+    /// Whether no coordinator lacks what it has lost with its disk.
+    pub(crate) fn has_whole_group(&mut self, world: &World) -> bool {
+        self.record_admitted(world);
+        self.wiped.is_empty()
+    }
+
     /// At most once a run, so that an idle process still knows the addresses of other coordinators.
     pub(super) fn replace_coordinator(&mut self, world: &mut World) -> Option<()> {
         if self.done.contains_key(&Fault::ReplaceCoordinator) {

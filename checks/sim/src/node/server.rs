@@ -30,6 +30,7 @@ use super::standing_by::StandingBy;
 use super::{FrameDisk, Liar, Lie};
 use crate::connections::{CarrierQueue, ConnectionEvent, Connections, OutboundCarrier};
 use crate::context::{Context, delivered};
+use crate::mirror_file::{MIRROR_SYNCS, MirrorFile};
 use crate::network::{ConnectionId, NetEvent};
 use crate::rng::Rng;
 use crate::watch::ServerWatch;
@@ -98,6 +99,7 @@ pub struct ServerNode {
     copies: BTreeMap<ConnectionId, BackupConnection>,
     /// Set if the frames are on a disk.
     disk: Option<DiskWork>,
+    mirror: MirrorFile,
     is_sealing: bool,
     /// Whether it has begun to leave the cluster, and whether it has finished.
     is_leaving: bool,
@@ -111,12 +113,21 @@ pub struct ServerNode {
     sends_at: Option<Micros>,
     queued: CarrierQueue,
     stopped: bool,
+    has_diverged: bool,
     /// Set if the backup lies.
     liar: Option<Liar>,
     /// The servers whose answers to probes are ignored.
     falsely_reported: Vec<ServerId>,
     /// Observations for the checkers.
     pub watch: ServerWatch,
+}
+
+/// How long a write of the mirror takes.
+fn mirror_sync(seed: u64, paces: ServerPaces) -> Duration {
+    Duration::from_micros(match paces {
+        ServerPaces::Drawn => *Rng::new(seed).fork(10).choose(&MIRROR_SYNCS),
+        ServerPaces::Steady => MIRROR_SYNCS[0],
+    })
 }
 
 impl ServerNode {
@@ -164,6 +175,7 @@ impl ServerNode {
         }
         let identity = Identity::new(None).speaking(release);
         let standing_by = StandingBy::new(Rng::new(config.seed).fork(9), paces);
+        let mirror = MirrorFile::new(mirror_sync(config.seed, paces));
         let core = ServerCore::new(config, identity.clone(), backup);
         Self {
             address,
@@ -173,6 +185,7 @@ impl ServerNode {
             accepted: BTreeMap::new(),
             copies: BTreeMap::new(),
             disk: None,
+            mirror,
             is_sealing: false,
             is_leaving: false,
             has_left: false,
@@ -183,10 +196,38 @@ impl ServerNode {
             sends_at: None,
             queued: CarrierQueue::default(),
             stopped: false,
+            has_diverged: false,
             liar: None,
             falsely_reported: Vec::new(),
             watch: ServerWatch::default(),
         }
+    }
+
+    /// Gives a new process the file of its mirror. A release without mirrors leaves the file alone.
+    #[must_use]
+    pub fn with_mirror(mut self, file: Vec<u8>, release: ProtocolVersion) -> Self {
+        if release >= ProtocolVersion::V16 {
+            self.core = self.core.with_mirror(&file);
+        }
+        self.mirror.synced = file;
+        self
+    }
+
+    /// The file of its mirror that a kill leaves.
+    #[must_use]
+    pub fn mirror_file(&self) -> &[u8] {
+        &self.mirror.synced
+    }
+
+    /// From now on no write of its mirror ends.
+    pub fn hang_mirror_file(&mut self) {
+        self.mirror.takes = Duration::from_secs(3_600);
+    }
+
+    /// Whether it has ended because a rescue has lost a decision that it knows.
+    #[must_use]
+    pub fn has_diverged(&self) -> bool {
+        self.has_diverged
     }
 
     /// Tells a new process that its frames are on this disk.
@@ -292,7 +333,8 @@ impl ServerNode {
     pub(super) fn next_timeout(&self) -> Option<Micros> {
         let connections = self.connections.next_timeout();
         let replays = (!self.replays.replayers.is_empty()).then_some(self.replays.next);
-        let threads = [replays, self.cleaning.next, self.standing_by.next];
+        let threads =
+            [replays, self.cleaning.next, self.standing_by.next, self.mirror.next_timeout()];
         let all = [self.core.next_timeout(), connections, self.sends_at];
         let next = all.into_iter().chain(threads).flatten().min().filter(|_| !self.stopped);
         let disk = self.disk.as_ref().and_then(DiskWork::next_timeout);
@@ -491,6 +533,7 @@ impl ServerNode {
             }
             self.connections.perform(context, action);
         }
+        self.mirror.act(context.now, &mut self.core);
         self.release(context);
         self.work_disk(context);
     }
@@ -542,6 +585,8 @@ impl ServerNode {
                         self.replays.replayers.push((id, replayer));
                     }
                 }
+                // The file is looked after at the end of each input.
+                ServerOutput::SaveMirror => {}
                 ServerOutput::Left => self.has_left = true,
                 ServerOutput::Pump => {
                     let plane = self.core.plane().expect("a master is pumped");
@@ -552,6 +597,7 @@ impl ServerNode {
                     context.log(format_args!("{:?} ends: {end}", self.server()));
                     self.connections.stop(context);
                     self.stopped = true;
+                    self.has_diverged = matches!(end, ServerEnd::Diverged);
                 }
             }
         }

@@ -10,6 +10,7 @@ mod network;
 mod operator;
 mod power;
 mod quiet;
+mod rescue;
 mod room;
 mod setup;
 mod snapshots;
@@ -21,6 +22,8 @@ use self::fronts::RunFronts;
 use self::moves::RunMoves;
 pub use self::power::PowerCounts;
 use self::power::PowerPlan;
+pub use self::rescue::RescueCounts;
+use self::rescue::RunRescue;
 pub use self::setup::{FRAMES, SEGMENTS, settings};
 use self::snapshots::RunSnapshots;
 use self::standbys::RunStandbys;
@@ -81,6 +84,8 @@ pub struct Options {
     pub standbys: bool,
     /// Three or four hosts have one or two servers each, writes may be degraded, and whole hosts fail.
     pub machines: bool,
+    /// A coordinator is away, the others are lost, and the cluster is rescued from the first.
+    pub rescue: bool,
     /// How much of the trace is kept as text.
     pub lines: Lines,
 }
@@ -104,6 +109,7 @@ impl Options {
             network: false,
             standbys: false,
             machines: false,
+            rescue: false,
             lines: Lines::No,
         }
     }
@@ -116,7 +122,7 @@ impl Options {
         self.moves |= rng.percent(DRAWN_PERCENT);
         self.transactions |= rng.percent(DRAWN_PERCENT);
         self.fronts |= rng.percent(DRAWN_PERCENT);
-        self.power |= rng.percent(DRAWN_PERCENT) && !self.network;
+        self.power |= rng.percent(DRAWN_PERCENT) && !self.network && !self.rescue;
         self
     }
 }
@@ -181,6 +187,8 @@ pub struct RunReport {
     pub standbys: StandbyCounts,
     /// Whether a head with a single backup was recorded, while that sufficed for writes.
     pub was_degraded: bool,
+    /// What the rescue has found.
+    pub rescue: RescueCounts,
     /// The last lines of the trace, if kept.
     pub lines: Vec<String>,
 }
@@ -223,6 +231,7 @@ struct Run {
     moves: Option<RunMoves>,
     fronts: Option<RunFronts>,
     standbys: Option<RunStandbys>,
+    rescue: Option<RunRescue>,
     /// Only coordinators are harmed: no operation of a client may fail.
     group_only: bool,
     /// Losses may exceed the promise. The cluster may refuse lost data, but never invent data.
@@ -280,6 +289,7 @@ impl Run {
 
     fn act(&mut self, step: DriverStep) -> bool {
         let now = self.world.events.now();
+        self.check_no_server_diverged();
         match step {
             DriverStep::Fault if !self.quiet => {
                 faults::restart_stopped(&mut self.world);
@@ -315,15 +325,11 @@ impl Run {
                     self.world.schedule(now + upgrade.next_gap(), DriverStep::Upgrade);
                 }
             }
-            DriverStep::Quiet => {
-                self.quiet = true;
-                self.quiet_since = now;
-                faults::end(&mut self.world);
-                self.group_must_work();
-                self.stop_snapshots();
-                self.stop_fronts();
-                self.world.schedule(now + POLL, DriverStep::Health);
-            }
+            DriverStep::Quiet => match self.finish_rescue() {
+                Some(delay) => self.world.schedule(now + delay, DriverStep::Quiet),
+                None => self.end_faults(now),
+            },
+            DriverStep::Rescue => self.step_rescue(),
             DriverStep::Fronts if !self.quiet => self.strike_front(),
             DriverStep::FailOver if !self.quiet => self.fail_over(),
             DriverStep::Adoption(machine) if !self.quiet => self.disturb_adoption(machine),
@@ -335,6 +341,16 @@ impl Run {
             _ => {}
         }
         false
+    }
+
+    fn end_faults(&mut self, now: Micros) {
+        self.quiet = true;
+        self.quiet_since = now;
+        faults::end(&mut self.world);
+        self.group_must_work();
+        self.stop_snapshots();
+        self.stop_fronts();
+        self.world.schedule(now + POLL, DriverStep::Health);
     }
 
     fn await_rare_fault(&mut self, now: Micros) {

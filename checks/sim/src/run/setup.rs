@@ -13,6 +13,7 @@ use ramkeep_wire::coordinator::{Roles, Settings};
 use super::clients::RunClients;
 use super::moves::RunMoves;
 use super::power::{PowerKind, PowerPlan};
+use super::rescue::{RESCUE_DURATION, RunRescue};
 use super::snapshots::RunSnapshots;
 use super::standbys::RunStandbys;
 use super::{Options, Run, RunReport};
@@ -72,18 +73,19 @@ fn draw_replicas(rng: &mut Rng, options: Options) -> u8 {
     // Draws from a fork do not shift the seed's other draws.
     match Rng::new(options.seed).fork(80).percent(4) {
         _ if options.machines => 2,
-        true => 0,
-        false => replicas,
+        // Without replicas, any loss goes beyond the promise, and may take all mirrors.
+        true if !options.rescue => 0,
+        _ => replicas,
     }
 }
 
 impl Run {
     pub(super) fn new(mut options: Options) -> Self {
         options.mixed |= Rng::new(options.seed).fork(85).percent(MIXED_PERCENT);
-        options.mixed &= !options.power;
+        options.mixed &= !options.power && !options.rescue;
         let mut rng = Rng::new(options.seed).fork(77);
         let replicas = draw_replicas(&mut rng, options);
-        let is_general = !options.power && !options.machines;
+        let is_general = !options.power && !options.machines && !options.rescue;
         let group_only = rng.percent(10) && is_general;
         let mut settings = settings(&mut rng, replicas);
         let mut power = options.power.then(|| PowerPlan::draw(options, &mut settings));
@@ -99,7 +101,7 @@ impl Run {
         let frames = if options.machines {
             super::hosts::add_hosts(&mut rng, &mut world, options.mixed)
         } else {
-            add_coordinators(&mut rng, &mut world, options.mixed);
+            add_coordinators(&mut rng, &mut world, options);
             // Where only coordinators may be harmed, no server is replaced.
             add_servers(&mut rng, &mut world, crowded, options.mixed && !group_only)
         };
@@ -131,6 +133,7 @@ impl Run {
             admins,
             moves,
             standbys,
+            rescue: RunRescue::draw(options),
             group_only,
             beyond,
             clients,
@@ -154,6 +157,7 @@ impl Run {
             moves: None,
             fronts: None,
             standbys: None,
+            rescue: None,
             group_only: false,
             beyond: false,
             quiet_since: Micros(0),
@@ -213,6 +217,13 @@ impl Run {
                 active + TAKEOVER_DURATION
             }
             false => active,
+        };
+        let active = match &mut self.rescue {
+            Some(plan) => {
+                self.world.schedule(start + calm + plan.first_delay(), DriverStep::Rescue);
+                active.max(RESCUE_DURATION)
+            }
+            None => active,
         };
         if options.machines {
             self.world.schedule(start + calm + chance.micros(0..1_000_000), DriverStep::LoseHost);
@@ -277,9 +288,10 @@ fn new_world(
     })
 }
 
-fn add_coordinators(rng: &mut Rng, world: &mut World, mixed: bool) {
+fn add_coordinators(rng: &mut Rng, world: &mut World, options: Options) {
     let group = *rng.choose(&[1, 3, 3, 3, 3, 3, 3, 5]);
-    if mixed {
+    let group = if options.rescue { group.max(3) } else { group };
+    if options.mixed {
         world.releases.begin_old(world.config.seed);
     }
     world.add_coordinators(group);

@@ -1,5 +1,7 @@
 //! Scenarios of small clusters that lose and restart whole machines.
 
+use std::time::Duration;
+
 use ramkeep_wire::KeyHash;
 use ramkeep_wire::coordinator::{Answer, Request};
 use ramkeep_wire::copies::{COLD_START_WAIT, REDUNDANCY_LEASE, Redundancy};
@@ -27,7 +29,7 @@ impl ScenarioStage {
         Ok(stage)
     }
 
-    fn takes(&mut self, objects: Objects) -> Played {
+    pub(super) fn takes(&mut self, objects: Objects) -> Played {
         ensure(self.write_objects(0..objects.count, objects.bytes)?, "all writes are acknowledged")
     }
 
@@ -296,10 +298,15 @@ pub(super) fn safety_76_standbys_take_over_a_machine_unless_status_has_warned(
     let (mut full, most) = fill_machines(usize::MAX, lines)?;
     let (mut stage, objects) = fill_machines(most.count, lines)?;
     stage.until_all_have_standbys()?;
-    stage.destroy(&[stage.leader()?, stage.backups[0], stage.backups[3]]);
+    // A machine without power is silent. If its ports refused, the next leader would scatter such small
+    // logs before the standbys have found it.
+    let lost = [stage.backups[0], stage.backups[3]];
+    lost.iter().for_each(|machine| stage.pause(*machine, Duration::from_secs(60)));
+    stage.destroy(&[stage.leader()?]);
     stage.until("two standbys take over", |stage| {
         stage.state().is_ok_and(|state| state.adoptions().count() == 2)
     })?;
+    stage.destroy(&lost);
     stage.serves_again(objects)?;
     stage.until_absorbed()?;
     let shortages = full.status()?.shortages;

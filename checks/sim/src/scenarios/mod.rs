@@ -21,6 +21,7 @@ mod promises;
 mod recovery;
 mod refusals;
 mod replication;
+mod rescue;
 mod snapshots;
 mod stage;
 mod standbys;
@@ -247,6 +248,12 @@ macro_rules! with_scenarios {
         machines::machine_a_restarted_server_gets_its_tablets_and_keeps_its_replicas,
         machines::machine_a_standby_takes_over_right_after_a_merge,
         machines::safety_76_standbys_take_over_a_machine_unless_status_has_warned,
+        rescue::safety_125_no_server_acts_on_a_decision_that_a_rescue_would_lose,
+        rescue::safety_125_a_silent_mirror_delays_the_cluster_once,
+        rescue::safety_126_a_rescue_continues_from_the_servers,
+        rescue::safety_126_a_rescue_reads_mirrors_from_disks,
+        rescue::safety_127_servers_refuse_a_rescue_that_has_missed_them,
+        rescue::safety_126_a_rescue_without_mirrors_stops_before_newer_servers,
     } };
 }
 

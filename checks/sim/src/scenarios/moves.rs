@@ -21,14 +21,14 @@ const CRASH_STRIDE: usize = 5;
 
 impl ScenarioStage {
     /// A master with some keys, and the machine of an empty one.
-    fn with_target(mut self) -> Result<(Self, usize), String> {
+    pub(super) fn with_target(mut self) -> Result<(Self, usize), String> {
         self.overwrite(KEYS, KEYS)?;
         self.write("x", "old")?;
         let target = self.add_master()?;
         Ok((self, target))
     }
 
-    fn is_frozen(&self) -> bool {
+    pub(super) fn is_frozen(&self) -> bool {
         let master = self.world.master(self.master);
         let all = (KeyHash(0), KeyHash(u64::MAX));
         master.is_some_and(|master| master.store().tablets().is_frozen(self.table(), all.0, all.1))
@@ -43,7 +43,7 @@ impl ScenarioStage {
         Ok(id)
     }
 
-    fn has_all_keys(&mut self) -> Played {
+    pub(super) fn has_all_keys(&mut self) -> Played {
         (0..KEYS).try_for_each(|key| self.reads(&format!("k{key}"), &"x".repeat(800)))
     }
 }
@@ -247,7 +247,7 @@ pub(super) fn safety_63_a_rescue_finds_the_end_of_a_move(lines: Lines) -> Played
 /// The survivor misses the end of a move. So does one master, and one crashes: 0 is the source, 1 the
 /// target, and 2 neither.
 fn rescue_after_a_move(commits: bool, deaf: usize, victim: usize, lines: Lines) -> Played {
-    let (mut stage, target) = ScenarioStage::with_group(3, 3, lines)?.with_target()?;
+    let (mut stage, target) = ScenarioStage::without_mirrors(3, lines)?.with_target()?;
     let masters = [stage.master, target];
     let leader = stage.leader()?;
     let mut others =
@@ -275,7 +275,7 @@ fn rescue_after_a_move(commits: bool, deaf: usize, victim: usize, lines: Lines) 
     for machine in others.iter().chain([&leader]).chain(masters.get(victim)) {
         stage.kill(*machine);
     }
-    stage.world.rescue(survivor)?;
+    stage.world.rescue(survivor, &[])?;
     stage.until_closed(id)?;
     stage.until("the write is answered", ScenarioStage::idle)?;
     stage.reads("x", "new")?;
@@ -343,7 +343,7 @@ pub(super) fn safety_63_a_rescue_finds_the_moves_that_its_coordinator_has_missed
 /// The table moves on twice while a coordinator is down. Then the others are lost, with the master at the
 /// index `victim`, if there is one.
 fn rescue_after_missed_moves(victim: usize, lines: Lines) -> Played {
-    let (mut stage, second) = ScenarioStage::with_group(3, 3, lines)?.with_target()?;
+    let (mut stage, second) = ScenarioStage::without_mirrors(3, lines)?.with_target()?;
     let third = stage.add_master()?;
     stage.pass(300);
     let mut others = stage.coordinators.clone();
@@ -358,7 +358,7 @@ fn rescue_after_missed_moves(victim: usize, lines: Lines) -> Played {
     for machine in others.iter().chain([stage.master, second, third].get(victim)) {
         stage.kill(*machine);
     }
-    stage.world.rescue(survivor)?;
+    stage.world.rescue(survivor, &[])?;
     stage.until_closed(id)?;
     stage.until("all is served", ScenarioStage::is_served_by_live_masters)?;
     stage.reads("x", "new")?;

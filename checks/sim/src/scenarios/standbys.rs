@@ -206,14 +206,14 @@ pub(super) fn safety_98_a_missing_adopted_segment_is_no_power_loss(lines: Lines)
 /// *The survivor has missed the crash and the takeover. The standby may have copied everything since.*
 pub(super) fn safety_99_a_rescue_finds_the_standby_that_serves(lines: Lines) -> Played {
     for has_copied in [false, true] {
-        let plan = StandbyPlan { coordinators: 3, ..StandbyPlan::USUAL };
+        let plan = StandbyPlan::WITHOUT_MIRRORS;
         let (mut stage, standby) = ScenarioStage::followed(plan, lines)?;
         let next = stage.add_master()?;
         let survivor = stage.fail_over_unrecorded(standby, false)?;
         if has_copied {
             stage.resume_copying(standby)?;
         }
-        stage.world.rescue(survivor)?;
+        stage.world.rescue(survivor, &[])?;
         stage.until("the tablets are served", |stage| {
             stage.is_served()
                 && [standby, next].iter().any(|machine| stage.owns(stage.server_of(*machine)))
@@ -232,7 +232,7 @@ pub(super) fn safety_99_a_rescue_finds_the_takeover_in_the_log_of_a_crashed_stan
 ) -> Played {
     for case in 0..8 {
         let [has_copied, has_tablet, knows_the_plan] = [1, 2, 4].map(|bit| case & bit != 0);
-        let plan = StandbyPlan { coordinators: 3, ..StandbyPlan::USUAL };
+        let plan = StandbyPlan::WITHOUT_MIRRORS;
         let (mut stage, standby) = ScenarioStage::followed(plan, lines)?;
         if has_tablet {
             let id = stage.begin_move(stage.quarters(0, 1), stage.master, standby)?;
@@ -246,7 +246,7 @@ pub(super) fn safety_99_a_rescue_finds_the_takeover_in_the_log_of_a_crashed_stan
             stage.pass(50);
         }
         stage.kill(standby);
-        stage.world.rescue(survivor)?;
+        stage.world.rescue(survivor, &[])?;
         stage.until_served_by(next)?;
         stage.has_changed_keys()?;
         stage.close()?;
@@ -256,7 +256,7 @@ pub(super) fn safety_99_a_rescue_finds_the_takeover_in_the_log_of_a_crashed_stan
 
 /// *The survivor has missed the end of a master without tablets. Another master crashes.*
 pub(super) fn safety_99_a_rescue_waits_for_no_log_that_was_freed(lines: Lines) -> Played {
-    let plan = StandbyPlan { coordinators: 3, ..StandbyPlan::USUAL };
+    let plan = StandbyPlan::WITHOUT_MIRRORS;
     let (mut stage, standby) = ScenarioStage::followed(plan, lines)?;
     let empty = stage.add_master()?;
     let (survivor, lost) = stage.survivor_and_lost()?;
@@ -265,7 +265,7 @@ pub(super) fn safety_99_a_rescue_waits_for_no_log_that_was_freed(lines: Lines) -
     stage.pass(2_000);
     lost.into_iter().for_each(|machine| stage.kill(machine));
     stage.kill_master();
-    stage.world.rescue(survivor)?;
+    stage.world.rescue(survivor, &[])?;
     stage.until_served_by(standby)?;
     stage.has_keys(KEYS)?;
     stage.close()
@@ -275,7 +275,7 @@ pub(super) fn safety_99_a_rescue_waits_for_no_log_that_was_freed(lines: Lines) -
 pub(super) fn safety_99_a_rescue_ends_an_adoption_that_another_has_followed(
     lines: Lines,
 ) -> Played {
-    let plan = StandbyPlan { coordinators: 3, ..StandbyPlan::USUAL };
+    let plan = StandbyPlan::WITHOUT_MIRRORS;
     let (mut stage, first) = ScenarioStage::followed(plan, lines)?;
     stage.fail_over(first)?;
     stage.master = first;
@@ -288,7 +288,7 @@ pub(super) fn safety_99_a_rescue_ends_an_adoption_that_another_has_followed(
     stage.fail_over(second)?;
     stage.change_two_keys()?;
     lost.into_iter().for_each(|machine| stage.kill(machine));
-    stage.world.rescue(survivor)?;
+    stage.world.rescue(survivor, &[])?;
     stage.until_served_by(second)?;
     stage.has_changed_keys()?;
     stage.close()

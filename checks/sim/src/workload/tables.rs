@@ -87,6 +87,19 @@ impl AdminDriver {
         Self { config, nonce, ..Self::default() }
     }
 
+    /// Its client lease, once it has one.
+    #[must_use]
+    pub fn lease(&self) -> Option<ClientLease> {
+        self.lease
+    }
+
+    /// The driver of the admin that is started in the place of this one.
+    #[must_use]
+    pub fn successor(&self, nonce: [u8; 16]) -> Self {
+        let complaints = self.complaints.clone();
+        Self { complaints, rounds: self.rounds, ..Self::new(self.config.clone(), nonce) }
+    }
+
     /// Whether it has done all it was to do.
     #[must_use]
     pub fn is_idle(&self) -> bool {

@@ -91,6 +91,7 @@ impl World {
             }
             SimNode::Server(node) => {
                 let owners = owners_of(&node);
+                self.machines[machine].mirror = node.mirror_file().to_vec();
                 let had = node.master().map(|master| (master.me(), master.stats()));
                 self.left.extend(had);
                 match node.into_frames() {

@@ -2,15 +2,11 @@
 
 use std::time::Duration;
 
-use paxos::Stored;
 use ramkeep_backup::{FrameStore, MemoryStore};
-use ramkeep_coordinator::journal::JournalOwner;
-use ramkeep_coordinator::rescue::{Rescue, RescueMember, rescue};
 use ramkeep_wire::coordinator::Request;
 use ramkeep_wire::{BootId, PeerId, ServerId};
 
 use super::{Death, Disk, FramesLost, MachineRole, World};
-use crate::check::group::GroupWatch;
 use crate::disk::CoordinatorDisk;
 use crate::node::ServerNode;
 use crate::node::coordinator::{CoordinatorConfig, CoordinatorNode};
@@ -79,32 +75,6 @@ impl World {
         let place = &mut self.machines[from];
         let role = std::mem::replace(&mut place.role, MachineRole::Client);
         Some(self.add(role, address, Disk::Journal(disk), BootId::default()))
-    }
-
-    /// Makes a stopped coordinator a group of its own, and starts it. The others never return.
-    pub fn rescue(&mut self, survivor: usize) -> Result<(), String> {
-        for machine in Vec::from_iter(self.coordinator_machines()) {
-            let place = &mut self.machines[machine];
-            if let (true, MachineRole::Coordinator(config), Disk::Journal(disk)) =
-                (machine == survivor, &place.role, &mut place.disk)
-            {
-                let peer = config.core.peer;
-                let incarnation = disk.incarnation;
-                let owner = JournalOwner { peer, incarnation };
-                let address = place.address.clone();
-                let rescued = rescue(&[RescueMember { owner, address }], disk.stored());
-                let Rescue { snapshot, records, .. } = rescued.map_err(|why| why.to_string())?;
-                let snapshot = Some(snapshot);
-                disk.rewrite(Stored { snapshot, records });
-            } else {
-                // Client machines are never restarted.
-                place.role = MachineRole::Client;
-            }
-        }
-        // The new group decides other commands in the slots that the survivor has missed.
-        self.group = GroupWatch::default();
-        self.start(survivor);
-        Ok(())
     }
 
     /// Configures the coordinator on `machine` to find `other` at `at`, from its next start on.
@@ -183,7 +153,9 @@ impl World {
         let empty = self.empty_frames(frames.geometry().frames(), boot);
         let moved = std::mem::replace(&mut self.machines[from].disk, Disk::Frames(empty));
         let address = format!("server{}", self.machines.len());
-        Some(self.add_machine(role, address, moved, boot))
+        let machine = self.add_machine(role, address, moved, boot);
+        self.machines[machine].mirror = std::mem::take(&mut self.machines[from].mirror);
+        Some(machine)
     }
 
     /// Restores a stopped server's frames to an earlier state of the same boot. This counts as a

@@ -7,7 +7,7 @@ use ramkeep_backup::{FrameStore, Frames, Geometry, MemoryStore};
 use ramkeep_coordinator::Config;
 use ramkeep_server::core::{SCRUB_INTERVAL, ServerConfig};
 use ramkeep_wire::coordinator::Roles;
-use ramkeep_wire::{BootId, PeerId, ProtocolVersion};
+use ramkeep_wire::{BootId, ClientLease, PeerId, ProtocolVersion};
 
 use super::busy_timer::BusyTicks;
 use super::{Death, Disk, Machine, MachineRole, RunningProcess, World};
@@ -160,6 +160,23 @@ impl World {
         self.add_process(MachineRole::Client, address, SimNode::Admin(Box::new(node)))
     }
 
+    /// Starts the admins anew whose leases the coordinators do not know, as an operator repeats a
+    /// command that has failed for that. A rescue may lose the latest leases.
+    pub fn restart_admins_without_lease(&mut self) {
+        let Some(state) = self.group.state() else { return };
+        for machine in 0..self.machines.len() {
+            let is_lost = |lease: ClientLease| !state.clients().holds(lease.client);
+            let nonce = self.rng.bytes();
+            let driver = self.admin(machine).filter(|driver| driver.lease().is_some_and(is_lost));
+            if let (Some(driver), Some(process)) = (driver, self.machines[machine].process) {
+                let release = self.machines[machine].release;
+                let node = AdminNode::new(&self.coordinators, driver.successor(nonce), release);
+                self.kill(process, Death::Kill);
+                self.spawn(machine, SimNode::Admin(Box::new(node)));
+            }
+        }
+    }
+
     pub(super) fn add_process(
         &mut self,
         role: MachineRole,
@@ -214,6 +231,7 @@ impl World {
             disk,
             process: None,
             lost: None,
+            mirror: Vec::new(),
             release: self.releases.usual,
             boot,
             clock,
@@ -255,7 +273,8 @@ impl World {
                     None => ServerPaces::Drawn,
                 };
                 let address = place.address.clone();
-                let mut node = ServerNode::new(address, config, frames, now, place.release, paces);
+                let mut node = ServerNode::new(address, config, frames, now, place.release, paces)
+                    .with_mirror(std::mem::take(&mut place.mirror), place.release);
                 if let Some(disk) = place.frame_disk {
                     node.use_disk(disk);
                 }

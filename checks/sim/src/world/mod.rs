@@ -16,6 +16,7 @@ mod links;
 mod machines;
 mod power;
 mod releases;
+mod rescue;
 mod snapshots;
 mod strangers;
 
@@ -87,6 +88,8 @@ pub struct Machine {
     pub lost: Option<usize>,
     /// The release that its next process runs.
     pub release: ProtocolVersion,
+    /// The file of its mirror while no process runs there. Empty frames void it.
+    mirror: Vec<u8>,
     boot: BootId,
     clock: Clock,
 }

@@ -195,9 +195,12 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
     ),
     (
         coordinator::RESCUE_FORGETS,
-        "coordinator/tests/core/rescue.rs: no run loses most coordinators for good",
+        "coordinator/tests/core/rescue.rs: in runs, the mirrors make up for it",
     ),
-    (coordinator::RESCUE_KEEPS_GENERATION, "coordinator/tests/core/rescue.rs: as above"),
+    (
+        coordinator::RESCUE_KEEPS_GENERATION,
+        "coordinator/tests/core/rescue.rs: it knows what the lost coordinators had issued",
+    ),
     (coordinator::RESCUE_KEEPS_VERSIONS, "coordinator/tests/core/rescue.rs: as above"),
     (coordinator::RESCUE_REUSES_SERVER_IDS, "coordinator/tests/core/rescue.rs: as above"),
     (coordinator::RESCUE_REUSES_TRIES, "coordinator/tests/core/rescue.rs: as above"),

@@ -126,6 +126,7 @@ const OWN_SCENARIOS: &[&[(Mutant, &str)]] = &[
     STANDBY_FAULTS,
     MACHINE_FAULTS,
     COMMIT_FAULTS,
+    RESCUE_FAULTS,
 ];
 
 /// Faults of the coordinators, each with the scenario that is about it.
@@ -317,4 +318,19 @@ const COMMIT_FAULTS: &[(Mutant, &str)] = &[
     (coordinator::END_UNSECURED, "safety_118_all_backups_get_the_end_before_a_partition_is_served"),
     (coordinator::TWO_ENDS_OF_A_LOG, "safety_118_a_second_end_is_a_loss_to_accept"),
     (master::MOVE_FROM_UNSYNCED_SOURCE, "safety_57_a_move_waits_for_the_disks_of_its_source"),
+];
+
+/// Faults that let a rescue lose data, each with its scenario.
+const RESCUE_FAULTS: &[(Mutant, &str)] = &[
+    (
+        coordinator::PUBLISH_UNMIRRORED,
+        "safety_125_no_server_acts_on_a_decision_that_a_rescue_would_lose",
+    ),
+    (coordinator::RESCUE_IGNORES_MIRRORS, "safety_126_a_rescue_continues_from_the_servers"),
+    (
+        coordinator::RESCUE_OVERRULES_SERVERS,
+        "safety_126_a_rescue_without_mirrors_stops_before_newer_servers",
+    ),
+    (coordinator::ENLIST_THE_DIVERGED, "safety_127_servers_refuse_a_rescue_that_has_missed_them"),
+    (server::FOLLOW_ANY_LINEAGE, "safety_127_servers_refuse_a_rescue_that_has_missed_them"),
 ];

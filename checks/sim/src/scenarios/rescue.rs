@@ -1,0 +1,189 @@
+//! Scenarios of a rescue from a coordinator that was away, with the servers' mirrors.
+
+use ramkeep_coordinator::limits::MIRROR_TIMEOUT;
+use ramkeep_wire::coordinator::{Answer, Request};
+
+use super::promises::{Objects, servers_in};
+use super::stage::{disk, ensure};
+use super::{Played, ScenarioStage};
+use crate::faults;
+use crate::network::Direction;
+use crate::node::{FrameDisk, ServerNode};
+use crate::trace::Lines;
+
+const OBJECTS: Objects = Objects { count: 30, bytes: 800 };
+/// The same keys with other values.
+const CHANGED: Objects = Objects { bytes: 801, ..OBJECTS };
+
+impl ScenarioStage {
+    /// Three machines, of which the third is down with its coordinator and its server. The others have
+    /// changed all objects since.
+    fn without_third_machine(disk: Option<FrameDisk>, lines: Lines) -> Result<Self, String> {
+        let mut stage = Self::of_machines(&servers_in("abc"), disk, lines)?;
+        stage.takes(OBJECTS)?;
+        stage.pass(1_000);
+        stage.kill(stage.survivor());
+        stage.kill(stage.backups[2]);
+        stage.serves_again(OBJECTS)?;
+        stage.takes(CHANGED)?;
+        Ok(stage)
+    }
+
+    fn survivor(&self) -> usize {
+        self.coordinators[2]
+    }
+
+    fn lose_the_other_coordinators(&mut self) {
+        for machine in self.coordinators[..2].to_vec() {
+            self.world.take_journal(machine);
+        }
+    }
+
+    fn restart(&mut self, machine: usize) {
+        if self.world.server(machine).is_some() {
+            self.kill(machine);
+        }
+        self.world.start(machine);
+    }
+
+    fn has_diverged(&self, machine: usize) -> bool {
+        self.world.server(machine).is_some_and(ServerNode::has_diverged)
+    }
+
+    /// Rescues the cluster with the answers of these servers, and checks the changed objects.
+    fn is_rescued_with(mut self, asked: &[usize]) -> Played {
+        self.world.rescue(self.survivor(), asked)?;
+        self.serves_again(CHANGED)?;
+        self.close()
+    }
+}
+
+/// *The masters hear of the end of a move, and the mirrors do not. Then the coordinators are lost.*
+pub(super) fn safety_125_no_server_acts_on_a_decision_that_a_rescue_would_lose(
+    lines: Lines,
+) -> Played {
+    let (mut stage, target) = ScenarioStage::with_group(3, 3, lines)?.with_target()?;
+    let leader = stage.leader()?;
+    let mut lost = stage.coordinators.clone();
+    let survivor = lost.remove(usize::from(lost[0] == leader));
+    stage.kill(survivor);
+    let id = stage.begin_move(stage.quarters(0, 3), stage.master, target)?;
+    stage.until("the freeze", ScenarioStage::is_frozen)?;
+    stage.cut_from_backups(leader, Direction::OneWay, 300);
+    stage.until("the commit", |stage| stage.is_committed(id))?;
+    stage.begin_write(0, "x", "new");
+    stage.pass(200);
+    lost.into_iter().for_each(|machine| stage.kill(machine));
+    let servers = Vec::from_iter(stage.world.server_machines());
+    stage.world.rescue(survivor, &servers)?;
+    stage.until_closed(id)?;
+    stage.until("the write is answered", ScenarioStage::idle)?;
+    stage.reads("x", "new")?;
+    stage.has_all_keys()?;
+    stage.close()
+}
+
+/// *A coordinator is down, and the disk of one backup hangs.*
+pub(super) fn safety_125_a_silent_mirror_delays_the_cluster_once(lines: Lines) -> Played {
+    let mut stage = ScenarioStage::with_group(3, 2, lines)?;
+    let leader = stage.leader()?;
+    stage.kill(stage.coordinators[usize::from(stage.coordinators[0] == leader)]);
+    stage.world.with_server(stage.backups[0], |node, _| node.hang_mirror_file());
+    let mut waits = Vec::new();
+    for name in ["first", "second"] {
+        let began = stage.now();
+        let answer = stage.ask(Request::CreateTable { name: name.into(), once: None })?;
+        ensure(matches!(answer, Answer::Table(_)), "the table is made")?;
+        waits.push(stage.now().since(began));
+    }
+    let is_expected = waits[0] > MIRROR_TIMEOUT / 2 && waits[1] < MIRROR_TIMEOUT / 10;
+    ensure(is_expected, &format!("the tables took {waits:?}"))?;
+    stage.close()
+}
+
+/// *The third machine is down, and the others go on. They may restart, and the third may be back.*
+pub(super) fn safety_126_a_rescue_continues_from_the_servers(lines: Lines) -> Played {
+    for (restarts, is_back) in [(false, false), (true, false), (true, true)] {
+        let mut stage = ScenarioStage::without_third_machine(None, lines)?;
+        if restarts {
+            stage.restart(stage.backups[0]);
+            stage.restart(stage.backups[1]);
+            stage.world.start(stage.backups[2]);
+            stage.serves_again(CHANGED)?;
+            stage.pass(1_000);
+            stage.kill(stage.backups[2]);
+        }
+        stage.lose_the_other_coordinators();
+        if is_back {
+            stage.world.start(stage.backups[2]);
+        }
+        let asked = stage.backups.clone();
+        let played = stage.is_rescued_with(&asked);
+        played.map_err(|why| format!("restarts {restarts}, is back {is_back}: {why}"))?;
+    }
+    Ok(())
+}
+
+/// *The power fails everywhere, and takes the disks of two coordinators with it.*
+pub(super) fn safety_126_a_rescue_reads_mirrors_from_disks(lines: Lines) -> Played {
+    let mut stage = ScenarioStage::without_third_machine(Some(disk(100)), lines)?;
+    stage.pass(1_000);
+    stage.blackout(0);
+    stage.lose_the_other_coordinators();
+    let asked = stage.backups.clone();
+    asked.iter().for_each(|machine| stage.world.start(*machine));
+    stage.world.rescue(stage.survivor(), &asked)?;
+    stage.comes_back()?;
+    stage.serves_again(CHANGED)?;
+    stage.close()
+}
+
+/// *A rescue asks only the stale server. The others run meanwhile, or start later.*
+pub(super) fn safety_127_servers_refuse_a_rescue_that_has_missed_them(lines: Lines) -> Played {
+    for keep_running in [false, true] {
+        let mut stage = ScenarioStage::without_third_machine(None, lines)?;
+        let [first, second, stale] = stage.backups[..] else {
+            return Err("there are three".into());
+        };
+        stage.pass(1_000);
+        stage.lose_the_other_coordinators();
+        stage.world.start(stale);
+        if !keep_running {
+            stage.restart(first);
+            stage.restart(second);
+        }
+        let blind = stage.world.rescue(stage.survivor(), &[stale])?;
+        ensure(blind.silent.len() == 2, "the rescue names the servers that it has missed")?;
+        stage.until("both refuse", |stage| {
+            stage.has_diverged(first) && stage.has_diverged(second)
+        })?;
+        stage.pass(3_000);
+
+        // The stale server follows the rescued group, whose history the others contradict.
+        faults::restart_stopped(&mut stage.world);
+        let refused = stage.world.rescue(stage.survivor(), &[first, second, stale]).err();
+        ensure(refused.is_some_and(|why| why.contains("cannot be merged")), "a rescue stops")?;
+        stage.kill(stale);
+        stage.world.add_twin(stale);
+        stage.world.scrap(stale);
+        let played = stage.is_rescued_with(&[first, second]);
+        played.map_err(|why| format!("keep running {keep_running}: {why}"))?;
+    }
+    Ok(())
+}
+
+/// *Below version 16 servers keep no mirrors, but their server lists show what the survivor has missed.*
+pub(super) fn safety_126_a_rescue_without_mirrors_stops_before_newer_servers(
+    lines: Lines,
+) -> Played {
+    let mut stage = ScenarioStage::without_mirrors(3, lines)?;
+    stage.write("x", "old")?;
+    stage.kill(stage.survivor());
+    let next = stage.add_master()?;
+    stage.kill_master();
+    stage.until_served_by(next)?;
+    stage.lose_the_other_coordinators();
+    let servers = Vec::from_iter(stage.world.server_machines());
+    let refused = stage.world.rescue(stage.survivor(), &servers).err();
+    ensure(refused.is_some_and(|why| why.contains("To save the data")), "the rescue stops")
+}
