@@ -30,6 +30,7 @@ mod once;
 mod pages;
 mod ranges;
 mod renewal;
+mod rescue;
 mod restoring;
 mod rights;
 mod settings;
