@@ -37,7 +37,7 @@ impl History {
                     history = Some(Self { slot: snapshot.slot, state, group: snapshot.group });
                 }
                 (MirrorRecord::Decided(slot, entry), Some(history)) => {
-                    history.apply(slot, &entry)?
+                    history.apply(slot, &entry)?;
                 }
                 (MirrorRecord::Decided(..), None) => break,
             }

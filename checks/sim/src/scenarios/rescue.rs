@@ -34,7 +34,7 @@ impl ScenarioStage {
     }
 
     fn lose_the_other_coordinators(&mut self) {
-        for machine in self.coordinators[..2].to_vec() {
+        for machine in [self.coordinators[0], self.coordinators[1]] {
             self.world.take_journal(machine);
         }
     }
@@ -51,7 +51,7 @@ impl ScenarioStage {
     }
 
     /// Rescues the cluster with the answers of these servers, and checks the changed objects.
-    fn is_rescued_with(mut self, asked: &[usize]) -> Played {
+    fn close_after_rescue(mut self, asked: &[usize]) -> Played {
         self.world.rescue(self.survivor(), asked)?;
         self.serves_again(CHANGED)?;
         self.close()
@@ -118,7 +118,7 @@ pub(super) fn safety_126_a_rescue_continues_from_the_servers(lines: Lines) -> Pl
             stage.world.start(stage.backups[2]);
         }
         let asked = stage.backups.clone();
-        let played = stage.is_rescued_with(&asked);
+        let played = stage.close_after_rescue(&asked);
         played.map_err(|why| format!("restarts {restarts}, is back {is_back}: {why}"))?;
     }
     Ok(())
@@ -166,7 +166,7 @@ pub(super) fn safety_127_servers_refuse_a_rescue_that_has_missed_them(lines: Lin
         stage.kill(stale);
         stage.world.add_twin(stale);
         stage.world.scrap(stale);
-        let played = stage.is_rescued_with(&[first, second]);
+        let played = stage.close_after_rescue(&[first, second]);
         played.map_err(|why| format!("keep running {keep_running}: {why}"))?;
     }
     Ok(())

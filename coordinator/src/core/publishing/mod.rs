@@ -35,6 +35,7 @@ use crate::state::State;
 
 /// A message that tells a server of a decision.
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "most are orders, and few are held")]
 pub(super) enum Publication {
     Order(ServerId, OrderCommand),
     /// The answer to an enlistment, which has the server list.
