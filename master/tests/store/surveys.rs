@@ -185,6 +185,21 @@ fn a_cache_that_was_full_evicts_nothing_after_another_master_has_emptied() {
 }
 
 #[test]
+fn a_cache_that_was_full_evicts_nothing_after_another_master_has_emptied_and_crashed() {
+    let mut masters = Masters::new();
+    masters.fill(0, 40);
+    masters.limit(QUOTA, EvictionPolicy::All);
+    masters.fill(1, 2);
+    (0..30).for_each(|_| masters.tick());
+    masters.empty(0);
+    (0..60).for_each(|_| masters.tick());
+    masters.silent = Some(0);
+    masters.fill(1, 20);
+    (0..30).for_each(|_| masters.tick());
+    assert_eq!(masters.used(), 22 * OBJECT as u64);
+}
+
+#[test]
 fn a_silent_master_keeps_its_part_of_the_quota() {
     let mut masters = Masters::new();
     masters.limit(QUOTA, EvictionPolicy::None);

@@ -24,6 +24,9 @@ pub(super) const ALL_HASHES: u128 = 1 << u64::BITS;
 const NEAR_DIVISOR: u64 = 6;
 /// Age from which a survey is repeated while the table evicts.
 const SURVEY_INTERVAL: Duration = Duration::from_millis(50);
+/// Age from which a survey is repeated while the table is near its quota. Another master may lose its
+/// data and then crash, and an old count would make this one evict from a table that is nearly empty.
+const NEAR_SURVEY_INTERVAL: Duration = Duration::from_millis(500);
 /// Age from which a survey causes no eviction, because other masters may have lost data since.
 const SURVEY_TTL: Duration = Duration::from_millis(100);
 /// How long the room for a waiting write is kept from other masters after its last retry.
@@ -198,7 +201,9 @@ impl Allowance {
         // Only another survey shows whether the eviction of all masters together was enough.
         let most = own.max(self.finding.own);
         let evicts = headroom.is_some_and(|headroom| most > self.eviction_level(headroom));
-        self.is_due |= evicts && now.since(self.finding.at) >= SURVEY_INTERVAL;
+        let age = now.since(self.finding.at);
+        self.is_due |= evicts && age >= SURVEY_INTERVAL;
+        self.is_due |= self.was_near && self.open_claim.is_none() && age >= NEAR_SURVEY_INTERVAL;
     }
 
     /// The bytes that this master should evict, so that `1 / headroom` of the quota stays free.
