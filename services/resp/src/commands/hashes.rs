@@ -76,8 +76,10 @@ fn named_values(
     keyspace: &mut Keyspace,
     mut args: Args<'_>,
 ) -> CommandResult<impl Iterator<Item = Option<Bytes>> + use<>> {
-    let mut hash = Collection::open(keyspace, args.word()?, KeyType::Hash)?;
-    let found = hash.get_all(keyspace, args.rest)?;
+    let key = args.word()?;
+    let found = keyspace.look_up_fields(|keyspace| {
+        Collection::open(keyspace, key, KeyType::Hash)?.get_all(keyspace, args.rest)
+    })?;
     Ok(found.into_iter().map(|stored| stored.map(value)))
 }
 

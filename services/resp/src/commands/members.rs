@@ -93,8 +93,11 @@ pub(super) fn len(keyspace: &mut Keyspace, mut args: Args<'_>, kind: KeyType) ->
 
 /// `HEXISTS` and `SISMEMBER`.
 pub(super) fn has(keyspace: &mut Keyspace, mut args: Args<'_>, kind: KeyType) -> CommandResult {
-    let mut collection = Collection::open(keyspace, args.word()?, kind)?;
-    Ok(collection.get(keyspace, args.word()?)?.is_some().into())
+    let key = args.word()?;
+    let found = keyspace.look_up_fields(|keyspace| {
+        Collection::open(keyspace, key, kind)?.get_all(keyspace, args.rest)
+    })?;
+    Ok(found.iter().all(Option::is_some).into())
 }
 
 /// `HDEL` and `SREM`.

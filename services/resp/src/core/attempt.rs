@@ -80,6 +80,7 @@ impl<'a, H: FrontHost> JobAttempt<'a, H> {
         let clock = SteadyClock::new(&*front.host);
         let mut keyspace = Keyspace::charged_to(&front.memory, 0, clock.start_millis(), seed);
         keyspace.clocks.are_supplied = true;
+        keyspace.stream_time = front.corrected(clock) / 1_000;
         keyspace.part_cache = Some(front.parts.clone());
         keyspace.node_bytes = front.host.node_bytes();
         keyspace.version = front.host.cluster_version();

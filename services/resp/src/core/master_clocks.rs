@@ -138,10 +138,14 @@ impl ClockReading {
 }
 
 impl<H: FrontHost> FrontCore<H> {
-    /// The time for `TIME` and for the leases of subscriptions, in microseconds since 1970. It is the front's
-    /// own, unless a master has shown that to be wrong. It never waits for a master.
+    /// The time for `TIME`, streams and the leases of subscriptions, in microseconds since 1970. It is the
+    /// front's own, unless a master has shown that to be wrong. It never waits for a master.
     pub(super) fn cluster_time(&self) -> i64 {
-        let own = SteadyClock::new(&*self.host);
+        self.corrected(SteadyClock::new(&*self.host))
+    }
+
+    /// What [`Self::cluster_time`] was when `own` was made.
+    pub(super) fn corrected(&self, own: SteadyClock) -> i64 {
         let contradiction =
             self.master_clocks.reference.get().filter(|reading| !reading.confirms(own));
         own.wall + contradiction.map_or(0, |reading| reading.ahead_of(own))

@@ -5,7 +5,7 @@
 //!
 //! # Invariants
 //! 1. No field expires by the front's clock, unless the cluster's version is below 16 (SAFETY 123).
-//! 2. An attempt that has seen fields expire writes that into the hash, even if its commands only read
+//! 2. An attempt whose replies can show that fields have expired writes that into the hash, even if its commands only read
 //!    (SAFETY 124).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,6 +75,25 @@ impl Keyspace {
             self.clocks.expiries.insert((self.db, object_key(key)?), clock.now);
         }
         Ok(())
+    }
+
+    /// Looks up fields of a hash. If all are found, the reply shows no expiry, and none is recorded for it.
+    /// So it needs no write, and works while the master takes none.
+    pub(crate) fn look_up_fields<T>(
+        &mut self,
+        look_up: impl FnOnce(&mut Self) -> CommandResult<Vec<Option<T>>>,
+    ) -> CommandResult<Vec<Option<T>>> {
+        let mut earlier = std::mem::take(&mut self.clocks.expiries);
+        let found = look_up(self);
+        let shows_expiry = match &found {
+            Ok(fields) => fields.iter().any(Option::is_none),
+            Err(stop) => !matches!(stop, Stop::Missing),
+        };
+        if shows_expiry {
+            earlier.append(&mut self.clocks.expiries);
+        }
+        self.clocks.expiries = earlier;
+        found
     }
 
     /// Whether a key that was read is a hash with an expiry that it does not record yet.

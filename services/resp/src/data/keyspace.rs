@@ -160,6 +160,9 @@ impl Changes {
 pub struct Keyspace {
     /// The time of the transaction on the front's clock, in milliseconds since 1970.
     pub now: i64,
+    /// The same moment on the clock of `TIME`. It dates the entries of streams and their deliveries,
+    /// because applications compare those with `TIME`.
+    pub stream_time: i64,
     /// The time that `TIME` answers, in microseconds since 1970.
     pub clock_micros: i64,
     /// The selected database.
@@ -220,6 +223,7 @@ impl Keyspace {
     pub fn charged_to(memory: &WorkMemory, db: u8, now: i64, seed: u64) -> Self {
         Self {
             now,
+            stream_time: now,
             clock_micros: now.saturating_mul(1_000),
             db,
             node_bytes: NODE_BYTES,

@@ -150,7 +150,7 @@ impl OpenStream {
         name: &Bytes,
     ) -> CommandResult<bool> {
         let mut time = Vec::new();
-        write_number(&mut time, keyspace.now as u64);
+        write_number(&mut time, keyspace.stream_time as u64);
         let key = named(prefix(CONSUMER, &[&group.name]), name)?;
         Ok(self.tree.set_entry(keyspace, key, Some(time.into()))?.is_none())
     }

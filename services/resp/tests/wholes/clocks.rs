@@ -154,3 +154,31 @@ fn an_expiry_stays_when_the_masters_clock_goes_back() {
         assert_eq!(ask(&later, &format!("HLEN {key}")), 10, "{change}");
     }
 }
+
+#[test]
+fn a_lookup_of_lasting_fields_writes_nothing() {
+    for count in [3, 1_000] {
+        let stage = stage(count);
+        ask(&stage.front, "HEXPIRE k 1 FIELDS 1 0");
+        stage.wait(Duration::from_secs(2));
+        let root = || stage.root().unwrap().value;
+        let before = root();
+        assert_eq!(ask(&front(&stage, 0), "HSTRLEN k 1"), 1);
+        assert_eq!(root(), before);
+        assert_eq!(ask(&front(&stage, 0), "HSTRLEN k 0"), 0);
+        assert_ne!(root(), before);
+    }
+}
+
+#[test]
+fn the_ids_of_streams_follow_the_corrected_time() {
+    for error in [TWO_MINUTES, -TWO_MINUTES] {
+        let stage = stage(1);
+        let wrong = front(&stage, error);
+        wrong.begin_collecting();
+        (0..20).for_each(|_| wrong.host.step_tasks());
+        run(wrong.run(&User::Trusted, &[job("XADD s * a 1")])).remove(0).unwrap();
+        let trim = |seconds: i64| ask(&wrong, &format!("XTRIM s MINID {}", seconds * 1_000));
+        assert_eq!((trim(START - 1), trim(START + 1)), (0, 1));
+    }
+}

@@ -71,7 +71,7 @@ impl<'r> EntryClaim<'r> {
                 continue;
             };
             let before = match stream.pending(keyspace, group, id)? {
-                Some(old) if old.idle(keyspace.now) >= self.min_idle => old.deliveries,
+                Some(old) if old.idle(keyspace.stream_time) >= self.min_idle => old.deliveries,
                 None if self.forces => 1,
                 _ => continue,
             };
@@ -94,7 +94,7 @@ impl<'r> EntryClaim<'r> {
 
 pub(in crate::commands) fn xclaim(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult {
     let (mut stream, mut group) = open_group(keyspace, args.word()?, args.word()?, "")?;
-    let mut claim = EntryClaim::new(&mut args, keyspace.now)?;
+    let mut claim = EntryClaim::new(&mut args, keyspace.stream_time)?;
     let ids = Vec::from_iter(args.rest.iter().map_while(|word| exact_id(word).ok()));
     args.rest = &args.rest[ids.len()..];
     while let [option, rest @ ..] = args.rest {
@@ -102,7 +102,7 @@ pub(in crate::commands) fn xclaim(keyspace: &mut Keyspace, mut args: Args<'_>) -
             ("force", _) => claim.forces = true,
             ("justid", _) => claim.wants_only_ids = true,
             ("idle", [_, ..]) => {
-                claim.time = keyspace.now.saturating_sub(number(&mut args, "IDLE option")?);
+                claim.time = keyspace.stream_time.saturating_sub(number(&mut args, "IDLE option")?);
             }
             ("time", [_, ..]) => claim.time = number(&mut args, "TIME option")?,
             ("retrycount", [_, ..]) => {
@@ -115,8 +115,8 @@ pub(in crate::commands) fn xclaim(keyspace: &mut Keyspace, mut args: Args<'_>) -
             _ => return Err(format!("Unrecognized XCLAIM option '{}'", excerpt(option)).into()),
         }
     }
-    if !(0..=keyspace.now).contains(&claim.time) {
-        claim.time = keyspace.now;
+    if !(0..=keyspace.stream_time).contains(&claim.time) {
+        claim.time = keyspace.stream_time;
     }
     claim.take(keyspace, &mut stream, &group, &ids, usize::MAX)?;
     stream.save(keyspace)?;
@@ -130,7 +130,7 @@ pub(in crate::commands) fn xautoclaim(
     const BAD_COUNT: &str = "COUNT must be > 0";
     let key = args.word()?;
     let name = args.word()?;
-    let mut claim = EntryClaim::new(&mut args, keyspace.now)?;
+    let mut claim = EntryClaim::new(&mut args, keyspace.stream_time)?;
     let start = start_id(args.word()?)?;
     let mut count = DEFAULT_COUNT;
     while let Some(option) = args.option() {

@@ -54,7 +54,7 @@ pub(in crate::commands) fn xpending(keyspace: &mut Keyspace, mut args: Args<'_>)
         ranks.start = some.end;
         step = step.saturating_mul(4);
         for entry in stream.pending_at(keyspace, &group, some)? {
-            let idle = entry.idle(keyspace.now);
+            let idle = entry.idle(keyspace.stream_time);
             rows.extend((idle >= min_idle && rows.len() < count).then(|| pending_row(entry, idle)));
         }
     }
@@ -90,7 +90,7 @@ pub(in crate::commands) fn xinfo(keyspace: &mut Keyspace, mut args: Args<'_>) ->
             let group = stream.group(keyspace, name)?.ok_or_else(|| no_group(key, name))?;
             let all = each(stream.consumers(keyspace, &group)?, |(name, seen)| {
                 let (count, _) = first_pending(keyspace, &mut stream, &group, Some(&name), 0)?;
-                let idle = keyspace.now.saturating_sub(seen).max(0);
+                let idle = keyspace.stream_time.saturating_sub(seen).max(0);
                 Ok(Reply::fields([
                     ("name", name.into()),
                     ("pending", count.into()),

@@ -84,7 +84,7 @@ pub(super) fn xadd(keyspace: &mut Keyspace, mut args: Args<'_>) -> CommandResult
         return Ok(Reply::Null);
     }
     let mut stream = OpenStream::open_or_create(keyspace, key)?;
-    let id = wanted.after(stream.state.last, keyspace.now)?;
+    let id = wanted.after(stream.state.last, keyspace.stream_time)?;
     stream.append(keyspace, id, args.rest)?;
     trim.apply(keyspace, &mut stream)?;
     stream.save(keyspace)?;

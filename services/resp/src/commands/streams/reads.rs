@@ -187,7 +187,7 @@ fn deliver(
         if read.needs_ack {
             let pending = PendingEntry {
                 id: entry.id,
-                time: keyspace.now,
+                time: keyspace.stream_time,
                 deliveries: 1,
                 consumer: consumer.clone(),
             };
@@ -211,7 +211,8 @@ fn redeliver(
         let Some(entry) = entry else {
             return Ok(Reply::Array(vec![old.id.into(), Reply::NullArray]));
         };
-        let new = PendingEntry { time: keyspace.now, deliveries: old.deliveries + 1, ..old };
+        let new =
+            PendingEntry { time: keyspace.stream_time, deliveries: old.deliveries + 1, ..old };
         stream.put_pending(keyspace, group, &new)?;
         entry.into_reply(keyspace)
     });
