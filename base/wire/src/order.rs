@@ -308,6 +308,8 @@ pub enum OrderReply {
     },
     /// To `Mirror`.
     Mirrored(MirrorProgress),
+    /// To `Mirror`: the server has acted on a decision that the leader's lineage has lost, and stops.
+    Diverged,
 }
 
 /// The last statistics of a crashed master's log, from at most a few hundred milliseconds before

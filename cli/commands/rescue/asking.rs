@@ -27,18 +27,19 @@ enum NoReport {
     Refused(String),
 }
 
-/// Asks at `further` addresses, and at all that the survivor or any mirror knows.
+/// Asks at `further` addresses, and at all that the survivor or any mirror knows, except the `skipped`.
 ///
 /// # Errors
-/// If a mirror is too new, if one of `further` does not answer, or if all that answer refuse.
+/// If a mirror is too new, if one of `further` does not answer, or if a server refuses.
 pub(super) async fn ask_all(
     survey: &mut Survey,
     identity: &Identity,
     further: &[Address],
+    skipped: &[Address],
 ) -> Result<(), Failure> {
     let further = BTreeSet::from_iter(further.iter().map(Address::to_string));
-    let mut asked = BTreeSet::new();
-    let mut refusal = None;
+    let mut asked = BTreeSet::from_iter(skipped.iter().map(Address::to_string));
+    let mut refusals = Vec::new();
     loop {
         let known = survey.addresses().into_iter().chain(further.iter().cloned());
         let new = Vec::from_iter(known.filter(|address| asked.insert(address.clone())));
@@ -58,16 +59,18 @@ pub(super) async fn ask_all(
                     )));
                 }
                 Err(NoReport::Silent(_)) => {}
-                Err(NoReport::Refused(why)) => refusal = Some(why),
+                Err(NoReport::Refused(why)) => refusals.push((address, why)),
             }
         }
     }
-    // A single refusal may come from a stranger at an old address.
-    match refusal.filter(|_| survey.answers() == 0) {
+    // A refusal at an old address may come from a stranger. Without any answer, no address is known to be old.
+    refusals.retain(|(address, _)| survey.answers() == 0 || survey.expects_server_at(address));
+    match refusals.iter().min() {
         None => Ok(()),
-        Some(why) => Err(Failure::new(format_args!(
-            "the servers cannot be asked what they hold: {why}. Give this command the cluster's key, or \
-             the certificate of an operator or a coordinator. Nothing was changed"
+        Some((address, why)) => Err(Failure::new(format_args!(
+            "the server at {address} cannot be asked what it holds: {why}. Give this command the \
+             cluster's key, or the certificate of an operator or a coordinator. If no server of this \
+             cluster runs there, name the address in --skip. Nothing was changed"
         ))),
     }
 }
@@ -77,7 +80,8 @@ async fn ask(identity: &Identity, address: &str) -> Result<MirrorReport, NoRepor
     let link = Link::connect(&address, identity, Party::NONE, PollMode::Never);
     let link = timeout(SERVER_TIMEOUT, link).await.map_err(silent)?.map_err(|error| {
         let is_foreign = matches!(error.refusal(), Some(Refusal::Cluster(_) | Refusal::Version(_)));
-        match error.is_final() && !is_foreign {
+        let wants_proof = matches!(error.refusal(), Some(Refusal::Stranger));
+        match (error.is_final() && !is_foreign) || wants_proof {
             true => NoReport::Refused(error.to_string()),
             false => silent(error),
         }

@@ -30,6 +30,9 @@ pub(crate) struct RescueArgs {
     /// addresses that neither this coordinator nor another server knows
     #[arg(long, value_name = "ADDRESSES", value_delimiter = ',')]
     ask: Vec<Address>,
+    /// Addresses not to ask, as host:port,...: what only these servers know is given up
+    #[arg(long, value_name = "ADDRESSES", value_delimiter = ',')]
+    skip: Vec<Address>,
     /// Carry out the rescue and accept the listed losses. Takes the cluster's id, which `rescue`
     /// prints without this flag
     #[arg(long, value_name = "CLUSTER")]
@@ -59,7 +62,7 @@ impl RescueArgs {
         let cluster = survivor.survey.cluster();
         // A server talks only to a peer that names its cluster.
         let identity = self.credentials.identity()?.with_cluster(cluster);
-        asking::ask_all(&mut survivor.survey, &identity, &self.ask).await?;
+        asking::ask_all(&mut survivor.survey, &identity, &self.ask, &self.skip).await?;
         self.check_lost(&survivor).await?;
         let prepared = survivor.prepare(listen, &self.with).map_err(Failure::new)?;
         let confirmed = self.confirm.as_deref() == Some(&cluster.to_string());

@@ -37,6 +37,14 @@ pub(super) fn text(prepared: &Prepared, done: bool) -> String {
         let holes: Vec<_> = rescue.holes.iter().map(u64::to_string).collect();
         lines.push(format!("left out: the commands in slots {}", holes.join(", ")));
     }
+    if !rescue.silent.is_empty() {
+        let silent = rescue.silent.iter().map(|(server, at)| format!("server {server} at {at}"));
+        lines.push(format!(
+            "no answer from {}. Start what you can before the rescue: a server answers without \
+             coordinators, and --ask names new addresses",
+            Vec::from_iter(silent).join(", ")
+        ));
+    }
     match State::from_bytes(&rescue.snapshot.state, ProtocolVersion::NEWEST) {
         Ok(state) if state.cluster_version() < ProtocolVersion::V16 => {
             lines.extend(losses_without_mirrors(rescue, &state));
@@ -60,13 +68,9 @@ fn losses(rescue: &Rescue) -> String {
         return "lost: nothing that the servers have acted on, because all of them have answered"
             .to_owned();
     }
-    let silent = rescue.silent.iter().map(|(server, at)| format!("server {server} at {at}"));
     format!(
-        "no answer from {}. Start what you can before the rescue: a server answers without \
-         coordinators, and --ask names new addresses\n\
-         lost: all that only these servers know of the decisions after slot {}. A server that knows of \
-         any will refuse to join, and keep its directory for another rescue",
-        Vec::from_iter(silent).join(", "),
+        "lost: all that only these servers know of the decisions after slot {}. One whose mirror has \
+         such decisions will refuse to join, and keep its directory for another rescue",
         rescue.slot
     )
 }

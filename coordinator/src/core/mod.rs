@@ -23,6 +23,7 @@ mod copies;
 mod cuts;
 mod damaged;
 mod detector;
+mod diverged;
 mod effects;
 mod fences;
 mod heartbeats;

@@ -63,8 +63,9 @@ pub enum RescueError {
     #[error(
         "the servers at {} have followed decisions that neither this coordinator nor any server that \
          answers has kept, so a rescue could lose their data or serve old values. Nothing was changed. \
-         To save the data, leave them running, and {}. To give up those decisions instead, stop these \
-         servers, keep copies of their directories, and run this again",
+         To save the data, leave them running, and {}. To rescue without those decisions, copy the \
+         directories of these servers, and name them in --skip. What was written to them, or with them \
+         as backups, may then be lost or have old values",
         ahead.join(", "),
         remedy(*has_mirrors)
     )]
@@ -79,8 +80,8 @@ pub enum RescueError {
         "the servers at {} have followed an earlier rescue, which lacked decisions that the servers at \
          {} have followed. The two cannot be merged. Nothing was changed. To save the data: if the \
          rescued cluster has taken writes, start its coordinators, save them with `ramkeep snapshot \
-         create`, and stop the coordinators. Then stop the first servers, keep the others running, and \
-         run this again. The first servers can join afterwards with empty directories",
+         create`, and stop the coordinators. Then keep the others running, and run this again with the \
+         first servers stopped. The first servers can join afterwards with empty directories",
         rescued.join(", "),
         ahead.join(", ")
     )]
@@ -95,7 +96,8 @@ pub enum RescueError {
 fn remedy(has_mirrors: bool) -> &'static str {
     match has_mirrors {
         true => {
-            "run this again when the other servers run too, with --ask for those at new addresses"
+            "find a server with a current mirror, because theirs are missing or damaged: start those \
+             that are stopped, and name new addresses in --ask"
         }
         false => {
             "rescue from a coordinator that ran later, or from a copy of its directory. Programs that \

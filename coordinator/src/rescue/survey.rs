@@ -116,6 +116,14 @@ impl Survey {
         silent.map(|(id, server)| (id, server.addresses.join(","))).collect()
     }
 
+    /// Whether a server listens at this address, by the latest history that is known.
+    #[must_use]
+    pub fn expects_server_at(&self, address: &str) -> bool {
+        let latest = self.histories().max_by_key(|history| history.last()).unwrap_or(&self.own);
+        let mut live = latest.state.servers().iter().filter(|(_, server)| !server.is_crashed());
+        live.any(|(_, server)| server.addresses.iter().any(|known| known == address))
+    }
+
     /// How many addresses have answered.
     #[must_use]
     pub fn answers(&self) -> usize {
@@ -151,8 +159,10 @@ impl Survey {
     /// The addresses of the servers that have acted on a decision that `history` lacks.
     fn ahead_of(&self, history: &History) -> Vec<String> {
         let is_ahead = |report: &MirrorReport| {
-            // The list shows it for servers that keep no mirror.
-            !history.includes(report.published) || report.list > history.state.list_version()
+            // For a server without a mirror, the list shows it. After a restart, only the id does.
+            !history.includes(report.published)
+                || report.list > history.state.list_version()
+                || report.server.is_some_and(|id| !history.state.servers().was_issued(id))
         };
         let ahead = self.witnesses.iter().filter(|(_, witness)| is_ahead(&witness.report));
         ahead.map(|(address, _)| address.clone()).collect()

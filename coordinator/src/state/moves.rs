@@ -5,8 +5,8 @@
 //! 2. A server is in one open move at most. A move is open until both masters have confirmed its end.
 //! 3. A move that is copying has all its ranges served by its source: any crash, and a drop of one of
 //!    its tables, aborts it.
-//! 4. After a rescue below version 16, such a move is *in doubt*: its end may be lost. Only `EndMove` ends it then, and
-//!    until it does, the logs of its masters are neither recovered nor freed (SAFETY 63).
+//! 4. After a rescue below version 16, such a move is *in doubt*: its end may be lost. Only `EndMove`
+//!    ends it then, and until it does, the logs of its masters are neither recovered nor freed (SAFETY 63).
 //! 5. At version 15, a rescue may lose whole moves. The *search* puts each that a master knows in
 //!    doubt, in their order. Until it ends, no log is recovered or freed, and no other move begins.
 

@@ -67,9 +67,14 @@ struct StaleCluster {
 
 impl StaleCluster {
     fn start() -> Self {
+        Self::start_with(&[])
+    }
+
+    fn start_with(further: &[&str]) -> Self {
         let data = tempfile::tempdir().unwrap();
         let directory = data.path().join("d");
-        let cluster = Cluster::start(&["--servers", "3", "--data", directory.to_str().unwrap()]);
+        let usual = ["--servers", "3", "--data", directory.to_str().unwrap()];
+        let cluster = Cluster::start(&[&usual, further].concat());
         let seats = |role| {
             Vec::from_iter(cluster.of_role(role).into_iter().map(|member| Seat {
                 flags: with(&flags(member.pid), &[("--listen", member.address.clone())]),
@@ -250,8 +255,47 @@ fn servers_that_a_rescue_has_missed_keep_their_data_for_the_next() {
         server.start();
     }
     let nobody = free_address().unwrap().to_string();
-    stale.try_rescue(&["--ask", &nobody]).assert_failed(1, &nobody);
+    stale.try_rescue(&["--ask", &nobody]).assert_failed(5, &nobody);
     let address = stale.servers[0].address();
     assert_eq!(stale.rescue(&["--ask", &address])["taken_from"], address);
     stale.assert_has("t", "new");
+}
+
+#[test]
+#[ignore = "slow"]
+fn masters_keep_the_decisions_of_a_cluster_without_backups() {
+    let mut stale = StaleCluster::start_with(&["--replicas", "0"]);
+    for table in ["t", "dropped"] {
+        stale.cluster.json(&["table", "drop", table]);
+    }
+    for server in &mut stale.servers {
+        server.flags.push("--no-backup".into());
+        server.start();
+    }
+    stale.await_servers();
+    stale.write("made", "old");
+    stale.cluster.json(&["move", "made", "--to", "4"]);
+    stale.write("made", "new");
+    stale.lose_two_coordinators();
+    stale.rescue(&[]);
+    stale.assert_has("made", "new");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_rescue_stops_before_restarted_servers_that_have_lost_their_mirrors() {
+    let mut stale = StaleCluster::start();
+    stale.servers[0].start();
+    stale.await_servers();
+    stale.write("t", "new");
+    stale.lose_two_coordinators();
+    for server in &mut stale.servers {
+        server.stop();
+        std::fs::remove_file(format!("{}/mirror", server.directory())).unwrap();
+        server.start();
+    }
+    let ahead = stale.servers[0].address();
+    stale.try_rescue(&[]).assert_failed(5, &format!("the servers at {ahead} have followed"));
+    let skipped = stale.try_rescue(&["--skip", &ahead]);
+    assert!(skipped.code() == 2 && skipped.stdout().contains("no answer from"), "{skipped:?}");
 }

@@ -158,6 +158,9 @@ pub(super) fn safety_127_servers_refuse_a_rescue_that_has_missed_them(lines: Lin
             stage.has_diverged(first) && stage.has_diverged(second)
         })?;
         stage.pass(3_000);
+        let recoveries = stage.status()?.recoveries;
+        let offers_loss = recoveries.iter().any(|report| report.missing.is_some());
+        ensure(!offers_loss, &format!("a loss is offered: {recoveries:?}"))?;
 
         // The stale server follows the rescued group, whose history the others contradict.
         faults::restart_stopped(&mut stage.world);

@@ -21,6 +21,7 @@ use super::copies::CopyCounts;
 use super::cuts::{Cuts, StepDown};
 use super::damaged::DamageReports;
 use super::detector::FailureDetector;
+use super::diverged::DivergedServers;
 use super::effects::Origin;
 use super::fences::Fences;
 use super::heartbeats::PendingReports;
@@ -60,6 +61,7 @@ struct LeaderState {
     leases: LeaseTimers,
     tasks: OrderTasks,
     publisher: Publisher,
+    diverged: DivergedServers,
     lists: ListHistory,
     moves: MoveWork,
     handbacks: Handbacks,

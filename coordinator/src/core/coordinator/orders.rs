@@ -164,6 +164,11 @@ impl Coordinator {
                 self.leader.publisher.answered(self.now, server, part, progress);
                 self.dirty = true;
             }
+            (OrderCommand::Mirror(_), OrderReply::Diverged) => {
+                if let Ok(found) = self.state.live_server(server) {
+                    self.leader.diverged.add(&found.addresses);
+                }
+            }
             (OrderCommand::CountCopies, OrderReply::Copies(count)) => {
                 self.leader.copies.counted(server, count);
             }

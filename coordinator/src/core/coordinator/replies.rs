@@ -259,13 +259,17 @@ impl Coordinator {
     /// The recoveries under way, the longest first.
     #[must_use]
     pub fn recovery_reports(&self) -> Vec<RecoveryReport> {
-        self.recoveries.reports(&self.view())
+        let reports = self.recoveries.reports(&self.view()).into_iter();
+        reports.map(|report| self.leader.diverged.withhold_loss(report)).collect()
     }
 
     /// The logs that wait only for the acceptance of what a power failure cut off.
     #[must_use]
     pub fn power_losses(&self) -> Vec<PowerLoss> {
-        self.recoveries.power_losses()
+        match self.leader.diverged.objection() {
+            Some(_) => Vec::new(),
+            None => self.recoveries.power_losses(),
+        }
     }
 
     /// The resources that the cluster lacks now, or would lack if a server died.

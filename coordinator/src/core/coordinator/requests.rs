@@ -362,6 +362,7 @@ impl Coordinator {
         tracing::error!(addresses = ?server.request.addresses, %published,
             "a server has followed decisions that the rescue has lost, and is refused. Its data may be \
              newer than the cluster's: stop the coordinators, start all servers, and rescue again");
+        self.leader.diverged.add(&server.request.addresses);
         self.reply(server.token, Answer::Diverged);
     }
 
@@ -371,6 +372,7 @@ impl Coordinator {
         if let Err(why) = check_server_version(&self.state, version).and(check_enlist(request)) {
             return self.refuse(token, why);
         }
+        self.leader.diverged.remove(&request.addresses);
         let Some((original, elsewhere)) = claimed(&self.state, request) else {
             return self.admit(server);
         };
@@ -403,6 +405,9 @@ impl Coordinator {
     fn accept_loss(&mut self, token: u64, accepted: AcceptedLoss) {
         if self.state.losses().of(accepted.master) == Some(&accepted.loss) {
             return self.reply(token, Answer::Noted);
+        }
+        if let Some(why) = self.leader.diverged.objection() {
+            return self.refuse(token, Refused::Invalid(why));
         }
         match self.recoveries.check_loss(&accepted) {
             Ok(()) => self.propose_request(token, None, Request::AcceptLoss(accepted)),

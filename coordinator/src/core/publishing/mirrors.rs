@@ -235,12 +235,14 @@ impl Mirrors {
 }
 
 /// The servers that keep a mirror: backups, because they have directories, from as many failure
-/// domains as possible. Older ones come first, so the choice seldom changes.
+/// domains as possible. Older ones come first, so the choice seldom changes. In a cluster without
+/// backups, masters keep mirrors in memory, where those last as long as their data.
 fn choose(state: &State) -> impl Iterator<Item = ServerId> {
     let mut taken = BTreeMap::new();
     let mut ranked = Vec::new();
-    let backups = state.servers().iter().filter(|(_, server)| server.roles.backup);
-    for (id, server) in backups.filter(|(_, server)| !server.is_crashed()) {
+    let live = || state.servers().iter().filter(|(_, server)| !server.is_crashed());
+    let has_backups = live().any(|(_, server)| server.roles.backup);
+    for (id, server) in live().filter(|(_, server)| server.roles.backup || !has_backups) {
         let in_domain = taken.entry(state.domain_of(id, server)).or_insert(0);
         *in_domain += 1;
         ranked.push((server.state == ServerState::Joining, *in_domain, id));

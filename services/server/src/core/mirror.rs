@@ -149,6 +149,13 @@ impl Mirror {
         })
     }
 
+    /// Counts the mirror as saved, for a server without a directory. Returns its last decision.
+    pub(super) fn skip_file(&mut self) -> DecisionId {
+        self.is_dirty = false;
+        self.saved = self.through;
+        self.saved
+    }
+
     /// Takes the result of a write. A failed one counts as saved too: the cluster must not wait for a
     /// broken disk, and the mirror can still be read from memory.
     pub(super) fn handle_written(&mut self, write: &MirrorWrite, is_ok: bool) {

@@ -11,7 +11,7 @@ use ramkeep_rpc::{Identity, PeerPrincipal, Wake};
 use ramkeep_wire::coordinator::{Answer, ServerEntry, ServerList};
 use ramkeep_wire::envelope::Envelope;
 use ramkeep_wire::hello::Refusal;
-use ramkeep_wire::mirror::{MirrorPart, MirrorReport};
+use ramkeep_wire::mirror::{MirrorPart, MirrorProgress, MirrorReport};
 use ramkeep_wire::order::OrderReply;
 use ramkeep_wire::{ClusterId, ListVersion, Micros, Party, ServerId};
 
@@ -120,8 +120,14 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
                 master.fence();
             }
             self.end(ServerEnd::Diverged);
-            return OrderReply::NotReady;
+            return OrderReply::Diverged;
         };
+        if self.backup.is_none() {
+            return OrderReply::Mirrored(MirrorProgress {
+                saved: self.mirror.skip_file(),
+                ..progress
+            });
+        }
         if self.mirror.is_dirty() {
             self.outbox.outputs.push_back(ServerOutput::SaveMirror);
         }
