@@ -300,8 +300,7 @@ impl Copier<'_> {
         all: &[(&SourceKey, &Bytes, Option<CopySkipReason>)],
     ) -> Result<(), String> {
         let job = |(source, scratch, failure): &(&SourceKey, &Bytes, Option<CopySkipReason>)| {
-            // `SET` refuses a time of 0.
-            let ttl = source.expires.map(|at| Bytes::from(time_left(at).max(1).to_string()));
+            let ttl = source.expires.map(time_left);
             let clean = request("DEL", [*scratch]);
             if failure.is_some() {
                 return vec![clean];
@@ -309,12 +308,16 @@ impl Copier<'_> {
                 let mut set =
                     request("SET", [&source.key].into_iter().chain(source.whole.iter().flatten()));
                 set.extend((!self.replaces).then(|| "NX".into()));
-                set.extend(ttl.into_iter().flat_map(|ttl| ["PX".into(), ttl]));
+                set.extend(ttl.into_iter().flat_map(|ttl| match ttl {
+                    // `SET` refuses a time to live of 0, but takes a deadline that has passed.
+                    0 => ["PXAT".into(), "1".into()],
+                    ttl => ["PX".into(), ttl.to_string().into()],
+                }));
                 return vec![set];
             }
             let timed = ttl.map_or_else(
                 || request("PERSIST", [*scratch]),
-                |ttl| request("PEXPIRE", [*scratch, &ttl]),
+                |ttl| request("PEXPIRE", [*scratch, &ttl.to_string().into()]),
             );
             let rename =
                 request(if self.replaces { "RENAME" } else { "RENAMENX" }, [*scratch, &source.key]);
