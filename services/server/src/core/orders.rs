@@ -6,6 +6,7 @@ use ramkeep_rpc::Batch;
 use ramkeep_wire::envelope::{self, Envelope, Kind};
 use ramkeep_wire::extract::{ExtractPart, ExtractReply};
 use ramkeep_wire::hello::Refusal;
+use ramkeep_wire::inspect::InspectResponse;
 use ramkeep_wire::limits::{MAX_ITEMS, MAX_QUOTAS, is_within_max_jump};
 use ramkeep_wire::moves::Pull;
 use ramkeep_wire::order::{Order, OrderCommand, OrderReply, ServerStatus};
@@ -80,11 +81,8 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
                 envelope::append(out, header.reply(Kind::StatusResponse), &status);
             }
             Kind::InspectRequest => {
-                let request = postcards::decode(envelope.payload)
-                    .map_err(|error| Refusal::Malformed(error.to_string()))?;
-                let response = DataPlane::inspect(enlisted.plane.as_deref(), now, request);
-                let header = header.reply(Kind::InspectResponse);
-                envelope::append(out, header, &postcards::encode(&response));
+                let response = postcards::encode(&enlisted.handle_inspect(now, envelope)?);
+                envelope::append(out, header.reply(Kind::InspectResponse), &response);
             }
             Kind::Order => {
                 let order = enlisted.read_order(leader_ballot, envelope)?;
@@ -140,6 +138,16 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
 }
 
 impl<S: FrameStore, C: LinkCarrier> Enlisted<S, C> {
+    fn handle_inspect(
+        &self,
+        now: Micros,
+        envelope: &Envelope<'_>,
+    ) -> Result<InspectResponse, Refusal> {
+        let request = postcards::decode(envelope.payload);
+        let request = request.map_err(|error| Refusal::Malformed(error.to_string()))?;
+        Ok(DataPlane::inspect(self.plane.as_deref(), now, request))
+    }
+
     /// Decodes and checks an order. Changes of the server list become the whole list.
     fn read_order(&self, leader_ballot: Ballot, envelope: &Envelope<'_>) -> Result<Order, Refusal> {
         let order = postcards::decode(envelope.payload);
