@@ -204,7 +204,10 @@ fn a_check_names_what_is_gone_and_a_repair_keeps_the_rest() {
             "table": "db2", "key": "list", "state": state, "type": "list",
             "elements": 160, "kept": 144, "uncertain": 0, "lost": 16, "gaps": [[16, 31]],
         });
-        let totals = json!({ "collections": 2, "unbalanced": 0, "damaged": 1, "repaired": repaired, "lost": 16 });
+        let totals = json!({
+            "collections": 2, "unbalanced": 0, "damaged": 1, "repaired": repaired, "lost": 16,
+            "in_pieces": 0, "joined": 0,
+        });
         vec![finding, totals]
     };
     let checked = cluster.run(&["resp", "check", "--json"]);

@@ -87,12 +87,12 @@ impl World {
     /// A server that is in service and stays.
     pub fn up(&mut self, nonce: u8) -> ServerId {
         let server = self.enlist(nonce);
+        self.alive.insert(server);
         self.beat(server);
         if !self.is_alone() {
             self.run(20);
         }
         assert_eq!(self.state_of(server), ServerState::Up);
-        self.alive.insert(server);
         server
     }
 

@@ -72,6 +72,9 @@ impl World {
                     Some(mail) => mail.push_back(Mail::Order(server, order)),
                     // No test answers for a mirror, and decisions would wait for it.
                     None if matches!(order.command, OrderCommand::Mirror(_)) => {
+                        if !self.alive.contains(&server) {
+                            return;
+                        }
                         let core = machine.core.as_mut().expect("it runs");
                         core.handle_order_reply(now, server, &order.command, done(&order.command));
                     }

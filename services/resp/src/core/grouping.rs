@@ -263,14 +263,14 @@ mod tests {
 
     #[test]
     fn a_plain_command_on_one_string_is_an_operation() {
-        for request in ["GET a", "set a 1 nx pxat 5001", "psetex a 1 v", "decrby a 2", "unlink a"] {
+        for request in ["GET a", "set a 1 nx px 5001", "psetex a 1 v", "decrby a 2", "unlink a"] {
             assert_eq!(choose(Ordered, request), Operations(1), "{request}");
         }
     }
 
     #[test]
     fn what_one_operation_cannot_answer_is_a_transaction() {
-        for request in ["llen a", "del a b", "set a 1 get", "set a 1 pxat 5000", "incrby a x"] {
+        for request in ["llen a", "del a b", "set a 1 get", "set a 1 pxat 5001", "incrby a x"] {
             assert_eq!(choose(Ordered, request), Transaction(1), "{request}");
         }
     }
