@@ -276,3 +276,10 @@ fn seeds_with_a_rescue_take_missed_decisions_from_mirrors_and_give_the_same_byte
     let (options, report) = eventful.expect("no survivor has missed a decision");
     assert_eq!(report.trace, run_clean(options).trace);
 }
+
+/// Its faults are so dense that a wiped coordinator rejoins only when they pause.
+#[test]
+fn a_rescue_waits_for_a_whole_group() {
+    let options = Options { rescue: true, moves: true, standbys: true, ..Options::of(52) };
+    assert_eq!(run_clean(options).rescue.rescues, 1);
+}

@@ -294,7 +294,9 @@ impl Run {
             DriverStep::Fault if !self.quiet => {
                 faults::restart_stopped(&mut self.world);
                 faults::record_recovered(&mut self.world);
-                self.faults.strike(&mut self.world);
+                if !self.rescue.as_ref().is_some_and(RunRescue::awaits_calm) {
+                    self.faults.strike(&mut self.world);
+                }
                 let next = now + self.faults.next_gap();
                 self.world.schedule(next, DriverStep::Fault);
             }

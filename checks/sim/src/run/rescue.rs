@@ -24,6 +24,8 @@ const AWAY: [u64; 5] = [1, 200_000, 1_500_000, 4_000_000, 4_000_000];
 const OUTAGES: [u64; 3] = [1_000, 300_000, 1_500_000];
 /// How long the faults go on after a rescue that was left until their end.
 const AFTERMATH: Duration = Duration::from_secs(1);
+/// How often the end of the faults is put off for a rescue that has not begun.
+const MAX_DELAYS: u32 = 30;
 
 /// What a rescue has found.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -83,12 +85,19 @@ enum RescuePhase {
 pub(super) struct RunRescue {
     rng: Rng,
     phase: RescuePhase,
+    /// How often the end of the faults was put off while the coordinators had their directories.
+    delays: u32,
 }
 
 impl RunRescue {
     pub(super) fn draw(options: Options) -> Option<Self> {
         let rng = Rng::new(options.seed).fork(131);
-        options.rescue.then_some(Self { rng, phase: RescuePhase::Before })
+        options.rescue.then_some(Self { rng, phase: RescuePhase::Before, delays: 0 })
+    }
+
+    /// Whether random faults must pause. They may be so dense that a wiped coordinator never rejoins.
+    pub(super) fn awaits_calm(&self) -> bool {
+        self.delays > 0 && matches!(self.phase, RescuePhase::Before)
     }
 
     /// How long after the first fault the survivor stops.
@@ -133,7 +142,12 @@ impl Run {
                 self.try_rescue(&mut plan.rng, &survivor, true);
                 Some(AFTERMATH)
             }
+            _ if plan.delays == MAX_DELAYS => {
+                self.find("the group does not become whole, so no rescue can begin");
+                None
+            }
             earlier => {
+                plan.delays += 1;
                 // Faults may keep some coordinator down all the time.
                 faults::end(&mut self.world);
                 plan.phase = earlier;
