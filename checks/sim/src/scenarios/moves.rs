@@ -28,7 +28,7 @@ impl ScenarioStage {
         Ok((self, target))
     }
 
-    pub(super) fn is_frozen(&self) -> bool {
+    fn is_frozen(&self) -> bool {
         let master = self.world.master(self.master);
         let all = (KeyHash(0), KeyHash(u64::MAX));
         master.is_some_and(|master| master.store().tablets().is_frozen(self.table(), all.0, all.1))

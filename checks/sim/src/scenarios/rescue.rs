@@ -7,7 +7,6 @@ use super::promises::{Objects, servers_in};
 use super::stage::{disk, ensure};
 use super::{Played, ScenarioStage};
 use crate::faults;
-use crate::network::Direction;
 use crate::node::{FrameDisk, ServerNode};
 use crate::trace::Lines;
 
@@ -58,25 +57,27 @@ impl ScenarioStage {
     }
 }
 
-/// *The masters hear of the end of a move, and the mirrors do not. Then the coordinators are lost.*
+/// *A master crashes while no mirror reaches its disk. Then the coordinators are lost, and the backups
+/// restart.*
 pub(super) fn safety_125_no_server_acts_on_a_decision_that_a_rescue_would_lose(
     lines: Lines,
 ) -> Played {
-    let (mut stage, target) = ScenarioStage::with_group(3, 3, lines)?.with_target()?;
+    let (mut stage, _) = ScenarioStage::with_group(3, 3, lines)?.with_target()?;
+    stage.pass(1_000);
     let leader = stage.leader()?;
     let mut lost = stage.coordinators.clone();
     let survivor = lost.remove(usize::from(lost[0] == leader));
     stage.kill(survivor);
-    let id = stage.begin_move(stage.quarters(0, 3), stage.master, target)?;
-    stage.until("the freeze", ScenarioStage::is_frozen)?;
-    stage.cut_from_backups(leader, Direction::OneWay, 300);
-    stage.until("the commit", |stage| stage.is_committed(id))?;
+    for backup in stage.backups.clone() {
+        stage.world.with_server(backup, |node, _| node.hang_mirror_file());
+    }
+    stage.kill_master();
     stage.begin_write(0, "x", "new");
-    stage.pass(200);
+    stage.pass(1_500);
     lost.into_iter().for_each(|machine| stage.kill(machine));
+    stage.backups.clone().into_iter().for_each(|backup| stage.restart(backup));
     let servers = Vec::from_iter(stage.world.server_machines());
     stage.world.rescue(survivor, &servers)?;
-    stage.until_closed(id)?;
     stage.until("the write is answered", ScenarioStage::idle)?;
     stage.reads("x", "new")?;
     stage.has_all_keys()?;
