@@ -277,9 +277,11 @@ fn seeds_with_a_rescue_take_missed_decisions_from_mirrors_and_give_the_same_byte
     assert_eq!(report.trace, run_clean(options).trace);
 }
 
-/// Its faults are so dense that a wiped coordinator rejoins only when they pause.
+/// A wiped coordinator rejoins only when the faults pause, or when another's disk is fast again.
 #[test]
 fn a_rescue_waits_for_a_whole_group() {
-    let options = Options { rescue: true, moves: true, standbys: true, ..Options::of(52) };
-    assert_eq!(run_clean(options).rescue.rescues, 1);
+    for seed in [13, 52] {
+        let options = Options { rescue: true, moves: true, standbys: true, ..Options::of(seed) };
+        assert_eq!(run_clean(options).rescue.rescues, 1);
+    }
 }

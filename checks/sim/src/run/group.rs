@@ -17,15 +17,19 @@ const SYNCS_NEEDED: u32 = 12;
 impl Run {
     /// Repairs the disks and gives the group work: a new server and more tables.
     pub(super) fn group_must_work(&mut self) {
-        for machine in self.world.coordinator_machines().collect::<Vec<_>>() {
-            self.world.with_coordinator(machine, CoordinatorNode::repair_disk);
-        }
+        self.repair_journal_disks();
         let master = false;
         let backup = true;
         let machine = self.world.add_server(Roles { master, backup }, self.frames, 0);
         self.joined = Some(machine);
         for admin in self.admins.clone() {
             self.world.instruct_admin(admin, |driver| driver.more_rounds(2));
+        }
+    }
+
+    pub(super) fn repair_journal_disks(&mut self) {
+        for machine in self.world.coordinator_machines().collect::<Vec<_>>() {
+            self.world.with_coordinator(machine, CoordinatorNode::repair_disk);
         }
     }
 

@@ -148,8 +148,9 @@ impl Run {
             }
             earlier => {
                 plan.delays += 1;
-                // Faults may keep some coordinator down all the time.
+                // Faults may keep some coordinator down all the time, or too slow for an election.
                 faults::end(&mut self.world);
+                self.repair_journal_disks();
                 plan.phase = earlier;
                 Some(AFTERMATH)
             }
