@@ -285,3 +285,10 @@ fn a_rescue_waits_for_a_whole_group() {
         assert_eq!(run_clean(options).rescue.rescues, 1);
     }
 }
+
+/// Two of three servers are declared crashed, and the third is down when the coordinators are lost.
+#[test]
+fn a_rescue_waits_for_the_only_current_mirror() {
+    let options = Options { rescue: true, moves: true, standbys: true, ..Options::of(857) };
+    assert_eq!(run_clean(Options { machines: true, ..options }).rescue.rescues, 1);
+}

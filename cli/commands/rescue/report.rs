@@ -65,7 +65,7 @@ pub(super) fn text(prepared: &Prepared, done: bool) -> String {
 /// Only a server that has not answered can know of a later decision.
 fn losses(rescue: &Rescue) -> String {
     if rescue.silent.is_empty() {
-        return "lost: nothing that the servers have acted on, because all of them have answered"
+        return "lost: nothing that the servers have acted on, because all known servers have answered"
             .to_owned();
     }
     format!(

@@ -1,12 +1,15 @@
 //! A rescue from a stale member, amid the other faults of a run.
 //!
 //! One coordinator stops, and misses whatever the others decide in the meantime. Then those are lost
-//! with their disks. The operator waits until at most one server is silent.
+//! with their disks. The operator waits until at most one server is silent, and one with a current
+//! mirror answers.
 //!
 //! # Invariants
 //! 1. A rescue widens no loss that the run allows. All checks of a run stay as they are.
 
 use std::time::Duration;
+
+use ramkeep_wire::coordinator::ServerState;
 
 use super::{Options, POLL, Run};
 use crate::disk::CoordinatorDisk;
@@ -66,6 +69,8 @@ impl std::fmt::Display for RescueCounts {
 struct StaleMember {
     machine: usize,
     journal: CoordinatorDisk,
+    /// The machines whose backups were in service when the other coordinators were lost.
+    current: Vec<usize>,
 }
 
 #[derive(Debug, Default)]
@@ -117,8 +122,9 @@ impl Run {
                 None => (RescuePhase::Before, POLL),
             },
             RescuePhase::Away(survivor) => {
+                let current = self.backups_in_service();
                 self.lose_coordinators(rng);
-                (RescuePhase::Lost(survivor), up_to(rng, &OUTAGES))
+                (RescuePhase::Lost(StaleMember { current, ..survivor }), up_to(rng, &OUTAGES))
             }
             RescuePhase::Lost(survivor) => match self.try_rescue(rng, &survivor, false) {
                 true => (RescuePhase::Done, POLL),
@@ -180,7 +186,17 @@ impl Run {
         if rng.percent(60) {
             self.faults.inject(&mut self.world, Fault::KillMaster);
         }
-        Some(StaleMember { machine, journal })
+        Some(StaleMember { machine, journal, current: Vec::new() })
+    }
+
+    fn backups_in_service(&self) -> Vec<usize> {
+        let Some(state) = inspect::recorded(&self.world) else { return Vec::new() };
+        let is_in_service = |node: &ServerNode| {
+            let found = state.live_server(node.server());
+            found.is_ok_and(|found| found.roles.backup && found.state == ServerState::Up)
+        };
+        let machines = self.world.server_machines();
+        machines.filter(|machine| self.world.server(*machine).is_some_and(is_in_service)).collect()
     }
 
     /// Destroys all coordinators. Sometimes every server dies at the same instant.
@@ -205,8 +221,10 @@ impl Run {
             );
         }
         let asked = Vec::from_iter(self.world.server_machines());
+        let is_promised =
+            survivor.current.iter().any(|machine| self.world.answers_rescue(*machine));
         let rescue = match self.world.plan_rescue(&survivor.journal, &members, &asked) {
-            Ok(rescue) if is_last_try || rescue.silent.len() <= 1 => rescue,
+            Ok(rescue) if is_last_try || (is_promised && rescue.silent.len() <= 1) => rescue,
             Err(why) if is_last_try => {
                 self.find(&format!("the rescue stops although all servers run: {why}"));
                 return false;

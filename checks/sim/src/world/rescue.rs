@@ -37,6 +37,12 @@ impl World {
         report.server.map(|_| report)
     }
 
+    /// Whether a rescue gets an answer from the server on a machine.
+    #[must_use]
+    pub fn answers_rescue(&self, machine: usize) -> bool {
+        self.mirror_report(machine).is_some()
+    }
+
     /// Computes a rescue that asks the servers on the machines `asked`. The new group has the
     /// coordinators on the machines `members`, of which the first has `journal`.
     pub fn plan_rescue(
