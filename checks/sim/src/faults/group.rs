@@ -69,10 +69,10 @@ impl Faults {
         });
     }
 
-    /// Whether no coordinator lacks what it has lost with its disk.
-    pub(crate) fn has_whole_group(&mut self, world: &World) -> bool {
+    /// Whether a coordinator may still lack what it has lost with its disk.
+    pub(crate) fn is_wiped(&mut self, world: &World, machine: usize) -> bool {
         self.record_admitted(world);
-        self.wiped.is_empty()
+        self.wiped.contains(&machine)
     }
 
     /// At most once a run, so that an idle process still knows the addresses of other coordinators.

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use ramkeep_coordinator::limits::MIRROR_TIMEOUT;
 use ramkeep_wire::coordinator::Roles;
 use ramkeep_wire::{Micros, ServerId};
 
@@ -36,7 +37,9 @@ impl Run {
     fn works_by(&self) -> Micros {
         let slowest = self.world.config.sync.iter().map(|(_, most)| *most).max();
         let syncs = Duration::from_micros(slowest.unwrap_or_default()) * SYNCS_NEEDED;
-        self.quiet_since + WORKS_AFTER + syncs
+        // A rescued group publishes nothing until each mirror has answered, or its server is given up.
+        let mirrors = if self.rescue.is_some() { MIRROR_TIMEOUT } else { Duration::ZERO };
+        self.quiet_since + WORKS_AFTER + syncs + mirrors
     }
 
     /// Checks that a leader exists and the new server has joined in time.

@@ -165,7 +165,7 @@ impl Run {
         delay
     }
 
-    /// Stops a member, if the others can go on without it, and gives them something to decide.
+    /// Stops a member, if all coordinators are members, and gives them something to decide.
     fn stop_survivor(&mut self, rng: &mut Rng) -> Option<StaleMember> {
         let machines = Vec::from_iter(self.world.coordinator_machines());
         let is_member = |machine: &usize| {
@@ -176,7 +176,7 @@ impl Run {
         };
         // The servers' command lines name only the first coordinators.
         let machine = rng.pick(&machines).filter(|machine| *machine < machines.len())?;
-        if !machines.iter().all(is_member) || !self.faults.has_whole_group(&self.world) {
+        if !machines.iter().all(is_member) || self.faults.is_wiped(&self.world, machine) {
             return None;
         }
         let journal = self.world.take_journal(machine)?;
