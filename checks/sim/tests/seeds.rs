@@ -292,3 +292,9 @@ fn a_rescue_waits_for_the_only_current_mirror() {
     let options = Options { rescue: true, moves: true, standbys: true, ..Options::of(857) };
     assert_eq!(run_clean(Options { machines: true, ..options }).rescue.rescues, 1);
 }
+
+/// A table is made while all its masters are down, just before the coordinators are lost.
+#[test]
+fn a_table_that_a_client_has_heard_of_outlives_a_rescue() {
+    assert_eq!(run_clean(Options { rescue: true, ..Options::of(2637) }).rescue.rescues, 1);
+}

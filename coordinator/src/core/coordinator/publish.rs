@@ -1,6 +1,6 @@
 //! Passes the leader's messages to servers through the [`Publisher`](crate::core::publishing).
 
-use ramkeep_wire::coordinator::Answer;
+use ramkeep_wire::coordinator::{Answer, TabletState};
 use ramkeep_wire::order::OrderCommand;
 
 use super::Coordinator;
@@ -21,6 +21,21 @@ impl Coordinator {
         }
     }
 
+    /// Answers a request that has waited. Servers have confirmed its decision, unless they are down.
+    pub(super) fn answer_settled(&mut self, token: u64, answer: Box<Answer>) {
+        let may_be_unpublished = match &*answer {
+            Answer::Table(table) => {
+                table.tablets.iter().any(|tablet| tablet.state != TabletState::Normal)
+            }
+            Answer::Dropped => true,
+            _ => false,
+        };
+        match may_be_unpublished {
+            true => self.publish(Publication::TableChanged { token, answer }),
+            false => self.reply(token, *answer),
+        }
+    }
+
     pub(super) fn release_published(&mut self) {
         let mut publisher = std::mem::take(&mut self.leader.publisher);
         let before = publisher.published();
@@ -38,6 +53,7 @@ impl Coordinator {
             Publication::EpochRecorded { token, .. } => {
                 self.reply_decided(token, Answer::EpochRecorded);
             }
+            Publication::TableChanged { token, answer } => self.reply(token, *answer),
         }
     }
 

@@ -96,7 +96,7 @@ impl Coordinator {
         let known = self.leader.detector.known_to_all(&self.state);
         for settled in self.waiting.settle(self.now, &self.state, known) {
             match settled {
-                WaitOutcome::Answer(token, answer) => self.reply(token, *answer),
+                WaitOutcome::Answer(token, answer) => self.answer_settled(token, answer),
                 WaitOutcome::Create(token, name, by) => self.create_table(token, name, by),
             }
         }

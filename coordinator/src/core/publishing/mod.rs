@@ -33,7 +33,7 @@ use crate::limits::MIRROR_TIMEOUT;
 use crate::mutants;
 use crate::state::State;
 
-/// A message that tells a server of a decision.
+/// A message that tells a server or a client of a decision.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "most are orders, and few are held")]
 pub(super) enum Publication {
@@ -48,6 +48,11 @@ pub(super) enum Publication {
     EpochRecorded {
         token: u64,
         backups: Vec<ServerId>,
+    },
+    /// The answer that a table is made or dropped. If its masters are down, no order has waited.
+    TableChanged {
+        token: u64,
+        answer: Box<Answer>,
     },
 }
 
@@ -192,16 +197,18 @@ impl Publisher {
     pub(super) fn enlisting(&self) -> impl Iterator<Item = ServerId> {
         self.held.iter().filter_map(|(_, message)| match message {
             Publication::Enlisted { server, .. } => Some(*server),
-            Publication::Order(..) | Publication::EpochRecorded { .. } => None,
+            Publication::Order(..)
+            | Publication::EpochRecorded { .. }
+            | Publication::TableChanged { .. } => None,
         })
     }
 
     /// Drops all held messages. Returns the requests that still need an answer.
     pub(super) fn give_up(&mut self) -> Vec<u64> {
         let tokens = self.held.drain(..).filter_map(|(_, message)| match message {
-            Publication::Enlisted { token, .. } | Publication::EpochRecorded { token, .. } => {
-                Some(token)
-            }
+            Publication::Enlisted { token, .. }
+            | Publication::EpochRecorded { token, .. }
+            | Publication::TableChanged { token, .. } => Some(token),
             Publication::Order(..) => None,
         });
         tokens.collect()
