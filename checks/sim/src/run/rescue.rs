@@ -179,6 +179,10 @@ impl Run {
         if !machines.iter().all(is_member) || self.faults.is_wiped(&self.world, machine) {
             return None;
         }
+        // A slow disk may not even have the creation of the cluster yet.
+        if !self.world.can_rescue_from(machine) {
+            return None;
+        }
         let journal = self.world.take_journal(machine)?;
         for admin in self.admins.clone() {
             self.world.instruct_admin(admin, |driver| driver.more_rounds(3));

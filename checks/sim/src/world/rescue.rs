@@ -21,6 +21,16 @@ impl World {
         }
     }
 
+    /// Whether the synced journal of the coordinator on a machine suffices for a rescue.
+    #[must_use]
+    pub fn can_rescue_from(&self, machine: usize) -> bool {
+        self.coordinator(machine).is_some_and(|node| {
+            let disk = node.disk();
+            let owner = JournalOwner { peer: node.core().peer_id(), incarnation: disk.incarnation };
+            Survey::new(owner, disk.stored()).is_ok()
+        })
+    }
+
     /// The answer of the server on a machine to a rescue, with its whole mirror.
     fn mirror_report(&self, machine: usize) -> Option<MirrorReport> {
         let node =
