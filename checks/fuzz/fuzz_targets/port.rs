@@ -82,7 +82,6 @@ fn start() -> FuzzedServer {
         prefault: false,
         scrub_every: SCRUB_INTERVAL,
         standby_from: None,
-        restart_grace: Duration::ZERO,
     };
     let identity = Identity::new(None);
     let worker = pool.first_worker();
