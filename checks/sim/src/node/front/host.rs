@@ -335,7 +335,7 @@ impl FrontHost for SimHost {
     }
 
     /// A script is a list of commands, one a line. Its reply is the array of theirs. The line `PAUSE` takes
-    /// [`SCRIPT_PAUSE`], and has no reply.
+    /// `SCRIPT_PAUSE`, and has no reply.
     async fn script(
         attempt: &mut JobAttempt<'_, Self>,
         _: &Command,
