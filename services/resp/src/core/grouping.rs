@@ -270,7 +270,14 @@ mod tests {
 
     #[test]
     fn what_one_operation_cannot_answer_is_a_transaction() {
-        for request in ["llen a", "del a b", "set a 1 get", "set a 1 pxat 5001", "incrby a x"] {
+        for request in [
+            "llen a",
+            "del a b",
+            "set a 1 get",
+            "set a 1 pxat 5000",
+            "set a 1 nx pxat 5001",
+            "incrby a x",
+        ] {
             assert_eq!(choose(Ordered, request), Transaction(1), "{request}");
         }
     }
