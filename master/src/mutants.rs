@@ -358,4 +358,8 @@ planted::mutants! {
     COMMIT_SHOWS_PART = "commit-shows-part",
     /// Moves: the source sends its last part before its own log is synced up to the freeze.
     MOVE_FROM_UNSYNCED_SOURCE = "move-from-unsynced-source",
+    /// Moves: the target drops the keys that have expired at the source, and that no front has taken.
+    COMMIT_DROPS_DEPARTURES = "commit-drops-departures",
+    /// Moves: the source of an aborted move drops those keys.
+    ABORT_DROPS_DEPARTURES = "abort-drops-departures",
 }

@@ -73,7 +73,9 @@ impl Source {
 
     /// Serves the ranges again, because the move is aborted.
     pub(super) fn abandon(self, store: &Store) {
-        store.keep_departures(self.departures);
+        if !mutants::ABORT_DROPS_DEPARTURES.is_planted() {
+            store.keep_departures(self.departures);
+        }
         store.thaw();
     }
 

@@ -120,7 +120,9 @@ impl Target {
 
     /// Serves the ranges, except those of tables that were dropped since the commit.
     pub(super) fn take(mut self, store: &Store, ranges: &[TabletGrant], takeover: LogPosition) {
-        store.keep_departures(std::mem::take(&mut self.departures));
+        if !mutants::COMMIT_DROPS_DEPARTURES.is_planted() {
+            store.keep_departures(std::mem::take(&mut self.departures));
+        }
         let all = Vec::from_iter(ranges.iter().map(|&range| RecoveredTablet { range, takeover }));
         let take = |some: &[RecoveredTablet]| store.take_recovered(some);
         if take(&all).is_err() {

@@ -9,6 +9,7 @@ mod concurrent;
 pub(crate) mod corruption;
 mod crowds;
 mod dates;
+mod departures;
 mod direct;
 pub(crate) mod durable;
 mod eviction;

@@ -8,6 +8,8 @@ pub(crate) const ELSEWHERE: &[(Mutant, &str)] = &[
         master::COMMIT_SPANS_HEADS,
         "master/tests/store/one_phase.rs: few commits meet the end of a head",
     ),
+    (master::COMMIT_DROPS_DEPARTURES, "master/tests/store/departures.rs: no seed follows events"),
+    (master::ABORT_DROPS_DEPARTURES, "master/tests/store/departures.rs: as above"),
     (master::COMMIT_BEFORE_SYNC, "master/tests/store/one_phase.rs: other syncs hide it"),
     (
         master::DECLINE_BEFORE_SAVED_RESULT,
