@@ -172,11 +172,8 @@ impl Scripts {
             })?,
             _ => self.load(text)?,
         };
-        let is_read_only = command.effect == KeyEffect::Reads;
-        if is_read_only && script.writes == DeclaredWrites::Allowed {
-            return Err("Can not execute a script with write flag using *_ro command.".into());
-        }
-        let may_write = !is_read_only && script.writes != DeclaredWrites::Forbidden;
+        let may_write =
+            command.effect != KeyEffect::Reads && script.writes == DeclaredWrites::Allowed;
         Ok(ScriptCall { script, keys, arguments, may_write })
     }
 }

@@ -11,9 +11,7 @@ const IGNORED_FLAGS: [&[u8]; 4] =
 /// What a script says about its writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DeclaredWrites {
-    /// It has no first line. `EVAL_RO` runs it, and refuses each write that it calls.
-    Unknown,
-    /// Its first line lacks `no-writes`, so `EVAL_RO` does not run it.
+    /// It does not declare `no-writes`. `EVAL_RO` still runs it, and refuses each write that it calls.
     Allowed,
     Forbidden,
 }
@@ -21,7 +19,7 @@ pub(super) enum DeclaredWrites {
 /// Parses the first line, if there is one. Returns the rest too, whose lines keep their numbers.
 pub(super) fn parse(text: &[u8]) -> CommandResult<(DeclaredWrites, &[u8])> {
     if !text.starts_with(b"#!") {
-        return Ok((DeclaredWrites::Unknown, text));
+        return Ok((DeclaredWrites::Allowed, text));
     }
     let end = text.iter().position(|byte| matches!(byte, b'\n' | 0));
     let end = end.filter(|end| text[*end] == b'\n').ok_or("Invalid script shebang")?;
