@@ -10,7 +10,7 @@ use ramkeep_command_runtime::{ConnectArgs, Failure, Printer};
 use ramkeep_resp::core::collections::{
     CheckFailure, CollectionFinding, CollectionState, TableCollections, database_tables,
 };
-use ramkeep_resp::data::{CollectionDamage, KeyType};
+use ramkeep_resp::data::CollectionDamage;
 use ramkeep_resp::shell::{ClientHost, Front, FrontSettings};
 use serde_json::{Map, Value, json};
 
@@ -172,14 +172,19 @@ impl CheckTotals {
 }
 
 fn print(output: Printer, table: &str, finding: &CollectionFinding) -> io::Result<()> {
+    // Scripts take each line before the summary for a fault, and a string in pieces is none.
+    if output.is_json()
+        && matches!(finding.state, CollectionState::InPieces | CollectionState::Joined)
+    {
+        return Ok(());
+    }
     let (state, kind, damage) = match &finding.state {
         CollectionState::Damaged(kind, damage) => ("damaged", Some(kind), Some(damage)),
         CollectionState::Repaired(kind, damage) => ("repaired", Some(kind), Some(damage)),
         CollectionState::Unbalanced(kind) => ("unbalanced", Some(kind), None),
         CollectionState::Rebalanced(kind) => ("rebalanced", Some(kind), None),
         CollectionState::Unreadable(kind) => ("unreadable", Some(kind), None),
-        CollectionState::InPieces => ("in_pieces", Some(&KeyType::String), None),
-        CollectionState::Joined => ("joined", Some(&KeyType::String), None),
+        CollectionState::InPieces | CollectionState::Joined => ("intact", None, None),
         CollectionState::Gone => ("gone", None, None),
     };
     let mut fields = Map::new();

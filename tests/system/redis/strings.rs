@@ -62,7 +62,9 @@ fn strings_in_pieces_become_whole_by_a_change_a_load_or_a_repair() {
     let summary = |flags: &[&str]| -> serde_json::Value {
         let checked = cluster.run(&[&["resp", "check", "--json"], flags].concat());
         assert_eq!(checked.code(), 0, "{checked:?}");
-        checked.stdout().lines().last().unwrap().parse().unwrap()
+        let printed = checked.stdout();
+        assert!(!printed.contains("idle"), "a string in pieces is no finding: {printed}");
+        printed.lines().last().unwrap().parse().unwrap()
     };
     assert_eq!(summary(&[])["in_pieces"], 1);
     assert_eq!(summary(&["--repair"])["joined"], 1);

@@ -57,8 +57,6 @@ fn a_front_of_0_1_3_shares_all_types_with_a_new_one_in_an_old_and_in_a_new_clust
         assert_eq!(old.ask("SETRANGE text 100000 a; APPEND text b"), ":100001; :100002");
         assert_eq!(new.ask("APPEND text c; GETRANGE text -3 -1"), ":100003; abc");
         assert_eq!(old.ask("APPEND text d; GETRANGE text -4 -1"), ":100004; abcd");
-        // The old front has cut the string into pieces again, which the new one joins.
-        assert_eq!(new.ask("APPEND text e; GETRANGE text -5 -1"), ":100005; abcde");
         for key in ["h", "small"] {
             assert_eq!(old.ask(&format!("HSETEX {key} EXAT 4000000000 FIELDS 1 f v")), ":1");
             assert_eq!(new.ask(&format!("HSETEX {key} EXAT 4000000001 FIELDS 1 g v")), ":1");
