@@ -14,12 +14,17 @@ permissions:
 jobs:
   check:
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ matrix.script == 'soak' && 360 || 90 }}
+    timeout-minutes: ${{ contains(matrix.script, '--part') && 360 || 90 }}
     strategy:
       fail-fast: false
       matrix:
         # A change gets a quick verdict, a full one and the short steps of the soak. The whole soak runs weekly, and on request.
-        script: ${{ fromJSON(contains(fromJSON('["push", "pull_request"]'), github.event_name) && '["run quick", "run", "soak simulators loom fuzz"]' || '["soak"]') }}
+        # Its seeds would outlast the limit of a job, so six jobs share them.
+        script: >-
+          ${{ fromJSON(contains(fromJSON('["push", "pull_request"]'), github.event_name)
+          && '["run quick", "run", "soak simulators loom fuzz"]'
+          || '["soak --part 1/6", "soak --part 2/6 seeds", "soak --part 3/6 seeds",
+          "soak --part 4/6 seeds", "soak --part 5/6 seeds", "soak --part 6/6 seeds"]') }}
     steps:
       - uses: actions/checkout@v4
         with:
@@ -28,7 +33,7 @@ jobs:
       - name: Install the toolchain of rust-toolchain.toml
         run: rustup toolchain install
       - name: Install micromamba, with which the soak installs its S3 server
-        if: matrix.script == 'soak'
+        if: matrix.script == 'soak --part 1/6'
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
