@@ -18,11 +18,13 @@ const TAG_BITS: u32 = 64 - REFERENCE_BITS;
 /// Number of levels after which tags are recomputed from the hash. Other splits move words
 /// unchanged, and read no key from the log.
 const LEVELS_PER_TAG: u32 = 4;
+/// The fewest bits in which the tags of one bucket can differ.
+pub(super) const MIN_VARYING_TAG_BITS: u32 = TAG_BITS - (LEVELS_PER_TAG - 1);
 /// The last level, far beyond any memory.
 pub(super) const MAX_LEVEL: u32 = 40;
 
 const _: () = assert!(MAX_LEVEL + TAG_BITS <= 64);
-const _: () = assert!(TAG_BITS - (LEVELS_PER_TAG - 1) >= 13);
+const _: () = assert!(MIN_VARYING_TAG_BITS >= 13);
 
 /// The state of linear hashing. It fits one word, so readers load it atomically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

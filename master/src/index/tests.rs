@@ -383,3 +383,43 @@ fn keys_that_nobody_chose_are_never_too_many() {
     let of_small_tablet = |new| KeyHash(hash_of_number(new).0 >> 12);
     assert_eq!(admitted(&mut writer, 100_000, of_small_tablet), 100_000);
 }
+
+#[test]
+fn chosen_keys_with_different_tags_do_not_fill_a_bucket_either() {
+    let (_, mut writer) = empty(1 << 16);
+    for n in 100_000..200_000 {
+        writer.insert(scramble(n), reference(n), &hash_of_number).unwrap();
+    }
+    let of_one_bucket = |new| match number(new) {
+        100_000.. => hash_of_number(new),
+        _ => KeyHash((hash_of_number(new).0 >> 16).rotate_right(16)),
+    };
+    assert!(admitted(&mut writer, 20_000, of_one_bucket) < 9 * MAX_CHAIN);
+}
+
+/// The numbers below `count`, in the order in which a scan or a move meets their keys.
+fn in_scan_order(count: u64) -> Vec<u64> {
+    let mut numbers = Vec::from_iter(0..count);
+    numbers.sort_by_cached_key(|n| scramble(*n).spot());
+    numbers
+}
+
+#[test]
+fn keys_that_arrive_in_the_order_of_a_scan_are_never_too_many() {
+    let (_, mut writer) = empty(1 << 15);
+    for n in in_scan_order(100_000) {
+        assert!(!writer.is_crowded(scramble(n)), "at {} entries", writer.index().len());
+        writer.insert(scramble(n), reference(n), &hash_of_number).unwrap();
+    }
+}
+
+#[test]
+fn keys_that_a_removing_scan_has_left_are_never_too_many() {
+    let (_, mut writer) = empty(1 << 15);
+    assert_eq!(admitted(&mut writer, 100_000, hash_of_number), 100_000);
+    let numbers = in_scan_order(100_000);
+    let (removed, left) = numbers.split_at(99_500);
+    removed.iter().for_each(|n| assert!(writer.remove(scramble(*n), reference(*n))));
+    while writer.shrink(1_000, &hash_of_number) {}
+    assert!(left.iter().all(|n| !writer.is_crowded(scramble(*n))));
+}

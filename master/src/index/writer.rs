@@ -13,7 +13,7 @@ use std::sync::Arc;
 use ramkeep_memory::CacheLine;
 use ramkeep_wire::{KeyHash, Spot};
 
-use super::bucket_id::{BucketId, Growth};
+use super::bucket_id::{BucketId, Growth, MIN_VARYING_TAG_BITS};
 use super::overflow::{FreeOverflow, Overflow};
 use super::reference::{REFERENCE_BITS, Reference};
 use super::sync::{AtomicWord, Ordering};
@@ -31,8 +31,8 @@ const SPLITS_AHEAD: u64 = 4;
 /// share a tag once in 8,192 times: even a chain of 10,000 entries has 33 equal tags only once in
 /// 10^34 times.
 pub(super) const MAX_SAME_TAG: usize = 32;
-/// A chain longer than this many buckets accepts no new keys. With random keys a chain has at most
-/// 9 entries on average, and more than 112 once in 10^70 times.
+/// A chain with this many buckets more than honest keys can need accepts no new keys. With random keys
+/// a chain has at most 9 entries on average, and more than 112 once in 10^70 times.
 pub(super) const MAX_CHAIN: u64 = 16;
 /// A chain of at most this many buckets cannot be crowded.
 const SHORT_CHAIN: usize = MAX_SAME_TAG / ENTRIES;
@@ -159,6 +159,11 @@ impl IndexWriter {
         is_long && self.is_flooded(bucket_id, hash)
     }
 
+    /// Honest keys can be dense in a small index, because moves and scans go in the order of buckets.
+    /// When a million keys move to an empty master, the first thousand all belong to the first of its
+    /// 1,024 buckets. The same happens when a program removes what it scans, and the index shrinks
+    /// around the rest. So a chain may be as long as all the buckets that it would become in a full
+    /// master. That allowance halves with each level, so chosen keys use it up as they grow the index.
     #[cold]
     fn is_flooded(&self, bucket_id: BucketId, hash: KeyHash) -> bool {
         let buckets = self.chain(bucket_id).count() as u64;
@@ -168,7 +173,11 @@ impl IndexWriter {
         let words = self.chain(bucket_id).flat_map(|line| &line[..ENTRIES]);
         // Chains get long, too, if there is no memory for more buckets.
         let mean = self.entries / ENTRIES as u64 / self.growth.buckets();
-        buckets > MAX_CHAIN + mean || words.filter(has_same_tag).count() >= MAX_SAME_TAG
+        let when_full = 1_u64 << (self.index.max_level - bucket_id.level);
+        // Twice the mean, because keys spread unevenly over the tags.
+        let per_tag_when_full = (2 * ENTRIES * when_full as usize) >> MIN_VARYING_TAG_BITS;
+        buckets > MAX_CHAIN + mean.max(when_full)
+            || words.filter(has_same_tag).count() >= MAX_SAME_TAG.max(per_tag_when_full)
     }
 
     /// The buckets of a chain.
