@@ -81,10 +81,14 @@ impl Warning {
         report.add(facts! { stop_ms: ms(took), processes_cut_off: running });
         // On battery a server must only have sealed, which the reboot shows.
         let is_on_battery = matches!(self, Self::Battery(_));
-        report.check(facts! {
-            processes_stuck: if is_on_battery { 0 } else { running },
-            recoveries_at_stop: crashes.finish().await?.len(),
-        });
+        report.check(facts! { processes_stuck: if is_on_battery { 0 } else { running } });
+        let recoveries = facts! { recoveries_at_stop: crashes.finish().await?.len() };
+        // After SIGTERM a server asks for its own takeover, which a leader may begin before it stops too.
+        if self == Self::Term {
+            report.add(recoveries);
+        } else {
+            report.check(recoveries);
+        }
         Ok(PowerCut { began, cut, machines })
     }
 
