@@ -120,7 +120,7 @@ fn main() -> ExitCode {
         }
         return ExitCode::SUCCESS;
     }
-    if arguments.mutant.is_some() && !cfg!(feature = "mutants") {
+    if arguments.mutant.is_some() && !planted::ENABLED {
         eprintln!("planted faults need a build with `--features mutants`");
         return ExitCode::from(2);
     }
