@@ -127,6 +127,11 @@ impl<S: FrameStore> Backup<S> {
         (self.former != ServerId(0)).then_some(self.former)
     }
 
+    /// The master of each replica, also of the inherited ones.
+    pub fn masters_of_replicas(&self) -> impl Iterator<Item = ServerId> {
+        self.replicas.keys().chain(self.inherited.keys()).map(|(master, _)| *master)
+    }
+
     /// This server, once it is enlisted.
     #[must_use]
     pub fn server(&self) -> Option<ServerId> {

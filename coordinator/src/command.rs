@@ -366,6 +366,13 @@ pub enum Command {
         /// Who asks.
         by: Principal,
     },
+    /// A server knows a decision that a rescue has lost. The next enlistment at its address undoes this.
+    ServerDiverged {
+        /// Its first address.
+        address: String,
+        /// Its last id.
+        server: ServerId,
+    },
 }
 
 impl Command {
@@ -410,6 +417,7 @@ impl Command {
             Self::SetMinReplicas(_) | Self::MoveFound { .. } | Self::SetTogether { .. } => {
                 ProtocolVersion::V15
             }
+            Self::ServerDiverged { .. } => ProtocolVersion::V16,
             _ => ProtocolVersion::V12,
         }
     }

@@ -25,6 +25,12 @@ planted::mutants! {
     RESCUE_OVERRULES_SERVERS = "rescue-overrules-servers",
     /// Coordinator: enlists a server that has acted on a decision that a rescue has lost.
     ENLIST_THE_DIVERGED = "enlist-the-diverged",
+    /// Coordinator: recovers from old replicas, although a server that a rescue has missed has newer ones.
+    RECOVER_PAST_DIVERGED = "recover-past-diverged",
+    /// Coordinator: only the leader that has refused such a server knows of it.
+    ELECTION_FORGETS_DIVERGED = "election-forgets-diverged",
+    /// Coordinator: a rescue goes ahead although the backups have freed the log of a master that it lists.
+    RESCUE_IGNORES_LOGS = "rescue-ignores-logs",
     /// Coordinator: a rescue makes a group that the lost coordinators can outvote.
     RESCUE_KEEPS_GENERATION = "rescue-keeps-generation",
     /// Coordinator: after a rescue, lists and maps look older than those of the lost coordinators.

@@ -79,6 +79,7 @@ fn samples() -> Samples {
     all.add::<ramkeep_wire::standby::Readiness>("Readiness");
     all.add::<ramkeep_wire::standby::FailoverReport>("FailoverReport");
     all.add::<ramkeep_wire::standby::StandbyState>("StandbyState");
+    all.add::<ramkeep_coordinator::state::DivergedServers>("DivergedServers");
     all.add::<ramkeep_wire::mirror::MirrorReport>("MirrorReport");
     all.add::<ramkeep_wire::mirror::Lineage>("Lineage");
     all.add::<ramkeep_wire::indexes::SortedBy>("SortedBy");

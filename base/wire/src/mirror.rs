@@ -4,6 +4,7 @@
 //! A mirror is encrypted, because it has the key of every log. So a server knows only the little that
 //! this module defines: which bytes follow which, and how far the decisions reach.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -106,6 +107,8 @@ pub struct MirrorReport {
     pub list: ListVersion,
     /// The last decision on which it, or an earlier owner of its directory, may have acted.
     pub published: DecisionId,
+    /// The masters of which its backup has replicas. `None` without a backup, or if it cannot tell.
+    pub logs: Option<BTreeSet<ServerId>>,
     /// At most [`MAX_MIRROR_PART`] bytes of its mirror. A shorter page is the last.
     pub bytes: Vec<u8>,
 }

@@ -1,9 +1,10 @@
 //! Describes a rescue and its losses.
 
-use ramkeep_coordinator::rescue::{Rescue, lost};
+use ramkeep_command_runtime::output::escaped;
+use ramkeep_coordinator::rescue::{DiscardedEra, Rescue, lost};
 use ramkeep_coordinator::shell::rescue::Prepared;
 use ramkeep_coordinator::state::State;
-use ramkeep_wire::ProtocolVersion;
+use ramkeep_wire::{ProtocolVersion, ServerId};
 use serde_json::json;
 
 /// Describes a rescue as text.
@@ -38,18 +39,17 @@ pub(super) fn text(prepared: &Prepared, done: bool) -> String {
         lines.push(format!("left out: the commands in slots {}", holes.join(", ")));
     }
     if !rescue.silent.is_empty() {
-        let silent = rescue.silent.iter().map(|(server, at)| format!("server {server} at {at}"));
         lines.push(format!(
             "no answer from {}. Start what you can before the rescue: a server answers without \
              coordinators, and --ask names new addresses",
-            Vec::from_iter(silent).join(", ")
+            servers_text(&rescue.silent)
         ));
     }
     match State::from_bytes(&rescue.snapshot.state, ProtocolVersion::NEWEST) {
         Ok(state) if state.cluster_version() < ProtocolVersion::V16 => {
             lines.extend(losses_without_mirrors(rescue, &state));
         }
-        _ => lines.push(losses(rescue)),
+        _ => lines.extend(losses(rescue)),
     }
     lines.push(format!("the group from now on: {}", members.join(", ")));
     if done {
@@ -62,17 +62,49 @@ pub(super) fn text(prepared: &Prepared, done: bool) -> String {
     lines.join("\n")
 }
 
-/// Only a server that has not answered can know of a later decision.
-fn losses(rescue: &Rescue) -> String {
-    if rescue.silent.is_empty() {
-        return "lost: nothing that the servers have acted on, because all known servers have answered"
-            .to_owned();
+fn servers_text(servers: &[(ServerId, String)]) -> String {
+    Vec::from_iter(servers.iter().map(|(server, at)| format!("server {server} at {at}"))).join(", ")
+}
+
+fn servers_json(servers: &[(ServerId, String)]) -> serde_json::Value {
+    servers.iter().map(|(id, address)| json!({ "id": id.0, "address": address })).collect()
+}
+
+fn losses(rescue: &Rescue) -> Vec<String> {
+    let mut lines = Vec::from_iter(rescue.discarded.iter().map(loss_of_era));
+    // Only a server that has not answered can know of a later decision.
+    if !rescue.silent.is_empty() {
+        lines.push(format!(
+            "lost: all that only the silent servers know of the decisions after slot {}. If they have \
+             written on without the others, objects will have old values. One whose mirror has such \
+             decisions will refuse to join, and keep its directory for another rescue",
+            rescue.slot
+        ));
     }
-    format!(
-        "lost: all that only these servers know of the decisions after slot {}. One whose mirror has \
-         such decisions will refuse to join, and keep its directory for another rescue",
-        rescue.slot
-    )
+    if lines.is_empty() {
+        lines.push(
+            "lost: nothing that the servers have acted on, because all known servers have answered"
+                .to_owned(),
+        );
+    }
+    lines
+}
+
+fn loss_of_era(era: &DiscardedEra) -> String {
+    let mut text =
+        "lost: EVERY WRITE SINCE THE EARLIER RESCUE, whose group is discarded".to_owned();
+    if !era.tables.is_empty() {
+        let names = Vec::from_iter(era.tables.iter().map(|name| escaped(name.as_bytes())));
+        text += &format!(", and the tables {}", names.join(", "));
+    }
+    if !era.servers.is_empty() {
+        text += &format!(
+            ". To save that first, start its coordinators and {}, and run `ramkeep export`. After this \
+             rescue, those servers need empty directories",
+            servers_text(&era.servers)
+        );
+    }
+    text
 }
 
 /// The losses below cluster version 16, where servers keep no decisions.
@@ -116,8 +148,9 @@ pub(super) fn json(prepared: &Prepared, done: bool) -> serde_json::Value {
         "slot": rescue.slot,
         "coordinator_slot": rescue.survivor_slot,
         "taken_from": rescue.source,
-        "silent_servers": rescue.silent.iter().map(|(id, address)| json!({ "id": id.0, "address": address }))
-            .collect::<Vec<_>>(),
+        "silent_servers": servers_json(&rescue.silent),
+        "discarded": rescue.discarded.as_ref()
+            .map(|era| json!({ "servers": servers_json(&era.servers), "tables": era.tables })),
         "taken_for_decided": rescue.taken,
         "lost_slots": rescue.holes,
         "servers": rescue.servers,

@@ -23,7 +23,6 @@ mod copies;
 mod cuts;
 mod damaged;
 mod detector;
-mod diverged;
 mod effects;
 mod fences;
 mod heartbeats;

@@ -10,7 +10,7 @@ use super::cuts::Cuts;
 use super::detector::FailureDetector;
 use super::recovery::Partitioning;
 use super::standbys::Standbys;
-use crate::state::State;
+use crate::state::{DivergedServers, State};
 
 /// A coordinator that is silent for this long may have been lost with the crashed server.
 const COORDINATOR_TIMEOUT: Duration = Duration::from_millis(150);
@@ -38,6 +38,7 @@ pub(super) struct LeaderView<'a> {
     pub(super) cuts: &'a Cuts,
     pub(super) addresses: &'a FailedAddresses,
     pub(super) standbys: &'a Standbys,
+    pub(super) diverged: &'a DivergedServers,
 }
 
 impl LeaderView<'_> {

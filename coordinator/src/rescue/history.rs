@@ -71,6 +71,10 @@ impl History {
         decision <= self.last() && !self.state.lineage().has_lost(decision)
     }
 
+    pub(super) fn table_names(&self) -> Vec<String> {
+        self.state.tables().iter().map(|record| record.table.name.clone()).collect()
+    }
+
     pub(super) fn has_mirrors(&self) -> bool {
         self.state.cluster_version() >= ProtocolVersion::V16
     }

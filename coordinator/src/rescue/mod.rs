@@ -13,6 +13,8 @@
 mod history;
 mod survey;
 
+use std::collections::BTreeSet;
+
 use paxos::{Ballot, Group, GroupId, Member, Record, Snapshot};
 use ramkeep_wire::coordinator::ServerState;
 use ramkeep_wire::{ClusterId, PeerId, ServerId};
@@ -79,9 +81,9 @@ pub enum RescueError {
     #[error(
         "the servers at {} have followed an earlier rescue, which lacked decisions that the servers at \
          {} have followed. The two cannot be merged. Nothing was changed. To save the data: if the \
-         rescued cluster has taken writes, start its coordinators, save them with `ramkeep snapshot \
-         create`, and stop the coordinators. Then keep the others running, and run this again with the \
-         first servers stopped. The first servers can join afterwards with empty directories",
+         rescued cluster has taken writes, start its coordinators, save each changed table with \
+         `ramkeep export`, and stop the coordinators. Then keep the others running, and run this again \
+         with the first servers stopped. The first servers can join afterwards with empty directories",
         rescued.join(", "),
         ahead.join(", ")
     )]
@@ -107,6 +109,15 @@ fn remedy(has_mirrors: bool) -> &'static str {
     }
 }
 
+/// What the group of an earlier rescue had, if this rescue goes back to the servers that it missed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DiscardedEra {
+    /// The servers of that group that do not answer, with their addresses. They hold its writes.
+    pub servers: Vec<(ServerId, String)>,
+    /// The tables that the new group lacks.
+    pub tables: Vec<String>,
+}
+
 /// A new group, built from one directory and the servers' mirrors.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rescue {
@@ -123,6 +134,8 @@ pub struct Rescue {
     /// The servers that were not declared crashed and have not answered, with their addresses. Only
     /// they can know of later decisions.
     pub silent: Vec<(ServerId, String)>,
+    /// What this rescue gives up of an earlier one.
+    pub discarded: Option<DiscardedEra>,
     /// How many of the last slots were accepted, but are not known to be decided.
     pub taken: u64,
     /// The slots up to the survivor's last that are left out.
@@ -148,6 +161,12 @@ pub fn rescue(seats: &[RescueMember], survey: &Survey) -> Result<Rescue, RescueE
     // Every ballot that the lost coordinators can promise is below this one.
     let first = Ballot { round: u64::from(group.generation) << ROUND_BITS, peer: paxos::PeerId(0) };
     let silent = survey.silent(&history);
+    let tables = history.table_names();
+    let discarded = (survey.own.last().era > history.last().era).then(|| {
+        let kept = BTreeSet::from_iter(&tables);
+        let gone = survey.own.table_names().into_iter().filter(|name| !kept.contains(name));
+        DiscardedEra { servers: survey.silent(&survey.own), tables: gone.collect() }
+    });
     let mut state = history.state;
     if !mutants::RESCUE_KEEPS_VERSIONS.is_planted() {
         // Each earlier rescue that this one sets aside has issued ids from a range of its own.
@@ -162,10 +181,11 @@ pub fn rescue(seats: &[RescueMember], survey: &Survey) -> Result<Rescue, RescueE
         slot: history.slot.0,
         source,
         silent,
+        discarded,
         taken,
         holes,
         servers: live.filter(|entry| entry.state != ServerState::Crashed).count(),
-        tables: state.tables().iter().map(|record| record.table.name.clone()).collect(),
+        tables,
         snapshot: Snapshot { slot: history.slot, group, state: state.to_bytes().into() },
         records: vec![Record::Promised(first), Record::Decided(history.slot)],
         was,

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use paxos::{Group, Stored};
+use ramkeep_wire::coordinator::ServerState;
 use ramkeep_wire::mirror::MirrorReport;
 use ramkeep_wire::{ClusterId, PeerId, ServerId};
 
@@ -18,6 +19,7 @@ use crate::core::RecoverError;
 use crate::journal::JournalOwner;
 use crate::mirror::MirrorKeys;
 use crate::mutants;
+use crate::state::State;
 
 /// A server that has answered.
 #[derive(Debug)]
@@ -158,14 +160,38 @@ impl Survey {
 
     /// The addresses of the servers that have acted on a decision that `history` lacks.
     fn ahead_of(&self, history: &History) -> Vec<String> {
+        let has_freed_log = !history.has_mirrors()
+            && self.has_freed_live_log(&history.state)
+            && !mutants::RESCUE_IGNORES_LOGS.is_planted();
         let is_ahead = |report: &MirrorReport| {
-            // For a server without a mirror, the list shows it. After a restart, only the id does.
+            // For a server without a mirror, the list shows it. After a restart, only its directory does.
+            let mut known = report.server.iter().chain(report.logs.iter().flatten());
             !history.includes(report.published)
                 || report.list > history.state.list_version()
-                || report.server.is_some_and(|id| !history.state.servers().was_issued(id))
+                || known.any(|id| !history.state.servers().was_issued(*id))
+                || (has_freed_log && report.logs.is_some())
         };
         let ahead = self.witnesses.iter().filter(|(_, witness)| is_ahead(&witness.report));
         ahead.map(|(address, _)| address.clone()).collect()
+    }
+
+    /// Whether the backups have freed the log of a master that `state` takes for alive. The lost
+    /// coordinators have then recovered it, into a log in which a rescued group would not look.
+    fn has_freed_live_log(&self, state: &State) -> bool {
+        let reports = self.witnesses.values().map(|witness| &witness.report);
+        let logs_by_backup = BTreeMap::from_iter(
+            reports.filter_map(|report| report.server.zip(report.logs.as_ref())),
+        );
+        let held = BTreeSet::from_iter(logs_by_backup.values().copied().flatten());
+        let live = || state.servers().iter().filter(|(_, server)| !server.is_crashed());
+        // A master is up only after its first head has reached its backups.
+        let masters =
+            live().filter(|(_, server)| server.roles.master && server.state == ServerState::Up);
+        masters.filter(|(master, _)| !held.contains(master)).any(|(master, _)| {
+            let backups = live().filter(|(id, server)| server.roles.backup && *id != master);
+            let unasked = backups.filter(|(id, _)| !logs_by_backup.contains_key(id));
+            unasked.count() < usize::from(state.min_replicas())
+        })
     }
 
     fn contradiction(&self, latest: &History) -> RescueError {

@@ -12,6 +12,7 @@
 mod adoptions;
 mod clients;
 mod degraded;
+mod diverged;
 mod domains;
 mod indexes;
 mod invariants;
@@ -49,6 +50,7 @@ pub use adoptions::Adoption;
 pub use clients::ClientLeases;
 use degraded::DegradedWrites;
 pub(crate) use degraded::ShortHead;
+pub use diverged::DivergedServers;
 pub use losses::Losses;
 pub(crate) use losses::check_loss;
 pub use moves::Moves;
@@ -109,6 +111,8 @@ pub struct State {
     /// The rescues since cluster version 16.
     #[serde(skip)]
     lineage: Lineage,
+    #[serde(skip)]
+    diverged: DivergedServers,
 }
 
 impl State {
@@ -194,6 +198,7 @@ impl State {
             Command::SetTogether { name, is_together, by } => {
                 self.set_together(name, *is_together, by)
             }
+            Command::ServerDiverged { address, server } => self.server_diverged(address, *server),
             Command::Balanced => Ok(self.balanced()),
             Command::MergeTablets { owner, tablets, at } => self.merge(*owner, tablets, *at),
             Command::SetIndex { table, name, sorted_by, by } => {
@@ -295,6 +300,18 @@ impl State {
         if self.version >= ProtocolVersion::V16 {
             self.lineage.begin_era(slot, next);
         }
+        // The operator has chosen anew which servers count.
+        self.diverged = DivergedServers::default();
+    }
+
+    /// The servers that have refused this group since the last rescue.
+    pub(crate) fn diverged(&self) -> &DivergedServers {
+        &self.diverged
+    }
+
+    fn server_diverged(&mut self, address: &str, server: ServerId) -> CommandOutcome {
+        self.diverged.add(address, server);
+        Ok(Applied::Done)
     }
 
     /// The decisions from which this state descends.

@@ -263,6 +263,7 @@ impl State {
         if let Some(old) = request.replaces {
             self.crash(old);
         }
+        self.diverged.remove(&request.addresses);
         self.list_changed();
         let server = Server::new(request, key, self.list_version);
         let id = self.servers.issue(server);

@@ -36,6 +36,23 @@ impl Seat {
         await_that("it listens", || std::net::TcpStream::connect(self.address()).is_ok());
     }
 
+    /// Starts a server that the rescue has missed, and waits until it exits.
+    fn assert_refused(&self) {
+        let log = File::create(self.log()).unwrap();
+        let mut refused =
+            Supervised::start_logging(ramkeep().args(&self.flags), log.into()).unwrap();
+        assert_eq!(exit_status(&mut refused).code(), Some(5));
+        let log = std::fs::read_to_string(self.log()).unwrap();
+        assert!(log.contains("ramkeep coordinator rescue"), "{log}");
+    }
+
+    /// A seat like this one, with another address and an empty directory.
+    fn with_new_place(&self) -> Self {
+        let address = free_address().unwrap().to_string();
+        let place = [("--listen", address), ("--data", format!("{}-new", self.directory()))];
+        Self { flags: with(&self.flags, &place), pid: None, child: None }
+    }
+
     fn address(&self) -> String {
         value_of(&self.flags, "--listen")
     }
@@ -238,14 +255,7 @@ fn servers_that_a_rescue_has_missed_keep_their_data_for_the_next() {
     assert!(stale.try_rescue(&[]).stdout().contains("no answer from server 1 at"));
     assert_eq!(stale.rescue(&[])["silent_servers"].as_array().unwrap().len(), 3);
 
-    for server in &mut stale.servers {
-        let log = File::create(server.log()).unwrap();
-        let mut refused =
-            Supervised::start_logging(ramkeep().args(&server.flags), log.into()).unwrap();
-        assert_eq!(exit_status(&mut refused).code(), Some(5));
-        let log = std::fs::read_to_string(server.log()).unwrap();
-        assert!(log.contains("ramkeep coordinator rescue"), "{log}");
-    }
+    stale.servers.iter().for_each(Seat::assert_refused);
 
     // All servers return at addresses that no coordinator knows.
     stale.coordinators[2].stop();
@@ -294,8 +304,69 @@ fn a_rescue_stops_before_restarted_servers_that_have_lost_their_mirrors() {
         std::fs::remove_file(format!("{}/mirror", server.directory())).unwrap();
         server.start();
     }
-    let ahead = stale.servers[0].address();
-    stale.try_rescue(&[]).assert_failed(5, &format!("the servers at {ahead} have followed"));
-    let skipped = stale.try_rescue(&["--skip", &ahead]);
+    // The first has an id that the survivor does not know, and the others have replicas of its log.
+    let mut ahead = Vec::from_iter(stale.servers.iter().map(Seat::address));
+    ahead.sort();
+    let refusal = format!("the servers at {} have followed", ahead.join(", "));
+    stale.try_rescue(&[]).assert_failed(5, &refusal);
+    let skipped = stale.try_rescue(&["--skip", &ahead.join(",")]);
     assert!(skipped.code() == 2 && skipped.stdout().contains("no answer from"), "{skipped:?}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_missed_server_that_returns_late_keeps_the_cluster_from_being_whole() {
+    for gives_up in [false, true] {
+        let mut stale = StaleCluster::start();
+        // The stale server has no replica of its own log, so it must own nothing.
+        stale.coordinators[2].start();
+        let first = stale.cluster.json(&["status", "--server", &stale.servers[0].address()]);
+        for line in
+            ["balance off", "table drop dropped", &format!("move t --to {}", first["server"])]
+        {
+            stale.cluster.json(&Vec::from_iter(line.split(' ')));
+        }
+        stale.await_whole();
+        stale.coordinators[2].stop();
+        stale.servers[2].stop();
+        stale.write("t", "new");
+        stale.write("made", "new");
+        stale.lose_two_coordinators();
+        stale.servers.iter_mut().for_each(Seat::stop);
+        stale.servers[2].start();
+        stale.rescue(&[]);
+        let mut newcomers = [0, 1].map(|at| stale.servers[at].with_new_place());
+        newcomers.iter_mut().for_each(Seat::start);
+        stale.await_whole();
+        stale.assert_has("t", "old");
+        stale.write("later", "new");
+
+        stale.servers[0].assert_refused();
+        let status = stale.cluster.run(&["status"]).stdout();
+        let objection = format!("has missed the server at {}", stale.servers[0].address());
+        assert!(status.contains(&objection), "{status}");
+        assert_ne!(stale.cluster.run(&["status", "--wait-whole", "--deadline", "1s"]).code(), 0);
+
+        if gives_up {
+            std::fs::remove_dir_all(stale.servers[0].directory()).unwrap();
+            stale.servers[0].start();
+            stale.cluster.up.binary.until_whole(4).unwrap();
+            stale.assert_has("later", "new");
+            continue;
+        }
+        stale.coordinators[2].stop();
+        stale.lose_two_coordinators();
+        newcomers.iter_mut().chain(&mut stale.servers).for_each(Seat::stop);
+        stale.servers[..2].iter_mut().for_each(Seat::start);
+        let warning = stale.try_rescue(&[]).stdout();
+        assert!(
+            warning.contains("tables later") && !warning.contains("lost: nothing"),
+            "{warning}"
+        );
+        assert_eq!(stale.rescue(&[])["discarded"]["tables"], json!(["later"]));
+        std::fs::remove_dir_all(stale.servers[2].directory()).unwrap();
+        stale.servers[2].start();
+        stale.assert_has("t", "new");
+        stale.assert_has("made", "new");
+    }
 }

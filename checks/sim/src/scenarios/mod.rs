@@ -252,6 +252,8 @@ macro_rules! with_scenarios {
         rescue::safety_125_a_silent_mirror_delays_the_cluster_once,
         rescue::safety_126_a_rescue_continues_from_the_servers,
         rescue::safety_126_a_rescue_reads_mirrors_from_disks,
+        rescue::safety_126_a_rescue_without_mirrors_stops_before_a_freed_log,
+        rescue::safety_127_no_old_replica_is_replayed_past_a_diverged_server,
         rescue::safety_127_servers_refuse_a_rescue_that_has_missed_them,
         rescue::safety_126_a_rescue_without_mirrors_stops_before_newer_servers,
     } };

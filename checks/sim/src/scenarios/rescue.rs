@@ -1,7 +1,9 @@
 //! Scenarios of a rescue from a coordinator that was away, with the servers' mirrors.
 
+use ramkeep_coordinator::State;
 use ramkeep_coordinator::limits::MIRROR_TIMEOUT;
-use ramkeep_wire::coordinator::{Answer, Request};
+use ramkeep_wire::ProtocolVersion;
+use ramkeep_wire::coordinator::{Answer, RecoveryReport, Request, TabletState};
 
 use super::promises::{Objects, servers_in};
 use super::stage::{disk, ensure};
@@ -190,4 +192,67 @@ pub(super) fn safety_126_a_rescue_without_mirrors_stops_before_newer_servers(
     let servers = Vec::from_iter(stage.world.server_machines());
     let refused = stage.world.rescue(stage.survivor(), &servers).err();
     ensure(refused.is_some_and(|why| why.contains("To save the data")), "the rescue stops")
+}
+
+/// *Below version 16, the survivor misses the recovery of a master. All servers restart, and so forget
+/// their server lists. A survivor that has missed nothing is not stopped by such a restart.*
+pub(super) fn safety_126_a_rescue_without_mirrors_stops_before_a_freed_log(lines: Lines) -> Played {
+    for misses_recovery in [true, false] {
+        let mut stage = ScenarioStage::without_mirrors(3, lines)?;
+        stage.write("x", "old")?;
+        let next = stage.add_master()?;
+        stage.pass(1_000);
+        if misses_recovery {
+            stage.kill(stage.survivor());
+        }
+        stage.kill_master();
+        stage.until_served_by(next)?;
+        stage.pass(2_000);
+        stage.lose_the_other_coordinators();
+        stage.restart(next);
+        stage.backups.clone().into_iter().for_each(|backup| stage.restart(backup));
+        let servers = Vec::from_iter(stage.world.server_machines());
+        let refused = stage.world.rescue(stage.survivor(), &servers).err();
+        ensure(refused.is_some() == misses_recovery, &format!("the rescue says {refused:?}"))?;
+    }
+    Ok(())
+}
+
+/// *A rescue asks only the stale server, and the others refuse its group. The leader restarts, and new
+/// servers join, on which the stale replicas could be replayed.*
+pub(super) fn safety_127_no_old_replica_is_replayed_past_a_diverged_server(lines: Lines) -> Played {
+    let mut stage = ScenarioStage::without_third_machine(None, lines)?;
+    let [first, second, stale] = stage.backups[..] else {
+        return Err("there are three".into());
+    };
+    stage.pass(1_000);
+    stage.lose_the_other_coordinators();
+    [first, second, stale].into_iter().for_each(|machine| stage.restart(machine));
+    stage.world.rescue(stage.survivor(), &[stale])?;
+    stage.until("both refuse", |stage| stage.has_diverged(first) && stage.has_diverged(second))?;
+    stage.pass(1_000);
+    stage.kill(stage.survivor());
+    stage.world.start(stage.survivor());
+    let joined = [first, second].map(|like| stage.world.add_twin(like));
+    stage.pass(5_000);
+
+    let status = stage.status()?;
+    ensure(status.count_tablets(|state| state != TabletState::Down) == 0, "no tablet is served")?;
+    let objects = |report: &RecoveryReport| report.stuck && report.phase.contains("has missed");
+    ensure(status.recoveries.iter().all(objects), &format!("{:?}", status.recoveries))?;
+    let state = stage.state()?;
+    let restored = State::from_bytes(&state.to_bytes(), ProtocolVersion::NEWEST);
+    ensure(restored.is_ok_and(|restored| restored == *state), "a snapshot keeps the objection")?;
+
+    faults::restart_stopped(&mut stage.world);
+    for machine in joined.into_iter().flatten().chain([stale]) {
+        stage.kill(machine);
+        stage.world.scrap(machine);
+    }
+    stage.world.add_twin(first);
+    let again = stage.world.rescue(stage.survivor(), &[first, second])?;
+    let discarded = again.discarded.map(|era| era.servers.len());
+    ensure(discarded == Some(3), "the second rescue names the servers of the first")?;
+    stage.serves_again(CHANGED)?;
+    stage.close()
 }

@@ -331,6 +331,18 @@ const RESCUE_FAULTS: &[(Mutant, &str)] = &[
         coordinator::RESCUE_OVERRULES_SERVERS,
         "safety_126_a_rescue_without_mirrors_stops_before_newer_servers",
     ),
+    (
+        coordinator::RESCUE_IGNORES_LOGS,
+        "safety_126_a_rescue_without_mirrors_stops_before_a_freed_log",
+    ),
+    (
+        coordinator::RECOVER_PAST_DIVERGED,
+        "safety_127_no_old_replica_is_replayed_past_a_diverged_server",
+    ),
+    (
+        coordinator::ELECTION_FORGETS_DIVERGED,
+        "safety_127_no_old_replica_is_replayed_past_a_diverged_server",
+    ),
     (coordinator::ENLIST_THE_DIVERGED, "safety_127_servers_refuse_a_rescue_that_has_missed_them"),
     (server::FOLLOW_ANY_LINEAGE, "safety_127_servers_refuse_a_rescue_that_has_missed_them"),
 ];

@@ -21,7 +21,6 @@ use super::copies::CopyCounts;
 use super::cuts::{Cuts, StepDown};
 use super::damaged::DamageReports;
 use super::detector::FailureDetector;
-use super::diverged::DivergedServers;
 use super::effects::Origin;
 use super::fences::Fences;
 use super::heartbeats::PendingReports;
@@ -41,7 +40,7 @@ use crate::command::Command;
 use crate::consensus::{Consensus, Unreadable, peer, time};
 use crate::entropy::Entropy;
 use crate::mutants;
-use crate::state::State;
+use crate::state::{DivergedServers, State};
 
 /// The state that only a leader has. It is not replicated, and is reset when leadership changes.
 #[derive(Debug, Default)]
@@ -61,6 +60,7 @@ struct LeaderState {
     leases: LeaseTimers,
     tasks: OrderTasks,
     publisher: Publisher,
+    /// Those that this leader has met. They count until the state has them, which needs version 16.
     diverged: DivergedServers,
     lists: ListHistory,
     moves: MoveWork,
@@ -336,7 +336,10 @@ impl Coordinator {
     fn view(&self) -> LeaderView<'_> {
         let Self { now, policy, ref state, .. } = *self;
         let LeaderState { detector, cuts, addresses, standbys, .. } = &self.leader;
-        LeaderView { now, state, policy, node: self.node(), detector, cuts, addresses, standbys }
+        let diverged =
+            if state.diverged().is_empty() { &self.leader.diverged } else { state.diverged() };
+        let node = self.node();
+        LeaderView { now, state, policy, node, detector, cuts, addresses, standbys, diverged }
     }
 
     fn propose(&mut self, command: &Command, origin: Origin) {

@@ -166,7 +166,7 @@ impl Coordinator {
             }
             (OrderCommand::Mirror(_), OrderReply::Diverged) => {
                 if let Ok(found) = self.state.live_server(server) {
-                    self.leader.diverged.add(&found.addresses);
+                    self.record_diverged(&found.addresses.clone(), server);
                 }
             }
             (OrderCommand::CountCopies, OrderReply::Copies(count)) => {

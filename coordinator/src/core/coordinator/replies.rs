@@ -259,14 +259,13 @@ impl Coordinator {
     /// The recoveries under way, the longest first.
     #[must_use]
     pub fn recovery_reports(&self) -> Vec<RecoveryReport> {
-        let reports = self.recoveries.reports(&self.view()).into_iter();
-        reports.map(|report| self.leader.diverged.withhold_loss(report)).collect()
+        self.recoveries.reports(&self.view())
     }
 
     /// The logs that wait only for the acceptance of what a power failure cut off.
     #[must_use]
     pub fn power_losses(&self) -> Vec<PowerLoss> {
-        match self.leader.diverged.objection() {
+        match self.view().diverged.objection() {
             Some(_) => Vec::new(),
             None => self.recoveries.power_losses(),
         }

@@ -359,11 +359,32 @@ impl Coordinator {
         if !self.state.has_lost(published) || mutants::ENLIST_THE_DIVERGED.is_planted() {
             return self.enlist(server);
         }
+        if let Err(why) = check_enlist(&server.request) {
+            return self.refuse(server.token, why);
+        }
         tracing::error!(addresses = ?server.request.addresses, %published,
             "a server has followed decisions that the rescue has lost, and is refused. Its data may be \
              newer than the cluster's: stop the coordinators, start all servers, and rescue again");
-        self.leader.diverged.add(&server.request.addresses);
+        self.record_diverged(
+            &server.request.addresses,
+            server.request.replaces.unwrap_or_default(),
+        );
         self.reply(server.token, Answer::Diverged);
+    }
+
+    pub(super) fn record_diverged(&mut self, addresses: &[String], server: ServerId) {
+        let Some(address) = addresses.first() else { return };
+        self.dirty = true;
+        // A supervisor restarts such a server again and again, which is not worth a decision each.
+        if self.leader.diverged.add(address, server)
+            && self.state.cluster_version() >= ProtocolVersion::V16
+            && !mutants::ELECTION_FORGETS_DIVERGED.is_planted()
+        {
+            self.propose(
+                &Command::ServerDiverged { address: address.clone(), server },
+                Origin::Own,
+            );
+        }
     }
 
     /// Enlists a server, once the previous owner of its directory is known to be gone.
@@ -406,7 +427,7 @@ impl Coordinator {
         if self.state.losses().of(accepted.master) == Some(&accepted.loss) {
             return self.reply(token, Answer::Noted);
         }
-        if let Some(why) = self.leader.diverged.objection() {
+        if let Some(why) = self.view().diverged.objection() {
             return self.refuse(token, Refused::Invalid(why));
         }
         match self.recoveries.check_loss(&accepted) {

@@ -13,6 +13,7 @@
 
 mod admission;
 mod budget;
+mod diverged;
 mod end;
 mod forecast;
 mod frames;
@@ -117,7 +118,8 @@ impl Recoveries {
 
     /// When the next timed work is due.
     pub(super) fn due(&self, state: &State) -> Option<Micros> {
-        let free = self.active.iter().filter(|(master, _)| !state.moves().doubts(**master));
+        let free =
+            self.active.iter().filter(|(master, progress)| !progress.is_held(**master, state));
         free.filter_map(|(_, progress)| progress.due()).min()
     }
 
@@ -162,6 +164,7 @@ impl Recoveries {
         if self.active.is_empty() {
             return Vec::new();
         }
+        self.hold_for_diverged(view);
         let view = &RecoveryView::new(view);
         self.review_doubts(view);
         let searches = self.active.values().filter(|recovery| recovery.is_searching());

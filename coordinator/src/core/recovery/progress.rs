@@ -112,6 +112,8 @@ pub(super) struct RecoveryProgress {
     pub(super) obstacle: Option<Obstacle>,
     /// Why the log may not be replayed yet, after a rescue.
     pub(super) doubt: Option<RescueDoubt>,
+    /// Whether a server that a rescue has missed may have more of this log.
+    pub(super) awaits_diverged: bool,
     /// The last reason that was logged, without its figures.
     logged_reason: Option<String>,
     /// The loss that an operator would have to accept.

@@ -68,7 +68,7 @@ impl Recoveries {
         let mut active: Vec<_> = self.active.iter().collect();
         active.sort_by_key(|(master, progress)| (progress.since, **master));
         let active = active.into_iter().take(MAX_REPORTS);
-        active
+        let mut reports = active
             .map(|(master, progress)| {
                 let (mut phase, stuck) = phase(view, *master, progress);
                 let end = phase.floor_char_boundary(MAX_PHASE);
@@ -83,7 +83,9 @@ impl Recoveries {
                     missing: progress.missing.clone(),
                 }
             })
-            .collect()
+            .collect();
+        self.show_objection(view, &mut reports);
+        reports
     }
 
     /// The logs that wait only for the acceptance of what a power failure cut off.

@@ -50,7 +50,7 @@ impl RecoveryProgress {
                 round.ask(master, server, request)
             });
         }
-        if self.proposed > 0 || view.state.moves().doubts(master) {
+        if self.proposed > 0 || self.is_held(master, view.state) {
             return;
         }
         reassign(self, master, round);
@@ -87,6 +87,11 @@ impl RecoveryProgress {
         if self.down > 0 && self.found.is_some() {
             self.plan(master, report, round);
         }
+    }
+
+    /// Whether a rescue has left it open that this log has the newest data.
+    pub(super) fn is_held(&self, master: ServerId, state: &State) -> bool {
+        self.awaits_diverged || state.moves().doubts(master)
     }
 
     /// Starts a search if none runs and one is allowed. Returns whether a search runs.

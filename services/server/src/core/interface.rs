@@ -154,8 +154,8 @@ pub enum ServerEnd {
         "the coordinators were rescued without this server, which has followed decisions that they \
          lack. It may hold newer data than the cluster, so it stays out, and its directory is unchanged. \
          To save that data, stop the coordinators, start all servers, and run `ramkeep coordinator \
-         rescue` again, with --ask if their addresses have changed. To give it up, start this server \
-         with an empty directory"
+         rescue` again, with --ask if their addresses have changed. To give it up, or if a rescue has \
+         discarded this server's group, start this server at the same address with an empty directory"
     )]
     Diverged,
     /// The coordinator's answer does not match the request.

@@ -109,6 +109,7 @@ impl<S: FrameStore, C: LinkCarrier> ServerCore<S, C> {
             server: self.me().or_else(|| self.backup.as_ref()?.lock().replaces()),
             list: self.list().map(|list| list.version).unwrap_or_default(),
             published: self.mirror.published(),
+            logs: self.backup.as_ref().map(|backup| backup.lock().masters_of_replicas().collect()),
             bytes: self.mirror.page(offset).to_vec(),
         }
     }
