@@ -136,10 +136,13 @@ fn an_old_front_damages_no_key_that_it_cannot_read() {
         old.refuses(command, "");
     }
     assert_eq!(old.ask("EXPIRE text 5000; RPUSH l last; RENAME l list"), ":1; :602; +OK");
-    // The sweeper may add its note at any time.
+    // The sweeper may add its notes at any time. A refused MOVE has made database 1.
     let listed = || {
         let entries = cluster.binary.lines(&["scan", "resp-collections", "--json"], b"").unwrap();
-        entries.iter().filter(|entry| entry["key"] != "swept-0").count()
+        entries
+            .iter()
+            .filter(|entry| entry["key"] != "swept-0" && entry["key"] != "swept-1")
+            .count()
     };
     let before = listed();
     old.ask("DEL z");
