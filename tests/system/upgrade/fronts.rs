@@ -153,7 +153,10 @@ fn an_old_front_damages_no_key_that_it_cannot_read() {
         new.ask("GET text; LINDEX jobs 0; HGET page f; LPOP list") == [&long[..]; 4].join("; ")
     );
     assert_eq!(new.ask("XLEN events; XLEN few"), ":1; :1");
-    assert_eq!(json(&cluster, &["resp", "check"])["collections"], 9);
+    let printed = cluster.binary.lines(&["resp", "check", "--json"], b"").unwrap();
+    // The old front may leave a tree unbalanced, which gets a line before the summary.
+    let summary = printed.last().unwrap();
+    assert!(summary["collections"] == 9 && summary["damaged"] == 0, "{printed:?}");
 }
 
 #[test]
