@@ -24,18 +24,19 @@ kind: PodDisruptionBudget
 metadata: {name: ramkeep}
 spec:
   maxUnavailable: 1
-  selector: {matchLabels: {app: ramkeep}}
+  selector: {matchExpressions: [{key: app, operator: In, values: [ramkeep, ramkeep-more]}]}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: ramkeep}
 spec:
   serviceName: ramkeep
+  # The group of coordinators cannot grow. For further servers, see more-servers.yaml.
   replicas: 3
   ordinals: {start: 1}
-  # All pods start together. An update still replaces one at a time.
+  # All pods must start together. With this policy, a rolling update would delete a pod while another is down.
   podManagementPolicy: Parallel
-  minReadySeconds: 5
+  updateStrategy: {type: OnDelete}
   selector: {matchLabels: {app: ramkeep}}
   template:
     metadata: {labels: {app: ramkeep}}
@@ -55,7 +56,8 @@ spec:
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
-            - {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: ramkeep}}}
+            - topologyKey: kubernetes.io/hostname
+              labelSelector: {matchExpressions: [{key: app, operator: In, values: [ramkeep, ramkeep-more]}]}
       containers:
         - name: coordinator
           image: ramkeep
