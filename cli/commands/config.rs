@@ -37,7 +37,9 @@ impl ShowArgs {
     /// Prints the settings of one command, or those of clients, of processes and of the cluster.
     pub(crate) async fn run(&self, layers: &Layers, output: Printer) -> Result<(), Failure> {
         if !self.command.is_empty() {
-            return print(&layers.of_command(&self.command, check)?, "", output);
+            // All words after the name of the shown command are its own, so this one has not seen the flag.
+            let is_json = output.is_json() || self.command.iter().any(|word| word == "--json");
+            return print(&layers.of_command(&self.command, check)?, "", Printer::new(is_json));
         }
         connect::parse(&self.connect.addresses())?;
         let mut settings = layers.own();

@@ -63,3 +63,13 @@ fn the_example_file_has_all_that_a_server_and_a_coordinator_need() {
         }
     }
 }
+
+#[test]
+fn the_settings_of_a_command_are_json_wherever_the_flag_stands() {
+    let names =
+        |line: &[&str]| Vec::from_iter(run(line).json().as_object().unwrap().keys().cloned());
+    assert_eq!(
+        names(&["config", "show", "server", "--json"]),
+        names(&["--json", "config", "show", "server"])
+    );
+}
