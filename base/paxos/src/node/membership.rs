@@ -17,6 +17,8 @@ pub struct MemberStatus {
     pub member: Member,
     /// The member's last decided slot, once it has reported one.
     pub decided: Option<Slot>,
+    /// The slot up to which its votes show this leader that its disk has every entry.
+    pub stored: Slot,
     /// The time since its last answer; `None` if it never answered.
     pub silent: Option<Duration>,
 }
@@ -272,13 +274,16 @@ impl Node {
     }
 
     fn member_status(&self, member: &Member) -> MemberStatus {
-        let progress = match &self.role {
-            NodeRole::Leading(leader) => leader.progress.get(&member.id),
+        let leader = match &self.role {
+            NodeRole::Leading(leader) => Some(leader),
             _ => None,
         };
+        let progress = leader.and_then(|leader| leader.progress.get(&member.id));
+        let stored = leader.and_then(|leader| leader.stored.get(&member.id));
         let own = member.id == self.setup.me;
         MemberStatus {
             member: member.clone(),
+            stored: stored.copied().unwrap_or_default(),
             decided: progress
                 .map(|progress| progress.decided)
                 .or(own.then_some(self.learning.decided)),
